@@ -1,9 +1,9 @@
-//! The errors of commands, in Redis's own words.
+//! Command errors, with Redis's exact messages.
 
 use std::borrow::Cow;
 
-/// An error reply without its leading `-`, the code word included. Bytes, since some errors repeat
-/// what a client sent.
+/// An error reply without its leading `-`, including the error code. Bytes, since some errors echo
+/// client input.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommandError(pub Cow<'static, [u8]>);
 
@@ -56,7 +56,7 @@ pub fn invalid_expire(command: &str) -> CommandError {
     CommandError::from_text(format!("ERR invalid expire time in '{command}' command"))
 }
 
-/// A word as Redis's errors repeat it: up to its first zero byte.
+/// Truncates an argument at its first NUL, as Redis's error messages do.
 pub fn c_text(word: &[u8]) -> &[u8] {
     word.split(|b| *b == 0).next().unwrap_or_default()
 }

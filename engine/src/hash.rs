@@ -1,7 +1,7 @@
 //! The keyed 64-bit hash of keys, fields and members.
 //!
-//! Keyed because clients choose the bytes: without the key nobody can aim at one bucket. The
-//! hash never leaves the process and never reaches a file, so it may differ from run to run.
+//! Keyed because clients choose the bytes: without the key they cannot force collisions. The hash
+//! never leaves the process and never reaches a file, so it may differ from run to run.
 
 use std::hash::{BuildHasher, Hasher};
 

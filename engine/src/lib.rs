@@ -1,17 +1,17 @@
 //! Redis's semantics: keyspace, values, commands, effects. No socket, file, clock, thread or random
-//! source of its own: what it does is decided by what it is given.
+//! source of its own: the engine is deterministic.
 //!
 //! # Layout
 //! - [`command`]: the one command table and the commands, family by family.
 //! - [`keyspace`]: shards and the mutators, the only way to change data.
-//! - [`value`]: how strings and collections lie in memory; [`table`]: the hash table under them.
-//! - [`effect`]: changes as they stand in the log; [`image`]: whole values as bytes;
-//!   [`checkpoint`]: a shard at one index, written while it changes.
+//! - [`value`]: in-memory encodings; [`table`]: the hash table under them.
+//! - [`effect`]: logged changes; [`image`]: serialized values; [`checkpoint`]: incremental shard
+//!   snapshots.
 //! - [`system`]: users and libraries, beside the keys.
 //! - [`classes`]: the classes of keyspace notifications.
 //! - [`rdb`]: values and files in Redis's format.
-//! - [`args`], [`reply`], [`error`], [`number`], [`slot`], [`hash`], [`rng`]: the small parts.
-//! - [`settings`]: what an operator can set; [`limits`]: what nobody can.
+//! - [`args`], [`reply`], [`error`], [`number`], [`slot`], [`hash`], [`rng`]: utilities.
+//! - [`settings`]: configuration; [`limits`]: fixed bounds.
 
 #![deny(clippy::print_stderr, clippy::print_stdout)] // These panic where nobody reads.
 

@@ -11,7 +11,7 @@ pub enum Protocol {
     Resp3,
 }
 
-/// Where the head of an aggregate of yet unknown length belongs; see [`Reply::array_later`].
+/// The header position of an aggregate of unknown length; see [`Reply::array_later`].
 #[must_use]
 pub struct Later(usize);
 
@@ -32,13 +32,13 @@ impl<'a> Reply<'a> {
         Reply { out, protocol, copied_to: usize::MAX, left_out_bytes: 0 }
     }
 
-    /// From now on strings are left out, and counted, that would make the buffer longer than this.
+    /// From now on, strings that would grow the buffer past `length` are counted, not copied.
     pub fn copy_up_to(&mut self, length: usize) {
         self.copied_to = length;
         self.left_out_bytes = 0;
     }
 
-    /// Bytes of strings that were left out; with any the reply is not to be sent.
+    /// Bytes counted but not copied. If nonzero, the reply is incomplete and must not be sent.
     pub fn left_out_bytes(&self) -> usize {
         self.left_out_bytes
     }
@@ -51,7 +51,7 @@ impl<'a> Reply<'a> {
         self.protocol == Protocol::Resp3
     }
 
-    /// Bytes written so far; with [`Reply::truncate`] a half written reply is taken back.
+    /// Bytes written so far. Pass to [`Reply::truncate`] to discard a partial reply.
     pub fn position(&self) -> usize {
         self.out.len()
     }
@@ -67,7 +67,7 @@ impl<'a> Reply<'a> {
         self.out.truncate(position);
     }
 
-    /// Room for exactly so many bytes more: a long reply would be copied while its buffer grows.
+    /// Reserves exactly `bytes` more, to avoid reallocating a long reply.
     pub fn make_room(&mut self, bytes: usize) {
         self.out.reserve_exact(bytes);
     }
@@ -86,7 +86,7 @@ impl<'a> Reply<'a> {
         self.raw(b"\r\n");
     }
 
-    /// `text` begins with the error's code word. Line breaks become spaces, as in Redis.
+    /// `text` begins with the error code. Line breaks become spaces, as in Redis.
     pub fn error(&mut self, text: impl AsRef<[u8]>) {
         let spaced = |b: &u8| if matches!(b, b'\r' | b'\n') { b' ' } else { *b };
         self.out.push(b'-');
@@ -122,14 +122,14 @@ impl<'a> Reply<'a> {
         if self.out.len() + whole > self.copied_to {
             return self.leave_out(whole);
         }
-        // A large one would not leave room for its end, and be copied for that.
+        // Reserve once, or the trailing CRLF could reallocate a large string.
         self.out.reserve(whole);
         self.head(b'$', bytes.len() as i64);
         self.raw(bytes);
         self.raw(b"\r\n");
     }
 
-    /// A bulk string without its bytes. They belong in front of the last line end.
+    /// Writes only a bulk string's framing. The payload belongs before the final CRLF.
     pub fn bulk_frame(&mut self, len: usize) {
         self.head(b'$', len as i64);
         self.raw(b"\r\n");
@@ -169,7 +169,7 @@ impl<'a> Reply<'a> {
         self.raw(b"\r\n");
     }
 
-    /// No value where a bulk string would stand.
+    /// A null bulk string.
     pub fn null(&mut self) {
         self.raw(match self.protocol {
             Protocol::Resp2 => b"$-1\r\n",
@@ -177,7 +177,6 @@ impl<'a> Reply<'a> {
         });
     }
 
-    /// No value where an array would stand.
     pub fn null_array(&mut self) {
         self.raw(match self.protocol {
             Protocol::Resp2 => b"*-1\r\n",

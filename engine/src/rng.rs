@@ -1,4 +1,4 @@
-//! The engine's only source of chance: seeded from outside, so that a run can be repeated.
+//! The engine's only source of randomness. The caller seeds it, so runs are reproducible.
 
 /// SplitMix64 (Steele, Lea, Flood 2014): 64 bits of state, every output once a period.
 #[derive(Clone, Debug)]

@@ -44,12 +44,12 @@ impl Default for EntryLimits {
 }
 
 impl EntryLimits {
-    /// No entry is longer.
+    /// The maximum size of a log entry.
     pub fn bytes_max(&self) -> usize {
         self.copied_bytes_max.max(self.closed_bytes) + self.words_bytes_max
     }
 
-    /// Refuses words that may leave too much.
+    /// Fails if a command's arguments could produce too many log bytes.
     pub fn check_words(&self, effect_bytes: usize) -> CommandResult {
         if effect_bytes <= self.words_bytes_max {
             return Ok(());
@@ -60,7 +60,7 @@ impl EntryLimits {
         )))
     }
 
-    /// Refuses more effects than an entry of `len` bytes takes.
+    /// Fails if a log entry of `len` bytes has no room for `effect_bytes` more.
     pub fn check_copied(&self, len: usize, effect_bytes: usize) -> CommandResult {
         let (wanted, most) = (len.saturating_add(effect_bytes), self.copied_bytes_max);
         if wanted <= most {
@@ -88,11 +88,10 @@ impl Default for Settings {
     }
 }
 
-/// How keys are chosen that go when memory runs out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Eviction {
     pub policy: Policy,
-    /// Keys looked at for each that goes (`maxmemory-samples`).
+    /// Keys sampled per eviction (`maxmemory-samples`).
     pub samples: usize,
     pub lfu_log_factor: u32,
     pub lfu_decay_minutes: u32,
@@ -152,7 +151,7 @@ impl Policy {
         matches!(self, Policy::AllkeysRandom | Policy::VolatileRandom)
     }
 
-    /// Whether only keys with an expiry may go.
+    /// Whether only keys with a TTL may be evicted.
     pub fn is_volatile(self) -> bool {
         matches!(
             self,

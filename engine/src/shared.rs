@@ -10,7 +10,7 @@ use crate::table::alloc_size;
 /// The two counts of an `Arc` and the `Vec` in it.
 const BLOCK_HEAD_BYTES: usize = 2 * size_of::<usize>() + size_of::<Vec<u8>>();
 
-/// A range of a block. No holder sees another's changes.
+/// A copy-on-write range of a reference-counted block.
 #[derive(Clone, Debug)]
 pub struct SharedBytes {
     block: Arc<Vec<u8>>,
@@ -18,7 +18,6 @@ pub struct SharedBytes {
 }
 
 impl SharedBytes {
-    /// A range of these bytes.
     pub fn slice(&self, range: Range<usize>) -> SharedBytes {
         assert!(range.start <= range.end && range.end <= self.len(), "a range outside the bytes");
         let start = self.range.start;
@@ -45,7 +44,7 @@ impl SharedBytes {
         }
     }
 
-    /// What the whole block takes. Each holder counts it.
+    /// Memory used by the whole block. Each holder counts it in full.
     pub fn memory_bytes(&self) -> usize {
         alloc_size(BLOCK_HEAD_BYTES) + alloc_size(self.block.capacity())
     }
@@ -129,14 +128,14 @@ impl Spliced {
         !self.inserts.is_empty()
     }
 
-    /// Inserts bytes in front of a position of the buffer, behind all earlier inserts.
+    /// Inserts bytes at buffer position `at`, after all earlier inserts.
     pub fn insert(&mut self, at: usize, bytes: SharedBytes) {
         assert!(self.inserts.last().map_or(0, |last| last.0) <= at && at <= self.buffer.len());
         self.inserted_bytes += bytes.len();
         self.inserts.push((at, bytes));
     }
 
-    /// Keeps the first `len` bytes. They do not end inside an insert.
+    /// Keeps the first `len` bytes. `len` must not fall inside an insert.
     pub fn truncate(&mut self, len: usize) {
         while let Some((_, last)) = self.inserts.pop_if(|(at, _)| *at + self.inserted_bytes > len) {
             self.inserted_bytes -= last.len();

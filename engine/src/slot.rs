@@ -3,8 +3,7 @@
 
 pub const SLOT_COUNT: u32 = 16_384;
 
-/// The slot of a key: of what stands between the first `{` and the next `}` if that is not empty,
-/// else of the whole key.
+/// Hashes the key's tag (between the first `{` and the next `}`) if non-empty, or else the key.
 #[inline]
 pub fn slot_of(key: &[u8]) -> u16 {
     let hashed = if has_brace(key) { hash_tag(key) } else { key };
@@ -41,7 +40,7 @@ pub fn shard_of_slot(slot: u16, shard_count: usize) -> usize {
     slot as usize * shard_count / SLOT_COUNT as usize
 }
 
-/// The lowest slot of a shard. Of `shard_count` itself it is [`SLOT_COUNT`].
+/// The lowest slot of a shard, or [`SLOT_COUNT`] if `shard == shard_count`.
 pub fn first_slot_of(shard: usize, shard_count: usize) -> u16 {
     (shard * SLOT_COUNT as usize).div_ceil(shard_count) as u16
 }

@@ -1,5 +1,5 @@
-//! Sorted sets: members and their scores. Ranges are in `zset_range`, pops in `zset_pop`, what
-//! combines several in `zset_store`.
+//! Sorted sets: members and their scores. Ranges are in `zset_range`, pops in `zset_pop`, set
+//! operations in `zset_store`.
 
 use super::call::Call;
 use super::parse::float;
@@ -26,9 +26,9 @@ pub(super) struct AddOptions {
     increment: bool,
 }
 
-/// What became of one member.
+/// The result of ZADD for one member.
 enum Outcome {
-    /// The options forbade it.
+    /// The options prevented the change.
     Nothing,
     Added(f64),
     Updated(f64),
@@ -51,7 +51,7 @@ pub fn zadd(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 pub fn zincrby(call: &mut Call<'_, '_>) -> CommandResult {
-    // Redis reads it as ZADD: an option in the place of the increment leaves no pair.
+    // Redis parses this as ZADD, so an option name as the increment is a syntax error.
     let (_, first) = parse_add_options(call);
     if first != 2 {
         return Err(SYNTAX);
@@ -274,7 +274,7 @@ pub fn zrandmember(call: &mut Call<'_, '_>) -> CommandResult {
         return Ok(());
     };
     call.bound.admit(random::picks(count, zset.len()))?;
-    // Scores compare by their bits here: what is chosen is a member with what belongs to it.
+    // Sampling needs `Eq` and `Hash`, so carry each score as its bits.
     let bits_of = |(member, score): (_, f64)| (member, score.to_bits());
     let score_of = |(member, bits)| (member, f64::from_bits(bits));
     let choose = |bits| zset.random(bits).map(bits_of);
@@ -293,7 +293,7 @@ pub fn zrandmember(call: &mut Call<'_, '_>) -> CommandResult {
 pub fn zscan(call: &mut Call<'_, '_>) -> CommandResult {
     let args = call.args;
     let cursor = parse_cursor(args.at(2))?;
-    // Redis looks at the key before it looks at the options.
+    // Redis checks the key before the options.
     let Some(zset) = call.space.zset(args.at(1))? else {
         write_scan(call, 0, [].into_iter());
         return Ok(());

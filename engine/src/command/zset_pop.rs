@@ -1,5 +1,4 @@
-//! Taking the lowest or highest members out, from one sorted set or the first of several that has
-//! some, and waiting for it.
+//! ZPOPMIN, ZPOPMAX, ZMPOP and their blocking variants.
 
 use super::call::{Block, Call};
 use super::list_move::parse_timeout;
@@ -11,7 +10,6 @@ use crate::number::parse_i64;
 use crate::value::ZSet;
 use crate::value::zset::Side;
 
-/// Members with their scores, taken out.
 type Popped = Vec<(Vec<u8>, f64)>;
 
 /// The first `count` members from an end.
@@ -25,7 +23,7 @@ fn peek(zset: &ZSet, side: Side, count: usize) -> Popped {
     }
 }
 
-/// Takes up to `count` members out of the sorted set of a key; `None` where there is none.
+/// Pops up to `count` members. `None` if the key is missing.
 fn pop(
     call: &mut Call<'_, '_>,
     key: &[u8],
@@ -128,8 +126,7 @@ pub fn bzmpop(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// Pops from the first sorted set that has something and replies. Otherwise the positions of the
-/// keys.
+/// Pops from the first non-empty key and replies. If all are empty, returns the key positions.
 fn pop_many(
     call: &mut Call<'_, '_>,
     count_at: usize,
@@ -151,7 +148,7 @@ fn pop_many(
     Ok(Some((count_at + 1..end_at).collect()))
 }
 
-/// Where the keys end, from which side, and how many.
+/// Returns the position after the keys, MIN or MAX, and COUNT.
 fn parse_many(call: &Call<'_, '_>, count_at: usize) -> Result<(usize, Side, usize), CommandError> {
     let args = call.args;
     let positive = |text: &[u8], error: &'static str| {

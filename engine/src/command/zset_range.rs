@@ -20,7 +20,7 @@ enum By {
     Lex,
 }
 
-/// Which members are meant, as parsed.
+/// The parsed range bounds.
 enum Wanted<'a> {
     Ranks(i64, i64),
     Scores(Bound<f64>, Bound<f64>),
@@ -51,7 +51,7 @@ fn parse_wanted<'a>(by: By, min: &'a [u8], max: &'a [u8]) -> Result<Wanted<'a>, 
 }
 
 fn score_bound(text: &[u8]) -> Result<Bound<f64>, CommandError> {
-    // What no double can hold is an end of the line here, not an error.
+    // Out-of-range values become infinity or 0 here, not an error.
     let parse = |text| match parse_f64_leniently(text) {
         Some((score, _)) => Ok(score),
         None => Err(MIN_OR_MAX_NOT_A_FLOAT),
@@ -72,12 +72,11 @@ fn lex_bound(text: &[u8]) -> Result<LexBound<'_>, CommandError> {
     }
 }
 
-/// Everything that a range command asks for.
 struct Query<'a> {
     wanted: Wanted<'a>,
     reverse: bool,
     with_scores: bool,
-    /// Members to skip, and the most to give.
+    /// LIMIT's offset and count.
     limit: Option<(i64, i64)>,
 }
 
@@ -110,12 +109,12 @@ impl Query<'_> {
     }
 }
 
-/// What a command leaves open to its options.
+/// The parameters that the command name fixes.
 #[derive(Clone, Copy)]
 struct Form {
-    /// `None`: BYSCORE and BYLEX say it.
+    /// `None` if chosen by BYSCORE or BYLEX.
     by: Option<By>,
-    /// `None`: REV says it.
+    /// `None` if chosen by REV.
     reverse: Option<bool>,
     /// Position of the first bound.
     first: usize,
@@ -145,7 +144,7 @@ fn parse_query<'a>(call: &Call<'a, '_>, form: Form) -> Result<Query<'a>, Command
         at += 1;
     }
     let (by, reverse) = (by.unwrap_or(By::Rank), reverse.unwrap_or(false));
-    // A limit of -1 is none.
+    // A count of -1 means no limit.
     if limit.is_some_and(|(_, count)| count != -1) && by == By::Rank {
         return Err(CommandError::new(
             "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
@@ -209,7 +208,7 @@ pub fn zrangestore(call: &mut Call<'_, '_>) -> CommandResult {
     store(call, target, stored)
 }
 
-/// Puts a result under its key, or deletes the key where there is none, and replies its length.
+/// Stores the result, or deletes the key if it is empty. Replies with the length.
 pub(super) fn store(call: &mut Call<'_, '_>, target: &[u8], result: ZSet) -> CommandResult {
     let len = result.len();
     call.space.store(target, (len > 0).then_some(Value::ZSet(result)))?;

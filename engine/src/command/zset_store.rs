@@ -71,7 +71,7 @@ pub fn zdiffstore(call: &mut Call<'_, '_>) -> CommandResult {
 
 fn reply_combined(call: &mut Call<'_, '_>, operation: Operation, name: &str) -> CommandResult {
     let options = parse_options(call, 1, operation, name, true)?;
-    // Not by way of a sorted set, whose packed form knows no -0.
+    // Avoid building a sorted set, whose packed encoding loses -0.
     let members = sorted(combine(&call.space, &mut call.bound, operation, &options)?);
     let members = members.iter().map(|(member, score)| (&member[..], *score));
     write_members(&mut call.reply, members, options.with_scores);
@@ -96,7 +96,7 @@ struct Options<'a> {
     with_scores: bool,
 }
 
-/// Reads the keys, whose number stands at `count_at`, and the options behind them.
+/// Parses `numkeys` at `count_at`, the keys and the options.
 fn parse_options<'a>(
     call: &mut Call<'a, '_>,
     count_at: usize,
@@ -140,7 +140,7 @@ fn parse_options<'a>(
     Ok(options)
 }
 
-/// The keys, whose number stands at `count_at`; all are sorted sets, sets or absent.
+/// Parses `numkeys` and the keys, and checks that each is a sorted set, a set or missing.
 fn parse_keys<'a>(
     call: &mut Call<'a, '_>,
     count_at: usize,
@@ -156,7 +156,7 @@ fn parse_keys<'a>(
     let available = args.len() - count_at - 1;
     let key_count = usize::try_from(key_count).ok().filter(|n| *n <= available).ok_or(SYNTAX)?;
     let keys: Vec<&[u8]> = args.iter_from(count_at + 1).take(key_count).collect();
-    // Redis looks at the keys before it looks at the options.
+    // Redis checks the keys before the options.
     for key in &keys {
         match call.space.read(key).map(Entry::value) {
             None | Some(ValueRef::ZSet(_) | ValueRef::Set(_)) => {}
@@ -199,7 +199,7 @@ impl<'s> Input<'s> {
     }
 }
 
-/// The keys have been read: none of them has expired, or has another type.
+/// The caller has already checked the keys for expiry and type.
 fn combine<'s>(
     space: &'s Space<'_>,
     bound: &mut WorkBound,

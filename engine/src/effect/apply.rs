@@ -1,5 +1,5 @@
-//! Makes a shard what a payload says, with the same mutators that wrote it: recovery and followers.
-//! No replies, no clock, no chance; expiry happens by effects alone.
+//! Replays logged effects (data changes) during recovery and on followers, with the mutators that
+//! wrote them. Uses no clock or randomness: keys expire only through logged deletions.
 
 use smallvec::SmallVec;
 
@@ -17,7 +17,7 @@ use crate::value::{ExpiringHash, Hash, List, Set, Stream, ZSet};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ApplyError {
     Decode(DecodeError),
-    /// The effect does not fit what the shard holds: the log and the shard disagree.
+    /// The effect is inconsistent with the shard's data.
     Mismatch {
         key: Vec<u8>,
         what: &'static str,
@@ -43,7 +43,7 @@ impl From<DecodeError> for ApplyError {
     }
 }
 
-/// Applies all effects of a payload to the shard at `place`, which `shards` holds.
+/// Applies all effects of a payload to shard number `place`, which `shards` must hold.
 pub fn apply(
     shards: &mut Shards,
     place: usize,
@@ -53,8 +53,8 @@ pub fn apply(
     apply_batch(shards, settings, &[(place, payload)]).map_err(|(_, error)| error)
 }
 
-/// Applies the payloads one after the other, each to the shard at its place, which `shards` holds,
-/// and says which of them could not be applied. What is behind that one is not applied.
+/// Applies `(shard, payload)` pairs in order. `shards` must hold those shards. Stops at the first
+/// failure and returns its position.
 pub fn apply_batch(
     shards: &mut Shards,
     settings: &Settings,
@@ -82,8 +82,8 @@ pub fn apply_effects(
     result
 }
 
-/// Whether applying a payload works through about so many elements, or more. A string is one
-/// element, however long. A short payload is not read.
+/// Whether applying a payload processes at least about `least` elements. A string is one element,
+/// however long. A short payload is not read.
 pub fn has_elements(payload: &[u8], least: usize) -> bool {
     if payload.len() / ELEMENT_BYTES_USUAL < least {
         return false;
@@ -101,10 +101,10 @@ pub fn has_elements(payload: &[u8], least: usize) -> bool {
     })
 }
 
-/// An effect of a payload that is known by its number, for the shard at the place.
+/// The payload's position in the batch, the shard number, and the effect.
 type Numbered<'a> = (usize, usize, Result<Effect<'a>, DecodeError>);
 
-/// Applies effects some at a time, so that the waits for memory overlap, of several payloads too.
+/// Applies effects in groups, also across payloads, so that cache misses overlap.
 fn apply_all<'a>(
     shards: &mut Shards,
     settings: &Settings,
@@ -189,7 +189,7 @@ fn apply_to_database(shard: &mut Shard, effect: &Effect<'_>) -> Option<()> {
     Some(())
 }
 
-/// `None` where the effect does not fit.
+/// `None` if the effect is inconsistent with the key's value.
 #[inline(always)]
 fn apply_to_key(space: &mut Space<'_>, key: &[u8], change: &Change<'_>) -> Option<()> {
     match *change {
@@ -301,7 +301,7 @@ fn create<V: crate::keyspace::update::Collection, R>(
     space.update(key, Missing::Create, change).ok().flatten().map(drop)
 }
 
-/// `change` returns whether what it was to change was there.
+/// Updates an existing collection. `change` returns whether its target existed.
 fn skip<V: crate::keyspace::update::Collection>(
     space: &mut Space<'_>,
     key: &[u8],

@@ -1,4 +1,4 @@
-//! A cut: the index of every shard at one moment. It stands in the log and changes nothing.
+//! A cut is a restore point: every shard's log index at one moment. Its effect changes no data.
 
 use super::Kind;
 use super::decode::{Change, Decoder, Reader};
@@ -31,7 +31,7 @@ impl CutEffect {
 }
 
 impl Shards {
-    /// Begins the first shard's entry with a cut. All shards are in hand, between two entries.
+    /// Starts shard 0's next log entry with a cut. Requires all shards, with no pending effects.
     pub fn log_cut(&mut self, mark: &str, time_ms: i64) {
         let mut shards = Vec::new();
         for place in 0..self.count() {
@@ -47,7 +47,7 @@ impl Shards {
 }
 
 impl Shard {
-    /// Of all databases.
+    /// The total over all databases.
     pub fn key_count(&self) -> u64 {
         self.databases.iter().map(|database| database.len() as u64).sum()
     }

@@ -1,4 +1,4 @@
-//! Reads a payload back, checking every length: it may come from a disk or from another node.
+//! Decodes effects. Every length is checked, since the input comes from disk or another node.
 
 use super::{FORMAT_VERSION, Kind, SAME_KEY};
 use crate::value::stream::{Edit, Element};
@@ -6,7 +6,7 @@ use crate::value::stream::{Edit, Element};
 /// Why a payload cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DecodeError {
-    /// Written by a newer version than this one knows.
+    /// Written in a newer format.
     NewerVersion {
         version: u8,
     },
@@ -123,7 +123,7 @@ pub enum Change<'a> {
 pub struct PackedEdit<'a>(&'a [u8]);
 
 impl<'a> PackedEdit<'a> {
-    /// Its work, judged by its length. A new entry is one element, however long.
+    /// Estimates the work from the length. A new stream entry counts as one element.
     pub(super) fn elements(self) -> usize {
         match self.unpack() {
             Edit::Add { .. } => 1,
@@ -136,7 +136,7 @@ impl<'a> PackedEdit<'a> {
     }
 }
 
-/// The effects of a payload, in order. After an error nothing more comes.
+/// Iterates over the effects of a payload. Stops after an error.
 pub struct Decoder<'a> {
     reader: Reader<'a>,
     last: Option<(u16, &'a [u8])>,
@@ -240,7 +240,7 @@ impl<'a> Iterator for Decoder<'a> {
     }
 }
 
-/// Reads the primitive parts, never past the end.
+/// A bounds-checked reader of primitive values.
 #[derive(Clone)]
 pub(crate) struct Reader<'a> {
     bytes: &'a [u8],

@@ -1,4 +1,4 @@
-//! The effects of one shard since its last entry was closed. Lives in the shard, so on its core.
+//! Buffers the effects (data changes) that make up a shard's next log entry.
 
 use std::borrow::Cow;
 
@@ -19,13 +19,11 @@ impl EffectLog {
         self.bytes.buffer.is_empty()
     }
 
-    /// Size of the payload so far. It only grows until [`EffectLog::clear`]: two readings tell
-    /// whether a command changed anything.
+    /// The payload size. Comparing it before and after a command shows whether anything changed.
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// What the buffer takes.
     pub fn memory_bytes(&self) -> usize {
         crate::table::alloc_size(self.bytes.buffer.capacity())
     }
@@ -42,7 +40,6 @@ impl EffectLog {
         &self.bytes
     }
 
-    /// Gives the payload away with its buffer.
     pub fn take(&mut self) -> Spliced {
         std::mem::take(&mut self.bytes)
     }
@@ -52,8 +49,8 @@ impl EffectLog {
         self.bytes = payload.into();
     }
 
-    /// Begins the next entry. A buffer that one large entry blew up is given back; to shrink it
-    /// would leave up to twice as much in use, as the allocator shrinks in place.
+    /// Starts the next entry. An oversized buffer is freed rather than shrunk, since the allocator
+    /// shrinks in place and could keep up to twice the requested size.
     pub fn clear(&mut self) {
         if self.bytes.buffer.capacity() > crate::limits::EFFECT_BUFFER_KEPT_BYTES_MAX {
             self.bytes = Spliced::default();
@@ -84,7 +81,7 @@ impl EffectLog {
         Arguments(&mut self.bytes)
     }
 
-    /// Begins an effect on the database and key of the one before.
+    /// Begins an effect on the database and key of the previous effect.
     pub(crate) fn begin_same_key(&mut self, kind: Kind) -> Arguments<'_> {
         debug_assert!(!self.bytes.buffer.is_empty());
         self.bytes.buffer.push(kind as u8 | SAME_KEY);

@@ -1,8 +1,8 @@
-//! Effects: what a shard's keys became, as it stands in the log. `FORMAT.md` has the bytes.
+//! Effects: the data changes that commands write to the log. `FORMAT.md` has the format.
 //!
 //! - [`log`]: collects the effects of a turn.
 //! - [`decode`]: reads them back.
-//! - [`apply`]: makes a shard what they say.
+//! - [`apply`]: replays them on a shard.
 //! - [`cut`]: the one effect that concerns all shards.
 
 pub mod apply;
@@ -19,7 +19,7 @@ pub const FORMAT_VERSION: u8 = 1;
 /// Set in the head byte when database and key are those of the effect before.
 const SAME_KEY: u8 = 0x80;
 
-/// The numbers of `FORMAT.md`; once given, a number is never used for anything else.
+/// The effect codes of `FORMAT.md`. A code is never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
@@ -56,14 +56,14 @@ pub enum Kind {
     Cut = 58,
 }
 
-/// What the effect of a small change takes beside the bytes that it names.
+/// The overhead of one effect, excluding its keys and values.
 pub(crate) const EFFECT_BYTES: usize = 32;
 
-/// Effects of any command whose size does not depend on its words: FLUSHALL.
+/// Allowance for effects whose size does not depend on the arguments, as with FLUSHALL.
 const COMMAND_BYTES: usize = 128;
 
-/// The most that a command's words leave in the entry of a shard: a key whose time is over is
-/// deleted before it is set, and SMOVE's member is in two effects.
+/// An upper bound on the log bytes that a command's arguments produce in one shard. Each may appear
+/// twice: an expired key is deleted and then set, and SMOVE logs its member twice.
 pub fn bytes_of_words(args: Args<'_>) -> usize {
     2 * args.span_bytes() + EFFECT_BYTES * args.len() + COMMAND_BYTES
 }

@@ -1,4 +1,4 @@
-//! A value as bytes: what `Put` carries and checkpoints hold. `effect/FORMAT.md` has the layout.
+//! Images: serialized values, as used by `Put` and checkpoints. See `effect/FORMAT.md`.
 
 use crate::effect::decode::{DecodeError, Reader};
 use crate::effect::log::{put_bytes, put_varint};
@@ -19,7 +19,7 @@ pub(crate) const SORTED_SET: u8 = 5;
 pub(crate) const STREAM: u8 = 6;
 pub(crate) const EXPIRING_HASH: u8 = 7;
 
-/// Of a number that says how long something is, and of an integer's text.
+/// Maximum sizes of a length prefix and of a decimal integer.
 const LENGTH_BYTES_MAX: usize = 10;
 const INTEGER_DIGITS_MAX: usize = 20;
 
@@ -29,7 +29,7 @@ pub fn write(value: ValueRef<'_>, out: &mut Vec<u8>) {
     write_content(value, out);
 }
 
-/// How long the image of a value is; of a small collection no less than that.
+/// An upper bound on a value's image size. Loose if at most `small_bytes`, otherwise measured.
 pub(crate) fn bytes_max(value: ValueRef<'_>, small_bytes: usize) -> usize {
     let text_bytes = |text: &[u8]| text.len() + LENGTH_BYTES_MAX;
     let (memory_bytes, exact): (usize, &dyn Fn() -> usize) = match &value {
@@ -51,7 +51,7 @@ pub(crate) fn bytes_max(value: ValueRef<'_>, small_bytes: usize) -> usize {
             zset.iter().map(|(member, _)| size_of::<f64>() + text_bytes(member)).sum()
         }),
     };
-    // A packed element takes two bytes or more, and its image that and less than thirty.
+    // A packed element takes at least two bytes, and its image under 30 bytes more.
     let bound = memory_bytes.saturating_mul(16);
     LENGTH_BYTES_MAX + if bound <= small_bytes { bound } else { exact() }
 }
@@ -60,7 +60,7 @@ pub(crate) fn parts_of(hash: &ExpiringHash) -> impl Iterator<Item = ValueRef<'_>
     [ValueRef::Hash(hash.fields().view()), ValueRef::ZSet(hash.deadlines())].into_iter()
 }
 
-/// Entries share their field names in memory, so the size there bounds nothing.
+/// Entries share field names in memory, so memory use does not bound the image size.
 fn stream_bytes(stream: &Stream) -> usize {
     let (mut total, mut bytes) = (0, Vec::new());
     stream.for_each_edit(|edit| {
@@ -71,12 +71,12 @@ fn stream_bytes(stream: &Stream) -> usize {
     total
 }
 
-/// Whether the type came with version 3 of a cluster.
+/// Whether the type requires cluster version 3.
 pub(crate) fn needs_version(value: ValueRef<'_>) -> bool {
     kind_of(value) >= STREAM
 }
 
-/// The type that an image of this value begins with.
+/// The type byte of the value's image.
 pub(crate) fn kind_of(value: ValueRef<'_>) -> u8 {
     match value {
         ValueRef::Integer(_) | ValueRef::Embedded(_) | ValueRef::Raw(_) => STRING,
@@ -89,7 +89,7 @@ pub(crate) fn kind_of(value: ValueRef<'_>) -> u8 {
     }
 }
 
-/// Appends what follows the type.
+/// Appends the image without its type byte.
 pub(crate) fn write_content(value: ValueRef<'_>, out: &mut Vec<u8>) {
     match value {
         ValueRef::Integer(integer) => {
@@ -136,7 +136,7 @@ pub fn read(
     read_content(kind, reader, limits, hasher)
 }
 
-/// Reads what follows the type, up to the reader's end.
+/// Reads an image without its type byte, up to the end of `reader`.
 pub(crate) fn read_content(
     kind: u8,
     mut reader: Reader<'_>,

@@ -13,18 +13,18 @@ use crate::settings::Eviction;
 const SECONDS_MASK: u32 = 0x00ff_ffff;
 const MINUTES_MASK: u32 = 0xffff;
 
-/// What a new key's counter begins with, so that it is not the first to go.
+/// The initial LFU counter, so that new keys are not evicted first.
 const COUNTER_NEW: u32 = 5;
 const COUNTER_MAX: u32 = 255;
 
-/// The use of a key on the server that it comes from.
+/// RESTORE's IDLETIME or FREQ.
 #[derive(Clone, Copy, Debug)]
 pub enum Usage {
     IdleSeconds(u64),
     Frequency(u8),
 }
 
-/// The moment of a command, in the form that entries keep.
+/// The current time, in the format of the access field.
 #[derive(Clone, Copy, Debug)]
 pub struct AccessClock {
     seconds: u32,
@@ -54,7 +54,7 @@ impl AccessClock {
         AccessClock { seconds: seconds as u32 & SECONDS_MASK, lfu }
     }
 
-    /// Of a key that is made now.
+    /// The access field of a new key.
     #[inline]
     pub fn fresh(self) -> u32 {
         match self.lfu {
@@ -63,7 +63,7 @@ impl AccessClock {
         }
     }
 
-    /// Of a key that is restored now. A usage of the other kind of policy is ignored.
+    /// The access field of a restored key. Ignores a `usage` that does not match the policy.
     pub fn restored(self, usage: Usage) -> u32 {
         match (self.lfu, usage) {
             (None, Usage::IdleSeconds(idle_s)) => {
@@ -76,7 +76,7 @@ impl AccessClock {
         }
     }
 
-    /// Of a key that is used now. `dice` is thrown under an LFU policy only.
+    /// The access field after an access. Only LFU draws from `dice`.
     #[inline]
     pub fn used(self, access: u32, dice: &mut Rng) -> u32 {
         match self.lfu {
@@ -106,7 +106,7 @@ impl Lfu {
     fn used(self, access: u32, dice: &mut Rng) -> u32 {
         let counter = self.decayed(access);
         let above_new = u64::from(counter.saturating_sub(COUNTER_NEW));
-        // Grows with a chance of one in so many.
+        // The counter grows with probability `1 / one_in`.
         let one_in = above_new * u64::from(self.log_factor) + 1;
         let grows = counter < COUNTER_MAX && (one_in == 1 || dice.below(one_in) == 0);
         self.minutes << 8 | (counter + u32::from(grows))
@@ -147,12 +147,12 @@ mod tests {
         assert_eq!(sure.frequency(access), Some(5));
         (0..300).for_each(|_| access = sure.used(access, dice));
         assert_eq!(sure.frequency(access), Some(255));
-        // One less for each period of the decay; 0 stays 0; none without a decay.
+        // Decrements once per decay period, down to 0. A period of 0 disables decay.
         assert_eq!(lfu_at(13, 0, 1).frequency(access), Some(252));
         assert_eq!(lfu_at(19, 0, 3).frequency(access), Some(252));
         assert_eq!(lfu_at(1000, 0, 1).frequency(access), Some(0));
         assert_eq!(lfu_at(1000, 0, 0).frequency(access), Some(255));
-        // The 16 bits of minutes come round.
+        // The 16-bit minute counter wraps around.
         let late = lfu_at(65_535, 10, 1).fresh();
         assert_eq!(lfu_at(65_537, 10, 1).frequency(late), Some(3));
     }

@@ -1,5 +1,5 @@
-//! A digest of data: equal for equal data, whatever the encodings and the order in which they were
-//! filled, and the same on every machine. `effect/FORMAT.md` defines it. Nothing is stored by it.
+//! A data digest, independent of encoding, insertion order and machine. It is defined in
+//! `effect/FORMAT.md`. No stored data depends on it.
 
 use std::fmt;
 use std::ops::BitXorAssign;
@@ -11,7 +11,7 @@ use super::entry::ValueRef;
 use super::shard::Shard;
 use crate::value::stream::{Edit, Sequence, Stream, pack};
 
-/// That of a database is its keys' combined by XOR.
+/// A database's digest is the XOR of its keys' digests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Digest(u128);
 
@@ -29,7 +29,7 @@ impl fmt::Display for Digest {
 }
 
 impl Digest {
-    /// Of parts that must follow each other like this.
+    /// Hashes an ordered list of parts.
     fn of(parts: &[&[u8]]) -> Digest {
         let mut bytes = SmallVec::<[u8; 256]>::new();
         for part in parts {
@@ -44,7 +44,6 @@ impl Digest {
     }
 }
 
-/// Of one value without its key.
 pub fn digest_of_value(value: ValueRef<'_>) -> Digest {
     let mut sum = Digest::default();
     match value {
@@ -72,7 +71,7 @@ pub fn digest_of_value(value: ValueRef<'_>) -> Digest {
     sum
 }
 
-/// It does not depend on how an image divides deliveries among its edits.
+/// Independent of how deliveries are divided among edits.
 fn digest_of_stream(stream: &Stream) -> Digest {
     let of = |edit: Edit<'_>| Digest::of(&[b"stream", &pack([edit])]);
     let (mut sum, mut last) = (Digest::default(), None);
@@ -103,7 +102,7 @@ fn with_deliveries<'a>(mut edit: Edit<'a>, packed: &'a [u8]) -> Edit<'a> {
     edit
 }
 
-/// Of all keys of a database in a shard, with their times.
+/// Covers all keys of one database in a shard, including expiry times.
 pub fn digest_of_database(shard: &Shard, db: u16) -> Digest {
     let mut sum = Digest::default();
     for entry in shard.database(db).table.iter() {

@@ -9,9 +9,9 @@
 //! The allocation takes a whole class of the allocator, so that an embedded value can change its
 //! length in place as long as it stays in its class.
 #![allow(unsafe_code)]
-// JUSTIFICATION: safe forms cost an extra allocation or 16 more bytes a key (Box<[u8]> is a fat
-// pointer, an enum of values is 16 bytes): measured, 69 bytes an entry of 16 + 16 bytes
-// is what the best peer needs, 53 this.
+// JUSTIFICATION: safe layouts cost an extra allocation or 16 more bytes per key (`Box<[u8]>` is a
+// fat pointer, and a value enum takes 16 bytes). Measured with a 16-byte key and value, an entry
+// takes 53 bytes, against 69 in the best comparable server.
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::ptr::NonNull;
@@ -42,7 +42,7 @@ const _: () = assert!(EMBEDDED_HASH_BYTES_MAX <= u8::MAX as usize);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 enum Kind {
-    /// Lower numbers mean this kind too: each is the length of the string.
+    /// Lower values also mean `Embedded`: the byte is the string's length.
     Embedded = EMBEDDED_STRING_BYTES_MAX as u8,
     EmbeddedHash,
     /// This kind and the following have a payload.
@@ -56,16 +56,16 @@ enum Kind {
     ExpiringHash,
 }
 
-/// What was there before a value was replaced.
+/// The result of replacing a value.
 #[derive(Default)]
 pub struct Replaced {
-    /// If freeing it may take long.
+    /// The old value, if freeing it may be slow.
     pub old: Option<Value>,
-    /// How much more the entry takes now.
+    /// The change in memory use, in bytes.
     pub grown: isize,
 }
 
-/// An owned entry: 8 bytes, with a niche for `Option`. The note is the hint of its table.
+/// An owned entry: 8 bytes, with a niche for `Option`. The pointer tag holds the table's hint.
 #[repr(transparent)]
 pub struct Entry(Noted);
 
@@ -90,7 +90,7 @@ impl crate::table::Entry for Entry {
 }
 
 impl Entry {
-    /// A string as SET stores it: an integer where the text is one, next to the key where short.
+    /// Creates a string as SET does: integer-encoded if possible, otherwise embedded if short.
     pub fn string(key: &[u8], value: &[u8], expires_at_ms: Option<i64>) -> Entry {
         match parse_i64(value) {
             Some(integer) => Entry::new(key, Value::Integer(integer), expires_at_ms),
@@ -112,7 +112,7 @@ impl Entry {
         if let Some(packed) = small_hash::embeddable(value.view()) {
             let mut entry =
                 Entry::allocate(Kind::EmbeddedHash, key, expires_at_ms, 1 + packed.len());
-            // SAFETY: the allocation was made for so many bytes.
+            // SAFETY: the allocation was sized for `packed`.
             unsafe { entry.write_embedded_hash(packed) };
             return entry;
         }
@@ -123,7 +123,7 @@ impl Entry {
     }
 
     pub fn key(&self) -> &[u8] {
-        // SAFETY: `key_len` bytes behind the payload were written when the entry was made.
+        // SAFETY: `key_len` bytes after the payload were written when the entry was made.
         unsafe { std::slice::from_raw_parts(self.key_start(), self.key_len()) }
     }
 
@@ -133,8 +133,8 @@ impl Entry {
         at.then(|| unsafe { self.start().add(1).cast::<i64>().read() })
     }
 
-    /// Sets or clears the expiry. The entry moves in memory when it gains or loses one. Returns
-    /// how much more it takes now.
+    /// Sets or clears the expiry. The entry moves in memory when it gains or loses one. Returns the
+    /// change in memory use.
     pub fn set_expires_at_ms(&mut self, at_ms: Option<i64>) -> isize {
         match (self.expires_at_ms(), at_ms) {
             (None, None) => 0,
@@ -168,7 +168,7 @@ impl Entry {
         header.kind_access = (header.kind_access & 0xff) | (access << 8);
     }
 
-    /// Notes that the entry is used now. Leaves its memory untouched where that changes nothing.
+    /// Records an access. Skips the write if the field is unchanged.
     #[inline]
     pub fn note_use(&mut self, clock: AccessClock, dice: &mut Rng) {
         let access = clock.used(self.access(), dice);
@@ -281,12 +281,11 @@ impl Entry {
         }
     }
 
-    /// Takes the entry apart, giving up the key.
     pub fn into_value(mut self) -> Value {
         self.take_value_or_copy()
     }
 
-    /// What the entry takes with everything it owns.
+    /// Memory used by the entry and everything it owns.
     #[inline]
     pub fn memory_bytes(&self) -> usize {
         self.allocated_bytes() + self.value().memory_bytes()
@@ -297,7 +296,7 @@ impl Entry {
         self.layout().size()
     }
 
-    /// Becomes another entry of the same key, and keeps what is noted of the key.
+    /// Replaces `self` by another entry of the same key, keeping the access field and table hint.
     fn move_to(&mut self, mut moved: Entry) {
         debug_assert_eq!(self.key(), moved.key());
         moved.set_access(self.access());
@@ -311,7 +310,7 @@ impl Entry {
         let size = embedded_size(expires, self.key_len(), 1 + packed.len());
         let fits = size == self.allocated_bytes();
         if fits {
-            // SAFETY: the same class holds both lengths.
+            // SAFETY: both lengths are in the same size class.
             unsafe { self.write_embedded_hash(packed) };
         }
         fits
@@ -320,7 +319,7 @@ impl Entry {
     /// # Safety
     /// The kind is `EmbeddedHash`, and the allocation has the class for this length, below 256.
     unsafe fn write_embedded_hash(&mut self, packed: &[u8]) {
-        // SAFETY: by the caller's promise there is room behind the key for length and bytes.
+        // SAFETY: by the caller's promise there is room after the key for length and bytes.
         unsafe {
             let length = self.payload().add(self.key_len());
             length.write(packed.len() as u8);
@@ -335,7 +334,7 @@ impl Entry {
         if value.len() > EMBEDDED_STRING_BYTES_MAX || size(value.len()) != size(old_len) {
             return false;
         }
-        // The same class holds both lengths.
+        // Both lengths are in the same size class.
         self.set_kind_byte(value.len() as u8);
         self.embedded_mut().copy_from_slice(value);
         true
@@ -403,7 +402,7 @@ impl Entry {
     fn embedded(&self) -> &[u8] {
         debug_assert_eq!(self.kind(), Kind::Embedded);
         let len = usize::from(self.kind_byte());
-        // SAFETY: an embedded value of so many bytes follows the key.
+        // SAFETY: an embedded value of `len` bytes follows the key.
         unsafe { std::slice::from_raw_parts(self.payload().add(self.key_len()), len) }
     }
 
@@ -416,7 +415,7 @@ impl Entry {
 
     fn embedded_hash(&self) -> &[u8] {
         assert!(self.kind() == Kind::EmbeddedHash);
-        // SAFETY: in this kind a length and so many bytes follow the key.
+        // SAFETY: in this kind a length and that many bytes follow the key.
         unsafe {
             let length = self.payload().add(self.key_len());
             std::slice::from_raw_parts(length.add(1), length.read().into())

@@ -1,10 +1,8 @@
-//! The choice of keys that go when memory runs out. Runs on the core that owns the shards; what
-//! goes is deleted as by DEL and logged so.
+//! Key eviction. Runs on the core that owns the shards, and logs each eviction as a deletion.
 //!
-//! As in Redis, a few keys are sampled for each that goes, and the best candidates seen so far are
-//! kept in a small pool from which the best of all is taken. Two things are better: a candidate
-//! that was used since it was sampled is passed over, and keys with an expiry are found through
-//! the deadlines of the table's segments, however few they are.
+//! As in Redis, each eviction samples a few keys into a small pool and takes the best candidate.
+//! Unlike Redis, it skips candidates accessed since they were sampled, and finds keys with a TTL
+//! through the table's per-segment deadlines, however rare they are.
 
 use super::access::AccessClock;
 use super::entry::Entry;
@@ -16,13 +14,13 @@ use crate::rng::Rng;
 use crate::settings::{Eviction, Policy};
 use crate::table::NO_DEADLINE;
 
-/// After so many choices the numbers of keys are read again.
+/// Evictions between refreshes of the key counts.
 const PLACES_FRESH_FOR: usize = 64;
 
-/// Volatile keys are sampled like others where at least one key in so many is one.
+/// Keys with a TTL are sampled directly if at least one key in this many has a TTL.
 const DENSE_ONE_IN: usize = 8;
 
-/// A key that may go. The higher its score, the sooner.
+/// An eviction candidate. The highest score is evicted first.
 struct Candidate {
     score: u64,
     shard: u16,
@@ -31,26 +29,26 @@ struct Candidate {
     key: Vec<u8>,
 }
 
-/// A database with keys that may go.
+/// A database of one shard that has evictable keys.
 struct Place {
     shard: u16,
     db: u16,
-    /// Those in all places before, and in this one.
+    /// Cumulative count of evictable keys, including this database.
     keys_up_to: usize,
 }
 
-/// Chooses keys. One a core; keeps what it has seen from one choice to the next.
+/// Per-core eviction state, kept between evictions.
 #[derive(Default)]
 pub struct Evictor {
     /// Ascending by score, at most `EVICTION_POOL_LEN`.
     pool: Vec<Candidate>,
     places: Vec<Place>,
-    /// Choices left until the places are counted again.
+    /// Evictions left until `places` is refreshed.
     fresh_for: usize,
     policy: Option<Policy>,
 }
 
-/// One moment of an eviction.
+/// The settings and clock for one eviction.
 #[derive(Clone, Copy)]
 struct Moment<'a> {
     eviction: &'a Eviction,
@@ -58,14 +56,14 @@ struct Moment<'a> {
 }
 
 impl Evictor {
-    /// Forgets what it has seen: the shards, their keys or the policy have changed.
+    /// Clears cached state after the shards, their keys or the policy have changed.
     pub fn reset(&mut self) {
         self.pool.clear();
         self.fresh_for = 0;
     }
 
-    /// Deletes one key of the shards held here for which `owns` holds. Returns its shard; `None`
-    /// where none was found, which for keys with an expiry may only mean: not yet.
+    /// Evicts one key from a held shard that satisfies `owns`, and returns that shard. `None` if no
+    /// key was found; under a volatile policy a retry may still succeed.
     pub fn evict_one(
         &mut self,
         shards: &mut Shards,
@@ -86,7 +84,7 @@ impl Evictor {
         for _ in 0..EVICTION_TRIES {
             let (shard, db) = self.choose_place(dice)?;
             let Some(held) = shards.get_mut(usize::from(shard)) else {
-                // It left since the places were counted.
+                // The shard has left this core since `places` was refreshed.
                 self.fresh_for = 0;
                 return None;
             };
@@ -102,7 +100,7 @@ impl Evictor {
                 return Some(shard);
             }
         }
-        // The places may hold nothing any more.
+        // The cached key counts may be stale.
         self.fresh_for = 0;
         None
     }
@@ -122,7 +120,7 @@ impl Evictor {
         }
     }
 
-    /// A database, as likely as it has keys.
+    /// Picks a random database, weighted by its evictable keys.
     fn choose_place(&self, dice: &mut Rng) -> Option<(u16, u16)> {
         let keys = self.places.last()?.keys_up_to;
         let wanted = dice.below(keys as u64) as usize;
@@ -130,7 +128,7 @@ impl Evictor {
         self.places.get(place).map(|place| (place.shard, place.db))
     }
 
-    /// Looks at some keys of a database and keeps the best of them.
+    /// Samples keys of a database into the pool.
     fn sample(&mut self, shard: &mut Shard, db: u16, moment: Moment<'_>, dice: &mut Rng) {
         let wanted = moment.eviction.samples;
         let volatile = moment.eviction.policy.is_volatile();
@@ -144,7 +142,7 @@ impl Evictor {
         });
     }
 
-    /// Takes the best candidate that is still what it was, and deletes it.
+    /// Evicts the best candidate that is still valid.
     fn evict_best(&mut self, shards: &mut Shards, moment: Moment<'_>) -> Option<u16> {
         while let Some(best) = self.pool.pop() {
             let Some(held) = shards.get_mut(usize::from(best.shard)) else { continue };
@@ -185,7 +183,7 @@ impl Shard {
         }
     }
 
-    /// Keys that a policy may take.
+    /// The number of keys that `policy` may evict.
     pub fn evictable(&self, policy: Policy) -> usize {
         self.databases.iter().map(|database| evictable(database, policy)).sum()
     }
@@ -222,8 +220,8 @@ fn offer(
     pool.insert(at, Candidate { score, shard, db, hash: hash(), key });
 }
 
-/// Visits keys of a random place until `visit` says enough or the bound is reached. `visit` is
-/// given how to get a key's hash, and the key.
+/// Visits a bounded number of keys from a random position, until `visit` stops. `visit` receives a
+/// function that computes the key's hash, and the entry.
 fn visit_some(
     database: &mut Database,
     volatile: bool,
@@ -261,17 +259,17 @@ fn random_key(shard: &mut Shard, db: u16, volatile: bool, dice: &mut Rng) -> Opt
 }
 
 impl Database {
-    /// A segment in which keys have an expiry, by a hash that belongs to it: the next one from
-    /// where the search was last, among a bounded number.
+    /// Returns a hash in the next segment that has keys with a TTL. Resumes from the last search,
+    /// and examines a bounded number of segments.
     fn next_volatile_segment(&mut self, dice: &mut Rng) -> Option<u64> {
         if self.eviction_cursor == 0 {
-            // Not always from the start: the first segments are no better than the others.
+            // Start at random, to avoid a bias towards the first segments.
             self.eviction_cursor = dice.next_u64() >> (64 - crate::table::CURSOR_BITS);
         }
         let (found, next) =
             self.table.find_due(NO_DEADLINE - 1, self.eviction_cursor, SAMPLED_SEGMENTS_MAX);
         let hash = found.as_ref().map(|view| view.hash());
-        // A deadline that no key has any more would be found in vain for ever.
+        // Clear a stale deadline, or every search would find this segment again.
         let stale = found.is_some_and(|view| view.iter().all(|e| e.expires_at_ms().is_none()));
         self.eviction_cursor = next;
         if let Some(hash) = hash.filter(|_| stale) {

@@ -36,8 +36,8 @@ impl Collection for ExpiringHash {
 }
 
 impl Space<'_> {
-    /// Deletes those of some fields whose time is over, in a hash with deadlines. Returns whether
-    /// the key is left. It is a change of its own, because the key goes with its last field.
+    /// Deletes the expired fields among `fields`, and returns whether the key still exists. This is
+    /// a separate update, because deleting the last field deletes the key.
     #[cold]
     pub fn delete_due_fields<'f>(
         &mut self,
@@ -59,7 +59,7 @@ impl Space<'_> {
         Ok(is_left == Some(true))
     }
 
-    /// Changes a hash with deadlines. Its caller has looked the key up, so this is no access.
+    /// Updates a hash with field TTLs. Counts no access, since the caller has looked the key up.
     #[cold]
     pub fn update_expiring<R>(
         &mut self,
@@ -69,8 +69,8 @@ impl Space<'_> {
         self.update(key, Missing::Skip, change)
     }
 
-    /// Sets the deadline of fields in a hash of either type. Returns whether all of them exist.
-    /// The caller has checked the version.
+    /// Sets the deadline of fields in a hash of either type. Returns whether all of them exist. The
+    /// caller has checked the cluster version.
     pub fn expire_fields(&mut self, key: &[u8], fields: &[&[u8]], at_ms: i64) -> bool {
         self.convert_hash(key);
         let set =

@@ -1,6 +1,5 @@
-//! Garbage that was taken out of a shard's tables and is too large to be freed at once: large
-//! values, whole databases and parts from an undo log, freed in slices between turns. Lives in the
-//! shard. Its bytes count as used until they are freed.
+//! Lazy freeing. Large values, flushed databases and undo data are freed in slices between turns of
+//! the event loop. They count as used memory until then.
 
 use super::entry::{Entry, Value, ValueRef};
 use super::shard::Database;
@@ -17,17 +16,16 @@ pub struct Garbage {
 enum Discarded {
     Value(Value),
     Database(Box<Database>),
-    /// Only their list is counted.
+    /// Only the `Vec` itself is counted.
     Parts(Vec<Part>),
 }
 
 impl Garbage {
-    /// What waits to be freed takes, with the list of it.
+    /// Memory waiting to be freed, including the queue.
     pub fn bytes(&self) -> usize {
         self.bytes + alloc_size(self.waiting.capacity() * size_of::<Discarded>())
     }
 
-    /// Values and databases that wait.
     pub fn len(&self) -> usize {
         self.waiting.len()
     }
@@ -43,7 +41,7 @@ impl Garbage {
         }
     }
 
-    /// The same for an entry of an undo log. A stream there is a snapshot, which owns little.
+    /// As `add_entry`, for an undo log. A saved stream is a snapshot, which owns little.
     pub(super) fn add_saved_entry(&mut self, entry: Entry) {
         if !matches!(entry.value(), ValueRef::Stream(_)) {
             self.add_entry(entry);
@@ -62,7 +60,7 @@ impl Garbage {
         self.waiting.push(Discarded::Database(Box::new(database)));
     }
 
-    /// As [`Garbage::add_value`] for what a job has saved of a collection.
+    /// As [`Garbage::add_value`] for collection parts from an undo log.
     pub(super) fn add_parts(&mut self, parts: Vec<Part>) {
         if parts.len() > FREED_AT_ONCE_MAX {
             self.bytes += list_bytes(parts.capacity());
@@ -126,7 +124,7 @@ fn list_bytes(parts: usize) -> usize {
     alloc_size(parts * size_of::<Part>())
 }
 
-/// Allocations that freeing a value takes, about.
+/// The approximate number of allocations to free.
 fn elements(value: ValueRef<'_>) -> usize {
     match value {
         ValueRef::Integer(_) | ValueRef::Embedded(_) | ValueRef::Raw(_) => 0,
@@ -139,7 +137,7 @@ fn elements(value: ValueRef<'_>) -> usize {
     }
 }
 
-/// What is left of a value that is being drained.
+/// The elements left in a partly freed value.
 fn undrained(value: &Value) -> usize {
     match value {
         Value::ZSet(zset) => zset.undrained(),

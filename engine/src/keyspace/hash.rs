@@ -30,8 +30,8 @@ impl Collection for Hash {
 }
 
 impl Update<'_, Hash> {
-    /// Takes the form that Redis gives a hash of which a command is about to set `count` fields,
-    /// new or not. It holds what it held: no effect is left.
+    /// Converts to the encoding that Redis would choose before setting `count` fields. The contents
+    /// do not change, so nothing is logged.
     pub fn expect(&mut self, count: usize) {
         self.value.expect(count, self.limits, self.hasher);
     }
@@ -44,7 +44,7 @@ impl Update<'_, Hash> {
         created
     }
 
-    /// The same: no field of a plain hash has a deadline.
+    /// Same as `set`: a plain hash has no field TTLs.
     pub fn set_keeping_deadline(&mut self, field: &[u8], value: &[u8]) -> bool {
         self.set(field, value)
     }

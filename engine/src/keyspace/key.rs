@@ -1,4 +1,4 @@
-//! Mutators of keys whatever their value: deletion, expiry, renaming, whole databases.
+//! Mutators for keys of any type: deletion, expiry, renaming, whole databases.
 
 use super::access::AccessClock;
 use super::entry::{Entry, Value, ValueRef};
@@ -18,7 +18,7 @@ impl Space<'_> {
         shard.delete(db, hash, key)
     }
 
-    /// Sets the time of a key that exists. A time that is over deletes it. False if it is absent.
+    /// Sets a key's expiry time. A past time deletes the key. False if the key is missing.
     pub fn expire(&mut self, key: &[u8], at_ms: i64) -> bool {
         let (db, now_ms, clock) = (self.db(), self.now_ms(), self.access_clock());
         let (shard, hash) = self.shard_of(key);
@@ -35,7 +35,7 @@ impl Space<'_> {
         true
     }
 
-    /// Takes a key's time away. False if it is absent or had none.
+    /// Removes a key's TTL. False if the key is missing or had none.
     pub fn persist(&mut self, key: &[u8]) -> bool {
         let (db, clock) = (self.db(), self.access_clock());
         let (shard, hash) = self.shard_of(key);
@@ -51,15 +51,15 @@ impl Space<'_> {
         true
     }
 
-    /// Refuses effects on a key that name so many bytes, if no word brought them and the entry of
-    /// its shard has no room: asked before anything changes. See `limits.rs`.
+    /// Fails if the shard's log entry has no room for `bytes` of data that does not come from the
+    /// command's arguments. Call before changing anything. See `limits.rs`.
     pub fn check_room(&mut self, key: &[u8], bytes: usize) -> CommandResult {
         let entry = self.settings.entry;
         let (shard, _) = self.shards.of_key(key);
         entry.check_copied(shard.effects.len(), key.len() + bytes + 2 * EFFECT_BYTES)
     }
 
-    /// Refuses a type under this key that older programs of the cluster cannot read.
+    /// Fails if the cluster version does not yet allow streams and hash field TTLs.
     pub fn check_version(&mut self, key: &[u8]) -> CommandResult {
         if self.shards.of_key(key).0.awaits_version { Err(VERSION_NOT_RAISED) } else { Ok(()) }
     }
@@ -73,7 +73,7 @@ impl Space<'_> {
         self.check_room(key, image::bytes_max(value, small_bytes))
     }
 
-    /// As [`Space::check_room`] for the value of another key, which goes to `key` of a database.
+    /// As [`Space::check_room`], for copying the value of `from` to `key`.
     pub fn check_room_for_that_of(&mut self, from: &[u8], key: &[u8]) -> CommandResult {
         let (db, small_bytes) = (self.db(), self.settings.entry.copied_bytes_max / 2);
         let (shard, hash) = self.shard_of(from);
@@ -85,7 +85,7 @@ impl Space<'_> {
         self.check_room(key, bytes)
     }
 
-    /// What a command has made of several keys: under a key, or that deleted where it is `None`.
+    /// Stores a computed result under `key`, or deletes the key for `None`.
     pub fn store(&mut self, key: &[u8], value: Option<Value>) -> CommandResult {
         match value {
             None => {
@@ -99,8 +99,8 @@ impl Space<'_> {
         Ok(())
     }
 
-    /// Puts a whole value under a key, whatever was there: RESTORE, the `…STORE` commands, a key
-    /// that comes from another shard or database. A time that is over leaves the key absent.
+    /// Overwrites a key with a whole value: for RESTORE, the `…STORE` commands, and moves between
+    /// shards or databases. A past expiry time deletes the key instead.
     pub fn put(&mut self, key: &[u8], value: Value, expires_at_ms: Option<i64>) {
         let (db, now_ms, clock) = (self.db(), self.now_ms(), self.access_clock());
         let (shard, hash) = self.shard_of(key);
@@ -128,7 +128,7 @@ impl Space<'_> {
         shard.waiters.signal(db, key);
     }
 
-    /// Moves a key under another name, over what is there. False if the key is absent.
+    /// Renames a key, overwriting the target. False if the key is missing.
     pub fn rename(&mut self, from: &[u8], to: &[u8]) -> Result<bool, CommandError> {
         let (db, clock) = (self.db(), self.access_clock());
         if self.shards.shard_of(from) != self.shards.shard_of(to) {
@@ -174,7 +174,7 @@ impl Space<'_> {
         true
     }
 
-    /// Moves a key that exists into another database, which lacks it, with its expiry.
+    /// Moves an existing key and its TTL to a database that does not have that key.
     pub fn move_to_database(&mut self, key: &[u8], to: u16) {
         let db = self.db();
         let (shard, hash) = self.shard_of(key);
@@ -188,7 +188,7 @@ impl Space<'_> {
         self.in_database(to).put(key, value, at_ms);
     }
 
-    /// The value of an entry that goes elsewhere as a whole.
+    /// Extracts a value for a move, after a running checkpoint has finished writing it.
     fn leave(&mut self, key: &[u8], entry: Entry) -> Value {
         let (db, limits) = (self.db(), &self.settings.encoding);
         let mut value = entry.into_value();
@@ -233,8 +233,8 @@ pub(crate) fn flush(shard: &mut Shard, db: u16) {
     shard.everything_changed();
 }
 
-/// Removes the keys whose time is over of those that a swap puts under watched names: for their
-/// watchers no key comes.
+/// Deletes expired keys that the swap would bring under watched names, so that they do not trigger
+/// WATCH.
 fn expire_watched(shard: &mut Shard, (a, b): (u16, u16), now_ms: i64) {
     if shard.watched.is_empty() || a == b {
         return;

@@ -41,7 +41,7 @@ impl Update<'_, List> {
         self.emit(Kind::ListPushBack, |a| a.bytes(element));
     }
 
-    /// Takes `count` elements off the front. Returns whether there were as many.
+    /// Removes `count` elements from the front. False if `count` is 0 or too large.
     pub fn drop_front(&mut self, count: usize) -> bool {
         if count == 0 || count > self.value.len() {
             return false;
@@ -52,7 +52,7 @@ impl Update<'_, List> {
         true
     }
 
-    /// Takes `count` elements off the back. Returns whether there were as many.
+    /// Removes `count` elements from the back. False if `count` is 0 or too large.
     pub fn drop_back(&mut self, count: usize) -> bool {
         let len = self.value.len();
         if count == 0 || count > len {
@@ -76,7 +76,7 @@ impl Update<'_, List> {
         there
     }
 
-    /// Puts an element in, so that it stands at `index`, at most the list's length.
+    /// Inserts an element at `index`. False if `index` exceeds the length.
     pub fn insert(&mut self, index: usize, element: &[u8]) -> bool {
         let fits = index <= self.value.len();
         if fits {

@@ -1,16 +1,15 @@
-//! The data and the only ways to change it.
+//! The keyspace. Data changes only through mutators, which also log each change as an effect.
 //!
 //! - [`shards`]: the shards held here; [`shard`]: one of them.
-//! - [`space`]: what a command sees, and every read.
+//! - [`space`]: a command's view, and every read.
 //! - Mutators: [`key`], [`string`], [`hash`], [`set`], [`list`], [`zset`], [`stream`],
 //!   [`expiring_hash`]; [`update`] is how a collection is looked up and changed.
 //! - [`entry`]: a key and its value in one allocation.
-//! - [`garbage`]: what is freed in slices; [`eviction`]: what goes when memory runs out, by what
-//!   [`access`] has noted.
-//! - `undo_log`, `undo`: the way back from the changes of a script.
+//! - [`garbage`]: lazy freeing; [`eviction`]: `maxmemory`, using the LRU/LFU data of [`access`].
+//! - `undo_log`, `undo`: rollback of scripts.
 //! - [`timers`]: expiry inside values.
-//! - [`digest`], [`rebuild`]: data compared, and made anew from images.
-//! - [`touched`], [`watched`], [`waiters`], [`notices`]: who has to know of a change.
+//! - [`digest`], [`rebuild`]: DEBUG DIGEST and DEBUG RELOAD.
+//! - [`touched`], [`watched`], [`waiters`], [`notices`]: tracking and notification of changes.
 
 pub mod access;
 pub mod digest;

@@ -1,7 +1,7 @@
-//! The notices of a shard: changes and reads that clients may have to hear of, in their order.
+//! Notices: a shard's ordered changes and reads, for keyspace notifications and client tracking.
 //!
-//! They are plain data beside the open effects, and travel with the shard. Its home takes them at
-//! the end of a turn. Until then nothing has followed from them, so they can be cut back.
+//! They move between cores with the shard. The owning (home) core consumes them at the end of a
+//! turn. Until then they have no consequences, so they can be rolled back.
 
 use crate::classes::Classes;
 use crate::limits::EFFECT_BUFFER_KEPT_BYTES_MAX;
@@ -14,10 +14,9 @@ pub struct Client {
     pub generation: u32,
 }
 
-/// A fact about one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Notice {
-    /// By a command, of this client if it is known.
+    /// Changed by a command, with the client if known.
     Changed(Option<Client>),
     /// Changed by expiry or eviction.
     Lapsed,
@@ -25,7 +24,7 @@ pub enum Notice {
     Read(Client),
     /// A keyspace notification.
     Event(Classes, &'static str),
-    /// Any key may have changed. This one is noted even while notices are off.
+    /// Any key may have changed. Recorded even while notices are off.
     Flushed,
 }
 
@@ -39,7 +38,7 @@ struct Item {
 
 #[derive(Debug, Default)]
 pub struct Notices {
-    /// Mutators note their changes. Any core may switch this on; only the home switches it off.
+    /// Whether mutators record changes. Any core may set this; only the home core clears it.
     pub is_on: bool,
     items: Vec<Item>,
     keys: Vec<u8>,
@@ -58,7 +57,6 @@ impl Notices {
         self.keys.len() + self.items.len() * size_of::<Item>()
     }
 
-    /// Takes back what was noted since it had this length.
     pub fn truncate(&mut self, len: usize) {
         if let Some(first) = self.items.get(len) {
             self.keys.truncate(first.start);
@@ -66,7 +64,7 @@ impl Notices {
         }
     }
 
-    /// Forgets everything, and gives large buffers back.
+    /// Removes all notices and frees large buffers.
     pub fn clear(&mut self) {
         self.truncate(0);
         let bytes = self.keys.capacity() + self.items.capacity() * size_of::<Item>();
@@ -89,7 +87,7 @@ impl Notices {
         self.keys.extend_from_slice(key);
     }
 
-    /// Names the client of the changes from a position on.
+    /// Attributes the changes from position `first` on to `client`.
     pub(crate) fn attribute(&mut self, first: usize, client: Client) {
         for item in &mut self.items[first..] {
             if let Notice::Changed(by) = &mut item.notice {
@@ -98,7 +96,7 @@ impl Notices {
         }
     }
 
-    /// The change that was just noted is no command's, and has this event.
+    /// Marks the last change as an expiry or eviction, and adds its keyspace event.
     pub(crate) fn lapse(&mut self, class: Classes, name: &'static str, db: u16, key: &[u8]) {
         if let Some(last) = self.items.last_mut().filter(|_| self.is_on) {
             last.notice = Notice::Lapsed;
@@ -106,7 +104,7 @@ impl Notices {
         }
     }
 
-    /// The same for expired fields, which may have been the last of their hash.
+    /// As `lapse`, for expired fields. `is_gone` means that the key was deleted too.
     pub(crate) fn lapse_fields(&mut self, db: u16, key: &[u8], is_gone: bool) {
         self.lapse(Classes::HASH, "hexpired", db, key);
         if self.is_on && is_gone {

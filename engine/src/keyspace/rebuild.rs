@@ -1,4 +1,4 @@
-//! A database of a shard made anew from the images of its values: what DEBUG RELOAD does.
+//! DEBUG RELOAD: rebuilds a database by serializing and reloading its values.
 
 use super::entry::{Entry, Value};
 use super::shard::Shard;
@@ -7,7 +7,7 @@ use crate::image;
 use crate::value::limits::EncodingLimits;
 
 impl Shard {
-    /// Deletes every key of a database whose time is over.
+    /// Deletes all expired keys of a database.
     pub(crate) fn delete_due(&mut self, db: u16, now_ms: i64) {
         let due: Vec<Box<[u8]>> = self
             .table(db)
@@ -21,8 +21,7 @@ impl Shard {
         }
     }
 
-    /// Replaces every value by what its image says. Keys, times and accesses stay; no effect, as
-    /// nothing changes.
+    /// Serializes and reloads every value. Keeps TTLs and access data, and logs nothing.
     pub(crate) fn rebuild(&mut self, db: u16, limits: &EncodingLimits) -> Result<(), DecodeError> {
         if self.database(db).is_empty() {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Work on a restored shard that no server has yet: a walk over its keys, and new expiry times.
+//! Offline operations on a restored shard: iterating over keys and adjusting TTLs.
 
 use super::{Entry, Shard, Shards, Space, ValueRef};
 use crate::settings::Settings;
@@ -13,8 +13,8 @@ impl Shard {
             .flat_map(|(database, db)| database.table.iter().map(move |entry| (db, entry)))
     }
 
-    /// Moves the expiry times of keys and fields by so much, or with `None` removes them.
-    /// What had expired at `now_ms` stays expired.
+    /// Moves the expiry times of keys and fields by `shift_ms`, or with `None` removes them. Data
+    /// already expired at `now_ms` stays expired.
     pub fn retime(
         mut self: Box<Shard>,
         shard_count: usize,

@@ -28,8 +28,8 @@ impl Collection for Set {
 }
 
 impl Update<'_, Set> {
-    /// Takes the form that Redis gives a set to which a command is about to add `count` members,
-    /// `first` among them, new or not. It holds what it held: no effect is left.
+    /// Converts to the encoding that Redis would choose before adding `count` members, starting
+    /// with `first`. The contents do not change, so nothing is logged.
     pub fn expect(&mut self, first: &[u8], count: usize) {
         if self.value.is_empty() {
             *self.value = Set::for_len(first, count, self.limits, self.hasher);
@@ -38,7 +38,7 @@ impl Update<'_, Set> {
         }
     }
 
-    /// Takes the smallest form that does for the members, if it is a large one now.
+    /// Converts a hash table to the most compact encoding that fits.
     pub fn repack(&mut self) {
         self.value.repack(self.limits, self.hasher);
     }

@@ -1,5 +1,6 @@
-//! One shard: all databases' keys of a range of slots, and what hangs on them. Owned by exactly
-//! one core at a time, as a `Box<Shard>`: the type system is the lock.
+//! A shard: the keys of a slot range in all databases. One core at a time owns its `Box`, so it
+//! needs no lock. Changes are logged as *effects* in the shard's *open* log entry. An entry is
+//! *released* once no crash or failover can undo it; replies wait for that.
 
 use std::cell::Cell;
 
@@ -23,18 +24,18 @@ use crate::table::Table;
 use crate::value::ZSet;
 use crate::value::limits::EncodingLimits;
 
-/// The keys of one database that lie in one shard.
+/// One shard's part of a database.
 pub struct Database {
     pub(crate) table: Table<Entry>,
     /// Keys with an expiry.
     pub(crate) volatile: usize,
-    /// What the entries take with all they own.
+    /// Memory used by the entries and their values.
     pub(crate) entry_bytes: usize,
-    /// Where the search for expired keys goes on.
+    /// The table cursor for active expiry.
     expiry_cursor: u64,
-    /// Its number when the checkpoint under way began, if it was there.
+    /// The database's number when the current checkpoint began, if it existed then.
     pub(crate) origin: Option<u16>,
-    /// The same for keys with an expiry that may be evicted.
+    /// The table cursor for evicting keys with a TTL.
     pub(super) eviction_cursor: u64,
     /// Keys whose values have parts that expire, by time.
     pub(super) timers: Option<ZSet>,
@@ -65,20 +66,18 @@ impl Database {
         self.volatile
     }
 
-    /// What the table takes, without what its entries point to; 0 if it has none.
+    /// Memory used by the table, excluding the entries. 0 if empty.
     pub fn table_bytes(&self) -> usize {
         if self.is_empty() { 0 } else { self.table.memory_bytes() }
     }
 
-    /// What the entries and the table take.
     pub fn memory_bytes(&self) -> usize {
         self.entry_bytes
             + self.table.memory_bytes()
             + self.timers.as_ref().map_or(0, ZSet::memory_bytes)
     }
 
-    /// Takes out some `max` entries of a database that nobody will use again and gives each to
-    /// `free`; true when none is left.
+    /// Passes about `max` entries of a discarded database to `free`. Returns true once it is empty.
     pub(super) fn drain_slice(&mut self, max: usize, mut free: impl FnMut(Entry)) -> bool {
         let Database { table, entry_bytes, timers, .. } = self;
         table.drain_slice(max, |entry| {
@@ -98,7 +97,7 @@ pub struct ShardStats {
     pub misses: u64,
     pub expired: u64,
     pub evicted: u64,
-    /// Changes since the start, and those of them that the newest checkpoint has.
+    /// Changes since startup, and how many of them the newest checkpoint covers.
     pub changes: u64,
     pub changes_saved: u64,
 }
@@ -112,26 +111,25 @@ pub struct Shard {
     pub waiters: Waiters,
     pub watched: Watched,
     pub stats: ShardStats,
-    /// Set by the server while the version of its cluster is below 3. Older programs may then have
-    /// to read this shard, so the types that they lack are refused.
+    /// Set while the cluster version is below 3. Types that older servers cannot read are refused.
     pub awaits_version: bool,
-    /// Thrown for what entries remember of their uses under an LFU policy.
+    /// Randomness for LFU counters.
     pub(super) dice: Rng,
     touched: Touched,
-    /// Index that the entry now being collected will have.
+    /// The index of the open log entry.
     open_index: u64,
-    /// The open entry at which nothing had a time to live: each turn asks for that.
+    /// The open index at which nothing had a TTL. Cached, since every turn checks.
     without_volatile_at: Cell<Option<u64>>,
-    /// Highest index whose replies may leave.
+    /// The highest index whose replies may be sent.
     released: u64,
     /// Highest unreleased index whose data was read since [`Shard::begin_observing`].
     observed: u64,
     /// Size of the effects at [`Shard::begin_observing`].
     effects_before: usize,
-    /// The checkpoint under way.
+    /// The checkpoint in progress.
     pub(crate) walker: Option<Box<Walker>>,
     pub(crate) export: Option<Box<Export>>,
-    /// What the entries and tables of all databases take.
+    /// Memory used by the entries and tables of all databases.
     data_bytes: usize,
     /// Databases that have timers.
     timed_databases: usize,
@@ -177,15 +175,14 @@ impl Shard {
         &self.databases[usize::from(db)]
     }
 
-    /// What the shard takes: keys, values, tables, garbage not yet freed, and what stands beside
-    /// them; all but the effects, which are the log's.
+    /// Total memory, including unfreed garbage and bookkeeping. Effects count towards the log.
     pub fn memory_bytes(&self) -> usize {
         let beside = self.waiters.memory_bytes() + self.watched.memory_bytes();
         let fixed = size_of::<Shard>() + DATABASE_COUNT * size_of::<Database>();
         self.data_bytes + self.garbage_bytes() + beside + fixed + Touched::MEMORY_BYTES
     }
 
-    /// What entries and tables take.
+    /// Memory used by entries and tables.
     pub fn data_bytes(&self) -> usize {
         self.data_bytes
     }
@@ -195,13 +192,12 @@ impl Shard {
         self.garbage.len()
     }
 
-    /// What waits to be freed takes, and what is deleted and still to be written by the checkpoint
-    /// under way.
+    /// Memory waiting to be freed, plus deleted data that the current checkpoint still needs.
     pub fn garbage_bytes(&self) -> usize {
         self.garbage.bytes() + self.walker.as_ref().map_or(0, |walker| walker.kept_bytes())
     }
 
-    // The commit gate's side.
+    // Methods for the commit gate, which holds replies until their entries are released.
 
     /// Continues after a log that ends with this index; everything in it is released.
     pub fn resume_after(&mut self, index: u64) {
@@ -209,8 +205,7 @@ impl Shard {
         self.released = index;
     }
 
-    /// The entry to be collected will have this index: others came before it. Nothing is collected
-    /// yet.
+    /// Sets the open entry's index, after others were added to the log. The entry must be empty.
     pub fn continue_at(&mut self, open_index: u64) {
         assert!(self.effects.is_empty() && open_index > self.released, "an index is used once");
         self.open_index = open_index;
@@ -224,7 +219,7 @@ impl Shard {
         self.released
     }
 
-    /// Ends the entry being collected: its payload was handed to the log. Returns its index.
+    /// Closes the open entry once its payload was handed to the log. Returns its index.
     pub fn close_entry(&mut self) -> u64 {
         let index = self.open_index;
         self.effects.clear();
@@ -232,11 +227,11 @@ impl Shard {
         index
     }
 
-    /// Takes back the effects behind this length.
+    /// Truncates the open entry's effects to `len` bytes.
     pub(super) fn cut_effects(&mut self, len: usize) {
         self.effects.truncate(len);
         if len == 0 {
-            // A read would wait for an entry that never comes.
+            // Otherwise reads would wait for an entry that is never written.
             self.touched.limit_to(self.open_index - 1);
         }
     }
@@ -246,7 +241,7 @@ impl Shard {
         self.released = self.released.max(index);
     }
 
-    /// Forgets what was read and changed before: a command begins.
+    /// Resets read and write tracking at the start of a command.
     pub fn begin_observing(&mut self) {
         self.observed = 0;
         self.effects_before = self.effects.len();
@@ -257,12 +252,12 @@ impl Shard {
         self.effects.len() > self.effects_before
     }
 
-    /// The entry that must be released before what was read may be shown; 0 for none.
+    /// The entry that must be released before the data read may be returned. 0 for none.
     pub fn observed(&self) -> u64 {
         self.observed
     }
 
-    /// Something unreleased may have been seen that no single key stands for: DBSIZE, KEYS.
+    /// Makes the reply depend on all unreleased entries, as for DBSIZE and KEYS.
     pub(crate) fn observe_all(&mut self) {
         let last = if self.effects.is_empty() { self.open_index - 1 } else { self.open_index };
         if last > self.released {
@@ -280,7 +275,7 @@ impl Shard {
         }
     }
 
-    /// The value of a key, if its time is not over.
+    /// The value of a key, unless it has expired.
     pub fn live_value(&self, db: u16, hash: u64, key: &[u8], now_ms: i64) -> Option<ValueRef<'_>> {
         let entry = self.databases[usize::from(db)].table.get(hash, key)?;
         let alive = entry.expires_at_ms().is_none_or(|at_ms| now_ms <= at_ms);
@@ -299,7 +294,7 @@ impl Shard {
         found
     }
 
-    // The mutators' side.
+    // Methods for the mutators.
 
     /// Every change of a key passes here, after its effect was appended.
     pub(crate) fn key_changed(&mut self, db: u16, hash: u64, key: &[u8]) {
@@ -307,7 +302,7 @@ impl Shard {
         self.watched.changed(db, key);
     }
 
-    /// A change that fails no transaction.
+    /// Records a change without triggering WATCH.
     #[inline]
     pub(crate) fn key_changed_unwatched(&mut self, db: u16, hash: u64, key: &[u8]) {
         self.stats.changes += 1;
@@ -333,8 +328,8 @@ impl Shard {
         &mut self.databases[usize::from(db)].table
     }
 
-    /// Must be called before an entry's value or time is changed in place, for the checkpoint under
-    /// way to see it as it was. Insertion and removal do it themselves.
+    /// Call before changing a value or TTL in place, so that a running checkpoint sees the old
+    /// state. Insertion and removal already call it.
     #[inline]
     pub(crate) fn before_change(&mut self, db: u16, hash: u64, key: &[u8]) {
         if let Some(walker) = &mut self.walker {
@@ -342,7 +337,7 @@ impl Shard {
         }
     }
 
-    /// Puts in a key that is absent.
+    /// Inserts a key, which must not exist.
     pub(crate) fn insert_entry(&mut self, db: u16, hash: u64, entry: Entry) {
         self.save_whole(db, hash, entry.key());
         self.before_change(db, hash, entry.key());
@@ -359,7 +354,7 @@ impl Shard {
         }
     }
 
-    /// An entry of a database takes so much more than it did.
+    /// Accounts for a change in an entry's memory use.
     #[inline]
     pub(crate) fn entry_grew(&mut self, db: u16, grown: isize) {
         if grown != 0 {
@@ -390,7 +385,7 @@ impl Shard {
         Some(entry)
     }
 
-    /// A key has lost a value that may have a timer, or blocked readers that now get an error.
+    /// Stops a removed value's timer, and wakes blocked readers that must now get an error.
     #[cold]
     fn on_removed(&mut self, db: u16, key: &[u8]) {
         self.waiters.signal(db, key);
@@ -407,8 +402,8 @@ impl Shard {
         self.data_bytes = self.data_bytes + database.memory_bytes() - before;
     }
 
-    /// Deletes a key whose time is over, if it is, and logs the deletion. Only leaders do this;
-    /// what is applied from a log deletes by effects alone.
+    /// Deletes the key if it has expired, and logs that. Only leaders expire keys; replay applies
+    /// the logged deletion.
     #[inline]
     pub(crate) fn expire_if_due(&mut self, db: u16, hash: u64, key: &[u8], now_ms: i64) -> bool {
         let Database { table, volatile, .. } = &self.databases[usize::from(db)];
@@ -456,8 +451,8 @@ impl Shard {
         taken
     }
 
-    /// Deletes keys and parts of values whose time is over. Returns how many of them and of the
-    /// table's segments were looked at, at most `max`.
+    /// Deletes expired keys and parts of values. Returns the work done in keys, parts and table
+    /// segments, at most `max`.
     pub fn expire_slice(&mut self, db: u16, now_ms: i64, max: usize) -> usize {
         let work = self.expire_keys(db, now_ms, max);
         work + self.expire_parts(db, now_ms, max - work)
@@ -469,7 +464,7 @@ impl Shard {
             return 0;
         }
         let mut work = 0;
-        // Names may be long: an entry takes only so many bytes of them.
+        // Keys may be long, so also stop when the log entry is full.
         while work < max && self.effects.len() < ENTRY_CLOSED_BYTES {
             let database = &mut self.databases[place];
             let (found, next) =
@@ -500,7 +495,7 @@ impl Shard {
         work.min(max)
     }
 
-    /// Drops an entry that was taken out: now if that is quick, else in slices later.
+    /// Frees a removed entry, lazily if it is large.
     pub(crate) fn discard_entry(&mut self, db: u16, entry: Entry) {
         if self.walker.is_none() {
             return self.garbage.add_entry(entry);
@@ -509,7 +504,7 @@ impl Shard {
         self.discard(db, &key, entry.into_value());
     }
 
-    /// Drops the value that a key had: now if that is quick, else in slices later.
+    /// Frees a key's old value, lazily if it is large.
     pub(crate) fn discard(&mut self, db: u16, key: &[u8], value: Value) {
         match value {
             Value::Raw(text) if self.walker.is_none() => return drop(text),
@@ -531,7 +526,7 @@ impl Shard {
         kept.into_iter().for_each(|database| self.garbage.add_database(database));
     }
 
-    /// Frees in slices what a checkpoint has done with, which may have changed what there is.
+    /// Lazily frees data that a checkpoint no longer needs, and recounts memory.
     pub(crate) fn discard_left(&mut self, left: impl IntoIterator<Item = Left>) {
         for left in left {
             match left {
@@ -542,7 +537,7 @@ impl Shard {
         self.count_data();
     }
 
-    /// Adds up what all databases take.
+    /// Recomputes `data_bytes`.
     pub(crate) fn count_data(&mut self) {
         self.data_bytes = self.databases.iter().map(Database::memory_bytes).sum();
     }
@@ -553,7 +548,7 @@ impl Shard {
         self.garbage.free_slice(max)
     }
 
-    /// Gives up all data, to be freed in slices; the shard is not used again.
+    /// Queues all data for lazy freeing. The shard must not be used again.
     pub fn bury(&mut self, limits: &EncodingLimits) {
         self.finish_checkpoint(limits);
         self.effects.clear();
@@ -563,7 +558,7 @@ impl Shard {
         }
     }
 
-    /// Nobody waits for its keys or watches them any more, and its checkpoint is given up.
+    /// Drops all blocked clients, watches and notices, and aborts any checkpoint.
     pub fn leave_clients(&mut self, limits: &EncodingLimits) {
         self.finish_checkpoint(limits);
         self.waiters = Waiters::default();
@@ -571,7 +566,7 @@ impl Shard {
         self.notices.clear();
     }
 
-    /// Counts everything anew and compares: for tests.
+    /// Verifies the memory accounting, for tests.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn check_memory(&self) {
         for database in &self.databases {

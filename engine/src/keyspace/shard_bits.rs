@@ -1,4 +1,4 @@
-//! A set of shards by their numbers. A node may have thousands, of which a turn concerns few.
+//! A bit set of shard numbers. A node may have thousands of shards, but a turn touches few.
 
 const WORD_BITS: usize = u64::BITS as usize;
 
@@ -6,7 +6,7 @@ const WORD_BITS: usize = u64::BITS as usize;
 pub struct ShardBits(Vec<u64>);
 
 impl ShardBits {
-    /// Empty, with room for so many shards.
+    /// An empty set for `count` shards.
     pub fn new(count: usize) -> ShardBits {
         ShardBits(vec![0; count.div_ceil(WORD_BITS)])
     }
@@ -28,8 +28,8 @@ impl ShardBits {
         self.0[usize::from(shard) / WORD_BITS] >> (usize::from(shard) % WORD_BITS) & 1 == 1
     }
 
-    /// The lowest shard from `*cursor` on; the cursor goes behind it. Unlike [`ShardBits::iter`]
-    /// this lets the set change on the way.
+    /// Returns the lowest shard from `*cursor` on, and advances the cursor past it. Unlike
+    /// [`ShardBits::iter`], this allows changing the set while iterating.
     #[inline]
     pub fn next(&self, cursor: &mut usize) -> Option<u16> {
         let mut word = *cursor / WORD_BITS;

@@ -1,4 +1,4 @@
-//! The shards that a core holds at this moment: its own, or those of a gathering.
+//! The shards that a core currently holds: its own, or those borrowed for a cross-core command.
 
 use super::ShardBits;
 use super::entry::ValueRef;
@@ -10,32 +10,32 @@ use crate::shared::SharedBytes;
 use crate::slot::{shard_of_slot, slot_of};
 use crate::table::prefetch_lookups;
 
-/// Where a key belongs: the same on every core.
+/// A key's shard and hash, which are the same on every core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyPlace {
     pub shard: u16,
     pub hash: u64,
 }
 
-/// One place for each shard of the node; empty where another core holds it.
+/// One slot per shard of the node, empty if another core holds the shard.
 pub struct Shards {
     places: Vec<Option<Box<Shard>>>,
-    /// Those that are held, except for the empty ones of other nodes.
+    /// The held shards, except empty ones that belong to other nodes.
     in_use: ShardBits,
     hasher: Hasher64,
     known: Known,
-    /// Every shard that is held here notes its changes.
+    /// All held shards must record notices.
     wants_notices: bool,
-    /// A shard that is held here may have notices, or may note its changes.
+    /// Some held shard may have notices, or may be recording them.
     pub has_notices: bool,
-    /// The block of the words that are being run, if a key may keep it.
+    /// The current command's receive buffer, if a value may share it.
     pub received: Option<SharedBytes>,
     /// By shard: another node leads it, so commands on the whole keyspace leave it out. Empty
     /// while one node leads all.
     pub hidden: Vec<bool>,
 }
 
-/// A key whose place was computed before, known by where it lies.
+/// A cached [`KeyPlace`], identified by the key's address and length.
 #[derive(Clone, Copy)]
 struct Known {
     address: usize,
@@ -94,7 +94,7 @@ impl Shards {
         if self.known.is(key) { self.known.place } else { self.locate_anew(key) }
     }
 
-    /// For a key that is not the one of [`Shards::know`].
+    /// Locates a key, bypassing the cache of [`Shards::know`].
     pub fn locate_anew(&self, key: &[u8]) -> KeyPlace {
         let shard = match self.places.len() {
             1 => 0,
@@ -103,8 +103,8 @@ impl Shards {
         KeyPlace { shard, hash: self.hasher.hash(key) }
     }
 
-    /// Says where a key of the next command belongs, so that it is not computed again. Until
-    /// `forget_known` the bytes of the key must stay as and where they are.
+    /// Caches the location of a key of the next command. The key's bytes must not move or change
+    /// until `forget_known`.
     #[inline]
     pub fn know(&mut self, key: &[u8], place: KeyPlace) {
         debug_assert_eq!(self.hasher.hash(key), place.hash);
@@ -140,7 +140,7 @@ impl Shards {
         held.filter(|shard| self.hidden.get(usize::from(shard.id())) != Some(&true))
     }
 
-    /// Switches the notices on in all shards that are here or come here. It switches none off.
+    /// Enables notices in held and arriving shards. `false` does not disable them in any shard.
     pub fn want_notices(&mut self, wanted: bool) {
         self.wants_notices = wanted;
         self.held_mut().for_each(|shard| shard.notices.is_on |= wanted);
@@ -165,7 +165,7 @@ impl Shards {
         self.places[shard].take()
     }
 
-    /// An unused shard is empty and stays so: housekeeping passes it over.
+    /// An unused shard stays empty, so housekeeping skips it.
     pub fn set_unused(&mut self, shard: u16, is_unused: bool) {
         self.in_use.set(shard, !is_unused && self.holds(shard.into()));
     }
@@ -201,9 +201,8 @@ impl Shards {
         self.places.iter_mut().flatten().map(|shard| &mut **shard)
     }
 
-    /// Asks the processor for what looking up keys will touch, so that their cache misses overlap
-    /// instead of following each other. Keys of shards that are not here, and more than
-    /// `PREFETCHED_KEYS_MAX`, are passed over.
+    /// Prefetches for key lookups, so that their cache misses overlap. Skips shards that are not
+    /// held, and keys beyond `PREFETCHED_KEYS_MAX`.
     pub fn prefetch(&self, db: u16, keys: impl Iterator<Item = KeyPlace>) {
         self.prefetch_each(keys.map(|place| (db, place)));
     }
@@ -212,7 +211,7 @@ impl Shards {
     pub fn prefetch_each(&self, keys: impl Iterator<Item = (u16, KeyPlace)>) {
         prefetch_lookups(keys.take(PREFETCHED_KEYS_MAX).filter_map(|(db, place)| {
             let table = &self.get(usize::from(place.shard))?.database(db).table;
-            // The shards are of about one size. Few keys are in the cache anyway.
+            // Estimate the total from this shard. A small keyspace is in the CPU cache anyway.
             (table.len() * self.count() >= PREFETCHED_TABLE_LEN_MIN).then_some((table, place.hash))
         }));
     }

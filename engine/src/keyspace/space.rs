@@ -1,5 +1,5 @@
 //! A command's view of the data: one database over the shards held here, at one moment. Reads are
-//! here; everything that changes data is in the mutators beside this file.
+//! here; the mutators are in the sibling modules.
 
 use std::ops::{Deref, Range};
 
@@ -21,12 +21,12 @@ pub struct Space<'a> {
     db: u16,
     now_ms: i64,
     access_clock: AccessClock,
-    /// CLIENT NO-TOUCH turns it off: reads leave no trace of when they were.
+    /// Whether reads update LRU/LFU data. Off with CLIENT NO-TOUCH.
     pub notes_access: bool,
-    /// While writes are paused: a key whose time is over is hidden and stays.
+    /// Set while writes are paused: expired keys are hidden but not deleted.
     pub keeps_expired: bool,
-    /// The shards of the client's endpoint, if that has only some. Commands on the whole keyspace
-    /// keep to them. Keys that a command names may lie elsewhere.
+    /// The shards of the client's endpoint, if it serves a subset. Restricts keyspace-wide
+    /// commands, but not explicitly named keys.
     pub scope: Option<Range<u16>>,
 }
 
@@ -37,7 +37,7 @@ pub enum StringRef<'a> {
     Bytes(&'a [u8]),
 }
 
-/// A string's bytes, those of an integer in a buffer of their own.
+/// A string's bytes. An integer is formatted into an inline buffer.
 pub enum StringBytes<'a> {
     Digits { text: [u8; 20], len: u8 },
     Bytes(&'a [u8]),
@@ -92,7 +92,6 @@ impl<'a> Space<'a> {
         self.now_ms
     }
 
-    /// The moment in the form in which entries note when they are used.
     pub fn access_clock(&self) -> AccessClock {
         self.access_clock
     }
@@ -117,7 +116,7 @@ impl<'a> Space<'a> {
         self.shards.shown_mut().filter(move |shard| scope.contains(&shard.id()))
     }
 
-    /// The shard of a key with the key's time checked: what is found there is alive.
+    /// Returns a key's shard and hash, after lazily expiring the key unless `keeps_expired`.
     #[inline(always)]
     pub(crate) fn shard_of(&mut self, key: &[u8]) -> (&mut Shard, u64) {
         self.shard_at(key, self.shards.locate(key))
@@ -133,13 +132,12 @@ impl<'a> Space<'a> {
         (shard, hash)
     }
 
-    /// Entries whose time is before this are there, but not for this command.
+    /// While writes are paused, keys that expired before this time are hidden.
     fn hidden_ms(&self) -> Option<i64> {
         self.keeps_expired.then_some(self.now_ms)
     }
 
-    /// The entry of a key, as commands that only inspect it see it (OBJECT, TTL, TYPE): no access
-    /// is noted, hits and misses are not counted.
+    /// Looks up a key without recording an access, hit or miss, as for OBJECT, TTL and TYPE.
     pub fn peek(&mut self, key: &[u8]) -> Option<&Entry> {
         let (db, hidden_ms) = (self.db, self.hidden_ms());
         let (shard, hash) = self.shard_of(key);
@@ -147,7 +145,7 @@ impl<'a> Space<'a> {
         shard.table(db).get(hash, key).filter(|entry| !is_hidden(entry, hidden_ms))
     }
 
-    /// The value of a key that the command has read already, beside those of other keys.
+    /// Borrows the value of a key already read. Several values can be borrowed at once.
     pub fn value_of(&self, key: &[u8]) -> Option<ValueRef<'_>> {
         let place = self.shards.locate(key);
         let entry =
@@ -162,8 +160,7 @@ impl<'a> Space<'a> {
         shard.table(self.db).get(hash, key)
     }
 
-    /// Asks the processor for what looking these keys up will touch, so that their cache misses
-    /// overlap instead of following each other.
+    /// Prefetches for key lookups, so that their cache misses overlap.
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         self.shards.prefetch(self.db, keys.map(|key| self.shards.locate(key)));
     }
@@ -224,14 +221,14 @@ impl<'a> Space<'a> {
         self.shards.held().map(|shard| (shard.stats.hits, shard.stats.misses)).collect()
     }
 
-    /// What was looked up since does not count.
+    /// Restores the hit and miss counters.
     pub fn set_lookups(&mut self, counted: &[(u64, u64)]) {
         for (shard, counted) in self.shards.held_mut().zip(counted) {
             (shard.stats.hits, shard.stats.misses) = *counted;
         }
     }
 
-    /// What was looked up between two readings of [`Space::lookups`] does not count.
+    /// Subtracts the hits and misses between two results of [`Space::lookups`].
     pub fn uncount_lookups(&mut self, from: &[(u64, u64)], to: &[(u64, u64)]) {
         for (shard, (from, to)) in self.shards.held_mut().zip(from.iter().zip(to)) {
             shard.stats.hits = shard.stats.hits.saturating_sub(to.0 - from.0);
@@ -291,7 +288,7 @@ fn is_hidden(entry: &Entry, hidden_ms: Option<i64>) -> bool {
     hidden_ms.is_some_and(|now_ms| entry.expires_at_ms().is_some_and(|at_ms| now_ms > at_ms))
 }
 
-/// The value as a string, or the error that every string command gives.
+/// The value as a string, or WRONGTYPE.
 pub(crate) fn string_of(value: ValueRef<'_>) -> Result<StringRef<'_>, CommandError> {
     match value {
         ValueRef::Integer(integer) => Ok(StringRef::Integer(integer)),

@@ -49,7 +49,7 @@ impl Update<'_, Stream> {
         assert!(self.try_edit(edit), "a command's edit fits its stream");
     }
 
-    /// Makes a change. Returns whether it fits the stream.
+    /// Applies and logs an edit. Returns false if it is invalid for this stream.
     pub fn try_edit(&mut self, edit: Edit<'_>) -> bool {
         if self.value.apply(edit, self.limits).is_none() {
             return false;

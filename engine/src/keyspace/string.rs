@@ -21,7 +21,7 @@ pub enum Expiry {
 }
 
 impl Space<'_> {
-    /// Makes the key this string, whatever it was. A time that is over deletes it at once.
+    /// Overwrites a key of any type with a string. A past expiry time deletes the key instead.
     pub fn set_string(&mut self, key: &[u8], value: &[u8], expiry: Expiry) {
         if value.len() >= self.settings.shared_bytes_min && parse_i64(value).is_none() {
             return self.set_shared(key, value, expiry);
@@ -29,7 +29,7 @@ impl Space<'_> {
         self.replace_string(key, (value, None), expiry, Entry::set_string, Entry::string);
     }
 
-    /// The string stays in the block that has received it, where that is worth it.
+    /// Shares the receive buffer instead of copying, if the string fills most of it.
     #[cold]
     fn set_shared(&mut self, key: &[u8], value: &[u8], expiry: Expiry) {
         let received = self.shards.received.as_ref().and_then(|block| block.take_over(value));
@@ -42,12 +42,12 @@ impl Space<'_> {
         self.replace_string(key, (value, Some(&shared)), expiry, replace, create);
     }
 
-    /// The key's string, if it is a shared one. It leaves no trace of a read.
+    /// The key's string, if it is shared. Does not count as an access.
     pub fn shared_string(&mut self, key: &[u8]) -> Option<&SharedBytes> {
         if let ValueRef::Raw(text) = self.peek(key)?.value() { text.shared() } else { None }
     }
 
-    /// As [`Space::set_string`], but digits stay text: INCRBYFLOAT's result is no integer.
+    /// As [`Space::set_string`], but digits stay text: INCRBYFLOAT's result is never int-encoded.
     pub fn set_text(&mut self, key: &[u8], value: &[u8], expiry: Expiry) {
         self.replace_string(key, (value, None), expiry, Entry::set_text, Entry::text);
     }
@@ -123,9 +123,9 @@ impl Space<'_> {
         shard.key_changed(db, hash, key);
     }
 
-    /// Adds to an integer, or to 0 under an absent key. It leaves the traces of [`Space::string`]
-    /// and [`Space::set_string`], and looks the key up once. `None` where that does not do, and
-    /// nothing has changed: for other values, an overflow, and in a checkpoint or a job.
+    /// INCR's fast path: equivalent to [`Space::string`] plus [`Space::set_string`], with one
+    /// lookup. A missing key counts as 0. Returns `None`, with no change, for other encodings, on
+    /// overflow, or during a checkpoint, an undo log or a write pause.
     pub fn add_in_place(&mut self, key: &[u8], by: i64) -> Option<i64> {
         let (db, clock) = (self.db(), self.access_clock());
         let (notes_access, keeps_expired) = (self.notes_access, self.keeps_expired);
@@ -303,7 +303,7 @@ fn check_length(start: usize, more: usize, max: usize) -> Result<(), CommandErro
     }
 }
 
-/// What OBJECT ENCODING calls a string kept like this.
+/// The name that OBJECT ENCODING reports for a string.
 pub fn string_encoding(value: ValueRef<'_>) -> Option<&'static str> {
     match value {
         ValueRef::Integer(_) => Some("int"),

@@ -1,4 +1,4 @@
-//! Expiry inside values. Each database lists the keys that hold parts with a deadline.
+//! Expiry of parts of values (hash fields, stream idempotency ids). Each database lists their keys.
 //!
 //! Invariant: such a key is listed with a time that is not after its earliest deadline.
 
@@ -23,7 +23,7 @@ impl ValueRef<'_> {
 }
 
 impl Shard {
-    /// Lists a key whose value has this earliest deadline now.
+    /// Schedules the key for `at_ms`, unless it is already scheduled earlier.
     pub(crate) fn start_timer(&mut self, db: u16, key: &[u8], at_ms: Option<i64>) {
         let Some(at_ms) = at_ms else { return };
         let limits =
@@ -42,7 +42,7 @@ impl Shard {
         });
     }
 
-    /// Removes up to `max` parts whose time is over. Returns the parts and keys looked at.
+    /// Removes up to `max` expired parts. Returns the number of parts and keys examined.
     pub(super) fn expire_parts(&mut self, db: u16, now_ms: i64, max: usize) -> usize {
         let mut work = 0;
         while work < max && self.effects.len() < ENTRY_CLOSED_BYTES {

@@ -1,5 +1,5 @@
-//! The entry that last changed a key, remembered per bucket of the key's hash. Lives in a shard. A
-//! false hit only makes a read wait a little.
+//! Tracks, per hash bucket, the last log entry that changed a key, so that reads can wait until it
+//! is durable. A collision only delays a read slightly.
 
 use crate::limits::TOUCHED_BUCKETS;
 
@@ -17,7 +17,6 @@ impl Default for Touched {
 }
 
 impl Touched {
-    /// What its buckets take.
     pub const MEMORY_BYTES: usize = TOUCHED_BUCKETS * size_of::<u64>();
 
     pub fn mark(&mut self, hash: u64, index: u64) {
@@ -28,7 +27,7 @@ impl Touched {
         self.all = index;
     }
 
-    /// No entry behind this one has changed anything.
+    /// Caps all recorded indexes at `index`.
     pub fn limit_to(&mut self, index: u64) {
         self.last_index.iter_mut().chain([&mut self.all]).for_each(|last| *last = index.min(*last));
     }

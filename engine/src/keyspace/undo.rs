@@ -1,6 +1,6 @@
-//! The begin and the two ends of a shard's undo log.
+//! Begins, commits and rolls back a shard's undo log.
 //!
-//! Undoing passes the same places as any change, so a checkpoint under way stays right.
+//! Rollback uses the normal mutation paths, so a running checkpoint stays correct.
 
 use super::entry::{Entry, ValueRef};
 use super::shard::Shard;
@@ -13,7 +13,7 @@ use crate::settings::Settings;
 use crate::value::{ExpiringHash, Hash, List, Set, ZSet};
 
 impl Shard {
-    /// From now on changes can be undone. The open entry must stay open until that is decided.
+    /// Starts recording. The current log entry must stay open until commit or rollback.
     pub fn begin_undo_log(&mut self, whole_bytes_max: usize) {
         let log = &mut self.undo;
         assert!(!log.is_on && log.steps.is_empty());
@@ -33,7 +33,7 @@ impl Shard {
         self.undo.steps.iter().take(most).map(of_step).sum()
     }
 
-    /// The changes stay.
+    /// Commits the changes.
     pub fn drop_undo_log(&mut self) {
         self.undo.is_on = false;
         while let Some(step) = self.undo.steps.pop() {
@@ -54,7 +54,7 @@ impl Shard {
 }
 
 impl Shards {
-    /// Makes a shard in hand what it was when its undo log began.
+    /// Rolls a held shard back to the start of its undo log.
     pub fn undo(&mut self, place: usize, settings: &Settings) {
         let Some(shard) = self.get_mut(place).filter(|shard| shard.undo.is_on) else { return };
         let log = std::mem::take(&mut shard.undo);

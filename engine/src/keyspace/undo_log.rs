@@ -1,7 +1,7 @@
-//! The undo log of a shard: what a script has changed, as it was before.
+//! The undo log of a shard: the previous state of everything that a script has changed.
 //!
-//! A small value is saved whole before its first change. Of a large one only the changed parts are
-//! saved. [`super::undo`] goes the way back.
+//! A small value is saved whole before its first change. For a large value only the changed parts
+//! are saved. [`super::undo`] performs the rollback.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -21,7 +21,7 @@ pub(crate) struct UndoLog {
     pub(super) keys: Vec<u8>,
     /// Steps that restore a whole key, by its hash. The first few are searched instead.
     pub(super) whole: HashMap<u64, usize>,
-    /// Keys have moved: an earlier step does not make a later one needless.
+    /// Steps before this index predate a key move, so they cannot make a later save redundant.
     pub(super) first_valid: usize,
     pub(super) effects_len: usize,
     pub(super) notices_len: usize,
@@ -52,7 +52,7 @@ pub(super) enum Part {
     Deadline(Box<[u8]>, Option<i64>),
     Member(Box<[u8]>, bool),
     Score(Box<[u8]>, Option<f64>),
-    /// A list had no new element at this position.
+    /// A list element was inserted at this position.
     Inserted(usize),
     Removed(usize, Vec<Box<[u8]>>),
 }
@@ -69,7 +69,7 @@ impl UndoLog {
         self.steps.push(Step { db, key: start..self.keys.len(), was });
     }
 
-    /// The place for the parts of one update.
+    /// Starts a step that collects the parts of one update.
     #[cold]
     pub(super) fn begin_parts(&mut self, db: u16, key: &[u8]) -> Option<&mut Vec<Part>> {
         self.push(db, 0, key, Was::Parts(Vec::new()));
@@ -90,7 +90,7 @@ impl UndoLog {
     fn is_large(&self, value: ValueRef<'_>) -> bool {
         value.plain_bytes() > self.whole_bytes_max
             && match value {
-                // The packed forms have an order, which their parts would not restore.
+                // Packed encodings have an order, which restoring parts would not preserve.
                 ValueRef::Hash(hash) => hash.encoding() == "hashtable",
                 ValueRef::ExpiringHash(hash) => hash.encoding() == "hashtable",
                 ValueRef::Set(set) => set.encoding() == "hashtable",
@@ -102,7 +102,7 @@ impl UndoLog {
 }
 
 impl Shard {
-    /// Before a key is made, replaced or removed.
+    /// Call before creating, replacing or removing a key.
     #[inline]
     pub(super) fn save_whole(&mut self, db: u16, hash: u64, key: &[u8]) {
         if self.undo.is_on {
@@ -110,13 +110,13 @@ impl Shard {
         }
     }
 
-    /// Before a part of a key changes. True if the value is large: then the caller saves the part.
+    /// Call before a partial change. True if the value is large, so the caller must save the part.
     #[inline]
     pub(super) fn must_save_part(&mut self, db: u16, hash: u64, key: &[u8]) -> bool {
         self.undo.is_on && !self.save(db, hash, key, false)
     }
 
-    /// Before a part of a string is overwritten, or the string grows.
+    /// Call before a part of a string is overwritten, or the string grows.
     #[inline]
     pub(super) fn save_text(&mut self, db: u16, hash: u64, key: &[u8], part: Range<usize>) {
         if self.must_save_part(db, hash, key)
@@ -128,14 +128,14 @@ impl Shard {
         }
     }
 
-    /// Removes a key without an effect. Returns whether it was there.
+    /// Removes a key without logging. Returns whether it existed.
     #[inline]
     pub(super) fn drop_entry(&mut self, db: u16, hash: u64, key: &[u8]) -> bool {
         self.undo.is_on && self.save_by_removal(db, hash, key)
             || self.remove_entry(db, hash, key).map(|old| self.discard_entry(db, old)).is_some()
     }
 
-    /// Before a string replaces a key with its deadline. A large collection is not copied for that.
+    /// Call before a string replaces a key and its TTL. Avoids copying a large collection.
     #[inline]
     pub(super) fn save_replaced(&mut self, db: u16, hash: u64, key: &[u8]) {
         let is_collection = |entry: &Entry| string_of(entry.value()).is_err();
@@ -144,7 +144,7 @@ impl Shard {
         }
     }
 
-    /// Moves a large value that is deleted into the log. False if it has to be copied instead,
+    /// Moves a large value that is deleted into the undo log. False if it has to be copied instead,
     /// because a checkpoint may still need it.
     #[cold]
     fn save_by_removal(&mut self, db: u16, hash: u64, key: &[u8]) -> bool {
@@ -162,7 +162,7 @@ impl Shard {
         }
     }
 
-    /// Makes a change that needs no steps.
+    /// Runs `change` without recording undo steps.
     pub(crate) fn unsaved<R>(&mut self, change: impl FnOnce(&mut Shard) -> R) -> R {
         let was_on = std::mem::take(&mut self.undo.is_on);
         let result = change(self);
@@ -170,7 +170,7 @@ impl Shard {
         result
     }
 
-    /// Returns whether the log has the whole key.
+    /// Returns whether the undo log has the whole key.
     #[inline(never)]
     fn save(&mut self, db: u16, hash: u64, key: &[u8], even_large: bool) -> bool {
         if self.undo.has_whole(db, hash, key) {

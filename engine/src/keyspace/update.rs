@@ -1,5 +1,5 @@
-//! The change of a collection: looked up once, changed through its mutators, its key deleted when
-//! nothing is left in it. The mutators of each type are in the files named after the types.
+//! Updates a collection: looks it up once, runs its mutators, and deletes the key if it ends up
+//! empty. Each type's mutators are in the file named after it.
 
 use super::entry::{Entry, Value, ValueMut};
 use super::shard::Shard;
@@ -25,13 +25,13 @@ pub trait Collection: Sized {
     const WATCHED_WHOLE: bool = true;
     /// Whether an update counts as an access for eviction.
     const NOTES_ACCESS: bool = true;
-    /// Whether a small one lies in the allocation of its key.
+    /// Whether a small value is embedded in its key's allocation.
     const MAY_BE_EMBEDDED: bool = false;
 
     fn empty() -> Value;
     fn of(value: ValueMut<'_>) -> Option<&mut Self>;
     fn len(&self) -> usize;
-    /// What it takes beside its entry; a few additions.
+    /// Memory used outside the entry. O(1).
     fn memory_bytes(&self) -> usize;
     fn is_empty(&self) -> bool {
         self.len() == 0
@@ -55,7 +55,7 @@ pub struct Update<'a, V> {
     db: u16,
     key: &'a [u8],
     changes: u64,
-    /// Counts as changed for those who watch the key, whatever was done.
+    /// Triggers WATCH even if nothing changed.
     touched: bool,
     /// The change may serve clients that wait for the key.
     may_serve: bool,
@@ -70,28 +70,28 @@ impl<V> std::ops::Deref for Update<'_, V> {
 }
 
 impl<V> Update<'_, V> {
-    /// Fails the transactions that watch the key, even if nothing changes: some commands do.
+    /// Triggers WATCH even without a change, as some Redis commands do.
     pub fn touch(&mut self) {
         self.touched = true;
     }
 
-    /// Says that this change serves no blocked client, so their conditions are not looked at.
+    /// Declares that this change cannot unblock a client, so waiters are not checked.
     pub fn serve_nobody(&mut self) {
         self.may_serve = false;
     }
 
-    /// Refuses effects that name so many bytes, if no word brought them and the entry has no room:
-    /// asked before anything changes. See `limits.rs`.
+    /// Fails if the log entry has no room for `bytes` of data that does not come from the command's
+    /// arguments. Call before changing anything. See `limits.rs`.
     pub fn check_room(&self, bytes: usize) -> CommandResult {
         self.entry.check_copied(self.effects.len(), self.key.len() + bytes + 2 * EFFECT_BYTES)
     }
 
-    /// Whether one more effect that names so many bytes has room.
+    /// Whether one more effect with `bytes` of data fits in the log entry.
     pub fn has_room(&self, bytes: usize) -> bool {
         self.check_room(bytes).is_ok()
     }
 
-    /// Before a part changes.
+    /// Saves a part for undo. Call before changing it.
     #[inline]
     pub(super) fn save(&mut self, part: impl FnOnce(&V) -> Part) {
         #[cold]
@@ -122,7 +122,7 @@ impl<V> Update<'_, V> {
 }
 
 impl Space<'_> {
-    /// Changes the collection under a key. `None` where the key is absent and was to be skipped.
+    /// Updates a collection. `None` if the key is missing and `missing` is `Skip`.
     pub fn update<V: Collection, R>(
         &mut self,
         key: &[u8],
@@ -135,7 +135,7 @@ impl Space<'_> {
         let (shard, hash) = self.shards.of_key(key);
         shard.expire_if_due(db, hash, key, now_ms);
         shard.observe(hash);
-        // One lookup does, unless a checkpoint or a job must see the key first.
+        // One lookup suffices, unless a checkpoint or undo log must save the key first.
         let keeps_before = shard.walker.is_some() || shard.undo.is_on;
         let table = &mut shard.databases[db_index].table;
         let at_once = if keeps_before { None } else { table.get_mut(hash, key) };
@@ -195,7 +195,7 @@ impl Space<'_> {
 }
 
 /// Inserts an empty collection with the access time `fresh`, if that is given, and lets checkpoints
-/// and jobs see the key. Returns whether the parts that change must be saved.
+/// and undo logs save the key. Returns whether the parts that change must be saved.
 fn prepare<V: Collection>(
     shard: &mut Shard,
     db: u16,
@@ -212,7 +212,7 @@ fn prepare<V: Collection>(
     shard.must_save_part(db, hash, key)
 }
 
-/// The collection to change, and what is counted for it beside its entry: nothing for a copy.
+/// The collection to change, and its accounted memory outside the entry (0 for a copy).
 #[inline(always)]
 fn open<'v, V: Collection>(
     entry: &'v mut Entry,

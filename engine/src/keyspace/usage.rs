@@ -1,4 +1,4 @@
-//! The mutator of a key's usage. It has no effect in the log, as reads have none.
+//! Sets a key's LRU/LFU data. Like reads, this is not logged.
 
 use super::access::Usage;
 use super::space::Space;

@@ -1,9 +1,9 @@
-//! A value of any type: owned, borrowed, and borrowed for a change.
+//! A value of any type: owned, borrowed, and mutably borrowed.
 
 use crate::args::Args;
 use crate::value::{ExpiringHash, Hash, HashRef, List, Set, Stream, Text, ZSet};
 
-/// A value on its way into or out of an entry.
+/// An owned value outside an entry.
 pub enum Value {
     Integer(i64),
     /// A string that is kept apart from its key; `OBJECT ENCODING` says `raw`.
@@ -31,7 +31,7 @@ pub enum ValueRef<'a> {
 }
 
 impl ValueRef<'_> {
-    /// The measure of the work to write or copy it: its memory without compression.
+    /// The uncompressed memory size, as an estimate of the work to write or copy the value.
     pub fn plain_bytes(self) -> usize {
         match self {
             ValueRef::List(list) => list.plain_bytes(),
@@ -40,7 +40,7 @@ impl ValueRef<'_> {
         }
     }
 
-    /// Its members, fields or entries. A string counts by its length.
+    /// The number of members, fields or entries. A string counts by its length.
     pub fn elements(self) -> usize {
         match self {
             ValueRef::Integer(_) | ValueRef::Embedded(_) => 1,
@@ -56,8 +56,8 @@ impl ValueRef<'_> {
         }
     }
 
-    /// Asks the processor for what looking up a member will touch, for each of several commands.
-    /// A command is given by its words behind the key.
+    /// Prefetches the member that each command will look up. Each item holds the arguments after
+    /// the key.
     pub fn prefetch_members<'w>(self, commands: impl Iterator<Item = Args<'w>>) {
         match self {
             ValueRef::Set(set) => set.prefetch_all(commands.filter_map(|words| words.get(0))),
@@ -69,8 +69,7 @@ impl ValueRef<'_> {
         }
     }
 
-    /// What it takes beside the entry that holds it. A few additions: every value keeps count of
-    /// its own memory.
+    /// Memory used outside the entry. O(1), since every value tracks its own size.
     #[inline]
     pub fn memory_bytes(self) -> usize {
         match self {
@@ -115,7 +114,7 @@ impl Value {
         }
     }
 
-    /// What it takes beside the entry that holds it.
+    /// Memory used outside the entry.
     pub fn memory_bytes(&self) -> usize {
         self.view().memory_bytes()
     }
@@ -128,7 +127,7 @@ pub enum ValueMut<'a> {
     List(&'a mut List),
     Set(&'a mut Set),
     Hash(&'a mut Hash),
-    /// Changes only by way of a copy.
+    /// Can be changed only through a copy.
     EmbeddedHash,
     ZSet(&'a mut ZSet),
     Stream(&'a mut Stream),

@@ -1,7 +1,7 @@
-//! Clients that wait for a key (BLPOP, XREAD …), first come first served. Lives in a shard.
+//! A shard's blocked clients (BLPOP, XREAD …), in one FIFO queue (a *line*) per key.
 //!
-//! Waiters of a key with the same condition are served or left together, so a search looks at the
-//! first of each condition alone. No operation walks through a line.
+//! Waiters with the same condition are all ready or all not, so a search checks only the first
+//! waiter of each condition. No operation scans a whole queue.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use super::shard::Shard;
 use crate::table::alloc_size;
 use crate::value::stream::Id;
 
-/// The type of value that serves a waiter: a key that is given another one leaves it waiting.
+/// The value type that unblocks a waiter. Other types leave it blocked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Awaited {
     List,
@@ -20,8 +20,8 @@ pub enum Awaited {
 }
 
 impl Awaited {
-    /// Whether the waiter's command gets a reply from what its key holds. A reader of a group gets
-    /// an error once the stream or the group is gone.
+    /// Whether the waiter's command can now reply. A reader of a group gets an error once the
+    /// stream or the group is gone.
     pub fn is_served(
         self,
         reading: Option<&Reading>,
@@ -45,25 +45,25 @@ impl Awaited {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reading {
     After(Id),
-    /// Those that this group has not read, and with CLAIM those idle for so many milliseconds.
+    /// Entries that the group has not read and, with CLAIM, entries idle for this many ms.
     Group(Arc<[u8]>, Option<i64>),
 }
 
-/// A blocked client as its own core knows it.
+/// Identifies a blocked client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Waiter {
     pub core: u16,
-    /// Unique on that core, for all of its life.
+    /// Never reused on that core.
     pub ticket: u64,
     pub awaited: Awaited,
 }
 
-/// A waiter's number of arrival in its shard, from 1.
+/// A waiter's arrival sequence number within the shard, from 1.
 pub type Place = u64;
 
 type DatabaseKey = (u16, Box<[u8]>);
 type Condition = (Awaited, Option<Reading>);
-/// The place of the waiter that began a line.
+/// The sequence number of the waiter that created the queue.
 type LineId = Place;
 
 /// The waiters of one key.
@@ -72,7 +72,7 @@ struct Line {
     id: LineId,
     count: usize,
     group_reader_count: usize,
-    /// No condition with a head before this place is met. It holds until the next signal.
+    /// Conditions whose first waiter precedes this are unmet. Valid until the next signal.
     unmet_before: Place,
     is_ready: bool,
 }
@@ -80,7 +80,7 @@ struct Line {
 #[derive(Debug, Default)]
 pub struct Waiters {
     lines: HashMap<DatabaseKey, Line>,
-    /// All waiters, twice.
+    /// Two indexes of all waiters.
     by_condition: BTreeMap<(LineId, Condition, Place), Waiter>,
     by_waiter: BTreeMap<(LineId, Waiter, Place), Condition>,
     /// The first waiter of each condition.
@@ -88,18 +88,18 @@ pub struct Waiters {
     last_place: Place,
     /// Keys with waiters that received a value since they were last looked at.
     ready: VecDeque<DatabaseKey>,
-    /// What the keys of the lines and the waiters take.
+    /// Memory used by the keys and waiters.
     bytes: usize,
     /// Keys that a reader of a group waits for.
     group_key_count: usize,
-    /// Keys whose lines have had a reader with CLAIM, whom time alone may serve.
+    /// Keys that have had a CLAIM reader, which can become ready through time alone.
     claimed: BTreeSet<DatabaseKey>,
 }
 
-/// A line in its `HashMap`, with the control byte.
+/// The size of a `lines` slot, including the control byte.
 const LINE_BYTES: usize = size_of::<(DatabaseKey, Line)>() + 1;
 
-/// A waiter in two trees whose nodes are half full, as they are after insertions in order.
+/// The size of a waiter in both trees, whose nodes are half full after ordered insertion.
 const WAITER_BYTES: usize = 4 * size_of::<(LineId, Condition, Place, Waiter)>();
 
 impl Waiters {
@@ -107,7 +107,7 @@ impl Waiters {
         self.lines.capacity() * LINE_BYTES + self.bytes
     }
 
-    /// Puts a waiter at the end of the key's line, unless it stands there already.
+    /// Appends a waiter to the key's queue, unless it is already queued.
     pub fn register(&mut self, db: u16, key: &[u8], waiter: Waiter, reading: Option<Reading>) {
         self.last_place += 1;
         let place = self.last_place;
@@ -154,7 +154,7 @@ impl Waiters {
         }
     }
 
-    /// Keys with waiters, and those of them whose deletion ends a wait.
+    /// The number of keys with waiters, and of those whose deletion unblocks a client.
     pub fn key_counts(&self) -> [usize; 2] {
         [self.lines.len(), self.group_key_count]
     }
@@ -171,7 +171,7 @@ impl Waiters {
         }
     }
 
-    /// Notes that the line of an unchanged key goes on.
+    /// Resumes serving the queue of an unchanged key.
     pub fn resume(&mut self, db: u16, key: &[u8]) {
         self.make_ready(db, key, false);
     }
@@ -214,7 +214,7 @@ impl Waiters {
         }
     }
 
-    /// Takes a waiter from one of its places in a line.
+    /// Removes one of a waiter's registrations from a queue.
     fn remove_one(&mut self, id: LineId, waiter: Waiter) -> Option<Condition> {
         let mut own = self.by_waiter.range((id, waiter, 0)..(id, waiter, Place::MAX));
         let (&(.., place), _) = own.next()?;
@@ -229,13 +229,14 @@ impl Waiters {
         Some(condition)
     }
 
-    /// The first waiter with this condition behind a place.
+    /// The next waiter with this condition, following `after`.
     fn next_of(&self, id: LineId, condition: &Condition, after: Place) -> Option<(Place, Waiter)> {
         let behind = (id, condition.clone(), after + 1)..(id, condition.clone(), Place::MAX);
         self.by_condition.range(behind).next().map(|((.., place), waiter)| (*place, *waiter))
     }
 
-    /// The first waiter behind a place whose condition is met, and the line's new `unmet_before`.
+    /// The first waiter following `after` whose condition is met, and the line's new
+    /// `unmet_before`.
     fn search(
         &self,
         line: &Line,
@@ -261,7 +262,7 @@ impl Waiters {
 }
 
 impl Shard {
-    /// The first waiter behind a place that the key serves now. Place 0 is before all.
+    /// The first waiter following `after` that the key can serve now. Pass 0 to start.
     pub fn next_served(
         &mut self,
         db: u16,
@@ -288,7 +289,7 @@ impl Shard {
         due.iter().for_each(|(db, key)| self.waiters.signal(*db, key));
     }
 
-    /// Tells of a condition whether the key's value meets it.
+    /// Returns a predicate that tests conditions against the key's value.
     fn judge(&self, (db, key): &DatabaseKey, now_ms: i64) -> impl Fn(&Condition) -> bool {
         let value = self.live_value(*db, self.database(*db).table.hash(key), key, now_ms);
         move |(awaited, reading): &Condition| awaited.is_served(reading.as_ref(), value, now_ms)

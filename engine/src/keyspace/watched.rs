@@ -7,7 +7,7 @@ use crate::table::alloc_size;
 #[derive(Debug)]
 struct WatchedKey {
     version: u64,
-    /// Its version before the undo log under way, if `version` is from a later change.
+    /// The version before the current undo log, if `version` has changed since.
     earlier_version: u64,
     watchers: u32,
 }
@@ -23,17 +23,17 @@ impl WatchedKey {
 
 #[derive(Debug, Default)]
 pub struct Watched {
-    /// By database; none of them is empty. A tree never moves all its keys at once.
+    /// By database, with no empty inner maps. Trees avoid rehashing pauses.
     keys: BTreeMap<u16, BTreeMap<Box<[u8]>, WatchedKey>>,
     /// Versions come from one counter, so that none is ever given twice.
     last_version: u64,
-    /// What the keys and their places take.
+    /// Memory used by the keys and their tree slots.
     key_bytes: usize,
     /// `last_version` when the undo log began.
     undo_from: u64,
 }
 
-/// A place in a node of the tree. Nodes are from half to wholly full.
+/// The size of a tree slot, assuming half-full nodes.
 const PLACE_BYTES: usize = size_of::<(Box<[u8]>, WatchedKey)>() * 2;
 
 impl Watched {
@@ -83,7 +83,7 @@ impl Watched {
         self.undo_from = self.last_version;
     }
 
-    /// The changes since the undo log began fail no transaction. No watch has begun meanwhile.
+    /// Restores the versions from before the undo log. No WATCH can have started since.
     pub(super) fn undo(&mut self) {
         if self.last_version > self.undo_from {
             let all = self.keys.values_mut().flat_map(BTreeMap::values_mut);
@@ -112,7 +112,7 @@ impl Watched {
         self.keys.get(&db).into_iter().flat_map(BTreeMap::keys).map(|key| &**key)
     }
 
-    /// The keys of a database for which `touches` holds have changed: FLUSHDB, SWAPDB.
+    /// Marks the keys that match `touches` as changed, for FLUSHDB and SWAPDB.
     pub fn changed_where(&mut self, db: u16, touches: impl Fn(&[u8]) -> bool) {
         for (key, watched) in self.keys.get_mut(&db).into_iter().flatten() {
             if touches(key) {

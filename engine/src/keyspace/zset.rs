@@ -28,8 +28,8 @@ impl Collection for ZSet {
 }
 
 impl Update<'_, ZSet> {
-    /// Takes the form that Redis gives a sorted set to which one command adds so many members;
-    /// `first` counts where it is new.
+    /// Converts to the encoding that Redis would choose before adding `len` members. The length of
+    /// `first` matters only for a new sorted set.
     pub fn expect(&mut self, first: &[u8], len: usize) {
         let member_len = if self.value.is_empty() { first.len() } else { 0 };
         self.value.expect(len, member_len, self.limits, self.hasher);
@@ -40,7 +40,7 @@ impl Update<'_, ZSet> {
         assert!(!score.is_nan(), "a score is never NaN");
         self.save(|zset| Part::Score(member.into(), zset.score(member)));
         self.value.set(member, score, self.limits, self.hasher);
-        // The packed form keeps no -0.
+        // The packed encoding turns -0 into 0.
         let score = if score == 0.0 { self.value.score(member).unwrap_or(0.0) } else { score };
         self.emit(Kind::SortedSetAdd, |a| a.f64(score).bytes(member));
     }

@@ -17,14 +17,14 @@ const MAGNITUDE_MAX: i32 = 16384;
 const DECIMAL_MAX: i64 = 4940;
 const DECIMAL_MIN: i64 = -5000;
 
-/// Digits that are printed after the point, before trailing zeros go.
+/// Scale for the 17 decimals printed before trailing zeros are trimmed.
 const FRACTION_SCALE: u128 = 100_000_000_000_000_000;
 
 /// A number of that format, never NaN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Extended {
     /// `mantissa` × 2^`exponent`. Invariant: the mantissa's highest bit is set, except in zero and
-    /// in the numbers whose exponent is the least.
+    /// in subnormal numbers.
     Finite {
         negative: bool,
         mantissa: u64,
@@ -40,8 +40,8 @@ use Extended::{Finite, Infinite};
 impl Extended {
     pub const ZERO: Extended = Finite { negative: false, mantissa: 0, exponent: EXPONENT_MIN };
 
-    /// Reads a text as C's `strtold` does for the whole of it: decimal and hexadecimal forms and
-    /// infinity. `None` for NaN, for what overflows and for what comes to nothing without being 0.
+    /// Parses the whole text like C's `strtold`: decimal, hexadecimal or infinity. `None` for NaN,
+    /// overflow, or underflow to 0.
     pub fn parse(text: &[u8]) -> Option<Extended> {
         if text.len() > TEXT_BYTES_MAX {
             return None;
@@ -73,8 +73,7 @@ impl Extended {
             if self.compare_magnitude(other).is_ge() { (self, other) } else { (other, self) };
         let (large_negative, large, large_exponent) = large.parts();
         let (small_negative, small, small_exponent) = small.parts();
-        // The larger number gets guard bits below; what the smaller has below those is kept as one
-        // bit that says "a little more".
+        // Add guard bits to the larger operand. Lower bits of the smaller become a sticky bit.
         const GUARD_BITS: i32 = 62;
         let base = large_exponent - GUARD_BITS;
         let large = u128::from(large) << GUARD_BITS;
@@ -91,7 +90,7 @@ impl Extended {
         rounded.is_finite().then_some(rounded)
     }
 
-    /// As C prints it with `%.17Lf`, less trailing zeros; nothing negative prints as `-0`.
+    /// Formats like `%.17Lf`, without trailing zeros. Never prints `-0`.
     pub fn print(self) -> String {
         let (negative, mantissa, exponent) = match self {
             Finite { negative, mantissa, exponent } => (negative, mantissa, exponent),
@@ -125,8 +124,8 @@ impl Extended {
     }
 }
 
-/// Rounds `value` × 2^`exponent` to 64 bits of mantissa, fewer for the smallest numbers. The lowest
-/// bit may stand for all that was cut off below it.
+/// Rounds `value` × 2^`exponent` to 64 bits of mantissa, fewer for subnormals. The lowest bit may
+/// be a sticky bit.
 fn round(negative: bool, value: u128, exponent: i32) -> Extended {
     if value == 0 {
         return Finite { negative, mantissa: 0, exponent: EXPONENT_MIN };
@@ -147,7 +146,7 @@ fn round(negative: bool, value: u128, exponent: i32) -> Extended {
     Finite { negative, mantissa: mantissa as u64, exponent: exponent_out }
 }
 
-/// `value` / 2^`by` to the nearest integer, to the even one of two.
+/// `value` / 2^`by`, rounded to nearest, ties to even.
 fn shift_right_rounding(value: u128, by: u32) -> u128 {
     match by {
         0 => value,
@@ -169,7 +168,7 @@ fn shift_right_sticky(value: u128, by: u32) -> u128 {
     (value >> by) | u128::from(value & ((1 << by) - 1) != 0)
 }
 
-/// An exponent's digits with their sign; far values are as good as each other.
+/// Parses a signed exponent, saturating very large values.
 fn parse_exponent(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', rest @ ..] => (true, rest),
@@ -185,7 +184,7 @@ fn parse_exponent(text: &[u8]) -> Option<i64> {
 }
 
 /// Splits `digits[.digits][mark exponent]` into the digits without the point, how many of them
-/// stand behind it, and the exponent.
+/// follow it, and the exponent.
 fn split_number(text: &[u8], mark: u8, is_digit: fn(&u8) -> bool) -> Option<(Vec<u8>, i64, i64)> {
     let (digits, exponent) = match text.iter().position(|b| b.eq_ignore_ascii_case(&mark)) {
         Some(at) => (&text[..at], parse_exponent(&text[at + 1..])?),
@@ -199,7 +198,7 @@ fn split_number(text: &[u8], mark: u8, is_digit: fn(&u8) -> bool) -> Option<(Vec
     (!all.is_empty() && all.iter().all(is_digit)).then_some((all, fraction.len() as i64, exponent))
 }
 
-/// The nearest number; `None` for a bad text and for what is too small to be told from 0.
+/// The nearest number. `None` for invalid text or underflow to 0.
 fn parse_decimal(negative: bool, text: &[u8]) -> Option<Extended> {
     let (digits, behind, exponent) = split_number(text, b'e', u8::is_ascii_digit)?;
     let mut exponent = exponent - behind;
@@ -272,13 +271,13 @@ fn parse_hexadecimal(negative: bool, text: &[u8]) -> Option<Extended> {
     if value == 0 {
         return Some(Finite { negative, mantissa: 0, exponent: EXPONENT_MIN });
     }
-    // Beyond this the number is too large or nothing, whatever its bits are.
+    // Beyond this range, any mantissa overflows or underflows.
     let exponent = exponent.clamp(-40_000, 40_000) as i32;
     let number = round(negative, value | u128::from(sticky), exponent);
     (number.compare_nothing() != Ordering::Equal).then_some(number)
 }
 
-/// A natural number of any size: limbs, the lowest first, none of the highest zero.
+/// An arbitrary-precision natural number: little-endian limbs, with no leading zero limb.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Natural(Vec<u32>);
 
@@ -377,7 +376,7 @@ impl Natural {
         lengths.then_with(|| self.0.iter().rev().cmp(other.0.iter().rev()))
     }
 
-    /// Subtracts what is not larger.
+    /// Requires `other <= self`.
     fn subtract(&mut self, other: &Natural) {
         let mut borrow = 0i64;
         for at in 0..self.0.len() {

@@ -38,13 +38,13 @@ pub fn parse_u64(text: &[u8]) -> Option<u64> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
-/// How well a double holds what a text says.
+/// How well a parsed number fits in a double.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fit {
     Normal,
-    /// So near 0 that digits are lost: `strtod` reports ERANGE and gives them.
+    /// Precision is lost: `strtod` returns the value and reports ERANGE.
     Subnormal,
-    /// Infinity or 0 stands for it: `strtod` reports ERANGE.
+    /// Rounded to infinity or 0: `strtod` reports ERANGE.
     OutOfRange,
 }
 
@@ -55,8 +55,8 @@ pub fn parse_f64(text: &[u8]) -> Option<f64> {
     (fit != Fit::OutOfRange).then_some(value)
 }
 
-/// As [`parse_f64`] where Redis looks at nothing but where `strtod` stopped: spaces may lead, a
-/// zero byte ends the text, no text at all is 0, and what is out of range is infinity or 0.
+/// As [`parse_f64`], for cases where Redis checks only `strtod`'s end pointer. Allows leading
+/// spaces, stops at NUL, reads empty text as 0, and rounds out-of-range values to infinity or 0.
 pub fn parse_f64_leniently(text: &[u8]) -> Option<(f64, Fit)> {
     let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
     if text.is_empty() {
@@ -133,7 +133,7 @@ pub fn format_double(value: f64) -> String {
     if value == 0.0 {
         return if value.is_sign_negative() { "-0" } else { "0" }.into();
     }
-    // Whole doubles up to half of what 64 bits hold print as integers (Redis's double2ll).
+    // Whole doubles up to `i64::MAX / 2` print as integers (Redis's double2ll).
     if value.abs() <= (i64::MAX / 2) as f64 && value == value.trunc() {
         return (value as i64).to_string();
     }

@@ -8,7 +8,7 @@ const DIGITS_MAX: usize = 10;
 const ANNOTATION_BYTES_MAX: usize = 1024;
 const SHORT: RdbError = RdbError::Truncated { missing_bytes: 1 };
 
-/// Reads the first command into `words` and returns its length. An annotation has no words.
+/// Reads the first command into `words` and returns its length. An annotation has no arguments.
 pub fn command(bytes: &[u8], words: &mut Vec<ArgRange>) -> Result<usize> {
     words.clear();
     if bytes.first() == Some(&b'#') {
@@ -29,8 +29,8 @@ pub fn command(bytes: &[u8], words: &mut Vec<ArgRange>) -> Result<usize> {
     Ok(at)
 }
 
-/// Whether whole commands lie inside a command that ends early. Then one of its lengths is
-/// probably damaged, and the file was not merely cut.
+/// Whether an incomplete command contains complete commands. That suggests a corrupt length rather
+/// than a truncated file.
 pub fn hides_commands(tail: &[u8]) -> bool {
     memchr::memmem::find_iter(tail, b"\r\n*")
         .any(|at| command(&tail[at + 2..], &mut Vec::new()).is_ok())

@@ -20,7 +20,7 @@ const TEXT_BYTES_MAX: u64 = 2 * STRING_BYTES_MAX as u64;
 pub struct Input<'a> {
     rest: &'a [u8],
     len: usize,
-    /// The container that the bytes are. More input cannot complete it.
+    /// Set when reading a nested container, which more input cannot complete.
     container: Option<&'static str>,
     expanded_bytes: u64,
     budget_bytes: u64,
@@ -66,7 +66,7 @@ impl<'a> Input<'a> {
         Ok(self.take(1)?[0])
     }
 
-    /// Takes the next byte if it is this one.
+    /// Consumes the next byte if it equals `byte`.
     pub(super) fn skip(&mut self, byte: u8) -> bool {
         self.rest.first() == Some(&byte) && self.byte().is_ok()
     }
@@ -113,7 +113,7 @@ impl<'a> Input<'a> {
 
 enum Piece<'a> {
     Literal(&'a [u8]),
-    /// Earlier output. It may reach into its own result.
+    /// A back-reference, which may overlap its own output.
     Repeat {
         from: usize,
         len: usize,

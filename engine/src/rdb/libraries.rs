@@ -1,4 +1,4 @@
-//! The payload of FUNCTION DUMP: the records of libraries as a file has them, sealed.
+//! The payload of FUNCTION DUMP: RDB library records, followed by a version and a checksum.
 
 use std::borrow::Cow;
 
@@ -11,10 +11,10 @@ use crate::limits::{SYSTEM_BYTES_MAX, SYSTEM_RECORDS_MAX};
 use crate::system::library::Library;
 use crate::system::{Records, Section};
 
-/// Of the release candidates of Redis 7.0.
+/// The opcode used by release candidates of Redis 7.0.
 const EARLY_FUNCTIONS: u8 = 246;
 
-/// Every server that has functions reads it.
+/// Uses the Redis 7.0 format, which every server with functions can read.
 pub fn dump(records: &Records) -> Vec<u8> {
     let mut out = Output { bytes: Vec::new(), format: Format::Redis70, now_ms: 0 };
     write(&mut out, records);

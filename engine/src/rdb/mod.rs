@@ -4,7 +4,7 @@
 //! - [`walk`], with `stream`: a value of any encoding as a sequence of items.
 //! - `build`: items into a value; `write`: a value into plain encodings.
 //! - [`file`](mod@file): the records of a file. [`writer`]: keys into a file.
-//! - [`libraries`]: the payload of FUNCTION DUMP. [`aof`]: the commands behind a file.
+//! - [`libraries`]: the payload of FUNCTION DUMP. [`aof`]: append-only files.
 //!
 //! Invariant: a count or length in the input never reserves memory. Only decoded content does.
 
@@ -86,10 +86,10 @@ impl Encoding {
     }
 }
 
-/// A reason to refuse the input. [`input::Input::offset`] tells the place.
+/// A reason to refuse the input. [`input::Input::offset`] gives the position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RdbError {
-    /// At least so many more bytes are needed.
+    /// At least this many more bytes are needed.
     Truncated {
         missing_bytes: u64,
     },

@@ -9,7 +9,7 @@ use crate::number::parse_i64;
 use crate::value::stream::Word;
 
 const END: u8 = 0xff;
-/// Ziplists and zipmaps announce a length of four bytes with it.
+/// Marks a four-byte length in ziplists and zipmaps.
 const LONG: u8 = 0xfe;
 
 /// A listpack's integers of whole bytes: their first bytes and their lengths.
@@ -189,8 +189,8 @@ pub fn fits(integer: i64, len: u64) -> bool {
     matches!(integer >> (8 * len - 1), 0 | -1)
 }
 
-/// An element's length in groups of seven bits. Above one group, Redis 7.2 takes another one a
-/// number earlier than needed.
+/// A listpack element's back-length, in 7-bit groups. From two groups on, Redis 7.2 adds a group at
+/// a length one less than necessary.
 fn back_length(len: usize) -> SmallVec<[u8; 8]> {
     let last = if len < 0x80 { 0 } else { (len + 1).ilog2() / 7 };
     let group = |at| (len >> (7 * at)) as u8 | if at < last { 0x80 } else { 0 };

@@ -61,7 +61,7 @@ pub fn walk(input: &mut Input<'_>, encoding: Encoding, visit: Visit<'_>) -> Resu
     }
 }
 
-/// Reads a count, and so many parts. Each part takes input, which bounds the loop.
+/// Reads a count and that many parts. Each part consumes input, which bounds the loop.
 pub(super) fn counted(
     input: &mut Input<'_>,
     mut part: impl FnMut(&mut Input<'_>) -> Result<()>,
@@ -120,7 +120,7 @@ fn hash_table(input: &mut Input<'_>, encoding: Encoding, visit: Visit<'_>) -> Re
     })
 }
 
-/// Valkey allows deadlines beyond the year 10889. They are moved there.
+/// Valkey allows expiry times after the year 10889. They are clamped.
 fn deadline(at_ms: i64, none: i64) -> Result<Option<i64>> {
     require(at_ms >= none, "deadline of a field")?;
     Ok((at_ms != none).then_some(at_ms.min(DEADLINE_MS_MAX)))

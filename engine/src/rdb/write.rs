@@ -1,4 +1,4 @@
-//! The writer of values. It uses the plain encodings; the reading server packs what is small.
+//! Writes values in the plain RDB encodings. The loading server packs small values itself.
 
 use std::collections::BTreeMap;
 
@@ -14,12 +14,12 @@ use crate::value::stream::{Edit, Group, Id, Idempotence, Stream, StreamEntry, UN
 /// The oldest server that reads the output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
-    /// As the next, and consumers of streams lose their active times.
+    /// As `Redis72`, and stream consumers also lose their active times.
     Redis70,
     /// Hash fields lose their deadlines.
     Redis72,
     Redis74,
-    /// The only one with idempotent ids, and with pending entries that have no owner.
+    /// The only format with idempotent ids, and with pending entries that have no owner.
     Redis88,
     Valkey9,
 }

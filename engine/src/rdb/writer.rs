@@ -22,7 +22,7 @@ pub struct FileWriter {
 #[derive(Clone, Copy, Default)]
 pub struct Counts {
     pub written: u64,
-    /// Keys whose time was over.
+    /// Keys skipped because they had expired.
     pub expired: u64,
     /// Keys with parts that the format cannot hold.
     pub without_field_deadlines: u64,

@@ -1,6 +1,6 @@
-//! The system keyspace: what the nodes agree on beside the keys (ADR 42).
+//! The system keyspace: replicated users, function libraries and cluster settings (ADR 42).
 //!
-//! It lies in the first shard, and so in its log and checkpoints. No command on keys reaches it.
+//! It is stored in shard 0's log and checkpoints. Key commands cannot access it.
 
 pub mod library;
 mod records;
@@ -30,9 +30,9 @@ const AWAITS_VERSION: CommandError = CommandError::new(
 #[derive(Clone, Default)]
 pub struct System {
     pub(crate) records: Records,
-    /// For each unreleased entry that changes them, its index and the records before it.
+    /// For each unreleased (not yet final) log entry with edits, its index and the prior records.
     earlier: VecDeque<(u64, Records)>,
-    /// Set by the server while older programs may have to read this shard.
+    /// Set by the server while older versions may have to read this shard.
     pub awaits_version: bool,
     /// The same for users with a rule `login=`.
     pub awaits_login_rules: bool,
@@ -54,7 +54,7 @@ impl Shard {
         earlier.front().map_or(records, |(_, before)| before)
     }
 
-    /// Makes all edits or none. One that changes nothing is not logged.
+    /// Applies the edits atomically. No-op edits are not logged.
     pub fn edit_system(
         &mut self,
         settings: &Settings,

@@ -52,7 +52,7 @@ impl Records {
         self.tables.iter().map(|table| table.len()).sum()
     }
 
-    /// Of all names and values.
+    /// Total size of all names and values.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -67,8 +67,8 @@ impl Records {
         changes
     }
 
-    /// Writes the records from the `first` on, as a checkpoint has them, until `out` has grown by
-    /// `bytes`. Returns the next one's position, or `None` once the revision has closed the row.
+    /// Writes checkpoint records from position `first`, until `out` has grown by `bytes`. Returns
+    /// the next position, or `None` after writing the final revision record.
     pub fn write_from(&self, first: usize, bytes: usize, out: &mut Vec<u8>) -> Option<usize> {
         let of = |section| self.table(section).iter().map(move |pair| (section, pair));
         let (all, end) = (Section::ALL.into_iter().flat_map(of), out.len() + bytes);
@@ -82,7 +82,7 @@ impl Records {
         None
     }
 
-    /// Adds what [`Records::write_from`] has written. The revision is 0 until all is there.
+    /// Loads output of [`Records::write_from`]. The revision stays 0 until loading is complete.
     pub fn read(&mut self, piece: &[u8]) -> Option<()> {
         let mut reader = Reader::new(piece);
         while !reader.is_empty() {

@@ -160,7 +160,7 @@ fn the_packed_form_knows_no_negative_zero() {
     ]);
 }
 
-/// (0.1 + 0.2) + 0.3 is another double than (0.2 + 0.3) + 0.1.
+/// (0.1 + 0.2) + 0.3 differs from (0.2 + 0.3) + 0.1.
 #[test]
 fn scores_are_added_from_the_smallest_set_on() {
     let mut fixture = Fixture::new(2);

@@ -1,4 +1,4 @@
-//! Changes of a hash that lies in the allocation of its key: a copy changes and is stored again.
+//! Updates a hash embedded in its key's allocation, by changing a copy and storing it back.
 //!
 //! Invariant: between two changes a hash is embedded exactly if [`embeddable`] says so.
 
@@ -7,15 +7,15 @@ use crate::limits::EMBEDDED_HASH_BYTES_MAX;
 use crate::value::{Hash, HashRef};
 
 impl Entry {
-    /// A copy of the hash, if it is embedded. It has room to grow until it no longer fits here.
+    /// Copies the hash if it is embedded, with capacity to grow to the embedding limit.
     #[inline]
     pub(in crate::keyspace) fn copy_embedded_hash(&self) -> Option<Value> {
         let copy = || Hash::of_packed(self.embedded_hash(), EMBEDDED_HASH_BYTES_MAX + 1);
         (self.kind() == Kind::EmbeddedHash).then(|| Value::Hash(copy()))
     }
 
-    /// Ends the change of a hash, or of its `copy`. Returns how much more the entry takes now than
-    /// it did together with the copy.
+    /// Finishes an update of the hash or of its `copy`. Returns the change in memory use, relative
+    /// to the old entry plus the copy.
     #[inline]
     pub(in crate::keyspace) fn store_hash(&mut self, copy: Option<Value>) -> isize {
         match copy {
@@ -44,7 +44,7 @@ impl Entry {
     }
 }
 
-/// The packed bytes of a hash that belongs in the allocation of its key.
+/// The packed bytes of a hash that is small enough to embed.
 #[inline]
 pub(super) fn embeddable(value: ValueRef<'_>) -> Option<&[u8]> {
     let ValueRef::Hash(hash) = value else { return None };

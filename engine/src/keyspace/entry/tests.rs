@@ -9,7 +9,7 @@ fn text(entry: &Entry) -> Vec<u8> {
     }
 }
 
-/// Random sequences of everything that moves a string between its forms, beside a plain model.
+/// Checks random changes of a string's encoding against a simple model.
 #[test]
 fn strings_keep_key_value_and_expiry_in_every_form() {
     let mut rng = crate::rng::Rng::new(7);
@@ -71,7 +71,7 @@ fn strings_of_every_length_around_the_embedded_ones_keep_their_kind() {
     }
 }
 
-/// Hashes change around the largest embedded size, beside a list of pairs.
+/// Checks hashes near the embedding limit against a list of pairs.
 #[test]
 fn hashes_keep_their_pairs_and_their_account_in_both_places() {
     let limits = crate::value::limits::EncodingLimits::default();

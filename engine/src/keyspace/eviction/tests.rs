@@ -28,7 +28,7 @@ impl Fixture {
         Space::new(&mut self.shards, &self.settings, db, self.now_ms)
     }
 
-    /// Sets keys of a name and number, one a second.
+    /// Sets numbered keys, one per second.
     fn fill(&mut self, name: &str, numbers: std::ops::Range<i64>, life_s: Option<i64>) {
         for number in numbers {
             self.now_ms += 1000;

@@ -1,4 +1,4 @@
-//! Lines of waiters beside a plain list, and the work that long lines take.
+//! Checks waiter queues against a simple model, and the cost of long queues.
 
 use super::*;
 use crate::command::testing::Fixture;
@@ -69,7 +69,7 @@ fn waiters_are_found_in_the_order_of_a_plain_list() {
     }
 }
 
-/// The conditions that are looked at while a crowd leaves one by one, with a search after each.
+/// Counts condition checks while many waiters leave one by one, with a search after each.
 fn looks(groups: u64, is_met: bool, wake: fn(&mut Waiters, u16, &[u8])) -> u64 {
     let (mut waiters, mut looks) = (Waiters::default(), 0);
     (0..CROWD).for_each(|n| waiters.register(0, b"k", reader(n), group(n % groups)));
@@ -107,7 +107,7 @@ fn a_key_is_ready_once_and_in_the_order_of_its_first_signal() {
     assert!(!waiters.has_ready());
 }
 
-/// Else each of n readers that come or acknowledge would look at the groups of all others.
+/// Otherwise each read or acknowledgement would check the groups of all other readers.
 #[test]
 fn reads_and_acknowledgements_of_a_group_start_no_search() {
     let mut fixture = Fixture::new(1);

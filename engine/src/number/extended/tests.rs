@@ -193,7 +193,7 @@ fn sums_are_those_of_redis() {
     }
 }
 
-/// 2^16383 is the highest power of two; two of them are too many.
+/// 2^16383 is the highest power of two; doubling it overflows.
 #[test]
 fn the_largest_numbers() {
     let largest = format!("0x1p{}", 16383);
