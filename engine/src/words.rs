@@ -1,9 +1,9 @@
-//! Words of an inline command, with the quotes and escapes that redis-cli and telnet users know.
+//! Splits an inline command into arguments, with the quoting and escapes of redis-cli.
 
 use crate::args::ArgRange;
 
-/// Appends the words of `line` to `words` and their places to `ranges`. False if a quote is not
-/// closed, or is closed in the middle of a word.
+/// Appends the arguments of `line` to `words` and their positions to `ranges`. False if a quote is
+/// not closed, or is closed in the middle of an argument.
 pub fn split_words(line: &[u8], words: &mut Vec<u8>, ranges: &mut Vec<ArgRange>) -> bool {
     let mut at = 0;
     loop {
@@ -24,7 +24,7 @@ fn is_space(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c | 0)
 }
 
-/// Reads one word from `at` on; where it ends, or `None` for bad quotes.
+/// Reads one argument at `at`. Returns its end, or `None` for bad quotes.
 fn read_word(line: &[u8], mut at: usize, words: &mut Vec<u8>) -> Option<usize> {
     loop {
         match line.get(at) {
@@ -38,7 +38,7 @@ fn read_word(line: &[u8], mut at: usize, words: &mut Vec<u8>) -> Option<usize> {
     }
 }
 
-/// A closing quote must end the word.
+/// A closing quote must end the argument.
 fn closed(line: &[u8], at: usize) -> Option<usize> {
     line.get(at).is_none_or(|b| is_space(*b)).then_some(at)
 }

@@ -1,5 +1,5 @@
-//! What shards say they take, beside what the allocator says it gave out. A binary of its own: the
-//! allocator is the server's, and nothing else runs here.
+//! Compares the shards' memory accounting with the allocator's statistics. This is a separate
+//! binary, so that it uses the server's allocator and nothing else allocates.
 
 mod allocator;
 
@@ -71,7 +71,7 @@ impl Fixture {
         assert!(self.shards.held().all(|shard| shard.garbage_bytes() == 0));
     }
 
-    /// Compares within 2 %. What is small in itself (buffers of the test) is allowed for.
+    /// Compares within 2 %, plus an allowance for the test's own buffers.
     #[track_caller]
     fn check(&mut self, what: &str) {
         self.replies = Vec::new();
@@ -92,7 +92,7 @@ impl Fixture {
         }
     }
 
-    /// So many collections of each type with so many elements.
+    /// Creates `count` collections of each type, with `elements` each.
     fn fill_collections(&mut self, name: &str, count: u64, elements: u64, len_max: u64) {
         for number in 0..count {
             for element in 0..elements {
@@ -132,7 +132,7 @@ fn shards_know_what_they_take_within_two_per_cent_of_the_allocator() {
     fixture.check("large collections");
     fixture.fill_collections("large", 1, 2_000, 2_000);
     fixture.check("large elements");
-    // Other scores and values in place, and elements that go.
+    // Update scores and values in place, and remove elements.
     for number in 0..60_000 {
         let (value, score) = (fixture.text(60), fixture.rng.below(1000));
         fixture.line(&format!("ZADD large:zset:1 {score} {number}:x"));

@@ -220,8 +220,8 @@ fn offer(
     pool.insert(at, Candidate { score, shard, db, hash: hash(), key });
 }
 
-/// Visits a bounded number of keys from a random position, until `visit` stops. `visit` receives a
-/// function that computes the key's hash, and the entry.
+/// Visits a bounded number of keys from a random position, until `visit` returns true. `visit`
+/// receives a function that computes the key's hash, and the entry.
 fn visit_some(
     database: &mut Database,
     volatile: bool,

@@ -119,7 +119,7 @@ impl Update<'_, ExpiringHash> {
         created
     }
 
-    /// Deletes a field. Returns whether it was there.
+    /// Deletes a field. Returns whether it existed.
     pub fn delete(&mut self, field: &[u8]) -> bool {
         self.save(|hash| Part::Deadline(field.into(), hash.deadline_ms(field)));
         self.save(|hash| Part::Field(field.into(), hash.fields().get(field).map(Box::from)));

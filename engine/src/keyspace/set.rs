@@ -38,7 +38,7 @@ impl Update<'_, Set> {
         }
     }
 
-    /// Converts a hash table to the most compact encoding that fits.
+    /// Converts a hash table back to the packed encoding, if the members fit.
     pub fn repack(&mut self) {
         self.value.repack(self.limits, self.hasher);
     }

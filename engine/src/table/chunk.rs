@@ -1,10 +1,9 @@
 //! One cache line of the table: seven slots, a tag byte for each, and an overflow counter.
 //!
-//! Invariant: a slot is full exactly when its tag is not zero.
-//! Invariant: the overflow counter is the number of entries that wanted this chunk or passed over
-//! it because it was full. At 255 it sticks: from then on it only says "at least one".
+//! Invariant: a slot is full exactly when its tag is not zero. Invariant: the overflow counter is
+//! the number of entries that probed past this chunk because it was full. It saturates at 255, and
+//! from then on only means "at least one".
 
-/// Slots of a chunk.
 pub(super) const SLOTS: usize = 7;
 
 const LOW_BITS: u64 = 0x0001_0101_0101_0101;
@@ -51,7 +50,7 @@ impl<E> Chunk<E> {
         self.ctrl >> OVERFLOW_SHIFT != 0
     }
 
-    /// Whether the lookup of an absent key or its insertion goes on to the next chunk.
+    /// Whether a failed lookup or an insertion probes the next chunk.
     #[inline]
     pub(super) fn is_passed(&self) -> bool {
         self.overflowed() | self.empty_slot().is_none()

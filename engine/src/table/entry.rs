@@ -1,15 +1,13 @@
-//! Find-or-vacant: one probe that ends in the entry or in leave to insert it.
+//! The entry API: one probe finds either an entry or a vacancy for inserting it.
 
 use super::segment::Place;
 use super::{Entry, Table};
 
-/// What a probe found.
 pub enum Probe<'a, E> {
     Occupied(Occupied<'a, E>),
     Vacant(Vacant<'a, E>),
 }
 
-/// An entry that is there.
 pub struct Occupied<'a, E> {
     table: &'a mut Table<E>,
     hash: u64,
@@ -17,7 +15,6 @@ pub struct Occupied<'a, E> {
     place: Place,
 }
 
-/// A key that is not there.
 pub struct Vacant<'a, E> {
     table: &'a mut Table<E>,
     hash: u64,
@@ -47,7 +44,7 @@ impl<'a, E: Entry> Occupied<'a, E> {
         self.table.segments[self.index].at_mut(self.place)
     }
 
-    /// Puts in an entry of the same key and returns the old one.
+    /// Replaces the entry by one with the same key, and returns the old one.
     pub fn replace(&mut self, entry: E) -> E {
         debug_assert!(entry.key() == self.get().key());
         std::mem::replace(self.get_mut(), entry)

@@ -8,7 +8,7 @@
 //! Invariant: a hint is 0, which tells nothing, or true of the entry's hash in any segment.
 
 const BITS: u32 = 14;
-/// A new hint has ten or more bits behind the prefix, up to a depth of 19: 250 million entries.
+/// A new hint has ten or more bits after the prefix, up to a depth of 19: 250 million entries.
 const WINDOW_STEP: u32 = 5;
 const WINDOW_MAX: u32 = 3;
 
@@ -19,7 +19,7 @@ pub(super) fn of(hash: u64, depth: u8) -> u16 {
     (window << BITS) as u16 | (hash << (window * WINDOW_STEP) >> (64 - BITS)) as u16
 }
 
-/// The top bits of the hash, the others zero. `None` unless the hint continues the prefix.
+/// The known top bits of the hash, with the rest zero. `None` unless the hint extends the prefix.
 #[inline]
 pub(super) fn top_bits(hint: u16, prefix: u64, depth: u8) -> Option<u64> {
     let start = start(hint);
@@ -27,7 +27,7 @@ pub(super) fn top_bits(hint: u16, prefix: u64, depth: u8) -> Option<u64> {
     continues.then(|| prefix | u64::from(hint) << (64 - BITS) >> start)
 }
 
-/// A mask of the bits behind those of the hint.
+/// A mask of the hash bits below the hint.
 #[inline]
 pub(super) fn unknown_bits(hint: u16) -> u64 {
     u64::MAX >> (start(hint) + BITS)

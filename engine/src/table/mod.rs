@@ -46,12 +46,12 @@ use smallvec::SmallVec;
 use crate::hash::Hasher64;
 use crate::limits::{PREFETCHED_KEYS_MAX, PREFETCHED_TABLE_LEN_MIN};
 
-/// What a table holds: an owned pointer of eight bytes, `Option` of it also eight, to something
-/// that knows its key. The key must not change while the entry is in a table.
+/// A table element: an 8-byte owned pointer, with a niche for `Option`, to data that includes its
+/// key. The key must not change while the entry is in a table.
 pub trait Entry {
     fn key(&self) -> &[u8];
 
-    /// What [`Entry::set_hint`] was last given, or 0. It must not touch the entry's memory.
+    /// The last value passed to [`Entry::set_hint`], or 0. Must not dereference the entry.
     fn hint(&self) -> u16 {
         0
     }
@@ -63,35 +63,35 @@ pub trait Entry {
 /// Bits of a scan cursor: Redis clients and the cluster's cursors leave the top 16 free.
 pub const CURSOR_BITS: u32 = 48;
 
-/// The deadline of a segment without any.
+/// The deadline of a segment in which nothing expires.
 pub const NO_DEADLINE: i64 = i64::MAX;
 
 /// No prefix grows beyond this; it is far more than memory holds.
 const DEPTH_MAX: u8 = 28;
 
-/// The directory doubles only while it has at most one index to so many entries, so that hashes
-/// that do not spread cannot blow it up.
+/// The directory doubles only if each slot would still cover this many entries, so that skewed
+/// hashes cannot inflate it.
 const ENTRIES_PER_INDEX_MIN: usize = 64;
 
-/// Most entries a segment is made for ahead of time. The entries of random hashes stray from it
-/// by some 26: nearly all segments hold theirs without a split.
+/// Target segment length when presizing. The standard deviation is about 26, so nearly all segments
+/// fill without splitting.
 const SEGMENT_LEN_WANTED: usize = 700;
 
-/// An extendible hash table of owned thin pointers. See the module's text.
+/// An extendible hash table of owned thin pointers. See the module docs.
 pub struct Table<E> {
     /// Indexed by the top `depth` bits of a hash.
     directory: Vec<u32>,
     segments: Slab<Segment<E>>,
     hasher: Hasher64,
     len: usize,
-    /// What the segments' chunks take.
+    /// Memory used by all chunks.
     chunk_bytes: usize,
-    /// What the table itself takes, kept up to date by all that changes its form.
+    /// The table's own memory use, updated on every structural change.
     memory_bytes: usize,
     /// Segments whose own depth is `depth`.
     deepest: usize,
     depth: u8,
-    /// A walk is under way (`walk.rs`).
+    /// A snapshot iteration is in progress (`walk.rs`).
     walking: bool,
 }
 
@@ -113,7 +113,7 @@ impl<E: Entry> Table<E> {
         table
     }
 
-    /// An empty table with room for so many entries: filling it moves hardly any.
+    /// An empty table presized for `len` entries.
     pub fn with_room(hasher: Hasher64, len: usize) -> Self {
         let mut table = Self::new(hasher);
         let mut depth = 0;
@@ -140,7 +140,7 @@ impl<E: Entry> Table<E> {
         &self.hasher
     }
 
-    /// The hash that the other methods want with a key.
+    /// The hash to pass with `key` to the other methods.
     #[inline]
     pub fn hash(&self, key: &[u8]) -> u64 {
         self.hasher.hash(key)
@@ -160,7 +160,7 @@ impl<E: Entry> Table<E> {
         segment.find(hash, key).map(|place| segment.at(place))
     }
 
-    /// The entry to change, all but its key.
+    /// The caller must not change the entry's key.
     #[inline]
     pub fn get_mut(&mut self, hash: u64, key: &[u8]) -> Option<&mut E> {
         let segment = self.segment_mut(hash);
@@ -177,8 +177,7 @@ impl<E: Entry> Table<E> {
         self.len += 1;
     }
 
-    /// Puts an entry in the place of the one with the same key, which it returns. Where there is
-    /// none it is inserted.
+    /// Inserts an entry and returns the previous one with that key, if any.
     pub fn replace(&mut self, hash: u64, entry: E) -> Option<E> {
         match self.get_mut(hash, entry.key()) {
             Some(old) => Some(std::mem::replace(old, entry)),
@@ -206,9 +205,8 @@ impl<E: Entry> Table<E> {
         *self = Self::new(self.hasher.clone());
     }
 
-    /// Takes out some `max` entries, beyond that at most the rest of one segment, and gives each
-    /// to `free`; true when nothing is left. From the first call until then the table is fit for
-    /// nothing else.
+    /// Passes about `max` entries, rounded up to whole segments, to `free`. Returns true once
+    /// empty. Between the first call and then, no other method may be used.
     pub fn drain_slice(&mut self, max: usize, mut free: impl FnMut(E)) -> bool {
         self.directory = vec![0];
         self.depth = 0;
@@ -228,7 +226,7 @@ impl<E: Entry> Table<E> {
         done
     }
 
-    /// What the table itself takes, without what its entries point to.
+    /// Memory used by the table, excluding the entries' allocations.
     #[inline]
     pub fn memory_bytes(&self) -> usize {
         self.memory_bytes
@@ -239,14 +237,13 @@ impl<E: Entry> Table<E> {
         self.memory_bytes = self.chunk_bytes + self.segments.memory_bytes() + directory;
     }
 
-    /// Asks for the segment where a lookup of this hash begins. A batch of lookups asks for all
-    /// its segments, then for all its chunks.
+    /// Prefetches the segment for `hash`. A batch prefetches all segments first, then all chunks.
     #[inline]
     pub fn prefetch_segment(&self, hash: u64) {
         prefetch::prefetch_ends(self.segment(hash));
     }
 
-    /// Asks for the home chunk, once `prefetch_segment` has had time to bring its segment.
+    /// Prefetches the home chunk. Call some time after `prefetch_segment`.
     #[inline]
     pub fn prefetch_chunk(&self, hash: u64) {
         self.segment(hash).prefetch_chunk(hash);
@@ -259,8 +256,8 @@ impl<E: Entry> Table<E> {
         }
     }
 
-    /// Notes that an entry of this hash expires at `at_ms`: the segment's deadline is never later
-    /// than its earliest expiry (and may be earlier than it, when that entry has gone).
+    /// Records that an entry expires at `at_ms`. A segment's deadline is a lower bound on its
+    /// expiry times; removing an entry does not raise it.
     #[inline]
     pub fn lower_deadline(&mut self, hash: u64, at_ms: i64) {
         let segment = self.segment_mut(hash);
@@ -336,7 +333,7 @@ impl<E: Entry> Table<E> {
         self.deepest = 0;
     }
 
-    /// Makes the directory point to a segment wherever its prefix says so.
+    /// Points all directory slots with the segment's prefix at it.
     fn point_to(&mut self, index: usize) {
         let segment = &self.segments[index];
         let start = ((segment.prefix >> 1) >> (63 - u32::from(self.depth))) as usize;
@@ -344,7 +341,7 @@ impl<E: Entry> Table<E> {
         self.directory[start..start + count].fill(index as u32);
     }
 
-    /// After an entry has been taken out: gives memory back where a segment has become sparse.
+    /// Shrinks the segment if a removal has left it sparse.
     #[inline]
     fn on_taken(&mut self, hash: u64) {
         self.len -= 1;
@@ -359,7 +356,7 @@ impl<E: Entry> Table<E> {
             let index = self.index(hash);
             let segment = &self.segments[index];
             if self.walking && !segment.walked {
-                // The walk shrinks it when it comes past.
+                // The walk will shrink this segment after visiting it.
                 return;
             }
             let buddy_bit = match segment.depth {
@@ -408,8 +405,8 @@ impl<E: Entry> Table<E> {
     }
 }
 
-/// Asks for all that looking up these hashes will touch, so that the cache misses overlap. Each
-/// round reads what the round before has asked for.
+/// Prefetches for a batch of lookups, so that their cache misses overlap. Each round reads the
+/// memory that the previous round prefetched.
 #[inline]
 pub fn prefetch_lookups<'t, E: Entry + 't>(lookups: impl Iterator<Item = (&'t Table<E>, u64)>) {
     let mut open: SmallVec<[(&Segment<E>, u64); PREFETCHED_KEYS_MAX]> = SmallVec::new();

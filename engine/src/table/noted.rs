@@ -1,4 +1,4 @@
-//! A pointer with a note of 16 bits in the place of the address's top bits, which are zero.
+//! A tagged pointer. The 16-bit tag (the *note*) uses the top address bits, which are zero.
 
 use std::num::NonZero;
 use std::ptr::NonNull;
@@ -20,7 +20,7 @@ impl Noted {
         Self(pointer)
     }
 
-    /// The pointer that [`Noted::new`] was given.
+    /// The pointer without its tag.
     #[inline]
     pub fn as_ptr(self) -> *mut u8 {
         self.0.as_ptr().map_addr(|address| address & ADDRESS_MASK)

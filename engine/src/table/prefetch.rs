@@ -1,11 +1,11 @@
-//! Asks the processor to bring a cache line closer. The one file of the table with `unsafe`.
+//! CPU cache prefetching. The only file of the table with `unsafe`.
 //!
 //! A prefetch never faults and never changes what a program computes.
 #![allow(unsafe_code)]
 
 use super::noted::ADDRESS_MASK;
 
-/// Brings the line of `target` into the nearest cache.
+/// Prefetches the cache line of `target` into L1.
 #[inline]
 pub(super) fn prefetch_line<T>(target: *const T) {
     #[cfg(all(target_arch = "x86_64", not(miri)))]
@@ -20,15 +20,15 @@ pub(super) fn prefetch_line<T>(target: *const T) {
     let _ = target;
 }
 
-/// Brings an item that lies in two lines at most.
+/// Prefetches an item that spans at most two cache lines.
 #[inline]
 pub(super) fn prefetch_ends<T>(item: *const T) {
     prefetch_line(item);
     prefetch_line(item.cast::<u8>().wrapping_add(size_of::<T>() - 1));
 }
 
-/// Brings the first line of what an entry points to, without touching it. Entries are pointers of
-/// eight bytes, perhaps with a tag in the low three bits or a note in the top ones.
+/// Prefetches the first cache line of an entry's target. Entries are 8-byte pointers, possibly
+/// tagged in the low three or top 16 bits.
 #[inline]
 pub(super) fn prefetch_entry_target<E>(entry: &E) {
     prefetch_line(target_of(entry));
@@ -43,7 +43,7 @@ pub(super) fn prefetch_entry_whole<E>(entry: &E) {
     prefetch_line(target.wrapping_add(LINE_BYTES));
 }
 
-/// Brings all lines of a block that is about to be searched: each step would wait for its own.
+/// Prefetches a whole slice, so that a search does not miss the cache at each step.
 #[inline]
 pub fn prefetch_slice<T>(items: &[T]) {
     let start = items.as_ptr().cast::<u8>();

@@ -1,4 +1,4 @@
-//! Walks in hash order: SCAN's cursor, views of one segment, deadlines, random choice.
+//! Iteration in hash order: SCAN's cursor, views of one segment, deadlines, sampling.
 //!
 //! A cursor is the top 48 bits of a hash: everything below it has been visited. 0 begins and ends.
 
@@ -8,20 +8,20 @@ use super::{CURSOR_BITS, Entry, Table};
 const CURSOR_END: u64 = 1 << CURSOR_BITS;
 const CURSOR_SHIFT: u32 = 64 - CURSOR_BITS;
 
-/// A scan looks at no more than so many home chunks for each entry it was asked for, plus as many
-/// once, so that a table that has become sparse does not stall it. Redis has the same bound.
+/// Home chunks scanned per requested entry (plus one), so that a sparse table cannot stall a scan.
+/// Redis has the same bound.
 const CHUNKS_PER_WANTED: usize = 10;
 
-/// How often a random choice tries again where it met an empty slot or segment.
+/// Retries when random sampling hits an empty slot or segment.
 const RANDOM_TRIES: usize = 128;
 
-/// One segment: its state and its entries. Expiry goes from one to the next.
+/// A read-only view of a segment. Active expiry works segment by segment.
 pub struct SegmentView<'a, E> {
     segment: &'a Segment<E>,
 }
 
 impl<'a, E: Entry> SegmentView<'a, E> {
-    /// A hash that belongs to this segment: the name by which to change its deadline.
+    /// A hash in this segment, to pass to `set_deadline`.
     pub fn hash(&self) -> u64 {
         self.segment.prefix
     }
@@ -49,11 +49,11 @@ impl<'a, E: Entry> SegmentView<'a, E> {
 }
 
 impl<E: Entry> Table<E> {
-    /// Visits entries in hash order from `cursor` on: all of as many home chunks as it takes to
-    /// visit `at_least` (fewer in a sparse table). Returns the next cursor, 0 when done.
+    /// Visits entries in hash order from `cursor` on: whole home chunks, until `at_least` entries
+    /// were visited (fewer in a sparse table). Returns the next cursor, 0 when done.
     ///
     /// An entry that is in the table from the call with cursor 0 to the one that returns 0 is
-    /// visited exactly once, whatever else comes and goes between the calls.
+    /// visited exactly once, regardless of other changes between the calls.
     pub fn scan(&self, cursor: u64, at_least: usize, mut visit: impl FnMut(&E)) -> u64 {
         let mut from = cursor % CURSOR_END;
         let mut visited = 0;
@@ -85,7 +85,7 @@ impl<E: Entry> Table<E> {
     /// Looks for a segment whose deadline is at or before `now_ms`, from `cursor` on through at
     /// most `segments_max` segments. Returns it, and the cursor to go on from (0: at the end).
     ///
-    /// The caller removes what has expired in it and then sets its deadline anew.
+    /// The caller removes the expired entries and then resets the deadline.
     pub fn find_due(
         &self,
         now_ms: i64,
@@ -106,9 +106,8 @@ impl<E: Entry> Table<E> {
         (None, cursor)
     }
 
-    /// Visits entries that lie side by side, from a random place on within one segment, until
-    /// `visit` says enough or `max` were visited. Neighbours in the table are strangers: their
-    /// order is that of their hashes.
+    /// Visits adjacent entries from a random position in one segment, until `visit` returns true or
+    /// `max` were visited. Adjacent entries are unrelated, since they are in hash order.
     pub fn sample(&self, random: u64, max: usize, mut visit: impl FnMut(&E) -> bool) {
         let mut state = random;
         for _ in 0..RANDOM_TRIES {
@@ -126,16 +125,15 @@ impl<E: Entry> Table<E> {
         }
     }
 
-    /// As [`Table::sample`] in the segment of a hash, at most all of it.
+    /// As [`Table::sample`], within the segment of `hash` and without `max`.
     pub fn sample_segment(&self, hash: u64, random: u64, visit: impl FnMut(&E) -> bool) {
         let segment = self.segment(hash);
         let mut state = random;
         segment.visit_from(scale(next_random(&mut state), segment.chunk_count()), visit);
     }
 
-    /// A random entry, chosen by the bits of `random`: first a segment by its share of the hashes,
-    /// then evenly within it. With a random argument no entry is more likely than another by more
-    /// than segments differ in density (a few per cent; Redis's buckets differ by far more).
+    /// Picks a segment weighted by its hash range, then an entry uniformly within it. The bias is
+    /// the difference in density between segments: a few percent, far less than in Redis.
     pub fn random(&self, random: u64) -> Option<&E> {
         if self.is_empty() {
             return None;
@@ -147,7 +145,7 @@ impl<E: Entry> Table<E> {
                 continue;
             }
             let position = scale(next_random(&mut state), segment.slot_count());
-            // Stay in a segment until a slot is hit: to leave it would prefer the fuller ones.
+            // Retry within this segment, since picking another would favour fuller segments.
             let mut found = segment.at_position(position);
             for _ in 0..RANDOM_TRIES {
                 if found.is_some() {

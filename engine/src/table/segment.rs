@@ -1,11 +1,11 @@
 //! One segment: the entries whose hashes share a prefix, in chunks whose order follows the hash.
 //!
-//! Home chunk = (the hash after the prefix, as a fraction of one) × chunks. It grows with the
-//! hash whatever the number of chunks is: so a segment need not double, and a position in hash
-//! order (a cursor) stays meaningful when it is resized, split or merged.
+//! Home chunk = (the hash after the prefix, as a fraction of one) × chunks. It grows with the hash
+//! whatever the number of chunks is: so a segment need not double, and a position in hash order (a
+//! cursor) stays meaningful when it is resized, split or merged.
 //!
-//! Invariant: an entry lies in its home chunk or beyond it (round the end), and every chunk it
-//! passed over counts it in its overflow counter.
+//! Invariant: an entry lies in its home chunk or beyond it (wrapping around), and every chunk it
+//! probed past counts it in its overflow counter.
 
 use super::chunk::{Chunk, SLOTS, tag_of};
 use super::prefetch::{prefetch_entry_target, prefetch_entry_whole, prefetch_line};
@@ -13,20 +13,20 @@ use super::walk::Marks;
 use super::{CURSOR_BITS, Entry, NO_DEADLINE, alloc_size, hint};
 use crate::hash::Hasher64;
 
-/// Chunk counts a segment goes through. All are block sizes of the allocator; three to a doubling
-/// keep the mean load high (80 %) for some five moved entries an insert.
+/// Segment sizes in chunks, all allocator size classes. Three steps per doubling keep the mean load
+/// at 80 %, at a cost of about five moved entries per insert.
 const SIZES: [usize; 18] = [1, 2, 3, 4, 5, 6, 8, 10, 12, 16, 20, 24, 32, 40, 48, 64, 80, 96];
 
 /// A full segment of this many chunks splits into two.
 pub(super) const SPLIT_CHUNKS: usize = 128;
 
-/// Buddies with no more entries than this together become one: 70 % of 64 chunks.
+/// Sibling segments with at most this many entries in total merge: 70 % of 64 chunks.
 const MERGE_LEN_MAX: usize = 320;
 
-/// How far ahead of the work a rebuild asks for entries, in chunks.
+/// The prefetch distance of a rebuild, in chunks.
 const REBUILD_AHEAD: usize = 2;
 
-/// Chunks behind a full home chunk that are asked for. Most lookups end within them.
+/// Chunks prefetched after a full home chunk. Most lookups end within them.
 const OVERFLOW_AHEAD: usize = 3;
 
 pub(super) struct Segment<E> {
@@ -34,16 +34,16 @@ pub(super) struct Segment<E> {
     /// The lowest hash that belongs here.
     pub(super) prefix: u64,
     pub(super) deadline_ms: i64,
-    /// Slots that the walk under way has done with (`walk.rs`), once there are any.
+    /// Slots already visited by the current walk (`walk.rs`). Allocated on demand.
     pub(super) marks: Option<Box<Marks>>,
     len: u32,
     /// Bits of the prefix.
     pub(super) depth: u8,
-    /// The walk under way has visited all of it.
+    /// The current walk has visited the whole segment.
     pub(super) walked: bool,
 }
 
-/// Where an entry lies.
+/// An entry's position in a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Place {
     pub(super) chunk: usize,
@@ -62,7 +62,7 @@ fn chunks_for(len: usize) -> usize {
     }
     let regular = SIZES.into_iter().chain([SPLIT_CHUNKS]);
     regular.into_iter().find(|&size| capacity(size) >= len).unwrap_or_else(|| {
-        // Only hashes that do not spread come here.
+        // Reached only with heavily colliding hashes.
         (len * 5 / 4 / SLOTS + 1).next_multiple_of(SPLIT_CHUNKS)
     })
 }
@@ -89,7 +89,7 @@ impl<E: Entry> Segment<E> {
         Self { chunks: new_chunks(chunks_for(len)), ..Self::new() }
     }
 
-    /// The segment of this number among 2^depth, with room for about so many entries.
+    /// Segment `number` of 2^depth, presized for about `len` entries.
     pub(super) fn with_room(number: u64, depth: u8, len: usize) -> Self {
         let room = len + 2 * len.isqrt();
         let prefix = if depth == 0 { 0 } else { number << (64 - u32::from(depth)) };
@@ -115,7 +115,7 @@ impl<E: Entry> Segment<E> {
         alloc_size(size_of_val(&*self.chunks))
     }
 
-    /// The chunk where a hash belongs. Hashes alike in the bits of a cursor share it.
+    /// The home chunk of a hash. Depends only on the bits that a cursor has.
     #[inline]
     pub(super) fn home(&self, hash: u64) -> usize {
         let seen = hash & (u64::MAX << (64 - CURSOR_BITS));
@@ -123,7 +123,7 @@ impl<E: Entry> Segment<E> {
         ((fraction * self.chunks.len() as u64) >> 32) as usize
     }
 
-    /// The first cursor past those at home in `chunk`; at most 2^48.
+    /// The first cursor whose home is after `chunk`; at most 2^48.
     pub(super) fn cursor_after(&self, chunk: usize) -> u64 {
         let start = self.prefix >> (64 - CURSOR_BITS);
         let width_bits = CURSOR_BITS - u32::from(self.depth);
@@ -167,14 +167,14 @@ impl<E: Entry> Segment<E> {
         self.chunks[place.chunk].get_mut(place.slot).expect("a place is of a full slot")
     }
 
-    /// Adds an entry; the caller has seen to the room.
+    /// Adds an entry. The caller must ensure that there is room.
     #[inline]
     pub(super) fn place(&mut self, hash: u64, mut entry: E) -> Place {
         entry.set_hint(hint::of(hash, self.depth));
         self.put(hash, entry)
     }
 
-    /// The hash must be right in its tag and in the bits that decide its home.
+    /// Only the hash's tag and the bits that select its home chunk need be correct.
     #[inline]
     fn put(&mut self, hash: u64, entry: E) -> Place {
         let mut chunk = self.home(hash);
@@ -214,13 +214,12 @@ impl<E: Entry> Segment<E> {
         self.chunks.iter().flat_map(Chunk::iter)
     }
 
-    /// Takes every entry out.
     pub(super) fn drain(&mut self) -> impl Iterator<Item = E> {
         self.len = 0;
         self.chunks.iter_mut().flat_map(Chunk::drain).map(|(_, entry)| entry)
     }
 
-    /// Visits the entries from a chunk on, round the end, until `visit` says enough.
+    /// Visits entries from chunk `start`, wrapping around, until `visit` returns true.
     pub(super) fn visit_from(&self, start: usize, mut visit: impl FnMut(&E) -> bool) {
         let (before, after) = self.chunks.split_at(start);
         for chunk in after.iter().chain(before) {
@@ -231,7 +230,7 @@ impl<E: Entry> Segment<E> {
         }
     }
 
-    /// The entry in slot `position` of all, if there is one.
+    /// The entry at a segment-wide slot index.
     pub(super) fn at_position(&self, position: usize) -> Option<&E> {
         self.chunks[position / SLOTS].get(position % SLOTS)
     }
@@ -240,7 +239,7 @@ impl<E: Entry> Segment<E> {
         self.chunks.len() * SLOTS
     }
 
-    /// Calls `visit` with each entry at home in `chunk`, and its hash.
+    /// Calls `visit` with each entry whose home chunk is `home`, and its hash.
     pub(super) fn visit_home<'a>(
         &'a self,
         home: usize,
@@ -273,8 +272,8 @@ impl<E: Entry> Segment<E> {
         }
     }
 
-    /// Asks for the entry in its home chunk. Where the way leads on, it asks for the next chunks
-    /// instead, and returns true.
+    /// Prefetches the entry if its tag is in the home chunk. If probing must continue, prefetches
+    /// the next chunks instead and returns true.
     #[inline]
     pub(super) fn prefetch_entry(&self, hash: u64) -> bool {
         let mut at = self.home(hash);
@@ -289,7 +288,7 @@ impl<E: Entry> Segment<E> {
         true
     }
 
-    /// Asks for the entry behind its home chunk.
+    /// Prefetches an entry that overflowed its home chunk.
     #[inline]
     pub(super) fn prefetch_displaced(&self, hash: u64) {
         let mut at = self.home(hash);
@@ -305,7 +304,7 @@ impl<E: Entry> Segment<E> {
         self.rebuild(chunks_for(capacity(self.chunks.len()).max(self.len()) + 1), hasher);
     }
 
-    /// Whether a resize would give back more than half. An empty one counts: it may merge.
+    /// Whether resizing would free more than half. Also true when empty, to allow a merge.
     #[inline]
     pub(super) fn is_sparse(&self) -> bool {
         self.len() * 20 <= self.slot_count() * 7
@@ -318,15 +317,14 @@ impl<E: Entry> Segment<E> {
         }
     }
 
-    /// Whether two halves of one prefix may become one. A walk keeps what it has visited apart
-    /// from what it has not.
+    /// Whether two sibling segments may merge. During a walk, both must have been visited.
     pub(super) fn may_merge(&self, buddy: &Self, walking: bool) -> bool {
         self.depth == buddy.depth
             && self.len() + buddy.len() <= MERGE_LEN_MAX
             && (!walking || self.walked && buddy.walked)
     }
 
-    /// Takes in the other half; afterwards the prefix is one bit shorter.
+    /// Absorbs the sibling segment, shortening the prefix by one bit.
     pub(super) fn merge(&mut self, mut buddy: Self, hasher: &Hasher64) {
         assert_eq!(self.depth, buddy.depth);
         let mut entries = self.take_hashed(hasher);
@@ -368,12 +366,12 @@ impl<E: Entry> Segment<E> {
         self.fill(chunks, entries, hasher);
     }
 
-    /// Takes the entries out, each with its hash. Where the hint tells the top bits, at least one
-    /// behind the prefix, the hash has only those and the tag.
+    /// Removes all entries and returns them with their hashes. If the hint extends the prefix by at
+    /// least one bit, the hash is partial: only those top bits and the tag.
     fn take_hashed(&mut self, hasher: &Hasher64) -> Vec<(u64, E)> {
         let (prefix, depth) = (self.prefix, self.depth);
         let top_bits = |entry: &E| hint::top_bits(entry.hint(), prefix, depth);
-        // The entries lie anywhere in memory, so they are asked for ahead of their turn.
+        // Entries are scattered in memory, so prefetch ahead.
         let prefetch = |chunk: &Chunk<E>| {
             chunk.iter().filter(|entry| top_bits(entry).is_none()).for_each(prefetch_entry_target);
         };
@@ -393,7 +391,7 @@ impl<E: Entry> Segment<E> {
         entries
     }
 
-    /// Puts what `take_hashed` has given into so many new chunks.
+    /// Inserts the result of `take_hashed` into `chunks` new chunks.
     fn fill(&mut self, chunks: usize, mut entries: Vec<(u64, E)>, hasher: &Hasher64) {
         self.chunks = new_chunks(chunks);
         complete_hashes(&mut entries, self.depth, hasher, |hash| self.home(hash));
@@ -408,7 +406,7 @@ impl<E: Entry> Segment<E> {
     }
 }
 
-/// Asks for the entries with the tag of this hash. Returns whether there are any.
+/// Prefetches the entries with the tag of this hash. Returns whether there are any.
 #[inline]
 fn prefetch_match<E>(chunk: &Chunk<E>, hash: u64) -> bool {
     let mut matches = chunk.matches(tag_of(hash));
@@ -416,7 +414,7 @@ fn prefetch_match<E>(chunk: &Chunk<E>, hash: u64) -> bool {
     matches.next().is_some()
 }
 
-/// Hashes the keys of those entries whose hint leaves a choice of homes.
+/// Rehashes the keys whose hints do not determine the home chunk.
 fn complete_hashes<E: Entry>(
     entries: &mut [(u64, E)],
     depth: u8,

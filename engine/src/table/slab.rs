@@ -1,4 +1,4 @@
-//! A vector in pages: it grows without ever copying what it holds.
+//! A paged vector, so that growth never copies more than one page.
 
 use std::ops::{Index, IndexMut};
 
@@ -50,7 +50,7 @@ impl<T> Slab<T> {
         self.pages.iter().flatten()
     }
 
-    /// What the pages take. Every page has room for `PAGE_LEN` but the first, which grows to it.
+    /// Every page has capacity `PAGE_LEN`, except the first, which grows up to that.
     pub(super) fn memory_bytes(&self) -> usize {
         let first = self.pages.first().map_or(0, Vec::capacity) * size_of::<T>();
         let others = self.pages.len().saturating_sub(1) * alloc_size(PAGE_LEN * size_of::<T>());

@@ -1,4 +1,4 @@
-//! The table against a standard map, its memory, its cursors, and hashes meant to hurt.
+//! Tests the table against a standard map, plus memory use, cursors and colliding hashes.
 
 use std::collections::{HashMap, HashSet};
 
@@ -43,7 +43,7 @@ fn number(entry: &Short) -> u64 {
     u64::from_le_bytes(**entry)
 }
 
-/// Everything that must hold between a table's parts.
+/// Checks the table's invariants.
 fn check(table: &Table<impl Entry>) {
     assert_eq!(table.directory.len(), 1 << table.depth);
     let mut len = 0;
@@ -155,7 +155,7 @@ proptest! {
         prop_assert_eq!(table.get(table.hash(b"none"), b"none"), None);
     }
 
-    /// Entries come and go by the thousand between the calls of one scan.
+    /// Thousands of entries are added and removed between the calls of one scan.
     #[test]
     fn a_scan_sees_what_stays_exactly_once(
         seed in any::<u64>(),
@@ -258,14 +258,14 @@ fn a_scan_without_changes_visits_each_once_in_hash_order() {
         last = cursor;
     }
     assert_eq!(seen.len(), 50_000);
-    // A cursor is a client's word: none may do harm.
+    // Cursors come from clients, so any value must be safe.
     for cursor in [u64::MAX, 1 << 48, (1 << 48) - 1, 1 << 47, 12_345] {
         table.scan(cursor, 10, |_| {});
     }
     assert_eq!(Table::<Short>::new(hasher()).scan(0, 10, |_| panic!("nothing")), 0);
 }
 
-/// The worst that hashes can do: all equal. Set up below the table, which computes its own.
+/// The worst case: all hashes equal. Uses a bare segment, since a table computes its own hashes.
 #[test]
 fn equal_hashes_stay_correct_and_bounded() {
     for hash in [0, u64::MAX, 0x1234_5678_9abc_def0] {
@@ -369,8 +369,8 @@ fn deadlines_follow_the_segments() {
     assert_eq!(len, 200_000);
 }
 
-/// Random changes of these numbers between the slices of a walk, each announced as the keyspace
-/// does it. Some walks end before they are done.
+/// Makes random changes between walk slices, calling `visit_before` as the keyspace does. Some
+/// walks are aborted.
 fn walk_while_changing(seed: u64, numbers: &[u64]) {
     let mut rng = crate::rng::Rng::new(seed);
     let mut table = Table::new(hasher());
@@ -444,7 +444,7 @@ fn a_change_forces_out_no_entry_but_its_own() {
         assert_eq!(forced(&mut table, n), [n]);
         assert_eq!(forced(&mut table, n), []);
         take(&mut table, n);
-        // It may come to lie where nothing was, or where something went.
+        // The new key may land in an unused slot or a vacated one.
         let new = n + 10_000;
         if table.segment(table.hash(&new.to_le_bytes())).has_room() {
             assert_eq!(forced(&mut table, new), []);
@@ -493,7 +493,7 @@ fn drains_in_slices() {
     assert!(table.is_empty());
 }
 
-/// Not a test of speed: prints it. `cargo test --release -p engine speed -- --nocapture`.
+/// Only prints timings. `cargo test --release -p engine speed -- --nocapture`.
 #[test]
 fn speed() {
     let count: u64 = if cfg!(debug_assertions) { 20_000 } else { 1_000_000 };
@@ -526,7 +526,7 @@ fn speed() {
     println!("insert {insert} ns (worst {worst:?}), get {get} ns, miss {miss} ns");
 }
 
-/// Entries that keep hints move by them, through splits and through merges back to one segment.
+/// Hinted entries survive splits, and merges back to one segment.
 #[test]
 fn hinted_entries_are_found_after_growth_and_shrinking() {
     use crate::keyspace::{Entry, Value};
@@ -538,7 +538,7 @@ fn hinted_entries_are_found_after_growth_and_shrinking() {
             table.insert(table.hash(&key), Entry::new(&key, Value::Integer(0), None));
             model.push(key);
             if rng.below(50) == 0 {
-                // An entry that comes by assignment has no hint.
+                // A replaced entry has no hint.
                 table.replace(table.hash(&key), Entry::new(&key, Value::Integer(1), None));
             }
         }

@@ -1,17 +1,15 @@
-//! A walk that sees the table as it was when it began, while the table goes on changing: what a
-//! change is about to touch is visited first.
+//! Snapshot iteration (a *walk*) over a changing table. An entry is visited before it changes.
 //!
-//! What has been visited is noted a segment at a time (`walked`) and, before that, a slot at a
-//! time (`marks`): so a change forces out the entry that it changes and no other. Only one that
-//! makes a segment grow, which moves all of them anyway, forces out the segment. Marks are made
-//! for a segment when it is first changed and freed when it is walked: 128 bytes to some 500
-//! entries for that time.
+//! Progress is tracked per segment (`walked`) and, until then, per slot (`marks`). A change thus
+//! forces a visit of only its own entry, or of the whole segment if that has to grow. Marks are
+//! allocated on a segment's first change and freed once it is walked: 128 bytes per 500 entries.
 //!
-//! Invariant: while a segment is not walked its entries stay in their slots. It neither shrinks
-//! nor merges, and before it grows or splits it is walked.
-//! Invariant: an entry in an unwalked segment is one that the walk has still to visit exactly if
-//! its slot is not marked. A slot stays marked whatever leaves it or comes into it.
-//! Invariant: only an unwalked segment of a table with a walk under way has marks.
+//! Invariants:
+//! - Entries of an unwalked segment stay in their slots. The segment neither shrinks nor merges,
+//!   and is walked before it grows or splits.
+//! - An entry in an unwalked segment still needs a visit exactly if its slot is unmarked. A slot
+//!   stays marked when its entry is removed or replaced.
+//! - Only unwalked segments have marks, and only during a walk.
 
 use super::chunk::SLOTS;
 use super::prefetch::prefetch_entry_whole;
@@ -21,15 +19,14 @@ use super::{CURSOR_BITS, Entry, Table};
 const CURSOR_END: u64 = 1 << CURSOR_BITS;
 const CURSOR_SHIFT: u32 = 64 - CURSOR_BITS;
 
-/// A byte a chunk, in it a bit a slot. Chunks `SPLIT_CHUNKS` apart share one: there are such only
-/// where hashes do not spread.
+/// One byte per chunk, one bit per slot. Chunks `SPLIT_CHUNKS` apart share a byte, which happens
+/// only with heavily colliding hashes.
 pub(super) type Marks = [u8; SPLIT_CHUNKS];
 
 const ALL_SLOTS: u8 = (1 << SLOTS) - 1;
 
 impl<E: Entry> Table<E> {
-    /// Begins a walk over what the table holds now. Touches every segment, 48 bytes to some 500
-    /// entries.
+    /// Begins a walk. Touches every segment: 48 bytes per roughly 500 entries.
     pub fn begin_walk(&mut self) {
         for index in 0..self.segments.len() {
             let segment = &mut self.segments[index];
@@ -39,7 +36,7 @@ impl<E: Entry> Table<E> {
         self.walking = true;
     }
 
-    /// Ends a walk, whether it came to the end or not. Touches what its beginning did.
+    /// Ends or aborts a walk. Touches every segment.
     pub fn end_walk(&mut self) {
         if !std::mem::replace(&mut self.walking, false) {
             return;
@@ -53,8 +50,8 @@ impl<E: Entry> Table<E> {
         self.walking
     }
 
-    /// Must be called before a change of this key, its insertion or its removal while a walk is
-    /// under way. Visits what the change may touch and the walk has not visited.
+    /// Call before changing, inserting or removing a key during a walk. Visits the unvisited
+    /// entries that the change may affect.
     pub fn visit_before(&mut self, hash: u64, key: &[u8], mut visit: impl FnMut(&mut E)) {
         if !self.walking {
             return;
@@ -66,7 +63,7 @@ impl<E: Entry> Table<E> {
         let place = match segment.find(hash, key) {
             Some(place) => place,
             None if segment.has_room() => segment.vacant_place(hash),
-            // It is about to grow.
+            // The segment is about to grow.
             None => {
                 segment.visit_unmarked(&mut |entry| {
                     visit(entry);
@@ -78,8 +75,8 @@ impl<E: Entry> Table<E> {
         segment.visit_slot(place, visit);
     }
 
-    /// Visits what is left of the segment where `cursor` falls, a chunk at a time until `visit`
-    /// asks to stop. Returns the cursor to go on from, `None` at the end. 0 begins.
+    /// Visits the rest of the segment at `cursor`, chunk by chunk, until `visit` returns false.
+    /// Start at 0. Returns the next cursor, or `None` at the end.
     pub fn walk_slice(
         &mut self,
         cursor: u64,
@@ -123,8 +120,7 @@ impl<E: Entry> Segment<E> {
         })
     }
 
-    /// Visits what is in a slot, and in those that share its mark, and marks it, if that was not
-    /// done yet.
+    /// Visits and marks an unmarked slot, together with any slots that share its mark.
     fn visit_slot(&mut self, place: Place, visit: impl FnMut(&mut E)) {
         let (chunk, bit) = (place.chunk % SPLIT_CHUNKS, 1 << place.slot);
         let marks = &mut self.marks_mut()[chunk];
@@ -136,7 +132,6 @@ impl<E: Entry> Segment<E> {
         together.filter_map(|chunk| chunk.get_mut(place.slot)).for_each(visit);
     }
 
-    /// Brings closer what is to be visited in a chunk.
     fn prefetch_unmarked(&self, chunk: usize) {
         if chunk >= SPLIT_CHUNKS {
             return;

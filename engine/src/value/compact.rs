@@ -1,5 +1,4 @@
-//! An owned value of one of three forms in eight bytes: the form's number lies in the low bits of
-//! its pointer.
+//! An 8-byte enum of three owned pointer types (*forms*), tagged in the pointer's low bits.
 //!
 //! JUSTIFICATION for `unsafe` here: an enum of the three would take 16 bytes in every key's slot.
 #![allow(unsafe_code)]
@@ -20,14 +19,13 @@ use super::thin::{ThinBox, ThinBytes};
 /// `into_raw` returns a pointer whose low three bits are zero, and `from_raw` makes of it the same
 /// value again.
 pub unsafe trait ThinOwned: Sized {
-    /// What a shared borrow sees.
     type View<'a>
     where
         Self: 'a;
 
     fn into_raw(self) -> NonNull<u8>;
 
-    /// What the block it points to takes, without what that points to in turn.
+    /// The size of the pointee's allocation, excluding any that it owns in turn.
     fn block_bytes(&self) -> usize;
 
     /// # Safety
@@ -41,7 +39,6 @@ pub unsafe trait ThinOwned: Sized {
         Self: 'a;
 }
 
-/// One of three.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form<A, B, C> {
     A(A),
@@ -53,18 +50,18 @@ const TAG_MASK: usize = 7;
 const TAG_A: usize = 0;
 const TAG_B: usize = 1;
 const TAG_C: usize = 2;
-/// The value is on loan to a `LoanMut`.
+/// A `LoanMut` currently holds the value.
 const TAG_LENT: usize = 3;
 
 /// An owned A, B or C in eight bytes; `Option` of it too.
 ///
-/// Invariant: `word` is what `into_raw` of the form gave, with the form's tag added; or lent.
+/// Invariant: `word` is the form's `into_raw` pointer plus its tag, or has `TAG_LENT`.
 pub struct Compact<A: ThinOwned, B: ThinOwned, C: ThinOwned> {
     word: NonNull<u8>,
     owns: PhantomData<(A, B, C)>,
 }
 
-// SAFETY: it owns its value alone.
+// SAFETY: `Compact` owns its value exclusively.
 unsafe impl<A, B, C> Send for Compact<A, B, C>
 where
     A: ThinOwned + Send,
@@ -93,7 +90,7 @@ impl<A: ThinOwned, B: ThinOwned, C: ThinOwned> Compact<A, B, C> {
         }
     }
 
-    /// What the form's own block takes.
+    /// The size of the top-level allocation.
     pub fn block_bytes(&self) -> usize {
         let (raw, tag) = unpack(self.word);
         // SAFETY: by the invariant the pointer is of the form that the tag names. The second
@@ -108,7 +105,7 @@ impl<A: ThinOwned, B: ThinOwned, C: ThinOwned> Compact<A, B, C> {
         }
     }
 
-    /// Lends the value; it comes back when the loan ends.
+    /// Moves the value into a guard, which puts it back on drop.
     #[inline]
     pub fn get_mut(&mut self) -> FormMut<'_, A, B, C> {
         let home = &mut self.word;
@@ -119,7 +116,6 @@ impl<A: ThinOwned, B: ThinOwned, C: ThinOwned> Compact<A, B, C> {
         }
     }
 
-    /// Puts in another and returns the old one.
     pub fn replace(&mut self, form: Form<A, B, C>) -> Form<A, B, C> {
         let old = take(&mut self.word);
         self.word = pack(form);
@@ -127,7 +123,6 @@ impl<A: ThinOwned, B: ThinOwned, C: ThinOwned> Compact<A, B, C> {
     }
 }
 
-/// What `get_mut` lends.
 pub type FormMut<'a, A, B, C> = Form<LoanMut<'a, A>, LoanMut<'a, B>, LoanMut<'a, C>>;
 
 impl<A: ThinOwned, B: ThinOwned, C: ThinOwned> Drop for Compact<A, B, C> {
@@ -138,7 +133,7 @@ impl<A: ThinOwned, B: ThinOwned, C: ThinOwned> Drop for Compact<A, B, C> {
     }
 }
 
-/// A value on loan. If it is forgotten the value leaks, and its home panics when used again.
+/// A mutable borrow guard. If forgotten, the value leaks and the `Compact` panics on next use.
 pub struct LoanMut<'a, T: ThinOwned> {
     value: ManuallyDrop<T>,
     home: &'a mut NonNull<u8>,
@@ -197,13 +192,13 @@ fn unpack(word: NonNull<u8>) -> (NonNull<u8>, usize) {
     (NonNull::new(raw).unwrap_or(word), tag)
 }
 
-/// Takes the value out and leaves the mark of a loan.
+/// Moves the value out, leaving `TAG_LENT`.
 #[inline]
 fn take<A: ThinOwned, B: ThinOwned, C: ThinOwned>(home: &mut NonNull<u8>) -> Form<A, B, C> {
     let lent = NonNull::new(std::ptr::without_provenance_mut(LENT_ADDRESS)).expect("it is 11");
     let (raw, tag) = unpack(std::mem::replace(home, lent));
-    // SAFETY: by the invariant the pointer is of the form that the tag names, and with the mark
-    // in its place it is the owner once.
+    // SAFETY: by the invariant the pointer is of the form that the tag names, and `home` no longer
+    // holds it, so the result is the only owner.
     unsafe {
         match tag {
             TAG_A => Form::A(A::from_raw(raw)),
@@ -239,7 +234,7 @@ unsafe impl ThinOwned for ThinBytes {
     }
 }
 
-// SAFETY: as of the bytes it wraps.
+// SAFETY: as for the wrapped `ThinBytes`.
 unsafe impl ThinOwned for Packed {
     type View<'a> = PackedRef<'a>;
 
@@ -262,7 +257,7 @@ unsafe impl ThinOwned for Packed {
     }
 }
 
-// SAFETY: as of the bytes it wraps.
+// SAFETY: as for the wrapped `ThinBytes`.
 unsafe impl ThinOwned for IntSet {
     type View<'a> = IntSetRef<'a>;
 
@@ -314,7 +309,7 @@ unsafe impl<T> ThinOwned for ThinBox<T> {
     }
 }
 
-/// The form that is never there, for a value of two.
+/// An uninhabited third form, for values with only two.
 pub enum Never {}
 
 // SAFETY: no value exists.

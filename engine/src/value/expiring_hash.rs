@@ -21,7 +21,7 @@ pub const DEADLINE_MS_MAX: i64 = (1 << 48) - 1;
 /// The ordinal of a checkpoint's pieces that hold deadlines.
 pub(crate) const DEADLINES_ORDINAL: u64 = 1;
 
-/// A key holds it in a box.
+/// A hash with per-field expiry times (deadlines). Stored boxed.
 pub struct ExpiringHash {
     fields: Hash,
     deadlines: ZSet,
@@ -34,7 +34,7 @@ impl ExpiringHash {
         ExpiringHash { fields, deadlines: ZSet::new(), unwalked: None }
     }
 
-    /// All fields, also those whose time is over.
+    /// All fields, including expired ones.
     pub fn fields(&self) -> &Hash {
         &self.fields
     }
@@ -53,14 +53,14 @@ impl ExpiringHash {
         self.deadlines.iter().next().map(|(field, at_ms)| (field, at_ms as i64))
     }
 
-    /// The fields whose time is not over.
+    /// The unexpired fields.
     pub fn live(&self, now_ms: i64) -> LiveFields<'_> {
         let hides = self.earliest().is_some_and(|(_, at_ms)| at_ms < now_ms);
         let hidden_before_ms = hides.then_some(now_ms);
         LiveFields { fields: self.fields.view(), expiring: Some(self), hidden_before_ms }
     }
 
-    /// OBJECT ENCODING's word.
+    /// The name that OBJECT ENCODING reports.
     pub fn encoding(&self) -> &'static str {
         match self.fields.encoding() {
             "listpack" => "listpackex",
@@ -99,7 +99,7 @@ impl ExpiringHash {
         self.deadlines.remove(field).is_some()
     }
 
-    /// Reads so many deadlines of an image or a piece, each for a field that has none.
+    /// Reads `count` serialized deadlines, each for a field that has none yet.
     pub(crate) fn read_deadlines(
         &mut self,
         count: u64,
@@ -129,7 +129,7 @@ impl ExpiringHash {
         self.fields.len() + self.deadlines.len()
     }
 
-    /// Frees some `max` elements of a hash that nobody will use again; true when none is left.
+    /// Frees about `max` elements of a discarded value. Returns true once empty.
     pub fn drain_slice(&mut self, max: usize) -> bool {
         if self.fields.is_empty() {
             return self.deadlines.drain_slice(max);
@@ -138,7 +138,7 @@ impl ExpiringHash {
         false
     }
 
-    /// Begins a walk over the hash as it is now; false, without one, while the fields are packed.
+    /// Begins a snapshot iteration. Returns false, and does nothing, if the fields are packed.
     pub fn begin_walk(&mut self) -> bool {
         let has_begun = self.fields.begin_walk();
         if has_begun && !self.deadlines.begin_walk() {
@@ -152,7 +152,7 @@ impl ExpiringHash {
         has_begun
     }
 
-    /// Gives all fields, then all deadlines. A walk that began on the plain hash has no deadlines.
+    /// Yields all fields, then all deadlines. A walk that began on the plain hash has no deadlines.
     pub fn next_piece(&mut self) -> Option<Piece> {
         self.fields.next_piece().or_else(|| {
             let unwalked = self.unwalked.take().map(|piece| *piece);
@@ -178,7 +178,7 @@ impl Clone for ExpiringHash {
     }
 }
 
-/// A hash of either type as reads see it: without the fields whose time is over.
+/// A read view of a hash of either type, which hides expired fields.
 #[derive(Clone, Copy)]
 pub struct LiveFields<'a> {
     fields: HashRef<'a>,
@@ -231,7 +231,7 @@ impl<'a> LiveFields<'a> {
 
     /// A function that chooses a pair by random bits.
     pub fn chooser(self) -> impl Fn(u64) -> Option<Pair<'a>> {
-        // Drawing again until a field shows would take long where nearly all are hidden.
+        // Rejection sampling would be slow if nearly all fields have expired.
         let few: Option<Vec<_>> =
             (self.len() * 16 < self.fields.len()).then(|| self.iter().collect());
         move |bits| match &few {

@@ -18,7 +18,6 @@ mod view;
 
 type Repr = Compact<ThinBytes, ThinBox<Large>, Never>;
 
-/// A hash value.
 pub struct Hash {
     repr: Repr,
 }
@@ -26,7 +25,7 @@ pub struct Hash {
 /// The large form.
 struct Large {
     table: Table<Pair>,
-    /// Sum of the pairs' blocks.
+    /// Memory used by the pairs.
     pair_bytes: usize,
     walk: Option<Box<TableWalk>>,
 }
@@ -37,7 +36,7 @@ pub struct Pair {
     bytes: ThinBytes,
 }
 
-/// The mark of a field longer than one byte tells.
+/// Marks a four-byte field length.
 const LONG: u8 = 255;
 
 impl Pair {
@@ -125,12 +124,11 @@ impl Entry for Pair {
 }
 
 impl Hash {
-    /// An empty hash; the keyspace keeps none that stays so.
     pub fn new() -> Self {
         Self { repr: Repr::new(Form::A(ThinBytes::new())) }
     }
 
-    /// An empty hash in the form for so many fields.
+    /// An empty hash, encoded and presized for `len` fields.
     pub fn with_room(len: usize, limits: &EncodingLimits, hasher: &Hasher64) -> Self {
         if len <= limits.hash_max_listpack_entries {
             return Self::new();
@@ -170,8 +168,7 @@ impl Hash {
         self.get(field).map_or(0, <[u8]>::len)
     }
 
-    /// Goes over to the table when so many fields in one command would pass the threshold, as
-    /// Redis does before it sets them.
+    /// Converts to a table if `count` fields exceed the threshold, as Redis does before HSET.
     pub fn expect(&mut self, count: usize, limits: &EncodingLimits, hasher: &Hasher64) {
         if count > limits.hash_max_listpack_entries {
             self.convert(hasher);
@@ -213,7 +210,6 @@ impl Hash {
         self.view().iter()
     }
 
-    /// What the hash's allocations take.
     pub fn memory_bytes(&self) -> usize {
         let inner = match self.repr.get() {
             Form::A(_) => 0,
@@ -226,7 +222,7 @@ impl Hash {
         self.repr.block_bytes() + inner
     }
 
-    /// Frees some `max` pairs of a large hash that nobody will use again; true when none is left.
+    /// Frees about `max` elements of a discarded value. Returns true once empty.
     pub fn drain_slice(&mut self, max: usize) -> bool {
         match self.repr.get_mut() {
             Form::A(mut packed) => {
@@ -241,14 +237,14 @@ impl Hash {
         }
     }
 
-    /// Asks for what setting this field will touch.
+    /// Prefetches for setting this field.
     pub fn prefetch(&self, field: &[u8]) {
         if let Form::B(large) = self.repr.get() {
             large.table.prefetch_chunk(large.table.hash(field));
         }
     }
 
-    /// Begins a walk over the pairs as they are now; false, without one, in the packed form.
+    /// Begins a snapshot iteration. Returns false, and does nothing, for a compact encoding.
     pub fn begin_walk(&mut self) -> bool {
         if let Form::B(mut large) = self.repr.get_mut() {
             large.walk = Some(TableWalk::begin(&mut large.table));
@@ -257,7 +253,7 @@ impl Hash {
         false
     }
 
-    /// The next piece of the walk under way, `None` when all were given.
+    /// The snapshot's next piece, or `None` at the end.
     pub fn next_piece(&mut self) -> Option<Piece> {
         let Form::B(mut large) = self.repr.get_mut() else { return None };
         let Large { table, walk, .. } = &mut **large;

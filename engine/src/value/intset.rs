@@ -15,13 +15,13 @@ pub struct IntSet {
     bytes: ThinBytes,
 }
 
-/// An integer set as read.
+/// A borrowed integer set.
 #[derive(Clone, Copy, Debug)]
 pub struct IntSetRef<'a> {
     bytes: &'a [u8],
 }
 
-/// The integer that a byte string is the canonical text of: what Redis would store as one.
+/// Parses canonical decimal text: exactly the strings that Redis stores as integers.
 pub fn parse_integer(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
@@ -42,7 +42,7 @@ pub fn parse_integer(text: &[u8]) -> Option<i64> {
         }
         let digit = i64::from(digit - b'0');
         number = number.checked_mul(10)?;
-        // Negative numbers reach one further.
+        // Accumulate negatively, so that `i64::MIN` parses.
         number = if negative { number.checked_sub(digit)? } else { number.checked_add(digit)? };
     }
     Some(number)
@@ -57,7 +57,7 @@ impl<'a> IntSetRef<'a> {
         IntSet { bytes: ThinBytes::from(self.bytes) }
     }
 
-    /// Bytes an integer: 2, 4 or 8.
+    /// Bytes per integer: 2, 4 or 8.
     pub fn width(self) -> usize {
         self.bytes.first().map_or(2, |&width| usize::from(width))
     }
@@ -70,7 +70,7 @@ impl<'a> IntSetRef<'a> {
         self.len() == 0
     }
 
-    /// The integer of an index in ascending order.
+    /// The `index`th smallest integer.
     pub fn get(self, index: usize) -> Option<i64> {
         (index < self.len()).then(|| self.read(index))
     }

@@ -1,6 +1,6 @@
 //! The sizes up to which a collection keeps its packed form, with Redis's names and defaults.
 
-/// Redis 7.2's settings `hash-max-listpack-entries` and their like.
+/// The encoding thresholds of Redis 7.2, such as `hash-max-listpack-entries`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EncodingLimits {
     pub hash_max_listpack_entries: usize,
@@ -13,11 +13,11 @@ pub struct EncodingLimits {
     pub set_max_listpack_value: usize,
     pub zset_max_listpack_entries: usize,
     pub zset_max_listpack_value: usize,
-    /// Above 0: items a node. -1 to -5: 4, 8, 16, 32 or 64 KiB a node.
+    /// Above 0: items per node. -1 to -5: 4, 8, 16, 32 or 64 KiB per node.
     pub list_max_listpack_size: i64,
     /// Nodes at each end of a list that stay uncompressed; 0: all.
     pub list_compress_depth: usize,
-    /// A list's item of so many bytes has a node of its own (DEBUG QUICKLIST-PACKED-THRESHOLD).
+    /// List items of this size get their own node (DEBUG QUICKLIST-PACKED-THRESHOLD).
     pub list_packed_threshold_bytes: usize,
     /// Bounds of a node of a stream; 0 for none.
     pub stream_node_max_entries: usize,
@@ -50,7 +50,7 @@ pub const LIST_PACKED_THRESHOLD_BYTES: usize = 1 << 30;
 /// A node limited by the number of its items holds no more bytes than this, as in Redis.
 const NODE_BYTES_SAFETY_MAX: usize = 8192;
 
-/// What a node of a list may hold.
+/// The size limits of a list node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct NodeLimit {
     pub(super) bytes_max: usize,
@@ -58,13 +58,12 @@ pub(super) struct NodeLimit {
 }
 
 impl EncodingLimits {
-    /// What a node may hold.
     pub(super) fn list_node(&self) -> NodeLimit {
         let limit = self.list_listpack();
         NodeLimit { bytes_max: limit.bytes_max.min(self.list_packed_threshold_bytes), ..limit }
     }
 
-    /// What a list without nodes may hold.
+    /// The limits of a list stored as a single listpack.
     pub(super) fn list_listpack(&self) -> NodeLimit {
         match self.list_max_listpack_size {
             size @ 0.. => NodeLimit {

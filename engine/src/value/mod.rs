@@ -1,12 +1,11 @@
 //! The values of keys: byte strings, hashes, sets, lists, sorted sets and streams.
 //!
-//! They live on the core that owns the shard. No I/O, no clock, no randomness of their own: what
-//! is random takes its bits as an argument. Encodings follow Redis 7.2 by name and threshold.
+//! They live on the core that owns the shard. No I/O, no clock, no randomness of their own: random
+//! operations take random bits as an argument. Encodings follow Redis 7.2 by name and threshold.
 //!
-//! # Layout
-//! `limits` thresholds · `thin` owned pointers · `compact` one of three in a pointer ·
+//! # Layout `limits` thresholds · `thin` owned pointers · `compact` a tagged pointer enum ·
 //! `packed` small arrays of byte strings · `intset` sorted integers · `hash` · `set` · `list` ·
-//! `zset` sorted sets · `expiring_hash` · `stream` · `walk` of one as it was
+//! `zset` sorted sets · `expiring_hash` · `stream` · `walk` snapshot iteration
 
 pub mod compact;
 pub mod expiring_hash;
@@ -32,7 +31,7 @@ pub use zset::ZSet;
 
 pub use crate::table::alloc_size;
 
-/// A number below `below` from random bits, as even as 64 bits allow.
+/// Maps random bits nearly uniformly to `0..below`.
 pub(crate) fn pick(random: u64, below: usize) -> usize {
     ((u128::from(random) * below as u128) >> 64) as usize
 }

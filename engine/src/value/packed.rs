@@ -14,7 +14,7 @@
 use super::thin::{HEADER_BYTES, ThinBytes};
 
 const COUNT_BYTES: usize = 4;
-/// Lengths from here on take five bytes; the mark itself.
+/// Marks a five-byte length. Also the smallest length that needs one.
 const LONG: u8 = 254;
 
 /// An owned packed array.
@@ -23,7 +23,7 @@ pub struct Packed {
     bytes: ThinBytes,
 }
 
-/// A packed array as read.
+/// A borrowed packed array.
 #[derive(Clone, Copy, Debug)]
 pub struct PackedRef<'a> {
     bytes: &'a [u8],
@@ -250,9 +250,8 @@ impl Packed {
         self.insert_at(usize::MAX, data);
     }
 
-    /// Makes room for one more entry by doubling the block, up to `block_bytes_max`: for an array
-    /// that is likely to go on growing until then. Each size that a growing array passes through
-    /// costs a copy, and the allocator a page of blocks of that size.
+    /// Reserves room for one more entry by doubling, up to `block_bytes_max`. Use for arrays likely
+    /// to keep growing: each intermediate size costs a copy and an allocator page of that class.
     pub fn make_room(&mut self, item_len: usize, block_bytes_max: usize) {
         self.make_room_for_bytes(packed_bytes(item_len), block_bytes_max);
     }
@@ -270,7 +269,7 @@ impl Packed {
         self.insert_at(COUNT_BYTES, data);
     }
 
-    /// Puts an entry before the one at `position`, which may be the end (`usize::MAX`).
+    /// Inserts before `position`. `usize::MAX` appends.
     pub fn insert_at(&mut self, position: usize, data: &[u8]) {
         if self.bytes.is_empty() {
             self.bytes.extend_from_slice(&[0; COUNT_BYTES]);
@@ -280,7 +279,7 @@ impl Packed {
         self.set_len(self.len() + 1);
     }
 
-    /// Puts an entry before the one of an index, or at the end.
+    /// Inserts before `index`, or at the end.
     pub fn insert(&mut self, index: usize, data: &[u8]) {
         let position = self.view().seek(index).unwrap_or(usize::MAX);
         self.insert_at(position, data);
@@ -298,7 +297,7 @@ impl Packed {
         }
     }
 
-    /// Deletes up to `count` entries from a position on; says how many there were.
+    /// Deletes up to `count` entries from a position on; returns the number deleted.
     pub fn delete_at(&mut self, position: usize, count: usize) -> usize {
         let mut end = position;
         let mut deleted = 0;
@@ -317,7 +316,7 @@ impl Packed {
         deleted
     }
 
-    /// Deletes up to `count` entries from an index on; says how many there were.
+    /// Deletes up to `count` entries from an index on; returns the number deleted.
     pub fn delete(&mut self, index: usize, count: usize) -> usize {
         match self.view().seek(index) {
             Some(position) if count > 0 => self.delete_at(position, count),
@@ -347,8 +346,7 @@ impl Packed {
         }
     }
 
-    /// Moves all entries of another array in front of these. Neither is empty. The other one keeps
-    /// its block.
+    /// Moves all entries of `other` to the front. Neither may be empty. `other` keeps its capacity.
     pub fn take_in_front(&mut self, other: &mut Self, block_bytes_max: usize) {
         let (len, entries) = (self.len() + other.len(), &other.bytes[COUNT_BYTES..]);
         self.make_room_for_bytes(entries.len(), block_bytes_max);
@@ -400,7 +398,7 @@ impl<'a> FromIterator<&'a [u8]> for Packed {
     }
 }
 
-/// Bytes that an entry of so much data takes.
+/// The encoded size of an entry with `data_len` bytes.
 pub fn packed_bytes(data_len: usize) -> usize {
     let size = data_len + if data_len < usize::from(LONG) { 1 } else { 5 };
     size + back_bytes(size)

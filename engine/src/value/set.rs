@@ -1,4 +1,4 @@
-//! Sets: of integers alone, packed while small, then in a table.
+//! Sets, encoded as an intset, a packed array or a hash table.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -17,7 +17,6 @@ use crate::table::{Entry, Probe, Table};
 
 type Repr = Compact<IntSet, Packed, ThinBox<Large>>;
 
-/// A set value.
 pub struct Set {
     repr: Repr,
 }
@@ -25,7 +24,7 @@ pub struct Set {
 /// The large form.
 struct Large {
     table: Table<ThinBytes>,
-    /// Sum of the members' blocks.
+    /// Memory used by the members.
     member_bytes: usize,
     walk: Option<Box<TableWalk>>,
 }
@@ -122,20 +121,18 @@ fn put_member(member: &ThinBytes, out: &mut Vec<u8>) {
 }
 
 impl Set {
-    /// Asks the processor for what looking these up will touch.
+    /// Prefetches for looking up these elements.
     pub fn prefetch_all<'k>(&self, members: impl Iterator<Item = &'k [u8]>) {
         if let Form::C(large) = self.repr.get() {
             large.table.prefetch(members);
         }
     }
 
-    /// An empty set; the keyspace keeps none that stays so.
     pub fn new() -> Self {
         Self { repr: Repr::new(Form::A(IntSet::new())) }
     }
 
-    /// An empty set in the form Redis gives one that is about to hold `len` members, `first`
-    /// among them.
+    /// An empty set in the encoding that Redis chooses for `len` members, starting with `first`.
     pub fn for_len(first: &[u8], len: usize, limits: &EncodingLimits, hasher: &Hasher64) -> Self {
         let form = if parse_integer(first).is_some() && len <= limits.set_max_intset_entries {
             Form::A(IntSet::new())
@@ -147,7 +144,7 @@ impl Set {
         Self { repr: Repr::new(form) }
     }
 
-    /// An empty set in the form for so many members, as far as their number decides it.
+    /// An empty set, presized as a table if `len` members require one.
     pub fn with_room(len: usize, limits: &EncodingLimits, hasher: &Hasher64) -> Self {
         if len <= limits.set_max_intset_entries.max(limits.set_max_listpack_entries) {
             return Self::new();
@@ -169,7 +166,7 @@ impl Set {
         self.len() == 0
     }
 
-    /// OBJECT ENCODING's word.
+    /// The name that OBJECT ENCODING reports.
     pub fn encoding(&self) -> &'static str {
         match self.repr.get() {
             Form::A(_) => "intset",
@@ -186,8 +183,7 @@ impl Set {
         }
     }
 
-    /// Goes over to the table when so many members in one command would pass the thresholds, as
-    /// Redis does before it adds them.
+    /// Converts to a table if `len` members exceed the threshold, as Redis does before SADD.
     pub fn expect_len(&mut self, len: usize, limits: &EncodingLimits, hasher: &Hasher64) {
         let max = match self.repr.get() {
             Form::A(_) => limits.set_max_intset_entries,
@@ -199,11 +195,11 @@ impl Set {
         }
     }
 
-    /// Goes back from the table to the packed form where the members left are few and short.
+    /// Converts a table back to the packed encoding, if the members fit.
     pub fn repack(&mut self, limits: &EncodingLimits, hasher: &Hasher64) {
         let Form::C(large) = self.repr.get() else { return };
         if large.walk.is_some() {
-            // What is left of the walk hangs on this form.
+            // The table holds the state of the snapshot iteration.
             return;
         }
         let mut smaller = Self { repr: Repr::new(Form::B(Packed::new())) };
@@ -231,7 +227,7 @@ impl Set {
         true
     }
 
-    /// Adds a member if the form can take it.
+    /// Adds a member if the current encoding can hold it.
     fn add_in_form(&mut self, member: &[u8], limits: &EncodingLimits) -> Adding {
         let added = |is_new| if is_new { Adding::Added } else { Adding::Present };
         let packs = |len| {
@@ -271,7 +267,7 @@ impl Set {
         }
     }
 
-    /// Integers ascending, packed members in order of insertion, those of a table in none.
+    /// Iterates in ascending order (intset), insertion order (packed) or hash order (table).
     pub fn iter(&self) -> impl Iterator<Item = Member<'_>> {
         let (integers, packed, table) = match self.repr.get() {
             Form::A(integers) => (Some(integers.iter().map(Member::integer)), None, None),
@@ -312,7 +308,6 @@ impl Set {
         Some(member)
     }
 
-    /// What the set's allocations take.
     pub fn memory_bytes(&self) -> usize {
         let inner = match self.repr.get() {
             Form::A(_) | Form::B(_) => 0,
@@ -324,7 +319,7 @@ impl Set {
         self.repr.block_bytes() + inner
     }
 
-    /// Frees some `max` members of a large set that nobody will use again; true when none is left.
+    /// Frees about `max` elements of a discarded value. Returns true once empty.
     pub fn drain_slice(&mut self, max: usize) -> bool {
         if let Form::C(mut large) = self.repr.get_mut() {
             let Large { table, member_bytes, .. } = &mut **large;
@@ -334,14 +329,14 @@ impl Set {
         true
     }
 
-    /// Asks for what adding this member will touch.
+    /// Prefetches for adding this member.
     pub fn prefetch(&self, member: &[u8]) {
         if let Form::C(large) = self.repr.get() {
             large.table.prefetch_chunk(large.table.hash(member));
         }
     }
 
-    /// Begins a walk over the members as they are now; false, without one, in the small forms.
+    /// Begins a snapshot iteration. Returns false, and does nothing, for a compact encoding.
     pub fn begin_walk(&mut self) -> bool {
         if let Form::C(mut large) = self.repr.get_mut() {
             large.walk = Some(TableWalk::begin(&mut large.table));
@@ -350,7 +345,7 @@ impl Set {
         false
     }
 
-    /// The next piece of the walk under way, `None` when all were given.
+    /// The snapshot's next piece, or `None` at the end.
     pub fn next_piece(&mut self) -> Option<Piece> {
         let Form::C(mut large) = self.repr.get_mut() else { return None };
         let Large { table, walk, .. } = &mut **large;
@@ -379,11 +374,11 @@ impl Set {
     }
 }
 
-/// What became of a member to add.
+/// The result of `add_in_form`.
 enum Adding {
     Present,
     Added,
-    /// Added, and the form is now too small for all.
+    /// Added, but the set now exceeds its encoding's limit.
     AddedTooMany,
     NeedsPacked,
     NeedsTable,

@@ -93,7 +93,7 @@ impl From<SharedBytes> for Text {
     }
 }
 
-/// A copy with a block of its own, so that each key's memory is what deleting it frees.
+/// A deep copy, so that deleting a key frees all memory counted for it.
 impl Clone for Text {
     fn clone(&self) -> Text {
         Text::from(&**self)

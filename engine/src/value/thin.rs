@@ -25,7 +25,7 @@ struct Header {
 
 pub(super) const HEADER_BYTES: usize = size_of::<Header>();
 
-/// What every empty, unallocated `ThinBytes` points to. Never written.
+/// The header shared by all unallocated `ThinBytes`. Never written.
 static EMPTY: Header = Header { len: 0, capacity: 0 };
 
 /// Blocks above this grow by a quarter; below it by the allocator's classes, 14 to 25 % apart.
@@ -50,7 +50,7 @@ impl ThinBytes {
         Self { header: NonNull::from(&EMPTY) }
     }
 
-    /// Room for `capacity` bytes, and what the allocator's block has beyond it.
+    /// The capacity is rounded up to the allocator's size class.
     pub fn with_capacity(capacity: usize) -> Self {
         let mut bytes = Self::new();
         if capacity != 0 {
@@ -59,7 +59,7 @@ impl ThinBytes {
         bytes
     }
 
-    /// The parts one after the other, in the smallest block they fit.
+    /// Concatenates the parts into the smallest allocation that fits.
     pub fn from_parts(parts: &[&[u8]]) -> Self {
         let mut bytes = Self::with_capacity(parts.iter().map(|part| part.len()).sum());
         parts.iter().for_each(|part| bytes.extend_from_slice(part));
@@ -72,7 +72,7 @@ impl ThinBytes {
         unsafe { (*self.header.as_ptr()).capacity as usize }
     }
 
-    /// What the block takes, which is all that the allocator gave; nothing if there is none.
+    /// The full allocation size, or 0 if unallocated.
     #[inline]
     pub fn memory_bytes(&self) -> usize {
         match self.capacity() {
@@ -100,10 +100,11 @@ impl ThinBytes {
         self.splice(range, &[]);
     }
 
-    /// Puts the parts, one after the other, in the place of a range.
+    /// Replaces a range with the concatenated parts.
     ///
     /// # Panics
-    /// When the range is not within the bytes, or the result would pass 4 GiB.
+    ///
+    /// If the range is out of bounds, or the result would exceed 4 GiB.
     #[inline(always)]
     pub fn splice(&mut self, range: Range<usize>, parts: &[&[u8]]) {
         let len = self.len();
@@ -157,7 +158,6 @@ impl ThinBytes {
         }
     }
 
-    /// Gives back what the bytes do not need.
     pub fn shrink_to_fit(&mut self) {
         let len = self.len();
         if len == 0 {
@@ -167,7 +167,7 @@ impl ThinBytes {
         }
     }
 
-    /// Gives memory back when less than half the block is in use.
+    /// Shrinks the allocation if less than half is in use.
     pub fn shrink_if_sparse(&mut self) {
         if self.capacity() > 32 && self.len() < self.capacity() / 2 {
             // A copy, because the allocator shrinks to half a block in place and frees nothing.
@@ -220,7 +220,7 @@ impl ThinBytes {
             .expect("a capacity of 32 bits makes a valid layout")
     }
 
-    /// Moves to a block of at least `capacity` bytes, not 0 and not below the length.
+    /// Reallocates for at least `capacity` bytes, which must be nonzero and cover the length.
     #[cold]
     fn reallocate(&mut self, capacity: usize) {
         let capacity = alloc_size(HEADER_BYTES + capacity) - HEADER_BYTES;
@@ -317,9 +317,9 @@ pub struct ThinBox<T> {
     owns: PhantomData<T>,
 }
 
-// SAFETY: it owns its target alone, as `Box` does.
+// SAFETY: `ThinBox` owns its target exclusively, as `Box` does.
 unsafe impl<T: Send> Send for ThinBox<T> {}
-// SAFETY: a shared one gives out shared references only.
+// SAFETY: `&ThinBox` gives out shared references only.
 unsafe impl<T: Sync> Sync for ThinBox<T> {}
 
 impl<T> ThinBox<T> {
@@ -353,7 +353,7 @@ impl<T> Deref for ThinBox<T> {
 
     #[inline]
     fn deref(&self) -> &T {
-        // SAFETY: it owns a valid target, borrowed as long as `self` is.
+        // SAFETY: `self` owns a valid target, borrowed as long as `self` is.
         unsafe { self.target.as_ref() }
     }
 }
@@ -361,7 +361,7 @@ impl<T> Deref for ThinBox<T> {
 impl<T> DerefMut for ThinBox<T> {
     #[inline]
     fn deref_mut(&mut self) -> &mut T {
-        // SAFETY: it owns a valid target, borrowed alone as long as `self` is.
+        // SAFETY: `self` owns a valid target and is borrowed exclusively.
         unsafe { self.target.as_mut() }
     }
 }

@@ -1,18 +1,17 @@
-//! The walk of a large collection in pieces, while it goes on changing: what a change is about to
-//! touch is copied out first, so that all pieces together are the collection as it was when the
-//! walk began. Lives in the collection, and so goes wherever that goes.
+//! Snapshot iteration (a *walk*) over a large collection, for checkpoints. Elements are copied out
+//! before they change, so the pieces add up to the collection as of the start. The state lives in
+//! the collection and moves with it.
 
 use std::collections::VecDeque;
 
 use crate::limits::CHECKPOINT_PIECE_BYTES as PIECE_BYTES;
 use crate::table::{Entry, Table};
 
-/// Some elements of a collection, in the form that `image` gives them.
+/// A batch of elements, serialized as in `image`.
 #[derive(Debug, Default)]
 pub struct Piece {
     pub elements: u64,
-    /// Where a list's elements stand: pieces are numbered from 1 in the list's order. 0 for
-    /// collections without order.
+    /// The piece's position in a list or stream, from 1. 0 for unordered elements.
     pub ordinal: u64,
     pub bytes: Vec<u8>,
 }
@@ -34,7 +33,7 @@ impl TableWalk {
         Box::new(TableWalk { cursor: Some(0), copied: Vec::new() })
     }
 
-    /// Copies out what a change of this element is about to touch.
+    /// Copies out the elements that a change of `key` would affect.
     #[cold]
     pub(super) fn copy_before<E: Entry>(
         &mut self,
@@ -54,7 +53,7 @@ impl TableWalk {
         });
     }
 
-    /// The next piece, `None` when all were given.
+    /// The snapshot's next piece, or `None` at the end.
     pub(super) fn next_piece<E: Entry>(
         &mut self,
         table: &mut Table<E>,
@@ -82,11 +81,11 @@ impl TableWalk {
     }
 }
 
-/// A walk over numbered nodes: those that were changed or dropped before it came to them.
+/// A walk over numbered nodes. Retains nodes changed or dropped before they were visited.
 #[derive(Debug)]
 pub(super) struct NodeWalk<N> {
     pub(super) kept: VecDeque<(u32, N)>,
-    /// Sum of their blocks.
+    /// Memory used by `kept`.
     pub(super) kept_bytes: usize,
     /// No node before this index is left to be walked.
     pub(super) from: usize,

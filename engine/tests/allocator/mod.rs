@@ -1,5 +1,5 @@
-//! The allocator's own figure, for tests of what is said to be taken. They run with the server's
-//! allocator, each in a binary of its own, or others' memory would be in it.
+//! Allocator statistics for memory accounting tests. Each test needs its own binary, or other
+//! tests' allocations would be counted.
 #![allow(unsafe_code)]
 // JUSTIFICATION: the allocator's own figures have no safe interface.
 
@@ -8,7 +8,7 @@ use std::ffi::c_void;
 #[global_allocator]
 static ALLOCATOR: allocator::MiMalloc = allocator::MiMalloc;
 
-/// Bytes of all blocks that this thread's heap has given out, each whole.
+/// The total size of the live blocks in this thread's heap, including size class padding.
 pub fn allocated_bytes() -> usize {
     unsafe extern "C" fn add(
         _: *const allocator::ffi::mi_heap_t,
@@ -23,7 +23,7 @@ pub fn allocated_bytes() -> usize {
         true
     }
     let mut sum = 0_usize;
-    // SAFETY: the default heap is this thread's; `add` keeps nothing of what it is given.
+    // SAFETY: the default heap is this thread's; `add` retains no pointers.
     unsafe {
         let heap = allocator::ffi::mi_heap_get_default();
         allocator::ffi::mi_heap_visit_blocks(heap, false, Some(add), (&raw mut sum).cast());

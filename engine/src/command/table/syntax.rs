@@ -74,7 +74,7 @@ pub struct Argument {
     pub kind: ArgumentKind,
     /// The display text. `None` for a group, whose members are displayed individually.
     pub display: Option<Cow<'static, str>>,
-    /// The key specification that locates this key.
+    /// The index of the key specification that locates this key.
     pub key_spec_index: Option<usize>,
     /// The keyword before the argument.
     pub token: Option<&'static str>,

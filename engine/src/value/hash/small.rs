@@ -10,7 +10,7 @@ use std::ops::Range;
 use crate::value::thin::ThinBytes;
 
 const COUNT_BYTES: usize = 2;
-/// The mark of an item that is longer than one byte tells.
+/// Marks a four-byte item length.
 const LONG: u8 = 255;
 
 /// Reads a small hash.
@@ -20,7 +20,7 @@ pub(super) struct Pairs<'a>(pub &'a [u8]);
 impl<'a> Pairs<'a> {
     pub fn len(self) -> usize {
         match self.0.first_chunk().map_or(0, |count| u16::from_le_bytes(*count)) {
-            // The count stops there.
+            // The stored count saturates.
             u16::MAX => self.iter().count(),
             count => count.into(),
         }
@@ -40,7 +40,7 @@ impl<'a> Pairs<'a> {
         self.find(field).map(|(_, value_at)| &self.0[self.data(value_at)])
     }
 
-    /// Where the field's item begins, and where its value's does.
+    /// The offsets of the field and of its value.
     #[inline]
     fn find(self, wanted: &[u8]) -> Option<(usize, usize)> {
         let mut at = COUNT_BYTES;
@@ -105,7 +105,7 @@ fn set_count(bytes: &mut ThinBytes, count: usize) {
     bytes[..COUNT_BYTES].copy_from_slice(&u16::try_from(count).unwrap_or(u16::MAX).to_le_bytes());
 }
 
-/// The length of an item, as it is stored.
+/// Encodes an item's length prefix.
 pub(super) fn length_of<'h>(data: &[u8], head: &'h mut [u8; 5]) -> &'h [u8] {
     if data.len() < usize::from(LONG) {
         head[0] = data.len() as u8;

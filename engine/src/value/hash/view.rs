@@ -1,4 +1,4 @@
-//! A hash as reads see it, whether it has a block of its own or lies beside its key.
+//! A read view of a hash, whether separately allocated or embedded with its key.
 
 use super::small::Pairs;
 use super::{Hash, Large, Pair, Repr};
@@ -32,7 +32,7 @@ impl<'a> HashRef<'a> {
         self.len() == 0
     }
 
-    /// OBJECT ENCODING's word.
+    /// The name that OBJECT ENCODING reports.
     pub fn encoding(self) -> &'static str {
         match self.fields() {
             Fields::Packed(_) => "listpack",
@@ -49,7 +49,7 @@ impl<'a> HashRef<'a> {
         }
     }
 
-    /// Fields and values: in order of insertion while packed, in no order then.
+    /// Iterates in insertion order while packed, otherwise in no particular order.
     pub fn iter(self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
         let (packed, table) = match self.fields() {
             Fields::Packed(pairs) => (Some(pairs.iter()), None),
@@ -80,19 +80,19 @@ impl<'a> HashRef<'a> {
         }
     }
 
-    /// Asks the processor for what looking these up will touch.
+    /// Prefetches for looking up these elements.
     pub fn prefetch_all<'k>(self, members: impl Iterator<Item = &'k [u8]>) {
         if let Fields::Table(large) = self.fields() {
             large.table.prefetch(members);
         }
     }
 
-    /// What it takes beside the entry that holds it.
+    /// Memory used outside the key's entry.
     pub fn memory_bytes(self) -> usize {
         if let HashRef::Apart(hash) = self { hash.memory_bytes() } else { 0 }
     }
 
-    /// What it takes in blocks of its own, or would take.
+    /// The memory use that the hash would have if it were not embedded.
     pub fn plain_bytes(self) -> usize {
         match self {
             HashRef::Embedded(packed) => alloc_size(HEADER_BYTES + packed.len()),
@@ -100,13 +100,12 @@ impl<'a> HashRef<'a> {
         }
     }
 
-    /// All of a hash in the packed form.
+    /// The raw bytes, if the hash is packed.
     #[inline]
     pub(crate) fn packed(self) -> Option<&'a [u8]> {
         if let Fields::Packed(pairs) = self.fields() { Some(pairs.0) } else { None }
     }
 
-    /// A copy with blocks of its own.
     pub fn to_hash(self) -> Hash {
         match self {
             HashRef::Embedded(packed) => Hash::of_packed(packed, packed.len()),
@@ -128,7 +127,7 @@ impl<'a> HashRef<'a> {
 }
 
 impl Hash {
-    /// The hash of some [`HashRef::packed`] bytes, in a block with room for `capacity` bytes.
+    /// Builds a hash from [`HashRef::packed`] bytes, with room for `capacity` bytes.
     pub(crate) fn of_packed(packed: &[u8], capacity: usize) -> Hash {
         let mut bytes = ThinBytes::with_capacity(capacity);
         bytes.extend_from_slice(packed);

@@ -35,7 +35,7 @@ impl Body {
         }
     }
 
-    /// The array, for a change.
+    /// Returns the array for modification, decompressing it if necessary.
     #[inline]
     pub(super) fn open(&mut self) -> &mut Packed {
         if let Body::Compressed { bytes, plain_bytes } = self {
@@ -46,7 +46,7 @@ impl Body {
         packed
     }
 
-    /// Only where that saves an eighth.
+    /// Compresses the node if that saves at least an eighth.
     pub(super) fn compress(&mut self) {
         let Body::Plain { packed, is_incompressible: tried @ false } = self else { return };
         *tried = true;
@@ -73,7 +73,7 @@ impl Body {
         self.read().view().iter_range(range).map(<[u8]>::to_vec).collect()
     }
 
-    /// At least the bytes of the entries.
+    /// An upper bound on the entries' uncompressed size.
     pub(super) fn entry_bytes(&self) -> usize {
         match self {
             Body::Plain { packed, .. } => packed.view().entry_bytes(),

@@ -28,10 +28,9 @@ use super::walk::Piece;
 
 type Repr = Compact<Packed, ThinBox<Nodes>, Never>;
 
-/// What a listpack has besides its entries: Redis compares sizes with it.
+/// A listpack's header and terminator, which Redis includes in size comparisons.
 const LISTPACK_FRAME_BYTES: usize = 7;
 
-/// A list value.
 pub struct List {
     repr: Repr,
 }
@@ -46,14 +45,13 @@ pub enum End {
 }
 
 impl NodeLimit {
-    /// Whether so many entries of so many bytes fit in one listpack.
+    /// Whether `len` entries of `entry_bytes` in total fit in one listpack.
     fn admits(self, entry_bytes: usize, len: usize) -> bool {
         entry_bytes + LISTPACK_FRAME_BYTES <= self.bytes_max && len <= self.len_max
     }
 }
 
 impl List {
-    /// An empty list; the keyspace keeps none that stays so.
     pub fn new() -> Self {
         Self { repr: Repr::new(Form::A(Packed::new())) }
     }
@@ -70,7 +68,7 @@ impl List {
         self.len() == 0
     }
 
-    /// OBJECT ENCODING's word.
+    /// The name that OBJECT ENCODING reports.
     pub fn encoding(&self) -> &'static str {
         match self.repr.get() {
             Form::A(_) => "listpack",
@@ -79,8 +77,7 @@ impl List {
         }
     }
 
-    /// Goes over to nodes when so many more items of so many bytes in all would pass the limit, as
-    /// Redis does before the items of one command are added.
+    /// Converts to nodes if adding `items` would exceed the limit, as Redis does before a push.
     pub fn expect<'a>(&mut self, items: impl Iterator<Item = &'a [u8]>, limits: &EncodingLimits) {
         let Form::A(packed) = self.repr.get() else { return };
         let limit = limits.list_listpack();
@@ -110,7 +107,7 @@ impl List {
         Some(item)
     }
 
-    /// The index that a client's means, negative ones counted from the end.
+    /// Resolves an index. Negative indexes count from the end.
     pub fn index_of(&self, index: i64) -> Option<usize> {
         let len = self.len();
         let index = match usize::try_from(index) {
@@ -120,12 +117,12 @@ impl List {
         (index < len).then_some(index)
     }
 
-    /// The item of a client's index.
+    /// Negative indexes count from the end.
     pub fn get(&self, index: i64) -> Option<Cow<'_, [u8]>> {
         self.at(self.index_of(index)?)
     }
 
-    /// Changes the item of a client's index; false where there is none.
+    /// Replaces an item. False if `index`, which may be negative, is out of range.
     pub fn set(&mut self, index: i64, item: &[u8], limits: &EncodingLimits) -> bool {
         let Some(index) = self.index_of(index) else { return false };
         self.expect(std::iter::once(item), limits);
@@ -142,7 +139,7 @@ impl List {
         true
     }
 
-    /// Puts an item before the one of an index (not negative), or at the end.
+    /// Inserts an item before `index`, or at the end.
     pub fn insert(&mut self, index: usize, item: &[u8], limits: &EncodingLimits) {
         self.expect(std::iter::once(item), limits);
         match self.repr.get_mut() {
@@ -153,7 +150,7 @@ impl List {
         self.compress(index, limits);
     }
 
-    /// Deletes a range of indices (cut to those there are); says how many there were.
+    /// Deletes a range, clamped to the length. Returns the number deleted.
     pub fn delete(&mut self, range: Range<usize>, limits: &EncodingLimits) -> usize {
         let range = range.start..range.end.min(self.len());
         if range.is_empty() {
@@ -206,7 +203,6 @@ impl List {
         }
     }
 
-    /// What the list's allocations take.
     pub fn memory_bytes(&self) -> usize {
         let inner = match self.repr.get() {
             Form::A(_) => 0,
@@ -216,14 +212,13 @@ impl List {
         self.repr.block_bytes() + inner
     }
 
-    /// About what they would take without compression.
+    /// Approximate memory use without compression.
     pub fn plain_bytes(&self) -> usize {
         let saved = if let Form::B(nodes) = self.repr.get() { nodes.saved_bytes() } else { 0 };
         self.memory_bytes() + saved
     }
 
-    /// Frees some `max` items of a long list that nobody will use again (beyond that at most the
-    /// rest of a node); true when none is left.
+    /// Frees about `max` items of a discarded list, in whole nodes. Returns true once empty.
     pub fn drain_slice(&mut self, max: usize) -> bool {
         if let Form::B(mut nodes) = self.repr.get_mut() {
             return nodes.drain_slice(max);
@@ -232,7 +227,7 @@ impl List {
         true
     }
 
-    /// Begins a walk over the items as they are now; false, without one, in the packed form.
+    /// Begins a snapshot iteration. Returns false, and does nothing, for a compact encoding.
     pub fn begin_walk(&mut self) -> bool {
         if let Form::B(mut nodes) = self.repr.get_mut() {
             nodes.begin_walk();
@@ -241,7 +236,7 @@ impl List {
         false
     }
 
-    /// The next piece of the walk under way, in any order; `None` when all were given.
+    /// The snapshot's next piece, in no particular order.
     pub fn next_piece(&mut self) -> Option<Piece> {
         match self.repr.get_mut() {
             Form::B(mut nodes) => nodes.next_piece(),
@@ -280,12 +275,12 @@ impl List {
         self.repr.replace(Form::B(ThinBox::new(Nodes::from_packed(packed))));
     }
 
-    /// Back to one packed array, when a single node is left and within half of the limit, so that
-    /// it does not go to and fro.
+    /// Converts back to one packed array if a single node is left and within half the limit. The
+    /// margin prevents flapping.
     fn convert_back(&mut self, limits: &EncodingLimits) {
         let Form::B(nodes) = self.repr.get() else { return };
         if nodes.is_walking() {
-            // What is left of the walk hangs on the nodes.
+            // The nodes hold the state of the snapshot iteration.
             return;
         }
         let limit = limits.list_listpack();

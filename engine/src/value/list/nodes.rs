@@ -1,10 +1,11 @@
 //! The long form of a list: packed nodes in a deque.
 //!
-//! Invariant: no node is empty, and `Node::len` is its array's.
-//! Invariant: a node has more than one item only within the limit it was filled under.
+//! Invariant: no node is empty, and `Node::len` equals its array's length. Invariant: a node has
+//! more than one item only within the limit it was filled under.
 //!
-//! A walk numbers the nodes when it begins. Before a numbered node is changed, a copy is kept for
-//! the walk; one that is dropped is kept itself. Numbers of nodes ascend, whatever is between.
+//! A walk (snapshot iteration) numbers the nodes when it begins. Before a numbered node is changed,
+//! a copy is kept for the walk; one that is dropped is kept itself. Node numbers ascend, ignoring
+//! unnumbered nodes.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -18,17 +19,17 @@ use super::End;
 use super::body::Body;
 use crate::effect::log::put_bytes;
 
-/// What a node's block has besides its entries.
+/// The per-node allocation overhead.
 const NODE_FRAME_BYTES: usize = 12;
 
-/// A push at the head moves the first node's bytes. So that node hands them on once it has so many.
+/// A head push shifts the first node's bytes, so at this size its items move to the next node.
 const HEAD_BYTES_MAX: usize = 1024;
 
 struct Node {
     body: Body,
-    /// Here too, so that to find an index does not touch every node.
+    /// Cached, so that index lookups need not dereference every node.
     len: u32,
-    /// Its number in the walk under way; 0 once that has it, or if it is new.
+    /// The node's number in the current walk. 0 if already visited or copied, or new.
     unwalked: u32,
 }
 
@@ -36,9 +37,9 @@ struct Node {
 pub(super) struct Nodes {
     deque: VecDeque<Node>,
     len: usize,
-    /// Sum of the nodes' blocks.
+    /// Memory used by the nodes' bodies.
     packed_bytes: usize,
-    /// By compression.
+    /// Bytes saved by compression.
     saved_bytes: usize,
     /// The node changed last, counted from both ends. It stays uncompressed until the next change.
     open: (usize, usize),
@@ -105,14 +106,14 @@ impl Nodes {
         }
     }
 
-    /// After a change at an index: the nodes beyond `depth` from both ends are compressed.
-    /// A change reaches two nodes to each side, and moves two across the depth at most.
+    /// Compresses nodes further than `depth` from both ends, after a change at `index`. A change
+    /// affects at most two nodes on each side, and moves at most two across that boundary.
     #[cold]
     pub(super) fn compress(&mut self, index: usize, depth: usize) {
         let count = self.deque.len();
         let inner = depth..count.saturating_sub(depth);
         let changed = self.locate(index).map_or(count, |(node, _)| node);
-        // It has kept its distance to one of the ends.
+        // The previously open node has kept its distance to one of the ends.
         let (before, behind) = std::mem::replace(&mut self.open, (changed, count - changed));
         let places = [inner.start, inner.end, changed, before, count.saturating_sub(behind)];
         let around = |node: usize| node.saturating_sub(2)..count.min(node.saturating_add(3));
@@ -152,11 +153,11 @@ impl Nodes {
         }
     }
 
-    /// Before a push at the head: the first node gives its items to the second one when it is long
-    /// enough, or when they fill that one. It is empty then, until the push. False: it is too long
-    /// and has to keep them, so the item needs a new node.
+    /// Before a head push, moves the first node's items to the second node if the first is long, or
+    /// if they would fill the second. The first node is then empty until the push. Returns false if
+    /// it is long but cannot be emptied, so the new item needs a new node.
     fn shorten_head(&mut self, item_len: usize, limit: NodeLimit) -> bool {
-        // A compressed node would be opened each time.
+        // Skip compressed lists, where each move could decompress a node.
         let (Some(head), Some(next), 0) = (self.deque.front(), self.deque.get(1), self.saved_bytes)
         else {
             return true;
@@ -293,7 +294,7 @@ impl Nodes {
         self.walk.is_some()
     }
 
-    /// The next piece, a node; `None` when all were given.
+    /// The snapshot's next node.
     pub(super) fn next_piece(&mut self) -> Option<Piece> {
         let walk = self.walk.as_mut()?;
         if let Some((number, body)) = walk.kept.pop_front() {
@@ -317,7 +318,7 @@ impl Nodes {
         self.deque.iter_mut().for_each(|node| node.unwalked = 0);
     }
 
-    /// Everything that must hold between the parts.
+    /// Checks the invariants.
     #[cfg(test)]
     pub(super) fn check(&self) {
         assert!(
@@ -362,7 +363,7 @@ impl Nodes {
         self.deque.insert(at, node);
     }
 
-    /// The one way to change a node: keeps the sums.
+    /// All node changes go through here, to keep the totals correct.
     fn edit<T>(&mut self, node: usize, change: impl FnOnce(&mut Packed) -> T) -> T {
         let node = &mut self.deque[node];
         if node.unwalked != 0
@@ -384,7 +385,7 @@ impl Nodes {
         result
     }
 
-    /// Makes one of a node and the next, where both together are well within the limit.
+    /// Merges a node with the next, if together they are well within the limit.
     fn join(&mut self, node: usize, limit: NodeLimit) {
         let Some([one, two]) =
             self.deque.get(node).zip(self.deque.get(node + 1)).map(<[_; 2]>::from)
@@ -394,7 +395,7 @@ impl Nodes {
         let bytes = one.body.entry_bytes() + two.body.entry_bytes();
         let fits = bytes + NODE_FRAME_BYTES <= limit.bytes_max / 4 * 3
             && one.len() + two.len() <= limit.len_max / 4 * 3;
-        // Pushes at the head would take the two apart again.
+        // Head pushes would split the two again.
         let is_wanted = node > 0 || self.deque.len() == 2;
         if fits
             && is_wanted
@@ -412,7 +413,7 @@ impl Nodes {
     }
 }
 
-/// What becomes of a node that leaves the list.
+/// Retains a removed node if the current walk still needs it.
 fn keep(walk: &mut Option<Box<NodeWalk<Body>>>, node: Node) {
     if node.unwalked != 0
         && let Some(walk) = walk

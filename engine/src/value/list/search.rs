@@ -10,8 +10,8 @@ impl List {
         self.iter().position(|item| item == pivot)
     }
 
-    /// LPOS: indices of items equal to `wanted`, seen from one end. The first `skip` matches are
-    /// passed over, `count_max` are returned, `compare_max` items are looked at (0: all).
+    /// LPOS: the indices of `wanted`, searching from one end. Skips `skip` matches, returns up to
+    /// `count_max`, and compares up to `compare_max` items (0: all).
     pub fn positions(
         &self,
         wanted: &[u8],
@@ -34,7 +34,7 @@ impl List {
         }
     }
 
-    /// LREM: removes up to `count_max` items equal to `unwanted`, seen from one end; says how many.
+    /// LREM: removes up to `count_max` matches, from one end. Returns the number removed.
     pub fn remove(
         &mut self,
         unwanted: &[u8],
@@ -44,7 +44,7 @@ impl List {
     ) -> usize {
         let mut indices = self.positions(unwanted, from, 0, count_max, 0);
         indices.sort_unstable();
-        // From the end, so that the indices still to come stay right; runs go at once.
+        // Delete runs back to front, so that the remaining indices stay valid.
         let mut end = indices.len();
         while end > 0 {
             let mut start = end - 1;

@@ -144,7 +144,7 @@ fn encodings_go_over_and_back() {
     assert!(list.set(0, b"y", &by_len));
     assert_eq!(list.encoding(), "quicklist");
 
-    // What has a node of its own is no reason for nodes.
+    // The packed threshold alone does not convert a list to nodes.
     let apart = EncodingLimits { list_packed_threshold_bytes: 1, ..limits(-2) };
     let mut list = List::new();
     (0..3).for_each(|_| list.push(End::Tail, b"item", &apart));

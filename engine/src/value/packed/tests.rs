@@ -1,4 +1,4 @@
-//! Packed arrays against vectors, and damaged ones.
+//! Tests packed arrays against vectors, and with corrupt bytes.
 
 use proptest::prelude::*;
 
@@ -84,7 +84,7 @@ proptest! {
         }
     }
 
-    /// No damage makes a read go beyond the bytes: at worst it panics.
+    /// Corruption may cause a panic, but never an out-of-bounds read.
     #[test]
     fn damage_is_never_read_beyond(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         let walk = |bytes: Vec<u8>| {

@@ -31,7 +31,7 @@ fn scanned(set: &Set) -> Vec<Vec<u8>> {
     }
 }
 
-/// What Redis 7.2 says after adding a member that was not there.
+/// The encoding that Redis 7.2 reports after adding a new member.
 fn encoding_after(old: &'static str, model: &BTreeSet<Vec<u8>>, added: &[u8]) -> &'static str {
     let before = model.len() - 1;
     let fits = before < 7 && added.len() <= 8;

@@ -1,5 +1,5 @@
-//! The changes of a stream. An effect holds one edit. An image holds the edits that build the
-//! stream from nothing. `effect/FORMAT.md` has the bytes.
+//! Stream mutations. A logged effect holds one edit. An image (a serialized value) holds the edits
+//! that build the stream from scratch. See `effect/FORMAT.md`.
 
 use super::id::Id;
 use super::sequence::{Delivery, Element, Ids, Sequence, Words};
@@ -58,9 +58,9 @@ edits! {
     9 Acknowledge { group: &'a [u8], ids: Ids<'a> }
     /// The same in all groups.
     10 AcknowledgeEverywhere { ids: Ids<'a> }
-    /// Sets the bounds and counters of idempotent ids. Other bounds than before clear all ids.
+    /// Sets the bounds and counters of idempotent ids. Changing the bounds clears all ids.
     11 SetIdempotence { duration_s: u64, len_max: u64, added: u64, duplicates: u64 }
-    /// Notes the entry of an idempotent id. A producer with too many loses its oldest.
+    /// Records an idempotent id. A producer over the limit loses its oldest id.
     12 Remember { producer: &'a [u8], name: &'a [u8], id: Id }
     /// Removes the oldest idempotent ids.
     13 Forget { count: u64 }

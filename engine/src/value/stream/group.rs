@@ -1,7 +1,7 @@
 //! Consumer groups, their consumers and their pending entries.
 //!
-//! Invariant: an id is pending in a group exactly if it is in the list of the consumer it names,
-//! or names none and is in the list of released ones.
+//! Invariant: an id is pending in a group exactly if it is in its owner's pending list or, if it
+//! has no owner, in `released`.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ pub struct Group {
     pending: Sorted<Pending>,
     pub(super) consumers: Sorted<Consumer>,
     released: Sorted<Id>,
-    /// The pending entries by time of delivery, once a reader has used CLAIM. It is no data.
+    /// Pending entries by delivery time. Built on the first CLAIM, and not persisted.
     by_time: Option<Box<Sorted<(i64, Id)>>>,
 }
 
@@ -92,7 +92,7 @@ impl Group {
         self.released.iter_from(&start).filter_map(|id| Some(self.pending.get(id)?.delivery))
     }
 
-    /// The entries delivered up to a time: with the index the oldest first, without it by id.
+    /// Entries delivered by `until_ms`: oldest first if `by_time` exists, otherwise by id.
     pub fn delivered_until(&self, until_ms: i64) -> impl Iterator<Item = Delivery> {
         let indexed = self.by_time.iter().flat_map(|index| index.iter());
         let indexed = indexed.take_while(move |(at_ms, _)| *at_ms <= until_ms);
@@ -196,7 +196,7 @@ fn reindex(
 }
 
 impl Pending {
-    /// Whether it was delivered at least so long ago. A released entry always was.
+    /// Whether the entry has been idle for `idle_ms_min`. Always true without an owner.
     pub fn is_idle(&self, idle_ms_min: i64, now_ms: i64) -> bool {
         self.consumer.is_none() || now_ms.saturating_sub(self.delivery.at_ms).max(0) >= idle_ms_min
     }

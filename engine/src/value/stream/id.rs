@@ -10,7 +10,7 @@ pub struct Id {
 }
 
 impl Id {
-    /// No entry has it.
+    /// Never the id of an entry.
     pub const ZERO: Id = Id { ms: 0, seq: 0 };
     pub const MAX: Id = Id { ms: u64::MAX, seq: u64::MAX };
 

@@ -1,6 +1,6 @@
-//! Idempotent ids: the names that producers gave to their recent entries (XADD IDMP).
+//! Idempotency keys for XADD IDMP. A *mark* maps a producer's name for an entry to its id.
 //!
-//! Invariant: each mark stands in both lists of its producer, and no producer is without marks.
+//! Invariant: each mark is in both lists of its producer, and every producer has a mark.
 
 use std::sync::Arc;
 
@@ -11,9 +11,9 @@ use crate::table::alloc_size;
 
 #[derive(Clone)]
 pub struct Idempotence {
-    /// A mark holds for so long after the time in its entry's id.
+    /// A mark's lifetime, from the timestamp in its entry's id.
     pub duration_s: u64,
-    /// Marks of one producer.
+    /// Maximum marks per producer.
     pub len_max: u64,
     pub added: u64,
     pub duplicates: u64,
@@ -52,7 +52,7 @@ impl Idempotence {
         self.marks.len()
     }
 
-    /// The entry that a producer added under this name, while the mark holds.
+    /// The entry that a producer added under this name, unless the mark has expired.
     pub fn find(&self, producer: &[u8], name: &[u8], now_ms: i64) -> Option<Id> {
         self.id_of(producer, name).filter(|id| now_ms <= self.expires_at_ms(*id))
     }
@@ -62,7 +62,7 @@ impl Idempotence {
         self.marks.iter().map(|mark| self.expires_at_ms(mark.id))
     }
 
-    /// The edit that leaves all as it is, except for so many more duplicates.
+    /// An edit that only adds `more` to the duplicate count.
     pub fn with_duplicates(&self, more: u64) -> Edit<'static> {
         let Idempotence { duration_s, len_max, added, .. } = *self;
         let duplicates = self.duplicates.wrapping_add(more);

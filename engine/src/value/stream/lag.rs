@@ -4,7 +4,7 @@
 use super::{Group, Id, Stream, UNKNOWN};
 
 impl Stream {
-    /// Entries that the group has yet to read, if the counters tell.
+    /// Entries that the group has yet to read, if known.
     pub fn lag(&self, group: &Group) -> Option<i64> {
         if self.entries_added == 0 || self.is_empty() {
             return Some(0);

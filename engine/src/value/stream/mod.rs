@@ -57,7 +57,7 @@ impl Stream {
         self.last_id
     }
 
-    /// The highest id that XDEL and its kin have deleted. Trimming does not count.
+    /// The highest id that XDEL and its variants have deleted. Trimming does not count.
     pub fn max_deleted_id(&self) -> Id {
         self.max_deleted_id
     }
@@ -132,7 +132,7 @@ impl Stream {
         group.delivered_until(until_ms).filter_map(|it| Some((self.get(it.id)?, it)))
     }
 
-    /// Whether a reader of the group gets an entry. It may claim those idle for `claim_ms`.
+    /// Whether the group has an unread entry, or a pending entry idle for `claim_ms`.
     pub fn has_news(&self, group: &Group, claim_ms: Option<i64>, now_ms: i64) -> bool {
         self.top_id() > group.last_id
             || claim_ms.is_some_and(|ms| self.claimable(group, now_ms - ms).next().is_some())
@@ -167,7 +167,7 @@ impl Stream {
             + self.walk.as_ref().map_or(0, |walk| walk.memory_bytes())
     }
 
-    /// Makes a change. `None` where it does not fit: an id out of order, or a part that is missing.
+    /// Applies an edit. `None` if it is invalid: an id out of order, or a missing target.
     #[must_use]
     pub fn apply(&mut self, edit: Edit<'_>, limits: &EncodingLimits) -> Option<()> {
         let Some(mut walk) = self.walk.take() else { return self.apply_edit(edit, limits) };
@@ -250,7 +250,7 @@ impl Stream {
         }
         self.len += 1;
         self.last_id = entry.id;
-        // Replies and payloads have no higher count.
+        // Replies and RDB payloads cannot represent a higher count.
         self.entries_added = self.entries_added.saturating_add(1).min(i64::MAX as u64);
         Some(())
     }
@@ -280,12 +280,12 @@ impl Stream {
         }
     }
 
-    /// The work of freeing it, in the units of [`Stream::drain_slice`].
+    /// The work of freeing the stream, in the units of [`Stream::drain_slice`].
     pub fn undrained(&self) -> usize {
         self.memory_bytes() / STREAM_FREED_UNIT_BYTES
     }
 
-    /// Frees some `max` units of a stream that nobody will use again; true when none is left.
+    /// Frees about `max` units of a discarded stream. Returns true once empty.
     pub fn drain_slice(&mut self, max: usize) -> bool {
         self.walk = None;
         let goal = self.undrained().checked_sub(max);
@@ -301,7 +301,7 @@ impl Stream {
     }
 }
 
-/// The copy shares no memory, so each of the two counts its own.
+/// A deep copy, so that both streams account for their own memory.
 impl Clone for Stream {
     fn clone(&self) -> Stream {
         let (mut copy, limits) = (Stream::default(), EncodingLimits::default());

@@ -17,7 +17,6 @@ use crate::limits::STREAM_NODE_BYTES_MAX;
 use crate::table::alloc_size;
 use crate::value::limits::EncodingLimits;
 
-/// An entry of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StreamEntry<'a> {
     pub id: Id,

@@ -1,5 +1,5 @@
-//! Packed sequences of words, ids and deliveries. Nodes, effects and images hold the same bytes
-//! (`effect/FORMAT.md`).
+//! Packed sequences of words (field names or values), ids and deliveries. Nodes, effects and images
+//! hold the same bytes (`effect/FORMAT.md`).
 
 use std::marker::PhantomData;
 
@@ -11,7 +11,7 @@ use crate::number::parse_i64;
 pub trait Element<'a>: Sized {
     fn put(self, out: &mut Vec<u8>);
 
-    /// Reads one from the front of `bytes`; `None` where there is no whole one.
+    /// Decodes one element from the front of `bytes`. `None` if truncated or invalid.
     fn take(bytes: &mut &'a [u8]) -> Option<Self>;
 }
 
@@ -40,7 +40,7 @@ impl<'a, T: Element<'a>> Sequence<'a, T> {
     }
 }
 
-/// Its length in bytes stands before it. Reading checks every element.
+/// Length-prefixed. Decoding validates every element.
 impl<'a, T: Element<'a>> Element<'a> for Sequence<'a, T> {
     fn put(self, out: &mut Vec<u8>) {
         self.bytes.put(out);

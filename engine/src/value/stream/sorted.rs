@@ -15,7 +15,7 @@ pub(super) trait Item: Clone {
 
     fn key(&self) -> &Self::Key;
 
-    /// A summary of a key that never falls as keys rise. A search skips chunks by it.
+    /// A monotonic summary of a key, used to skip chunks in a search.
     fn rank(_: &Self::Key) -> Id {
         Id::ZERO
     }
@@ -30,7 +30,7 @@ pub(super) trait Item: Clone {
 pub(super) struct Sorted<T> {
     chunks: VecDeque<Chunk<T>>,
     len: usize,
-    /// Of the chunks and all that their items own.
+    /// Memory used by the chunks and their items.
     bytes: usize,
 }
 
@@ -111,7 +111,7 @@ impl<T: Item> Sorted<T> {
         None
     }
 
-    /// Changes an item. Its place in the order must stay.
+    /// Changes an item, which must keep its position in the order.
     pub fn change<R>(&mut self, key: &T::Key, change: impl FnOnce(&mut T) -> R) -> Option<R> {
         self.find(key).map(|position| self.change_at(position, change))
     }
@@ -132,8 +132,8 @@ impl<T: Item> Sorted<T> {
         self.remove_at(self.find(key)?)
     }
 
-    /// One step of freeing: `step` frees a part of the last item, or says that it has no parts
-    /// left. Returns false when the sequence is empty.
+    /// One step of lazy freeing. `step` frees part of the last item, or returns false to have it
+    /// removed. Returns false when the sequence is empty.
     pub fn drain_step(&mut self, step: impl FnOnce(&mut T) -> bool) -> bool {
         let Some(last) = self.last_position() else { return false };
         self.change_at(last, step) || self.remove_at(last).is_some()
@@ -214,7 +214,7 @@ impl<T: Item> Sorted<T> {
         let Chunk { top, items: chunk } = &mut self.chunks[at];
         self.bytes -= chunk_bytes(chunk);
         if Arc::strong_count(chunk) > 1 {
-            // Copies of items have other capacities.
+            // Cloned items may have different capacities.
             self.bytes -= owned_bytes(chunk);
             self.bytes += owned_bytes(Arc::make_mut(chunk));
         }
@@ -225,7 +225,7 @@ impl<T: Item> Sorted<T> {
     }
 }
 
-/// Size of the allocation behind an `Arc` of so many bytes.
+/// The allocation size of an `Arc` that holds `bytes`.
 pub(super) const fn arc_bytes(bytes: usize) -> usize {
     alloc_size(2 * size_of::<usize>() + bytes)
 }

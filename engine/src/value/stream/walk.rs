@@ -13,12 +13,12 @@ pub(super) struct Walk {
     /// `None` past the end.
     cursor: Option<Cursor>,
     pieces: u64,
-    /// The stream has given up so much since the walk began.
+    /// Bytes removed from the stream since the walk began.
     pub dropped_bytes: usize,
 }
 
 impl Walk {
-    /// An estimate of what the snapshot alone keeps.
+    /// Estimated memory retained only by the snapshot.
     pub fn memory_bytes(&self) -> usize {
         self.dropped_bytes.min(self.snapshot.memory_bytes())
     }
@@ -36,7 +36,7 @@ enum Cursor {
 }
 
 impl Edit<'_> {
-    /// A checkpoint counts the entries of a stream, and the counters that end it.
+    /// Whether the edit counts as a checkpoint element: entries, and the final counters.
     pub(crate) fn is_element(&self) -> bool {
         matches!(self, Edit::Add { .. } | Edit::SetCounters { .. })
     }
@@ -69,7 +69,7 @@ impl Stream {
         true
     }
 
-    /// The next piece of the walk under way, `None` when all were given.
+    /// The snapshot's next piece, or `None` at the end.
     pub fn next_piece(&mut self) -> Option<Piece> {
         let walk = self.walk.as_mut()?;
         walk.pieces += 1;
@@ -136,7 +136,7 @@ impl Stream {
                 marks.next().map_or(Cursor::Counters, |mark| Cursor::Mark(mark.id))
             }
             Cursor::Counters => {
-                // Entries and marks have counted themselves.
+                // Replaying entries and marks changes the counters, so set them last.
                 if let Some(idempotence) = self.idempotence() {
                     visit(idempotence.with_duplicates(0));
                 }
@@ -147,7 +147,7 @@ impl Stream {
         })
     }
 
-    /// At a consumer of a group, or without one at the next group.
+    /// A cursor at `consumer`, or at the next group for `None`.
     fn at_consumer(&self, group: Arc<[u8]>, consumer: Option<&Consumer>) -> Cursor {
         match consumer.map(|consumer| consumer.name.clone()) {
             Some(consumer) => Cursor::Consumer { group, consumer, start: Id::ZERO },

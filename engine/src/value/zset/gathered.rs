@@ -1,5 +1,4 @@
-//! A sorted set made of members that come in any order: they are sorted once and the tree is built
-//! from its leaves up.
+//! Bulk-loads a sorted set from unordered members: sorts once, then builds the tree bottom-up.
 
 use super::item::Item;
 use super::large::Large;
@@ -37,7 +36,7 @@ impl Gathered {
         }
     }
 
-    /// Asks for what adding this member will touch.
+    /// Prefetches for adding this member.
     pub fn prefetch(&self, member: &[u8]) {
         self.table.prefetch_chunk(self.table.hash(member));
     }

@@ -12,7 +12,7 @@ const DROPPED_BITS: u32 = 16;
 const DROPPED_MASK: u64 = (1 << DROPPED_BITS) - 1;
 
 pub(super) struct Item {
-    /// Its note has the 16 bits behind `top_bits`.
+    /// The pointer tag holds the 16 score bits after `top_bits`.
     member: Member,
     top_bits: u32,
 }
@@ -38,7 +38,7 @@ impl Item {
         self.member.bytes()
     }
 
-    /// How it stands to a score and bytes.
+    /// Compares by score, then by member.
     #[inline]
     pub(super) fn compare(&self, score: f64, bytes: &[u8]) -> Ordering {
         let rough = f64::from_bits(score.to_bits() & !DROPPED_MASK);
@@ -51,7 +51,7 @@ impl Item {
             .then_with(|| self.compare_exactly(other.score(), other.bytes()))
     }
 
-    /// Whether its score meets a condition that changes at most once from low scores to high ones.
+    /// Tests the score against a monotonic predicate, avoiding a dereference if possible.
     #[inline]
     pub(super) fn score_meets(&self, mut condition: impl FnMut(f64) -> bool) -> bool {
         let near = self.rough_score();

@@ -11,10 +11,10 @@ use crate::table::{Probe, Table};
 pub(super) struct Large {
     table: Table<Member>,
     tree: Tree,
-    /// Sum of the members' blocks. Blocks that only a separator of the tree still holds (at most
-    /// one a leaf, so under 2 % of all) are left out.
+    /// Memory used by the members. Excludes removed members still held as tree separators: at most
+    /// one per leaf, so under 2 %.
     member_bytes: usize,
-    /// Goes over the table, in no order: the tree has nothing to note what was visited.
+    /// Iterates over the table, since the tree cannot track visited members.
     walk: Option<Box<TableWalk>>,
 }
 
@@ -28,7 +28,7 @@ impl Large {
         Self { table: Table::new(hasher.clone()), tree: Tree::new(), member_bytes: 0, walk: None }
     }
 
-    /// Makes one of members that are in a table, and in no tree yet.
+    /// Builds the tree for members that are already in `table`.
     pub(super) fn of_table(
         table: Table<Member>,
         mut items: Vec<Item>,
@@ -90,7 +90,7 @@ impl Large {
         Some(removed.score())
     }
 
-    /// Removes the member of a rank that there is.
+    /// Removes the member at `rank`, which must exist.
     pub(super) fn remove_at(&mut self, rank: usize, removed: &mut impl FnMut(&[u8], f64)) {
         let item = self.tree.remove_at(rank).expect("the caller has cut the range");
         let hash = self.table.hash(item.bytes());
@@ -115,7 +115,7 @@ impl Large {
     }
 
     pub(super) fn drain_slice(&mut self, max: usize) -> bool {
-        // The tree first: its handles are dropped without freeing, then the table frees.
+        // Drain the tree first. That drops references; draining the table frees the members.
         let Self { table, tree, member_bytes, .. } = self;
         if tree.len > 0 {
             tree.drain_slice(max);
@@ -124,7 +124,8 @@ impl Large {
         table.drain_slice(max, |member| *member_bytes -= member.memory_bytes())
     }
 
-    /// What [`Self::drain_slice`] has yet to free: each member is in the tree and in the table.
+    /// References that [`Self::drain_slice`] has yet to free: each member is in the tree and in the
+    /// table.
     pub(super) fn undrained(&self) -> usize {
         self.tree.len + self.table.len()
     }
@@ -149,7 +150,7 @@ impl Large {
         }
     }
 
-    /// In ascending order, which leaves the tree's leaves full.
+    /// Inserts in ascending order, which fills the tree's leaves.
     pub(super) fn copy(&self) -> Self {
         let mut copy = Self::new(self.table.hasher());
         for item in self.tree.range(0..usize::MAX) {

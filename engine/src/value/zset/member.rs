@@ -23,18 +23,18 @@ const LEN_BITS: u32 = 30;
 const LEN_MASK: u32 = (1 << LEN_BITS) - 1;
 const HANDLES_MAX: u32 = u32::MAX >> LEN_BITS;
 
-/// A handle to a member. Its holder may keep a note of 16 bits in it. Its low alignment lets an
+/// A handle to a member. The pointer can carry a 16-bit tag (the note). Its low alignment lets an
 /// item of the tree take twelve bytes.
 ///
-/// Invariant: `block` was allocated with `layout(len)`, is initialised whole, and lives while its
+/// Invariant: `block` was allocated with `layout(len)`, is fully initialised, and lives while its
 /// count, which is the number of handles, is not 0.
 #[repr(C, packed(4))]
 pub(super) struct Member {
     block: Noted,
 }
 
-// SAFETY: all handles to a block are in one sorted set, which moves between threads as a whole;
-// nothing gives one out. There is no `Sync`: to clone a handle writes.
+// SAFETY: all handles to a block are in one sorted set, which moves between threads as a whole; no
+// handle escapes it. There is no `Sync`: cloning writes the count.
 unsafe impl Send for Member {}
 
 impl Member {
@@ -43,8 +43,8 @@ impl Member {
     pub(super) fn new(score: f64, bytes: &[u8]) -> Self {
         assert!(bytes.len() <= LEN_MASK as usize, "a member stays below 1 GiB");
         let layout = Self::layout(bytes.len());
-        // SAFETY: the layout is not empty, and the three writes lie within it: the score at 0,
-        // the word behind it, both aligned, and the bytes to the end.
+        // SAFETY: the layout is not empty, and the three writes lie within it: the score at 0, the
+        // word after it, both aligned, and the bytes to the end.
         unsafe {
             let Some(block) = NonNull::new(alloc(layout)) else { handle_alloc_error(layout) };
             block.cast::<f64>().write(score);
@@ -64,12 +64,11 @@ impl Member {
 
     #[inline]
     pub(super) fn bytes(&self) -> &[u8] {
-        // SAFETY: so many bytes are there (invariant), and they are never written again.
+        // SAFETY: `len` bytes are initialised (invariant), and never written again.
         unsafe { std::slice::from_raw_parts(self.block.as_ptr().add(BYTES_AT), self.len()) }
     }
 
-    /// Changes the score of this handle's member. Other handles, if there are any, keep the old
-    /// member: this one then gets a block of its own.
+    /// Sets the score, copying the member first if other handles share it.
     pub(super) fn set_score(&mut self, score: f64) {
         if self.handles() == 1 {
             // SAFETY: the block begins with the score, and no one else has a handle.
@@ -104,14 +103,14 @@ impl Member {
 
     #[inline]
     fn word(&self) -> u32 {
-        // SAFETY: the word lies behind the score (invariant), aligned to 4.
+        // SAFETY: the word follows the score (invariant), aligned to 4.
         unsafe { self.block.as_ptr().add(WORD_AT).cast::<u32>().read() }
     }
 
     fn set_handles(&self, handles: u32) {
         let word = handles << LEN_BITS | self.word() & LEN_MASK;
-        // SAFETY: the word lies behind the score, aligned to 4; no reference to it is ever made,
-        // and all handles are on one thread.
+        // SAFETY: the word follows the score, aligned to 4; no reference to it is ever made, and
+        // all handles are on one thread.
         unsafe { self.block.as_ptr().add(WORD_AT).cast::<u32>().write(word) };
     }
 

@@ -1,16 +1,12 @@
 //! Sorted sets: packed in order while small, then a table of members beside a counted tree.
 //!
-//! Everything by order goes through ranks: `ranks_by_score` and `ranks_by_lex` turn bounds into a
-//! range of ranks (its length is ZCOUNT's answer), `range` walks one both ways, `remove_range`
-//! removes one.
+//! Ordered access goes through ranks: `ranks_by_score` and `ranks_by_lex` turn bounds into a range
+//! of ranks (its length is ZCOUNT's answer), `range` iterates over it, `remove_range` removes it.
 //!
-//! Invariant: a score is never NaN.
-//! Invariant: table and tree hold handles to the same members.
+//! Invariant: a score is never NaN. Invariant: table and tree hold handles to the same members.
 //!
-//! # Layout
-//! this file: the value and its encodings · `bounds` of ranges · `small` the packed form ·
-//! `large` table and tree · `tree` · `item` of the tree · `member` ·
-//! `gathered` made from members in any order
+//! # Layout this file: the value and its encodings · `bounds` of ranges · `small` the packed form ·
+//! `large` table and tree · `tree` · `item` of the tree · `member` · `gathered` bulk loading
 
 mod bounds;
 mod gathered;
@@ -39,7 +35,6 @@ use crate::hash::Hasher64;
 
 type Repr = Compact<Packed, ThinBox<Large>, Never>;
 
-/// A sorted set value.
 pub struct ZSet {
     repr: Repr,
 }
@@ -52,14 +47,13 @@ pub enum Side {
 }
 
 impl ZSet {
-    /// Asks the processor for what looking these up will touch.
+    /// Prefetches for looking up these elements.
     pub fn prefetch_all<'k>(&self, members: impl Iterator<Item = &'k [u8]>) {
         if let Form::B(large) = self.repr.get() {
             large.prefetch_all(members);
         }
     }
 
-    /// An empty sorted set; the keyspace keeps none that stays so.
     pub fn new() -> Self {
         Self { repr: Repr::new(Form::A(Packed::new())) }
     }
@@ -76,7 +70,7 @@ impl ZSet {
         self.len() == 0
     }
 
-    /// OBJECT ENCODING's word.
+    /// The name that OBJECT ENCODING reports.
     pub fn encoding(&self) -> &'static str {
         match self.repr.get() {
             Form::A(_) => "listpack",
@@ -93,8 +87,8 @@ impl ZSet {
         }
     }
 
-    /// Goes over to the large form when so many members, the longest of so many bytes, would pass
-    /// the thresholds, as Redis does before it adds those of one command.
+    /// Converts to the large encoding if `len` or `member_len_max` exceeds its threshold, as Redis
+    /// does before ZADD.
     pub fn expect(
         &mut self,
         len: usize,
@@ -146,7 +140,7 @@ impl ZSet {
         }
     }
 
-    /// The place in ascending order, from 0. Descending it is `len - 1 - rank`.
+    /// The 0-based ascending rank. The descending rank is `len - 1 - rank`.
     pub fn rank(&self, member: &[u8]) -> Option<usize> {
         match self.repr.get() {
             Form::A(packed) => packed.pairs().position(|(other, _)| other == member),
@@ -162,8 +156,8 @@ impl ZSet {
         start..end.max(start)
     }
 
-    /// The ranks of the members that lie between two bounds, where all have the same score. Where
-    /// they have not, the range is some range, as in Redis.
+    /// The ranks between two lexicographic bounds. As in Redis, the result is unspecified unless
+    /// all scores are equal.
     pub fn ranks_by_lex(&self, min: LexBound<'_>, max: LexBound<'_>) -> Range<usize> {
         let (start, end) = match self.repr.get() {
             Form::A(packed) => {
@@ -196,8 +190,8 @@ impl ZSet {
         self.range(0..usize::MAX)
     }
 
-    /// Removes the members of a range of ranks (cut to those there are) and calls `removed` with
-    /// each; says how many there were.
+    /// Removes a rank range, clamped to the length, and calls `removed` for each member. Returns
+    /// the number removed.
     pub fn remove_range(
         &mut self,
         ranks: Range<usize>,
@@ -250,7 +244,6 @@ impl ZSet {
         }
     }
 
-    /// What the sorted set's allocations take.
     pub fn memory_bytes(&self) -> usize {
         let inner = match self.repr.get() {
             Form::A(_) => 0,
@@ -260,7 +253,7 @@ impl ZSet {
         self.repr.block_bytes() + inner
     }
 
-    /// Frees some `max` members of a large set that nobody will use again; true when none is left.
+    /// Frees about `max` elements of a discarded value. Returns true once empty.
     pub fn drain_slice(&mut self, max: usize) -> bool {
         if let Form::B(mut large) = self.repr.get_mut() {
             return large.drain_slice(max);
@@ -269,7 +262,7 @@ impl ZSet {
         true
     }
 
-    /// What [`ZSet::drain_slice`] has yet to free.
+    /// The work left for [`ZSet::drain_slice`].
     pub fn undrained(&self) -> usize {
         match self.repr.get() {
             Form::B(large) => large.undrained(),
@@ -277,7 +270,7 @@ impl ZSet {
         }
     }
 
-    /// Begins a walk over the members as they are now; false, without one, in the packed form.
+    /// Begins a snapshot iteration. Returns false, and does nothing, for a compact encoding.
     pub fn begin_walk(&mut self) -> bool {
         if let Form::B(mut large) = self.repr.get_mut() {
             large.begin_walk();
@@ -286,7 +279,7 @@ impl ZSet {
         false
     }
 
-    /// The next piece of the walk under way, in no order; `None` when all were given.
+    /// The snapshot's next piece, in no particular order.
     pub fn next_piece(&mut self) -> Option<Piece> {
         match self.repr.get_mut() {
             Form::B(mut large) => large.next_piece(),
@@ -300,7 +293,7 @@ impl ZSet {
         }
     }
 
-    /// The number of members from the first on whose scores satisfy a condition.
+    /// The number of leading members whose scores satisfy `condition`.
     fn count_while(&self, mut condition: impl FnMut(f64) -> bool) -> usize {
         match self.repr.get() {
             Form::A(_) => self.iter().take_while(|&(_, score)| condition(score)).count(),

@@ -24,7 +24,7 @@ pub(super) fn set(packed: &mut Packed, member: &[u8], score: f64) -> Option<f64>
     }
     let place = place_for(packed.view(), member, score);
     packed.insert_at(place, &score.to_le_bytes());
-    // Before the score that was just put there, or the last entry, if it went to the end.
+    // The member goes before its score, which is the last entry if it was appended.
     let place = if place == usize::MAX { packed.view().last() } else { Some(place) };
     packed.insert_at(place.unwrap_or(usize::MAX), member);
     old.map(|(_, old)| old)
@@ -39,7 +39,7 @@ pub(super) fn range(
     packed.pairs_range(entries).map(|(member, score)| (member, decode(score)))
 }
 
-/// The position of the first pair that comes after.
+/// The position of the first pair that sorts after this one.
 fn place_for(packed: PackedRef<'_>, member: &[u8], score: f64) -> usize {
     let mut position = packed.first();
     while let Some(at) = position {

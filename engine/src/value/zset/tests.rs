@@ -189,7 +189,7 @@ proptest! {
     }
 }
 
-/// Thousands come, move and go, so that the tree grows to three levels and back.
+/// Adds, moves and removes thousands of members, so the tree grows to three levels and back.
 #[test]
 fn large_trees_stay_sound() {
     let limits = EncodingLimits::default();

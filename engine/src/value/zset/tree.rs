@@ -17,9 +17,9 @@ use crate::table::prefetch_slice;
 
 /// Items of a leaf: 85 of 12 bytes fill a block of 1 KiB.
 const LEAF_MAX: usize = 85;
-/// A leaf's block grows by so many items, and by what else its class of the allocator holds.
+/// A leaf grows by this many items, rounded up to the allocator's size class.
 const LEAF_STEP: usize = 8;
-/// Children of an inner node: with one too many, before it splits, 64.
+/// Children per inner node. A node briefly holds 64 before it splits.
 const INNER_MAX: usize = 63;
 
 const INNER_BYTES: usize = alloc_size((INNER_MAX + 1) * size_of::<Child>());
@@ -41,7 +41,7 @@ pub(super) struct Tree {
     shape: Shape,
 }
 
-/// The account of memory.
+/// Memory accounting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Shape {
     /// The blocks of all leaves.
@@ -54,7 +54,7 @@ pub(super) struct Range<'a> {
     tree: &'a Tree,
     start: usize,
     end: usize,
-    /// What is left of the leaf at either end.
+    /// The remaining items of the leaf at each end.
     front: &'a [Item],
     back: &'a [Item],
 }
@@ -90,9 +90,8 @@ impl Tree {
         self.shape.leaf_bytes + self.shape.inners * INNER_BYTES
     }
 
-    /// The number of items that come before the first for which `is_before` is false; it must be
-    /// true for a first part of the order and false for the rest. An item's bytes and its exact
-    /// score cost a cache line.
+    /// The partition point: `is_before` must be true for a prefix of the items and false for the
+    /// rest. Reading an item's bytes or exact score costs a cache miss.
     pub(super) fn partition(&self, mut is_before: impl FnMut(&Item) -> bool) -> usize {
         let mut rank = 0;
         let mut node = &self.root;
@@ -121,7 +120,7 @@ impl Tree {
         Range { tree: self, start: ranks.start.min(end), end, front: &[], back: &[] }
     }
 
-    /// Adds a member that is not there.
+    /// The member must not be in the tree.
     pub(super) fn insert(&mut self, member: Member) {
         self.len += 1;
         let Some((low, right)) = self.root.insert(Item::new(member), &mut self.shape) else {
@@ -150,15 +149,15 @@ impl Tree {
         Some(item)
     }
 
-    /// Removes an item that is there.
+    /// The item must be in the tree.
     pub(super) fn remove(&mut self, score: f64, bytes: &[u8]) -> Item {
         let item = self.remove_at(self.rank(score, bytes)).expect("the table's members are here");
         assert!(item.compare(score, bytes) == Ordering::Equal, "the table's members are here");
         item
     }
 
-    /// Frees whole leaves from the end, some `max` items; true when nothing is left. From the
-    /// first call on the tree is fit for nothing else.
+    /// Frees about `max` items, in whole leaves from the end. Returns true once empty. After the
+    /// first call no other method may be used.
     pub(super) fn drain_slice(&mut self, max: usize) -> bool {
         let mut freed = 0;
         while freed < max.max(1) && !self.root.is_empty() {
@@ -172,7 +171,7 @@ impl Tree {
         false
     }
 
-    /// The leaf of a rank that there is, and the index in it.
+    /// The leaf and index for `rank`, which must exist.
     fn leaf_at(&self, rank: usize) -> (&[Item], usize) {
         let mut left = rank;
         let mut node = &self.root;
@@ -185,7 +184,7 @@ impl Tree {
     }
 }
 
-/// Makes one of each `size` items, given in vectors of one capacity.
+/// Builds one child from every `size` items, passed in a vector of `capacity`.
 fn grouped<T>(
     items: Vec<T>,
     size: usize,
@@ -202,12 +201,12 @@ fn grouped<T>(
     made
 }
 
-/// The child where what comes first after the part that is before would be.
+/// The child that contains the partition point of `before`.
 fn child_for(children: &[Child], before: &mut impl FnMut(&Item) -> bool) -> usize {
     children[1..].partition_point(|child| child.low.as_ref().is_some_and(&mut *before))
 }
 
-/// The child of a rank; afterwards the rank is the one within it.
+/// Finds the child that contains `rank`, and makes `rank` relative to it.
 fn child_of_rank(children: &[Child], rank: &mut usize) -> usize {
     for (index, child) in children.iter().enumerate() {
         if *rank < child.count {
@@ -218,14 +217,14 @@ fn child_of_rank(children: &[Child], rank: &mut usize) -> usize {
     unreachable!("the counts make up the rank's node")
 }
 
-/// What the block of a leaf with room for so many items takes.
+/// The allocation size of a leaf with this capacity.
 fn block_bytes(capacity: usize) -> usize {
     alloc_size(capacity * size_of::<Item>())
 }
 
 impl Shape {
-    /// Moves the items into the least block with room for `len`. The allocator would shrink a block
-    /// in place, and keep all of it.
+    /// Moves the items into the smallest block with room for `len`. The allocator would shrink a
+    /// block in place, and keep all of it.
     fn fit(&mut self, items: &mut Vec<Item>, len: usize) {
         let bytes = block_bytes(len.next_multiple_of(LEAF_STEP).min(LEAF_MAX));
         let mut moved = Vec::with_capacity(bytes / size_of::<Item>());
@@ -272,7 +271,7 @@ impl Node {
         }
     }
 
-    /// Adds an item; what splits off to the right comes back with its separator.
+    /// Inserts an item. After a split, returns the separator and the new right node.
     fn insert(&mut self, item: Item, shape: &mut Shape) -> Option<(Item, Node)> {
         match self {
             Node::Leaf(items) => insert_into_leaf(items, item, shape),
@@ -323,8 +322,8 @@ impl Node {
     }
 }
 
-/// A full leaf that grows at an end keeps what it has and gives the new item a leaf of its own, so
-/// that ascending and descending insertion leave full leaves behind; otherwise it splits in half.
+/// Inserting at either end of a full leaf gives the item a new leaf, so that ascending and
+/// descending inserts produce full leaves. Otherwise a full leaf splits in half.
 fn insert_into_leaf(items: &mut Vec<Item>, item: Item, shape: &mut Shape) -> Option<(Item, Node)> {
     prefetch_slice(items);
     let at = items.partition_point(|other| other.compare_to(&item).is_lt());
@@ -449,7 +448,7 @@ impl DoubleEndedIterator for Range<'_> {
 
 #[cfg(test)]
 impl Tree {
-    /// Everything that must hold between the parts.
+    /// Checks the invariants.
     pub(super) fn check(&self) {
         let mut shape = Shape::default();
         let mut depths = Vec::new();
