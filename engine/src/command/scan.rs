@@ -110,7 +110,7 @@ pub fn shard_of_cursor(cursor: u64, shard_count: usize) -> usize {
 
 /// The shards after `first` that a SCAN may continue into. If the shards held by this core have
 /// fewer keys than COUNT, that is all later shards, so a small database fits one reply. Otherwise
-/// only held shards. The size of a `first` that is not held is unknown.
+/// it is the consecutive held shards, or none if `first` is not held.
 pub fn further_shards(shards: &Shards, first: usize, args: Args<'_>) -> std::ops::Range<usize> {
     if shards.are_spread() {
         return 0..0;

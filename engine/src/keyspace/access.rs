@@ -1,11 +1,10 @@
-//! An entry's record of its uses, in 24 bits: under an LFU policy a counter that grows with the
-//! logarithm of the uses and decays by the minute, else the second of the last use. Both as in
-//! Redis, whose OBJECT FREQ and IDLETIME show them.
+//! A key's 24-bit access field for eviction, as in Redis. Under LFU it holds a logarithmic counter
+//! that decays by the minute (OBJECT FREQ), otherwise the last access time (OBJECT IDLETIME).
 //!
 //! ```text
 //! LRU: seconds:u24        LFU: minutes of the last decay:u16 counter:u8
 //! ```
-//! After a change between the two kinds of policy a field says little until its key is used.
+//! After a switch between LRU and LFU, the field is unreliable until the key is accessed.
 
 use crate::rng::Rng;
 use crate::settings::Eviction;

@@ -1,11 +1,11 @@
-//! Bits of an entry's hash, kept in the note of its pointer. A segment that grows finds most new
-//! places by them. To hash a key again costs a cache miss and a walk of the page tables.
+//! Hints: hash bits cached in an entry's pointer tag. A growing segment places most entries from
+//! their hints, since rehashing a key costs a cache miss and a page table walk.
 //!
 //! ```text
 //! hint = window:u2 bits:u14    the bits of the hash from bit 5 × window on, counted from the top
 //! ```
 //!
-//! Invariant: a hint is 0, which tells nothing, or true of the entry's hash in any segment.
+//! Invariant: a hint is 0 (unknown) or matches the entry's hash, whichever segment it is in.
 
 const BITS: u32 = 14;
 /// A new hint has ten or more bits after the prefix, up to a depth of 19: 250 million entries.

@@ -8,17 +8,17 @@
 //! directory: 2^depth indices → segments → chunks of 64 bytes {7 tags, overflow | 7 entries}
 //! ```
 //!
-//! - Entries are thin owned pointers. The table keeps 9 to 13 bytes an entry, about 11 on average.
+//! - Entries are thin owned pointers. The table uses 9 to 13 bytes per entry, about 11 on average.
 //! - Order follows the hash everywhere, so a SCAN cursor is a lower bound of the hash: growth,
 //!   splits and merges between two calls neither lose nor repeat an entry that stayed.
 //! - An insert moves at most one segment's entries (at most 824, some 15 µs). Every doubling of
-//!   the directory also copies it: 4 bytes to some 500 entries, so 1 MiB at 100 M entries.
+//!   the directory also copies it: 4 bytes per roughly 500 entries, so 1 MiB at 100 M entries.
 //!   Only hashes that collide on purpose, which the keyed hash prevents, make a segment larger.
 //!
 //! # Layout
 //! `chunk` one cache line · `segment` chunks of one prefix · `slab` where segments are kept ·
-//! `entry` find-or-vacant · `scan` cursors, views, random choice · `walk` of the table as it was ·
-//! `hint` hash bits that spare a lookup of the key · `noted` pointers that carry them ·
+//! `entry` find-or-vacant · `scan` cursors, views, random choice · `walk` snapshot iteration ·
+//! `hint` hash bits that avoid rehashing the key · `noted` tagged pointers that carry them ·
 //! `prefetch` · `memory`
 
 mod chunk;

@@ -5,11 +5,11 @@
 //! [u32 count] entry ...
 //! entry = length (1 byte, or 254 and 4 bytes) · data · back-length (1 byte, or 4 bytes and 254)
 //! ```
-//! The back-length is the size of length and data, so that the array is walked both ways. An
-//! empty array has no bytes at all.
+//! The back-length is the size of length and data, and allows reverse iteration. An empty array has
+//! no bytes.
 //!
-//! A *position* is the offset of an entry. Every read is checked against the bytes: damage ends
-//! in a panic, never in a read beyond them.
+//! A *position* is the byte offset of an entry. Every read is bounds-checked, so corruption may
+//! cause a panic but never an out-of-bounds read.
 
 use super::thin::{HEADER_BYTES, ThinBytes};
 

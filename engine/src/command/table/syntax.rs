@@ -1,17 +1,17 @@
-//! The syntax column of the command table. COMMAND DOCS shows it, and `redis-cli` makes hints of it.
+//! The syntax column of the command table, for COMMAND DOCS and the hints of `redis-cli`.
 //!
 //! ```text
 //! sequence = element …
 //! element  = item | item...             `...`: once or more
-//! item     = NAME                       the word itself (NAME=name where they are called differently)
-//!          | NAME element               an argument behind that word
+//! item     = NAME                       a keyword (NAME=name to give it another name)
+//!          | NAME element               an argument after that keyword
 //!          | name[:type]["display"][@n] an argument; @n: of the command's n-th key specification
 //!          | ( sequence | … )[:name]    one of these, or several in this order
 //!          | [ sequence | … ][:name]    the same, or nothing
 //! ```
-//! An argument is a string, `key` a key and `pattern` a pattern, where no type is given. What is in
-//! brackets and is one argument alone is that argument itself; anything else there has a name.
-//! `(NAME argument)...` repeats the word, `NAME argument...` does not.
+//! The default type is string, except for the names `key` and `pattern`. A bracketed single
+//! argument is that argument itself; any other group needs a name. `(NAME argument)...` repeats the
+//! keyword, `NAME argument...` does not.
 
 use std::borrow::Cow;
 

@@ -1,4 +1,4 @@
-//! A member and its score in one block, with as many handles as the table and the tree need.
+//! A member and its score in one reference-counted allocation, shared by the table and the tree.
 //!
 //! ```text
 //! [f64 score][u32: handles in the top 2 bits, length in the others][bytes ...]
