@@ -1,7 +1,6 @@
-//! Versions of a cluster: what its members may say to each other in entries, whichever programs
-//! they run. A program applies a range of them, and emits only what the cluster's own version
-//! allows, so that nodes can be given a newer program one after the other, and the older one again
-//! until the version is raised (`docs/adr/0018`).
+//! The cluster version determines which formats log entries may use. A binary can apply a range of
+//! versions, but writes only formats that the cluster version allows. This permits rolling
+//! upgrades, and downgrades until the version is raised (`docs/adr/0018`).
 //!
 //! | version | what it may emit beside all before it |
 //! | --- | --- |
@@ -14,10 +13,10 @@
 //! | 7 | rosters of more than 32 nodes, and rosters that say that the shards split |
 //! | 8 | cluster settings in the system keyspace |
 //!
-//! The version goes with the roster of each group's members (`group/roster.rs`): it is raised by an
-//! entry, and holds in that group from where this is applied.
+//! The version is part of each Raft group's membership (`group/roster.rs`). A log entry raises it,
+//! and it takes effect in that group when the entry is applied.
 //!
-//! Invariant: an entry that needs a version stands behind the one that raised the group to it.
+//! Invariant: an entry that needs a version comes after the entry that raised the group to it.
 
 use std::fmt;
 

@@ -1,12 +1,12 @@
-//! Writes one checkpoint file so that it is whole under its name or not there. Lives on the core
-//! that owns the shard; says what to do, one operation at a time, and does nothing itself.
+//! Writes one checkpoint file atomically: under its final name it is complete or absent. Runs on
+//! the shard's core. Sans-IO: it requests one operation at a time from its caller.
 //!
 //! ```text
 //! create → write … write → sync → (the index is released) → rename → sync directory → done
 //!    └────────┴──────────┴──────────────┴─────────────────────┴──→ remove → abandoned
 //! ```
-//! A failure costs this checkpoint and nothing else: the log still has everything. A failed sync
-//! is not tried again; the next checkpoint is another file.
+//! A failure loses only this checkpoint, since the log still has all data. A failed sync is never
+//! retried; the next checkpoint uses a new file.
 
 use super::catalogue::{file_name, temporary_name};
 use super::encrypted::FileEncryptor;

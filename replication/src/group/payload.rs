@@ -1,5 +1,5 @@
-//! The encoding of a group's entry: a head that says what the core's log has in its record header,
-//! then the record's payload. `log/FORMAT.md` has the rest.
+//! The encoding of a Raft entry: a header ("head") with fields of the log record's header, then the
+//! record's payload. See `log/FORMAT.md`.
 //!
 //! | offset | size | long head |
 //! | --- | --- | --- |
@@ -9,14 +9,13 @@
 //! | 4 | 8 | up to which entry the shard's were decided when this was made, little-endian |
 //! | 12 | | payload, as in a record |
 //!
-//! From version 2 of the cluster on an entry of effects has a short one, mostly of 3 bytes: the
-//! kind plus 64, then as varints (LEB128, as short as can be) the participants, and by how many
-//! entries the last one that was decided stands before this one. Programs of version 1 take that
-//! for damage.
+//! From cluster version 2, an entry of effects has a short header, usually 3 bytes: the kind plus
+//! 64, then as minimal LEB128 varints the participant count and the distance back to the last
+//! decided entry. Version 1 binaries treat a short header as corruption.
 //!
-//! The first entry of a leader's term is empty, and so is its record's payload. Entries of one
-//! index and term may differ between nodes in what they call decided, and in their heads: each says
-//! what its node knew. What a start makes of its log has long heads, which all programs read.
+//! The first entry of a leader's term is empty, as is its record's payload. Entries with the same
+//! index and term may differ between nodes in header form and decided index, which reflects each
+//! node's knowledge. Entries rebuilt at startup use long headers, which all versions can read.
 
 use std::ops::Deref;
 

@@ -1,4 +1,4 @@
-//! Frames. Little-endian.
+//! Message framing on links between nodes. Little-endian.
 //!
 //! | offset | size | what |
 //! | --- | --- | --- |
@@ -10,8 +10,8 @@
 //! | 12 | 4 | CRC32C of bytes 0..12 and the payload, begun with the link's seed |
 //! | 16 | | payload |
 //!
-//! The parts of a message follow each other; a message of one frame is its last part. From version
-//! 4 on a whole message may stand between them. It has kind 3.
+//! The parts of a message are consecutive, and a single-frame message has kind 1. From protocol
+//! version 4, a complete message may be sent between the parts of another, with kind 3.
 
 use bytes::Bytes;
 

@@ -1,4 +1,4 @@
-//! The first bytes of a link, the same both ways. Little-endian.
+//! The handshake message that each side of a link sends first. Little-endian.
 //!
 //! | offset | size | what |
 //! | --- | --- | --- |
@@ -29,7 +29,7 @@
 //! | 122 | 2 | the lower half of that start's chance |
 //! | 124 | 4 | CRC32C of bytes 100..124 |
 //!
-//! Programs of version 2 say the first 100 bytes only, and understand so much of a later one's.
+//! Protocol version 2 sends only the first 100 bytes, and reads only those of a newer hello.
 
 use std::ops::Range;
 

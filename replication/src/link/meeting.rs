@@ -1,5 +1,5 @@
-//! The join protocol of a machine without a number, at the port for nodes. Sans-IO. It asks again
-//! and again until it is welcome; every answer ends its connection. Little-endian.
+//! The join protocol on the peer port, for a server that has no node ID yet. The server retries
+//! until it is accepted, and each response closes the connection. Sans-IO, little-endian.
 //!
 //! | offset | size | question |
 //! | --- | --- | --- |
@@ -14,14 +14,13 @@
 //! | 70 | 1 | bit 0: it has an encryption key; bit 1: it can use the cluster's archive |
 //! | 96 | 4 | CRC32C of all before |
 //!
-//! An answer is `QUORMEET`, its length (u32), the length's bytes and their CRC32C. The first byte
-//! says what it is: 1 a reason to wait, in words; 2 welcome: number u64, epoch u8, shards u16, two
-//! lists of numbers (u8 and u64 each: founders, lost ones), the roster; 3 the same, and before all
-//! that the version with which the cluster began (u16), if it was another than 1; 4 the cluster;
-//! 5 the settings of an archive that the asker has to try first, as a JSON object.
+//! A response is `QUORMEET`, a length (u32), the body and its CRC32C. The body's first byte is its
+//! kind: 1 a reason to wait, as text; 2 accepted: node ID u64, epoch u8, shards u16, the founders
+//! and the lost nodes (each a u8 count and u64 IDs), the roster; 3 as 2, preceded by the cluster's
+//! initial version (u16), used if that is not 1; 4 the cluster ID; 5 archive settings that the
+//! joining server must test first, as a JSON object.
 //!
-//! Who has proven that it has the cluster's token asks with zeros for the cluster: it does not know
-//! which that is.
+//! A server authenticated by the token sends a zero cluster ID, since it does not know the ID yet.
 
 use std::net::SocketAddr;
 

@@ -1,6 +1,6 @@
-//! Two programs show each other that they have the token of one cluster, before either says more.
-//! Sans-IO. Nothing that is sent or kept tells the token: what is heard, or read from a directory,
-//! allows to test guesses, each of which costs [`ROUNDS`] rounds. Little-endian.
+//! Mutual authentication by the cluster token, before any other traffic. Sans-IO, little-endian.
+//! Nothing sent or stored reveals the token: captured traffic or a data directory only allows
+//! testing guesses, at [`ROUNDS`] rounds each.
 //!
 //! ```text
 //! who calls      greeting                proofs, what it has to say
@@ -18,12 +18,12 @@
 //! | 32 | 32 | nonce: never said before, and not to be foreseen |
 //! | 96 | 4 | CRC32C of all before |
 //!
-//! A proof is the HMAC-SHA-256, under a [`Key`] of the cluster, of a label for its direction and
-//! both greetings, the caller's first. While a token is replaced nodes have several [`Keys`]: the
-//! caller says a proof under each, and hears one under the newest that both sides have.
+//! A proof is the HMAC-SHA-256, under a cluster [`Key`], of a direction label and both greetings,
+//! the caller's first. During token rotation nodes have several [`Keys`]: the caller sends a proof
+//! under each, and the peer replies under the newest key that both have.
 //!
-//! Inside TLS the session's [`Binding`] follows the greetings, so a proof holds for that session
-//! alone. Without TLS the proofs cover byte 11, so nobody can pass a program off as an older one.
+//! With TLS the HMAC input ends with the session's [`Binding`], which ties a proof to that session.
+//! Without TLS the proofs still cover byte 11, which prevents a downgrade attack.
 
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::{Digest, Sha256};

@@ -1,15 +1,15 @@
-//! A disk without space, and a process without descriptors: what is refused meanwhile, what the
-//! last space is for, and how the log goes on.
+//! Handles running out of disk space or file descriptors. While the next segment cannot be created,
+//! writes are refused in stages as the current segment fills:
 //!
 //! ```text
 //! the next segment lacks → less than a quarter of this one is left: nothing that may grow is taken
 //!                        → less than a sixteenth: nothing but what empties a database
 //!                        → less than a thirty-second: nothing at all
 //! ```
-//! What the volume has left is for checkpoints ([`LogWriter::spare_volume`]): they free segments,
-//! which become the next ones. Only where deletions have used up this one is another one made of
-//! it, and not while a checkpoint needs the place ([`LogWriter::await_checkpoint`]): a deletion may
-//! take more in the log than it frees.
+//! The volume's remaining space is reserved for checkpoints ([`LogWriter::spare_volume`]), which
+//! free segments for reuse. A new segment is taken from that reserve only if deletions have filled
+//! the current one, and not while a checkpoint needs the space ([`LogWriter::await_checkpoint`]): a
+//! deletion may use more log space than it frees.
 
 use std::collections::VecDeque;
 
