@@ -48,7 +48,7 @@ pub const PENDING_FLUSHES_MAX: usize = 1024;
 /// Spread leaders are flushed one by one. Within this time that counts as one flush.
 pub const FLUSH_SPAN_MS_MAX: i64 = 60_000;
 
-/// After so many failed steps in a row, a node counts as unable to use the archive: ten seconds.
+/// After this many failed steps in a row, a node counts as unable to use the archive: ten seconds.
 pub const FAILED_STEPS_MAX: u64 = 3;
 
 /// Interval between checks for missing objects. Each lists up to a day of objects.
