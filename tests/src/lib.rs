@@ -1,12 +1,12 @@
-//! Tests of the whole: the real binary, crashes, the protocol as clients see it.
+//! End-to-end tests: the real binary, crashes, the protocol as clients see it.
 //!
 //! # Layout
 //! - [`harness`], [`sim`], [`cluster_sim`], [`planted`]: re-exported from their own crates.
 //! - [`differential`]: random commands to Redis and Quoring, and where they differ.
 //! - [`transcript`]: replies of real servers, recorded and replayed.
-//! - [`fuzz`]: cases made from a seed for what reads bytes of clients and disks.
-//! - `tests/server`: the real binary alone, a module a topic. `tests/cluster`: several of them.
-//! - `tests/models`: every state of small models, without a server.
+//! - [`fuzz`]: seeded fuzzers for network and disk input.
+//! - `tests/server`: a standalone server. `tests/cluster`: clusters.
+//! - `tests/models`: model checks, without a server.
 //! - `clients`: client libraries of other languages.
 
 pub mod differential;

@@ -54,7 +54,7 @@ pub fn print(lines: &[Line]) -> String {
     texts.collect()
 }
 
-/// Runs the commands on a server that is first emptied: the transcript with its replies.
+/// Empties the server, runs the commands, and returns the transcript with its replies.
 pub fn replay(lines: &[Line], address: SocketAddr) -> Result<Vec<Line>> {
     let mut connection = Connection::open(address)?;
     connection.call(&words("FLUSHALL")?)?;
@@ -78,7 +78,7 @@ pub fn replay(lines: &[Line], address: SocketAddr) -> Result<Vec<Line>> {
         .collect()
 }
 
-/// A command's words: separated by spaces, `"…"` where a word has some, with `\xNN` and the like.
+/// Splits a command at spaces. Supports `"…"` quoting and escapes such as `\xNN`.
 pub(crate) fn words(command: &str) -> Result<Words> {
     let (mut bytes, mut ranges) = (Vec::new(), Vec::new());
     if !server::resp::inline::split_words(command.as_bytes(), &mut bytes, &mut ranges) {

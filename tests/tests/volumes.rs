@@ -1,6 +1,5 @@
-//! Volumes that a server has to live with: small ones, full ones, ones that put every write to
-//! another place. Real processes on file systems of their own. A program of its own: it keeps the
-//! disk busy, for which others would wait.
+//! Tests the server on small, full and copy-on-write file systems. A separate test binary, because
+//! its disk load would delay other tests.
 #![allow(clippy::unwrap_used)] // A test stops at the first thing that is not as it should be.
 
 use std::ffi::OsStr;
@@ -20,17 +19,17 @@ use tests::harness::server::{binary, ctl};
 use tests::harness::volume::{Kind, Volume};
 use tests::harness::{Client, Cluster, Server, Value};
 
-/// Writes are taken again so soon after there is space, on a busy machine too.
+/// Time limit for accepting writes again once there is space, even on a busy machine.
 const SERVICE_MAX: Duration = Duration::from_secs(40);
 const PIPELINE: u64 = 100;
-/// Segments as the server chooses them.
+/// Lets the server choose the segment size.
 const CHOSEN: [&str; 2] = ["--log-segment-bytes", "0"];
 
 fn fill_rounds() -> Option<u64> {
     std::env::var("QUORING_FILL_ROUNDS").ok()?.parse().ok()
 }
 
-/// 1 KB that a checkpoint cannot make smaller.
+/// 1 KB of incompressible data.
 fn value(key: u64, version: u64) -> String {
     let mut rng = Rng::new(key << 32 | version);
     // Eight characters at once, each one of the 64 from '0' on.
@@ -39,7 +38,7 @@ fn value(key: u64, version: u64) -> String {
     String::from_utf8((0..125).map(eight).collect::<Vec<_>>().into_flattened()).unwrap()
 }
 
-/// Sets so many keys from `first` on; how many were taken.
+/// Sets `count` keys from `first` on. Returns how many were accepted.
 fn set(client: &mut Client, first: u64, count: u64, version: u64) -> u64 {
     let set = |n: u64| encode(&["SET", &format!("key:{n}"), &value(n, version)]);
     let bytes: Vec<u8> = (first..first + count).flat_map(set).collect();
@@ -51,7 +50,7 @@ fn run(client: &mut Client, command: &str) -> Value {
     client.run(command).unwrap()
 }
 
-/// Until all are taken: on a slow disk some may have to wait for a checkpoint that makes room.
+/// Retries until all are accepted: on a slow disk some wait for a checkpoint to free space.
 fn set_all(client: &mut Client, first: u64, count: u64, version: u64) {
     let began = Instant::now();
     while set(client, first, count, version) < count {
@@ -59,7 +58,7 @@ fn set_all(client: &mut Client, first: u64, count: u64, version: u64) {
     }
 }
 
-/// Until the command is taken; how long that took.
+/// Retries until the command is accepted. Returns the time taken.
 fn wait_for(client: &mut Client, command: &str) -> Duration {
     let began = Instant::now();
     while run(client, command) != Value::ok() {
@@ -109,7 +108,7 @@ fn serve_little_data(kind: Kind, mebibytes: u64, cores: &str) {
     server.stop().unwrap();
 }
 
-/// Writes new keys until nothing is taken of many in a row; how many were tried.
+/// Writes new keys until many in a row are refused. Returns how many were tried.
 fn fill(client: &mut Client) -> u64 {
     let (mut first, mut refused) = (0, 0);
     while refused < 10 {
@@ -121,7 +120,7 @@ fn fill(client: &mut Client) -> u64 {
     first
 }
 
-/// Where a disk takes long for a checkpoint, deletions may have to wait for the room that it makes.
+/// On a slow disk, a deletion may have to wait for a checkpoint to free space.
 fn delete(client: &mut Client, n: u64) {
     let began = Instant::now();
     loop {
@@ -166,13 +165,13 @@ fn deletions_lead_out_of_a_full_volume() {
     server.stop().unwrap();
 }
 
-/// `quoring-ctl status`: whether it says that all is well, and what it says.
+/// Runs `quoring-ctl status`. Returns whether the server is healthy, and the output.
 fn status(server: &Server) -> (bool, String) {
     let port = server.address().port().to_string();
     ctl(&["status", "--port", &port].map(OsStr::new)).unwrap()
 }
 
-/// Each write takes new blocks: an ordinary one can find none.
+/// With copy-on-write, every write allocates blocks, so any write can fail.
 #[test]
 #[ignore = "needs root"]
 fn a_full_volume_of_copies_refuses_writes_and_says_so() {
@@ -220,7 +219,7 @@ fn a_full_volume_of_copies_refuses_writes_and_says_so() {
     }
 }
 
-/// Others have filled the volume, so that deletions bring no space for the log.
+/// Other files fill the volume, so deletions free no space for the log.
 #[test]
 #[ignore = "needs root"]
 fn a_full_volume_takes_deletions_for_a_while_and_then_what_empties_all() {
@@ -231,12 +230,12 @@ fn a_full_volume_takes_deletions_for_a_while_and_then_what_empties_all() {
         let mut client = server.client().unwrap();
         assert_eq!(set(&mut client, 0, 5000, 1), 5000);
         let ballast = volume.fill_up(0).unwrap();
-        // Of all cores.
+        // Use keys of all cores.
         let mut last = 5000;
         while set(&mut client, last, 64, 1) > 0 {
             last += 64;
         }
-        // Refreshing a session makes no room, so it leaves that to deletions.
+        // Refreshing a session frees no space, so it must leave the reserve to deletions.
         for _ in 0..1000 {
             let Value::Error(why) = run(&mut client, "EXPIRE key:1 100") else { panic!("taken") };
             assert!(why.starts_with("MISCONF"), "{why}");
@@ -278,7 +277,7 @@ fn a_leader_whose_disk_is_full_hands_over_to_one_that_has_space() {
     let (began, mut taken_at, mut longest) = (Instant::now(), Instant::now(), Duration::ZERO);
     let mut moved_at: Option<Instant> = None;
     while moved_at.is_none_or(|at| at > taken_at) {
-        // What is refused, or not answered as the lead goes on, is written again.
+        // Retry writes that are refused, or unanswered during the leader change.
         if client.run(&filler).is_ok_and(|reply| reply == Value::ok()) {
             longest = longest.max(taken_at.elapsed());
             taken_at = Instant::now();
@@ -292,7 +291,7 @@ fn a_leader_whose_disk_is_full_hands_over_to_one_that_has_space() {
     assert!(longest < SERVICE_MAX, "{longest:?}");
     let next = cluster.leader().unwrap();
     assert_ne!(next, leader);
-    // It stays there, and everything is taken.
+    // The new leader stays, and accepts all writes.
     let mut client = cluster.servers[next].as_ref().unwrap().client().unwrap();
     for n in 0..300 {
         check(&mut client, &format!("SET key:{n} 1"), Value::ok());
@@ -305,10 +304,10 @@ fn a_leader_whose_disk_is_full_hands_over_to_one_that_has_space() {
 
 const CLIENTS: u64 = 4;
 const KEYS: u64 = 1_000;
-/// Others keep the disk full for so long once writes are refused.
+/// How long the disk stays full after writes are first refused.
 const FULL: Duration = Duration::from_millis(500);
 
-/// What clients do meanwhile: writes acknowledged to each, and refused to any.
+/// Counts acknowledged writes per client, and refused writes in total.
 #[derive(Default)]
 struct Load {
     stop: AtomicBool,
@@ -317,7 +316,7 @@ struct Load {
 }
 
 impl Load {
-    /// Until every client has had so many writes more; how long that took.
+    /// Waits for `count` more writes of every client. Returns the time taken.
     fn wait_for_more(&self, count: u64, at_most: Duration) -> Duration {
         let counts = || self.taken.iter().map(|taken| taken.load(Ordering::Relaxed));
         let (began, goals) = (Instant::now(), counts().map(|taken| taken + count));
@@ -330,14 +329,14 @@ impl Load {
         began.elapsed()
     }
 
-    /// Else the test ends, and its clients too.
+    /// An assertion that also stops the clients when it fails.
     fn insist(&self, holds: bool, what: &str) {
         self.stop.fetch_or(!holds, Ordering::Relaxed);
         assert!(holds, "{what}");
     }
 }
 
-/// Writes over a client's keys until told to stop. `versions` has what was acknowledged last.
+/// Overwrites a client's keys until stopped. `versions` holds the last acknowledged ones.
 fn write_over(mut client: Client, c: u64, versions: &mut [u64], load: &Load) {
     for round in 0.. {
         let first = round * PIPELINE % KEYS;
@@ -369,8 +368,7 @@ fn refuses_writes(client: &mut Client) -> bool {
     String::from_utf8_lossy(&info).contains("writes_refused:disk_full")
 }
 
-/// Takes what the volume has, and what the server gives back, until writes are refused and for a
-/// while longer.
+/// Consumes all space, including what the server frees, until shortly after writes are refused.
 fn fill_under_load(volume: &Volume, probe: &mut Client, load: &Load) -> PathBuf {
     let path = volume.mounted.join("ballast");
     let mut file = File::create(&path).unwrap();
@@ -387,7 +385,7 @@ fn fill_under_load(volume: &Volume, probe: &mut Client, load: &Load) -> PathBuf 
     path
 }
 
-/// Every key has what was acknowledged last: what was refused is not there either.
+/// Checks that every key has its last acknowledged value, and no refused one.
 fn check_versions(client: &mut Client, versions: &[Vec<u64>]) {
     for (c, versions) in versions.iter().enumerate() {
         for (n, version) in versions.iter().enumerate().filter(|(_, version)| **version > 0) {
@@ -433,8 +431,8 @@ fn fill_and_free(kind: Kind, rounds: u64) {
     );
 }
 
-/// `QUORING_FILL_ROUNDS` says how often. With it btrfs is among the file systems: that gives space
-/// back when it commits, which may take half a minute.
+/// `QUORING_FILL_ROUNDS` sets the rounds and adds btrfs, which frees space only when it commits.
+/// That may take half a minute.
 #[test]
 #[ignore = "needs root"]
 fn a_disk_filled_and_freed_under_load_loses_nothing() {

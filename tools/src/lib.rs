@@ -1,8 +1,8 @@
-//! Tools around the server.
+//! Operator and repository tools.
 //!
 //! # Layout
-//! - [`checks`]: tidiness of the repository, as a test.
-//! - [`ctl`]: what `quoring-ctl` does for operators.
+//! - [`checks`]: repository lints, as a test.
+//! - [`ctl`]: the commands of `quoring-ctl`.
 
 pub mod ctl;
 

@@ -1,4 +1,4 @@
-//! `quoring-ctl` on directories that the real server wrote.
+//! Tests `quoring-ctl` on directories that the real server wrote.
 #![allow(clippy::unwrap_used)] // A test stops at the first thing that is not as it should be.
 
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ use replication::link::hello::DirectoryId;
 use replication::link::proof::Key;
 use storage::identity::Identity;
 
-/// Runs the program; its exit code and what it printed.
+/// Runs `quoring-ctl`. Returns its exit code and output.
 fn ctl(arguments: &[&str]) -> (i32, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_quoring-ctl")).args(arguments).output().unwrap();
     let text = [output.stdout, output.stderr].concat();
@@ -114,7 +114,7 @@ fn a_log_is_printed_with_its_effects() {
     assert!(whole.contains(&"x".repeat(600_000)));
 }
 
-/// Segments that checkpoints have made needless are not missed; a damaged checkpoint is named.
+/// Segments freed by checkpoints are not reported missing; a corrupt checkpoint is reported.
 #[test]
 fn a_log_cut_short_is_sound_and_a_damaged_checkpoint_is_found() {
     let directory = tempfile::tempdir().unwrap();
@@ -197,7 +197,7 @@ fn damage_is_found_with_file_and_offset() {
     assert!(code == 1 && said.contains("core-0 is missing, but core-1 is there"), "{said}");
 }
 
-/// As the start that would refuse it: nothing else begins the log.
+/// Startup would refuse it too: no other record can begin the log.
 #[test]
 fn a_damaged_first_record_is_damage() {
     let directory = written("1", true);
@@ -220,7 +220,7 @@ fn a_damaged_first_record_of_a_later_segment_is_damage() {
     let mut client = server.client().unwrap();
     let value = "x".repeat(50_000);
     let path = directory.path().join("core-0/0000000000000002.log");
-    // Segment 2 is there before the first is full; a record of its own comes once it is.
+    // Segment 2 is preallocated, and gets records only once segment 1 is full.
     let begun =
         || std::fs::read(&path).is_ok_and(|bytes| bytes[4096..8192].iter().any(|b| *b != 0));
     while !begun() {
@@ -376,7 +376,7 @@ fn a_majority_is_given_up_only_on_purpose_and_by_a_node_of_a_cluster() {
     assert!(code == 0 && said.contains("--join"), "{said}");
 }
 
-/// It is read from a file, or from standard input, which is empty here.
+/// The token is read from a file, or from standard input, which is empty here.
 #[test]
 fn a_token_is_read_from_a_file_and_one_that_older_programs_lack_is_given_on_purpose_only() {
     let (folder, files) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());

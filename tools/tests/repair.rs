@@ -1,4 +1,4 @@
-//! `quoring-ctl repair` on directories of the real server that have lost the ends of their logs.
+//! Tests `quoring-ctl repair` on real data directories with truncated logs.
 #![allow(clippy::unwrap_used)] // A test stops at the first thing that is not as it should be.
 
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use harness::{Client, Server, Value};
 const ACCEPTED: &str = "--yes-i-accept-losing-acknowledged-writes";
 const BLOCK_BYTES: usize = 4096;
 
-/// Runs the program; its exit code and what it printed.
+/// Runs `quoring-ctl`. Returns its exit code and output.
 fn ctl(arguments: &[&str]) -> (i32, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_quoring-ctl")).args(arguments).output().unwrap();
     let text = [output.stdout, output.stderr].concat();
@@ -38,7 +38,7 @@ fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     found
 }
 
-/// Repairs what costs acknowledged writes: only when told to. Returns what it said.
+/// Checks that a repair that loses acknowledged writes needs confirmation. Returns its output.
 fn repair_at_a_cost(directory: &Path) -> String {
     let shown = directory.to_str().unwrap();
     assert!(Server::refuses(directory, &[]).unwrap().contains("quoring-ctl repair"));
@@ -67,7 +67,7 @@ fn written_by_two_cores() -> tempfile::TempDir {
     directory
 }
 
-/// Keys of a server that is started in the directory, and stopped.
+/// Starts a server on the directory, counts its keys, and stops it.
 fn count_keys(directory: &Path) -> i64 {
     let server = Server::start(directory, &["--cores", "2"]).unwrap();
     let Value::Integer(keys) = server.client().unwrap().run("DBSIZE").unwrap() else { panic!() };
@@ -112,7 +112,7 @@ fn what_a_repair_costs_is_said_and_done_on_purpose_only() {
     }
 }
 
-/// The log had just gone on in its next segment, of which the header alone is left.
+/// The log had just moved to its next segment, of which only the header remains.
 #[test]
 fn a_segment_without_its_records_is_no_short_file() {
     let directory = tempfile::tempdir().unwrap();
@@ -146,7 +146,7 @@ fn set_together(client: &mut Client, round: usize) {
     assert_eq!(client.run(&command).unwrap(), Value::ok());
 }
 
-/// The rounds that are there, none of them half.
+/// Returns the surviving rounds, and checks that none is partial.
 fn rounds_there(client: &mut Client, rounds: usize) -> Vec<usize> {
     let there = |round: &usize| {
         let keys = (0..TOGETHER).map(|key| format!(" {round}:{key}"));
@@ -166,7 +166,7 @@ fn a_lost_end_of_one_log_leaves_no_transaction_half_there() {
         let mut client = server.client().unwrap();
         (0..ROUNDS).for_each(|round| set_together(&mut client, round));
         server.kill().unwrap();
-        // The disk has lost its last writes: zeros from the middle of what was written on.
+        // Simulate lost writes: zero the second half of the written data.
         let path = segment(directory.path(), core, 1);
         let mut bytes = std::fs::read(&path).unwrap();
         let used = bytes.iter().rposition(|byte| *byte != 0).unwrap();
@@ -197,7 +197,7 @@ fn a_lost_end_of_one_log_leaves_no_transaction_half_there() {
     }
 }
 
-/// Whether the directory says that core 0 has this segment, which it does once the file is whole.
+/// Whether the directory records this segment of core 0, as it does once the file is complete.
 fn is_counted(directory: &Path, segment: u64) -> bool {
     let named = |entry: std::io::Result<std::fs::DirEntry>| {
         let path = entry.unwrap().path().join(format!("core-0-{segment:016x}"));
@@ -221,7 +221,7 @@ fn written_with_a_spare_segment(directory: &Path) -> (usize, usize) {
         assert!(keys < 1_000, "the log does not go on");
         assert_eq!(client.run(&format!("SET key:{keys} {value}")).unwrap(), Value::ok());
         keys += 1;
-        // From there on writes bring the spare one about. They must not reach it on a slow disk.
+        // Further writes trigger the spare's creation, but must not reach it on a slow disk.
         let until = Instant::now() + Duration::from_millis(if is_half_used() { 500 } else { 0 });
         while Instant::now() < until && !is_counted(directory, 3) {
             std::thread::sleep(Duration::from_millis(2));
@@ -263,7 +263,7 @@ fn a_spare_segment_that_is_missing_costs_nothing() {
     assert_eq!(count_keys(directory.path()), keys as i64);
 }
 
-/// The record that says so was among the last ones, which the disk has lost.
+/// The record that released the segments is among the lost writes.
 #[test]
 fn segments_that_were_let_go_are_not_asked_for() {
     let directory = tempfile::tempdir().unwrap();
@@ -286,7 +286,7 @@ fn segments_that_were_let_go_are_not_asked_for() {
     for number in 2.. {
         let path = segment(directory.path(), 0, number);
         let Ok(mut bytes) = std::fs::read(&path) else { break };
-        // From the first release on.
+        // Start at the first record that releases segments.
         let release =
             bytes.chunks(BLOCK_BYTES).position(|block| block.starts_with(b"QREC\x03\x04"));
         if lost > 0 || release.is_some() {
@@ -301,7 +301,7 @@ fn segments_that_were_let_go_are_not_asked_for() {
     assert_eq!(count_keys(directory.path()), 50);
 }
 
-/// Copies some of a directory's files over those of another one, as a backup that is copied back.
+/// Copies selected files over another directory, like a partly restored backup.
 fn copy_over(from: &Path, to: &Path, is_copied: impl Fn(&str) -> bool) {
     let mut copied = 0;
     for (path, bytes) in files(from) {
@@ -337,7 +337,7 @@ fn a_restore_that_broke_off_is_refused_until_it_is_repaired() {
     server.stop().unwrap();
 
     type Copied = fn(&str) -> bool;
-    // What is whole is kept: the logs here, and checkpoints beside logs that had gone further.
+    // Intact files are kept: the logs here, and checkpoints beside logs that had gone further.
     let (logs, checkpoints) = (("of another time", "old"), ("files of different times", "new"));
     let broken_off: [(&Path, &Path, Copied, _); 3] = [
         (old.path(), new.path(), |name| name.starts_with("checkpoints/0000-"), logs),

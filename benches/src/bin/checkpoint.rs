@@ -23,7 +23,7 @@ use replication::ids::{Index, ShardId, Term};
 #[global_allocator]
 static ALLOCATOR: allocator::MiMalloc = allocator::MiMalloc;
 
-/// What a turn may walk.
+/// Bytes walked per event loop iteration.
 const SLICE_BYTES: usize = 64 * 1024;
 /// SETs between two slices: fifty clients with pipelines of sixteen.
 const SETS_A_TURN: u64 = 800;
@@ -76,7 +76,7 @@ fn fill(
         for n in from..count.min(from + 1000) {
             put(&mut space, what, n, value.as_bytes())?;
         }
-        // What the log has taken is not kept.
+        // Close the entry, so that logged effects are not retained.
         shards.get_mut(0).context("it was put in")?.close_entry();
     }
     Ok(())
@@ -117,7 +117,7 @@ impl Times {
         result
     }
 
-    /// The longest part of all says more about the machine than about the work.
+    /// The maximum reflects the machine more than the work.
     fn print(&mut self, what: &str) {
         self.0.sort_unstable();
         let Some(last) = self.0.len().checked_sub(1) else { return };

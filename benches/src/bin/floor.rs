@@ -63,7 +63,7 @@ fn processor_us() -> anyhow::Result<f64> {
 struct Floor {
     head: Finder<'static>,
     clients: Vec<Client>,
-    /// Clients that got something in this turn.
+    /// Clients that were active in this turn.
     touched: Vec<ConnId>,
     closes: Vec<ConnId>,
     requests: u64,
@@ -165,7 +165,7 @@ impl Machine for Floor {
     }
 }
 
-/// There is no log: never made.
+/// Never constructed, since there is no log.
 struct NoLog(AlignedBytes);
 
 impl AsRef<[u8]> for NoLog {

@@ -16,7 +16,7 @@ use server::machine::tls::TlsSettings;
 use server::runtime::tls::client::Connector;
 
 const HOST: &str = "127.0.0.1";
-/// Connections under way at once.
+/// Concurrent connections.
 const THREADS: usize = 16;
 const WAIT_MAX: Duration = Duration::from_secs(30);
 

@@ -1,6 +1,6 @@
-//! Waking another core's ring: a message between rings or an eventfd? Two pinned threads bounce a
+//! Compares ring messages with an eventfd for waking another core. Two pinned threads bounce a
 //! wake-up; "parked" sleeps in `enter`, "busy" spins on the completion queue and only pays the
-//! receiving side. Results stand at `runtime/wake.rs`. Argument: rounds.
+//! receiving side. Results are in `runtime/wake.rs`. Argument: rounds.
 #![allow(unsafe_code)]
 
 use std::os::fd::{AsRawFd, RawFd};

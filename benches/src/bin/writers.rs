@@ -1,8 +1,7 @@
-//! Clients that write and wait until what they wrote is on other nodes too: pipelines of SET, and
-//! behind each a command that waits, where a server does not wait by itself. One thread serves all
-//! connections, as redis-benchmark's does, so that little of the machine goes to the clients.
-//! Prints one line of JSON: how many writes were acknowledged in how many seconds, and how long a
-//! pipeline took, in microseconds.
+//! Benchmarks replicated writes: pipelines of SET, each followed by a wait command if the server
+//! does not wait by itself. One thread serves all connections, as in redis-benchmark, to keep
+//! client CPU low. Prints one JSON line: acknowledged writes, seconds, and pipeline latency in
+//! microseconds.
 //!
 //! `benches/peers/catchup.py` runs it against clusters.
 
@@ -17,7 +16,7 @@ use rustix::event::epoll;
 
 const VALUE_BYTES: usize = 64;
 const KEY_DIGITS: usize = 12;
-/// No reply takes so long.
+/// Reply timeout.
 const REPLY_MAX: Duration = Duration::from_secs(20);
 const READ_BYTES: usize = 64 * 1024;
 const EVENTS_PER_WAIT: usize = 256;
@@ -28,7 +27,7 @@ struct Options {
     pipeline: usize,
     seconds: f64,
     keys: u64,
-    /// Its reply is a number or several, each of which must come to the last words' own.
+    /// The wait command. Each count in its reply must reach the requested one.
     after: Vec<String>,
 }
 
@@ -106,9 +105,9 @@ fn report(options: &Options, mut took: Vec<u64>, elapsed: Duration) {
 
 struct Client {
     stream: TcpStream,
-    /// A whole pipeline; before each time it is sent the keys are written into it.
+    /// An encoded pipeline, whose keys are rewritten before each send.
     request: Vec<u8>,
-    /// Where the digits of each key stand.
+    /// Offsets of each key's digits.
     keys: Vec<usize>,
     replies: Vec<u8>,
     asked: Instant,
@@ -148,13 +147,13 @@ impl Client {
             }
         }
         self.asked = Instant::now();
-        // Nothing of an earlier pipeline is on the way, so a socket's buffer takes all of it.
+        // No earlier pipeline is in flight, so this one fits in the socket buffer.
         let sent = self.stream.write(&self.request)?;
         ensure!(sent == self.request.len(), "the socket took {sent} bytes of a pipeline");
         Ok(())
     }
 
-    /// Whether all replies of the pipeline are here and say what they should.
+    /// Whether all replies of the pipeline have arrived and are as expected.
     fn read(&mut self, options: &Options, input: &mut [u8]) -> Result<bool> {
         match self.stream.read(input) {
             Ok(0) => bail!("the connection was closed"),
@@ -176,8 +175,8 @@ impl Client {
     }
 }
 
-/// WAIT gives a number, WAITAOF two: what was asked for in as many words behind the name. Says
-/// whether the whole reply is there.
+/// Checks WAIT's count, or WAITAOF's two, against the command's first arguments. Returns whether
+/// the reply is complete.
 fn counts_suffice(rest: &mut &[u8], asked: &[String]) -> Result<bool> {
     let Some(first) = take_line(rest) else { return Ok(false) };
     let mut counts = Vec::new();
@@ -198,7 +197,7 @@ fn counts_suffice(rest: &mut &[u8], asked: &[String]) -> Result<bool> {
     Ok(true)
 }
 
-/// The line at the front, without its end, if all of it is there.
+/// Takes the first line, without its terminator, if it is complete.
 fn take_line<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let end = memchr::memchr(b'\n', rest)?;
     let line = rest[..end].trim_ascii_end();
@@ -206,7 +205,7 @@ fn take_line<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     Some(line)
 }
 
-/// The front of a command that has `count` words in all.
+/// Encodes the first words of a command that has `count` in total.
 fn encode(words: &[&str], count: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(format!("*{count}\r\n").as_bytes());
     words.iter().for_each(|word| encode_word(word, out));

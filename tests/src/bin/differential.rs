@@ -1,4 +1,4 @@
-//! Random commands to a real Redis and to Quoring; ends with 1 where they differ.
+//! Sends random commands to Redis and to Quoring, and exits with 1 if they differ.
 
 use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher;
@@ -49,7 +49,7 @@ struct Flags {
 
 /// Commands of one seed.
 const SEED_COMMANDS: usize = 2000;
-/// Steps that are printed where they could not be cut down.
+/// Maximum steps printed for a failure that could not be shrunk.
 const STEPS_SHOWN_MAX: usize = 100;
 
 fn main() -> Result<ExitCode> {

@@ -1,4 +1,4 @@
-//! Runs a fuzzer: `fuzz resp --seconds 600`. Without a seed it takes a new one and says which.
+//! Runs a fuzzer: `fuzz resp --seconds 600`. Without a seed it picks and prints one.
 
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -1,5 +1,4 @@
-//! The server as a program of the release before: of what members of a cluster say to each other it
-//! applies the first version only. For tests of upgrades with real processes.
+//! A server that supports only cluster version 1, like an older release. Used in upgrade tests.
 
 use replication::version::Versions;
 use server::config::flags::Flags;

@@ -1,6 +1,5 @@
-//! Runs seeds of a simulator until the time is over; a violation prints the command that repeats
-//! it. With --nodes it is that of a cluster, otherwise that of one node. `QUORING_LOG=debug` shows
-//! what the nodes log.
+//! Runs simulator seeds, and prints the command that reproduces a violation. Simulates a cluster
+//! with --nodes, otherwise one node. `QUORING_LOG=debug` shows the nodes' logs.
 
 use std::fmt::{Debug, Display};
 use std::process::ExitCode;
@@ -216,7 +215,7 @@ fn flags_of_cluster(plan: &Plan) -> String {
     )
 }
 
-/// One simulator's seeds. `flags` says what a plan has beyond what all have.
+/// Runs one simulator's seeds. `flags` gives the flags specific to a plan.
 fn go<P, O>(
     options: &Options,
     plan_of: impl Fn(u64) -> P,
@@ -253,7 +252,7 @@ where
             println!("VIOLATION with {plan:?}: {violation}");
             println!("repeat: cargo run -p tests --bin simulate -- {command}");
         };
-        // In a release build a panic ends the process; the command must be there before.
+        // A release build aborts on panic, so the hook must print the command.
         let report_panic = report.clone();
         std::panic::set_hook(Box::new(move |panic| {
             eprintln!("{}", std::backtrace::Backtrace::capture());

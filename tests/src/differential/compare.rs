@@ -1,5 +1,5 @@
-//! Comparison of two replies to a command. Bytes must be equal, except for what Redis leaves open:
-//! the order of unordered collections, chance, and the moment at which a command ran.
+//! Compares two replies to a command. Bytes must be equal, except where Redis is nondeterministic:
+//! unordered collections, random choices and timing.
 
 use super::known;
 use super::resp::Node;
@@ -10,7 +10,7 @@ use super::times;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
     Exact,
-    /// In any order, so many nodes at a time.
+    /// In any order, in groups of this many nodes.
     Unordered(usize),
     /// Integers above 0 may differ by this much.
     Time(i64),
@@ -18,11 +18,11 @@ pub enum Rule {
     Times(i64),
     /// The same for the times of pending entries and consumers.
     StreamTimes,
-    /// Shape only; what is chosen must be there.
+    /// Random choice: the shapes must match, and the chosen elements must exist.
     Chance,
 }
 
-/// TTLs are asked for at moments that differ by less.
+/// Tolerance for TTLs, which the servers report at different moments.
 const SECONDS_OFF_MAX: i64 = 5;
 
 pub fn rule(words: &Words) -> Rule {
@@ -45,8 +45,7 @@ pub fn rule(words: &Words) -> Rule {
     }
 }
 
-/// Where BY names nothing, a set's elements come as they lie; where it compares texts, equal ones
-/// do.
+/// Order is unspecified for a set when BY matches nothing, and for ties in a text comparison.
 fn sort_rule(words: &Words) -> Rule {
     let options: Vec<String> = words.iter().skip(2).map(|word| lower(word)).collect();
     let by = options.iter().position(|word| word == "by").and_then(|at| options.get(at + 1));
@@ -54,14 +53,14 @@ fn sort_rule(words: &Words) -> Rule {
     if by.is_some_and(is_open) { Rule::Unordered(1) } else { Rule::Exact }
 }
 
-/// Follows one connection's replies.
+/// Compares one connection's replies.
 pub struct Comparer {
     version: (u32, u32),
-    /// The commands of a transaction under way.
+    /// The commands of the open transaction.
     queued: Option<Vec<Words>>,
-    /// Our reply before this one: what a random command may choose from.
+    /// Quoring's previous reply: the candidates for a random command.
     previous: Option<Node>,
-    /// How often each of the known differences was met.
+    /// How often each known difference occurred.
     pub known: Vec<usize>,
 }
 
@@ -70,7 +69,7 @@ impl Comparer {
         Comparer { version, queued: None, previous: None, known: vec![0; known::KNOWN.len()] }
     }
 
-    /// Whether both replies to a command are the same; they come in the order of the commands.
+    /// Whether two replies are equivalent. Must be called in command order.
     pub fn same(&mut self, words: &Words, redis: &Node, ours: &Node) -> bool {
         let same = match (name(words).as_str(), self.queued.take()) {
             ("exec", Some(queued)) => self.same_transaction(&queued, redis, ours),
@@ -129,7 +128,7 @@ impl Comparer {
         found.is_some()
     }
 
-    /// Whether what a random command chose is there, and not twice where it must not be.
+    /// Whether randomly chosen elements exist, and are distinct where required.
     fn is_choice(&self, words: &Words, ours: &Node) -> bool {
         let Some(Node::Many(_, there)) = &self.previous else {
             return true;
@@ -163,7 +162,7 @@ impl Comparer {
     }
 }
 
-/// The nodes in an order of their own, `step` at a time.
+/// Sorts the nodes in groups of `step`.
 fn sorted(node: &Node, step: usize) -> Node {
     match node {
         Node::Many(mark, items) => {
@@ -186,7 +185,7 @@ pub(super) fn close(a: &Node, b: &Node, off_max: i64) -> bool {
     }
 }
 
-/// The same kinds and lengths, whatever the texts.
+/// Whether types and lengths match, ignoring contents.
 fn same_shape(a: &Node, b: &Node) -> bool {
     match (a, b) {
         (Node::Line(a), Node::Line(b)) => a == b || a[0] == b',' && b[0] == b',',

@@ -1,4 +1,4 @@
-//! The keyspace notifications of a seed at both servers, compared key by key.
+//! Compares both servers' keyspace notifications, key by key.
 
 use std::collections::BTreeMap;
 
@@ -80,7 +80,7 @@ pub fn is_comparable(step: &Step) -> bool {
         "set" => {
             words.windows(2).any(|two| lower(&two[0]).ends_with("xat") && is_past(&two[0], &two[1]))
         }
-        // Redis deletes at once if the few milliseconds are over before its command is.
+        // Redis deletes at once if the short TTL expires during the command.
         "pexpire" | "getex" => step.kind == Kind::Wait,
         "bitfield" => words.iter().any(|word| lower(word) == "fail"),
         _ => false,
@@ -88,7 +88,7 @@ pub fn is_comparable(step: &Step) -> bool {
     !step.commands.iter().any(differs)
 }
 
-/// Whether the time behind EXAT or PXAT is before 2026.
+/// Whether the time after EXAT or PXAT is before 2026.
 fn is_past(option: &[u8], time: &[u8]) -> bool {
     let per_second = if option.eq_ignore_ascii_case(b"pxat") { 1000 } else { 1 };
     engine::number::parse_i64(time).is_some_and(|time| time / per_second < 1_767_225_600)

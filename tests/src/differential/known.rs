@@ -1,16 +1,16 @@
-//! Intended differences, each with its reason. `docs/reference/compatibility.md` says the same.
+//! Intended differences from Redis, with reasons; also in `docs/reference/compatibility.md`.
 
 use super::resp::Node;
 use super::step::{Words, lower, name};
 
-/// A Redis version's first two numbers.
+/// A Redis major and minor version.
 type Version = (u32, u32);
 
 pub struct Known {
-    /// From the first of these versions on, and before the second.
+    /// The half-open range of affected versions.
     pub versions: (Version, Version),
     pub why: &'static str,
-    /// Whether the difference between Redis's reply and ours, in this order, is this one.
+    /// Whether this explains the difference between Redis's reply (first) and ours.
     pub applies: fn(&Words, &Node, &Node) -> bool,
 }
 
@@ -194,8 +194,8 @@ fn is(node: &Node, text: &str) -> bool {
     }
 }
 
-/// The same but for the order of elements that are equal up to their first NUL. What GET brings in
-/// their places need not be; behind a LIMIT it may be that of others.
+/// Equal except for the order of elements that match up to their first NUL. Their GET results need
+/// not match, and with LIMIT may belong to other elements.
 fn same_until_nul(redis: &Node, ours: &Node, get: bool, limit: bool) -> bool {
     let until_nul = |node: &Node| -> Option<Vec<u8>> {
         Some(node.text()?.split(|byte| *byte == 0).next()?.to_vec())
@@ -213,7 +213,7 @@ fn same_until_nul(redis: &Node, ours: &Node, get: bool, limit: bool) -> bool {
     x.len() == y.len() && (get || in_place()) && (limit || in_any_order())
 }
 
-/// The same but for the way in which doubles are printed.
+/// Equal except for the formatting of doubles.
 fn same_doubles(redis: &Node, ours: &Node) -> bool {
     near(redis, ours, 0.0)
 }
@@ -250,7 +250,7 @@ mod tests {
         let other = texts(&["1", "1", "2"]);
         assert!(!same_until_nul(&redis, &other, false, false), "an element is missing");
         assert!(same_until_nul(&redis, &other, false, true), "it may be behind the limit");
-        // What GET brought.
+        // With GET results.
         assert!(same_until_nul(&texts(&["a", "b"]), &texts(&["b", "a"]), true, false));
         assert!(!same_until_nul(&texts(&["a", "b"]), &texts(&["b", "c"]), true, false));
         assert!(same_until_nul(&texts(&["a", "b"]), &texts(&["b", "c"]), true, true));

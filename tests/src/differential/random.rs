@@ -1,4 +1,4 @@
-//! Choices that a seed determines.
+//! Seeded random choices.
 
 use engine::rng::Rng;
 
@@ -30,7 +30,7 @@ impl Random {
         &items[self.below(items.len())]
     }
 
-    /// One of items that each have a weight.
+    /// Picks an item by weight.
     pub fn weighted<'a, T>(&mut self, items: &'a [(u32, T)]) -> &'a T {
         let total: u32 = items.iter().map(|(weight, _)| weight).sum();
         let mut at = self.below(total as usize) as u32;

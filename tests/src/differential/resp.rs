@@ -1,4 +1,4 @@
-//! Replies as trees that lose nothing but the digits of lengths, and a connection that pipelines.
+//! Replies as trees, lossless except for the spelling of lengths, and a pipelining connection.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -8,10 +8,10 @@ use anyhow::{Context, Result, bail};
 
 use super::step::{Words, encode};
 
-/// No reply takes so long unless something hangs.
+/// Exceeded only if a server hangs.
 const REPLY_MAX: Duration = Duration::from_secs(10);
 
-/// A reply. The byte is the type's mark in the protocol.
+/// A reply. The byte is the RESP type prefix.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Node {
     /// `+ - : , # (` and what follows on the line; `_`, `$-1` and `*-1` whole.

@@ -17,10 +17,10 @@ const PIPELINE_MAX: usize = 64;
 /// Replies of one whole scan.
 const SCAN_ROUNDS_MAX: usize = 100_000;
 
-/// What was asked and answered where the two differ.
+/// The command and replies on which the servers differ.
 #[derive(Clone, Debug)]
 pub struct Difference {
-    /// The step's place in the list.
+    /// The step's index in the list.
     pub step: usize,
     pub command: Words,
     pub redis: String,
@@ -37,7 +37,7 @@ pub struct Pair {
     events: Option<Events>,
 }
 
-/// What was run without a difference.
+/// Counts of what ran without a difference.
 #[derive(Default)]
 pub struct Counts {
     pub commands: usize,
@@ -100,7 +100,7 @@ impl Pair {
         Ok(pair)
     }
 
-    /// What both must take.
+    /// Runs a setup command that both servers must accept.
     fn prepare(&mut self, words: &Words) -> Result<()> {
         self.redis.call(words)?;
         self.quoring.call(words).context("quoring does not take a client")?;
@@ -149,7 +149,7 @@ impl Pair {
         let Some(mut difference) = self.run_commands(first, &commands, counts)? else {
             return Ok(None);
         };
-        // From the place among the commands to the step that holds it.
+        // Convert the command index to a step index.
         let mut place = difference.step - first;
         let inside = steps.iter().position(|step| match place.checked_sub(step.commands.len()) {
             Some(rest) => {
@@ -224,7 +224,7 @@ impl Pair {
         }))
     }
 
-    /// A SPOP; what only Redis popped is then removed from ours, and the other way round.
+    /// Runs SPOP, then adjusts our set to match Redis's random choice.
     fn run_pop(
         &mut self,
         at: usize,
@@ -303,7 +303,7 @@ fn whole_scan(connection: &mut Connection, words: &Words) -> Result<Scan> {
     anyhow::bail!("{} never ends", show(&words))
 }
 
-/// Runs the steps, and where they differ finds fewer that do.
+/// Runs the steps, and shrinks them if the servers differ.
 pub fn run_and_shrink(
     servers: &mut Servers,
     steps: &[Step],

@@ -1,5 +1,5 @@
-//! Starts a real Redis and Quoring, both without persistence, on free ports of 127.0.0.1. Or
-//! Quoring with its log, from which it is to come back as it was.
+//! Starts Redis and Quoring on free loopback ports. Neither persists data, except Quoring when
+//! restarts are tested.
 
 use std::net::{SocketAddr, TcpStream};
 use std::process::{Child, Command, Stdio};
@@ -59,7 +59,7 @@ impl Redis {
         matches!(self.version, (8, 2..))
     }
 
-    /// Its first two numbers.
+    /// The major and minor version.
     pub fn version(&self) -> (u32, u32) {
         self.version
     }
@@ -92,17 +92,17 @@ fn version_of(program: &str) -> Result<(u32, u32)> {
 /// Both servers.
 pub struct Servers {
     pub redis: Redis,
-    /// `None` where its start has failed.
+    /// `None` after a failed start.
     quoring: Option<Server>,
     directory: TempDir,
     cores: usize,
-    /// It is killed and started again after each run.
+    /// Quoring is killed and restarted after each run.
     pub restarts: bool,
     /// Keyspace notifications are compared too.
     pub notifies: bool,
 }
 
-/// Starts have one core, then two, up to this, and one again.
+/// Restarts cycle through core counts from 1 to this.
 const RESTART_CORES_MAX: usize = 3;
 
 impl Servers {
@@ -115,14 +115,14 @@ impl Servers {
         Ok(servers)
     }
 
-    /// A new Quoring in place of one that ended or hangs.
+    /// Replaces a Quoring that exited or hangs.
     pub fn restart(&mut self) -> Result<()> {
         self.quoring = None;
         self.directory = TempDir::new()?;
         self.start_quoring()
     }
 
-    /// Kills Quoring with -9 and starts it on what it left, with another number of cores.
+    /// Kills Quoring with SIGKILL, and restarts it on its directory with another core count.
     pub fn kill_and_restart(&mut self) -> Result<()> {
         if let Some(server) = self.quoring.take() {
             server.kill()?;

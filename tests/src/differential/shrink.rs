@@ -1,5 +1,5 @@
-//! Fewer steps that still differ: chunks are left out, half of the list first, then smaller ones,
-//! then single commands of the steps that are several.
+//! Minimizes a failing list of steps: drops ever smaller chunks, starting with halves, then single
+//! commands within steps.
 
 use anyhow::Result;
 
@@ -7,9 +7,9 @@ use super::run::{Counts, Difference, run};
 use super::servers::Servers;
 use super::step::{Step, name};
 
-/// Runs of one shrinking; what is found by then is good enough.
+/// Maximum runs spent on one failure.
 const RUNS_MAX: usize = 600;
-/// Runs in which a difference must be seen again.
+/// Attempts to reproduce a difference.
 const REPEATS_MAX: usize = 8;
 
 pub fn shrink(
@@ -49,7 +49,7 @@ pub fn shrink(
     Ok(best)
 }
 
-/// Whether the difference is there in another run too; one that depends on timing need not be.
+/// Whether the difference reproduces; one that depends on timing may not.
 fn happens_again(
     servers: &mut Servers,
     best: &mut (Vec<Step>, Difference),
@@ -66,7 +66,7 @@ fn happens_again(
     Ok(false)
 }
 
-/// Leaves out commands inside of transactions, but not what begins and ends one.
+/// Drops commands inside transactions, but not their delimiters.
 fn drop_commands(
     servers: &mut Servers,
     best: &mut (Vec<Step>, Difference),
@@ -74,7 +74,7 @@ fn drop_commands(
 ) -> Result<()> {
     let mut step = 0;
     while step < best.0.len() {
-        // Other steps stay whole: a random command needs the question before it.
+        // Other steps stay intact: a random command needs its preceding query.
         if !best.0[step].commands.iter().any(|words| name(words) == "multi") {
             step += 1;
             continue;

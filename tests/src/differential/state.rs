@@ -1,4 +1,4 @@
-//! All that both servers hold, compared: keys, types, encodings, contents, times.
+//! Compares the full data of both servers: keys, types, encodings, contents and TTLs.
 
 use anyhow::Result;
 
@@ -10,15 +10,15 @@ use crate::words;
 /// Databases that the commands use, and some that they must not have touched.
 const DATABASES: &[&str] = &["0", "1", "2", "15", "3"];
 
-/// What is looked at.
+/// What to compare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Look {
     Whole,
-    /// All but the encodings: a value comes back in that of its content, whatever it had.
+    /// Everything except encodings, which a reload derives from the contents.
     AfterRestart,
 }
 
-/// The first difference; its step is `step`, behind all others.
+/// Returns the first difference, attributed to the final step `step`.
 pub fn compare(
     pair: &mut Pair,
     step: usize,

@@ -1,4 +1,4 @@
-//! The steps of a seed: commands that stay together when a failing list is cut down.
+//! Steps: groups of commands that stay together when a failure is shrunk.
 
 /// A command's words, its name first.
 pub type Words = Vec<Vec<u8>>;
@@ -6,13 +6,13 @@ pub type Words = Vec<Vec<u8>>;
 /// How the commands of a step are run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// In the pipeline, with the steps before and behind.
+    /// Pipelined with the neighbouring steps.
     Plain,
     /// A SCAN that begins at 0: followed to its end, and all its elements compared.
     Scan,
     /// A SPOP: what the two servers popped differs, so ours is made like Redis's afterwards.
     Pop,
-    /// The last command is sent only once the times given before it, of few ms, have passed.
+    /// The last command is sent after the step's short TTLs have expired.
     Wait,
 }
 
@@ -57,7 +57,7 @@ pub fn show(words: &[Vec<u8>]) -> String {
     words.iter().map(word).collect::<Vec<_>>().join(" ")
 }
 
-/// A command as it is sent.
+/// Encodes a command in RESP.
 pub fn encode(words: &[Vec<u8>], out: &mut Vec<u8>) {
     out.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
     for word in words {

@@ -1,10 +1,9 @@
-//! Replies with times inside: those about pending entries, consumers and the deadlines of fields.
+//! Compares replies that contain times: pending entries, consumers and field deadlines.
 
 use super::compare::close;
 use super::resp::Node;
 
-/// Whether two replies are equal, except that times may differ by so much. `is_time` says that of
-/// a place in an array.
+/// Whether two replies are equal, allowing `off_max` at the positions that `is_time` selects.
 pub fn same(a: &Node, b: &Node, off_max: i64, is_time: fn(&[Node], usize) -> bool) -> bool {
     let (Node::Many(a_mark, a), Node::Many(b_mark, b)) = (a, b) else { return a == b };
     let same_at = |at: usize| {
@@ -13,7 +12,7 @@ pub fn same(a: &Node, b: &Node, off_max: i64, is_time: fn(&[Node], usize) -> boo
     a_mark == b_mark && a.len() == b.len() && (0..a.len()).all(same_at)
 }
 
-/// The places in XINFO and XPENDING. The shape of Redis's radix tree counts among them.
+/// Positions of times in XINFO and XPENDING, plus Redis's radix tree statistics.
 pub fn of_streams(items: &[Node], at: usize) -> bool {
     let name = at.checked_sub(1).and_then(|before| items[before].text()).unwrap_or_default();
     let is_named = matches!(name, b"idle" | b"inactive" | b"seen-time" | b"active-time");

@@ -1,5 +1,5 @@
-//! ACL rules, whole and damaged. A user's record and its line in a file give the same user back:
-//! the same description, and the same verdict on any command.
+//! Fuzzes ACL rules. A user must round-trip through its record and its ACL file line, with the same
+//! description and the same verdict on any command.
 
 use engine::args::OwnedArgs;
 use engine::command::spec::CommandSpec;
@@ -24,7 +24,7 @@ const ODD_BYTES: &[u8] = b"() |@*\"'\\#\n\r\t\x0b\x0c\0\xff";
 pub fn case(seed: u64) {
     let rng = &mut Rng::new(seed);
     let all: Vec<_> = table::all().flat_map(|top| top.subcommands.iter().chain([top])).collect();
-    // Few, so that rules and commands meet.
+    // Use few commands, so that rules often match them.
     let mut rows: Vec<_> = (0..6).map(|_| pick(rng, &all)).collect();
     rows.extend([&b"get"[..], b"select"].into_iter().filter_map(table::find));
     let reading = |rng: &mut Rng| Reading { grants_channels: rng.below(2) == 0, is_stored: false };

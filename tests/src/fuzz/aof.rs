@@ -1,7 +1,7 @@
-//! Append-only files and their manifests.
+//! Fuzzes append-only files and their manifests.
 //!
-//! A sound file gives its commands back, and a cut one exactly those before the cut. Damage never
-//! panics, and the outcome does not depend on the pieces in which the bytes arrive.
+//! A valid file yields its commands, and a truncated one exactly those before the cut. Corruption
+//! never causes a panic, and the result does not depend on how the input is chunked.
 
 use engine::args::Args;
 use engine::rdb::{RdbError, aof};

@@ -1,7 +1,7 @@
-//! Archives with damaged objects, and with heads and bodies that are changed and sealed again.
+//! Fuzzes archives with corrupt objects, and with altered headers and bodies that are resealed.
 //!
-//! Nothing may panic, hang, or take memory by a number's word. Damage that is not sealed again is
-//! refused, or makes no difference. A sweep leaves the newest log object.
+//! Nothing may panic, hang, or allocate from an untrusted length. Corruption without resealing is
+//! rejected or harmless. A sweep keeps the newest log object.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -36,7 +36,7 @@ struct Object {
 
 type Objects = BTreeMap<String, Object>;
 
-/// An archive with all types, and the digests of each cut's shards.
+/// An archive with all types, and the digests of its shards at each cut (restore point).
 static SAMPLE: LazyLock<(Objects, Vec<Vec<Digest>>)> = LazyLock::new(sample);
 
 pub fn case(seed: u64) {

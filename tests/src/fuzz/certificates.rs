@@ -1,7 +1,7 @@
-//! Fields of certificates, and PEM files of certificates and keys, damaged as text and as DER.
+//! Fuzzes certificate fields, and PEM certificates and keys corrupted as text and as DER.
 //!
-//! An editor's changes make no difference. A key passes only with its own certificate, and no
-//! refusal repeats it. The samples are of `openssl`, and protect nothing.
+//! A text editor's reformatting is harmless. A key is accepted only with its certificate, and no
+//! error reveals it. The samples were made by `openssl`, and protect nothing.
 
 use std::path::Path;
 
@@ -29,7 +29,7 @@ const OTHER_KEYS: [&str; 2] =
     [include_str!("samples/ed25519.key"), include_str!("samples/rsa.key")];
 const PASSPHRASE: &str = "passphrase";
 
-/// What scrypt may take, and a little.
+/// The memory limit of scrypt, plus a margin.
 const MEMORY_BYTES_MAX: usize = 300 << 20;
 
 pub fn case(seed: u64) {
@@ -68,7 +68,7 @@ fn fields_case(random: &mut Random) {
     within(0, || Fields::of(&der).map(|fields| (fields.common_name(), fields.uris().count())));
 }
 
-/// The first certificate, if the key is its own.
+/// The first certificate, if the key matches it.
 fn read_pair(folder: &Path, certificate: &[u8], key: &[u8]) -> Result<Vec<u8>, String> {
     let [certificate, key] = [("crt", certificate), ("key", key)].map(|(name, bytes)| {
         write_anew(&folder.join(name), bytes);
@@ -111,7 +111,7 @@ fn with_der(pem: &str, der: &[u8]) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    /// The salt has eight bytes, and gives some of them to numbers that are longer.
+    /// Longer numbers borrow their extra bytes from the eight-byte salt.
     #[test]
     fn key_with_an_absurd_derivation_is_refused_before_it_is_derived() {
         let folder = tempfile::tempdir().unwrap();

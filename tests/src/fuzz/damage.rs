@@ -1,4 +1,4 @@
-//! Changes of valid input, for fuzzers that need no knowledge of a format.
+//! Format-independent mutations of valid input, for the fuzzers.
 
 use std::path::Path;
 

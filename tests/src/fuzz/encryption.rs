@@ -1,6 +1,6 @@
-//! The readers of encryption at rest: key files, `keys.toml`, encrypted checkpoints and objects.
+//! Fuzzes encryption at rest: key files, `keys.toml`, encrypted checkpoints and objects.
 //!
-//! Damage never panics. What is read without an error is what was written.
+//! Corruption never causes a panic. A successful read returns what was written.
 
 use std::sync::Arc;
 

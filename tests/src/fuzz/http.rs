@@ -1,4 +1,4 @@
-//! Requests at the metrics port. A verdict comes within 8 KiB, and later bytes do not change it.
+//! Fuzzes metrics port requests. The parser decides within 8 KiB, regardless of later bytes.
 
 use server::endpoint::http::{Route, parse};
 use server::limits::METRICS_REQUEST_BYTES_MAX;
@@ -27,7 +27,7 @@ pub fn case(seed: u64) {
     let (mut received, mut verdict) = (Vec::new(), Ok(None));
     for piece in pieces(&request, random) {
         received.extend_from_slice(piece);
-        // A word of the first line takes 16 bytes, and may have two of the request.
+        // Each word of the first line costs 16 bytes, for as few as two bytes of input.
         let next = within(32 * METRICS_REQUEST_BYTES_MAX, || parse(&received));
         assert!(verdict == Ok(None) || next == verdict, "{verdict:?} became {next:?}");
         assert!(next != Ok(None) || received.len() < METRICS_REQUEST_BYTES_MAX);

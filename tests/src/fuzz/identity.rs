@@ -1,4 +1,4 @@
-//! `node.toml`. One change is refused or makes no difference, and no refusal repeats the key.
+//! Fuzzes `node.toml`. A single mutation is rejected or harmless, and no error reveals the key.
 
 use server::storage::identity::Identity;
 use server::storage::origin::Origin;
@@ -25,7 +25,7 @@ pub fn case(seed: u64) {
     assert_eq!(load(text.replace('\n', "\r\n").as_bytes()).as_ref(), Ok(&whole));
     for _ in 0..8 {
         if let Ok(read) = load(&damaged_once(text.as_bytes(), random)) {
-            // Older programs leave the origin out.
+            // Older releases omit the origin.
             let bare = Identity { origin: Origin::default(), ..whole.clone() };
             assert!(read == whole || read == bare, "{read:?}");
         }

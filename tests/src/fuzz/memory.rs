@@ -1,4 +1,4 @@
-//! A bound on the memory that a reader takes. It holds where the allocator is [`Counting`].
+//! Limits a parser's allocations. Requires the [`Counting`] allocator.
 #![allow(unsafe_code)]
 // JUSTIFICATION: an allocator has no safe interface.
 
@@ -6,11 +6,11 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
 thread_local! {
-    /// Bytes that this thread has taken and not given back, and the most of them.
+    /// This thread's current and peak allocated bytes.
     static BYTES: Cell<(isize, isize)> = const { Cell::new((0, 0)) };
 }
 
-/// Panics if `read` asks for more than so many bytes at a time, whether it touches them or not.
+/// Panics if the peak allocation of `read` exceeds `bytes_max`, touched or not.
 #[track_caller]
 pub fn within<T>(bytes_max: usize, read: impl FnOnce() -> T) -> T {
     BYTES.set((0, 0));
@@ -38,13 +38,13 @@ unsafe impl GlobalAlloc for Counting {
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
         count(bytes as isize - layout.size() as isize);
-        // SAFETY: as above; the block is of `System`.
+        // SAFETY: as above; the block came from `System`.
         unsafe { System.realloc(block, layout, bytes) }
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         count(-(layout.size() as isize));
-        // SAFETY: as above; the block is of `System`.
+        // SAFETY: as above; the block came from `System`.
         unsafe { System.dealloc(block, layout) }
     }
 }

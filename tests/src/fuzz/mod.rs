@@ -1,14 +1,14 @@
-//! Fuzzers: cases made from a seed, each checked against what must always hold. No case depends
-//! on the one before, so a case's seed is all that is needed to repeat it.
+//! Fuzzers: cases made from a seed, each checked against invariants. No case depends on the one
+//! before, so a case's seed is all that is needed to repeat it.
 //!
-//! - [`resp`]: the parser of what clients send. [`recovery`]: the recovery of a core's log.
-//! - [`acl`]: rules of users. [`aof`]: append-only files. [`archive`]: objects of an archive.
+//! - [`resp`]: the request parser. [`recovery`]: the recovery of a core's log.
+//! - [`acl`]: ACL rules. [`aof`]: append-only files. [`archive`]: objects of an archive.
 //! - [`rdb`]: payloads of RESTORE, and RDB files. [`streams`]: stream commands.
 //! - [`script`]: sources of scripts, payloads of libraries, and input of their codecs.
 //! - [`tokens`]: JWTs, key sets, IAM tokens and the issuers' file.
-//! - [`links`]: bytes of other nodes. [`http`]: the metrics port. [`replies`]: of other servers.
+//! - [`links`]: peer input. [`http`]: the metrics port. [`replies`]: of other servers.
 //! - [`certificates`]: X.509 and PEM. [`identity`]: `node.toml`. [`encryption`]: keys and files.
-//! - `damage`: changes of valid input. [`memory`]: a bound on what a reader takes.
+//! - `damage`: mutations. [`memory`]: allocation limits.
 
 pub mod acl;
 pub mod aof;
@@ -31,7 +31,7 @@ pub mod tokens;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// No case takes so long, in a debug build on a loaded machine, unless it hangs.
+/// Exceeded only by a hang, even in a debug build on a loaded machine.
 const CASE_MAX: Duration = Duration::from_secs(60);
 
 /// One fuzzer: its name on the command line, and a case, which panics if something is wrong.
@@ -69,8 +69,8 @@ pub enum Amount {
     Cases(u64),
 }
 
-/// Runs cases from a first seed on and returns how many. A failure, or a case that does not end,
-/// prints the command that repeats it and ends the process.
+/// Runs cases from `first_seed` on, and returns their count. On a failure or hang, prints the
+/// command that reproduces it and exits.
 pub fn run(fuzzer: Fuzzer, first_seed: u64, amount: Amount) -> u64 {
     static SEED: AtomicU64 = AtomicU64::new(0);
     let tell = move |what: &str| {

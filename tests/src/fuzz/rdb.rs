@@ -1,7 +1,7 @@
-//! RDB: payloads of real servers, damaged and sealed again, for RESTORE and inside a file.
+//! Fuzzes RESTORE and RDB files with real payloads, mutated and given a valid checksum.
 //!
-//! Nothing may panic. A refused payload leaves no key. An accepted one takes bounded memory, obeys
-//! the law of effects, comes back from its own DUMP, and bears the commands of its type.
+//! Nothing may panic. A rejected payload leaves no key. An accepted one uses bounded memory,
+//! replays from its logged effects, round-trips through DUMP, and supports its type's commands.
 
 use std::sync::LazyLock;
 
@@ -53,7 +53,7 @@ pub fn restore_case(seed: u64) {
     USES.split(';').for_each(|line| drop(fixture.run(line)));
 }
 
-/// A part of a file reads as the whole does, or asks for more. The import relies on that.
+/// A file's prefix parses like the whole file, or asks for more. The import relies on that.
 pub fn file_case(seed: u64) {
     const RECORDS: &[&[u8]] = &[
         b"\xfa\x01a\xc0\x40",

@@ -1,6 +1,5 @@
-//! The parser of what clients send. Whatever the bytes and however they are cut into pieces:
-//! the commands and the error are the same, no more memory is taken than the bytes explain, and
-//! what was encoded comes back.
+//! Fuzzes the request parser. However the input is chunked, commands and errors are the same,
+//! memory stays proportional to the input, and encoded commands round-trip.
 
 use engine::rng::Rng;
 use server::limits::{IDLE_BUFFER_BYTES_MAX, INLINE_BYTES_MAX, UNAUTHENTICATED_BULK_BYTES_MAX};
@@ -8,7 +7,7 @@ use server::resp::parser::{ParseLimits, Parsed, Parser, ProtocolError};
 
 type Command = Vec<Vec<u8>>;
 
-/// What a stream of bytes came to.
+/// The result of parsing a byte stream.
 #[derive(Debug, PartialEq, Eq)]
 struct Outcome {
     commands: Vec<Command>,
@@ -19,7 +18,7 @@ struct Outcome {
 
 const BULK_BYTES_MAX: i64 = 1 << 20;
 
-/// Longest stream that is also given byte by byte.
+/// Longest stream that is also fed byte by byte.
 const BYTEWISE_MAX: usize = 4096;
 
 pub fn case(seed: u64) {
@@ -101,8 +100,8 @@ fn feed(bytes: &[u8], limits: ParseLimits, mut size: impl FnMut(usize) -> usize)
     outcome
 }
 
-/// A word takes at least two bytes; what is announced but has not come costs nothing, and is only
-/// asked for within the limits. `given` bytes belong to this command.
+/// A word takes at least two input bytes. Declared but missing bytes cost no memory, and are
+/// requested only within the limits. `given` bytes belong to this command.
 fn check_memory(parser: &Parser, given: usize, limits: ParseLimits) {
     assert!(parser.ranges.len() <= given / 2 + 1);
     assert!(parser.ranges.capacity() <= given.max(IDLE_BUFFER_BYTES_MAX));
@@ -114,7 +113,7 @@ fn check_memory(parser: &Parser, given: usize, limits: ParseLimits) {
     assert!(parser.bytes_wanted() <= given + bulk_max as usize + 2);
 }
 
-/// Some commands as clients send them, and what they are.
+/// Random commands, encoded and decoded.
 fn stream(rng: &mut Rng) -> (Vec<u8>, Vec<Command>) {
     let (mut bytes, mut commands) = (Vec::new(), Vec::new());
     for _ in 0..1 + rng.below(8) {
@@ -209,7 +208,7 @@ fn write_double_quoted(rng: &mut Rng, word: &[u8], out: &mut Vec<u8>) {
     out.push(b'"');
 }
 
-/// Bytes of the kind that the parser looks at, or lines about as long as the longest it takes.
+/// Protocol metacharacters, or lines near the length limit.
 fn noise(rng: &mut Rng) -> Vec<u8> {
     if rng.below(20) > 0 {
         let len = rng.below(400) as usize;

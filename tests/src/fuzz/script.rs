@@ -1,7 +1,7 @@
-//! Scripts: damaged sources with random arguments, and damaged input for the codecs.
+//! Fuzzes Lua: mutated scripts with random arguments, and corrupt input for the codecs.
 //!
-//! Nothing may crash, and a script ends when it is told to. Its reply is one whole reply. What the
-//! codecs decode comes back from their own encoding.
+//! Nothing may crash, a script stops on request, and it produces exactly one complete reply.
+//! Decoded values must round-trip through their codec.
 
 use std::sync::LazyLock;
 
@@ -90,7 +90,7 @@ pub fn source_case(seed: u64) {
     }
 }
 
-/// A damaged payload of FUNCTION RESTORE, with a right checksum, is loaded and called.
+/// Loads and calls a corrupt FUNCTION RESTORE payload that has a valid checksum.
 pub fn library_case(seed: u64) {
     let (mut random, mut sandbox) = (Random::new(seed), Sandbox::default());
     for _ in 0..SCRIPTS {

@@ -1,7 +1,7 @@
-//! Stream commands of the differential tester, with extreme words, small nodes and a moving clock.
+//! Fuzzes the differential tester's stream commands: extreme values, small nodes, a moving clock.
 //!
-//! Nothing may panic, and each command obeys the law of effects. Memory stays in proportion to the
-//! commands, and each stream comes back from its image and from its DUMP.
+//! Nothing may panic, and each command replays from its logged effects. Memory stays proportional
+//! to the commands, and each stream round-trips through its image and through DUMP.
 
 use engine::command::testing::Fixture;
 

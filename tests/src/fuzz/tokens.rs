@@ -1,5 +1,5 @@
-//! Tokens, key sets and the issuers' file, whole and damaged. A whole token passes exactly within
-//! its time. A damaged one never passes as another, and no rejection repeats a signature.
+//! Fuzzes tokens, key sets and the issuers file. An intact token is accepted exactly while valid. A
+//! corrupt one is never accepted as a different token, and no error reveals a signature.
 
 use engine::rng::Rng;
 use serde_json::{Value, json};
@@ -39,7 +39,7 @@ fn jwt_case(rng: &mut Rng) {
         Err(rejection) => assert!(!rejection.detail.contains(&token[token.len() - 20..])),
     }
 
-    // The issuer itself signs odd things.
+    // Unusual contents with a genuine signature.
     let (mut header, mut odd) = (key.header(), claims("app", EXPIRES_MS));
     let name = *pick(rng, &["iss", "aud", "sub", "exp", "nbf", "iat", "alg", "kid", "crit"]);
     let value = odd_value(rng);
@@ -59,7 +59,7 @@ fn jwt_case(rng: &mut Rng) {
     let _ = verify(key.sign(&key.header().to_string(), &odd).as_bytes());
 }
 
-/// No key that somebody has made up takes a signature that nobody has made.
+/// No random key may verify a random signature.
 fn key_case(rng: &mut Rng) {
     let mut digits = |lengths: &[usize]| -> String {
         let count = *pick(rng, lengths);

@@ -1,4 +1,4 @@
-//! The encrypted archive of a cluster whose leaders are together.
+//! Tests the encrypted archive of a cluster in which one node leads all shards.
 
 use std::time::Duration;
 

@@ -1,17 +1,15 @@
-//! A node that was away gets what it lacks from the leader's log, as long as that has it, and else
-//! a checkpoint: real processes.
+//! Tests follower catch-up: from the leader's log while it has the entries, else from a checkpoint.
 
 use tests::harness::client::encode;
 use tests::harness::{Cluster, Value};
 
-/// Keys are written again and again: much log, little data.
+/// Few keys, overwritten repeatedly: a long log for little data.
 const KEYS: usize = 300;
 const VALUE_BYTES: usize = 10_000;
 const BATCH: usize = 20;
-/// What is written while a node is away: far more than is kept in memory.
+/// Bytes written while a node is down: far more than the leader keeps in memory.
 const AWAY_BYTES: u64 = 40 << 20;
-/// Nobody else comes to lead because the machine is busy: what a log has for others is its
-/// leader's to know.
+/// The long timeout avoids elections on a busy machine: only the leader tracks the log it retains.
 const PATIENT: [&str; 4] = ["--election-timeout-ms", "5000", "--catch-up-memory-bytes", "1048576"];
 
 fn write(cluster: &Cluster, leader: usize, bytes: u64) {
@@ -25,7 +23,7 @@ fn write(cluster: &Cluster, leader: usize, bytes: u64) {
     }
 }
 
-/// A number that the leader's INFO has of another node.
+/// A numeric field about a peer in the leader's INFO.
 fn of_peer(cluster: &Cluster, leader: usize, place: usize, name: &str) -> u64 {
     let mut client = cluster.servers[leader].as_ref().unwrap().client().unwrap();
     let Value::Bulk(info) = client.run("INFO replication").unwrap() else { panic!("INFO is text") };
@@ -69,7 +67,7 @@ fn who_was_away_gets_the_log_and_no_checkpoint() {
         }
         await_caught_up(&cluster, leader, away);
         let log_bytes = of_peer(&cluster, leader, away, "log_bytes") - before;
-        // The rest was in memory, or on its way when the node stood still.
+        // The rest was in memory, or in flight when the node was paused.
         assert!(log_bytes > AWAY_BYTES / 2, "{log_bytes} bytes from the log");
         assert_eq!(of_peer(&cluster, leader, away, "checkpoints"), 0, "killed: {killed}");
     }
@@ -90,7 +88,7 @@ fn without_a_log_for_others_who_was_away_gets_a_checkpoint() {
     assert!(of_peer(&cluster, leader, away, "checkpoints") > 0);
     assert!(of_peer(&cluster, leader, away, "checkpoint_bytes") > 0);
     assert_eq!(of_peer(&cluster, leader, away, "log_bytes"), 0);
-    // Settings change while it runs, and say what they may be.
+    // The settings can change at run time, and errors name the valid values.
     let mut client = cluster.servers[leader].as_ref().unwrap().client().unwrap();
     let set = |name: &str, value: &str| format!("CONFIG SET catch-up-{name} {value}");
     assert_eq!(client.run(&set("log-bytes", "1gb")).unwrap(), Value::ok());

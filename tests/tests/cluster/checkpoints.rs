@@ -1,4 +1,4 @@
-//! Checkpoints beside changes of a cluster.
+//! Tests checkpoints that run during cluster changes.
 
 use tests::harness::{Cluster, Value};
 
@@ -14,7 +14,7 @@ fn save_outlasts_a_change_of_members_and_counts_as_no_failure() {
     assert_eq!(saver.run(&format!("MSET{fill}")).unwrap(), Value::ok());
     assert_eq!(saver.run("CONFIG SET checkpoint-bytes-per-second 1000").unwrap(), Value::ok());
     saver.send(&["SAVE"]).unwrap();
-    // A checkpoint that is only asked for has no keys yet.
+    // A checkpoint that is requested but not started has no keys yet.
     let began = std::time::Instant::now();
     while operator.run("INFO persistence").unwrap().flat().contains("current_save_keys_total:0") {
         assert!(began.elapsed() < WAIT_MAX, "no checkpoint begins");

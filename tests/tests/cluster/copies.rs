@@ -1,5 +1,5 @@
-//! Copies of a node's data directory, and old states of it: none is taken for the node, nobody
-//! loses anything by them, and each is told the ways out.
+//! Tests copied and stale data directories: none is accepted as the node, no data is lost, and each
+//! error names the remedies.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -17,12 +17,12 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 struct Scene {
     cluster: Cluster,
     leader: usize,
-    /// Where copies lie.
+    /// Holds the copies.
     folder: tempfile::TempDir,
 }
 
 impl Scene {
-    /// Three nodes that have met, with a key.
+    /// Three nodes that have connected to each other and store one key.
     fn new() -> Scene {
         let cluster = Cluster::start_steady(3).unwrap();
         let leader = cluster.leader().unwrap();
@@ -38,7 +38,7 @@ impl Scene {
         assert_eq!(client.run(&format!("SET a {value}")).unwrap(), Value::ok());
     }
 
-    /// Until the leader has heard that both others have all writes on their disks.
+    /// Waits until both followers have confirmed all writes as durable.
     fn await_confirmed(&self) {
         let mut client = self.server(self.leader).client().unwrap();
         assert_eq!(client.run("WAIT 2 0").unwrap(), Value::Integer(2));
@@ -48,14 +48,14 @@ impl Scene {
         self.cluster.servers[place].as_ref().unwrap()
     }
 
-    /// The directory of a node as it is now.
+    /// Copies a node's data directory.
     fn copy_of(&self, place: usize) -> PathBuf {
         let to = self.folder.path().join("copy");
         copy(self.cluster.directory(place), &to).unwrap();
         to
     }
 
-    /// A node that is down gets what lies here as its directory; its own goes here.
+    /// Swaps a stopped node's directory with `with`.
     fn exchange(&self, place: usize, with: &Path) {
         let (own, aside) = (self.cluster.directory(place), self.folder.path().join("aside"));
         std::fs::rename(own, &aside).unwrap();
@@ -63,7 +63,7 @@ impl Scene {
         std::fs::rename(&aside, with).unwrap();
     }
 
-    /// What a node's directory knows of the others.
+    /// What a node's directory records about its peers.
     fn notes(&self, place: usize) -> String {
         std::fs::read_to_string(self.cluster.directory(place).join("node.toml")).unwrap()
     }
@@ -73,7 +73,7 @@ impl Scene {
         assert!(said.is_some(), "node {} does not say: {what}", place + 1);
     }
 
-    /// Everybody is there again, and has everything.
+    /// Checks that all nodes are back and have all data.
     fn check(self, value: u64) {
         self.cluster.await_equal().unwrap();
         let leader = self.cluster.leader().unwrap();
@@ -104,7 +104,7 @@ fn a_copy_beside_the_original_is_refused_and_serves_once_it_is_detached() {
         assert_eq!(client.run("SET a 3").unwrap(), Value::ok());
         alone.stop().unwrap();
     }
-    // A copy of that starts as a backup of any server does.
+    // A copy of that directory starts like any standalone backup.
     let again = scene.folder.path().join("again");
     self::copy(&copy, &again).unwrap();
     let alone = Server::start(&again, &[]).unwrap();
@@ -112,7 +112,7 @@ fn a_copy_beside_the_original_is_refused_and_serves_once_it_is_detached() {
     scene.check(2);
 }
 
-/// An operator is wrong about a copy: it is none of a directory that was moved.
+/// The operator wrongly declares a copy to be a moved directory.
 #[test]
 fn a_second_process_of_a_node_is_refused_while_the_first_one_runs() {
     let mut scene = Scene::new();
@@ -125,7 +125,7 @@ fn a_second_process_of_a_node_is_refused_while_the_first_one_runs() {
     let twin = Server::start(&copy, &twin).unwrap();
     let said = twin.await_line("another process runs as this node", WAIT_MAX);
     assert!(said.is_some_and(|line| line.contains("quoring-ctl detach")));
-    // The first of them that refuses it tells it to end its links.
+    // The first peer that refuses the copy tells it to close its links.
     let refused = "a second process connected as node 1";
     let since = Instant::now();
     let brief = Duration::from_millis(100);
@@ -134,7 +134,7 @@ fn a_second_process_of_a_node_is_refused_while_the_first_one_runs() {
     }
     scene.write(2);
     twin.kill().unwrap();
-    // Nobody took it for the node: that one starts as if there had been none.
+    // No peer accepted the copy, so the real node restarts normally.
     scene.cluster.kill(0).unwrap();
     scene.cluster.start_node(0).unwrap();
     scene.check(2);
@@ -151,7 +151,7 @@ fn last_nights_directory_is_refused_in_the_nodes_own_place() {
     scene.cluster.start_node(place).unwrap();
     scene.cluster.await_links(place).unwrap();
     scene.write(2);
-    // Once it has said something to them, they know of this start.
+    // The peers know of this start once the node has sent them a message.
     let since = Instant::now();
     while others.iter().zip(&before).any(|(other, before)| scene.notes(*other) == *before) {
         assert!(since.elapsed() < WAIT_MAX, "a start is not noted");
@@ -161,27 +161,27 @@ fn last_nights_directory_is_refused_in_the_nodes_own_place() {
     scene.exchange(place, &copy);
     let error = scene.cluster.start_node(place).unwrap_err().to_string();
     assert_names_the_ways_out(&error);
-    // The others know that it was started since, whatever an operator says.
+    // The peers know of a later start, whatever the operator declares.
     adopt_moved(scene.cluster.directory(place)).unwrap();
     scene.cluster.start_node(place).unwrap();
-    // Whoever speaks with it after it knows hears so from itself.
+    // Once the node knows that it is stale, it tells each peer itself.
     for other in others {
         scene.await_line(other, "is rejected: its data directory is stale");
     }
     scene.await_line(place, "has seen a later start");
     scene.write(3);
-    // However often it is started.
+    // A restart does not change that.
     scene.cluster.stop(place).unwrap();
     let error = scene.cluster.start_node(place).unwrap_err().to_string();
     assert!(error.contains("is a stale data directory"), "{error}");
-    // With the directory that it had last it is itself again.
+    // With its latest directory the node rejoins.
     scene.exchange(place, &copy);
     scene.cluster.start_node(place).unwrap();
     scene.check(3);
 }
 
-/// The copy is of the start that ended last, so nobody knows of a later one: its leader does know
-/// what was confirmed since.
+/// The copy dates from the node's latest run, so no peer knows of a later start. But the leader
+/// knows which entries the node has confirmed since.
 #[test]
 fn a_node_that_lacks_what_it_had_confirmed_takes_no_part_and_does_not_abort() {
     let mut scene = Scene::new();
@@ -205,10 +205,10 @@ fn a_node_that_lacks_what_it_had_confirmed_takes_no_part_and_does_not_abort() {
     let error = scene.cluster.start_node(place).unwrap_err().to_string();
     assert!(error.contains("is a stale data directory"), "{error}");
     assert!(adopt_moved(scene.cluster.directory(place)).is_err());
-    // The one of before is the node's own still, unless somebody has taken the copy for the node.
+    // The original directory is still valid, unless a peer has accepted the copy.
     scene.exchange(place, &copy);
     scene.cluster.start_node(place).unwrap();
-    // A link is refused, or made.
+    // Wait until a link is refused or established.
     scene.await_line(place, "peer connect");
     scene.cluster.stop(place).unwrap();
     scene.check(50);
@@ -230,7 +230,7 @@ fn a_directory_that_was_moved_is_the_nodes_own() {
     scene.check(2);
 }
 
-/// Neither the token nor what older programs made of it.
+/// Neither the token nor the value that older releases derived from it is stored.
 #[test]
 fn nothing_in_a_directory_tells_the_token() {
     let mut scene = Scene::new();
@@ -268,7 +268,7 @@ fn what_a_restart_is_told_otherwise_is_named() {
     let file = scene.cluster.directory(place).join("node.toml");
     let mode = || std::fs::metadata(&file).unwrap().permissions().mode() & 0o777;
     assert_eq!(mode(), 0o600);
-    // As older programs left it.
+    // The permissions that older releases set.
     std::fs::set_permissions(&file, PermissionsExt::from_mode(0o644)).unwrap();
     let port = Port::reserve().unwrap();
     let port = port.number.to_string();

@@ -1,5 +1,5 @@
-//! `cluster-endpoint core`. Of two cores the first has the key `b` (slot 3300), and the second `a`
-//! (15495).
+//! Tests `cluster-endpoint core`. With two cores, the first owns key `b` (slot 3300) and the second
+//! owns `a` (15495).
 
 use std::process::Command;
 
@@ -41,7 +41,7 @@ impl Ports {
         Client::connect(([127, 0, 0, 1], self.core(core)).into()).unwrap()
     }
 
-    /// As CLUSTER SLOTS has it.
+    /// The core's entry in CLUSTER SLOTS.
     fn entry(&self, core: usize) -> String {
         let id = self.client(core).run("CLUSTER MYID").unwrap().flat();
         format!("127.0.0.1 {} {id} ", self.core(core))
@@ -176,7 +176,7 @@ fn clusterscan_gives_each_key_once_to_a_client_that_follows_moved() -> Result<()
     assert_eq!(walk("0", "COUNT 7"), scan(&mut node));
     assert_eq!(walk("0", "SLOT 15495"), ["{a}1", "{a}2", "{a}3"]);
     assert_eq!(walk("0", "TYPE set"), ["{a}3"]);
-    // The position of another number of shards does not count.
+    // A cursor position from a different shard count is ignored.
     assert_eq!(walk("x-{a}-999999999999", "MATCH {a}[12]"), ["{a}1", "{a}2"]);
     converse(
         &mut node,
@@ -245,7 +245,7 @@ fn followers_name_the_leaders_cores_whatever_cores_they_have() -> Result<()> {
     converse(&mut ports[0].client(1), "SET a 1 => OK");
     let follower = &mut ports[1].client(1);
     follower.await_reply("GET b", &format!("MOVED 3300 127.0.0.1:{}", ports[0].core(0)))?;
-    // Clients that still take these ports for masters get the right sum.
+    // Clients that still treat these ports as masters get the right sum.
     converse(follower, "KEYS a => a; SCAN 0 MATCH a => 0 a");
     converse(&mut ports[2].client(2), "FLUSHALL => OK; DBSIZE => 0");
     converse(&mut ports[2].client(3), "MULTI => OK; KEYS a => QUEUED; EXEC => a");

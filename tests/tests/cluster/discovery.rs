@@ -1,4 +1,4 @@
-//! The cluster protocol and the Sentinel port. Texts and slots are those of Redis 8.2.
+//! Tests the cluster protocol and the Sentinel port. Expected replies come from Redis 8.2.
 
 use std::process::Command;
 
@@ -7,7 +7,7 @@ use tests::harness::ports::Port;
 use tests::harness::server::binary;
 use tests::harness::{Client, Cluster, Server};
 
-/// Replies name the leader, so no other node is to lead because the machine is busy.
+/// Replies name the leader, so a busy machine must not cause an election.
 const ENABLED: [&str; 4] = ["--election-timeout-ms", STEADY_MS, "--cluster-enabled", "yes"];
 
 fn server(cluster: &Cluster, place: usize) -> &Server {
@@ -26,7 +26,7 @@ fn ask(client: &mut Client, command: &str) -> String {
     client.run(command).unwrap().flat()
 }
 
-/// Lines of `command => reply`. A reply that ends with an ellipsis gives the beginning.
+/// Lines of `command => reply`. A reply that ends with an ellipsis is a prefix.
 #[track_caller]
 fn check(client: &mut Client, lines: &str) {
     for line in lines.lines() {
@@ -43,12 +43,12 @@ fn address(cluster: &Cluster, place: usize) -> String {
     format!("127.0.0.1 {}", server(cluster, place).address().port())
 }
 
-/// For the key `a`.
+/// The MOVED error for the key `a`.
 fn moved(cluster: &Cluster, place: usize) -> String {
     format!("MOVED 15495 {}", server(cluster, place).address())
 }
 
-/// Until every node that is up gives the same CLUSTER SLOTS. Returns the leader.
+/// Waits until every running node gives the same CLUSTER SLOTS. Returns the leader.
 fn await_slots(cluster: &Cluster) -> usize {
     let leader = cluster.leader().unwrap();
     let mut places: Vec<usize> = (0..3).filter(|at| cluster.servers[*at].is_some()).collect();
@@ -139,7 +139,7 @@ fn followers_redirect_through_handover_and_failover() {
     blocked.send(&["BLPOP", "{a}list", "0"]).unwrap();
     first.await_reply("INFO clients", "blocked_clients:1").unwrap();
     check(&mut follower, "CLUSTER FAILOVER => OK");
-    // On a busy machine a hand-over may be called off.
+    // On a busy machine a hand-over may be aborted.
     follower.await_reply("CLUSTER FAILOVER", "to a replica").unwrap();
     assert_eq!(blocked.read().unwrap().flat(), moved(&cluster, next));
     assert_eq!(await_slots(&cluster), next);
@@ -157,7 +157,7 @@ fn followers_redirect_through_handover_and_failover() {
     check(&mut writer, "PING => PONG");
     cluster.kill(3 - next - last).unwrap();
     writer.send_raw(b"INCR a\r\nINCR b\r\nMSET a 1 b 2\r\n").unwrap();
-    // A busy machine may deliver them behind the end of the lease: then none has run.
+    // On a busy machine they may arrive after the lease expires: then none has run.
     for reply in (0..3).map_while(|_| writer.read().ok()).map(|reply| reply.flat()) {
         assert!(reply.contains("may or may not") || reply.starts_with("CLUSTERDOWN"), "{reply}");
     }
@@ -197,7 +197,7 @@ fn sentinel_ports_name_the_leader_and_publish_each_switch() {
     }
     check(&mut client(&cluster, leader), "PUBLISH +switch-master forged => 0");
     check(&mut connect(&ports[(leader + 1) % 3]), "SENTINEL FAILOVER mymaster => OK");
-    // It begins a hand-over. One that a busy machine has called off is made up for.
+    // The command starts a hand-over. Retry if it is aborted on a busy machine.
     cluster.await_info(leader, |info| !info.contains("quoring_last_failover:none")).unwrap();
     let next = cluster.hand_over(leader, "FAILOVER").unwrap();
     let switch = |from: usize, to: usize| {

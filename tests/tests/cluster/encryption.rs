@@ -1,4 +1,4 @@
-//! A rolling restart encrypts a cluster, each node with a key of its own.
+//! Tests enabling encryption by a rolling restart, with a different key on each node.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -13,7 +13,7 @@ use tests::harness::{Cluster, Value};
 
 const CANARY: &str = "canary-4d8e2b6a0c";
 
-/// A node that was away is sent checkpoints.
+/// Makes a lagging node catch up from checkpoints.
 const FORGETFUL: [&str; 4] = ["--catch-up-memory-bytes", "1048576", "--catch-up-log-bytes", "0"];
 
 #[test]
@@ -32,7 +32,7 @@ fn rolling_restart_encrypts_every_node_and_checkpoints_cross_between_keys() {
     let cluster_key: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     for place in 0..3 {
         cluster.kill(place).unwrap();
-        // While a node runs, its files come and go under the search.
+        // A running node would create and delete files during the search.
         assert!(!holders_of(cluster.directory(place), &cluster_key).unwrap().is_empty());
         write(&cluster, place);
         let key = keys.path().join(place.to_string());

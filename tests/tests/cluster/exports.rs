@@ -1,4 +1,4 @@
-//! Data into a cluster and out of it, through a follower: import, export and MIGRATE.
+//! Tests import, export and MIGRATE through a follower.
 
 use std::ffi::OsStr;
 use std::net::SocketAddr;

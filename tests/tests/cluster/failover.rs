@@ -1,4 +1,4 @@
-//! Three real processes: what was acknowledged survives the loss of any of them, whoever leads.
+//! Tests failover with three processes: acknowledged writes survive the loss of any node.
 
 use std::net::SocketAddr;
 use std::sync::Mutex;
@@ -9,12 +9,12 @@ use tests::harness::client::encode;
 use tests::harness::{Client, Cluster, Value};
 
 const CLIENTS: u64 = 4;
-/// Writes of a client under way at once.
+/// Writes in flight per client.
 const PIPELINE: u64 = 8;
-/// A failover on a machine that others use; the usual one takes half a second.
+/// Allows for a loaded machine; a failover usually takes half a second.
 const FAILOVER_MAX: Duration = Duration::from_secs(60);
 
-/// Where the nodes are now: those that come back have other ports.
+/// The nodes' current addresses: a restarted node has a new port.
 type Addresses = Mutex<Vec<SocketAddr>>;
 
 /// What a client wrote: each number once, acknowledged or in doubt.
@@ -24,7 +24,7 @@ struct Written {
     in_doubt: Vec<u64>,
 }
 
-/// One write: a pair that must never be seen in half.
+/// One write: a pair of keys that must change atomically.
 fn command(c: u64, n: u64) -> Vec<u8> {
     let (a, b, v) = (format!("a:{c}:{n}"), format!("b:{c}:{n}"), format!("v{n}"));
     match n % 2 {
@@ -39,7 +39,7 @@ fn command(c: u64, n: u64) -> Vec<u8> {
     }
 }
 
-/// The reply to a write: whether it took place, `None` if nobody knows.
+/// Reads a write's reply: whether it took effect, or `None` if unknown.
 fn outcome(client: &mut Client, n: u64) -> Option<bool> {
     let count = if n.is_multiple_of(2) { 1 } else { 4 };
     let mut last = Value::Null;
@@ -98,8 +98,7 @@ fn write(c: u64, addresses: &Addresses, stop: &AtomicBool, done: &AtomicU64) -> 
     written
 }
 
-/// Those of a client's writes that are not there. An error if the connection was closed, as one is
-/// when its node leads no more.
+/// A client's missing writes. Fails if the connection closes, as when its node steps down.
 fn missing(client: &mut Client, c: u64, numbers: &[u64]) -> anyhow::Result<Vec<u64>> {
     let keys: String = numbers.iter().map(|n| format!(" a:{c}:{n} b:{c}:{n}")).collect();
     let Value::Array(values) = client.run(&format!("MGET{keys}"))? else {
@@ -114,7 +113,7 @@ fn missing(client: &mut Client, c: u64, numbers: &[u64]) -> anyhow::Result<Vec<u
     Ok(missing.collect())
 }
 
-/// All that was acknowledged is there, and nothing in half, on every node.
+/// Checks that every node has all acknowledged writes, and no partial one.
 fn check(cluster: &Cluster, written: &[Written]) {
     cluster.leader().unwrap();
     cluster.await_equal().unwrap();
@@ -126,7 +125,7 @@ fn check(cluster: &Cluster, written: &[Written]) {
                 Ok(missing) => return missing,
                 Err(error) => assert!(began.elapsed() < FAILOVER_MAX, "{error}"),
             }
-            // Closed: a busy machine has held up its node, which led.
+            // Disconnected: the leader stalled on a busy machine.
             cluster.await_equal().unwrap();
             client = cluster.reader(0).unwrap();
         }
@@ -142,7 +141,7 @@ fn check(cluster: &Cluster, written: &[Written]) {
     }
 }
 
-/// The clients end as well if what they are watched by fails: their scope waits for them.
+/// Stops the clients if the test panics, because their thread scope waits for them.
 struct StopWhenDropped<'a>(&'a AtomicBool);
 
 impl Drop for StopWhenDropped<'_> {
@@ -151,7 +150,7 @@ impl Drop for StopWhenDropped<'_> {
     }
 }
 
-/// Clients write while `disturb` does what it does; what they wrote is checked.
+/// Runs `disturb` while clients write, then checks their writes.
 fn under_load(
     cluster: &mut Cluster,
     disturb: impl FnOnce(&mut Cluster, &Addresses, &AtomicU64),
@@ -172,7 +171,7 @@ fn under_load(
     })
 }
 
-/// Until so many more writes are acknowledged; how long that took.
+/// Waits for `count` more acknowledged writes. Returns the time taken.
 fn await_writes(done: &AtomicU64, count: u64) -> Duration {
     let (began, until) = (Instant::now(), done.load(Ordering::Relaxed) + count);
     while done.load(Ordering::Relaxed) < until {
@@ -182,7 +181,7 @@ fn await_writes(done: &AtomicU64, count: u64) -> Duration {
     began.elapsed()
 }
 
-/// kill -9 of the leader, again and again; each comes back.
+/// Repeatedly kills the leader with SIGKILL and restarts it.
 #[test]
 fn leaders_are_killed_and_nothing_acknowledged_is_lost() {
     let rounds = std::env::var("QUORING_CLUSTER_ROUNDS").ok().and_then(|n| n.parse().ok());
@@ -211,13 +210,13 @@ fn leaders_are_killed_and_nothing_acknowledged_is_lost() {
         at(100)
     );
     check(&cluster, &written);
-    // And after all of them are killed at once.
+    // Check again after killing all nodes at once.
     (0..3).for_each(|place| cluster.kill(place).unwrap());
     (0..3).for_each(|place| cluster.start_node(place).unwrap());
     check(&cluster, &written);
 }
 
-/// A leader that stands still is replaced; when it goes on it must not show what it alone had done.
+/// A paused leader is replaced. When it resumes, it must not expose its uncommitted writes.
 #[test]
 fn a_leader_that_stood_still_follows_the_next_one() {
     let mut cluster = Cluster::start(3).unwrap();
@@ -229,7 +228,7 @@ fn a_leader_that_stood_still_follows_the_next_one() {
             let others = cluster.servers.iter().enumerate().filter(|(place, _)| *place != leader);
             *addresses.lock().unwrap() =
                 others.map(|(_, server)| server.as_ref().unwrap().address()).collect();
-            // Clients that wait for the one that stands still are of no use: those who come anew.
+            // Existing clients are stuck on the paused node, so use new connections.
             let began = Instant::now();
             let mut fresh = None;
             while fresh.is_none() && began.elapsed() < FAILOVER_MAX {
@@ -243,8 +242,8 @@ fn a_leader_that_stood_still_follows_the_next_one() {
             }
             assert!(fresh.is_some(), "nobody takes the place of a leader that stands still");
             server.signal(libc::SIGCONT);
-            // It closes its clients once it sees that it leads no more; who comes after that is
-            // answered, if need be when it has read its memory again.
+            // The old leader disconnects its clients when it steps down. Later clients are served,
+            // if necessary after it has reloaded its data.
             let began = Instant::now();
             while !cluster.reader(leader).is_ok_and(|mut client| client.run("GET fresh").is_ok()) {
                 assert!(began.elapsed() < FAILOVER_MAX, "it does not come back");
@@ -256,8 +255,7 @@ fn a_leader_that_stood_still_follows_the_next_one() {
     check(&cluster, &written);
 }
 
-/// SIGTERM of a follower and of the leader while writes go on: each stops in good order, and comes
-/// back.
+/// Sends SIGTERM to a follower and to the leader under load: each stops cleanly and rejoins.
 #[test]
 fn nodes_stop_in_good_order_while_others_write() {
     let mut cluster = Cluster::start(3).unwrap();
@@ -290,7 +288,7 @@ fn a_node_alone_acknowledges_nothing() {
     let began = Instant::now();
     let server = cluster.servers[leader].as_ref().unwrap();
     let error = loop {
-        // Closed when the node gives up the lead.
+        // The connection closes when the node steps down.
         let reply = server.client().unwrap().run("GET leader:probe");
         match reply {
             Ok(Value::Error(error)) => break error,

@@ -1,4 +1,4 @@
-//! A lone server becomes a cluster while it serves.
+//! Tests converting a running standalone server into a cluster.
 
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::process::CommandExt;
@@ -26,12 +26,12 @@ fn grow(port: &Port) -> String {
     format!("NODES GROW {TOKEN} ADVERTISE 127.0.0.1 PEER-PORT {}", port.number)
 }
 
-/// Whether a server has given up growing for now, as its disk was slow.
+/// Whether the conversion timed out because the disk was slow.
 fn is_late(reply: &Value) -> bool {
     reply.flat().contains("writes did not end within a second")
 }
 
-/// The first reply that is not of that kind.
+/// Retries the command while [`is_late`] holds.
 fn run_in_time(client: &mut Client, command: &str) -> Value {
     let began = Instant::now();
     loop {
@@ -42,7 +42,7 @@ fn run_in_time(client: &mut Client, command: &str) -> Value {
     }
 }
 
-/// A machine that has joined, with what it must keep.
+/// Joins a new node. The directory and port must outlive it.
 fn join(first: &Port) -> (Server, TempDir, Port) {
     let (directory, port) = (tempdir().unwrap(), Port::reserve().unwrap());
     let (own, first) = (port.number.to_string(), format!("127.0.0.1:{}", first.number));
@@ -65,7 +65,7 @@ fn voters(server: &Server) -> usize {
     nodes.map_or(0, |nodes| nodes.flat().matches("role=voter").count())
 }
 
-/// Counts in two shards at once, on one connection, until that ends or it is told to.
+/// Increments counters in two shards at once, until disconnected or stopped.
 struct Writer {
     acknowledged: Arc<AtomicI64>,
     stops: Arc<AtomicBool>,
@@ -96,7 +96,7 @@ impl Writer {
         Writer { acknowledged, stops, thread }
     }
 
-    /// The last count that was acknowledged, and whether the connection has lasted.
+    /// Returns the last acknowledged count, and whether the connection survived.
     fn end(self) -> (i64, bool) {
         self.stops.store(true, Ordering::Relaxed);
         let has_lasted = self.thread.join().unwrap().is_ok();
@@ -113,7 +113,7 @@ impl Drop for ProcessGroup {
     }
 }
 
-/// The script of the page, with free ports in the place of its own.
+/// The script from the manual, with its ports replaced by free ones.
 fn script_of_the_page(first: u16, ports: &[Port; 5]) -> String {
     let page = include_str!("../../../docs/operate/scaling.md");
     let (_, trial) = page.split_once("## Trial on one machine").unwrap();
@@ -212,7 +212,7 @@ fn kill_9_around_the_change_loses_nothing_and_the_old_flags_start_it() {
         let writers = [0, 1].map(|number| Writer::start(&server, number));
         let order = format!("{}\r\n", grow(&port)).into_bytes();
         client.send_raw(&order).unwrap();
-        // It ends with the server.
+        // The thread ends with the server.
         std::thread::spawn(move || {
             while client.read().is_ok_and(|it| is_late(&it)) && client.send_raw(&order).is_ok() {}
         });
@@ -237,7 +237,7 @@ fn kill_9_around_the_change_loses_nothing_and_the_old_flags_start_it() {
     }
 }
 
-/// Where `node.toml` cannot be written, each attempt goes as far as that and can be repeated.
+/// With `node.toml` unwritable, each attempt fails at that step and can be repeated.
 #[test]
 fn clients_that_block_over_cores_do_not_keep_the_server_from_draining() {
     let (directory, port) = (tempdir().unwrap(), Port::reserve().unwrap());
@@ -247,13 +247,13 @@ fn clients_that_block_over_cores_do_not_keep_the_server_from_draining() {
     converse(&mut client, "RPUSH a 1 2 3 => 3");
     for keys in ["a b", "a b", "b a", "b a"].repeat(2) {
         let (mut mover, command) = (server.client().unwrap(), format!("BLMOVE {keys} LEFT LEFT 0"));
-        // It ends with the server.
+        // The thread ends with the server.
         std::thread::spawn(move || while mover.run(&command).is_ok() {});
     }
     let failed: Vec<usize> = (0..12)
         .filter(|_| !client.run(&grow(&port)).unwrap().flat().contains("node.toml"))
         .collect();
-    // A busy machine may stand still once, for as long as two attempts take.
+    // A busy machine may stall once, for as long as two attempts take.
     assert!(failed.iter().all(|attempt| *attempt <= failed[0] + 1), "{failed:?}");
     converse(&mut client, "EVAL return(redis.call('LLEN','a')+redis.call('LLEN','b')) 0 => 3");
 }
@@ -287,7 +287,7 @@ fn refusals_change_nothing_and_the_token_is_shown_nowhere() {
     let taken = TcpListener::bind(("127.0.0.1", port.number)).unwrap();
     refused(&mut client, &grow(&port), "another --peer-port");
     drop(taken);
-    // A process that another test is just starting has the socket too.
+    // A process that another test is spawning may briefly hold the socket.
     await_true("a free port", || TcpStream::connect(("127.0.0.1", port.number)).is_err());
     let obstacle = directory.path().join("node.toml.new");
     std::fs::create_dir(&obstacle).unwrap();
@@ -333,7 +333,7 @@ fn wiped_first_server_waits_for_its_marker_or_the_call_of_a_node() {
     std::fs::remove_file(marker).unwrap();
     let flags = ["--peer-port", &port.number.to_string(), "--cluster-token", TOKEN];
     for flags in [&flags[..2], &flags] {
-        // A busy machine may hold up the callers for longer than a start listens.
+        // A busy machine may delay the peers for longer than the starting server listens.
         await_true("a call", || {
             wipe();
             waits(flags)

@@ -1,5 +1,5 @@
-//! Planned hand-overs of the lead between real processes: SIGTERM of the leader and FAILOVER, while
-//! clients write. Nothing is lost, nothing is in doubt, and little time is.
+//! Tests planned leader hand-overs (SIGTERM and FAILOVER) under load: no write is lost or in doubt,
+//! and the pause is short.
 
 use std::net::SocketAddr;
 use std::sync::Mutex;
@@ -11,30 +11,28 @@ use tests::harness::cluster::STEADY_MS;
 use tests::harness::{Client, Cluster, Value};
 
 const CLIENTS: u64 = 4;
-/// Clients notice the quickest of the hand-overs for so long at most: it has waited for no timer.
+/// Limit on the pause of the fastest hand-over; shows that it waited for no timer.
 const NOTICED_US_MAX: u64 = 450_000;
-/// The same in the long run, which wants a quiet machine.
+/// The same limit for the long run, which needs an idle machine.
 const NOTICED_QUIET_US_MAX: u64 = 20_000;
 const ROUNDS_MAX: usize = 20;
-/// Nothing takes so long unless something hangs.
+/// Exceeded only if something hangs.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// What a client wrote, and the longest time between two acknowledgements since that was asked
-/// last.
+/// A client's writes, by outcome.
 #[derive(Default)]
 struct Written {
     acknowledged: Vec<u64>,
     in_doubt: Vec<u64>,
 }
 
-/// Shared by clients and who watches them.
+/// State shared by the clients and the test thread.
 struct Load {
     addresses: Mutex<Vec<SocketAddr>>,
     stop: AtomicBool,
     done: AtomicU64,
     in_doubt: AtomicU64,
-    /// A node that stops waits for its clients only briefly. The keys of writes that were sent
-    /// later than that, and not answered.
+    /// Keys of unanswered writes sent after a stopping node's short grace period.
     late: Mutex<Vec<String>>,
     has_stopped_node: AtomicBool,
     began: Instant,
@@ -69,7 +67,7 @@ impl Load {
         self.done.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Until so many more writes are acknowledged.
+    /// Waits for `count` more acknowledged writes.
     fn await_writes(&self, count: u64) {
         let (began, until) = (Instant::now(), self.done.load(Ordering::Relaxed) + count);
         while self.done.load(Ordering::Relaxed) < until {
@@ -78,7 +76,7 @@ impl Load {
         }
     }
 
-    /// One client: a write at a time, to whichever node takes it.
+    /// One client: a write at a time, to whichever node accepts it.
     fn write(&self, c: u64) -> Written {
         let mut written = Written::default();
         let (mut next, mut turn) = (0, c as usize);
@@ -104,7 +102,7 @@ impl Load {
                         written.acknowledged.push(next);
                         self.note_acknowledged();
                     }
-                    // It was not done: this node does not lead, or none does for seconds.
+                    // Not executed: the node is a follower, or there was no leader for seconds.
                     Ok(Value::Error(error)) => {
                         let refused = ["READONLY ", "CLUSTERDOWN No primary "];
                         assert!(refused.iter().any(|why| error.starts_with(why)), "{error}");
@@ -128,7 +126,7 @@ impl Load {
     }
 }
 
-/// The clients end as well if what they are watched by fails: their scope waits for them.
+/// Stops the clients if the test panics, because their thread scope waits for them.
 struct StopWhenDropped<'a>(&'a AtomicBool);
 
 impl Drop for StopWhenDropped<'_> {
@@ -143,11 +141,10 @@ fn rounds() -> (usize, u64) {
     rounds.map_or((3, NOTICED_US_MAX), |rounds| (rounds, NOTICED_QUIET_US_MAX))
 }
 
-/// Hands over again and again under load, and says how long writes were not acknowledged.
-/// `hand_over` says whether that came about: what is not over within a second is given up, and on a
-/// busy machine every process may stand still for so long.
+/// Hands over repeatedly under load and reports the write pauses. `hand_over` returns whether it
+/// succeeded: a hand-over aborts after a second, and a busy machine may stall that long.
 fn hand_over_under_load(what: &str, hand_over: impl Fn(&mut Cluster, &Load, usize) -> bool) {
-    // Nobody is to lose the lead but by a plan.
+    // Avoid unplanned elections.
     let timeout_ms = std::env::var("QUORING_ELECTION_TIMEOUT_MS").unwrap_or(STEADY_MS.into());
     let mut cluster = Cluster::start_with(3, &["--election-timeout-ms", &timeout_ms]).unwrap();
     cluster.leader().unwrap();
@@ -245,11 +242,11 @@ fn failover_hands_over_and_clients_stay() {
         blocked.send(&["BLPOP", "nothing", "0"]).unwrap();
         assert_eq!(client.run("SET mine 1").unwrap(), Value::ok());
         assert_eq!(client.run("FAILOVER").unwrap(), Value::ok());
-        // The connection is the same; it waits while the lead is on its way.
+        // The connection stays open, and waits during the hand-over.
         let began = Instant::now();
         loop {
             let info = info(&mut client);
-            // The lead of some shards goes before that of others.
+            // Shards change leader one by one.
             if info.contains("role:slave") && info.contains("state:no-failover") {
                 assert!(info.contains("quoring_last_failover:done"), "{info}");
                 break;
@@ -258,14 +255,14 @@ fn failover_hands_over_and_clients_stay() {
                 && info.contains("state:no-failover")
                 && info.contains("timeout waiting for")
             {
-                // Held up for a second: nothing has changed, and it may be told again.
+                // Timed out after a second: nothing has changed, so retry.
                 let again = client.run("FAILOVER").unwrap();
                 println!("FAILOVER again: {again:?}");
             }
             assert!(began.elapsed() < WAIT_MAX, "{info}");
         }
         assert_eq!(client.run("SET mine 2").unwrap(), Value::ok(), "by way of the new leader");
-        // Whoever waited waits there.
+        // Blocked clients now wait at the new leader.
         assert_eq!(client.run("RPUSH nothing x").unwrap(), Value::Integer(1));
         let popped = blocked.read().unwrap();
         assert_eq!(popped, Value::Array(vec![Value::bulk("nothing"), Value::bulk("x")]));
@@ -280,7 +277,7 @@ fn info(client: &mut Client) -> String {
     }
 }
 
-/// Redis's words, as its source has them; those about FORCE with a quorum are ours.
+/// The messages come from Redis's source, except those about FORCE with a quorum.
 #[test]
 fn failover_answers_as_redis_does() {
     let cluster = Cluster::start_steady(3).unwrap();
@@ -312,14 +309,14 @@ fn failover_answers_as_redis_does() {
     let mut other = cluster.servers[follower].as_ref().unwrap().client().unwrap();
     let error = "ERR FAILOVER is not valid when server is a replica.";
     assert_eq!(other.run("FAILOVER").unwrap(), Value::Error(error.into()));
-    // To the one that is named, by the address that ROLE gives of it.
+    // Name the target by the address that ROLE shows.
     let port = cluster.peer_port(follower);
     let failover = format!("FAILOVER TO 127.0.0.1 {port} TIMEOUT 10000");
     assert_eq!(client.run(&failover).unwrap(), Value::ok());
     assert_eq!(cluster.hand_over(leader, &failover).unwrap(), follower);
 }
 
-/// The node that is to lead stands still: the leader goes on, and says how it went.
+/// The target is paused: the leader keeps leading and reports the outcome.
 #[test]
 fn a_leader_goes_on_if_nobody_takes_the_lead() {
     let cluster = Cluster::start_steady(3).unwrap();
@@ -355,7 +352,7 @@ fn pause_ends_with_the_lead() {
     assert_eq!(operator.run("CLIENT PAUSE 600000 WRITE").unwrap(), Value::ok());
     writer.send(&["INCR", "paused"]).unwrap();
     operator.await_reply("INFO clients", "blocked_clients:1\r").unwrap();
-    // On a busy machine a hand-over may be called off.
+    // On a busy machine a hand-over may be aborted.
     operator.await_reply("FAILOVER", "when server is a replica").unwrap();
     let reply = writer.read().unwrap().flat();
     assert!(reply == "1" || reply.starts_with("CLUSTERDOWN "), "{reply}");

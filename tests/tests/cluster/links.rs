@@ -1,4 +1,4 @@
-//! Links between real processes are encrypted: what a proxy sees and changes, and who is refused.
+//! Tests peer link encryption: what a proxy can read or alter, and which peers are refused.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -49,13 +49,13 @@ fn start_all(cluster: &mut Cluster) -> Result<usize> {
     cluster.leader()
 }
 
-/// Until this node's links with both others are protected so.
+/// Waits until the node's links to both peers report `protection`.
 fn await_protection(cluster: &Cluster, place: usize, protection: &str) -> Result<()> {
     let field = format!(",protection={protection}\r\n");
     cluster.await_info(place, |info| info.matches(&field).count() == 2)
 }
 
-/// At every node, so through two tunnels.
+/// Writes at every node, so both followers forward a write.
 fn write_everywhere(cluster: &Cluster, value: &str) -> Result<()> {
     for place in 0..3 {
         cluster.await_reply(place, &format!("SET key:{place} {value}"), "OK")?;
@@ -94,8 +94,8 @@ fn proxy_sees_no_value_or_password_and_a_flipped_bit_loses_nothing() -> Result<(
     let flags: Vec<&str> = flags.split(' ').chain(["--cluster-token", TOKEN]).collect();
     let is_tls = |bytes: &Vec<u8>| bytes.first().is_none_or(|first| *first == 0x16);
     let (mut streams, plain): (Vec<_>, Vec<_>) = proxy.take().into_iter().partition(is_tls);
-    // The proxy ends the connection with a node that has not started yet, as an older program
-    // would. The try without TLS that follows gets no further than its hello.
+    // The proxy closes connections to a node that has not started, as an older release would. The
+    // plaintext retry gets no further than its hello.
     assert!(plain.iter().all(|bytes| bytes.len() < 1024), "a link is plain");
     assert!(!has(&plain, &secret) && !has(&plain, TOKEN));
     let mut joined = Server::start_waiting(folder.path(), &flags)?;
@@ -120,7 +120,7 @@ fn proxy_sees_no_value_or_password_and_a_flipped_bit_loses_nothing() -> Result<(
 fn links_are_plain_with_older_programs_alone_and_never_after_the_raise() -> Result<()> {
     let mut cluster = of_the_first_version();
     let proxy = put_behind_proxy(&mut cluster)?;
-    // The new program connects to an older one, and the other older one to it.
+    // The new binary connects to one old node, and the other old node connects to it.
     cluster.start_node_by(0, older())?;
     cluster.start_node(1)?;
     cluster.start_node_by(2, older())?;
@@ -139,7 +139,7 @@ fn links_are_plain_with_older_programs_alone_and_never_after_the_raise() -> Resu
     cluster.await_reply(0, "NODES RAISE-VERSION", "OK")?;
     cluster.await_pins()?;
 
-    // All that a node said to be heard, before the raise.
+    // All that a node needed to authenticate before the version was raised.
     let first = Identity::load(cluster.directory(0)).unwrap();
     let (id, own) = (first.cluster.to_le_bytes(), (first.directory, None));
     let hello = Hello::new(id, (1, 0, 1), (2, 0), 0, 1, SHARDS as u16, own);
@@ -158,7 +158,7 @@ fn node_with_another_key_is_refused_until_its_own_is_back() -> Result<()> {
     cluster.await_pins()?;
     let file = cluster.directory(1).join("node.key");
     let key = std::fs::read(&file)?;
-    // The pins outlast a restart of all.
+    // The pinned keys survive a restart of all nodes.
     (0..3).try_for_each(|place| cluster.stop(place))?;
     std::fs::remove_file(&file)?;
     (0..3).try_for_each(|place| cluster.start_node(place))?;
@@ -205,7 +205,7 @@ fn certificates_take_the_place_of_keys_while_the_cluster_serves() -> Result<()> 
     write_everywhere(&cluster, "2")
 }
 
-/// Many more than connect at once.
+/// Uses many more clients than a follower reconnects at once.
 #[test]
 fn all_clients_of_a_follower_reach_the_next_leader() -> Result<()> {
     let cluster = Cluster::start_with(3, &["--election-timeout-ms", STEADY_MS])?;

@@ -1,4 +1,4 @@
-//! Logins in a cluster: the user goes along to each new leader.
+//! Tests that a client stays logged in as its user across leader changes.
 
 use tests::harness::cases::{converse, hear};
 use tests::harness::server::ctl;

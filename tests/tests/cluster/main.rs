@@ -1,4 +1,4 @@
-//! Clusters of the real binary: a module a topic. `QUORING_BIN` names another binary.
+//! Cluster tests of the real binary, one module per topic. `QUORING_BIN` overrides the binary.
 #![allow(clippy::unwrap_used)] // A test stops at the first thing that is not as it should be.
 
 mod archives;

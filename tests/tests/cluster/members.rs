@@ -1,5 +1,5 @@
-//! A cluster is formed of machines that wait, grows and shrinks under load, loses its leader in the
-//! middle of that, and goes on from a lone survivor: real processes.
+//! Tests membership: forming a cluster, adding and removing nodes under load, losing the leader
+//! during a change, and recovering from a single survivor.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -20,7 +20,7 @@ struct Machine {
     directory: TempDir,
     port: Port,
     peers: String,
-    /// Of its first start; later ones have the other number.
+    /// Cores at the first start; restarts use the other count.
     cores: &'static str,
     server: Option<Server>,
 }
@@ -41,7 +41,7 @@ impl Machine {
         self.server = Some(Server::start_waiting(self.directory.path(), &arguments).unwrap());
     }
 
-    /// With nothing but its directory.
+    /// Restarts the node from its directory alone.
     fn start_again(&mut self) {
         let arguments = ["--cores", if self.cores == "1" { "2" } else { "1" }];
         self.server = Some(Server::start(self.directory.path(), &arguments).unwrap());
@@ -52,7 +52,7 @@ impl Machine {
     }
 }
 
-/// Waits until NODES says so. Returns the machine that leads then.
+/// Waits until NODES satisfies `fits`. Returns the leader.
 fn await_nodes(machines: &[Machine], what: &str, mut fits: impl FnMut(&str) -> bool) -> usize {
     let began = Instant::now();
     let mut last = String::new();
@@ -80,7 +80,7 @@ fn await_nodes(machines: &[Machine], what: &str, mut fits: impl FnMut(&str) -> b
     panic!("{what}: {last}");
 }
 
-/// Stops the load when a test does, however that ends.
+/// Stops the load when the test ends or panics.
 struct Stop<'a>(&'a AtomicBool);
 
 impl Drop for Stop<'_> {
@@ -89,21 +89,21 @@ impl Drop for Stop<'_> {
     }
 }
 
-/// Says NODES INIT to a machine that waits.
+/// Sends NODES INIT to a server that is waiting for a cluster.
 fn form(machine: &Machine) {
     let (began, mut was_closed) = (Instant::now(), false);
     loop {
         let Ok(mut client) = Client::connect(machine.address()) else {
             assert!(was_closed, "nobody waits");
-            // It was told, and its answer was not heard.
+            // An earlier attempt succeeded, but its reply was lost.
             return;
         };
         match client.run("NODES INIT") {
             Ok(Value::Simple(_)) => return,
-            // They have not all asked each other yet.
+            // The servers have not all contacted each other yet.
             Ok(Value::Error(why)) => assert!(began.elapsed() < WAIT_MAX, "{why}"),
             Ok(other) => panic!("{other:?}"),
-            // It has become a node meanwhile.
+            // The server has become a member meanwhile.
             Err(error) => {
                 assert!(began.elapsed() < WAIT_MAX, "{error}");
                 was_closed = true;
@@ -112,26 +112,26 @@ fn form(machine: &Machine) {
     }
 }
 
-/// A client of the machine that leads.
+/// Connects to the leader.
 fn leading(machines: &[Machine]) -> Client {
     Client::connect(machines[await_nodes(machines, "a leader", |_| true)].address()).unwrap()
 }
 
-/// The reply of whoever leads, to what may be done twice.
+/// Runs a command at the leader, with retries: it may run twice.
 fn ask(machines: &[Machine], command: &str) -> Value {
     let began = Instant::now();
     loop {
         match leading(machines).run(command) {
             Ok(Value::Error(why)) if why.starts_with("CLUSTERDOWN ") => {}
             Ok(reply) => return reply,
-            // It has lost the lead meanwhile.
+            // The leader stepped down.
             Err(_) => {}
         }
         assert!(began.elapsed() < WAIT_MAX, "{command} is not answered");
     }
 }
 
-/// Takes a node out: asks until no other change is under way, and who was asked last has answered.
+/// Removes a node, retrying while another change is in progress or the reply is lost.
 fn remove(machines: &[Machine], node: &str) {
     let began = Instant::now();
     let mut was_closed = false;
@@ -144,7 +144,7 @@ fn remove(machines: &[Machine], node: &str) {
                 assert!(why.contains("; ask ") || why.starts_with("CLUSTERDOWN "), "{why}");
             }
             Ok(other) => panic!("{other:?}"),
-            // It has lost the lead meanwhile.
+            // The leader stepped down.
             Err(_) => was_closed = true,
         }
     }
@@ -154,8 +154,7 @@ fn voters(text: &str) -> usize {
     text.matches("role=voter duty=full").count()
 }
 
-/// Writes keys wherever they are taken, until told to stop. Returns how many were acknowledged:
-/// key n is n.
+/// Sets key n to n at any node that accepts it, until stopped. Returns the acknowledged count.
 fn load(addresses: &Mutex<Vec<SocketAddr>>, stop: &AtomicBool) -> usize {
     let mut acknowledged = 0;
     while !stop.load(Ordering::Relaxed) {
@@ -173,7 +172,7 @@ fn load(addresses: &Mutex<Vec<SocketAddr>>, stop: &AtomicBool) -> usize {
     acknowledged
 }
 
-/// Three that have waited for each other.
+/// Forms a cluster of three nodes.
 fn formed() -> Vec<Machine> {
     let mut machines: Vec<Machine> = (0..3).map(Machine::new).collect();
     let join = machines.iter().map(|machine| machine.peers.clone()).collect::<Vec<_>>().join(",");
@@ -196,13 +195,13 @@ fn a_cluster_is_formed_grows_and_shrinks_and_loses_nothing() {
         let stopping = Stop(&stop);
         for count in 4..=5 {
             let mut new = Machine::new(count);
-            // One node is enough, whether it leads or not.
+            // Any one member's address is enough to join.
             new.wait_for_cluster(&machines[count % 3].peers);
             new.server.as_mut().unwrap().await_ready().unwrap();
             addresses.lock().unwrap().push(new.address());
             machines.push(new);
             if count == 4 {
-                // In the middle of it.
+                // During the membership change.
                 let leader = await_nodes(&machines, "a leader", |_| true);
                 machines[leader].server.take().unwrap().kill().unwrap();
                 machines[leader].start_again();
@@ -216,7 +215,7 @@ fn a_cluster_is_formed_grows_and_shrinks_and_loses_nothing() {
                 text = seen.to_owned();
                 !seen.contains("link=down")
             });
-            // The leader itself, the first time.
+            // The first node removed is the leader.
             let leads = |line: &&str| line.contains("leads=yes") == (left == 4);
             let node = text.lines().find(leads).unwrap();
             remove(&machines, node.strip_prefix("node=").unwrap().split(' ').next().unwrap());
@@ -242,7 +241,7 @@ fn a_cluster_is_formed_grows_and_shrinks_and_loses_nothing() {
                 assert_eq!(value, Value::bulk(&key.to_string()), "of {acknowledged}");
                 key += 1;
             }
-            // It has lost the lead.
+            // The leader stepped down.
             Err(_) => client = leading(&machines),
         }
         assert!(began.elapsed() < WAIT_MAX * 5, "{key} keys of {acknowledged} are read");
@@ -273,14 +272,14 @@ fn a_lone_survivor_goes_on_and_the_others_are_refused() {
     assert!(
         said(other).is_some_and(|line| line.contains("this node was excluded by force-quorum"))
     );
-    // Nor does it serve what it has, or help to elect another leader.
+    // Nor does the node serve its data or vote.
     let (began, mut reader) = (Instant::now(), cluster.reader(other).unwrap());
     let refusal = "READONLY This node was excluded from the cluster by force-quorum";
     while reader.run("GET a").unwrap() != Value::Error(refusal.into()) {
         assert!(began.elapsed() < WAIT_MAX, "it serves reads");
     }
     assert_eq!(client.run("SET a 2").unwrap(), Value::ok());
-    // It starts again as what it is now.
+    // The new membership survives a restart.
     drop(client);
     cluster.stop(leader).unwrap();
     cluster.start_node(leader).unwrap();
@@ -310,7 +309,7 @@ fn copy_files(from: &Path, to: &Path) {
     assert!(copied.unwrap().success());
 }
 
-/// It has entries of a time in which only those voted that are lost; so has a copy of it.
+/// The survivor, and any copy of it, has entries from when only the lost nodes were voters.
 #[test]
 fn a_node_that_joined_goes_on_alone_and_takes_in_others() {
     let mut machines: Vec<Machine> = (0..3).map(Machine::new).collect();
@@ -326,7 +325,7 @@ fn a_node_that_joined_goes_on_alone_and_takes_in_others() {
     machines.push(joined);
     await_nodes(&machines, "four", |text| voters(text) == 4);
     assert_eq!(ask(&machines, "SET a 1"), Value::ok());
-    // A majority may be without the one that has joined.
+    // A majority need not include the new node.
     assert_eq!(ask(&machines, "WAIT 3 0"), Value::Integer(3));
     for machine in &mut machines {
         machine.server.take().unwrap().kill().unwrap();
@@ -348,7 +347,7 @@ fn a_node_that_joined_goes_on_alone_and_takes_in_others() {
     assert_eq!(ask(&survivor, "GET a"), Value::bulk("1"));
 }
 
-/// A load balancer's checks keep their connections, say PING over and over, or nothing at all.
+/// Load balancer health checks keep connections open, and send repeated PINGs or nothing.
 #[test]
 fn health_checks_keep_no_machine_from_its_cluster() {
     let mut machines = [0, 1].map(Machine::new);
@@ -367,7 +366,7 @@ fn health_checks_keep_no_machine_from_its_cluster() {
                 while !stop.load(Ordering::Relaxed) {
                     silent.extend(std::net::TcpStream::connect(peers));
                     if client.run("PING").is_err() {
-                        // It waits no more.
+                        // The server is no longer waiting for a cluster.
                         return;
                     }
                 }
@@ -381,8 +380,8 @@ fn health_checks_keep_no_machine_from_its_cluster() {
     await_nodes(&machines, "both", |text| voters(text) == 2);
 }
 
-/// The operator reads at both that the tokens differ, and where: of machines that wait, of one that
-/// would join a cluster, and of nodes that were named.
+/// Both sides log a token mismatch and the peer: when forming a cluster, when joining one, and with
+/// static members.
 #[test]
 fn another_token_is_named_on_both_sides() {
     let directories = [(); 4].map(|()| tempfile::tempdir().unwrap());

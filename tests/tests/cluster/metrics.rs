@@ -1,4 +1,4 @@
-//! The metrics port of nodes, and the stages of their writes.
+//! Tests the metrics port of cluster nodes, and the metrics of write stages.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -35,7 +35,7 @@ fn followers_are_ready_until_the_majority_is_lost() {
 
 #[test]
 fn stopped_followers_show_as_the_quorum_stage_and_then_as_a_lost_lead() {
-    // The lease must outlast a slow flush while the followers stand still: without it INFO waits.
+    // The lease must outlast a slow flush while the followers are paused: without it INFO waits.
     let cluster = Cluster::start_with(3, &["--election-timeout-ms", "10000"]).unwrap();
     let leader = cluster.leader().unwrap();
     let server = |place: usize| cluster.servers[place].as_ref().unwrap();
@@ -67,7 +67,7 @@ fn stopped_followers_show_as_the_quorum_stage_and_then_as_a_lost_lead() {
     assert!(times.map(|us| us.parse::<u64>().unwrap()).max() >= Some(200_000), "{entries}");
 
     signal(libc::SIGSTOP);
-    // The node closes all its clients when it loses the lead.
+    // The node disconnects all clients when it steps down.
     while writer.run("SET lost v").is_ok() {
         assert!(began.elapsed() < Duration::from_secs(120), "writes go on without a majority");
     }

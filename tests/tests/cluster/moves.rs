@@ -1,5 +1,4 @@
-//! Nodes of a cluster come back at other addresses, as machines and containers do, each in a
-//! network of its own. Needs root.
+//! Tests nodes that restart at new addresses, each in its own network namespace. Needs root.
 
 use std::time::{Duration, Instant};
 
@@ -25,7 +24,7 @@ impl Machine {
         Machine { node, address, directory, server: None }
     }
 
-    /// Nothing more than this is known of the cluster but by the directory.
+    /// Apart from `more`, the node knows the cluster only from its directory.
     fn start(&mut self, more: &str) {
         let address = &self.address;
         let arguments = format!("--cores 2 --shards 4 --bind {address} --protected-mode no{more}");
@@ -45,7 +44,7 @@ impl Machine {
     }
 }
 
-/// Each node answers writes, has all others where they are, and a link with them.
+/// Waits until each node accepts writes and is linked to all peers at their current addresses.
 fn await_service(machines: &[Machine]) {
     let began = Instant::now();
     for machine in machines {
@@ -84,7 +83,7 @@ fn nodes_that_move_are_found() {
         machine.start(&format!(" --node {} --nodes {nodes} {TOKEN}", machine.node));
     }
     await_service(&machines);
-    // One after the other, until no address of the command lines holds; and without those.
+    // Move one at a time until all addresses in the flags are stale; also without those flags.
     for (place, host, more) in
         [(2, 3, true), (0, 4, true), (1, 5, true), (2, 6, true), (0, 7, false)]
     {
@@ -93,7 +92,7 @@ fn nodes_that_move_are_found() {
         machines[place].start(if more { &told } else { "" });
         await_service(&machines);
     }
-    // All at once: where some are now is said.
+    // Move all at once, and pass some of the new addresses.
     (0..NODES).for_each(|place| machines[place].move_to(9));
     let join = list(&|m| format!("{}:16379", m.address), &machines);
     machines.iter_mut().for_each(|machine| machine.start(&format!(" --join {join} {TOKEN}")));

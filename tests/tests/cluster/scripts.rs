@@ -1,4 +1,4 @@
-//! Scripts in a cluster: through followers, at followers, and while the lead changes.
+//! Tests scripts that followers forward or run, and scripts during leader changes.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -24,7 +24,7 @@ fn transfer(address: SocketAddr, account: &str, tally: &Tally) {
     let Ok(mut client) = Client::connect(address) else { return };
     let mut began = Instant::now();
     for amount in (1..1_000_000).take_while(|_| !tally.is_over.load(Relaxed)) {
-        // Each new text is a script of which the cores know nothing yet.
+        // Each new source is a script that no core has seen.
         let source = format!("{TRANSFER} --{}", amount / 3);
         let sent = client.send(&["EVAL", &source, "1", account, &amount.to_string()]);
         let reply = sent.and_then(|()| client.read());

@@ -1,4 +1,4 @@
-//! A connection that stays open keeps its state through a failover, and reads whole at a follower.
+//! Tests that connections keep their state across a failover, and read consistently at followers.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -22,7 +22,7 @@ fn scripts_and_session_outlive_a_hand_over_and_a_kill() {
     converse(&mut clients[0], "ACL SETUSER app on >p ~* +@all => OK; SCRIPT LOAD return(0)");
     converse(&mut clients[1], "EVAL return(1) 0 => 1; SELECT 3; SET k v");
     converse(&mut clients[2], "MULTI; EVAL return(2) 0; EXEC => 2");
-    // Scripts in use stay while others come and go.
+    // Scripts in use stay cached while others are evicted.
     for number in 10..700 {
         let (own, used) = (&mut clients[first], 1 + number % 2);
         converse(own, &format!("EVAL return({number}) 0; {} => {used}", evalsha(used)));

@@ -1,4 +1,4 @@
-//! Settings belong to the cluster, whichever node leads and whatever a node's flags say.
+//! Tests that settings are cluster-wide, regardless of the leader and of each node's flags.
 
 use std::process::Command;
 use std::time::Duration;
@@ -43,7 +43,7 @@ fn status(cluster: &Cluster, place: usize) -> (bool, String) {
     ctl(&["status".as_ref(), "--at".as_ref(), at.as_ref()]).unwrap()
 }
 
-/// A new machine, once it has logged this line.
+/// Starts a joining node, and waits until it logs `why`.
 fn join_until(cluster: &Cluster, flags: &str, why: &str) -> (Server, Port, tempfile::TempDir) {
     let (directory, port) = (tempfile::tempdir().unwrap(), Port::reserve().unwrap());
     let (own, other) = (port.number, cluster.peer_port(0));

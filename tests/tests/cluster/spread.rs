@@ -1,4 +1,4 @@
-//! Spread leaders: the change to them and back, moves, losses and members, all under a writer.
+//! Tests spread (per-shard) leaders under load: mode changes, moves, failures and membership.
 
 mod archives;
 mod clients;

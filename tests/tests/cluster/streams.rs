@@ -1,4 +1,4 @@
-//! Streams and expiring fields in a cluster: readers at followers, hand-over and failover.
+//! Tests streams and hash field expiry with readers at followers, hand-overs and failovers.
 
 use tests::harness::{Client, Cluster};
 

@@ -1,5 +1,5 @@
-//! The election timeout of a cluster of real processes: the same on all nodes, or they do not talk;
-//! a shorter one counts once what rests on the longer one is over.
+//! Tests the election timeout: nodes with different values do not link, and a shorter one applies
+//! only after leases based on the longer one have expired.
 
 use std::time::{Duration, Instant};
 
@@ -23,7 +23,7 @@ fn a_timeout_is_changed_on_all_nodes_at_once() {
     assert!(format!("{refused:?}").contains("can't set immutable config"), "{refused:?}");
     assert_eq!(client.run("SET a 1").unwrap(), Value::ok());
 
-    // One node alone: both sides say why it takes no part, and it has waited.
+    // Change one node: it waits, and both sides log why it is excluded.
     let other = (leader + 1) % 3;
     cluster.kill(other).unwrap();
     cluster.more = flag(AFTER_MS);
@@ -39,7 +39,7 @@ fn a_timeout_is_changed_on_all_nodes_at_once() {
     says(&cluster, other, &format!("was started with --election-timeout-ms {BEFORE_MS}"));
     assert_eq!(client.run("SET a 2").unwrap(), Value::ok(), "two of three go on");
 
-    // All: it waits no more.
+    // Change all nodes: that node does not wait again.
     (0..3).for_each(|place| cluster.kill(place).unwrap());
     (0..3).for_each(|place| cluster.start_node(place).unwrap());
     assert_eq!(cluster.ask("GET a").unwrap(), Value::Bulk(b"2".to_vec()));

@@ -1,4 +1,4 @@
-//! TLS clients of a cluster: tunnels, redirects and discovery.
+//! Tests TLS clients of a cluster: forwarding, redirects and discovery.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -91,7 +91,7 @@ fn each_client_is_sent_to_ports_of_its_own_kind() -> Result<()> {
     listener.run("SUBSCRIBE +switch-master")?;
     let mut operator = Client::connect(at(&plain[follower]))?;
     assert_eq!(operator.run("CLUSTER FAILOVER")?, Value::ok());
-    // On a busy machine a hand-over may be called off.
+    // On a busy machine a hand-over may be aborted.
     operator.await_reply("CLUSTER FAILOVER", "to a replica")?;
     assert_eq!(listener.read()?.flat(), format!("message +switch-master m {former} {new}"));
     Ok(())

@@ -1,4 +1,4 @@
-//! Logins by JWT in a cluster: at followers, across a failover, and before version 5.
+//! Tests JWT logins at followers, across a failover, and before cluster version 5.
 
 use std::process::Command;
 
@@ -36,7 +36,7 @@ fn a_followers_token_holds_across_a_failover_and_ends_at_the_leader_too() {
 
     converse(&mut clients[0], "DEL a => 1");
     let mut blocked = followers.map(|at| log_in_briefly(at, "PING", &["BLPOP", "a", "0"]));
-    // A login behind the command does not lift its deadline. That may have passed already.
+    // A login pipelined after the command does not lift its deadline, which may have passed.
     let _ = blocked[0].send(&["RESET"]);
     blocked.iter_mut().for_each(await_disconnect);
     for address in followers {
@@ -64,7 +64,7 @@ fn login_rules_await_version_5() {
     cluster.await_reply(0, "ACL SETUSER u login=iam", "login= needs version 5").unwrap();
     cluster.await_reply(0, "NODES RAISE-VERSION 5", "OK").unwrap();
     cluster.await_reply(0, "ACL SETUSER u login=iam", "OK").unwrap();
-    // Each node writes its lines a little later, in its own time.
+    // Each node writes its audit log asynchronously.
     let changes = |count| files.events("members-changed", count);
     assert!((6..30).any(|count| changes(count).iter().any(|line| line["version"] == 5)));
 }

@@ -1,4 +1,4 @@
-//! The token of a cluster of real processes is replaced node by node, and service goes on.
+//! Tests rotating the cluster token node by node without downtime.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ fn a_token_is_replaced_node_by_node_and_the_one_before_ends_with_the_last() {
         cluster.stop(place).unwrap();
         assert_eq!(cluster.ask(&format!("SET without:{place} 1")).unwrap(), Value::ok());
         replace_token(cluster.directory(place), NEW).unwrap();
-        // The flags still name the one before: that is said, and changes nothing.
+        // The flags still have the old token, which is reported and ignored.
         cluster.start_node(place).unwrap();
         let said = cluster.servers[place].as_ref().unwrap().said_at_start();
         assert!(

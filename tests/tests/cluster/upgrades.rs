@@ -1,4 +1,4 @@
-//! Directories of a cluster of earlier programs open with all their data, and are written on.
+//! Tests that cluster directories of earlier releases open with all data and accept writes.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -12,7 +12,7 @@ use tests::harness::{Cluster, Value};
 
 const NODES: usize = 3;
 
-/// Starts all nodes; the address of their leader.
+/// Starts all nodes. Returns the leader's address.
 fn start(cluster: &mut Cluster) -> SocketAddr {
     for place in 0..NODES {
         cluster.launch_node(place, Command::new(binary().unwrap())).unwrap();
@@ -25,7 +25,7 @@ fn start(cluster: &mut Cluster) -> SocketAddr {
     leader.address()
 }
 
-/// One node lacks the last writes. It gets entries that the earlier program wrote.
+/// One node lacks the last writes. It gets entries that the earlier release wrote.
 #[test]
 fn an_earlier_cluster_opens_whole_and_takes_writes() {
     for commit in COMMITS {

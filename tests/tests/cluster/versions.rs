@@ -1,5 +1,5 @@
-//! The version of a cluster of real processes: shown, raised, never beyond what a node's program
-//! applies; and a program that lacks it is told so.
+//! Tests the cluster version: it is reported and raised, never beyond what a node supports, and a
+//! binary that is too old gets an error.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -30,7 +30,7 @@ fn error(client: &mut Client, words: &str) -> String {
     }
 }
 
-/// Why whoever leads refuses it, once nothing else is under way.
+/// The leader's error for this command, once no other change is in progress.
 fn refusal(cluster: &Cluster, words: &str) -> String {
     let began = Instant::now();
     loop {
@@ -66,7 +66,7 @@ fn a_new_cluster_has_the_newest_version_and_none_goes_beyond_its_programs() {
         assert_eq!(text.matches(&applies).count(), 3, "{text}");
         assert!(text.ends_with(&format!("cluster version={NEWEST}\r\n")), "{text}");
     }
-    // Through any node; the primary decides.
+    // Through any node; the leader decides.
     let beyond = NEWEST.0 + 1;
     for place in 0..3 {
         let mut client = client(&cluster, place);
@@ -85,7 +85,7 @@ fn a_new_cluster_has_the_newest_version_and_none_goes_beyond_its_programs() {
     refuses_an_older_program(&cluster, leader);
 }
 
-/// What a program of before says to the leader in the name of another node; both sides are told.
+/// Sends the leader an older release's hello as another node; both sides learn of the refusal.
 fn refuses_an_older_program(cluster: &Cluster, leader: usize) {
     let other = (leader + 1) % 3;
     let identity = identity_of(cluster.directory(other)).unwrap();
@@ -94,7 +94,7 @@ fn refuses_an_older_program(cluster: &Cluster, leader: usize) {
     let id = identity.cluster.to_le_bytes();
     let hello = Hello::new(id, from, to, 0, 1, SHARDS as u16, own);
     let election_timeout_ms = identity.election_timeout_ms as u16;
-    // All that it knows nothing of is zeros.
+    // Fields that the older release lacks are zero.
     let hello = Hello { election_timeout_ms, epoch: identity.epoch, ..hello };
     assert_eq!((hello.applied, hello.version), (Versions::UNSAID, Version(1)));
     let mut stream = TcpStream::connect(("127.0.0.1", cluster.peer_port(leader))).unwrap();
@@ -129,7 +129,7 @@ fn refuses_an_older_program(cluster: &Cluster, leader: usize) {
     assert!(said.is_some(), "node {} does not say: {what}", leader + 1);
 }
 
-/// Directories as the program before made them: nothing in them says a version.
+/// A cluster whose directories record no version, as an older release wrote them.
 pub fn of_the_first_version() -> Cluster {
     let cluster = Cluster::prepare(3, &[]).unwrap();
     for place in 0..3 {
@@ -161,7 +161,7 @@ fn a_version_is_raised_once_all_nodes_are_there_and_stays() {
     (0..3).for_each(|place| cluster.await_links(place).unwrap());
     await_version(&cluster, 1);
     assert_eq!(cluster.ask("SET before 1").unwrap(), Value::ok());
-    // What the program of one that is down applies is not known.
+    // The version that a stopped node supports is unknown.
     let away = (leader + 1) % 3;
     cluster.kill(away).unwrap();
     let unknown = format!("node {} is not connected", away + 1);
@@ -180,7 +180,7 @@ fn a_version_is_raised_once_all_nodes_are_there_and_stays() {
             Ok(Value::Error(why)) if why.starts_with("CLUSTERDOWN ") => {}
             Ok(Value::Error(why)) => assert!(why.contains("; ask "), "{why}"),
             Ok(reply) => break assert_eq!(reply, Value::ok()),
-            // Closed, as the primary has changed; it has the version then, or is told once more.
+            // Disconnected by a leader change: retry unless the version was raised.
             Err(_) => {}
         }
         assert!(began.elapsed() < WAIT_MAX, "another change never ends");
@@ -188,7 +188,7 @@ fn a_version_is_raised_once_all_nodes_are_there_and_stays() {
     await_version(&cluster, 2);
     assert_eq!(cluster.ask("MSET after 2 {b}x 3 {c}x 4").unwrap(), Value::ok());
     cluster.await_equal().unwrap();
-    // All start again, from logs and checkpoints that have it.
+    // Restart all nodes from logs and checkpoints that record the version.
     assert!(!matches!(cluster.ask("SAVE").unwrap(), Value::Error(_)));
     (0..3).for_each(|place| cluster.kill(place).unwrap());
     (0..3).for_each(|place| cluster.start_node(place).unwrap());
@@ -220,13 +220,13 @@ fn streams_and_deadlines_of_fields_wait_for_version_3() {
     cluster.await_equal().unwrap();
 }
 
-/// A program that applies the first version only.
+/// A binary that supports only cluster version 1.
 pub fn older() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_older"))
 }
 
-/// Node by node to the newest program, one of them back and forth again, with writes between: all
-/// of it is there at the end, and the older program takes no part once the version is raised.
+/// A rolling upgrade with one rollback and writes in between: no data is lost, and the old binary
+/// is excluded once the version is raised.
 #[test]
 fn older_programs_and_newer_ones_are_one_cluster_until_the_version_is_raised() {
     let mut cluster = of_the_first_version();
@@ -251,7 +251,7 @@ fn older_programs_and_newer_ones_are_one_cluster_until_the_version_is_raised() {
     for place in 0..3 {
         newer(&mut cluster, place);
         write(&cluster);
-        // Whoever leads, the newest or the oldest, is understood by all.
+        // Replication works under both an old and a new leader.
         cluster.await_equal().unwrap();
         if place == 2 {
             break;
@@ -261,7 +261,7 @@ fn older_programs_and_newer_ones_are_one_cluster_until_the_version_is_raised() {
         let why = refusal(&cluster, "NODES RAISE-VERSION 2");
         assert!(why.contains("supports versions 1 to 1, not 2"), "{why}");
     }
-    // Until then the program before can be started again, on any node.
+    // Until the version is raised, any node can be rolled back.
     cluster.stop(1).unwrap();
     cluster.start_node_by(1, older()).unwrap();
     write(&cluster);
@@ -269,7 +269,7 @@ fn older_programs_and_newer_ones_are_one_cluster_until_the_version_is_raised() {
     let leader = cluster.leader().unwrap();
     cluster.await_links(leader).unwrap();
     await_version(&cluster, 1);
-    // A new leader takes no change of members at first.
+    // A new leader refuses membership changes at first.
     cluster.await_reply(leader, "NODES RAISE-VERSION 2", "OK").unwrap();
     await_version(&cluster, 2);
     let written = write(&cluster);
@@ -288,8 +288,8 @@ fn older_programs_and_newer_ones_are_one_cluster_until_the_version_is_raised() {
     }
 }
 
-/// It learns that the cluster proves nothing. Once all have this program, they get a token that
-/// they prove to have.
+/// The joining node learns that the cluster uses no token proofs. Once all nodes are upgraded, they
+/// get a token that they must prove.
 #[test]
 fn a_machine_joins_a_cluster_that_an_older_program_formed_and_its_token_is_replaced() {
     let mut cluster = of_the_first_version();

@@ -1,13 +1,13 @@
-//! WAIT and WAITAOF of real processes: they wait until so many nodes have what was written, at
-//! whichever node they are asked, and say how many have.
+//! Tests WAIT and WAITAOF at any node: they block until enough nodes have the writes, and return
+//! the count.
 
 use std::time::{Duration, Instant};
 
 use tests::harness::{Client, Cluster, Value};
 
-/// Nothing takes so long unless something hangs.
+/// Exceeded only if something hangs.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// How long a wait is that is not to be fulfilled.
+/// Timeout of a wait that is expected to time out.
 const WAIT_MS: u64 = 300;
 
 fn client(cluster: &Cluster, place: usize) -> Client {
@@ -26,7 +26,7 @@ fn counts(local: i64, nodes: i64) -> Value {
     Value::Array(vec![Value::Integer(local), Value::Integer(nodes)])
 }
 
-/// Not before its time is over.
+/// Checks that the reply does not come before the timeout.
 fn check_long(client: &mut Client, command: &str, expected: &Value) {
     let began = Instant::now();
     check(client, command, expected);
@@ -41,7 +41,7 @@ fn await_that(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-/// Whether so many clients of the primary wait.
+/// Whether the leader has `count` blocked clients.
 fn has_blocked(admin: &mut Client, count: usize) -> bool {
     match admin.run("INFO clients").unwrap() {
         Value::Bulk(info) => {
@@ -55,8 +55,8 @@ fn await_blocked(admin: &mut Client, count: usize) {
     await_that(&format!("{count} clients that wait"), || has_blocked(admin, count));
 }
 
-/// Lets a node stand still until the leader's INFO shows its lag. After 2.5 s of silence INFO
-/// leaves it out: where a busy machine has missed that time, the node has to be heard once more.
+/// Pauses a node until the leader's INFO shows its lag. INFO omits a node after 2.5 s of silence,
+/// so if a busy machine misses that window, the node must be resumed once more.
 fn pause_until_it_lags(cluster: &Cluster, leader: usize, away: usize) {
     let mut admin = client(cluster, leader);
     cluster.pause(away).unwrap();
@@ -101,14 +101,14 @@ fn it_is_answered_once_so_many_nodes_have_what_was_written() {
         check_long(&mut client, &format!("WAITAOF 1 2 {WAIT_MS}"), &counts(1, 1));
         check(&mut client, "WAIT 1 0", &Value::Integer(1));
         check(&mut client, "WAITAOF 1 1 0", &counts(1, 1));
-        // Within a transaction it does not wait.
+        // WAIT does not block inside a transaction.
         for command in ["MULTI", "SET a 3", "WAIT 2 0", "WAITAOF 1 2 0"] {
             client.run(command).unwrap();
         }
         let expected = vec![Value::ok(), Value::Integer(1), counts(1, 1)];
         check(&mut client, "EXEC", &Value::Array(expected));
 
-        // Nothing of a pipeline overtakes it.
+        // Later commands of a pipeline do not overtake WAIT.
         for words in [&["SET", "a", "4"][..], &["WAIT", "2", "0"], &["INCR", "a"]] {
             client.send(words).unwrap();
         }
@@ -142,7 +142,7 @@ fn it_ends_with_its_client_and_when_it_is_told_to() {
         ] {
             waiting.send(words).unwrap();
             await_blocked(&mut admin, 1);
-            // Once a later wait has heard of all nodes, this one has too.
+            // Once a later wait has counted all nodes, this one has too.
             check(&mut admin, "WAITAOF 1 2 0", &counts(1, 2));
             let unblock = format!("CLIENT UNBLOCK {id} {how}");
             check(&mut admin, &unblock, &Value::Integer(1));
@@ -156,7 +156,7 @@ fn it_ends_with_its_client_and_when_it_is_told_to() {
     }
 }
 
-/// Whoever waits goes on to wait at the next primary, who knows by itself which nodes have what.
+/// A wait continues at the new leader, which tracks replication itself.
 #[test]
 fn it_goes_on_where_another_node_leads() {
     let mut cluster = Cluster::start_steady(3).unwrap();
@@ -164,7 +164,7 @@ fn it_goes_on_where_another_node_leads() {
     let (next, away) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.await_links(leader).unwrap();
     [next, away].into_iter().for_each(|place| cluster.await_close(place).unwrap());
-    // Two other nodes have nothing from here on, until both of them are back.
+    // From here on no write reaches two replicas until both are back.
     cluster.pause(away).unwrap();
     let mut waiting = [leader, next].map(|place| {
         let mut client = client(&cluster, place);
@@ -173,12 +173,12 @@ fn it_goes_on_where_another_node_leads() {
         client
     });
     await_blocked(&mut client(&cluster, leader), 2);
-    // On a busy machine a hand-over may be called off.
+    // On a busy machine a hand-over may be aborted.
     client(&cluster, leader).await_reply("FAILOVER", "when server is a replica").unwrap();
     cluster.await_info(next, |info| info.contains("role:master")).unwrap();
     await_blocked(&mut client(&cluster, next), 2);
 
-    // One that is lost takes only its own clients with it.
+    // Losing a node disconnects only its own clients.
     cluster.pause(next).unwrap();
     signal(&cluster, away, libc::SIGCONT);
     let last = cluster.replace_leader(next).unwrap();

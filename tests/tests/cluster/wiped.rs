@@ -1,5 +1,5 @@
-//! A node whose directory was lost and that is started under its old number takes no part, until it
-//! has its own directory again.
+//! Tests that a node restarted with its old id and an empty directory is excluded until its
+//! directory is restored.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -13,7 +13,7 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 fn a_wiped_follower_takes_no_part_and_the_cluster_goes_on() {
     let mut cluster = Cluster::start_steady(3).unwrap();
     let leader = cluster.leader().unwrap();
-    // Everybody has met everybody.
+    // Wait until all nodes are linked.
     (0..3).for_each(|place| cluster.await_links(place).unwrap());
     let (wiped, third) = ((leader + 1) % 3, (leader + 2) % 3);
     let mut client = cluster.servers[leader].as_ref().unwrap().client().unwrap();
@@ -21,7 +21,7 @@ fn a_wiped_follower_takes_no_part_and_the_cluster_goes_on() {
     cluster.kill(wiped).unwrap();
     let own = cluster.wipe(wiped).unwrap();
     cluster.start_node(wiped).unwrap();
-    // Both sides say what it is, and to whom it happened.
+    // Both sides log the cause and the affected node.
     let names = |from: usize, what: &str| {
         let said = cluster.servers[from].as_ref().unwrap().await_line(what, WAIT_MAX);
         assert!(said.is_some(), "node {} does not say: {what}", from + 1);
@@ -42,12 +42,12 @@ fn a_wiped_follower_takes_no_part_and_the_cluster_goes_on() {
                 break;
             }
             Ok(reply) => panic!("acknowledged without a majority: {reply:?}"),
-            // Closed, as it leads no more.
+            // Disconnected, because the leader stepped down.
             Err(_) => assert!(began.elapsed() < WAIT_MAX, "it still holds clients"),
         }
     }
     let mut reader = cluster.reader(wiped).unwrap();
-    // It has nothing, and got nothing.
+    // The wiped node has received no data.
     let refusal = "READONLY The other nodes know this one by another data directory; it is \
                  excluded from the cluster";
     assert_eq!(reader.run("GET a").unwrap(), Value::Error(refusal.into()));
@@ -60,25 +60,25 @@ fn a_wiped_follower_takes_no_part_and_the_cluster_goes_on() {
                 .unwrap();
         }
     }
-    // With its own directory it is itself again.
+    // With its original directory the node rejoins.
     cluster.kill(wiped).unwrap();
     cluster.put_back(wiped, own);
     cluster.start_node(wiped).unwrap();
     let leader = cluster.leader().unwrap();
     let mut client = cluster.servers[leader].as_ref().unwrap().client().unwrap();
     let value = client.run("GET a").unwrap();
-    // The last one was sent to a leader without a majority: nobody was told what became of it.
+    // The last write went to a leader without a majority, so its outcome is unknown.
     assert!(value == Value::bulk("2") || value == Value::bulk("3"), "{value:?}");
     cluster.start_node(third).unwrap();
     cluster.await_equal().unwrap();
 }
 
-/// They are a majority, and the third, which has everything, is not up yet.
+/// The wiped nodes are a majority, and the third, which has the data, is still down.
 #[test]
 fn two_nodes_that_lost_their_directories_begin_no_empty_cluster() {
     let mut cluster = Cluster::start(3).unwrap();
     cluster.ask("SET a precious").unwrap();
-    // The first two are a majority: the third may not have met them yet.
+    // The first two are a majority: the third may not have connected to them yet.
     cluster.await_links(2).unwrap();
     cluster.await_equal().unwrap();
     (0..3).for_each(|place| cluster.kill(place).unwrap());

@@ -1,5 +1,5 @@
-//! The law of effects for commands as the differential tester makes them: what a command leaves is
-//! what its effects alone make of a copy. The fixture looks after every command.
+//! Tests that applying a command's logged effects to a copy gives the same state as running it.
+//! Commands come from the differential tester, and the fixture checks after each one.
 
 use std::collections::BTreeSet;
 
@@ -11,11 +11,11 @@ use tests::differential::generate::{families, seed_steps};
 use tests::differential::step::{Kind, Words, name, show};
 use tests::words;
 
-/// Seeds of each family, and commands of each seed.
+/// Seeds per family, and commands per seed.
 const SEEDS: u64 = 6;
 const COMMANDS: usize = 1000;
 
-/// What a wait of the tester is.
+/// Duration of the tester's wait step.
 const WAIT_MS: i64 = 6;
 
 #[test]
@@ -36,7 +36,7 @@ fn generated_commands_obey_the_law_of_effects() {
                     fixture.advance_ms(WAIT_MS);
                 }
             }
-            // With which the next seed of the tester begins.
+            // The tester begins each seed with FLUSHALL.
             if run(&mut fixture, &words!["flushall"], seed) {
                 changed.insert("flushall".to_owned());
             }

@@ -1,13 +1,11 @@
-//! Every state within some steps of a small model of the lease (`docs/adr/0031`): elections
-//! with pre-vote, a leader's rounds of confirmation, what followers promise with them, restarts
-//! that forget it, hand-overs by a word that overrules it. Messages are lost, late, doubled and out
-//! of order. A leader that holds a lease must be the last one elected: no other can have changed
-//! anything.
+//! Bounded model check of the leader lease (`docs/adr/0031`): elections with pre-vote, confirmation
+//! rounds, followers' promises not to vote, restarts that forget them, and hand-overs that override
+//! them. Messages are lost, delayed, duplicated and reordered. Invariant: a lease holder is the
+//! last leader elected, so no other can have written.
 //!
-//! Three nodes, so that a majority is two. Logs are left out: any node may be elected, which is
-//! more than there is. Time goes in rounds, in each of which every node has one tick at any moment
-//! of it; nodes whose ticks are late only keep promises for longer. What is older than a lease
-//! brings none, and is lost. `QUORING_MODEL_STATES` explores more of the model.
+//! There are three nodes. Logs are omitted, so any node may win: a superset of real behaviour. In
+//! each round every node ticks once, at any moment; late ticks only prolong promises. Messages
+//! older than a lease grant none and are dropped. `QUORING_MODEL_STATES` explores more states.
 
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
@@ -17,19 +15,19 @@ const TERMS: usize = 6;
 /// A rule that is broken on purpose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Broken {
-    /// A node promises nothing for what it has forgotten.
+    /// A restarted node votes at once, despite promises it may have forgotten.
     VotesAtOnce,
-    /// A promise ends with the next term that a node hears of.
+    /// A promise ends when the node sees a higher term.
     ForgetsWithTerm,
     /// A leader that hands over keeps its lease.
     KeepsLease,
-    /// A hand-over that was given up gives the lease back in the same term.
+    /// An aborted hand-over restores the lease in the same term.
     TakesLeaseAgain,
     /// A lease is as long as a promise.
     LeaseTooLong,
-    /// A lease counts from the answer.
+    /// A lease starts when the response arrives.
     FromAnswer,
-    /// A node's own vote is not bound by what it has promised.
+    /// A node may vote for itself despite its promise.
     OwnVoteFree,
 }
 
@@ -59,13 +57,13 @@ struct Node {
     vote: Option<u8>,
     role: Role,
     leader: Option<u8>,
-    /// Ticks in which nobody gets its vote.
+    /// Ticks during which the node grants no vote.
     promise: u8,
     ticked: bool,
     /// Rounds that the lease lasts.
     lease: u8,
     given_up: bool,
-    /// It stands at the word of a leader that hands over.
+    /// The node campaigns because the leader is handing over to it.
     forced: bool,
 }
 
@@ -73,7 +71,7 @@ struct Node {
 enum Say {
     MayI,
     YouMay,
-    /// A refusal of any kind, or an answer to a leader of before: it tells the sender's term.
+    /// A rejection, or a response to a stale leader; carries the sender's term.
     Late,
     Vote {
         forced: bool,
@@ -99,9 +97,9 @@ struct Message {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct State {
     nodes: [Node; NODES as usize],
-    /// What was said and may still arrive, again and again; ascending.
+    /// Sent messages, sorted. Each may be delivered repeatedly.
     said: Vec<Message>,
-    /// Who was elected in each term.
+    /// The winner of each term.
     elected: [Option<u8>; TERMS],
     two_leaders: bool,
     hand_overs: u8,
@@ -123,11 +121,11 @@ enum Action {
 
 #[derive(Clone)]
 struct Lease {
-    /// Ticks for which a follower promises its vote to nobody.
+    /// Ticks for which a follower promises not to vote.
     patience: u8,
     last_term: u8,
     hand_overs: u8,
-    /// Most messages that may arrive at a time.
+    /// Maximum messages in flight.
     under_way: usize,
     broken: Option<Broken>,
 }
@@ -147,7 +145,7 @@ impl Lease {
         }
     }
 
-    /// A node hears of a later term.
+    /// Handles a higher term.
     fn follow(&self, node: &mut Node, term: u8, leader: Option<u8>) {
         if term > node.term {
             node.vote = None;
@@ -212,7 +210,7 @@ impl Lease {
         }
     }
 
-    /// For a vote, or for an opinion before that.
+    /// Handles a vote or pre-vote request.
     fn asked(&self, state: &mut State, message: Message) {
         let Message { from, to, term, say } = message;
         let node = &mut state.nodes[usize::from(to)];
@@ -254,7 +252,7 @@ impl Lease {
         state.said.sort_unstable();
     }
 
-    /// Drops what can change nothing any more.
+    /// Drops state that can no longer have an effect.
     fn forget(&self, state: &mut State) {
         let nodes = state.nodes;
         state.said.retain(|message| {
@@ -404,7 +402,7 @@ const SMALL: Lease = Lease { patience: 2, last_term: 3, hand_overs: 2, under_way
 
 const WITHOUT_HAND_OVERS: Lease = Lease { hand_overs: 0, last_term: 2, ..SMALL };
 
-/// Where a broken rule is looked for, with those that are met again.
+/// State limit, including revisits, when searching for a broken rule.
 const STATES: usize = 2_000_000;
 
 /// States to explore beyond CI's.
@@ -417,12 +415,12 @@ fn states_max() -> Option<usize> {
 fn a_lease_is_held_by_the_last_leader_alone() {
     let larger = Lease { patience: 3, under_way: 7, last_term: 4, ..SMALL };
     let models = match states_max() {
-        // With the steps within which every state is looked at.
+        // Each model with its exhaustive search depth.
         None => vec![("small", SMALL, 10), ("without hand-overs", WITHOUT_HAND_OVERS, 12)],
         Some(_) => vec![("larger", larger, 0)],
     };
     for (name, model, steps) in models {
-        // In one thread, or a state that is met by a longer way first is not gone on from.
+        // Use one thread, or a state first reached by a longer path is not expanded.
         let checker = match states_max() {
             Some(states) => model.checker().target_state_count(states).threads(2),
             None => model.checker().target_max_depth(steps),

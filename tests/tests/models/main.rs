@@ -1,5 +1,4 @@
-//! Exploration without a server: every state of small models within some steps, and generated
-//! commands under the law of effects.
+//! Tests without a server: bounded model checks, and replay of generated commands' effects.
 #![allow(clippy::unwrap_used)] // A test stops at the first thing that is not as it should be.
 
 mod effects;

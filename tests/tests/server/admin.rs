@@ -1,4 +1,4 @@
-//! Commands of operators, on the real binary, with one core and with two.
+//! Tests administrative commands, with one core and with two.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -33,7 +33,7 @@ fn clients(server: &Server) -> Vec<Client> {
     (0..4).map(|_| server.client().unwrap()).collect()
 }
 
-/// Asks until the answer is as wanted.
+/// Repeats the command until its reply satisfies `wanted`.
 fn until(client: &mut Client, command: &str, wanted: impl Fn(&Value) -> bool) -> Value {
     let start = Instant::now();
     loop {
@@ -55,7 +55,7 @@ fn slow_commands_of_every_core_are_listed_newest_first() {
             check(client, &format!("SET k{n} v"), Value::ok());
         }
         let one = &mut clients[1];
-        // Others are slow where the machine holds them up.
+        // A busy machine may make other commands slow too.
         assert!(integer(&one.run("SLOWLOG LEN").unwrap()) >= 4);
         let entries = array(one.run("SLOWLOG GET -1").unwrap());
         let mut names = Vec::new();
@@ -113,7 +113,7 @@ fn a_pause_holds_back_what_it_should_and_no_key_expires() {
             if info(&steering.run("INFO stats").unwrap(), "expired_keys:0\r\n") {
                 break;
             }
-            // The machine has held it up for so long: the pause was late.
+            // The machine stalled, so the pause came too late.
             check(&mut steering, "CLIENT UNPAUSE", Value::ok());
             check(&mut steering, "FLUSHALL", Value::ok());
             check(&mut steering, "CONFIG RESETSTAT", Value::ok());
@@ -141,7 +141,7 @@ fn a_pause_holds_back_what_it_should_and_no_key_expires() {
         assert_eq!(clients[1].read().unwrap(), Value::Simple("QUEUED".into()));
         assert_eq!(array(clients[1].run("EXEC").unwrap()), [Value::Integer(0)]);
         until(&mut steering, "INFO stats", |v| info(v, "expired_keys:8\r\n"));
-        // Of all commands, for a time.
+        // A timed pause of all commands.
         let start = Instant::now();
         check(&mut steering, "CLIENT PAUSE 200", Value::ok());
         clients[2].send(&["GET", "k0"]).unwrap();
@@ -205,7 +205,7 @@ fn replies_are_left_out_where_a_client_wants_none() {
 
 #[test]
 fn questions_to_all_cores_inside_a_transaction() {
-    // No command counts as slow, though the machine holds it up.
+    // No command counts as slow, even on a busy machine.
     with_cores(&["--slowlog-log-slower-than", "60000000"], |server| {
         let mut client = server.client().unwrap();
         let commands: [&[&str]; 8] = [
@@ -230,7 +230,7 @@ fn questions_to_all_cores_inside_a_transaction() {
     });
 }
 
-/// What LATENCY has of an event: its name, when it was last, how long it took then, and at most.
+/// An event's LATENCY entry: name, last time, last duration and maximum duration.
 fn event(client: &mut Client, name: &str) -> Option<Vec<Value>> {
     let latest = array(client.run("LATENCY LATEST").unwrap());
     latest.into_iter().map(array).find(|event| event[0] == Value::bulk(name))
@@ -245,7 +245,7 @@ fn events_and_histograms() {
             check(client, "DEBUG SLEEP 0.03", Value::ok());
         }
         let one = &mut clients[2];
-        // Another one may have taken long since, where the machine held it up.
+        // On a busy machine another command may have been slow since.
         let slept = event(one, "command").expect("they took long");
         assert!(integer(&slept[2]) >= 20 && integer(&slept[3]) >= 30, "{slept:?}");
         assert!(!array(one.run("LATENCY HISTORY command").unwrap()).is_empty());
@@ -310,7 +310,7 @@ fn a_client_that_leaves_too_much_unread_is_closed() {
         steering.send_raw(&limit("normal 2mb 0 0")).unwrap();
         assert_eq!(steering.read().unwrap(), Value::ok());
         assert!(slow.run("GET big").is_err());
-        // What the socket takes at once is no burden, however large.
+        // Output that the socket accepts at once does not count toward the limit.
         steering.send_raw(&limit("normal 0 64kb 60")).unwrap();
         assert_eq!(steering.read().unwrap(), Value::ok());
         let mut fast = server.client().unwrap();
@@ -356,7 +356,7 @@ fn wait_for_nodes_that_are_not(server: &Server) {
     for (command, expected) in [("WAIT 1 50", Value::Integer(0)), ("WAITAOF 1 1 50", none.clone())]
     {
         let began = Instant::now();
-        // The log does not count while a core that stands still has not answered in time.
+        // The local log is not counted if a stalled core misses the timeout.
         until(&mut client, command, |value| {
             assert!(began.elapsed() >= Duration::from_millis(50), "{command}");
             *value == expected
@@ -367,7 +367,7 @@ fn wait_for_nodes_that_are_not(server: &Server) {
     check(&mut client, "WAITAOF 0 1 0", Value::Simple("QUEUED".into()));
     check(&mut client, "EXEC", Value::Array(vec![Value::Integer(0), none.clone()]));
     let id = integer(&client.run("CLIENT ID").unwrap());
-    // Writes without replies count too, and what comes behind waits.
+    // Writes without replies count too, and later commands wait.
     for words in [&["CLIENT", "REPLY", "SKIP"][..], &["SET", "k", "1"], &["WAITAOF", "1", "1", "0"]]
     {
         client.send(words).unwrap();
@@ -391,7 +391,7 @@ fn wait_for_nodes_that_are_not(server: &Server) {
     ] {
         check(&mut client, command, error(said));
     }
-    // A negative number is less than there are.
+    // A negative replica count is always satisfied.
     check(&mut client, "WAIT -1 0", Value::Integer(0));
 }
 

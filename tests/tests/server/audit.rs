@@ -1,4 +1,4 @@
-//! The audit log and the start banner.
+//! Tests the audit log and the startup banner.
 
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
@@ -12,7 +12,7 @@ use tests::harness::client::encode;
 use tests::harness::issuer::Files;
 use tests::harness::{Client, Server};
 
-/// Each has a line of over 2,000 bytes.
+/// Each failure logs over 2,000 bytes.
 fn fail_logins(client: &mut Client, count: usize) {
     let command = encode(&["AUTH", &"n".repeat(2_000), "p"]);
     for _ in 0..count / 50 {
@@ -21,8 +21,8 @@ fn fail_logins(client: &mut Client, count: usize) {
     }
 }
 
-/// Fails one login more, and stops the server once that has its line. A stop waits only two seconds
-/// for the audit log, and each rotation waits for the disk.
+/// Fails one more login, and stops the server once it is logged. A stop waits only two seconds for
+/// the audit log, and each rotation waits for the disk.
 fn fail_logins_and_stop(files: &Files, server: Server, count: usize) {
     let mut client = server.client().unwrap();
     fail_logins(&mut client, count);
@@ -105,7 +105,7 @@ fn files_are_private_bounded_and_made_anew() {
     assert!(said.contains("cannot write the audit-log"), "{said}");
 }
 
-/// A pipe that nobody reads stands for a disk that hangs, and a closed one for a full disk.
+/// An unread pipe simulates a hung disk, and a closed one a full disk.
 #[test]
 fn a_disk_that_hangs_or_fails_delays_nobody_and_lost_lines_are_counted() {
     const LOGINS: usize = 5_000;

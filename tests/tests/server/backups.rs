@@ -1,5 +1,5 @@
-//! Copies of the data directory of a server without peers: which of them it starts from, what it
-//! says of the others, and how it goes on without what is gone.
+//! Tests copies of a standalone server's directory: which ones start, the errors for the others,
+//! and how the server continues without missing files.
 
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ use tests::harness::{Server, Value};
 
 const CORES: [&str; 2] = ["1", "2"];
 
-/// Sets 12 keys in a server of the directory.
+/// Sets 12 keys.
 fn write(server: &Server, value: &str) {
     let mut client = server.client().unwrap();
     for key in 0..12 {
@@ -17,7 +17,7 @@ fn write(server: &Server, value: &str) {
     }
 }
 
-/// The keys' values, each once.
+/// The keys' distinct values.
 fn read(server: &Server) -> Vec<String> {
     let mut client = server.client().unwrap();
     let value = |key| match client.run(&format!("GET key:{key}")).unwrap() {
@@ -109,7 +109,7 @@ fn a_copy_of_a_running_server_is_warned_of_once() {
     write(&server, "tonight");
     copy(&backup.path("data"), &backup.path("copy")).unwrap();
     drop(server);
-    // Of its own directory, of a copy of a stopped server, and from the second start on: nothing.
+    // No warning for the original, for a copy of a stopped server, or at a second start.
     for (name, warns) in [("data", false), ("backup", false), ("copy", true), ("copy", false)] {
         let server = backup.start(name);
         assert_eq!(server.said_at_start().contains(WARNING), warns, "{name}");
@@ -117,7 +117,7 @@ fn a_copy_of_a_running_server_is_warned_of_once() {
     }
 }
 
-/// What a start before the last one left is none of a server that was not stopped.
+/// Files left by an earlier run must not look like an unclean shutdown.
 #[test]
 fn a_copy_of_a_stopped_server_that_has_had_more_cores_is_sound() {
     let folder = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! Blocked clients whose keys are on several cores. The keys `k` and `x` are on different ones.
+//! Tests blocking commands across cores. The keys `k` and `x` are on different cores.
 
 use tests::harness::cases::with_cores;
 use tests::harness::{Client, Server};

@@ -1,5 +1,4 @@
-//! Checkpoints on the real binary: what a start has of them, what the log lets go, and that they
-//! harm nobody.
+//! Tests checkpoints: recovery from them, log truncation, and their effect on clients.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -18,7 +17,7 @@ fn value(number: u64, bytes: usize) -> String {
     (0..bytes).map(|_| char::from(b' ' + 1 + rng.below(90) as u8)).collect()
 }
 
-/// Writes these keys in pipelines, some two megabytes each thousand.
+/// Writes these keys in pipelines, about 2 MB per thousand.
 fn write(client: &mut Client, numbers: std::ops::Range<u64>) {
     for first in numbers.clone().step_by(100) {
         let numbers = first..(first + 100).min(numbers.end);
@@ -42,7 +41,7 @@ fn files(directory: &Path, name: &str) -> Vec<PathBuf> {
     files
 }
 
-/// The log is cut short behind the checkpoints, its segments are used again, and a start has all.
+/// Checkpoints truncate the log, segments are reused, and a restart recovers all data.
 #[test]
 fn the_log_stays_short_and_a_start_with_other_cores_has_everything() {
     let directory = tempfile::tempdir().unwrap();
@@ -52,12 +51,12 @@ fn the_log_stays_short_and_a_start_with_other_cores_has_everything() {
         write(&mut client, round * 2_000..(round + 1) * 2_000);
         check(&mut client, "SAVE", Value::ok());
     }
-    // The second checkpoint behind everything lets the log go; the next write shows it.
+    // The second checkpoint after the writes frees the log, as the next write shows.
     check(&mut client, "SAVE", Value::ok());
     write(&mut client, 12_000..12_010);
     let began = Instant::now();
     for core in ["core-0", "core-1"] {
-        // They are removed beside the core.
+        // The files are removed in the background.
         loop {
             let segments = files(directory.path(), core);
             let is_short = segments.len() <= 6;
@@ -81,7 +80,7 @@ fn the_log_stays_short_and_a_start_with_other_cores_has_everything() {
     server.stop().unwrap();
 }
 
-/// What a crash left of shards of other cores is theirs to write down.
+/// Each core must checkpoint what a crash left in the log for its own shards.
 #[test]
 fn an_orderly_stop_ends_after_a_start_with_much_to_cover() {
     let directory = tempfile::tempdir().unwrap();
@@ -98,7 +97,7 @@ fn an_orderly_stop_ends_after_a_start_with_much_to_cover() {
     server.stop().unwrap();
 }
 
-/// A key whose time is over is deleted by who looks at it, also where no reply tells of it.
+/// Accessing an expired key deletes it, even if no reply is sent.
 #[test]
 fn expiry_without_a_reply_and_a_checkpoint_in_one_turn() {
     with_cores(&["--enable-debug-command", "yes"], |server| {
@@ -135,7 +134,7 @@ fn a_damaged_checkpoint_is_replaced_by_the_one_before_and_the_log() {
     bytes[middle] ^= 0x10;
     std::fs::write(&newest, bytes).unwrap();
     let server = Server::start(directory.path(), &ONE_CORE).unwrap();
-    // An operator is told which file it is.
+    // The log names the file.
     let said = server.said_at_start().lines().find(|line| line.contains(passed_over));
     let said = said.unwrap_or_else(|| panic!("{}", server.said_at_start()));
     assert!(said.contains(newest.to_str().unwrap()) && said.contains("ERROR"), "{said}");
@@ -143,13 +142,13 @@ fn a_damaged_checkpoint_is_replaced_by_the_one_before_and_the_log() {
     check(&mut client, "DBSIZE", Value::Integer(4_000));
     read(&mut client, 0..4_000);
     server.kill().unwrap();
-    // Without any the log does not reach back far enough: refused, not begun anew.
+    // Without checkpoints the log is incomplete: the server refuses to start empty.
     std::fs::remove_dir_all(directory.path().join("checkpoints")).unwrap();
     let said = Server::refuses(directory.path(), &ONE_CORE).unwrap();
     assert!(said.contains("no valid checkpoint") || said.contains("no log has entry"), "{said}");
 }
 
-/// SAVE is for what was written before it, though a checkpoint is under way that began earlier.
+/// SAVE covers all earlier writes, even if an older checkpoint is in progress.
 #[test]
 fn save_has_what_was_written_before_it() {
     let directory = tempfile::tempdir().unwrap();
@@ -175,7 +174,7 @@ fn save_has_what_was_written_before_it() {
     assert_eq!(field(&mut client, "rdb_changes_since_last_save"), "1");
 }
 
-/// A directory that takes no file any more: SAVE says so, and everything else goes on.
+/// If no file can be created, SAVE fails and everything else keeps working.
 #[test]
 fn a_checkpoint_that_cannot_be_written_harms_nothing() {
     let directory = tempfile::tempdir().unwrap();
@@ -185,7 +184,7 @@ fn a_checkpoint_that_cannot_be_written_harms_nothing() {
     std::fs::remove_dir(directory.path().join("checkpoints")).unwrap();
     check(&mut client, "SAVE", error("ERR a checkpoint failed; see the log"));
     check(&mut client, "SET key:0 still", Value::ok());
-    // Nor does the stop wait for it.
+    // Shutdown does not wait for the checkpoint either.
     server.stop().unwrap();
     let server = Server::start(directory.path(), &TWO_CORES).unwrap();
     let mut client = server.client().unwrap();
@@ -226,8 +225,8 @@ fn log_bytes(client: &mut Client) -> u64 {
     line.unwrap().parse().unwrap()
 }
 
-/// Nobody writes to most shards any more, and one write at a time fills blocks with little: the log
-/// stays short all the same, and a start has everything, with a damaged checkpoint too.
+/// Most shards are idle, and single writes leave blocks nearly empty. The log still stays short,
+/// and a restart recovers everything, even with a corrupt checkpoint.
 #[test]
 fn shards_at_rest_and_small_writes_do_not_keep_the_log() {
     check_small_writes("1", 1);
@@ -248,8 +247,8 @@ fn check_small_writes(cores: &str, count: u64) {
     for number in 0..100 {
         check(&mut client, &format!("SET rests:{number} {number}"), Value::ok());
     }
-    // Twice twice a segment, which is more than what brings a checkpoint of each shard; and the
-    // one that is written, one behind it and two ahead.
+    // Two checkpoint intervals of two segments each (more than the checkpoint threshold), plus the
+    // active segment, one before it and two spares.
     let most = count * (4 + 4) * SEGMENT;
     // Blocks for twice as much, and some more.
     let writes = 2 * most / BLOCK + 1_000;
@@ -271,7 +270,7 @@ fn check_small_writes(cores: &str, count: u64) {
     let shard_of = |path: &PathBuf| path.file_name().unwrap().as_encoded_bytes()[..4].to_vec();
     let found = files(directory.path(), "checkpoints");
     for of_shard in found.chunk_by(|one, next| shard_of(one) == shard_of(next)) {
-        // The end of the process may have left a file that was only just made.
+        // The process may have exited just after creating a file.
         let written = |path: &&PathBuf| path.metadata().unwrap().len() > 0;
         let newest = of_shard.iter().rfind(written).unwrap();
         let mut bytes = std::fs::read(newest).unwrap();

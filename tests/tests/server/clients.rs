@@ -1,5 +1,5 @@
-//! The `redis` crate in ordinary use, with one core and with two. Other languages' clients are in
-//! `tests/clients`.
+//! Tests the `redis` crate in ordinary use, with one core and with two. Other languages' clients
+//! are in `tests/clients`.
 
 use std::collections::{HashMap, HashSet};
 

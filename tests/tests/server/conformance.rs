@@ -1,4 +1,4 @@
-//! Behaviour that Valkey's own tests check and ours check nowhere else, with one core and two.
+//! Tests behaviour from Valkey's test suite that no other test here covers, on one and two cores.
 
 use tests::harness::cases::{check, error, with_cores};
 use tests::harness::{Client, Server, Value};
@@ -18,13 +18,13 @@ fn array(value: Value) -> Vec<Value> {
     }
 }
 
-/// Asks until so many clients wait.
+/// Waits until `count` clients are blocked.
 fn until_blocked(client: &mut Client, count: usize) {
     let wanted = format!("blocked_clients:{count}\r\n");
     while !text(&client.run("INFO clients").unwrap()).contains(&wanted) {}
 }
 
-/// Clients of every core, each of which waits for the key with its command.
+/// Blocks one client per command, across all cores.
 fn waiting(server: &Server, asking: &mut Client, commands: &[&[&str]]) -> Vec<Client> {
     let mut clients = Vec::new();
     for command in commands {
@@ -48,7 +48,7 @@ fn who_waits_for_a_list_is_not_served_by_another_type() {
                 &["BZMPOP", "0", "1", key, "MAX"],
             ];
             let mut waiting = waiting(server, &mut client, &commands);
-            // Behind those that wait for a list, and before and after a value that serves nobody.
+            // Queued after list waiters, and before and after a value that unblocks no client.
             check(&mut client, "MULTI", Value::ok());
             for command in [format!("RPUSH {key} x"), format!("DEL {key}"), format!("SET {key} s")]
             {
@@ -71,7 +71,7 @@ fn who_waits_for_a_list_is_not_served_by_another_type() {
     });
 }
 
-/// One push serves as many as it has something for, whichever cores they are clients of.
+/// One push serves as many clients as it has elements, on any core.
 #[test]
 fn a_push_serves_all_it_can_first_come_first_served() {
     with_cores(&[], |server| {
@@ -102,7 +102,7 @@ fn a_push_serves_all_it_can_first_come_first_served() {
     });
 }
 
-/// Neither a key that came with its time over nor one that was gone before WATCH is a change.
+/// A key that is swapped in expired, or that expired before WATCH, is not a change.
 #[test]
 fn a_swap_of_databases_brings_no_dead_keys_to_watchers() {
     with_cores(&["--enable-debug-command", "yes"], |server| {
@@ -124,7 +124,7 @@ fn a_swap_of_databases_brings_no_dead_keys_to_watchers() {
             let done = Value::Array(vec![Value::Simple("PONG".into())]);
             check(&mut client, "EXEC", done);
         }
-        // A key that lives is one, whichever way it goes.
+        // A live key is a change, whether swapped in or out.
         for (before, after) in [("SET x v", "SELECT 1"), ("SELECT 1", "SET x v")] {
             check(&mut client, "FLUSHALL", Value::ok());
             check(&mut client, "SELECT 0", Value::ok());
@@ -140,7 +140,7 @@ fn a_swap_of_databases_brings_no_dead_keys_to_watchers() {
     });
 }
 
-/// As Redis 7.0.15 counts, but for times.
+/// The counts match Redis 7.0.15, except for durations.
 #[test]
 fn calls_of_commands_are_counted() {
     with_cores(&["--enable-debug-command", "yes"], |server| {
@@ -208,7 +208,7 @@ fn a_blocking_command_is_slow_once_it_is_served() {
         assert_eq!(logged(&mut client), 0);
         check(&mut client, "LPUSH k v", Value::Integer(1));
         waiting[0].read().unwrap();
-        // What another core noticed comes to the client's own a moment later.
+        // Another core's record reaches the client's core slightly later.
         while logged(&mut client) == 0 {}
         assert_eq!(logged(&mut client), 1);
     });
@@ -227,7 +227,7 @@ fn clients_are_told_of_by_full_command_and_closed_by_age() {
     });
 }
 
-/// As Redis 7.0.15 and Valkey 9.1 mark them.
+/// The flags match Redis 7.0.15 and Valkey 9.1.
 #[test]
 fn commands_whose_keys_move_are_marked() {
     with_cores(&[], |server| {
@@ -247,7 +247,7 @@ fn commands_whose_keys_move_are_marked() {
     });
 }
 
-/// As Redis 7.0.15 gives them: clients that know no key specifications route by these.
+/// Matches Redis 7.0.15. Clients without key specifications route by these positions.
 #[test]
 fn first_and_last_key_cover_all_of_a_command_s_keys() {
     with_cores(&[], |server| {
@@ -277,7 +277,7 @@ fn first_and_last_key_cover_all_of_a_command_s_keys() {
     });
 }
 
-/// The form of Redis 7.2's documentation, of which `redis-cli` makes its hints.
+/// Uses Redis 7.2's format, from which `redis-cli` builds its hints.
 #[test]
 fn arguments_of_commands_are_documented() {
     with_cores(&[], |server| {
@@ -312,7 +312,7 @@ fn arguments_of_commands_are_documented() {
     });
 }
 
-/// As Redis 7.0 and later say of these commands.
+/// The notes match Redis 7.0 and later.
 #[test]
 fn notes_of_keys_are_told() {
     fn texts(value: &Value, found: &mut Vec<String>) {

@@ -1,5 +1,4 @@
-//! kill -9 under load: everything acknowledged is there afterwards, and no half of anything,
-//! whatever the number of cores.
+//! Tests SIGKILL under load: with any core count, acknowledged writes survive and none is partial.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,7 +17,7 @@ struct Progress {
 const CLIENTS: u64 = 6;
 const PIPELINE: u64 = 16;
 
-/// A disk that others use may be slow, but not so slow that no write is done in this time.
+/// Even a slow shared disk completes a write in this time.
 const FIRST_WRITE_MAX: Duration = Duration::from_secs(30);
 
 /// The command with which client `c` writes number `n`: single keys, pairs over shards by MSET and
@@ -48,7 +47,7 @@ fn replies(n: u64) -> usize {
     }
 }
 
-/// Writes until the connection breaks. `begun` hears of the first acknowledged write.
+/// Writes until the connection breaks. `begun` signals the first acknowledged write.
 fn write(mut client: Client, c: u64, from: u64, stop: &AtomicBool, begun: &AtomicU64) -> Progress {
     let mut progress = Progress { acknowledged: from, sent: from };
     while !stop.load(Ordering::Relaxed) {
@@ -80,7 +79,7 @@ fn text(value: Value) -> Option<String> {
     }
 }
 
-/// Checks what is there and returns from where the client goes on.
+/// Checks the recovered data. Returns the client's next number.
 fn check(client: &mut Client, c: u64, progress: Progress) -> u64 {
     let mut transactions = 0;
     for start in (0..progress.sent).step_by(500) {
@@ -114,7 +113,7 @@ fn check(client: &mut Client, c: u64, progress: Progress) -> u64 {
 }
 
 fn round(directory: &Path, cores: &str, from: &mut [u64], load: Duration) {
-    // Checkpoints all the time, and a log that is cut short behind them.
+    // Checkpoint and truncate the log constantly.
     let settings = ["--checkpoint-log-bytes", "65536"];
     let with_cores = |cores| [&["--cores", cores], &settings[..]].concat();
     let server = Server::start(directory, &with_cores(cores)).unwrap();
@@ -144,7 +143,7 @@ fn round(directory: &Path, cores: &str, from: &mut [u64], load: Duration) {
     let mut client = server.client().unwrap();
     for c in 0..CLIENTS {
         let checked = check(&mut client, c, progress[c as usize]);
-        // What was in doubt is written again, so that next time it is certain.
+        // Repeat the writes in doubt, so that they are certain in the next round.
         for n in progress[c as usize].acknowledged..checked {
             let key = format!("a:{c}:{n}");
             client.run(&format!("SET {key} v{n}")).unwrap();

@@ -1,4 +1,4 @@
-//! Many clients and slow ones: the others keep working, and memory stays bounded.
+//! Tests many clients and slow ones: the others keep working, and memory stays bounded.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -9,18 +9,17 @@ use rustix::process::{Resource, getrlimit};
 use tests::harness::cases::{check, with_cores};
 use tests::harness::{Client, Server, Value};
 
-/// Clients of the largest crowd, `maxclients`' default; fewer where the limit of open files, which
-/// is not ours to raise, allows no more.
+/// The default `maxclients`. Tests use fewer clients if the hard open-file limit requires it.
 const CROWD: u64 = 10_000;
 /// Descriptors that other tests of this process may have meanwhile.
 const RESERVED: u64 = 1_000;
-/// What an idle client may cost the server: its state and the kernel's completions of it.
+/// Memory limit per idle client: its state and its kernel completions.
 const IDLE_CLIENT_BYTES_MAX: u64 = 4096;
 
-/// Held by a test while it has a crowd: descriptors are there for one.
+/// Serializes the tests: there are descriptors for only one at a time.
 static ONE_CROWD: Mutex<()> = Mutex::new(());
 
-/// Once a server was started, which raises the limit of this process too.
+/// Call after starting a server, which also raises this process's limit.
 fn crowd_size() -> usize {
     let current = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     current.saturating_sub(RESERVED).min(CROWD) as usize
@@ -32,7 +31,7 @@ fn connect(server: &Server) -> TcpStream {
     stream
 }
 
-/// A client that is served, once the server has a place for it.
+/// Retries until the server accepts a client.
 fn await_place(server: &Server) -> Client {
     let began = Instant::now();
     loop {
@@ -109,7 +108,7 @@ fn ten_thousand_clients_and_one_that_sends_a_byte_at_a_time() {
         assert!(idle_bytes <= IDLE_CLIENT_BYTES_MAX, "{idle_bytes} bytes a client");
         let increments = (rounds * crowd.len()).to_string();
         drop(crowd);
-        // Descriptors of the crowd come free as the server hears of it.
+        // Descriptors are freed as the server notices the disconnects.
         let mut client = await_place(&server);
         assert_eq!(client.run("GET rounds").unwrap(), Value::bulk(&increments));
         assert_eq!(client.run("GET slow").unwrap(), Value::bulk("word"));

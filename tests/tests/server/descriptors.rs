@@ -1,5 +1,4 @@
-//! A limit of open files that leaves room for few clients: those that there are work, and so does
-//! the log.
+//! Tests a low open-file limit: accepted clients and the log keep working.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -10,7 +9,7 @@ use tests::harness::cases::check;
 use tests::harness::server::binary;
 use tests::harness::{Server, Value};
 
-/// Open files, and what of them is not for clients: 32, and 20 for each core.
+/// The open-file limit. The server reserves 32, plus 20 per core.
 const LIMIT: usize = 120;
 const RESERVED: [usize; 2] = [52, 72];
 
@@ -21,9 +20,9 @@ fn limited() -> Command {
     command
 }
 
-/// What a client is told when it sends a PING.
+/// The reply to PING.
 fn greet(stream: &mut TcpStream) -> String {
-    // Whoever is refused may be gone already.
+    // A refused connection may be closed already.
     let _ = stream.write_all(b"PING\r\n");
     let (mut said, mut byte) = (String::new(), [0]);
     while !said.ends_with("\r\n") && matches!(stream.read(&mut byte), Ok(1)) {
@@ -59,7 +58,7 @@ fn few_descriptors_mean_few_clients_and_a_log_that_goes_on() {
             })
             .collect();
         let served = crowd.iter_mut().map(greet).filter(|said| said == "+PONG\r\n").count();
-        // They are dealt out to the cores, each of which has its part of them, rounded up.
+        // Each core gets an equal share of the clients, rounded up.
         let least = possible - cores;
         assert!((least..=possible + cores).contains(&(served + 1)), "{served} of {possible}");
         // More than a segment, which is 1 MiB here.

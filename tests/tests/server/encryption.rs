@@ -1,4 +1,4 @@
-//! Encryption at rest of a lone server: its files, its archive, its keys.
+//! Tests encryption at rest on a standalone server: files, archive and keys.
 
 use std::collections::HashSet;
 use std::fs;
@@ -28,7 +28,7 @@ fn ask(server: &Server, command: &str) -> String {
     server.client().unwrap().run(command).unwrap().flat()
 }
 
-/// Two checkpoints of each shard, and a log behind them.
+/// Writes two checkpoints per shard, then more log.
 fn fill(server: &Server) -> String {
     for round in 0..3 {
         ask(server, &format!("MSET a{round} {CANARY} b{round} 1 {CANARY}{round} 2 c{round} 3"));
@@ -53,10 +53,10 @@ fn files_in(folder: &Path, suffix: &str) -> Vec<PathBuf> {
     paths
 }
 
-/// With its offset and its stored payload.
+/// A record's offset, header and stored payload.
 type Record<'a> = (usize, RecordHeader, &'a [u8]);
 
-/// The start of a segment's checksums, and its records.
+/// A segment's checksum seed and records.
 fn records(segment: &[u8]) -> (u32, Vec<Record<'_>>) {
     let start = SegmentHeader::decode(segment).unwrap().identity.checksum_start();
     let (mut at, mut found) = (4096, Vec::new());
@@ -109,7 +109,7 @@ fn starts_without_the_key_name_it_and_change_nothing() {
     let site = site();
     let server = site.start("data", KEY).unwrap();
     let digest = fill(&server);
-    // A running server puts them back.
+    // A running server rewrites the deleted keys.
     fs::remove_file(site.path("data/keys.toml")).unwrap();
     fs::remove_file(site.path("data/keys.copy.toml")).unwrap();
     server.stop().unwrap();
@@ -150,7 +150,7 @@ fn key_encrypting_key_is_replaced_while_running_and_by_a_restart() {
     let two = "--encryption-key file:@two.key";
     let flags = format!("{two} --encryption-previous-key file:@one.key --archive @archive");
     let server = site.start("data", &flags).unwrap();
-    // The archive follows by itself, and other nodes can still read it.
+    // The archive is updated automatically, and other nodes can still read it.
     site.run(
         &server,
         &format!("archive mark @archive between {KEY} --encryption-previous-key file:@two.key"),
@@ -237,7 +237,7 @@ fn changed_and_plain_files_are_refused_by_name() {
         refused(path, bytes, "fails authentication");
     }
 
-    // The last record, with a checksum that holds.
+    // Alter the last record, keeping its checksum valid.
     let path = &files_in(&site.path("data/core-0"), ".log")[0];
     let segment = fs::read(path).unwrap();
     let (start, found) = records(&segment);
@@ -261,7 +261,7 @@ fn plain_directory_is_encrypted_by_a_start_even_if_that_is_interrupted() {
     let digest = fill(&server);
     server.kill().unwrap();
     assert!(holders_of(&site.path("data"), CANARY).unwrap().len() > 3);
-    // A folder in the place of a new file ends the start there: in a log, then in the checkpoints.
+    // A directory in place of a new file interrupts startup: in a log, then in the checkpoints.
     let segment = files_in(&site.path("data/core-1"), ".log").pop().unwrap();
     let checkpoint = files_in(&site.path("data/checkpoints"), ".ckpt").pop().unwrap();
     for (path, suffix) in [(segment, ".encrypted"), (checkpoint, ".new")] {

@@ -1,5 +1,5 @@
-//! Outside faults of a running server: a disk that fills up and has space again, a process that is
-//! stopped for seconds. Nothing acknowledged is lost, and service returns by itself.
+//! Tests a disk that fills up and is freed, and a process paused for seconds. No acknowledged write
+//! is lost, and service resumes automatically.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,7 +11,7 @@ use tests::harness::client::encode;
 use tests::harness::volume::{Kind, Volume};
 use tests::harness::{Client, Server, Value};
 
-/// Whichever of the log and the next checkpoint lacks space.
+/// Matches a full-disk error from either the log or a checkpoint.
 fn says_full(text: &str) -> bool {
     let reasons = ["The log cannot grow because the disk is full.", "has no room for the data"];
     text.contains("MISCONF ") && reasons.iter().any(|reason| text.contains(reason))
@@ -21,14 +21,13 @@ fn key(n: u64) -> String {
     format!("key:{n}")
 }
 
-/// As long in a checkpoint as it is.
+/// A value that a checkpoint cannot compress.
 fn value(n: u64) -> String {
     let mut rng = Rng::new(n);
     (0..20_000).map(|_| char::from(b'0' + rng.below(64) as u8)).collect()
 }
 
-/// Writes numbered keys from `from` on until so many in a row are refused; which were taken. The
-/// first that was not is the last result.
+/// Writes keys from `from` until 30 in a row are refused. Returns the accepted and refused ones.
 fn write_until_refused(client: &mut Client, from: u64) -> (Vec<u64>, Vec<u64>) {
     let (mut taken, mut refused) = (Vec::new(), Vec::new());
     for n in from..from + 10_000 {
@@ -59,7 +58,7 @@ fn check_keys(client: &mut Client, taken: &[u64], refused: &[u64]) {
     }
 }
 
-/// Until a write is taken again, which no one has to ask for.
+/// Waits until writes are accepted again, without intervention.
 fn wait_for_service(client: &mut Client) {
     let began = Instant::now();
     for round in 0.. {
@@ -73,8 +72,8 @@ fn wait_for_service(client: &mut Client) {
     }
 }
 
-/// Nothing of a transaction is done either. It is where a checkpoint has made room meanwhile: then
-/// the disk is filled up once more.
+/// Checks that a transaction is refused entirely. If a checkpoint has freed space and it succeeds,
+/// fills the disk again.
 fn transaction_is_refused(client: &mut Client, taken: &mut Vec<u64>) {
     for first in (1_000_000..).step_by(10_000).take(10) {
         let gone = [taken.pop().unwrap(), taken.pop().unwrap()];
@@ -110,7 +109,7 @@ fn fill_and_free(disk: &Volume, checkpoint_log_bytes: &str) {
     check(&mut client, "DBSIZE", Value::Integer(taken.len() as i64));
     transaction_is_refused(&mut client, &mut taken);
     check_keys(&mut client, &taken, &refused);
-    // Whoever starts it again in its trouble finds the data too.
+    // A restart on the full disk recovers the data too.
     server.kill().unwrap();
     let taken_by_others = disk.mounted.join("more");
     let _ = std::fs::write(&taken_by_others, vec![b'x'; 4 << 20]);
@@ -140,7 +139,7 @@ fn a_full_disk_refuses_writes_and_service_returns_with_space() {
     }
 }
 
-/// Nobody has to restart it, or to wait for long.
+/// Recovery needs no restart and no long wait.
 #[test]
 #[ignore = "needs root"]
 fn service_returns_soon_after_a_full_volume_has_grown() {
@@ -180,7 +179,7 @@ fn write(mut client: Client, c: u64, stop: &AtomicBool, acknowledged: &AtomicU64
     true
 }
 
-/// Until every client has so many writes more acknowledged.
+/// Waits until every client has `more` further writes acknowledged.
 fn wait_for_more(acknowledged: &[AtomicU64], more: u64) {
     let goals: Vec<u64> =
         acknowledged.iter().map(|count| count.load(Ordering::Relaxed) + more).collect();

@@ -1,4 +1,4 @@
-//! Libraries through restarts, transactions, long calls, and the way out and in.
+//! Tests function libraries with restarts, transactions, long calls, export and import.
 
 use std::ffi::OsStr;
 

@@ -1,4 +1,4 @@
-//! Large commands run beside their core: with the same results, in order, and durably.
+//! Tests that large commands run in the background with the same results, order and durability.
 
 use anyhow::Result;
 use tests::harness::{Client, Server, Value};
@@ -81,7 +81,7 @@ fn core_answers_others_meanwhile_and_nobody_is_told_busy() -> Result<()> {
     let (mut slow, mut other) = (server.client()?, server.client()?);
     other.run("CONFIG SET busy-reply-threshold 1")?;
     other.run("DEBUG POPULATE 200000")?;
-    // Another try is for a machine that holds the other client up for the whole command.
+    // Retry in case the machine stalls the other client for the whole command.
     let is_overtaken = (0..20).any(|done| {
         slow.run("CONFIG RESETSTAT").unwrap();
         slow.send(&["KEYS", "*1*2*3*4*5*"]).unwrap();
@@ -194,7 +194,7 @@ fn a_long_script_is_in_the_stages_and_who_awaits_a_reply_is_not_idle() -> Result
 
 #[test]
 fn a_crowd_is_served_in_its_order_and_before_the_next_command() -> Result<()> {
-    // With a key of each shard, two cores run the push in a trip.
+    // With a key in each shard, the push becomes a cross-core transaction.
     let in_trip = "MULTI\r\nDEL a b c d\r\n";
     for (cores, before) in [("1", ""), ("2", ""), ("2", in_trip)] {
         let directory = tempfile::tempdir()?;

@@ -1,4 +1,4 @@
-//! Resource limits of a server: no thread to be had, and no more clients than it was told to take.
+//! Tests resource limits: failing thread creation, and `maxclients`.
 
 use std::net::SocketAddr;
 use std::os::unix::fs::chown;
@@ -15,7 +15,7 @@ use tests::harness::{Client, Cluster, Server, Value};
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// Runs the binary as somebody whose threads are counted, which root's are not.
+/// Runs the binary as an ordinary user, since root is exempt from the thread limit.
 struct User {
     id: Option<u32>,
     program: PathBuf,
@@ -27,7 +27,7 @@ impl User {
         let folder = tempfile::tempdir().unwrap();
         let id = rustix::process::getuid().is_root().then_some(54_321);
         let program = folder.path().join("quoring");
-        // Others may not reach the folder that it was built in.
+        // Other users may lack access to the build directory.
         let copied = Command::new("cp").arg(binary().unwrap()).arg(&program).status().unwrap();
         assert!(copied.success());
         let user = User { id, program, _folder: folder };
@@ -54,7 +54,7 @@ impl User {
         Server::start_by(self.command(&self.program), directory, &["--cores", cores]).unwrap()
     }
 
-    /// From now on the server gets no thread, and nor does the kernel for what it does for it.
+    /// Makes thread creation fail for the server, including its kernel workers.
     fn refuse_threads(&self, server: &Server) {
         let process = server.id().to_string();
         let mut limit = self.command("prlimit");
@@ -97,7 +97,7 @@ fn writes_go_on_where_no_thread_is_to_be_had() {
     cluster.await_equal().unwrap();
 }
 
-/// Each node of a cluster counts its own, whichever leads.
+/// Each node counts only its own clients, whichever is the leader.
 #[test]
 fn so_many_clients_are_served_at_each_node() {
     const CLIENTS: usize = 20;
@@ -113,11 +113,11 @@ fn so_many_clients_are_served_at_each_node() {
         let address = cluster.servers[place].as_ref().unwrap().address();
         let (began, before) = (Instant::now(), served.len());
         while served.len() < before + CLIENTS {
-            // Those who have just left may still be counted.
+            // Clients that just left may still be counted.
             assert!(began.elapsed() < WAIT_MAX, "{} at one node", served.len() - before);
             served.extend(set(address));
         }
-        // Each of two cores has its part, rounded up.
+        // Each of two cores has its share, rounded up.
         let beyond: Vec<Client> = (0..CLIENTS).filter_map(|_| set(address)).collect();
         assert!(beyond.len() <= 2, "{} more than {CLIENTS}", beyond.len());
     }

@@ -1,4 +1,4 @@
-//! The real binary as a server without peers: a module a topic. `QUORING_BIN` names another binary.
+//! Tests of a standalone server, one module per topic. `QUORING_BIN` overrides the binary.
 #![allow(clippy::unwrap_used)] // A test stops at the first thing that is not as it should be.
 
 mod admin;

@@ -1,5 +1,4 @@
-//! `maxmemory` on the real binary, with one core and with two: what is refused, what goes, and that
-//! it comes to the limit.
+//! Tests `maxmemory` on one and two cores: refused commands, eviction, and reaching the limit.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -8,8 +7,7 @@ use tests::harness::cases::{check, error, with_cores};
 use tests::harness::client::encode;
 use tests::harness::{Client, Server, Value};
 
-/// Several shards a core, each of which has something to evict; thousands of writes that wait for
-/// no disk.
+/// Several shards per core, each with keys to evict. The many writes do not wait for the disk.
 fn with_shards(more: &[&str], test: impl Fn(&Server)) {
     with_cores(&[&["--shards", "4", "--durability", "interval"], more].concat(), test);
 }
@@ -28,7 +26,7 @@ fn figure(client: &mut Client, name: &str) -> u64 {
     info(client)[name].parse().unwrap()
 }
 
-/// What `maxmemory` is compared with.
+/// The usage that counts toward `maxmemory`.
 fn counted(client: &mut Client) -> u64 {
     let fields = info(client);
     let figure = |name: &str| fields[name].parse::<u64>().unwrap();
@@ -51,7 +49,7 @@ fn until(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-/// Sets keys of a name until one is refused or so many are set.
+/// Sets up to `count` keys, stopping at the first refusal.
 fn fill(client: &mut Client, name: &str, count: usize, value: &str) -> usize {
     for number in 0..count {
         match client.run(&format!("SET {name}:{number} {value}")).unwrap() {
@@ -62,7 +60,7 @@ fn fill(client: &mut Client, name: &str, count: usize, value: &str) -> usize {
     count
 }
 
-/// Sets all of these, many under way at a time.
+/// Runs the commands in pipelines.
 fn set_all(client: &mut Client, commands: &[String]) {
     for batch in commands.chunks(100) {
         let bytes = batch.iter().flat_map(|line| encode(&line.split(' ').collect::<Vec<_>>()));
@@ -80,10 +78,10 @@ fn without_a_policy_what_may_need_memory_is_refused_and_the_rest_is_not() {
         let filled = fill(&mut client, "key", 100_000, &"x".repeat(500));
         assert!((1000..2000).contains(&filled), "{filled} keys of some 600 bytes in 1 MiB");
         assert!(counted(&mut client).abs_diff(1 << 20) < 16 << 10);
-        // Well over it, whatever clients' buffers take from now on and each core knows of others.
+        // Far below usage, regardless of client buffers and of stale counts between cores.
         check(&mut client, "CONFIG SET maxmemory 1000000", Value::ok());
         let full = || error(OUT_OF_MEMORY);
-        // Of one shard, of several, whoever's they are.
+        // Single-shard and multi-shard writes, on any core.
         for command in ["SET k v", "LPUSH l a", "INCR n", "MSET a 1 b 2 c 3 d 4 e 5 f 6"] {
             for name in ["one", "two", "three", "four"] {
                 let command = command.replace(" k", &format!(" {name}"));
@@ -115,7 +113,7 @@ fn transactions_are_refused_when_queued_and_when_they_run() {
         check(&mut reads, "MULTI", Value::ok());
         check(&mut reads, "GET a", Value::Simple("QUEUED".into()));
         fill(&mut other, "key", 100_000, &"x".repeat(500));
-        // Well over it, whatever buffers are given back behind the filling.
+        // Far below usage, even if buffers are freed after the fill.
         check(&mut other, "CONFIG SET maxmemory 1000000", Value::ok());
         let aborted = format!("EXECABORT Transaction discarded because of: {OUT_OF_MEMORY}");
         check(&mut client, "EXEC", error(&aborted));
@@ -175,7 +173,7 @@ fn volatile_policies_refuse_when_no_key_has_a_time() {
         let mut client = server.client().unwrap();
         assert!(fill(&mut client, "key", 100_000, &"x".repeat(500)) < 2000);
         check(&mut client, "EXPIRE key:7 1000", Value::Integer(1));
-        // A key or two may fit without it: buffers of the filling are given back behind it.
+        // A key or two may fit anyway, as buffers are freed after the fill.
         let mut more = 0;
         until("the one key with a time makes room", || {
             client.run(&format!("SET more:{more} {}", "x".repeat(500))).unwrap();
@@ -200,14 +198,14 @@ fn a_lower_limit_shrinks_the_data_without_a_command_and_it_stays_gone() {
         let set = "CONFIG SET maxmemory-policy allkeys-random maxmemory 1mb";
         check(&mut client, set, Value::ok());
         until("the data shrinks", || counted(&mut client) <= 1 << 20);
-        // From now on nothing more goes.
+        // Stop eviction.
         check(&mut client, "CONFIG SET maxmemory 0", Value::ok());
         until("what is not there was evicted", || {
             before == keys(&mut client) + figure(&mut client, "evicted_keys") as i64
         });
         let after = keys(&mut client);
         assert!((4000..8000).contains(&after), "{after}");
-        // Which keys went is in the log.
+        // Evictions are logged.
         server.stop().unwrap();
         let server = Server::start(directory.path(), &arguments).unwrap();
         assert_eq!(keys(&mut server.client().unwrap()), after);
@@ -238,7 +236,7 @@ fn large_values_count_until_they_are_freed_and_take_nothing_else_along() {
             let freed = counted(&mut client) <= used - (1 << 20);
             freed && fields["lazyfree_pending_objects"] == "0" && fields["evicted_keys"] != "0"
         });
-        // Keys are chosen by sample, so some small ones may go before the large one does.
+        // Keys are sampled, so some small ones may be evicted before the large one.
         assert!(keys(&mut client) > 0);
     });
 }
@@ -260,7 +258,7 @@ fn one_core_with_nothing_to_give_lets_another_evict() {
         let command = format!("SET {{b}}:{number} {}", "x".repeat(100));
         check(&mut client, &command, Value::ok());
     }
-    // The cores tell each other of what together is a thousandth of the limit, or 1 KiB each.
+    // Cores report usage in steps: 0.1 % of the limit in total, or 1 KiB each.
     let untold = (used / 1000).max(2 * 1024);
     until("the other core's keys go", || counted(&mut client) <= used + untold);
     assert!(figure(&mut client, "evicted_keys") > 1500);
@@ -303,7 +301,7 @@ fn figures_agree_with_each_other() {
     });
 }
 
-/// What a large deletion leaves free goes back to the system when that is asked for.
+/// A purge returns the memory freed by a large deletion to the OS.
 #[test]
 fn purge_gives_back_what_was_deleted() {
     with_shards(&[], |server| {

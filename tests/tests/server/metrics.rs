@@ -1,4 +1,4 @@
-//! The metrics port of a lone server.
+//! Tests the metrics port of a standalone server.
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -68,7 +68,7 @@ fn metrics_show_the_archive_and_its_rehearsal() {
     ];
     let page = await_page(&port, "/metrics", &parts).unwrap();
     server.stop().unwrap();
-    // Dashboard and alerts use metrics that exist: here, or by their rows in a cluster.
+    // Dashboard and alert metrics must exist: in this output, or in the table for clusters.
     let rows = include_str!("../../../server/core/src/metrics/prometheus/names.rs");
     let users = concat!(
         include_str!("../../../tools/monitoring/dashboard.json"),
@@ -86,7 +86,7 @@ fn metrics_show_the_archive_and_its_rehearsal() {
 fn a_node_that_loads_is_healthy_and_not_ready() {
     let (server, port, directory) = start(&[]);
     server.kill().unwrap();
-    // The start waits for this.
+    // Startup blocks on this file.
     let segment = directory.path().join("core-0").join("0000000000000001.log");
     let written = std::fs::File::options().write(true).open(segment).unwrap();
     written.lock().unwrap();
@@ -132,7 +132,7 @@ fn odd_requests_and_silent_connections_keep_no_probe_out() {
         assert_eq!(exchange(&port, request.as_bytes()).unwrap().0, status, "{request:.40}");
     }
     assert_eq!(exchange(&port, b"HEAD /metrics HTTP/1.1\r\n\r\n").unwrap(), (200, String::new()));
-    // It was closed to make room, not for its age.
+    // The connection was closed to make room, not by a timeout.
     silent[0].set_read_timeout(Some(Duration::from_secs(1))).unwrap();
     assert_eq!(silent[0].read(&mut [0]).unwrap(), 0);
 }

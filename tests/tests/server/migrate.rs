@@ -1,4 +1,4 @@
-//! MIGRATE to a second server, and to a target that the test plays.
+//! Tests MIGRATE to a second server and to a mock target.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
@@ -31,7 +31,7 @@ fn accept(listener: &TcpListener) -> TcpStream {
     stream
 }
 
-/// The second time, every value is packed beside the core.
+/// Runs the test twice; the second run serializes all values in the background.
 fn in_place_and_beside(test: impl Fn(&Server)) {
     with_cores(&[], &test);
     with_cores(&["--large-command-elements", "1"], |server| {
@@ -70,7 +70,7 @@ fn migrate_moves_the_keys_that_the_target_takes() {
         assert!(keyspace.contains("db3:keys=4,expires=1") && !keyspace.contains("db0"));
         migrate(there, server.address().port(), " 0 60000 KEYS a b c d", "OK");
         assert_eq!(here.run("MGET a d").unwrap().flat(), "1 new");
-        // The kept connection is gone, and another one is made.
+        // Kill the cached connection, so that MIGRATE reconnects.
         run_all(here, "CLIENT KILL TYPE normal");
         run_all(there, "SET e 1");
         migrate(there, server.address().port(), "e 0 60000", "OK");

@@ -1,5 +1,5 @@
-//! Keyspace notifications, CLIENT TRACKING and MONITOR, as clients see them at any core and node.
-//! The messages are those of Redis 8.2.
+//! Tests keyspace notifications, CLIENT TRACKING and MONITOR at any core and node. The messages are
+//! those of Redis 8.2.
 
 use std::net::SocketAddr;
 

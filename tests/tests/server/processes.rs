@@ -1,4 +1,4 @@
-//! The surroundings of a process: logs that nobody takes, signals, limits.
+//! Tests the process environment: unread log output, signals and limits.
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use tests::harness::{Client, Cluster, Server, Value};
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// A client of a server whose log says nothing.
+/// Connects to a server whose log is unavailable.
 fn await_client(port: u16) -> Client {
     let began = Instant::now();
     loop {
@@ -46,11 +46,11 @@ fn a_log_on_a_full_disk_or_without_a_reader_ends_no_server() {
         let mut server = start_with_log(port.number, directory.path(), log);
         let mut client = await_client(port.number);
         check(&mut client, "SET key value", Value::ok());
-        // Its end has something to say too.
+        // Shutdown logs too.
         client.send(&["SHUTDOWN"]).unwrap();
         assert!(client.read().is_err());
         assert_eq!(server.wait().unwrap().code(), Some(0), "{what}");
-        // So has a start that is refused.
+        // So does a failed start.
         std::fs::write(directory.path().join("node.toml"), "no node").unwrap();
         let mut refused = start_with_log(port.number, directory.path(), full());
         assert_eq!(refused.wait().unwrap().code(), Some(1), "{what}");
@@ -66,7 +66,7 @@ fn a_cluster_without_readers_of_its_logs_hands_over_and_goes_on() {
     cluster.stop(leader).unwrap();
     assert_eq!(cluster.ask("GET key").unwrap(), Value::bulk("value"));
     cluster.start_node(leader).unwrap();
-    // It catches up, and may come to lead again.
+    // The node catches up, and may become leader again.
     cluster.await_equal().unwrap();
     for place in 0..3 {
         cluster.stop(place).unwrap();
@@ -87,7 +87,7 @@ fn sighup_is_ignored() {
     assert_eq!(cluster.ask("SET key value").unwrap(), Value::ok());
 }
 
-/// A container's first process hears no signal that it has not asked for.
+/// A container's PID 1 receives only the signals that it handles.
 #[test]
 #[ignore = "needs user namespaces"]
 fn process_1_ends_by_sigterm_while_it_waits_for_its_cluster() {
@@ -117,7 +117,7 @@ fn a_second_signal_ends_at_once_unless_it_follows_the_first_closely() {
     let server = Server::start(directory.path(), &["--cores", "1"]).unwrap();
     let mut client = server.client().unwrap();
     check(&mut client, &format!("SET part {}", "y".repeat(1 << 20)), Value::ok());
-    // Some seconds are left to a client that does not read.
+    // A client that does not read delays shutdown by a few seconds.
     let mut greedy = server.client().unwrap();
     (0..40).for_each(|_| greedy.send(&["GET", "part"]).unwrap());
     let is_unread = |client: &mut Client| {
@@ -130,9 +130,9 @@ fn a_second_signal_ends_at_once_unless_it_follows_the_first_closely() {
     }
     server.signal(libc::SIGTERM);
     server.signal(libc::SIGINT);
-    // It is asked again once the first request is over a second old.
+    // Repeat the request once the first is over a second old.
     std::thread::sleep(Duration::from_millis(1_200));
-    // That second begins when the server hears the request, which may be late.
+    // That second begins when the server receives the request, which may be late.
     let says_so = (0..300).any(|_| {
         server.signal(libc::SIGTERM);
         let line = "second shutdown signal: exiting immediately";
@@ -142,7 +142,7 @@ fn a_second_signal_ends_at_once_unless_it_follows_the_first_closely() {
     assert_eq!(server.await_status().unwrap().code(), Some(1));
 }
 
-/// As systemd's `SystemCallFilter=~@resources` does, which stands in Debian's unit for Redis.
+/// Mimics systemd's `SystemCallFilter=~@resources`, which Debian's Redis unit uses.
 #[test]
 fn a_start_that_may_not_pin_its_threads_says_so_and_goes_on() {
     let directory = tempfile::tempdir().unwrap();

@@ -1,4 +1,4 @@
-//! The protocol as clients rely on it, on the real binary, with one core and with two.
+//! Tests the protocol behaviour that clients rely on, with one core and with two.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -33,7 +33,7 @@ fn pipelines_keep_their_order_over_all_shards() {
     });
 }
 
-/// As Redis 7.0.15 answers.
+/// Matches Redis 7.0.15.
 #[test]
 fn a_trim_that_leaves_all_fails_a_transaction_that_watches() {
     with_cores(&[], |server| {
@@ -150,7 +150,7 @@ fn blocking_commands_wake_in_order_and_time_out() {
             let mut waiting: Vec<Client> = (0..3).map(|_| server.client().unwrap()).collect();
             for (n, client) in waiting.iter_mut().enumerate() {
                 client.send(&["BLPOP", "nothing", key, "0"]).unwrap();
-                // Each stands in line before the next one asks.
+                // Each client blocks before the next one sends.
                 loop {
                     let Value::Bulk(info) = pusher.run("INFO clients").unwrap() else { panic!() };
                     let blocked = format!("blocked_clients:{}\r\n", n + 1);
@@ -171,7 +171,7 @@ fn blocking_commands_wake_in_order_and_time_out() {
     });
 }
 
-/// Tools take one reply for the whole. Clients come to every core.
+/// Some tools treat one reply as the full scan. Tested on every core.
 #[test]
 fn a_small_database_is_scanned_with_one_reply() {
     with_cores(&[], |server| {
@@ -282,7 +282,7 @@ fn big_values_and_a_client_that_never_reads() {
     });
 }
 
-/// The most that some client has to read still.
+/// The largest pending output of any client.
 fn most_unread(client: &mut Client) -> usize {
     let Value::Bulk(list) = client.run("CLIENT LIST").unwrap() else { panic!() };
     let list = String::from_utf8_lossy(&list).into_owned();
@@ -312,7 +312,7 @@ fn a_server_stops_though_a_client_reads_nothing() {
     }
 }
 
-/// What was acknowledged before the end is there, whichever of the two signals it was.
+/// Acknowledged writes survive a shutdown by either signal.
 #[test]
 fn sigint_ends_a_server_in_good_order_as_sigterm_does() {
     const PIPELINE: usize = 100;
@@ -322,7 +322,7 @@ fn sigint_ends_a_server_in_good_order_as_sigterm_does() {
         let server = start();
         let mut client = server.client().unwrap();
         let mut acknowledged = 0;
-        // It is in the middle of such pipelines when the signal comes.
+        // The signal arrives in the middle of these pipelines.
         let mut is_told = false;
         loop {
             let sets =
@@ -348,12 +348,12 @@ fn sigint_ends_a_server_in_good_order_as_sigterm_does() {
     }
 }
 
-/// For how long a server's connection with a client still bears silence; `None` for ever.
+/// Seconds left on the server's keepalive timer for this client; `None` if it has none.
 fn silence_left_s(server: &Server, client: &TcpStream) -> Option<u64> {
     let ends = [server.address(), client.local_addr().unwrap()];
     let [local, remote] = ends.map(|end| format!("0100007F:{:04X}", end.port()));
     let both = format!(" {local} {remote} ");
-    // A reading may pass over a line while other connections come and go.
+    // A read may skip a line while other connections open and close.
     let line = (0..10).find_map(|_| {
         let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
         table.lines().find(|line| line.contains(&both)).map(str::to_owned)
@@ -375,7 +375,7 @@ fn keepalive_holds_for_clients_that_come_after_it_was_set() {
             }
             for _ in 0..8 {
                 let mut came = TcpStream::connect(server.address()).unwrap();
-                // A reply says that it is a client; its acknowledgement may be on its way.
+                // A reply proves that the client was accepted; its TCP ACK may be in flight.
                 came.write_all(b"PING\r\n").unwrap();
                 came.read_exact(&mut [0; 7]).unwrap();
                 let began = Instant::now();

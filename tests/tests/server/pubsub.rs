@@ -1,4 +1,4 @@
-//! Publishing and subscribing on one node, with one core and with several, as clients see it.
+//! Tests Pub/Sub on one node, with one core and with several.
 
 use tests::harness::cases::{check, confirmation, with_cores, words};
 use tests::harness::client::encode;
@@ -32,7 +32,7 @@ fn what_is_published_reaches_everybody_who_listens() {
                 check(publisher, "PUBLISH nothing x", Value::Integer(0));
                 for listener in &mut listeners {
                     let mut got: Vec<Value> = (0..3).map(|_| listener.read().unwrap()).collect();
-                    // Of one publisher all comes in order.
+                    // One publisher's messages arrive in order.
                     let (number, shard) = (number.to_string(), format!("s{number}"));
                     assert_eq!(got.pop().unwrap(), words(&["smessage", "news", &shard]));
                     assert_eq!(got.pop().unwrap(), words(&["pmessage", "n?ws", "news", &number]));
@@ -55,7 +55,7 @@ fn what_is_published_reaches_everybody_who_listens() {
                 check(listener, "SET key value", Value::ok());
             }
             check(publisher, "PUBLISH news x", Value::Integer(8));
-            // Who goes away is soon known to be away.
+            // Disconnected subscribers soon leave the count.
             drop(listeners);
             while publisher.run("PUBSUB NUMSUB news").unwrap() != counted(0) {}
             check(publisher, "PUBSUB NUMPAT", Value::Integer(0));
@@ -115,10 +115,10 @@ fn who_listens_with_resp2_does_nothing_else() {
         check(&mut listener, "SUBSCRIBE a", confirmation("subscribe", "a", 1));
         check(&mut listener, "GET key", Value::Null);
         check(&mut listener, "PING", Value::Simple("PONG".into()));
-        // Its own message comes behind the reply.
+        // The client's own message follows the reply.
         check(&mut listener, "PUBLISH a x", Value::Integer(1));
         assert_eq!(listener.read().unwrap(), words(&["message", "a", "x"]));
-        // Replies that it does not want are no messages.
+        // CLIENT REPLY OFF does not suppress messages.
         listener.send(&["CLIENT", "REPLY", "OFF"]).unwrap();
         listener.send(&["PSUBSCRIBE", "*"]).unwrap();
         assert_eq!(listener.read().unwrap(), confirmation("psubscribe", "*", 2));
@@ -161,7 +161,7 @@ fn messages_of_transactions_and_of_pipelines_come_in_order() {
         for number in 0..300 {
             let value = number.to_string();
             assert_eq!(listener.read().unwrap(), words(&["message", "a", &value]));
-            // Whoever hears of it finds it.
+            // A subscriber that gets the message also sees the write.
             if number % 3 > 0 {
                 check(&mut reader, &format!("GET key:{number}"), Value::bulk(&value));
             }
@@ -237,7 +237,7 @@ fn who_does_not_read_is_closed_and_harms_nobody() {
             heard += 1;
         }
         assert!((1..40).contains(&heard), "{heard}");
-        // More than may be under way, from one who waits for no reply.
+        // Exceed the in-flight limit, without waiting for replies.
         admin.send(&["CONFIG", "SET", "client-output-buffer-limit", "pubsub 0 0 0"]).unwrap();
         assert_eq!(admin.read().unwrap(), Value::ok());
         publisher.send_raw(&encode(&["PUBLISH", "a", &text]).repeat(20)).unwrap();

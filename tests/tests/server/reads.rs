@@ -1,14 +1,14 @@
-//! Reads that would take all memory, or all time: refused or quick, and the others go on.
+//! Tests that reads which could exhaust memory or CPU are refused or fast, and block no client.
 
 use std::time::{Duration, Instant};
 
 use tests::harness::cases::{check, everywhere};
 use tests::harness::{Client, Value};
 
-/// An element of each key, in bytes.
+/// Element size in bytes.
 const LONG: usize = 100_000;
 
-/// Ten gigabytes each, by a short command.
+/// Each short command asks for a 10 GB reply.
 #[test]
 fn a_reply_that_would_take_all_memory_is_refused() {
     everywhere(|address| {
@@ -31,7 +31,7 @@ fn a_reply_that_would_take_all_memory_is_refused() {
     });
 }
 
-/// One that tried each beginning would take ten seconds.
+/// A matcher that tried every start position would take ten seconds.
 #[test]
 fn long_patterns_are_quick() {
     everywhere(|address| {

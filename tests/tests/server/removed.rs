@@ -1,4 +1,4 @@
-//! Files of the log that are removed, or moved away, while the server runs.
+//! Tests deleting or moving log files while the server runs.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -20,7 +20,7 @@ fn logs(directory: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Sets keys, new ones each time, until the reply is this for all of them.
+/// Sets batches of new keys until all replies satisfy `wanted`.
 fn await_reply(client: &mut Client, keys: &mut usize, wanted: fn(&Value) -> bool) {
     let began = Instant::now();
     let mut in_row = 0;
@@ -60,7 +60,7 @@ fn removed_files_of_the_log_are_noticed_and_nothing_is_lost() {
     }
 }
 
-/// Nobody writes meanwhile, so nothing looks.
+/// No write happens in between, so the server does not notice the removal.
 #[test]
 fn a_directory_that_was_made_anew_takes_no_write() {
     for cores in CORES {
@@ -69,7 +69,7 @@ fn a_directory_that_was_made_anew_takes_no_write() {
         let server = Server::start(&directory, &["--cores", cores]).unwrap();
         std::fs::remove_dir_all(&directory).unwrap();
         std::fs::create_dir(&directory).unwrap();
-        // At most so often it is looked at.
+        // The server checks the directory at most once a second.
         std::thread::sleep(Duration::from_secs(1));
         let mut client = server.client().unwrap();
         for key in 0..16 {

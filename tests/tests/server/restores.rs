@@ -1,4 +1,4 @@
-//! The archive of a lone server in a directory, and `quoring-ctl restore`.
+//! Tests a standalone server's directory archive, and `quoring-ctl restore`.
 
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
@@ -113,9 +113,9 @@ fn other_data_and_an_older_copy_are_refused() {
         "archive mark @archive later",
         true,
     );
-    // As a snapshot of the disk, which nothing marks as a copy.
+    // Mimic a disk snapshot, which is not recognizable as a copy.
     site.ctl("moved @copy --yes-the-original-is-stopped-for-good", true);
-    // The copy comes to higher indexes than the archive has.
+    // The copy reaches higher indexes than the archive has.
     let copy = site.start("copy", "").unwrap();
     (0..50).for_each(|_| drop(ask(&copy, "MSET k 5 x 6")));
     copy.stop().unwrap();
@@ -152,7 +152,7 @@ fn expiry_spares_the_window_and_a_running_restore() {
 fn an_archive_that_comes_back_keeps_its_past() {
     let (site, server, mut client) = filled();
     let rename = |from, to| std::fs::rename(site.expand(from), site.expand(to)).unwrap();
-    // As a volume that goes, leaves an empty mount point, and is mounted again.
+    // Mimic a volume that is unmounted and mounted again.
     rename("@archive", "@volume");
     client.await_reply("INFO archive", "archive_status:failing").unwrap();
     site.run(&server, "archive rehearse", false);
@@ -271,7 +271,7 @@ fn interrupted_restore_is_named_and_finishes_without_overwriting() {
 #[test]
 fn tools_write_as_the_owner_of_the_archive() {
     let (site, _server, _) = filled();
-    // Only root can give a folder away.
+    // Only root can change the owner.
     let _ = std::os::unix::fs::chown(site.path("archive/drafts"), Some(12345), None);
     site.ctl("archive verify @archive", true);
     let [drafts, holds] =

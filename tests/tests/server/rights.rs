@@ -1,7 +1,7 @@
-//! Every command, on every way of running it, against users who have or lack one right.
+//! Tests ACL checks of every command on every execution path, with and without one permission.
 //!
-//! The words of a command come from its syntax. So its keys are known without the key
-//! specifications, which the server's check uses.
+//! Arguments come from the command's syntax, so its keys are known independently of the key
+//! specifications that the server uses.
 
 use std::net::SocketAddr;
 
@@ -69,7 +69,7 @@ fn users() -> String {
            user reader on nopass +@all %R~*\nuser elsewhere on nopass +@all ~* db=1\n"
 }
 
-/// The command's reply on each way that is open to it.
+/// The command's reply on each execution path that it supports.
 fn replies(client: &mut Client, spec: &CommandSpec, user: &str, words: &[&str]) -> Vec<String> {
     let auth = ["AUTH", user, "any"];
     let script = [&["EVAL", "return redis.pcall(unpack(ARGV))", "0"], words].concat();
@@ -80,7 +80,7 @@ fn replies(client: &mut Client, spec: &CommandSpec, user: &str, words: &[&str]) 
     if !spec.has(UNQUEUED) {
         sent.extend([(&["MULTI"][..], false), (words, true), (&["DISCARD"], false)]);
     }
-    // It is queued with all rights, and runs with the user's.
+    // Queue with full permissions, and execute with the user's.
     let is_queued = !spec.has(UNQUEUED | NO_MULTI) && !spec.is_subscribe();
     if is_queued && !spec.is_script() && spec.full_name != "client|reply" {
         sent.extend([&["RESET"][..], &["MULTI"], &auth, words].map(|words| (words, false)));
@@ -96,7 +96,7 @@ fn check_commands(client: &mut Client, keys: [&'static str; 2]) {
         let words: Vec<_> = words.iter().map(String::as_str).collect();
         let [first, second] = keys.map(|key| words.contains(&key));
         let is_harmless = matches!(spec.run, Run::Engine(_)) && !spec.has(ADMIN);
-        // For these forms Valkey asks only for the right to read.
+        // For these forms Valkey requires only read permission.
         let writes = spec.has(WRITE) && !matches!(spec.name, "bitfield" | "pfdebug" | "xreadgroup");
         let has_channel = matches!(spec.name, "publish" | "spublish")
             || spec.is_subscribe() && !spec.name.contains("unsubscribe");
@@ -119,7 +119,7 @@ fn check_commands(client: &mut Client, keys: [&'static str; 2]) {
     }
 }
 
-/// The right goes while the client waits. The element stays.
+/// Revokes the permission while the client is blocked. The element must stay.
 fn check_woken(address: SocketAddr, leader: SocketAddr) {
     let [mut client, mut admin] = [address, leader].map(|it| Client::connect(it).unwrap());
     let blocking = rows().filter(|spec| spec.has(BLOCKING) && !spec.waits_for_nodes());

@@ -1,4 +1,4 @@
-//! Scripts over cores, long scripts, and the sandbox. The keys `k` and `x` are in different shards.
+//! Tests cross-core scripts, long scripts and the sandbox. `k` and `x` are in different shards.
 
 use tests::harness::cases::with_cores;
 use tests::harness::client::encode;
@@ -6,7 +6,7 @@ use tests::harness::{Client, Server};
 
 use crate::blocking::{blocked, run_all};
 
-/// Outlasts a slice on any machine.
+/// Outlasts a time slice on any machine.
 const SLOW: &str = "local began = os.clock() while os.clock() < began + 0.005 do end";
 const ENDLESS: &str =
     "redis.call('INCR', 'k') redis.call('PUBLISH', 'news', 'half') while true do end";

@@ -1,5 +1,5 @@
-//! A client's life: it leaves, says no more, or writes everything before it reads, at whatever
-//! moment. On one core, on two, and at every node of a cluster.
+//! Tests clients that disconnect, half-close, or write everything before reading, at any moment: on
+//! one core, on two, and at every node of a cluster.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -11,7 +11,7 @@ use tests::harness::{Client, Value};
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// Everything that a client sends in one go before it says no more, and all that it is answered.
+/// Sends the commands at once, half-closes, and returns all replies.
 fn say_and_end(address: SocketAddr, commands: &[&str]) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
     let text = commands.iter().map(|command| encode(&command.split(' ').collect::<Vec<_>>()));
@@ -34,7 +34,7 @@ fn await_value(client: &mut Client, command: &str, expected: Value) {
     }
 }
 
-/// Waits until no other client is left, neither at this node nor at the one that leads.
+/// Waits until no other client is left at this node or at the leader.
 fn await_alone(client: &mut Client) {
     let alone = |command: &str, client: &mut Client| {
         let Value::Bulk(text) = client.run(command).unwrap() else { panic!() };
@@ -71,8 +71,8 @@ fn clients_that_left_take_no_elements() {
     });
 }
 
-/// Whichever cores the key, the client and the pusher belong to. The kernel tells one core of the
-/// end when another one has the push already, now and then: that element goes with the client.
+/// Covers any core for key, client and pusher. Occasionally one core has the push before the kernel
+/// reports the disconnect to another, and that element is lost.
 #[test]
 fn a_push_right_behind_the_end_of_a_waiting_client_stays() {
     const ROUNDS: usize = 400;
@@ -84,13 +84,13 @@ fn a_push_right_behind_the_end_of_a_waiting_client_stays() {
             let mut leaving = TcpStream::connect(server.address()).unwrap();
             leaving.write_all(&encode(&["BLPOP", &key, "0"])).unwrap();
             await_blocked(pusher);
-            // A close alone ends nothing while a process that another test starts has the socket.
+            // A close is not enough while a process spawned by another test holds the socket.
             leaving.shutdown(Shutdown::Both).unwrap();
             drop(leaving);
             check(pusher, &format!("RPUSH {key} job"), Value::Integer(1));
             lost += usize::from(pusher.run(&format!("LPOP {key}")).unwrap() == Value::Null);
         }
-        // Half of them go if the end counts only in its turn.
+        // Half would be lost if disconnects had no priority.
         assert!(lost * 20 < ROUNDS, "{lost} of {ROUNDS}");
     });
 }
@@ -104,7 +104,7 @@ fn commands_before_the_end_of_a_stream_are_run_and_answered() {
             let expected: String = (1..=200).map(|n| format!(":{n}\r\n")).collect();
             assert_eq!(answer, expected);
         }
-        // What waits for a key ends there, and what can be served is.
+        // A command that would block ends the session; one that can be served runs.
         let served = "*2\r\n$4\r\nlist\r\n$1\r\nx\r\n";
         for list in ["list", "another"] {
             let pop = format!("BLPOP {list} 0");
@@ -113,7 +113,7 @@ fn commands_before_the_end_of_a_stream_are_run_and_answered() {
             let served = served.replace("$4\r\nlist", &format!("${}\r\n{list}", list.len()));
             assert_eq!(said, format!(":1\r\n{served}+PONG\r\n"));
         }
-        // A wait for no other node ends by itself.
+        // A WAIT for zero replicas completes.
         let said = say_and_end(address, &["SET before 1", "WAIT 0 0", "SET behind 1"]);
         assert!(said.starts_with("+OK\r\n:") && said.ends_with("\r\n+OK\r\n"), "{said}");
         await_alone(&mut client);
@@ -121,7 +121,7 @@ fn commands_before_the_end_of_a_stream_are_run_and_answered() {
     });
 }
 
-/// Some of it is for the client's node, and there is more than a node passes on at a time.
+/// Some commands are node-local, and there are more than a node forwards at once.
 #[test]
 fn long_pipelines_of_all_kinds_are_answered_to_their_end() {
     const ROUNDS: usize = 300;
@@ -186,7 +186,7 @@ fn silent_writes_before_a_close_are_done() {
     });
 }
 
-/// As pipelines of client libraries do it.
+/// Client libraries pipeline this way.
 #[test]
 fn clients_may_write_everything_before_they_read() {
     everywhere(|address| {
@@ -211,7 +211,7 @@ fn clients_may_write_everything_before_they_read() {
     });
 }
 
-/// Whoever waits for a key is served before the pusher's own next command, as on a single thread.
+/// A blocked client is served before the pusher's own next command, as on a single thread.
 #[test]
 fn waiting_clients_are_served_before_the_next_command() {
     const KEYS: usize = 12;

@@ -1,4 +1,4 @@
-//! A lone server splits its shards at a start.
+//! Tests splitting a standalone server's shards at startup.
 
 mod cuts;
 
@@ -12,7 +12,7 @@ use tests::harness::site::Site;
 use tests::harness::volume::{Kind, Volume};
 use tests::harness::{Server, Value, encryption, files};
 
-/// Values above 32 KiB lie in pieces. Some writes are in checkpoints, and some only in the log.
+/// Values above 32 KiB are chunked. Some writes are in checkpoints, and some only in the log.
 const FILL: &[&str] = &[
     "DEBUG POPULATE 300",
     "SET brief a-secret-value EX 100000",
@@ -122,7 +122,7 @@ fn a_split_server_grows_and_then_splits_no_more() {
         |port: &Port| format!("--election-timeout-ms {STEADY_MS} --peer-port {}", port.number);
     let server = site.start("data", &format!("--shards 4 {}", own(&ports[0]))).unwrap();
     let grow = format!("NODES GROW {TOKEN} ADVERTISE 127.0.0.1");
-    // A slow disk makes the server give up for now.
+    // Retry, since a slow disk makes the attempt time out.
     server.client().unwrap().await_reply(&grow, "OK").unwrap();
     let others = [1, 2].map(|place| {
         let (own, first) = (own(&ports[place]), ports[0].number);

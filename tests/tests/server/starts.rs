@@ -1,4 +1,4 @@
-//! Starts that are refused, and what a start was told.
+//! Tests startup: refused starts, and the handling of options.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
@@ -45,7 +45,7 @@ fn whatever_of_io_uring_is_forbidden_a_start_goes_on_without() {
 fn without_io_uring_clients_are_served_and_what_is_acknowledged_stays() {
     let directory = tempfile::tempdir().unwrap();
     let mut command = without_io_uring();
-    // Older filters know no `epoll_pwait2` either.
+    // Older seccomp filters also forbid `epoll_pwait2`.
     forbid(&mut command, libc::SYS_epoll_pwait2);
     let server = Server::start_by(command, directory.path(), &["--cores", "2"]).unwrap();
     let said = server.said_at_start();
@@ -86,7 +86,7 @@ fn a_log_level_that_is_none_is_refused() {
     server.unwrap().stop().unwrap();
 }
 
-/// The binary, with files of so many KiB at most.
+/// The binary with a file size limit of `kib`.
 fn with_files_of(kib: u32) -> Command {
     let mut command = Command::new("bash");
     command.args(["-c", &format!("ulimit -f {kib}; exec \"$0\" \"$@\"")]).arg(binary().unwrap());
@@ -98,7 +98,7 @@ fn a_limit_of_file_sizes_is_told_where_it_is_met() {
     let directory = tempfile::tempdir().unwrap();
     let said = Server::refuses_by(with_files_of(512), directory.path(), &["--cores", "1"]).unwrap();
     assert!(said.contains("File too large"), "at the start: {said}");
-    // Segments that are there already; what goes beyond the limit cannot be written.
+    // Existing segments cannot be written beyond the limit either.
     Server::start(directory.path(), &["--cores", "1"]).unwrap().stop().unwrap();
     let server = Server::start_by(with_files_of(64), directory.path(), &["--cores", "1"]).unwrap();
     let mut client = server.client().unwrap();
@@ -109,7 +109,7 @@ fn a_limit_of_file_sizes_is_told_where_it_is_met() {
     assert!(said.is_some(), "it ended without a word");
 }
 
-/// Whatever is gone of the end of a log, a start does not take the rest for everything.
+/// Startup must not mistake a log that has lost its end for a complete one.
 #[test]
 fn a_log_that_is_missing_or_empty_is_refused() {
     for cores in [1, 2] {
@@ -131,7 +131,7 @@ fn a_log_that_is_missing_or_empty_is_refused() {
         };
         std::fs::rename(&core, &aside).unwrap();
         refused();
-        // The start that was refused has made nothing in its place.
+        // The refused start created no replacement.
         std::fs::rename(&aside, &core).unwrap();
         std::fs::rename(&segment, &aside).unwrap();
         refused();
@@ -174,14 +174,14 @@ fn a_start_waits_for_writes_of_the_process_before() {
     }
 }
 
-/// Nobody is turned away from the first moment on, however many come and go.
+/// No connection is refused during startup, however many are made.
 #[test]
 fn clients_hear_why_they_wait_while_data_are_loaded() {
     let directory = tempfile::tempdir().unwrap();
     let server = Server::start(directory.path(), &["--cores", "2"]).unwrap();
     check(&mut server.client().unwrap(), "SET key value", Value::ok());
     server.kill().unwrap();
-    // The start waits for this.
+    // Startup blocks on this file.
     let segment = directory.path().join("core-0").join("0000000000000001.log");
     let written = std::fs::File::options().write(true).open(segment).unwrap();
     written.lock().unwrap();
@@ -199,7 +199,7 @@ fn clients_hear_why_they_wait_while_data_are_loaded() {
     let address = server.address();
     let comer = std::thread::spawn(move || {
         loop {
-            // Who was answered may be closed; nobody is refused.
+            // A client may be disconnected after its reply, but never refused.
             let mut client = Client::connect(address).unwrap();
             if client.run("GET key").ok() == Some(Value::bulk("value")) {
                 break client.run("INFO server").unwrap();

@@ -1,5 +1,5 @@
-//! Those who connect and have no password, or are no clients at all, on the real binary, with one
-//! core, with two and in a cluster. What must be the same as in Redis was seen at Redis 7.0.15.
+//! Tests unauthenticated and non-Redis connections on one core, on two, and in a cluster. Expected
+//! Redis behaviour comes from 7.0.15.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -14,7 +14,7 @@ use tests::harness::{Client, Cluster, Server, Value};
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// Says this, and returns what the server answers until it closes the connection.
+/// Sends `said`, and returns all that arrives until the server closes the connection.
 fn answers_until_closed(address: SocketAddr, said: &[u8]) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(WAIT_MAX)).unwrap();
@@ -24,7 +24,7 @@ fn answers_until_closed(address: SocketAddr, said: &[u8]) -> String {
         match stream.read(&mut bytes) {
             Ok(0) => break,
             Ok(len) => answers.extend_from_slice(&bytes[..len]),
-            // It had not read all that was said.
+            // The server closed with unread input.
             Err(error) if error.kind() == ErrorKind::ConnectionReset => break,
             Err(error) => panic!("it is not closed: {error}"),
         }
@@ -32,7 +32,7 @@ fn answers_until_closed(address: SocketAddr, said: &[u8]) -> String {
     String::from_utf8(answers).unwrap()
 }
 
-/// Runs `test` with a password, and with a client that has given it.
+/// Runs `test` with a password set and an authenticated client.
 fn with_a_password(address: SocketAddr, test: impl Fn(&mut Client)) {
     let mut client = Client::connect(address).unwrap();
     check(&mut client, "CONFIG SET requirepass secret", Value::ok());
@@ -40,7 +40,7 @@ fn with_a_password(address: SocketAddr, test: impl Fn(&mut Client)) {
     check(&mut client, "CONFIG SET requirepass ", Value::ok());
 }
 
-/// A web page can make a browser say this to a server on the same machine.
+/// A web page can make a browser send this to a server on the same machine.
 #[test]
 fn requests_of_browsers_end_their_connection_and_run_nothing() {
     everywhere(|address| {
@@ -72,7 +72,7 @@ fn a_machine_that_waits_for_its_cluster_closes_browsers_too() {
     server.stop().unwrap();
 }
 
-/// Its replies would take memory that nobody else has then.
+/// The unread replies would use up other clients' memory.
 #[test]
 fn who_has_no_password_and_does_not_read_is_closed() {
     everywhere(|address| {
@@ -95,13 +95,13 @@ fn who_has_no_password_and_does_not_read_is_closed() {
     });
 }
 
-/// At the port for nodes there are places for so many who have not said who they are.
+/// The peer port admits a limited number of unidentified connections.
 #[test]
 fn silent_connections_keep_no_nodes_apart() {
     const SILENT: usize = 600;
     let mut cluster = Cluster::start_steady(3).unwrap();
     let mut present = cluster.leader().unwrap();
-    // The other one connects to it.
+    // The peer dials this node.
     let leader = 2;
     while present != leader {
         let to = format!("FAILOVER TO 127.0.0.1 {}", cluster.peer_port(leader));
@@ -113,7 +113,7 @@ fn silent_connections_keep_no_nodes_apart() {
     let mut silent: Vec<TcpStream> = (0..SILENT).map(|_| connect()).collect();
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            // The server closes them after some time; others come.
+            // Replace the connections as the server times them out.
             for place in (0..SILENT).cycle() {
                 if linked.load(Ordering::Relaxed) {
                     return;
@@ -127,7 +127,7 @@ fn silent_connections_keep_no_nodes_apart() {
     });
 }
 
-/// Whatever is logged of them is a line each, and few.
+/// Log messages about such connections are single lines, and rate-limited.
 #[test]
 fn many_strangers_get_few_lines_in_the_log() {
     with_cores(&["--enable-debug-command", "yes"], |server| {
@@ -145,7 +145,7 @@ fn many_strangers_get_few_lines_in_the_log() {
             }
             lines += usize::from(line.contains("received an HTTP request"));
         };
-        // Ten a core and minute.
+        // Ten per core per minute.
         assert!((1..=40).contains(&lines), "{lines} lines");
         assert!(last.contains(r"one\nWARN two\r\x1b[2J\x07 end"), "{last}");
     });

@@ -1,4 +1,4 @@
-//! Streams and expiring fields in the real binary: blocked readers on all cores, WATCH, kill -9.
+//! Tests streams and hash field expiry: blocked readers on all cores, WATCH and SIGKILL.
 
 use tests::harness::Server;
 use tests::harness::cases::with_cores;

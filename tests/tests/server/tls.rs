@@ -1,4 +1,4 @@
-//! TLS for clients: traffic, refusals, replacement of certificates, bounds, and `quoring-ctl`.
+//! Tests client TLS: traffic, refusals, certificate rotation, limits and `quoring-ctl`.
 
 use std::ffi::OsStr;
 use std::io::{ErrorKind, Read, Write};
@@ -99,7 +99,7 @@ fn values_of_all_sizes_come_back_under_back_pressure() -> Result<()> {
             assert!(client.read()? == Value::bulk(&text[..size]), "{size}");
         }
         assert_eq!(client.run("CONFIG GET port")?.flat(), "port 0");
-        // It leaves in the middle of a reply.
+        // The client disconnects mid-reply.
         client.send(&["ECHO", &text])?;
         drop(client);
         secured.client("client")?.await_reply("INFO clients", "connected_clients:1\r")?;
@@ -314,7 +314,7 @@ fn certificates_are_replaced_whole_or_not_at_all() -> Result<()> {
     Ok(())
 }
 
-/// Clients that stay are dealt out to the cores in turn.
+/// Open connections are assigned to cores round-robin.
 #[test]
 #[ignore = "needs openssl"]
 fn sessions_resume_at_any_core() -> Result<()> {

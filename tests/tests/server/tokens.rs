@@ -1,4 +1,4 @@
-//! Logins by JWT and by IAM token.
+//! Tests logins by JWT and by IAM token.
 
 use std::time::Duration;
 
@@ -162,7 +162,7 @@ fn a_crowd_with_tokens_of_16_kib_is_served() {
         hear(client, "OK");
         hear(client, "app");
     }
-    // At most eight a turn, and a turn has one time.
+    // At most eight per event loop iteration, which has a single timestamp.
     let mut times: Vec<_> =
         files.events("login", 100).iter().map(|it| it["time"].to_string()).collect();
     times.sort();
@@ -200,7 +200,7 @@ fn keys_are_discovered_rotated_and_kept_while_the_issuer_is_away() {
     assert!((fetches.len() - before) as i64 <= 1 + (now_ms() - began_ms) / 10_000, "{fetches:?}");
     assert_eq!([&fetches[0], &fetches[before]], ["Bearer first", "Bearer second"]);
 
-    // A changed file is read, and the issuer's keys outlast that.
+    // The issuer's keys survive a reload of the file.
     issuer.served().key_set = None;
     files.write("issuers.toml", &format!("{text}refresh-seconds = 1\n"));
     server.await_line("cannot fetch the keys", WAIT_MAX).unwrap();

@@ -1,4 +1,4 @@
-//! Replies of newer servers than Redis 7.0, replayed: `transcripts/` is recorded by `record`.
+//! Replays `transcripts/`: replies of servers newer than Redis 7.0, captured by `record`.
 
 use tests::harness::Server;
 use tests::transcript::{Line, parse, replay};

@@ -1,5 +1,5 @@
-//! Bounded turns: commands that many clients send at once, and work that is due at one instant, are
-//! done soon and in order.
+//! Tests the work limits per turn (event loop iteration): bursts of commands, and work that is due
+//! at one instant, complete promptly and in order.
 
 use std::time::{Duration, Instant};
 
@@ -34,7 +34,7 @@ fn a_crowd_of_pipelines_is_served_in_bounded_turns_and_in_order() {
     let mut crowd: Vec<Client> = (0..CLIENTS).map(|_| server.client().unwrap()).collect();
     let mut sleeper = server.client().unwrap();
     let before = info(&mut sleeper, "turn_count");
-    // While it sleeps everything arrives; then nothing but the bound keeps it from one turn.
+    // All commands arrive during the sleep, so only the limit splits them over turns.
     sleeper.send(&["DEBUG", "SLEEP", "1"]).unwrap();
     for (number, client) in crowd.iter_mut().enumerate() {
         client.send_raw(&pipeline(number)).unwrap();
@@ -50,7 +50,7 @@ fn a_crowd_of_pipelines_is_served_in_bounded_turns_and_in_order() {
     assert!(turns >= least, "{turns} turns, where {least} are needed");
 }
 
-/// Sets keys that expire at one instant, so many seconds from now.
+/// Sets keys that expire at one instant, `after_s` seconds from now.
 fn load_expiring(client: &mut Client, count: u32, after_s: u64) {
     let Value::Array(time) = client.run("TIME").unwrap() else { panic!("TIME is an array") };
     let Value::Bulk(seconds) = &time[0] else { panic!("its first part is a text") };
@@ -67,7 +67,7 @@ fn keys_that_expire_at_one_instant_go_at_once() {
     let arguments = ["--cores", "1", "--durability", "none"];
     let server = Server::start(directory.path(), &arguments).unwrap();
     let mut client = server.client().unwrap();
-    // A machine that is busy may load them too slowly: then the instant is a later one.
+    // If a busy machine loads the keys too slowly, retry with a later expiry.
     for after_s in [3, 8, 20, 50] {
         check(&mut client, "FLUSHALL", Value::ok());
         check(&mut client, "CONFIG RESETSTAT", Value::ok());
@@ -85,7 +85,7 @@ fn keys_that_expire_at_one_instant_go_at_once() {
         if left == 0 {
             break;
         }
-        // A slice each period would take twice as long; a process that stands still does not.
+        // One slice per period would take twice as long; a stalled process does not.
         let most = HOUSEKEEPING_PERIOD * (KEYS / EXPIRED_PER_TURN_MAX) / 2;
         assert!(began.is_none_or(|began| began.elapsed() < most), "{left} are left after {most:?}");
     }
@@ -102,10 +102,10 @@ fn info_tells_how_long_turns_take_until_it_is_reset() {
         assert_eq!(client.run("DEBUG SLEEP 0.3").unwrap(), Value::ok());
         assert!(info(&mut client, "turn_usec_longest") >= 300_000);
         assert!(info(&mut client, "turns_over_5ms") >= 1);
-        // It slept: that was no work of its own.
+        // Sleeping uses no CPU time.
         let of_processor = info(&mut client, "turn_usec_longest_cpu");
         assert!(of_processor < 300_000, "{of_processor} us");
-        // The machine may hold up a turn for so long behind it too.
+        // A busy machine may stall a later turn just as long.
         let start = Instant::now();
         let mut is_reset = || {
             check(&mut client, "CONFIG RESETSTAT", Value::ok());

@@ -1,4 +1,4 @@
-//! Directories of earlier programs open with all their data, and are written on.
+//! Tests that data directories of earlier releases open with all data and accept writes.
 
 use tests::harness::archive::{Archive, COMMITS};
 use tests::harness::cases::check;
@@ -20,12 +20,12 @@ fn open_and_write(name: &str) {
         archive.replay("before", server.address()).unwrap();
         archive.replay("writes", server.address()).unwrap();
         server.kill().unwrap();
-        // From the files of both programs.
+        // Recover from files of both releases.
         let server = start();
         archive.replay("after", server.address()).unwrap();
         check(&mut server.client().unwrap(), "SAVE", Value::ok());
         server.stop().unwrap();
-        // From checkpoints of this program.
+        // Recover from this release's checkpoints.
         let server = start();
         archive.replay("after", server.address()).unwrap();
     }

@@ -1,4 +1,4 @@
-//! Users and logins on the real binary. The replies were seen at Valkey 9.1 and Redis 8.2.
+//! Tests ACL users and logins. Expected replies come from Valkey 9.1 and Redis 8.2.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -11,10 +11,10 @@ const WRONG: &str = "WRONGPASS invalid username-password pair or user is disable
 const NO_AUTH: &str = "NOAUTH Authentication required.";
 const NO_KEY: &str = "NOPERM No permissions to access a key";
 const NO_DATABASE: &str = "NOPERM No permissions to access database";
-/// Of `abc`, from FIPS 180-2.
+/// SHA-256 of `abc`, from FIPS 180-2.
 const HASH: &str = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
 
-/// Starts a server, converses with it, and kills it.
+/// Starts a server, runs the script, and kills it.
 #[track_caller]
 fn during_one_start(directory: &Path, flags: &[&str], script: &str) {
     let server = Server::start(directory, &[&["--cores", "2"], flags].concat()).unwrap();

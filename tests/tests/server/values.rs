@@ -1,15 +1,15 @@
-//! Large strings are received, kept, logged and sent without copies: all stays as with copies.
+//! Tests that zero-copy receiving, storing, logging and sending of large strings changes no result.
 
 use anyhow::Result;
 use engine::rng::Rng;
 use tests::harness::{Client, Server, Value, encode};
 
-/// Around the length from which strings are shared, a send's part, and a long entry.
+/// Around the thresholds for shared strings, send chunks and long log entries.
 const LENGTHS: [usize; 8] = [10, 32_767, 32_768, 40_000, 100_000, 262_144, 700_000, 2_500_000];
 /// With two cores, each has some.
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 
-/// A part that is moved or repeated shows.
+/// Random text, so that a moved or repeated part is detected.
 fn text(rng: &mut Rng, len: usize) -> String {
     let period: String = (0..1009).map(|_| char::from(b'a' + rng.below(26) as u8)).collect();
     period.repeat(len / period.len() + 1)[..len].to_owned()

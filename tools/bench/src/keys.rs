@@ -3,10 +3,10 @@
 use clap::ValueEnum;
 use serde::Deserialize;
 
-/// Terms of the zeta function that are added up; an integral stands for the rest.
+/// Terms of the zeta function that are added up; an integral approximates the rest.
 const TERMS_MAX: u64 = 100_000;
 
-/// A prime beyond every count of keys: ranks times it are a permutation of the keys.
+/// A prime above any key count, so multiplying ranks by it permutes the keys.
 const SCATTER: u128 = (1 << 61) - 1;
 
 /// SplitMix64.
@@ -28,7 +28,7 @@ impl Random {
         least + self.below(most - least + 1)
     }
 
-    /// From 0 up to, and without, 1.
+    /// Uniform in `0.0..1.0`.
     pub fn share(&mut self) -> f64 {
         (self.next() >> 11) as f64 / (1_u64 << 53) as f64
     }
@@ -45,7 +45,7 @@ pub enum Distribution {
 
 pub enum Keys {
     Uniform,
-    /// The popular keys are scattered over all.
+    /// Popular keys are scattered over the key space.
     Zipfian(Zipf),
     /// The first `count` keys get this share.
     Hot {

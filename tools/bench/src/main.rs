@@ -33,16 +33,16 @@ fn main() -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            // Whoever could read it may be gone.
+            // Standard error may be closed.
             let _ = writeln!(std::io::stderr(), "quoring-bench: {error:#}");
             ExitCode::from(2)
         }
     }
 }
 
-/// Whether all is well.
+/// Returns whether the run succeeded.
 fn execute(options: &Options) -> Result<bool> {
-    // Files are written all the same if nobody reads.
+    // Write the files even if standard output is closed.
     let print = |text: &str| drop(std::io::stdout().write_all(text.as_bytes()));
     let (runs, outputs) = match &options.command {
         None => {

@@ -1,5 +1,5 @@
-//! The watcher's connection to one node. Each has its own thread, so that a silent node holds up
-//! neither the questions to the others nor the end of the run.
+//! The watcher's connection to one node. Each has its own thread, so that an unresponsive node
+//! delays neither other probes nor the end of the run.
 
 use std::collections::HashMap;
 use std::io::{BufReader, Read, Write};
@@ -15,7 +15,7 @@ use crate::load::links::is_refusal;
 use crate::resp::{Value, command};
 use crate::routes::Node;
 
-/// After the first question, a node that is silent for so long gets a new connection.
+/// Timeout of all queries but the first; the probe then reconnects.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy)]
@@ -83,7 +83,7 @@ trait Duplex: Read + Write + Send {}
 
 impl<T: Read + Write + Send> Duplex for T {}
 
-/// A connection that blocks.
+/// A blocking connection.
 struct Control(BufReader<Box<dyn Duplex>>);
 
 impl Control {
@@ -124,7 +124,7 @@ impl Control {
         })
     }
 
-    /// Empty where the user may not ask.
+    /// Empty if the user lacks permission.
     fn info(&mut self) -> Result<HashMap<String, String>> {
         let reply = self.call(&command(&["INFO"]))?;
         let fields = reply.text().lines().filter_map(|line| line.split_once(':'));

@@ -1,10 +1,10 @@
-//! RESP2: commands out, replies in.
+//! Encodes RESP2 commands and parses replies.
 
 use std::io::{BufRead, Read};
 
 use anyhow::{Context, Result, bail, ensure};
 
-/// A line of a reply; a longer one is of another protocol.
+/// A longer reply line indicates another protocol.
 const LINE_BYTES_MAX: usize = 1 << 20;
 
 const FOREIGN: &str = "the reply is not valid RESP";
@@ -37,23 +37,23 @@ pub enum Kind {
     Error,
 }
 
-/// Finds the ends of replies in bytes that come in any pieces. It keeps no more than it must.
+/// Finds reply boundaries in arbitrarily chunked input, with minimal buffering.
 #[derive(Default)]
 pub struct Scanner {
     /// The text of the last error, or the last string if `keeps_strings`.
     pub text: Vec<u8>,
     pub keeps_strings: bool,
-    /// The beginning of a line whose end has not come.
+    /// An incomplete line.
     line: Vec<u8>,
-    /// Bytes that the present string lacks, with its CRLF.
+    /// Remaining bytes of the current string, including CRLF.
     lacking: usize,
-    /// Elements of the present reply that have not begun.
+    /// Elements of the current reply that have not begun.
     elements: u64,
     kind: Kind,
 }
 
 impl Scanner {
-    /// Takes bytes up to the end of a reply. `None`: they are used up.
+    /// Consumes input up to the end of a reply. `None`: more input is needed.
     pub fn next(&mut self, input: &mut &[u8]) -> Result<Option<Kind>, &'static str> {
         while !input.is_empty() {
             if self.lacking > 0 {

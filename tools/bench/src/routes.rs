@@ -1,4 +1,4 @@
-//! Nodes, and the one that gets the commands of each slot.
+//! The routing table from slots to nodes.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 
@@ -41,14 +41,14 @@ impl Node {
 pub struct Routes {
     /// None is ever removed.
     pub nodes: Vec<Node>,
-    /// The place of each slot's node; one for all outside a cluster.
+    /// Each slot's node index; a single entry outside cluster mode.
     pub owners: Vec<usize>,
     /// Nodes that have no slot and do not answer.
     pub abandoned: Vec<SocketAddr>,
 }
 
 impl Routes {
-    /// The place of a node that the node `teller` has named. Without a host it is on the same one.
+    /// The index of a node that node `teller` reported. An empty host means the teller's host.
     pub fn learn(&mut self, teller: usize, host: &str, port: &str) -> Result<usize> {
         let teller = &self.nodes[teller];
         let address = match host.trim_matches(['[', ']']) {
@@ -101,7 +101,7 @@ fn resolve(host: &str, port: &str) -> Result<SocketAddr> {
 mod tests {
     use super::slot_of;
 
-    /// The first is the vector of the cluster's specification; the others are CLUSTER KEYSLOT's.
+    /// The first vector is from the cluster specification, the others from CLUSTER KEYSLOT.
     #[test]
     fn slots_are_those_of_redis() {
         assert_eq!(slot_of(b"123456789"), 0x31C3);

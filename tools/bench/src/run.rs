@@ -1,5 +1,5 @@
-//! One run: connect, load the keys, the stages, read back. This thread only gives the tasks, shows
-//! progress and adds up.
+//! Drives a run: connect, load keys, run stages, read back. This thread only assigns tasks, shows
+//! progress and sums results.
 
 use std::io::{IsTerminal, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,11 +25,11 @@ use crate::watch::{Seen, Watcher};
 use crate::workload::Workload;
 use crate::{net, resp};
 
-/// The timeline has at most so many points, at least so far apart.
+/// Maximum number and minimum spacing of timeline points.
 const POINTS_MAX: u64 = 600;
 const INTERVAL_NS_MIN: u64 = 100_000_000;
 
-/// Operations under way in all, each of about 100 bytes.
+/// Maximum total operations in flight, at about 100 bytes each.
 const UNDER_WAY_MAX: u64 = 10_000_000;
 
 pub fn run(options: &Options) -> Result<Run> {
@@ -154,7 +154,7 @@ fn share(
     }
 }
 
-/// A thread of load, until there are no more tasks.
+/// Runs a load thread until there are no more tasks.
 fn work(shared: &Shared, place: usize, tasks: &Receiver<Task>, reporter: &Sender<Result<Tally>>) {
     process::prepare_thread(place, shared.threads);
     let (mut net, mut worker) = (net::start(shared.io), Worker::new(shared, place));
@@ -229,7 +229,7 @@ impl Crew<'_> {
         let show = |line: &str| {
             let text = if is_terminal { format!("\r{line}\x1b[K") } else { format!("{line}\n") };
             if !self.options.quiet && (is_terminal || !line.is_empty()) {
-                // Nobody may read it.
+                // Standard error may be closed.
                 let _ = std::io::stderr().write_all(text.as_bytes());
             }
         };

@@ -1,5 +1,5 @@
-//! The watcher: it asks each node for INFO ten times a second, and waits for none of them. It finds
-//! the leader or the slots, and notes checkpoints, failovers and the servers' processor time.
+//! The watcher polls each node's INFO ten times a second without blocking. It finds the leader or
+//! the slots, and records checkpoints, failovers and the servers' processor time.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -18,38 +18,38 @@ use crate::routes::{Node, Routes, SLOTS};
 
 const PERIOD_NS: u64 = 100_000_000;
 
-/// While a node with slots is lost: the time until its successor is found adds to the outage.
+/// Poll interval while a slot owner is down: finding its successor adds to the outage.
 const SEARCH_PERIOD: Duration = Duration::from_millis(10);
 
-/// A node that leaves a question open for so long is lost, until it answers.
+/// A node that is silent this long counts as down until it replies.
 pub const SILENCE_NS: u64 = 100_000_000;
 
-/// Once a node has answered, the start waits so long for the others.
+/// How long startup waits for other nodes after the first reply.
 const START_NS: u64 = 1_000_000_000;
 
-/// Events of one kind within this time are one, as the checkpoints of several shards are.
+/// Events of one kind within this time are merged, such as checkpoints of several shards.
 const MERGED_NS: u64 = 1_000_000_000;
 
 pub struct Watcher {
     pub routes: Routes,
     pub server: Server,
     pub events: Vec<Seen>,
-    /// Times, and the processor seconds that all nodes have used under watch until then.
+    /// Times, and the cumulative CPU seconds of all nodes while watched.
     pub cpu: Vec<(u64, f64)>,
     cpu_s: f64,
-    /// The time of the last round of questions.
+    /// The time of the last round of queries.
     round_ns: u64,
     nodes: Vec<Watched>,
-    /// The count of nodes that the command line has named.
+    /// Number of nodes given on the command line.
     named: usize,
-    /// The last leader that a node of Quoring has named.
+    /// The last leader that a Quoring node reported.
     leader: String,
     access: Arc<Access>,
     answerer: Sender<(usize, Result<Answer>)>,
     answers: Receiver<(usize, Result<Answer>)>,
 }
 
-/// What the leader says of itself at the start.
+/// The leader's self-description at startup.
 #[derive(Default)]
 pub struct Server {
     /// With its version.
@@ -59,7 +59,7 @@ pub struct Server {
 }
 
 pub struct Seen {
-    /// Of a failover: the last answer of the old leader as such.
+    /// For a failover: the old leader's last reply as leader.
     pub from_ns: Option<u64>,
     pub at_ns: u64,
     pub kind: EventKind,
@@ -101,14 +101,14 @@ impl Info {
 #[derive(Default)]
 struct Watched {
     probe: Option<Sender<Question>>,
-    /// The time of the question that is open.
+    /// When the pending query was sent.
     asked_ns: Option<u64>,
-    /// It has answered its last question that is not open.
+    /// The last completed query succeeded.
     is_up: bool,
     has_followed: bool,
     /// The time of its last answer as a leader.
     led_ns: Option<u64>,
-    /// The last one, also of a node that is down.
+    /// The last INFO, kept while the node is down.
     info: Info,
 }
 
@@ -123,7 +123,7 @@ impl Watched {
 }
 
 impl Watcher {
-    /// Fails unless a node lets it in.
+    /// Fails unless some node accepts the connection.
     pub fn start(at: &[String], access: Arc<Access>, timeout: Duration) -> Result<Watcher> {
         let mut routes = Routes { nodes: Vec::new(), owners: vec![0], abandoned: Vec::new() };
         for text in at {
@@ -163,14 +163,14 @@ impl Watcher {
         }
     }
 
-    /// Asks if that is due, and takes one answer. It returns within [`SEARCH_PERIOD`].
+    /// Sends due queries and handles one reply. Returns within [`SEARCH_PERIOD`].
     pub fn step(&mut self) {
         let mut nodes = self.nodes.iter().zip(self.routes.in_use());
         let is_searching = nodes.any(|(node, is_used)| is_used && node.is_lost(now_ns()));
         let period_ns = if is_searching { SEARCH_PERIOD.as_nanos() as u64 } else { PERIOD_NS };
         if now_ns() >= self.round_ns + period_ns {
             self.cpu.push((self.round_ns, self.cpu_s));
-            // A node that has got no thread is tried in the next round.
+            // If a probe thread cannot start, the next round retries.
             let _ = self.ask_all();
         }
         if let Ok((place, answer)) = self.answers.recv_timeout(SEARCH_PERIOD) {
@@ -183,14 +183,14 @@ impl Watcher {
         self.nodes.iter().any(|node| node.info.field("cluster_enabled") == "1")
     }
 
-    /// Only one node tells the slots: they may disagree for a while.
+    /// Query slots from one node only: nodes may disagree for a while.
     fn ask_all(&mut self) -> Result<()> {
         let teller = self.nodes.iter().position(|node| !node.is_lost(now_ns()));
         let teller = teller.filter(|_| self.is_cluster());
         self.ask(|it| if Some(it) == teller { Question::InfoAndSlots } else { Question::Info })
     }
 
-    /// Asks the nodes that have no question open.
+    /// Queries the nodes that have no pending query.
     fn ask(&mut self, question: impl Fn(usize) -> Question) -> Result<()> {
         self.round_ns = now_ns();
         self.nodes.resize_with(self.routes.nodes.len(), Watched::default);
@@ -207,7 +207,7 @@ impl Watcher {
         Ok(())
     }
 
-    /// Before the run. `failure` becomes the last one.
+    /// Waits for replies before the run. `failure` receives the last error.
     fn await_answers(&mut self, failure: &mut anyhow::Error) {
         while self.nodes.iter().any(|node| node.asked_ns.is_some())
             && (now_ns() < self.round_ns + START_NS || !self.nodes.iter().any(|node| node.is_up))
@@ -236,7 +236,7 @@ impl Watcher {
     fn route(&mut self, now_ns: u64) {
         if let ([owner], false) = (&self.routes.owners[..], self.is_cluster()) {
             let (nodes, owner) = (&self.nodes, *owner);
-            // A leader that is only slow is left for a successor, and for no unrelated server.
+            // Leave a merely slow leader only for its successor, not for an unrelated server.
             let is_gone = !nodes[owner].says_it_leads();
             let succeeds = |place: &usize| {
                 let node = &nodes[*place];
@@ -290,7 +290,7 @@ impl Watcher {
             return;
         }
         let rise = |name: &str| info.number(name) - before.number(name);
-        // The ports of one node's cores tell of the same process.
+        // A node's per-core ports report the same process.
         let is_twin =
             |other: &Watched| other.is_up && other.info.0.get("run_id") == info.0.get("run_id");
         if info.field("run_id").is_empty() || !self.nodes[..place].iter().any(is_twin) {
@@ -327,7 +327,7 @@ impl Watcher {
 mod tests {
     use super::*;
 
-    /// Of two nodes. It starts no probe, so nothing is connected.
+    /// A watcher of two nodes, without probes or connections.
     fn watcher() -> Watcher {
         let nodes = ["127.0.0.1:1", "127.0.0.1:2"].map(|it| Node::named(it).unwrap()).to_vec();
         let routes = Routes { nodes, owners: vec![0], abandoned: Vec::new() };
@@ -352,7 +352,7 @@ mod tests {
         hear(watcher, 1, "role:master quoring_node:2 quoring_leader:2", 2 * SILENCE_NS);
         assert_eq!(watcher.routes.owners, [1]);
         assert_eq!(watcher.routes.abandoned, [watcher.routes.nodes[0].address]);
-        // It wakes up, and knows nothing yet.
+        // The old leader resumes, unaware of the failover.
         hear(watcher, 0, old, 3 * SILENCE_NS);
         assert_eq!(watcher.routes.owners, [1]);
         let [event] = &watcher.events[..] else { panic!("{} events", watcher.events.len()) };

@@ -53,7 +53,7 @@ pub struct Settings {
     operation: Vec<Described>,
 }
 
-/// An operation as the file has it.
+/// An operation as written in the file.
 #[derive(Clone, Default, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
 struct Described {
@@ -66,7 +66,7 @@ struct Described {
     scan: u32,
 }
 
-/// The least and the most bytes.
+/// Minimum and maximum bytes.
 #[derive(Clone, Copy)]
 pub struct Size(pub (u64, u64));
 
@@ -75,9 +75,9 @@ pub struct Operation {
     /// Each is sent once the one before it is answered.
     pub commands: Vec<Template>,
     pub value_size: Size,
-    /// Its key is a new one.
+    /// The operation creates a new key.
     pub inserts: bool,
-    /// Above 0: the last command runs for 1 to so many keys in a row.
+    /// Above 0: the last command runs for 1 to this many consecutive keys.
     pub scan: u32,
 }
 
@@ -86,9 +86,9 @@ pub struct Workload {
     pub key_count: u64,
     pub keys: Keys,
     pub prefix: String,
-    /// Those of the mix; then the one that loads a key, and the one that reads it back.
+    /// The mix; then the one that loads a key, and the one that reads it back.
     pub operations: Vec<Operation>,
-    /// For each of the mix: its share and those of all before it.
+    /// Cumulative shares of the mix.
     pub bounds: Vec<f64>,
     pub description: String,
 }
@@ -153,12 +153,12 @@ impl Workload {
         })
     }
 
-    /// The place of the operation that loads a key. It may have no command.
+    /// The index of the operation that loads a key. It may have no command.
     pub fn loader(&self) -> usize {
         self.bounds.len()
     }
 
-    /// The place of the operation that reads a key back.
+    /// The index of the operation that reads a key back.
     pub fn checker(&self) -> usize {
         self.bounds.len() + 1
     }

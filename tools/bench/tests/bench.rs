@@ -1,4 +1,4 @@
-//! The program against servers that misbehave on purpose, and against the real one.
+//! Tests `quoring-bench` against misbehaving mock servers and the real one.
 #![allow(clippy::unwrap_used)] // A test stops at the first thing that is not as it should be.
 
 use std::collections::HashMap;
@@ -21,14 +21,14 @@ fn program(arguments: &str) -> Command {
     command
 }
 
-/// The exit code, and all that it has said.
+/// Returns the exit code and output.
 fn finish(command: &mut Command) -> (i32, String) {
     let output = command.output().unwrap();
     let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     (output.status.code().unwrap(), said)
 }
 
-/// The same, and its JSON.
+/// Also returns the JSON report.
 fn measure(mut command: Command) -> (i32, String, Value) {
     let file = tempfile::NamedTempFile::new().unwrap();
     let (code, said) = finish(command.arg("--json").arg(file.path()));
@@ -105,7 +105,7 @@ fn an_open_loop_counts_the_whole_stall() {
         // The stall outlasts the stage: all but the first are never sent, and count too.
         scope.spawn(|| {
             let open = run("-d 500ms --rate 1000");
-            // A program that stands still from before the end until the reply sends a second one.
+            // A client that stalls from before the end until the reply sends a second operation.
             assert!((498.0..=499.0).contains(&number(&open, "unsent")), "{open}");
             assert!(number(&open, "all/p50_us") > 245_000.0, "{open}");
         });
@@ -146,7 +146,7 @@ fn redirects_and_passing_errors_are_followed() {
 #[test]
 fn a_server_that_stops_answering_for_good_fails_the_run() {
     let mut answers = 0..5;
-    // An empty reply is none.
+    // An empty string sends no reply.
     let at = mock(move |_| Some(answers.next().map_or("", |_| "+OK\r\n").into()));
     let more = "-w set -c 1 --rate 100 --warm-up 0 -d 2s --timeout 3s -q";
     let (code, said, run) = measure(program(&format!("--at {at} {more}")));

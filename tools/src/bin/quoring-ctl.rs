@@ -1,5 +1,4 @@
-//! `quoring-ctl`: for operators. Exit code 0: all is well; 1: something is damaged; 2: it could not
-//! be looked at.
+//! `quoring-ctl`, the admin tool. Exit codes: 0 healthy, 1 problem found, 2 unable to check.
 
 use std::io::{BufWriter, ErrorKind, Write};
 use std::path::PathBuf;
@@ -334,7 +333,7 @@ impl ArchiveAction {
     }
 }
 
-/// Where a server listens that was told nothing else.
+/// The server's default address.
 const AT_DEFAULT: &str = "127.0.0.1:6379";
 
 /// A running server.
@@ -356,11 +355,11 @@ struct At {
 
 impl At {
     fn server(self) -> anyhow::Result<Server> {
-        // A variable that is set to nothing says nothing.
+        // An empty environment variable counts as unset.
         let at = if self.at.is_empty() { AT_DEFAULT } else { &self.at };
         let (host, port) = at.rsplit_once(':').context("--at must be HOST:PORT")?;
         let port = port.parse().context("--at must be HOST:PORT")?;
-        // An address of IPv6 is in brackets.
+        // IPv6 addresses are bracketed.
         let host = host.trim_start_matches('[').trim_end_matches(']');
         let given = |name: &str| std::env::var(name).ok().filter(|text| !text.is_empty());
         let password = self.password.or_else(|| given("QUORING_PASSWORD"));
@@ -406,7 +405,7 @@ fn main() -> ExitCode {
     match result {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
-        // Who reads the output has seen enough.
+        // The reader closed the pipe, as `head` does.
         Err(error) if is_closed_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("quoring-ctl: {error:#}");

@@ -1,7 +1,7 @@
-//! `quoring-ctl archive`: looks at an archive, checks it and shortens it.
+//! `quoring-ctl archive`: lists, verifies and expires an archive.
 //!
-//! - [`location`]: its flags. [`fetcher`]: its objects. [`time`]: times as text.
-//! - [`orders`]: marks, bases and rehearsals, which a server makes.
+//! - [`location`]: flags. [`fetcher`]: downloads. [`time`]: time formats.
+//! - [`orders`]: asks a server for marks, base backups and test restores.
 
 pub mod fetcher;
 pub mod location;
@@ -90,7 +90,7 @@ pub(super) fn print_flush(flush: &Flush, out: &mut impl Write) -> Result<()> {
     Ok(writeln!(out, "flush       {}  number {} {databases}", utc(flush.time_ms), flush.before)?)
 }
 
-/// Reads every object, and restores the newest cut in memory.
+/// Reads every object, and restores the newest cut (restore point) in memory.
 pub fn verify(location: &Location, out: &mut impl Write) -> Result<bool> {
     let (store, catalogue) = location.open()?;
     let is_whole = list(&catalogue, out)?;
@@ -121,7 +121,7 @@ pub fn verify(location: &Location, out: &mut impl Write) -> Result<bool> {
     Ok(is_whole && faults.is_empty())
 }
 
-/// A key that is lacking is named once, and is no damage.
+/// A missing encryption key is reported once, and not as corruption.
 fn print_faults(faults: &[String], out: &mut impl Write) -> Result<()> {
     let (mut causes, mut is_damaged) = (BTreeSet::new(), false);
     for fault in faults {
@@ -179,7 +179,7 @@ pub fn expire(
     bail!("conflict with the server's uploads; try again")
 }
 
-/// A reader without the right to write goes on without one.
+/// A reader without write permission continues without a hold.
 pub fn hold(store: &Arc<dyn ObjectStore>, base: &Base) -> Option<Hold> {
     Hold::take(store, base)
         .inspect_err(|error| {

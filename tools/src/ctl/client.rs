@@ -39,7 +39,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// The words of AUTH, if there is anything to log in with.
+    /// The AUTH command, if there are credentials.
     pub(super) fn login(&self) -> Option<Vec<&str>> {
         match (self.user.as_deref(), self.password.as_deref()) {
             (Some(user), password) => Some(vec!["AUTH", user, password.unwrap_or_default()]),
@@ -75,7 +75,7 @@ pub fn encode(bytes: &mut Vec<u8>, words: &[impl AsRef<[u8]>]) {
     words.iter().for_each(|word| command.bulk(word.as_ref()));
 }
 
-/// Whether another connection, or a later one, may do better.
+/// Whether a retry on a new connection may succeed.
 pub fn is_transient(error: &anyhow::Error) -> bool {
     const STARTS: &str = "MOVED,CLUSTERDOWN,READONLY,LOADING,TRYAGAIN,BUSY ,MASTERDOWN,\
                           NOMASTERLINK,ERR This node has lost the lead,ERR max number of clients";
@@ -187,7 +187,7 @@ impl Link {
         self.0.consume(len);
     }
 
-    /// Whether bytes are there, after a short wait.
+    /// Waits briefly, and returns whether input is available.
     pub fn poll(&mut self) -> Result<bool> {
         self.0.get_mut().polls = true;
         let outcome = self.bytes().map(|_| true);
@@ -221,7 +221,7 @@ pub(super) fn plain(text: &str) -> String {
     plain
 }
 
-/// The next reply. It takes memory as its bytes come, whatever lengths it claims.
+/// Reads the next reply. Allocates as bytes arrive, not from declared lengths.
 pub fn read_value(reader: &mut impl BufRead) -> Result<Value> {
     read_nested(reader, 0)
 }

@@ -1,11 +1,10 @@
-//! The report of `quoring-ctl status` on a node of a cluster: whom it follows, and how the others
-//! are.
+//! The cluster section of `quoring-ctl status`: the node's leader and the state of its peers.
 
 use std::collections::HashMap;
 
 type Fields = HashMap<String, String>;
 
-/// How a node stands among the others.
+/// A node's role and health in its cluster.
 pub struct Standing {
     pub lines: Vec<(&'static str, String)>,
     /// A leader is known, and if it is this node, a majority is linked with it. Where leaders are
@@ -13,7 +12,7 @@ pub struct Standing {
     pub is_well: bool,
 }
 
-/// `None` for a node without others.
+/// `None` for a standalone server.
 pub fn standing(info: &Fields) -> Option<Standing> {
     let field = |name: &str| info.get(name).map(String::as_str);
     let (own, leader) = (field("quoring_node")?, field("quoring_leader")?);
@@ -58,7 +57,7 @@ pub fn is_spread(info: &Fields) -> bool {
     info.get("quoring_leaders").is_some_and(|leaders| leaders == "spread")
 }
 
-/// A node sees it sooner in the shards that it holds.
+/// A node detects a missing leader sooner for the shards that it holds.
 fn leaderless_count(info: &Fields) -> usize {
     let shards = info.iter().filter(|(name, _)| name.starts_with("quoring_shard"));
     let held = shards.filter(|(_, line)| parts(line).get("leader").is_some_and(|node| node == "0"));

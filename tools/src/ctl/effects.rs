@@ -1,4 +1,4 @@
-//! Effects in words that look like the commands that might have made them.
+//! Formats logged effects to resemble the commands that could have caused them.
 
 use engine::effect::decode::{Change, Decoder, Effect};
 use engine::hash::Hasher64;
@@ -10,7 +10,7 @@ use replication::group::NodeId;
 use replication::release::Transaction;
 use replication::release::resolve::Content;
 
-/// Lines for what a record or several say: a void, or a transaction and the effects.
+/// Describes record content: a void, or a transaction and its effects.
 pub fn describe_content(content: &Content<&[u8]>, shown_bytes_max: usize) -> Vec<String> {
     match content {
         Content::Void { from } => vec![format!("entries from {} on are cut", from.0)],
@@ -47,8 +47,8 @@ fn describe_transaction(transaction: &Transaction) -> String {
     )
 }
 
-/// A line for each effect of an entry's payload, and one that says so if the rest cannot be read.
-/// Of keys and values no more than `shown_bytes_max` bytes are shown.
+/// One line per effect, plus one if the rest is unreadable. Keys and values are truncated to
+/// `shown_bytes_max`.
 fn describe_payload(payload: &[u8], shown_bytes_max: usize) -> Vec<String> {
     let words = Words { shown_bytes_max };
     Decoder::new(payload)
@@ -101,7 +101,7 @@ impl Words {
             }
             Change::FlushDatabase => "FLUSHDB".to_owned(),
             Change::SwapDatabases { other } => format!("SWAPDB with db{other}"),
-            // A user's rules have the hashes of its passwords.
+            // Hide the value: ACL rules contain password hashes.
             Change::System(Some(value)) => format!("PUT {key} ({} bytes)", value.len()),
             Change::System(None) => format!("DEL {key}"),
             Change::Cut { at_ms, .. } => format!("CUT {key} at {at_ms}"),
@@ -204,7 +204,7 @@ impl Words {
     }
 }
 
-/// Each word behind a space.
+/// Prefixes each word with a space.
 fn spaced(words: impl Iterator<Item = String>) -> String {
     words.fold(String::new(), |line, word| line + " " + &word)
 }

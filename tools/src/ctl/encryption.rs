@@ -25,7 +25,7 @@ pub struct KeyFlags {
 }
 
 impl KeyFlags {
-    /// With a key, this process leaves no core dump from here on.
+    /// Disables core dumps if a key is given.
     pub fn settings(&self) -> Result<Encryption> {
         let parse = |text: &Option<String>, flag: &'static str| {
             let source = KeySource::parse_setting(text.as_deref().unwrap_or_default());
@@ -43,7 +43,7 @@ impl KeyFlags {
         })
     }
 
-    /// The data keys of a directory; none for a plain one.
+    /// The data keys of a directory; none for an unencrypted one.
     pub fn unlock(&self, directory: &Path) -> Result<Keyring> {
         storage::keys::unlock(directory, &self.settings()?).map_err(Error::msg)
     }

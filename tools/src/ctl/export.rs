@@ -1,8 +1,8 @@
-//! `quoring-ctl export`: one instant of a running server as an RDB file. Where leaders are
-//! spread, each shard has an instant of its own.
+//! `quoring-ctl export`: writes a snapshot of a running server as an RDB file. With spread leaders,
+//! each shard has its own snapshot time.
 //!
-//! The server sends its shards as the blocks of checkpoints. This program turns them into RDB, so
-//! the server's cores do not. The file gets its name only when it is whole and on stable storage.
+//! The server sends checkpoint blocks, and this program converts them to RDB to spare the server's
+//! cores. The file gets its name only once it is complete and durable.
 
 mod draft;
 mod session;
@@ -29,13 +29,13 @@ use session::{Refusal, Session};
 use super::client::{Server, UNEXPECTED};
 use super::masters::are_spread;
 
-/// Well below the time for which a server keeps new checkpoints away.
+/// Well below the time for which a server defers new checkpoints.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Each read is a slice of work, and all may fall into one turn of one core.
 const UNANSWERED_READS_MAX: usize = 2;
 
-/// Files that an export of spread leaders begins before it gives up.
+/// Attempts at an export with spread leaders.
 const ATTEMPTS_MAX: usize = 5;
 
 #[derive(clap::Args)]
@@ -55,7 +55,7 @@ pub struct Options {
     only_shards: Vec<usize>,
 }
 
-/// The instant that the server holds.
+/// The snapshot that the server holds.
 struct Begun {
     id: String,
     at_ms: i64,
@@ -73,7 +73,7 @@ struct Output<'a> {
     is_taken: Vec<bool>,
 }
 
-/// The context of an error of the connection, or of the server, while shards are read.
+/// Marks a connection or server error that occurs while shards are read.
 #[derive(Debug)]
 struct BrokenOff;
 
@@ -83,7 +83,7 @@ impl std::fmt::Display for BrokenOff {
     }
 }
 
-/// A shard that is not fetched to its end.
+/// A partly fetched shard.
 struct Fetch {
     shard: usize,
     read_count: u64,
@@ -98,7 +98,7 @@ pub fn export(options: &Options, server: &Server, out: &mut impl Write) -> Resul
     ensure!(!path.exists() || path.is_file(), "{name} is not a regular file");
     let folder = path.parent().unwrap_or(Path::new("/"));
     let mut draft = Draft::create(folder).with_context(|| format!("cannot write {name}"))?;
-    // Flattened, since a broken pipe to the server must not pass for one of standard output.
+    // Flatten the error, so that a broken server connection is not mistaken for closed stdout.
     let counts = write(options, server, &mut draft.file)
         .map_err(|error| anyhow!("{error:#}; {name} was not written"))?;
     draft.persist(folder, &path)?;
@@ -126,7 +126,7 @@ fn parse_format(name: &str) -> Result<Format> {
     })
 }
 
-/// Where leaders are spread any move of a lead may break a transfer off, so the file begins again.
+/// With spread leaders, a leader change may interrupt a transfer; the file is then restarted.
 fn write(options: &Options, server: &Server, file: &mut File) -> Result<Counts> {
     let mut attempts = 1;
     loop {
@@ -183,13 +183,13 @@ fn write_once(
 }
 
 impl Output<'_> {
-    /// Writes the shards of this instant that the file lacks.
+    /// Writes the shards of this snapshot that the file lacks.
     fn take(&mut self, session: &mut Session, begun: &Begun) -> Result<()> {
         let Output { file, writer, bar, is_taken, .. } = self;
         let led = (0..is_taken.len()).filter(|shard| begun.shards[*shard].is_some());
         let (known, shards): (Vec<usize>, Vec<usize>) = led.partition(|shard| is_taken[*shard]);
         if let ([shard, ..], []) = (&known[..], &shards[..]) {
-            // The server ends an export with its connection only if that has read from it.
+            // A disconnect ends the export only if that connection has read from it.
             let sent = session.send(&["EXPORTREAD", &shard.to_string(), &begun.id, "0"]);
             let _ = sent.and_then(|()| session.read());
         }
@@ -213,7 +213,7 @@ impl Output<'_> {
     }
 }
 
-/// Waits until no checkpoint and no other export is under way.
+/// Waits until no checkpoint and no other export is in progress.
 fn begin(session: &mut Session) -> Result<Begun> {
     let mut told = String::new();
     let words = loop {
@@ -238,7 +238,7 @@ fn begin(session: &mut Session) -> Result<Begun> {
     Ok(Begun { id: String::from_utf8(id.clone())?, at_ms, shards })
 }
 
-/// Reads the shards in turn: the writes to each force out blocks, which wait in the server.
+/// Reads shards round-robin, because writes to each queue up blocks in the server.
 fn fetch(
     session: &mut Session,
     id: &str,

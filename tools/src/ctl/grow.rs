@@ -1,5 +1,5 @@
-//! `quoring-ctl grow`: makes a running lone server the first node of a cluster, and follows the
-//! machines that join it.
+//! `quoring-ctl grow`: converts a running standalone server into the first node of a cluster, and
+//! reports nodes as they join.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use super::nodes::tell;
 use super::token::read_token;
 
 const LOOK_PERIOD: Duration = Duration::from_millis(100);
-/// The least number of voters that bears a loss.
+/// The fewest voters that tolerate a failure.
 const VOTERS: usize = 3;
 
 #[derive(clap::Args)]
@@ -31,7 +31,7 @@ pub struct Options {
     wait: u64,
 }
 
-/// Returns false if the time to wait has run out.
+/// Returns false on timeout.
 pub fn grow(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
     let token = match std::env::var("QUORING_CLUSTER_TOKEN") {
         Ok(token) if !token.is_empty() && options.token_file.is_none() => token,
@@ -42,7 +42,7 @@ pub fn grow(options: &Options, server: &Server, out: &mut impl Write) -> Result<
     let mut words = vec!["NODES", "GROW", &token];
     words.extend(options.advertise.iter().flat_map(|host| ["ADVERTISE", host]));
     words.extend(port.iter().flat_map(|port| ["PEER-PORT", port]));
-    // Another server's error would repeat the words of a command that it does not know.
+    // Probe first: another server's unknown-command error would echo the arguments.
     command(server, &["NODES"])?;
     tell(server, &words, &mut std::io::sink())?;
     if command(server, &["INFO", "archive"]).is_ok_and(|info| info.contains("archive_enabled:1")) {
@@ -74,7 +74,7 @@ pub fn grow(options: &Options, server: &Server, out: &mut impl Write) -> Result<
     }
 }
 
-/// A line of NODES in words.
+/// Describes a line of NODES for the operator.
 fn describe(line: &str) -> Option<String> {
     let field = |name| line.split(' ').find_map(|field| field.strip_prefix(name));
     let does = if field("role=")? == "voter" { "votes" } else { "gets the data" };

@@ -1,11 +1,11 @@
-//! `quoring-ctl import`: RDB files or an AOF into a running server.
+//! `quoring-ctl import`: loads RDB files or an AOF into a running server.
 //!
-//! The file is read twice. The first pass checks all of it, so a damaged file loads nothing. The
+//! The file is read twice. The first pass checks all of it, so a corrupt file loads nothing. The
 //! second sends commands that replace whole keys, so any part of it may be repeated.
 //!
 //! - `source`: the file, record by record. `commands`: a key as commands.
 //! - `pipeline`: a connection. `routes`: all of them.
-//! - `progress`: the note from which an import resumes.
+//! - `progress`: the file from which an import resumes.
 //! - `offline`: into a new directory instead. `stores`: files in S3.
 //! - `aof`: append-only files. `replay`: commands that must not be repeated.
 
@@ -43,11 +43,10 @@ use super::status::Info;
 
 pub(super) const RESUME: &str = "--resume continues from there";
 
-/// Without progress between them. One leads from a follower to the leader, and each hand-over adds
-/// one.
+/// Maximum redirects without progress: one to reach the leader, and one per hand-over.
 const REDIRECTS_MAX: usize = 8;
 
-/// The time for all nodes to hear of a shard's new leader.
+/// The time for all nodes to learn of a shard's new leader.
 const MOVE_WAIT: Duration = Duration::from_millis(250);
 
 #[derive(clap::Args, Default)]
@@ -161,7 +160,7 @@ fn load(
     let path = options.progress_file.clone().unwrap_or_else(|| format!("{name}.progress").into());
     let info = Info::parse(&client::command(server, &["INFO"])?);
     let mut progress = Progress::new(path, contents.checksum, info.data_id()?);
-    // An empty server has none of what the note counts as done.
+    // Saved progress does not apply to an empty server.
     let start = if options.resume && has_keys(server)? { progress.load()? } else { 0 };
     progress.save(start)?;
     let mut transfer = Transfer {
@@ -180,7 +179,7 @@ fn load(
         transfer.progress.earlier_bytes += source.snapshot_len();
         anyhow::Ok(count)
     });
-    // Flattened, since a broken pipe to the server must not pass for one of standard output.
+    // Flatten the error, so that a broken server connection is not mistaken for closed stdout.
     let count = sent.map_err(|error| anyhow::anyhow!("{error:#}; {RESUME}"))?;
     let Transfer { progress, server_evicts, evicted_count, existing, existing_count, .. } =
         transfer;
@@ -244,7 +243,7 @@ impl Options {
         }
     }
 
-    /// Tells of the findings. `None` if they refuse the file.
+    /// Prints the findings. `None` if the file is rejected.
     fn accept(&self, findings: Result<Contents>, out: &mut impl Write) -> Result<Option<Contents>> {
         self.accept_file(&self.file, findings, out)
     }

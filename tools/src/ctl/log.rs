@@ -1,4 +1,4 @@
-//! Prints the records of segments, in the order in which they lie there.
+//! `quoring-ctl log`: prints the records of log segments in file order.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -20,11 +20,10 @@ use storage::segments::SegmentFiles;
 use super::effects::describe_content;
 use super::encryption::KeyFlags;
 
-/// Where the first record of a segment stands.
+/// Offset of a segment's first record.
 const FIRST_OFFSET: u64 = BLOCK_BYTES as u64;
 
-/// Prints these segments, and those of directories among the paths. Returns whether the records
-/// form a chain as far as they go.
+/// Prints the given segments or directories. Returns whether their records form an unbroken chain.
 pub fn print(
     paths: &[PathBuf],
     key: &KeyFlags,
@@ -42,7 +41,7 @@ pub fn print(
     Ok(printer.sound)
 }
 
-/// Those of the directory above. Without a key, encrypted records show their headers alone.
+/// The keys of the enclosing data directory. Without them, encrypted records show only headers.
 fn keys_of(path: &Path, key: &KeyFlags) -> Result<Keyring> {
     let whole = path.canonicalize().unwrap_or_default();
     match whole.ancestors().nth(if path.is_dir() { 1 } else { 2 }) {
@@ -66,10 +65,10 @@ fn segments_at(path: &Path) -> Result<Vec<SegmentFile>> {
     Ok(segments)
 }
 
-/// The chain of records, which may go on from one segment to the next.
+/// The chain of records, which may span segments.
 struct Chain {
     core: u16,
-    /// The segment with which it begins.
+    /// The chain's first segment.
     begin: u64,
     segment: u64,
     file: String,
@@ -78,13 +77,13 @@ struct Chain {
     is_late: bool,
     last: Lsn,
     last_crc: u32,
-    /// Highest durable number that a record of the chain names.
+    /// The highest durable LSN recorded in the chain.
     durable: Lsn,
     incarnation: Incarnation,
     sealed: bool,
     /// Where the last record's write ends.
     end: u64,
-    /// Number, durable number and named checksum of the records that did not go on.
+    /// LSN, durable LSN and referenced checksum of records that do not continue the chain.
     apart: Vec<(Lsn, Lsn, u32)>,
     assembler: Assembler,
 }
@@ -109,8 +108,8 @@ impl Chain {
         }
     }
 
-    /// Whether the record goes on where the last one ended. The first one begins the chain, but
-    /// segment 1 has record 1 at its beginning.
+    /// Whether the record continues the chain. Any record may start it, except that segment 1 must
+    /// begin with record 1.
     fn takes(&mut self, stored: &Stored<'_>) -> bool {
         let header = &stored.header;
         let follows = header.lsn.0 == self.last.0 + 1
@@ -140,7 +139,7 @@ impl Chain {
         (self.is_late && self.durable >= before).then_some(before)
     }
 
-    /// What those that did not go on say of the end, as recovery sees it.
+    /// What the records outside the chain imply about its end, as in recovery.
     fn beyond(&self) -> Beyond {
         let mut beyond = Beyond::default();
         for (lsn, durable, previous_crc) in self.apart.iter().filter(|(lsn, ..)| *lsn > self.last) {
@@ -296,7 +295,7 @@ impl Printer<'_> {
         Ok(())
     }
 
-    /// Says how the chain began and ended.
+    /// Prints how the chain began and ended.
     fn finish_chain(&mut self) -> Result<()> {
         let Some(chain) = self.chain.take() else { return Ok(()) };
         let (last, end, beyond) = (chain.last.0, chain.end, chain.beyond());

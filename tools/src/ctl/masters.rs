@@ -1,4 +1,4 @@
-//! The leaders of a cluster's slots, at the addresses that clients are told.
+//! Maps a cluster's slots to their leaders' client addresses.
 
 use anyhow::{Context, Result, ensure};
 use engine::slot::slot_of;
@@ -6,11 +6,11 @@ use engine::slot::slot_of;
 use super::client::{Link, Server, UNEXPECTED, Value, command};
 use super::status::Info;
 
-/// An answer of CLUSTER SLOTS. It may be out of date at once.
+/// A CLUSTER SLOTS reply, which may already be stale.
 pub struct Masters {
-    /// Each once, with the login of the server that was asked.
+    /// The distinct leaders, with the credentials of the queried server.
     pub servers: Vec<Server>,
-    /// The first slot of each range, in ascending order, with the place of its server.
+    /// The first slot of each range, in ascending order, with the index of its server.
     ranges: Vec<(u16, usize)>,
 }
 
@@ -53,7 +53,7 @@ impl Masters {
         Masters { servers: vec![server.clone()], ranges: vec![(0, 0)] }
     }
 
-    /// A place in `servers`.
+    /// An index into `servers`.
     pub fn place_of_key(&self, key: &[u8]) -> usize {
         if self.servers.len() == 1 { 0 } else { self.place_of_slot(slot_of(key)) }
     }

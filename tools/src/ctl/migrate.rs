@@ -37,9 +37,9 @@ const SNAPSHOT_WAIT: Duration = Duration::from_millis(500);
 
 /// The source is paused only after the target has caught up with it within this time.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
-/// A cut-over is given up if the rest of the writes takes longer.
+/// A cut-over is aborted if the remaining writes take longer.
 const DRAIN_MAX: Duration = Duration::from_secs(30);
-/// Without a pause, the source must be without writes for so long.
+/// Without a pause, the source must see no writes for this long.
 const QUIET: Duration = Duration::from_secs(1);
 /// A year: a client that was forgotten must get no acknowledgement.
 const PAUSE_MS: &str = "31536000000";
@@ -56,7 +56,7 @@ struct Migration<'a, W> {
 }
 
 pub fn migrate(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
-    // Flattened, since no broken pipe may pass for a success.
+    // Flatten the error, so that a broken pipe is not treated as success.
     run(options, server, out).map(|()| true).map_err(|error| anyhow!("{error:#}"))
 }
 
@@ -134,7 +134,7 @@ impl<W: Write> Migration<'_, W> {
         let Options { snapshot, stores, .. } = self.options;
         let subscribed_at_s = scans.iter().map(|scan| scan.subscribed_at_s).max();
         if !snapshot.is_empty() {
-            // A file tells its time in whole seconds.
+            // A snapshot's timestamp has one-second resolution.
             std::thread::sleep(Duration::from_secs(1));
             self.say("changes are being recorded: take the snapshot now");
         }
@@ -225,7 +225,7 @@ impl<W: Write> Migration<'_, W> {
         Ok(())
     }
 
-    /// Whether all writes that the source has taken by now were passed on in time.
+    /// Whether all writes that the source has accepted so far were forwarded in time.
     fn catch_up(&mut self, within: Duration, replay: &mut Replay) -> Result<bool> {
         let began = Instant::now();
         for (feed, primary) in self.feeds.iter_mut().zip(&mut self.primaries) {
@@ -275,7 +275,7 @@ impl<W: Write> Migration<'_, W> {
         }
     }
 
-    /// A migration outlives the reader of its output.
+    /// The migration continues if its output is closed.
     fn say(&mut self, line: &str) {
         let _ = writeln!(self.out, "{line}").and_then(|()| self.out.flush());
     }

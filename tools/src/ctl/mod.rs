@@ -1,18 +1,18 @@
-//! `quoring-ctl`: looks at a data directory or a running server, and changes who is in a cluster.
+//! The commands of `quoring-ctl`, for data directories, running servers and clusters.
 //!
-//! - [`log`]: prints what lies in segments. [`verify`]: says whether a directory is sound.
+//! - [`log`]: prints log segments. [`verify`]: checks a data directory.
 //! - [`client`]: the RESP client.
-//! - [`effects`]: effects as a person reads them.
-//! - [`nodes`]: who is in a cluster, and changes of that. [`token`]: the secret that they share.
-//! - [`shards`]: spread leaders, and moves of shards. [`masters`]: the way to each leader.
-//! - [`grow`]: a lone server becomes a cluster. [`split`]: a cluster gets more shards.
-//! - [`import`]: RDB and AOF files into a running server. [`export`]: the way back.
-//! - [`migrate`]: a running Redis or Valkey into a running server.
-//! - [`archive`], [`restore`]: the past. [`destination`]: a new directory, made in [`parallel`].
-//! - [`undo_flush`]: the way back from FLUSHALL. `unfinished`: the marks of interrupted work.
-//! - [`owner`]: root writes as the user whose directory it is. [`tls`]: flags for TLS.
+//! - [`effects`]: formats logged effects.
+//! - [`nodes`]: membership. [`token`]: rotates the cluster token.
+//! - [`shards`]: spread leaders and shard moves. [`masters`]: each slot's leader.
+//! - [`grow`]: converts a standalone server to a cluster. [`split`]: adds shards.
+//! - [`import`]: loads RDB and AOF files. [`export`]: writes an RDB file.
+//! - [`migrate`]: live migration from Redis or Valkey.
+//! - [`archive`], [`restore`]: backups. [`destination`]: a new directory, built in [`parallel`].
+//! - [`undo_flush`]: reverts FLUSHALL. `unfinished`: markers of interrupted work.
+//! - [`owner`]: makes root write as the directory's owner. [`tls`]: TLS flags.
 //! - [`rescue`]: a login for an operator who is locked out.
-//! - [`status`]: a running server at a glance; [`cluster`]: how it stands among others.
+//! - [`status`]: a server's health; [`cluster`]: its cluster section.
 
 pub mod archive;
 pub mod client;

@@ -1,6 +1,6 @@
-//! `quoring-ctl init`, `nodes`, `remove-node`, `drain`, `undrain`, `raise-version`: said to a
-//! running server at its port for clients; and `force-quorum`, `detach` and `moved`, done to the
-//! directory of one that is stopped.
+//! Membership commands of `quoring-ctl`. `init`, `nodes`, `remove-node`, `drain`, `undrain` and
+//! `raise-version` use a running server's client port. `force-quorum`, `detach` and `moved` modify
+//! a stopped server's directory.
 
 use std::io::Write;
 use std::path::Path;
@@ -17,8 +17,7 @@ use super::shards::{Change, Patience};
 const RETRY: Duration = Duration::from_millis(100);
 const RETRIES_MAX: Duration = Duration::from_secs(10);
 
-/// Says this to the server; prints what it answers. Where a change is under way, or the lead, it is
-/// said again.
+/// Sends a command and prints the reply. Retries during a membership or leader change.
 pub fn tell(server: &Server, words: &[&str], out: &mut impl Write) -> Result<bool> {
     let began = Instant::now();
     let reply = loop {
@@ -47,7 +46,7 @@ fn tell_until(
     while began.elapsed() < RETRIES_MAX {
         match command(server, &["NODES"]) {
             Ok(nodes) if holds(&nodes) => return Ok(true),
-            // The node that was asked is out itself.
+            // The queried node is the one that was removed.
             Err(why) if format!("{why:#}").contains("was removed from") => return Ok(true),
             _ => std::thread::sleep(RETRY),
         }
@@ -68,7 +67,7 @@ pub fn print(server: &Server, out: &mut impl Write) -> Result<bool> {
     Ok(true)
 }
 
-/// Takes a node out, and waits until it is gone.
+/// Removes a node, and waits until it is gone.
 pub fn remove(server: &Server, node: u64, wait: Patience, out: &mut impl Write) -> Result<bool> {
     if is_spread(server) {
         return Change::new(server, wait, out).remove(node);
@@ -90,7 +89,7 @@ pub fn undrain(server: &Server, node: u64, out: &mut impl Write) -> Result<bool>
     tell_until(server, &["NODES", "UNDRAIN", &node.to_string()], is_full, out)
 }
 
-/// A user may have the right to NODES and lack that to INFO.
+/// A user may be allowed NODES but not INFO.
 fn is_spread(server: &Server) -> bool {
     are_spread(server).unwrap_or_else(|_| {
         command(server, &["NODES", "SHARDS"]).is_ok_and(|text| text.starts_with("leaders=spread "))
@@ -133,8 +132,8 @@ fn is_drained(nodes: &str, node: u64) -> bool {
     has_duty(nodes, node, "drained") && leader.is_some_and(|line| is_gone(line, node))
 }
 
-/// Raises the cluster to this version, or else to the newest that any node applies. The number is
-/// always sent: a leader with an older program would take its own newest, and answer OK.
+/// Raises the cluster to `version`, or to the newest that any node supports. The number is always
+/// sent: a leader on an older release would use its own newest, and reply OK.
 pub fn raise_version(server: &Server, version: Option<u16>, out: &mut impl Write) -> Result<bool> {
     let version = match version {
         Some(version) => version,
@@ -158,7 +157,7 @@ pub fn raise_version(server: &Server, version: Option<u16>, out: &mut impl Write
 
 /// The lines of `status` about all nodes' settings. False if a node cannot honour one.
 pub(super) fn print_settings(server: &Server, out: &mut impl Write) -> Result<bool> {
-    // A user for monitoring may lack the right to NODES.
+    // A monitoring user may not be allowed NODES.
     let [nodes, differences] = [&["NODES"][..], &["NODES", "SETTINGS"]]
         .map(|words| command(server, words).unwrap_or_default());
     for line in nodes.lines() {
@@ -181,13 +180,13 @@ fn newest_version(nodes: &str) -> Option<u16> {
     ranges.filter_map(|range| range.rsplit('-').next()?.parse().ok()).max()
 }
 
-/// Whether NODES does not show it.
+/// Whether the node is absent from NODES.
 fn is_gone(nodes: &str, node: u64) -> bool {
     let begin = format!("node={node} ");
     !nodes.lines().any(|line| line.starts_with(&begin))
 }
 
-/// Nothing is said to a server: a machine that is to be a node asks for that itself.
+/// Only prints instructions: a new node requests membership itself.
 pub fn say_how_to_add(out: &mut impl Write) -> Result<bool> {
     writeln!(
         out,
@@ -198,7 +197,7 @@ pub fn say_how_to_add(out: &mut impl Write) -> Result<bool> {
     Ok(true)
 }
 
-/// The node of this directory goes on without the others.
+/// Makes this directory's node continue without its peers.
 pub fn force_quorum(directory: &Path, accepted: bool, out: &mut impl Write) -> Result<bool> {
     if !accepted {
         bail!(
@@ -221,7 +220,7 @@ pub fn force_quorum(directory: &Path, accepted: bool, out: &mut impl Write) -> R
     Ok(true)
 }
 
-/// The copy of a node's directory is that of a server of its own from now on.
+/// Converts a copy of a node's directory for a standalone server.
 pub fn detach(directory: &Path, out: &mut impl Write) -> Result<bool> {
     write_as_owner_of(directory)?;
     let shown = directory.display();
@@ -236,7 +235,7 @@ pub fn detach(directory: &Path, out: &mut impl Write) -> Result<bool> {
     Ok(true)
 }
 
-/// The copy of a node's directory is the node's own from now on.
+/// Marks a copy of a node's directory as replacing the original.
 pub fn adopt_moved(directory: &Path, sure: bool, out: &mut impl Write) -> Result<bool> {
     if !sure {
         bail!(

@@ -1,5 +1,5 @@
-//! Root often looks after the directory of a server that runs as another user. What is written
-//! there has to be that user's, or the server's next start cannot read it.
+//! Makes root write as the data directory's owner. Otherwise a server that runs as that user could
+//! not read the files at its next start.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -8,9 +8,9 @@ use anyhow::{Context, Result};
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
-/// From now on root writes as the user whose directory this is; threads that begin later too.
+/// If root, switches this thread and those it later spawns to the directory's owner.
 pub fn write_as_owner_of(directory: &Path) -> Result<()> {
-    // What is wrong with the directory is said by who uses it.
+    // The caller reports problems with the directory.
     let Ok(found) = std::fs::metadata(directory) else { return Ok(()) };
     if !geteuid().is_root() || found.uid() == 0 {
         return Ok(());
@@ -26,7 +26,7 @@ pub fn write_as_owner_of(directory: &Path) -> Result<()> {
 mod tests {
     use super::*;
 
-    /// Only root can give a directory away: elsewhere there is nothing to see.
+    /// Needs root, to change the directory's owner.
     #[test]
     fn root_writes_files_that_belong_to_the_directorys_owner() {
         if !geteuid().is_root() {
@@ -36,7 +36,7 @@ mod tests {
         let (user, group) = (12345, 12346);
         std::os::unix::fs::chown(folder.path(), Some(user), Some(group)).unwrap();
         let path = folder.path().join("file");
-        // Of this thread alone: the others stay root.
+        // Affects only this thread: the others stay root.
         let write = || {
             write_as_owner_of(folder.path()).unwrap();
             std::fs::write(&path, "").unwrap();

@@ -1,4 +1,4 @@
-//! `quoring-ctl restore`: one cut of an archive, into a new directory or a running server.
+//! `quoring-ctl restore`: restores an archive's cut (restore point) to a new directory or a server.
 
 pub(super) mod delivery;
 
@@ -133,7 +133,7 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
 }
 
 impl Options {
-    /// The flags that select the keys. They tell a repetition from another restore.
+    /// The flags that select the keys. They distinguish a rerun from another restore.
     fn describe(&self, catalogue: &Catalogue) -> String {
         let moment = match (self.to, &self.to_mark) {
             (Some(at_ms), _) => format!("--to '{}'", time::utc(at_ms)),

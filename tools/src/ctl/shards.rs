@@ -1,7 +1,7 @@
 //! `quoring-ctl leaders`, `shards`, `move-shard` and `balance`; and `drain` and `remove-node` where
-//! leaders are spread. An order only begins a change, so each waits until that is done.
+//! leaders are spread. A command only starts a change, so each waits until that is done.
 //!
-//! - `placement`: the nodes and shards, as the server tells them. `table`: the same for a person.
+//! - `placement`: the nodes and shards, as the server reports them. `table`: prints them.
 //! - `progress`: what a change still waits for.
 
 mod placement;
@@ -18,9 +18,9 @@ use super::client::{Server, command};
 use super::status::Info;
 
 const LOOK_PERIOD: Duration = Duration::from_millis(100);
-/// The least time between two lines of progress.
+/// Minimum interval between progress lines.
 const SAY_PERIOD: Duration = Duration::from_secs(1);
-/// An order that no leader takes for so long has failed.
+/// A command fails if no leader accepts it within this time.
 const LEADER_WAIT: Duration = Duration::from_secs(10);
 /// Leaders report once a second, so a new leader of shard 0 knows all shards by then.
 const REPORT_WAIT: Duration = Duration::from_secs(3);
@@ -32,7 +32,7 @@ pub struct Patience {
     wait: u64,
 }
 
-/// One order, and the wait for its end. Its methods return false if the time to wait has run out.
+/// Starts a change and waits for it. The methods return false on timeout.
 pub struct Change<'a, W> {
     server: &'a Server,
     out: &'a mut W,
@@ -68,7 +68,7 @@ impl<'a, W: Write> Change<'a, W> {
         Change { server, out, patience, began, said: (String::new(), began) }
     }
 
-    /// Done once each shard has its replicas, and the balancer is at rest.
+    /// Done once each shard has its replicas, and the balancer is idle.
     pub fn spread(self, replicas: Option<u8>) -> Result<bool> {
         if replicas == Some(1) && !confirm_single_replica()? {
             return Ok(false);
@@ -103,7 +103,7 @@ impl<'a, W: Write> Change<'a, W> {
         })
     }
 
-    /// Moves a replica, or without `from` the lead. Returns false too if the move is given up.
+    /// Moves a replica, or leadership if `from` is `None`. Also returns false if the move aborts.
     pub fn move_shard(mut self, number: u16, from: Option<u64>, to: u64) -> Result<bool> {
         let (order, done) = match from {
             Some(from) => (
@@ -143,7 +143,7 @@ impl<'a, W: Write> Change<'a, W> {
     pub fn remove(self, node: u64) -> Result<bool> {
         self.run(&format!("REMOVE {node}"), &format!("node {node} is removed"), |server| {
             match Placement::ask(server) {
-                // The node that was asked is out itself.
+                // The queried node is the one that was removed.
                 Err(why) if format!("{why:#}").contains("was removed from") => Ok(None),
                 placement => Ok(progress::of_removal(&placement?, node)),
             }
@@ -163,7 +163,7 @@ impl<'a, W: Write> Change<'a, W> {
         Ok(is_done)
     }
 
-    /// Says NODES and these words, until they are taken.
+    /// Sends a NODES subcommand until it is accepted.
     fn order(&mut self, order: &str) -> Result<bool> {
         let words: Vec<&str> = ["NODES"].into_iter().chain(order.split(' ')).collect();
         let mut led_at = Instant::now();
@@ -183,7 +183,7 @@ impl<'a, W: Write> Change<'a, W> {
         Ok(true)
     }
 
-    /// `look` says what the change waits for. Its errors pass: the lead of shard 0 may be moving.
+    /// `look` returns what is pending. Its errors are retried: shard 0 may be changing leader.
     fn await_end(
         &mut self,
         mut look: impl FnMut(&Server) -> Result<Option<String>>,
@@ -198,11 +198,11 @@ impl<'a, W: Write> Change<'a, W> {
         Ok(true)
     }
 
-    /// Tells of a wait that lasts. Returns false if the time has run out.
+    /// Reports progress during a long wait. Returns false on timeout.
     fn pause(&mut self, what: &str) -> bool {
         let goes_on = self.began.elapsed() < self.patience;
         if self.said.0 != what && (self.said.1.elapsed() >= SAY_PERIOD || !goes_on) {
-            // A closed pipe must not pass for the end of the change.
+            // A closed pipe must not be mistaken for the end of the change.
             let _ = writeln!(self.out, "waiting: {what}").and_then(|()| self.out.flush());
             self.said = (what.into(), Instant::now());
         }
@@ -213,7 +213,7 @@ impl<'a, W: Write> Change<'a, W> {
     }
 }
 
-/// A script gets only the warning.
+/// Non-interactive callers get only the warning.
 fn confirm_single_replica() -> Result<bool> {
     eprintln!("warning: with one replica, a lost node takes its shards' data with it");
     if !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
@@ -228,7 +228,7 @@ fn ask_plan(server: &Server) -> Result<Vec<Shard>> {
     command(server, &["NODES", "BALANCE", "PLAN"])?.lines().map(Shard::parse).collect()
 }
 
-/// An error as something to wait for.
+/// Formats an error as a reason for waiting.
 fn cause_of(why: &anyhow::Error) -> String {
     match why.root_cause().to_string().strip_prefix("the server says: ERR ") {
         Some(text) => text.trim_end_matches("; ask again in a moment").into(),

@@ -20,7 +20,7 @@ pub struct Options {
     wait: u64,
 }
 
-/// Returns false if the time to wait has run out.
+/// Returns false on timeout.
 pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
     let count = options.shards;
     let look = || command(server, &["NODES", "SPLIT"]);
@@ -35,7 +35,7 @@ pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result
     }
     let (began, mut was_asked) = (Instant::now(), false);
     loop {
-        // The node is away, or loads.
+        // The node may be down or loading.
         let looked = look();
         let state = looked.as_deref().unwrap_or_default();
         if let Some(why) = state.split_once(" split=given-up why=").map(|(_, why)| why.trim_end()) {
@@ -61,7 +61,7 @@ pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result
     }
 }
 
-/// Only nodes with the same shards link.
+/// Nodes link only if their shard counts match.
 fn are_linked(nodes: &str) -> bool {
     let mut lines = nodes.lines().filter(|line| line.starts_with("node="));
     nodes.contains(" leads=yes ") && lines.all(|line| line.contains(" link=up "))

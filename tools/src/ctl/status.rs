@@ -1,5 +1,4 @@
-//! `quoring-ctl status`: what an operator wants to know of a running server at a glance, from its
-//! INFO. Changes nothing.
+//! `quoring-ctl status`: a read-only health summary of a running server, from its INFO.
 
 use std::collections::HashMap;
 use std::io::Write;
@@ -11,8 +10,8 @@ use super::client::command;
 pub use super::client::{Server, read_reply};
 use super::cluster;
 
-/// Prints the status. Returns whether all is well: false if writes are refused or the last
-/// checkpoint failed, or if the cluster has no leader, or its leader no majority.
+/// Prints the status. Returns false if writes are refused or the last checkpoint failed, or if the
+/// cluster has no leader, or its leader no majority.
 pub fn print(server: &Server, out: &mut impl Write) -> Result<bool> {
     let info = ask(server)?;
     let is_well = report(&format!("{}:{}", server.host, server.port), &info, out)?;
@@ -53,7 +52,7 @@ pub fn report(address: &str, info: &str, out: &mut impl Write) -> Result<bool> {
     Ok(is_well && refusal(&info).is_none() && info.text("rdb_last_bgsave_status")? == "ok")
 }
 
-/// Returns false if the archive fails or is behind, or if its last rehearsal has failed.
+/// Returns false if the archive fails or lags, or if its last test restore has failed.
 fn print_archive(info: &Info, out: &mut impl Write) -> Result<bool> {
     let Ok(status) = info.text("archive_status") else { return Ok(true) };
     let lag = info.text("archive_lag_seconds")?;
@@ -74,7 +73,7 @@ fn print_archive(info: &Info, out: &mut impl Write) -> Result<bool> {
     Ok(status == "ok" && !is_behind && rehearsal != "failed")
 }
 
-/// Says whether clients are served at this node, for probes of containers.
+/// Reports whether the node serves clients, for container probes.
 pub fn ready(server: &Server, out: &mut impl Write) -> Result<bool> {
     let info = Info::parse(&command(server, &["INFO", "server"])?);
     let is_ready = info.text("quoring_ready")? == "1";
@@ -112,7 +111,7 @@ fn lines(info: &Info) -> Result<Vec<(&'static str, String)>> {
     ])
 }
 
-/// Why writes are refused, if they are. Older servers do not say it.
+/// Why writes are refused, if they are. Older servers do not report it.
 fn refusal(info: &Info) -> Option<&'static str> {
     let number = |name| info.number(name).unwrap_or_default();
     if number("busy_shards") > 0 {
@@ -276,7 +275,7 @@ fn ask(server: &Server) -> Result<String> {
     command(server, &["INFO"])
 }
 
-/// Older programs have none of these fields.
+/// Older releases have none of these fields.
 fn encryption(info: &Info) -> String {
     match (info.text("encryption_data_key"), info.number("encryption_data_key_age_seconds")) {
         (Ok(key), Ok(age_s)) => format!("at rest, by data key {key} of {} ago", duration(age_s)),

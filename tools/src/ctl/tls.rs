@@ -1,4 +1,4 @@
-//! The flags for TLS, under the names that `redis-cli` has.
+//! TLS flags, named as in `redis-cli`.
 
 use anyhow::Result;
 use base::machine::tls::TlsSettings;
@@ -39,7 +39,7 @@ pub struct TlsFlags {
 impl TlsFlags {
     /// `None` for a plain connection.
     pub fn connector(mut self) -> Result<Option<Connector>> {
-        // A variable that is set to nothing says nothing.
+        // An empty environment variable counts as unset.
         for value in [&mut self.cacert, &mut self.cert, &mut self.key, &mut self.sni] {
             value.take_if(|text| text.is_empty());
         }

@@ -1,6 +1,5 @@
-//! `quoring-ctl token`: gives the node of a directory another token of its cluster, while its
-//! server is stopped. The token is read from a file or from standard input, never from the command
-//! line, where others could see it.
+//! `quoring-ctl token`: replaces the cluster token in a stopped node's directory. The token comes
+//! from a file or standard input, never the command line, where others could see it.
 
 use std::io::{IsTerminal, Read, Write};
 use std::path::Path;
@@ -12,10 +11,10 @@ use storage::identity::Identity;
 use super::encryption::KeyFlags;
 use super::owner::write_as_owner_of;
 
-/// A longer one is another file.
+/// A longer file is assumed to be the wrong one.
 const TOKEN_BYTES_MAX: u64 = 4096;
 
-/// `all_newer`: all nodes run programs that prove that they have the token.
+/// `all_newer`: all nodes run releases that prove possession of the token.
 pub fn replace(
     directory: &Path,
     file: Option<&Path>,

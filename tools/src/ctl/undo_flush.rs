@@ -1,4 +1,4 @@
-//! `quoring-ctl undo-flush`: brings back what FLUSHALL or FLUSHDB has removed (ADR 62).
+//! `quoring-ctl undo-flush`: restores what FLUSHALL or FLUSHDB has removed (ADR 62).
 //!
 //! Invariant: it only creates keys. A key that the archive shows as written since the flush is left
 //! out, and the server refuses any other that exists.
@@ -116,7 +116,7 @@ fn await_present(options: &Options, server: &Server, out: &mut impl Write) -> Re
     Ok(())
 }
 
-/// Entries behind a cut may be in earlier objects than the cut itself.
+/// Entries after a cut (restore point) may be in earlier objects than the cut itself.
 fn first_object_after(fetcher: &Fetcher, Plan { cut, base, .. }: &Plan) -> Result<u64> {
     for number in (base.first_object..cut.point.object).rev() {
         let stored = Head::fetch(&*fetcher.store, number).map_err(Error::msg)?.catalogue.shards;

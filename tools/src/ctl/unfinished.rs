@@ -16,7 +16,7 @@ pub const RESTORES: &str = "quoring-ctl:unfinished-restores";
 /// The prefix of the key in which a restore builds a large value.
 pub const STAGING: &str = "quoring-ctl:staging:";
 
-/// From a follower to the leader, and through a hand-over.
+/// Enough to reach the leader and follow a hand-over.
 const REDIRECTS_MAX: usize = 4;
 
 /// One restore into one server.
@@ -71,7 +71,7 @@ fn describe(server: &Server) -> Result<Vec<String>> {
     Ok(lines)
 }
 
-/// Follows redirects. Null if the user lacks the right.
+/// Follows redirects. Null if the user lacks permission.
 fn ask(server: &Server, words: &[&str]) -> Result<Value> {
     let mut server = server.clone();
     for _ in 0..=REDIRECTS_MAX {

@@ -1,5 +1,5 @@
-//! Says whether a data directory is sound: what a start would find, without changing anything; and
-//! mends what can be mended.
+//! `quoring-ctl verify` checks a data directory as startup would, without changing it. `repair`
+//! fixes what it can.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -25,8 +25,8 @@ use storage::segments::{SegmentFiles, core_directories};
 use super::encryption::KeyFlags;
 use super::owner::write_as_owner_of;
 
-/// Checks the log of every core and that no entry of a shard is missing among them. Returns
-/// whether all is well; an error only where the directory is none of a server.
+/// Checks every core's log, and that no shard lacks an entry. Returns whether the directory is
+/// intact; fails only if it is not a data directory.
 pub fn verify(directory: &Path, key: &KeyFlags, out: &mut dyn Write) -> Result<bool> {
     anyhow::ensure!(
         !directory.is_file(),
@@ -75,9 +75,9 @@ pub fn verify(directory: &Path, key: &KeyFlags, out: &mut dyn Write) -> Result<b
     if let Some(plan) = identity.decided_split() {
         writeln!(out, "its cluster has decided on {} shards: the next start splits", plan.shards)?;
     }
-    // A damaged log has gaps of course.
+    // A corrupt log implies gaps.
     let logs_sound = tails.len() == cores.len()
-        // What a group's later leader replaced is there twice: its rules are those of a start.
+        // Entries overwritten by a later Raft leader appear twice, so recovery's rules apply.
         && (identity.is_grouped() || shards.report(&bases, out)?)
         && report_transactions(directory, &identity, &bases, out)?;
     sound &= logs_sound;
@@ -85,7 +85,7 @@ pub fn verify(directory: &Path, key: &KeyFlags, out: &mut dyn Write) -> Result<b
     Ok(sound)
 }
 
-/// Makes a directory start again whose logs lack their ends, and says what was done.
+/// Makes a directory with truncated logs startable, and reports the changes.
 pub fn repair(
     directory: &Path,
     key: &KeyFlags,
@@ -93,7 +93,7 @@ pub fn repair(
     out: &mut dyn Write,
 ) -> Result<bool> {
     let shown = directory.display();
-    // The owner may have no right to the key.
+    // The directory's owner may lack access to the key.
     let keyring = key.unlock(directory)?;
     write_as_owner_of(directory)?;
     let repaired = storage::repair::repair(directory, keyring, accepts_loss)
@@ -114,8 +114,8 @@ pub fn repair(
     Ok(true)
 }
 
-/// Says which checkpoint each shard would begin with. One that is damaged costs a start only time
-/// as long as the one before is there, but is not well.
+/// Reports the checkpoint that each shard would load. A corrupt one fails the check, although it
+/// only slows startup while the previous one exists.
 fn report_checkpoints(checkpoints: &[LoadedShard], out: &mut dyn Write) -> Result<bool> {
     let mut sound = true;
     for (shard, LoadedShard { decision, .. }) in checkpoints.iter().enumerate() {
@@ -130,7 +130,7 @@ fn report_checkpoints(checkpoints: &[LoadedShard], out: &mut dyn Write) -> Resul
     Ok(sound)
 }
 
-/// Says whether the transactions over several shards are whole.
+/// Reports whether cross-shard transactions are complete.
 fn report_transactions(
     directory: &Path,
     identity: &Identity,
@@ -213,7 +213,7 @@ fn ending(tail: &Tail) -> String {
     }
 }
 
-/// Which entries of each shard were found, as rows of consecutive indexes.
+/// Which entries of each shard were found, as ranges of consecutive indexes.
 #[derive(Default)]
 struct Shards {
     rows: BTreeMap<u16, Vec<(u64, u64)>>,
@@ -228,8 +228,8 @@ impl Shards {
         }
     }
 
-    /// Whether each shard's entries go on where its checkpoint ends, and none is missing or there
-    /// twice. The log may go back further.
+    /// Whether each shard's entries continue its checkpoint, without gaps or duplicates. The log
+    /// may start earlier.
     fn report(&mut self, bases: &Bases, out: &mut dyn Write) -> Result<bool> {
         let mut sound = true;
         for (shard, rows) in &mut self.rows {
@@ -242,7 +242,7 @@ impl Shards {
             rows.sort_unstable();
             let mut next = rows.first().map_or(1, |(first, _)| *first).min(base.0 + 1);
             for (first, last) in rows {
-                // What a checkpoint has may be in no log.
+                // Entries covered by a checkpoint need not be in a log.
                 next = next.max(base.0.saturating_add(1).min(*first));
                 if *first != next {
                     writeln!(

@@ -1,4 +1,4 @@
-//! Append-only files.
+//! Tests the import of append-only files.
 
 use harness::client::encode;
 

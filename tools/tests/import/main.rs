@@ -1,4 +1,4 @@
-//! `quoring-ctl import` and `migrate` with the real server.
+//! Tests `quoring-ctl import` and `migrate` with the real server.
 #![allow(clippy::unwrap_used)] // A test stops at the first thing that is not as it should be.
 
 mod aof;
@@ -41,7 +41,7 @@ impl Target {
         reply
     }
 
-    /// The digest of the data, which is deleted.
+    /// Returns the data's digest, and deletes the data.
     fn take_digest(&mut self) -> Value {
         let digest = self.run("DEBUG DIGEST");
         self.run("FLUSHALL");

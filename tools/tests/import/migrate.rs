@@ -1,4 +1,4 @@
-//! Migrations from a running Redis.
+//! Tests migrations from a running Redis.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -147,8 +147,8 @@ fn a_failover_of_the_target_neither_repeats_nor_skips_a_write() {
     writer.join().unwrap();
 }
 
-/// Ends a connection at each new batch with INCR. In turn the batch has run, is lost, or arrives
-/// only when the program has asked about it.
+/// A relay that disconnects at each new batch with INCR. In rotation, the batch has run, is lost,
+/// or arrives only after the tool has checked for it.
 fn unreliable_relay(to: SocketAddr) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();

@@ -1,4 +1,4 @@
-//! A real Redis as the source. QUORING_TEST_REDIS names another program than `redis-server`.
+//! Runs a real Redis as the source. QUORING_TEST_REDIS overrides `redis-server`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -9,7 +9,7 @@ use harness::ports::Port;
 use harness::{Client, Value};
 use tempfile::TempDir;
 
-/// Writes that a source passes on in another form. `?` marks those that only newer servers know.
+/// Writes that a source propagates in another form. `?` marks those that only newer servers know.
 pub const WRITES: &str = "SET a 1 EX 100; RENAME a b; COPY b c DB 2 REPLACE; SETEX d 200 x; \
     SET d plain; SET e 1 EX 100; EXPIRE e 9000 GT; SET f 1 EX 50; MOVE f 3; SWAPDB 0 3; \
     INCRBYFLOAT g 0.1; GETEX g EX 70; SADD s 1 2 3 4; SPOP s 2; RPUSH l a b; BLPOP l 1; \
@@ -28,7 +28,7 @@ pub struct Redis {
     pub client: Client,
     pub address: SocketAddr,
     pub directory: TempDir,
-    /// For clients, and one that `SPARE` stands for in the flags.
+    /// The client port, and the port that replaces `SPARE` in the flags.
     pub ports: [Port; 2],
 }
 
@@ -58,7 +58,7 @@ impl Redis {
         Redis { process, client: Client::connect(address).unwrap(), address, directory, ports }
     }
 
-    /// Commands with semicolons between them.
+    /// Runs semicolon-separated commands.
     pub fn run(&mut self, script: &str) {
         for line in script.split("; ") {
             let reply = self.client.run(line.trim_start_matches('?')).unwrap();

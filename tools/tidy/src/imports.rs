@@ -1,4 +1,4 @@
-//! Imports within the server's crates: the layers of the core, and cycles of files.
+//! Checks imports within the server's crates for layering violations and cycles.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -79,7 +79,7 @@ pub fn check(
                 out.push(format!("{folder}{file}: {own} must not use {path}"));
             }
         }
-        // A module sorts behind the one that contains it.
+        // A module sorts after its parent.
         let owner = |path: &String| modules.iter().rfind(|module| is_within(path, module)).cloned();
         imports.insert(module, paths.iter().filter_map(owner).collect());
     }
@@ -103,7 +103,7 @@ fn used_paths(module: &str, text: &str, modules: &BTreeSet<String>) -> BTreeSet<
     let lines: Vec<&str> = text.lines().filter_map(|line| line.split("//").next()).collect();
     let code = lines.join(" ");
     let mut written = Vec::new();
-    // The beginnings of the `a::{b, c}` that are open.
+    // The prefixes of the open `a::{b, c}` groups.
     let mut groups: Vec<String> = Vec::new();
     let ends_path = |c: char| !c.is_alphanumeric() && c != '_' && c != ':';
     for piece in code.split_inclusive(ends_path) {
@@ -132,7 +132,7 @@ fn resolve(module: &str, path: &str, modules: &BTreeSet<String>) -> Option<Strin
     }
 }
 
-/// The sets of modules in which each reaches all others.
+/// The import graph's cycles, as strongly connected components.
 fn circles(imports: &BTreeMap<String, Vec<String>>) -> BTreeSet<Vec<&str>> {
     let mut reached: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for start in imports.keys() {

@@ -1,6 +1,6 @@
-//! The tidy checks: what a compiler does not see. Each finding names file and line and the rule.
+//! Repository lints beyond the compiler's. Each finding names the file, line and rule.
 //!
-//! What was over a bound when the rule came stands in [`OVER_LENGTH`]; it may only shrink.
+//! [`OVER_LENGTH`] lists exceptions that predate the length rule; it may only shrink.
 
 mod imports;
 
@@ -49,7 +49,7 @@ const FORBIDDEN: &[(&str, &str)] = &[
     ("tools", "server server_core"),
 ];
 
-/// What the standard library would offer the deterministic core.
+/// Standard library items that the deterministic core must not use.
 const IMPURE: &[&str] = &["std::fs", "std::thread", "TcpStream", "Instant::", "SystemTime"];
 
 /// Runs every check below `root`, the repository.

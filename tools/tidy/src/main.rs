@@ -1,4 +1,4 @@
-//! Runs the tidy checks over the repository and prints what is not as it should be.
+//! Runs the tidy checks on the repository and prints the violations.
 
 use std::path::Path;
 use std::process::ExitCode;

@@ -1,4 +1,4 @@
-//! Templates: keys whatever they hold, and databases.
+//! Templates: generic key commands and databases.
 
 use super::Family;
 
@@ -43,12 +43,12 @@ pub static FAMILY: Family = Family {
         (1, "scan <cursor>"),
         (6, "sort <any> { limit <index> <index> | asc | desc | alpha | get # | get <related> }"),
         (3, "sort <any> by <related> { limit <index> <index> | desc | get # }"),
-        // Not by numbers, where Redis may refuse what it should not (`known`).
+        // No numeric sort, which Redis may wrongly refuse (see `known`).
         (2, "sort <any> alpha limit <index> <index> store <any>"),
-        // Those that BY finds equal by their text come in any order.
+        // Elements that tie under BY come in any order.
         (2, "sort <any> by <related> alpha { desc | get # | get <related> }"),
         (3, "sort <any> by <constant> { asc | desc | alpha | get # | store <any> }"),
-        // What is stored of a set is sorted all the same.
+        // With STORE, a set is sorted regardless.
         (2, "sort <any> by <constant> limit <index> <index> store <any>"),
         (3, "sort_ro <any> { limit <index> <index> | desc | alpha | get # | get <related> }"),
         (1, "sort_ro <any> ( by <related> | by <constant> | store <any> | <odd> )"),

@@ -104,10 +104,10 @@ fn cased(word: &str, random: &mut Random) -> Vec<u8> {
     }
 }
 
-/// Now and then makes a command wrong: a word less, more, twice, or an odd one in its place.
+/// Occasionally makes a command invalid: drops, adds, repeats or replaces a word.
 pub fn spoil(words: &mut Words, random: &mut Random) {
-    // What waits, answers or grows as far as a number says, or ends in so many milliseconds, keeps
-    // its numbers. So does what versions of Redis read differently.
+    // Keep numbers that control a wait, a reply's or value's size, or a TTL in milliseconds, and
+    // those that Redis versions parse differently.
     let name = name(words);
     let careful = name.starts_with(['b', 'p', 'x'])
         || [

@@ -1,5 +1,5 @@
-//! Templates: fields of hashes that expire. Deadlines are over or far away. Conditions compare
-//! absolute ones only, because two relative ones may fall into the same millisecond.
+//! Templates: hash field expiry. Deadlines are past or distant. Conditions compare absolute ones
+//! only, because two relative ones may fall into the same millisecond.
 
 use super::Family;
 

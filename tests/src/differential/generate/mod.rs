@@ -2,9 +2,9 @@
 //!
 //! # Layout
 //! - [`grammar`]: templates of commands, and how one becomes words.
-//! - [`values`]: what fills the places of a template.
+//! - [`values`]: values for placeholders.
 //! - `generic`, `strings`, `hashes`, `lists`, `sets`, `zsets`: the templates, family by family.
-//! - [`transactions`]: MULTI, WATCH and their kin around the others.
+//! - [`transactions`]: MULTI, WATCH and related commands.
 
 mod bitmaps;
 mod generic;
@@ -74,7 +74,7 @@ pub fn families() -> Vec<&'static str> {
     FAMILIES.iter().map(|family| family.name).collect()
 }
 
-/// All steps of a seed, of `count` commands or a few more; `only`: from these families.
+/// Generates at least `count` commands for a seed. `only` restricts the families.
 pub fn seed_steps(seed: u64, count: usize, only: &[String]) -> Vec<Step> {
     let mut random = Random::new(seed);
     let chosen: Vec<&Family> = FAMILIES
@@ -82,7 +82,7 @@ pub fn seed_steps(seed: u64, count: usize, only: &[String]) -> Vec<Step> {
         .copied()
         .filter(|family| only.is_empty() || only.iter().any(|name| name == family.name))
         .collect();
-    // A seed has few favourites, so that its keys grow rich.
+    // Each seed favours few families, so that their values grow.
     let favourite = *random.pick(&chosen);
     let mut steps = Vec::new();
     let mut sum = 0;
@@ -99,7 +99,7 @@ pub fn seed_steps(seed: u64, count: usize, only: &[String]) -> Vec<Step> {
     steps
 }
 
-/// One command of a family, and what has to stand before it.
+/// One command of a family, with its prerequisites.
 pub fn family_step(random: &mut Random, family: &Family) -> Step {
     let template = *random.weighted(family.templates);
     let mut words = grammar::expand(template, family.letter, random);
@@ -116,7 +116,7 @@ pub fn family_step(random: &mut Random, family: &Family) -> Step {
     Step { kind, commands }
 }
 
-/// A write that evens out a known difference in what a command leaves.
+/// A write that cancels a known difference in a command's side effects.
 fn evens_out(words: &Words) -> Option<Words> {
     let has = |option| words.iter().any(|word| lower(word) == option);
     match (name(words).as_str(), &words[1..]) {
@@ -131,14 +131,14 @@ fn evens_out(words: &Words) -> Option<Words> {
     }
 }
 
-/// A look at a key whose time may be over as soon as it is set: Redis counts it until then.
+/// Accesses a key that may expire as soon as it is set: Redis counts it until then.
 fn looks_after(words: &Words) -> Option<Words> {
     let absolute = |word: &Vec<u8>| matches!(lower(word).as_str(), "exat" | "pxat");
     let key = words.get(1).filter(|_| name(words) == "set" && words.iter().any(absolute))?;
     Some(words!["EXISTS", key.clone()])
 }
 
-/// The question whose answer holds all that a random command may answer.
+/// The query that lists all candidates of a random command.
 fn probe(words: &Words) -> Option<Words> {
     let key = words.get(1).cloned();
     match (name(words).as_str(), key) {
@@ -151,7 +151,7 @@ fn probe(words: &Words) -> Option<Words> {
     }
 }
 
-/// A key that ends by itself, and a look at it.
+/// Gives a key a short TTL, then reads it.
 fn short_time(random: &mut Random, family: &Family) -> Step {
     let key = values::key(family.letter, random);
     let set = match random.below(4) {

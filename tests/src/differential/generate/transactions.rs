@@ -1,5 +1,5 @@
-//! MULTI … EXEC around the other families' commands, with WATCH before it at times. One step, so
-//! that a failing list never loses the end of a transaction.
+//! Wraps other families' commands in MULTI … EXEC, sometimes with WATCH. A transaction is one step,
+//! so that shrinking never drops its end.
 
 use super::{Family, family_step, values};
 use crate::differential::random::Random;
@@ -33,7 +33,7 @@ pub fn step(random: &mut Random, family: &Family, all: &[&Family]) -> Step {
     Step { kind: Kind::Plain, commands }
 }
 
-/// A command that may stand in a transaction: one whose effect is not left to chance.
+/// A command with a deterministic effect, for use in a transaction.
 fn inner(random: &mut Random, family: &Family, all: &[&Family]) -> Option<Words> {
     let family = if random.percent(70) { family } else { *random.pick(all) };
     let step = family_step(random, family);

@@ -1,5 +1,5 @@
-//! Values for the places of a template: keys from small pools, so that wrong types happen, and
-//! values on both sides of every bound.
+//! Values for template placeholders: keys from small pools, so that wrong types happen, and values
+//! on both sides of every bound.
 
 use crate::differential::random::Random;
 use crate::differential::step::Words;
@@ -23,14 +23,14 @@ pub fn push(kind: &str, letter: char, random: &mut Random, out: &mut Words) {
             engine::rdb::seal(&mut payload, 9);
             payload
         }
-        // Keys that no command of strings damages: Redis changes a damaged HyperLogLog halfway.
+        // Keys that string commands never corrupt: Redis partly updates a corrupt HyperLogLog.
         "hll-key" => format!("p{}", random.below(5)).into_bytes(),
         "crowd" => {
             let first = random.below(1_000_000);
             let elements = first..first + random.below(1200);
             return out.extend(elements.map(|element| element.to_string().into_bytes()));
         }
-        // Keys with no two members at one point: Redis leaves the order of those open.
+        // Keys with no two members at one point: Redis does not define their order.
         "geo-key" => format!("g{}", random.below(3)).into_bytes(),
         "point" => return push_point(random, out),
         "length" => text(random, &["5", "60", "150.5", "400", "3000", "25000"], &["0", "-1", "x"]),
@@ -38,7 +38,7 @@ pub fn push(kind: &str, letter: char, random: &mut Random, out: &mut Words) {
         "member" => member(random),
         "int" => integer(random),
         "index" => index(random),
-        // Redis cuts LSET's index down to 32 bits.
+        // Redis truncates LSET's index to 32 bits.
         "place" => random.between(-9, 9).to_string().into_bytes(),
         "count" => text(random, &["1", "2", "3", "10", "0", "1000"], &["-1", "abc", "", "1.5"]),
         "either" => text(random, &["1", "2", "5", "-1", "-3", "0", "700", "-40"], EITHER_EDGES),
@@ -51,7 +51,7 @@ pub fn push(kind: &str, letter: char, random: &mut Random, out: &mut Words) {
         "lex-key" => format!("y{}", random.below(4)).into_bytes(),
         "lex" => lex_bound(random),
         "pattern" => pattern(random),
-        // Patterns of SORT that name other keys and fields, and such that name none.
+        // SORT patterns that refer to other keys and fields, or to none.
         "related" => text(random, &["s*", "h*->a", "h1->*", "s1*", "*", "*->1"], &["l*", "h*->"]),
         "constant" => text(random, &["nosort", "s1", "#"], &["", "h1->a"]),
         "database" => text(random, &["0", "1", "2"], &["-1", "16", "15", "abc", "", "99999999999"]),
@@ -84,7 +84,7 @@ fn text(random: &mut Random, usual: &[&str], odd: &[&str]) -> Vec<u8> {
     random.pick(from).as_bytes().to_vec()
 }
 
-/// A key mostly of the family's own.
+/// A key, usually from the family's own pool.
 pub fn key(letter: char, random: &mut Random) -> Vec<u8> {
     if letter == '*' || random.percent(7) {
         return any_key(random);
@@ -129,7 +129,7 @@ pub fn value(random: &mut Random) -> Vec<u8> {
         0..=5 => integer(random),
         6..=7 => float(random),
         8 => Vec::new(),
-        // About the bounds of embedded strings (44) and of packed elements (64).
+        // Around the limits of embedded strings (44) and of packed elements (64).
         9..=10 => filled(random.between(40, 48) as usize, random),
         11..=12 => filled(random.between(62, 67) as usize, random),
         13 if random.percent(20) => filled(random.between(200, 5000) as usize, random),
@@ -155,7 +155,7 @@ pub fn member(random: &mut Random) -> Vec<u8> {
     }
 }
 
-/// What often goes wrong.
+/// Edge cases.
 pub fn edge(random: &mut Random) -> Vec<u8> {
     const EDGES: &[&[u8]] = &[
         b"",
@@ -368,8 +368,8 @@ fn pattern(random: &mut Random) -> Vec<u8> {
     random.pick(PATTERNS).as_bytes().to_vec()
 }
 
-/// A time from now: so far away, and so seldom twice the same, that a moment between the two
-/// servers decides nothing. Or in the past, or not a time.
+/// A relative time, so distant and so rarely repeated that the delay between the servers does not
+/// matter. Sometimes past or invalid.
 fn time(random: &mut Random, unit: i64) -> Vec<u8> {
     if random.percent(82) {
         let seconds = random.between(1000, 100_000_000);
@@ -396,7 +396,7 @@ fn time(random: &mut Random, unit: i64) -> Vec<u8> {
     random.pick(ODD).as_bytes().to_vec()
 }
 
-/// A moment: beyond 2100, so that it is another than any time from now, or long gone.
+/// An absolute time: after 2100, to differ from any relative time, or long past.
 fn instant(random: &mut Random, unit: i64) -> Vec<u8> {
     match random.below(20) {
         0 => b"1".to_vec(),

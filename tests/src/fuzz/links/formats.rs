@@ -1,5 +1,5 @@
-//! Hellos, greetings, proofs, questions, answers, rosters and frames. Each reads back as it was
-//! written. Damage under a checksum is refused, and with a fitting checksum it is no panic.
+//! Fuzzes peer formats: hellos, greetings, proofs, queries, answers, rosters and frames. Each must
+//! round-trip. Checksums catch corruption, and a recomputed checksum leads to no panic.
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -55,7 +55,7 @@ pub fn question(random: &mut Random) -> Question {
     }
 }
 
-/// Makes the checksum behind these bytes fit them.
+/// Recomputes the checksum that follows these bytes.
 pub fn mend_checksum(bytes: &mut [u8], checked: Range<usize>) {
     let checksum = crc32c::crc32c(&bytes[checked.clone()]).to_le_bytes();
     bytes[checked.end..][..4].copy_from_slice(&checksum);
@@ -81,7 +81,7 @@ fn hello_case(random: &mut Random) {
     }
 }
 
-/// The caller trusts nothing except the true greeting with the true proof.
+/// The dialing node accepts only the genuine greeting and proof.
 fn call_case(random: &mut Random) {
     let (key, binding) = (Key(bytes(random)), Binding(bytes(random)));
     let [own, other] = [(1, 2), (2, 1)].map(|(node, to_node)| Greeting {
@@ -153,7 +153,7 @@ fn members_case(random: &mut Random) {
     }
 }
 
-/// What is read is the beginning of what was sent. A claimed length reserves nothing.
+/// The frames read are a prefix of those sent. A declared length allocates nothing.
 fn frames_case(random: &mut Random) {
     let (seed, mut whole, mut sent) = (random.next_u64() as u32, Vec::new(), Vec::new());
     let mut writer = FrameWriter::new(seed);

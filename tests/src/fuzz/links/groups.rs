@@ -1,5 +1,5 @@
-//! Messages and entries of a real group, damaged. The messages go to a replica that they do not
-//! name: it decodes each one, and acts on none.
+//! Fuzzes messages and entries recorded from a Raft group. They go to a replica that they do not
+//! address, which decodes them without acting.
 
 use std::sync::LazyLock;
 
@@ -26,7 +26,7 @@ const CONFIG: GroupConfig = GroupConfig {
 const VOTERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 const BYSTANDER: NodeId = NodeId(0x5eed_1234_5678_9abc);
 
-/// `protobuf` reserves up to ten million bytes for a field before it finds the message cut.
+/// `protobuf` reserves up to ten million bytes for a field before it finds it truncated.
 const RESERVED_BYTES_MAX: usize = 10_000_000;
 
 pub fn case(random: &mut Random) {
@@ -51,7 +51,7 @@ fn group<const N: usize>(node: NodeId, voters: [NodeId; N]) -> Group {
     Group::new(node, CONFIG, start, node.0).expect("it starts")
 }
 
-/// An election, entries of each kind, a new roster, and a checkpoint for a node that was away.
+/// An election, entries of each kind, a new roster, and a checkpoint for a lagging node.
 fn record() -> (Vec<Vec<u8>>, Vec<Entry>) {
     let mut groups = VOTERS.map(|node| group(node, VOTERS));
     let (mut messages, mut entries, mut has_checkpoint) = (Vec::new(), Vec::new(), false);

@@ -1,7 +1,7 @@
-//! Bytes of other nodes. A node is trusted behind its proof, so messages of Raft are only decoded.
+//! Fuzzes peer input. An authenticated peer is trusted, so Raft messages are only decoded.
 //!
-//! - `formats`: each decoder alone. `groups`: messages and entries of Raft.
-//! - `port`: a whole node, called by a stranger or by a member.
+//! - `formats`: each decoder alone. `groups`: Raft messages and entries.
+//! - `port`: a whole node, dialed with and without authentication.
 
 mod formats;
 mod groups;

@@ -1,5 +1,5 @@
-//! A simulated node, called at its port for nodes. Only a caller with the token hears who it is.
-//! A member then sends a damaged hello or question, or damaged messages of each kind except Raft's.
+//! Fuzzes a simulated node's peer port. Only a caller with the token learns the node's identity. It
+//! then sends a corrupt hello or query, or corrupt messages of each kind except Raft's.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ const DIRECTORY: DirectoryId = DirectoryId([0xd1; 16]);
 const BINDING: Binding = Binding([9; 32]);
 const CONN: ConnId = ConnId { index: 0, generation: 1 };
 
-/// Buffers of the log and of checkpoints are among them.
+/// Includes log and checkpoint buffers.
 const TURNS_BYTES_MAX: usize = 16 << 20;
 
 pub fn case(random: &mut Random) {
@@ -80,7 +80,7 @@ fn member_case(port: &mut Port, random: &mut Random) {
     assert_eq!((other.directory, other.cluster), (DIRECTORY, hello().cluster));
     let mut writer = FrameWriter::new(hello().agree(&other).expect("they agree").send_seed);
     for round in 0..9 {
-        // The first is of an unknown kind, which a link outlasts.
+        // The first message has an unknown kind, which must not close the link.
         let kind = if round == 0 { u8::MAX } else { 1 + random.below(21) as u8 };
         let mut payload = body(kind, random);
         if random.percent(80) {
@@ -130,7 +130,7 @@ fn body(kind: u8, random: &mut Random) -> Vec<u8> {
     }
 }
 
-/// Of node 1 to node 2.
+/// The hello from node 1 to node 2.
 fn hello() -> Hello {
     let (cluster, directories) = (CLUSTER.to_le_bytes(), (DirectoryId([1; 16]), None));
     Hello {
@@ -197,7 +197,7 @@ impl Port {
         }
     }
 
-    /// Turns until the node only waits for time.
+    /// Runs the node until it only waits for timers.
     fn run(&mut self) {
         let mut is_busy = true;
         while std::mem::take(&mut is_busy) {

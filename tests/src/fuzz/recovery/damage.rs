@@ -1,4 +1,4 @@
-//! Damage to the files of a log from other causes than a crash.
+//! Corrupts log files in ways that a crash cannot.
 
 use engine::rng::Rng;
 use replication::log::limits::BLOCK_BYTES;
@@ -6,7 +6,7 @@ use replication::log::limits::BLOCK_BYTES;
 use super::disk::Disk;
 use super::history::History;
 
-/// Does one thing to the files. Returns whether the last write was spared and its segment is there.
+/// Applies one corruption. Returns whether the last write and its segment are intact.
 pub fn damage(rng: &mut Rng, disk: &mut Disk, history: &History) -> bool {
     let numbers: Vec<u64> = disk.segments.keys().copied().collect();
     if numbers.is_empty() {
@@ -26,7 +26,7 @@ pub fn damage(rng: &mut Rng, disk: &mut Disk, history: &History) -> bool {
     let block = at / BLOCK_BYTES * BLOCK_BYTES;
     match rng.below(10) {
         8 | 9 => {
-            // Blocks as they were when an earlier start ended: writes that the disk lost.
+            // Lost writes: revert blocks to their state after an earlier run.
             let count = 1 + rng.below(3) as usize;
             let end = (block + count * BLOCK_BYTES).min(len);
             let old = history.earlier(rng).and_then(|disk| disk.segments.get(&number));
@@ -56,7 +56,7 @@ pub fn damage(rng: &mut Rng, disk: &mut Disk, history: &History) -> bool {
             } else {
                 swap_segments(disk, number, other);
             }
-            // Where the last segment is gone nothing tells that it was there.
+            // The loss of the last segment is undetectable.
             number != last_segment && other != last_segment
         }
         5 => {
@@ -74,7 +74,7 @@ pub fn damage(rng: &mut Rng, disk: &mut Disk, history: &History) -> bool {
             spared(number, block, block + BLOCK_BYTES) && spared(other, from, from + BLOCK_BYTES)
         }
         _ => {
-            // Bytes go missing or come in, and the rest moves.
+            // Delete or insert bytes, shifting the rest.
             let count = 1 + rng.below(5000) as usize;
             let bytes = segment(disk, number);
             if rng.below(2) == 0 {

@@ -1,4 +1,4 @@
-//! The files of a log in memory, which count how they are read.
+//! In-memory log files that count reads.
 
 use std::collections::BTreeMap;
 
@@ -24,8 +24,8 @@ impl Disk {
         self.segments.values().map(|bytes| bytes.len() as u64).sum()
     }
 
-    /// A recovery reads the log to its end and looks behind that: each byte a few times at most,
-    /// and never more at once than its window.
+    /// Recovery reads the log and past its end: each byte a few times at most, one window at a
+    /// time.
     pub fn check_reads(&self) {
         let (read, there) = (self.read_bytes, self.bytes());
         assert!(read <= 6 * there + (8 << 20), "{read} bytes read of {there}");
@@ -51,7 +51,7 @@ impl SegmentSource for Disk {
     }
 }
 
-/// All entries of a log, and where it goes on.
+/// Recovers a log's entries and its append position.
 pub fn recover_all(disk: &mut Disk) -> Result<(Entries, Tail), RecoveryError> {
     (disk.read_bytes, disk.largest_read) = (0, 0);
     let mut entries = Entries::new();

@@ -1,4 +1,4 @@
-//! A log in use through several starts, each ended by a crash or in good order.
+//! Generates a log over several runs, each ending in a crash or a clean shutdown.
 
 use engine::rng::Rng;
 use replication::cipher::Keyring;
@@ -28,21 +28,21 @@ struct Write {
     buffer: BlockBuffer,
 }
 
-/// One start: what it found and what it appended.
+/// The entries that one run recovered and appended.
 struct Timeline {
     entries: Entries,
-    /// So many of them were acknowledged.
+    /// Number of acknowledged entries.
     certain: usize,
-    /// So many of them does the last write itself call durable.
+    /// Number of entries that the last write records as durable.
     witnessed: usize,
 }
 
 pub struct History {
     pub disk: Disk,
     timelines: Vec<Timeline>,
-    /// The files as each start but the last left them.
+    /// The files after each earlier run.
     left: Vec<Disk>,
-    /// Segment and range of this start's last write that ended.
+    /// Segment and range of this run's last completed write.
     last_write: (u64, std::ops::Range<usize>),
     writer: Option<Running>,
 }
@@ -52,7 +52,7 @@ struct Running {
     /// Highest lsn of each entry appended by this start, and its place among all.
     appended: Vec<Lsn>,
     in_flight: Vec<Write>,
-    /// A segment that is being made.
+    /// A segment that is being created.
     preparing: Option<(u64, Vec<u8>)>,
     indexes: [u64; SHARDS as usize],
 }
@@ -68,7 +68,7 @@ impl History {
         }
     }
 
-    /// Everything that the last start found or appended, in order.
+    /// All entries that the last run recovered or appended, in order.
     pub fn written(&self) -> &Entries {
         &self.last().entries
     }
@@ -78,7 +78,7 @@ impl History {
         self.last().certain
     }
 
-    /// As many are there after any damage that spares the last write, or the log is refused.
+    /// Entries that survive any corruption that spares the last write, unless recovery fails.
     pub fn witnessed(&self) -> usize {
         self.last().witnessed
     }
@@ -91,7 +91,7 @@ impl History {
         self.last_write.clone()
     }
 
-    /// The files as some earlier start left them.
+    /// The files after a random earlier run.
     pub fn earlier(&self, rng: &mut Rng) -> Option<&Disk> {
         self.left.get(rng.below(self.left.len().max(1) as u64) as usize)
     }
@@ -100,7 +100,7 @@ impl History {
         self.timelines.last().expect("a history is looked at after its first run")
     }
 
-    /// Starts on what is there and appends for some turns.
+    /// Recovers the log and appends for some turns.
     pub fn run(&mut self, rng: &mut Rng) {
         self.left.push(self.disk.clone());
         let found = recover_all(&mut self.disk);
@@ -127,7 +127,7 @@ impl History {
         self.advance(rng, 3);
     }
 
-    /// Hands operations out and ends some of those under way, one in `patience` not.
+    /// Issues operations and completes pending ones, skipping one in `patience`.
     fn advance(&mut self, rng: &mut Rng, patience: u64) {
         let Some(running) = &mut self.writer else { return };
         running.submit();
@@ -153,7 +153,7 @@ impl History {
         }
     }
 
-    /// The process stops in good order, or the power goes.
+    /// Ends the run with a clean shutdown or a power failure.
     pub fn end(&mut self, rng: &mut Rng) {
         if rng.below(4) == 0 {
             self.seal(rng);
@@ -174,12 +174,12 @@ impl History {
         if let Some((number, bytes)) = running.preparing
             && rng.below(2) == 0
         {
-            // It had its name already.
+            // The segment was already renamed.
             self.disk.segments.insert(number, bytes);
         }
     }
 
-    /// Highest durable number that the records of the last write name.
+    /// The highest durable LSN recorded in the last write.
     fn durable_named(&self) -> Option<Lsn> {
         let (segment, range) = &self.last_write;
         let bytes = self.disk.segments.get(segment)?.get(range.clone())?;
@@ -248,7 +248,7 @@ impl Running {
     }
 }
 
-/// Each start may be told another size of segments.
+/// Each run may use a different segment size.
 fn segment_bytes(rng: &mut Rng) -> u64 {
     match rng.below(30) {
         0 => 2 << 20,
@@ -258,7 +258,7 @@ fn segment_bytes(rng: &mut Rng) -> u64 {
     }
 }
 
-/// A write that was under way: sectors of 512 bytes land or do not, each whole.
+/// Tears an in-flight write: each 512-byte sector is written entirely or not at all.
 fn tear(rng: &mut Rng, target: &mut [u8], bytes: &[u8]) {
     const SECTOR_BYTES: usize = 512;
     let sectors = bytes.len() / SECTOR_BYTES;
@@ -287,7 +287,7 @@ fn payload(rng: &mut Rng, disk: &Disk, appended: Lsn) -> Vec<u8> {
     } as usize;
     match rng.below(10) {
         0 => forged(rng, len, appended),
-        // What lies on the disk, once more: records of this log and others.
+        // Reuse bytes from the disk: records of this log and others.
         1 => match disk.segments.values().rfind(|segment| !segment.is_empty()) {
             Some(segment) => {
                 let start = rng.below(segment.len() as u64) as usize / BLOCK_BYTES * BLOCK_BYTES;
@@ -302,8 +302,8 @@ fn payload(rng: &mut Rng, disk: &Disk, appended: Lsn) -> Vec<u8> {
     }
 }
 
-/// What a client would send that wants its bytes to pass for records where a write is torn. It
-/// knows the format, but not the cluster id.
+/// A payload forged to look like log records after a torn write, by a client that knows the format
+/// but not the cluster id.
 fn forged(rng: &mut Rng, len: usize, appended: Lsn) -> Vec<u8> {
     let header = RecordHeader {
         is_encrypted: false,
@@ -324,13 +324,13 @@ fn forged(rng: &mut Rng, len: usize, appended: Lsn) -> Vec<u8> {
     header.write([&[], &[]], 0, &mut block);
     let mut record = block.bytes().to_vec();
     if rng.below(3) == 0 {
-        // One that claims to go on for long.
+        // A record that declares a large length.
         record[52..56].copy_from_slice(&(rng.below(1 << 22) as u32).to_le_bytes());
     }
     record.iter().copied().cycle().take(len).collect()
 }
 
-/// Appends behind what a recovery found. Returns what the next one finds, and what it should.
+/// Appends after a recovery. Returns the next recovery's actual and expected entries.
 pub fn go_on(rng: &mut Rng, disk: Disk, found: &Entries, tail: Tail) -> (Entries, Entries) {
     let mut history = History {
         disk,

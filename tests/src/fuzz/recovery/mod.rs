@@ -1,12 +1,10 @@
-//! The recovery of a core's log, on images that a real [`LogWriter`](replication::log::LogWriter)
-//! made. After crashes, which tear only what was under way, everything acknowledged is there, and
-//! what else is there was written. After damage of any other kind the log is refused, or what it
-//! gives is the beginning of what was written: at least all that the last write, if it is whole,
-//! knows to be durable. Always: no panic, no more memory and reading than the files explain, and
-//! the log can go on.
+//! Fuzzes log recovery on images from a real [`LogWriter`](replication::log::LogWriter). Crashes
+//! tear only in-flight writes: recovery returns all acknowledged entries, and only written ones.
+//! After other corruption it fails or returns a prefix, with at least all that an intact last write
+//! records as durable. It never panics, uses memory and reads in proportion to the files, and
+//! leaves a log that accepts appends.
 //!
-//! - [`history`]: a log in use, through crashes. [`disk`]: its files. [`damage`]: what befalls
-//!   them otherwise.
+//! - [`history`]: runs and crashes. [`disk`]: the files. [`damage`]: other corruption.
 
 mod damage;
 mod disk;
@@ -29,7 +27,7 @@ pub fn case(seed: u64) {
     }
 }
 
-/// What must be there after whatever a crash leaves.
+/// Checks what must survive any crash.
 fn check_after_crash(history: &History) {
     let mut disk = history.disk.clone();
     let found = recover_all(&mut disk);
@@ -58,7 +56,7 @@ fn check_after_damage(rng: &mut Rng, history: &History) {
         let known = &history.written()[..witnessed];
         assert!(is_prefix(known, &entries), "a stale entry is there");
     }
-    // Whatever was found, the log can go on behind it.
+    // The recovered log must accept appends.
     let (after, added) = history::go_on(rng, disk, &entries, tail);
     assert_eq!(after, added, "what was written behind it is there");
 }
@@ -67,9 +65,9 @@ fn is_prefix(entries: &[Entry], of: &[Entry]) -> bool {
     entries.len() <= of.len() && entries.iter().zip(of).all(|(entry, other)| is_same(entry, other))
 }
 
-/// Whether two entries are the same as far as the log's checksum can tell. Payloads here are full
-/// of forged records, each with its own CRC32C; a block that takes the place of another such block
-/// changes the checksum around both by nothing (`FORMAT.md`).
+/// Whether the log's checksum cannot tell two entries apart. Payloads contain forged records with
+/// their own CRC32C, and swapping one such block for another leaves the enclosing checksum
+/// unchanged (`FORMAT.md`).
 fn is_same(entry: &Entry, other: &Entry) -> bool {
     let head = |e: &Entry| (e.shard, e.index, e.payload.len());
     let crc = |e: &Entry| crc32c::crc32c(&e.payload);

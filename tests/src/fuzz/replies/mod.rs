@@ -1,7 +1,7 @@
-//! Replies of other servers, whole and damaged.
+//! Fuzzes the parsers of other servers' replies.
 //!
 //! - `services`: S3, sources of credentials, Vault, AWS KMS, and discovery documents.
-//! - `servers`: the target of MIGRATE, and the servers that `quoring-ctl` asks.
+//! - `servers`: the target of MIGRATE, and the servers that `quoring-ctl` queries.
 
 mod servers;
 mod services;

@@ -1,5 +1,5 @@
-//! Replies in RESP. A cut one is refused, a claimed length reserves little, and nothing but text
-//! reaches a terminal.
+//! Fuzzes RESP replies. A truncated one is rejected, a declared length allocates little, and only
+//! plain text reaches the terminal.
 
 use server::machine::exchange::Outcome;
 use server::runtime::exchange::read_replies;

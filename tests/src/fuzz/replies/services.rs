@@ -1,4 +1,4 @@
-//! Documents of services. A cut one is refused. A refusal is one short line without a secret.
+//! Fuzzes service responses. Truncated ones are rejected; errors are one short, secret-free line.
 
 use server::storage::archive::s3::credentials::{of_json, of_sts};
 use server::storage::archive::s3::http::{Failure, Reply, Url};
@@ -76,7 +76,7 @@ pub fn case(random: &mut Random) {
     });
 }
 
-/// An expected error is a part of its text.
+/// An expected error is matched as a substring.
 fn check<T: PartialEq + std::fmt::Debug>(
     whole: &str,
     expected: Result<T, &str>,

@@ -13,7 +13,7 @@ use super::transfers::{Transfer, check_transfers};
 use super::wire::Wire;
 use super::{SERVICE_MAX, Shared};
 
-/// Everything is read once more, and all nodes have the same.
+/// Reads everything once more, and checks that all nodes agree.
 pub fn check(nodes: &Nodes, shared: &Shared, transfers: &[Transfer], rng: &mut Rng) {
     check_transfers(nodes, transfers);
     for epoch in 0..=shared.epoch() {
@@ -28,7 +28,7 @@ pub fn check(nodes: &Nodes, shared: &Shared, transfers: &[Transfer], rng: &mut R
     shared.history.lock().unwrap().check().unwrap();
 }
 
-/// A read of whoever leads, until one is answered.
+/// Retries a read at the leader until it is answered.
 fn audit(nodes: &Nodes, shared: &Shared, rng: &mut Rng, operation: Operation) {
     let began = Instant::now();
     loop {
@@ -46,7 +46,7 @@ fn audit(nodes: &Nodes, shared: &Shared, rng: &mut Rng, operation: Operation) {
 
 fn await_equal(nodes: &Nodes) {
     let began = Instant::now();
-    // Nothing where the connection was closed: the node has just lost the lead.
+    // `None` if the connection closed because the leader stepped down.
     let ask = |command: &str| {
         let said = nodes.servers.iter().flatten().map(|server| {
             let mut client = server.client().unwrap();

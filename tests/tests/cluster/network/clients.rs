@@ -12,7 +12,7 @@ use tests::harness::client::encode;
 use super::wire::Wire;
 use super::{NODES, PATIENCE_MS_MAX, Shared};
 
-/// A client, until it is over: at a node as long as that answers, then at another one.
+/// Runs a client until the test ends, switching nodes when one stops answering.
 pub fn serve_client(shared: &Shared, seed: u64) {
     let mut rng = Rng::new(seed);
     let mut node = 0;
@@ -24,7 +24,7 @@ pub fn serve_client(shared: &Shared, seed: u64) {
     }
 }
 
-/// What one client does on one connection; returns the node to go to next, if it was told.
+/// Runs operations on one connection. Returns the target of a redirect, if any.
 fn talk(shared: &Shared, rng: &mut Rng, address: SocketAddr) -> Option<usize> {
     let patience = Duration::from_millis(150 + rng.below(PATIENCE_MS_MAX));
     let mut wire = Wire::connect(address, patience).ok()?;
@@ -40,7 +40,7 @@ fn talk(shared: &Shared, rng: &mut Rng, address: SocketAddr) -> Option<usize> {
         }
         let value = shared.last_value.fetch_add(1, Ordering::Relaxed) + 1;
         let operation = match Operation::random(rng, value, writes_percent) {
-            // Followers promise order within a shard, not over several.
+            // Followers guarantee order only within a shard.
             Operation::GetPair { key, .. } if stale => Operation::Get { key },
             operation if stale => operation,
             operation => {
@@ -88,7 +88,7 @@ pub fn ask(
     Some(if text.starts_with("MISCONF") { None } else { Some(named.map_or(0, |node| node - 1)) })
 }
 
-/// Keys of this epoch.
+/// Maps the operation to this epoch's keys.
 pub fn in_epoch(operation: Operation, epoch: u64) -> Operation {
     let at = |key: u64| key + 10 * epoch;
     match operation {

@@ -8,7 +8,7 @@ use engine::rng::Rng;
 use super::nodes::Nodes;
 use super::{NODES, Shared};
 
-/// A fault, for some time, in the nodes' networks or in one of them.
+/// Injects a temporary network, node or disk fault.
 pub fn disturb(nodes: &mut Nodes, shared: &Shared, rng: &mut Rng) -> &'static str {
     let any = rng.below(NODES as u64) as usize;
     let leader = nodes.leader().unwrap_or(any);
@@ -42,7 +42,7 @@ pub fn disturb(nodes: &mut Nodes, shared: &Shared, rng: &mut Rng) -> &'static st
         7 => {
             nodes.servers[place].take().unwrap().kill().unwrap();
             nodes.publish(shared);
-            // Soon enough for a lease to hold that it has helped to.
+            // Sometimes restart while a lease that the node granted is still valid.
             std::thread::sleep(if rng.below(2) == 0 { Duration::ZERO } else { time });
             nodes.start_node(place);
             nodes.publish(shared);
@@ -58,7 +58,7 @@ pub fn disturb(nodes: &mut Nodes, shared: &Shared, rng: &mut Rng) -> &'static st
         }
     };
     std::thread::sleep(time);
-    // A node that is killed or stands still while it is cut off.
+    // Sometimes kill or pause a node during the partition.
     if rng.below(4) == 0 {
         nodes.signal(place, libc::SIGSTOP);
         std::thread::sleep(Duration::from_millis(rng.below(600)));

@@ -1,7 +1,6 @@
-//! Three real processes, each in a network of its own, between which messages are dropped, one way
-//! or both, late or few; they stand still, are killed, and their disks fill up. What clients saw is
-//! checked as in the simulator of a cluster: every history must be linearizable. Needs root.
-//! `QUORING_NETWORK_SECONDS` makes it longer,
+//! Tests linearizability of three processes in separate network namespaces, under partitions (also
+//! one-way), delay, throttling, pauses, kills and full disks. Histories are checked as in the
+//! cluster simulator. Needs root. `QUORING_NETWORK_SECONDS` extends the run, and
 //! `QUORING_NETWORK_SEED` repeats the faults (not their effects).
 
 mod check;
@@ -28,14 +27,13 @@ use transfers::transfer;
 
 const NODES: usize = 3;
 const CLIENTS: u64 = 6;
-/// How long faults go on, in CI, with each number of cores.
+/// Duration of fault injection in CI, per core count.
 const SECONDS: u64 = 12;
-/// How many of so long a run's operations are of several keys; fewer of a longer one's: what they
-/// leave is read again and again.
+/// Share of multi-key operations. Longer runs use less, since their results are reread often.
 const TRANSACTIONS_PERCENT: u64 = 25;
-/// Keys are given up after so long, so that a history stays short.
+/// Keys are replaced at this interval, to keep each history short.
 const EPOCH: Duration = Duration::from_secs(4);
-/// What clients wait for an answer, at most; within this an election is over and a node is back.
+/// Longest client timeout; enough for an election or a restart.
 const PATIENCE_MS_MAX: u64 = 1200;
 const SERVICE_MAX: Duration = Duration::from_secs(60);
 
@@ -61,7 +59,7 @@ impl Shared {
     }
 }
 
-/// One after the other: each is to have the machine.
+/// Serializes the tests: each needs the whole machine.
 static ALONE: Mutex<()> = Mutex::new(());
 
 #[test]
@@ -137,7 +135,7 @@ fn break_networks(cores: usize) {
     );
 }
 
-/// Until writes are acknowledged.
+/// Waits until writes are acknowledged.
 fn await_service(shared: &Shared) -> Duration {
     let (began, before) = (Instant::now(), shared.written.load(Ordering::Relaxed));
     while shared.written.load(Ordering::Relaxed) < before + 5 {

@@ -1,4 +1,4 @@
-//! The nodes: a process each, in a network of its own and with a disk of its own.
+//! The nodes under test: processes with their own network namespace and disk.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,10 +10,10 @@ use tests::harness::{Client, Server, Value};
 
 use super::{NODES, SERVICE_MAX, Shared};
 
-/// A node's disk, with its segments and checkpoints; its ballast takes the rest.
+/// Size of a node's disk; a ballast file fills what log and checkpoints leave.
 const DISK_MEBIBYTES: u64 = 192;
 
-/// All of them; one that is killed is missing for a while.
+/// All nodes; a killed one is absent until it restarts.
 pub struct Nodes {
     cores: usize,
     pub servers: [Option<Server>; NODES],
@@ -65,13 +65,13 @@ impl Nodes {
         self.servers[place] = Some(start(command, &directory, &arguments).unwrap());
     }
 
-    /// Tells clients where the nodes are that are there.
+    /// Publishes the addresses of running nodes to the clients.
     pub fn publish(&self, shared: &Shared) {
         let addresses = self.servers.each_ref().map(|s| s.as_ref().map(Server::address));
         *shared.addresses.lock().unwrap() = addresses;
     }
 
-    /// Who leads, as far as the nodes know.
+    /// The leader, according to the nodes.
     pub fn leader(&self) -> Option<usize> {
         (0..NODES).find(|place| {
             let client = self.servers[*place].as_ref().map(Server::client);
@@ -88,7 +88,7 @@ impl Nodes {
     }
 }
 
-/// A client of whoever leads.
+/// Connects to the leader.
 pub fn leading_client(nodes: &Nodes) -> Client {
     let began = Instant::now();
     loop {
@@ -105,13 +105,12 @@ pub fn leading_client(nodes: &Nodes) -> Client {
     }
 }
 
-/// A read by whoever leads: one that loses the lead, as a busy machine may have it, closes its
-/// clients.
+/// Reads at the leader, and reconnects if it steps down, as it may on a busy machine.
 pub fn read(nodes: &Nodes, client: &mut Client, command: &str) -> Value {
     let began = Instant::now();
     loop {
         match client.run(command) {
-            // No node led for long, or a follower has lost the leader that it had asked.
+            // There was no stable leader, or a follower lost its leader mid-request.
             Ok(Value::Error(error)) if error.starts_with("CLUSTERDOWN ") => {}
             Ok(value) => return value,
             Err(error) => assert!(began.elapsed() < SERVICE_MAX, "{command}: {error}"),

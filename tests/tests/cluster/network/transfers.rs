@@ -1,4 +1,4 @@
-//! Transfers between accounts: no reader sees half of one, none that was acknowledged is lost.
+//! Bank workload: transfers must be atomic, and acknowledged ones must not be lost.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -24,7 +24,7 @@ pub struct Transfer {
     pub acknowledged: bool,
 }
 
-/// Moves amounts from account to account, and sees every time that their sum is nothing.
+/// Transfers between accounts, and checks each time that the balances sum to zero.
 pub fn transfer(shared: &Shared, seed: u64, first: u64) -> Vec<Transfer> {
     let mut rng = Rng::new(seed);
     let (mut done, mut node, mut id) = (Vec::new(), 0, first);
@@ -75,8 +75,8 @@ fn balance(reply: &Reply) -> i64 {
     }
 }
 
-/// What was acknowledged is there, and each transfer whole. One that was not may be on its way to
-/// the primary still, so all is read at once.
+/// Checks that acknowledged transfers exist and none is partial. Reads atomically, because an
+/// unacknowledged one may still be in flight.
 pub fn check_transfers(nodes: &Nodes, transfers: &[Transfer]) {
     let mut client = leading_client(nodes);
     let accounts = (0..ACCOUNTS).map(|account| format!(" account:{account}"));

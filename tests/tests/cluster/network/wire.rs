@@ -1,4 +1,4 @@
-//! A connection of a client, which waits for replies only so long.
+//! A client connection with a reply timeout.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -7,7 +7,7 @@ use std::time::Duration;
 use tests::cluster_sim::operation::Operation;
 use tests::sim::client::{Reply, parse};
 
-/// A connection, with the bytes that have come.
+/// A connection and its receive buffer.
 pub struct Wire {
     stream: TcpStream,
     received: Vec<u8>,
@@ -22,7 +22,7 @@ impl Wire {
         Ok(Wire { stream, received: Vec::new() })
     }
 
-    /// So many replies, or none if they do not come.
+    /// Sends `bytes` and reads `replies` replies; `None` if they do not arrive.
     pub fn ask(&mut self, bytes: &[u8], replies: usize) -> Option<Vec<Reply>> {
         self.stream.write_all(bytes).ok()?;
         let mut all = Vec::new();

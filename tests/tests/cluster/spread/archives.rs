@@ -1,4 +1,4 @@
-//! The archive of a cluster whose leaders are spread.
+//! Tests the archive of a cluster with spread (per-shard) leaders.
 
 use std::ffi::OsStr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -61,7 +61,7 @@ fn marks_are_restored_with_their_causes_through_moves_and_a_kill() {
         [spread, moved, mark(&nodes, "killed")]
     });
     assert!(nodes.order("archive rehearse").starts_with("ok"));
-    // Missing entries would have called for another base.
+    // Missing entries would have forced another base backup.
     nodes.await_reply(1, "INFO archive", "archive_bases:1\r");
 
     for (name, at_least) in marks {
@@ -93,10 +93,10 @@ fn flush_is_undone_a_lost_base_is_replaced_and_a_stop_archives_the_rest() {
         let on = |shard| nodes.router().repeat(&format!("{command} {}", key_of(shard, "n")));
         (0..SHARDS).map(on).collect()
     };
-    // A cut separates the keys from the flush at the cluster's start.
+    // A restore point separates the keys from the flush at the cluster's start.
     mark(0);
     run("INCR");
-    // A shard whose lead moves between two nodes' flushes is missed.
+    // A shard whose leader changes between two nodes' flushes is missed.
     for round in (1..).take_while(|_| run("EXISTS") != ["0"; SHARDS]) {
         assert!(round < 20, "FLUSHALL leaves keys");
         mark(round);

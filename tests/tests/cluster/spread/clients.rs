@@ -1,4 +1,4 @@
-//! Commands where leaders are spread. Leads stay where the test puts them.
+//! Tests commands with spread (per-shard) leaders, which only the test moves.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use tests::harness::cluster::{SHARDS, STEADY_MS};
 
 use super::nodes::{Nodes, await_that, key_of};
 
-/// By shard.
+/// The leader of each shard.
 const LEADERS: [usize; SHARDS] = [1, 2, 3, 1];
 
 #[test]
@@ -22,7 +22,7 @@ fn commands_go_by_slot_and_follow_a_lead_that_moves() {
     check_scripts(nodes);
     check_publish(nodes);
     check_users_and_functions(nodes);
-    // A lead that moves, on a node with one core and on one with two.
+    // Leader transfers, on a node with one core and on one with two.
     check_lead_moves(nodes, 1, 2, 3);
     check_lead_moves(nodes, 2, 3, 1);
     check_failed_exec(nodes, 1, 3, 2);
@@ -38,7 +38,7 @@ fn moved(nodes: &Nodes, key: &str, to: usize) -> String {
     format!("MOVED {} {}", slot_of(key.as_bytes()), nodes.address(to))
 }
 
-/// Moves a lead, and waits until all nodes know.
+/// Transfers a shard's leadership, and waits until all nodes know.
 fn lead(nodes: &Nodes, shard: usize, to: usize) {
     nodes.move_lead(shard, to);
     let key = key_of(shard, "absent");
@@ -180,7 +180,7 @@ fn check_lead_moves(nodes: &Nodes, shard: usize, from: usize, to: usize) {
     assert_eq!(run(blocked, &format!("BLPOP {queue} 0")), format!("{queue} job"));
 }
 
-/// A transaction that has failed ends without its shards, of which one is led elsewhere by then.
+/// A failed transaction ends without its shards, one of which has changed leader by then.
 fn check_failed_exec(nodes: &Nodes, shard: usize, from: usize, to: usize) {
     lead(nodes, shard, from);
     lead(nodes, 3, from);

@@ -1,10 +1,10 @@
-//! Data out of a cluster whose leaders are spread, and into it, while leads move.
+//! Tests export and import with spread (per-shard) leaders, during leader transfers.
 
 use tests::harness::cluster::{SHARDS, STEADY_MS};
 
 use super::nodes::{Nodes, key_of};
 
-/// With these a transfer at 1 MB a second takes more than a second.
+/// Enough for a transfer at 1 MB/s to take over a second.
 const KEYS: usize = 60;
 const VALUE_BYTES: usize = 20_000;
 
@@ -15,7 +15,7 @@ fn an_export_and_an_import_have_each_key_once_while_leads_move() {
     let nodes = &Nodes::start_spread(3, STEADY_MS, 3);
     let (folder, router) = (tempfile::tempdir().unwrap(), &mut nodes.router());
     let file = folder.path().join("dump.rdb").display().to_string();
-    // Node 1 is asked, and leads nothing.
+    // Node 1 receives the command, and leads no shard.
     (0..SHARDS).for_each(|shard| nodes.move_lead(shard, 2 + shard % 2));
     let value = |number: usize| format!("{number:0VALUE_BYTES$}");
     (0..KEYS).for_each(|at| assert_eq!(router.run(&format!("SET k{at} {}", value(at))), "OK"));

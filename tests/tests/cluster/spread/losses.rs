@@ -1,4 +1,4 @@
-//! Shards without a majority, and nodes that miss messages.
+//! Tests shards without a majority, and nodes that miss messages.
 
 use std::ffi::OsStr;
 

@@ -1,4 +1,4 @@
-//! `maxmemory` where a node follows shards from which it cannot evict.
+//! Tests `maxmemory` on a node that follows shards, from which it cannot evict.
 
 use tests::harness::cluster::{SHARDS, STEADY_MS};
 
@@ -23,7 +23,7 @@ fn full_shards_of_other_leaders_leave_a_node_its_own_keys() {
     let (router, kept) = (&mut nodes.router(), key_of(1, "kept"));
     assert_eq!(router.run(&format!("SET {kept} v")), "OK");
     let value = "v".repeat(VALUE_BYTES);
-    // A shard beyond its part keeps its keys when its node leads no other.
+    // A shard above its share keeps its keys when its node leads no other.
     await_that("a large shard", || {
         let key = |number| key_of(3, &format!("{number}"));
         (0..120).for_each(|at| assert_eq!(router.run(&format!("SET {} {value}", key(at))), "OK"));

@@ -1,6 +1,6 @@
-//! A cluster whose nodes keep their ports for clients, and a client that follows MOVED.
+//! Test fixture: a cluster with stable client ports, and a client that follows MOVED.
 //!
-//! Nodes go by their numbers, from 1. Node 1 takes the operator's commands.
+//! Nodes are numbered from 1. Administrative commands go to node 1.
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -21,9 +21,9 @@ const LOOK_PERIOD: Duration = Duration::from_millis(20);
 pub struct Nodes {
     pub cluster: Cluster,
     ports: Vec<Port>,
-    /// Of all nodes.
+    /// Flags common to all nodes.
     flags: String,
-    /// The directory and the port for nodes of each one that has joined.
+    /// The directory and peer port of each joined node.
     joined: Vec<(TempDir, Port)>,
 }
 
@@ -56,12 +56,12 @@ pub fn key_of(shard: usize, name: &str) -> String {
 }
 
 impl Nodes {
-    /// With leaders together.
+    /// Starts a cluster in which one node leads all shards.
     pub fn start(count: usize, election_timeout_ms: &str) -> Nodes {
         Nodes::start_with(count, election_timeout_ms, "")
     }
 
-    /// Each of the further flags has a space before it.
+    /// Each flag in `more` needs a leading space.
     pub fn start_with(count: usize, election_timeout_ms: &str, more: &str) -> Nodes {
         let flags =
             format!("--cluster-enabled yes --election-timeout-ms {election_timeout_ms}{more}");
@@ -75,7 +75,7 @@ impl Nodes {
         nodes
     }
 
-    /// With leaders spread, and the balancer off.
+    /// Starts a cluster with spread leaders and the balancer off.
     pub fn start_spread(count: usize, election_timeout_ms: &str, replicas: u8) -> Nodes {
         let nodes = Nodes::start(count, election_timeout_ms);
         nodes.order(&format!("leaders spread --replicas {replicas}"));
@@ -88,7 +88,7 @@ impl Nodes {
         self.cluster.await_ready().unwrap();
     }
 
-    /// Starts a new machine, which asks to be the next node.
+    /// Starts a server that joins as the next node.
     pub fn join(&mut self) {
         let (directory, peers) = (tempfile::tempdir().unwrap(), Port::reserve().unwrap());
         self.ports.push(Port::reserve().unwrap());
@@ -100,7 +100,7 @@ impl Nodes {
         self.joined.push((directory, peers));
     }
 
-    /// Of the last machine that has joined.
+    /// The directory of the last node that joined.
     pub fn directory_of_joined(&self) -> &std::path::Path {
         self.joined.last().unwrap().0.path()
     }
@@ -136,7 +136,7 @@ impl Nodes {
         text.unwrap().flat().lines().filter(|line| line.starts_with("shard=")).map(shard).collect()
     }
 
-    /// Whether `quoring-ctl` succeeds, and what it says.
+    /// Runs `quoring-ctl`. Returns its success and output.
     pub fn ctl(&self, words: &str) -> (bool, String) {
         let waits = ["leaders ", "move-shard ", "balance ", "drain "];
         let wait = if waits.iter().any(|it| words.starts_with(it)) { " --wait 30" } else { "" };
@@ -144,7 +144,7 @@ impl Nodes {
         ctl(&line.split(' ').map(OsStr::new).collect::<Vec<_>>()).unwrap()
     }
 
-    /// Repeats a command until it succeeds: a node that stands still counts as down for a moment.
+    /// Repeats a command until it succeeds: a stalled node counts as down for a moment.
     #[track_caller]
     pub fn order(&self, words: &str) -> String {
         self.ctl_until(words, |is_done, _| is_done)
@@ -162,7 +162,7 @@ impl Nodes {
 
     #[track_caller]
     pub fn move_replica(&self, shard: usize, from: usize, to: usize) {
-        // A move that loses its balancer halfway is ended by the next, in either direction.
+        // If the balancer changes mid-move, its successor completes or reverts the move.
         self.ctl_until(&format!("move-shard {shard} --from {from} --to {to}"), |is_done, _| {
             let voters = self.shards().remove(shard).voters;
             is_done || voters.contains(&to) && !voters.contains(&from)

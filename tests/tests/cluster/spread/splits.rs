@@ -1,4 +1,4 @@
-//! The shards of a running cluster are split, and then spread.
+//! Tests splitting the shards of a running cluster, then spreading their leaders.
 
 use tests::harness::cluster::STEADY_MS;
 
@@ -18,7 +18,7 @@ fn a_cluster_splits_under_a_writer_and_then_spreads() {
     nodes.refuses("split --shards 6", "node 3 is down");
     nodes.restart(3);
     nodes.cluster.await_equal().unwrap();
-    // Each node gives its own, and a follower may be behind until then.
+    // Each node returns its own digest, and a follower may lag until then.
     let digest = router.repeat("DEBUG DIGEST");
 
     // Only one node lacks the memory.

@@ -8,11 +8,11 @@ use tests::harness::cluster::SHARDS;
 
 use super::nodes::{Router, is_of_failover, key_of};
 
-/// Leaves the processors to the nodes.
+/// Leaves CPU time for the nodes.
 const PAUSE: Duration = Duration::from_millis(5);
 
 pub struct Writer {
-    /// It goes on until this is dropped.
+    /// Dropping this stops the writer.
     goes_on: Sender<()>,
     /// A message for each round in which all shards have acknowledged.
     rounds: Receiver<()>,
@@ -20,12 +20,12 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Bears the errors of a failover.
+    /// Tolerates failover errors.
     pub fn start(router: Router) -> Writer {
         Writer::start_bearing(router, is_of_failover)
     }
 
-    /// Bears no error, and no lost connection.
+    /// Tolerates no error or disconnect.
     pub fn start_strict(router: Router) -> Writer {
         Writer::start_bearing(router, |_| false)
     }

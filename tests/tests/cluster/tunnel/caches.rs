@@ -1,4 +1,4 @@
-//! Clients with caches, and monitors, are disconnected when their leader goes.
+//! Tests that tracking clients and monitors are disconnected when the leader is lost.
 
 use tests::harness::cases::{converse, hear};
 use tests::harness::{Client, Cluster};

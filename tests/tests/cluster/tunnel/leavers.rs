@@ -1,4 +1,4 @@
-//! Clients of nodes that hang, and waits that go on at the next primary.
+//! Tests blocked clients of hung nodes, and blocking commands that continue at a new leader.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ fn blocked_count(admin: &mut Client) -> usize {
     info.lines().find_map(|line| line.strip_prefix("blocked_clients:")).unwrap().parse().unwrap()
 }
 
-/// The system of a node that stands still goes on confirming what is sent to it.
+/// A paused node's kernel still acknowledges TCP data.
 #[test]
 fn a_node_that_hangs_takes_no_elements_for_its_clients() {
     let (cluster, leader, follower) = start();
@@ -28,7 +28,7 @@ fn a_node_that_hangs_takes_no_elements_for_its_clients() {
     assert_eq!(admin.run("RPUSH queue 0 1").unwrap(), Value::Integer(2));
     assert_eq!(admin.run("LPOP queue").unwrap(), Value::bulk("0"));
     cluster.servers[follower].as_ref().unwrap().signal(libc::SIGCONT);
-    // They wait again, and one gets what is there.
+    // The clients block again, and one gets the element.
     await_that("they wait again", || blocked_count(&mut admin) == 3);
     assert_eq!(admin.run("LLEN queue").unwrap(), Value::Integer(0));
     assert_eq!(admin.run("RPUSH queue 2 3 4").unwrap(), Value::Integer(3));
@@ -40,16 +40,16 @@ fn a_node_that_hangs_takes_no_elements_for_its_clients() {
     assert_eq!(idle.run("GET k").unwrap(), Value::bulk("1"));
 }
 
-/// They wait for a node to lead, not yet for the key.
+/// The clients are waiting for a leader, not yet for the key.
 #[test]
 fn who_leaves_while_no_node_leads_takes_nothing() {
     let cluster = Cluster::start(3).unwrap();
     for round in 0..3 {
         let leader = cluster.leader().unwrap();
         let (follower, third) = ((leader + 1) % 3, (leader + 2) % 3);
-        // A busy machine may cost the lead at any time.
+        // A busy machine may cause an election at any time.
         cluster.await_reply(follower, "SET k 1", "OK").unwrap();
-        // No node can lead before they have left: at a leader their end would race with the push.
+        // Prevent an election until they have left: at a leader the disconnect would race the push.
         [leader, third].into_iter().for_each(|place| cluster.pause(place).unwrap());
         let resume = |place: usize| cluster.servers[place].as_ref().unwrap().signal(libc::SIGCONT);
         let mut leaving: Vec<Client> = (0..3).map(|_| client(&cluster, follower)).collect();
@@ -62,7 +62,7 @@ fn who_leaves_while_no_node_leads_takes_nothing() {
         let mut pusher = client(&cluster, follower);
         pusher.send(&["RPUSH", &queue, "1", "2", "3"]).unwrap();
         resume(third);
-        // It is refused or closed, if the next leader is late or does not last.
+        // The push is refused or disconnected if the next leader is late or short-lived.
         let pushed = pusher.read();
         resume(leader);
         if pushed.is_ok_and(|pushed| pushed == Value::Integer(3)) {
@@ -72,11 +72,11 @@ fn who_leaves_while_no_node_leads_takes_nothing() {
     }
 }
 
-/// Clients of the node that led, of the one that leads next, and of another.
+/// Covers clients of the old leader, the new leader and a third node.
 #[test]
 fn a_wait_that_goes_on_at_the_next_primary_ends_in_its_time() {
     const TIMEOUT: Duration = Duration::from_secs(10);
-    /// Later than half of it: a wait that began anew would end too late.
+    /// Over half the timeout, so a wait that restarted would end too late.
     const HANDED_OVER: Duration = Duration::from_secs(6);
     let (cluster, leader, _) = start();
     let seconds = TIMEOUT.as_secs();

@@ -1,5 +1,5 @@
-//! Clients of any node listen to what is published at any other: the primary has their
-//! subscriptions, and with it they are closed.
+//! Tests Pub/Sub across nodes. The leader holds all subscriptions, so a leader change disconnects
+//! subscribers.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -11,14 +11,14 @@ use tests::harness::{Client, Cluster, Value};
 
 use super::{WAIT_MAX, assert_closed, await_that, client, field, start, text};
 
-/// One that speaks RESP3.
+/// A RESP3 client.
 fn modern(cluster: &Cluster, place: usize) -> Client {
     let mut client = client(cluster, place);
     assert!(matches!(client.run("HELLO 3").unwrap(), Value::Array(_)));
     client
 }
 
-/// At each node that is up, of each protocol one.
+/// One subscriber per protocol at each running node.
 fn everywhere(cluster: &Cluster) -> Vec<Client> {
     let up = (0..3).filter(|place| cluster.servers[*place].is_some());
     up.flat_map(|place| [client(cluster, place), modern(cluster, place)]).collect()
@@ -45,7 +45,7 @@ fn what_is_published_at_any_node_is_heard_at_all() {
             assert_eq!(listener.read().unwrap(), words(&["pmessage", "n?ws", "news", &number]));
             assert_eq!(listener.read().unwrap(), words(&["smessage", "news", &number]));
             if n % 2 == 1 {
-                // With RESP3 it does all else too, and each reply is that of its command.
+                // A RESP3 subscriber can run other commands, and replies match them.
                 check(listener, "SET key value", Value::ok());
                 check(listener, "ECHO here", Value::bulk("here"));
                 check(listener, "GET key", Value::bulk("value"));
@@ -59,7 +59,7 @@ fn what_is_published_at_any_node_is_heard_at_all() {
         check(&mut publisher, "PUBSUB SHARDCHANNELS n*", words(&["news"]));
         check(&mut publisher, "PUBSUB CHANNELS x*", words(&[]));
     }
-    // Many at once, from a node that follows.
+    // Publish many messages at once through a follower.
     let mut publisher = client(&cluster, follower);
     let many = (0..500).map(|n| encode(&["SPUBLISH", "news", &n.to_string()]));
     publisher.send_raw(&many.collect::<Vec<_>>().concat()).unwrap();
@@ -71,7 +71,7 @@ fn what_is_published_at_any_node_is_heard_at_all() {
         check(listener, "SUNSUBSCRIBE", confirmation("sunsubscribe", "news", 0));
         check(listener, "PUNSUBSCRIBE", confirmation("punsubscribe", "n?ws", 1));
     }
-    // Who goes away is soon known to be away.
+    // Disconnected subscribers soon leave the count.
     check(&mut publisher, "PUBSUB NUMSUB news", counted(6));
     drop(listeners);
     for place in [leader, follower] {
@@ -91,7 +91,7 @@ fn each_name_is_confirmed_and_then_the_client_is_an_ordinary_one() {
         let mut listener = client(&cluster, place);
         let mut lines = vec!["SUBSCRIBE a b a", "UNSUBSCRIBE c a", "UNSUBSCRIBE", "PUNSUBSCRIBE"];
         lines.extend(["SET k v", "GET k", "PSUBSCRIBE a*", "PUNSUBSCRIBE a*", "ECHO end"]);
-        // All of it at once.
+        // Send everything in one write.
         let bytes = lines.iter().flat_map(|l| encode(&l.split(' ').collect::<Vec<_>>()));
         listener.send_raw(&bytes.collect::<Vec<u8>>()).unwrap();
         let nothing =
@@ -115,7 +115,7 @@ fn each_name_is_confirmed_and_then_the_client_is_an_ordinary_one() {
     }
 }
 
-/// What the node answers itself is refused as what the primary does; and RESET ends it.
+/// Both local and forwarded commands are refused until RESET.
 #[test]
 fn who_listens_with_resp2_does_nothing_else_at_any_node() {
     let (cluster, leader, follower) = start();
@@ -165,8 +165,8 @@ fn who_listens_with_resp2_does_nothing_else_at_any_node() {
     }
 }
 
-/// While messages come without a pause, a client changes what it speaks: those before the reply are
-/// in the old form, those behind it in the new one.
+/// A client switches protocol while messages stream in: those before the reply use the old
+/// protocol, those after it the new one.
 #[test]
 fn messages_have_the_form_that_was_asked_for_last() {
     const MESSAGES: usize = 2_000;
@@ -263,7 +263,7 @@ fn transactions_and_silent_clients_of_a_node_that_follows() {
     for expected in [Value::ok(), queued(), queued(), done] {
         assert_eq!(here.read().unwrap(), expected);
     }
-    // Not these: given up, overtaken, refused.
+    // Discarded, aborted and refused transactions publish nothing.
     here.send_raw(&commands(&["MULTI", "PUBLISH a no", "DISCARD", "WATCH k"])).unwrap();
     for expected in [Value::ok(), queued(), Value::ok(), Value::ok()] {
         assert_eq!(here.read().unwrap(), expected);
@@ -288,7 +288,7 @@ fn transactions_and_silent_clients_of_a_node_that_follows() {
             assert_eq!(listener.read().unwrap(), words(&["message", "a", text]));
         }
     }
-    // Who wants no replies hears all the same, and is told to what he listens.
+    // With replies off, a client still gets messages and subscription confirmations.
     let mut silent = modern(&cluster, follower);
     silent.send_raw(&commands(&["CLIENT REPLY OFF", "SUBSCRIBE b", "GET k"])).unwrap();
     assert_eq!(silent.read().unwrap(), confirmation("subscribe", "b", 1));
@@ -296,12 +296,12 @@ fn transactions_and_silent_clients_of_a_node_that_follows() {
     assert_eq!(silent.read().unwrap(), words(&["message", "b", "five"]));
     silent.send_raw(&commands(&["PUBLISH b six", "ECHO x", "CLIENT REPLY ON", "GET k"])).unwrap();
     let mut rest: Vec<Value> = (0..3).map(|_| silent.read().unwrap()).collect();
-    // What is answered by the node itself may come before the message.
+    // A reply from the follower itself may precede the message.
     rest.retain(|value| *value != words(&["message", "b", "six"]));
     assert_eq!(rest, [Value::ok(), Value::bulk("2")]);
 }
 
-/// And what the node itself says meanwhile does not get into them.
+/// The follower's own replies must not be interleaved into a message.
 #[test]
 fn large_messages_arrive_whole() {
     let (cluster, leader, follower) = start();
@@ -324,7 +324,7 @@ fn large_messages_arrive_whole() {
                 for _ in 0..21 {
                     match listener.read().unwrap() {
                         value if value == answer => {}
-                        // Not compared by a macro, which would show them.
+                        // Avoid `assert_eq!`, which would print the large values.
                         value => {
                             heard += 1;
                             assert!(value == words(&["message", "a", &message]), "it is broken");
@@ -354,13 +354,13 @@ fn who_waits_for_a_key_hears_meanwhile() {
         check(&mut there, "RPUSH queue y", Value::Integer(1));
         assert_eq!(listener.read().unwrap(), words(&["queue", "y"]));
         check(&mut listener, "ECHO z", Value::bulk("z"));
-        // The leader may hear of its end only after the next round's PUBLISH.
+        // The leader may see the disconnect only after the next round's PUBLISH.
         drop(listener);
         await_that("it is gone", || there.run("PUBLISH a x").unwrap() == Value::Integer(0));
     }
 }
 
-/// Everybody is closed, at whichever node: he may have missed something. Then he listens again.
+/// Subscribers at all nodes are disconnected, as they may have missed messages, and resubscribe.
 #[test]
 fn who_listens_is_closed_when_the_primary_changes() {
     let (mut cluster, first, _) = start();
@@ -369,7 +369,7 @@ fn who_listens_is_closed_when_the_primary_changes() {
         for listener in &mut listeners {
             check(listener, "SUBSCRIBE a", confirmation("subscribe", "a", 1));
         }
-        // Who listens no more is left alone.
+        // A client that has unsubscribed stays connected.
         let follower = (cluster.leader().unwrap() + 1) % 3;
         let mut ordinary = client(&cluster, follower);
         check(&mut ordinary, "SUBSCRIBE b", confirmation("subscribe", "b", 1));

@@ -1,4 +1,4 @@
-//! Clients at nodes that follow: they use them as if they were the primary, whoever that is.
+//! Tests the tunnel through which a follower transparently forwards commands to the leader.
 
 mod caches;
 mod leavers;
@@ -12,7 +12,7 @@ use redis::{Commands, Connection, ConnectionInfo, ProtocolVersion, pipe};
 use tests::harness::client::encode;
 use tests::harness::{Client, Cluster, Value};
 
-/// Nothing takes so long unless something hangs.
+/// Exceeded only if something hangs.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 fn connect(cluster: &Cluster, place: usize, protocol: ProtocolVersion) -> Connection {
@@ -26,7 +26,7 @@ fn client(cluster: &Cluster, place: usize) -> Client {
     cluster.servers[place].as_ref().unwrap().client().unwrap()
 }
 
-/// A cluster, who leads, and one who follows and knows whom.
+/// Returns a cluster, its leader, and a follower that knows the leader.
 fn start() -> (Cluster, usize, usize) {
     let cluster = Cluster::start_steady(3).unwrap();
     let leader = cluster.leader().unwrap();
@@ -38,7 +38,7 @@ fn start() -> (Cluster, usize, usize) {
 
 fn text(value: Value) -> String {
     match value {
-        // With RESP3 it says of which kind it is.
+        // RESP3 prefixes a verbatim string with its format.
         Value::Bulk(bytes) => String::from_utf8(bytes).unwrap().replacen("txt:", "", 1),
         Value::Simple(text) => text,
         other => panic!("{other:?}"),
@@ -58,7 +58,7 @@ fn await_that(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-/// It is, and soon: no answer in time would be another thing.
+/// Asserts that the server closes the connection; a timeout does not count.
 fn assert_closed(client: &mut Client) {
     let began = Instant::now();
     assert!(client.read().is_err() && began.elapsed() < WAIT_MAX / 2, "it is not closed");
@@ -85,7 +85,7 @@ fn ordinary_use_of_a_node_that_follows() {
         assert_eq!(old, "value");
         assert_eq!(there.get::<_, i64>("count").unwrap(), new);
 
-        // Databases are the client's own.
+        // The selected database is per client.
         let () = redis::cmd("SELECT").arg(3).query(&mut here).unwrap();
         let () = here.set("three", 3).unwrap();
         assert_eq!(there.get::<_, Option<i64>>("three").unwrap(), None);
@@ -174,7 +174,7 @@ fn replies_come_in_the_order_of_commands_whoever_gives_them() {
         pong(),
         error("ERR Protocol error: invalid bulk length"),
     ];
-    // The same of the primary, which has none of it to pass on.
+    // Also test the leader, which forwards nothing.
     for place in [follower, leader] {
         let mut asked = client(&cluster, place);
         asked.send_raw(&bytes).unwrap();
@@ -209,13 +209,13 @@ fn the_primary_knows_its_clients_at_other_nodes() {
         }
         assert_eq!(Value::Integer(field(&line, "id").parse().unwrap()), id);
     }
-    // Settings of this node are this node's.
+    // The follower reports its own settings.
     let node = format!("quoring_node:{}", follower + 1);
     assert!(text(here.run("INFO replication").unwrap()).contains(&node));
-    // Killed there, it is gone here.
+    // CLIENT KILL at the leader disconnects the client at the follower.
     assert_eq!(there.run(&format!("CLIENT KILL {address}")).unwrap(), Value::ok());
     assert_closed(&mut here);
-    // And it kills itself, and hears that first.
+    // A client that kills itself gets the reply first.
     let mut here = client(&cluster, follower);
     here.run("SET k v").unwrap();
     let Value::Integer(id) = here.run("CLIENT ID").unwrap() else { panic!("an id") };
@@ -243,7 +243,7 @@ fn who_is_not_authenticated_reaches_nobody() {
     assert_eq!(here.run("AUTH secret").unwrap(), Value::ok());
     assert_eq!(here.run("SET a 1").unwrap(), Value::ok());
     assert_eq!(there.run("GET a").unwrap(), Value::bulk("1"));
-    // What nodes say to each other is no command of a client's.
+    // Clients cannot send internal peer commands.
     let refused = here.run("\0session 1 2 name lib ver -").unwrap();
     assert!(matches!(refused, Value::Error(_)), "{refused:?}");
     let refused = there.run("\0session 1 2 name lib ver -").unwrap();
@@ -262,7 +262,7 @@ fn waiting_for_keys_works_across_nodes() {
     for (waits, pushes) in [(follower, leader), (leader, follower), (follower, third)] {
         let mut waiting = client(&cluster, waits);
         waiting.send(&["BLPOP", "queue", "0"]).unwrap();
-        // Behind it, in the same pipeline.
+        // Pipelined after the blocking command.
         waiting.send(&["SET", "after", "1"]).unwrap();
         await_that("somebody waits", || blocked_count(&mut admin) == "blocked_clients:1");
         assert_eq!(client(&cluster, pushes).run("RPUSH queue x").unwrap(), Value::Integer(1));
@@ -271,7 +271,7 @@ fn waiting_for_keys_works_across_nodes() {
         assert_eq!(waiting.read().unwrap(), Value::ok());
         assert_eq!(waiting.run("BLPOP queue 0.05").unwrap(), Value::Null);
     }
-    // Whoever goes away waits no more: nothing is popped for nobody.
+    // Nothing is popped for a client that has disconnected.
     let mut waiting = client(&cluster, follower);
     waiting.send(&["BLPOP", "queue", "0"]).unwrap();
     await_that("somebody waits", || blocked_count(&mut admin) == "blocked_clients:1");
@@ -279,7 +279,7 @@ fn waiting_for_keys_works_across_nodes() {
     await_that("nobody waits", || blocked_count(&mut admin) == "blocked_clients:0");
     assert_eq!(admin.run("RPUSH queue y").unwrap(), Value::Integer(1));
     assert_eq!(admin.run("LLEN queue").unwrap(), Value::Integer(1));
-    // CLIENT UNBLOCK by the id that the client has everywhere.
+    // CLIENT UNBLOCK uses the cluster-wide client id.
     let mut waiting = client(&cluster, follower);
     let Value::Integer(id) = waiting.run("CLIENT ID").unwrap() else { panic!("an id") };
     waiting.send(&["BLPOP", "none", "0"]).unwrap();
@@ -297,8 +297,7 @@ fn resident_kb(cluster: &Cluster, place: usize) -> u64 {
     line.trim().trim_end_matches(" kB").parse().unwrap()
 }
 
-/// Values of a megabyte, many under way; and a client that asks for all and reads nothing for a
-/// while takes no node's memory.
+/// Pipelines many 1 MB values. A client that requests them without reading fills no node's memory.
 #[test]
 fn large_values_pass_and_fill_no_memory() {
     const BYTES: usize = 1 << 20;
@@ -315,7 +314,7 @@ fn large_values_pass_and_fill_no_memory() {
             here.send(&["SET", &format!("big:{n}"), &value(n)]).unwrap();
         }
         (0..20).for_each(|_| assert_eq!(here.read().unwrap(), Value::ok()));
-        // A transaction that does not go to the primary at once.
+        // A transaction that is not forwarded all at once.
         assert_eq!(here.run("MULTI").unwrap(), Value::ok());
         for n in 0..4 {
             here.send(&["SET", &format!("big:{n}"), &value(n)]).unwrap();
@@ -366,7 +365,7 @@ fn readonly_reads_here_and_writes_there() {
     assert_eq!(here.run("GET a").unwrap(), Value::bulk("1"));
     assert_eq!(here.run("SET a 2").unwrap(), Value::ok(), "a write goes to the primary");
     await_that("the write comes back", || here.run("GET a").unwrap() == Value::bulk("2"));
-    // A transaction that writes runs there as a whole.
+    // A transaction that writes runs entirely at the leader.
     here.send_raw(
         &["MULTI", "INCR a", "GET a", "EXEC"]
             .map(|l| encode(&l.split(' ').collect::<Vec<_>>()))
@@ -376,7 +375,7 @@ fn readonly_reads_here_and_writes_there() {
     (0..3).for_each(|_| drop(here.read().unwrap()));
     let both = Value::Array(vec![Value::Integer(3), Value::bulk("3")]);
     assert_eq!(here.read().unwrap(), both);
-    // The node that leads stands still: this one reads what it has.
+    // With the leader paused, the follower reads its own data.
     cluster.servers[leader].as_ref().unwrap().signal(libc::SIGSTOP);
     let read = here.run("GET a");
     cluster.servers[leader].as_ref().unwrap().signal(libc::SIGCONT);

@@ -1,4 +1,4 @@
-//! The primary changes while clients of other nodes are there.
+//! Tests clients of followers during leader changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -8,8 +8,8 @@ use tests::harness::{Client, Cluster, Value};
 
 use super::{await_that, client, start, text};
 
-/// kill -9 of the leader: idle clients stay and go on, what was watched counts as changed, and what
-/// is acknowledged by any node is there, once.
+/// After SIGKILL of the leader, idle clients stay connected, watched keys count as changed, and
+/// each acknowledged write is applied exactly once.
 #[test]
 fn clients_of_followers_outlive_the_leader() {
     let (mut cluster, leader, follower) = start();
@@ -63,7 +63,7 @@ fn clients_of_followers_outlive_the_leader() {
     }
 }
 
-/// Pushes to a list, a value once; which were acknowledged, and how often it was cut off.
+/// Pushes unique values to a list. Returns the acknowledged ones and the number of disconnects.
 fn push(
     address: std::net::SocketAddr,
     c: u64,
@@ -80,7 +80,7 @@ fn push(
                     acknowledged.push(next);
                     done.fetch_add(1, Ordering::Relaxed);
                 }
-                // Not done: there was no primary.
+                // Not executed: there was no leader.
                 Ok(Value::Error(error)) => assert!(error.starts_with("CLUSTERDOWN "), "{error}"),
                 Ok(other) => panic!("{other:?}"),
                 Err(_) => {
@@ -93,12 +93,11 @@ fn push(
     (acknowledged, closed)
 }
 
-/// What came before MULTI and waits for a primary is no part of the transaction, whichever node
-/// runs it at last: one of these becomes the primary itself.
+/// A command sent before MULTI that waits for a leader stays outside the transaction, even if the
+/// client's own node becomes the leader.
 #[test]
 fn what_waits_for_a_primary_is_run_before_the_transaction_behind_it() {
-    // The next one must be there before commands are given up, for which a busy machine may be too
-    // slow: then it is killed too.
+    // A busy machine may not elect a leader before the commands time out: then kill that one too.
     let mut cluster = Cluster::start(3).unwrap();
     let mut round = 0;
     await_that("a primary comes in time", || {
@@ -114,15 +113,14 @@ fn what_waits_for_a_primary_is_run_before_the_transaction_behind_it() {
             client.send(&["INCR", &format!("within:{round}:{n}")]).unwrap();
             client.send(&["GET", &format!("before:{round}:{n}")]).unwrap();
         }
-        // All of them: a client that is not looked at tells nothing.
+        // Check every client, without short-circuiting.
         let came = clients.iter_mut().filter_map(transaction_behind_wait).count();
         cluster.start_node(leader).unwrap();
         came == clients.len()
     });
 }
 
-/// Looks at what comes of the increment and the transaction behind it; `None` if there was no
-/// primary in time, or not for long.
+/// Checks the increment and the transaction after it; `None` if no stable leader came in time.
 fn transaction_behind_wait(client: &mut Client) -> Option<()> {
     let no_primary = "CLUSTERDOWN No primary ";
     let queued = || Value::Simple("QUEUED".into());
@@ -140,7 +138,7 @@ fn transaction_behind_wait(client: &mut Client) -> Option<()> {
     Some(())
 }
 
-/// The lead goes round while clients of all nodes work: not one of them sees an error.
+/// Leadership rotates while clients use all nodes, and none sees an error.
 #[test]
 fn a_planned_hand_over_is_not_noticed_by_clients() {
     let (cluster, _, _) = start();
@@ -184,7 +182,7 @@ fn a_planned_hand_over_is_not_noticed_by_clients() {
     }
 }
 
-/// What was begun at one primary goes on at the next.
+/// A SCAN cursor from one leader works at the next.
 #[test]
 fn a_scan_outlives_its_primary() {
     let (cluster, leader, follower) = start();
@@ -212,7 +210,7 @@ fn a_scan_outlives_its_primary() {
     assert_eq!(missed, 0, "of 500 keys");
 }
 
-/// The same, several at a time, some in transactions; of its own list, so that the order shows.
+/// Like `push`, but pipelined and partly in transactions. Uses its own list, to check order.
 fn push_in_pipelines(
     address: std::net::SocketAddr,
     c: u64,
@@ -251,8 +249,7 @@ fn push_in_pipelines(
     (acknowledged, 0)
 }
 
-/// A node that stops refuses what comes behind a command that the primary has, and says so behind
-/// its reply.
+/// A stopping node refuses commands that follow a forwarded one, and keeps the replies in order.
 #[test]
 fn refusals_of_a_node_that_stops_overtake_nothing() {
     let (cluster, leader, follower) = start();

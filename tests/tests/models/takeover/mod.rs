@@ -1,14 +1,12 @@
-//! Every state within some steps of a small model of transactions over two shards on three nodes:
-//! who leads each shard changes at any time, entries reach the other nodes one by one or not at
-//! all, nodes start again with or without what was not on their disks. What is released of a shard
-//! must be released by every node alike for ever, and of a transaction all or nothing
+//! Bounded model check of transactions over two shards on three nodes. Leaders change at any time,
+//! entries replicate singly or not at all, and restarts may lose unsynced entries. Invariant: all
+//! nodes always release the same entries, and a transaction entirely or not at all
 //! (`docs/adr/0013`).
 //!
-//! What decides is the real thing: `replication::release` with its takeover, and
-//! `replication::group::restart` for what a start makes of a log. What `server::replica` does
-//! around it is done here in its words. An election is one step, as is an entry's way to another
-//! node and back: that Raft is right is not the question here. A lease is the knowledge of being
-//! the last who was elected (`lease.rs`). `QUORING_MODEL_STATES` explores more of the model.
+//! Decisions use production code: `replication::release` with its takeover, and
+//! `replication::group::restart` for recovery. The model mirrors `server::replica` around it. Raft
+//! is assumed correct, so an election or a replication round trip is one step. A lease means being
+//! the last leader elected (`lease.rs`). `QUORING_MODEL_STATES` explores more states.
 
 use std::sync::Arc;
 
@@ -24,17 +22,17 @@ use nodes::*;
 /// A rule that is broken on purpose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Broken {
-    /// In the code that is explored.
+    /// A fault planted in the production code.
     Code(Fault),
-    /// A takeover settles what the shards that it leads have, without the others.
+    /// A takeover resolves transactions while leading only some shards.
     LeadsSome,
-    /// A takeover does not ask whether it has been replaced somewhere.
+    /// A takeover does not check its leases.
     Unleased,
-    /// It does not wait until what it leads is committed.
+    /// A takeover does not wait for its shards' entries to commit.
     Uncommitted,
-    /// It serves before what it voids is committed.
+    /// A new leader serves before its voids are committed.
     VoidsUnawaited,
-    /// A start does not know where a shard has ended.
+    /// Recovery ignores where a shard has ended.
     EndNotRead,
 }
 
@@ -154,7 +152,7 @@ impl Takeover {
         }
     }
 
-    /// Whether this node may settle what its predecessors have left.
+    /// Whether this node may resolve transactions left by earlier leaders.
     fn may_settle(&self, state: &State, node: usize) -> bool {
         let replicas = &state.nodes[node].replicas;
         let leads = match self.breaks(Broken::LeadsSome) {
@@ -291,7 +289,7 @@ const VOIDING: [Action; 7] = [
     Action::Advance(1),
 ];
 
-/// The third node serves, and the second has not heard that it leads the second shard no more.
+/// The third node serves, and the second still believes that it leads the second shard.
 const STALE: [Action; 7] = [
     Action::Elect { shard: 1, node: 1, by: 2 },
     replicate(1, 1, 2),
@@ -306,7 +304,7 @@ impl Model for Takeover {
     type State = State;
     type Action = Action;
 
-    /// The first node has served; and what is many steps behind that.
+    /// The state after the first node has served, and some states many steps later.
     fn init_states(&self) -> Vec<State> {
         let quick = Takeover { whole_logs: true, ..self.clone() };
         let behind = |steps: &[Action]| {
@@ -407,10 +405,10 @@ const SMALL: Takeover = Takeover {
     broken: None,
 };
 
-/// Steps from the beginning within which every state is looked at.
+/// Depth of the exhaustive search.
 const DEPTH: usize = 7;
 
-/// Where a broken rule is looked for, with those that are met again.
+/// State limit, including revisits, when searching for a broken rule.
 const STATES: usize = 1_500_000;
 
 fn states_max() -> Option<usize> {
@@ -426,7 +424,7 @@ fn what_is_released_stays_and_is_whole() {
         Some(_) => vec![("larger", Takeover { whole_logs: false, ..larger })],
     };
     for (name, model) in models {
-        // In one thread, or a state that is met by a longer way first is not gone on from.
+        // Use one thread, or a state first reached by a longer path is not expanded.
         let checker = match states_max() {
             Some(states) => model.checker().target_state_count(states).threads(2),
             None => model.checker().target_max_depth(DEPTH),

@@ -1,4 +1,4 @@
-//! The state and the local steps of the model's nodes, in the words of `server::replica`.
+//! State and local steps of the takeover model's nodes, mirroring `server::replica`.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ pub const SHARDS: usize = 2;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
-    /// A leader's first one.
+    /// A leader's first entry.
     First,
     Part(Arc<Transaction>),
     Void(Index),
@@ -24,7 +24,7 @@ pub enum Kind {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Entry {
     pub term: u8,
-    /// Up to here its leader had decided.
+    /// The leader's decided index when it wrote this entry.
     pub said: Index,
     pub kind: Kind,
 }
@@ -34,12 +34,12 @@ pub struct Replica {
     pub term: u8,
     pub leads: bool,
     pub log: Vec<Entry>,
-    /// Of these the disk has so many.
+    /// Number of entries on disk.
     pub synced: usize,
     pub committed: usize,
     /// Committed entries up to here were given to the release.
     pub taken: usize,
-    /// What the records of the disk say to be decided.
+    /// The decided index recorded on disk.
     pub decided: Index,
 }
 
@@ -50,19 +50,19 @@ pub struct Node {
     pub serves: bool,
 }
 
-/// What became of an entry: its term, and whether it took effect.
+/// An entry's outcome: its term, and whether it took effect.
 pub type Fate = Option<(u8, bool)>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct State {
     pub nodes: Vec<Node>,
-    /// Who was elected last.
+    /// The last leader elected for each shard.
     pub last: [usize; SHARDS],
     /// Each transaction, and the terms of its parts.
     pub transactions: Vec<(Arc<Transaction>, [u8; SHARDS])>,
     /// By shard and index.
     pub fates: [Vec<Fate>; SHARDS],
-    /// What must not be.
+    /// The violated invariant, if any.
     pub wrong: Option<&'static str>,
     pub restarts: u8,
     pub takeovers: u8,
@@ -82,8 +82,7 @@ impl Replica {
         self.log.push(Entry { term: self.term, said: point, kind });
     }
 
-    /// What a start makes of the log if it is decided up to there: which entries have effect, and
-    /// where the shard has ended.
+    /// Recovers a log decided up to `through`: the effective entries, and where the shard ended.
     pub fn read(&self, through: Index) -> Result<(Vec<Index>, Option<Index>), Contradiction> {
         let members = Members::of_voters((1..=NODES as u64).map(NodeId));
         let base = Base { index: 0, term: 0, members, ended: None };
@@ -121,7 +120,7 @@ impl Node {
         self.replicas.iter().all(|replica| replica.leads)
     }
 
-    /// What the cores of a node tell each other, at once.
+    /// Delivers all messages between the node's cores.
     pub fn pump(&mut self) {
         while let Some(report) = self.release.poll_report() {
             self.release.on_report(report);
@@ -129,7 +128,7 @@ impl Node {
         while self.release.poll_advanced().is_some() {}
     }
 
-    /// What `server::replica::work` does with what is committed.
+    /// Handles committed entries as `server::replica::work` does.
     pub fn take_committed(&mut self, shard: usize) -> Result<(), &'static str> {
         let (id, release) = (shard_id(shard), &mut self.release);
         let replica = &mut self.replicas[shard];
@@ -166,7 +165,7 @@ impl Node {
         Ok(())
     }
 
-    /// It serves no more once it has lost a shard.
+    /// A node stops serving once it loses any shard's leadership.
     pub fn stop_if_lost(&mut self) -> Result<(), &'static str> {
         if !self.serves || self.leads_all() {
             return Ok(());
@@ -177,7 +176,7 @@ impl Node {
             self.release.reset(shard_id(shard), point);
             replica.taken = point.0 as usize;
             if replica.log.len() > replica.taken {
-                // Memory is read again.
+                // Reload the data from the log.
                 let (_, ended) = replica.read(point).map_err(|_| "a log that cannot be read")?;
                 self.release.resume_ended(shard_id(shard), ended);
             }
@@ -203,7 +202,7 @@ impl State {
         *fate = Some((term, effect));
     }
 
-    /// What a node has released of a shard beyond this.
+    /// Records the entries that a node has released after `from`.
     pub fn note_released(&mut self, node: usize, shard: usize, from: Index) {
         let point = self.nodes[node].release.point(shard_id(shard));
         let replica = &self.nodes[node].replicas[shard];
@@ -220,7 +219,7 @@ impl State {
         }
     }
 
-    /// Of a transaction: whether some part has effect, and some has not, for good.
+    /// Whether a transaction is permanently applied only in part.
     pub fn is_half(&self) -> bool {
         self.transactions.iter().any(|(transaction, terms)| {
             let effects = transaction.participants.iter().filter_map(|part| {
@@ -238,13 +237,13 @@ pub fn points(node: &Node) -> [Index; SHARDS] {
     std::array::from_fn(|shard| node.release.point(shard_id(shard)))
 }
 
-/// Whether a log has as much as another, as voters see it.
+/// Raft's check that a log is at least as up to date as another.
 pub fn has_as_much(one: &Replica, other: &Replica) -> bool {
     let key = |replica: &Replica| (replica.log.last().map(|e| e.term), replica.log.len());
     key(one) >= key(other)
 }
 
-/// The first node has served in term 1, and everybody has heard that.
+/// The first node has served in term 1, and all nodes know it.
 pub fn first_state() -> State {
     let marker = Entry { term: 1, said: Index(0), kind: Kind::Marker };
     let follower = Replica {

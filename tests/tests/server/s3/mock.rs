@@ -1,4 +1,4 @@
-//! S3, STS, a container endpoint and instance metadata on one port of loopback.
+//! A mock of S3, STS, a container endpoint and instance metadata on one loopback port.
 //!
 //! It checks key ids and tokens. Published vectors and `benches/peers/archive.py` check signatures.
 
@@ -16,7 +16,7 @@ use tests::harness::certificates::Authority;
 /// Part of every secret and token.
 pub const SECRET: &str = "hidden";
 
-/// As a status: the request takes effect, and gets no reply.
+/// A pseudo-status: the request takes effect, and gets no reply.
 pub const LOST: u16 = 0;
 
 const PAGE_NAMES: usize = 2;
@@ -27,7 +27,7 @@ pub struct State {
     pub objects: BTreeMap<String, Vec<u8>>,
     /// Method, status and code of the next failures.
     pub faults: VecDeque<(&'static str, u16, &'static str)>,
-    /// The source of each key that was given out, and the token that was shown for it.
+    /// The source of each issued key, and the token presented for it.
     pub issued: Vec<String>,
 }
 
@@ -200,7 +200,7 @@ impl State {
     }
 }
 
-/// Like S3's, it repeats a part of the request.
+/// Echoes part of the request, as S3's errors do.
 fn error(status: u16, code: &str) -> Reply {
     (status, tag("Error", &(tag("Code", code) + &tag("Message", SECRET))).into())
 }

@@ -1,4 +1,4 @@
-//! The archive in S3. Each process gets an environment in which every address is the mock's.
+//! Tests the archive in S3. Each process's environment points all endpoints at the mock.
 
 mod mock;
 

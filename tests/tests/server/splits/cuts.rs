@@ -1,4 +1,4 @@
-//! A split is cut short behind step 1, 2, 3 …, by a crash, a power cut or a failed write.
+//! Tests a split that a crash, power failure or failed write interrupts after each step.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ use super::{answers, check_says, contents_of, fill};
 const BEFORE: usize = 2;
 const AFTER: usize = 4;
 
-/// Real files, with a list of the steps. It leaves out the syncs: `is_durable` stands for them.
+/// Records the steps on real files. Syncs are skipped, and `is_durable` models them.
 #[derive(Default)]
 struct Journal {
     disk: RealDisk,
@@ -80,14 +80,14 @@ impl Subject {
         journal.steps
     }
 
-    /// The old directory with these steps. One that needs a lost step is lost too.
+    /// Replays steps on the old directory, skipping those that depend on a lost step.
     fn replay<'s>(&self, steps: impl Iterator<Item = &'s Step>) {
         self.set_back();
         let mut disk = Journal::default();
         steps.for_each(|step| _ = disk.run(step.clone()));
     }
 
-    /// A start finds all data. Returns its number of shards.
+    /// Checks that a start recovers all data. Returns the shard count.
     fn check_start(&self, case: &str) -> usize {
         let resumed = resume(&mut Journal::default(), &self.directory);
         let loaded = resumed.and_then(|()| load(&self.directory));
@@ -104,7 +104,7 @@ fn load(directory: &Path) -> Result<(Identity, Recovered), StartError> {
     Ok((identity, recovered))
 }
 
-/// Whether a power cut behind these steps keeps the one at `at`. A rename is whole or absent.
+/// Whether step `at` survives a power failure after `steps`. Renames are atomic.
 fn is_durable(steps: &[Step], at: usize) -> bool {
     let needed = match &steps[at] {
         Step::Sync(_) | Step::WriteIdentity(..) => return true,
@@ -127,7 +127,7 @@ fn a_power_cut_behind_any_step_leaves_the_old_shards_or_the_new() {
     for done in 0..=steps.len() {
         let steps = &steps[..done];
         let open: Vec<_> = (0..done).filter(|at| !is_durable(steps, *at)).collect();
-        // A crash loses no step. A power cut loses all open ones, or any one.
+        // A crash loses no step. A power cut loses all unsynced ones, or any one.
         let mut losses = vec![Vec::new(), open.clone()];
         losses.extend(open.iter().map(|at| vec![*at]));
         losses.dedup();

@@ -1,5 +1,5 @@
-//! The connections of one thread: one for each of its clients and each node. One is opened when a
-//! request needs it, and takes requests once its greeting is answered.
+//! One thread's connections: one per client and node. Each opens on demand, and accepts requests
+//! once its greeting is answered.
 
 use std::collections::VecDeque;
 
@@ -12,16 +12,16 @@ use crate::net::{Net, dial};
 use crate::resp::{Kind, Scanner};
 use crate::routes::Node;
 
-/// Between two attempts to connect.
+/// Delay between connection attempts.
 const REDIAL_NS: u64 = 20_000_000;
 
 pub enum Outcome {
     /// The string, with `--verify`.
     Found(Vec<u8>),
     Missed,
-    /// The error, and the place of the node.
+    /// The error and the node's index.
     Refused(String, usize),
-    /// It may have been carried out.
+    /// The request may have been executed.
     Lost(String),
 }
 
@@ -43,15 +43,15 @@ pub struct Links<'a> {
     clients: usize,
     /// By node, then by client.
     links: Vec<Link>,
-    /// Those to open or to send on.
+    /// Links to open or flush.
     dirty: Vec<usize>,
     closing: Vec<usize>,
     plain: Vec<u8>,
     pub outcomes: Vec<(Request, Outcome)>,
-    /// Why a connection has last failed.
+    /// The last connection error.
     pub failure: Option<String>,
     pub disconnects: u64,
-    /// One has become ready since this was reset.
+    /// A link has become ready since this was reset.
     pub has_news: bool,
 }
 
@@ -122,8 +122,8 @@ impl<'a> Links<'a> {
         }
     }
 
-    /// Closes those that have left a request or their greeting unanswered for too long. `limit`
-    /// has that time for a node, and the error.
+    /// Closes links whose request or greeting has timed out. `limit` gives a node's timeout and
+    /// error message.
     pub fn expire(&mut self, now_ns: u64, limit: impl Fn(usize) -> (u64, &'static str)) {
         for id in 0..self.links.len() {
             let link = &self.links[id];
@@ -184,8 +184,8 @@ impl<'a> Links<'a> {
     }
 }
 
-/// Whether an error in the greeting makes the connection useless. A user may lack the right to the
-/// last command, PING.
+/// Whether an error in the greeting makes the connection useless. A user may lack permission for
+/// the last command, PING.
 pub fn is_refusal(error: &str, is_last: bool) -> bool {
     !is_last || !error.starts_with("NOPERM")
 }

@@ -23,7 +23,7 @@ use crate::options::Io;
 use crate::routes::Routes;
 use crate::workload::Workload;
 
-/// The way into any node.
+/// Connection settings for all nodes.
 pub struct Access {
     pub tls: Option<Connector>,
     /// The first commands of a connection; at least one.
@@ -33,7 +33,7 @@ pub struct Access {
 pub struct Shared {
     pub workload: Workload,
     pub access: Arc<Access>,
-    /// Values are cut from it.
+    /// Values are slices of this buffer.
     pub pool: Vec<u8>,
     pub io: Io,
     pub threads: usize,
@@ -41,15 +41,15 @@ pub struct Shared {
     pub pipeline: usize,
     pub timeout_ns: u64,
     pub seed: u64,
-    /// With `--verify`: what tells this run's values from those of others.
+    /// With `--verify`: identifies this run's values.
     pub stamp: Option<u64>,
     pub routes: Mutex<Routes>,
     /// Rises with each change of `routes`.
     pub routes_version: AtomicU64,
-    /// The counts of keys, with the inserts that have begun, and with those that have ended.
+    /// Key counts including started inserts, and including completed ones.
     pub keys_begun: AtomicU64,
     pub keys_ended: AtomicU64,
-    /// Keys that the present sweep has done.
+    /// Keys completed by the current sweep.
     pub swept: AtomicU64,
     pub timeline: Mutex<Timeline>,
 }
@@ -84,11 +84,11 @@ pub struct Window {
     /// The end of the warm-up.
     pub from_ns: u64,
     pub until_ns: u64,
-    /// Operations a second of all threads; `None` for a closed loop.
+    /// Total operations per second; `None` for a closed loop.
     pub rate: Option<f64>,
 }
 
-/// An operation under way.
+/// An operation in flight.
 #[derive(Clone, Copy, Default)]
 pub struct Request {
     /// Its latency counts from here.
@@ -99,11 +99,11 @@ pub struct Request {
     seed: u64,
     client: u32,
     operation: u32,
-    /// Commands of it that have been answered.
+    /// Number of its commands answered so far.
     step: u32,
     /// Keys of its scan.
     length: u32,
-    /// Of `verify`: the version that it writes, or 0; the oldest that may be current at its begin.
+    /// For `verify`: the version written, or 0; and the oldest that may be current at the start.
     version: u32,
     floor: u32,
     redirects: u8,

@@ -1,4 +1,4 @@
-//! The intended starts of one thread's operations in an open loop. They depend on no reply.
+//! Schedules one thread's operations in an open loop, independently of replies.
 
 use super::Window;
 
@@ -31,8 +31,8 @@ impl Schedule {
         self.next_ns().filter(|at_ns| *at_ns <= now_ns).inspect(|_| self.taken += 1)
     }
 
-    /// Takes all that are left. Returns those from this time on, as at most some ten thousand
-    /// groups: the time of each, and its count.
+    /// Drains the schedule. Returns the operations from `from_ns` on as (time, count) groups, about
+    /// ten thousand at most.
     pub fn take_rest(&mut self, from_ns: u64) -> Vec<(u64, u64)> {
         let first = std::mem::replace(&mut self.taken, self.count).max(self.count_before(from_ns));
         let size = (self.count.saturating_sub(first) / 10_000).max(1);

@@ -7,14 +7,14 @@ use super::template::KEY_DIGITS;
 use super::verify::Findings;
 use super::{Request, Shared, Window, lock};
 
-/// Texts of errors that are told apart.
+/// Maximum distinct error messages.
 const ERROR_TEXTS_MAX: usize = 20;
 
 #[derive(Clone)]
 pub struct Counts {
-    /// Of operations that were due in the measured time, whatever became of them.
+    /// Covers all operations due in the measured period, whatever their outcome.
     pub latency: Histogram,
-    /// Operations that ended well in the measured time.
+    /// Operations that succeeded in the measured period.
     pub done: u64,
     pub errors: u64,
     pub misses: u64,
@@ -33,7 +33,7 @@ impl Counts {
     }
 }
 
-/// Operations by the time of their end, those of warm-ups too.
+/// Operations by completion time, including warm-ups.
 pub struct Timeline {
     /// 0 until the first stage begins.
     pub origin_ns: u64,
@@ -43,16 +43,16 @@ pub struct Timeline {
 
 pub struct Tally {
     pub window: Window,
-    /// By the place in the workload.
+    /// Indexed like the workload's operations.
     pub operations: Vec<Counts>,
-    /// Operations of an open loop that were due, and found no client free until the end.
+    /// Open-loop operations that were due but never found a free client.
     pub unsent: u64,
     pub redirects: u64,
     pub retries: u64,
     pub disconnects: u64,
     pub errors: BTreeMap<String, u64>,
     pub findings: Findings,
-    /// The times of the last success, or of the begin; and of the last timeout, or 0.
+    /// The times of the last success, or of the start; and of the last timeout, or 0.
     done_ns: u64,
     timed_out_ns: u64,
     timeout_ns: u64,
@@ -111,12 +111,12 @@ impl Tally {
     }
 
     /// The time of the last success, if operations have timed out long after it. One that hangs
-    /// beside others that succeed is no outage.
+    /// while others succeed is not an outage.
     pub fn down_since_ns(&self) -> Option<u64> {
         (self.timed_out_ns > self.done_ns + self.timeout_ns / 2).then_some(self.done_ns)
     }
 
-    /// Passes an interval that is over to the timeline.
+    /// Moves a finished interval to the timeline.
     #[inline]
     pub fn roll(&mut self, shared: &Shared, now_ns: u64) {
         if now_ns >= self.interval_end_ns {
@@ -156,7 +156,7 @@ impl Tally {
     }
 }
 
-/// An error without what differs from key to key: arguments, a slot, the number of a key.
+/// Strips arguments, slots and key numbers from an error.
 fn without_key(error: &str) -> String {
     let error = error.split_once(", with args beginning with").map_or(error, |it| it.0);
     if let [code @ ("MOVED" | "ASK"), _, address] = error.splitn(3, ' ').collect::<Vec<_>>()[..] {

@@ -7,7 +7,7 @@ use crate::keys::Random;
 use crate::resp::{write_head, write_word};
 use crate::workload::{Size, Workload};
 
-/// Values begin at one of so many places of the pool.
+/// Number of pool offsets at which a value may start.
 pub const POOL_PLACES: u64 = 1 << 16;
 
 pub const KEY_DIGITS: usize = 12;
@@ -15,7 +15,7 @@ pub const KEY_DIGITS: usize = 12;
 /// A record of YCSB.
 const RECORD_FIELDS: u8 = 10;
 
-/// Commands whose second word is no key. Their first word with `<key>` decides the slot.
+/// Commands whose second word is not a key. Their first word with `<key>` decides the slot.
 const LATE_KEYS: &str = "bitop blmpop bzmpop eval eval_ro evalsha evalsha_ro fcall fcall_ro lmpop \
     memory msetex object sintercard xgroup xinfo xread xreadgroup zdiff zinter zintercard zmpop \
     zunion";
@@ -29,7 +29,7 @@ pub struct Template {
 }
 
 enum Part {
-    /// Whole words in the protocol's form.
+    /// Complete words, encoded in RESP.
     Bytes(Vec<u8>),
     Key,
     Value,
@@ -49,7 +49,7 @@ enum Piece {
     Within((u64, u64)),
 }
 
-/// What the placeholders of one command become.
+/// The values of one command's placeholders.
 pub struct Filling<'a> {
     pub workload: &'a Workload,
     /// Random bytes, [`POOL_PLACES`] more than the longest value.
@@ -89,7 +89,7 @@ impl Template {
         Ok(Template { parts, routing, shape: texts.join(" ").to_lowercase() })
     }
 
-    /// `value` takes the place of a word `<value>`. `word` is room to work in.
+    /// `value` replaces the word `<value>`. `word` is a scratch buffer.
     pub fn write(
         &self,
         with: &Filling<'_>,

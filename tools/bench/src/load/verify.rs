@@ -17,7 +17,7 @@ use crate::workload::Workload;
 /// In hexadecimal digits: 16 of run and key, and 8 of the version.
 const HEAD_BYTES: usize = 24;
 
-/// The ledger takes 8 bytes for each.
+/// The ledger uses 8 bytes per key.
 const KEYS_MAX: u64 = 1_000_000_000;
 
 const EXAMPLES_MAX: usize = 10;
@@ -91,7 +91,7 @@ impl<'a> Ledger<'a> {
         Some(Ledger { shared, stamp, place, versions, under_way, in_doubt, value, findings })
     }
 
-    /// Moves the request to the nearest key of this thread, and notes it.
+    /// Moves the request to the nearest key of this thread, and records it.
     pub fn begin(&mut self, request: &mut Request) {
         let threads = self.shared.threads as u64;
         let near = request.key - request.key % threads + self.place;
@@ -115,7 +115,7 @@ impl<'a> Ledger<'a> {
         &self.value
     }
 
-    /// A write may have been carried out, or may still be.
+    /// Records a write whose outcome is unknown.
     pub fn doubt(&mut self, request: &Request) {
         if request.version > 0 && self.in_doubt.insert((request.key, request.version)) {
             self.findings.writes_in_doubt += 1;
@@ -161,7 +161,7 @@ impl<'a> Ledger<'a> {
 
     fn make_value(&mut self, key: u64, version: u32, length: usize) {
         let of_key = Random(self.stamp ^ key).next();
-        // With the length, so that a value that was cut is found.
+        // Mix in the length to detect truncated values.
         let mut random = Random(of_key ^ (u64::from(version) << 32) ^ length as u64);
         self.value.clear();
         self.value.extend(format!("{:016x}{version:08x}", random.next()).bytes());

@@ -1,7 +1,7 @@
-//! One thread of load: it begins operations, follows redirects, and ends each exactly once.
+//! A load thread: starts operations, follows redirects, and completes each exactly once.
 //!
-//! A command that the server has refused for now is sent again. One whose connection has ended is
-//! an error, since it may have been carried out.
+//! A command is retried after a transient error. A lost connection counts as an error, since the
+//! command may have run.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
@@ -21,16 +21,16 @@ use crate::resp::command;
 use crate::routes::{Routes, slot_of};
 use crate::watch::SILENCE_NS;
 
-/// Timeouts, routes and signals are looked at so often.
+/// Interval for checking timeouts, routes and signals.
 const TICK_NS: u64 = 50_000_000;
 
-/// Requests that wait for a connection or a leader are tried so often.
+/// Retry interval of requests that wait for a connection or leader.
 const RETRY_NS: u64 = 5_000_000;
 
 /// The timeout at a node that has lost its slots, and still answers the watcher.
 const DEPOSED_NS: u64 = 1_000_000_000;
 
-/// After Ctrl-C, answers are awaited for so long.
+/// Grace period for replies after Ctrl-C.
 const FAREWELL_NS: u64 = 500_000_000;
 
 const TIMED_OUT: &str = "no answer within --timeout";
@@ -40,11 +40,11 @@ const INTERRUPTED: &str = "given up: no answer after Ctrl-C";
 /// Redirects that are followed at once; nodes may disagree for a while.
 const REDIRECTS_MAX: u8 = 3;
 
-/// A sweep has so many operations under way for each client, of about so many bytes.
+/// A sweep's limits per client: operations in flight, and their approximate bytes.
 const SWEEP_DEPTH: u64 = 32;
 const SWEEP_BYTES: u64 = 64 << 10;
 
-/// Errors of commands that were not carried out, and may be soon.
+/// Transient errors: the command did not run, and can be retried.
 const PASSING: [&str; 5] = ["TRYAGAIN", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "READONLY"];
 
 pub struct Worker<'a> {
@@ -58,7 +58,7 @@ pub struct Worker<'a> {
     ledger: Option<Ledger<'a>>,
     tally: Tally,
     source: Source,
-    /// Operations under way: of each client, and of all.
+    /// Operations in flight: per client, and in total.
     busy: Vec<u32>,
     under_way: usize,
     /// Clients with room: once for each operation in an open loop, else once for a whole pipeline.
@@ -66,7 +66,7 @@ pub struct Worker<'a> {
     parked: Vec<Request>,
     retry_ns: u64,
     tick_ns: u64,
-    /// The time from which nothing is awaited, after Ctrl-C.
+    /// End of the grace period after Ctrl-C.
     give_up_ns: u64,
     word: Vec<u8>,
 }
@@ -168,7 +168,7 @@ impl<'a> Worker<'a> {
         Ok(())
     }
 
-    /// Sends, waits, and takes what has come.
+    /// Sends requests, waits, and handles replies.
     fn exchange(&mut self, net: &mut dyn Net, began_ns: u64, until_ns: u64) -> Result<()> {
         self.links.flush(net, &self.routes.nodes, began_ns)?;
         Ok(net.wait(until_ns, &mut |id, event| {
@@ -265,7 +265,7 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// What an open loop has not sent counts with the time that it has waited so far.
+    /// Unsent open-loop operations count with their waiting time so far.
     fn end_source(&mut self, now_ns: u64) {
         let Source::Open(mut schedule) = std::mem::replace(&mut self.source, Source::Nothing)
         else {
@@ -318,8 +318,8 @@ impl<'a> Worker<'a> {
         self.send(request, None, begun_ns);
     }
 
-    /// Sends the present command of a request: to its slot's node, or to the one that a redirect
-    /// has named, with whether that was ASK.
+    /// Sends a request's current command to its slot's node, or to `named`: a redirect's target,
+    /// and whether it was ASK.
     fn send(&mut self, request: Request, named: Option<(usize, bool)>, now_ns: u64) {
         let Shared { workload, pool, .. } = self.shared;
         let operation = &workload.operations[request.operation as usize];

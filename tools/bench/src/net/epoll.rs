@@ -1,4 +1,4 @@
-//! Sockets by epoll, where io_uring is forbidden or too old.
+//! The epoll backend, used where io_uring is forbidden or too old.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -18,7 +18,7 @@ const TIMER: u64 = u64::MAX;
 
 pub struct Epoll {
     poll: OwnedFd,
-    /// The timeout of epoll itself has whole milliseconds.
+    /// Needed because epoll's own timeout has millisecond resolution.
     timer: OwnedFd,
     timer_ns: u64,
     sockets: Vec<Option<Socket>>,
@@ -100,7 +100,7 @@ impl Net for Epoll {
 }
 
 impl Socket {
-    /// Sends what the socket takes. Returns its failure, if it has one.
+    /// Sends as much as the socket accepts. Returns its error, if any.
     fn flush(&mut self, poll: &OwnedFd, place: usize) -> io::Result<Option<Errno>> {
         match send(&self.fd, &self.unsent[self.sent..], SendFlags::NOSIGNAL) {
             Ok(count) => self.sent += count,

@@ -1,4 +1,4 @@
-//! The sockets of one thread, by `uring` or by `epoll`. They know bytes, and no protocol.
+//! The sockets of one thread, on `uring` or `epoll`, independent of the protocol.
 //!
 //! [`tls`] lies between them and the protocol. [`process`]: clocks, limits and signals.
 
@@ -17,26 +17,26 @@ use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
 
 use crate::options::Io;
 
-/// What has come for the socket of an owner. After an error its owner closes it.
+/// Receives an owner's bytes or socket error. After an error the owner closes the socket.
 pub type OnEvent<'a> = dyn FnMut(usize, Result<&[u8], &str>) + 'a;
 
 const CLOSED: &str = "the server has closed the connection";
 
 pub trait Net {
-    /// Takes a socket that may still be connecting. Returns its number here.
+    /// Registers a socket that may still be connecting. Returns its index.
     fn open(&mut self, socket: OwnedFd, owner: usize) -> io::Result<usize>;
 
     /// Takes the bytes, and leaves the vector empty.
     fn send(&mut self, socket: usize, bytes: &mut Vec<u8>) -> io::Result<()>;
 
-    /// Nothing more is reported for it.
+    /// No further events are reported for the socket.
     fn close(&mut self, socket: usize);
 
     /// Waits for events until this time of [`process::now_ns`] at most.
     fn wait(&mut self, until_ns: u64, on_event: &mut OnEvent<'_>) -> io::Result<()>;
 }
 
-/// What was asked for, or the best that there is.
+/// The requested backend, or the best available.
 pub fn choose(asked: Option<Io>) -> Io {
     asked.unwrap_or_else(|| if uring::Uring::new().is_ok() { Io::Uring } else { Io::Epoll })
 }
@@ -62,12 +62,12 @@ pub fn dial(address: SocketAddr) -> io::Result<OwnedFd> {
     }
 }
 
-/// Moves `bytes` behind those of `queue`, without a copy if there are none.
+/// Moves `bytes` to the end of `queue`, without copying if that is empty.
 fn append(queue: &mut Vec<u8>, bytes: &mut Vec<u8>) {
     if queue.is_empty() { std::mem::swap(queue, bytes) } else { queue.append(bytes) }
 }
 
-/// Puts a socket into the first free place.
+/// Puts a socket into the first free slot.
 fn insert<T>(sockets: &mut Vec<Option<T>>, free: &mut Vec<usize>, socket: T) -> usize {
     let place = free.pop().unwrap_or_else(|| {
         sockets.push(None);

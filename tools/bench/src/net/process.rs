@@ -28,10 +28,10 @@ pub fn prepare() {
         unsafe { libc::signal(signal, libc::SIG_DFL) };
     }
     let handler: extern "C" fn(libc::c_int) = on_signal;
-    // SAFETY: the handler has the form of one, and does only what a handler may.
+    // SAFETY: the handler has the right signature and is async-signal-safe.
     unsafe { libc::signal(libc::SIGINT, handler as libc::sighandler_t) };
     let limit = getrlimit(Resource::Nofile);
-    // With too few, a connection fails and says so.
+    // If the limit stays too low, connecting reports the error.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }
 

@@ -82,13 +82,13 @@ impl Connector {
     pub fn begin(&self, host: &str) -> Result<ClientConnection> {
         let name = ServerName::try_from(self.name.as_deref().unwrap_or(host).to_owned())?;
         let mut session = ClientConnection::new(self.config.clone(), name)?;
-        // The pipeline bounds what waits.
+        // The pipeline depth bounds the buffered data.
         session.set_buffer_limit(None);
         Ok(session)
     }
 }
 
-/// Replaces plain bytes by all that the session has to send.
+/// Replaces plaintext with the session's pending TLS output.
 pub fn seal(session: &mut ClientConnection, bytes: &mut Vec<u8>) -> std::io::Result<()> {
     session.writer().write_all(bytes)?;
     bytes.clear();
@@ -98,9 +98,9 @@ pub fn seal(session: &mut ClientConnection, bytes: &mut Vec<u8>) -> std::io::Res
     Ok(())
 }
 
-/// Appends the plain bytes of what has come.
+/// Decrypts received bytes and appends them to `plain`.
 pub fn unseal(session: &mut ClientConnection, mut bytes: &[u8], plain: &mut Vec<u8>) -> Result<()> {
-    // Nothing is taken behind the end of the session.
+    // Nothing is read after the session has closed.
     while !bytes.is_empty() && session.read_tls(&mut bytes)? > 0 {
         session.process_new_packets()?;
         match session.reader().read_to_end(plain) {

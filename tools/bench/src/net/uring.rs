@@ -1,6 +1,6 @@
-//! Sockets by io_uring: one system call sends for all clients and receives for all.
+//! The io_uring backend: one system call sends for all clients and receives for all.
 //!
-//! JUSTIFICATION: the kernel reads and writes buffers while operations are under way.
+//! JUSTIFICATION: the kernel reads and writes buffers while operations are in flight.
 #![allow(unsafe_code)]
 
 use std::io;
@@ -35,13 +35,13 @@ pub struct Uring {
     completions: Vec<cqueue::Entry>,
 }
 
-/// It stays until its operations have ended.
+/// Kept until its operations have completed.
 struct Socket {
     fd: OwnedFd,
     /// `None` once it is closed.
     owner: Option<usize>,
     is_receiving: bool,
-    /// Not empty while a send is under way, and untouched meanwhile.
+    /// Not empty while a send is in flight, and untouched meanwhile.
     sending: Vec<u8>,
     sent: usize,
     waiting: Vec<u8>,
@@ -64,7 +64,7 @@ impl Uring {
 
     /// Gives a buffer to the kernel.
     fn provide(&mut self, buffer: u16) {
-        // SAFETY: both places lie within their allocations. The kernel reads this entry only once
+        // SAFETY: both pointers lie within their allocations. The kernel reads this entry only once
         // the tail has passed it. The tail is an aligned field that the setters leave alone.
         unsafe {
             let entry = &mut *self.entries.add(usize::from(self.tail % BUFFERS));
@@ -77,7 +77,7 @@ impl Uring {
         }
     }
 
-    /// Begins the operations that a socket lacks, or frees it.
+    /// Starts a socket's missing operations, or frees the socket.
     fn drive(&mut self, place: usize) -> io::Result<()> {
         let Some(socket) = &mut self.sockets[place] else { return Ok(()) };
         if socket.owner.is_none() {
@@ -121,7 +121,7 @@ impl Uring {
         } else {
             socket.is_receiving = cqueue::more(done.flags());
             if let Some(buffer) = cqueue::buffer_select(done.flags()) {
-                // SAFETY: the kernel has written so many bytes there, and leaves the buffer alone
+                // SAFETY: the kernel has written this many bytes there, and leaves the buffer alone
                 // until it is provided again.
                 let bytes = unsafe {
                     let begin = self.buffers.add(usize::from(buffer) * BUFFER_BYTES);
@@ -154,7 +154,7 @@ impl Net for Uring {
     fn close(&mut self, place: usize) {
         if let Some(socket) = &mut self.sockets[place] {
             socket.owner = None;
-            // This ends its operations. It fails where the connection has ended already.
+            // Ends pending operations. Fails if the connection is already closed.
             let _ = shutdown(&socket.fd, Shutdown::Both);
         }
         // A closed socket begins nothing that could fail.

@@ -1,4 +1,4 @@
-//! The report: one page that needs no other file and no script.
+//! The HTML report: one self-contained page without scripts.
 
 use super::plot::{Axis, DASH_OF_GUIDES, GAP, Line, Mark, Plot, Scale, Span, escape};
 use super::results::{EventKind, Point, Run, Stage};
@@ -93,7 +93,7 @@ fn by_percentile(runs: &[(&Run, String)]) -> Plot {
     Plot::new("Latency by percentile", x, LATENCY, lines)
 }
 
-/// Of the open loops. One rate makes no curve.
+/// Plots the open-loop stages. A curve needs more than one rate.
 fn by_load(runs: &[(&Run, String)]) -> Plot {
     let mut lines = Vec::new();
     for (dash, (run, label)) in runs.iter().enumerate() {
@@ -204,7 +204,7 @@ fn over_time(
             },
         }));
     }
-    // Where there is no room for all labels, failovers have theirs.
+    // Failover labels have priority when space is short.
     plot.marks.sort_by_key(|mark| mark.label != EventKind::Failover.name());
     let grounds = [("warm-up", "Grey: warm-up. "), ("outage", "Red: no operation succeeded.")];
     let is_drawn = |class: &str| {

@@ -1,4 +1,4 @@
-//! A plot of lines as SVG, with its legend.
+//! An SVG line plot with a legend.
 
 /// A plot is drawn once for each width of a screen, so that its text keeps its size. The page's
 /// style shows one, by these classes.
@@ -14,15 +14,15 @@ const BOTTOM: f64 = HEIGHT - 44.0;
 /// The mean width of a letter.
 const LETTER: f64 = 7.0;
 
-/// Of the palette by Okabe and Ito, which those who lack a kind of cone tell apart.
+/// From the colour-blind-safe Okabe-Ito palette.
 const COLOURS: [&str; 7] =
     ["#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9", "#888888"];
 const DASHES: [&str; 4] = ["none", "7 4", "2 3", "10 3 2 3"];
 
-/// Of a line whose points are no measurements.
+/// Dash style of guide lines, which are not measurements.
 pub const DASH_OF_GUIDES: usize = 3;
 
-/// A line with no more points shows each of them.
+/// Lines with at most this many points get markers.
 const DOTS_MAX: usize = 16;
 
 pub struct Axis {
@@ -44,7 +44,7 @@ pub struct Line {
     pub name: String,
     pub colour: usize,
     pub dash: usize,
-    /// It is broken at a point that the axes do not take, such as [`GAP`].
+    /// The line breaks at points that cannot be plotted, such as [`GAP`].
     pub points: Vec<(f64, f64)>,
 }
 
@@ -53,13 +53,13 @@ pub const GAP: (f64, f64) = (f64::NAN, f64::NAN);
 /// A range of x.
 pub struct Span {
     pub range: (f64, f64),
-    /// The class of its ground.
+    /// The CSS class of the background.
     pub class: &'static str,
-    /// What stands above it.
+    /// The text above the span.
     pub label: String,
 }
 
-/// A vertical line with a label, at the end of a band if it has a begin.
+/// A vertical line with a label, at the end of a band if it has a start.
 pub struct Mark {
     pub from: Option<f64>,
     pub x: f64,
@@ -77,9 +77,9 @@ pub struct Plot {
     pub spans: Vec<Span>,
     /// Points that are crossed out.
     pub crosses: Vec<(f64, f64)>,
-    /// The x axis reaches at least so far.
+    /// The minimum extent of the x axis.
     pub x_most: f64,
-    /// What the signs mean that the legend lacks.
+    /// Explains symbols that the legend omits.
     pub caption: String,
 }
 

@@ -14,7 +14,7 @@ use crate::workload::Workload;
 /// The version of the file. A new field is an `Option`, which an older file may lack.
 pub const FORMAT: u32 = 1;
 
-/// An open loop that achieves less of its rate has fallen short.
+/// An open loop below this share of its rate has fallen short.
 const ACHIEVED_SHARE: f64 = 0.95;
 
 #[derive(Serialize, Deserialize)]
@@ -22,7 +22,7 @@ pub struct Run {
     pub format: u32,
     pub name: String,
     pub server: String,
-    /// As far as the server tells them.
+    /// Set if the server reports them.
     pub durability: Option<String>,
     pub cores: Option<usize>,
     pub addresses: Vec<String>,
@@ -57,7 +57,7 @@ pub struct Stage {
     pub retries: u64,
     pub disconnects: u64,
     pub errors: BTreeMap<String, u64>,
-    /// Processors in use, of this program and of all nodes.
+    /// CPUs used by this program, and by all nodes.
     pub client_processors: f64,
     pub server_processors: Option<f64>,
     /// Percentiles, and their latencies.
@@ -82,7 +82,7 @@ pub struct Figures {
 
 #[derive(Serialize, Deserialize)]
 pub struct Point {
-    /// The middle of its interval, from the begin of the first stage.
+    /// The middle of its interval, from the start of the first stage.
     pub at_s: f64,
     pub per_second: f64,
     pub errors: u64,
@@ -93,7 +93,7 @@ pub struct Point {
 
 #[derive(Serialize, Deserialize)]
 pub struct Event {
-    /// Of a failover: the last answer of the old leader.
+    /// For a failover: the old leader's last reply.
     pub from_s: Option<f64>,
     pub at_s: f64,
     pub kind: EventKind,
@@ -193,13 +193,13 @@ impl Stage {
         self.from_s + self.seconds
     }
 
-    /// Whether an open loop has not achieved its rate. Two operations may lie at its borders.
+    /// Whether an open loop missed its rate, allowing for two operations at the boundaries.
     pub fn falls_short(&self) -> bool {
         let due = self.offered_per_second.unwrap_or(0.0) * self.seconds;
         self.all.done as f64 + 2.0 < due * ACHIEVED_SHARE
     }
 
-    /// Takes times, and the processor seconds used until each.
+    /// `samples` holds times and cumulative CPU seconds.
     pub fn note_server_cpu(&mut self, samples: &[(u64, f64)], origin_ns: u64) {
         let seconds = |ns: u64| (ns as f64 - origin_ns as f64) / 1e9;
         let measured = self.from_s..self.until_s();

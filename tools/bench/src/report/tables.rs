@@ -3,10 +3,10 @@
 use super::results::{Figures, Run, Stage};
 use super::units::{count, date, digits, time};
 
-/// Its first row is its head. The first two columns are names, the others figures.
+/// The first row is the header. The first two columns are names, the others figures.
 pub type Table = Vec<Vec<String>>;
 
-/// A generator that uses more of its processors may be what limits the run.
+/// Above this CPU share, the load generator may be the bottleneck.
 const BUSY_SHARE: f64 = 0.9;
 
 /// In place of a figure that was not measured.
@@ -52,7 +52,7 @@ pub fn stages(run: &Run) -> Table {
     table
 }
 
-/// What else there is to know of a run, a sentence each.
+/// Further facts about a run, one sentence each.
 pub fn notes(run: &Run) -> Vec<String> {
     let mut notes = Vec::new();
     for stage in &run.stages {
@@ -112,7 +112,7 @@ fn verdict(run: &Run) -> Option<(bool, String)> {
     Some((verdict == "ok", text))
 }
 
-/// What must be known before the figures of a run are trusted.
+/// Warnings that cast doubt on a run's figures.
 pub fn alarms(run: &Run) -> Vec<String> {
     let mut alarms = Vec::new();
     for stage in &run.stages {
@@ -133,7 +133,7 @@ pub fn alarms(run: &Run) -> Vec<String> {
     alarms
 }
 
-/// Those of several runs begin with the run's name.
+/// With several runs, each warning starts with the run's name.
 pub fn all_alarms(runs: &[Run]) -> Vec<String> {
     let named = |(run, name): (&Run, String)| {
         let label = if runs.len() > 1 { name + ": " } else { String::new() };
@@ -150,7 +150,7 @@ pub fn names(runs: &[Run]) -> Vec<String> {
     }
 }
 
-/// For two runs: their figures side by side, and what makes them unlike.
+/// For two runs: their figures side by side, and how their setups differ.
 pub fn comparison(runs: &[Run]) -> Option<(Table, Vec<String>)> {
     let [first, second] = runs else { return None };
     let head = [vec!["load".into(), "figure".into()], names(runs), vec!["second / first".into()]];
@@ -200,7 +200,7 @@ fn setups_differ(first: &Run, second: &Run) -> Vec<String> {
     unlike.collect()
 }
 
-/// Two stages are alike at one rate, or at one share of each run's last closed loop.
+/// Stages match if they have the same rate, or the same share of their last closed loop.
 fn stages_differ(first: &Run, second: &Run) -> Vec<String> {
     let shorter = if first.stages.len() < second.stages.len() { first } else { second };
     let mut differ = first.stages.len() != second.stages.len() && !shorter.interrupted;

@@ -1,4 +1,4 @@
-//! Reports of made-up runs. They have only the fields of the first files, which must stay readable.
+//! Tests reports on synthetic runs with only the oldest format's fields, which must stay readable.
 
 use serde_json::json;
 

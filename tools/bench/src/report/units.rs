@@ -1,4 +1,4 @@
-//! Numbers for people: three digits, and a unit.
+//! Formats numbers with three digits and a unit.
 
 pub fn time(us: f64) -> String {
     match us {

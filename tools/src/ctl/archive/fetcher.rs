@@ -1,4 +1,4 @@
-//! The download of objects, several at a time, and the shards that they make.
+//! Downloads archive objects concurrently, and rebuilds shards from them.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -17,13 +17,13 @@ use storage::archive::random_hasher;
 
 use crate::ctl::parallel;
 
-/// Requests under way. Their objects take 256 MiB if they are full.
+/// Concurrent requests. Full-size objects then use 256 MiB.
 const REQUESTS_MAX: usize = 16;
 const ATTEMPTS: u32 = 5;
 
 pub struct Fetcher {
     pub store: Arc<dyn ObjectStore>,
-    /// Keeps what was downloaded for a further attempt.
+    /// Caches downloads for a retry.
     pub cache: Option<Arc<dyn ObjectStore>>,
     pub megabytes_per_second: Option<NonZeroU32>,
 }
@@ -51,7 +51,7 @@ impl Fetcher {
         replays.into_iter().map(|replay| replay.finish().map_err(Error::msg)).collect()
     }
 
-    /// Gives `take` the checked bodies in order, some at a time.
+    /// Passes the verified bodies to `take` in order, in batches.
     pub fn read(
         &self,
         activity: &'static str,

@@ -1,4 +1,4 @@
-//! Orders to a server about its archive. Each waits for its result.
+//! Sends archive commands to a server, and waits for their results.
 
 use std::io::Write;
 use std::time::Duration;
@@ -15,9 +15,9 @@ use crate::ctl::status::Info;
 
 const PAUSE: Duration = Duration::from_millis(200);
 const MARK_PAUSES_MAX: usize = 300;
-/// Between two looks at the store, each of which may ask a key service.
+/// Pauses between polls of the store, each of which may call a key service.
 const BASE_LOOK_PAUSES: usize = 5;
-/// The time in which a store that has failed, or a leader, may come back.
+/// Pauses allowed for a failed store or leader to recover.
 const MARK_RETRY_PAUSES: usize = 75;
 
 pub fn mark(
@@ -28,7 +28,7 @@ pub fn mark(
 ) -> Result<bool> {
     let find = |catalogue: Catalogue| catalogue.marks.into_iter().find(|mark| mark.0 == name);
     for pauses in 1..=MARK_PAUSES_MAX {
-        // A follower learns of a base only at its next look, up to a minute later.
+        // A follower learns of a base backup only at its next poll, up to a minute later.
         let has_base = || location.open().is_ok_and(|(_, catalogue)| catalogue.is_whole());
         let awaits = command(server, &["INFO", "archive"])?.contains("archive_status:awaits_base");
         if !awaits || pauses % BASE_LOOK_PAUSES == 0 && has_base() {
@@ -82,7 +82,7 @@ fn check_owner(location: &Location, catalogue: &Catalogue, server: &Server) -> R
     Ok(())
 }
 
-/// Repeats the order during a failover. That refusal means that no mark was made.
+/// Retries during a failover, whose error means that no mark was made.
 fn order_mark(server: &Server, name: &str) -> Result<()> {
     let mut pauses = 0;
     while let Err(error) = command(server, &["ARCHIVE", "MARK", name]) {
@@ -96,7 +96,7 @@ fn order_mark(server: &Server, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Looks for every object that the next cut needs. Only `verify` reads them.
+/// Checks that the next restore point's objects exist. Only `verify` reads them.
 fn check_presence(store: &dyn ObjectStore, catalogue: &Catalogue) -> Result<()> {
     let Some(newest) = catalogue.bases.len().checked_sub(1) else { return Ok(()) };
     match find_missing(store, catalogue, newest).map_err(Error::msg)? {

@@ -1,4 +1,4 @@
-//! Times as operators write and read them.
+//! Parses and formats times for operators.
 
 use anyhow::{Context, Result};
 use jiff::Timestamp;

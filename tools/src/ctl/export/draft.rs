@@ -24,7 +24,7 @@ impl Draft {
         Ok(Draft { file, name: Some(name) })
     }
 
-    /// Replaces `path` at once. Only a rename can do that, so the file first needs another name.
+    /// Replaces `path` atomically. Only a rename can do that, so the file first needs another name.
     pub fn persist(self, folder: &Path, path: &Path) -> Result<()> {
         let source = link_to(&self.file);
         let link = |name: &Path| Ok(linkat(CWD, &source, CWD, name, AtFlags::SYMLINK_FOLLOW)?);
@@ -32,7 +32,7 @@ impl Draft {
             Some(name) => name,
             None => namer().make_in(folder, link)?.into_temp_path(),
         };
-        // The count of links belongs to the file.
+        // The link count is file metadata, and needs a sync.
         self.file.sync_all()?;
         Ok(name.persist(path)?)
     }

@@ -1,7 +1,7 @@
-//! The export of a cluster whose leaders are spread: one leader after the other.
+//! Exports a cluster with spread (per-shard) leaders, one leader at a time.
 //!
-//! A shard counts as taken only once it is read to its end. A lead that moves before its shard's
-//! turn costs nothing. A transfer that breaks off has left keys in the file, which begins again.
+//! A shard is done only once it is fully read. A leader change before its turn is harmless. An
+//! interrupted transfer has left keys in the file, so the export restarts.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,7 @@ use crate::ctl::status::Info;
 const LEADER_WAIT: Duration = Duration::from_secs(30);
 const LOOK_PERIOD: Duration = Duration::from_millis(100);
 
-/// Takes the shards that are still missing, each from its leader.
+/// Exports the shards that are still missing, each from its leader.
 pub fn take_rest(server: &Server, output: &mut Output<'_>) -> Result<()> {
     let cluster = data_id(server)?;
     let mut taken_at = Instant::now();

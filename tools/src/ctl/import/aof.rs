@@ -1,4 +1,4 @@
-//! An append-only file, or the files of a manifest, into an empty server.
+//! Imports an append-only file, or the files of a manifest, into an empty server.
 
 use std::ffi::OsStr;
 use std::fs::File;

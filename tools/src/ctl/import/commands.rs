@@ -1,7 +1,7 @@
-//! The commands that make one key of the file.
+//! Generates the commands that recreate one key.
 //!
 //! A small value is one RESTORE. A large one is sent element by element: that keeps the server's
-//! turns short, and no limit on the size of a command applies. The server may evict the key
+//! pauses short, and no limit on the size of a command applies. The server may evict the key
 //! between two parts, so its length is compared at the end, before any deadline is set.
 
 use anyhow::{Context, Result};
@@ -21,7 +21,7 @@ const WHOLE_BYTES_MAX: usize = 512 * 1024;
 
 /// The receiver of the commands.
 pub trait Outlet {
-    /// If so, no deadline may lie inside a payload.
+    /// If true, payloads must not contain expiry times.
     const REWRITES_DEADLINES: bool;
 
     fn send(&mut self, words: &[&[u8]]) -> Result<()>;
@@ -79,8 +79,8 @@ impl Key<'_> {
         Ok(Arrival::Whole)
     }
 
-    /// As [`Key::send`], for a server in use: the key changes at once or not at all. A large value
-    /// is built under another name of the same slot.
+    /// As [`Key::send`], for a server in use: the key changes atomically. A large value is built
+    /// under another name of the same slot.
     pub fn send_atomically(
         &self,
         expanded_bytes: u64,
@@ -189,7 +189,7 @@ impl Key<'_> {
             Edit::SetIdempotence { duration_s, len_max, .. } => {
                 ("XCFGSET", format!("IDMP-DURATION {duration_s} IDMP-MAXSIZE {len_max}"))
             }
-            // The groups are there already. No command brings idempotent ids.
+            // The groups exist already. No command can set idempotent ids.
             _ => return Ok(()),
         };
         let mut words = vec![command.as_bytes(), self.name];
@@ -199,7 +199,7 @@ impl Key<'_> {
     }
 }
 
-/// The same in each run, so that a repetition replaces what an interruption has left.
+/// Deterministic, so that a rerun replaces what an interrupted run left.
 fn staging_name(name: &[u8]) -> Vec<u8> {
     let slot = slot_of(name);
     let tag = (0..u32::MAX).find(|tag| slot_of(tag.to_string().as_bytes()) == slot);

@@ -1,4 +1,4 @@
-//! The connection of an import. It keeps a bounded number of commands under way.
+//! The connection of an import. It keeps a bounded number of commands in flight.
 
 use std::collections::VecDeque;
 use std::num::NonZeroU32;
@@ -172,7 +172,7 @@ impl Pipeline {
     fn read_reply(&mut self) -> Result<Value> {
         let reply = self.link.read()?;
         let Value::Error(Refusal(text)) = &reply else { return Ok(reply) };
-        // A stream has vanished between its parts, as its length will show.
+        // A stream vanished between its parts; the length check will detect that.
         let is_gone = text == "ERR no such key";
         // Only commands that are meant to keep an existing key or library get these.
         let is_kept = text.starts_with("BUSYKEY")

@@ -1,12 +1,11 @@
-//! The note from which an import resumes: one line with the file's checksum, the id of the
-//! server's data, and the offset before which all keys are acknowledged. An older note only repeats
-//! some work.
+//! The progress file for resuming an import: one line with the input's checksum, the server's data
+//! id, and the offset before which all keys are acknowledged. A stale one only repeats some work.
 
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 
-/// Bytes of the file between two notes.
+/// Input bytes between two saves.
 const STEP_BYTES: u64 = 4 << 20;
 
 pub struct Progress {
@@ -14,7 +13,7 @@ pub struct Progress {
     /// The line up to the offset.
     subject: String,
     saved_offset: u64,
-    /// The length of the earlier files. The note counts them, and the callers' offsets do not.
+    /// Total length of earlier files; included in the saved offset, but not in callers' offsets.
     pub earlier_bytes: u64,
 }
 

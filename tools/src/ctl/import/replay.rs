@@ -1,4 +1,4 @@
-//! A snapshot and the writes behind it, repeated at a server: for AOF files and migrations.
+//! Replays a snapshot and the writes after it on a server, for AOF files and migrations.
 //!
 //! - `sequence`: bytes as writes. `deadlines`: no key expires early. `target`: exactly once.
 
@@ -22,7 +22,7 @@ use super::source::{self, Entry};
 use crate::ctl::client::{self, Server};
 use crate::ctl::status::Info;
 
-/// Well above the longest outage that the target is waited for.
+/// Well above the longest tolerated outage of the target.
 pub const HOLD_MS_DEFAULT: u64 = 600_000;
 
 const TIME_OPTIONS: [&str; 4] = ["EX", "PX", "EXAT", "PXAT"];
@@ -166,7 +166,7 @@ impl Replay {
         Ok(time.saturating_mul(unit_ms).saturating_add(base_ms))
     }
 
-    /// Holds a deadline of keys. Returns the word for the target.
+    /// Defers the keys' expiry. Returns the argument for the target.
     fn hold(&mut self, keys: &[&[u8]], form: &[u8], time: &[u8]) -> Result<Vec<u8>> {
         let (at_ms, mut held_ms) = (self.absolute(form, time)?, 0);
         for key in keys {
@@ -175,7 +175,7 @@ impl Replay {
         Ok(held_ms.to_string().into())
     }
 
-    /// Sends a command that may have an option such as EX behind its `fixed` words.
+    /// Sends a command that may have an option such as EX after its `fixed` words.
     fn send_with_option(&mut self, words: &[&[u8]], fixed: usize, keys: &[&[u8]]) -> Result<()> {
         let Some(at) = time_option(words, fixed) else { return self.forward(words) };
         let time = self.hold(keys, words[at], words[at + 1])?;
@@ -203,7 +203,7 @@ impl Replay {
         self.forward(&words)
     }
 
-    /// Lets deadlines follow their keys. A source passes on only commands that took effect.
+    /// Moves tracked deadlines with their keys. A source propagates only commands that took effect.
     fn track(&mut self, name: &[u8], arguments: &[&[u8]]) -> Result<()> {
         let (here, deadlines) = (self.database, &mut self.deadlines);
         let number =
@@ -290,8 +290,8 @@ impl Outlet for Replay {
     }
 }
 
-/// A primary makes the trimming exact and the id explicit. It leaves LIMIT and IDMP standing,
-/// which only a replica accepts then.
+/// A primary makes the trimming exact and the id explicit. It keeps LIMIT and IDMP, which only a
+/// replica accepts then.
 fn without_replica_options<'a>(words: &[&'a [u8]]) -> Vec<&'a [u8]> {
     let (mut kept, mut rest) = (words[..2].to_vec(), &words[2..]);
     while let [option, next, ..] = rest {
@@ -309,7 +309,7 @@ fn without_replica_options<'a>(words: &[&'a [u8]]) -> Vec<&'a [u8]> {
     kept
 }
 
-/// The place of EX or a relative, with a word behind it.
+/// The index of EX or a similar option that has an argument.
 fn time_option(words: &[&[u8]], mut at: usize) -> Option<usize> {
     while at + 1 < words.len() {
         if is_any(words[at], &TIME_OPTIONS) {
@@ -320,7 +320,7 @@ fn time_option(words: &[&[u8]], mut at: usize) -> Option<usize> {
     None
 }
 
-/// The groups of `step` words whose count stands at `at`.
+/// The groups of `step` words whose count is at index `at`.
 fn counted<'a>(words: &'a [&'a [u8]], at: usize, step: usize) -> Result<&'a [&'a [u8]]> {
     let count = words.get(at).and_then(|word| usize::try_from(parse_i64(word)?).ok());
     let groups = count.and_then(|count| words[at + 1..].get(..count.checked_mul(step)?));

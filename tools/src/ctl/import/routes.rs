@@ -47,7 +47,7 @@ impl Routes {
         self.pipelines.iter_mut().try_for_each(Pipeline::finish)
     }
 
-    /// Waits until nothing that was sent can still run. It would mix with its own repetition.
+    /// Waits until no sent command can still run, or it would interleave with its retry.
     pub fn close(self) {
         self.pipelines.into_iter().for_each(Pipeline::close);
     }

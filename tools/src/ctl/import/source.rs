@@ -15,7 +15,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 const READ_BYTES: u64 = 1 << 20;
 
-/// The content of the file is refused.
+/// The file's content is rejected.
 #[derive(Debug)]
 pub struct Unreadable {
     offset: u64,
@@ -30,7 +30,7 @@ impl std::fmt::Display for Unreadable {
 
 impl std::error::Error for Unreadable {}
 
-/// A record with its place in the file.
+/// A record with its offset in the file.
 pub struct Entry<'a> {
     pub record: Record<'a>,
     pub offset: u64,
@@ -40,7 +40,7 @@ pub struct Entry<'a> {
     pub expanded_bytes: u64,
 }
 
-/// It stays open between the passes, so a newer file of the same name does not get in.
+/// Stays open between the passes, in case the path is replaced.
 pub struct Source {
     file: File,
     len: u64,
@@ -77,7 +77,7 @@ impl Source {
         self.snapshot_len
     }
 
-    /// Lengthens a window that begins at `offset`. False at the end that the file had when opened.
+    /// Extends a window that starts at `offset`. False at the file's end as of opening.
     pub fn read_behind(&self, offset: u64, window: &mut Vec<u8>) -> Result<bool> {
         let held = window.len() as u64;
         let more = self.len.saturating_sub(offset + held).min(READ_BYTES.max(held));
@@ -154,7 +154,7 @@ impl Source {
     }
 }
 
-/// Passes a value. Returns whether it has any content.
+/// Skips a value. Returns whether it has any content.
 pub fn skip_value(input: &mut Input<'_>, encoding: Encoding) -> rdb::Result<bool> {
     let mut exists = false;
     walk(input, encoding, &mut |_| {

@@ -1,4 +1,4 @@
-//! Files on this machine or in S3, and the directory for temporary ones.
+//! Opens local and S3 files, and creates temporary ones.
 
 use std::fs::File;
 use std::io::Write;
@@ -22,12 +22,12 @@ pub struct Stores {
     s3: StoreFlags,
 }
 
-/// A file without a name, so that nothing stays behind.
+/// An unnamed file, which needs no cleanup.
 pub fn spool_file(directory: &Path) -> Result<File> {
     tempfile::tempfile_in(directory).map_err(spool_error)
 }
 
-/// Flattened, so that it does not pass for a lost connection.
+/// Flattens the error, so that it is not mistaken for a lost connection.
 pub fn spool_error(error: std::io::Error) -> Error {
     anyhow!("cannot write to the directory of --spool: {error}")
 }

@@ -19,13 +19,13 @@ pub type Name = (usize, Vec<u8>);
 pub struct Events {
     pub changed: HashSet<Name>,
     pub write_count: u64,
-    /// Raised by the reader. Once `heard` equals it, all events before the raise are in `changed`.
+    /// Incremented by the reader. Once `heard` equals it, all earlier events are in `changed`.
     pub asked: i64,
     pub heard: i64,
     pub failure: Option<anyhow::Error>,
 }
 
-/// Fails unless the source announces all changes. Managed services forbid the question.
+/// Fails unless the source announces all changes. Managed services forbid this query.
 pub fn check_setting(link: &mut Link, is_trusted: bool) -> Result<()> {
     link.send(&["CONFIG", "GET", "notify-keyspace-events"])?;
     let Ok([_, letters]) = link.read()?.pair() else {

@@ -8,7 +8,7 @@ use crate::ctl::client::Link;
 use crate::ctl::import::replay::Replay;
 
 pub trait Feed {
-    /// Passes on a part of the work. Returns false if there was none.
+    /// Forwards one batch. Returns false if there was none.
     fn step(&mut self, replay: &mut Replay) -> Result<bool>;
 
     /// The work that is left, for the operator.
@@ -17,7 +17,7 @@ pub trait Feed {
     /// Whether the first copy is complete, and changes arrive.
     fn follows(&self) -> bool;
 
-    /// Notes the present state of the shard's primary as the goal.
+    /// Records the current state of the shard's primary as the goal.
     fn set_goal(&mut self, primary: &mut Link) -> Result<()>;
 
     fn has_reached_goal(&self) -> bool;
@@ -25,7 +25,7 @@ pub trait Feed {
     /// The writes so far, except those that expiry may have made.
     fn write_count(&self) -> u64;
 
-    /// Copies the data whose changes the feed does not see. The source takes no writes by now.
+    /// Copies the data whose changes the feed does not see. The source accepts no writes by now.
     fn complete(&mut self, _: &mut Replay) -> Result<()> {
         Ok(())
     }

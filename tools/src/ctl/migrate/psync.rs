@@ -1,4 +1,4 @@
-//! The feed of a replica: a spooled snapshot, then the spooled stream.
+//! Follows a source as a replica: replays the spooled snapshot, then the spooled stream.
 
 use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Mutex};

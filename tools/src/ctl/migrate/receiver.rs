@@ -19,7 +19,7 @@ use crate::ctl::client::{Link, Refusal, UNEXPECTED, check_silence, plain};
 use crate::ctl::import::source::Source;
 use crate::ctl::import::stores::{spool_error, spool_file};
 
-/// The stream's disk space is given back in such steps.
+/// Spool space is freed in units of this size.
 const SEGMENT_BYTES: u64 = 64 << 20;
 const ACK_EVERY: Duration = Duration::from_millis(100);
 /// Each costs the source a fork.
@@ -27,7 +27,7 @@ const SNAPSHOTS_MAX: usize = 5;
 
 #[derive(Default)]
 pub struct Spool {
-    /// With the offset at which the stream goes on. It comes before the segments.
+    /// The snapshot and the offset at which the stream resumes. Precedes the segments.
     pub snapshot: Option<(Source, u64)>,
     /// Files of the stream, and their unread parts.
     segments: VecDeque<(Arc<File>, Range<u64>)>,
@@ -61,7 +61,7 @@ pub fn start(shard: Shard, psync: Vec<String>, directory: PathBuf) -> Arc<Mutex<
 }
 
 impl Spool {
-    /// The place of the stream's next bytes.
+    /// The location of the stream's next bytes.
     pub fn take(&mut self, bytes_max: u64) -> Option<(Arc<File>, Range<u64>)> {
         if self.segments.len() > 1 && self.segments[0].1.is_empty() {
             self.segments.pop_front();

@@ -1,7 +1,7 @@
-//! The feed without PSYNC: each key is copied by DUMP, and again after each of its events.
+//! Follows a source without PSYNC: each key is copied by DUMP, and again after each of its events.
 //!
-//! Some changes have no event. FLUSHALL, FLUSHDB and SWAPDB show in INFO and restart the copy, as
-//! a lost subscription does. Streams, for their groups, and libraries are copied at the cut-over.
+//! Some changes have no event. FLUSHALL, FLUSHDB and SWAPDB show in INFO and restart the copy, as a
+//! lost subscription does. Streams, for their groups, and libraries are copied at the cut-over.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex};
@@ -17,7 +17,7 @@ use crate::ctl::client::{Link, Value, encode};
 use crate::ctl::import::replay::Replay;
 use crate::ctl::import::source::Entry;
 
-/// The source holds the payloads of so many keys at once.
+/// The source holds the payloads of this many keys at once.
 const STEP_KEYS: usize = 128;
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
@@ -27,7 +27,7 @@ pub struct Scan {
     outage: Outage,
     /// `None` during an outage.
     copy: Option<Pass>,
-    /// The source's time when the first subscription stood.
+    /// The source's time when the first subscription was established.
     pub subscribed_at_s: i64,
 }
 
@@ -35,7 +35,7 @@ pub struct Scan {
 struct Pass {
     link: Link,
     events: Arc<Mutex<Events>>,
-    /// Redis 7 has brought PEXPIRETIME and libraries.
+    /// The source predates Redis 7, which added PEXPIRETIME and libraries.
     is_old: bool,
     flushes: Vec<String>,
     checked_at: Instant,
@@ -44,7 +44,7 @@ struct Pass {
     queue: Vec<Name>,
     /// `Events::heard` when the queue was last filled with changed keys.
     queued_at: i64,
-    /// The same for the last queue that was copied whole.
+    /// The same for the last queue that was fully copied.
     reached: i64,
     streams: HashSet<Name>,
     copied_count: u64,
@@ -159,7 +159,7 @@ impl Pass {
             streams: HashSet::new(),
             copied_count: 0,
         };
-        // A missing right shows now, and not at the cut-over.
+        // Detect a missing permission now, not at the cut-over.
         pass.libraries().map(|_| pass)
     }
 
@@ -187,7 +187,7 @@ impl Pass {
         Ok(())
     }
 
-    /// A key that changes between its two questions has another event.
+    /// A key that changes between its two queries triggers another event.
     fn transfer(&mut self, names: &[Name], replay: &mut Replay) -> Result<()> {
         let (deadline, base_ms) =
             if self.is_old { ("PTTL", replay.now_ms()) } else { ("PEXPIRETIME", 0) };

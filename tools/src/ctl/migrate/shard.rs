@@ -96,7 +96,7 @@ impl Shard {
         replay.run(0, &[b"FUNCTION", b"FLUSH"])
     }
 
-    /// Connects to the present primary.
+    /// Connects to the current primary.
     pub fn connect(&mut self) -> Result<Link> {
         let ask = |node| self.primary(&mut Link::open(node)?, node);
         let mut answers = std::iter::once(&self.server).chain(&self.nodes).map(ask);

@@ -1,4 +1,4 @@
-//! Restored keys on their way into a running server, which is marked until all have arrived.
+//! Sends restored keys to a running server, which holds a marker until all have arrived.
 
 use std::fs::File;
 use std::io::{BufWriter, Write};
@@ -26,7 +26,7 @@ pub(in crate::ctl) struct Delivery<'a> {
 }
 
 impl Delivery<'_> {
-    /// The keys go by way of an RDB file without a name.
+    /// Sends the keys through an unnamed RDB file.
     pub fn send<'e>(
         &self,
         keys: impl Iterator<Item = (u16, &'e Entry)>,
@@ -53,7 +53,7 @@ impl Delivery<'_> {
         file.flush()?;
         let path = format!("/proc/self/fd/{}", file.get_ref().as_raw_fd());
         let notes = tempfile::tempdir()?;
-        // A user without the right to the staging keys overwrites in place.
+        // A user without access to the staging keys overwrites in place.
         let is_marked = self.marker.begin(self.cut)?;
         let existing = Some(self.existing).filter(|it| is_marked || *it == Existing::Keep);
         let options =

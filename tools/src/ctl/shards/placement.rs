@@ -35,7 +35,7 @@ pub struct Shard {
     pub goal: Option<Goal>,
 }
 
-/// The end of a move.
+/// The target state of a move.
 pub struct Goal {
     pub voters: Vec<u64>,
     pub leader: Option<u64>,
@@ -76,7 +76,7 @@ impl Placement {
         if shard.number == 0 { staying } else { self.replicas.min(staying) }
     }
 
-    /// In capitals, so that they stand out.
+    /// A shard's problems, in capitals to stand out.
     pub fn troubles(&self, shard: &Shard) -> Vec<String> {
         let is_up = |number: &&u64| self.node(**number).is_some_and(|node| node.is_up);
         let (up, wanted) = (shard.voters.iter().filter(is_up).count(), self.replicas_of(shard));
@@ -115,7 +115,7 @@ impl Shard {
         self.voters.contains(&node) || self.learners.contains(&node)
     }
 
-    /// The steps that its move has left, in words.
+    /// Describes the remaining steps of the shard's move.
     pub fn describe_move(&self) -> Option<String> {
         let goal = self.goal.as_ref()?;
         let beyond =
@@ -131,7 +131,7 @@ impl Shard {
     }
 }
 
-/// With commas between them.
+/// Joins the numbers with commas.
 pub fn list(numbers: impl IntoIterator<Item = impl ToString>) -> String {
     numbers.into_iter().map(|number| number.to_string()).collect::<Vec<_>>().join(",")
 }

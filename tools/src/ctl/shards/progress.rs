@@ -1,9 +1,9 @@
-//! The conditions that a change waits for, in words. `None`: it is done. Pure.
+//! Pure functions that describe what a change still waits for; `None` once it is done.
 
 use super::placement::{Placement, Shard, list};
 use crate::ctl::status::Info;
 
-/// Shards that one line names.
+/// Maximum shards listed in one line.
 const NAMED_MAX: usize = 8;
 
 pub fn of_spread(placement: &Placement, replicas: Option<u8>) -> Option<String> {
@@ -53,7 +53,7 @@ pub fn of_removal(placement: &Placement, node: u64) -> Option<String> {
     join(placement, causes).or_else(|| Some(format!("node {node} leaves shard 0")))
 }
 
-/// Whether a replica has moved, or without `from` the lead.
+/// Whether a replica has moved, or without `from` leadership.
 pub fn has_moved(shard: &Shard, from: Option<u64>, to: u64) -> bool {
     match from {
         Some(from) => shard.voters.contains(&to) && !shard.is_on(from) && shard.leader.is_some(),

@@ -1,4 +1,4 @@
-//! Shards, nodes and planned moves as tables.
+//! Prints shards, nodes and planned moves as tables.
 
 use std::io::Write;
 
@@ -53,7 +53,7 @@ fn shard_row(placement: &Placement, shard: &Shard) -> [String; 8] {
     ]
 }
 
-/// Its bytes are those of its replicas, its load that of its leads.
+/// Bytes count all of the node's replicas; load counts the shards that it leads.
 fn node_row(shards: &[Shard], node: &Node) -> [String; 7] {
     let led = shards.iter().filter(|shard| shard.leader == Some(node.number));
     let held = shards.iter().filter(|shard| shard.voters.contains(&node.number));

@@ -1,4 +1,4 @@
-//! Deadlines that must not pass while older commands are still to come (ADR 46).
+//! Defers expiry at the target while older commands remain to be replayed (ADR 46).
 //!
 //! Only the source lets keys expire, by its DEL. At the target, the deadline of a key before the
 //! horizon and that of any field lie `SHIFT_MS` later, until they are released.
@@ -31,10 +31,10 @@ type Name = Box<[u8]>;
 
 pub struct Deadlines {
     pub databases: [Database; DATABASE_COUNT],
-    /// The distance of the horizon.
+    /// How far ahead the horizon is.
     hold_ms: i64,
     horizon_ms: i64,
-    /// The target's clock less this machine's.
+    /// The target's clock minus this machine's.
     skew_ms: i64,
 }
 
@@ -104,7 +104,7 @@ impl Deadlines {
         Ok(())
     }
 
-    /// Gives everything its true deadline.
+    /// Restores all true deadlines.
     pub fn release(&self, target: &mut Target) -> Result<()> {
         self.set_keys(0..self.horizon_ms, 0, target)?;
         let shift = SHIFT_MS.to_string();

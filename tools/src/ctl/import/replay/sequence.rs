@@ -1,5 +1,5 @@
-//! The bytes of an AOF or of a replication stream as writes: SELECT and MULTI are resolved, and
-//! commands that change no data are left out.
+//! Parses an AOF or a replication stream into writes: SELECT and MULTI are resolved, and commands
+//! that change no data are left out.
 
 use anyhow::{Context, Result, bail, ensure};
 use engine::args::{ArgRange, Args, OwnedArgs};
@@ -16,7 +16,7 @@ const IGNORED: [&str; 6] = ["PING", "REPLCONF", "PUBLISH", "SPUBLISH", "SCRIPT",
 
 #[derive(Default)]
 pub struct Sequence {
-    /// The bytes behind the last whole command. The caller appends to them.
+    /// The bytes after the last complete command. The caller appends to them.
     pub window: Vec<u8>,
     /// The offset of the window; after an error, that of the command.
     pub offset: u64,
@@ -46,7 +46,7 @@ impl Sequence {
         self.state.queued.is_some()
     }
 
-    /// Visits the whole commands of the window. Those of a transaction wait for its EXEC.
+    /// Visits the complete commands of the window. Those of a transaction wait for its EXEC.
     pub fn drain(&mut self, visit: &mut impl FnMut(&Command<'_>) -> Result<()>) -> Result<()> {
         let mut at = 0;
         loop {
@@ -93,7 +93,7 @@ impl State {
 }
 
 impl Command<'_> {
-    /// Fails unless Quoring can repeat the command. A script might set deadlines unseen.
+    /// Fails unless Quoring can replay the command. A script might set deadlines unseen.
     pub fn spec(&self) -> Result<&'static CommandSpec> {
         let Command { database, args, .. } = *self;
         ensure!(database < DATABASE_COUNT, "{} in database {database}", describe(args));

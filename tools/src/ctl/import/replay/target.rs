@@ -1,8 +1,8 @@
-//! Commands to Quoring, each run exactly once through restarts and failovers (ADR 46).
+//! Runs commands on Quoring exactly once across restarts and failovers (ADR 46).
 //!
 //! A batch is a transaction that also writes its number into a marker key.
 //!
-//! Invariant: a batch is sent only behind an acknowledged WATCH of the marker and MULTI. So after
+//! Invariant: a batch is sent only after an acknowledged WATCH of the marker and MULTI. So after
 //! another write to the marker, a batch in doubt can no longer run, and the marker tells if it has.
 
 use std::num::NonZeroU32;
@@ -73,7 +73,7 @@ impl Target {
 
     pub fn send(&mut self, database: usize, words: &[&[u8]]) -> Result<()> {
         if self.filling.count == 0 {
-            // SWAPDB would carry it off.
+            // SWAPDB would move the marker.
             self.filling.push(0, &["DEL", MARKER]);
         }
         self.filling.push(database, words);
@@ -91,13 +91,13 @@ impl Target {
         self.settle()
     }
 
-    /// Runs a command at the leader, behind all that was sent. It may run more than once.
+    /// Runs a command at the leader, after all that was sent. It may run more than once.
     pub fn ask(&mut self, database: usize, words: &[&str]) -> Result<Value> {
         self.finish()?;
         self.addresses.repeat(|mut link| {
             link.ask(&["SELECT", &database.to_string()])?;
             link.ask(&["MULTI"])?;
-            // The key takes the transaction to the leader.
+            // The key routes the transaction to the leader.
             link.ask(&["EXISTS", MARKER])?;
             link.ask(words)?;
             let [_, reply] = link.ask(&["EXEC"])?.pair()?;
@@ -224,13 +224,13 @@ impl Batch {
 }
 
 impl Addresses {
-    /// Tries new connections until the work succeeds or fails for good.
+    /// Tries new connections until the work succeeds or fails permanently.
     fn repeat<T>(&mut self, mut work: impl FnMut(Link) -> Result<T>) -> Result<T> {
         let began = Instant::now();
         loop {
             let error = match Link::open(&self.0[0]).and_then(&mut work) {
                 Err(error) if is_transient(&error) && began.elapsed() < OUTAGE_MAX => error,
-                // Flattened, so that nobody takes it for a passing failure of the source.
+                // Flatten the error, so that it is not mistaken for a transient one of the source.
                 outcome => return outcome.map_err(|error| anyhow!("target: {error:#}")),
             };
             self.0.rotate_left(1);
