@@ -272,14 +272,14 @@ fn events_and_histograms() {
 fn settings_are_written_back_into_their_file() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("quoring.toml");
-    std::fs::write(&file, "# mine\ncores = 2\ntimeout = 7 # short\n").unwrap();
+    std::fs::write(&file, "# mine\ncores = 2\nmaxclients = 99\ntimeout = 7 # short\n").unwrap();
     let data = directory.path().join("data");
     let config = ["--config", file.to_str().unwrap()];
     let server = Server::start(&data, &config).unwrap();
     let mut client = server.client().unwrap();
     check(&mut client, "CONFIG SET timeout 9 slowlog-max-len 5", Value::ok());
     check(&mut client, "CONFIG REWRITE", Value::ok());
-    let expected = "# mine\ncores = 2\ntimeout = 9 # short\nslowlog-max-len = 5\n";
+    let expected = "# mine\ncores = 2\nmaxclients = 99\ntimeout = 9 # short\nslowlog-max-len = 5\n";
     assert_eq!(std::fs::read_to_string(&file).unwrap(), expected);
     assert!(!file.with_extension("toml.new").exists());
     server.stop().unwrap();

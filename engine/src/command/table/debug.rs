@@ -6,7 +6,7 @@ use crate::command::debug;
 
 commands! {
     "debug" "" {
-        summary: "Looks behind the curtain, for developers.",
+        summary: "Inspects internals, for developers.",
         group: "server", since: "1.0.0", cost: "",
         arity: -2, flags: [ADMIN NOSCRIPT LOADING STALE PROTECTED], acl: [], keys: [],
         run: Container, place: Node,

@@ -7,7 +7,7 @@ use crate::command::export;
 
 commands! {
     "archive" "" {
-        summary: "Steers the archive.",
+        summary: "Controls the archive.",
         group: "server", since: "7.2.4", cost: "",
         arity: -2, flags: [], acl: [], keys: [],
         run: Container, place: Primary,

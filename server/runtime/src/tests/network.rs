@@ -85,6 +85,7 @@ fn pauses_and_resumes() {
 }
 
 #[test]
+#[ignore = "needs a hard limit of over 4,000 open files"]
 fn spreads_two_thousand_clients_evenly() {
     const CLIENTS: usize = 2_000;
     let (running, events) = start_echo(config(2));
