@@ -2,6 +2,8 @@
 //!
 //! Invariant: a restore writes its hold (a pin on a base), then reads the catalogue. A sweep reads
 //! the holds after its catalogue is stored. So at least one sees the other.
+//!
+//! A base is a full backup, a cut is a restorable point in time, and a mark is a named cut.
 
 use std::collections::BTreeSet;
 

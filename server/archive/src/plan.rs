@@ -1,4 +1,7 @@
 //! The cut for a time or a mark, and the objects that restore it.
+//!
+//! A cut is a point in time at which all shards are consistent, and a mark is a named cut.
+//! A base is a full backup with one image per shard. A restore replays the log on top of one.
 
 use crate::Result;
 use crate::catalogue::{Base, Catalogue, Cut, Head, Image, Point, Range, log_name};
