@@ -1,8 +1,7 @@
 //! A base (snapshot) with spread leaders. The catalogue requests it, each leader uploads the images
 //! of its shards, and the first shard's leader joins them in a manifest.
 //!
-//! A base is a full backup with one image per shard. With spread leaders, each shard has its own
-//! leader, so several nodes upload the images of one base. A cut is a restorable point in time.
+//! An image is the backup of one shard. A cut is a restorable point in time.
 
 use std::collections::{BTreeSet, VecDeque};
 

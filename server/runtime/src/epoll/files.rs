@@ -69,7 +69,8 @@ impl FileThreads {
 
     /// Queues a call. `false` if no thread exists and none can be spawned.
     ///
-    /// # Safety What the call points at stays in place, unchanged, until its completion was taken
+    /// # Safety
+    /// What the call points at stays in place, unchanged, until its completion was taken
     /// or this value was dropped.
     pub unsafe fn give(&mut self, call: FileCall, token: Token) -> bool {
         let mut calls = lock(&self.shared.calls);

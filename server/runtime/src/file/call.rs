@@ -113,7 +113,8 @@ impl FileCall {
 
     /// Runs the call synchronously.
     ///
-    /// # Safety All addresses in the call are valid: paths up to their zero bytes, bytes for their
+    /// # Safety
+    /// All addresses in the call are valid: paths up to their zero bytes, bytes for their
     /// length.
     pub unsafe fn perform(self) -> Result<u32, OsError> {
         // SAFETY: the caller's promise; descriptors that are closed are refused by the kernel.
