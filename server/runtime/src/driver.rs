@@ -43,8 +43,6 @@ pub struct Driver<M: Drives> {
     listeners: Listeners,
     event_armed: bool,
     completions: Vec<Completion>,
-    /// Completions are held back until the inter-core queues yield a consistent snapshot.
-    held: bool,
     /// Everything is submitted and collected, so quick sends without a completion succeeded.
     settled: bool,
     /// Log operations that ended without the kernel.
@@ -95,7 +93,7 @@ impl<M: Drives> Driver<M> {
             listeners: Listeners::new(config, core, listeners),
             event_armed: false,
             completions: Vec::with_capacity(TURN_COMPLETIONS_MAX),
-            held: false,
+
             settled: false,
             done: Vec::new(),
             outputs: Vec::new(),
@@ -141,10 +139,7 @@ impl<M: Drives> Driver<M> {
         self.collect();
         // Snapshot after collecting completions: if an inter-core message caused a client's
         // request, the message is then delivered no later than the request.
-        self.held = !self.mesh.take_cut();
-        if self.held {
-            return Ok(());
-        }
+        self.mesh.take_cut();
         self.machine.begin_turn(timer::read_clocks(), self.mesh.waiting());
         self.tell_shutdown()?;
         self.connections.tell_ends(&mut self.machine);
@@ -156,7 +151,6 @@ impl<M: Drives> Driver<M> {
         self.deadline_ns = self.machine.end_turn(&mut self.outputs);
         self.carry_out()?;
         self.send_handovers();
-        self.mesh.flush_outboxes();
         self.wake_others()?;
         self.connections.submit_sends(&mut self.ring)?;
         self.buffers.publish();
@@ -187,7 +181,7 @@ impl<M: Drives> Driver<M> {
         if self.poll_ns > 0 && self.poll()? {
             return Ok(());
         }
-        if self.is_alone() {
+        if self.is_alone() && !self.mesh.has_incoming() {
             return self.enter(wait);
         }
         self.bell().set_sleeping();
@@ -204,7 +198,7 @@ impl<M: Drives> Driver<M> {
     fn how_to_wait(&self) -> Wait {
         // If not settled, the machine may be waiting for a finished send before closing.
         let busy = !self.completions.is_empty() || !self.done.is_empty() || self.dials.has_failed();
-        if self.held || !self.settled || busy {
+        if !self.settled || busy {
             return Wait::No;
         }
         let mut own = [self.listeners.retry_ns(), self.jobs.retry_ns()].into_iter().flatten().min();
@@ -424,13 +418,10 @@ impl<M: Drives> Driver<M> {
         }
     }
 
-    /// Wakes the cores that were sent something in this turn and sleep. The wake-ups go out with
+    /// Publishes this turn's messages, and wakes their sleeping receivers. The wake-ups go out with
     /// this turn's `enter`, before its sends.
     fn wake_others(&mut self) -> Result<(), RuntimeError> {
-        for to in 0..self.shared.bells.len() {
-            if !self.mesh.take_touched(to) {
-                continue;
-            }
+        for to in self.mesh.publish() {
             let bell = &self.shared.bells[to];
             if bell.take_sleeper() {
                 self.ring.push_wake(bell, Token::new(Kind::Wake, 0, to as u32))?;

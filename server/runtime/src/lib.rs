@@ -3,7 +3,7 @@
 //!
 //! A turn (one iteration of the event loop), in `driver`:
 //! ```text
-//! enter (submit everything, wait) → collect completions → snapshot of the mesh rings → begin_turn
+//! enter (submit everything, wait) → collect completions → cut of the mesh inbox → begin_turn
 //! →
 //! mesh messages → what the completions brought → end_turn → outputs become submissions
 //! ```
@@ -20,7 +20,7 @@
 //!   `epoll`. `token`: what a completion belongs to.
 //! - `buffers`: memory for receives. `socket`: options of sockets. `listeners`: accepting. `dials`:
 //!   connecting to other nodes. `connections`: open connections.
-//! - `mesh`: rings between cores, hand-over of connections. `wake`: how a sleeping core is woken.
+//! - `mesh`: messages between cores, hand-over of connections. `wake`: how a sleeping core is woken.
 //! - `timer`: clocks and deadlines. [`host`]: what a machine may ask for in the middle of a turn.
 //! - [`log_output`]: log lines, which can be lost. [`tls`]: a layer between driver and machine.
 //! - [`file`]: log writes, segments and what is written beside the log, through the ring.

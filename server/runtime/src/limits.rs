@@ -84,13 +84,11 @@ pub const BIND_PAUSE_MS: u64 = 20;
 /// a client's connect, which the kernel has completed already, does not time out.
 pub const ACCEPT_BACKOFF_NS: u64 = 100_000_000;
 
-/// Capacity of an inter-core queue. A turn forwards at most the commands that it received; any
-/// excess waits in the sender's outbox. 1024 messages of about 128 bytes are 128 KiB per pair: 16
-/// cores have 240 pairs, 30 MiB.
+/// Messages of each other core at which an inbox is full. Senders then apply backpressure to their
+/// clients. 1024 messages of about 128 bytes are 128 KiB.
 pub const MESH_RING_MESSAGES: usize = 1024;
 
-/// Attempts at a stable snapshot of the inter-core queues before polling completions again. A pass
-/// over 15 busy queues takes about 1 µs.
+#[doc(hidden)] // Unused since version 0.3.
 pub const MESH_SNAPSHOT_TRIES: usize = 64;
 
 /// Log block size: the O_DIRECT alignment, in memory and in the file.

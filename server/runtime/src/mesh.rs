@@ -1,14 +1,17 @@
-//! The mesh: bounded message queues between cores, one per pair and direction. Each is FIFO. Across
-//! queues, each event loop iteration (turn) reads a causally consistent snapshot (cut).
+//! The mesh: an ordered, atomic multicast between cores (ADR 69).
+//!
+//! A core puts the messages of a turn (event loop iteration) into the inboxes of their receivers,
+//! and then gives them one number from a shared counter. A receiver reads the counter and takes all
+//! messages up to it, by number. So all cores see turns in one order, and once any core has seen a
+//! message of a turn, the next turn of every other core sees the rest.
 
-use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use base::machine::io::Port;
-use rtrb::{Consumer, Producer, RingBuffer};
-
-use super::limits::MESH_SNAPSHOT_TRIES;
 
 pub enum Packet<M> {
     Message(M),
@@ -25,136 +28,217 @@ pub struct Handover {
     pub bytes: Vec<u8>,
 }
 
-/// One core's ends of all its rings.
-pub struct Mesh<M> {
-    core: usize,
-    incoming: Vec<Option<Consumer<Packet<M>>>>,
-    outgoing: Vec<Option<Producer<Packet<M>>>>,
-    /// Messages that wait because their ring was full, in order.
-    outbox: Vec<VecDeque<Packet<M>>>,
-    /// Lengths of `outbox`, as the machine sees them.
-    waiting: Vec<u32>,
-    /// Cores that were sent something since `take_touched`.
-    touched: Vec<bool>,
-    /// How much of each incoming ring belongs to this turn.
-    cut: Vec<usize>,
+/// The state of a turn's stamp before it has a number: its messages are being put into inboxes.
+const SENDING: u64 = u64::MAX;
+/// All are there. Any core may draw the number, so that none waits for a preempted sender.
+const SENT: u64 = u64::MAX - 1;
+
+struct Envelope<M> {
+    stamp: Arc<AtomicU64>,
+    from: usize,
+    packet: Packet<M>,
 }
 
-/// Makes the rings between `cores` cores, each ring for `capacity` messages.
+#[repr(align(128))]
+struct Inbox<M> {
+    /// Locked for one push, or one exchange of buffers.
+    envelopes: Mutex<Vec<Envelope<M>>>,
+    len: AtomicUsize,
+}
+
+#[repr(align(128))]
+struct Counter(AtomicU64);
+
+/// One core's end of the mesh.
+pub struct Mesh<M> {
+    core: usize,
+    inboxes: Arc<[Inbox<M>]>,
+    counter: Arc<Counter>,
+    capacity: usize,
+    /// The stamp of this turn, from its first message on.
+    stamp: Option<Arc<AtomicU64>>,
+    /// The receivers of this turn's messages.
+    receivers: Vec<usize>,
+    /// By core: the messages in its inbox beyond `capacity`.
+    waiting: Vec<u32>,
+    has_waiting: bool,
+    spare: Vec<Envelope<M>>,
+    /// Taken from the inbox, for a later turn.
+    later: Vec<Envelope<M>>,
+    /// This turn's messages with their numbers, the first one last.
+    cut: Vec<(u64, usize, Packet<M>)>,
+}
+
+/// Connects `cores` cores. An inbox is full at `capacity` messages for each other core.
 pub fn connect<M: Send>(cores: usize, capacity: usize) -> Vec<Mesh<M>> {
     assert!(cores >= 1 && capacity >= 1);
-    let mut meshes: Vec<Mesh<M>> = (0..cores)
-        .map(|core| Mesh {
-            core,
-            incoming: (0..cores).map(|_| None).collect(),
-            outgoing: (0..cores).map(|_| None).collect(),
-            outbox: (0..cores).map(|_| VecDeque::new()).collect(),
-            waiting: vec![0; cores],
-            touched: vec![false; cores],
-            cut: vec![0; cores],
-        })
-        .collect();
-    for from in 0..cores {
-        for to in (0..cores).filter(|to| *to != from) {
-            let (producer, consumer) = RingBuffer::new(capacity);
-            meshes[from].outgoing[to] = Some(producer);
-            meshes[to].incoming[from] = Some(consumer);
+    let inbox = |_| Inbox { envelopes: Mutex::default(), len: AtomicUsize::new(0) };
+    let inboxes: Arc<[Inbox<M>]> = (0..cores).map(inbox).collect();
+    let counter = Arc::new(Counter(AtomicU64::new(0)));
+    let mesh = |core| Mesh {
+        core,
+        inboxes: Arc::clone(&inboxes),
+        counter: Arc::clone(&counter),
+        capacity: capacity * (cores - 1).max(1),
+        stamp: None,
+        receivers: Vec::new(),
+        waiting: vec![0; cores],
+        has_waiting: false,
+        spare: Vec::new(),
+        later: Vec::new(),
+        cut: Vec::new(),
+    };
+    (0..cores).map(mesh).collect()
+}
+
+impl<M> Inbox<M> {
+    fn lock(&self) -> MutexGuard<'_, Vec<Envelope<M>>> {
+        self.envelopes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Counter {
+    /// The number of a turn, or `SENDING`.
+    fn number_of(&self, stamp: &AtomicU64) -> u64 {
+        match stamp.load(SeqCst) {
+            SENT => {
+                let drawn = self.0.fetch_add(1, SeqCst);
+                stamp.compare_exchange(SENT, drawn, SeqCst, SeqCst).err().unwrap_or(drawn)
+            }
+            number => number,
         }
     }
-    meshes
 }
 
 impl<M> Mesh<M> {
+    /// The message is not delivered before [`Mesh::publish`].
     pub fn send(&mut self, to: usize, packet: Packet<M>) {
-        assert!(to != self.core && to < self.outgoing.len(), "a message goes to another core");
-        self.touched[to] = true;
-        if self.outbox[to].is_empty() {
-            let Some(producer) = &mut self.outgoing[to] else { return };
-            if let Err(rtrb::PushError::Full(packet)) = producer.push(packet) {
-                self.outbox[to].push_back(packet);
-            }
-        } else {
-            self.outbox[to].push_back(packet);
-        }
-        self.waiting[to] = self.outbox[to].len() as u32;
+        let stamp = self.stamp.get_or_insert_with(|| Arc::new(AtomicU64::new(SENDING)));
+        let envelope = Envelope { stamp: Arc::clone(stamp), from: self.core, packet };
+        let mut envelopes = self.inboxes[to].lock();
+        envelopes.push(envelope);
+        let len = envelopes.len();
+        self.inboxes[to].len.store(len, Release);
+        drop(envelopes);
+        self.waiting[to] = len.saturating_sub(self.capacity) as u32;
+        self.has_waiting |= len > self.capacity;
+        self.receivers.push(to);
     }
 
-    /// Moves from the outboxes what now fits.
-    pub fn flush_outboxes(&mut self) {
-        for to in 0..self.outbox.len() {
-            if self.waiting[to] == 0 {
-                continue;
-            }
-            let Some(producer) = &mut self.outgoing[to] else { continue };
-            let room = producer.slots().min(self.outbox[to].len());
-            for packet in self.outbox[to].drain(..room) {
-                let pushed = producer.push(packet);
-                assert!(pushed.is_ok(), "only this core fills the ring, and it has room");
-            }
-            // The sender is not notified of free space. A non-empty outbox schedules another turn,
-            // which retries.
-            self.touched[to] |= room > 0;
-            self.waiting[to] = self.outbox[to].len() as u32;
+    /// Makes this turn's messages visible at once. Returns their receivers.
+    pub fn publish(&mut self) -> impl Iterator<Item = usize> {
+        if let Some(stamp) = self.stamp.take() {
+            stamp.store(SENT, SeqCst);
+            self.counter.number_of(&stamp);
         }
+        self.receivers.drain(..)
     }
 
-    /// Messages that wait for room, per core.
-    pub fn waiting(&self) -> &[u32] {
+    /// By core: the messages in excess of its inbox's capacity, if this core has added to them.
+    pub fn waiting(&mut self) -> &[u32] {
+        if self.has_waiting {
+            for (count, inbox) in self.waiting.iter_mut().zip(&*self.inboxes) {
+                *count = (*count).min(inbox.len.load(Relaxed).saturating_sub(self.capacity) as u32);
+            }
+            self.has_waiting = self.waiting.iter().any(|count| *count > 0);
+        }
         &self.waiting
     }
 
+    /// A sender is not notified of free space, so it must look again.
     pub fn has_waiting(&self) -> bool {
-        self.waiting.iter().any(|count| *count > 0)
-    }
-
-    /// Whether a core was sent something since the last call.
-    pub fn take_touched(&mut self, to: usize) -> bool {
-        std::mem::take(&mut self.touched[to])
+        self.has_waiting
     }
 
     pub fn has_incoming(&self) -> bool {
-        self.incoming.iter().flatten().any(|ring| !ring.is_empty())
+        self.inboxes[self.core].len.load(Acquire) > 0
+            || self.later.iter().any(|envelope| envelope.stamp.load(SeqCst) != SENDING)
     }
 
-    /// Selects this turn's messages, such that any message to this core that caused a selected one
-    /// is selected too. Two equal passes over the ring heads ensure this: the causes of the first
-    /// pass are visible in the second. Returns false if the rings kept changing.
-    pub fn take_cut(&mut self) -> bool {
-        let mut changed = self.read_heads();
-        for _ in 0..MESH_SNAPSHOT_TRIES {
-            if !changed {
-                return true;
+    /// Selects this turn's messages: all that were published before the call.
+    pub fn take_cut(&mut self) {
+        if !self.has_incoming() {
+            return;
+        }
+        // Every turn with a lower number has put its messages into the inbox by now.
+        let end = self.counter.0.load(SeqCst);
+        let inbox = &self.inboxes[self.core];
+        let mut envelopes = inbox.lock();
+        std::mem::swap(&mut *envelopes, &mut self.spare);
+        inbox.len.store(0, Release);
+        drop(envelopes);
+        for envelope in std::mem::take(&mut self.later).into_iter().chain(self.spare.drain(..)) {
+            match self.counter.number_of(&envelope.stamp) {
+                number if number < end => self.cut.push((number, envelope.from, envelope.packet)),
+                _ => self.later.push(envelope),
             }
-            changed = self.read_heads();
         }
-        !changed
+        self.cut.sort_by_key(|(number, ..)| *number);
+        self.cut.reverse();
     }
 
-    /// Reads how many messages each ring holds; whether any number differs from the last reading.
-    fn read_heads(&mut self) -> bool {
-        let mut changed = false;
-        for (ring, cut) in self.incoming.iter().zip(&mut self.cut) {
-            let Some(ring) = ring else { continue };
-            let count = ring.slots();
-            changed |= count != *cut;
-            *cut = count;
-        }
-        changed
-    }
-
-    /// The next message of the cut.
+    /// The next message of the cut, with its sender.
     pub fn pop_cut(&mut self) -> Option<(usize, Packet<M>)> {
-        for from in 0..self.incoming.len() {
-            if self.cut[from] == 0 {
-                continue;
+        self.cut.pop().map(|(_, from, packet)| (from, packet))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn receive(mesh: &mut Mesh<u32>) -> Vec<(usize, u32)> {
+        mesh.take_cut();
+        let message = |(from, packet)| match packet {
+            Packet::Message(message) => (from, message),
+            Packet::Connection(_) => unreachable!(),
+        };
+        std::iter::from_fn(|| mesh.pop_cut()).map(message).collect()
+    }
+
+    #[test]
+    fn a_turn_is_invisible_until_published_and_delays_no_other() {
+        let mut meshes = connect(3, 8);
+        meshes[0].send(2, Packet::Message(10));
+        meshes[1].send(2, Packet::Message(11));
+        assert!(meshes[1].publish().eq([2]));
+        assert_eq!(receive(&mut meshes[2]), [(1, 11)]);
+        assert!(!meshes[2].has_incoming());
+        meshes[0].send(2, Packet::Message(12));
+        assert!(meshes[0].publish().eq([2, 2]));
+        assert_eq!(receive(&mut meshes[2]), [(0, 10), (0, 12)]);
+    }
+
+    #[test]
+    fn a_full_inbox_shows_until_it_is_emptied() {
+        let mut meshes = connect(2, 4);
+        (0..10).for_each(|number| meshes[0].send(1, Packet::Message(number)));
+        drop(meshes[0].publish());
+        assert_eq!(meshes[0].waiting(), [0, 6]);
+        assert_eq!(receive(&mut meshes[1]).len(), 10);
+        assert_eq!(meshes[0].waiting(), [0, 0]);
+        assert!(!meshes[0].has_waiting());
+    }
+
+    #[test]
+    fn concurrent_turns_arrive_in_one_order_everywhere() {
+        const CORES: usize = 6;
+        const TURNS: u32 = 20_000;
+        let run = |mut mesh: Mesh<u32>| {
+            let mut seen = Vec::new();
+            for turn in 0..TURNS {
+                (0..CORES)
+                    .for_each(|to| mesh.send((to + mesh.core) % CORES, Packet::Message(turn)));
+                drop(mesh.publish());
+                seen.extend(receive(&mut mesh));
             }
-            let Some(ring) = &mut self.incoming[from] else { continue };
-            let Ok(packet) = ring.pop() else {
-                unreachable!("the cut counts messages that are in the ring");
-            };
-            self.cut[from] -= 1;
-            return Some((from, packet));
-        }
-        None
+            (mesh, seen)
+        };
+        let spawn = |mesh| std::thread::spawn(move || run(mesh));
+        let threads: Vec<_> = connect(CORES, 8).into_iter().map(spawn).collect();
+        let mut ends: Vec<_> = threads.into_iter().map(|thread| thread.join().unwrap()).collect();
+        ends.iter_mut().for_each(|(mesh, seen)| seen.extend(receive(mesh)));
+        assert_eq!(ends[0].1.len(), CORES * TURNS as usize);
+        assert!(ends.iter().all(|(_, seen)| *seen == ends[0].1));
     }
 }

@@ -120,7 +120,8 @@ pub enum Output<M, L> {
         to: u16,
         bytes: Vec<u8>,
     },
-    /// Put a message into the ring to another core; order is kept per pair of cores.
+    /// Send a message to any core, including this one. All messages of a turn arrive at one moment,
+    /// so every core receives turns in the same order.
     Mesh {
         to: u16,
         message: M,

@@ -115,9 +115,8 @@ fn polling_cores_ping_pong() {
 }
 
 #[test]
-fn full_rings_keep_order_and_show() {
-    let waited = ping_pong(config_with(2, |sizes| sizes.mesh_ring_messages = 4), 1_000, 50_000);
-    assert!(waited > 0, "a window of 1,000 over rings of 4 must wait");
+fn full_inboxes_keep_order() {
+    ping_pong(config_with(2, |sizes| sizes.mesh_ring_messages = 4), 1_000, 50_000);
 }
 
 /// Asks for a turn every 2 ms and counts them.
