@@ -76,6 +76,18 @@ impl<'a> Args<'a> {
         Args { buffer: self.buffer, ranges: &self.ranges[..count] }
     }
 
+    /// The command name, followed by `count` arguments from `index` on.
+    #[inline]
+    pub fn select<'b>(self, index: usize, count: usize, ranges: &'b mut Vec<ArgRange>) -> Args<'b>
+    where
+        'a: 'b,
+    {
+        ranges.clear();
+        ranges.push(self.ranges[0]);
+        self.ranges[index..index + count].iter().for_each(|range| ranges.push(*range));
+        Args { buffer: self.buffer, ranges }
+    }
+
     /// The arguments from `index` on.
     pub fn tail(self, index: usize) -> Args<'a> {
         Args { buffer: self.buffer, ranges: &self.ranges[index.min(self.ranges.len())..] }

@@ -107,10 +107,14 @@ pub enum Point {
     ScriptAnnouncedSoon,
     /// The undo log saves parts of small values too.
     UndoInParts,
+    /// An owner refuses a scattered read, which then joins a round.
+    ScatterRefused,
+    /// An operation takes a trip although it could run at its owners.
+    TripPreferred,
 }
 
 impl Point {
-    pub const ALL: [Point; 44] = [
+    pub const ALL: [Point; 46] = [
         Point::LogWriteWaits,
         Point::LogSegmentShort,
         Point::LogBatchShort,
@@ -155,6 +159,8 @@ impl Point {
         Point::ScriptSliceShort,
         Point::ScriptAnnouncedSoon,
         Point::UndoInParts,
+        Point::ScatterRefused,
+        Point::TripPreferred,
     ];
 }
 

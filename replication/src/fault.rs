@@ -279,6 +279,16 @@ pub enum Fault {
     TimeGoesBack,
     /// Entries are archived as soon as they are in the log.
     ArchivesUndecided,
+    /// The entries of a round do not form a transaction.
+    RoundUnlinked,
+    /// Replies to scattered commands do not wait for the entries that they show.
+    PartsUnfenced,
+    /// A scattered read overtakes the commands that are queued for its shard.
+    ScatterJumpsLine,
+    /// A reserved entry is closed before its round has run.
+    ReservedEntryClosed,
+    /// A delegated script that needs another shard is not undone.
+    StrayKept,
 }
 
 impl Fault {
@@ -291,7 +301,7 @@ impl Fault {
     ];
 
     /// Single-node bugs.
-    pub const ALL: [Fault; 33] = [
+    pub const ALL: [Fault; 38] = [
         Fault::ReplyBeforeSync,
         Fault::LongEntryDurableEarly,
         Fault::ReadUnreleased,
@@ -325,6 +335,11 @@ impl Fault {
         Fault::ScriptHalfSeen,
         Fault::ScriptHalfLogged,
         Fault::ScriptWaitsHolding,
+        Fault::RoundUnlinked,
+        Fault::PartsUnfenced,
+        Fault::ScatterJumpsLine,
+        Fault::ReservedEntryClosed,
+        Fault::StrayKept,
     ];
 
     /// Single-node bugs that need a scripted disk state, which no seed produces.

@@ -558,3 +558,32 @@ pub const EXEC_COMMANDS_PER_READING: usize = 64;
 
 /// Sends per turn for new replies, plus as many for the backlog. A send takes 3 to 12 µs.
 pub const SENDS_PER_TURN_MAX: usize = 256;
+
+/// Keys and argument bytes of one scatter. An owner with all of them needs under a millisecond.
+pub const SCATTER_PARTS_MAX: usize = 4096;
+pub const SCATTER_BYTES_MAX: usize = 512 * 1024;
+
+/// The same for a round, which an owner runs in one turn.
+pub const ROUND_PARTS_MAX: usize = 4 * SCATTER_PARTS_MAX;
+pub const ROUND_BYTES_MAX: usize = 8 * SCATTER_BYTES_MAX;
+
+/// Commands of one client's pipeline in a scatter.
+pub const SCATTER_COMMANDS_MAX: usize = 256;
+
+/// One owner's replies to scattered reads. Beyond it a trip is cheaper, which copies them once.
+pub const SCATTER_REPLY_BYTES_MAX: usize = 1024 * 1024;
+
+/// How long a client takes trips after its scatter was rejected.
+pub const SCATTER_BACKOFF_NS: u64 = 10_000_000;
+
+/// A core's scatters that wait for a round, unless they are full. Every owner looks at each.
+pub const SCATTERS_QUEUED_MAX: usize = 2;
+
+/// A core's unanswered scatters. Further operations take trips, of which there is one at a time.
+pub const SCATTERS_SENT_MAX: usize = 256;
+
+/// Further operations of a pipeline for which one trip beats a round trip each.
+pub const TRIP_SHARERS_MIN: usize = 2;
+
+/// With so many waiting clients in the node, round trips overlap and beat trips, which do not.
+pub const CONCURRENT_CLIENTS_MIN: usize = 16;

@@ -29,10 +29,10 @@ struct Options {
     /// Nodes of a cluster that is cut apart, paused and killed; one node alone if left out.
     #[arg(long)]
     nodes: Option<u64>,
-    /// Shards of a cluster; the seed decides, up to 5, if left out.
+    /// Shards of a cluster; the seed decides, up to 16, if left out.
     #[arg(long)]
     shards: Option<u16>,
-    /// Cores of a node of a cluster, at most; the seed decides, up to 3, if left out.
+    /// Cores of a node of a cluster, at most; the seed decides, up to 16, if left out.
     #[arg(long)]
     cores: Option<u16>,
     /// Election timeout of a cluster; the seed decides, and whether it changes, if left out.
@@ -123,8 +123,9 @@ fn main() -> Result<ExitCode> {
         Some(nodes) => go(
             &options,
             |seed| {
-                let shards = options.shards.unwrap_or(1 + (seed % 3) as u16 * 2);
-                let cores = options.cores.unwrap_or(1 + (seed / 3 % 3) as u16);
+                let wide = (seed % 29 == 28).then_some(16);
+                let shards = options.shards.or(wide).unwrap_or(1 + (seed % 3) as u16 * 2);
+                let cores = options.cores.or(wide).unwrap_or(1 + (seed / 3 % 3) as u16);
                 let (drawn_ms, retimed) = Plan::timeouts_of(seed);
                 let plan = Plan {
                     seed,

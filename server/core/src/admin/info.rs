@@ -225,6 +225,7 @@ fn info_stats(context: &Context, sum: &Snapshot, directory: &Directory) -> Strin
          expired_keys:{}\r\nevicted_keys:{}\r\nkeyspace_hits:{}\r\nkeyspace_misses:{}\r\n\
          pubsub_channels:{}\r\npubsub_patterns:{}\r\npubsubshard_channels:{}\r\n\
          total_error_replies:{}\r\nturns:{}\r\nforwarded_commands:{}\r\ngathered_operations:{}\r\n\
+         scattered_operations:{}\r\ndelegated_operations:{}\r\nmesh_messages:{}\r\n\
          quoring_tunnelled_commands:{}\r\nevicted_clients:{}\r\nmigrate_cached_sockets:{}\r\n\
          total_reads_processed:{}\r\ntotal_writes_processed:{}\r\n\
          client_query_buffer_limit_disconnections:{}\r\n\
@@ -244,8 +245,8 @@ fn info_stats(context: &Context, sum: &Snapshot, directory: &Directory) -> Strin
         stats.freed,
         shards.expired,
         shards.evicted,
-        shards.hits,
-        shards.misses,
+        shards.hits.saturating_sub(stats.repeated_hits),
+        shards.misses.saturating_sub(stats.repeated_misses),
         directory.channel_count(Kind::Channel),
         directory.pattern_count(),
         directory.channel_count(Kind::Shard),
@@ -253,6 +254,9 @@ fn info_stats(context: &Context, sum: &Snapshot, directory: &Directory) -> Strin
         stats.turns,
         stats.forwarded,
         stats.gathered,
+        stats.scattered,
+        stats.delegated,
+        stats.mesh_messages,
         stats.tunnelled_commands,
         stats.clients_evicted,
         sum.migrate_sockets,

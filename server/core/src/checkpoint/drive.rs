@@ -90,6 +90,7 @@ impl Checkpoints {
         let Some(shard) = self.next_shard() else { return false };
         if self.awaits_turn_for_checkpoint(groups.receives)
             || context.now.mono_ns < self.not_before_ns
+            || !store.is_free(shard)
         {
             return false;
         }
@@ -390,7 +391,7 @@ impl Checkpoints {
             None if self.awaits_turn_for_checkpoint(receives) => None,
             None => {
                 let next = checkpoints.next_shard()?;
-                let here = store.shards.holds(usize::from(next));
+                let here = store.is_free(next);
                 here.then(|| checkpoints.not_before_ns.max(context.now.mono_ns))
             }
         }

@@ -85,6 +85,23 @@ impl Ahead {
         (start, Next::More)
     }
 
+    /// Parses the next commands of a waiting client without consuming them. Returns its input.
+    pub(crate) fn peek<'a>(
+        &mut self,
+        context: &Context,
+        connection: &'a Connection,
+        (commands_max, bytes_max): (usize, usize),
+    ) -> &'a [u8] {
+        let input = connection.query.as_slice();
+        let input = &input[..input.len().min(bytes_max)];
+        let limits = ParseLimits {
+            authenticated: true,
+            bulk_bytes_max: context.settings.string_bytes_max as i64,
+        };
+        self.read(&mut Parser::default(), input, limits, commands_max);
+        input
+    }
+
     pub fn count(&self) -> usize {
         self.commands.len()
     }

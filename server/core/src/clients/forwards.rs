@@ -3,6 +3,8 @@
 use std::collections::VecDeque;
 
 use crate::mesh::message::{ForwardedCommands, Message};
+use base::limits::FORWARDED_BYTES_MAX;
+use engine::args::ArgRange;
 
 /// Commands of other cores that run here.
 #[derive(Default)]
@@ -10,6 +12,8 @@ pub struct Forwards {
     /// Scratch buffer for a forwarded command's reply, until its destination is known.
     pub(crate) reply: Vec<u8>,
 
+    /// Scratch buffer for the arguments of a scatter's part.
+    pub(crate) ranges: Vec<ArgRange>,
     /// The batch that the last turn could not finish, and the index of its next command.
     pub rest: Option<(Box<ForwardedCommands>, usize)>,
     /// Later messages that must not overtake `rest`.
@@ -20,5 +24,14 @@ impl Forwards {
     /// Whether no forwarded command is deferred.
     pub fn has_run_all(&self) -> bool {
         self.rest.is_none()
+    }
+
+    /// Takes back the scratch buffer for replies.
+    #[inline]
+    pub(crate) fn keep_buffer(&mut self, mut reply: Vec<u8>) {
+        if reply.capacity() <= FORWARDED_BYTES_MAX {
+            reply.clear();
+            self.reply = reply;
+        }
     }
 }

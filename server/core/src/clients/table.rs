@@ -126,6 +126,10 @@ impl Connections {
         self.departed.clear();
     }
 
+    pub fn get(&self, id: ConnId) -> Option<&Connection> {
+        self.places.get(id.index as usize)?.as_deref().filter(|connection| connection.id == id)
+    }
+
     pub fn get_mut(&mut self, id: ConnId) -> Option<&mut Connection> {
         let connection = self.places.get_mut(id.index as usize)?.as_deref_mut()?;
         (connection.id == id).then_some(connection)

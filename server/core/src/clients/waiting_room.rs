@@ -18,6 +18,8 @@ use super::table::Connections;
 use crate::connection::Connection;
 use crate::connection::tunnel::Until;
 use crate::connection::waiting::{BlockedCommand, NodeWait, Waiting};
+use crate::mesh::claims::Claim;
+use crate::mesh::delegation::Delegation;
 use crate::mesh::message::{ForwardedHead, Gather, UnwatchedKey};
 
 /// Work queued for an own shard that is lent to another core.
@@ -30,8 +32,11 @@ pub enum Parked {
         head: ForwardedHead,
         command: OwnedArgs,
     },
-    /// A gathering (request to borrow shards) in transit, with the shards collected so far.
-    Gather(Box<Gather>),
+    Delegated(Box<Delegation>),
+    /// Joins [`WaitingRoom::claims`] once the work before it has run.
+    Claim(Claim),
+    /// The shard left while a claim was due, which is granted at this point.
+    OverdueClaim,
     /// Clients that gave up waiting, or watching.
     Forget {
         db: u16,
@@ -69,6 +74,10 @@ pub struct WaitingRoom {
     logins: BTreeMap<(u64, u64), ConnId>,
     /// Clients whose wait condition is checked every turn.
     polled: Vec<ConnId>,
+    /// Clients whose operations need other cores, until the end of the turn.
+    pub unrouted: Vec<ConnId>,
+    /// Claims on own shards that are granted once their shard is free, oldest first.
+    pub claims: Vec<(u16, Claim)>,
     /// Clients that wait for the next trip to borrow shards, with the shards that they need.
     pub for_trip: VecDeque<(ConnId, ShardSet)>,
     /// Clients moved out of `for_trip` because a long script holds one of their shards.
@@ -112,7 +121,11 @@ impl WaitingRoom {
             // The job identifies the client to wake.
             Waiting::Script => {}
             // The awaited replies identify the client to wake.
-            Waiting::Tunnel { .. } | Waiting::Answer | Waiting::Nothing => {}
+            Waiting::Tunnel { .. }
+            | Waiting::Scatter { .. }
+            | Waiting::Delegation
+            | Waiting::Answer
+            | Waiting::Nothing => {}
         }
         connection.waiting = reason;
     }
@@ -157,8 +170,16 @@ impl WaitingRoom {
         !self.by_shard[usize::from(shard)].is_empty()
     }
 
+    pub fn has_claim(&self, shard: u16) -> bool {
+        self.claims.iter().any(|(of, _)| *of == shard)
+            || self.by_shard[usize::from(shard)].iter().any(|it| matches!(it, Parked::Claim(_)))
+    }
+
+    /// Whether work is queued that must not wait for a long job.
     pub fn has_gathering(&self, shard: u16) -> bool {
-        self.by_shard[usize::from(shard)].iter().any(|parked| matches!(parked, Parked::Gather(_)))
+        self.by_shard[usize::from(shard)]
+            .iter()
+            .any(|it| matches!(it, Parked::Claim(_) | Parked::Delegated(_)))
     }
 
     /// Moves clients whose shards a long script holds to `for_script`, and the others back.
@@ -173,6 +194,8 @@ impl WaitingRoom {
     /// Whether any work waits for a shard, or is ready to resume.
     pub fn awaits_shards(&self) -> bool {
         self.has_woken()
+            || !self.unrouted.is_empty()
+            || !self.claims.is_empty()
             || !self.for_trip.is_empty()
             || !self.for_script.is_empty()
             || !self.resting.is_empty()
@@ -275,6 +298,10 @@ impl WaitingRoom {
 
     pub fn defer_keys(&mut self, shard: u16) {
         add_shard(&mut self.deferred_keys, shard);
+    }
+
+    pub fn has_deferred_keys(&self) -> bool {
+        !self.deferred_keys.is_empty()
     }
 
     pub fn wake_deferred_keys(&mut self, shards: &Shards) {

@@ -35,6 +35,9 @@ use tunnel::{Tunnel, Until};
 use waiting::Waiting;
 use watched::Watched;
 
+/// Names a client of another core that neither tracks keys nor gets pushes.
+pub(crate) const GUEST: ConnId = ConnId { index: u32::MAX, generation: 0 };
+
 /// What CLIENT REPLY asked for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReplyMode {
@@ -125,6 +128,10 @@ pub struct Connection {
     pub taken_ns: u64,
     /// Since when complete commands have been waiting to run.
     pub queued_ns: Option<u64>,
+    /// Its operations are not scattered before this time.
+    pub scatters_from_ns: u64,
+    /// Its job was undone for lack of a shard, and has not ended since.
+    pub has_strayed: bool,
     pub created_ns: u64,
     pub last_active_ns: u64,
     pub last_command: Option<&'static CommandSpec>,
@@ -195,6 +202,8 @@ impl Connection {
             soft_limit_since_ns: None,
             taken_ns: now.mono_ns,
             queued_ns: None,
+            scatters_from_ns: 0,
+            has_strayed: false,
             created_ns: now.mono_ns,
             last_active_ns: now.mono_ns,
             last_command: None,

@@ -48,6 +48,8 @@ struct Held {
     forwarded: bool,
     /// That answer is a status or a number.
     brief: bool,
+    /// The replies of a scattered batch that are to come.
+    batched: u16,
 }
 
 /// [`EXPECTED_BRIEF_ANSWERS_MAX`] assumes this size.
@@ -55,7 +57,15 @@ const _: () = assert!(size_of::<Held>() <= 64);
 
 impl Held {
     fn new(hold: Hold, end: u64) -> Held {
-        Held { hold, end, answer: Vec::new(), silent: false, forwarded: false, brief: false }
+        Held {
+            hold,
+            end,
+            answer: Vec::new(),
+            silent: false,
+            forwarded: false,
+            brief: false,
+            batched: 0,
+        }
     }
 
     fn awaits(&self, ticket: u64) -> bool {
@@ -203,6 +213,14 @@ impl Replies {
         self.forwarded_bytes += bytes;
     }
 
+    /// Reserves one slot for the replies to several scattered commands.
+    pub fn expect_batch(&mut self, ticket: u64, commands: usize) {
+        self.expect_answer(ticket, true, false);
+        if let Some(place) = self.held.back_mut() {
+            place.batched = commands as u16;
+        }
+    }
+
     /// How many answers of other cores to forwarded commands are still to come.
     pub fn awaited_of_cores(&self) -> usize {
         self.forwarded
@@ -291,6 +309,8 @@ impl Replies {
     /// Replaces each reply that has not left by an error. Returns how many there were.
     pub fn replace_all(&mut self, error: &str) -> usize {
         let mut count = self.held.iter().filter(|held| held.forwarded && !held.silent).count();
+        let unanswered = self.held.iter().filter(|held| matches!(held.hold, Hold::Answer { .. }));
+        count += unanswered.map(|held| usize::from(held.batched)).sum::<usize>();
         while !self.held.is_empty() {
             self.pop_held();
         }

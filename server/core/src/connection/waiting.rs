@@ -18,6 +18,10 @@ pub enum Waiting {
     Shard { command: OwnedArgs, shard: u16 },
     /// Its command waits for a trip that collects its shards.
     Trip { command: OwnedArgs, needed: ShardSet },
+    /// Its command, and perhaps the next ones, are in a scatter.
+    Scatter { command: OwnedArgs, needed: ShardSet },
+    /// Its script or transaction is at the owner of its shard.
+    Delegation,
     /// Leaders are spread, and its command waits until a shard has one that serves.
     Lead { command: OwnedArgs },
     /// A blocking command waits for a key.
@@ -74,6 +78,7 @@ impl Waiting {
         match self {
             Waiting::Shard { command, .. }
             | Waiting::Trip { command, .. }
+            | Waiting::Scatter { command, .. }
             | Waiting::Key(BlockedCommand { command, .. })
             | Waiting::Lead { command }
             | Waiting::Release { command }

@@ -227,7 +227,7 @@ fn end_poll(core: &mut Core, Poll { period, is_for_step, is_for_cut, answers }: 
         () => {
             core.gatherings.last_id += 1;
             let id = *core.gatherings.cut.insert(core.gatherings.last_id);
-            core.on_gather(Gather::new(COORDINATOR, id, core.store.all_shards().to_vec(), period));
+            core.start_trip(Gather::new(COORDINATOR, id, core.store.all_shards().to_vec(), period));
         }
     }
 }

@@ -78,6 +78,7 @@ impl Core {
     /// Ends the leader epoch. Clients are disconnected, since their writes are in doubt and their
     /// reads may show uncommitted data. After a planned hand-over neither applies.
     pub(super) fn end_period(&mut self, tell: bool) {
+        self.end_reservations();
         if self.replication.leave_period(&mut self.context, &self.store, tell) {
             self.dismiss_subscribers();
             self.clients.connections.iter_mut().for_each(|c| c.expects_leader = true);
@@ -249,6 +250,8 @@ impl Core {
         !store.touched.is_empty()
             || !store.gate.is_idle()
             || !gatherings.is_idle()
+            || !self.scatters.is_idle()
+            || !store.reserved.shards.is_empty()
             || !jobs.is_idle()
             || !waiting.forwards.has_run_all()
             || waiting.awaits_shards()
@@ -302,10 +305,13 @@ impl Core {
         let Core { context, store, clients, waiting, gatherings, jobs, .. } = self;
         !store.gate.is_idle()
             || !gatherings.is_idle()
+            || !self.scatters.is_idle()
+            || !store.reserved.shards.is_empty()
             || !jobs.is_idle()
             || self.replication.replicas.is_applying_large_entry()
             || !waiting.for_script.is_empty()
             || !waiting.for_trip.is_empty()
+            || !waiting.unrouted.is_empty()
             || waiting.has_woken()
             || !waiting.forwards.has_run_all()
             || !context.budget.parked_left.is_empty()

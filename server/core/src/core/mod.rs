@@ -44,6 +44,7 @@ use crate::clients::waiting_room::WaitingRoom;
 use crate::context::Context;
 use crate::crossing::gatherings::Gatherings;
 use crate::crossing::inquiries::Inquiries;
+use crate::crossing::scatters::Scatters;
 use crate::eviction::Memory;
 use crate::eviction::account::Account;
 use crate::jobs::LongJobs;
@@ -72,6 +73,7 @@ pub struct Core {
     pub(crate) pubsub: Pubsub,
     pub(crate) tunnels: Tunnels,
     pub(crate) gatherings: Gatherings,
+    pub(crate) scatters: Scatters,
     pub(crate) scripts: Scripts,
     pub(crate) jobs: LongJobs,
     pub(crate) inquiries: Inquiries,
@@ -132,6 +134,7 @@ impl Core {
             pubsub: Pubsub::new(cores),
             tunnels: Tunnels::default(),
             gatherings: Gatherings::default(),
+            scatters: Scatters::default(),
             scripts: Scripts::default(),
             jobs: LongJobs::default(),
             inquiries: Inquiries::default(),

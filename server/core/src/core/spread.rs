@@ -148,7 +148,8 @@ fn end_lead(core: &mut Core, shard: u16) {
             Waiter::Gathering { core: to, id } => {
                 context.send_news(to, SpreadNews::InDoubt { gathering: id })
             }
-            Waiter::Connection(_) => {}
+            // Nothing is scattered while each shard has its own leader.
+            Waiter::Connection(_) | Waiter::Parts { .. } => {}
         }
     }
     let unconfirmed = context.system.unconfirmed.extract_if(.., |_| shard == 0).map(|it| it.conn);

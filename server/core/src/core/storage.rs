@@ -23,11 +23,13 @@ impl Core {
     pub(crate) fn close_entries(&mut self) {
         self.store.seal_linked(&self.context);
         let mut touched = std::mem::take(&mut self.store.touched);
-        for shard in touched.drain(..) {
-            self.close_one_entry(shard);
+        touched.iter().for_each(|shard| self.close_one_entry(*shard));
+        touched.retain(|shard| self.store.is_pinned(*shard));
+        match !touched.is_empty() && self.store.has_pinned_effects() {
+            true => self.store.gate.close_without_waiters(),
+            false => self.store.gate.close(),
         }
         self.store.touched = touched;
-        self.store.gate.close();
         self.replication.note_closed(&mut self.context, &mut self.store);
     }
 
@@ -53,7 +55,10 @@ impl Core {
                 && self.context.is_home(shard.into())
                 && !self.store.links_foreign(&self.context)
             {
-                self.close_entry(shard);
+                match self.store.is_pinned(shard) {
+                    true => self.suspend(shard),
+                    false => self.close_entry(shard),
+                }
             }
         }
     }
@@ -63,12 +68,16 @@ impl Core {
         let Core { context, store, .. } = self;
         let large =
             store.touched.iter().copied().filter(|shard| store.is_large_entry(context, *shard));
-        let large: ShardSet = large.collect();
+        // A command may be about to run, so no shard is suspended.
+        let large: ShardSet = large.filter(|shard| !store.is_pinned(*shard)).collect();
         self.close_large_entries(&large);
     }
 
     fn close_one_entry(&mut self, shard: u16) {
         let Core { context, store, checkpoints, replication, .. } = self;
+        if store.is_pinned(shard) {
+            return;
+        }
         let Some(held) = store.shards.get_mut(usize::from(shard)) else { return };
         let transaction = store.transactions.take(shard);
         let advances = checkpoints.takes_advance(shard);
@@ -255,6 +264,9 @@ impl Core {
         self.end_pause_if_over();
         self.run_ready();
         self.waiting.wake_logins(self.context.now.mono_ns);
+        if self.scatters.is_active {
+            self.route_operations();
+        }
         self.start_gathering();
         self.run_ready();
         self.end_overdue_waits();

@@ -146,6 +146,9 @@ impl Machine for Core {
         self.run_stage();
         self.commit_stage();
         self.storage_stage();
+        if !self.waiting.claims.is_empty() {
+            self.grant_claims(None);
+        }
         self.send_stage();
         self.stop_stage();
         outputs.append(&mut self.context.outputs);
@@ -295,6 +298,14 @@ impl Core {
                 self.on_answers(&answers);
                 self.context.outbox.keep_answers(answers);
             }
+            Message::Delegations(delegations) => self.on_delegations(delegations),
+            Message::Scatter(scatter) => self.on_scatter(&scatter),
+            Message::ForRound(scatter) => self.scatters.enqueue(scatter),
+            Message::Round(round) => self.on_round(&round),
+            Message::ScatterRejected { id } => self.on_scatter_rejected(id),
+            Message::PartReplies(replies) => self.on_part_replies(replies),
+            Message::Claim { claim, shards } => self.on_claim(claim, &shards),
+            Message::Grant { id, grant } => self.on_grant(id, grant),
             Message::Gather(gather) => self.on_gather(gather),
             Message::Home { shards, origin, gathering, transaction } => {
                 self.on_home(shards, origin, gathering, transaction.as_ref());
@@ -392,7 +403,8 @@ impl Core {
             () if waiting.has_woken() || !context.budget.parked_left.is_empty() => "woken clients",
             () if !clients.dirty.is_empty() && !replication.withholds_replies(context) => "replies",
             () if !waiting.resting.is_empty() => "clients to serve",
-            () if !store.touched.is_empty() => "changes",
+            () if store.touched.iter().any(|shard| !store.is_pinned(*shard)) => "changes",
+            () if !waiting.unrouted.is_empty() => "operations to route",
             () if !waiting.forwards.has_run_all() => "commands of other cores",
             () if context.has_own_news() => "news of shards",
             () if pubsub.has_rest() => "messages",

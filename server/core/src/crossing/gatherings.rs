@@ -12,6 +12,8 @@ use crate::mesh::message::Gather;
 #[derive(Default)]
 pub struct Gatherings {
     pub(crate) collecting: Option<Trip>,
+    /// Trips of any purpose with unanswered claims, by id.
+    pub(crate) claimed: BTreeMap<u64, Collecting>,
     /// The id of the trip that takes a cut (a consistent point across shards).
     pub(crate) cut: Option<u64>,
     /// Trips for a single blocked client that is next in line for a key, by trip id.
@@ -28,6 +30,8 @@ pub struct Gatherings {
     pub(crate) running: bool,
     /// Backoff after a rejected trip: no trip starts before this time.
     pub(crate) not_before_ns: u64,
+    /// The last trip failed, so the next claims no more than it needs.
+    pub(crate) was_refused: bool,
     /// At a follower: trips of any core that wait here for an entry.
     pub(crate) aligning: Vec<Box<Gather>>,
     /// The shards of the running trip, if a follower has aligned them.
@@ -78,6 +82,7 @@ impl Gatherings {
 
     pub fn is_idle(&self) -> bool {
         self.errands.is_empty()
+            && self.claimed.is_empty()
             && self.cut.is_none()
             && self.collecting.is_none()
             && self.unreleased.is_empty()
@@ -94,4 +99,10 @@ pub(crate) struct Trip {
 pub(crate) struct Unreleased {
     pub(crate) homes: usize,
     pub(crate) replies: Vec<(ConnId, u64)>,
+}
+
+pub(crate) struct Collecting {
+    /// `None` after a refusal.
+    pub(crate) gather: Option<Box<Gather>>,
+    pub(crate) awaited: usize,
 }

@@ -367,22 +367,9 @@ impl Core {
         spec: &'static CommandSpec,
         args: Args<'_>,
     ) {
-        let ticket = self.context.next_ticket();
-        connection.expect_forwarded(ticket, spec.answers_briefly(args), args.span_bytes());
-        let head = ForwardedHead {
-            spec,
-            conn: connection.id,
-            ticket,
-            key_place: args.get(1).map(|word| self.store.shards.locate(word)),
-            shard,
-            db: connection.db,
-            protocol: connection.protocol,
-            no_touch: connection.no_touch,
-            is_tracked: connection.listening.tracks_reads,
-            reads_replica: connection.reads_replica,
-            period: self.replication.leadership.period(),
-            words: (0, 0),
-        };
+        let key_place = args.get(1).map(|word| self.store.shards.locate(word));
+        let head = ForwardedHead { key_place, ..self.head_of(connection, spec, shard) };
+        connection.expect_forwarded(head.ticket, spec.answers_briefly(args), args.span_bytes());
         self.context.stats.forwarded += 1;
         let now_ns = self.context.now.mono_ns;
         match self.store.shards.received.as_ref().and_then(|it| ArgsBatch::take_over(args, it)) {
@@ -391,6 +378,29 @@ impl Core {
                 let head = ForwardedHead { words: (0, args.len() as u32), ..head };
                 self.context.outbox.add_batch(core, head, words, now_ns);
             }
+        }
+    }
+
+    #[inline]
+    pub(super) fn head_of(
+        &mut self,
+        connection: &Connection,
+        spec: &'static CommandSpec,
+        shard: u16,
+    ) -> ForwardedHead {
+        ForwardedHead {
+            spec,
+            conn: connection.id,
+            ticket: self.context.next_ticket(),
+            key_place: None,
+            shard,
+            db: connection.db,
+            protocol: connection.protocol,
+            no_touch: connection.no_touch,
+            is_tracked: connection.listening.tracks_reads,
+            reads_replica: connection.reads_replica,
+            period: self.replication.leadership.period(),
+            words: (0, 0),
         }
     }
 

@@ -123,6 +123,6 @@ fn apply_through(core: &mut Core, gather: &mut Gather, shard: u16, target: Index
         is_reached = replica.applied >= target;
     });
     replication.replicas.note_position(shard, alignment);
-    gather.collected.extend(core.send_away(shard));
+    gather.collected.extend(core.take_out(shard));
     is_reached
 }

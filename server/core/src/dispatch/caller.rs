@@ -8,6 +8,7 @@ use engine::shared::SharedBytes;
 use crate::connection::Connection;
 use crate::connection::listener::client_at;
 use crate::mesh::message::ForwardedHead;
+use crate::mesh::scatter::Part;
 
 /// The client state with which an engine command runs.
 #[derive(Clone, Copy)]
@@ -19,6 +20,8 @@ pub struct Caller {
     pub scope: Option<(u16, u16)>,
     /// Eviction could not make room: a command that may need memory is refused.
     pub lacks_memory: bool,
+    /// Memory and disk were checked for the whole operation, of which no part may be refused.
+    pub is_admitted: bool,
     /// The command is not part of a transaction or script.
     pub is_alone: bool,
     /// The element count at which a command returns [`Outcome::Large`]. 0: never.
@@ -45,6 +48,21 @@ impl Caller {
             no_touch,
             scope: None,
             lacks_memory: false,
+            is_admitted: false,
+            is_alone: false,
+            large_elements: 0,
+        }
+    }
+
+    #[inline]
+    pub fn of_part(&Part { db, protocol, no_touch, .. }: &Part) -> Caller {
+        Caller {
+            db,
+            protocol,
+            no_touch,
+            scope: None,
+            lacks_memory: false,
+            is_admitted: true,
             is_alone: false,
             large_elements: 0,
         }
@@ -57,6 +75,7 @@ impl Caller {
             no_touch: connection.no_touch,
             scope: connection.scope,
             lacks_memory: false,
+            is_admitted: false,
             is_alone: false,
             large_elements: 0,
         }

@@ -5,10 +5,9 @@
 //! until its entries are released (durable and decided), and [`Core::end_operation`].
 //! [`Core::run_operation`] does all of them; its caller says only where the reply goes.
 
-use base::limits::{DEFERRED_ENDS_MAX, FORWARDED_BYTES_MAX, LARGE_WORDS_MIN};
+use base::limits::{DEFERRED_ENDS_MAX, LARGE_WORDS_MIN};
 use base::machine::io::ConnId;
 use base::machine::large::has_many_words;
-use base::placement::ShardSet;
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{self, Call, Run, ServerCommand, WorkBound, reply_too_long};
 use engine::command::events::{Observation, Observed};
@@ -32,7 +31,6 @@ use crate::connection::replies::{Hold, Part};
 use crate::connection::{Connection, Extent, Transaction};
 use crate::core::{Core, system};
 use crate::eviction::OUT_OF_MEMORY;
-use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::message::{AnswerRef, ForwardedHead, Message};
 use crate::replica::lead::serving::READ_ONLY;
 use crate::store::gate::Waiter;
@@ -204,7 +202,7 @@ impl Core {
     /// As [`Core::call_engine`], and leaves the command's notices in its shards.
     #[cold]
     #[inline(never)]
-    fn call_observed(
+    pub(super) fn call_observed(
         &mut self,
         spec: &'static CommandSpec,
         args: Args<'_>,
@@ -222,7 +220,7 @@ impl Core {
     }
 
     /// Calls the function of the command's row, unless the command is refused.
-    fn call_engine(
+    pub(super) fn call_engine(
         &mut self,
         spec: &'static CommandSpec,
         args: Args<'_>,
@@ -232,6 +230,7 @@ impl Core {
         let Run::Engine(handler) = spec.run else { return Outcome::Answered };
         let writes = spec.has(WRITE);
         if writes
+            && !who.is_admitted
             && let Some(CommandError(refusal)) = self
                 .refuse_logging(spec)
                 .or_else(|| who.lacks_memory.then(|| CommandError::new(OUT_OF_MEMORY)))
@@ -541,34 +540,6 @@ impl Core {
             unwatch_keys(context, store, waiting, connection.watched.take());
         }
         tunnels.unwatch_upstream(context, waiting, connection);
-    }
-
-    /// Runs one command of another core's client: its shard is held here.
-    pub(crate) fn run_forwarded(&mut self, from: u16, head: &ForwardedHead, args: Args<'_>) {
-        if self.replication.must_refuse(head) {
-            if self.replication.leadership.routes_by_slot() || head.period == LeaderEpoch::SPREAD {
-                return super::spread::hold_forwarded(self, from, head, args);
-            }
-            self.context.count_error(READ_ONLY.as_bytes());
-            let mut text = Vec::new();
-            Reply::new(&mut text, head.protocol).error(READ_ONLY);
-            return self.context.outbox.add_answer(from, head, (&text, None));
-        }
-        let needed = match head.spec.keys {
-            [] => self.store.shards_in_hand(head.spec, args),
-            _ => ShardSet::from_slice(&[head.shard]),
-        };
-        let mut reply = std::mem::take(&mut self.waiting.forwards.reply);
-        let to = Recipient::Remote { core: from, head, buffer: &mut reply };
-        match self.run_operation(to, head.spec, args, &needed) {
-            Outcome::Answered | Outcome::Shared(_) => {}
-            Outcome::Blocked(_) => unreachable!("a command that may block is not forwarded"),
-            Outcome::Large => large::defer_forwarded(self, from, head, args),
-        }
-        if reply.capacity() <= FORWARDED_BYTES_MAX {
-            reply.clear();
-            self.waiting.forwards.reply = reply;
-        }
     }
 }
 

@@ -143,6 +143,11 @@ pub(super) fn defer_woken(
 /// Offloads a forwarded command. Takes the shard at once, since later commands may be in flight.
 #[cold]
 pub(super) fn defer_forwarded(core: &mut Core, from: u16, head: &ForwardedHead, args: Args<'_>) {
+    if core.store.is_reserved(head.shard) {
+        core.context.uncount(head.spec);
+        core.waiting.line(head.shard).push_front(Parked::forwarded(from, *head, args));
+        return core.suspend(head.shard);
+    }
     let mut long = new_job(core, head.conn, head.spec, args, Work::Forwarded { from, head: *head });
     core.close_entry(head.shard);
     long.shards.extend(core.send_away(head.shard));

@@ -3,7 +3,10 @@
 //! - [`clients`]: connection handling.
 //! - [`admission`]: checks and routing. [`tunnels`]: proxying from a follower to the leader.
 //! - [`execution`]: engine commands. [`server_commands`]: commands that the server implements.
-//! - [`gathering`]: cross-core commands. [`waiting`]: resuming blocked clients.
+//! - `forwarded`: commands for another core's shard. `routing`: all other cross-core operations.
+//! - `batch`, `scatter`, `rounds`, `parts`: operations that are split by key.
+//! - `delegation`: scripts and transactions on one shard. [`gathering`], `claims`: borrowed shards.
+//! - [`waiting`]: resuming blocked clients.
 //! - `spread`: admission with per-shard leaders.
 //! - `users`: ACL changes, and the recheck of a woken command.
 //! - `migration`: MIGRATE, which waits for another server.
@@ -12,12 +15,20 @@
 
 pub mod admission;
 mod alignment;
+mod batch;
 pub mod caller;
+mod claims;
 mod clients;
+mod delegation;
 pub mod execution;
+mod forwarded;
 pub mod gathering;
 mod large;
 mod migration;
+mod parts;
+mod rounds;
+mod routing;
+mod scatter;
 mod scripts;
 pub mod server_commands;
 mod slice;

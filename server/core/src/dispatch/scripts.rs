@@ -1,9 +1,9 @@
 //! Runs jobs: scripts, and transactions with a script.
 //!
-//! A job runs at its client's core with the shards of its keys, as any operation. If it needs
-//! another shard, it is undone and runs again with all. If it outlasts its time slice, it is undone
-//! and runs again as a long job, which has its shards to itself over several turns (event loop
-//! passes) and fetches them by a trip (cross-core gather).
+//! A job runs with the shards of its keys, as any operation. If it needs another shard, it is undone
+//! and runs again with that one too, and after a second time with all. If it outlasts its time slice,
+//! it is undone and runs again as a long job, which has its shards to itself over several turns
+//! (event loop passes) and fetches them by a trip (cross-core gather).
 
 use base::limits::{SCRIPT_GRACE_NS, SCRIPT_SLICE_NS_MAX};
 use base::machine::io::ConnId;
@@ -85,6 +85,15 @@ impl Core {
         {
             return self.store.all_shards();
         }
+        self.declared_shards(connection, spec, args)
+    }
+
+    fn declared_shards(
+        &self,
+        connection: &Connection,
+        spec: &CommandSpec,
+        args: Args<'_>,
+    ) -> ShardSet {
         match spec.is_script() {
             true => self.store.shards_needed(spec, args),
             false => self.store.shards_of_session_command(connection, spec, args),
@@ -98,25 +107,40 @@ impl Core {
         spec: &'static CommandSpec,
         args: Args<'_>,
     ) {
-        // EXEC has already checked memory. A different result now would refuse only a part.
-        let mut queued = connection.transaction.iter().flat_map(|transaction| &transaction.specs);
-        let has_room = queued.any(|spec| spec.has(DENYOOM));
-        let lacks_memory = !has_room && self.replication.leadership.leads() && !self.make_room();
-        let mut job = self.scripts.new_job(connection.db, lacks_memory);
+        let (mut job, has_strayed) =
+            (self.new_job(connection), std::mem::take(&mut connection.has_strayed));
         let timer = Timer::new(SCRIPT_SLICE_NS_MAX);
         let slice = Slice { core: self, connection, job: &mut job, held: None, timer, halt: None };
         let (needed, can_go_on) = match slice.run(spec, args) {
-            Ok(()) => return self.end_job(connection, job),
+            Ok(()) => {
+                if self.gatherings.is_running() {
+                    self.learn_shards(connection, &job, (spec, args));
+                }
+                return self.end_job(connection, job);
+            }
             Err(Halt::Fails(CommandError(text))) => {
                 self.undo(&mut job, connection.db);
                 let text = self.fail_transaction(connection, args, text);
                 return connection.reply(|reply| reply.error(text));
             }
-            Err(Halt::Lacks { shards, .. }) if !self.store.holds_all(&shards) => {
-                self.scripts.learn(&job, |habits| habits.roams = true);
+            Err(Halt::Lacks { mut shards, .. })
+                if !self.store.holds_all(&shards)
+                    || !job.touched.is_empty()
+                        && shards
+                            .iter()
+                            .chain(&job.touched)
+                            .any(|it| self.store.is_reserved(*it)) =>
+            {
+                let more = match has_strayed {
+                    true => self.store.all_shards(),
+                    false => self.shards_of_job(connection, spec, args),
+                };
+                more.iter().chain(&job.touched).for_each(|shard| add_shard(&mut shards, *shard));
                 self.undo(&mut job, connection.db);
                 self.context.uncount(spec);
-                return self.gather(connection, self.store.all_shards(), args);
+                connection.has_strayed = true;
+                let command = OwnedArgs::copy_of(args);
+                return self.waiting.enter(connection, Waiting::Trip { command, needed: shards });
             }
             Err(Halt::Lacks { shards, can_go_on }) => (shards, can_go_on),
             Err(Halt::Long) => (ShardSet::new(), true),
@@ -133,6 +157,28 @@ impl Core {
         self.jobs.jobs.push_back(long);
         self.jobs.is_active = true;
         self.waiting.enter(connection, Waiting::Script);
+    }
+
+    #[inline]
+    pub(super) fn new_job(&mut self, connection: &Connection) -> Box<Job> {
+        // EXEC has already checked memory. A different result now would refuse only a part.
+        let mut queued = connection.transaction.iter().flat_map(|transaction| &transaction.specs);
+        let has_room = queued.any(|spec| spec.has(DENYOOM));
+        let lacks_memory = !has_room && self.replication.leadership.leads() && !self.make_room();
+        self.scripts.new_job(connection.db, lacks_memory)
+    }
+
+    /// Lets the next runs of a script start with all shards, or again with those of its keys.
+    #[inline(never)]
+    fn learn_shards(
+        &mut self,
+        connection: &Connection,
+        job: &Job,
+        (spec, args): (&CommandSpec, Args<'_>),
+    ) {
+        let declared = self.declared_shards(connection, spec, args);
+        let has_strayed = job.touched.iter().any(|shard| !declared.contains(shard));
+        self.scripts.learn(job, |habits| habits.note_run(has_strayed));
     }
 
     pub(super) fn new_long_job(
@@ -185,7 +231,16 @@ impl Core {
         }
     }
 
-    fn undo(&mut self, job: &mut Job, db: u16) {
+    #[inline]
+    pub(super) fn drop_undo_logs(&mut self, shards: &[u16]) {
+        for shard in shards {
+            if let Some(held) = self.store.shards.get_mut(usize::from(*shard)) {
+                held.drop_undo_log();
+            }
+        }
+    }
+
+    pub(super) fn undo(&mut self, job: &mut Job, db: u16) {
         for place in job.touched.iter().map(|shard| usize::from(*shard)) {
             match self.store.shards.get_mut(place) {
                 Some(held) if is_planted(Fault::ScriptHalfSeen) => held.drop_undo_log(),
@@ -197,11 +252,7 @@ impl Core {
 
     /// A job has run whole: its effects stay, and its reply waits for their release.
     fn end_job(&mut self, connection: &mut Connection, mut job: Box<Job>) {
-        for shard in &job.touched {
-            if let Some(held) = self.store.shards.get_mut(usize::from(*shard)) {
-                held.drop_undo_log();
-            }
-        }
+        self.drop_undo_logs(&job.touched);
         let linked =
             is_planted(Fault::ScriptHalfLogged).then(|| self.store.transactions.linked.clone());
         match connection.transaction.take() {
@@ -264,7 +315,7 @@ impl Core {
         }
         self.end_lost_jobs();
         while let Some(trip) = self.jobs.next_trip(&self.context, &mut self.gatherings.last_id) {
-            self.on_gather(trip);
+            self.start_trip(trip);
         }
         self.run_ready();
         self.run_long_job();
@@ -362,7 +413,7 @@ impl Core {
                 self.want_shards(&connection, &mut long, shards, can_go_on)
             }
             Err(Halt::Lacks { can_go_on, .. }) => {
-                self.scripts.learn(&long.job, |habits| habits.roams = true);
+                self.scripts.learn(&long.job, |habits| habits.note_run(true));
                 self.want_shards(&connection, &mut long, self.store.all_shards(), can_go_on);
             }
         }

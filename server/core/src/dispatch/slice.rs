@@ -23,6 +23,7 @@ use super::large::Invocation;
 use super::spread;
 use crate::admin::debug::check_protected;
 use crate::admin::rights::{Way, check_rights, may_run};
+use crate::connection::GUEST;
 use crate::connection::{Connection, Extent, ReplyMode, Transaction};
 use crate::context::Context;
 use crate::core::{Core, system};
@@ -194,6 +195,8 @@ impl Slice<'_> {
             let admit = |context: &Context, flags| admit(context, flags, lacks_memory);
             match self.core.scripts.start(&mut self.core.context, self.job, (spec, args), admit) {
                 Ok(is_long) => was_long = is_long,
+                // The client's own core may have the script.
+                Err(error) if self.connection.id == GUEST => return Err(Halt::Fails(error)),
                 Err(CommandError(text)) => Reply::new(&mut self.job.replies, protocol).error(text),
             }
         }
@@ -301,6 +304,11 @@ impl Slice<'_> {
                 needed.iter().for_each(|shard| add_shard(&mut all, *shard));
                 all.len() == self.job.touched.len()
                     || self.core.store.holds_all(needed) && are_aligned(self.core, &all)
+            }
+            None if !self.core.store.reserved.shards.is_empty() => {
+                let mut all = self.job.touched.clone();
+                needed.iter().for_each(|shard| add_shard(&mut all, *shard));
+                self.core.store.holds_all(&all)
             }
             None => spread::serves_all(self.core, needed),
         };

@@ -34,7 +34,9 @@ impl Core {
         while self.store.shards.holds(place) {
             let has_room = match self.waiting.line(shard).front() {
                 Some(Parked::Client(_)) => !self.context.budget.is_spent(),
-                Some(Parked::Forwarded { .. }) => self.context.budget.has_room_for_others(),
+                Some(Parked::Forwarded { .. } | Parked::Delegated(_)) => {
+                    self.context.budget.has_room_for_others()
+                }
                 _ => true,
             };
             if !has_room {
@@ -53,7 +55,12 @@ impl Core {
                     self.run_forwarded(from, &head, command.as_args());
                     self.context.spend_forwarded(1);
                 }
-                Some(Parked::Gather(gather)) => self.collect(gather, Some(shard)),
+                Some(Parked::Delegated(delegation)) => {
+                    super::delegation::run(self, delegation);
+                    self.context.spend_forwarded(1);
+                }
+                Some(Parked::Claim(claim)) => self.waiting.claims.push((shard, claim)),
+                Some(Parked::OverdueClaim) => self.grant_claims(Some(shard)),
                 Some(Parked::Forget { db, keys, waiter }) => {
                     self.waiting.on_forget(&mut self.store, db, &keys, waiter);
                 }
@@ -150,6 +157,8 @@ impl Core {
             | Waiting::Trip { .. }
             | Waiting::Key(_)
             | Waiting::Nodes(_)
+            | Waiting::Scatter { .. }
+            | Waiting::Delegation
             | Waiting::Script
             | Waiting::Answer
             | Waiting::Nothing => return None,
@@ -197,7 +206,14 @@ impl Core {
                 held.next_served(db, key, last_woken, self.context.now.unix_ms)
         {
             last_woken = place;
-            if self.has_served_enough() && self.may_lend(shard) {
+            if self.store.is_reserved(shard) {
+                // The client may need the shard elsewhere, so it is served after the round.
+                if let Some(held) = self.store.shards.get_mut(shard.into()) {
+                    held.waiters.resume(db, key);
+                }
+                self.suspend(shard);
+                return true;
+            } else if self.has_served_enough() && self.may_lend(shard) {
                 self.rest_shard(shard, db, key);
                 return true;
             } else if self.has_served_enough() && self.gatherings.is_running() {
@@ -381,13 +397,6 @@ impl Core {
     /// Starts a trip for a woken client that also needs other cores' shards, as BLMOVE does. The
     /// trip keeps `shard`, so that no other client can take the element meanwhile.
     pub(super) fn take_along(&mut self, conn: ConnId, needed: ShardSet, shard: u16) {
-        let is_away = |other: &u16| {
-            let other = usize::from(*other);
-            self.context.is_home(other) && !self.store.shards.holds(other)
-        };
-        if needed.iter().any(|other| other < &shard && is_away(other)) {
-            return self.waiting.for_trip.push_back((conn, needed));
-        }
         let taken = match self.context.is_home(usize::from(shard)) {
             true => {
                 self.close_entry(shard);
@@ -400,7 +409,7 @@ impl Core {
         let mut gather =
             Gather::new(self.context.id, id, wanted, self.replication.leadership.period());
         gather.collected.extend(taken);
-        self.on_gather(gather);
+        self.start_trip(gather);
     }
 
     /// Ends a [`Core::take_along`] trip: runs the command, or returns the shards and requeues it.

@@ -89,4 +89,10 @@ impl Alignment {
         }
         State::Aligned
     }
+
+    /// Adds the shards of another.
+    pub fn merge(&mut self, other: &Alignment) {
+        other.positions.iter().for_each(|position| self.note(*position, other.loaded_ns));
+        other.required.iter().enumerate().for_each(|(shard, index)| self.require(shard, *index));
+    }
 }

@@ -17,16 +17,20 @@ use replication::release::{Report, Transaction};
 
 use super::alignment::{Alignment, State};
 use super::archive::ArchiveNews;
+use super::claims::{Claim, Grant};
+use super::delegation::Delegation;
 use super::growth::GrowthStep;
 use super::lead::{CoordinatorMessage, CoreStatus, Drained, LeaderEpoch};
 use super::members::{Followed, GroupsHave};
 use super::news::News;
 use super::question::{Answer, Asker, Question};
+use super::scatter::{PartReplies, Round, Scatter};
 use super::scripts::{JobNews, ScriptNews};
 use super::spread::SpreadNews;
 use super::system::SystemNews;
 use crate::connection::publication::Publication;
 use crate::metrics::slowlog::SlowCommand;
+use base::placement::ShardSet;
 
 pub enum Message {
     /// Several messages of one turn, in order. None of them is a parcel.
@@ -35,7 +39,27 @@ pub enum Message {
     Run(Box<ForwardedCommands>),
     /// Replies to forwarded commands, released and ready to send.
     Answers(Box<Answers>),
-    /// A gathering on its way through the owners, in ascending order.
+    /// Scripts and transactions for the receiver's shards, or on their way back to its clients.
+    Delegations(Vec<Box<Delegation>>),
+    /// Reads that the receiver runs now or refuses.
+    Scatter(Arc<Scatter>),
+    /// To the coordinator, which answers with `Round` or `ScatterRejected`.
+    ForRound(Arc<Scatter>),
+    Round(Arc<Round>),
+    ScatterRejected {
+        id: u64,
+    },
+    PartReplies(PartReplies),
+    /// Each shard is answered by a `Grant`.
+    Claim {
+        claim: Claim,
+        shards: ShardSet,
+    },
+    Grant {
+        id: u64,
+        grant: Grant,
+    },
+    /// A follower's gathering, on its way to the owner of a lagging shard or back.
     Gather(Box<Gather>),
     /// Returns borrowed shards. If `gathering` is set, its origin gets `Released` later.
     Home {
@@ -139,8 +163,17 @@ pub enum Message {
 impl Message {
     /// Whether it may not overtake commands that the sender forwarded before it.
     pub fn stays_behind_commands(&self) -> bool {
-        use Message::{Ask, Forget, Gather, Run, Unwatch, WaitEnded};
-        matches!(self, Run(_) | Gather(_) | Forget { .. } | Unwatch(_) | Ask { .. } | WaitEnded(_))
+        use Message::{Ask, Claim, Delegations, Forget, Run, Unwatch, WaitEnded};
+        matches!(
+            self,
+            Run(_)
+                | Claim { .. }
+                | Delegations(_)
+                | Forget { .. }
+                | Unwatch(_)
+                | Ask { .. }
+                | WaitEnded(_)
+        )
     }
 }
 
@@ -231,7 +264,7 @@ impl Answers {
 pub struct Gather {
     pub origin: u16,
     pub id: u64,
-    /// Shards still to be collected, ascending.
+    /// Shards to be claimed, ascending.
     pub wanted: Vec<u16>,
     pub collected: Vec<Box<Shard>>,
     /// The leader epoch in which the gathering started.

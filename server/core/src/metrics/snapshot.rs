@@ -83,6 +83,11 @@ impl Snapshot {
         a.writes += b.writes;
         a.forwarded += b.forwarded;
         a.gathered += b.gathered;
+        a.scattered += b.scattered;
+        a.delegated += b.delegated;
+        a.repeated_hits += b.repeated_hits;
+        a.repeated_misses += b.repeated_misses;
+        a.mesh_messages += b.mesh_messages;
         a.group_messages_unknown += b.group_messages_unknown;
         a.tunnelled_commands += b.tunnelled_commands;
         a.freed += b.freed;

@@ -30,6 +30,14 @@ pub struct CoreStats {
     /// Commands run on another core's shard, and operations over shards of several cores.
     pub forwarded: u64,
     pub gathered: u64,
+    /// Those of `gathered` that ran at their owners: split by key, or whole.
+    pub scattered: u64,
+    pub delegated: u64,
+    /// Keyspace lookups of scattered reads that were repeated.
+    pub repeated_hits: u64,
+    pub repeated_misses: u64,
+    /// Parcels sent through the mesh.
+    pub mesh_messages: u64,
     /// Messages of other nodes for shards that have no group here.
     pub group_messages_unknown: u64,
     /// Client commands proxied to the leader.

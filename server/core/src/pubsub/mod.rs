@@ -124,6 +124,10 @@ impl Pubsub {
     pub(crate) fn set_spans_nodes(&mut self, spans_nodes: bool) {
         self.spans_nodes = spans_nodes;
     }
+
+    pub fn has_monitors(&self) -> bool {
+        !self.listeners.monitors.is_empty()
+    }
 }
 
 fn tell_others(context: &mut Context, news: impl Fn() -> News) {

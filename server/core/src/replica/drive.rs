@@ -116,6 +116,8 @@ impl Replication {
         durable.into_iter().for_each(|durable| self.note_group_writes(context, store, durable));
         if context.now.mono_ns >= self.replicas.clock.wake_ns() {
             self.tick_groups(context, store, checkpoints);
+        } else if !store.away.unchanged.is_empty() {
+            self.retry_members(context, store);
         }
         self.tell_committed(context);
         self.replicas.applied_bytes = 0;

@@ -40,10 +40,20 @@ pub struct Cached {
 /// Scheduling hints from earlier runs of a script or function.
 #[derive(Clone, Copy, Default)]
 pub struct Habits {
-    /// A run needed a shard outside its declared keys, so later runs start with all shards.
+    /// Recent runs needed shards outside their declared keys, so the next starts with all shards.
     pub roams: bool,
+    strays: u8,
     /// The last run took more than one time slice, so the next starts as a long job.
     pub is_long: bool,
+}
+
+impl Habits {
+    /// A script roams from its third stray in a row, and stops after eight runs without one.
+    pub fn note_run(&mut self, has_strayed: bool) {
+        self.strays =
+            if has_strayed { (self.strays + 4).min(16) } else { self.strays.saturating_sub(1) };
+        self.roams = self.strays > 8;
+    }
 }
 
 impl Cache {

@@ -77,6 +77,16 @@ impl Scripts {
         }
     }
 
+    /// As [`Scripts::find`], for a run on another core. The script stays in this core's cache.
+    pub fn note_use(&mut self, spec: &CommandSpec, args: Args<'_>) -> Option<Habits> {
+        if calls_function(spec) {
+            return self.libraries.get(args.at(1)).map(|known| known.habits);
+        }
+        let known = self.cache.get_mut(&name_of(spec, args)?)?;
+        known.was_used = true;
+        Some(known.habits)
+    }
+
     /// Synchronizes the libraries with the system keyspace.
     pub fn follow(&mut self, context: &Context) {
         self.libraries.follow(context.system.records());

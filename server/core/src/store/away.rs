@@ -40,4 +40,6 @@ pub struct Away {
     pub(crate) unexpired: Vec<u16>,
     /// Lent shards that a membership change is waiting for.
     pub(crate) recalled: ShardSet,
+    /// Shards whose membership change is tried again as soon as they are between entries.
+    pub(crate) unchanged: ShardSet,
 }

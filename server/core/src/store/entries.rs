@@ -71,7 +71,8 @@ impl Store {
         }
         let mut wrote = false;
         let mut concerned = ShardSet::new();
-        for &shard in needed {
+        // Only a scan reaches a reserved shard beside others, and at most expires keys.
+        for &shard in needed.iter().filter(|shard| !self.is_reserved(**shard)) {
             let Some(held) = self.shards.get(usize::from(shard)) else { continue };
             wrote |= held.wrote();
             if held.wrote() || held.observed() > 0 && !is_planted(Fault::WitnessForgotten) {
@@ -131,6 +132,9 @@ impl Store {
                 Waiter::Connection(conn) => self.released_clients.push(conn),
                 Waiter::Answers { core, answers } => {
                     context.outbox.send(core, Message::Answers(answers))
+                }
+                Waiter::Parts { core, replies } => {
+                    context.outbox.send(core, Message::PartReplies(replies))
                 }
                 Waiter::Gathering { core, id } => {
                     context.outbox.send(core, Message::Released { gathering: id })

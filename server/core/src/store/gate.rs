@@ -7,6 +7,7 @@ use replication::fault::{Fault, is_planted};
 use replication::ids::Lsn;
 
 use crate::mesh::message::{AnswerRef, Answers};
+use crate::mesh::scatter::PartReplies;
 use crate::metrics::stages::BatchNews;
 
 /// A recipient to notify when entries are released.
@@ -18,6 +19,8 @@ pub enum Waiter {
     Answers { core: u16, answers: Box<Answers> },
     /// A gathering (cross-core command) of another core that used a shard of this core.
     Gathering { core: u16, id: u64 },
+    /// The origin of a scatter.
+    Parts { core: u16, replies: PartReplies },
 }
 
 /// The receiving core and, with per-shard leaders, the shard that the answers depend on.
@@ -118,6 +121,17 @@ impl Gate {
         self.news.push(BatchNews::Closed(self.last_number));
         let fresh = self.spare.pop().unwrap_or_default();
         self.closed.push_back(std::mem::replace(&mut self.open, fresh));
+    }
+
+    /// Ends the turn's batch while an entry stays open. The waiters move on to that entry's batch.
+    pub fn close_without_waiters(&mut self) {
+        let Batch { entries, fences, waiters, answers, .. } = &mut self.open;
+        if !waiters.is_empty() || !answers.is_empty() {
+            fences.extend_from_slice(entries);
+        }
+        let kept = (std::mem::take(fences), std::mem::take(waiters), std::mem::take(answers));
+        self.close();
+        (self.open.fences, self.open.waiters, self.open.answers) = kept;
     }
 
     /// Advances the batches that are now durable, and calls `commit` for each of their entries.

@@ -54,9 +54,13 @@ impl Store {
         (0..self.shards.count() as u16).filter(|it| !self.shards.is_hidden((*it).into())).collect()
     }
 
+    /// Whether an operation on these shards can run here now.
     #[inline]
     pub(crate) fn holds_all(&self, needed: &[u16]) -> bool {
-        needed.iter().all(|shard| self.shards.holds(usize::from(*shard)))
+        match needed {
+            [shard] => self.shards.holds(usize::from(*shard)),
+            _ => needed.iter().all(|shard| self.is_free(*shard)),
+        }
     }
 
     /// The held shards of an already routed command. A scan continues into further held shards.
@@ -101,14 +105,15 @@ impl Store {
         signalled
     }
 
-    /// The shard of a key if it is held here, and the key's value.
+    /// The shard of a key if it is free, and the key's value.
     fn look_at(
         &self,
         context: &Context,
         db: u16,
         key: &[u8],
     ) -> Option<(&Shard, Option<ValueRef<'_>>)> {
-        let held = self.shards.get(self.shards.shard_of(key))?;
+        let held =
+            self.shards.get(self.shards.shard_of(key)).filter(|it| !self.is_reserved(it.id()))?;
         Some((held, held.live_value(db, self.shards.hash(key), key, context.now.unix_ms)))
     }
 
@@ -117,7 +122,7 @@ impl Store {
     pub(super) fn command_in_hand(&self, blocked: &BlockedCommand) -> Option<OwnedArgs> {
         let ServedBy::AnyKey { count_at } = blocked.served_by else { return None };
         let args = blocked.command.as_args();
-        let is_here = |at: &usize| self.shards.holds(self.shards.shard_of(args.at(*at)));
+        let is_here = |at: &usize| self.is_free(self.shards.shard_of(args.at(*at)) as u16);
         let here = blocked.keys.iter().filter(|at| is_here(at)).count();
         let count = here.to_string();
         let words = (0..args.len()).filter_map(|at| match blocked.keys.contains(&at) {
@@ -167,7 +172,7 @@ impl Store {
 }
 
 /// The key's position, for the usual command that always has exactly one key.
-fn single_key_at(spec: &CommandSpec) -> Option<usize> {
+pub(crate) fn single_key_at(spec: &CommandSpec) -> Option<usize> {
     match spec.keys {
         [KeySpec { begin: Begin::Index(at), find: Find::Range { last: 0, .. }, .. }]
             if !spec.has(PUBSUB) =>

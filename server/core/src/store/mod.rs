@@ -4,6 +4,7 @@
 //!
 //! - [`keys`]: the shards of a command. [`away`]: shards lent to other cores.
 //! - [`entries`]: open entries and fences. [`transaction`]: entries that commit atomically.
+//! - [`reserved`]: entries that stay open for a round.
 //! - [`gate`]: the waiters of each log write. [`lack`]: a log that cannot grow.
 
 pub mod away;
@@ -11,6 +12,7 @@ pub mod entries;
 pub mod gate;
 pub mod keys;
 pub mod lack;
+pub mod reserved;
 pub mod transaction;
 
 use away::{Away, Figures};
@@ -34,6 +36,7 @@ pub struct Store {
     /// when its log write completes.
     pub released: Vec<u64>,
     pub away: Away,
+    pub reserved: reserved::Reserved,
     /// Per shard: whether changes are forbidden now. Empty with a single leader.
     pub frozen: Vec<bool>,
     /// The newest export whose client is gone. Kept for shards that were lent out at the time.
@@ -71,6 +74,7 @@ impl Store {
             released: (0..shards.count()).map(released).collect(),
             shards,
             away: Away::default(),
+            reserved: Default::default(),
             frozen: Vec::new(),
             abandoned_export: None,
             graves: Vec::new(),

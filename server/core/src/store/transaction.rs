@@ -60,7 +60,7 @@ impl Transactions {
         assert!(before.is_none(), "an entry belongs to one transaction");
     }
 
-    pub(super) fn next_id(&mut self) -> TransactionId {
+    pub(crate) fn next_id(&mut self) -> TransactionId {
         self.last += 1;
         let Transactions { node, incarnation, core, last, .. } = *self;
         TransactionId { node, incarnation, core, counter: last }

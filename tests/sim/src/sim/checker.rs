@@ -140,6 +140,12 @@ impl Checker {
                 self.right.insert(client, [Some(*value)].into());
                 expect_ok(reply)
             }
+            Operation::GetAllOwn => match reply {
+                Reply::Many(values) => (0..)
+                    .zip(values)
+                    .try_for_each(|(key, value)| self.on_read_own(client, key, value)),
+                _ => Err("not an array".into()),
+            },
             Operation::GetPair => self.on_pair(client, reply),
             Operation::Transfer { from, to, amount } => {
                 self.accounts.transfer(*from, *to, *amount);

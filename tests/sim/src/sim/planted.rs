@@ -41,6 +41,11 @@ planted! {
     script_half_seen ScriptHalfSeen 1
     script_half_logged ScriptHalfLogged 29
     script_waits_holding ScriptWaitsHolding 237
+    round_unlinked RoundUnlinked 0
+    parts_unfenced PartsUnfenced 0
+    scatter_jumps_line ScatterJumpsLine 0
+    reserved_entry_closed ReservedEntryClosed 0
+    stray_kept StrayKept 0
 }
 
 /// Some bugs need several crashes, some a log that grows long before one.

@@ -32,6 +32,8 @@ pub enum Operation {
     GetOwn {
         key: u64,
     },
+    /// MGET of all those keys. It must follow the client's writes that are still on their way.
+    GetAllOwn,
     /// Two keys of the client at once, mostly on different shards.
     SetPair {
         value: u64,
@@ -98,13 +100,14 @@ pub enum Operation {
     },
 }
 
-const NOISE: [&str; 9] = [
+const NOISE: [&str; 10] = [
     "DBSIZE",
     "KEYS *",
     "SCAN 0 COUNT 3",
     "RANDOMKEY",
     "CLIENT LIST",
     "EXISTS a b c d",
+    "DEL other:0 other:1 other:2",
     "CLIENT PAUSE 3 WRITE",
     "CLIENT PAUSE 2 ALL",
     "CLIENT UNPAUSE",
@@ -116,7 +119,7 @@ impl Operation {
         if limits && rng.below(12) == 0 {
             return Operation::Limit { bytes: u64::from(rng.below(3) == 0) };
         }
-        match rng.below(39) {
+        match rng.below(42) {
             0..=3 => Operation::Increment { counter: rng.below(COUNTERS) },
             4..=6 => Operation::SetOwn { key: rng.below(OWN_KEYS), value },
             7..=8 => Operation::GetOwn { key: rng.below(OWN_KEYS) },
@@ -150,6 +153,7 @@ impl Operation {
             }
             31 => Operation::CountTokens,
             34 => Operation::Watch,
+            39..=41 => Operation::GetAllOwn,
             36..=38 => Operation::WatchedIncrement { counter: rng.below(COUNTERS) },
             32..=33 => Operation::ReadCounter { counter: rng.below(COUNTERS) },
             _ => Operation::Noise(NOISE[rng.below(NOISE.len() as u64) as usize]),
@@ -185,6 +189,12 @@ impl Operation {
             Operation::Stream(operation) => operation.commands(client),
             Operation::Increment { counter } => format!("INCR counter:{counter}"),
             Operation::ReadCounter { counter } => format!("GET counter:{counter}"),
+            Operation::GetAllOwn => {
+                (0..OWN_KEYS).fold("MGET".into(), |all, key| format!("{all} own:{client}:{key}"))
+            }
+            Operation::SetOwn { key, value } if value % 4 == 0 => {
+                format!("MSET own:{client}:{key} {value} other:{} 1", value % 5)
+            }
             Operation::SetOwn { key, value } => format!("SET own:{client}:{key} {value}"),
             Operation::GetOwn { key } => format!("GET own:{client}:{key}"),
             Operation::SetPair { value } => {

@@ -134,12 +134,17 @@ fn live(plan: Plan) -> Result<Outcome, String> {
     Ok(world.outcome)
 }
 
+/// Most seeds have few cores, where operations conflict more often.
+fn cores_max(seed: u64) -> u64 {
+    if seed % 13 >= 11 { 16 } else { 4 }
+}
+
 impl World {
     fn new(plan: Plan) -> Result<World, String> {
         let mut rng = Rng::new(plan.seed);
-        let shards = 1 + rng.below(5) as usize;
+        let shards = 1 + rng.below(cores_max(plan.seed) + 1) as usize;
         let mut config = Config {
-            cores: 1 + rng.below(4) as usize,
+            cores: 1 + rng.below(cores_max(plan.seed)) as usize,
             shards: Some(shards),
             log_segment_bytes: SEGMENT_BYTES_MIN * (1 + rng.below(3)),
             log_writes_in_flight: 1 + rng.below(3) as usize,
@@ -376,7 +381,7 @@ impl World {
         }
         let mut disk = std::mem::take(&mut self.node.disk);
         disk.cut_power(&mut self.rng, damage);
-        self.config.cores = 1 + self.rng.below(4) as usize;
+        self.config.cores = 1 + self.rng.below(cores_max(self.plan.seed)) as usize;
         self.turns = vec![None; self.config.cores];
         self.node = self.start(disk)?;
         self.now_ns += 1_000_000;

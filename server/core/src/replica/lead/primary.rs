@@ -257,10 +257,7 @@ impl Replication {
         }
         let mut cursor = 0;
         while let Some(shard) = self.replicas.awake.next(&mut cursor) {
-            let quiet = |held: &engine::keyspace::Shard| held.effects.is_empty();
-            if store.release.lacks_marker(ShardId(shard))
-                && store.shards.get(usize::from(shard)).is_some_and(quiet)
-            {
+            if store.release.lacks_marker(ShardId(shard)) && store.is_between_entries(shard) {
                 self.with_replica(shard, |_, replica| {
                     if replica.executes() {
                         propose_marker(store, ShardId(shard), replica);

@@ -41,6 +41,21 @@ impl Replication {
     pub(crate) fn drive_members(&mut self, context: &mut Context, store: &mut Store, looks: bool) {
         self.drive_peers(context, store);
         self.drive_split(context);
+        self.step_members(context, store, looks);
+    }
+
+    /// A busy shard is between entries only for moments, which ticks would miss.
+    #[cold]
+    pub(crate) fn retry_members(&mut self, context: &mut Context, store: &mut Store) {
+        if store.away.unchanged.iter().any(|shard| store.is_between_entries(*shard)) {
+            store.away.unchanged.clear();
+            if self.leadership.mode() == Mode::Single {
+                self.step_members(context, store, true);
+            }
+        }
+    }
+
+    fn step_members(&mut self, context: &mut Context, store: &mut Store, looks: bool) {
         let acts = self.leadership.serving() == Serving::Everything
             && !is_group_silent(&self.membership, &self.handover, context);
         if !acts || !self.handover.is_idle() {
@@ -328,11 +343,14 @@ pub(crate) fn change_members(
 ) -> bool {
     // The change takes the next index, so no core may have pending effects for that index.
     let held = store.shards.get(usize::from(shard.0));
-    let quiet = held.is_some_and(|held| held.effects.is_empty());
+    let quiet = store.is_between_entries(shard.0);
     let goes_on = replica.group.would_commit(&goal.voters) || is_planted(Fault::RemovesAnyway);
     let is_due = goes_on && replica.group.can_change() && replica.executes() && !replica.refused;
     if is_due && held.is_none() {
         add_shard(&mut store.away.recalled, shard.0);
+    }
+    if is_due && !quiet {
+        add_shard(&mut store.away.unchanged, shard.0);
     }
     if !quiet || !is_due {
         return false;

@@ -1,0 +1,113 @@
+//! Splits commands into parts by key, and merges the owners' replies.
+
+use std::ops::Range;
+
+use base::machine::io::ConnId;
+use engine::args::Args;
+use engine::command::call::{Run, reply_too_long};
+use engine::command::spec::CommandSpec;
+use engine::limits::REPLY_BYTES_MAX;
+use engine::number::parse_i64;
+use engine::reply::{Protocol, Reply};
+
+/// How a command's reply is made from those of its parts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Merge {
+    /// The command has one key, and is not split.
+    Whole,
+    Array,
+    Sum,
+    Ok,
+    /// MULTI and the queueing of so many commands. It has no parts.
+    Multi(usize),
+    /// The header of EXEC's reply. Its commands are the next steps.
+    Exec(usize),
+}
+
+impl Merge {
+    /// For a command that treats each of its keys on its own: also the words for each key.
+    #[inline]
+    pub fn of_separable(spec: &CommandSpec, args: Args<'_>) -> Option<(Merge, usize)> {
+        match spec.full_name {
+            _ if !matches!(spec.run, Run::Engine(_)) => None,
+            "mget" => Some((Merge::Array, 1)),
+            "del" | "unlink" | "exists" | "touch" => Some((Merge::Sum, 1)),
+            "mset" if args.len() % 2 == 1 => Some((Merge::Ok, 2)),
+            _ => None,
+        }
+    }
+}
+
+/// One command of a client.
+pub struct Step {
+    pub spec: &'static CommandSpec,
+    pub words: (u32, u32),
+    pub merge: Merge,
+    /// Its parts, in the clients' order.
+    pub parts: Range<usize>,
+    /// Whether it is timed, and if so, only as a sample.
+    pub timed: Option<bool>,
+}
+
+/// Consecutive commands of one client. Their replies fill one slot.
+pub struct Batch {
+    pub conn: ConnId,
+    pub ticket: u64,
+    pub steps: Range<usize>,
+    /// The commands after the first operation stay in the input until the batch takes effect.
+    pub input_bytes: usize,
+    pub input_commands: usize,
+    /// No reply can be large, so the client need not wait for them.
+    pub is_brief: bool,
+}
+
+/// The unread replies of each core.
+pub struct Cursors<'a>(pub Vec<&'a [u8]>);
+
+impl<'a> Cursors<'a> {
+    fn next(&mut self, core: u16) -> &'a [u8] {
+        let unread = &mut self.0[usize::from(core)];
+        let (len, rest) = unread.split_first_chunk().expect("each part has a reply");
+        let (reply, rest) = rest.split_at(u32::from_le_bytes(*len) as usize);
+        *unread = rest;
+        reply
+    }
+
+    /// Appends a command's reply. `owners` has the core of each of its parts.
+    pub fn merge(&mut self, merge: Merge, owners: &[u16], out: &mut Vec<u8>) {
+        let start = out.len();
+        // These replies are the same in RESP3.
+        let mut reply = Reply::new(out, Protocol::Resp2);
+        match merge {
+            Merge::Whole => return reply.raw(self.next(owners[0])),
+            Merge::Exec(commands) => return reply.array(commands),
+            Merge::Multi(commands) => {
+                reply.ok();
+                return (0..commands).for_each(|_| reply.simple("QUEUED"));
+            }
+            Merge::Array => reply.array(owners.len()),
+            Merge::Ok => reply.ok(),
+            Merge::Sum => {}
+        }
+        let (mut sum, mut bytes, mut error) = (0, 0, None);
+        for owner in owners {
+            match self.next(*owner) {
+                [b'*', b'1', _, _, element @ ..] => {
+                    bytes += element.len();
+                    reply.raw(if bytes <= REPLY_BYTES_MAX { element } else { b"" });
+                }
+                [b':', digits @ .., _, _] => sum += parse_i64(digits).unwrap_or(0),
+                [b'-', text @ .., _, _] => error = Some(text.to_vec().into()),
+                _ => {}
+            }
+        }
+        if let Some(text) =
+            error.or_else(|| (bytes > REPLY_BYTES_MAX).then(|| reply_too_long(bytes).0))
+        {
+            reply.truncate(start);
+            reply.error(text);
+        } else if merge == Merge::Sum {
+            reply.integer(sum);
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! Chooses how an operation reaches the shards of other cores (ADR 69).
+//!
+//! | operation | route |
+//! | --- | --- |
+//! | it can be split by key | `scatter`: the owners run their parts |
+//! | a script or transaction on one shard | `delegation`: the owner runs it |
+//! | any other | `gathering`: a trip borrows the shards |
+//!
+//! The choice is made at the end of the turn, when the rest of the client's pipeline is known.
+
+use base::limits::{
+    COMMANDS_AHEAD_MAX, CONCURRENT_CLIENTS_MIN, SCATTER_BYTES_MAX, SCATTER_COMMANDS_MAX,
+    SCATTER_PARTS_MAX, SCATTERS_SENT_MAX, TRIP_SHARERS_MIN,
+};
+use base::placement::{ShardSet, add_shard};
+use engine::args::{Args, OwnedArgs};
+use engine::classes::Classes;
+use engine::command::call::{Run, ServerCommand};
+use engine::command::spec::CommandSpec;
+use engine::command::spec::flag::{ADMIN, BLOCKING};
+use engine::command::table::find_command;
+use replication::buggify::{Point, is_taken};
+
+use super::batch::{Plan, bytes_max};
+use super::{delegation, rounds, scatter};
+use crate::clients::ahead::Ahead;
+use crate::connection::waiting::Waiting;
+use crate::connection::{Connection, ReplyMode};
+use crate::core::Core;
+use crate::crossing::split::Batch;
+
+impl Core {
+    /// Suspends a client until its operation has run on the `needed` shards.
+    pub(crate) fn gather(&mut self, connection: &mut Connection, needed: ShardSet, args: Args<'_>) {
+        connection.waiting = Waiting::Trip { command: OwnedArgs::copy_of(args), needed };
+        self.waiting.unrouted.push(connection.id);
+        self.scatters.is_active = true;
+        self.context.stats.gathered += 1;
+    }
+
+    /// Routes this turn's operations, and advances scatters and rounds.
+    #[inline(never)]
+    pub(crate) fn route_operations(&mut self) {
+        let mut unrouted = std::mem::take(&mut self.waiting.unrouted);
+        let mut ahead = std::mem::take(&mut self.clients.ahead);
+        let others = (unrouted.len() + self.waiting.for_trip.len()).saturating_sub(1)
+            + self.scatters.delegated;
+        let is_crowded = others * self.context.config.cores >= CONCURRENT_CLIENTS_MIN;
+        for conn in unrouted.drain(..) {
+            let Some(mut connection) = self.clients.connections.take(conn) else { continue };
+            if matches!(connection.waiting, Waiting::Trip { .. })
+                && let Waiting::Trip { command, needed } = self.waiting.leave(&mut connection)
+            {
+                let reason =
+                    route(self, &mut connection, (command, needed), &mut ahead, is_crowded);
+                self.waiting.enter(&mut connection, reason);
+            }
+            self.clients.connections.put_back(connection);
+        }
+        (self.waiting.unrouted, self.clients.ahead) = (unrouted, ahead);
+        scatter::send_drafts(self);
+        rounds::drive(self);
+        self.scatters.is_active = !self.scatters.is_idle();
+    }
+}
+
+fn route(
+    core: &mut Core,
+    connection: &mut Connection,
+    (command, needed): (OwnedArgs, ShardSet),
+    ahead: &mut Ahead,
+    is_crowded: bool,
+) -> Waiting {
+    let args = command.as_args();
+    let Some(spec) = find_command(args).ok().filter(|it| may_leave(core, connection, it, &needed))
+    else {
+        return Waiting::Trip { command, needed };
+    };
+    let scatters = !spec.is_script() && may_scatter(core, connection);
+    let commands_max = match () {
+        () if core.is_core_pressed() || core.context.lifecycle.is_draining() => 0,
+        () if scatters => SCATTER_COMMANDS_MAX,
+        () if is_crowded => 0,
+        () => COMMANDS_AHEAD_MAX,
+    };
+    let input = ahead.peek(&core.context, connection, (commands_max, SCATTER_BYTES_MAX));
+    let plan = scatters.then(|| Plan::new(&core.context, connection, (spec, args), (ahead, input)));
+    let plan = plan.flatten().filter(|plan| needed.len() > 1 || plan.totals.input_commands > 0);
+    let planned = plan.as_ref().map_or(0, |plan| plan.totals.input_commands);
+    // A lone pipeline would wait for another core after each operation. One trip serves all of it.
+    let shares_trip = !is_crowded
+        && planned < COMMANDS_AHEAD_MAX
+        && add_shards_ahead(core, connection, (ahead, input), planned, &mut ShardSet::new())
+            >= TRIP_SHARERS_MIN;
+    let plan = plan.filter(|plan| !shares_trip && (!plan.totals.writes || takes_writes(core)));
+    let input_bytes = planned.checked_sub(1).map_or(0, |last| ahead.get(last, input).1);
+    if let Some(ticket) = plan.map(|plan| add_batch(core, connection, &plan, input_bytes)) {
+        connection.replies.expect_batch(ticket, 1 + planned);
+        if planned > 0 {
+            connection.parser.reset();
+        }
+        return Waiting::Scatter { command, needed };
+    }
+    match needed[..] {
+        [shard]
+            if !shares_trip && delegation::is_possible(core, connection, (spec, args), shard) =>
+        {
+            delegation::send(core, connection, (spec, command), shard);
+            Waiting::Delegation
+        }
+        _ => Waiting::Trip { command, needed },
+    }
+}
+
+/// Whether an operation can do without its connection. Trips handle everything else.
+fn may_leave(core: &Core, connection: &Connection, spec: &CommandSpec, needed: &[u16]) -> bool {
+    let is_plain = match &connection.transaction {
+        None => spec.is_script() || matches!(spec.run, Run::Engine(_)) && !spec.has(BLOCKING),
+        Some(queued) => {
+            matches!(spec.run, Run::Server(ServerCommand::Exec))
+                && !queued.failed
+                && connection.watched.is_empty()
+                && !connection.watch_lost
+        }
+    };
+    is_plain
+        && core.context.config.cores > 1
+        && connection.reply_mode == ReplyMode::On
+        && connection.listening.listener.is_none()
+        && connection.scope.is_none()
+        && !(connection.closing || connection.is_tunnel_busy() || connection.replays_own())
+        && !core.pubsub.has_monitors()
+        && !core.replication.leadership.has_left_lead()
+        && !(core.context.pause.is_on() || core.jobs.blocks_node() || core.jobs.is_occupied(needed))
+        && !is_taken(Point::TripPreferred)
+}
+
+fn may_scatter(core: &Core, connection: &Connection) -> bool {
+    !core.replication.leadership.routes_by_slot()
+        && core.context.now.mono_ns >= connection.scatters_from_ns
+        && core.scatters.sent.len() < SCATTERS_SENT_MAX
+        // A repeated read would announce its misses twice.
+        && !(core.pubsub.observes_keys && core.pubsub.wanted_classes().has(Classes::MISS))
+}
+
+/// Owners cannot refuse single parts, so memory and disk are checked beforehand.
+fn takes_writes(core: &mut Core) -> bool {
+    core.checkpoints.look_for_log(&mut core.context, &mut core.store, true);
+    core.replication.membership.lack_of_log(&core.store).is_none() && core.make_room()
+}
+
+/// Returns the ticket of the batch's replies.
+fn add_batch(core: &mut Core, connection: &Connection, plan: &Plan<'_>, input_bytes: usize) -> u64 {
+    let (totals, kind) = (plan.totals, usize::from(plan.totals.writes));
+    let open = &core.scatters.drafts[kind].scatter;
+    if open.parts.len() + totals.parts > SCATTER_PARTS_MAX
+        || open.words.bytes() + totals.bytes > bytes_max(&core.context)
+    {
+        scatter::send(core, totals.writes);
+    }
+    let (draft, ticket) = (&mut core.scatters.drafts[kind], core.context.next_ticket());
+    let first = draft.layout.steps.len();
+    draft.scatter.parts.reserve(totals.parts);
+    for (shape, args) in &plan.commands {
+        draft.add(&core.store.shards, connection, *shape, *args);
+    }
+    draft.scatter.follows_commands |= connection.replies.awaited_of_cores() > 0;
+    draft.layout.batches.push(Batch {
+        conn: connection.id,
+        ticket,
+        steps: first..draft.layout.steps.len(),
+        input_bytes,
+        input_commands: totals.input_commands,
+        is_brief: totals.unsized_replies == 0,
+    });
+    core.context.spend_commands(totals.input_commands);
+    ticket
+}
+
+/// Adds the shards of the next operations in a client's input that could share a trip, from command
+/// `first` on. Returns their number. Commands that can be forwarded do not count.
+pub(super) fn add_shards_ahead(
+    core: &Core,
+    connection: &Connection,
+    (ahead, input): (&Ahead, &[u8]),
+    first: usize,
+    shards: &mut ShardSet,
+) -> usize {
+    let (mut count, mut in_multi) = (0, false);
+    for (args, _) in (first..ahead.count()).take(COMMANDS_AHEAD_MAX).map(|at| ahead.get(at, input))
+    {
+        let Some(spec) = find_command(args).ok().filter(|it| may_share_trip(it, args)) else {
+            break;
+        };
+        let needed = match spec.run {
+            Run::Server(ServerCommand::Eval) => core.shards_of_job(connection, spec, args),
+            Run::Server(command) => {
+                in_multi = matches!(command, ServerCommand::Multi);
+                count += usize::from(in_multi);
+                continue;
+            }
+            _ => core.store.shards_needed(spec, args),
+        };
+        if in_multi || needed.len() > 1 || spec.is_script() {
+            needed.iter().for_each(|shard| add_shard(shards, *shard));
+            count += usize::from(!in_multi);
+        }
+    }
+    count
+}
+
+pub(super) fn may_share_trip(spec: &CommandSpec, args: Args<'_>) -> bool {
+    use ServerCommand::{Eval, Exec, Multi};
+    matches!(spec.run, Run::Engine(_) | Run::Server(Eval | Exec | Multi))
+        && spec.arity_fits(args.len())
+        && !spec.has(BLOCKING | ADMIN)
+}

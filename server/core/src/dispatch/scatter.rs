@@ -1,0 +1,161 @@
+//! Scatters at their origin: sending them, and answering their clients (ADR 69).
+//!
+//! Reads go straight to the owners. Writes, and reads that an owner has refused, join a round. If
+//! that fails too, nothing has happened, and each client's first operation takes a trip.
+
+use std::sync::Arc;
+
+use base::limits::{SCATTER_BACKOFF_NS, SCATTERS_QUEUED_MAX};
+
+use crate::connection::Connection;
+use crate::connection::replies::Hold;
+use crate::connection::waiting::Waiting;
+use crate::context::COORDINATOR;
+use crate::core::Core;
+use crate::crossing::scatters::Sent;
+use crate::crossing::split::{Batch, Cursors, Merge};
+use crate::mesh::message::Message;
+use crate::mesh::scatter::{PartReplies, Refusal};
+use crate::metrics::measure::Timing;
+
+/// Sends this turn's scatters. Writes accumulate while earlier ones wait for a round.
+pub(super) fn send_drafts(core: &mut Core) {
+    send(core, false);
+    if core.scatters.queued_writes < SCATTERS_QUEUED_MAX {
+        send(core, true);
+    }
+}
+
+pub(super) fn send(core: &mut Core, writes: bool) {
+    let Core { context, scatters, replication, .. } = core;
+    if scatters.drafts[usize::from(writes)].layout.batches.is_empty() {
+        return;
+    }
+    let mut draft = std::mem::take(&mut scatters.drafts[usize::from(writes)]);
+    let new = &mut draft.scatter;
+    (new.origin, new.id, new.writes) = (context.id, context.next_ticket(), writes);
+    (new.period, new.unix_ms) = (replication.leadership.period(), context.now.unix_ms);
+    let sent = draft.finish(context);
+    let scatter = || Arc::clone(&sent.scatter);
+    if writes {
+        scatters.queued_writes += 1;
+        context.outbox.send(COORDINATOR, Message::ForRound(scatter()));
+    } else {
+        sent.scatter
+            .owners()
+            .for_each(|owner| context.outbox.send(owner, Message::Scatter(scatter())));
+    }
+    scatters.sent.insert(sent.scatter.id, sent);
+}
+
+/// A round includes these writes, so later commands cannot overtake them.
+pub(super) fn on_scheduled(core: &mut Core, id: u64) {
+    let Some(mut sent) = core.scatters.sent.remove(&id) else { return };
+    core.scatters.queued_writes -= 1;
+    count_commands(core, &mut sent);
+    for batch in sent.layout.batches.iter().filter(|batch| batch.is_brief) {
+        if let Some(mut connection) = core.clients.connections.take(batch.conn) {
+            resume(&mut connection, &sent, batch);
+            core.settle(connection);
+        }
+    }
+    core.scatters.sent.insert(id, sent);
+}
+
+fn count_commands(core: &mut Core, sent: &mut Sent) {
+    core.context.stats.scattered += sent.layout.batches.len() as u64;
+    for step in &mut sent.layout.steps {
+        let args = sent.scatter.words.get(step.words.0, step.words.1);
+        step.timed = core.context.start_timing(step.spec, args).map(|timing| timing.sample);
+    }
+}
+
+/// Removes a batch from its client's input, and lets the next command run.
+fn resume(connection: &mut Connection, sent: &Sent, batch: &Batch) {
+    if !matches!(connection.waiting, Waiting::Scatter { .. }) {
+        return;
+    }
+    (connection.waiting, connection.transaction) = (Waiting::Nothing, None);
+    if batch.input_commands > 0 && !connection.closing {
+        connection.query.consume(batch.input_bytes);
+        connection.commands_total += batch.input_commands as u64;
+        let steps = sent.layout.steps[batch.steps.clone()].iter().rev();
+        let exec = (0..).zip(steps.clone()).find(|(after, step)| step.merge == Merge::Exec(*after));
+        connection.last_command =
+            exec.map(|it| it.1).into_iter().chain(steps).next().map(|it| it.spec);
+    }
+}
+
+impl Core {
+    pub(crate) fn on_part_replies(&mut self, replies: PartReplies) {
+        let id = replies.id;
+        let Some(sent) = self.scatters.sent.get_mut(&id) else { return };
+        sent.replies.push(replies);
+        if sent.replies.len() < sent.owner_count {
+            return;
+        }
+        let Some(refusal) = sent.replies.iter().filter_map(|replies| replies.refusal).max() else {
+            return self.scatters.sent.remove(&id).into_iter().for_each(|sent| answer(self, sent));
+        };
+        for PartReplies { lookups: [hits, misses], .. } in sent.replies.drain(..) {
+            self.context.stats.repeated_hits += u64::from(hits);
+            self.context.stats.repeated_misses += u64::from(misses);
+        }
+        match refusal {
+            Refusal::Busy => {
+                self.context.outbox.send(COORDINATOR, Message::ForRound(Arc::clone(&sent.scatter)))
+            }
+            Refusal::Large => self.on_scatter_rejected(id),
+        }
+    }
+
+    #[cold]
+    pub(crate) fn on_scatter_rejected(&mut self, id: u64) {
+        let Some(sent) = self.scatters.sent.remove(&id) else { return };
+        self.scatters.queued_writes -= usize::from(sent.scatter.writes);
+        for batch in sent.layout.batches {
+            let Some(mut connection) = self.clients.connections.take(batch.conn) else { continue };
+            connection.replies.open_answer(batch.ticket);
+            connection.scatters_from_ns = self.context.now.mono_ns + SCATTER_BACKOFF_NS;
+            if let Waiting::Scatter { command, needed } = self.waiting.leave(&mut connection) {
+                self.waiting.enter(&mut connection, Waiting::Trip { command, needed });
+            }
+            self.settle(connection);
+        }
+    }
+}
+
+fn answer(core: &mut Core, mut sent: Sent) {
+    if !sent.scatter.writes {
+        count_commands(core, &mut sent);
+    }
+    let Sent { scatter, layout, replies, .. } = &sent;
+    let mut cursors = Cursors(vec![&[]; core.context.config.cores]);
+    replies.iter().for_each(|it| cursors.0[usize::from(it.from)] = &it.bytes);
+    let part_ns = replies.iter().map(|it| it.elapsed_ns).sum::<u64>() / scatter.parts.len() as u64;
+    let mut out = std::mem::take(&mut core.waiting.forwards.reply);
+    for batch in &layout.batches {
+        let connection = core.clients.connections.take(batch.conn);
+        out.clear();
+        for step in &layout.steps[batch.steps.clone()] {
+            cursors.merge(step.merge, &layout.owners[step.parts.clone()], &mut out);
+            let Some(sample) = step.timed else { continue };
+            // A command is charged its share of the owners' time.
+            let began_ns =
+                core.context.host.monotonic_ns().saturating_sub(part_ns * step.parts.len() as u64);
+            let args = scatter.words.get(step.words.0, step.words.1);
+            let slow = core.context.note_command(Timing { began_ns, sample }, step.spec, args);
+            if let Some((slow, connection)) = slow.zip(connection.as_ref()) {
+                core.context.log_slow(connection, slow);
+            }
+        }
+        let Some(mut connection) = connection else { continue };
+        connection.replies.answer(batch.ticket, Hold::Open, &out);
+        if !(scatter.writes && batch.is_brief) {
+            resume(&mut connection, &sent, batch);
+        }
+        core.settle(connection);
+        core.clients.mark_dirty(batch.conn);
+    }
+    core.waiting.forwards.keep_buffer(out);
+}

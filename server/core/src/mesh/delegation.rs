@@ -1,0 +1,37 @@
+//! A script or transaction that runs at the owner of its only shard (ADR 69).
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use base::acl::user::User;
+use base::placement::ShardSet;
+use engine::args::OwnedArgs;
+
+use super::message::ForwardedHead;
+use crate::connection::Transaction;
+use crate::connection::publication::Publication;
+
+/// Travels to the owner and back. The reply follows separately, once it is released.
+pub struct Delegation {
+    pub origin: u16,
+    pub head: ForwardedHead,
+    pub command: OwnedArgs,
+    pub transaction: Option<Transaction>,
+    // The client, for ACL checks and logs.
+    pub user: Arc<User>,
+    pub client_id: u64,
+    pub addresses: (SocketAddr, SocketAddr),
+    pub name: Vec<u8>,
+    pub result: Delegated,
+}
+
+pub enum Delegated {
+    /// Nothing has changed. The operation runs at its client's core instead.
+    NotRun,
+    /// As `NotRun`, because a script needed these shards.
+    Strayed(ShardSet),
+    Done {
+        publications: Vec<Publication>,
+        commands: u64,
+    },
+}

@@ -1,0 +1,88 @@
+//! Operations that are split by key and run at the owners of their shards (ADR 69).
+
+use std::sync::Arc;
+
+use base::placement::ShardSet;
+use engine::args::ArgsBatch;
+use engine::command::spec::CommandSpec;
+use engine::keyspace::KeyPlace;
+use engine::reply::Protocol;
+use replication::release::Transaction;
+
+use super::lead::LeaderEpoch;
+
+/// Operations of one core's clients. They take effect together, or not at all.
+#[derive(Default)]
+pub struct Scatter {
+    pub origin: u16,
+    pub id: u64,
+    pub period: LeaderEpoch,
+    pub unix_ms: i64,
+    pub writes: bool,
+    /// One of the clients has forwarded commands that may not have run yet.
+    pub follows_commands: bool,
+    pub shards: ShardSet,
+    pub words: ArgsBatch,
+    /// Grouped by owner, and otherwise in the clients' order.
+    pub parts: Vec<Part>,
+    /// Where each core's parts begin, and where the last end.
+    pub starts: Vec<u32>,
+}
+
+impl Scatter {
+    pub fn parts_of(&self, core: u16) -> &[Part] {
+        let core = usize::from(core);
+        &self.parts[self.starts[core] as usize..self.starts[core + 1] as usize]
+    }
+
+    pub fn owners(&self) -> impl Iterator<Item = u16> {
+        (0..self.starts.len() as u16 - 1).filter(|core| !self.parts_of(*core).is_empty())
+    }
+}
+
+/// A command on one key: a whole one, or one key's share of MGET, MSET and the like.
+#[derive(Clone, Copy)]
+pub struct Part {
+    pub spec: &'static CommandSpec,
+    /// The client's command in [`Scatter::words`].
+    pub words: (u32, u32),
+    pub key_at: u16,
+    /// The arguments from the key on that make up the share. 0: the whole command.
+    pub share_words: u8,
+    pub place: KeyPlace,
+    /// Tells the clients of a scatter apart.
+    pub client: u16,
+    pub db: u16,
+    pub protocol: Protocol,
+    pub no_touch: bool,
+}
+
+/// Scatters whose shards are reserved. Every owner runs its parts on receipt, in this order.
+pub struct Round {
+    pub period: LeaderEpoch,
+    pub unix_ms: i64,
+    pub scatters: Vec<Arc<Scatter>>,
+    pub transaction: Option<Arc<Transaction>>,
+}
+
+/// One owner's replies to its parts of a scatter.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct PartReplies {
+    pub id: u64,
+    pub from: u16,
+    /// Each reply follows its length, a `u32`.
+    pub bytes: Vec<u8>,
+    pub refusal: Option<Refusal>,
+    pub elapsed_ns: u64,
+    /// Keyspace hits and misses, which do not count if the reads are repeated.
+    pub lookups: [u32; 2],
+}
+
+/// Why a scatter must be repeated another way. It has changed nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Refusal {
+    /// A shard is in use, so the reads join a round.
+    Busy,
+    /// The reads are too much work for one turn, so they take trips.
+    Large,
+}
