@@ -1,32 +1,11 @@
-//! `quoring-bench`: a load generator for any server that speaks the protocol of Redis.
-//!
-//! # Layout
-//! - [`options`]: the flags. [`workload`]: the mix of operations. [`keys`]: their distributions.
-//! - [`run`]: the stages of a run. [`watch`]: the servers' roles, slots and checkpoints meanwhile.
-//!   [`probe`]: its connections.
-//! - [`load`]: the threads that send requests and time them.
-//! - [`net`]: io_uring, epoll, TLS. [`resp`]: the protocol. [`routes`]: the node of each key.
-//! - [`report`]: results as text, JSON, CSV and HTML.
-
-mod keys;
-mod load;
-mod net;
-mod options;
-mod probe;
-mod report;
-mod resp;
-mod routes;
-mod run;
-mod watch;
-mod workload;
+//! The `quoring-bench` program.
 
 use std::io::Write;
 use std::process::ExitCode;
 
-use anyhow::{Context, Result};
 use clap::Parser;
-use options::{Command, Options};
-use report::results::Run;
+use quoring_bench::execute;
+use quoring_bench::options::Options;
 
 fn main() -> ExitCode {
     match execute(&Options::parse()) {
@@ -38,37 +17,4 @@ fn main() -> ExitCode {
             ExitCode::from(2)
         }
     }
-}
-
-/// Returns whether the run succeeded.
-fn execute(options: &Options) -> Result<bool> {
-    // Write the files even if standard output is closed.
-    let print = |text: &str| drop(std::io::stdout().write_all(text.as_bytes()));
-    let (runs, outputs) = match &options.command {
-        None => {
-            options.outputs.check()?;
-            (vec![run::run(options)?], &options.outputs)
-        }
-        Some(Command::Workloads) => {
-            print(workload::PRESETS);
-            return Ok(true);
-        }
-        Some(Command::Report { run, outputs }) => (vec![Run::read(run)?], outputs),
-        Some(Command::Compare { first, second, outputs }) => {
-            (vec![Run::read(first)?, Run::read(second)?], outputs)
-        }
-    };
-    print(&report::text(&runs));
-    let files = [
-        (&outputs.json, report::json as fn(&[Run]) -> String),
-        (&outputs.csv, report::csv),
-        (&outputs.html, report::html::page),
-    ];
-    for (path, make) in files {
-        if let Some(path) = path {
-            std::fs::write(path, make(&runs))
-                .with_context(|| format!("cannot write {}", path.display()))?;
-        }
-    }
-    Ok(options.command.is_some() || runs.iter().all(Run::is_sound))
 }

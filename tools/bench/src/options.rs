@@ -160,7 +160,7 @@ pub fn parse_share(text: &str) -> Result<f64, &'static str> {
     share.ok_or("a share lies between 0 and 1, and looks like 0.2 or 20%")
 }
 
-fn parse_rate(text: &str) -> Result<Rate, &'static str> {
+pub fn parse_rate(text: &str) -> Result<Rate, &'static str> {
     let rate = match text.trim() {
         "max" => Some(Rate::Max),
         text if text.ends_with('%') => {
@@ -171,7 +171,7 @@ fn parse_rate(text: &str) -> Result<Rate, &'static str> {
     rate.ok_or("a rate is `max`, operations a second such as 20000 or 20k, or a share such as 50%")
 }
 
-fn parse_time(text: &str) -> Result<Duration, &'static str> {
+pub fn parse_time(text: &str) -> Result<Duration, &'static str> {
     let units = [("", 1.0), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3600.0)];
     let seconds = quantity(text, &units).filter(|seconds| *seconds <= 365.0 * 86_400.0);
     seconds.map(Duration::from_secs_f64).ok_or("a time looks like 500ms, 10s, 5m or 1h")

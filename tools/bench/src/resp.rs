@@ -43,6 +43,8 @@ pub struct Scanner {
     /// The text of the last error, or the last string if `keeps_strings`.
     pub text: Vec<u8>,
     pub keeps_strings: bool,
+    /// An error within an array, as from EXEC, makes the whole reply an error.
+    pub reports_nested_errors: bool,
     /// An incomplete line.
     line: Vec<u8>,
     /// Remaining bytes of the current string, including CRLF.
@@ -89,7 +91,7 @@ impl Scanner {
             self.text.clear();
         }
         match (mark, text) {
-            (b'-', _) if is_first => {
+            (b'-', _) if is_first || self.reports_nested_errors && self.kind != Kind::Error => {
                 self.kind = Kind::Error;
                 self.text.extend_from_slice(text);
             }

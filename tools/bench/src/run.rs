@@ -11,7 +11,6 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::keys::Random;
 use crate::load::tally::{Tally, Timeline};
-use crate::load::template::POOL_PLACES;
 use crate::load::verify::{Findings, check_workload};
 use crate::load::worker::Worker;
 use crate::load::{Access, Shared, Task, Window, lock};
@@ -35,9 +34,14 @@ const UNDER_WAY_MAX: u64 = 10_000_000;
 pub fn run(options: &Options) -> Result<Run> {
     let workload = Workload::new(options)?;
     check(options, &workload)?;
-    let access = Access { tls: Connector::new(&options.tls)?, greeting: greeting(options) };
-    let access = Arc::new(access);
-    let mut watcher = Watcher::start(&options.at, access.clone(), options.timeout)?;
+    let access_with = |scripts: &[String]| -> Result<_> {
+        Ok(Arc::new(Access {
+            tls: Connector::new(&options.tls)?,
+            greeting: greeting(options, scripts),
+        }))
+    };
+    let access = access_with(&workload.scripts)?;
+    let mut watcher = Watcher::start(&options.at, access_with(&[])?, options.timeout)?;
     process::prepare();
     let started = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let shared = &share(options, workload, access, &watcher.routes, started);
@@ -103,7 +107,7 @@ fn check(options: &Options, workload: &Workload) -> Result<()> {
     if options.verify { check_workload(workload) } else { Ok(()) }
 }
 
-fn greeting(options: &Options) -> Vec<Vec<u8>> {
+fn greeting(options: &Options, scripts: &[String]) -> Vec<Vec<u8>> {
     let mut commands = Vec::new();
     if let Some(password) = options.password.as_deref().filter(|it| !it.is_empty()) {
         let words = [Some("AUTH"), options.user.as_deref(), Some(password)];
@@ -112,6 +116,7 @@ fn greeting(options: &Options) -> Vec<Vec<u8>> {
     if options.db != 0 {
         commands.push(resp::command(&["SELECT", &options.db.to_string()]));
     }
+    commands.extend(scripts.iter().map(|source| resp::command(&["SCRIPT", "LOAD", source])));
     commands.push(resp::command(&["PING"]));
     commands
 }
@@ -127,15 +132,12 @@ fn share(
     let is_here = routes.nodes.iter().any(|node| node.address.ip().is_loopback());
     let usual = if is_here { processors.div_ceil(2) } else { processors };
     let threads = options.threads.map_or(usual, |it| it as usize).min(options.clients as usize);
-    let longest = workload.operations.iter().map(|it| it.value_size.0.1).max().unwrap_or(0);
-    let mut random = Random(options.seed);
-    let letter = |_| b"abcdefghijklmnopqrstuvwxyz0123456789"[random.below(36) as usize];
     let whole_ns =
         (options.warm_up + options.duration).as_nanos() as u64 * options.rate.len() as u64;
     let interval_ns = (whole_ns / POINTS_MAX).max(1).next_multiple_of(INTERVAL_NS_MIN);
     Shared {
         access,
-        pool: (0..longest + POOL_PLACES).map(letter).collect(),
+        pool: workload.value_pool(options.seed),
         io: net::choose(options.io),
         // Each thread needs a key of its own.
         threads: if options.verify { threads.min(workload.key_count as usize) } else { threads },

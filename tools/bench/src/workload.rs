@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use serde::{Deserialize, Deserializer};
+use sha1::{Digest, Sha1};
 
-use crate::keys::{Distribution, Keys, Zipf};
-use crate::load::template::Template;
+use crate::keys::{Distribution, Keys, Random, Zipf};
+use crate::load::template::{Filling, POOL_PLACES, Template};
 use crate::options::{Options, parse_count, parse_share, quantity};
 
 pub const PRESETS: &str = include_str!("presets.toml");
@@ -51,6 +52,14 @@ pub struct Settings {
     #[arg(skip)]
     #[serde(default)]
     operation: Vec<Described>,
+    #[arg(skip)]
+    #[serde(default)]
+    scripts: BTreeMap<String, String>,
+    #[arg(skip)]
+    #[serde(default)]
+    tags: bool,
+    #[arg(skip)]
+    extends: Option<String>,
 }
 
 /// An operation as written in the file.
@@ -64,6 +73,7 @@ struct Described {
     value_size: Option<Size>,
     inserts: bool,
     scan: u32,
+    transaction: u16,
 }
 
 /// Minimum and maximum bytes.
@@ -72,20 +82,26 @@ pub struct Size(pub (u64, u64));
 
 pub struct Operation {
     pub name: String,
-    /// Each is sent once the one before it is answered.
+    /// Each is sent once the one before it is answered, except in a transaction.
     pub commands: Vec<Template>,
     pub value_size: Size,
     /// The operation creates a new key.
     pub inserts: bool,
     /// Above 0: the last command runs for 1 to this many consecutive keys.
     pub scan: u32,
+    /// Above 0: the commands run for 1 to this many keys, between MULTI and EXEC.
+    pub transaction: u16,
 }
 
 pub struct Workload {
     pub name: String,
     pub key_count: u64,
     pub keys: Keys,
+    /// The text before and after the digits of a key.
     pub prefix: String,
+    pub suffix: &'static str,
+    /// The sources of the scripts that the server must have.
+    pub scripts: Vec<String>,
     /// The mix; then the one that loads a key, and the one that reads it back.
     pub operations: Vec<Operation>,
     /// Cumulative shares of the mix.
@@ -102,7 +118,13 @@ impl Workload {
         Workload::of(&name, file, &options.settings).with_context(|| format!("workload {name}"))
     }
 
-    fn of(name: &str, file: Settings, flags: &Settings) -> Result<Workload> {
+    /// A preset or a file.
+    pub fn named(name: &str, flags: &Settings) -> Result<Workload> {
+        Workload::of(name, read_settings(name)?, flags).with_context(|| format!("workload {name}"))
+    }
+
+    fn of(name: &str, mut file: Settings, flags: &Settings) -> Result<Workload> {
+        file.inherit()?;
         let key_count = flags.keys.or(file.keys).unwrap_or(100_000);
         ensure!((1..=KEYS_MAX).contains(&key_count), "keys must be from 1 to {KEYS_MAX}");
         let size = flags.value_size.or(file.value_size).unwrap_or(Size((32, 32)));
@@ -136,7 +158,9 @@ impl Workload {
         ensure!(!file.operation.iter().any(is_empty), "an operation has `command` or `commands`");
         let own = [file.load, vec!["GET <key>".into()]];
         let own = own.map(|commands| Described { commands, ..Described::default() });
-        let operations = file.operation.into_iter().chain(own).map(|it| Operation::of(it, size));
+        let operations = file.operation.into_iter().chain(own);
+        let operations = operations.map(|it| Operation::of(it, size, &file.scripts));
+        let (opening, suffix) = if file.tags { ("{", "}") } else { ("", "") };
         let bytes = match size.0 {
             (least, most) if least == most => least.to_string(),
             (least, most) => format!("{least} to {most}"),
@@ -145,12 +169,28 @@ impl Workload {
             name: name.into(),
             key_count,
             keys,
-            prefix: flags.prefix.clone().or(file.prefix).unwrap_or("bench:".into()),
+            prefix: flags.prefix.clone().or(file.prefix).unwrap_or("bench:".into()) + opening,
+            suffix,
+            scripts: file.scripts.values().cloned().collect(),
             operations: operations.collect::<Result<_>>()?,
             bounds: bounds.collect(),
             description: format!("{key_count} keys, {distribution:?}, values of {bytes} bytes")
                 .to_lowercase(),
         })
+    }
+
+    /// The index of a random operation of the mix.
+    pub fn draw_operation(&self, random: &mut Random) -> usize {
+        let share = random.share();
+        self.bounds.partition_point(|bound| *bound <= share).min(self.bounds.len() - 1)
+    }
+
+    /// Random letters and digits, of which values are slices.
+    pub fn value_pool(&self, seed: u64) -> Vec<u8> {
+        let longest = self.operations.iter().map(|it| it.value_size.0.1).max().unwrap_or(0);
+        let mut random = Random(seed);
+        let letter = |_| b"abcdefghijklmnopqrstuvwxyz0123456789"[random.below(36) as usize];
+        (0..longest + POOL_PLACES).map(letter).collect()
     }
 
     /// The index of the operation that loads a key. It may have no command.
@@ -165,6 +205,20 @@ impl Workload {
 }
 
 impl Settings {
+    /// Adds the commands and scripts of the preset that `extends` names.
+    fn inherit(&mut self) -> Result<()> {
+        while let Some(name) = self.extends.take() {
+            let base = presets()?.remove(&name);
+            let mut base =
+                base.with_context(|| format!("it extends {name}, which is not built in"))?;
+            self.load.splice(..0, base.load);
+            self.operation.splice(..0, base.operation);
+            base.scripts.append(&mut self.scripts);
+            (self.scripts, self.extends) = (base.scripts, base.extends);
+        }
+        Ok(())
+    }
+
     /// Refuses a setting that this distribution would ignore.
     fn check_use(&self, distribution: Distribution) -> Result<()> {
         let is_hot = matches!(distribution, Distribution::Hot);
@@ -187,32 +241,95 @@ fn describe(options: &Options) -> Result<(String, Settings)> {
         let operation = options.commands.iter().map(one).collect();
         return Ok((options.commands.join("; "), Settings { operation, ..Settings::default() }));
     }
-    let name = &options.workload;
-    let mut presets: BTreeMap<String, Settings> = toml::from_str(PRESETS)?;
+    Ok((options.workload.clone(), read_settings(&options.workload)?))
+}
+
+fn presets() -> Result<BTreeMap<String, Settings>> {
+    Ok(toml::from_str(PRESETS)?)
+}
+
+fn read_settings(name: &str) -> Result<Settings> {
+    let mut presets = presets()?;
     if let Some(preset) = presets.remove(&name.to_lowercase()) {
-        return Ok((name.clone(), preset));
+        return Ok(preset);
     }
     let text = std::fs::read_to_string(name).with_context(|| {
         let names: Vec<String> = presets.into_keys().collect();
         format!("workload {name} is none of {}, and no file that can be read", names.join(", "))
     })?;
     let file = toml::from_str(text.trim_start_matches('\u{feff}'));
-    Ok((name.clone(), file.with_context(|| format!("workload {name}"))?))
+    file.with_context(|| format!("workload {name}"))
 }
 
 impl Operation {
-    fn of(described: Described, usual: Size) -> Result<Operation> {
-        let Described { name, command, commands, value_size, inserts, scan, .. } = described;
+    /// Without the repetitions of a scan.
+    pub fn round_trips(&self) -> usize {
+        if self.transaction > 0 { 1 } else { self.commands.len() }
+    }
+
+    /// Appends the request of one round trip, and returns the number of its replies. `value`
+    /// replaces `<value>`, and `word` is a scratch buffer.
+    pub fn write(
+        &self,
+        step: usize,
+        with: &Filling<'_>,
+        value: Option<&[u8]>,
+        word: &mut Vec<u8>,
+        out: &mut Vec<u8>,
+    ) -> usize {
+        if self.transaction == 0 {
+            self.commands[step].write(with, value, word, out);
+            return 1;
+        }
+        let (mut with, mut random) = (*with, Random(with.seed));
+        let key_count = random.within((1, self.transaction.into())) as usize;
+        out.extend_from_slice(b"*1\r\n$5\r\nMULTI\r\n");
+        for _ in 0..key_count {
+            for command in &self.commands {
+                command.write(&with, value, word, out);
+                with.seed = random.next();
+            }
+            with.key = with.workload.keys.draw(&mut random, with.workload.key_count);
+        }
+        out.extend_from_slice(b"*1\r\n$4\r\nEXEC\r\n");
+        key_count * self.commands.len() + 2
+    }
+
+    fn of(
+        described: Described,
+        usual: Size,
+        scripts: &BTreeMap<String, String>,
+    ) -> Result<Operation> {
+        let Described { name, command, commands, value_size, inserts, scan, transaction, .. } =
+            described;
+        ensure!(scan == 0 || transaction == 0, "an operation cannot have `scan` and `transaction`");
         let texts: Vec<String> = command.into_iter().chain(commands).collect();
-        let parse = |text: &String| Template::parse(text).with_context(|| format!("`{text}`"));
+        let parse = |text: &String| {
+            Template::parse(&insert_hashes(text, scripts)).with_context(|| format!("`{text}`"))
+        };
         let commands = texts.iter().map(parse).collect::<Result<Vec<_>>>()?;
         if scan > 1_000_000 {
             bail!("scan must be 1000000 at most");
         }
         let verbs: Vec<&str> = texts.iter().filter_map(|it| it.split_whitespace().next()).collect();
         let name = name.unwrap_or_else(|| verbs.join("+").to_uppercase());
-        Ok(Operation { name, commands, value_size: value_size.unwrap_or(usual), inserts, scan })
+        Ok(Operation {
+            name,
+            commands,
+            value_size: value_size.unwrap_or(usual),
+            inserts,
+            scan,
+            transaction,
+        })
     }
+}
+
+/// Replaces each `<script-NAME>` with the SHA-1 of that script.
+fn insert_hashes(command: &str, scripts: &BTreeMap<String, String>) -> String {
+    scripts.iter().fold(command.into(), |command, (name, source)| {
+        let digits = Sha1::digest(source).into_iter().map(|byte| format!("{byte:02x}"));
+        command.replace(&format!("<script-{name}>"), &digits.collect::<String>())
+    })
 }
 
 impl Size {

@@ -197,14 +197,15 @@ fn each_workload_runs_without_errors() {
     let (_, presets) = finish(&mut program("workloads"));
     let names = presets.lines().filter_map(|line| line.strip_prefix('[')?.strip_suffix(']'));
     let names: Vec<&str> = names.filter(|name| !name.starts_with('[')).collect();
-    assert_eq!(names.len(), 16);
+    assert_eq!(names.len(), 23);
     std::thread::scope(|scope| {
         for (db, name) in names.iter().enumerate() {
-            let at = server.address();
+            let (at, db) = (server.address(), db % 16);
             scope.spawn(move || {
                 let more = format!("--at {at} --db {db} -w {name} --keys 100 -c 1 --rate 100");
                 let (_, said, run) = measure(program(&format!("{more} {SHORT}")));
-                assert_eq!(number(&run, "all/errors") + number(&run, "all/misses"), 0.0, "{said}");
+                assert_eq!(number(&run, "all/errors"), 0.0, "{said}");
+                assert!(*name == "cache" || number(&run, "all/misses") == 0.0, "{said}");
                 assert!(number(&run, "all/max_us") > 0.0, "{said}");
             });
         }
@@ -212,6 +213,55 @@ fn each_workload_runs_without_errors() {
     let mut client = server.client().unwrap();
     client.run("SELECT 12").unwrap();
     assert_eq!(client.run("HLEN ycsb:000000000099").unwrap().flat(), "10");
+}
+
+#[test]
+fn finished_jobs_leave_no_keys() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = Server::start(directory.path(), &["--durability", "none"]).unwrap();
+    let (at, mut client) = (server.address(), server.client().unwrap());
+    for (name, queue) in [("queues", "000000000000"), ("queues-tagged", "{000000000000}")] {
+        let (_, said, run) =
+            measure(program(&format!("--at {at} -w {name} --keys 1 -c 4 {SHORT}")));
+        assert_eq!(number(&run, "all/errors") + number(&run, "all/misses"), 0.0, "{said}");
+        let kept = ["id", "events", "marker"].map(|key| format!("bench:queue:{queue}:{key}"));
+        assert_eq!(client.run(&format!("DEL {}", kept.join(" "))).unwrap().flat(), "3");
+        assert_eq!(client.run("DBSIZE").unwrap().flat(), "0");
+    }
+}
+
+#[test]
+fn a_transaction_is_one_operation_and_fails_with_its_first_error() {
+    for (queued, executed, error) in [
+        ("+QUEUED", "*1\r\n:1", None),
+        ("+QUEUED", "*2\r\n-ERR inner\r\n:1", Some("ERR inner")),
+        ("-ERR early", "-EXECABORT", Some("ERR early")),
+    ] {
+        let transactions = Arc::new(Mutex::new(Vec::new()));
+        let (seen, mut open) = (transactions.clone(), Vec::new());
+        // Replies only at EXEC, so a client that waits earlier times out.
+        let at = mock(move |words| {
+            if words[0] != "EXEC" {
+                open.push(words.to_vec());
+                return Some(String::new());
+            }
+            let queued = format!("{queued}\r\n").repeat(open.len() - 1);
+            seen.lock().unwrap().push(std::mem::take(&mut open));
+            Some(format!("+OK\r\n{queued}{executed}\r\n"))
+        });
+        let more = "-w sessions --no-load -c 1 --rate 100";
+        let (_, said, run) = measure(program(&format!("--at {at} {more} {SHORT}")));
+        let errors = run["stages"][0]["errors"].as_object().unwrap();
+        assert!(errors.keys().eq(error), "{said}");
+        let transactions = transactions.lock().unwrap();
+        assert!(number(&run, "all/done") + number(&run, "all/errors") <= transactions.len() as f64);
+        for commands in transactions.iter() {
+            assert!(commands[0] == ["MULTI"] && (3..=11).contains(&commands.len()));
+            for pair in commands[1..].chunks(2) {
+                assert!(pair[0][0] == "HSET" && pair[1] == ["EXPIRE", &pair[0][1], "1800"]);
+            }
+        }
+    }
 }
 
 #[test]
@@ -255,7 +305,7 @@ fn saved_runs_are_compared_and_drawn() {
     assert!(page.contains("&lt;b&gt;") && !page.contains("NaN") && !page.contains("http"));
     assert_eq!(read("rows").lines().count(), 1 + 2 * 2 * 2);
     for (arguments, part) in [
-        ("-w none", "is none of get, "),
+        ("-w none", "is none of cache, get, "),
         ("--command <x>", "<x> is none of"),
         ("--rate 50%", "needs `max` before it"),
         ("-w incr --verify", "operation `INCR` sends `incr "),

@@ -28,11 +28,13 @@ pub enum Outcome {
 #[derive(Default)]
 pub struct Link {
     pub out: Vec<u8>,
-    /// In order; `None` for a reply that does not count.
+    /// In order; `None` for a reply that is not its request's last.
     pub awaited: VecDeque<Option<Request>>,
     socket: Option<usize>,
     session: Option<Box<ClientConnection>>,
     scanner: Scanner,
+    /// The first error among the replies to the oldest request.
+    first_error: Option<String>,
     greetings_left: usize,
     dialed_ns: u64,
     is_dirty: bool,
@@ -162,12 +164,16 @@ impl<'a> Links<'a> {
             let Some(awaited) = link.awaited.pop_front() else {
                 bail!("the server has sent more replies than there were commands");
             };
-            let outcome = match kind {
-                Kind::Something => Outcome::Found(text.clone()),
-                Kind::Nothing => Outcome::Missed,
-                Kind::Error => Outcome::Refused(error(), id / self.clients),
+            if kind == Kind::Error {
+                link.first_error.get_or_insert_with(error);
+            }
+            let Some(request) = awaited else { continue };
+            let outcome = match link.first_error.take() {
+                Some(error) => Outcome::Refused(error, id / self.clients),
+                None if kind == Kind::Nothing => Outcome::Missed,
+                None => Outcome::Found(text.clone()),
             };
-            self.outcomes.extend(awaited.map(|request| (request, outcome)));
+            self.outcomes.push((request, outcome));
         }
         Ok(())
     }
@@ -198,6 +204,8 @@ impl Link {
         self.out = shared.access.greeting.concat();
         self.greetings_left = shared.access.greeting.len();
         self.scanner.keeps_strings = shared.stamp.is_some();
+        self.scanner.reports_nested_errors =
+            shared.workload.operations.iter().any(|it| it.transaction > 0);
         Ok(())
     }
 }

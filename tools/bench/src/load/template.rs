@@ -50,6 +50,7 @@ enum Piece {
 }
 
 /// The values of one command's placeholders.
+#[derive(Clone, Copy)]
 pub struct Filling<'a> {
     pub workload: &'a Workload,
     /// Random bytes, [`POOL_PLACES`] more than the longest value.
@@ -102,7 +103,8 @@ impl Template {
             match part {
                 Part::Bytes(bytes) => out.extend_from_slice(bytes),
                 Part::Key => {
-                    write_head(out, b'$', with.workload.prefix.len() + KEY_DIGITS);
+                    let Workload { prefix, suffix, .. } = with.workload;
+                    write_head(out, b'$', prefix.len() + KEY_DIGITS + suffix.len());
                     with.write_key(with.key, out);
                     out.extend_from_slice(b"\r\n");
                 }
@@ -154,6 +156,7 @@ impl Filling<'_> {
         // The leading 1 keeps the zeros.
         let padded = digits.format(10_u64.pow(KEY_DIGITS as u32) + key);
         out.extend_from_slice(&padded.as_bytes()[1..]);
+        out.extend_from_slice(self.workload.suffix.as_bytes());
     }
 }
 
@@ -197,8 +200,8 @@ fn pieces(word: &str) -> Result<Vec<Piece>> {
             ("value", _) => Piece::Value,
             (_, Some(range)) if range.0 <= range.1 => Piece::Within(range),
             _ => bail!(
-                "<{name}> is none of <key>, <other>, <value>, <record>, <number>, <length>, or a \
-                 range such as <1-100>"
+                "<{name}> is none of <key>, <other>, <value>, <record>, <number>, <length>, \
+                 <script-NAME> of a script, or a range such as <1-100>"
             ),
         });
         rest = more;

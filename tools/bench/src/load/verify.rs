@@ -31,6 +31,7 @@ pub fn check_workload(workload: &Workload) -> Result<()> {
         let unknown = match shapes[..] {
             _ if operation.inserts => Some("inserts keys".into()),
             _ if operation.scan > 0 => Some("scans".into()),
+            _ if operation.transaction > 0 => Some("is a transaction".into()),
             [one] if is_known(one) => None,
             _ => Some(format!("sends `{}`", shapes.join("`, then `"))),
         };

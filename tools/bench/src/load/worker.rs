@@ -281,8 +281,7 @@ impl<'a> Worker<'a> {
     }
 
     fn draw_operation(&mut self) -> usize {
-        let (bounds, share) = (&self.shared.workload.bounds, self.random.share());
-        bounds.partition_point(|bound| *bound <= share).min(bounds.len() - 1)
+        self.shared.workload.draw_operation(&mut self.random)
     }
 
     fn begin_drawn(&mut self, client: u32, intended_ns: u64, now_ns: u64) {
@@ -352,7 +351,8 @@ impl<'a> Worker<'a> {
         }
         let ledger = self.ledger.as_mut().filter(|_| request.version > 0);
         let value = ledger.map(|ledger| ledger.value_of(&request));
-        template.write(&filling, value, &mut self.word, &mut link.out);
+        let replies = operation.write(place, &filling, value, &mut self.word, &mut link.out);
+        (1..replies).for_each(|_| link.awaited.push_back(None));
         link.awaited.push_back(Some(request));
     }
 
@@ -375,7 +375,7 @@ impl<'a> Worker<'a> {
     fn on_answer(&mut self, mut request: Request, value: Option<&[u8]>, now_ns: u64) {
         let operation = &self.shared.workload.operations[request.operation as usize];
         request.step += 1;
-        match request.step < operation.commands.len() as u32 - 1 + request.length {
+        match request.step < operation.round_trips() as u32 - 1 + request.length {
             true => self.send(Request { begun_ns: now_ns, redirects: 0, ..request }, None, now_ns),
             false => self.end(&request, Ok(value), now_ns),
         }

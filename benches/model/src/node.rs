@@ -1,0 +1,111 @@
+//! The cores of an empty node, with default settings and a host without files.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+
+use engine::hash::Hasher64;
+use replication::group::restart::Restart;
+use replication::group::{Base, NodeId};
+use replication::link::hello::DirectoryId;
+use replication::log::LogIdentity;
+use server::config::cluster::Cluster;
+use server::config::{Config, Durability};
+use server::core::Core;
+use server::machine::host::Host;
+use server::machine::known_peers::{KnownPeers, Remembered};
+use server::startup::starts::deal_out;
+use server::storage::recovery::Recovered;
+use server::storage::replay::{Replayed, empty_shards};
+
+use crate::clock;
+use crate::options::{Mode, Options};
+
+pub const CLUSTER_NODES: usize = 3;
+const CLUSTER_ID: u128 = 1;
+const FIRST_PORT: u16 = 20_000;
+const UNLIMITED_BYTES: u64 = 1 << 48;
+
+/// A simulated address: the model opens no socket.
+pub fn address_of(node: usize) -> SocketAddr {
+    SocketAddr::from(([127, 0, 0, 1], FIRST_PORT + node as u16))
+}
+
+pub fn node_at(address: SocketAddr) -> usize {
+    usize::from(address.port() - FIRST_PORT)
+}
+
+pub fn start(options: &Options, node: usize, cores: usize) -> Vec<Core> {
+    let (id, has_log) = (node as u64 + 1, options.mode != Mode::None);
+    let nodes = (0..CLUSTER_NODES).map(|it| (NodeId(it as u64 + 1), address_of(it))).collect();
+    let mut config = Config {
+        cores,
+        shards: Some(cores),
+        durability: if has_log { Durability::Sync } else { Durability::None },
+        cluster: (options.mode == Mode::Cluster)
+            .then(|| Cluster::of(CLUSTER_ID, NodeId(id), nodes)),
+        checkpoint_log_bytes: UNLIMITED_BYTES,
+        maxclients: 1 << 24,
+        ..Config::default()
+    };
+    if options.has_archive() {
+        config.archive.location = "s3://model/archive".into();
+    }
+    let mut replayed = Replayed::default();
+    if let Some(cluster) = &config.cluster {
+        let base = Base { members: cluster.members(), ..Base::default() };
+        replayed.groups = Restart::<Vec<u8>>::new(vec![base; cores], config.applied).finish();
+    }
+    let shards = empty_shards(cores, Hasher64::new(Cluster::hash_seeds(CLUSTER_ID)));
+    let files = vec![Default::default(); cores];
+    let recovered = Recovered { shards, tails: Vec::new(), replayed, files };
+    let log = has_log.then_some(LogIdentity { cluster: CLUSTER_ID, node: id, core: 0 });
+    let peers = Arc::new(Remembered::new(DirectoryId([id as u8; 16])).begin(0));
+    let starts = deal_out(&config, recovered, log, id << 32, || Box::new(ModelHost(peers.clone())));
+    starts.into_iter().map(Core::new).collect()
+}
+
+struct ModelHost(Arc<Remembered>);
+
+impl Host for ModelHost {
+    fn monotonic_ns(&self) -> u64 {
+        clock::virtual_ns()
+    }
+
+    fn thread_cpu_ns(&self) -> u64 {
+        clock::virtual_ns()
+    }
+
+    fn sleep_ns(&self, _ns: u64) {}
+
+    fn acquaintances(&self) -> Arc<dyn KnownPeers> {
+        self.0.clone()
+    }
+
+    fn available_bytes(&self, _directory: &Path) -> io::Result<u64> {
+        Ok(UNLIMITED_BYTES)
+    }
+
+    fn file_number(&self, _path: &Path) -> io::Result<Option<u64>> {
+        Ok(Some(0))
+    }
+
+    fn note_reach(&self, _directory: &Path, _core: u16, _record: u64) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn note_removed(&self, _is_removed: bool) {}
+
+    fn fill_secret(&self, _bytes: &mut [u8]) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn read_text(&self, _path: &Path) -> io::Result<String> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn replace_text(&self, _path: &Path, _text: &str) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+}
