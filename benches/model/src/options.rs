@@ -86,7 +86,7 @@ pub struct Hardware {
     #[arg(long, default_value_t = 50)]
     pub network_us: u64,
     /// Idle time between a wake-up and the sleeper's first instruction
-    #[arg(long, default_value_t = 3_000)]
+    #[arg(long, default_value_t = 1_000)]
     pub wake_latency_ns: u64,
 }
 
@@ -100,24 +100,24 @@ pub struct Costs {
     #[arg(long, default_value_t = 5)]
     pub ring_ns: u64,
     /// Per receive
-    #[arg(long, default_value_t = 1_000)]
+    #[arg(long, default_value_t = 1_500)]
     pub receive_ns: u64,
     /// Per send
-    #[arg(long, default_value_t = 5_000)]
+    #[arg(long, default_value_t = 5_500)]
     pub send_ns: u64,
     /// Per 1,000 bytes received or sent
-    #[arg(long, default_value_t = 200)]
+    #[arg(long, default_value_t = 300)]
     pub kilobyte_ns: u64,
     /// Per mesh message, half at each end
-    #[arg(long, default_value_t = 300)]
+    #[arg(long, default_value_t = 1_000)]
     pub message_ns: u64,
     /// To wake another core
-    #[arg(long, default_value_t = 2_000)]
+    #[arg(long, default_value_t = 4_000)]
     pub wake_ns: u64,
     /// To sleep and resume
-    #[arg(long, default_value_t = 3_000)]
+    #[arg(long, default_value_t = 4_500)]
     pub sleep_ns: u64,
     /// Per log write
-    #[arg(long, default_value_t = 10_000)]
+    #[arg(long, default_value_t = 20_000)]
     pub log_write_ns: u64,
 }

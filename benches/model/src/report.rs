@@ -11,6 +11,9 @@ use crate::options::{Mode, Options};
 /// An open loop below this share of its rate is overloaded.
 const ACHIEVED_SHARE: f64 = 0.95;
 
+/// A run of fewer p99 latencies may not have reached a steady state.
+const RUN_LATENCIES_MIN: f64 = 3.0;
+
 /// Processor times and counts are per request.
 #[derive(Default, Serialize)]
 pub struct Row {
@@ -100,6 +103,9 @@ impl Row {
              {kernel_us:6.2} {mean:3.0}% {max:3.0}% {mesh_messages:6.3} {turns:6.3} \
              {wake_ups:6.3} {log_writes:6.3} {p50_us:7.0} {p99_us:7.0} {virtual_ms:6.0}"
         );
+        if virtual_ms * 1e3 < p99_us * RUN_LATENCIES_MIN {
+            println!("  short run for this latency: raise --round-trips");
+        }
         if let Some(ratio) = self.p99_ratio {
             let (name, p99_us) = &self.operations_p99_us[0];
             println!("  p99 of {name}: {p99_us:.0} us, {ratio:.2} times that in the first load");
