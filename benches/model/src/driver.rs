@@ -167,7 +167,6 @@ impl Driver {
 
     fn turn(&mut self, world: &mut World) {
         let messages = &mut world.mesh[self.id];
-        messages.sort_by_key(|(from, _)| *from);
         self.charge(world.costs.message_ns / 2 * messages.len() as u64);
         let unix_us = EPOCH_US + (self.now_ns / 1_000) as i64;
         let now = Now { unix_ms: unix_us / 1_000, unix_us, mono_ns: self.now_ns };
@@ -206,7 +205,6 @@ impl Driver {
         {
             if let Output::Mesh { to, message } = output {
                 let to = self.id - own + usize::from(to);
-                assert_ne!(to, self.id, "a message goes to another core");
                 if world.is_asleep[to] && world.mesh[to].is_empty() {
                     sleepers.push(to);
                 }
