@@ -111,10 +111,12 @@ pub enum Point {
     ScatterRefused,
     /// An operation takes a trip although it could run at its owners.
     TripPreferred,
+    /// Operations are routed as if many clients were waiting.
+    NodeCrowded,
 }
 
 impl Point {
-    pub const ALL: [Point; 46] = [
+    pub const ALL: [Point; 47] = [
         Point::LogWriteWaits,
         Point::LogSegmentShort,
         Point::LogBatchShort,
@@ -161,6 +163,7 @@ impl Point {
         Point::UndoInParts,
         Point::ScatterRefused,
         Point::TripPreferred,
+        Point::NodeCrowded,
     ];
 }
 

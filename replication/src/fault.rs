@@ -289,6 +289,8 @@ pub enum Fault {
     ReservedEntryClosed,
     /// A delegated script that needs another shard is not undone.
     StrayKept,
+    /// The replies of a pooled trip do not wait for the coordinator's own shards.
+    PooledUnfenced,
 }
 
 impl Fault {
@@ -301,7 +303,7 @@ impl Fault {
     ];
 
     /// Single-node bugs.
-    pub const ALL: [Fault; 38] = [
+    pub const ALL: [Fault; 39] = [
         Fault::ReplyBeforeSync,
         Fault::LongEntryDurableEarly,
         Fault::ReadUnreleased,
@@ -340,6 +342,7 @@ impl Fault {
         Fault::ScatterJumpsLine,
         Fault::ReservedEntryClosed,
         Fault::StrayKept,
+        Fault::PooledUnfenced,
     ];
 
     /// Single-node bugs that need a scripted disk state, which no seed produces.

@@ -128,7 +128,9 @@ impl Driver {
             (self.has_slept, world.is_asleep[self.id]) = (true, true);
             return self.arm_timer(world);
         }
-        self.charge(world.costs.turn_ns + world.costs.ring_ns * (world.cores_per_node as u64 - 1));
+        self.charge(
+            world.costs.turn_ns + world.costs.counter_ns * (world.cores_per_node as u64 - 1),
+        );
         while self.collected.len() < TURN_COMPLETIONS_MAX
             && let Some(completion) = self.completions.pop_front()
         {

@@ -96,9 +96,9 @@ pub struct Costs {
     /// Per turn
     #[arg(long, default_value_t = 500)]
     pub turn_ns: u64,
-    /// Per turn and other core, to poll its ring
+    /// Per turn and other core, for contention on the mesh's counter
     #[arg(long, default_value_t = 5)]
-    pub ring_ns: u64,
+    pub counter_ns: u64,
     /// Per receive
     #[arg(long, default_value_t = 1_500)]
     pub receive_ns: u64,

@@ -50,3 +50,6 @@ pub const PAYLOAD_BYTES_MAX: usize = (4 << 30) + TRANSACTION_BYTES_MAX;
 /// Recovery's read size: two maximal records, so that probing every block reads each byte about
 /// twice at most.
 pub const READ_BYTES: usize = 2 * RECORD_BYTES_MAX;
+
+/// From this size on, a write costs a device bandwidth rather than operations, and is never held.
+pub const SMALL_WRITE_BYTES: usize = 64 * 1024;

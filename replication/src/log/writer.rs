@@ -20,8 +20,8 @@ use super::entries::Subject;
 pub use super::entries::{EntryRef, GroupEntryRef};
 use super::envelope::Encryptor;
 use super::limits::{
-    BLOCK_BYTES, NEXT_WRITE_PART, PAYLOAD_BYTES_MAX, SEGMENT_BYTES_MIN, SPARE_BUFFERS_MAX,
-    WRITE_BUFFER_BYTES, WRITES_IN_FLIGHT_DEFAULT,
+    BLOCK_BYTES, NEXT_WRITE_PART, PAYLOAD_BYTES_MAX, SEGMENT_BYTES_MIN, SMALL_WRITE_BYTES,
+    SPARE_BUFFERS_MAX, WRITE_BUFFER_BYTES, WRITES_IN_FLIGHT_DEFAULT,
 };
 use super::record::RecordKind;
 use super::recovery::Tail;
@@ -119,6 +119,7 @@ pub struct LogWriter {
     excused_bytes: usize,
     in_flight: VecDeque<InFlight>,
     writes_in_flight_max: usize,
+    holds_small_writes: bool,
     payload_bytes_max: usize,
     last_write: u64,
     written_bytes: u64,
@@ -169,6 +170,7 @@ impl LogWriter {
             excused_bytes: 0,
             in_flight: VecDeque::new(),
             writes_in_flight_max: WRITES_IN_FLIGHT_DEFAULT,
+            holds_small_writes: false,
             payload_bytes_max: PAYLOAD_BYTES_MAX,
             last_write: 0,
             written_bytes: 0,
@@ -184,6 +186,11 @@ impl LogWriter {
     pub fn set_writes_in_flight_max(&mut self, count: usize) {
         assert!(count > 0);
         self.writes_in_flight_max = count;
+    }
+
+    /// While set, entries accumulate until they make a large write.
+    pub fn hold_small_writes(&mut self, holds: bool) {
+        self.holds_small_writes = holds;
     }
 
     /// Stops rewriting the votes of shards whose home is now another core.
@@ -332,6 +339,7 @@ impl LogWriter {
         }
         let bytes = self.waiting.front()?.buffer.len();
         let worth = self.in_flight.back().is_none_or(|last| bytes >= last.bytes / NEXT_WRITE_PART);
+        let worth = worth && !(self.holds_small_writes && self.waiting_bytes < SMALL_WRITE_BYTES);
         // While records are planned, the first batch cannot grow.
         let worth = worth || !self.planned.is_empty();
         let len = bytes.next_multiple_of(BLOCK_BYTES) as u64;

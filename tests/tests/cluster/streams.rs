@@ -70,8 +70,8 @@ fn huge_wake_and_removal_of_its_consumer_leave_the_cores_of_all_nodes() {
     let mut writer = client(&cluster, leader);
     let fill = "for n = 1, 101000 do redis.call('xadd', 'a', n, 'f', 1) end";
     writer.send(&["EVAL", fill, "1", "a"]).unwrap();
-    writer.read().unwrap();
-    writer.run("XGROUP CREATE a g $").unwrap();
+    let filled = writer.read().unwrap();
+    assert_eq!(writer.run("XGROUP CREATE a g $").unwrap().flat(), "OK", "after {filled:?}");
     let mut reader = block(&cluster, (leader + 1) % 3, "XREADGROUP GROUP g c BLOCK 0 STREAMS a >");
     await_blocked(&cluster, leader, 1);
     cluster.await_equal().unwrap();

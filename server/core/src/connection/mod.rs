@@ -261,7 +261,7 @@ impl Connection {
     /// Whether more replies are due from shards, independently of any client's action.
     pub fn awaits_shards(&self) -> bool {
         match self.replies.has_held() {
-            true => self.replies.awaits_answer_soon(),
+            true => self.replies.awaits_answer_soon() || self.replies.awaits_exec(),
             false => matches!(self.waiting, Waiting::Shard { .. } | Waiting::Trip { .. }),
         }
     }

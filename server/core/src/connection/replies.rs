@@ -10,6 +10,7 @@ use base::limits::{
 use engine::table::alloc_size;
 
 use super::tunnel::scanner::{Scanner, What};
+use std::ops::Range;
 
 mod shared;
 
@@ -33,6 +34,8 @@ const WORTH_A_SEND_BYTES: usize = 16 * 1024;
 /// At this size, the consumed prefix of `later` is dropped even if replies are still held.
 const LATER_USED_BYTES_MAX: usize = 64 * 1024;
 
+const EARLY_BYTES_MAX: usize = 4096;
+
 /// A stretch: consecutive replies with one hold. Its bytes are those of `later` from the previous
 /// stretch's end to `end`, followed by `answer`.
 #[derive(Debug)]
@@ -42,6 +45,8 @@ struct Held {
     end: u64,
     /// An answer that arrived while earlier replies were still held.
     answer: Vec<u8>,
+    /// In its place, a small one in `Replies::early`.
+    small: Range<u16>,
     /// Discard the answer.
     silent: bool,
     /// Another core's answer, whose size nobody knows yet, is to come.
@@ -61,6 +66,7 @@ impl Held {
             hold,
             end,
             answer: Vec::new(),
+            small: 0..0,
             silent: false,
             forwarded: false,
             brief: false,
@@ -74,7 +80,9 @@ impl Held {
 
     /// Whether this stretch is a slot reserved for an answer.
     fn is_for_an_answer(&self) -> bool {
-        matches!(self.hold, Hold::Answer { .. }) || !self.answer.is_empty()
+        matches!(self.hold, Hold::Answer { .. })
+            || !self.answer.is_empty()
+            || !self.small.is_empty()
     }
 }
 
@@ -98,6 +106,8 @@ pub struct Replies {
     later_base: u64,
     /// Bytes of answers that came early.
     early_bytes: usize,
+    /// The first of those answers, which need no allocation each. Emptied when all have left.
+    early: Vec<u8>,
     /// Held stretches that have left.
     popped: u64,
     /// Slots still waiting for their answer.
@@ -269,7 +279,13 @@ impl Replies {
         }
         self.early_bytes += bytes.len();
         let held = &mut self.held[place];
-        held.answer.extend_from_slice(bytes);
+        let end = self.early.len() + bytes.len();
+        if end <= EARLY_BYTES_MAX {
+            held.small = self.early.len() as u16..end as u16;
+            self.early.extend_from_slice(bytes);
+        } else {
+            held.answer.extend_from_slice(bytes);
+        }
         held.hold = hold;
         if self.strings.is_some() {
             self.open(|_| 0);
@@ -351,8 +367,17 @@ impl Replies {
             self.ready.extend_from_slice(&self.later[self.later_used..end]);
             self.later_used = end;
         }
-        self.early_bytes -= front.answer.len();
-        self.ready.extend_from_slice(&front.answer);
+        if self.early_bytes > 0 {
+            let answer = match front.small.is_empty() {
+                true => &front.answer[..],
+                false => &self.early[front.small.start.into()..front.small.end.into()],
+            };
+            self.ready.extend_from_slice(answer);
+            self.early_bytes -= answer.len();
+            if self.early_bytes == 0 {
+                self.early.clear();
+            }
+        }
         if let Some(strings) = &mut self.strings {
             strings.on_ready(self.popped - 1, self.ready.len());
         }
@@ -373,6 +398,12 @@ impl Replies {
     /// Whether the next reply depends only on the server's own work, not on a client.
     pub fn awaits_answer_soon(&self) -> bool {
         self.held.front().is_some_and(|held| matches!(held.hold, Hold::Answer { soon: true, .. }))
+    }
+
+    /// Whether the ready replies end inside a transaction. The client needs EXEC's reply anyway.
+    pub fn awaits_exec(&self) -> bool {
+        self.ready.ends_with(b"+QUEUED\r\n")
+            && self.held.front().is_some_and(|held| matches!(held.hold, Hold::Release { .. }))
     }
 
     /// Whether there is enough to be worth a send of its own.
@@ -458,7 +489,12 @@ impl Replies {
         let buffers = [&self.ready, &self.later, &self.spare];
         let buffers: usize = buffers.iter().map(|buffer| alloc_size(buffer.capacity())).sum();
         let places = alloc_size(self.held.capacity() * size_of::<Held>());
-        buffers + places + self.early_bytes + self.shared_bytes + alloc_size(self.sending_bytes)
+        buffers
+            + places
+            + self.early.capacity()
+            + self.early_bytes
+            + self.shared_bytes
+            + alloc_size(self.sending_bytes)
     }
 
     pub fn is_empty(&self) -> bool {

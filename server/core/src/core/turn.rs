@@ -404,7 +404,9 @@ impl Core {
             () if !clients.dirty.is_empty() && !replication.withholds_replies(context) => "replies",
             () if !waiting.resting.is_empty() => "clients to serve",
             () if store.touched.iter().any(|shard| !store.is_pinned(*shard)) => "changes",
-            () if !waiting.unrouted.is_empty() => "operations to route",
+            () if !waiting.unrouted.is_empty() || self.scatters.needs_pooled_trip() => {
+                "operations to route"
+            }
             () if !waiting.forwards.has_run_all() => "commands of other cores",
             () if context.has_own_news() => "news of shards",
             () if pubsub.has_rest() => "messages",
@@ -422,7 +424,7 @@ impl Core {
         })
     }
 
-    pub(super) fn wake_times_ns(&self) -> [Option<u64>; 9] {
+    pub(super) fn wake_times_ns(&self) -> [Option<u64>; 10] {
         let Core { context, store, checkpoints, replication, waiting, .. } = self;
         let next_deadline = waiting.next_deadline_ns();
         let groups = replication.replicas.next_wake_ns();
@@ -454,6 +456,18 @@ impl Core {
             true if self.jobs.is_idle() && self.scripts.has_garbage() => Some(context.now.mono_ns),
             true => self.jobs.next_wake_ns(context),
         };
-        [next_deadline, scripts, housekeeping, pause, checkpoint, links, groups, tunnels, catch_up]
+        let log = store.pacing.wake_ns(context.now.mono_ns);
+        [
+            next_deadline,
+            log,
+            scripts,
+            housekeeping,
+            pause,
+            checkpoint,
+            links,
+            groups,
+            tunnels,
+            catch_up,
+        ]
     }
 }

@@ -6,7 +6,7 @@ use base::limits::TUNNEL_PRIMARY_NS_MAX;
 use base::machine::io::ConnId;
 use base::placement::ShardSet;
 
-use crate::mesh::message::Gather;
+use crate::mesh::message::{Answers, Gather};
 
 /// The gatherings that this core started.
 #[derive(Default)]
@@ -22,6 +22,8 @@ pub struct Gatherings {
     pub(crate) foreign: BTreeMap<u16, u64>,
     /// Replies held until every owning core has released the running trip's writes.
     pub(crate) replies: Vec<(ConnId, u64)>,
+    /// The same for the clients of a pooled trip, by their core.
+    pub(crate) answers: BTreeMap<u16, Box<Answers>>,
     /// Trips with unreleased writes: their held replies, and how many owning cores have yet to
     /// confirm.
     pub(crate) unreleased: HashMap<u64, Unreleased>,
@@ -98,6 +100,7 @@ pub(crate) struct Trip {
 
 pub(crate) struct Unreleased {
     pub(crate) homes: usize,
+    pub(crate) answers: BTreeMap<u16, Box<Answers>>,
     pub(crate) replies: Vec<(ConnId, u64)>,
 }
 

@@ -12,6 +12,7 @@ use replication::release::Participant;
 use super::split::{Batch, Merge, Step};
 use crate::connection::Connection;
 use crate::context::Context;
+use crate::mesh::delegation::Delegation;
 use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::scatter::{Part, PartReplies, Scatter};
 
@@ -25,8 +26,12 @@ pub struct Scatters {
     /// On the coordinator: the scatters that wait for a round, and the round that is being prepared.
     pub(crate) queue: Vec<Arc<Scatter>>,
     pub(crate) round: Option<OpenRound>,
-    /// Operations of this core's clients that are at their owners now.
+    /// Operations of this core's clients that are on other cores now.
     pub(crate) delegated: usize,
+    /// On the coordinator: delegations over several shards, and their trip's id with the number of
+    /// them for which it has claimed shards.
+    pub(crate) pooled: Vec<Box<Delegation>>,
+    pub(crate) pooled_trip: Option<(u64, usize)>,
     /// Stands in for the client of another core's delegated operation.
     pub(crate) guest: Option<Box<Connection>>,
     /// Whether [`Scatters::is_idle`] may be false.
@@ -40,6 +45,7 @@ impl Scatters {
             && self.queue.is_empty()
             && self.round.is_none()
             && self.delegated == 0
+            && self.pooled.is_empty()
     }
 
     pub fn enqueue(&mut self, scatter: Arc<Scatter>) {
@@ -51,6 +57,10 @@ impl Scatters {
     pub fn forget_clients(&mut self) {
         (self.drafts, self.queued_writes) = Default::default();
         self.sent.clear();
+    }
+
+    pub fn needs_pooled_trip(&self) -> bool {
+        !self.pooled.is_empty() && self.pooled_trip.is_none()
     }
 }
 

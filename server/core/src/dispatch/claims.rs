@@ -132,7 +132,7 @@ impl Core {
         for parked in due.into_iter().chain(std::mem::take(self.waiting.line(shard))) {
             match parked {
                 Parked::Claim(claim) => self.answer_claim(claim, Grant::Refused),
-                Parked::Delegated(it) => self.context.outbox.add_delegation(it.origin, it),
+                Parked::Delegated(it) => super::delegation::decline(self, it),
                 Parked::OverdueClaim => {}
                 other => self.waiting.park(shard, other),
             }

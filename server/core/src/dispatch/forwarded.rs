@@ -97,6 +97,15 @@ impl Core {
             if connection.query.is_empty() {
                 connection.replies.end_pipeline();
             }
+            if connection.query.is_empty()
+                && connection.replies.awaits_answer_soon()
+                && !connection.replies.is_ready_plenty()
+                && !connection.must_read()
+            {
+                // Nothing can be run or sent before that answer.
+                self.clients.connections.put_back(connection);
+                continue;
+            }
             self.settle(connection);
             self.clients.mark_dirty(conn);
         }

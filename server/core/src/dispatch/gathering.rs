@@ -81,6 +81,9 @@ impl Core {
         if self.gatherings.cut.take_if(|id| *id == gather.id).is_some() {
             return crate::core::archive::on_trip(self, gather);
         }
+        if let Some((_, claimed)) = self.scatters.pooled_trip.take_if(|(id, _)| *id == gather.id) {
+            return super::delegation::run_pooled_trip(self, gather, claimed);
+        }
         if self.jobs.has_trip(gather.id) {
             return self.on_script_trip(gather);
         }
@@ -272,8 +275,12 @@ impl Core {
                 *tell |= foreign.contains_key(&shard);
             }
         }
-        let waiting_homes = homes.values().filter(|(_, tell)| *tell).count();
-        self.gatherings.unreleased.insert(id, Unreleased { homes: waiting_homes.max(1), replies });
+        let answers = std::mem::take(&mut self.gatherings.answers);
+        let waiting_homes = homes.values().filter(|(_, tell)| *tell).count()
+            + usize::from(!answers.is_empty() && self.await_own_shards(id, &foreign));
+        self.gatherings
+            .unreleased
+            .insert(id, Unreleased { homes: waiting_homes.max(1), answers, replies });
         for (home, (shards, tell)) in homes {
             let gathering = tell.then_some(id);
             let (origin, transaction) = (self.context.id, transaction.clone());
@@ -292,6 +299,20 @@ impl Core {
                 self.waiting.wake_line(shard);
             }
         }
+    }
+
+    /// Makes a pooled trip wait for this core as for another home. False if there is no need.
+    fn await_own_shards(&mut self, id: u64, used: &BTreeMap<u16, u64>) -> bool {
+        let own = used.range(self.context.own_shards()).map(|(shard, index)| (*shard, *index));
+        let fences: Vec<(u16, u64)> = own.collect();
+        let is_open = |(shard, index): &(u16, u64)| {
+            self.store.shards.get((*shard).into()).is_some_and(|held| held.open_index() == *index)
+        };
+        let (open, waiter) =
+            (fences.iter().any(is_open), Waiter::Gathering { core: self.context.id, id });
+        !fences.is_empty()
+            && !is_planted(Fault::PooledUnfenced)
+            && self.store.gate.wait(waiter, &fences, open).is_ok()
     }
 
     /// Takes back this core's shards, with the effects that a gathering added.
@@ -369,9 +390,13 @@ impl Core {
         if unreleased.homes > 0 {
             return;
         }
-        let Some(Unreleased { replies, .. }) = self.gatherings.unreleased.remove(&id) else {
+        let Some(Unreleased { answers, replies, .. }) = self.gatherings.unreleased.remove(&id)
+        else {
             return;
         };
+        for (core, answers) in answers {
+            self.context.outbox.send(core, Message::Answers(answers));
+        }
         for (conn, ticket) in replies {
             if let Some(connection) = self.clients.connections.get_mut(conn) {
                 connection.replies.open_answer(ticket);

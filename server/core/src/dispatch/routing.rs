@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | it can be split by key | `scatter`: the owners run their parts |
 //! | a script or transaction on one shard | `delegation`: the owner runs it |
-//! | any other | `gathering`: a trip borrows the shards |
+//! | any other | `gathering`: a trip borrows the shards; under load, `delegation` pools trips |
 //!
 //! The choice is made at the end of the turn, when the rest of the client's pipeline is known.
 
@@ -45,7 +45,8 @@ impl Core {
         let mut ahead = std::mem::take(&mut self.clients.ahead);
         let others = (unrouted.len() + self.waiting.for_trip.len()).saturating_sub(1)
             + self.scatters.delegated;
-        let is_crowded = others * self.context.config.cores >= CONCURRENT_CLIENTS_MIN;
+        let is_crowded = others * self.context.config.cores >= CONCURRENT_CLIENTS_MIN
+            || !unrouted.is_empty() && is_taken(Point::NodeCrowded);
         for conn in unrouted.drain(..) {
             let Some(mut connection) = self.clients.connections.take(conn) else { continue };
             if matches!(connection.waiting, Waiting::Trip { .. })
@@ -60,6 +61,7 @@ impl Core {
         (self.waiting.unrouted, self.clients.ahead) = (unrouted, ahead);
         scatter::send_drafts(self);
         rounds::drive(self);
+        delegation::start_pooled_trip(self);
         self.scatters.is_active = !self.scatters.is_idle();
     }
 }
@@ -101,15 +103,15 @@ fn route(
         }
         return Waiting::Scatter { command, needed };
     }
-    match needed[..] {
-        [shard]
-            if !shares_trip && delegation::is_possible(core, connection, (spec, args), shard) =>
-        {
-            delegation::send(core, connection, (spec, command), shard);
-            Waiting::Delegation
-        }
-        _ => Waiting::Trip { command, needed },
+    // Trips of different cores exclude each other, so a crowded node pools them.
+    if (needed.len() == 1 || is_crowded)
+        && !shares_trip
+        && delegation::is_possible(core, connection, (spec, args), &needed)
+    {
+        delegation::send(core, connection, (spec, command), needed);
+        return Waiting::Delegation;
     }
+    Waiting::Trip { command, needed }
 }
 
 /// Whether an operation can do without its connection. Trips handle everything else.

@@ -84,7 +84,11 @@ impl Slice<'_> {
                 self.core.context.system.draft = None;
                 result
             }
-            None => self.run_script(spec, args),
+            None if spec.is_script() => self.run_script(spec, args),
+            None if self.job.lacks_memory && spec.has(DENYOOM) => {
+                Err(Halt::Fails(CommandError::new(OUT_OF_MEMORY)))
+            }
+            None => self.run_queued(spec, args),
         };
         self.connection.transaction = transaction;
         (self.connection.db, self.connection.reply_mode) = (db, reply_mode);
@@ -297,7 +301,7 @@ impl Slice<'_> {
 
     fn touch(&mut self, needed: &[u16], can_go_on: bool) -> Result<(), Halt> {
         let is_in_hand = match self.held {
-            Some(held) => needed.iter().all(|shard| held.contains(shard)),
+            Some(held) => needed.iter().all(|shard| held.binary_search(shard).is_ok()),
 
             None if self.core.replication.leadership.applies_shards_apart() => {
                 let mut all = self.job.touched.clone();

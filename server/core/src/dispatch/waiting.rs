@@ -56,8 +56,7 @@ impl Core {
                     self.context.spend_forwarded(1);
                 }
                 Some(Parked::Delegated(delegation)) => {
-                    super::delegation::run(self, delegation);
-                    self.context.spend_forwarded(1);
+                    super::delegation::run(self, delegation, &[shard])
                 }
                 Some(Parked::Claim(claim)) => self.waiting.claims.push((shard, claim)),
                 Some(Parked::OverdueClaim) => self.grant_claims(Some(shard)),

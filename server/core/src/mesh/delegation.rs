@@ -1,4 +1,4 @@
-//! A script or transaction that runs at the owner of its only shard (ADR 69).
+//! An operation that runs whole on another core (ADR 69).
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,10 +11,14 @@ use super::message::ForwardedHead;
 use crate::connection::Transaction;
 use crate::connection::publication::Publication;
 
-/// Travels to the owner and back. The reply follows separately, once it is released.
+/// Travels to that core and back. The reply follows separately, once it is released.
 pub struct Delegation {
     pub origin: u16,
     pub head: ForwardedHead,
+    /// One shard: its owner runs the operation. Several: the coordinator does.
+    pub needed: ShardSet,
+    /// The client has forwarded commands that may not have run yet.
+    pub follows_commands: bool,
     pub command: OwnedArgs,
     pub transaction: Option<Transaction>,
     // The client, for ACL checks and logs.
@@ -22,7 +26,8 @@ pub struct Delegation {
     pub client_id: u64,
     pub addresses: (SocketAddr, SocketAddr),
     pub name: Vec<u8>,
-    pub result: Delegated,
+    /// `None` on the way out.
+    pub result: Option<Delegated>,
 }
 
 pub enum Delegated {
@@ -33,5 +38,6 @@ pub enum Delegated {
     Done {
         publications: Vec<Publication>,
         commands: u64,
+        touched: ShardSet,
     },
 }

@@ -130,8 +130,7 @@ impl Outbox {
 
     /// Keeps a received batch for its buffers.
     pub fn keep_commands(&mut self, mut batch: Box<ForwardedCommands>) {
-        let small = batch.words.bytes() <= FORWARDED_BYTES_MAX / 4;
-        if small && self.spare_commands.len() < self.by_core.len() {
+        if self.keeps(batch.words.bytes(), self.spare_commands.len()) {
             batch.heads.clear();
             batch.words.clear();
             self.spare_commands.push(batch);
@@ -139,8 +138,7 @@ impl Outbox {
     }
 
     pub fn keep_answers(&mut self, mut batch: Box<Answers>) {
-        let small = batch.bytes() <= FORWARDED_BYTES_MAX / 4;
-        if small && self.spare_answers.len() < self.by_core.len() {
+        if self.keeps(batch.bytes(), self.spare_answers.len()) {
             batch.clear();
             self.spare_answers.push(batch);
         }
@@ -149,6 +147,12 @@ impl Outbox {
     fn close_parcel(&mut self, to: u16) {
         self.close_batches(to);
         self.by_core[usize::from(to)].parcel = None;
+    }
+
+    /// A core receives many small batches while it is busy, and sends as many afterwards.
+    fn keeps(&self, bytes: usize, spares: usize) -> bool {
+        let per_core = if bytes <= FORWARDED_BYTES_MAX / 256 { 8 } else { 1 };
+        bytes <= FORWARDED_BYTES_MAX / 4 && spares < per_core * self.by_core.len()
     }
 
     #[inline]

@@ -78,13 +78,13 @@ impl Scripts {
     }
 
     /// As [`Scripts::find`], for a run on another core. The script stays in this core's cache.
-    pub fn note_use(&mut self, spec: &CommandSpec, args: Args<'_>) -> Option<Habits> {
+    pub fn note_use(&mut self, spec: &CommandSpec, args: Args<'_>) -> Option<&mut Habits> {
         if calls_function(spec) {
-            return self.libraries.get(args.at(1)).map(|known| known.habits);
+            return self.libraries.get_mut(args.at(1)).map(|known| &mut known.habits);
         }
         let known = self.cache.get_mut(&name_of(spec, args)?)?;
         known.was_used = true;
-        Some(known.habits)
+        Some(&mut known.habits)
     }
 
     /// Synchronizes the libraries with the system keyspace.

@@ -16,6 +16,7 @@ use super::gate::Waiter;
 use crate::context::Context;
 use crate::mesh::message::Message;
 use crate::metrics::stages::TurnEnd;
+use replication::log::writer::LogOperation;
 
 impl Store {
     /// Marks an own shard as having content for its open entry.
@@ -157,7 +158,11 @@ impl Store {
 
     pub(crate) fn push_log_operations(&mut self, context: &mut Context) {
         let Some(log) = &mut self.log else { return };
+        self.pacing.steer(log, context.now.mono_ns, context.config.cores);
         while let Some(operation) = log.poll_operation() {
+            if let LogOperation::Write { id, .. } = operation {
+                self.pacing.on_write(id, context.now.mono_ns);
+            }
             context.outputs.push(Output::Log(StorageOperation::Log(operation)));
         }
     }

@@ -4,7 +4,7 @@
 //!
 //! - [`keys`]: the shards of a command. [`away`]: shards lent to other cores.
 //! - [`entries`]: open entries and fences. [`transaction`]: entries that commit atomically.
-//! - [`reserved`]: entries that stay open for a round.
+//! - [`reserved`]: entries that stay open for a round. `pacing`: pauses between log writes.
 //! - [`gate`]: the waiters of each log write. [`lack`]: a log that cannot grow.
 
 pub mod away;
@@ -12,6 +12,7 @@ pub mod entries;
 pub mod gate;
 pub mod keys;
 pub mod lack;
+mod pacing;
 pub mod reserved;
 pub mod transaction;
 
@@ -51,6 +52,7 @@ pub struct Store {
     pub log: Option<LogWriter>,
     /// The last of the log records that had to be written first at startup.
     pub start_lsn: Lsn,
+    pub(crate) pacing: pacing::Pacing,
     pub next_segment_retry_ns: u64,
 
     /// The release point of each own shard.
@@ -82,6 +84,7 @@ impl Store {
             transactions,
             start_lsn: log.as_ref().map_or(Lsn(0), LogWriter::appended),
             log,
+            pacing: Default::default(),
             next_segment_retry_ns: 0,
             release,
             gate: Gate::default(),

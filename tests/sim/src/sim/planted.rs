@@ -46,6 +46,7 @@ planted! {
     scatter_jumps_line ScatterJumpsLine 0
     reserved_entry_closed ReservedEntryClosed 0
     stray_kept StrayKept 0
+    pooled_unfenced PooledUnfenced 0
 }
 
 /// Some bugs need several crashes, some a log that grows long before one.
@@ -59,8 +60,11 @@ pub fn plan_to_find(seed: u64) -> Plan {
 pub fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
     let streams = fault == Fault::LastIdUnresolved;
     let caches = Fault::OF_CACHES.contains(&fault);
-    // Only a short slice makes a long job.
-    let buggify = fault == Fault::ScriptWaitsHolding;
+    // These need short slices, short turns or a crowded node.
+    let buggify = matches!(
+        fault,
+        Fault::ScriptWaitsHolding | Fault::ScatterJumpsLine | Fault::PooledUnfenced
+    );
     let encrypts = fault == Fault::SaltsRepeated;
     try_plan(fault, seed, Plan { buggify, caches, streams, encrypts, ..plan_to_find(seed) }, run)
 }

@@ -1,0 +1,73 @@
+//! Spaces a core's log writes while the device is the bottleneck (ADR 70).
+//!
+//! Entries that wait in the device's queue cannot share a write, but those that wait in the log's
+//! buffer can. So a core pauses between small writes for as long as they have recently been queued.
+
+use base::limits::{LOG_PAUSE_NS_MAX, LOG_QUEUEING_FACTOR};
+use replication::log::writer::LogWriter;
+
+#[derive(Default)]
+pub struct Pacing {
+    /// The write that is being timed, and its start.
+    timed: Option<(u64, u64)>,
+    /// The shortest latency so far, which is taken for that of an idle device.
+    idle_ns: Option<u64>,
+    mean_ns: u64,
+    is_congested: bool,
+    resumes_ns: u64,
+}
+
+impl Pacing {
+    /// Tells the log whether to hold back small writes.
+    pub fn steer(&mut self, log: &mut LogWriter, now_ns: u64, cores: usize) {
+        if let Some((_, began_ns)) = self.timed.take_if(|(id, _)| *id <= log.ended_writes()) {
+            let pause_ns = self.pause_after(now_ns.saturating_sub(began_ns), cores);
+            // Without a backlog, a pause would gather nothing.
+            self.resumes_ns = if log.queued_bytes() > 0 { now_ns + pause_ns } else { 0 };
+        }
+        log.hold_small_writes(
+            self.is_congested && self.timed.is_some() || now_ns < self.resumes_ns,
+        );
+    }
+
+    pub fn on_write(&mut self, id: u64, now_ns: u64) {
+        self.timed.get_or_insert((id, now_ns));
+    }
+
+    pub fn wake_ns(&self, now_ns: u64) -> Option<u64> {
+        (now_ns < self.resumes_ns).then_some(self.resumes_ns)
+    }
+
+    fn pause_after(&mut self, latency_ns: u64, cores: usize) -> u64 {
+        let idle_ns =
+            *self.idle_ns.insert(self.idle_ns.map_or(latency_ns, |it| it.min(latency_ns)));
+        // The other cores cannot cause more delay than this. Pauses do not help against the rest.
+        let own_ns = (cores as u64 - 1) * idle_ns;
+        self.mean_ns = (7 * self.mean_ns + latency_ns.min(idle_ns + 2 * own_ns)) / 8;
+        let queued_ns = self.mean_ns.saturating_sub(LOG_QUEUEING_FACTOR * idle_ns);
+        self.is_congested = queued_ns > 0;
+        (2 * queued_ns).min(own_ns).min(LOG_PAUSE_NS_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The pause after many writes of each latency in turn.
+    fn pause(cores: usize, latencies_ns: &[u64]) -> u64 {
+        let mut pacing = Pacing::default();
+        let writes = latencies_ns.iter().flat_map(|ns| [*ns; 100]);
+        writes.fold(0, |_, ns| pacing.pause_after(ns, cores))
+    }
+
+    #[test]
+    fn only_a_queue_of_many_cores_causes_pauses() {
+        assert_eq!(pause(16, &[5_000_000]), 0, "a slow device");
+        assert_eq!(pause(16, &[100_000, 250_000]), 0, "flushes that overlap");
+        assert_eq!(pause(2, &[100_000, 5_000_000]), 0, "another program's writes");
+        assert!((390_000..=400_000).contains(&pause(16, &[100_000, 500_000])));
+        assert_eq!(pause(16, &[100_000, 500_000, 100_000]), 0, "the queue is gone");
+        assert_eq!(pause(64, &[1_000_000, 50_000_000]), LOG_PAUSE_NS_MAX);
+    }
+}
