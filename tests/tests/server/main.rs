@@ -8,6 +8,7 @@ mod blocking;
 mod checkpoints;
 mod clients;
 mod conformance;
+mod cores;
 mod crash;
 mod crowds;
 mod descriptors;
