@@ -95,6 +95,16 @@ impl<'a> Input<'a> {
         }
     }
 
+    /// Skips a string without expanding or checking it. Returns its length.
+    pub(super) fn skip_string(&mut self) -> Result<u64> {
+        if !self.skip(COMPRESSED) {
+            return Ok(self.string()?.len() as u64);
+        }
+        let (compressed_len, len) = (self.length()?, self.length()?);
+        self.take(compressed_len)?;
+        self.expand(len).map(|()| len)
+    }
+
     pub(super) fn string(&mut self) -> Result<Cow<'a, [u8]>> {
         if let Some(INTEGER_8..=INTEGER_32) = self.rest.first() {
             let len = 1 << (self.byte()? - INTEGER_8);

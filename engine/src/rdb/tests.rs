@@ -94,3 +94,17 @@ fn restore_sets_the_usage_that_the_policy_keeps() {
     restore(&mut fixture, b"\x00\x01a", "FREQ 100");
     fixture.check(&[("OBJECT FREQ copy", ":100\r\n")]);
 }
+
+#[test]
+fn skipping_counts_expanded_bytes_and_leaves_empty_or_cut_values() {
+    for (kind, bytes, expected) in [
+        (kind::STRING, &b"\xc3\x05\x41\x09\x00a\xe0\xff\x00"[..], (true, 9, 265)),
+        (kind::STRING, b"\xc3\x05\x41\x09\x00a", (false, 0, 0)),
+        (kind::SET_INTSET, b"\x0a\x02\0\0\0\x01\0\0\0\x07\0", (true, 11, 0)),
+        (kind::SET_INTSET, b"\x08\x02\0\0\0\0\0\0\0", (false, 0, 0)),
+    ] {
+        let mut input = input::Input::new(bytes, u64::MAX);
+        let is_skipped = walk::skip_packed(&mut input, Encoding { kind, version: REDIS_7_4 });
+        assert_eq!((is_skipped, input.offset(), input.expanded_bytes()), expected);
+    }
+}

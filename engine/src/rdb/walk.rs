@@ -12,6 +12,9 @@ use crate::value::stream::Edit;
 const PLAIN_NODE: u64 = 1;
 const PACKED_NODE: u64 = 2;
 
+/// An empty intset. An empty listpack is shorter.
+const EMPTY_BYTES_MAX: u64 = 8;
+
 /// A part of a value. All items of one value are of the same variant.
 #[derive(Clone, Copy, Debug)]
 pub enum Item<'a> {
@@ -59,6 +62,20 @@ pub fn walk(input: &mut Input<'_>, encoding: Encoding, visit: Visit<'_>) -> Resu
         kind if encoding.is_stream() => stream::walk(input, kind, visit),
         kind => Err(RdbError::UnknownType(kind)),
     }
+}
+
+/// Skips a valid value without decoding it, if it is stored as one string and cannot be empty.
+/// Otherwise it returns false and reads nothing.
+pub fn skip_packed(input: &mut Input<'_>, encoding: Encoding) -> bool {
+    use kind::{HASH_LISTPACK, SET_INTSET, SET_LISTPACK, STRING, ZSET_LISTPACK};
+    let mut behind = input.clone();
+    let is_skipped =
+        matches!(encoding.kind, STRING | SET_INTSET | SET_LISTPACK | ZSET_LISTPACK | HASH_LISTPACK)
+            && behind.skip_string().is_ok_and(|len| len > EMPTY_BYTES_MAX || encoding.is_string());
+    if is_skipped {
+        *input = behind;
+    }
+    is_skipped
 }
 
 /// Reads a count and that many parts. Each part consumes input, which bounds the loop.

@@ -330,7 +330,7 @@ impl Transfer {
 
     fn send(&mut self, source: &mut Source, routes: &mut Routes) -> Result<u64> {
         let (done_offset, mut count) = (routes.done_offset(), 0);
-        source.read("importing", source::skip_value, |entry| {
+        source.read("importing", source::skip_checked_value, |entry| {
             if let Record::Key { ref name, expires_at_ms, encoding } = entry.record
                 && entry.database < DATABASE_COUNT as u64
             {

@@ -19,6 +19,9 @@ use crate::ctl::unfinished::STAGING;
 /// A RESTORE of this size takes the server some milliseconds.
 const WHOLE_BYTES_MAX: usize = 512 * 1024;
 
+/// A payload's type, version and checksum.
+const FRAME_BYTES: usize = 1 + 2 + 8;
+
 /// The receiver of the commands.
 pub trait Outlet {
     /// If true, payloads must not contain expiry times.
@@ -106,7 +109,9 @@ impl Key<'_> {
     }
 
     fn payload(&self) -> Vec<u8> {
-        let mut payload = [&[self.encoding.kind], self.value].concat();
+        let mut payload = Vec::with_capacity(self.value.len() + FRAME_BYTES);
+        payload.push(self.encoding.kind);
+        payload.extend_from_slice(self.value);
         rdb::seal(&mut payload, self.encoding.version);
         payload
     }

@@ -47,7 +47,7 @@ pub struct Pipeline {
     unanswered: VecDeque<(u64, Purpose)>,
     /// Keys that [`Pipeline::probe`] has found.
     pub existing_count: u64,
-    /// The offsets and names of those keys, and of the newest one.
+    /// The offsets and names of those keys, and of the newest one. Older ones wait for reuse.
     names: VecDeque<(u64, Vec<u8>)>,
     key_offset: u64,
     database: u64,
@@ -105,10 +105,10 @@ impl Pipeline {
 
     pub fn begin_key(&mut self, offset: u64, database: u64, name: &[u8]) -> Result<()> {
         self.key_offset = offset;
-        while self.names.front().is_some_and(|(offset, _)| *offset < self.done_offset()) {
-            self.names.pop_front();
-        }
-        self.names.push_back((offset, name[..name.len().min(NAME_BYTES_MAX)].into()));
+        let is_done = self.names.front().is_some_and(|(offset, _)| *offset < self.done_offset());
+        let (_, mut buffer) = is_done.then(|| self.names.pop_front()).flatten().unwrap_or_default();
+        name[..name.len().min(NAME_BYTES_MAX)].clone_into(&mut buffer);
+        self.names.push_back((offset, buffer));
         if std::mem::replace(&mut self.database, database) != database {
             // If SELECT failed unnoticed, keys would go to the wrong database.
             self.send(&[b"SELECT", database.to_string().as_bytes()])?;
@@ -169,7 +169,13 @@ impl Pipeline {
         Ok(())
     }
 
+    /// The usual reply, OK, may be returned as null, which needs no allocation.
     fn read_reply(&mut self) -> Result<Value> {
+        const OK: &[u8] = b"+OK\r\n";
+        if self.link.bytes()?.starts_with(OK) {
+            self.link.consume(OK.len());
+            return Ok(Value::Null);
+        }
         let reply = self.link.read()?;
         let Value::Error(Refusal(text)) = &reply else { return Ok(reply) };
         // A stream vanished between its parts; the length check will detect that.

@@ -9,7 +9,7 @@ use std::str::FromStr;
 use anyhow::{Context, Result, ensure};
 use engine::rdb::file::{self, Record};
 use engine::rdb::input::Input;
-use engine::rdb::walk::walk;
+use engine::rdb::walk::{skip_packed, walk};
 use engine::rdb::{self, CHECKSUM, Encoding, RdbError};
 use indicatif::{ProgressBar, ProgressStyle};
 
@@ -152,6 +152,11 @@ impl Source {
             at = end;
         }
     }
+}
+
+/// As [`skip_value`], for a file that was checked before.
+pub fn skip_checked_value(input: &mut Input<'_>, encoding: Encoding) -> rdb::Result<bool> {
+    Ok(skip_packed(input, encoding) || skip_value(input, encoding)?)
 }
 
 /// Skips a value. Returns whether it has any content.
