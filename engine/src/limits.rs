@@ -175,3 +175,6 @@ pub const HUGE_ELEMENTS_MIN: usize = 50_000;
 
 /// LPOS, LINSERT and LREM examine this many elements on their core, in about 2.5 ms.
 pub const LIST_SEARCH_ELEMENTS_MAX: usize = 100_000;
+
+/// Results of PFCOUNT that a shard caches, in 8 KiB. A miss costs about 10 µs.
+pub(crate) const CACHED_COUNTS: usize = 256;

@@ -10,7 +10,7 @@ use crate::error::{CommandError, CommandResult, SYNTAX};
 use crate::keyspace::Value;
 use crate::keyspace::space::StringRef;
 use crate::number::parse_i64;
-use crate::value::Text;
+use crate::table::alloc_size;
 
 /// BITOP combines its sources block by block, so that the result stays in the L1 cache.
 const BLOCK_BYTES: usize = 8192;
@@ -197,35 +197,30 @@ pub fn bitop(call: &mut Call<'_, '_>) -> CommandResult {
     let sources = call.space.strings(keys)?;
     let len = sources.iter().map(|source| source.len()).max().unwrap_or(0);
     call.bound.admit(len * sources.len() / crate::limits::STRING_ELEMENT_BYTES)?;
-    let mut result = Text::with_capacity(len);
-    let (mut block, mut parts) = (Vec::new(), Vec::new());
+    let (mut result, mut parts) = (Vec::with_capacity(alloc_size(len)), Vec::new());
     for start in (0..len).step_by(BLOCK_BYTES) {
-        block.clear();
-        block.resize(BLOCK_BYTES.min(len - start), 0);
+        let end = len.min(start + BLOCK_BYTES);
         parts.clear();
-        parts.extend(sources.iter().map(|source| source.get(start..).unwrap_or_default()));
-        combine(operation, &parts, &mut block);
-        result.extend_from_slice(&block);
+        parts.extend(sources.iter().map(|it| it.get(start..end.min(it.len())).unwrap_or_default()));
+        combine(operation, &parts, &mut result, end);
     }
-    call.space.store(target, (len > 0).then_some(Value::Raw(result)))?;
+    call.space.store(target, (len > 0).then(|| Value::Raw(result.into())))?;
     call.reply.count(len);
     Ok(())
 }
 
 vectorized! {
-    /// Combines the beginnings of the sources into a block of zeros.
-    fn combine(operation: Operation, sources: &[&[u8]], block: &mut [u8]) {
-        let (first, others) = sources.split_at(1);
+    /// Extends `out` up to `end` with the combination of one block of each source.
+    fn combine(operation: Operation, sources: &[&[u8]], out: &mut Vec<u8>, end: usize) {
+        let (start, (first, others)) = (out.len(), sources.split_at(1));
         match operation {
-            Operation::And => {
-                block.fill(0xff);
-                fold(block, sources, |all, byte| all & byte);
-            }
-            Operation::Or => fold(block, sources, |any, byte| any | byte),
-            Operation::Xor => fold(block, sources, |odd, byte| odd ^ byte),
-            Operation::Not => fold(block, first, |_, byte| !byte),
+            Operation::And => reduce(out, end, sources, |all, byte| all & byte),
+            Operation::Or => reduce(out, end, sources, |any, byte| any | byte),
+            Operation::Xor => reduce(out, end, sources, |odd, byte| odd ^ byte),
+            Operation::Not => out.extend(first[0].iter().map(|byte| !byte)),
             Operation::Diff | Operation::Diff1 | Operation::AndOr => {
-                fold(block, others, |any, byte| any | byte);
+                reduce(out, end, others, |any, byte| any | byte);
+                let block = &mut out[start..];
                 match operation {
                     Operation::Diff => fold(block, first, |any, byte| !any & byte),
                     Operation::Diff1 => fold(block, first, |any, byte| any & !byte),
@@ -233,7 +228,8 @@ vectorized! {
                 }
             }
             Operation::One => {
-                let mut seen = [0; BLOCK_BYTES];
+                out.resize(end, 0);
+                let (block, mut seen) = (&mut out[start..], [0; BLOCK_BYTES]);
                 for source in sources {
                     for ((once, seen), byte) in block.iter_mut().zip(&mut seen).zip(*source) {
                         *once = *once & !byte | byte & !*seen;
@@ -243,6 +239,24 @@ vectorized! {
             }
         }
     }
+}
+
+/// As [`fold`], into a new block at the end of `out`. The first two sources take a single pass.
+#[inline(always)]
+fn reduce(out: &mut Vec<u8>, end: usize, sources: &[&[u8]], step: impl Fn(u8, u8) -> u8) {
+    let start = out.len();
+    let rest = match sources {
+        [a, b, rest @ ..] if a.len() == b.len() => {
+            out.extend(a.iter().zip(*b).map(|(a, b)| step(*a, *b)));
+            rest
+        }
+        _ => {
+            out.extend_from_slice(sources[0]);
+            &sources[1..]
+        }
+    };
+    out.resize(end, 0);
+    fold(&mut out[start..], rest, step);
 }
 
 /// Folds each source into the block. A short source is zero-padded.
@@ -272,7 +286,7 @@ mod tests {
     #[test]
     fn bitop_agrees_with_counting_across_blocks_and_lengths() {
         let (mut fixture, mut rng) = (Fixture::new(3), Rng::new(7));
-        let sources = [(b"a", BLOCK_BYTES + 33), (b"b", 2 * BLOCK_BYTES + 5), (b"c", 700)].map(
+        let sources = [(b"a", BLOCK_BYTES + 33), (b"b", 4 * BLOCK_BYTES + 5), (b"c", 700)].map(
             |(key, len)| {
                 let text: Vec<u8> = (0..len).map(|_| rng.next_u64() as u8).collect();
                 fixture.run_words(&[b"SET", key, &text]);

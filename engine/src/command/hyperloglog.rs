@@ -10,7 +10,6 @@ mod estimate;
 mod sparse;
 
 use std::borrow::Cow;
-use std::cell::RefCell;
 
 use estimate::{Histogram, estimate, observe};
 
@@ -37,9 +36,6 @@ const EMPTY: &[u8] = b"HYLL\x01\0\0\0\0\0\0\0\0\0\0\x80\x7f\xff";
 const INVALID: CommandError =
     CommandError::new("WRONGTYPE Key is not a valid HyperLogLog string value.");
 const CORRUPT: CommandError = CommandError::new("INVALIDOBJ Corrupted HLL object detected");
-
-/// Size of the per-thread cache of cardinalities, keyed by the string's hash.
-const RECALLED_COUNTS: usize = 256;
 
 /// All registers, a byte each.
 type Registers = [u8; REGISTER_COUNT];
@@ -88,11 +84,7 @@ pub fn pfadd(call: &mut Call<'_, '_>) -> CommandResult {
 
 pub fn pfcount(call: &mut Call<'_, '_>) -> CommandResult {
     let count = match call.args.len() {
-        2 => {
-            let hasher = call.space.shards.hasher();
-            sketch(&mut call.space, call.args.at(1))?
-                .map_or(Ok(0), |text| recall_count(hasher.hash(text), text))?
-        }
+        2 => cached_count(&mut call.space, call.args.at(1))?,
         _ => {
             let mut registers = [0; REGISTER_COUNT];
             merge_keys(call, &mut registers)?;
@@ -208,16 +200,16 @@ fn raise_sparse(
     Ok(text)
 }
 
-/// Hashing costs a tenth of counting. The hash is keyed, so clients cannot force collisions.
-fn recall_count(hash: u64, text: &[u8]) -> Result<i64, CommandError> {
-    thread_local! {
-        static RECENT: RefCell<[Option<(u64, i64)>; RECALLED_COUNTS]> =
-            const { RefCell::new([None; RECALLED_COUNTS]) };
+fn cached_count(space: &mut Space<'_>, key: &[u8]) -> Result<i64, CommandError> {
+    let db = space.db();
+    let (shard, hash) = space.shard_of(key);
+    match (shard.counts.get(db, hash), sketch(space, key)?) {
+        (_, None) => Ok(0),
+        (Some(count), _) => Ok(count),
+        (None, Some(text)) => {
+            count_of(text).inspect(|count| space.shard_of(key).0.counts.insert(db, hash, *count))
+        }
     }
-    RECENT.with_borrow_mut(|recent| match &mut recent[hash as usize % RECALLED_COUNTS] {
-        Some((known, count)) if *known == hash => Ok(*count),
-        place => count_of(text).inspect(|count| *place = Some((hash, *count))),
-    })
 }
 
 fn count_of(text: &[u8]) -> Result<i64, CommandError> {
@@ -269,6 +261,7 @@ fn merge(text: &[u8], registers: &mut Registers) -> CommandResult {
 mod tests {
     use super::*;
     use crate::command::testing::Fixture;
+    use crate::effect::apply::apply;
     use crate::rng::Rng;
 
     #[test]
@@ -289,6 +282,38 @@ mod tests {
         assert!((1..32).contains(&fixture.logged_bytes("PFMERGE k other")));
         assert_eq!(fixture.logged_bytes("PFCOUNT k"), 0);
         fixture.check(&[("PFCOUNT k", ":3\r\n")]);
+    }
+
+    /// PFCOUNT of several keys uses no cache.
+    #[test]
+    fn cached_counts_follow_writes_replay_and_rollback() {
+        let check = |fixture: &mut Fixture, line| {
+            for db in [0, 1, 0] {
+                fixture.db = db;
+                assert_eq!(fixture.run("PFCOUNT k"), fixture.run("PFCOUNT k k"), "{line}");
+            }
+        };
+        let lines = "PFADD k x,PFMERGE k o,COPY o k REPLACE,RENAME o k,SETRANGE k 99 x,\
+                     BITOP OR k o,SWAPDB 0 1,FLUSHALL,DEL k";
+        for line in lines.split(',') {
+            let [mut leader, mut follower] = [(); 2].map(|()| {
+                let mut fixture = Fixture::new(1);
+                for line in ["PFADD k a", "PFDEBUG TODENSE k", "PFADD o b c", "COPY o k DB 1"] {
+                    fixture.run(line);
+                }
+                check(&mut fixture, line);
+                fixture
+            });
+            let script = [line, "PFCOUNT k"].map(|it| it.split(' ').map(str::as_bytes).collect());
+            leader.try_undone(&script, 0).unwrap();
+            check(&mut leader, line);
+            let (_, payload) = leader.entries_of(line).remove(0);
+            check(&mut leader, line);
+            apply(follower.shards_mut(), 0, &leader.settings, &payload).unwrap();
+            let mut space = Space::new(follower.shards_mut(), &leader.settings, 0, 0);
+            let count = cached_count(&mut space, b"k").unwrap();
+            assert_eq!(leader.run_flat("PFCOUNT k k"), format!(":{count}"), "{line}");
+        }
     }
 
     #[test]

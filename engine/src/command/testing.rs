@@ -120,7 +120,8 @@ impl Fixture {
         if self.check_effects()? { Err("effects are left".into()) } else { Ok(()) }
     }
 
-    fn call(&mut self, words: &[&[u8]]) -> Option<Vec<u8>> {
+    /// Runs a command and leaves its entry open.
+    pub(crate) fn call(&mut self, words: &[&[u8]]) -> Option<Vec<u8>> {
         let args = OwnedArgs::from_words(words.iter().copied());
         let mut spec = table::find(words[0])?;
         if let Some(word) = words.get(1)

@@ -148,6 +148,11 @@ impl<'a> Decoder<'a> {
         Decoder { reader: Reader::new(payload), last: None, started: false }
     }
 
+    /// For the rest of a payload, from an effect that names its key.
+    pub(super) fn of_tail(effects: &'a [u8]) -> Decoder<'a> {
+        Decoder { started: true, ..Decoder::new(effects) }
+    }
+
     fn next_effect(&mut self) -> Result<Option<Effect<'a>>, DecodeError> {
         if self.reader.is_empty() {
             return Ok(None);

@@ -1,17 +1,32 @@
 //! Buffers the effects (data changes) that make up a shard's next log entry.
 
 use std::borrow::Cow;
+use std::ops::Range;
 
+use super::decode::{Change, Decoder, Effect};
 use super::{FORMAT_VERSION, Kind, SAME_KEY};
+use crate::image;
+use crate::keyspace::ValueRef;
 use crate::shared::{SharedBytes, Spliced};
 use crate::value::stream::{Edit, Element};
 
-/// An append-only buffer in the format of `FORMAT.md`.
+/// A buffer in the format of `FORMAT.md`.
 #[derive(Debug, Default)]
 pub struct EffectLog {
     bytes: Spliced,
     /// While a shard is rebuilt from its log, mutators run with the log muted.
     muted: bool,
+    last_put: Option<LastPut>,
+}
+
+#[derive(Debug)]
+struct LastPut {
+    /// The payload's length before the effect.
+    len_before: usize,
+    db: u16,
+    /// The positions of its key and its end in the buffer.
+    key: Range<usize>,
+    end: usize,
 }
 
 impl EffectLog {
@@ -19,7 +34,7 @@ impl EffectLog {
         self.bytes.buffer.is_empty()
     }
 
-    /// The payload size. Comparing it before and after a command shows whether anything changed.
+    /// The payload size. A command may reduce it, by replacing a value of the same entry.
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
@@ -41,6 +56,7 @@ impl EffectLog {
     }
 
     pub fn take(&mut self) -> Spliced {
+        self.last_put = None;
         std::mem::take(&mut self.bytes)
     }
 
@@ -56,9 +72,11 @@ impl EffectLog {
             self.bytes = Spliced::default();
         }
         self.bytes.truncate(0);
+        self.last_put = None;
     }
 
     pub(crate) fn truncate(&mut self, len: usize) {
+        self.last_put = None;
         if len == 0 { self.clear() } else { self.bytes.truncate(len) }
     }
 
@@ -87,6 +105,33 @@ impl EffectLog {
         self.bytes.buffer.push(kind as u8 | SAME_KEY);
         Arguments(&mut self.bytes)
     }
+
+    /// Appends a `Put`.
+    pub(crate) fn put(&mut self, db: u16, key: &[u8], at_ms: Option<i64>, value: ValueRef<'_>) {
+        let len_before = self.len();
+        let effect = self.begin(Kind::Put, db, key);
+        let key = effect.0.buffer.len() - key.len()..effect.0.buffer.len();
+        effect.i64(at_ms.unwrap_or(-1)).image(value);
+        self.last_put = Some(LastPut { len_before, db, key, end: self.bytes.buffer.len() });
+    }
+
+    /// Removes the last `Put`, if it is of this key and only patches and expiry times of the key
+    /// follow it. The first `kept_len` bytes always stay. Returns whether it was removed.
+    pub(crate) fn retract_put(&mut self, db: u16, key: &[u8], kept_len: usize) -> bool {
+        let Some(put) = self.last_put.take() else { return false };
+        let buffer = &self.bytes.buffer;
+        let is_edit = |it: Effect<'_>| {
+            (it.db, it.key) == (db, key)
+                && matches!(it.change, Change::Patch { .. } | Change::Expire { .. })
+        };
+        let is_obsolete = put.len_before >= kept_len
+            && (put.db, &buffer[put.key]) == (db, key)
+            && Decoder::of_tail(&buffer[put.end..]).all(|effect| effect.is_ok_and(is_edit));
+        if is_obsolete {
+            self.bytes.truncate(put.len_before);
+        }
+        is_obsolete
+    }
 }
 
 /// Writes the arguments of one effect.
@@ -103,6 +148,24 @@ impl Arguments<'_> {
         put_varint(&mut self.0.buffer, bytes.len() as u64);
         self.0.insert(self.0.buffer.len(), bytes.clone());
         self
+    }
+
+    fn image(self, value: ValueRef<'_>) {
+        let out = &mut self.0.buffer;
+        if let ValueRef::Raw(text) = value {
+            put_varint(out, 1 + text.len() as u64);
+            out.push(image::STRING);
+            return match text.shared() {
+                Some(shared) => self.0.insert(self.0.buffer.len(), shared.clone()),
+                None => out.extend_from_slice(text),
+            };
+        }
+        // The length is known only afterwards, so it is moved in front of the image.
+        let start = out.len();
+        image::write(value, out);
+        let len = out.len() - start;
+        put_varint(out, len as u64);
+        out[start..].rotate_left(len);
     }
 
     pub fn varint(self, value: u64) -> Self {

@@ -1,6 +1,7 @@
 use super::decode::{Change, DecodeError, Decoder, Effect};
 use super::log::EffectLog;
 use super::*;
+use crate::command::testing::Fixture;
 
 /// The bytes of FORMAT.md for a few kinds, written out by hand.
 #[test]
@@ -55,5 +56,55 @@ fn random_bytes_never_panic() {
         let mut bytes = vec![1];
         bytes.extend((0..rng.below(40)).map(|_| rng.below(50) as u8));
         Decoder::new(&bytes).for_each(drop);
+    }
+}
+
+/// Runs commands within one entry. Each that changes a key must count as a write.
+fn run_open(fixture: &mut Fixture, lines: &[&str]) {
+    for line in lines {
+        let shard = fixture.shards_mut().get_mut(0).unwrap();
+        shard.begin_observing();
+        let changes = shard.stats.changes;
+        fixture.call(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>()).unwrap();
+        let shard = fixture.shards().get(0).unwrap();
+        assert_eq!(shard.wrote(), shard.stats.changes > changes, "{lines:?}");
+    }
+}
+
+#[test]
+fn a_value_that_ends_within_its_entry_is_not_logged() {
+    for len in [12_000, crate::limits::SHARED_BYTES_MIN] {
+        let mut fixture = Fixture::new(1);
+        fixture.run(&format!("SETRANGE a {len} x"));
+        run_open(&mut fixture, &["COPY a t", "SETBIT t 0 1", "EXPIRE t 9", "DEL t", "COPY a t"]);
+        assert!(fixture.logged_bytes("DEL t") < 32);
+        run_open(&mut fixture, &["COPY a t", "BITOP NOT t t"]);
+        assert!((len..len + 32).contains(&fixture.logged_bytes("SETBIT t 0 0")));
+        fixture.settings.has_log = false;
+        run_open(&mut fixture, &["COPY a u"]);
+        assert!(fixture.shards().get(0).unwrap().effects.len() < 32);
+    }
+}
+
+/// The fixture compares the replayed entry with the data.
+#[test]
+fn entries_with_retracted_values_replay_also_after_a_rollback() {
+    let lines = "COPY a t REPLACE,COPY l t REPLACE,COPY t u REPLACE,COPY a t DB 1,DEL t,DEL u,\
+                 SETBIT t 0 1,SETBIT a 0 1,RENAME t u,SWAPDB 0 1,SET u shared,EXPIRE t 9";
+    let lines: Vec<_> = lines.split(',').collect();
+    let (mut fixture, mut rng) = (Fixture::new(1), crate::rng::Rng::new(1));
+    fixture.settings.shared_bytes_min = 1;
+    for _ in 0..5000 {
+        run_open(&mut fixture, &["FLUSHALL", "SET a x", "RPUSH l x"]);
+        for is_undone in [false, true, false] {
+            let count = rng.below(5);
+            let drawn = (0..count).map(|_| lines[rng.below(lines.len() as u64) as usize]);
+            if is_undone {
+                fixture.shards_mut().get_mut(0).unwrap().begin_undo_log(0);
+            }
+            run_open(&mut fixture, &drawn.collect::<Vec<_>>());
+            fixture.shards_mut().undo(0, &Default::default());
+        }
+        fixture.run("DBSIZE");
     }
 }

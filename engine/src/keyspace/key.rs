@@ -103,6 +103,7 @@ impl Space<'_> {
     /// shards or databases. A past expiry time deletes the key instead.
     pub fn put(&mut self, key: &[u8], value: Value, expires_at_ms: Option<i64>) {
         let (db, now_ms, clock) = (self.db(), self.now_ms(), self.access_clock());
+        let has_log = self.settings.has_log;
         let (shard, hash) = self.shard_of(key);
         if expires_at_ms.is_some_and(|at_ms| at_ms <= now_ms) {
             shard.delete(db, hash, key);
@@ -117,10 +118,9 @@ impl Space<'_> {
         };
         entry.set_access(clock.fresh());
         if !shard.effects.muted() {
-            let mut bytes = Vec::with_capacity(EMBEDDED_STRING_BYTES_MAX);
-            image::write(entry.value(), &mut bytes);
-            let at_ms = expires_at_ms.unwrap_or(-1);
-            shard.effects.begin(Kind::Put, db, key).i64(at_ms).bytes(&bytes);
+            shard.retract_put(db, key);
+            let logged = if has_log { entry.value() } else { ValueRef::Embedded(b"") };
+            shard.effects.put(db, key, expires_at_ms, logged);
         }
         shard.start_timer(db, key, entry.value().part_deadline_ms());
         shard.insert_entry(db, hash, entry);
@@ -212,6 +212,19 @@ impl Space<'_> {
             expire_watched(shard, (a, b), now_ms);
             swap(shard, a, b);
         }
+    }
+}
+
+impl Shard {
+    /// Call before logging that a key is deleted or replaced. An entry is atomic, so the log needs
+    /// no value that lived only within it. Returns whether such a value was removed.
+    pub(super) fn retract_put(&mut self, db: u16, key: &[u8]) -> bool {
+        let kept_len = if self.undo.is_on { self.undo.effects_len } else { 0 };
+        let is_retracted = self.effects.retract_put(db, key, kept_len);
+        if is_retracted {
+            self.effects_before = self.effects_before.min(self.effects.len());
+        }
+        is_retracted
     }
 }
 

@@ -8,10 +8,12 @@
 //! - [`garbage`]: lazy freeing; [`eviction`]: `maxmemory`, using the LRU/LFU data of [`access`].
 //! - `undo_log`, `undo`: rollback of scripts.
 //! - [`timers`]: expiry inside values.
+//! - `counts`: the cache of PFCOUNT.
 //! - [`digest`], [`rebuild`]: DEBUG DIGEST and DEBUG RELOAD.
 //! - [`touched`], [`watched`], [`waiters`], [`notices`]: tracking and notification of changes.
 
 pub mod access;
+mod counts;
 pub mod digest;
 pub mod entry;
 pub mod eviction;

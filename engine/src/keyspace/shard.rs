@@ -4,6 +4,7 @@
 
 use std::cell::Cell;
 
+use super::counts::Counts;
 use super::entry::{Entry, Value, ValueRef};
 use super::garbage::Garbage;
 use super::notices::{Notice, Notices};
@@ -14,8 +15,7 @@ use super::watched::Watched;
 use crate::checkpoint::export::Export;
 use crate::checkpoint::walker::{Left, Walker};
 use crate::classes::Classes;
-use crate::effect::EffectLog;
-use crate::effect::Kind as EffectKind;
+use crate::effect::{EffectLog, Kind as EffectKind};
 use crate::hash::Hasher64;
 use crate::limits::{DATABASE_COUNT, ENTRY_CLOSED_BYTES};
 use crate::rng::Rng;
@@ -116,6 +116,7 @@ pub struct Shard {
     /// Randomness for LFU counters.
     pub(super) dice: Rng,
     touched: Touched,
+    pub(crate) counts: Counts,
     /// The index of the open log entry.
     open_index: u64,
     /// The open index at which nothing had a TTL. Cached, since every turn checks.
@@ -125,7 +126,7 @@ pub struct Shard {
     /// Highest unreleased index whose data was read since [`Shard::begin_observing`].
     observed: u64,
     /// Size of the effects at [`Shard::begin_observing`].
-    effects_before: usize,
+    pub(super) effects_before: usize,
     /// The checkpoint in progress.
     pub(crate) walker: Option<Box<Walker>>,
     pub(crate) export: Option<Box<Export>>,
@@ -155,6 +156,7 @@ impl Shard {
             awaits_version: false,
             dice: Rng::new(hasher.hash(&id.to_le_bytes())),
             touched: Touched::default(),
+            counts: Counts::default(),
             open_index: 1,
             released: 0,
             observed: 0,
@@ -177,7 +179,8 @@ impl Shard {
 
     /// Total memory, including unfreed garbage and bookkeeping. Effects count towards the log.
     pub fn memory_bytes(&self) -> usize {
-        let beside = self.waiters.memory_bytes() + self.watched.memory_bytes();
+        let beside =
+            self.waiters.memory_bytes() + self.watched.memory_bytes() + self.counts.memory_bytes();
         let fixed = size_of::<Shard>() + DATABASE_COUNT * size_of::<Database>();
         self.data_bytes + self.garbage_bytes() + beside + fixed + Touched::MEMORY_BYTES
     }
@@ -307,6 +310,7 @@ impl Shard {
     pub(crate) fn key_changed_unwatched(&mut self, db: u16, hash: u64, key: &[u8]) {
         self.stats.changes += 1;
         self.touched.mark(hash, self.open_index);
+        self.counts.forget(hash);
         if self.notices.is_on {
             self.note_change(db, key);
         }
@@ -322,6 +326,7 @@ impl Shard {
     pub(crate) fn everything_changed(&mut self) {
         self.stats.changes += 1;
         self.touched.mark_all(self.open_index);
+        self.counts.clear();
     }
 
     pub(crate) fn table(&mut self, db: u16) -> &mut Table<Entry> {
@@ -429,6 +434,10 @@ impl Shard {
             return false;
         }
         if !self.effects.muted() {
+            if self.retract_put(db, key) {
+                // A replayed deletion must find its key.
+                self.effects.begin(EffectKind::SetString, db, key).bytes(b"");
+            }
             self.effects.begin(EffectKind::Delete, db, key);
         }
         self.key_changed(db, hash, key);

@@ -68,6 +68,7 @@ impl Shards {
         shard.notices.truncate(log.notices_len);
         shard.stats = log.stats;
         shard.watched.undo();
+        shard.counts.clear();
     }
 }
 

@@ -87,6 +87,15 @@ impl From<&[u8]> for Text {
     }
 }
 
+impl From<Vec<u8>> for Text {
+    fn from(bytes: Vec<u8>) -> Text {
+        match bytes.len() < SHARED_BYTES_MIN {
+            true => bytes[..].into(),
+            false => SharedBytes::from(bytes).into(),
+        }
+    }
+}
+
 impl From<SharedBytes> for Text {
     fn from(bytes: SharedBytes) -> Text {
         Text(Compact::new(Form::B(ThinBox::new(bytes))))
