@@ -7,7 +7,7 @@
 //! - [`entry`]: a key and its value in one allocation.
 //! - [`garbage`]: lazy freeing; [`eviction`]: `maxmemory`, using the LRU/LFU data of [`access`].
 //! - `undo_log`, `undo`: rollback of scripts.
-//! - [`timers`]: expiry inside values.
+//! - `expiry`: expiry of keys. [`timers`]: expiry inside values.
 //! - `counts`: the cache of PFCOUNT.
 //! - [`digest`], [`rebuild`]: DEBUG DIGEST and DEBUG RELOAD.
 //! - [`touched`], [`watched`], [`waiters`], [`notices`]: tracking and notification of changes.
@@ -18,6 +18,7 @@ pub mod digest;
 pub mod entry;
 pub mod eviction;
 pub mod expiring_hash;
+mod expiry;
 pub mod garbage;
 pub mod hash;
 pub mod key;

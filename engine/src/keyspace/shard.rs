@@ -14,10 +14,9 @@ use super::waiters::Waiters;
 use super::watched::Watched;
 use crate::checkpoint::export::Export;
 use crate::checkpoint::walker::{Left, Walker};
-use crate::classes::Classes;
 use crate::effect::{EffectLog, Kind as EffectKind};
 use crate::hash::Hasher64;
-use crate::limits::{DATABASE_COUNT, ENTRY_CLOSED_BYTES};
+use crate::limits::DATABASE_COUNT;
 use crate::rng::Rng;
 use crate::system::System;
 use crate::table::Table;
@@ -32,7 +31,7 @@ pub struct Database {
     /// Memory used by the entries and their values.
     pub(crate) entry_bytes: usize,
     /// The table cursor for active expiry.
-    expiry_cursor: u64,
+    pub(super) expiry_cursor: u64,
     /// The database's number when the current checkpoint began, if it existed then.
     pub(crate) origin: Option<u16>,
     /// The table cursor for evicting keys with a TTL.
@@ -116,6 +115,8 @@ pub struct Shard {
     /// Randomness for LFU counters.
     pub(super) dice: Rng,
     touched: Touched,
+    /// The latest deadline of a key that has expired.
+    pub(super) last_expired_ms: Option<i64>,
     pub(crate) counts: Counts,
     /// The index of the open log entry.
     open_index: u64,
@@ -156,6 +157,7 @@ impl Shard {
             awaits_version: false,
             dice: Rng::new(hasher.hash(&id.to_le_bytes())),
             touched: Touched::default(),
+            last_expired_ms: None,
             counts: Counts::default(),
             open_index: 1,
             released: 0,
@@ -407,27 +409,6 @@ impl Shard {
         self.data_bytes = self.data_bytes + database.memory_bytes() - before;
     }
 
-    /// Deletes the key if it has expired, and logs that. Only leaders expire keys; replay applies
-    /// the logged deletion.
-    #[inline]
-    pub(crate) fn expire_if_due(&mut self, db: u16, hash: u64, key: &[u8], now_ms: i64) -> bool {
-        let Database { table, volatile, .. } = &self.databases[usize::from(db)];
-        let may_be_due = *volatile > 0 && now_ms > table.deadline_ms(hash);
-        debug_assert!(may_be_due || !is_due(table, hash, key, now_ms));
-        let due = may_be_due && is_due(table, hash, key, now_ms);
-        if due {
-            self.delete_expired(db, hash, key);
-        }
-        due
-    }
-
-    #[cold]
-    fn delete_expired(&mut self, db: u16, hash: u64, key: &[u8]) {
-        self.stats.expired += 1;
-        self.delete(db, hash, key);
-        self.notices.lapse(Classes::EXPIRED, "expired", db, key);
-    }
-
     /// Deletes a key and logs it. Returns whether it was there.
     pub(crate) fn delete(&mut self, db: u16, hash: u64, key: &[u8]) -> bool {
         if !self.drop_entry(db, hash, key) {
@@ -458,50 +439,6 @@ impl Shard {
         self.data_bytes -= taken.memory_bytes();
         self.timed_databases -= usize::from(taken.timers.is_some());
         taken
-    }
-
-    /// Deletes expired keys and parts of values. Returns the work done in keys, parts and table
-    /// segments, at most `max`.
-    pub fn expire_slice(&mut self, db: u16, now_ms: i64, max: usize) -> usize {
-        let work = self.expire_keys(db, now_ms, max);
-        work + self.expire_parts(db, now_ms, max - work)
-    }
-
-    fn expire_keys(&mut self, db: u16, now_ms: i64, max: usize) -> usize {
-        let place = usize::from(db);
-        if self.databases[place].volatile == 0 {
-            return 0;
-        }
-        let mut work = 0;
-        // Keys may be long, so also stop when the log entry is full.
-        while work < max && self.effects.len() < ENTRY_CLOSED_BYTES {
-            let database = &mut self.databases[place];
-            let (found, next) =
-                database.table.find_due(now_ms - 1, database.expiry_cursor, max - work);
-            database.expiry_cursor = next;
-            let Some(view) = found else { break };
-            let (hash, mut next_ms) = (view.hash(), i64::MAX);
-            let mut due: Vec<Box<[u8]>> = Vec::new();
-            let mut due_bytes = 0;
-            for entry in view.iter() {
-                let room = due.len() < max - work && due_bytes < ENTRY_CLOSED_BYTES;
-                match entry.expires_at_ms() {
-                    Some(at_ms) if now_ms > at_ms && room => {
-                        due_bytes += entry.key().len();
-                        due.push(entry.key().into());
-                    }
-                    Some(at_ms) => next_ms = next_ms.min(at_ms),
-                    None => {}
-                }
-            }
-            database.table.set_deadline(hash, next_ms);
-            work += 1 + due.len();
-            for key in due {
-                let hash = self.databases[place].table.hash(&key);
-                self.delete_expired(db, hash, &key);
-            }
-        }
-        work.min(max)
     }
 
     /// Frees a removed entry, lazily if it is large.
@@ -591,9 +528,4 @@ impl Shard {
         assert_eq!(bytes, self.data_bytes);
         assert!(!self.garbage.is_empty() || self.garbage.bytes() == 0);
     }
-}
-
-#[inline(never)]
-fn is_due(table: &Table<Entry>, hash: u64, key: &[u8], now_ms: i64) -> bool {
-    table.get(hash, key).and_then(Entry::expires_at_ms).is_some_and(|at_ms| now_ms > at_ms)
 }

@@ -588,8 +588,8 @@ pub const TRIP_SHARERS_MIN: usize = 2;
 /// With so many waiting clients in the node, round trips overlap and beat trips, which do not.
 pub const CONCURRENT_CLIENTS_MIN: usize = 16;
 
-/// A log write that takes so many times its shortest latency has waited in the device's queue. Up to
-/// twice as long is normal where a flush waits for the one before it.
+/// A log write that takes so many times its shortest latency has waited in the device's queue. Up
+/// to twice as long is normal where a flush waits for the one before it.
 pub const LOG_QUEUEING_FACTOR: u64 = 3;
 
 /// The longest pause between log writes: well below the shortest election timeout.

@@ -20,7 +20,8 @@
 //!   `epoll`. `token`: what a completion belongs to.
 //! - `buffers`: memory for receives. `socket`: options of sockets. `listeners`: accepting. `dials`:
 //!   connecting to other nodes. `connections`: open connections.
-//! - `mesh`: messages between cores, hand-over of connections. `wake`: how a sleeping core is woken.
+//! - `mesh`: messages between cores, hand-over of connections. `wake`: how a sleeping core is
+//!   woken.
 //! - `timer`: clocks and deadlines. [`host`]: what a machine may ask for in the middle of a turn.
 //! - [`log_output`]: log lines, which can be lost. [`tls`]: a layer between driver and machine.
 //! - [`file`]: log writes, segments and what is written beside the log, through the ring.

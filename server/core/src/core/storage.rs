@@ -345,7 +345,7 @@ impl Core {
             if self.store.shards.is_unused(shard) {
                 continue;
             }
-            if self.store.shards.holds(usize::from(shard)) {
+            if self.store.is_free(shard) {
                 budget = self.expire_shard(shard, budget);
             } else if self.context.is_home(usize::from(shard)) {
                 self.store.note_unexpired(shard);

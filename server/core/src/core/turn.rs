@@ -321,6 +321,7 @@ impl Core {
             Message::GroupsHave(have) => replication.on_groups_have(context, *have),
             Message::Followed(followed) => replication.membership.on_followed(*followed),
             Message::Disk { from, report } => replication.membership.on_disk_report(from, report),
+            Message::LogLatency { ns } => _ = store.pacing.note_latency(ns),
             Message::Drained(drained) => replication.handover.note_drained(*drained),
             Message::Silent { node } => self.let_go_of(node),
             Message::Quiet { from, quiet } => replication.handover.on_quiet(context, from, quiet),

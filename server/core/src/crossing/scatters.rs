@@ -23,7 +23,8 @@ pub struct Scatters {
     pub(crate) sent: BTreeMap<u64, Sent>,
     /// Those of `sent` that write, and wait for a round.
     pub(crate) queued_writes: usize,
-    /// On the coordinator: the scatters that wait for a round, and the round that is being prepared.
+    /// On the coordinator: the scatters that wait for a round, and the round that is being
+    /// prepared.
     pub(crate) queue: Vec<Arc<Scatter>>,
     pub(crate) round: Option<OpenRound>,
     /// Operations of this core's clients that are on other cores now.

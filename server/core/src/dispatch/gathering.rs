@@ -1,6 +1,6 @@
-//! Operations that cannot be split. A gathering, or trip, borrows their shards from the homes (owning
-//! cores). They run on the client's core, as on a single-threaded server, and the shards are
-//! returned. Replies wait until the entries are released (durable and decided). Operations that
+//! Operations that cannot be split. A gathering, or trip, borrows their shards from the homes
+//! (owning cores). They run on the client's core, as on a single-threaded server, and the shards
+//! are returned. Replies wait until the entries are released (durable and decided). Operations that
 //! arrive meanwhile share the next trip, and so do the next commands of their pipelines.
 
 use std::collections::BTreeMap;

@@ -91,14 +91,18 @@ impl Core {
         let (before, began_ns) = (lookups(self), self.context.host.monotonic_ns());
         let turn_ms = std::mem::replace(&mut self.context.now.unix_ms, unix_ms);
         let mut bytes = std::mem::take(&mut self.waiting.forwards.reply);
-        let is_done = self.execute_parts(scatter, began_ns, &mut bytes);
+        // Reads at an earlier time must not miss a key that other owners would still show.
+        let mut held = shards.iter().filter_map(|shard| self.store.shards.get((*shard).into()));
+        let is_late =
+            !scatter.writes && unix_ms < turn_ms && held.any(|it| it.has_expired_since(unix_ms));
+        let is_done = !is_late && self.execute_parts(scatter, began_ns, &mut bytes);
         self.context.now.unix_ms = turn_ms;
         let after = lookups(self);
         let replies = PartReplies {
             id: scatter.id,
             from: self.context.id,
             bytes: if is_done { bytes.clone() } else { Vec::new() },
-            refusal: (!is_done).then_some(Refusal::Large),
+            refusal: (!is_done).then_some(Refusal::NeedsTrip),
             elapsed_ns: self.context.host.monotonic_ns().saturating_sub(began_ns),
             lookups: [0, 1].map(|at| (after[at] - before[at]) as u32),
         };

@@ -105,7 +105,7 @@ impl Core {
             Refusal::Busy => {
                 self.context.outbox.send(COORDINATOR, Message::ForRound(Arc::clone(&sent.scatter)))
             }
-            Refusal::Large => self.on_scatter_rejected(id),
+            Refusal::NeedsTrip => self.on_scatter_rejected(id),
         }
     }
 

@@ -1,9 +1,9 @@
 //! Runs jobs: scripts, and transactions with a script.
 //!
-//! A job runs with the shards of its keys, as any operation. If it needs another shard, it is undone
-//! and runs again with that one too, and after a second time with all. If it outlasts its time slice,
-//! it is undone and runs again as a long job, which has its shards to itself over several turns
-//! (event loop passes) and fetches them by a trip (cross-core gather).
+//! A job runs with the shards of its keys, as any operation. If it needs another shard, it is
+//! undone and runs again with that one too, and after a second time with all. If it outlasts its
+//! time slice, it is undone and runs again as a long job, which has its shards to itself over
+//! several turns (event loop passes) and fetches them by a trip (cross-core gather).
 
 use base::limits::{SCRIPT_GRACE_NS, SCRIPT_SLICE_NS_MAX};
 use base::machine::io::ConnId;

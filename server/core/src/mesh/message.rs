@@ -88,6 +88,10 @@ pub enum Message {
     /// The sender has nothing in progress that would keep this node from handing over the
     /// leadership.
     Drained(Box<Drained>),
+    /// The sender's shortest log write so far.
+    LogLatency {
+        ns: u64,
+    },
     /// The state of the sender's log.
     Disk {
         from: u16,

@@ -83,6 +83,6 @@ pub struct PartReplies {
 pub enum Refusal {
     /// A shard is in use, so the reads join a round.
     Busy,
-    /// The reads are too much work for one turn, so they take trips.
-    Large,
+    /// The reads are too much work for one turn, or a key has expired since their time.
+    NeedsTrip,
 }

@@ -64,33 +64,7 @@ pub struct Snapshot {
 
 impl Snapshot {
     pub fn add(&mut self, other: &Snapshot) {
-        let (a, b) = (&mut self.stats, &other.stats);
-        a.turns += b.turns;
-        a.commands += b.commands;
-        a.errors.add(&b.errors);
-        a.connections_received += b.connections_received;
-        a.connections_refused += b.connections_refused;
-        a.clients_evicted += b.clients_evicted;
-        a.denied.iter_mut().zip(b.denied).for_each(|(sum, count)| *sum += count);
-        a.logins_delayed += b.logins_delayed;
-        a.query_limits_hit += b.query_limits_hit;
-        a.output_limits_hit += b.output_limits_hit;
-        a.bytes_in += b.bytes_in;
-        a.bytes_out += b.bytes_out;
-        a.link_bytes_in += b.link_bytes_in;
-        a.link_bytes_out += b.link_bytes_out;
-        a.reads += b.reads;
-        a.writes += b.writes;
-        a.forwarded += b.forwarded;
-        a.gathered += b.gathered;
-        a.scattered += b.scattered;
-        a.delegated += b.delegated;
-        a.repeated_hits += b.repeated_hits;
-        a.repeated_misses += b.repeated_misses;
-        a.mesh_messages += b.mesh_messages;
-        a.group_messages_unknown += b.group_messages_unknown;
-        a.tunnelled_commands += b.tunnelled_commands;
-        a.freed += b.freed;
+        self.stats.add(&other.stats);
         for (sum, more) in self.per_second.0.iter_mut().zip(other.per_second.0) {
             *sum += more;
         }

@@ -46,6 +46,37 @@ pub struct CoreStats {
     pub freed: u64,
 }
 
+impl CoreStats {
+    pub fn add(&mut self, other: &CoreStats) {
+        self.turns += other.turns;
+        self.commands += other.commands;
+        self.errors.add(&other.errors);
+        self.connections_received += other.connections_received;
+        self.connections_refused += other.connections_refused;
+        self.clients_evicted += other.clients_evicted;
+        self.denied.iter_mut().zip(other.denied).for_each(|(sum, count)| *sum += count);
+        self.logins_delayed += other.logins_delayed;
+        self.query_limits_hit += other.query_limits_hit;
+        self.output_limits_hit += other.output_limits_hit;
+        self.bytes_in += other.bytes_in;
+        self.bytes_out += other.bytes_out;
+        self.link_bytes_in += other.link_bytes_in;
+        self.link_bytes_out += other.link_bytes_out;
+        self.reads += other.reads;
+        self.writes += other.writes;
+        self.forwarded += other.forwarded;
+        self.gathered += other.gathered;
+        self.scattered += other.scattered;
+        self.delegated += other.delegated;
+        self.repeated_hits += other.repeated_hits;
+        self.repeated_misses += other.repeated_misses;
+        self.mesh_messages += other.mesh_messages;
+        self.group_messages_unknown += other.group_messages_unknown;
+        self.tunnelled_commands += other.tunnelled_commands;
+        self.freed += other.freed;
+    }
+}
+
 /// For INFO and LASTSAVE.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CheckpointStats {

@@ -158,7 +158,11 @@ impl Store {
 
     pub(crate) fn push_log_operations(&mut self, context: &mut Context) {
         let Some(log) = &mut self.log else { return };
-        self.pacing.steer(log, context.now.mono_ns, context.config.cores);
+        if let Some(ns) = self.pacing.steer(log, context.now.mono_ns, context.config.cores) {
+            context
+                .other_cores()
+                .for_each(|core| context.outbox.send(core, Message::LogLatency { ns }));
+        }
         while let Some(operation) = log.poll_operation() {
             if let LogOperation::Write { id, .. } = operation {
                 self.pacing.on_write(id, context.now.mono_ns);

@@ -18,8 +18,10 @@ pub struct Pacing {
 }
 
 impl Pacing {
-    /// Tells the log whether to hold back small writes.
-    pub fn steer(&mut self, log: &mut LogWriter, now_ns: u64, cores: usize) {
+    /// Tells the log whether to hold back small writes. Returns a new shortest latency, which the
+    /// other cores need: theirs may all have been measured in a queue.
+    pub fn steer(&mut self, log: &mut LogWriter, now_ns: u64, cores: usize) -> Option<u64> {
+        let before_ns = self.idle_ns.unwrap_or(u64::MAX);
         if let Some((_, began_ns)) = self.timed.take_if(|(id, _)| *id <= log.ended_writes()) {
             let pause_ns = self.pause_after(now_ns.saturating_sub(began_ns), cores);
             // Without a backlog, a pause would gather nothing.
@@ -28,6 +30,11 @@ impl Pacing {
         log.hold_small_writes(
             self.is_congested && self.timed.is_some() || now_ns < self.resumes_ns,
         );
+        self.idle_ns.filter(|ns| *ns < before_ns - before_ns / 8 && cores > 2)
+    }
+
+    pub fn note_latency(&mut self, ns: u64) -> u64 {
+        *self.idle_ns.insert(self.idle_ns.map_or(ns, |it| it.min(ns)))
     }
 
     pub fn on_write(&mut self, id: u64, now_ns: u64) {
@@ -39,8 +46,7 @@ impl Pacing {
     }
 
     fn pause_after(&mut self, latency_ns: u64, cores: usize) -> u64 {
-        let idle_ns =
-            *self.idle_ns.insert(self.idle_ns.map_or(latency_ns, |it| it.min(latency_ns)));
+        let idle_ns = self.note_latency(latency_ns);
         // The other cores cannot cause more delay than this. Pauses do not help against the rest.
         let own_ns = (cores as u64 - 1) * idle_ns;
         self.mean_ns = (7 * self.mean_ns + latency_ns.min(idle_ns + 2 * own_ns)) / 8;

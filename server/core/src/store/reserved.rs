@@ -1,7 +1,7 @@
 //! Shards that are reserved for a round (ADR 69).
 //!
-//! Invariant: until the round arrives, a reserved shard stays on this core, and its open entry keeps
-//! its index and joins no other transaction. Commands on that shard alone go on meanwhile.
+//! Invariant: until the round arrives, a reserved shard stays on this core, and its open entry
+//! keeps its index and joins no other transaction. Commands on that shard alone go on meanwhile.
 
 use base::placement::ShardSet;
 use engine::keyspace::Shard;

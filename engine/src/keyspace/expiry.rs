@@ -1,0 +1,86 @@
+//! Deletes a shard's expired keys, on access and in slices.
+
+use super::entry::Entry;
+use super::shard::{Database, Shard};
+use crate::classes::Classes;
+use crate::limits::ENTRY_CLOSED_BYTES;
+use crate::table::Table;
+
+impl Shard {
+    /// Whether a key has been deleted that was still alive at this time.
+    pub fn has_expired_since(&self, unix_ms: i64) -> bool {
+        self.last_expired_ms >= Some(unix_ms)
+    }
+
+    /// Deletes the key if it has expired, and logs that. Only leaders expire keys; replay applies
+    /// the logged deletion.
+    #[inline]
+    pub(crate) fn expire_if_due(&mut self, db: u16, hash: u64, key: &[u8], now_ms: i64) -> bool {
+        let Database { table, volatile, .. } = &self.databases[usize::from(db)];
+        let may_be_due = *volatile > 0 && now_ms > table.deadline_ms(hash);
+        debug_assert!(may_be_due || !is_due(table, hash, key, now_ms));
+        let due = may_be_due && is_due(table, hash, key, now_ms);
+        if due {
+            self.delete_expired(db, hash, key);
+        }
+        due
+    }
+
+    #[cold]
+    fn delete_expired(&mut self, db: u16, hash: u64, key: &[u8]) {
+        let at_ms = self.table(db).get(hash, key).and_then(Entry::expires_at_ms);
+        self.last_expired_ms = self.last_expired_ms.max(at_ms);
+        self.stats.expired += 1;
+        self.delete(db, hash, key);
+        self.notices.lapse(Classes::EXPIRED, "expired", db, key);
+    }
+
+    /// Deletes expired keys and parts of values. Returns the work done in keys, parts and table
+    /// segments, at most `max`.
+    pub fn expire_slice(&mut self, db: u16, now_ms: i64, max: usize) -> usize {
+        let work = self.expire_keys(db, now_ms, max);
+        work + self.expire_parts(db, now_ms, max - work)
+    }
+
+    fn expire_keys(&mut self, db: u16, now_ms: i64, max: usize) -> usize {
+        let place = usize::from(db);
+        if self.databases[place].volatile == 0 {
+            return 0;
+        }
+        let mut work = 0;
+        // Keys may be long, so also stop when the log entry is full.
+        while work < max && self.effects.len() < ENTRY_CLOSED_BYTES {
+            let database = &mut self.databases[place];
+            let (found, next) =
+                database.table.find_due(now_ms - 1, database.expiry_cursor, max - work);
+            database.expiry_cursor = next;
+            let Some(view) = found else { break };
+            let (hash, mut next_ms) = (view.hash(), i64::MAX);
+            let mut due: Vec<Box<[u8]>> = Vec::new();
+            let mut due_bytes = 0;
+            for entry in view.iter() {
+                let room = due.len() < max - work && due_bytes < ENTRY_CLOSED_BYTES;
+                match entry.expires_at_ms() {
+                    Some(at_ms) if now_ms > at_ms && room => {
+                        due_bytes += entry.key().len();
+                        due.push(entry.key().into());
+                    }
+                    Some(at_ms) => next_ms = next_ms.min(at_ms),
+                    None => {}
+                }
+            }
+            database.table.set_deadline(hash, next_ms);
+            work += 1 + due.len();
+            for key in due {
+                let hash = self.databases[place].table.hash(&key);
+                self.delete_expired(db, hash, &key);
+            }
+        }
+        work.min(max)
+    }
+}
+
+#[inline(never)]
+fn is_due(table: &Table<Entry>, hash: u64, key: &[u8], now_ms: i64) -> bool {
+    table.get(hash, key).and_then(Entry::expires_at_ms).is_some_and(|at_ms| now_ms > at_ms)
+}
