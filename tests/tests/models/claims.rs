@@ -198,7 +198,7 @@ impl Model for Claims {
             Property::always("a round finds its shards", |_, state: &State| {
                 !state.is_reservation_broken
             }),
-            Property::always("no deadlock", |model: &Claims, state| {
+            Property::always("no deadlock", |model: &Claims, state: &State| {
                 let ended = state.answered() | u8::from(state.is_read_refused) << READ;
                 let mut actions = Vec::new();
                 model.actions(state, &mut actions);

@@ -12,9 +12,9 @@ fn without_log() -> Config {
     Config { durability: Durability::None, maxclients: 20_000, ..config(2) }
 }
 
-/// A command that needs the shards of both cores.
+/// A command that borrows the shards of both cores.
 fn of_both() -> Vec<u8> {
-    encode(&["MSET", &key(0, "both"), "1", &key(1, "both"), "1"])
+    encode(&["MSETNX", &key(0, "both"), "1", &key(1, "both"), "1"])
 }
 
 /// Delivers `commands` from core 0's clients to core `home` while its shard is lent to the other
@@ -86,4 +86,19 @@ fn a_client_that_left_counts_until_its_commands_have_run() {
     hand.settle();
     let all = (2 * EXPECTED_ANSWERS_MAX).to_string();
     assert_eq!(hand.text(3), format!("${}\r\n{all}\r\n", all.len()));
+}
+
+#[test]
+fn a_reserved_shard_serves_reads_and_its_writes_commit_with_the_round() {
+    let mut hand = Hand::start(config(2), 3);
+    hand.send(0, encode(&["MSET", &key(0, "both"), "1", &key(1, "both"), "1"]));
+    // Core 0 has reserved its shard, and core 1 has not answered.
+    while hand.turn(0) {}
+    hand.send(1, encode(&["GET", &key(0, "both")]));
+    hand.send(2, encode(&["SET", &key(0, "other"), "2"]));
+    while hand.turn(0) {}
+    assert_eq!(hand.text(1), "$-1\r\n");
+    assert!(hand.disk.is_empty(), "the entry stays open");
+    hand.settle();
+    assert_eq!([0, 2].map(|number| hand.text(number)), ["+OK\r\n"; 2]);
 }
