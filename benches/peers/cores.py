@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Throughput by number of cores: real runs, the check of the scaling model, and plots.
 
-It needs `cargo build --release -p quoring -p quoring-bench -p model`.
+It needs `cargo build --release -p quoring -p quoring-bench`; `check` also `-p model`.
 """
 
 import argparse
@@ -96,6 +96,9 @@ def measure(options: argparse.Namespace) -> None:
     most = max(1, len(PROCESSORS) // 2)
     counts = sorted({1, *(options.cores or [most, *(2**it for it in range(most.bit_length()))])})
     cells: list[dict[str, object]] = []
+    print(f"durability {options.durability}, {len(PROCESSORS)} processors")
+    if len(counts) == 1:
+        print("warning: comparing core counts needs at least four processors")
     print("| load | cores | requests/s | over one core | CPU us | busy |\n" + "| --- " * 6 + "|")
     for load in options.loads.split(","):
         rates = []
@@ -188,11 +191,15 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     commands = parser.add_subparsers(required=True, dest="command")
     actions = {action.__name__: action for action in (measure, check, plot)}
-    parsers = {name: commands.add_parser(name, help=it.__doc__) for name, it in actions.items()}
+    style = argparse.ArgumentDefaultsHelpFormatter
+    parsers = {
+        name: commands.add_parser(name, help=it.__doc__, formatter_class=style)
+        for name, it in actions.items()
+    }
     for command, seconds in (parsers["measure"], 3), (parsers["check"], 0.5):
-        command.add_argument("--programs", type=Path, default="target/release")
-        command.add_argument("--loads", default=LOADS)
-        command.add_argument("--cores", type=numbers)
+        command.add_argument("--programs", type=Path, default="target/release", help="a folder")
+        command.add_argument("--loads", default=LOADS, help="workloads of quoring-bench")
+        command.add_argument("--cores", type=numbers, help="such as 1,4,16")
         command.add_argument("--clients", type=int, default=50, help="per core")
         command.add_argument("--pipeline", type=int, default=1)
         command.add_argument("--seconds", type=float, default=seconds, help="per round")

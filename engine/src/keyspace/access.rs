@@ -86,7 +86,7 @@ impl AccessClock {
 
     /// Seconds since the last use, under a policy that is not LFU.
     pub fn idle_s(self, access: u32) -> u32 {
-        self.seconds.wrapping_sub(access) & SECONDS_MASK
+        elapsed(access, self.seconds, SECONDS_MASK)
     }
 
     /// The counter as it has decayed by now; `None` under a policy that is not LFU.
@@ -95,10 +95,17 @@ impl AccessClock {
     }
 }
 
+/// Ticks of a wrapping clock. An operation of several cores may run slightly before the last
+/// access.
+fn elapsed(from: u32, to: u32, mask: u32) -> u32 {
+    const AHEAD_MAX: u32 = 60;
+    ((to + AHEAD_MAX).wrapping_sub(from) & mask).saturating_sub(AHEAD_MAX)
+}
+
 impl Lfu {
     fn decayed(self, access: u32) -> u32 {
         let counter = access & COUNTER_MAX;
-        let elapsed = self.minutes.wrapping_sub(access >> 8) & MINUTES_MASK;
+        let elapsed = elapsed(access >> 8, self.minutes, MINUTES_MASK);
         counter.saturating_sub(elapsed.checked_div(self.decay_minutes).unwrap_or(0))
     }
 

@@ -145,13 +145,19 @@ impl<M: Drives> Driver<M> {
         self.connections.tell_ends(&mut self.machine);
         self.deliver_mesh()?;
         self.deliver_done();
-        self.deliver_dials()?;
+        if self.dials.has_failed() {
+            self.deliver_dials()?;
+        }
         self.deliver_sent();
         self.deliver_completions()?;
         self.deadline_ns = self.machine.end_turn(&mut self.outputs);
-        self.carry_out()?;
+        if !self.outputs.is_empty() {
+            self.carry_out()?;
+        }
         self.send_handovers();
-        self.wake_others()?;
+        if self.mesh.has_unpublished() {
+            self.wake_others()?;
+        }
         self.connections.submit_sends(&mut self.ring)?;
         self.buffers.publish();
         Ok(())
@@ -264,7 +270,11 @@ impl<M: Drives> Driver<M> {
         if self.jobs.retry_ns().is_some() {
             self.jobs.retry(self.core, &self.shared, timer::monotonic_ns());
         }
-        self.done.extend(self.jobs.take_done().into_iter().map(Done::Job));
+        let ended = self.jobs.take_done();
+        if ended.is_empty() && self.done.is_empty() {
+            return;
+        }
+        self.done.extend(ended.into_iter().map(Done::Job));
         for done in self.done.drain(..) {
             self.machine.on_input(Input::Log(M::from_done(done)));
         }

@@ -96,6 +96,7 @@ impl Jobs {
     }
 
     /// The results of finished jobs.
+    #[inline]
     pub fn take_done(&mut self) -> Vec<JobDone> {
         if self.under_way == 0 {
             return Vec::new();

@@ -125,6 +125,10 @@ impl<M> Mesh<M> {
         self.receivers.push(to);
     }
 
+    pub fn has_unpublished(&self) -> bool {
+        self.stamp.is_some()
+    }
+
     /// Makes this turn's messages visible at once. Returns their receivers.
     pub fn publish(&mut self) -> impl Iterator<Item = usize> {
         if let Some(stamp) = self.stamp.take() {
@@ -156,10 +160,15 @@ impl<M> Mesh<M> {
     }
 
     /// Selects this turn's messages: all that were published before the call.
+    #[inline]
     pub fn take_cut(&mut self) {
-        if !self.has_incoming() {
-            return;
+        if self.has_incoming() {
+            self.take_incoming();
         }
+    }
+
+    #[inline(never)]
+    fn take_incoming(&mut self) {
         // Every turn with a lower number has put its messages into the inbox by now.
         let end = self.counter.0.load(SeqCst);
         let inbox = &self.inboxes[self.core];

@@ -6,6 +6,7 @@ mod catchup;
 mod checkpoints;
 mod copies;
 mod core_ports;
+mod cores;
 mod discovery;
 mod encryption;
 mod exports;

@@ -134,6 +134,7 @@ pub struct Replies {
 
 impl Replies {
     /// Returns the buffer for the next reply, and the reply's offset in it.
+    #[inline(always)]
     pub fn begin(&mut self) -> (&mut Vec<u8>, usize) {
         if self.held.back().is_some_and(Held::is_for_an_answer) {
             self.push_held(Hold::Open, self.later.len());
@@ -244,6 +245,16 @@ impl Replies {
         }
         let Some(bytes) = bytes else { return };
         self.pipeline_answers += 1;
+        self.note_answer_size(bytes);
+    }
+
+    /// How many answers of unknown size may be awaited at once, judging by earlier ones.
+    pub fn unsized_answers_max(&self) -> usize {
+        let answer_bytes = self.answer_bytes.unwrap_or(FIRST_ANSWER_BYTES).max(1);
+        (UNSENT_REPLY_BYTES_MAX / answer_bytes).min(EXPECTED_ANSWERS_MAX)
+    }
+
+    pub fn note_answer_size(&mut self, bytes: usize) {
         let before = self.answer_bytes.unwrap_or(FIRST_ANSWER_BYTES);
         self.answer_bytes = Some(bytes.max(before - before.saturating_sub(bytes) / 4));
     }

@@ -221,9 +221,11 @@ impl Context {
 
     #[inline]
     pub(crate) fn flush_outbox(&mut self) {
-        let before = self.outputs.len();
-        self.outbox.flush(&mut self.outputs);
-        self.stats.mesh_messages += (self.outputs.len() - before) as u64;
+        if !self.outbox.is_empty() {
+            let before = self.outputs.len();
+            self.outbox.flush(&mut self.outputs);
+            self.stats.mesh_messages += (self.outputs.len() - before) as u64;
+        }
     }
 
     pub(crate) fn verify_checkpoint(&mut self, shard: ShardId, index: Index, is_received: bool) {

@@ -19,9 +19,6 @@ use crate::replica::shard::Replica;
 impl Core {
     /// Drives the Raft groups, whose records join this turn's log write.
     pub(crate) fn drive_groups(&mut self) {
-        if !self.replication.replicas.is_grouped() {
-            return;
-        }
         self.replication.begin_driving(&mut self.context, &mut self.store, &self.checkpoints);
         self.replication.drive_scheduled(&mut self.context, &mut self.store, &mut self.checkpoints);
         while self.context.lifecycle.failure().is_none() && self.change_primary() {

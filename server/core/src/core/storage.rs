@@ -51,14 +51,18 @@ impl Core {
     #[inline(always)]
     pub(crate) fn close_large_entries(&mut self, shards: &[u16]) {
         for &shard in shards {
-            if self.store.is_large_entry(&self.context, shard)
-                && self.context.is_home(shard.into())
-                && !self.store.links_foreign(&self.context)
-            {
-                match self.store.is_pinned(shard) {
-                    true => self.suspend(shard),
-                    false => self.close_entry(shard),
-                }
+            if self.store.is_large_entry(&self.context, shard) {
+                self.close_large_entry(shard);
+            }
+        }
+    }
+
+    #[cold]
+    fn close_large_entry(&mut self, shard: u16) {
+        if self.context.is_home(shard.into()) && !self.store.links_foreign(&self.context) {
+            match self.store.is_pinned(shard) {
+                true => self.suspend(shard),
+                false => self.close_entry(shard),
             }
         }
     }

@@ -226,7 +226,9 @@ impl Core {
     /// Makes entries of the turn's effects, and goes on with the clients that wait for a release.
     fn commit_stage(&mut self) {
         self.close_entries();
-        self.drive_groups();
+        if self.replication.replicas.is_grouped() {
+            self.drive_groups();
+        }
         if !self.gatherings.aligning.is_empty() {
             std::mem::take(&mut self.gatherings.aligning)
                 .into_iter()
@@ -256,9 +258,8 @@ impl Core {
     /// Sends to other cores before peers and clients, since a client may act on a reply at any
     /// core.
     fn send_stage(&mut self) {
-        let mut released = std::mem::take(&mut self.store.released_clients);
-        released.drain(..).for_each(|conn| self.clients.mark_dirty(conn));
-        self.store.released_clients = released;
+        self.store.released_clients.iter().for_each(|conn| self.clients.mark_dirty(*conn));
+        self.store.released_clients.clear();
         self.memory.report_memory(&mut self.context);
         self.drive_tunnels();
         if !self.pubsub.outgoing.is_empty() || self.pubsub.awaits_links {
@@ -405,7 +406,9 @@ impl Core {
             () if !clients.dirty.is_empty() && !replication.withholds_replies(context) => "replies",
             () if !waiting.resting.is_empty() => "clients to serve",
             () if store.touched.iter().any(|shard| !store.is_pinned(*shard)) => "changes",
-            () if !waiting.unrouted.is_empty() || self.scatters.needs_pooled_trip() => {
+            () if self.scatters.is_active
+                && (!waiting.unrouted.is_empty() || self.scatters.needs_pooled_trip()) =>
+            {
                 "operations to route"
             }
             () if !waiting.forwards.has_run_all() => "commands of other cores",

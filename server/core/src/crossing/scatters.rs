@@ -77,6 +77,9 @@ pub(crate) struct Layout {
 #[derive(Default)]
 pub(crate) struct Draft {
     pub scatter: Scatter,
+    operations: u16,
+    /// The commands of the last EXEC that are still to be added.
+    queued: usize,
     pub layout: Layout,
 }
 
@@ -122,6 +125,9 @@ impl Draft {
     /// Adds a command to the batch that is pushed next.
     pub fn add(&mut self, shards: &Shards, client: &Connection, shape: Shape, args: Args<'_>) {
         let Shape { spec, merge, share_words, .. } = shape;
+        self.operations = self.operations.wrapping_add(u16::from(self.queued == 0));
+        self.queued =
+            if let Merge::Exec(count) = merge { count } else { self.queued.saturating_sub(1) };
         let Scatter { words, parts, .. } = &mut self.scatter;
         let (words, first) = ((words.push(args), args.len() as u32), parts.len());
         parts.extend(shape.key_positions().map(|at| Part {
@@ -130,7 +136,7 @@ impl Draft {
             key_at: at as u16,
             share_words: share_words as u8,
             place: shards.locate_anew(args.at(at)),
-            client: self.layout.batches.len() as u16,
+            operation: self.operations,
             db: client.db,
             protocol: client.protocol,
             no_touch: client.no_touch,
@@ -140,7 +146,7 @@ impl Draft {
 
     /// Groups the parts by owner.
     pub fn finish(self, context: &Context) -> Sent {
-        let Draft { mut scatter, mut layout } = self;
+        let Draft { mut scatter, mut layout, .. } = self;
         let (mut ends, mut last_shards) =
             (vec![0; context.config.cores + 1], vec![u16::MAX; context.config.cores]);
         layout.owners =

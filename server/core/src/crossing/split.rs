@@ -57,8 +57,8 @@ pub struct Batch {
     /// The commands after the first operation stay in the input until the batch takes effect.
     pub input_bytes: usize,
     pub input_commands: usize,
-    /// No reply can be large, so the client need not wait for them.
-    pub is_brief: bool,
+    /// Parts whose reply may be large. If there is any, the client's next command waits for it.
+    pub unsized_replies: usize,
 }
 
 /// The unread replies of each core.

@@ -148,6 +148,33 @@ impl Core {
         false
     }
 
+    /// Repeats the checks that may have changed while a command waited for its shards. If it must
+    /// not run now, it is refused or postponed.
+    pub(super) fn readmit(
+        &mut self,
+        connection: &mut Connection,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> bool {
+        // WATCH changes nothing, and may be a piece of a command that has begun.
+        if matches!(spec.run, Run::Server(ServerCommand::Watch)) {
+            return true;
+        }
+        if let Err(CommandError(text)) =
+            check_rights(&mut self.context, connection, spec, args, Way::Direct)
+        {
+            self.context.measures.calls.reject(spec);
+            self.refuse(connection, args, text);
+            return false;
+        }
+        let is_paused = self.context.pause.is_on()
+            && is_paused(&self.context, &self.scripts, connection, spec, args);
+        if is_paused {
+            self.postpone(connection, args);
+        }
+        !is_paused
+    }
+
     /// A command on the Sentinel port. It never reaches a key.
     #[cold]
     pub(super) fn run_as_sentinel(&mut self, connection: &mut Connection, args: Args<'_>) {

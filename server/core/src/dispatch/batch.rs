@@ -1,9 +1,7 @@
 //! Finds a client's next operations that can be scattered together: the one that it waits with, and
 //! those that follow in its input. They are checked as admission would, but without any effect.
 
-use base::limits::{
-    COMMANDS_AHEAD_MAX, EXPECTED_ANSWERS_MAX, SCATTER_BYTES_MAX, SCATTER_PARTS_MAX,
-};
+use base::limits::{COMMANDS_AHEAD_MAX, SCATTER_BYTES_MAX, SCATTER_PARTS_MAX};
 use engine::args::Args;
 use engine::command::call::{Run, ServerCommand};
 use engine::command::keys::needs_all_shards;
@@ -31,7 +29,7 @@ pub(super) struct Totals {
     pub parts: usize,
     pub bytes: usize,
     pub writes: bool,
-    /// Commands whose reply may have any size.
+    /// Parts whose reply may have any size.
     pub unsized_replies: usize,
     /// A read may turn out to be much work. Only a batch without writes can be repeated.
     may_be_large: bool,
@@ -66,11 +64,13 @@ impl<'a> Plan<'a> {
                 }
             }
         }
+        // Owners cannot refuse a batch that writes, however large its replies are.
+        let unsized_max = connection.replies.unsized_answers_max();
         // Commands on one key are cheaper to forward, so the batch does not end with them.
         let mut kept = plan.totals;
         while plan.totals.input_commands < kept.input_commands + COMMANDS_AHEAD_MAX
             && let Some(is_worth) = plan.add_next(context, ahead, input)
-            && (!plan.totals.writes || plan.totals.unsized_replies <= EXPECTED_ANSWERS_MAX)
+            && (!plan.totals.writes || plan.totals.unsized_replies <= unsized_max)
         {
             kept = if is_worth { plan.totals } else { kept };
         }
@@ -125,7 +125,7 @@ impl<'a> Plan<'a> {
         totals.bytes += bytes_of_words(args);
         totals.writes |= spec.has(WRITE);
         let is_brief = matches!(shape.merge, Merge::Sum | Merge::Ok) || spec.answers_briefly(args);
-        totals.unsized_replies += usize::from(!is_brief);
+        totals.unsized_replies += if is_brief { 0 } else { shape.key_count };
         totals.may_be_large |=
             shape.merge == Merge::Whole && Extent::of(spec, args) > Extent::Small;
         let earlier = &self.fills[..self.earlier_fills];

@@ -381,7 +381,7 @@ impl Core {
     }
 
     pub(crate) fn send_replies(&mut self) {
-        if self.replication.withholds_replies(&self.context) {
+        if self.clients.dirty.is_empty() || self.replication.withholds_replies(&self.context) {
             return;
         }
         let mut dirty = self.clients.take_dirty();
@@ -463,6 +463,14 @@ impl Core {
                 self.stop_waiting(&mut connection);
 
                 connection.closing = true;
+                self.settle(connection);
+            }
+            // The messages of a script or transaction that has run are still published.
+            Some(mut connection)
+                if matches!(connection.waiting, Waiting::Publishing(_) | Waiting::Delegation)
+                    && !connection.replies.is_sending() =>
+            {
+                (connection.closing, connection.unheard) = (true, true);
                 self.settle(connection);
             }
             Some(connection) => {

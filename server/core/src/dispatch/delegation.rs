@@ -63,6 +63,7 @@ pub(super) fn send(
         command,
         transaction: connection.transaction.take(),
         user: Arc::clone(connection.login.user()),
+        revision: core.context.system.released.revision(),
         client_id: connection.client_id,
         addresses: (connection.peer, connection.local),
         name: connection.name.clone(),
@@ -167,6 +168,7 @@ pub(super) fn run(core: &mut Core, mut delegation: Box<Delegation>, held: &[u16]
     guest.name.clone_from(&delegation.name);
     guest.transaction = delegation.transaction.take();
     let is_refused = !is_served(core, &delegation.head)
+        || delegation.revision != core.context.system.released.revision()
         || core.context.pause.is_on()
         || guest.transaction.as_ref().is_some_and(|it| core.refuse_transaction(it).is_some());
     delegation.result = Some(if is_refused {
@@ -288,6 +290,7 @@ fn on_return(core: &mut Core, delegation: Delegation) {
             pubsub.in_transaction = publications;
             pubsub.publish_behind(context, store, waiting, &mut connection);
         }
+        _ if connection.closing => connection.replies.open_answer(head.ticket),
         Delegated::NotRun | Delegated::Strayed(_) => {
             connection.replies.open_answer(head.ticket);
             connection.transaction = transaction;

@@ -169,7 +169,7 @@ impl Core {
     }
 
     /// An operation is over, and its reply is fenced.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn end_operation(&mut self, needed: &[u16]) {
         self.memory.note_memory(&self.context, &self.store, needed);
         self.close_large_entries(needed);

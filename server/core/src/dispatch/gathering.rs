@@ -199,6 +199,7 @@ impl Core {
         }
         if let Waiting::Trip { command, .. } = self.waiting.leave(&mut connection)
             && let Ok(spec) = find_command(command.as_args())
+            && self.readmit(&mut connection, spec, command.as_args())
         {
             let needed = self.store.shards_in_hand(spec, command.as_args());
             self.await_homes(&mut connection);

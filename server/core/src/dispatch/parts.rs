@@ -34,6 +34,8 @@ impl Core {
         let shards = self.own_shards_of(scatter);
         if scatter.period == self.replication.leadership.period()
             && shards.iter().all(is_ready)
+// The client's forwarded commands have run at this core's time, which must not go back.
+&& (!scatter.follows_commands || scatter.unix_ms >= self.context.now.unix_ms)
             && (self.context.budget.has_room_for_others() || is_planted(Fault::ScatterJumpsLine))
             && !is_taken(Point::ScatterRefused)
         {
@@ -95,7 +97,9 @@ impl Core {
         let mut held = shards.iter().filter_map(|shard| self.store.shards.get((*shard).into()));
         let is_late =
             !scatter.writes && unix_ms < turn_ms && held.any(|it| it.has_expired_since(unix_ms));
-        let is_done = !is_late && self.execute_parts(scatter, began_ns, &mut bytes);
+        let mut timed_ns = Vec::new();
+        let is_done = !is_late && self.execute_parts(scatter, began_ns, &mut bytes, &mut timed_ns);
+        let untimed_from_ns = began_ns + timed_ns.iter().map(|(_, ns)| ns).sum::<u64>();
         self.context.now.unix_ms = turn_ms;
         let after = lookups(self);
         let replies = PartReplies {
@@ -103,7 +107,8 @@ impl Core {
             from: self.context.id,
             bytes: if is_done { bytes.clone() } else { Vec::new() },
             refusal: (!is_done).then_some(Refusal::NeedsTrip),
-            elapsed_ns: self.context.host.monotonic_ns().saturating_sub(began_ns),
+            timed_ns,
+            elapsed_ns: self.context.host.monotonic_ns().saturating_sub(untimed_from_ns),
             lookups: [0, 1].map(|at| (after[at] - before[at]) as u32),
         };
         self.context.budget.spend_answer(bytes.len());
@@ -131,11 +136,18 @@ impl Core {
     }
 
     /// Returns false if the scatter only reads, and is too much work.
-    fn execute_parts(&mut self, scatter: &Scatter, began_ns: u64, out: &mut Vec<u8>) -> bool {
+    fn execute_parts(
+        &mut self,
+        scatter: &Scatter,
+        began_ns: u64,
+        out: &mut Vec<u8>,
+        timed_ns: &mut Vec<(u32, u64)>,
+    ) -> bool {
         let large_elements =
             if scatter.writes { 0 } else { self.context.config.large.command_elements };
         let mut ranges = std::mem::take(&mut self.waiting.forwards.ranges);
-        let (mut client, mut client_start) = (0, 0);
+        let reader = (client_at(scatter.origin, GUEST), false);
+        let (mut operation, mut first) = (0, 0);
         for (nth, parts) in scatter.parts_of(self.context.id).chunks(COMMANDS_AHEAD_MAX).enumerate()
         {
             if nth > 0
@@ -152,26 +164,29 @@ impl Core {
                 if part.share_words > 0 {
                     args = args.select(part.key_at.into(), part.share_words.into(), &mut ranges);
                 }
-                if part.client != client {
-                    (client, client_start) = (part.client, start);
+                if part.operation != operation {
+                    (operation, first) = (part.operation, start);
                 }
-                out.extend_from_slice(&0u32.to_le_bytes());
+                // Room for the length. An error is recognized at the start of a line.
+                out.extend_from_slice(b"\0\0\r\n");
+                let is_timed = part.share_words == 0 && self.context.measures.times(spec, args);
+                let from_ns = is_timed.then(|| self.context.host.monotonic_ns());
                 let who = Caller { large_elements, ..Caller::of_part(part) };
-                let outcome = if start - client_start > REPLY_BYTES_MAX && !spec.has(WRITE) {
-                    Reply::new(out, who.protocol).error(reply_too_long(start - client_start).0);
+                let outcome = if start - first > REPLY_BYTES_MAX && !spec.has(WRITE) {
+                    Reply::new(out, who.protocol).error(reply_too_long(start - first).0);
                     Outcome::Answered
                 } else if self.pubsub.observes_keys {
-                    self.call_observed(
-                        spec,
-                        args,
-                        who,
-                        (client_at(scatter.origin, GUEST), false),
-                        out,
-                    )
+                    self.call_observed(spec, args, who, reader, out)
                 } else {
                     self.call_engine(spec, args, who, Reply::new(out, who.protocol))
                 };
                 self.store.shards.forget_known();
+                if let Some(from_ns) = from_ns {
+                    timed_ns.push((
+                        part.words.0,
+                        self.context.host.monotonic_ns().saturating_sub(from_ns),
+                    ));
+                }
                 let len = ((out.len() - start) as u32).to_le_bytes();
                 out[start - len.len()..start].copy_from_slice(&len);
                 if !scatter.writes

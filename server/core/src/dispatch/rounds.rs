@@ -80,8 +80,11 @@ fn send(core: &mut Core, mut open: OpenRound) {
         .for_each(|to| context.outbox.send(to, Message::Round(Arc::clone(&round))));
 }
 
-/// Takes the scatters of a round from the queue, and rejects those that were refused a shard.
+/// Takes the scatters of a round from the queue. Rejects those that were refused a shard, or whose
+/// admission may no longer hold.
 fn select(core: &mut Core, open: &OpenRound) -> Vec<Arc<Scatter>> {
+    let takes_writes = !core.context.pause.is_on()
+        && (!core.replication.decides(&core.context) || core.make_room());
     let Core { context, scatters, replication, .. } = core;
     let mut is_reserved = vec![false; context.shard_count()];
     if open.period == replication.leadership.period() {
@@ -97,10 +100,12 @@ fn select(core: &mut Core, open: &OpenRound) -> Vec<Arc<Scatter>> {
         let is_in_order = is_claimed || !scatter.follows_commands;
         let (more_parts, more_bytes) = (parts + scatter.parts.len(), bytes + scatter.words.bytes());
         let fits = parts == 0 || more_parts <= ROUND_PARTS_MAX && more_bytes <= bytes_max;
-        if has_shards && is_in_order && fits {
+        let is_admitted = scatter.revision == context.system.released.revision()
+            && (takes_writes || !scatter.writes);
+        if is_admitted && has_shards && is_in_order && fits {
             (parts, bytes) = (more_parts, more_bytes);
             selected.push(scatter);
-        } else if is_claimed && !has_shards {
+        } else if !is_admitted || is_claimed && !has_shards {
             context.outbox.send(scatter.origin, Message::ScatterRejected { id: scatter.id });
         } else {
             scatters.queue.push(scatter);

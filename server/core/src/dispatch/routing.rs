@@ -162,6 +162,9 @@ fn add_batch(core: &mut Core, connection: &Connection, plan: &Plan<'_>, input_by
     }
     let (draft, ticket) = (&mut core.scatters.drafts[kind], core.context.next_ticket());
     let first = draft.layout.steps.len();
+    if first == 0 {
+        draft.scatter.revision = core.context.system.released.revision();
+    }
     draft.scatter.parts.reserve(totals.parts);
     for (shape, args) in &plan.commands {
         draft.add(&core.store.shards, connection, *shape, *args);
@@ -173,7 +176,7 @@ fn add_batch(core: &mut Core, connection: &Connection, plan: &Plan<'_>, input_by
         steps: first..draft.layout.steps.len(),
         input_bytes,
         input_commands: totals.input_commands,
-        is_brief: totals.unsized_replies == 0,
+        unsized_replies: totals.unsized_replies,
     });
     core.context.spend_commands(totals.input_commands);
     ticket

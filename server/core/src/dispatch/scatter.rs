@@ -3,6 +3,7 @@
 //! Reads go straight to the owners. Writes, and reads that an owner has refused, join a round. If
 //! that fails too, nothing has happened, and each client's first operation takes a trip.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::limits::{SCATTER_BACKOFF_NS, SCATTERS_QUEUED_MAX};
@@ -53,7 +54,7 @@ pub(super) fn on_scheduled(core: &mut Core, id: u64) {
     let Some(mut sent) = core.scatters.sent.remove(&id) else { return };
     core.scatters.queued_writes -= 1;
     count_commands(core, &mut sent);
-    for batch in sent.layout.batches.iter().filter(|batch| batch.is_brief) {
+    for batch in sent.layout.batches.iter().filter(|batch| batch.unsized_replies == 0) {
         if let Some(mut connection) = core.clients.connections.take(batch.conn) {
             resume(&mut connection, &sent, batch);
             core.settle(connection);
@@ -132,6 +133,9 @@ fn answer(core: &mut Core, mut sent: Sent) {
     let Sent { scatter, layout, replies, .. } = &sent;
     let mut cursors = Cursors(vec![&[]; core.context.config.cores]);
     replies.iter().for_each(|it| cursors.0[usize::from(it.from)] = &it.bytes);
+    let timed_ns: BTreeMap<u32, u64> =
+        replies.iter().flat_map(|it| &it.timed_ns).copied().collect();
+    // The other commands are charged their share of the owners' time.
     let part_ns = replies.iter().map(|it| it.elapsed_ns).sum::<u64>() / scatter.parts.len() as u64;
     let mut out = std::mem::take(&mut core.waiting.forwards.reply);
     for batch in &layout.batches {
@@ -140,9 +144,9 @@ fn answer(core: &mut Core, mut sent: Sent) {
         for step in &layout.steps[batch.steps.clone()] {
             cursors.merge(step.merge, &layout.owners[step.parts.clone()], &mut out);
             let Some(sample) = step.timed else { continue };
-            // A command is charged its share of the owners' time.
-            let began_ns =
-                core.context.host.monotonic_ns().saturating_sub(part_ns * step.parts.len() as u64);
+            let ns =
+                timed_ns.get(&step.words.0).copied().unwrap_or(part_ns * step.parts.len() as u64);
+            let began_ns = core.context.host.monotonic_ns().saturating_sub(ns);
             let args = scatter.words.get(step.words.0, step.words.1);
             let slow = core.context.note_command(Timing { began_ns, sample }, step.spec, args);
             if let Some((slow, connection)) = slow.zip(connection.as_ref()) {
@@ -151,7 +155,10 @@ fn answer(core: &mut Core, mut sent: Sent) {
         }
         let Some(mut connection) = connection else { continue };
         connection.replies.answer(batch.ticket, Hold::Open, &out);
-        if !(scatter.writes && batch.is_brief) {
+        if let Some(bytes) = out.len().checked_div(batch.unsized_replies) {
+            connection.replies.note_answer_size(bytes);
+        }
+        if !scatter.writes || batch.unsized_replies > 0 {
             resume(&mut connection, &sent, batch);
         }
         core.settle(connection);

@@ -78,7 +78,9 @@ impl Core {
             let args = command.as_args();
             if self.replication.leadership.routes_by_slot() {
                 self.run_words(&mut connection, args);
-            } else if let Ok(spec) = find_command(args) {
+            } else if let Ok(spec) = find_command(args)
+                && self.readmit(&mut connection, spec, args)
+            {
                 self.dispatch(&mut connection, spec, args);
             }
         }

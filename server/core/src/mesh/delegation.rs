@@ -23,6 +23,8 @@ pub struct Delegation {
     pub transaction: Option<Transaction>,
     // The client, for ACL checks and logs.
     pub user: Arc<User>,
+    /// The revision of the users that `user` is from.
+    pub revision: u64,
     pub client_id: u64,
     pub addresses: (SocketAddr, SocketAddr),
     pub name: Vec<u8>,

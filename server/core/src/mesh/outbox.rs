@@ -120,12 +120,19 @@ impl Outbox {
         }
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.receivers.is_empty()
+    }
+
     /// Hands all parcels to the runtime.
-    #[inline]
+    #[inline(never)]
     pub fn flush<L>(&mut self, outputs: &mut Vec<Output<Message, L>>) {
-        if !self.receivers.is_empty() {
-            self.flush_parcels(outputs);
+        while let Some(to) = self.receivers.pop() {
+            self.close_parcel(to);
+            self.by_core[usize::from(to)].is_receiver = false;
         }
+
+        outputs.extend(self.parcels.drain(..).map(|(to, message)| Output::Mesh { to, message }));
     }
 
     /// Keeps a received batch for its buffers.
@@ -160,16 +167,6 @@ impl Outbox {
         if !std::mem::replace(&mut self.by_core[usize::from(to)].is_receiver, true) {
             self.receivers.push(to);
         }
-    }
-
-    #[inline(never)]
-    fn flush_parcels<L>(&mut self, outputs: &mut Vec<Output<Message, L>>) {
-        while let Some(to) = self.receivers.pop() {
-            self.close_parcel(to);
-            self.by_core[usize::from(to)].is_receiver = false;
-        }
-
-        outputs.extend(self.parcels.drain(..).map(|(to, message)| Output::Mesh { to, message }));
     }
 
     fn close_batches(&mut self, to: u16) {

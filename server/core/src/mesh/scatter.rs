@@ -18,6 +18,8 @@ pub struct Scatter {
     pub id: u64,
     pub period: LeaderEpoch,
     pub unix_ms: i64,
+    /// The revision of the users with which its first operation was admitted.
+    pub revision: u64,
     pub writes: bool,
     /// One of the clients has forwarded commands that may not have run yet.
     pub follows_commands: bool,
@@ -50,8 +52,8 @@ pub struct Part {
     /// The arguments from the key on that make up the share. 0: the whole command.
     pub share_words: u8,
     pub place: KeyPlace,
-    /// Tells the clients of a scatter apart.
-    pub client: u16,
+    /// The number of its operation within the scatter.
+    pub operation: u16,
     pub db: u16,
     pub protocol: Protocol,
     pub no_touch: bool,
@@ -73,6 +75,8 @@ pub struct PartReplies {
     /// Each reply follows its length, a `u32`.
     pub bytes: Vec<u8>,
     pub refusal: Option<Refusal>,
+    /// The times of whole commands that are always timed, by their words, and of all other parts.
+    pub timed_ns: Vec<(u32, u64)>,
     pub elapsed_ns: u64,
     /// Keyspace hits and misses, which do not count if the reads are repeated.
     pub lookups: [u32; 2],

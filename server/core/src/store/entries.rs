@@ -156,9 +156,12 @@ impl Store {
         self.gate.news.clear();
     }
 
+    #[inline(always)]
     pub(crate) fn push_log_operations(&mut self, context: &mut Context) {
         let Some(log) = &mut self.log else { return };
-        if let Some(ns) = self.pacing.steer(log, context.now.mono_ns, context.config.cores) {
+        if context.config.cores > 2
+            && let Some(ns) = self.pacing.steer(log, context.now.mono_ns, context.config.cores)
+        {
             context
                 .other_cores()
                 .for_each(|core| context.outbox.send(core, Message::LogLatency { ns }));

@@ -58,6 +58,7 @@ pub struct Gate {
 impl Gate {
     /// Adds a waiter to the open batch or, if that is empty, to the last batch in flight. Returns
     /// the waiter as an error if there is nothing to wait for.
+    #[inline]
     pub fn wait(
         &mut self,
         waiter: Waiter,
@@ -66,8 +67,9 @@ impl Gate {
     ) -> Result<(), Waiter> {
         let Some(batch) = self.last_batch(open_has_effects) else { return Err(waiter) };
         fences.iter().for_each(|fence| batch.add_fence(*fence));
-        if batch.waiters.last() != Some(&waiter) {
-            batch.waiters.push(waiter);
+        match (batch.waiters.last(), waiter) {
+            (Some(Waiter::Connection(last)), Waiter::Connection(conn)) if *last == conn => {}
+            (_, waiter) => batch.waiters.push(waiter),
         }
         Ok(())
     }

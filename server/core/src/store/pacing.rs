@@ -20,6 +20,7 @@ pub struct Pacing {
 impl Pacing {
     /// Tells the log whether to hold back small writes. Returns a new shortest latency, which the
     /// other cores need: theirs may all have been measured in a queue.
+    #[inline(never)]
     pub fn steer(&mut self, log: &mut LogWriter, now_ns: u64, cores: usize) -> Option<u64> {
         let before_ns = self.idle_ns.unwrap_or(u64::MAX);
         if let Some((_, began_ns)) = self.timed.take_if(|(id, _)| *id <= log.ended_writes()) {
@@ -30,7 +31,7 @@ impl Pacing {
         log.hold_small_writes(
             self.is_congested && self.timed.is_some() || now_ns < self.resumes_ns,
         );
-        self.idle_ns.filter(|ns| *ns < before_ns - before_ns / 8 && cores > 2)
+        self.idle_ns.filter(|ns| *ns < before_ns - before_ns / 8)
     }
 
     pub fn note_latency(&mut self, ns: u64) -> u64 {

@@ -50,6 +50,8 @@ mod pipelines;
 #[cfg(test)]
 mod published;
 #[cfg(test)]
+mod routes;
+#[cfg(test)]
 mod scans;
 #[cfg(test)]
 mod stages;

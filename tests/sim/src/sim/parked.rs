@@ -8,8 +8,11 @@ use server::limits::{COMMANDS_PER_TURN_MAX, EXPECTED_ANSWERS_MAX};
 use super::hand::{Hand, client, config, key};
 use super::node::Waiting;
 
+/// A core without a shard.
+const MOVER: u16 = 2;
+
 fn without_log() -> Config {
-    Config { durability: Durability::None, maxclients: 20_000, ..config(2) }
+    Config { durability: Durability::None, maxclients: 20_000, cores: 3, ..config(2) }
 }
 
 /// A command that borrows the shards of both cores.
@@ -17,16 +20,13 @@ fn of_both() -> Vec<u8> {
     encode(&["MSETNX", &key(0, "both"), "1", &key(1, "both"), "1"])
 }
 
-/// Delivers `commands` from core 0's clients to core `home` while its shard is lent to the other
-/// core.
+/// Delivers `commands` from core 0's clients to core `home` while its shard is lent out.
 fn park(hand: &mut Hand, home: u16, commands: &[Vec<u8>]) {
     let mover = client(commands.len() as u32);
-    hand.node.add(1 - home, Waiting::Accepted(mover));
-    hand.node.add(1 - home, Waiting::Received(mover, of_both()));
-    hand.turn(1 - home);
-    if home == 0 {
-        hand.turn(0);
-    }
+    hand.node.add(MOVER, Waiting::Accepted(mover));
+    hand.node.add(MOVER, Waiting::Received(mover, of_both()));
+    hand.turn(MOVER);
+    hand.turn(home);
     (0..).zip(commands).for_each(|(number, commands)| hand.send(number, commands.clone()));
     while hand.turn(0) {}
     while home == 1 && hand.turn(1) {}
@@ -45,7 +45,7 @@ fn what_waited_for_a_shard_runs_in_bounded_turns() {
         let mut most = 0;
         while all < CLIENTS {
             let ran = hand.node.core(home).see().commands();
-            assert!(hand.turn(home) | hand.turn(1 - home), "it stands still");
+            assert!(hand.turn(0) | hand.turn(1) | hand.turn(MOVER), "it stands still");
             most = most.max((hand.node.core(home).see().commands() - ran) as usize);
             all += answered(&mut hand);
         }

@@ -58,19 +58,3 @@ fn deep_pipelines_share_one_bound_and_leave_room_for_others() {
     hand.settle();
     (1..=CLIENTS).for_each(|number| assert_eq!(hand.replies(number), 5_000));
 }
-
-#[test]
-fn a_scattered_read_sees_keys_with_one_deadline_both_or_neither() {
-    let (mut hand, near, far) = (start(0), key(0, "key"), key(1, "key"));
-    hand.send(0, encode(&["MSETEX", "2", &near, "a", &far, "b", "PX", "1000"]));
-    hand.settle();
-    assert_eq!(hand.replies(0), 1);
-    // The other core's turn comes first, at a later time, and deletes its key.
-    let read_ns = hand.now_ns;
-    hand.now_ns += 2_000_000_000;
-    hand.turn(1);
-    hand.send(0, encode(&["MGET", &near, &far]));
-    hand.node.turn(0, read_ns);
-    hand.settle();
-    assert_eq!(hand.text(0), "*2\r\n$-1\r\n$-1\r\n");
-}

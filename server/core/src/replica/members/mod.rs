@@ -31,6 +31,8 @@ use crate::mesh::members::{ClusterView, Entrances, Followed, GroupsHave, Out, Ou
 
 #[derive(Default)]
 pub struct Membership {
+    /// An accepted order that waits until shard 0 is between entries.
+    deferred: Option<crate::mesh::members::MembersOrder>,
     /// The coordinator's latest view.
     pub(super) around: ClusterView,
     /// The view was broadcast at least once. Until then, cores without shards know only the

@@ -27,6 +27,8 @@ use crate::replica::members::versions::check_raise;
 use crate::replica::spread::limits::{NARROW_NODES_MAX, SPREAD_NODES_MAX};
 use crate::store::Store;
 
+const UNDER_WAY: &str = "another change is under way; ask again in a moment";
+
 impl Replication {
     /// Starts a membership change, which completes asynchronously. Returns the affected node.
     pub fn obey_members(
@@ -56,9 +58,15 @@ impl Replication {
         {
             return Err(format!("node {} is being removed; one at a time", known.node.0));
         }
-        if !self.is_followed() || !self.replicas.change_first(store, &goal) {
-            return Err("another change is under way; ask again in a moment".into());
+        let is_next = self.is_followed() && self.membership.deferred.is_none_or(|it| it == order);
+        if !is_next {
+            return Err(UNDER_WAY.into());
         }
+        if !self.replicas.change_first(store, &goal) {
+            self.membership.deferred = store.away.unchanged.contains(&0).then_some(order);
+            return self.membership.deferred.map(|_| node).ok_or_else(|| UNDER_WAY.into());
+        }
+        self.membership.deferred = None;
         self.membership.split.failure = None;
         tracing::info!(
             core = context.id,
@@ -67,6 +75,16 @@ impl Replication {
             "changing cluster membership"
         );
         Ok(node)
+    }
+
+    /// Returns whether an order still waits for shard 0.
+    pub(super) fn retry_deferred(&mut self, context: &Context, store: &mut Store) -> bool {
+        if let Some(order) = self.membership.deferred.take()
+            && let Err(why) = self.obey_members(context, store, order)
+        {
+            tracing::warn!(change = order.name(), "membership change abandoned: {why}");
+        }
+        self.membership.deferred.is_some()
     }
 
     /// The members of shard 0's group after `order`, and the affected node.

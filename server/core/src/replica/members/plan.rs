@@ -41,7 +41,9 @@ impl Replication {
     pub(crate) fn drive_members(&mut self, context: &mut Context, store: &mut Store, looks: bool) {
         self.drive_peers(context, store);
         self.drive_split(context);
-        self.step_members(context, store, looks);
+        if !self.retry_deferred(context, store) {
+            self.step_members(context, store, looks);
+        }
     }
 
     /// A busy shard is between entries only for moments, which ticks would miss.
@@ -49,7 +51,7 @@ impl Replication {
     pub(crate) fn retry_members(&mut self, context: &mut Context, store: &mut Store) {
         if store.away.unchanged.iter().any(|shard| store.is_between_entries(*shard)) {
             store.away.unchanged.clear();
-            if self.leadership.mode() == Mode::Single {
+            if !self.retry_deferred(context, store) && self.leadership.mode() == Mode::Single {
                 self.step_members(context, store, true);
             }
         }
@@ -349,6 +351,7 @@ pub(crate) fn change_members(
     if is_due && held.is_none() {
         add_shard(&mut store.away.recalled, shard.0);
     }
+    store.away.unchanged.retain(|it| *it != shard.0);
     if is_due && !quiet {
         add_shard(&mut store.away.unchanged, shard.0);
     }

@@ -1,0 +1,98 @@
+//! Tests what happens while an operation is on its way to other cores (ADR 69).
+
+use harness::client::encode;
+
+use super::hand::{Hand, config, key};
+
+/// Sends commands in one piece. NEAR is a key of the clients' core, and FAR one of the other.
+fn send(hand: &mut Hand, client: u32, commands: &str) {
+    let commands = commands.replace("NEAR", &key(0, "key")).replace("FAR", &key(1, "key"));
+    let encoded = commands.split("; ").flat_map(|it| encode(&it.split(' ').collect::<Vec<_>>()));
+    hand.send(client, encoded.collect());
+}
+
+fn run(hand: &mut Hand, client: u32, commands: &str) -> String {
+    send(hand, client, commands);
+    hand.settle();
+    hand.text(client).replace("\r\n", " ")
+}
+
+#[test]
+fn a_scattered_read_sees_keys_with_one_deadline_both_or_neither() {
+    let hand = &mut Hand::start(config(2), 1);
+    run(hand, 0, "MSETEX 2 NEAR a FAR b PX 1000");
+    // The other core's turn comes first, at a later time, and deletes its key.
+    let read_ns = hand.now_ns;
+    hand.now_ns += 2_000_000_000;
+    hand.turn(1);
+    send(hand, 0, "MGET NEAR FAR");
+    hand.node.turn(0, read_ns);
+    assert_eq!(run(hand, 0, "PING"), "*2 $-1 $-1 +PONG ");
+}
+
+#[test]
+fn time_does_not_go_back_within_a_pipeline() {
+    let hand = &mut Hand::start(config(2), 1);
+    send(hand, 0, "SET FAR v PX 9000; MULTI; PTTL FAR; OBJECT IDLETIME FAR; GET NEAR; EXEC");
+    hand.turn(0);
+    hand.now_ns += 2_000_000_000;
+    assert!(run(hand, 0, "PING").ends_with("*3 :9000 :0 $-1 +PONG "));
+}
+
+#[test]
+fn a_waiting_write_does_not_run_during_a_pause() {
+    for write in ["MSET NEAR 1 FAR 1", "MSETNX NEAR 1 FAR 1"] {
+        let hand = &mut Hand::start(config(2), 2);
+        send(hand, 0, write);
+        hand.turn(0);
+        run(hand, 1, "CLIENT PAUSE 9000 WRITE");
+        assert_eq!(run(hand, 1, "EXISTS NEAR FAR"), ":0 ", "{write}");
+        run(hand, 1, "CLIENT UNPAUSE");
+        assert_eq!(run(hand, 1, "EXISTS NEAR FAR"), ":2 ", "{write}");
+    }
+}
+
+#[test]
+fn a_waiting_write_does_not_run_after_its_right_is_revoked() {
+    for write in ["MSET NEAR 1 FAR 1", "MSETNX NEAR 1 FAR 1"] {
+        let hand = &mut Hand::start(config(2), 2);
+        run(hand, 0, "ACL SETUSER u on nopass ~* +@all; AUTH u any");
+        send(hand, 1, "ACL SETUSER u -@write");
+        send(hand, 0, write);
+        hand.turn(0);
+        hand.settle();
+        assert_eq!(run(hand, 1, "EXISTS NEAR FAR"), "+OK :0 ", "{write}");
+        assert!(hand.text(0).starts_with("-NOPERM"), "{write}");
+    }
+}
+
+#[test]
+fn reads_behind_a_write_wait_until_their_client_reads() {
+    let hand = &mut Hand::start(config(2), 1);
+    run(hand, 0, "SETRANGE FAR 1000000 x");
+    let before = hand.node.core(0).see().commands();
+    hand.unread = true;
+    run(hand, 0, &format!("MSET {{NEAR}}a 1 {{FAR}}a 1{}", "; MGET NEAR FAR".repeat(60)));
+    assert!(hand.node.core(0).see().commands() - before < 10);
+}
+
+#[test]
+fn the_error_of_a_part_is_counted_by_its_code() {
+    let hand = &mut Hand::start(config(2), 1);
+    run(hand, 0, "SET FAR v; MULTI; LLEN FAR; INCR NEAR; EXEC");
+    assert!(run(hand, 0, "INFO errorstats").contains("errorstat_WRONGTYPE:count=1"));
+}
+
+#[test]
+fn a_killed_client_still_publishes_what_its_transaction_has_sent() {
+    for key in ["NEAR", "FAR"] {
+        let hand = &mut Hand::start(config(2), 3);
+        run(hand, 2, "SUBSCRIBE news");
+        send(hand, 0, &format!("MULTI; INCR {key}; PUBLISH news done; EXEC"));
+        hand.turn(0);
+        send(hand, 1, "CLIENT KILL ID 1");
+        hand.turn(0);
+        assert_eq!(run(hand, 1, &format!("GET {key}")), ":1 $1 1 ");
+        assert!(hand.closed.contains(&0) && hand.text(2).contains("done"), "{key}");
+    }
+}

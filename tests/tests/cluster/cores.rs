@@ -1,0 +1,34 @@
+//! Tests that shards which are always reserved or borrowed hold up no change of the cluster.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tests::harness::client::encode;
+use tests::harness::{Client, Cluster};
+
+#[test]
+fn a_node_is_drained_beside_rounds_and_trips() {
+    let flags = ["--cores", "4", "--shards", "4", "--election-timeout-ms", "3000"];
+    let cluster = Cluster::start_with(3, &flags).unwrap();
+    let (leader, is_done) = (cluster.leader().unwrap(), AtomicBool::new(false));
+    let address = cluster.addresses()[leader];
+    let write = |name: &str| {
+        let mut client = Client::connect(address).unwrap();
+        let commands = encode(&[name, "a", "1", "b", "1", "c", "1", "d", "1"]).repeat(50);
+        for _ in (0..100_000).take_while(|_| !is_done.load(Ordering::Relaxed)) {
+            client.send_raw(&commands).unwrap();
+            (0..50).for_each(|_| drop(client.read().unwrap()));
+        }
+    };
+    std::thread::scope(|scope| {
+        for name in ["MSET", "MSETNX"].repeat(8) {
+            scope.spawn(move || write(name));
+        }
+        let order = format!("NODES DRAIN {}", (leader + 1) % 3 + 1);
+        let drained = (cluster.await_reply(leader, "GET d", "1"))
+            .and_then(|()| cluster.await_reply(leader, &order, "OK"))
+            .and_then(|()| cluster.await_reply(leader, "NODES", "drained"));
+        is_done.store(true, Ordering::Relaxed);
+        drained.unwrap();
+    });
+    cluster.await_equal().unwrap();
+}
