@@ -283,13 +283,14 @@ pub enum Fault {
     RoundUnlinked,
     /// Replies to scattered commands do not wait for the entries that they show.
     PartsUnfenced,
-    /// A scattered read overtakes the commands that are queued for its shard.
+    /// A scattered read overtakes the commands that are queued for its shard. It needs a scripted
+    /// backlog.
     ScatterJumpsLine,
     /// A reserved entry is closed before its round has run.
     ReservedEntryClosed,
     /// A delegated script that needs another shard is not undone.
     StrayKept,
-    /// The replies of a pooled trip do not wait for the coordinator's own shards.
+    /// The replies of a pooled trip do not wait for the entries that they show.
     PooledUnfenced,
 }
 
@@ -303,7 +304,7 @@ impl Fault {
     ];
 
     /// Single-node bugs.
-    pub const ALL: [Fault; 39] = [
+    pub const ALL: [Fault; 38] = [
         Fault::ReplyBeforeSync,
         Fault::LongEntryDurableEarly,
         Fault::ReadUnreleased,
@@ -339,7 +340,6 @@ impl Fault {
         Fault::ScriptWaitsHolding,
         Fault::RoundUnlinked,
         Fault::PartsUnfenced,
-        Fault::ScatterJumpsLine,
         Fault::ReservedEntryClosed,
         Fault::StrayKept,
         Fault::PooledUnfenced,

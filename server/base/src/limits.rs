@@ -594,3 +594,6 @@ pub const LOG_QUEUEING_FACTOR: u64 = 3;
 
 /// The longest pause between log writes: well below the shortest election timeout.
 pub const LOG_PAUSE_NS_MAX: u64 = 10_000_000;
+
+/// How long a core then pools its trips. Its own clients show the node's load only now and then.
+pub const POOLING_NS: u64 = 50_000_000;

@@ -33,6 +33,8 @@ pub struct Scatters {
     /// them for which it has claimed shards.
     pub(crate) pooled: Vec<Box<Delegation>>,
     pub(crate) pooled_trip: Option<(u64, usize)>,
+    /// Until then, this core's trips are pooled.
+    pub(crate) pools_until_ns: u64,
     /// Stands in for the client of another core's delegated operation.
     pub(crate) guest: Option<Box<Connection>>,
     /// Whether [`Scatters::is_idle`] may be false.

@@ -243,7 +243,9 @@ fn finish(
     if core.gatherings.is_running() {
         core.store.link(&job.touched);
         for &shard in &job.touched {
-            if let Some((index, _)) = core.store.fence_of(&core.context, shard) {
+            if let Some((index, _)) = core.store.fence_of(&core.context, shard)
+                && !is_planted(Fault::PooledUnfenced)
+            {
                 core.gatherings.note_foreign(shard, index);
             }
         }

@@ -18,7 +18,7 @@ use replication::ids::ShardId;
 use replication::release::Transaction;
 use smallvec::SmallVec;
 
-use super::routing::{add_shards_ahead, may_share_trip};
+use super::routing::{may_share_trip, operations_ahead};
 use super::{alignment, spread};
 use crate::clients::ahead::{Next, read_ahead};
 use crate::connection::waiting::Waiting;
@@ -58,7 +58,12 @@ impl Core {
                     connection,
                     (COMMANDS_AHEAD_MAX, WAITING_QUERY_BYTES_MAX),
                 );
-                add_shards_ahead(self, connection, (&ahead, input), 0, &mut needed);
+                for (_, shards) in operations_ahead(self, connection, (&ahead, input), 0) {
+                    shards.iter().for_each(|shard| add_shard(&mut needed, *shard));
+                    if needed.len() == self.context.shard_count() {
+                        break;
+                    }
+                }
             }
         }
         self.clients.ahead = ahead;
@@ -311,9 +316,7 @@ impl Core {
         };
         let (open, waiter) =
             (fences.iter().any(is_open), Waiter::Gathering { core: self.context.id, id });
-        !fences.is_empty()
-            && !is_planted(Fault::PooledUnfenced)
-            && self.store.gate.wait(waiter, &fences, open).is_ok()
+        !fences.is_empty() && self.store.gate.wait(waiter, &fences, open).is_ok()
     }
 
     /// Takes back this core's shards, with the effects that a gathering added.

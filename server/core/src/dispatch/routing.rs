@@ -9,10 +9,10 @@
 //! The choice is made at the end of the turn, when the rest of the client's pipeline is known.
 
 use base::limits::{
-    COMMANDS_AHEAD_MAX, CONCURRENT_CLIENTS_MIN, SCATTER_BYTES_MAX, SCATTER_COMMANDS_MAX,
-    SCATTER_PARTS_MAX, SCATTERS_SENT_MAX, TRIP_SHARERS_MIN,
+    COMMANDS_AHEAD_MAX, CONCURRENT_CLIENTS_MIN, POOLING_NS, SCATTER_BYTES_MAX,
+    SCATTER_COMMANDS_MAX, SCATTER_PARTS_MAX, SCATTERS_SENT_MAX, TRIP_SHARERS_MIN,
 };
-use base::placement::{ShardSet, add_shard};
+use base::placement::ShardSet;
 use engine::args::{Args, OwnedArgs};
 use engine::classes::Classes;
 use engine::command::call::{Run, ServerCommand};
@@ -47,6 +47,9 @@ impl Core {
             + self.scatters.delegated;
         let is_crowded = others * self.context.config.cores >= CONCURRENT_CLIENTS_MIN
             || !unrouted.is_empty() && is_taken(Point::NodeCrowded);
+        if is_crowded {
+            self.scatters.pools_until_ns = self.context.now.mono_ns + POOLING_NS;
+        }
         for conn in unrouted.drain(..) {
             let Some(mut connection) = self.clients.connections.take(conn) else { continue };
             if matches!(connection.waiting, Waiting::Trip { .. })
@@ -82,18 +85,27 @@ fn route(
     let commands_max = match () {
         () if core.is_core_pressed() || core.context.lifecycle.is_draining() => 0,
         () if scatters => SCATTER_COMMANDS_MAX,
-        () if is_crowded => 0,
+        () if is_crowded && needed.len() == 1 => 0,
         () => COMMANDS_AHEAD_MAX,
     };
     let input = ahead.peek(&core.context, connection, (commands_max, SCATTER_BYTES_MAX));
     let plan = scatters.then(|| Plan::new(&core.context, connection, (spec, args), (ahead, input)));
     let plan = plan.flatten().filter(|plan| needed.len() > 1 || plan.totals.input_commands > 0);
     let planned = plan.as_ref().map_or(0, |plan| plan.totals.input_commands);
-    // A lone pipeline would wait for another core after each operation. One trip serves all of it.
-    let shares_trip = !is_crowded
-        && planned < COMMANDS_AHEAD_MAX
-        && add_shards_ahead(core, connection, (ahead, input), planned, &mut ShardSet::new())
-            >= TRIP_SHARERS_MIN;
+    let sharers_min = match is_crowded {
+        // A lone pipeline would wait for another core after each operation. A trip serves all of
+        // it.
+        false => (planned < COMMANDS_AHEAD_MAX).then_some(TRIP_SHARERS_MIN),
+        // A pooled trip serves all cores, but only one operation of each client.
+        true => (plan.is_none() && needed.len() > 1)
+            .then(|| core.context.config.cores.min(COMMANDS_AHEAD_MAX)),
+    };
+    let shares_trip = sharers_min.is_some_and(|least| {
+        operations_ahead(core, connection, (ahead, input), planned)
+            .filter(|(begins, _)| *begins)
+            .nth(least - 1)
+            .is_some()
+    });
     let plan = plan.filter(|plan| !shares_trip && (!plan.totals.writes || takes_writes(core)));
     let input_bytes = planned.checked_sub(1).map_or(0, |last| ahead.get(last, input).1);
     if let Some(ticket) = plan.map(|plan| add_batch(core, connection, &plan, input_bytes)) {
@@ -104,7 +116,7 @@ fn route(
         return Waiting::Scatter { command, needed };
     }
     // Trips of different cores exclude each other, so a crowded node pools them.
-    if (needed.len() == 1 || is_crowded)
+    if (needed.len() == 1 || core.context.now.mono_ns < core.scatters.pools_until_ns)
         && !shares_trip
         && delegation::is_possible(core, connection, (spec, args), &needed)
     {
@@ -182,36 +194,30 @@ fn add_batch(core: &mut Core, connection: &Connection, plan: &Plan<'_>, input_by
     ticket
 }
 
-/// Adds the shards of the next operations in a client's input that could share a trip, from command
-/// `first` on. Returns their number. Commands that can be forwarded do not count.
-pub(super) fn add_shards_ahead(
-    core: &Core,
-    connection: &Connection,
-    (ahead, input): (&Ahead, &[u8]),
+/// The next commands in a client's input that could share a trip, from command `first` on: whether
+/// each begins an operation, and its shards. Commands that can be forwarded are left out.
+pub(super) fn operations_ahead<'a>(
+    core: &'a Core,
+    connection: &'a Connection,
+    (ahead, input): (&'a Ahead, &'a [u8]),
     first: usize,
-    shards: &mut ShardSet,
-) -> usize {
-    let (mut count, mut in_multi) = (0, false);
-    for (args, _) in (first..ahead.count()).take(COMMANDS_AHEAD_MAX).map(|at| ahead.get(at, input))
-    {
-        let Some(spec) = find_command(args).ok().filter(|it| may_share_trip(it, args)) else {
-            break;
-        };
-        let needed = match spec.run {
-            Run::Server(ServerCommand::Eval) => core.shards_of_job(connection, spec, args),
-            Run::Server(command) => {
-                in_multi = matches!(command, ServerCommand::Multi);
-                count += usize::from(in_multi);
-                continue;
-            }
-            _ => core.store.shards_needed(spec, args),
-        };
-        if in_multi || needed.len() > 1 || spec.is_script() {
-            needed.iter().for_each(|shard| add_shard(shards, *shard));
-            count += usize::from(!in_multi);
+) -> impl Iterator<Item = (bool, ShardSet)> {
+    let commands = (first..ahead.count()).take(COMMANDS_AHEAD_MAX).map_while(move |at| {
+        let (args, _) = ahead.get(at, input);
+        Some((find_command(args).ok().filter(|spec| may_share_trip(spec, args))?, args))
+    });
+    let mut in_multi = false;
+    commands.filter_map(move |(spec, args)| match spec.run {
+        Run::Server(ServerCommand::Eval) => {
+            Some((!in_multi, core.shards_of_job(connection, spec, args)))
         }
-    }
-    count
+        Run::Server(command) => {
+            in_multi = matches!(command, ServerCommand::Multi);
+            Some((in_multi, ShardSet::new()))
+        }
+        _ => Some((!in_multi, core.store.shards_needed(spec, args)))
+            .filter(|(_, shards)| in_multi || shards.len() > 1),
+    })
 }
 
 pub(super) fn may_share_trip(spec: &CommandSpec, args: Args<'_>) -> bool {

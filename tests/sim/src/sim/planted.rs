@@ -9,25 +9,25 @@ use crate::planted::{Finding, planted, try_plan};
 planted! {
     20_000;
     reply_before_sync ReplyBeforeSync 0
-    long_entry_durable_early LongEntryDurableEarly 2480
-    read_unreleased ReadUnreleased 77
-    durable_out_of_order DurableOutOfOrder 9
-    failed_write_taken FailedWriteTaken 39
-    corruption_cut CorruptionCut 19
-    chain_unchecked ChainUnchecked 4707
-    link_forgotten LinkForgotten 7
-    witness_forgotten WitnessForgotten 879
-    decided_early DecidedEarly 65
-    predecessor_ignored PredecessorIgnored 198
-    marked_early MarkedEarly 4
-    halves_taken HalvesTaken 4
-    cut_once CutOnce 375
-    void_forgotten VoidForgotten 19
+    long_entry_durable_early LongEntryDurableEarly 445
+    read_unreleased ReadUnreleased 78
+    durable_out_of_order DurableOutOfOrder 10
+    failed_write_taken FailedWriteTaken 58
+    corruption_cut CorruptionCut 24
+    chain_unchecked ChainUnchecked 4767
+    link_forgotten LinkForgotten 9
+    witness_forgotten WitnessForgotten 1169
+    decided_early DecidedEarly 80
+    predecessor_ignored PredecessorIgnored 653
+    marked_early MarkedEarly 5
+    halves_taken HalvesTaken 5
+    cut_once CutOnce 740
+    void_forgotten VoidForgotten 25
     checkpoint_unsynced CheckpointUnsynced 0
-    checkpoint_unreleased CheckpointUnreleased 605
+    checkpoint_unreleased CheckpointUnreleased 737
     segments_released_early SegmentsReleasedEarly 12
     no_fallback NoFallback 11
-    line_jumped LineJumped 1876
+    line_jumped LineJumped 2032
     notified_unreleased NotifiedUnreleased 0
     untracked_silently UntrackedSilently 11
     notices_left_abroad NoticesLeftAbroad 0
@@ -41,11 +41,10 @@ planted! {
     script_half_seen ScriptHalfSeen 1
     script_half_logged ScriptHalfLogged 29
     script_waits_holding ScriptWaitsHolding 237
-    round_unlinked RoundUnlinked 0
-    parts_unfenced PartsUnfenced 0
-    scatter_jumps_line ScatterJumpsLine 0
+    round_unlinked RoundUnlinked 5
+    parts_unfenced PartsUnfenced 13
     reserved_entry_closed ReservedEntryClosed 0
-    stray_kept StrayKept 0
+    stray_kept StrayKept 29
     pooled_unfenced PooledUnfenced 0
 }
 
@@ -58,13 +57,21 @@ pub fn plan_to_find(seed: u64) -> Plan {
 
 /// Whether a seed finds a fault.
 pub fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
+    // Only these seeds have long entries.
+    if fault == Fault::LongEntryDurableEarly && seed % 11 != 5 {
+        return None;
+    }
+    let clients =
+        if matches!(fault, Fault::LongEntryDurableEarly | Fault::PooledUnfenced) { 40 } else { 6 };
     let streams = fault == Fault::LastIdUnresolved;
     let caches = Fault::OF_CACHES.contains(&fault);
-    // These need short slices, short turns or a crowded node.
-    let buggify = matches!(
-        fault,
-        Fault::ScriptWaitsHolding | Fault::ScatterJumpsLine | Fault::PooledUnfenced
-    );
+    // These need short slices or a crowded node.
+    let buggify = matches!(fault, Fault::ScriptWaitsHolding | Fault::PooledUnfenced);
     let encrypts = fault == Fault::SaltsRepeated;
-    try_plan(fault, seed, Plan { buggify, caches, streams, encrypts, ..plan_to_find(seed) }, run)
+    try_plan(
+        fault,
+        seed,
+        Plan { clients, buggify, caches, streams, encrypts, ..plan_to_find(seed) },
+        run,
+    )
 }

@@ -1,6 +1,7 @@
 //! Tests what happens while an operation is on its way to other cores (ADR 69).
 
 use harness::client::encode;
+use replication::fault::{Fault, plant};
 
 use super::hand::{Hand, config, key};
 
@@ -95,4 +96,20 @@ fn a_killed_client_still_publishes_what_its_transaction_has_sent() {
         assert_eq!(run(hand, 1, &format!("GET {key}")), ":1 $1 1 ");
         assert!(hand.closed.contains(&0) && hand.text(2).contains("done"), "{key}");
     }
+}
+
+#[test]
+fn a_scattered_read_follows_a_backlog_of_forwarded_writes() {
+    let sees_own_write = |fault| {
+        let hand = &mut Hand::start(config(2), 6);
+        // More than the other core runs in one turn.
+        (1..6).for_each(|client| send(hand, client, &["INCR {FAR}n"; 1000].join("; ")));
+        while hand.turn(0) {}
+        plant(fault);
+        let replies = run(hand, 0, "SET FAR v; MGET FAR NEAR");
+        plant(None);
+        replies == "+OK *2 $1 v $-1 "
+    };
+    assert!(sees_own_write(None));
+    assert!(!sees_own_write(Some(Fault::ScatterJumpsLine)));
 }
