@@ -10,77 +10,77 @@ use crate::planted::{Finding, planted, try_plan};
 
 planted! {
     5_000;
-    group_answers_before_sync GroupAnswersBeforeSync 114
-    large_unfenced LargeUnfenced 11
+    group_answers_before_sync GroupAnswersBeforeSync 119
+    large_unfenced LargeUnfenced 30
     large_entry_repeated LargeEntryRepeated 0
-    lease_for_ever LeaseForEver 6338
+    lease_for_ever LeaseForEver 7354
     answers_uncommitted AnswersUncommitted 119
-    replies_unleased RepliesUnleased 146
-    effects_kept EffectsKept 68
+    replies_unleased RepliesUnleased 160
+    effects_kept EffectsKept 69
     applies_uncommitted AppliesUncommitted 0
-    decided_ahead DecidedAhead 617
+    decided_ahead DecidedAhead 710
     serves_at_once ServesAtOnce 0
     follower_answers FollowerAnswers 4
-    end_forgotten EndForgotten 393
+    end_forgotten EndForgotten 401
     open_taken OpenTaken 30
-    directories_unchecked DirectoriesUnchecked 29
-    tunnel_repeats TunnelRepeats 117
-    watch_forgotten WatchForgotten 476
-    leases_told_kept LeasesToldKept 221
+    directories_unchecked DirectoriesUnchecked 33
+    tunnel_repeats TunnelRepeats 148
+    watch_forgotten WatchForgotten 882
+    leases_told_kept LeasesToldKept 235
     removes_anyway RemovesAnyway 2682
-    received_unchecked ReceivedUnchecked 224
+    received_unchecked ReceivedUnchecked 249
     emits_unraised EmitsUnraised 12
-    versions_unchecked VersionsUnchecked 348
+    versions_unchecked VersionsUnchecked 422
     checkpoint_unsynced CheckpointUnsynced 0
-    handover_undrained HandoverUndrained 689
+    handover_undrained HandoverUndrained 732
     expiry_unlogged ExpiryUnlogged 0
     follower_expires FollowerExpires 0
-    sends_only_serving SendsOnlyServing 41
-    pieces_mixed PiecesMixed 1431
-    first_entry_ignored FirstEntryIgnored 79
+    sends_only_serving SendsOnlyServing 42
+    pieces_mixed PiecesMixed 1496
+    first_entry_ignored FirstEntryIgnored 173
     own_entry_uncounted OwnEntryUncounted 0
     full_awaits_marker FullAwaitsMarker 7
     marker_unsaid MarkerUnsaid 28
-    replay_overtaken ReplayOvertaken 4645
-    out_ignored OutIgnored 160
-    leaves_alone LeavesAlone 72
-    waiting_queued WaitingQueued 128
+    replay_overtaken ReplayOvertaken 4666
+    out_ignored OutIgnored 189
+    leaves_alone LeavesAlone 167
+    waiting_queued WaitingQueued 153
     askers_unseen AskersUnseen 9
-    shorter_at_once ShorterAtOnce 4675
-    starts_unchecked StartsUnchecked 497
+    shorter_at_once ShorterAtOnce 4700
+    starts_unchecked StartsUnchecked 509
     holders_assumed HoldersAssumed 0
-    heard_unreleased HeardUnreleased 651
-    notified_unreleased NotifiedUnreleased 45
-    cache_outlives_leader CacheOutlivesLeader 179
-    witness_forgotten WitnessForgotten 2062
+    heard_unreleased HeardUnreleased 658
+    notified_unreleased NotifiedUnreleased 47
+    cache_outlives_leader CacheOutlivesLeader 211
+    witness_forgotten WitnessForgotten 2426
     moved_to_own_core MovedToOwnCore 0
     moved_unnoted MovedUnnoted 0
     doubt_denied DoubtDenied 177
-    grows_undrained GrowsUndrained 7
-    grows_undecided GrowsUndecided 29
-    aside_unchecked AsideUnchecked 567
+    grows_undrained GrowsUndrained 14
+    grows_undecided GrowsUndecided 68
+    aside_unchecked AsideUnchecked 568
     revoked_unconfirmed RevokedUnconfirmed 0
     revoked_on_one_core RevokedOnOneCore 6
     reads_unaligned ReadsUnaligned 0
-    checkpoint_unaligned CheckpointUnaligned 0
+    checkpoint_unaligned CheckpointUnaligned 4
     scripts_unshared ScriptsUnshared 2
     settings_ignored SettingsIgnored 0
-    writes_unleased WritesUnleased 181
-    token_outlives_expiry TokenOutlivesExpiry 7
-    gap_unrecorded GapUnrecorded 15
+    writes_unleased WritesUnleased 307
+    token_outlives_expiry TokenOutlivesExpiry 24
+    gap_unrecorded GapUnrecorded 87
     base_too_early BaseTooEarly 0
-    time_goes_back TimeGoesBack 10
+    time_goes_back TimeGoesBack 18
     archives_undecided ArchivesUndecided 19
     names_forgotten NamesForgotten 1
     votes_unmet VotesUnmet 8
-    membership_unmarked MembershipUnmarked 9
+    membership_unmarked MembershipUnmarked 13
     pins_unchecked PinsUnchecked 0
     vacant_takes_entries VacantTakesEntries 0
-    shard_unleased ShardUnleased 276
-    shard_answers_kept ShardAnswersKept 39
-    spread_unsettled SpreadUnsettled 132
-    split_unawaited SplitUnawaited 4
-    cut_unheld CutUnheld 4
+    shard_unleased ShardUnleased 573
+    shard_answers_kept ShardAnswersKept 40
+    spread_unsettled SpreadUnsettled 165
+    split_unawaited SplitUnawaited 5
+    cut_unheld CutUnheld 7
 }
 
 /// The number of fault kinds when the first seeds here were found.

@@ -21,11 +21,11 @@ planted! {
     predecessor_ignored PredecessorIgnored 653
     marked_early MarkedEarly 5
     halves_taken HalvesTaken 5
-    cut_once CutOnce 740
+    cut_once CutOnce 804
     void_forgotten VoidForgotten 25
     checkpoint_unsynced CheckpointUnsynced 0
     checkpoint_unreleased CheckpointUnreleased 737
-    segments_released_early SegmentsReleasedEarly 12
+    segments_released_early SegmentsReleasedEarly 14
     no_fallback NoFallback 11
     line_jumped LineJumped 2032
     notified_unreleased NotifiedUnreleased 0
@@ -45,7 +45,7 @@ planted! {
     parts_unfenced PartsUnfenced 13
     reserved_entry_closed ReservedEntryClosed 0
     stray_kept StrayKept 29
-    pooled_unfenced PooledUnfenced 0
+    pooled_unfenced PooledUnfenced 12
 }
 
 /// Some bugs need several crashes, some a log that grows long before one.
