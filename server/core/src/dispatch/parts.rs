@@ -48,11 +48,12 @@ impl Core {
     }
 
     pub(crate) fn on_round(&mut self, round: &Round) {
-        if round.period != self.replication.leadership.period() {
-            // The reservations ended with the epoch. The next leader voids the other parts.
-            return;
-        }
+        // There is one round at a time, so all reservations are for this one, whatever its epoch.
         let (own, shards) = (self.context.id, self.end_reservations());
+        if round.period != self.replication.leadership.period() {
+            // The next leader voids the other parts.
+            return self.end_operation(&shards);
+        }
         for &shard in &shards {
             if let Some(whole) =
                 round.transaction.as_ref().filter(|it| it.index_in(ShardId(shard)).is_some())
