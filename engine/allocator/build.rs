@@ -4,10 +4,11 @@
 use std::path::PathBuf;
 
 fn main() -> Result<(), std::env::VarError> {
-    println!("cargo:rerun-if-changed=build.rs");
+    println!("cargo:rerun-if-changed=src/pages.c");
     let include = PathBuf::from(std::env::var("DEP_MIMALLOC_INCLUDE_DIR")?);
     cc::Build::new()
-        .file(include.join("../src/static.c"))
+        .file("src/pages.c")
+        .include(include.join("../src"))
         .include(include)
         .define("MI_MAX_ALIGN_SIZE", "8")
         .define("MI_DEBUG", "0")

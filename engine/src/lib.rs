@@ -7,6 +7,7 @@
 //! - [`value`]: in-memory encodings; [`table`]: the hash table under them.
 //! - [`effect`]: logged changes; [`image`]: serialized values; [`checkpoint`]: incremental shard
 //!   snapshots.
+//! - [`defrag`]: moves data out of sparse memory pages.
 //! - [`system`]: users and libraries, beside the keys.
 //! - [`classes`]: the classes of keyspace notifications.
 //! - [`rdb`]: values and files in Redis's format.
@@ -19,6 +20,7 @@ pub mod args;
 pub mod checkpoint;
 pub mod classes;
 pub mod command;
+pub mod defrag;
 pub mod effect;
 pub mod error;
 pub mod hash;

@@ -4,6 +4,7 @@
 use std::ops::{Deref, Range};
 use std::sync::Arc;
 
+use crate::defrag::relocate_fields;
 use crate::limits::SHARED_WASTE_BYTES;
 use crate::table::alloc_size;
 
@@ -184,6 +185,8 @@ impl From<Vec<u8>> for Spliced {
         Spliced { buffer, inserts: Vec::new(), inserted_bytes: 0 }
     }
 }
+
+relocate_fields!(SharedBytes: block);
 
 #[cfg(test)]
 mod tests {

@@ -2,6 +2,40 @@
 //! keys and values. Rust states the alignment that it needs, so nothing relies on 16.
 //!
 //! `engine/src/table/memory.rs` assumes these classes, and `engine/tests/accounting.rs` checks it.
+//!
+//! JUSTIFICATION for `unsafe` here: these are the bindings of `pages.c`.
+#![allow(unsafe_code)]
 
 pub use libmimalloc_sys as ffi;
 pub use mimalloc::MiMalloc;
+
+unsafe extern "C" {
+    fn quoring_should_move(block: *const u8, bytes: usize) -> bool;
+
+    /// Returns the free pages in one of the calling thread's 32 MiB segments to the system. False
+    /// if there were none. `mi_collect` would visit the whole heap at once.
+    #[link_name = "quoring_trim"]
+    pub safe fn trim() -> bool;
+
+    /// Gives up the calling thread's pages, as if it had ended. Only a page's owner can reuse what
+    /// others free in it, so a thread calls this before it sleeps for good.
+    #[link_name = "quoring_abandon"]
+    pub safe fn abandon();
+}
+
+/// Whether an allocation lies in a sparse page or an oversized block. One that is too large to move
+/// has the unused remainder of its page returned to the system instead.
+///
+/// # Safety
+/// A live allocation of mimalloc ends `bytes` after `block`.
+pub unsafe fn should_move(block: *const u8, bytes: usize) -> bool {
+    // SAFETY: the caller's promise.
+    unsafe { quoring_should_move(block, bytes) }
+}
+
+/// Whether mimalloc is the program's global allocator.
+pub fn is_global() -> bool {
+    let probe = std::hint::black_box(Box::new(0u8));
+    // SAFETY: any address may be passed.
+    unsafe { ffi::mi_is_in_heap_region(std::ptr::from_ref(&*probe).cast()) }
+}

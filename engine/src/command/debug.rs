@@ -19,8 +19,9 @@ pub fn object(call: &mut Call<'_, '_>) -> CommandResult {
     let clock = call.space.access_clock();
     let node_bytes = call.space.settings.encoding.list_max_listpack_size;
     let compresses = u8::from(call.space.settings.encoding.list_compress_depth > 0);
+    let access = call.space.access_of(args.at(2)).unwrap_or_default();
     let entry = call.space.peek_even_expired(args.at(2)).ok_or(NO_SUCH_KEY)?;
-    let (value, access) = (entry.value(), entry.access());
+    let value = entry.value();
     let mut bytes = Vec::new();
     image::write(value, &mut bytes);
     // Exclude the type byte, as Redis does.

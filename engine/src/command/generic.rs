@@ -4,8 +4,8 @@ use super::call::Call;
 use super::parse;
 use super::scan::type_of;
 use crate::error::{CommandError, CommandResult, NO_SUCH_KEY, SYNTAX};
+use crate::keyspace::ValueRef;
 use crate::keyspace::string::string_encoding;
-use crate::keyspace::{Entry, ValueRef};
 use crate::limits::DATABASE_COUNT;
 use crate::number;
 
@@ -167,9 +167,14 @@ pub fn object_refcount(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
+fn access_of(call: &mut Call<'_, '_>) -> Option<u32> {
+    call.space.peek(call.args.at(2))?;
+    call.space.access_of(call.args.at(2))
+}
+
 pub fn object_idletime(call: &mut Call<'_, '_>) -> CommandResult {
     let clock = call.space.access_clock();
-    match call.space.peek(call.args.at(2)).map(Entry::access) {
+    match access_of(call) {
         Some(access) if clock.frequency(access).is_some() => return Err(IDLE_TIME_NOT_TRACKED),
         Some(access) => call.reply.integer(i64::from(clock.idle_s(access))),
         None => call.reply.null(),
@@ -179,7 +184,7 @@ pub fn object_idletime(call: &mut Call<'_, '_>) -> CommandResult {
 
 pub fn object_freq(call: &mut Call<'_, '_>) -> CommandResult {
     let clock = call.space.access_clock();
-    match call.space.peek(call.args.at(2)).map(Entry::access) {
+    match access_of(call) {
         Some(access) => match clock.frequency(access) {
             Some(frequency) => call.reply.integer(i64::from(frequency)),
             None => return Err(FREQUENCY_NOT_TRACKED),

@@ -168,7 +168,7 @@ fn apply_effect(
         let shard = shards.get_mut(place).ok_or_else(|| mismatch("the shard is not here"))?;
         return apply_to_database(shard, effect).ok_or_else(|| mismatch("no such database"));
     }
-    let mut space = Space::new(shards, settings, effect.db, i64::MIN);
+    let mut space = Space::for_replay(shards, settings, effect.db);
     apply_to_key(&mut space, key, &effect.change).ok_or_else(|| mismatch("no such element or type"))
 }
 

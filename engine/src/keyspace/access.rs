@@ -16,6 +16,9 @@ const MINUTES_MASK: u32 = 0xffff;
 const COUNTER_NEW: u32 = 5;
 const COUNTER_MAX: u32 = 255;
 
+/// The field of a key that was loaded or replicated, and has not been used since.
+const UNKNOWN: u32 = 0;
+
 /// RESTORE's IDLETIME or FREQ.
 #[derive(Clone, Copy, Debug)]
 pub enum Usage {
@@ -38,6 +41,18 @@ struct Lfu {
 }
 
 impl AccessClock {
+    /// Marks keys as [`UNKNOWN`]: the log has neither times nor reads.
+    pub(super) const REPLAY: AccessClock = AccessClock { seconds: UNKNOWN, lfu: None };
+
+    /// Treats a key without history as created at `since_ms`.
+    pub(super) fn or_since(self, access: u32, since_ms: i64) -> u32 {
+        match self.lfu {
+            _ if access != UNKNOWN => access,
+            None => (since_ms / 1000) as u32 & SECONDS_MASK,
+            Some(_) => ((since_ms / 60_000) as u32 & MINUTES_MASK) << 8 | COUNTER_NEW,
+        }
+    }
+
     #[inline]
     pub fn new(now_ms: i64, eviction: &Eviction) -> AccessClock {
         let seconds = now_ms / 1000;
@@ -110,7 +125,7 @@ impl Lfu {
     }
 
     fn used(self, access: u32, dice: &mut Rng) -> u32 {
-        let counter = self.decayed(access);
+        let counter = if access == UNKNOWN { COUNTER_NEW } else { self.decayed(access) };
         let above_new = u64::from(counter.saturating_sub(COUNTER_NEW));
         // The counter grows with probability `1 / one_in`.
         let one_in = above_new * u64::from(self.log_factor) + 1;

@@ -18,6 +18,7 @@ use std::ptr::NonNull;
 
 use super::access::AccessClock;
 pub use super::value::{Value, ValueMut, ValueRef};
+use crate::defrag::{Defrag, Relocate};
 use crate::limits::{EMBEDDED_HASH_BYTES_MAX, EMBEDDED_STRING_BYTES_MAX};
 use crate::number::parse_i64;
 use crate::rng::Rng;
@@ -547,6 +548,28 @@ fn embedded_size(expires: bool, key_len: usize, embedded: usize) -> usize {
 fn entry_layout(kind: Kind, expires: bool, key_len: usize, embedded: usize) -> Layout {
     let size = entry_size(kind, expires, key_len, embedded);
     Layout::from_size_align(size, ALIGN).expect("an entry is far smaller than isize::MAX")
+}
+
+impl Relocate for Entry {
+    fn relocate(&mut self, defrag: &mut Defrag) -> bool {
+        let hits = defrag.counts.hits;
+        // SAFETY: the entry owns its allocation alone, and nothing points into it.
+        let moved = unsafe { defrag.block(NonNull::new_unchecked(self.0.as_ptr()), self.layout()) };
+        self.0 = Noted::new(moved).with_note(self.0.note());
+        // SAFETY: the kind says what the payload holds.
+        let is_done = unsafe {
+            match self.kind() {
+                Kind::Stream => (*self.payload().cast::<Box<Stream>>()).relocate(defrag),
+                Kind::ExpiringHash => {
+                    (*self.payload().cast::<Box<ExpiringHash>>()).relocate(defrag)
+                }
+                _ => self.value_mut().relocate(defrag),
+            }
+        };
+        defrag.counts.key_hits += u64::from(is_done && defrag.counts.hits > hits);
+        defrag.counts.key_misses += u64::from(is_done && defrag.counts.hits == hits);
+        is_done
+    }
 }
 
 #[cfg(test)]

@@ -4,6 +4,10 @@
 //! Unlike Redis, it skips candidates accessed since they were sampled, and finds keys with a TTL
 //! through the table's per-segment deadlines, however rare they are.
 
+mod rank;
+
+pub use rank::Rank;
+
 use super::access::AccessClock;
 use super::entry::Entry;
 use super::shard::{Database, Shard};
@@ -19,6 +23,9 @@ const PLACES_FRESH_FOR: usize = 64;
 
 /// Keys with a TTL are sampled directly if at least one key in this many has a TTL.
 const DENSE_ONE_IN: usize = 8;
+
+/// Candidates whose idle times or TTLs differ by less than this part are equally good.
+const TOLERATED_PART: u64 = 8;
 
 /// An eviction candidate. The highest score is evicted first.
 struct Candidate {
@@ -45,7 +52,10 @@ pub struct Evictor {
     places: Vec<Place>,
     /// Evictions left until `places` is refreshed.
     fresh_for: usize,
-    policy: Option<Policy>,
+    rank: Rank,
+    /// The highest rank among the other cores.
+    rival: Rank,
+    has_yielded: bool,
 }
 
 /// The settings and clock for one eviction.
@@ -53,6 +63,7 @@ pub struct Evictor {
 struct Moment<'a> {
     eviction: &'a Eviction,
     clock: AccessClock,
+    now_ms: i64,
 }
 
 impl Evictor {
@@ -62,8 +73,22 @@ impl Evictor {
         self.fresh_for = 0;
     }
 
-    /// Evicts one key from a held shard that satisfies `owns`, and returns that shard. `None` if no
-    /// key was found; under a volatile policy a retry may still succeed.
+    pub fn rank(&self) -> Rank {
+        self.rank
+    }
+
+    /// Whether the last [`Evictor::evict_one`] left the eviction to another core.
+    pub fn has_yielded(&self) -> bool {
+        self.has_yielded
+    }
+
+    pub fn set_rivals(&mut self, policy: Policy, ranks: impl Iterator<Item = Rank>) {
+        let comparable = ranks.filter(|rank| rank.policy == Some(policy));
+        self.rival = comparable.max_by_key(Rank::order).unwrap_or_default();
+    }
+
+    /// Evicts one key from a held shard that satisfies `owns`, and returns that shard. `None` if a
+    /// rival has a better key or none was found; under a volatile policy a retry may still succeed.
     pub fn evict_one(
         &mut self,
         shards: &mut Shards,
@@ -72,37 +97,64 @@ impl Evictor {
         now_ms: i64,
         dice: &mut Rng,
     ) -> Option<u16> {
-        if self.policy != Some(eviction.policy) {
-            self.policy = Some(eviction.policy);
+        self.has_yielded = false;
+        let tolerance = self.survey(shards, owns, eviction, now_ms, dice)?;
+        self.has_yielded = self.rank.yields_to(&self.rival, tolerance);
+        let best = self.pool.pop_if(|_| !self.has_yielded)?;
+        shards.get_mut(best.shard.into())?.evict(best.db, best.hash, &best.key);
+        self.rank.on_evicted(self.key_count());
+        Some(best.shard)
+    }
+
+    /// Finds the next candidate and updates the rank. Returns by how much a rival's score must be
+    /// higher to go first; `None` without a candidate.
+    pub fn survey(
+        &mut self,
+        shards: &mut Shards,
+        owns: impl Fn(u16) -> bool,
+        eviction: &Eviction,
+        now_ms: i64,
+        dice: &mut Rng,
+    ) -> Option<u64> {
+        if self.rank.policy != Some(eviction.policy) {
+            self.rank = Rank::default();
+            self.rank.policy = Some(eviction.policy);
             self.reset();
         }
         if self.fresh_for == 0 {
-            self.count_places(shards, owns, eviction.policy);
+            self.count_places(shards, &owns, eviction.policy);
         }
         self.fresh_for -= 1;
-        let moment = Moment { eviction, clock: AccessClock::new(now_ms, eviction) };
+        let moment = Moment { eviction, clock: AccessClock::new(now_ms, eviction), now_ms };
         for _ in 0..EVICTION_TRIES {
-            let (shard, db) = self.choose_place(dice)?;
-            let Some(held) = shards.get_mut(usize::from(shard)) else {
-                // The shard has left this core since `places` was refreshed.
-                self.fresh_for = 0;
-                return None;
-            };
+            let Some((shard, db)) = self.choose_place(dice) else { break };
+            let Some(held) = shards.get_mut(usize::from(shard)) else { break };
             if eviction.policy.is_random() {
                 let key = random_key(held, db, eviction.policy.is_volatile(), dice);
                 let Some(key) = key else { continue };
                 let hash = held.database(db).table.hash(&key);
-                held.evict(db, hash, &key);
-                return Some(shard);
+                self.pool.clear();
+                self.pool.push(Candidate { score: 0, shard, db, hash, key });
+            } else {
+                self.sample(held, db, moment, dice);
             }
-            self.sample(held, db, moment, dice);
-            if let Some(shard) = self.evict_best(shards, moment) {
-                return Some(shard);
+            while self
+                .pool
+                .pop_if(|best| !owns(best.shard) || !moment.is_valid(best, shards))
+                .is_some()
+            {}
+            if let Some(best) = self.pool.last() {
+                self.rank.update(best.score, self.key_count(), &self.rival);
+                return Some(moment.tolerance(best.score));
             }
         }
-        // The cached key counts may be stale.
+        // The cached key counts may be stale, or a shard has left this core.
         self.fresh_for = 0;
         None
+    }
+
+    fn key_count(&self) -> usize {
+        self.places.last().map_or(0, |place| place.keys_up_to)
     }
 
     fn count_places(&mut self, shards: &Shards, owns: impl Fn(u16) -> bool, policy: Policy) {
@@ -133,46 +185,50 @@ impl Evictor {
         let wanted = moment.eviction.samples;
         let volatile = moment.eviction.policy.is_volatile();
         let (pool, id) = (&mut self.pool, shard.id());
+        let since_ms = shard.observed_since_ms(moment.now_ms);
         let database = &mut shard.databases[usize::from(db)];
         let mut found = 0;
         visit_some(database, volatile, dice, |table_hash, entry| {
-            offer(pool, (id, db), moment.score(entry), entry, table_hash);
+            offer(pool, (id, db), moment.score(entry, since_ms), entry, table_hash);
             found += 1;
             found >= wanted
         });
     }
-
-    /// Evicts the best candidate that is still valid.
-    fn evict_best(&mut self, shards: &mut Shards, moment: Moment<'_>) -> Option<u16> {
-        while let Some(best) = self.pool.pop() {
-            let Some(held) = shards.get_mut(usize::from(best.shard)) else { continue };
-            let database = held.database(best.db);
-            let still = database.table.get(best.hash, &best.key).is_some_and(|entry| {
-                let may_go =
-                    !moment.eviction.policy.is_volatile() || entry.expires_at_ms().is_some();
-                may_go && moment.score(entry) >= best.score
-            });
-            if still {
-                held.evict(best.db, best.hash, &best.key);
-                return Some(best.shard);
-            }
-        }
-        None
-    }
 }
 
 impl Moment<'_> {
-    fn score(self, entry: &Entry) -> u64 {
-        match self.eviction.policy {
-            Policy::VolatileTtl => {
-                u64::MAX - entry.expires_at_ms().unwrap_or(i64::MAX).max(0).unsigned_abs()
-            }
-            _ => match self.clock.frequency(entry.access()) {
-                Some(frequency) => u64::from(u8::MAX) - u64::from(frequency),
-                None => u64::from(self.clock.idle_s(entry.access())),
-            },
+    /// Scores of times are absolute, so that those from different moments can be compared.
+    fn score(self, entry: &Entry, since_ms: i64) -> u64 {
+        let access = self.clock.or_since(entry.access(), since_ms);
+        match (self.eviction.policy, self.clock.frequency(access)) {
+            (Policy::VolatileTtl, _) => score_of_time(entry.expires_at_ms().unwrap_or(i64::MAX)),
+            (_, Some(frequency)) => u64::from(u8::MAX) - u64::from(frequency),
+            (_, None) => score_of_time(self.now_ms / 1000 - i64::from(self.clock.idle_s(access))),
         }
     }
+
+    fn tolerance(self, score: u64) -> u64 {
+        let now = match self.eviction.policy {
+            policy if policy.is_lfu() || policy.is_random() => return 0,
+            Policy::VolatileTtl => self.now_ms,
+            _ => self.now_ms / 1000,
+        };
+        score.abs_diff(score_of_time(now)) / TOLERATED_PART
+    }
+
+    /// Whether a candidate is still here, and has not been used since it was sampled.
+    fn is_valid(self, candidate: &Candidate, shards: &Shards) -> bool {
+        let Some(held) = shards.get(usize::from(candidate.shard)) else { return false };
+        held.database(candidate.db).table.get(candidate.hash, &candidate.key).is_some_and(|entry| {
+            (!self.eviction.policy.is_volatile() || entry.expires_at_ms().is_some())
+                && self.score(entry, held.observed_since_ms(self.now_ms)) >= candidate.score
+        })
+    }
+}
+
+/// Earlier times score higher.
+fn score_of_time(time: i64) -> u64 {
+    i64::MAX.abs_diff(time)
 }
 
 impl Shard {

@@ -36,7 +36,7 @@ impl Shard {
         let mut shards = Shards::new(shard_count, self.databases[0].table.hasher().clone());
         shards.put(self);
         for (db, key, field, at_ms) in fields.into_iter().filter(|field| field.3 > now_ms) {
-            let mut space = Space::new(&mut shards, &settings, db, i64::MIN);
+            let mut space = Space::for_replay(&mut shards, &settings, db);
             match shift_ms {
                 Some(ms) => {
                     _ = space.expire_fields(&key, &[&field], (at_ms + ms).min(DEADLINE_MS_MAX))
@@ -45,7 +45,7 @@ impl Shard {
             }
         }
         for (db, key, at_ms) in keys.into_iter().filter(|key| key.2 >= now_ms) {
-            let mut space = Space::new(&mut shards, &settings, db, i64::MIN);
+            let mut space = Space::for_replay(&mut shards, &settings, db);
             match shift_ms {
                 Some(ms) => space.expire(&key, at_ms.saturating_add(ms)),
                 None => space.persist(&key),

@@ -14,6 +14,7 @@ use super::waiters::Waiters;
 use super::watched::Watched;
 use crate::checkpoint::export::Export;
 use crate::checkpoint::walker::{Left, Walker};
+use crate::defrag::relocate_fields;
 use crate::effect::{EffectLog, Kind as EffectKind};
 use crate::hash::Hasher64;
 use crate::limits::DATABASE_COUNT;
@@ -87,6 +88,18 @@ impl Database {
             free(entry);
         })
     }
+
+    /// Estimates the mean TTL of the keys that have one, from one table segment.
+    pub fn average_ttl_ms(&self, now_ms: i64) -> Option<f64> {
+        let searched = if self.volatile == 0 { 0 } else { crate::limits::SAMPLED_SEGMENTS_MAX };
+        let segment = self.table.find_due(crate::table::NO_DEADLINE - 1, 0, searched).0?;
+        let deadlines =
+            segment.iter().filter_map(Entry::expires_at_ms).take(crate::limits::SAMPLED_KEYS_MAX);
+        let (count, sum) = deadlines.fold((0.0, 0.0), |(count, sum), at_ms| {
+            (count + 1.0, sum + at_ms.saturating_sub(now_ms).max(0) as f64)
+        });
+        (count > 0.0).then(|| sum / count)
+    }
 }
 
 /// Counters for INFO.
@@ -115,6 +128,8 @@ pub struct Shard {
     /// Randomness for LFU counters.
     pub(super) dice: Rng,
     touched: Touched,
+    /// The first and the last time at which this copy could not see the uses of its keys.
+    pub(super) unobserved_ms: Option<(i64, i64)>,
     /// The latest deadline of a key that has expired.
     pub(super) last_expired_ms: Option<i64>,
     pub(crate) counts: Counts,
@@ -158,6 +173,7 @@ impl Shard {
             dice: Rng::new(hasher.hash(&id.to_le_bytes())),
             touched: Touched::default(),
             last_expired_ms: None,
+            unobserved_ms: None,
             counts: Counts::default(),
             open_index: 1,
             released: 0,
@@ -529,3 +545,6 @@ impl Shard {
         assert!(!self.garbage.is_empty() || self.garbage.bytes() == 0);
     }
 }
+
+relocate_fields!(Shard: databases);
+relocate_fields!(Database: table, timers);

@@ -84,6 +84,11 @@ impl<'a> Space<'a> {
         }
     }
 
+    /// A space for replaying or undoing changes. Nothing expires in it.
+    pub(crate) fn for_replay(shards: &'a mut Shards, settings: &'a Settings, db: u16) -> Space<'a> {
+        Space { access_clock: AccessClock::REPLAY, ..Space::new(shards, settings, db, i64::MIN) }
+    }
+
     pub fn db(&self) -> u16 {
         self.db
     }

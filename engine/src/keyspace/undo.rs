@@ -60,7 +60,7 @@ impl Shards {
         let log = std::mem::take(&mut shard.undo);
         shard.effects.set_muted(true);
         for Step { db, key, was } in log.steps.into_iter().rev() {
-            restore(&mut Space::new(self, settings, db, i64::MIN), place, &log.keys[key], was);
+            restore(&mut Space::for_replay(self, settings, db), place, &log.keys[key], was);
         }
         let Some(shard) = self.get_mut(place) else { return };
         shard.effects.set_muted(false);

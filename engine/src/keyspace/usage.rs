@@ -1,9 +1,38 @@
-//! Sets a key's LRU/LFU data. Like reads, this is not logged.
+//! A key's LRU/LFU data. Like reads, this is not logged.
 
 use super::access::Usage;
+use super::shard::Shard;
 use super::space::Space;
 
+impl Shard {
+    /// Call periodically. `leads` says whether this node runs the shard's commands.
+    pub fn note_role(&mut self, leads: bool, now_ms: i64) {
+        let (_, last_ms) = self.unobserved_ms.get_or_insert((now_ms, now_ms));
+        if !leads {
+            *last_ms = now_ms;
+        }
+    }
+
+    pub(super) fn observed_since_ms(&self, now_ms: i64) -> i64 {
+        self.unobserved_ms.map_or(now_ms, |(_, last_ms)| last_ms)
+    }
+}
+
 impl Space<'_> {
+    /// A key's access field for clients. Time under another leader never counts as idle.
+    pub(crate) fn access_of(&mut self, key: &[u8]) -> Option<u32> {
+        let (db, clock, now_ms) = (self.db(), self.access_clock(), self.now_ms());
+        let (shard, hash) = self.shard_of(key);
+        let (first_ms, last_ms) = shard.unobserved_ms.unwrap_or((now_ms, now_ms));
+        let access = clock.or_since(shard.database(db).table.get(hash, key)?.access(), last_ms);
+        let (now_s, last_s) = (now_ms / 1000, last_ms / 1000);
+        // A time before the first comes from RESTORE.
+        let is_stale = clock.frequency(access).is_none()
+            && (first_ms / 1000..last_s).contains(&(now_s - i64::from(clock.idle_s(access))));
+        let since_last = Usage::IdleSeconds((now_s - last_s).max(0).unsigned_abs());
+        Some(if is_stale { clock.restored(since_last) } else { access })
+    }
+
     pub fn set_usage(&mut self, key: &[u8], usage: Usage) {
         let (db, access) = (usize::from(self.db()), self.access_clock().restored(usage));
         let (shard, hash) = self.shard_of(key);

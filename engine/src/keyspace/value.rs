@@ -1,6 +1,7 @@
 //! A value of any type: owned, borrowed, and mutably borrowed.
 
 use crate::args::Args;
+use crate::defrag::{Defrag, Relocate};
 use crate::value::{ExpiringHash, Hash, HashRef, List, Set, Stream, Text, ZSet};
 
 /// An owned value outside an entry.
@@ -145,6 +146,21 @@ impl Value {
             Value::ZSet(zset) => ValueMut::ZSet(zset),
             Value::Stream(stream) => ValueMut::Stream(stream),
             Value::ExpiringHash(hash) => ValueMut::ExpiringHash(hash),
+        }
+    }
+}
+
+impl Relocate for ValueMut<'_> {
+    fn relocate(&mut self, defrag: &mut Defrag) -> bool {
+        match self {
+            ValueMut::Integer(_) | ValueMut::Embedded(_) | ValueMut::EmbeddedHash => true,
+            ValueMut::Raw(value) => value.relocate(defrag),
+            ValueMut::List(value) => value.relocate(defrag),
+            ValueMut::Set(value) => value.relocate(defrag),
+            ValueMut::Hash(value) => value.relocate(defrag),
+            ValueMut::ZSet(value) => value.relocate(defrag),
+            ValueMut::Stream(value) => value.relocate(defrag),
+            ValueMut::ExpiringHash(value) => value.relocate(defrag),
         }
     }
 }

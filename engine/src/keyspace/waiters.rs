@@ -3,7 +3,7 @@
 //! Waiters with the same condition are all ready or all not, so a search checks only the first
 //! waiter of each condition. No operation scans a whole queue.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use super::entry::ValueRef;
@@ -74,7 +74,10 @@ struct Line {
     group_reader_count: usize,
     /// Conditions whose first waiter precedes this are unmet. Valid until the next signal.
     unmet_before: Place,
-    is_ready: bool,
+    /// The key's position in `ready`. It is kept while serving is interrupted.
+    order: u64,
+    /// The key has changed, and may serve more waiters.
+    is_pending: bool,
 }
 
 #[derive(Debug, Default)]
@@ -87,7 +90,8 @@ pub struct Waiters {
     heads: BTreeMap<(LineId, Place), Condition>,
     last_place: Place,
     /// Keys with waiters that received a value since they were last looked at.
-    ready: VecDeque<DatabaseKey>,
+    ready: BTreeMap<u64, DatabaseKey>,
+    last_order: u64,
     /// Memory used by the keys and waiters.
     bytes: usize,
     /// Keys that a reader of a group waits for.
@@ -113,7 +117,15 @@ impl Waiters {
         let place = self.last_place;
         let line = self.lines.entry((db, key.into())).or_insert_with(|| {
             self.bytes += alloc_size(key.len());
-            Line { id: place, count: 0, group_reader_count: 0, unmet_before: 0, is_ready: false }
+            self.last_order += 1;
+            Line {
+                id: place,
+                count: 0,
+                group_reader_count: 0,
+                unmet_before: 0,
+                order: self.last_order,
+                is_pending: false,
+            }
         });
         let mut own = self.by_waiter.range((line.id, waiter, 0)..(line.id, waiter, place));
         // A reader may name a key twice, with different ids.
@@ -195,11 +207,16 @@ impl Waiters {
 
     /// The key that has been ready for longest.
     pub fn next_ready(&mut self) -> Option<(u16, Box<[u8]>)> {
-        let name = self.ready.pop_front()?;
-        if let Some(line) = self.lines.get_mut(&name) {
-            line.is_ready = false;
-        }
-        Some(name)
+        self.ready.pop_first().map(|(_, name)| name)
+    }
+
+    /// Takes a key out of turn. False if it is not ready.
+    pub fn take_ready(&mut self, db: u16, key: &[u8]) -> bool {
+        self.has_ready()
+            && self
+                .lines
+                .get(&(db, key.into()))
+                .is_some_and(|line| self.ready.remove(&line.order).is_some())
     }
 
     #[inline(never)]
@@ -208,10 +225,12 @@ impl Waiters {
         let Some(line) = self.lines.get_mut(&name) else { return };
         if has_changed {
             line.unmet_before = 0;
+            if !std::mem::replace(&mut line.is_pending, true) {
+                self.last_order += 1;
+                self.ready.remove(&std::mem::replace(&mut line.order, self.last_order));
+            }
         }
-        if !std::mem::replace(&mut line.is_ready, true) {
-            self.ready.push_back(name);
-        }
+        self.ready.insert(line.order, name);
     }
 
     /// Removes one of a waiter's registrations from a queue.
@@ -273,7 +292,8 @@ impl Shard {
         let name = (db, Box::from(key));
         let line = self.waiters.lines.get(&name)?;
         let (found, unmet_before) = self.waiters.search(line, after, self.judge(&name, now_ms));
-        self.waiters.lines.get_mut(&name)?.unmet_before = unmet_before;
+        let line = self.waiters.lines.get_mut(&name)?;
+        (line.unmet_before, line.is_pending) = (unmet_before, found.is_some());
         found
     }
 

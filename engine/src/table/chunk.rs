@@ -4,6 +4,8 @@
 //! the number of entries that probed past this chunk because it was full. It saturates at 255, and
 //! from then on only means "at least one".
 
+use crate::defrag::{Defrag, Relocate};
+
 pub(super) const SLOTS: usize = 7;
 
 const LOW_BITS: u64 = 0x0001_0101_0101_0101;
@@ -128,6 +130,13 @@ impl Iterator for Matches {
 #[inline]
 fn zero_bytes(word: u64) -> Matches {
     Matches(!(((word & SEVEN_BITS) + SEVEN_BITS) | word) & HIGH_BITS)
+}
+
+impl<E: Relocate> Relocate for Chunk<E> {
+    fn relocate(&mut self, defrag: &mut Defrag) -> bool {
+        self.iter().for_each(super::prefetch::prefetch_entry_target);
+        defrag.each(SLOTS, |defrag, slot| self.slots[slot].relocate(defrag))
+    }
 }
 
 #[cfg(test)]

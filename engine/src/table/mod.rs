@@ -43,6 +43,7 @@ use segment::{SPLIT_CHUNKS, Segment};
 use slab::Slab;
 use smallvec::SmallVec;
 
+use crate::defrag::{Defrag, Relocate};
 use crate::hash::Hasher64;
 use crate::limits::{PREFETCHED_KEYS_MAX, PREFETCHED_TABLE_LEN_MIN};
 
@@ -424,4 +425,11 @@ pub fn prefetch_lookups<'t, E: Entry + 't>(lookups: impl Iterator<Item = (&'t Ta
         displaced += usize::from(segment.prefetch_entry(hash));
     }
     open[..displaced].iter().for_each(|(segment, hash)| segment.prefetch_displaced(*hash));
+}
+
+impl<E: Relocate> Relocate for Table<E> {
+    fn relocate(&mut self, defrag: &mut Defrag) -> bool {
+        defrag.buffer(&mut self.directory);
+        self.segments.relocate(defrag)
+    }
 }

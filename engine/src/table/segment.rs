@@ -11,6 +11,7 @@ use super::chunk::{Chunk, SLOTS, tag_of};
 use super::prefetch::{prefetch_entry_target, prefetch_entry_whole, prefetch_line};
 use super::walk::Marks;
 use super::{CURSOR_BITS, Entry, NO_DEADLINE, alloc_size, hint};
+use crate::defrag::{Defrag, Relocate};
 use crate::hash::Hasher64;
 
 /// Segment sizes in chunks, all allocator size classes. Three steps per doubling keep the mean load
@@ -441,4 +442,13 @@ fn hash_anew<E: Entry>(entry: &mut E, depth: u8, hasher: &Hasher64) -> u64 {
     let hash = hasher.hash(entry.key());
     entry.set_hint(hint::of(hash, depth));
     hash
+}
+
+impl<E: Relocate> Relocate for Segment<E> {
+    fn relocate(&mut self, defrag: &mut Defrag) -> bool {
+        let mut chunks = Vec::from(std::mem::take(&mut self.chunks));
+        let is_done = chunks.relocate(defrag);
+        self.chunks = chunks.into();
+        is_done
+    }
 }

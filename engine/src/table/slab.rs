@@ -3,6 +3,7 @@
 use std::ops::{Index, IndexMut};
 
 use super::alloc_size;
+use crate::defrag::{Defrag, Relocate};
 
 const PAGE_BITS: usize = 8;
 const PAGE_LEN: usize = 1 << PAGE_BITS;
@@ -72,5 +73,11 @@ impl<T> IndexMut<usize> for Slab<T> {
     #[inline]
     fn index_mut(&mut self, index: usize) -> &mut T {
         &mut self.pages[index >> PAGE_BITS][index % PAGE_LEN]
+    }
+}
+
+impl<T: Relocate> Relocate for Slab<T> {
+    fn relocate(&mut self, defrag: &mut Defrag) -> bool {
+        self.pages.relocate(defrag)
     }
 }

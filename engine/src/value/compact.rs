@@ -12,6 +12,7 @@ use super::alloc_size;
 use super::intset::{IntSet, IntSetRef};
 use super::packed::{Packed, PackedRef};
 use super::thin::{ThinBox, ThinBytes};
+use crate::defrag::{Defrag, Relocate, relocate_fields};
 
 /// A type that owns what one thin pointer points to.
 ///
@@ -333,6 +334,23 @@ unsafe impl ThinOwned for Never {
         Self: 'a,
     {
         unreachable!("no pointer came from a value that cannot be")
+    }
+}
+
+relocate_fields!(Never);
+
+impl<A, B, C> Relocate for Compact<A, B, C>
+where
+    A: ThinOwned + Relocate,
+    B: ThinOwned + Relocate,
+    C: ThinOwned + Relocate,
+{
+    fn relocate(&mut self, defrag: &mut Defrag) -> bool {
+        match self.get_mut() {
+            Form::A(mut value) => value.relocate(defrag),
+            Form::B(mut value) => value.relocate(defrag),
+            Form::C(mut value) => value.relocate(defrag),
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use std::ops::Bound;
 use super::limits::EncodingLimits;
 use super::walk::Piece;
 use super::{Hash, HashRef, ZSet, pick};
+use crate::defrag::relocate_fields;
 use crate::effect::decode::{DecodeError, Reader};
 use crate::effect::log::put_bytes;
 use crate::hash::Hasher64;
@@ -250,3 +251,5 @@ impl<'a> LiveFields<'a> {
         self.deadline_ms(field).is_none_or(|at_ms| at_ms >= now_ms)
     }
 }
+
+relocate_fields!(ExpiringHash: fields, deadlines);

@@ -9,6 +9,7 @@ use super::compact::{Compact, Form, Never};
 use super::limits::EncodingLimits;
 use super::thin::{ThinBox, ThinBytes};
 use super::walk::{Piece, TableWalk};
+use crate::defrag::relocate_fields;
 use crate::effect::log::put_bytes;
 use crate::hash::Hasher64;
 use crate::table::{Entry, Probe, Table};
@@ -315,6 +316,10 @@ impl std::fmt::Debug for Hash {
         f.debug_map().entries(self.iter()).finish()
     }
 }
+
+relocate_fields!(Hash: repr);
+relocate_fields!(Large: table);
+relocate_fields!(Pair: bytes);
 
 #[cfg(test)]
 mod tests;

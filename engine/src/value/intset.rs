@@ -6,6 +6,7 @@
 //! An empty set has no bytes. A set never becomes narrower again.
 
 use super::thin::ThinBytes;
+use crate::defrag::relocate_fields;
 
 const WIDTH_BYTES: usize = 1;
 
@@ -183,6 +184,8 @@ fn width_of(number: i64) -> usize {
         8
     }
 }
+
+relocate_fields!(IntSet: bytes);
 
 #[cfg(test)]
 mod tests {

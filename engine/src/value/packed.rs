@@ -12,6 +12,7 @@
 //! cause a panic but never an out-of-bounds read.
 
 use super::thin::{HEADER_BYTES, ThinBytes};
+use crate::defrag::relocate_fields;
 
 const COUNT_BYTES: usize = 4;
 /// Marks a five-byte length. Also the smallest length that needs one.
@@ -418,6 +419,8 @@ fn read_u32(bytes: &[u8], at: usize) -> usize {
     let word: [u8; 4] = bytes[at..at + 4].try_into().expect("the slice has four bytes");
     u32::from_le_bytes(word) as usize
 }
+
+relocate_fields!(Packed: bytes);
 
 #[cfg(test)]
 mod tests;

@@ -11,6 +11,7 @@ use super::packed::Packed;
 use super::pick;
 use super::thin::{ThinBox, ThinBytes};
 use super::walk::{Piece, TableWalk};
+use crate::defrag::relocate_fields;
 use crate::effect::log::put_bytes;
 use crate::hash::Hasher64;
 use crate::table::{Entry, Probe, Table};
@@ -427,6 +428,9 @@ impl fmt::Debug for Set {
         f.debug_set().entries(self.iter().map(|member| member.to_vec())).finish()
     }
 }
+
+relocate_fields!(Set: repr);
+relocate_fields!(Large: table);
 
 #[cfg(test)]
 mod tests;

@@ -6,6 +6,7 @@ use std::ops::Deref;
 use super::alloc_size;
 use super::compact::{Compact, Form, Never};
 use super::thin::{ThinBox, ThinBytes};
+use crate::defrag::relocate_fields;
 use crate::limits::SHARED_BYTES_MIN;
 use crate::shared::SharedBytes;
 
@@ -108,6 +109,8 @@ impl Clone for Text {
         Text::from(&**self)
     }
 }
+
+relocate_fields!(Text: 0);
 
 #[cfg(test)]
 mod tests {

@@ -16,6 +16,7 @@ use std::ops::{Deref, DerefMut, Range};
 use std::ptr::NonNull;
 
 use super::alloc_size;
+use crate::defrag::{Defrag, Relocate};
 
 #[repr(C, align(8))]
 struct Header {
@@ -370,6 +371,24 @@ impl<T> Drop for ThinBox<T> {
     fn drop(&mut self) {
         // SAFETY: the pointer came from a box and is given back once.
         drop(unsafe { Box::from_raw(self.target.as_ptr()) });
+    }
+}
+
+impl Relocate for ThinBytes {
+    fn relocate(&mut self, defrag: &mut Defrag) -> bool {
+        if self.capacity() != 0 {
+            // SAFETY: the block is ours alone, and was made with the layout of its capacity.
+            self.header = unsafe { defrag.block(self.header, Self::layout(self.capacity())) };
+        }
+        true
+    }
+}
+
+impl<T: Relocate> Relocate for ThinBox<T> {
+    fn relocate(&mut self, defrag: &mut Defrag) -> bool {
+        // SAFETY: the pointer came from a box, and no view exists while `self` is borrowed mutably.
+        self.target = unsafe { defrag.block(self.target, Layout::new::<T>()) };
+        T::relocate(self, defrag)
     }
 }
 

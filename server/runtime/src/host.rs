@@ -4,12 +4,13 @@ use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use base::limits::CORES_MAX;
 use base::machine::audit::AuditQueue;
-use base::machine::host::Host;
+use base::machine::host::{Heap, Host, ShouldMove};
 use base::machine::keyring::Keyring;
 use base::machine::known_peers::KnownPeers;
 use base::machine::tls::{TlsFigures, TlsSettings};
@@ -58,6 +59,31 @@ impl Machine {
     }
 }
 
+/// The used memory of each core.
+struct ProcessHeap([AtomicU64; CORES_MAX]);
+
+static HEAP: LazyLock<Option<ProcessHeap>> = LazyLock::new(|| {
+    allocator::is_global().then_some(ProcessHeap([const { AtomicU64::new(0) }; CORES_MAX]))
+});
+
+impl Heap for ProcessHeap {
+    fn note_used(&self, core: u16, bytes: u64) {
+        self.0[usize::from(core)].store(bytes, Ordering::Relaxed);
+    }
+
+    fn used_and_resident(&self) -> (u64, u64) {
+        (self.0.iter().map(|it| it.load(Ordering::Relaxed)).sum(), process::anonymous_bytes())
+    }
+
+    fn should_move(&self) -> ShouldMove {
+        allocator::should_move
+    }
+
+    fn trim(&self) -> bool {
+        allocator::trim()
+    }
+}
+
 impl Host for Machine {
     fn monotonic_ns(&self) -> u64 {
         timer::monotonic_ns()
@@ -81,6 +107,10 @@ impl Host for Machine {
 
     fn purge_memory(&self) {
         process::give_back();
+    }
+
+    fn heap(&self) -> Option<&'static dyn Heap> {
+        HEAP.as_ref().map(|heap| heap as &dyn Heap)
     }
 
     fn sleep_ns(&self, ns: u64) {

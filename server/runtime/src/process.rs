@@ -7,9 +7,20 @@ use std::path::Path;
 
 /// Bytes of memory that the process occupies.
 pub fn resident_bytes() -> u64 {
+    resident_and_file_bytes()[0]
+}
+
+/// Resident bytes without the program's code, which the kernel can drop.
+pub(crate) fn anonymous_bytes() -> u64 {
+    let [resident, of_files] = resident_and_file_bytes();
+    resident.saturating_sub(of_files)
+}
+
+fn resident_and_file_bytes() -> [u64; 2] {
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    let pages: u64 = statm.split(' ').nth(1).and_then(|p| p.parse().ok()).unwrap_or(0);
-    pages * page_bytes()
+    [1, 2].map(|at| {
+        statm.split(' ').nth(at).and_then(|it| it.parse().ok()).unwrap_or(0) * page_bytes()
+    })
 }
 
 fn page_bytes() -> u64 {

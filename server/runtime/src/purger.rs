@@ -23,6 +23,8 @@ const PAUSE_IN_ROUNDS: u32 = 20;
 /// Call after blocking signals. If the spawn fails, the allocator keeps its default behaviour.
 pub fn start() {
     let _ = std::thread::Builder::new().name("purger".into()).spawn(run);
+    // The caller may have loaded data, and only waits from now on.
+    allocator::abandon();
 }
 
 fn run() {

@@ -305,3 +305,12 @@ fn a_node_alone_acknowledges_nothing() {
     }
     assert_eq!(cluster.ask("GET a").unwrap(), Value::Null);
 }
+
+#[test]
+fn a_new_leader_does_not_report_keys_as_long_idle() {
+    let (began, mut cluster) = (std::time::Instant::now(), Cluster::start(3).unwrap());
+    cluster.ask("SET k v").unwrap();
+    cluster.kill(cluster.leader().unwrap()).unwrap();
+    let idle_s: u64 = cluster.ask("OBJECT IDLETIME k").unwrap().flat().parse().unwrap();
+    assert!(idle_s <= began.elapsed().as_secs() + 1, "{idle_s}");
+}

@@ -67,3 +67,26 @@ fn blocked_command_counts_as_client_memory() {
         operator.await_reply("INFO stats", "evicted_clients:1\r").unwrap();
     });
 }
+
+#[test]
+fn a_later_waiter_does_not_take_the_element_of_an_earlier_one() {
+    with_cores(&["--shards", "4"], |server| {
+        let mut others = Vec::new();
+        for round in 0..48 {
+            let tag = if round % 3 == 0 { format!("{{{round}}}") } else { String::new() };
+            let [a, b, c] = [7, 11, 13].map(|it| format!("{tag}{it}:{}", it * round));
+            let waits = [
+                format!("BLMOVE {a} {c} LEFT LEFT 0"),
+                format!("BLPOP {b} 0"),
+                format!("BLPOP {b} {c} 0"),
+            ];
+            let mut clients = blocked(server, &waits.each_ref().map(String::as_str));
+            let mut pusher = server.client().unwrap();
+            run_all(&mut pusher, &format!("MULTI; RPUSH {a} x; RPUSH {b} y; EXEC"));
+            assert_eq!(clients[2].read().unwrap().flat(), format!("{c} x"));
+            assert_eq!(clients[1].read().unwrap().flat(), format!("{b} y"));
+            // Varies the cores that the next clients get.
+            others.push(clients.swap_remove(round % 3));
+        }
+    });
+}

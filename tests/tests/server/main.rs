@@ -26,6 +26,7 @@ mod protocol;
 mod pubsub;
 mod reads;
 mod removed;
+mod resident;
 mod restores;
 mod rights;
 mod s3;

@@ -22,7 +22,7 @@ fn info(client: &mut Client) -> HashMap<String, String> {
     fields.map(|(name, value)| (name.into(), value.into())).collect()
 }
 
-fn figure(client: &mut Client, name: &str) -> u64 {
+pub fn figure(client: &mut Client, name: &str) -> u64 {
     info(client)[name].parse().unwrap()
 }
 
@@ -375,5 +375,15 @@ fn maxclients_is_exact_where_cores_do_not_divide_it() {
         }
         let refusal = server.client().unwrap().read().unwrap();
         assert_eq!(refusal, error("ERR max number of clients reached"));
+    });
+}
+
+#[test]
+fn info_estimates_the_average_ttl() {
+    with_shards(&[], |server| {
+        let mut client = server.client().unwrap();
+        set_all(&mut client, &["SET a v EX 1000", "SET b v EX 3000", "SET c v"].map(String::from));
+        let ms: u64 = info(&mut client)["db0"].rsplit('=').next().unwrap().parse().unwrap();
+        assert!((1_900_000..=2_000_000).contains(&ms), "{ms}");
     });
 }

@@ -35,7 +35,7 @@ const CORE: Layers = &[
     ("links", "mesh"),
     ("context", "connection mesh metrics"),
     ("store", "connection context mesh metrics::stages"),
-    ("eviction", "context mesh store"),
+    ("eviction", "context mesh metrics::defrag store"),
     ("checkpoint", "context mesh metrics store"),
     ("replica", "checkpoint connection context links mesh metrics store"),
     ("clients", "connection context mesh metrics store"),

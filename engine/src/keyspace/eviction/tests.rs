@@ -161,3 +161,79 @@ fn nothing_to_take_is_no_fault() {
     fixture.settings.eviction.policy = Policy::AllkeysLru;
     assert_eq!(fixture.evict(20), 10);
 }
+
+#[test]
+fn keys_are_idle_only_since_this_node_leads() {
+    let mut fixture = Fixture::new(1, Policy::AllkeysLru);
+    fixture.shards.get_mut(0).unwrap().note_role(true, NOW_MS);
+    fixture.fill("used", 0..1, None);
+    Space::for_replay(&mut fixture.shards, &fixture.settings, 0).set_string(
+        b"replicated",
+        b"",
+        Expiry::Clear,
+    );
+    fixture.shards.get_mut(0).unwrap().note_role(false, NOW_MS + 500_000);
+    fixture.now_ms = NOW_MS + 507_000;
+    let mut space = fixture.space(0);
+    for key in [&b"used:0"[..], b"replicated"] {
+        assert_eq!(space.access_clock().idle_s(space.access_of(key).unwrap()), 7);
+    }
+    fixture.settings.eviction.policy = Policy::AllkeysLfu;
+    fixture.settings.eviction.lfu_decay_minutes = 2;
+    let mut space = fixture.space(0);
+    assert_eq!(space.access_clock().frequency(space.access_of(b"replicated").unwrap()), Some(5));
+}
+
+/// Hit rate in percent of a zipfian cache, whose tags have very unequal sizes and popularity.
+fn hit_rate(policy: Policy, cores: u16) -> f64 {
+    const REQUESTS: u32 = 60_000;
+    let mut fixture = Fixture::new(16, policy);
+    let mut evictors: Vec<Evictor> = (0..cores).map(|_| Evictor::default()).collect();
+    let (mut reported, mut requests) = (vec![Rank::default(); cores.into()], Rng::new(7));
+    let (mut hits, mut keys) = (0, 0);
+    for request in 0..REQUESTS {
+        fixture.now_ms += i64::from(request % 4 == 0);
+        let number =
+            ((1.0 + requests.below(7000) as f64 / 1000.0).powi(5) as u64) + requests.below(8);
+        let key = format!("{{t{}}}{number}", number.ilog2());
+        if fixture.space(0).string(key.as_bytes()).unwrap().is_some() {
+            hits += 1;
+            continue;
+        }
+        fixture.space(0).set_string(key.as_bytes(), b"v", Expiry::Clear);
+        keys += 1;
+        // The writer's core tries first.
+        let first = fixture.shards.shard_of(key.as_bytes()) as u16;
+        for core in (first..first + 64).map(|core| core % cores) {
+            if keys <= 4000 {
+                break;
+            }
+            let (evictor, own) = (&mut evictors[usize::from(core)], usize::from(core));
+            let last = std::mem::take(&mut reported[own]);
+            evictor.set_rivals(policy, reported.iter().copied());
+            let Fixture { shards, settings, dice, now_ms, .. } = &mut fixture;
+            let gone = evictor.evict_one(
+                shards,
+                |it| it % cores == core,
+                &settings.eviction,
+                *now_ms,
+                dice,
+            );
+            keys -= i32::from(gone.is_some());
+            let is_due =
+                dice.below(8) == 0 || evictor.rank().outdates(&last, evictor.has_yielded());
+            if evictor.key_count() > 0 {
+                reported[own] = if is_due { evictor.rank() } else { last };
+            }
+        }
+        assert!(keys < 4020);
+    }
+    f64::from(hits) * 100.0 / f64::from(REQUESTS)
+}
+
+#[test]
+fn sixteen_cores_evict_as_well_as_one() {
+    let policies = [Policy::AllkeysLru, Policy::AllkeysLfu, Policy::AllkeysRandom];
+    let rates = policies.map(|policy| [1, 16].map(|cores| hit_rate(policy, cores)));
+    assert!(rates.iter().all(|[one, many]| one - many < 1.0), "{rates:?}");
+}

@@ -7,6 +7,7 @@ use lz4_flex::block::{compress, decompress_into};
 
 use super::super::packed::{Iter, Packed, PackedRef};
 use super::super::thin::ThinBytes;
+use crate::defrag::{Defrag, Relocate};
 
 /// A smaller node gains nothing. A larger one is a single item, and would hold up its core.
 const COMPRESSIBLE_BYTES: RangeInclusive<usize> = 48..=1 << 20;
@@ -129,6 +130,15 @@ impl DoubleEndedIterator for Items<'_> {
         match self {
             Items::Borrowed(items) => items.next_back().map(Cow::Borrowed),
             Items::Owned(items) => items.next_back().map(Cow::Owned),
+        }
+    }
+}
+
+impl Relocate for Body {
+    fn relocate(&mut self, defrag: &mut Defrag) -> bool {
+        match self {
+            Body::Plain { packed, .. } => packed.relocate(defrag),
+            Body::Compressed { bytes, .. } => bytes.relocate(defrag),
         }
     }
 }

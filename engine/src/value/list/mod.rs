@@ -25,6 +25,7 @@ use super::limits::{EncodingLimits, NodeLimit};
 use super::packed::{Packed, packed_bytes};
 use super::thin::ThinBox;
 use super::walk::Piece;
+use crate::defrag::relocate_fields;
 
 type Repr = Compact<Packed, ThinBox<Nodes>, Never>;
 
@@ -327,3 +328,5 @@ impl fmt::Debug for List {
         f.debug_list().entries(self.iter()).finish()
     }
 }
+
+relocate_fields!(List: repr);

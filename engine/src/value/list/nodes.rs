@@ -17,6 +17,7 @@ use super::super::packed::{Packed, PackedRef, packed_bytes};
 use super::super::walk::{NodeWalk, Piece};
 use super::End;
 use super::body::Body;
+use crate::defrag::relocate_fields;
 use crate::effect::log::put_bytes;
 
 /// The per-node allocation overhead.
@@ -437,3 +438,6 @@ impl Clone for Nodes {
         Self { deque, packed_bytes, walk: None, ..*self }
     }
 }
+
+relocate_fields!(Nodes: deque);
+relocate_fields!(Node: body);

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::id::Id;
 use super::sequence::{Delivery, Sequence};
 use super::sorted::{Item, Sorted, arc_bytes};
+use crate::defrag::relocate_fields;
 
 /// Stands for a count or a time that is not known.
 pub const UNKNOWN: i64 = -1;
@@ -267,3 +268,9 @@ impl Item for (i64, Id) {
         self
     }
 }
+
+relocate_fields!(Group: pending, consumers, released, by_time);
+relocate_fields!(Consumer: pending);
+relocate_fields!(Pending);
+relocate_fields!(Id);
+relocate_fields!((i64, Id));

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::edit::Edit;
 use super::id::Id;
 use super::sorted::{Item, Sorted, arc_bytes};
+use crate::defrag::relocate_fields;
 use crate::table::alloc_size;
 
 #[derive(Clone)]
@@ -159,3 +160,8 @@ impl Item for (Arc<[u8]>, Id) {
         &self.0
     }
 }
+
+relocate_fields!(Idempotence: marks, producers);
+relocate_fields!(Producer: ids, names);
+relocate_fields!(Mark);
+relocate_fields!((Arc<[u8]>, Id));

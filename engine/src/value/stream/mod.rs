@@ -26,6 +26,7 @@ use sorted::Sorted;
 use walk::Walk;
 
 use super::limits::EncodingLimits;
+use crate::defrag::relocate_fields;
 use crate::limits::STREAM_FREED_UNIT_BYTES;
 use crate::table::alloc_size;
 
@@ -309,6 +310,8 @@ impl Clone for Stream {
         copy
     }
 }
+
+relocate_fields!(Stream: nodes, groups, idempotence);
 
 #[cfg(test)]
 mod tests;

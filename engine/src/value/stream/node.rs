@@ -13,6 +13,7 @@ use std::sync::Arc;
 use super::id::Id;
 use super::sequence::{Element, Word, Words, take_bytes};
 use super::sorted::{Item, arc_bytes};
+use crate::defrag::relocate_fields;
 use crate::limits::STREAM_NODE_BYTES_MAX;
 use crate::table::alloc_size;
 use crate::value::limits::EncodingLimits;
@@ -158,3 +159,5 @@ impl<'a> Iterator for Entries<'a> {
         Some(StreamEntry { id, fields, values: Words::new(take_bytes(rest, head >> 1)?) })
     }
 }
+
+relocate_fields!(Node: bytes);

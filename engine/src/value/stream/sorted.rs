@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::id::Id;
+use crate::defrag::{Defrag, Relocate};
 use crate::limits::STREAM_CHUNK_LEN;
 use crate::table::alloc_size;
 
@@ -244,4 +245,16 @@ fn remove_and_shrink<T>(items: &mut VecDeque<T>, index: usize) -> Option<T> {
         items.shrink_to(items.capacity() / 4);
     }
     item
+}
+
+impl<T: Relocate> Relocate for Sorted<T> {
+    fn relocate(&mut self, defrag: &mut Defrag) -> bool {
+        self.chunks.relocate(defrag)
+    }
+}
+
+impl<T: Relocate> Relocate for Chunk<T> {
+    fn relocate(&mut self, defrag: &mut Defrag) -> bool {
+        defrag.unshared(&mut self.items).is_none_or(|items| items.relocate(defrag))
+    }
 }

@@ -7,6 +7,7 @@
 use std::cmp::Ordering;
 
 use super::member::Member;
+use crate::defrag::Defrag;
 
 const DROPPED_BITS: u32 = 16;
 const DROPPED_MASK: u64 = (1 << DROPPED_BITS) - 1;
@@ -69,6 +70,12 @@ impl Item {
 
     fn compare_exactly(&self, score: f64, bytes: &[u8]) -> Ordering {
         order(self.score(), score).then_with(|| self.bytes().cmp(bytes))
+    }
+
+    /// Returns the member if it has moved. Other handles still refer to the old copy.
+    pub(super) fn relocate(&mut self, defrag: &mut Defrag) -> Option<&Member> {
+        self.member = self.member.relocated(defrag)?;
+        Some(&self.member)
     }
 }
 

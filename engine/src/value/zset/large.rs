@@ -4,6 +4,7 @@ use super::super::walk::{Piece, TableWalk};
 use super::item::Item;
 use super::member::Member;
 use super::tree::Tree;
+use crate::defrag::{Defrag, Relocate};
 use crate::effect::log::put_bytes;
 use crate::hash::Hasher64;
 use crate::table::{Probe, Table};
@@ -170,5 +171,20 @@ impl Large {
             let found = self.tree.range(rank..rank + 1).next().map(|item| item.bytes());
             assert_eq!(found, Some(member.bytes()));
         }
+    }
+}
+
+impl Relocate for Large {
+    fn relocate(&mut self, defrag: &mut Defrag) -> bool {
+        let Large { table, tree, .. } = self;
+        defrag.each(2, |defrag, part| match part {
+            0 => table.relocate(defrag),
+            _ => tree.relocate(defrag, &mut |moved| {
+                let handle = table.get_mut(table.hash(moved.bytes()), moved.bytes());
+                let handle = handle.expect("the tree's members are here");
+                let old = std::mem::replace(handle, moved.clone());
+                handle.set_note(old.note());
+            }),
+        })
     }
 }

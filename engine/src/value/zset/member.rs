@@ -15,6 +15,7 @@ use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::ptr::NonNull;
 
 use super::super::alloc_size;
+use crate::defrag::{Defrag, relocate_fields};
 use crate::table::{Entry, Noted};
 
 const WORD_AT: usize = size_of::<f64>();
@@ -118,6 +119,16 @@ impl Member {
         Layout::from_size_align(BYTES_AT + len, align_of::<f64>())
             .expect("a length of 30 bits makes a valid layout")
     }
+
+    /// A copy in a new allocation, if this one should move. It keeps the note.
+    pub(super) fn relocated(&self, defrag: &mut Defrag) -> Option<Member> {
+        // SAFETY: the block is live, and has this size (invariant).
+        unsafe { defrag.selects(self.block.as_ptr(), BYTES_AT + self.len()) }.then(|| {
+            let mut copy = Member::new(self.score(), self.bytes());
+            copy.set_note(self.note());
+            copy
+        })
+    }
 }
 
 impl Clone for Member {
@@ -157,6 +168,9 @@ impl Entry for Member {
         self.set_note(hint);
     }
 }
+
+// A member has several handles, so the tree moves it: see `Member::relocated`.
+relocate_fields!(Member);
 
 #[cfg(test)]
 mod tests {

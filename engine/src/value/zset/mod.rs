@@ -31,6 +31,7 @@ use super::packed::Packed;
 use super::pick;
 use super::thin::ThinBox;
 use super::walk::Piece;
+use crate::defrag::relocate_fields;
 use crate::hash::Hasher64;
 
 type Repr = Compact<Packed, ThinBox<Large>, Never>;
@@ -341,3 +342,5 @@ impl fmt::Debug for ZSet {
         f.debug_list().entries(self.iter()).finish()
     }
 }
+
+relocate_fields!(ZSet: repr);

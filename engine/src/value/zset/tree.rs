@@ -13,6 +13,7 @@ use std::cmp::Ordering;
 use super::super::alloc_size;
 use super::item::Item;
 use super::member::Member;
+use crate::defrag::Defrag;
 use crate::table::prefetch_slice;
 
 /// Items of a leaf: 85 of 12 bytes fill a block of 1 KiB.
@@ -182,6 +183,15 @@ impl Tree {
             }
         }
     }
+
+    /// Passes each moved member to `on_moved`. Returns false if the budget ran out.
+    pub(super) fn relocate(
+        &mut self,
+        defrag: &mut Defrag,
+        on_moved: &mut impl FnMut(&Member),
+    ) -> bool {
+        self.root.relocate(defrag, on_moved)
+    }
 }
 
 /// Builds one child from every `size` items, passed in a vector of `capacity`.
@@ -317,6 +327,28 @@ impl Node {
                     children.pop();
                 }
                 freed
+            }
+        }
+    }
+
+    fn relocate(&mut self, defrag: &mut Defrag, on_moved: &mut impl FnMut(&Member)) -> bool {
+        match self {
+            Node::Leaf(items) => {
+                defrag.buffer(items);
+                defrag.each(items.len(), |defrag, at| {
+                    items[at].relocate(defrag).into_iter().for_each(&mut *on_moved);
+                    true
+                })
+            }
+            Node::Inner(children) => {
+                defrag.buffer(children);
+                defrag.each(children.len(), |defrag, at| {
+                    // A separator gets its own copy, or it would keep the old page alive.
+                    if let Some(low) = &mut children[at].low {
+                        low.relocate(defrag);
+                    }
+                    children[at].node.relocate(defrag, on_moved)
+                })
             }
         }
     }

@@ -60,7 +60,6 @@ macro_rules! fixed {
 
 pub static FIXED: &[Fixed] = fixed! {
     "active-expire-effort" = "1": "keys are removed when they expire";
-    "activedefrag" = "no": "free memory is released automatically";
     "activerehashing" = "yes";
     "always-show-logo" = "no";
     "aof-load-truncated" = "yes": "a torn end of the log was never acknowledged";

@@ -14,6 +14,7 @@
 pub mod access;
 pub mod archive;
 pub mod cluster;
+pub mod defrag;
 pub mod discovery;
 pub mod encryption;
 pub mod fixed;
@@ -210,11 +211,12 @@ pub struct Config {
     pub started: crate::machine::io::Now,
 }
 
-/// The ways in which this node may depart from its cluster's settings.
+/// What this node decides for itself, whatever its cluster's settings.
 #[derive(Clone, Debug, Default)]
 pub struct Own {
     /// Settings that flags or the environment name. They override the file.
     pub flag_names: Vec<&'static str>,
+    pub defrag: defrag::DefragSettings,
     /// Cluster settings for which this node keeps its own value.
     pub local_settings: Vec<&'static str>,
     /// The cluster has another password, of which this node knows only the hash.

@@ -5,12 +5,26 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+pub use engine::defrag::ShouldMove;
 use replication::link::channel::Credential;
 
 use super::audit::AuditQueue;
 use super::keyring::Keyring;
 use super::known_peers::KnownPeers;
 use super::tls::{TlsFigures, TlsSettings};
+
+/// The allocator, as defragmentation needs it.
+pub trait Heap: Sync {
+    fn note_used(&self, core: u16, bytes: u64);
+
+    /// The sum of what the cores have noted, and the resident memory of the process.
+    fn used_and_resident(&self) -> (u64, u64);
+
+    fn should_move(&self) -> ShouldMove;
+
+    /// Returns some free pages of the calling thread to the system. False if there were none.
+    fn trim(&self) -> bool;
+}
 
 pub trait Host: Send {
     /// The current monotonic time; `Now` has the turn's start. About 25 ns: too slow per command.
@@ -35,6 +49,11 @@ pub trait Host: Send {
 
     /// Returns the calling thread's free memory to the system.
     fn purge_memory(&self) {}
+
+    /// `None` if the allocator does not support defragmentation.
+    fn heap(&self) -> Option<&'static dyn Heap> {
+        None
+    }
 
     /// Blocks this core (DEBUG SLEEP).
     fn sleep_ns(&self, ns: u64);

@@ -56,10 +56,7 @@ const OF_NOTHING: &str = "\
     reply_buffer_shrinks:0\r\nreply_buffer_expands:0\r\n\
     expired_stale_perc:0.00\r\nexpired_time_cap_reached_count:0\r\n\
     total_eviction_exceeded_time:0\r\ncurrent_eviction_exceeded_time:0\r\n\
-    slave_expires_tracked_keys:0\r\nactive_defrag_hits:0\r\n\
-    active_defrag_misses:0\r\nactive_defrag_key_hits:0\r\nactive_defrag_key_misses:0\r\n\
-    total_active_defrag_time:0\r\ncurrent_active_defrag_time:0\r\n\
-    unexpected_error_replies:0\r\n";
+    slave_expires_tracked_keys:0\r\nunexpected_error_replies:0\r\n";
 
 pub(crate) fn info(inquiries: &mut Inquiries, is_at_core_port: bool, args: Args<'_>) {
     let asked: Vec<String> =
@@ -106,6 +103,7 @@ pub(crate) fn info_text(
                 info_stats(context, sum, &pubsub.directory)
                     + &pubsub.info_stats(sum.tracked)
                     + &sum.scripts.info_stats()
+                    + &sum.defrag.info_stats()
                     + OF_NOTHING
             }
             "tls" => info_tls(context),
@@ -280,7 +278,8 @@ fn info_keyspace(sum: &Snapshot) -> String {
     let mut text = String::from("# Keyspace\r\n");
     for (db, (keys, expires)) in sum.databases.iter().enumerate() {
         if *keys > 0 {
-            text += &format!("db{db}:keys={keys},expires={expires},avg_ttl=0\r\n");
+            let ttl_ms = sum.ttls.average_ms(db);
+            text += &format!("db{db}:keys={keys},expires={expires},avg_ttl={ttl_ms}\r\n");
         }
     }
     text

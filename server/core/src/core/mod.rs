@@ -158,6 +158,19 @@ impl Core {
         self.replication.growth.order_growth(&mut self.context, order, asker);
     }
 
+    /// A step of defragmentation outside its schedule, for simulations.
+    pub fn relocate(
+        &mut self,
+        defrag: &mut engine::defrag::Defrag,
+        shard: usize,
+        budget: usize,
+    ) -> bool {
+        self.store
+            .shards
+            .get_mut(shard % self.context.shard_count())
+            .is_none_or(|held| defrag.step(held, budget))
+    }
+
     /// For simulations.
     pub fn see(&self) -> Inspection<'_> {
         Inspection(self)

@@ -313,6 +313,7 @@ impl Core {
                 self.clients.connections.bytes(),
             );
             self.context.measures.rates.note(self.context.now.mono_ns, &self.context.stats);
+            self.note_roles();
             self.store.end_stalled_exports(&self.context);
             self.clients.migrations.close_idle(self.context.now.mono_ns);
             self.close_idle_clients();
@@ -321,7 +322,21 @@ impl Core {
             self.close_unread_at_stop();
             self.retry_segment();
         }
+        if self.memory.defrag.is_due(self.context.now.mono_ns) {
+            let own_bytes = self.memory.account.used_bytes();
+            self.memory.defrag.drive(&mut self.context, &mut self.store, own_bytes);
+        }
         self.context.housekeeping.set_backlog(more);
+    }
+
+    /// Idle times count from when this node began to lead a shard.
+    fn note_roles(&mut self) {
+        for shard in self.context.own_shards().map(usize::from) {
+            let leads = self.replication.leadership.leads() && !self.store.shards.is_hidden(shard);
+            if let Some(held) = self.store.shards.get_mut(shard) {
+                held.note_role(leads, self.context.now.unix_ms);
+            }
+        }
     }
 
     /// A slice of expiry; the next turn goes on if there is more.

@@ -333,6 +333,7 @@ impl Core {
             Message::Unwatch(keys) => on_unwatch(store, waiting, keys),
             Message::Slow { conn, slow } => clients.on_slow(context, conn, *slow),
             Message::Memory { from, report } => memory.account.note_other(from, report),
+            Message::CheckHeap => {}
             Message::Ask { from, ticket, question } => self.on_ask(from, ticket, question),
             Message::Told { ticket, answer } => self.on_told(ticket, answer),
             Message::Published { from, publications } => pubsub.on_published(from, publications),
@@ -376,12 +377,15 @@ impl Core {
         }
         let sooner = |soonest: u64, at_ns: &Option<u64>| soonest.min(at_ns.unwrap_or(u64::MAX));
         let archiving = &self.checkpoints.archiving;
-        let archive_ns =
-            archiving.due_ns.min(archiving.cutting.wake_ns()).max(self.context.now.mono_ns);
+        let background_ns = archiving
+            .due_ns
+            .min(archiving.cutting.wake_ns())
+            .min(self.memory.defrag.wake_ns())
+            .max(self.context.now.mono_ns);
         Some(
             self.wake_times_ns()
                 .iter()
-                .fold(archive_ns.min(self.context.auth.tokens.next_expiry_ns), sooner),
+                .fold(background_ns.min(self.context.auth.tokens.next_expiry_ns), sooner),
         )
         .filter(|at_ns| *at_ns != u64::MAX)
     }
@@ -439,6 +443,7 @@ impl Core {
                 .in_use()
                 .all(|shard| !shard.has_volatile() && !shard.waiters.has_claims())
             && context.config.timeout_s == 0
+            && !self.memory.pressed
             && self.clients.migrations.socket_count() == 0
             && !self.watches_unread()
             && store

@@ -145,6 +145,7 @@ impl Core {
             self.store.shards.put(shard);
         }
         self.gatherings.running = true;
+        self.memory.note_borrowed(&self.context, &self.store);
     }
 
     fn is_now(&self, period: LeaderEpoch) -> bool {
@@ -298,6 +299,7 @@ impl Core {
             self.on_gathering_released(id);
         }
         self.gatherings.running = false;
+        self.memory.note_borrowed(&self.context, &self.store);
         self.waiting.wake_deferred_keys(&self.store.shards);
         for &shard in held {
             if self.context.is_home(usize::from(shard)) {

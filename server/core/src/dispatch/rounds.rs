@@ -85,7 +85,7 @@ fn send(core: &mut Core, mut open: OpenRound) {
 fn select(core: &mut Core, open: &OpenRound) -> Vec<Arc<Scatter>> {
     let takes_writes = !core.context.pause.is_on()
         && (!core.replication.decides(&core.context) || core.make_room());
-    let Core { context, scatters, replication, .. } = core;
+    let Core { context, scatters, replication, memory, .. } = core;
     let mut is_reserved = vec![false; context.shard_count()];
     if open.period == replication.leadership.period() {
         open.reserved.iter().for_each(|part| is_reserved[usize::from(part.shard.0)] = true);
@@ -101,7 +101,7 @@ fn select(core: &mut Core, open: &OpenRound) -> Vec<Arc<Scatter>> {
         let (more_parts, more_bytes) = (parts + scatter.parts.len(), bytes + scatter.words.bytes());
         let fits = parts == 0 || more_parts <= ROUND_PARTS_MAX && more_bytes <= bytes_max;
         let is_admitted = scatter.revision == context.system.released.revision()
-            && (takes_writes || !scatter.writes);
+            && (takes_writes && memory.has_room_for(more_bytes, more_parts) || !scatter.writes);
         if is_admitted && has_shards && is_in_order && fits {
             (parts, bytes) = (more_parts, more_bytes);
             selected.push(scatter);

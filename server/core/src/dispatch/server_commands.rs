@@ -49,7 +49,7 @@ use crate::mesh::message::Message;
 use crate::mesh::question::{Answer, Asker, Question, Watching};
 use crate::metrics::memory_figures::Figures;
 use crate::metrics::probe::{Asked, Probe, Told};
-use crate::metrics::snapshot::Snapshot;
+use crate::metrics::snapshot::{Snapshot, TtlSums};
 use crate::metrics::stats::CheckpointStats;
 use crate::pubsub::tracking::{NO_TARGET, find_target};
 
@@ -453,6 +453,8 @@ impl Core {
             histograms: context.measures.histograms.all().into_iter().collect(),
             durations: context.measures.durations.clone().unwrap_or_default(),
             unfreed,
+            ttls: TtlSums::of(&store.shards, context.now.unix_ms),
+            defrag: self.memory.defrag.figures(context.now.mono_ns),
             archive: (context.is_coordinator() && context.config.archive.is_on())
                 .then(|| self.checkpoints.archiving.figures.clone()),
             scripts: self.scripts.figures(context, &self.jobs),
@@ -461,6 +463,7 @@ impl Core {
     }
 
     fn reset_stats(&mut self) {
+        self.memory.defrag.reset_figures();
         self.scripts.reset_figures();
         self.jobs.large_commands = 0;
         self.context.stats = Default::default();

@@ -24,6 +24,9 @@ use crate::context::pause::Pause;
 use crate::core::Core;
 use crate::mesh::message::{Gather, Loan, Message};
 
+/// Bounds the recursion through clients that wait for each other's keys.
+const PREFERRED_DEPTH_MAX: usize = 8;
+
 impl Core {
     /// Runs a returned shard's queue, until the shard leaves again or the turn's budget is spent.
     pub(crate) fn run_parked(&mut self, shard: u16) {
@@ -174,27 +177,50 @@ impl Core {
         }
     }
 
+    /// Keys are served in the order of their changes, so one that must wait holds up the others.
     fn serve_shard(&mut self, shard: u16) {
-        let place = usize::from(shard);
-        let mut left = Vec::new();
-        while let Some(held) = self.store.shards.get_mut(place)
+        while let Some(held) = self.store.shards.get_mut(shard.into())
             && let Some((db, key)) = held.waiters.next_ready()
-        {
-            if !self.serve_key(shard, db, &key) {
-                left.push((db, key));
-                if self.has_served_enough() {
-                    break;
-                }
-            }
-        }
-        if let Some(held) = self.store.shards.get_mut(place).filter(|_| !left.is_empty()) {
-            left.iter().for_each(|(db, key)| held.waiters.resume(*db, key));
+            && self.serve_or_defer(shard, db, &key, 0)
+        {}
+    }
+
+    fn serve_or_defer(&mut self, shard: u16, db: u16, key: &[u8], depth: usize) -> bool {
+        let is_served = self.serve_key(shard, db, key, depth);
+        if !is_served && let Some(held) = self.store.shards.get_mut(shard.into()) {
+            held.waiters.resume(db, key);
             self.waiting.defer_keys(shard);
         }
+        is_served
+    }
+
+    /// Takes a ready key of another shard that a waiter would pop from instead of `key`. Shards
+    /// have no common order, so that key's own queue goes first.
+    fn take_preferred_key(
+        &mut self,
+        waiter: Waiter,
+        db: u16,
+        key: &[u8],
+    ) -> Option<(u16, Vec<u8>)> {
+        let conn =
+            self.waiting.holder_of(waiter.ticket).filter(|_| waiter.core == self.context.id)?;
+        let Waiting::Key(blocked) = &self.clients.connections.get(conn)?.waiting else {
+            return None;
+        };
+        let shards = &mut self.store.shards;
+        let keys = blocked.keys.iter().map(|at| blocked.command.as_args().at(*at));
+        keys.take_while(|other| *other != key).find_map(|other| {
+            let shard = Some(shards.shard_of(other)).filter(|it| *it != shards.shard_of(key))?;
+            shards
+                .get_mut(shard)?
+                .waiters
+                .take_ready(db, other)
+                .then(|| (shard as u16, other.into()))
+        })
     }
 
     /// Returns false if the next waiter cannot be served yet.
-    fn serve_key(&mut self, shard: u16, db: u16, key: &[u8]) -> bool {
+    fn serve_key(&mut self, shard: u16, db: u16, key: &[u8], depth: usize) -> bool {
         if self.replication.leadership.has_left_lead()
             || self.replication.growth.is_at_rest()
             || self.store.is_frozen(shard)
@@ -206,6 +232,19 @@ impl Core {
             && let Some((place, waiter)) =
                 held.next_served(db, key, last_woken, self.context.now.unix_ms)
         {
+            if depth < PREFERRED_DEPTH_MAX
+                && let Some((other_shard, other)) = self.take_preferred_key(waiter, db, key)
+            {
+                // This shard may leave meanwhile, so its key is queued again first.
+                if let Some(held) = self.store.shards.get_mut(shard.into()) {
+                    held.waiters.resume(db, key);
+                }
+                let is_served = self.serve_or_defer(other_shard, db, &other, depth + 1);
+                if is_served {
+                    self.waiting.wake_keys(&self.store.shards, &[shard]);
+                }
+                return is_served;
+            }
             last_woken = place;
             if self.store.is_reserved(shard) {
                 // The client may need the shard elsewhere, so it is served after the round.
@@ -384,7 +423,6 @@ impl Core {
         self.store.shards.put(shard);
         let trip = self.gatherings.begin_run();
         self.on_wake(waiter.ticket, id, true);
-        self.serve_keys();
         if self.waiting.holder_of(waiter.ticket).is_none()
             && let Some(held) = self.store.shards.get_mut(usize::from(id))
         {
@@ -392,6 +430,7 @@ impl Core {
             held.waiters.unregister(db, &key, waiter);
             held.waiters.resume(db, &key);
         }
+        self.serve_keys();
         self.send_home(trip, &[id]);
     }
 

@@ -8,6 +8,7 @@
 use base::limits::{MEMORY_STEP_BYTES_MIN, MEMORY_STEPS};
 
 use crate::mesh::message::MemoryReport;
+use engine::keyspace::eviction::Rank;
 
 #[derive(Debug, Default)]
 pub struct Account {
@@ -29,6 +30,9 @@ pub struct Account {
     shards_sum: (u64, u64),
     client_bytes: u64,
     can_evict: bool,
+    rank: Rank,
+    /// Growth of the shards that this core has borrowed, which their owners cannot see yet.
+    pub borrowed_growth_bytes: u64,
     /// The last report sent to the other cores.
     told: Option<MemoryReport>,
     others: Vec<MemoryReport>,
@@ -146,9 +150,21 @@ impl Account {
     /// Bytes by which all cores together exceed the limit, excluding garbage about to be freed.
     #[inline]
     pub fn excess_bytes(&self) -> u64 {
-        let used = self.own_bytes() + self.others_bytes;
-        let garbage = self.shards_sum.1 + self.others_garbage_bytes;
-        if self.limit_bytes == 0 { 0 } else { (used - garbage).saturating_sub(self.room_bytes) }
+        if self.limit_bytes == 0 { 0 } else { self.live_bytes().saturating_sub(self.room_bytes) }
+    }
+
+    /// Bytes that all cores together may still add.
+    pub fn free_bytes(&self) -> u64 {
+        if self.limit_bytes == 0 {
+            u64::MAX
+        } else {
+            self.room_bytes.saturating_sub(self.live_bytes())
+        }
+    }
+
+    fn live_bytes(&self) -> u64 {
+        let used = self.own_bytes() + self.others_bytes + self.borrowed_growth_bytes;
+        used - self.shards_sum.1 - self.others_garbage_bytes
     }
 
     /// This core's share of the excess: proportional to its usage, or all if no other core can
@@ -160,6 +176,25 @@ impl Account {
         }
         let used = (self.own_bytes() + self.others_bytes).max(1);
         (u128::from(excess) * u128::from(self.own_bytes())).div_ceil(u128::from(used)) as u64
+    }
+
+    /// Records this core's rank. It is reported at once if the last reported one `is_outdated`.
+    pub fn note_rank(&mut self, rank: Rank, is_outdated: impl FnOnce(&Rank) -> bool) {
+        self.rank = rank;
+        self.told.take_if(|told| is_outdated(&told.rank));
+    }
+
+    pub fn rival_ranks(&self) -> impl Iterator<Item = Rank> {
+        self.others.iter().filter(|other| other.can_evict).map(|other| other.rank)
+    }
+
+    /// Stops yielding to other cores until they report again.
+    pub fn forget_rival_ranks(&mut self) {
+        self.others.iter_mut().for_each(|other| other.rank = Rank::default());
+    }
+
+    pub fn any_can_evict(&self) -> bool {
+        self.can_evict || self.others_can_evict()
     }
 
     pub fn others_can_evict(&self) -> bool {
@@ -177,6 +212,7 @@ impl Account {
             garbage_bytes: self.shards_sum.1,
             can_evict: self.can_evict,
             led: self.led.0,
+            rank: self.rank,
         };
         let step = self.step_bytes();
         let same = self.told.is_some_and(|told| {

@@ -2,9 +2,11 @@
 //! refuses writes when nothing can be evicted. See `docs/adr/0007`.
 //!
 //! A core evicts only from its own shards that are not lent out: before a command that may need
-//! memory, and between event loop passes. Evictions are logged as deletions.
+//! memory, and between event loop passes. It yields to a core that has clearly better candidates.
+//! Evictions are logged as deletions.
 
 pub mod account;
+mod defrag;
 
 use account::Account;
 use base::limits::{
@@ -16,9 +18,22 @@ use crate::context::Context;
 use crate::mesh::message::Message;
 use crate::store::Store;
 
+/// Cores compare candidates once less than this part of the limit is free, and at this interval.
+const SURVEY_PART: u64 = 8;
+const SURVEY_PERIOD_NS: u64 = 250_000_000;
+/// How long clients wait for a core that should evict but does not, as during a long script.
+const YIELD_NS_MAX: u64 = 50_000_000;
+const KEY_BYTES_ESTIMATE: usize = 64;
+
 pub struct Memory {
     pub account: Account,
+    pub(crate) defrag: defrag::Defragmenter,
     evictor: Evictor,
+    survey_due_ns: u64,
+    /// While clients wait for other cores to evict: the least excess, and when it was reached.
+    yielding: Option<(u64, u64)>,
+    /// The size of the borrowed shards on arrival; 0 outside a trip.
+    borrowed_bytes: u64,
     /// Keys that may still be evicted in this turn.
     left: usize,
     /// Commands are paused until eviction catches up.
@@ -29,7 +44,16 @@ pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'max
 
 impl Memory {
     pub fn new(account: Account) -> Memory {
-        Memory { account, evictor: Evictor::default(), left: 0, pressed: false }
+        Memory {
+            account,
+            evictor: Evictor::default(),
+            defrag: defrag::Defragmenter::default(),
+            survey_due_ns: 0,
+            yielding: None,
+            borrowed_bytes: 0,
+            left: 0,
+            pressed: false,
+        }
     }
 
     /// Updates the sizes of the shards that a command used.
@@ -41,6 +65,24 @@ impl Memory {
         for &shard in needed {
             self.note_shard(context, store, shard);
         }
+        if self.borrowed_bytes != 0 {
+            self.account.borrowed_growth_bytes =
+                borrowed_bytes(context, store).saturating_sub(self.borrowed_bytes);
+        }
+    }
+
+    /// Call when a trip's shards have arrived, and when they have left.
+    pub(crate) fn note_borrowed(&mut self, context: &Context, store: &Store) {
+        // With eviction, the owners make room afterwards.
+        let counts = self.account.limit_bytes() != 0 && !self.account.any_can_evict();
+        self.borrowed_bytes = if counts { borrowed_bytes(context, store) } else { 0 };
+        self.account.borrowed_growth_bytes = 0;
+    }
+
+    /// Whether writes of about this size may run without a check before each.
+    pub(crate) fn has_room_for(&self, argument_bytes: usize, keys: usize) -> bool {
+        (2 * argument_bytes + KEY_BYTES_ESTIMATE * keys) as u64 <= self.account.free_bytes()
+            || self.account.any_can_evict()
     }
 
     fn note_shard(&mut self, context: &Context, store: &Store, shard: u16) {
@@ -99,13 +141,13 @@ impl Memory {
         let target = self.account.own_bytes() - self.account.own_garbage_bytes();
         let target = target.saturating_sub(bytes);
         let mut evicted = 0;
+        self.evictor.set_rivals(context.settings.eviction.policy, self.account.rival_ranks());
         while self.left > 0 && self.account.own_bytes() - self.account.own_garbage_bytes() > target
         {
             self.left -= 1;
-            let own = context.own_shards();
             let gone = self.evictor.evict_one(
                 &mut store.shards,
-                |shard| own.contains(&shard) && store.frozen.get(usize::from(shard)) != Some(&true),
+                may_evict_from(context.own_shards(), &store.frozen),
                 &context.settings.eviction,
                 context.now.unix_ms,
                 &mut context.rng,
@@ -151,16 +193,49 @@ impl Memory {
         self.left = 0;
         let can_evict = evictable_shards(context, store).next().is_some();
         self.account.note_can_evict(can_evict);
+        if can_evict && context.config.cores > 1 {
+            self.publish_rank(context, store);
+        }
         let debt_max = (self.account.limit_bytes() / 64).max(EVICTION_DEBT_BYTES_MIN);
         let left = self.account.own_excess_bytes();
         let was_pressed = self.pressed;
-        self.pressed = evicted > 0 && left > debt_max;
+        let mut yields =
+            left > 0 && can_evict && self.evictor.has_yielded() && may_evict(context, store);
+        let awaits_others = yields && self.account.excess_bytes() > debt_max;
+        if self.is_yield_overdue(awaits_others, context.now.mono_ns) {
+            self.account.forget_rival_ranks();
+            yields = false;
+        }
+        self.pressed = evicted > 0 && left > debt_max || awaits_others;
         // A returning shard, the end of a pause or free disk space restarts eviction by itself.
         // Paused clients need another turn to resume.
         let goes_on = left > 0
+            && !yields
             && may_evict(context, store)
             && evictable_shards(context, store).any(|s| store.shards.holds(s.into()));
-        goes_on || was_pressed
+        goes_on || was_pressed && !awaits_others
+    }
+
+    /// A core that evicts nothing must still tell the others how good its candidates are.
+    fn publish_rank(&mut self, context: &mut Context, store: &mut Store) {
+        let (eviction, now) = (&context.settings.eviction, context.now);
+        let is_due = now.mono_ns >= self.survey_due_ns
+            && self.account.free_bytes() <= self.account.room_bytes() / SURVEY_PART;
+        if is_due {
+            self.survey_due_ns = now.mono_ns + SURVEY_PERIOD_NS;
+            self.evictor.set_rivals(eviction.policy, self.account.rival_ranks());
+            let owns = may_evict_from(context.own_shards(), &store.frozen);
+            self.evictor.survey(&mut store.shards, owns, eviction, now.unix_ms, &mut context.rng);
+        }
+        let (rank, has_yielded) = (self.evictor.rank(), self.evictor.has_yielded());
+        self.account
+            .note_rank(rank, |last| is_due && *last != rank || rank.outdates(last, has_yielded));
+    }
+
+    fn is_yield_overdue(&mut self, awaits_others: bool, now_ns: u64) -> bool {
+        let current = (self.account.excess_bytes(), now_ns);
+        self.yielding = awaits_others.then(|| self.yielding.map_or(current, |it| it.min(current)));
+        self.yielding.is_some_and(|(_, since_ns)| now_ns - since_ns >= YIELD_NS_MAX)
     }
 
     /// Reports this core's usage to the other cores, if it has changed enough.
@@ -188,4 +263,13 @@ fn evictable_shards(context: &Context, store: &Store) -> impl Iterator<Item = u1
             && !store.is_frozen(*shard)
             && held.is_none_or(|held| held.evictable(policy) > 0)
     })
+}
+
+fn may_evict_from(own: std::ops::Range<u16>, frozen: &[bool]) -> impl Fn(u16) -> bool {
+    move |shard| own.contains(&shard) && frozen.get(usize::from(shard)) != Some(&true)
+}
+
+fn borrowed_bytes(context: &Context, store: &Store) -> u64 {
+    let borrowed = store.shards.in_use().filter(|shard| !context.is_home(shard.id().into()));
+    borrowed.map(|shard| shard.data_bytes() as u64).sum()
 }

@@ -132,6 +132,8 @@ pub enum Message {
         from: u16,
         report: MemoryReport,
     },
+    /// Wakes an idle core, which then checks for fragmentation.
+    CheckHeap,
     /// A request broadcast to all cores, answered by `Told`.
     Ask {
         from: u16,
@@ -343,6 +345,7 @@ pub struct MemoryReport {
     pub can_evict: bool,
     /// Shards that it leads. Others are not in `bytes`.
     pub led: u16,
+    pub rank: engine::keyspace::eviction::Rank,
 }
 
 /// A shard on its way to a client that waits for one of its keys.

@@ -24,6 +24,7 @@ pub struct Figures {
     /// The process's RSS. The allocator does not report its share.
     pub resident: u64,
     system: u64,
+    defrag_percent: u64,
     max: u64,
     /// Counted usage and limit of the shards that this node leads.
     led: (u64, u64),
@@ -46,6 +47,7 @@ impl Figures {
             unfreed_count: sum.unfreed as u64,
             resident,
             system,
+            defrag_percent: sum.defrag.percent,
             max: config.maxmemory_bytes,
             led: (sum.counted_bytes, sum.room_bytes),
             policy: config.eviction.policy.name(),
@@ -104,7 +106,7 @@ impl Figures {
         fields.push(plain("mem_replication_backlog", 0));
         fields.push(plain("mem_total_replication_buffers", 0));
         fields.push(plain("mem_cluster_links", 0));
-        fields.push(plain("active_defrag_running", 0));
+        fields.push(plain("active_defrag_running", self.defrag_percent));
         fields.push(plain("mem_clients_slaves", 0));
         fields.push(plain("mem_clients_normal", self.clients));
         fields.push(plain("mem_aof_buffer", self.log));

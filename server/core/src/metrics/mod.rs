@@ -10,6 +10,7 @@
 
 pub mod archive;
 pub mod calls;
+pub mod defrag;
 pub mod durations;
 pub mod errors;
 pub mod events;

@@ -57,9 +57,38 @@ pub struct Snapshot {
     pub durations: BTreeMap<&'static str, Durations>,
     /// Values and databases deleted and not yet freed.
     pub unfreed: usize,
+    pub ttls: TtlSums,
+    pub defrag: super::defrag::DefragFigures,
     pub groups: GroupsSeen,
     pub scripts: ScriptFigures,
     pub archive: Option<ArchiveFigures>,
+}
+
+/// By database: a number of keys, and the estimated sum of their TTLs in milliseconds.
+#[derive(Clone, Debug, Default)]
+pub struct TtlSums([(f64, f64); DATABASE_COUNT]);
+
+impl TtlSums {
+    pub fn of(shards: &engine::keyspace::Shards, now_ms: i64) -> TtlSums {
+        let mut sums = TtlSums::default();
+        for shard in shards.in_use() {
+            for db in 0..DATABASE_COUNT {
+                let database = shard.database(db as u16);
+                if let Some(ms) = database.average_ttl_ms(now_ms) {
+                    sums.add(db, (database.volatile() as f64, database.volatile() as f64 * ms));
+                }
+            }
+        }
+        sums
+    }
+
+    fn add(&mut self, db: usize, (keys, ms): (f64, f64)) {
+        self.0[db] = (self.0[db].0 + keys, self.0[db].1 + ms);
+    }
+
+    pub fn average_ms(&self, db: usize) -> i64 {
+        (self.0[db].1 / self.0[db].0.max(1.0)) as i64
+    }
 }
 
 impl Snapshot {
@@ -97,6 +126,8 @@ impl Snapshot {
         self.room_bytes = self.room_bytes.max(other.room_bytes);
         self.empty_bytes += other.empty_bytes;
         self.log_bytes += other.log_bytes;
+        self.defrag.add(&other.defrag);
+        other.ttls.0.iter().enumerate().for_each(|(db, it)| self.ttls.add(db, *it));
         self.unfreed += other.unfreed;
         self.groups.add(&other.groups);
         self.archive = self.archive.take().or_else(|| other.archive.clone());

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use engine::defrag::Defrag;
 use engine::hash::Hasher64;
 use engine::rng::Rng;
 use replication::link::channel::{Channel, Credential};
@@ -172,6 +173,8 @@ struct Seat {
     mesh: VecDeque<(u16, Message)>,
     waiting: VecDeque<Waiting>,
     stopped: bool,
+    /// Moves a few allocations between any two turns, and the shard that it is at.
+    defrag: (Defrag, usize),
 }
 
 /// A start was refused; the disk is as it was.
@@ -248,8 +251,13 @@ impl Node {
             Box::new(Still { clock, known, available, reach, credential })
         };
         let starts = deal_out(&config, recovered, Some(identity), seed, host);
-        let seat =
-            |core| Seat { core, mesh: VecDeque::new(), waiting: VecDeque::new(), stopped: false };
+        let seat = |core| Seat {
+            core,
+            mesh: VecDeque::new(),
+            waiting: VecDeque::new(),
+            stopped: false,
+            defrag: (Defrag::new(|_, _| true), 0),
+        };
         Ok((starts.into_iter().map(|start| seat(Core::new(start))).collect(), keys))
     }
 
@@ -308,6 +316,8 @@ impl Node {
         }
         let mut outputs = Vec::new();
         let wake = seat.core.end_turn(&mut outputs);
+        let (defrag, shard) = &mut seat.defrag;
+        *shard += usize::from(seat.core.relocate(defrag, *shard, 3));
         let goes_on = !outputs.iter().any(|output| matches!(output, Output::Fail(_)));
         let forgotten = seat.core.see().forgotten_changes().filter(|_| goes_on);
         assert!(forgotten.is_none(), "what changed in shard {forgotten:?} is in no entry");

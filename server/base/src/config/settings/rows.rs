@@ -27,6 +27,7 @@ pub static TOPICS: &[(&str, &[Setting])] = &[
     ("Durability and disk", DISK),
     ("Encryption at rest", super::encryption_rows::ENCRYPTION),
     ("Memory", MEMORY),
+    ("Defragmentation", super::defrag_rows::DEFRAG),
     ("Clusters", CLUSTERS),
     ("Cluster and Sentinel clients", DISCOVERY),
     ("Latency and monitoring", TIMES),

@@ -1,0 +1,57 @@
+// mimalloc, and the operations on its pages that defragmentation needs. `lib.rs` documents them.
+// They use internals of version 2, so review them with every update.
+#include "static.c"
+
+_Static_assert(MI_MALLOC_VERSION / 10000 == 2, "written for mimalloc 2");
+
+// Blocks leave a page whose use is below this.
+#define DENSE_PERCENT 88
+
+// A large block has its own page, rounded up to 64 or 512 KiB. Earlier use may have left the
+// remainder resident.
+static void release_tail(mi_page_t* page, const uint8_t* used_end) {
+  size_t page_bytes;
+  const uint8_t* page_start = _mi_segment_page_start(_mi_page_segment(page), page, &page_bytes);
+  const uintptr_t start = _mi_align_up((uintptr_t)used_end, _mi_os_page_size());
+  const uintptr_t end = (uintptr_t)page_start + page_bytes;
+  if (start < end) madvise((void*)start, end - start, MADV_DONTNEED);
+}
+
+bool quoring_should_move(const uint8_t* block, size_t bytes) {
+  mi_segment_t* segment = _mi_ptr_segment(block);
+  if (segment->kind == MI_SEGMENT_HUGE) return false;
+  mi_page_t* page = _mi_segment_page_of(segment, block);
+  // Shrinking by up to half happens in place, and frees nothing.
+  const bool is_oversized = bytes > 128 && bytes + bytes / 4 + 64 < mi_page_block_size(page);
+  if (bytes > MI_MEDIUM_OBJ_SIZE_MAX) {
+    if (page->reserved == 1) release_tail(page, block + bytes);
+    return false;
+  }
+  if (is_oversized) return true;
+  // The first page of a queue is the one being filled.
+  if (mi_page_heap(page) == mi_prim_get_default_heap() && page->prev == NULL) return false;
+  // Another thread may own the page. Stale counts only cause a needless or a late move.
+  const size_t used = __atomic_load_n(&page->used, __ATOMIC_RELAXED);
+  return used * 100 < (size_t)__atomic_load_n(&page->capacity, __ATOMIC_RELAXED) * DENSE_PERCENT;
+}
+
+bool quoring_trim(void) {
+  mi_heap_t* heap = mi_heap_get_default();
+  _mi_heap_delayed_free_partial(heap);
+  _mi_heap_collect_retired(heap, true);
+  for (size_t bin = MI_SEGMENT_BIN_MAX + 1; bin-- > 0;) {
+    for (mi_slice_t* span = heap->tld->segments.spans[bin].first; span != NULL; span = span->next) {
+      mi_segment_t* segment = _mi_ptr_segment(span);
+      if (segment->allow_purge && segment->purge_expire != 0 &&
+          !mi_commit_mask_is_empty(&segment->purge_mask)) {
+        mi_segment_try_purge(segment, true);
+        return true;
+      }
+    }
+  }
+  return false;
+}
+
+void quoring_abandon(void) {
+  _mi_heap_collect_abandon(mi_heap_get_default());
+}

@@ -1,0 +1,217 @@
+//! Keeps resident memory near used memory (ADR 71).
+//!
+//! A core that has been active compares the two once a second. If too much is wasted, it makes a
+//! pass over its shards in short slices, and returns its free pages to the system.
+
+use base::machine::host::Heap;
+use engine::defrag::{Defrag, DefragCounts};
+
+use crate::context::Context;
+use crate::mesh::message::Message;
+use crate::metrics::defrag::DefragFigures;
+use crate::store::Store;
+
+const CHECK_PERIOD_NS: u64 = 1_000_000_000;
+/// A core's buffers, stack and partly filled pages, which do not count as waste.
+const FIXED_BYTES: u64 = 10 << 20;
+/// The usual slice. After long turns it is longer, to keep the share of time.
+const SLICE_NS: u64 = 200_000;
+const SLICE_NS_MAX: u64 = 1_000_000;
+/// A trim takes up to 3 ms. A check makes at most one for every `TRIMMED_BYTES_MIN` of waste.
+const TRIM_PERIOD_NS: u64 = 10_000_000;
+const TRIMMED_BYTES_MIN: u64 = 4 << 20;
+const STEP_ALLOCATIONS_MAX: usize = 10_000;
+/// Waste that a pass could not remove is retried after this many times its duration, so that futile
+/// passes cost 0.5 %.
+const RETRY_FACTOR: u64 = 200;
+/// Growth of the waste, or data moved by a pass, counts from this part of the used memory.
+const SIGNIFICANT_PART: u64 = 32;
+const SIGNIFICANT_BYTES_MIN: u64 = 1 << 20;
+
+#[derive(Default)]
+pub struct Defragmenter {
+    due_ns: u64,
+    /// False while the core is idle, so that it sets no timer.
+    is_armed: bool,
+    /// Calls of [`Heap::trim`] in the current check.
+    trims: u64,
+    pass: Option<Pass>,
+    history: History,
+    totals: DefragFigures,
+}
+
+struct Pass {
+    defrag: Defrag,
+    /// The shards left to do; the last is in progress.
+    shards: Vec<u16>,
+    percent: u64,
+    began_ns: u64,
+    last_slice_ns: u64,
+    spent_ns: u64,
+}
+
+/// Decides whether another pass is worth its cost. Waste may be memory that no pass can move.
+#[derive(Default)]
+struct History {
+    /// The least waste since the last pass; 0 if that pass moved much.
+    floor_bytes: u64,
+    /// The core's count of changes when it began.
+    changes: u64,
+    retry_ns: u64,
+}
+
+impl History {
+    /// When to start the next pass; `None` if there is no reason.
+    fn next_pass_ns(&mut self, wasted: u64, used: u64, changes: u64) -> Option<u64> {
+        self.floor_bytes = self.floor_bytes.min(wasted);
+        match is_significant(wasted - self.floor_bytes, used) {
+            true => Some(0),
+            false => (changes != self.changes).then_some(self.retry_ns),
+        }
+    }
+
+    fn on_pass_ended(&mut self, moved_much: bool, now_ns: u64, spent_ns: u64) {
+        self.floor_bytes = if moved_much { 0 } else { u64::MAX };
+        self.retry_ns = now_ns + spent_ns * RETRY_FACTOR;
+    }
+}
+
+fn is_significant(bytes: u64, used: u64) -> bool {
+    bytes >= (used / SIGNIFICANT_PART).max(SIGNIFICANT_BYTES_MIN)
+}
+
+impl Defragmenter {
+    /// Called in every turn.
+    #[inline]
+    pub fn is_due(&mut self, now_ns: u64) -> bool {
+        self.is_armed = true;
+        now_ns >= self.due_ns
+    }
+
+    #[inline]
+    pub fn wake_ns(&self) -> u64 {
+        if self.is_armed { self.due_ns } else { u64::MAX }
+    }
+
+    #[cold]
+    pub fn drive(&mut self, context: &mut Context, store: &mut Store, own_bytes: u64) {
+        let Some(heap) = context.host.heap() else { return self.due_ns = u64::MAX };
+        heap.note_used(context.id, own_bytes);
+        self.due_ns = context.now.mono_ns + CHECK_PERIOD_NS;
+        if self.pass.is_none() {
+            self.check(context, store, heap);
+        }
+        let Some(pass) = &mut self.pass else { return };
+        if let Some(next_ns) = pass.run_slice(context, store) {
+            return self.due_ns = next_ns;
+        }
+        let moved_much = is_significant(pass.defrag.counts.moved_bytes, own_bytes);
+        self.history.on_pass_ended(moved_much, context.now.mono_ns, pass.spent_ns);
+        if moved_much {
+            wake_others(context);
+        }
+        self.totals =
+            DefragFigures { percent: 0, current_ms: 0, ..self.figures(context.now.mono_ns) };
+        (self.pass, self.due_ns) = (None, context.now.mono_ns + CHECK_PERIOD_NS / 2);
+    }
+
+    fn check(&mut self, context: &mut Context, store: &Store, heap: &dyn Heap) {
+        let (used, resident) = heap.used_and_resident();
+        let wasted = resident.saturating_sub(used + FIXED_BYTES * context.config.cores as u64);
+        let changes = store.shards.in_use().map(|shard| shard.stats.changes).sum();
+        let (settings, now_ns) = (context.config.told.own.defrag, context.now.mono_ns);
+        let next_ns = self.history.next_pass_ns(wasted, used, changes);
+        let percent = settings.effort(wasted, used).filter(|_| settings.is_on);
+        // Free pages go back even if nothing may be moved. A busy core always has some more.
+        if self.trims * TRIMMED_BYTES_MIN < wasted && heap.trim() {
+            (self.due_ns, self.trims) = (now_ns + TRIM_PERIOD_NS, self.trims + 1);
+            return;
+        }
+        self.is_armed = percent.is_some() && next_ns.is_some();
+        self.trims = 0;
+        let Some(percent) = percent.filter(|_| next_ns.is_some_and(|at| at <= now_ns)) else {
+            return;
+        };
+        if next_ns == Some(0) {
+            wake_others(context);
+        }
+        self.history.changes = changes;
+        self.pass = Some(Pass {
+            defrag: Defrag::new(heap.should_move()),
+            shards: context.own_shards().collect(),
+            percent,
+            began_ns: now_ns,
+            last_slice_ns: now_ns,
+            spent_ns: 0,
+        });
+    }
+
+    pub fn reset_figures(&mut self) {
+        self.totals = DefragFigures::default();
+    }
+
+    pub fn figures(&self, now_ns: u64) -> DefragFigures {
+        let mut figures = self.totals;
+        if let Some(pass) = &self.pass {
+            let DefragCounts { hits, misses, key_hits, key_misses, .. } = pass.defrag.counts;
+            let current_ms = (now_ns - pass.began_ns) / 1_000_000;
+            figures.add(&DefragFigures {
+                counts: [hits, misses, key_hits, key_misses],
+                percent: pass.percent,
+                current_ms,
+                total_ms: figures.total_ms + current_ms,
+            });
+        }
+        figures
+    }
+}
+
+impl Pass {
+    /// Returns the time of the next slice; `None` at the end.
+    fn run_slice(&mut self, context: &Context, store: &mut Store) -> Option<u64> {
+        let settings = context.config.told.own.defrag;
+        let began_ns = context.host.monotonic_ns();
+        let earned_ns = began_ns.saturating_sub(self.last_slice_ns) * self.percent / 100;
+        // Less the excess of a step, or the slices would grow to their limit.
+        let allowed_ns = earned_ns.saturating_sub(SLICE_NS).clamp(SLICE_NS, SLICE_NS_MAX);
+        let (spent_before_ns, mut spent_ns) = (self.spent_ns, 0);
+        while spent_ns < allowed_ns {
+            let shard = *self.shards.last().filter(|_| settings.is_on)?;
+            let Some(held) = store.shards.get_mut(shard.into()) else { break };
+            if self.defrag.step(held, settings.step_allocations.min(STEP_ALLOCATIONS_MAX)) {
+                self.shards.pop();
+            }
+            spent_ns = context.host.monotonic_ns() - began_ns;
+            self.spent_ns = spent_before_ns + spent_ns;
+        }
+        self.last_slice_ns = began_ns;
+        Some(began_ns + spent_ns.clamp(SLICE_NS, 2 * SLICE_NS_MAX) * 100 / self.percent)
+    }
+}
+
+/// Idle cores may own pages that this core has freed, or data in the pages that it empties.
+fn wake_others(context: &mut Context) {
+    let own = context.id;
+    for core in (0..context.config.cores as u16).filter(|core| *core != own) {
+        context.outbox.send(core, Message::CheckHeap);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waste_that_cannot_be_moved_causes_few_passes() {
+        const MB: u64 = 1 << 20;
+        let mut history = History::default();
+        assert_eq!(history.next_pass_ns(100 * MB, 320 * MB, 0), Some(0));
+        history.on_pass_ended(true, 1000, 10);
+        assert_eq!(history.next_pass_ns(60 * MB, 320 * MB, 0), Some(0));
+        history.on_pass_ended(false, 2000, 10);
+        assert_eq!(history.next_pass_ns(60 * MB, 320 * MB, 0), None);
+        assert_eq!(history.next_pass_ns(69 * MB, 320 * MB, 1), Some(4000));
+        assert_eq!(history.next_pass_ns(40 * MB, 320 * MB, 0), None);
+        assert_eq!(history.next_pass_ns(50 * MB, 320 * MB, 0), Some(0));
+    }
+}
