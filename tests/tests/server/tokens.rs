@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use aws_lc_rs::rsa;
+use aws_lc_rs::signature::{KeyPair, RSA_PKCS1_SHA256};
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine};
 use serde_json::json;
 use server::acl::token::{iam, issuers::Issuers};
 use tests::harness::cases::{converse, hear};
@@ -269,4 +272,28 @@ fn botocores_iam_token_passes_for_its_user_cluster_and_time_alone() {
     let server = files.start(&["--user", "app on login=iam"]);
     converse(&mut server.client().unwrap(), &format!("AUTH app {IAM_TOKEN} => {WRONG}"));
     assert_eq!(files.events("login-refused", 1)[0]["reason"], "expired");
+}
+
+#[test]
+fn keys_and_tokens_of_java_spiffe_and_cognito_log_in() {
+    let pairs = [(); 2].map(|()| rsa::KeyPair::generate(rsa::KeySize::Rsa2048).unwrap());
+    let keys = pairs.each_ref().map(|pair| {
+        let modulus = pair.public_key().modulus();
+        let n = BASE64.encode([&[0], modulus.big_endian_without_leading_zero()].concat());
+        json!({"kty": "RSA", "use": "jwt-svid", "kid": "same", "n": n, "e": "AQAB"})
+    });
+    let files = Files::create();
+    files.write("keys", &json!({"keys": keys}).to_string());
+    files.write("issuers.toml", &format!("{ISSUER}keys-file='keys'\naudience-claim='client_id'"));
+    let server = files.start(&APP);
+    for (key, client_id, reply) in [(0, "quoring", "OK"), (1, "quoring", "OK"), (1, "x", WRONG)] {
+        let mut claims = claims("app", now_ms() + 3_600_000);
+        claims["client_id"] = client_id.into();
+        let parts = [json!({"alg": "RS256", "kid": "same"}), claims];
+        let message = parts.map(|part| BASE64.encode(part.to_string())).join(".");
+        let (random, mut signature) = (aws_lc_rs::rand::SystemRandom::new(), [0; 256]);
+        pairs[key].sign(&RSA_PKCS1_SHA256, &random, message.as_bytes(), &mut signature).unwrap();
+        let script = format!("AUTH app {message}.{} => {reply}", BASE64.encode(signature));
+        converse(&mut server.client().unwrap(), &script);
+    }
 }

@@ -24,6 +24,9 @@ pub struct Issuer {
     /// The tokens' `iss`. Without `keys_url` and `keys_file`, discovery begins there.
     pub issuer: String,
     pub audience: String,
+    /// The claim that names the audience. Cognito's access tokens use `client_id`.
+    #[serde(default = "audience_claim")]
+    pub audience_claim: String,
     /// The claim that names the user.
     #[serde(default = "subject_claim")]
     pub claim: String,
@@ -98,6 +101,10 @@ impl Iam {
             () => return Ok(()),
         })
     }
+}
+
+fn audience_claim() -> String {
+    "aud".into()
 }
 
 fn subject_claim() -> String {

@@ -2,13 +2,14 @@
 //!
 //! Invariant: each key has one algorithm, and none is symmetric.
 
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use jsonwebtoken::{Algorithm, DecodingKey};
 use serde_json::Value;
 
 use crate::limits::ISSUER_KEYS_MAX;
 
-/// 2,048 bits in base64. The library refuses shorter keys too, but without a reason.
-const RSA_MODULUS_CHARS_MIN: usize = 342;
+/// 2,048 bits. The library refuses shorter keys too, but without a reason.
+const RSA_MODULUS_BYTES_MIN: usize = 256;
 
 #[derive(Default)]
 pub struct KeySet(Vec<Key>);
@@ -35,11 +36,15 @@ impl KeySet {
 
     /// The key of a token's `kid`. A token without one can only mean the only key.
     pub fn find(&self, id: Option<&str>) -> Option<&Key> {
-        match (id, &self.0[..]) {
-            (None, [only]) | (_, [only @ Key { id: None, .. }]) => Some(only),
-            (None, _) => None,
-            (_, keys) => keys.iter().find(|key| key.id.as_deref() == id),
-        }
+        self.candidates(id).next()
+    }
+
+    /// All keys of that `kid`, which RFC 7517 does not require to be unique.
+    pub fn candidates(&self, id: Option<&str>) -> impl Iterator<Item = &Key> {
+        self.0.iter().filter(move |key| match id.zip(key.id.as_deref()) {
+            Some((wanted, own)) => wanted == own,
+            None => self.0.len() == 1,
+        })
     }
 
     pub fn ids(&self) -> Vec<&str> {
@@ -59,11 +64,16 @@ impl Key {
         use Algorithm::{ES256, ES384, EdDSA, PS256, PS384, PS512, RS256, RS384, RS512};
         let text = |name: &str| jwk[name].as_str();
         let part = |name: &str| text(name).map(|it| it.trim_end_matches('='));
+        // Some issuers write a sign byte before an integer (RFC 7518, 6.3.1.1).
+        let integer = |name: &str| -> Option<Vec<u8>> {
+            let bytes = BASE64_URL_SAFE_NO_PAD.decode(part(name)?).ok()?;
+            Some(bytes.into_iter().skip_while(|byte| *byte == 0).collect())
+        };
         let point = || DecodingKey::from_ec_components(part("x")?, part("y")?).ok();
         let (possible, public): (&[Algorithm], _) = match (text("kty")?, text("crv")) {
             ("RSA", _) => {
-                let modulus = part("n").filter(|it| it.len() >= RSA_MODULUS_CHARS_MIN)?;
-                let public = DecodingKey::from_rsa_components(modulus, part("e")?).ok()?;
+                let modulus = integer("n").filter(|it| it.len() >= RSA_MODULUS_BYTES_MIN)?;
+                let public = DecodingKey::from_rsa_raw_components(&modulus, &integer("e")?);
                 (&[RS256, RS384, RS512, PS256, PS384, PS512], public)
             }
             ("EC", Some("P-256")) => (&[ES256], point()?),
@@ -74,7 +84,8 @@ impl Key {
             _ => return None,
         };
         let algorithm = text("alg").map_or(Some(possible[0]), |name| name.parse().ok())?;
-        let is_usable = possible.contains(&algorithm) && text("use").is_none_or(|it| it == "sig");
+        let is_usable = possible.contains(&algorithm)
+            && text("use").is_none_or(|it| matches!(it, "sig" | "jwt-svid"));
         is_usable.then(|| Key { id: text("kid").map(String::from), algorithm, public })
     }
 }

@@ -9,6 +9,9 @@ use super::issuers::Issuer;
 use super::jwks::KeySet;
 use super::{Rejection, check_times, quoted, reject, text_of};
 
+/// Bounds the work of one login where keys share a `kid` and an algorithm.
+const KEYS_TRIED_MAX: usize = 4;
+
 pub struct Jwt<'a> {
     header: Value,
     /// Header and claims, as they were signed.
@@ -55,13 +58,13 @@ impl<'a> Jwt<'a> {
             let (named, own) = (quoted(named), quoted(&issuer.issuer));
             return reject("wrong-issuer", format!("its iss is {named}, not {own}"));
         }
-        let audience = &claims["aud"];
+        let (claim, audience) = (&issuer.audience_claim, &claims[&issuer.audience_claim]);
         if *audience != *issuer.audience
             && !audience.as_array().is_some_and(|all| all.iter().any(|it| *it == *issuer.audience))
         {
             let named = audience.as_str().map_or_else(|| audience.to_string(), String::from);
             let (named, own) = (quoted(&named), quoted(&issuer.audience));
-            return reject("wrong-audience", format!("its aud is {named}, not {own}"));
+            return reject("wrong-audience", format!("its {claim} is {named}, not {own}"));
         }
         let Some(until_ms) = time_ms(&claims, "exp")? else {
             return reject("malformed", "it has no exp");
@@ -85,11 +88,15 @@ impl<'a> Jwt<'a> {
             return reject("unknown-key", format!("its kid, {id}, is not among {count} keys"));
         };
         let named = self.header["alg"].as_str().unwrap_or_default();
-        if named.parse().ok() != Some(key.algorithm) {
+        let algorithm = named.parse().ok();
+        let fitting =
+            || keys.candidates(self.key_id()).filter(|it| Some(it.algorithm) == algorithm);
+        if fitting().next().is_none() {
             let (named, own) = (quoted(named), key.algorithm);
             return reject("wrong-algorithm", format!("its alg is {named}, its key's is {own:?}"));
         }
-        match key.has_signed(self.message, self.signature) {
+        match fitting().take(KEYS_TRIED_MAX).any(|key| key.has_signed(self.message, self.signature))
+        {
             true => Ok(()),
             false => reject("wrong-signature", format!("it is not signed by its key, kid {id}")),
         }
