@@ -36,8 +36,11 @@ impl AccessStart {
         machine.with_access(self.keyring.clone(), self.audit.as_ref().map(|log| log.queue.clone()))
     }
 
-    /// Warns of users without an issuer: users are replicated, but issuers are set per node.
+    /// Warns of conflicting passwords, and of replicated users whose issuer this node lacks.
     pub fn warn_of_users(&self, users: &Users) {
+        if let Some(warning) = users.password_conflict() {
+            tracing::warn!("{warning}");
+        }
         let trust = self.keyring.as_deref().map(Keyring::trust).unwrap_or_default();
         let locked_out = users.all().into_iter().filter(|user| match &user.method {
             Method::Jwt { issuer, .. } => !trust.jwt.contains_key(issuer),

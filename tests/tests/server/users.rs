@@ -201,3 +201,21 @@ fn passwords_are_shown_nowhere() {
         assert!(shown.contains("(redacted)") && !shown.contains("hunter"), "{shown}");
     });
 }
+
+#[test]
+fn files_that_redis_rewrote_give_its_passwords_and_rights() {
+    let revoked = format!("AUTH old => {WRONG}; AUTH abc => OK");
+    let default = format!("user default on #{HASH} ~* &* +@all");
+    for (lines, users, script) in [
+        (&*format!("requirepass \"old\"\n{default}"), "", &*revoked),
+        ("requirepass old\naclfile ../users", &default, &revoked),
+        (r#"requirepass "p\xc3\xa4ss""#, "", "AUTH päss => OK"),
+        ("aclfile ../users", "user u on >p +host: +post -stralgo -@array", "AUTH u p => OK"),
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let [file, acl, data] = ["conf", "users", "data"].map(|name| directory.path().join(name));
+        std::fs::write(&file, lines).and(std::fs::write(acl, users)).unwrap();
+        std::fs::create_dir(&data).unwrap();
+        (0..2).for_each(|_| during_one_start(&data, &["--config", file.to_str().unwrap()], script));
+    }
+}

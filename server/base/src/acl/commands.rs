@@ -104,7 +104,7 @@ impl Commands {
     pub fn apply(&mut self, rule: &[u8], is_stored: bool) -> Result<(), Why> {
         let (allows, name) = (rule[0] == b'+', &rule[1..]);
         match self.apply_to_rows(name, allows) {
-            Err(UNKNOWN_NAME) if is_stored || table::is_absent(name) => {}
+            Err(UNKNOWN_NAME) if is_stored || is_foreign(name) => {}
             applied => applied?,
         }
         let is_replaced = |old: &[u8]| matches!(old.strip_prefix(name), Some([] | [b'|', ..]));
@@ -159,6 +159,16 @@ impl Commands {
             }
         }
     }
+}
+
+/// Whether only other servers have this command or category. Their ACL files may name it.
+fn is_foreign(name: &[u8]) -> bool {
+    const NAMES: &str = "host: post stralgo @array @bloom @cms @cuckoo @json @search @tdigest \
+                         @timeseries @topk";
+    const MODULES: &str = "bf. cf. cms. ft. json. tdigest. topk. ts.";
+    table::is_absent(name)
+        || NAMES.split(' ').any(|known| name == known.as_bytes())
+        || MODULES.split(' ').any(|prefix| name.starts_with(prefix.as_bytes()))
 }
 
 fn find(name: &[u8]) -> Option<&'static CommandSpec> {

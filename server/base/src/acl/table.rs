@@ -1,7 +1,7 @@
 //! A core's user table. A stored record overrides the configured user of the same name.
 //!
-//! `requirepass` is the password of `default`, unless a command has set that user's passwords while
-//! `requirepass` was the same.
+//! `requirepass` is the password of `default`, unless a command or the configuration has set that
+//! user's passwords while `requirepass` was the same.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,6 +25,7 @@ pub struct Users {
     /// Without a password, except at the node that `quoring-ctl rescue` was used on.
     rescue: Arc<User>,
     pub(super) requirepass: Option<Hash>,
+    requirepass_at_start: Option<Hash>,
     /// The `password_changes` of `default` at the last CONFIG SET of `requirepass`.
     requirepass_set_at: Option<u64>,
 }
@@ -49,6 +50,7 @@ impl Users {
             default: Arc::new(User::unlimited(DEFAULT, Passwords::Any)),
             rescue: Arc::new(rescue),
             requirepass: requirepass.map(Hash::of),
+            requirepass_at_start: requirepass.map(Hash::of),
             requirepass_set_at: None,
         };
         users.renew_default();
@@ -134,7 +136,7 @@ impl Users {
     pub fn configured_records(&self, records: &Records) -> Vec<Edit> {
         let new =
             self.configured.iter().filter(|(name, _)| records.get(Section::Users, name).is_none());
-        new.map(|(name, user)| Record::of(User::clone(user)).edit(name)).collect()
+        new.map(|(name, user)| self.configured_record(user).edit(name)).collect()
     }
 
     /// Users whose stored record differs from the configuration.
@@ -150,6 +152,26 @@ impl Users {
             .collect()
     }
 
+    /// A warning if `requirepass` is not among the configured passwords of `default`.
+    pub fn password_conflict(&self) -> Option<&'static str> {
+        let (hash, configured) = (self.requirepass_at_start?, self.configured.get(DEFAULT)?);
+        let warning = match self.default.passwords.accept(&hash) {
+            true => {
+                "requirepass logs in, although the configured user `default` lacks that password. \
+                 If it was revoked, remove requirepass from the configuration"
+            }
+            false => "requirepass is ignored: the user `default` has other passwords",
+        };
+        (!configured.passwords.accept(&hash)).then_some(warning)
+    }
+
+    /// Redis's CONFIG REWRITE keeps a `requirepass` that ACL SETUSER has revoked.
+    fn configured_record(&self, user: &User) -> Record {
+        let replaces = user.name == DEFAULT && !user.passwords.hashes().is_empty();
+        let replaced_requirepass = self.requirepass_at_start.filter(|_| replaces);
+        Record { replaced_requirepass, ..Record::of(user.clone()) }
+    }
+
     pub(super) fn is_configured(&self, name: &[u8]) -> bool {
         self.configured.contains_key(name)
     }
@@ -163,7 +185,7 @@ impl Users {
     pub(super) fn record(&self, name: &[u8], bytes: Option<&[u8]>) -> Record {
         match (bytes, self.configured.get(name)) {
             (Some(bytes), _) => Record::decode(name, bytes),
-            (None, Some(user)) => Record::of(User::clone(user)),
+            (None, Some(user)) => self.configured_record(user),
             (None, None) if name == DEFAULT => Record::of(User::unlimited(name, Passwords::Any)),
             (None, None) => Record::default(),
         }

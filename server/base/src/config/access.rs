@@ -103,11 +103,11 @@ impl Access {
 }
 
 /// Joins the words of a `user` line of a redis.conf, where a password in quotes may have spaces.
-pub fn join_rules(words: &[String]) -> String {
-    let rule = |word: &String| match word.as_bytes() {
-        [b'>', password @ ..] => format!("#{}", Hash::of(password)),
-        [b'<', password @ ..] => format!("!{}", Hash::of(password)),
+pub fn join_rules(words: &[Vec<u8>]) -> Vec<u8> {
+    let rule = |word: &Vec<u8>| match &word[..] {
+        [b'>', password @ ..] => format!("#{}", Hash::of(password)).into_bytes(),
+        [b'<', password @ ..] => format!("!{}", Hash::of(password)).into_bytes(),
         _ => word.clone(),
     };
-    words.iter().map(rule).collect::<Vec<_>>().join(" ")
+    words.iter().map(rule).collect::<Vec<_>>().join(&b' ')
 }

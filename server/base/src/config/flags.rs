@@ -229,7 +229,7 @@ fn parse_redis_conf(text: &str) -> Result<Named, String> {
     };
     let found = redis_conf::parse(text, &is_told, &read)?;
     tell_passed_over("configuration file", &found.passed_over);
-    Ok(found.settings.into_iter().map(|(name, value)| (name, value.into_bytes())).collect())
+    Ok(found.settings)
 }
 
 /// Expands an `include` path or glob, in sorted order.

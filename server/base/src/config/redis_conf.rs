@@ -88,7 +88,7 @@ const INCLUDES_MAX: usize = 16;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Found {
     /// Name and value, in the file's order.
-    pub settings: Vec<(String, String)>,
+    pub settings: Vec<(String, Vec<u8>)>,
     /// A phrase for each ignored setting.
     pub passed_over: Vec<String>,
 }
@@ -122,7 +122,7 @@ pub fn parse(
 /// Redis listens on no port where both are 0.
 fn check_ports(found: &Found) -> Result<(), String> {
     let last = |wanted: &str| found.settings.iter().rfind(|(name, _)| name == wanted);
-    let is_off = |(_, value): &(String, String)| value == "0";
+    let is_off = |(_, value): &(String, Vec<u8>)| value == b"0";
     match last("port").is_some_and(is_off) && last("tls-port").is_none_or(is_off) {
         true => Err("port 0 needs a tls-port: unixsocket is not supported".into()),
         false => Ok(()),
@@ -144,9 +144,10 @@ fn parse_into(
         let in_line = |why: &str| format!("line {number}, '{}': {why}", without_secrets(line));
         let words = split(line).ok_or_else(|| in_line("a quote is not closed"))?;
         let Some((name, values)) = words.split_first() else { continue };
-        let (name, value) = (name.to_lowercase(), values.join(" "));
+        let (name, value) = (String::from_utf8_lossy(name).to_lowercase(), values.join(&b' '));
         if name == "include" {
             for file in values {
+                let file = &String::from_utf8_lossy(file);
                 let Some(left) = includes_left.checked_sub(1) else {
                     return Err(in_line("include cycle"));
                 };
@@ -161,7 +162,8 @@ fn parse_into(
             found.settings.push((name, join_rules(values)));
             continue;
         }
-        match take(&name, &value, is_setting).map_err(|why| in_line(&why))? {
+        let text = String::from_utf8_lossy(&value);
+        match take(&name, &text, is_setting).map_err(|why| in_line(&why))? {
             None if values.len() != 1 && !is_list(&name) => {
                 return Err(in_line("one value is expected; in quotes if it has spaces or a #"));
             }
@@ -239,23 +241,23 @@ fn without_secrets(line: &str) -> &str {
 
 /// Splits a line as Redis does, with escapes in double quotes only. `None` if a quote is unclosed
 /// or not followed by whitespace.
-fn split(line: &str) -> Option<Vec<String>> {
+fn split(line: &str) -> Option<Vec<Vec<u8>>> {
     let (mut words, mut rest) = (Vec::new(), line.chars().peekable());
     loop {
         while rest.next_if(|c| c.is_whitespace()).is_some() {}
-        let mut word = String::new();
+        let mut word = Vec::new();
         rest.peek()?;
         while let Some(c) = rest.next_if(|c| !c.is_whitespace()) {
             if !matches!(c, '"' | '\'') {
-                word.push(c);
+                push(&mut word, c);
                 continue;
             }
             loop {
                 match rest.next()? {
                     end if end == c => break,
-                    '\\' if c == '"' => word.push(unescape(&mut rest)?),
-                    '\\' if rest.peek() == Some(&'\'') => word.extend(rest.next()),
-                    other => word.push(other),
+                    '\\' if c == '"' => unescape(&mut rest, &mut word)?,
+                    '\\' if rest.next_if_eq(&'\'').is_some() => word.push(b'\''),
+                    other => push(&mut word, other),
                 }
             }
             if rest.peek().is_some_and(|c| !c.is_whitespace()) {
@@ -269,20 +271,27 @@ fn split(line: &str) -> Option<Vec<String>> {
     }
 }
 
-/// Decodes the escape sequence after a backslash.
-fn unescape(rest: &mut std::iter::Peekable<std::str::Chars<'_>>) -> Option<char> {
-    Some(match rest.next()? {
-        'n' => '\n',
-        'r' => '\r',
-        't' => '\t',
-        'b' => '\u{8}',
-        'a' => '\u{7}',
-        'x' => {
-            let digits: String = [rest.next()?, rest.next()?].into_iter().collect();
-            char::from(u8::from_str_radix(&digits, 16).ok()?)
+/// Decodes the escape sequence after a backslash. `\xHH` is a byte, not a character.
+fn unescape(rest: &mut std::iter::Peekable<std::str::Chars<'_>>, word: &mut Vec<u8>) -> Option<()> {
+    let sign = rest.next()?;
+    let mut digits = rest.clone().map_while(|digit| digit.to_digit(16));
+    match (sign, digits.next().zip(digits.next())) {
+        ('n', _) => word.push(b'\n'),
+        ('r', _) => word.push(b'\r'),
+        ('t', _) => word.push(b'\t'),
+        ('b', _) => word.push(8),
+        ('a', _) => word.push(7),
+        ('x', Some((high, low))) => {
+            word.push((high << 4 | low) as u8);
+            rest.nth(1);
         }
-        c => c,
-    })
+        _ => push(word, sign),
+    }
+    Some(())
+}
+
+fn push(word: &mut Vec<u8>, sign: char) {
+    word.extend(sign.encode_utf8(&mut [0; 4]).bytes());
 }
 
 #[cfg(test)]
@@ -331,6 +340,12 @@ mod tests {
     }
 
     #[test]
+    fn hexadecimal_escapes_are_bytes() {
+        let found = found(r#"requirepass "p\xc3\xa4ä\xFF\xg1\x+1\x4""#).unwrap();
+        assert_eq!(found.settings[0].1, b"p\xc3\xa4\xc3\xa4\xffxg1x+1x4");
+    }
+
+    #[test]
     fn lists_need_no_quotes() {
         for name in ["metrics-bind", "local-settings"] {
             assert_eq!(
@@ -360,6 +375,6 @@ mod tests {
         }
         assert_eq!(found("replicaof \"\"\nreplicaof no one"), Ok(Found::default()));
         let ports = found("include a.conf none-*.conf\nport 3").unwrap().settings;
-        assert_eq!(ports, [1, 2, 3].map(|port| ("port".to_owned(), port.to_string())));
+        assert_eq!(ports, [1, 2, 3].map(|port| ("port".to_owned(), port.to_string().into())));
     }
 }
