@@ -1,4 +1,4 @@
-"""A key service is away at a start and while the server runs, rotates its key, and refuses."""
+"""Key services fail, throttle, rotate keys and expire tokens. MinIO stores an archive."""
 
 import json
 import os
@@ -10,7 +10,12 @@ import tempfile
 import threading
 import time
 import urllib.request
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+import boto3
+from botocore.config import Config
 
 QUORING, CTL = (os.path.abspath(path) for path in sys.argv[1:3])
 QUIET = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
@@ -55,10 +60,11 @@ def running(argv, **options):
 
 
 class Gate:
-    """A port in front of the service, which can be closed."""
+    """A port in front of the service, which can be closed or give prepared replies."""
 
     def __init__(self, target):
         self.target, self.is_open = target, True
+        self.replies: list[str] = []
         self.listener = socket.create_server(("127.0.0.1", 0))
         self.url = f"http://127.0.0.1:{self.listener.getsockname()[1]}"
         threading.Thread(target=self.accept, daemon=True).start()
@@ -68,6 +74,13 @@ class Gate:
             near, _ = self.listener.accept()
             if not self.is_open:
                 near.close()
+                continue
+            if self.replies:
+                with near, suppress(OSError):
+                    near.recv(65536)
+                    near.sendall(self.replies.pop(0).encode())
+                    while near.recv(65536):
+                        pass
                 continue
             far = socket.create_connection(("127.0.0.1", self.target))
             for ends in ((near, far), (far, near)):
@@ -79,6 +92,31 @@ class Gate:
             while part := source.recv(65536):
                 sink.sendall(part)
             sink.shutdown(socket.SHUT_WR)
+
+
+def http_reply(status: int, headers: str = "", body: str = "") -> str:
+    headers += f"connection: close\r\ncontent-length: {len(body)}\r\n"
+    return f"HTTP/1.1 {status} -\r\n{headers}\r\n{body}"
+
+
+def self_sign(cert: str, key: str, name: str) -> None:
+    words = f"req -x509 -newkey rsa:2048 -noenc -out {cert} -keyout {key}"
+    names = ["-subj", "/CN=test", "-addext", f"subjectAltName={name}"]
+    subprocess.run(["openssl", *words.split(), *names], check=True, **QUIET)
+
+
+def run_ctl(words: str, env: dict[str, str]) -> None:
+    subprocess.run([CTL, *words.split()], env=env, check=True, stdout=subprocess.DEVNULL)
+
+
+@contextmanager
+def archiving(flags: str, env: dict[str, str]) -> Iterator[int]:
+    """Yields the port of a server whose archive works."""
+    port = free_port()
+    own = f"--port {port} --cores 1 --shards 1 --archive-every 200ms {flags}"
+    with running([QUORING, *own.split()], env=env):
+        until("archived", lambda: "archive_status:ok" in ask(port, "INFO archive"))
+        yield port
 
 
 def life(key, other_key, env, gate, rotate):
@@ -98,7 +136,7 @@ def life(key, other_key, env, gate, rotate):
         print(f"{name}: {done.stderr.splitlines()[-1]}")
 
     def ctl(words):
-        subprocess.run([CTL, *words.split()], env=env, check=True, stdout=subprocess.DEVNULL)
+        run_ctl(words, env)
 
     def await_value(value):
         until(f"{value} is read", lambda: value in ask(port, "GET k"))
@@ -126,29 +164,69 @@ def life(key, other_key, env, gate, rotate):
     ctl(f"verify {name}.new --encryption-key {other_key}")
 
 
-def with_openbao(stack):
-    port = free_port()
+def with_vault(stack):
+    port, secure = free_port(), f"127.0.0.1:{free_port()}"
+    self_sign("vault.crt", "vault.key", "DNS:vault.test")
+    listener = {
+        "address": secure,
+        "cluster_address": f"127.0.0.1:{free_port()}",
+        "tls_cert_file": "vault.crt",
+        "tls_key_file": "vault.key",
+        "tls_client_ca_file": "vault.crt",
+        "tls_require_and_verify_client_cert": True,
+        "require_request_header": True,
+    }
+    config = {"listener": {"tcp": listener}, "disable_clustering": True}
+    Path("vault.json").write_text(json.dumps(config))
     dev = f"-dev -dev-listen-address=127.0.0.1:{port} -dev-root-token-id=root -dev-no-store-token"
-    stack.enter_context(running(["bao", "server", *dev.split()], env=BASE))
+    stack.enter_context(running(["vault", "server", "-config=vault.json", *dev.split()], env=BASE))
 
-    def bao(path, body):
+    def vault(path, body):
         return post(f"http://127.0.0.1:{port}/v1/{path}", body, {"X-Vault-Token": "root"})
 
-    until("OpenBao answers", lambda: bao("sys/mounts/transit", {"type": "transit"}))
+    until("Vault answers", lambda: vault("sys/mounts/transit", {"type": "transit"}))
     for key in ("quoring", "other"):
-        bao(f"transit/keys/{key}", {})
+        vault(f"transit/keys/{key}", {})
     rules = 'path "transit/encrypt/*" { capabilities = ["update"] }'
-    bao("sys/policies/acl/quoring", {"policy": rules + "\n" + rules.replace("encrypt", "decrypt")})
-    token = bao("auth/token/create", {"policies": ["quoring"]})["auth"]["client_token"]
+    rules += "\n" + rules.replace("encrypt", "decrypt")
+    vault("sys/policies/acl/quoring", {"policy": rules})
+    token = vault("auth/token/create", {"policies": ["quoring"]})["auth"]["client_token"]
 
     def rotate(rewrap):
-        bao("transit/keys/quoring/rotate", {})
+        vault("transit/keys/quoring/rotate", {})
         rewrap()
-        bao("transit/keys/quoring/config", {"min_decryption_version": 2})
+        vault("transit/keys/quoring/config", {"min_decryption_version": 2})
 
     gate = Gate(port)
     env = {"VAULT_ADDR": gate.url, "VAULT_TOKEN": token}
     life("vault:transit/quoring", f"vault:{gate.url}/transit/other", env, gate, rotate)
+
+    key = "--encryption-key vault:transit/other"
+    flags = f"--dir versions --archive versions.archive {key}"
+    env |= BASE | {"VAULT_ADDR": f"https://{secure}", "VAULT_TLS_SERVER_NAME": "vault.test"}
+    env |= {"VAULT_CAPATH": ".", "VAULT_CLIENT_CERT": "vault.crt", "VAULT_CLIENT_KEY": "vault.key"}
+    brief = vault("auth/token/create", {"policies": ["quoring"], "period": "15s"})["auth"]
+
+    def renewed_at() -> int:
+        found = vault("auth/token/lookup", {"token": brief["client_token"]})
+        return found["data"].get("last_renewal_time", 0)
+
+    with archiving(flags, env | {"VAULT_TOKEN": brief["client_token"]}):
+        first = until("the token is renewed", renewed_at)
+        until("the token is renewed again", lambda: renewed_at() > first)
+
+    # A restart moves the directory and the archive to the key's newest version.
+    vault("transit/keys/other/rotate", {})
+    with archiving(flags, env):
+        until("the archive follows", lambda: len(list(Path().glob("versions.*/keys/*/*"))) == 2)
+    vault("transit/keys/other/config", {"min_decryption_version": 2})
+    run_ctl(f"archive verify versions.archive {key}", env)
+
+    # A standby lags, and then names the active node.
+    active = f"location: https://{secure}/v1/transit/decrypt/other\r\n"
+    gate.replies = [http_reply(412), http_reply(307, active)]
+    run_ctl(f"verify versions {key}", env | {"VAULT_ADDR": gate.url})
+    assert not gate.replies
 
 
 def with_moto(stack):
@@ -169,13 +247,49 @@ def with_moto(stack):
         rewrap()
 
     gate = Gate(port)
+    gate.replies = [http_reply(400, body='{"__type": "ThrottlingException"}')] * 4
     env = {"AWS_ENDPOINT_URL_KMS": gate.url, "AWS_REGION": "eu-west-1"}
     env |= {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test"}
     life("aws-kms:alias/quoring", f"aws-kms:{other['Arn']}", env, gate, rotate)
 
 
+def with_minio(stack: ExitStack) -> None:
+    address, secret = f"127.0.0.1:{free_port()}", "test-secret"
+    os.mkdir("certs")
+    self_sign("certs/public.crt", "certs/private.key", "IP:127.0.0.1")
+    own = {"MINIO_ROOT_USER": "test", "MINIO_ROOT_PASSWORD": secret, "HOME": os.getcwd()}
+    own |= {"MINIO_UPDATE": "off", "MINIO_BROWSER": "off", "MINIO_KMS_SECRET_KEY": f"k:{'A' * 43}="}
+    words = f"minio server objects --certs-dir certs --address {address}"
+    stack.enter_context(running(words.split(), env=BASE | own))
+    env = BASE | {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": secret, "HOME": os.getcwd()}
+    env |= {"AWS_ENDPOINT_URL": f"https://{address}", "AWS_CA_BUNDLE": "certs/public.crt"}
+    os.environ.clear()
+    os.environ.update(env)
+    s3 = boto3.client("s3", config=Config(retries={"max_attempts": 12}))
+    s3.create_bucket(Bucket="bucket")
+
+    def in_parts(prefix: str) -> list[str]:
+        found = s3.list_objects_v2(Bucket="bucket", Prefix=prefix)["Contents"]
+        return [it["Key"] for it in found if it["ETag"].endswith('-3"')]
+
+    value = os.urandom(16 << 20)
+    for name, sse in (("crc32c", "aws:kms --archive-sse-kms-key-id k"), ("md5", "AES256")):
+        for folder in ("log", "keys"):
+            s3.put_object(Bucket="bucket", Key=f"{name}/{folder}/")
+        flags = f"--archive s3://bucket/{name} --archive-checksum {name} --archive-sse {sse}"
+        with archiving(f"--dir {name} {flags}", env) as port:
+            with socket.create_connection(("127.0.0.1", port), 60) as client:
+                client.sendall(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$%d\r\n%s\r\n" % (len(value), value))
+                assert client.recv(5) == b"+OK\r\n"
+            run_ctl(f"archive mark s3://bucket/{name} end --at 127.0.0.1:{port}", env)
+        head = s3.head_object(Bucket="bucket", Key=in_parts(name)[0])
+        assert head["ServerSideEncryption"] == sse.split()[0]
+        run_ctl(f"archive verify s3://bucket/{name}", env)
+
+
 with tempfile.TemporaryDirectory() as folder, ExitStack() as services:
     os.chdir(folder)
-    with_openbao(services)
+    with_vault(services)
     with_moto(services)
-print("key services: all as expected")
+    with_minio(services)
+print("outside services: all as expected")

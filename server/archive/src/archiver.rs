@@ -15,7 +15,8 @@ use crate::spread::{Spread, WaitingCuts};
 use crate::store::ObjectStore;
 use crate::{Result, expiry, object};
 
-const PROBE: &str = "probe";
+/// An empty object that tests conditional writes.
+pub const PROBE: &str = "probe";
 
 /// An object's first bytes, through the checksum of its head.
 const STAMP_BYTES: usize = 20;
@@ -38,6 +39,8 @@ pub struct Archiver {
     /// Name and first bytes of the last object written.
     stamp: Option<(String, Vec<u8>)>,
     pub(crate) is_swept: bool,
+    /// The last log object whose name was found taken.
+    taken: Option<u64>,
 }
 
 /// Totals over the log objects that this process wrote.
@@ -62,6 +65,7 @@ impl Archiver {
         *self = Archiver {
             stored: self.stored.take(),
             written: self.written,
+            taken: self.taken,
             wants_base: self.wants_base,
             cuts: std::mem::take(&mut self.cuts),
             ..Archiver::default()
@@ -104,6 +108,8 @@ impl Archiver {
         }
         if let Some(bytes) = &self.unsent {
             if !object::create(store, &name, bytes)? {
+                let number = draft.head.catalogue.object;
+                self.on_taken(store, number)?;
                 self.reset();
                 return Ok((Need::Nothing, true));
             }
@@ -126,6 +132,16 @@ impl Archiver {
             has_more = self.maintain(store, now)?;
         }
         Ok((need, has_more))
+    }
+
+    /// Fails if the listing hides a taken name, which the writer would try again without end.
+    pub(crate) fn on_taken(&mut self, store: &dyn ObjectStore, number: u64) -> Result<()> {
+        if self.taken.replace(number) == self.taken && Catalogue::newest_number(store)? < self.taken
+        {
+            let name = log_name(number);
+            return Err(format!("the store has {name} but does not list it: check its listings"));
+        }
+        Ok(())
     }
 
     /// Inspects and sweeps. Returns whether the catalogue needs a change.

@@ -161,7 +161,7 @@ impl Archiver {
             let name = log_name(next.object);
             let bytes = object::seal(&name, &head, &draft.body);
             if !store.create(&name, &bytes)? {
-                return Ok(false);
+                return self.on_taken(store, head.catalogue.object).map(|()| false);
             }
             self.written.count(&draft.body, &bytes);
         }

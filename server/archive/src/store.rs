@@ -34,6 +34,11 @@ pub trait ObjectStore: Send + Sync {
         Ok(())
     }
 
+    /// The object size that keeps parallel uploads busy, or 0.
+    fn preferred_object_bytes(&self) -> usize {
+        0
+    }
+
     fn require(&self, name: &str) -> Result<Vec<u8>> {
         self.get(name, None)?.ok_or_else(|| format!("the object {name} {MISSING}"))
     }

@@ -1,14 +1,22 @@
-//! HTTP with timeouts and retries. Redirects are not followed, since they could leak a token.
+//! HTTP with timeouts and retries. Only Vault's redirects are followed; others could leak a token.
 
+mod proxy;
+
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use archive::Result;
+use base::config::archive::UPLOADS_MAX;
+use proxy::{Forwarder, Proxies};
 use roxmltree::ParsingOptions;
-use runtime::tls::https;
-use ureq::http::Uri;
+use runtime::tls::https::{self, Https};
+use ureq::http::{HeaderMap, Uri};
+use ureq::unversioned::resolver::DefaultResolver;
+use ureq::unversioned::transport::{ConnectProxyConnector, Connector, TcpConnector};
 use ureq::{Agent, Error};
 
 /// Timeout for DNS resolution, and again for connecting.
@@ -36,6 +44,12 @@ const XML_NODES_MAX: u32 = 400_000;
 const UNASKED_BYTES_MAX: usize = 64 << 10;
 
 const RETRY_PAUSES_MS: [u64; 3] = [50, 200, 800];
+
+/// Further pauses are random, between this and twice this, so that clients do not retry in step.
+const LATE_PAUSE_MS: u64 = 1000;
+
+/// How long requests to a throttling key service or credential source are retried.
+const THROTTLED_MAX: Duration = Duration::from_secs(20);
 
 #[derive(Clone)]
 pub struct Url {
@@ -144,6 +158,14 @@ impl Reply {
         first_word(&self.xml().and_then(|xml| xml.texts("Code").next()).unwrap_or_default())
     }
 
+    /// AWS's services throttle with various statuses, and name the error in XML or JSON.
+    fn is_throttled(&self) -> bool {
+        let json: serde_json::Value = serde_json::from_slice(&self.body).unwrap_or_default();
+        let code = json["__type"].as_str().map_or_else(|| self.code(), String::from);
+        let marks = ["Throttl", "SlowDown", "LimitExceeded", "TooManyRequests"];
+        self.status == 429 || marks.iter().any(|mark| code.contains(mark))
+    }
+
     pub fn refusal(&self, remedy: &str) -> Failure {
         let (status, code) = (self.status, self.code());
         let name = if code.is_empty() { "an unexpected reply" } else { &code };
@@ -151,9 +173,15 @@ impl Reply {
         let text = format!("{name} (HTTP {status}){colon}{remedy}");
         // 409: two conditional writes conflicted, and both may have failed.
         let passes = matches!(status, 408 | 409 | 429 | 500 | 502..=504)
+            || self.is_throttled()
             || matches!(
                 name,
-                "RequestTimeout" | "BadDigest" | "ExpiredToken" | "IDPCommunicationError"
+                "RequestTimeout"
+                    | "InternalError"
+                    | "ServiceUnavailable"
+                    | "BadDigest"
+                    | "ExpiredToken"
+                    | "IDPCommunicationError"
             );
         if passes { Failure::Transient(text) } else { Failure::Lasting(text) }
     }
@@ -167,9 +195,21 @@ pub enum Failure {
 pub type Attempt<T> = std::result::Result<T, Failure>;
 
 pub fn retry<T>(attempt: impl Fn() -> Attempt<T>) -> Result<T> {
-    let mut pauses_ms = RETRY_PAUSES_MS.into_iter();
+    retry_within(|| Duration::ZERO, attempt)
+}
+
+/// Retries three times, and then for as long as `time_max` allows.
+pub fn retry_within<T>(
+    time_max: impl Fn() -> Duration,
+    attempt: impl Fn() -> Attempt<T>,
+) -> Result<T> {
+    let (began, mut pauses_ms) = (Instant::now(), RETRY_PAUSES_MS.into_iter());
+    let late_ms = || {
+        let jitter_ms = RandomState::new().hash_one(began) % LATE_PAUSE_MS;
+        (began.elapsed() < time_max()).then_some(LATE_PAUSE_MS + jitter_ms)
+    };
     loop {
-        match (attempt(), pauses_ms.next()) {
+        match (attempt(), pauses_ms.next().or_else(late_ms)) {
             (Ok(value), _) => return Ok(value),
             (Err(Failure::Transient(_)), Some(ms)) => std::thread::sleep(Duration::from_millis(ms)),
             (Err(Failure::Transient(text) | Failure::Lasting(text)), _) => return Err(text),
@@ -178,16 +218,28 @@ pub fn retry<T>(attempt: impl Fn() -> Attempt<T>) -> Result<T> {
 }
 
 pub struct Client {
-    usual: Agent,
-    local: Agent,
+    proxies: Proxies,
+    direct: Agent,
+    /// For HTTPS through a proxy, and for plain HTTP through one.
+    tunnelling: Agent,
+    forwarding: Agent,
+    /// [`Client::ask_service`] follows one 307, unless that would drop TLS.
+    pub follows_redirect: bool,
 }
 
 impl Client {
     pub fn new(ca_file: Option<&str>, needs_ca: bool) -> Result<Client> {
-        let tls = https::config(ca_file, needs_ca).map_err(|error| error.0)?;
-        let config = || {
+        https::config(ca_file, needs_ca).map(Client::with_tls).map_err(|error| error.0)
+    }
+
+    pub fn with_tls(mut tls: Https) -> Client {
+        let proxies = Proxies::read(|name| std::env::var(name).ok());
+        tls.proxy = proxies.https.as_ref().map(|proxy| proxy.uri().clone());
+        let config = |proxy| {
             Agent::config_builder()
-                .tls_config(tls.clone())
+                .proxy(proxy)
+                .max_idle_connections(UPLOADS_MAX)
+                .max_idle_connections_per_host(UPLOADS_MAX)
                 .user_agent(concat!("quoring/", env!("CARGO_PKG_VERSION")))
                 .http_status_as_error(false)
                 .max_redirects(0)
@@ -195,12 +247,25 @@ impl Client {
                 .timeout_connect(Some(CONNECT_MAX))
                 .timeout_per_read(Some(SILENCE_MAX))
                 .timeout_per_write(Some(SILENCE_MAX))
+                .build()
         };
-        Ok(Client { usual: config().build().into(), local: config().proxy(None).build().into() })
+        let connector = || {
+            ().chain(ConnectProxyConnector::default())
+                .chain(TcpConnector::default())
+                .chain(tls.clone())
+        };
+        let resolver = DefaultResolver::default;
+        Client {
+            direct: Agent::with_parts(config(None), connector(), resolver()),
+            tunnelling: Agent::with_parts(config(proxies.https.clone()), connector(), resolver()),
+            forwarding: Agent::with_parts(config(None), connector().chain(Forwarder), resolver()),
+            proxies,
+            follows_redirect: false,
+        }
     }
 
     /// Sends one request to the store, without retries.
-    pub fn send(&self, request: &Request<'_>) -> Attempt<Reply> {
+    pub fn send(&self, request: &Request<'_>) -> Attempt<(Reply, HeaderMap)> {
         let is_object = request.method == "GET" && request.url.query.is_empty();
         let most = if is_object { OBJECT_BYTES_MAX } else { DOCUMENT_BYTES_MAX };
         self.exchange(request, REQUEST_MAX, most).map_err(|error| explain(error, &request.url))
@@ -208,26 +273,49 @@ impl Client {
 
     /// Sends a request with retries, and requires status 200.
     pub fn ask(&self, request: &Request<'_>) -> Result<Reply> {
-        retry(|| match self.exchange(request, QUESTION_MAX, DOCUMENT_BYTES_MAX) {
-            Ok(reply) if reply.status == 200 => Ok(reply),
-            Ok(reply) => Err(reply.refusal("")),
-            Err(error) => Err(explain(error, &request.url)),
-        })
+        self.ask_until(
+            || Ok(request.clone()),
+            |reply, _| (reply.status != 200).then(|| reply.refusal("")),
+        )
     }
 
     /// Returns a key service's reply, even a rejection. Each attempt builds a new request.
     pub fn ask_service<'a>(&self, make: impl Fn() -> Result<Request<'a>>) -> Result<Reply> {
-        retry(|| {
-            let request = make().map_err(Failure::Lasting)?;
-            match self.exchange(&request, QUESTION_MAX, DOCUMENT_BYTES_MAX) {
-                Ok(reply) if matches!(reply.status, 429 | 500 | 502..=504) => {
-                    let (host, status) = (&request.url.host, reply.status);
-                    Err(Failure::Transient(format!("{host} is sealed or busy (HTTP {status})")))
-                }
-                Ok(reply) => Ok(reply),
-                Err(error) => Err(explain(error, &request.url)),
-            }
+        self.ask_until(make, |reply, Url { host, .. }| {
+            // 412 comes from a Vault standby that lags.
+            let is_busy = matches!(reply.status, 412 | 500 | 502..=504) || reply.is_throttled();
+            let text = format!("{host} is sealed or busy (HTTP {})", reply.status);
+            is_busy.then_some(Failure::Transient(text))
         })
+    }
+
+    fn ask_until<'a>(
+        &self,
+        make: impl Fn() -> Result<Request<'a>>,
+        failure: impl Fn(&Reply, &Url) -> Option<Failure>,
+    ) -> Result<Reply> {
+        let time_max = Cell::new(Duration::ZERO);
+        let exchange = |request: &Request<'_>| {
+            self.exchange(request, QUESTION_MAX, DOCUMENT_BYTES_MAX)
+                .map_err(|error| explain(error, &request.url))
+        };
+        let attempt = || {
+            let mut request = make().map_err(Failure::Lasting)?;
+            let (mut reply, headers) = exchange(&request)?;
+            if self.follows_redirect
+                && reply.status == 307
+                && let Ok(url) = Url::parse("", header(&headers, "location"))
+                && (url.is_secure || !request.url.is_secure)
+            {
+                request = Request { is_local: url.is_loopback(), url, ..request };
+                (reply, _) = exchange(&request)?;
+            }
+            if reply.status == 412 || reply.is_throttled() {
+                time_max.set(THROTTLED_MAX);
+            }
+            failure(&reply, &request.url).map_or(Ok(reply), Err)
+        };
+        retry_within(|| time_max.get(), attempt)
     }
 
     fn exchange(
@@ -235,11 +323,15 @@ impl Client {
         request: &Request<'_>,
         time_max: Duration,
         bytes_max: u64,
-    ) -> std::result::Result<Reply, Error> {
-        let agent = if request.is_local { &self.local } else { &self.usual };
-        let mut head =
-            ureq::http::Request::builder().method(request.method).uri(request.url.to_string());
-        for (name, value) in &request.headers {
+    ) -> std::result::Result<(Reply, HeaderMap), Error> {
+        let Request { method, url, .. } = request;
+        let head = ureq::http::Request::builder().method(*method).header("host", &url.host);
+        let (agent, mut head) = match self.proxies.choose(url).filter(|_| !request.is_local) {
+            None => (&self.direct, head.uri(url.to_string())),
+            Some(_) if url.is_secure => (&self.tunnelling, head.uri(url.to_string())),
+            Some(proxy) => (&self.forwarding, proxy::forward(head, proxy, url)),
+        };
+        for (name, value) in request.headers.iter().filter(|(name, _)| **name != "host") {
             head = head.header(*name, value);
         }
         if request.body.len() > UNASKED_BYTES_MAX {
@@ -250,12 +342,17 @@ impl Client {
             "GET" | "DELETE" => agent.run(head)?,
             _ => agent.run(head.map(|()| request.body))?,
         };
-        let region = response.headers().get("x-amz-bucket-region").and_then(|it| it.to_str().ok());
-        let (status, region) = (response.status(), first_word(region.unwrap_or_default()));
+        let (status, headers) = (response.status(), std::mem::take(response.headers_mut()));
+        let region = first_word(header(&headers, "x-amz-bucket-region"));
         let most = if status.is_success() { bytes_max } else { DOCUMENT_BYTES_MAX };
         let body = response.body_mut().with_config().limit(most).read_to_vec()?;
-        Ok(Reply { status: status.as_u16(), region, body })
+        Ok((Reply { status: status.as_u16(), region, body }, headers))
     }
+}
+
+/// Empty if the header is missing or is not text.
+pub(crate) fn header<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
+    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
 fn explain(error: Error, Url { host, .. }: &Url) -> Failure {

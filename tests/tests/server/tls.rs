@@ -425,3 +425,16 @@ fn ctl_speaks_tls_to_a_server_with_a_redis_conf() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+#[ignore = "needs openssl"]
+fn version_1_certificate_is_logged_with_cause_and_remedy() -> Result<()> {
+    let secured = Secured::start("")?;
+    let old = "req -x509 -CA ca.crt -CAkey ca.key -key client.key -subj /CN=old -out client.crt";
+    // The option exists since OpenSSL 3.2. Before, a certificate without extensions has version 1.
+    let issue = |option| secured.ca.openssl(&format!("{old} -config /dev/null {option}"));
+    issue("-x509v1").or_else(|_| issue(""))?;
+    assert!(secured.client("client")?.run("PING").is_err());
+    assert_has(secured.logs("X.509 version 1"), "issue another with `openssl");
+    Ok(())
+}

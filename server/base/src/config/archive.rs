@@ -1,8 +1,16 @@
 //! The settings of the archive.
 
+use std::time::Duration;
+
 use archive::limits::OBJECT_BYTES;
 use archive::node::Policy;
 use serde::{Deserialize, Serialize};
+
+/// Parallel requests for one object, which then has 256 MiB.
+pub const UPLOADS_MAX: usize = 32;
+
+/// How long tools retry a store that throttles or is down. The archiver repeats its steps instead.
+pub const TOOL_OUTAGE_MAX: Duration = Duration::from_secs(120);
 
 const DAY_MS: u64 = 86_400_000;
 const UNITS: [(&str, u64); 5] =
@@ -59,6 +67,12 @@ pub struct S3Settings {
     pub ca_file: String,
     /// `no`, `yes` or a URL.
     pub instance_metadata: String,
+    /// The value of `x-amz-server-side-encryption`, or empty.
+    pub sse: String,
+    pub sse_kms_key_id: String,
+    pub upload_concurrency: usize,
+    /// How long a request is retried beyond the usual three times.
+    pub outage_max: Duration,
 }
 
 impl Default for S3Settings {
@@ -70,6 +84,10 @@ impl Default for S3Settings {
             checksum: Checksum::Crc32c,
             ca_file: String::new(),
             instance_metadata: "no".into(),
+            sse: String::new(),
+            sse_kms_key_id: String::new(),
+            upload_concurrency: 4,
+            outage_max: Duration::ZERO,
         }
     }
 }
@@ -88,6 +106,17 @@ pub enum Checksum {
     Crc32c,
     Md5,
     None,
+}
+
+pub fn parse_sse(text: &str) -> Result<String, String> {
+    let mut names = ["", "AES256", "aws:kms", "aws:kms:dsse"].into_iter();
+    let name = names.find(|name| name.eq_ignore_ascii_case(text));
+    Ok(name.ok_or("argument must be 'AES256', 'aws:kms' or 'aws:kms:dsse'")?.into())
+}
+
+pub fn parse_upload_concurrency(text: &str) -> Result<usize, String> {
+    let count = text.parse().ok().filter(|count| (1..=UPLOADS_MAX).contains(count));
+    count.ok_or_else(|| format!("argument must be between 1 and {UPLOADS_MAX} inclusive"))
 }
 
 pub fn parse_instance_metadata(text: &str) -> Result<String, String> {

@@ -21,8 +21,14 @@ pub const RECORD: &[u8] = b"settings";
 pub const ARCHIVE: &str = "archive";
 pub const MAXMEMORY: &str = "maxmemory";
 /// S3 connection settings. A node configured with the cluster's archive keeps its own.
-pub const ARCHIVE_ROUTE: [&str; 4] =
-    ["archive-endpoint", "archive-region", "archive-path-style", "archive-checksum"];
+pub const ARCHIVE_ROUTE: [&str; 6] = [
+    "archive-endpoint",
+    "archive-region",
+    "archive-path-style",
+    "archive-checksum",
+    "archive-sse",
+    "archive-sse-kms-key-id",
+];
 
 /// Values by name. The value of a password is its hash.
 pub type Values = BTreeMap<String, String>;
@@ -194,7 +200,11 @@ impl ClusterSettings {
     /// The location of the archive and the route to it, if there is one.
     pub fn archive(&self) -> Option<Values> {
         self.value(ARCHIVE).filter(|location| !location.is_empty())?;
-        let names = ARCHIVE_ROUTE.into_iter().chain([ARCHIVE]);
+        // A joining node only reads, and an older one refuses unknown names.
+        let names = ARCHIVE_ROUTE
+            .into_iter()
+            .filter(|name| !name.starts_with("archive-sse"))
+            .chain([ARCHIVE]);
         names.map(|name| Some((name.into(), self.value(name)?.into()))).collect()
     }
 

@@ -2,7 +2,6 @@
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
-use std::path::Path;
 use std::sync::Arc;
 
 use base::machine::tls::TlsSettings;
@@ -12,16 +11,9 @@ use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, ClientConnection, DigitallySignedStruct, SignatureScheme, StreamOwned};
 
 use super::error::{TlsError, explain};
-use super::files::{read_authorities, read_identity};
+use super::files::{read_authorities, read_certificates, read_identity};
+use super::server_trust::{ServerTrust, system_certificates};
 use super::suites::provider;
-
-/// The CAs of the system on Debian, on Red Hat, on SUSE and on Alpine.
-const SYSTEM_BUNDLES: [&str; 4] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-];
 
 /// A client's certificate and CAs, and the tickets of its earlier connections.
 #[derive(Clone)]
@@ -48,15 +40,20 @@ impl Connector {
         let TlsSettings { cert_file, key_file, key_password, ca_file, ca_directory, .. } = settings;
         let provider = Arc::new(provider(settings)?);
         let schemes = provider.signature_verification_algorithms.supported_schemes();
-        let builder = ClientConfig::builder_with_provider(provider)
+        let builder = ClientConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()
             .map_err(|error| explain(&error, "server"))?;
         let builder = if is_insecure {
             builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyServer(schemes)))
         } else {
-            let system = system_bundle().filter(|_| ca_file.is_empty() && ca_directory.is_empty());
-            builder
-                .with_root_certificates(read_authorities(system.unwrap_or(ca_file), ca_directory)?)
+            let certificates = match (ca_file.as_str(), ca_directory.as_str()) {
+                ("", "") => system_certificates(),
+                ("", _) => Vec::new(),
+                (file, _) => read_certificates(file.as_ref())?,
+            };
+            let mut trust = ServerTrust::new(certificates, &provider);
+            trust.roots.extend(read_authorities(ca_file, ca_directory)?.roots);
+            builder.dangerous().with_custom_certificate_verifier(Arc::new(trust))
         };
         let config = if cert_file.is_empty() {
             builder.with_no_client_auth()
@@ -76,10 +73,6 @@ impl Connector {
         let connection = connection.map_err(|error| explain(&error, "server"))?;
         Ok(Box::new(Secured(StreamOwned::new(connection, socket))))
     }
-}
-
-pub(super) fn system_bundle() -> Option<&'static str> {
-    SYSTEM_BUNDLES.into_iter().find(|path| Path::new(path).exists())
 }
 
 struct Secured(StreamOwned<ClientConnection, TcpStream>);

@@ -79,7 +79,7 @@ pub(super) fn explain_of_node(error: &Error) -> TlsError {
     })
 }
 
-fn explain_certificate(error: &CertificateError) -> String {
+pub(super) fn explain_certificate(error: &CertificateError) -> String {
     use CertificateError as E;
     let cause = match error {
         E::UnknownIssuer | E::BadSignature => {
@@ -97,7 +97,9 @@ fn explain_certificate(error: &CertificateError) -> String {
         }
         // `rustls` has no typed variants for these verifier errors.
         other => match format!("{other:?}") {
-            name if name.contains("UnsupportedCertVersion") => "is of X.509 version 1".into(),
+            name if name.contains("UnsupportedCertVersion") => {
+                "is of X.509 version 1, and only version 3 is supported".into()
+            }
             name if name.contains("CaUsedAsEndEntity") => "is that of a CA (CA:TRUE)".into(),
             name if name.contains("SignatureAlgorithm") => {
                 "is signed with an unsupported algorithm, such as SHA-1".into()

@@ -3,6 +3,7 @@
 //! - `session`: one connection, bytes in and bytes out.
 //! - `layer`: sessions between a core's driver and its machine. `wire`: one client of it.
 //! - `acceptor`: the server's certificate and rules, shared by all cores, and their replacement.
+//! - `server_trust`: verification of the servers that this process connects to.
 //! - `node_layer`: sessions with other nodes. `nodes`: what all cores share for them. `node_trust`:
 //!   their rules. `node_key`: the node's own key.
 //! - [`client`]: blocking connections, for tools. [`https`]: those of the archive.
@@ -21,6 +22,7 @@ mod node_key;
 mod node_layer;
 mod node_trust;
 mod nodes;
+mod server_trust;
 mod session;
 mod suites;
 mod tickets;

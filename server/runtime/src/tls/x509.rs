@@ -48,6 +48,10 @@ impl<'a> Fields<'a> {
         TEXTS.contains(&name[0]).then(|| content(name))
     }
 
+    pub fn has_alt_names(&self) -> bool {
+        value_of(SUBJECT_ALT_NAME, children(self.extensions)).is_some()
+    }
+
     pub fn uris(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         let names = value_of(SUBJECT_ALT_NAME, children(self.extensions)).map(content);
         children(names.unwrap_or_default()).filter(|name| name[0] == URI).map(content)

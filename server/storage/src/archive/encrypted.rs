@@ -268,6 +268,10 @@ impl ObjectStore for Encrypted {
         self.store.list(prefix, after, most)
     }
 
+    fn preferred_object_bytes(&self) -> usize {
+        self.store.preferred_object_bytes()
+    }
+
     fn maintain(&self, is_thorough: bool) -> Result<()> {
         self.keys.follow_directory();
         if is_thorough { self.keys.replace_missing() } else { Ok(()) }

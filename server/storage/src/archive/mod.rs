@@ -109,6 +109,8 @@ pub fn run(step: &mut ArchiveStep) {
     let open = || open_own(&step.settings, &step.encryption, &step.directory, true);
     match step.store.take().map_or_else(open, Ok) {
         Ok(store) => {
+            let policy = &mut step.situation.policy;
+            policy.object_bytes = policy.object_bytes.max(store.preferred_object_bytes());
             step.run(&*store, &mut Files::new(step.directory.clone()));
             step.store = Some(store);
         }

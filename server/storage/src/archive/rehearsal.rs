@@ -44,8 +44,10 @@ const WAIT_S_MAX: [u32; 2] = [3600, 900];
 pub fn spawn(least: &[u64], archive: &Archive) -> Result<()> {
     let _ = runtime::processors::unpin_thread();
     let least: Vec<String> = least.iter().map(u64::to_string).collect();
-    let S3Settings { endpoint, region, path_style, .. } = &archive.s3;
-    let location = serde_json::json!([archive.location, endpoint, region, path_style]).to_string();
+    let S3Settings { endpoint, region, path_style, sse, sse_kms_key_id, .. } = &archive.s3;
+    let location =
+        serde_json::json!([archive.location, endpoint, region, path_style, sse, sse_kms_key_id])
+            .to_string();
     let mut command = Command::new("/proc/self/exe");
     command.arg0("quoring-rehearsal").args(std::env::args_os().skip(1)).stdin(Stdio::null());
     let output = command.env(VARIABLE, least.join(" ")).env(LOCATION_VARIABLE, location).output();
@@ -66,8 +68,10 @@ pub fn run(config: &Config, least: &str) -> Result<()> {
         forbid_core_dumps().map_err(|error| format!("cannot forbid core dumps: {error}"))?;
     }
     let mut archive = config.archive.clone();
+    let Archive { location, s3, .. } = &mut archive;
+    s3.outage_max = base::config::archive::TOOL_OUTAGE_MAX;
     if let Ok(text) = std::env::var(LOCATION_VARIABLE) {
-        (archive.location, archive.s3.endpoint, archive.s3.region, archive.s3.path_style) =
+        (*location, s3.endpoint, s3.region, s3.path_style, s3.sse, s3.sse_kms_key_id) =
             serde_json::from_str(&text).map_err(|error| format!("{LOCATION_VARIABLE}: {error}"))?;
     }
     // Without the node's data keys: the archive must have all that a restore needs.

@@ -5,7 +5,6 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::provider::{Provider, one_line};
-use crate::archive::s3::bucket::aws_endpoint;
 use crate::archive::s3::credentials::Credentials;
 use crate::archive::s3::environment::Environment;
 use crate::archive::s3::signature::sign_for;
@@ -27,8 +26,8 @@ impl Kms {
         let region = environment.choose(of_arn.unwrap_or_default(), &variables, "region");
         let is_word = |it: &&str| it.chars().all(|it| it.is_ascii_alphanumeric() || it == '-');
         let region = region.filter(is_word).ok_or("set AWS_REGION, or give the key's ARN")?;
-        let usual = aws_endpoint("kms", region);
-        let endpoint = environment.endpoint("", "AWS_ENDPOINT_URL_KMS").unwrap_or(&usual);
+        let usual = environment.aws_endpoint("kms", region);
+        let endpoint = environment.endpoint("", "kms").unwrap_or(&usual);
         let endpoint = Url::parse("AWS_ENDPOINT_URL_KMS", endpoint)?;
         let ca_file = environment.choose("", &["AWS_CA_BUNDLE"], "ca_bundle");
         let client = Client::new(ca_file, endpoint.is_secure).map_err(reword)?;

@@ -77,7 +77,7 @@ impl Provider for LocalKeys {
         })
     }
 
-    fn is_current(&self, wrapped: &[u8]) -> bool {
+    fn is_current(&self, wrapped: &[u8], _: &str) -> bool {
         Label::split(wrapped).map(|(label, _)| label.key) == self.0.first().map(|key| key.id)
     }
 }

@@ -18,7 +18,7 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use base::config::encryption::Encryption;
+use base::config::encryption::{Encryption, KeySource};
 use file::KeysFile;
 use replication::cipher::{DataKey, KeyId, Keyring};
 use replication::link::hello::DirectoryId;
@@ -108,8 +108,14 @@ pub fn obey(order: &KeysOrder) -> Result<(), String> {
     }
 }
 
-/// Restores deleted key files, and rotates the data key on schedule. Never returns.
+/// Restores deleted key files, rotates the data key, and renews Vault's token. Never returns.
 pub fn tend(directory: &Path, settings: &Encryption) {
+    if let Some(KeySource::Vault(place)) = settings.key.clone() {
+        let thread = std::thread::Builder::new().name("vault-token".into());
+        if let Err(error) = thread.spawn(move || vault::keep_token_alive(&place)) {
+            tracing::error!("cannot start the renewal of the Vault token: {error}");
+        }
+    }
     let mut failed: Option<(Instant, String)> = None;
     loop {
         std::thread::sleep(LOOK_PAUSE);

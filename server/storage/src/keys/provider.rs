@@ -6,8 +6,8 @@ pub(super) trait Provider {
 
     fn unwrap(&self, wrapped: &[u8]) -> Result<Vec<u8>, String>;
 
-    /// Whether `wrap` would use the same key.
-    fn is_current(&self, _wrapped: &[u8]) -> bool {
+    /// Whether `wrap` would use the same key, whose stored name is `by`.
+    fn is_current(&self, _wrapped: &[u8], _by: &str) -> bool {
         true
     }
 }

@@ -1,9 +1,11 @@
 //! The transit engine of Vault and OpenBao, with the variables of their own command-line tools.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use runtime::secrets::read_bounded;
+use runtime::tls::https;
 use serde_json::{Value, json};
 
 use super::provider::{Provider, one_line};
@@ -12,10 +14,13 @@ use crate::http::{Client, Reply, Request, Url};
 /// A token has about a hundred bytes.
 const TOKEN_BYTES_MAX: usize = 16 << 10;
 
+/// The longest interval between token renewals. A token file may get a shorter-lived token.
+const RENEWAL_PAUSE_MAX: Duration = Duration::from_secs(600);
+
 pub struct Vault {
     client: Client,
-    /// The URL of the transit engine's mount.
-    mount: Url,
+    server: Url,
+    mount: String,
     key: String,
     token: String,
 }
@@ -35,37 +40,108 @@ impl Vault {
         if !server.is_secure && !server.is_loopback() {
             tracing::warn!("{} is reached without TLS: the network sees the keys", server.host);
         }
-        let client =
-            Client::new(variable("CACERT").as_deref(), server.is_secure).map_err(reword)?;
-        let mount = server.join(&format!("v1/{}", mount.trim_end_matches("/keys")));
-        Ok(Vault { client, mount, key: key.into(), token: read_token()? })
+        let ca_path = variable("CACERT").or_else(|| variable("CAPATH"));
+        let mut tls =
+            https::config(ca_path.as_deref(), server.is_secure).map_err(|it| reword(it.0))?;
+        tls.server_name = variable("TLS_SERVER_NAME");
+        if let Some(cert) = variable("CLIENT_CERT") {
+            let key = variable("CLIENT_KEY").ok_or("VAULT_CLIENT_CERT needs VAULT_CLIENT_KEY")?;
+            tls.set_identity(&cert, &key).map_err(|error| error.0)?;
+        }
+        let mut client = Client::with_tls(tls);
+        // A standby may name the active node.
+        client.follows_redirect = true;
+        let mount = mount.trim_end_matches("/keys").into();
+        Ok(Vault { client, server, mount, key: key.into(), token: read_token()? })
     }
 
     fn ask(&self, act: &str, question: &Value, field: &str) -> Result<String, String> {
-        let body = question.to_string();
-        let url = self.mount.join(&format!("{act}/{}", self.key));
-        let mut request = Request { body: body.as_bytes(), ..Request::new("POST", url) };
+        let path = format!("{}/{act}/{}", self.mount, self.key);
+        read_reply(&self.send("POST", &path, &question.to_string())?, field, !self.token.is_empty())
+    }
+
+    /// Returns the time until the next renewal, and a warning if the token is bound to end.
+    fn renew_token(&self) -> Result<(Duration, Option<&'static str>), String> {
+        const ENDS: &str = "it has a limited life. Use a periodic token, or Vault Agent";
+        if self.token.is_empty() {
+            return Ok((RENEWAL_PAUSE_MAX, None));
+        }
+        let call = |method, act: &str, body| {
+            let reply = self.send(method, &format!("auth/token/{act}"), body)?;
+            let document = serde_json::from_slice::<Value>(&reply.body).ok();
+            document.filter(|_| reply.status == 200).ok_or_else(|| {
+                let status = reply.status;
+                format!("{act} fails (HTTP {status}). It must be valid and have the default policy")
+            })
+        };
+        let token = &call("GET", "lookup-self", "")?["data"];
+        let number = |field: &str| token[field].as_u64().unwrap_or(0);
+        // Each further request would spend one of its uses.
+        if number("num_uses") > 0 {
+            return Ok((Duration::MAX, Some(ENDS)));
+        }
+        let mut pause = RENEWAL_PAUSE_MAX;
+        if token["renewable"] == true {
+            let life_s = call("POST", "renew-self", "{}")?["auth"]["lease_duration"].as_u64();
+            pause = pause.min(Duration::from_secs(life_s.unwrap_or(0).max(1)) / 3);
+        }
+        let is_periodic = number("period") > 0 && number("explicit_max_ttl") == 0;
+        // An agent replaces the token in a file before its end.
+        let ends = number("ttl") > 0 && !is_periodic && variable("TOKEN").is_some();
+        Ok((pause, ends.then_some(ENDS)))
+    }
+
+    fn send(&self, method: &'static str, path: &str, body: &str) -> Result<Reply, String> {
+        let url = self.server.join(&format!("v1/{path}"));
+        let mut request = Request { body: body.as_bytes(), ..Request::new(method, url) };
+        request.headers.insert("x-vault-request", "true".into());
         request.headers.insert("content-type", "application/json".into());
         request.headers.extend(variable("NAMESPACE").map(|name| ("x-vault-namespace", name)));
         // The token is optional: a Vault agent adds its own.
         request
             .headers
             .extend((!self.token.is_empty()).then(|| ("x-vault-token", self.token.clone())));
-        let reply = self.client.ask_service(|| Ok(request.clone())).map_err(reword)?;
-        read_reply(&reply, field, !self.token.is_empty())
+        self.client.ask_service(|| Ok(request.clone())).map_err(reword)
     }
 }
 
 impl Provider for Vault {
     fn wrap(&self, secret: &[u8]) -> Result<(Vec<u8>, Option<String>), String> {
         let question = json!({ "plaintext": BASE64_STANDARD.encode(secret) });
-        self.ask("encrypt", &question, "ciphertext").map(|text| (text.into_bytes(), None))
+        let text = self.ask("encrypt", &question, "ciphertext")?;
+        // The form is `vault:v1:…`.
+        let version = text.split(':').nth(1).map(one_line);
+        Ok((text.into_bytes(), version))
+    }
+
+    /// A trial encryption shows the newest version, without the right to read the key.
+    fn is_current(&self, _: &[u8], by: &str) -> bool {
+        let newest = self.wrap(b"version").ok().and_then(|(_, version)| version);
+        newest.is_none_or(|version| by.ends_with(&format!("({version})")))
     }
 
     fn unwrap(&self, wrapped: &[u8]) -> Result<Vec<u8>, String> {
         let question = json!({ "ciphertext": String::from_utf8_lossy(wrapped) });
         let answer = self.ask("decrypt", &question, "plaintext")?;
         BASE64_STANDARD.decode(answer).map_err(|_| "its reply is not Base64".into())
+    }
+}
+
+/// Renews the token after each third of its life, since use does not extend it. Never returns.
+pub fn keep_token_alive(place: &str) {
+    let (mut last_warning, mut failures) = (None, 0);
+    loop {
+        let outcome = Vault::new(place).and_then(|vault| vault.renew_token());
+        failures = if outcome.is_ok() { 0 } else { failures + 1 };
+        let (pause, warning) = match outcome {
+            Ok((pause, warning)) => (pause, warning.map(String::from)),
+            Err(error) => (RENEWAL_PAUSE_MAX.min(Duration::from_secs(failures)), Some(error)),
+        };
+        if let Some(why) = warning.as_ref().filter(|_| warning != last_warning) {
+            tracing::warn!("the Vault token may expire, which would prevent a restart: {why}");
+        }
+        last_warning = warning;
+        std::thread::sleep(pause);
     }
 }
 

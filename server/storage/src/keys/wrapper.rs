@@ -65,7 +65,7 @@ impl Wrapper {
             let unwrap = |provider: Box<dyn Provider>| {
                 let key = decode_key(&provider.unwrap(&wrapped)?);
                 let key = key.filter(|key| key.id.to_string() == stored.id);
-                let is_current = place == 0 && provider.is_current(&wrapped);
+                let is_current = place == 0 && provider.is_current(&wrapped, &stored.by);
                 Ok((key.ok_or("it unwraps another data key")?, is_current))
             };
             match self.provider(source).and_then(unwrap) {

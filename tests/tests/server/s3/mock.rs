@@ -19,6 +19,9 @@ pub const SECRET: &str = "hidden";
 /// A pseudo-status: the request takes effect, and gets no reply.
 pub const LOST: u16 = 0;
 
+/// An endpoint that is reached only with the mock as a proxy.
+pub const PROXIED: &str = "http://store.localhost";
+
 const PAGE_NAMES: usize = 2;
 const ROLES: &str = "/latest/meta-data/iam/security-credentials/";
 
@@ -29,6 +32,16 @@ pub struct State {
     pub faults: VecDeque<(&'static str, u16, &'static str)>,
     /// The source of each issued key, and the token presented for it.
     pub issued: Vec<String>,
+    /// The `proxy-authorization` of the last request that came as to a proxy.
+    pub proxy_login: String,
+    /// The bucket's policy requires this KMS key.
+    pub kms_key: &'static str,
+    pub lists_nothing: bool,
+    /// A multipart upload replaces an existing object.
+    pub completes_always: bool,
+    /// The parts of the open upload by number, and the most that a completed one had.
+    pub parts: BTreeMap<String, Vec<u8>>,
+    pub parts_max: usize,
 }
 
 pub struct Mock {
@@ -102,7 +115,11 @@ impl Request {
         }
         let mut body = vec![0; fields.get("content-length").map_or(0, |it| it.parse().unwrap())];
         stream.read_exact(&mut body).ok()?;
-        let form = if method == "POST" { str::from_utf8(&body).unwrap() } else { query };
+        let form = if method == "POST" && query.is_empty() {
+            str::from_utf8(&body).unwrap()
+        } else {
+            query
+        };
         let pairs = form.split('&').filter_map(|pair| pair.split_once('='));
         fields.extend(pairs.map(|(name, value)| (name.into(), decode(value))));
         Some(Request { method: method.into(), path: decode(path), fields, body })
@@ -130,7 +147,11 @@ impl State {
         let has_id = |id| request.field("authorization").contains(&format!("Credential={id}/"));
         let is_known =
             has_id("fixed") || has_id("brief") && request.field("x-amz-security-token") == SECRET;
-        match (request.method.as_str(), request.path.as_str()) {
+        let proxied = request.path.strip_prefix(PROXIED);
+        if proxied.is_some() {
+            self.proxy_login = request.field("proxy-authorization").into();
+        }
+        match (request.method.as_str(), proxied.unwrap_or(&request.path)) {
             ("POST", "/") => self.issue("sts", request.field("WebIdentityToken")),
             ("GET", "/container") => self.issue("container", request.field("authorization")),
             ("PUT", "/latest/api/token") => (200, SECRET.into()),
@@ -141,6 +162,7 @@ impl State {
             _ if !is_known => error(403, "InvalidAccessKeyId"),
             ("GET", "/bucket") => self.list(request),
             (_, path) => match path.strip_prefix("/bucket/") {
+                Some(key) if request.field("uploadId") == "id" => self.upload(key, request),
                 Some(key) => self.object(key, request),
                 None => error(404, "NoSuchBucket"),
             },
@@ -166,7 +188,12 @@ impl State {
     fn list(&self, request: &Request) -> Reply {
         let after = request.field("start-after").max(request.field("continuation-token"));
         let fits = |key: &&String| key.starts_with(request.field("prefix")) && key.as_str() > after;
-        let mut keys = self.objects.keys().filter(fits).map(|key| key.replace('&', "&amp;"));
+        let mut keys = self
+            .objects
+            .keys()
+            .filter(fits)
+            .filter(|_| !self.lists_nothing)
+            .map(|key| key.replace('&', "&amp;"));
         let most = PAGE_NAMES.min(request.field("max-keys").parse().unwrap());
         let page: Vec<String> = keys.by_ref().take(most).collect();
         let mut xml = tag("IsTruncated", &keys.next().is_some().to_string());
@@ -175,8 +202,35 @@ impl State {
         (200, tag("ListBucketResult", &xml).into())
     }
 
+    fn upload(&mut self, key: &str, request: &Request) -> Reply {
+        match request.method.as_str() {
+            "PUT" => {
+                drop(self.parts.insert(request.field("partNumber").into(), request.body.clone()))
+            }
+            "DELETE" => self.parts.clear(),
+            _ if self.objects.contains_key(key)
+                && request.field("if-none-match") == "*"
+                && !self.completes_always =>
+            {
+                return error(412, "PreconditionFailed");
+            }
+            _ => {
+                let parts = Vec::from_iter(std::mem::take(&mut self.parts).into_values());
+                self.parts_max = self.parts_max.max(parts.len());
+                self.objects.insert(key.into(), parts.concat());
+            }
+        }
+        (200, tag("ETag", "tag").into())
+    }
+
     fn object(&mut self, key: &str, request: &Request) -> Reply {
+        let kms_key = request.field("x-amz-server-side-encryption-aws-kms-key-id");
+        let uses_kms = request.field("x-amz-server-side-encryption") == "aws:kms";
         match (request.method.as_str(), self.objects.get(key)) {
+            ("PUT" | "POST", _) if kms_key != self.kms_key || uses_kms == kms_key.is_empty() => {
+                error(403, "AccessDenied")
+            }
+            ("POST", _) => (200, tag("UploadId", "id").into()),
             ("PUT", _) if request.field("content-length").is_empty() => {
                 error(411, "MissingContentLength")
             }

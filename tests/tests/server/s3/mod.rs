@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use mock::{LOST, Mock, SECRET, State};
+use mock::{LOST, Mock, PROXIED, SECRET, State};
 use tempfile::TempDir;
 use tests::harness::Server;
 use tests::harness::certificates::Authority;
@@ -44,11 +44,16 @@ impl Site {
     }
 
     fn start(&self, variables: &str) -> Server {
+        self.start_with(variables, "", "archive_status:ok")
+    }
+
+    fn start_with(&self, variables: &str, more: &str, info: &str) -> Server {
         let flags =
             ["--cores", "1", "--shards", "2", "--archive-every", "100ms", "--archive", ARCHIVE];
+        let flags = Vec::from_iter(flags.into_iter().chain(more.split_whitespace()));
         let command = self.command(binary().unwrap(), variables);
         let server = Server::start_by(command, &self.home.path().join("data"), &flags).unwrap();
-        server.client().unwrap().await_reply("INFO archive", "archive_status:ok").unwrap();
+        server.client().unwrap().await_reply("INFO archive", info).unwrap();
         server
     }
 
@@ -125,6 +130,9 @@ fn credentials_come_from_each_source_and_are_renewed() {
 
     site.write(".aws/credentials", "[p]\naws_access_key_id=fixed\naws_secret_access_key=hidden");
     site.check("AWS_PROFILE=p", list, Ok(()));
+    site.check("AWS_DEFAULT_PROFILE=p", list, Ok(()));
+    site.check(&format!("AWS_PROFILE=p {ROLE}"), list, Ok(()));
+    assert_eq!(site.mock.state().issued.last().unwrap(), "sts hidden");
     site.check("AWS_PROFILE=q", list, Err("no file of profiles"));
 }
 
@@ -144,4 +152,68 @@ fn refusals_name_their_cause() {
         let said = Server::refuses_by(command, site.home.path(), &["--archive", location]);
         assert!(said.unwrap().contains("s3://BUCKET/PREFIX"));
     }
+}
+
+#[test]
+fn large_objects_go_in_encrypted_parts_only_where_that_is_conditional() {
+    let mut rng = engine::rng::Rng::new(1);
+    let value: String = (0..12 << 16).map(|_| format!("{:016x}", rng.next_u64())).collect();
+    for (completes_always, parts) in [(false, 2), (true, 1)] {
+        let site = Site::new(None);
+        *site.mock.state() = State { completes_always, kms_key: "k", ..State::default() };
+        let flags = "--archive-sse aws:kms --archive-sse-kms-key-id k";
+        let server = site.start_with(KEYS, flags, "archive_status:ok");
+        server.client().unwrap().run(&format!("SET k {value}")).unwrap();
+        site.write_until(&server, |state| state.objects.values().any(|it| it.len() > 10 << 20));
+        site.check(KEYS, &format!("archive verify @ {flags}"), Ok(()));
+        assert_eq!(site.mock.state().parts_max, parts);
+    }
+}
+
+#[test]
+fn errors_inside_200_and_false_listings_are_noticed() {
+    let site = Site::new(None);
+    let server = site.start(KEYS);
+    site.mock.state().faults.extend([("PUT", 200, "InternalError"); 4]);
+    site.write_until(&server, |state| state.faults.is_empty());
+    server.await_line("InternalError (HTTP 200)", Duration::from_secs(60)).unwrap();
+    server.kill().unwrap();
+    site.check(KEYS, "archive verify @", Ok(()));
+    site.mock.state().lists_nothing = true;
+    site.start_with(KEYS, "", "does not list it");
+}
+
+#[test]
+fn download_through_a_proxy_outlasts_throttling() {
+    let site = Site::new(None);
+    site.mock.state().objects.insert("f".into(), b"REDIS0003\xff".into());
+    site.mock.state().faults.extend([("GET", 503, "SlowDown"); 4]);
+    let proxy = site.mock.url.replace("//", "//Aladdin:open%20sesame@");
+    let variables = format!("{KEYS} http_proxy={proxy} AWS_ENDPOINT_URL={PROXIED}");
+    site.check(&variables, "import s3://bucket/f --check", Ok(()));
+    // The example of RFC 7617.
+    assert_eq!(site.mock.state().proxy_login, "Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ==");
+}
+
+#[test]
+#[ignore = "needs openssl"]
+fn self_signed_certificate_needs_trust_its_name_and_its_dates() {
+    let (ca, reached) = (Authority::create().unwrap(), "there is no archive");
+    let check = |variable, file, expected| {
+        let variables = format!("{KEYS} {variable}={}", ca.path(file));
+        Site::new(Some(&ca)).check(&variables, "archive list @", Err(expected));
+    };
+    for (names, expected) in [
+        ("other -addext subjectAltName=IP:127.0.0.1", reached),
+        ("127.0.0.1", reached),
+        ("127.0.0.1 -addext subjectAltName=DNS:other", "another name"),
+    ] {
+        ca.openssl(&format!("req -x509 -key server.key -out server.crt -subj /CN={names}"))
+            .unwrap();
+        check("AWS_CA_BUNDLE", "server.crt", expected);
+        check("SSL_CERT_FILE", "server.crt", expected);
+        check("AWS_CA_BUNDLE", "ca.crt", "give --archive-ca-file");
+    }
+    ca.issue_expired("server").unwrap();
+    check("AWS_CA_BUNDLE", "server.crt", "has expired");
 }

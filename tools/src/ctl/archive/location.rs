@@ -5,7 +5,9 @@ use std::sync::Arc;
 use anyhow::{Context, Error, Result, bail};
 use archive::catalogue::Catalogue;
 use archive::store::ObjectStore;
-use base::config::archive::{Archive, Checksum, PathStyle, S3Settings, parse_instance_metadata};
+use base::config::archive::{
+    Archive, Checksum, PathStyle, S3Settings, TOOL_OUTAGE_MAX, parse_instance_metadata, parse_sse,
+};
 use storage::archive::encrypted::ArchiveKeys;
 use storage::keys::wrapper::Wrapper;
 
@@ -35,6 +37,12 @@ pub struct StoreFlags {
     /// Checksum algorithm for S3 uploads
     #[arg(long, value_name = "WORD", ignore_case = true, default_value = "crc32c")]
     archive_checksum: Checksum,
+    /// Server-side encryption to request for S3 uploads
+    #[arg(long, value_name = "AES256|aws:kms|aws:kms:dsse", value_parser = parse_sse)]
+    archive_sse: Option<String>,
+    /// The KMS key for server-side encryption
+    #[arg(long, value_name = "KEY")]
+    archive_sse_kms_key_id: Option<String>,
     /// CA certificates for verifying the S3 server
     #[arg(long, value_name = "FILE")]
     archive_ca_file: Option<String>,
@@ -84,6 +92,10 @@ impl StoreFlags {
             checksum: self.archive_checksum,
             ca_file: self.archive_ca_file.clone().unwrap_or_default(),
             instance_metadata: self.archive_instance_metadata.clone().unwrap_or("no".into()),
+            sse: self.archive_sse.clone().unwrap_or_default(),
+            sse_kms_key_id: self.archive_sse_kms_key_id.clone().unwrap_or_default(),
+            outage_max: TOOL_OUTAGE_MAX,
+            ..S3Settings::default()
         };
         let settings = Archive { location: location.into(), s3, ..Archive::default() };
         storage::archive::open(&settings, false).map_err(Error::msg)

@@ -4,7 +4,9 @@ use super::row::Change::Always;
 use super::row::Set::Text;
 use super::row::Setting;
 use super::values::{memory, put, word};
-use crate::config::archive::{duration_text, parse_duration, parse_instance_metadata};
+use crate::config::archive::{
+    duration_text, parse_duration, parse_instance_metadata, parse_sse, parse_upload_concurrency,
+};
 
 pub static ARCHIVE: &[Setting] = &[
     Setting::new(
@@ -95,6 +97,29 @@ pub static ARCHIVE: &[Setting] = &[
         Text(|c, v| put(&mut c.archive.s3.checksum, word(v))),
     )
     .cluster_wide(),
+    Setting::new(
+        "archive-sse",
+        "AES256|aws:kms|aws:kms:dsse",
+        "Server-side encryption to request for S3 uploads",
+        |c| c.archive.s3.sse.clone(),
+        Text(|c, v| put(&mut c.archive.s3.sse, parse_sse(v))),
+    )
+    .cluster_wide(),
+    Setting::new(
+        "archive-sse-kms-key-id",
+        "KEY",
+        "The KMS key for server-side encryption",
+        |c| c.archive.s3.sse_kms_key_id.clone(),
+        Text(|c, v| put(&mut c.archive.s3.sse_kms_key_id, Ok(v.into()))),
+    )
+    .cluster_wide(),
+    Setting::new(
+        "archive-upload-concurrency",
+        "N",
+        "Parallel requests for a large S3 upload",
+        |c| c.archive.s3.upload_concurrency.to_string(),
+        Text(|c, v| put(&mut c.archive.s3.upload_concurrency, parse_upload_concurrency(v))),
+    ),
     Setting::new(
         "archive-ca-file",
         "FILE",

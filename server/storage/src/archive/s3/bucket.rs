@@ -39,9 +39,9 @@ impl Bucket {
         if !is_word(region) {
             return Err(format!("{region:?} is not a region such as eu-west-1"));
         }
-        let own = environment.endpoint(&settings.endpoint, "AWS_ENDPOINT_URL_S3");
-        let mut endpoint =
-            Url::parse("the archive's endpoint", own.unwrap_or(&aws_endpoint("s3", region)))?;
+        let own = environment.endpoint(&settings.endpoint, "s3");
+        let usual = environment.aws_endpoint("s3", region);
+        let mut endpoint = Url::parse("the archive's endpoint", own.unwrap_or(&usual))?;
         endpoint.path = endpoint.path.trim_end_matches('/').into();
         // AWS's wildcard certificate covers only one DNS label.
         let is_label = name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
@@ -69,11 +69,6 @@ impl Bucket {
         };
         Request::new("GET", Url { query, ..url })
     }
-}
-
-pub fn aws_endpoint(service: &str, region: &str) -> String {
-    let country = if region.starts_with("cn-") { ".cn" } else { "" };
-    format!("https://{service}.{region}.amazonaws.com{country}")
 }
 
 fn is_word(text: &str) -> bool {

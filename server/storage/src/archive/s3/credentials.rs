@@ -7,7 +7,6 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use archive::Result;
 use jiff::Timestamp;
 
-use super::bucket::aws_endpoint;
 use super::environment::{Environment, read_text};
 use super::signature::{Keys, encode, encode_query};
 use crate::http::{Client, Reply, Request, Url};
@@ -84,12 +83,11 @@ impl Credentials {
                  `aws configure export-credentials --format env`"
             ));
         }
-        if let Some(keys) = group(&all, KEY_SETTINGS)? {
-            return Ok(fixed(keys));
-        }
-        let role = group(&all, ROLE_SETTINGS)?.or(group(&all, ROLE_VARIABLES)?);
+        let role = group(&all, ROLE_VARIABLES)?.or(group(&all, ROLE_SETTINGS)?);
         let (source, keys) = if let Some(role) = role {
             ("web identity", self.of_web_identity(client, &all, role))
+        } else if let Some(keys) = group(&all, KEY_SETTINGS)? {
+            return Ok(fixed(keys));
         } else if let Some(url) = container_url(&all)? {
             ("the container endpoint", of_container(client, &all, url))
         } else if let Some(url) = instance_url(&self.instance_metadata, &all)? {
@@ -111,9 +109,8 @@ impl Credentials {
             ("RoleSessionName", session.unwrap_or("quoring".into())),
             ("WebIdentityToken", read_text(token_file.as_ref())?),
         ]);
-        let usual = aws_endpoint("sts", &self.region);
-        let url =
-            Url::parse("the endpoint", all.endpoint("", "AWS_ENDPOINT_URL_STS").unwrap_or(&usual))?;
+        let usual = all.aws_endpoint("sts", &self.region);
+        let url = Url::parse("the endpoint", all.endpoint("", "sts").unwrap_or(&usual))?;
         let request = Request { body: form.as_bytes(), ..Request::new("POST", url) };
         of_sts(&client.ask(&request.with("content-type", "application/x-www-form-urlencoded"))?)
     }

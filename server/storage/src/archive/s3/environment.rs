@@ -8,7 +8,18 @@ use archive::Result;
 /// Far above the size of any profile or token file.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
+/// Region prefix, domain and dual-stack domain of the partitions beside the standard one.
+const PARTITIONS: [(&str, &str, &str); 6] = [
+    ("cn-", "amazonaws.com.cn", "api.amazonwebservices.com.cn"),
+    ("eusc-", "amazonaws.eu", "api.amazonwebservices.eu"),
+    ("us-iso-", "c2s.ic.gov", "api.aws.ic.gov"),
+    ("us-isob-", "sc2s.sgov.gov", "api.aws.scloud"),
+    ("eu-isoe-", "cloud.adc-e.uk", "api.cloud-aws.adc-e.uk"),
+    ("us-isof-", "csp.hci.ic.gov", "api.aws.hci.ic.gov"),
+];
+
 /// Environment variables (upper-case names) and profile settings (lower-case names).
+/// A service's settings have names such as `s3.use_dualstack_endpoint`.
 #[derive(Default)]
 pub struct Environment(pub BTreeMap<String, String>);
 
@@ -19,7 +30,8 @@ impl Environment {
             Some((name, value.to_str()?.trim().to_owned()))
         });
         let (mut all, mut is_found) = (Environment(variables.collect()), false);
-        let profile = all.get("AWS_PROFILE").unwrap_or("default").to_owned();
+        let profile = all.get("AWS_PROFILE").or(all.get("AWS_DEFAULT_PROFILE"));
+        let profile = profile.unwrap_or("default").to_owned();
         let home = std::env::home_dir().unwrap_or_else(|| "/".into());
         for (variable, usual) in [
             ("AWS_CONFIG_FILE", "~/.aws/config"),
@@ -33,7 +45,9 @@ impl Environment {
         }
         match is_found || profile == "default" {
             true => Ok(all),
-            false => Err(format!("AWS_PROFILE is {profile:?}, and no file of profiles has that")),
+            false => {
+                Err(format!("the AWS profile is {profile:?}, and no file of profiles has that"))
+            }
         }
     }
 
@@ -48,28 +62,65 @@ impl Environment {
         if own.is_empty() { usual } else { Some(own) }
     }
 
-    pub fn endpoint<'a>(&'a self, own: &'a str, of_service: &str) -> Option<&'a str> {
-        self.choose(own, &[of_service, "AWS_ENDPOINT_URL"], "endpoint_url")
+    /// The endpoint that replaces AWS's for a service such as `s3`.
+    pub fn endpoint<'a>(&'a self, own: &'a str, service: &str) -> Option<&'a str> {
+        let variable = format!("AWS_ENDPOINT_URL_{}", service.to_uppercase());
+        let names = [&variable, "AWS_ENDPOINT_URL", &format!("services.{service}.endpoint_url")];
+        self.choose(own, &names, "endpoint_url")
+            .filter(|_| !own.is_empty() || !self.is_on(service, "ignore_configured_endpoint_urls"))
     }
 
-    /// False if the text lacks that profile.
+    pub fn aws_endpoint(&self, service: &str, region: &str) -> String {
+        let partition = PARTITIONS.into_iter().find(|(prefix, ..)| region.starts_with(prefix));
+        let (_, domain, dual_domain) = partition.unwrap_or(("", "amazonaws.com", "api.aws"));
+        let fips = if self.is_on(service, "use_fips_endpoint") { "-fips" } else { "" };
+        match (service, self.is_on(service, "use_dualstack_endpoint")) {
+            ("s3", true) => format!("https://s3{fips}.dualstack.{region}.{domain}"),
+            (_, true) => format!("https://{service}{fips}.{region}.{dual_domain}"),
+            // In GovCloud the ordinary endpoint is the FIPS one.
+            ("sts", _) if region.starts_with("us-gov-") => format!("https://sts.{region}.{domain}"),
+            _ => format!("https://{service}{fips}.{region}.{domain}"),
+        }
+    }
+
+    fn is_on(&self, service: &str, key: &str) -> bool {
+        let names: [&str; 2] =
+            [&format!("AWS_{}", key.to_uppercase()), &format!("{service}.{key}")];
+        self.choose("", &names, key).is_some_and(|value| value.eq_ignore_ascii_case("true"))
+    }
+
+    /// Adds a profile and its `services` section. False if the text lacks that profile.
     pub fn add_profile(&mut self, text: &str, profile: &str) -> bool {
+        let is_found = self.add_section(text, "", |name| {
+            unquote(name.strip_prefix("profile ").unwrap_or(name)) == profile
+        });
+        if let Some(services) = self.get("services").map(String::from) {
+            self.add_section(text, "services.", |name| {
+                name.strip_prefix("services ").is_some_and(|name| unquote(name) == services)
+            });
+        }
+        is_found
+    }
+
+    fn add_section(&mut self, text: &str, prefix: &str, is_wanted: impl Fn(&str) -> bool) -> bool {
         let (mut is_found, mut is_within) = (false, false);
         // Lines that are indented below `s3 =` are that service's settings.
-        let mut parent_indent = None;
+        let mut parent: Option<(usize, String)> = None;
         for line in text.split(['\r', '\n']) {
             let indent = line.len() - line.trim_start().len();
             let line = without_comment(line).trim();
             if let Some((name, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-                let name = name.trim().strip_prefix("profile ").unwrap_or(name);
-                (is_within, parent_indent) = (unquote(name) == profile, None);
+                (is_within, parent) = (is_wanted(name.trim()), None);
                 is_found |= is_within;
             } else if let Some((key, value)) = line.split_once(['=', ':'])
                 && is_within
-                && parent_indent.is_none_or(|parent| indent <= parent)
             {
-                parent_indent = value.is_empty().then_some(indent);
-                self.0.insert(key.trim().to_lowercase(), unquote(value).into());
+                let mut key = key.trim().to_lowercase();
+                match &parent {
+                    Some((outer, service)) if indent > *outer => key = format!("{service}.{key}"),
+                    _ => parent = value.is_empty().then(|| (indent, key.clone())),
+                }
+                self.0.insert(format!("{prefix}{key}"), unquote(value).into());
             }
         }
         is_found

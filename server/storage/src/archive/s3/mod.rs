@@ -1,6 +1,6 @@
-//! An object store in S3, or an S3-compatible server. Each object is one request.
+//! An object store in S3, or an S3-compatible server.
 //!
-//! - `bucket`: the address. `signature`: Signature Version 4.
+//! - `bucket`: the address. `signature`: Signature Version 4. `multipart`: large objects.
 //! - `environment`: AWS's variables and profile files. `credentials`: credential sources.
 //!
 //! Invariant: errors contain no secrets, and nothing that varies between attempts.
@@ -8,9 +8,13 @@
 pub(crate) mod bucket;
 pub mod credentials;
 pub(crate) mod environment;
+mod multipart;
 pub(crate) mod signature;
 
 use std::collections::BTreeSet;
+use std::sync::Mutex;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use archive::Result;
 use archive::store::ObjectStore;
@@ -22,10 +26,11 @@ use environment::Environment;
 use jiff::Timestamp;
 use md5::{Digest, Md5};
 use signature::{encode_query, sign};
+use ureq::http::HeaderMap;
 
 #[doc(hidden)] // The former path.
 pub use crate::http;
-use crate::http::{Client, Failure, Reply, Request, retry};
+use crate::http::{Client, Failure, Reply, Request, retry_within};
 
 /// S3's maximum page size for listings.
 const PAGE_NAMES_MAX: usize = 1000;
@@ -33,22 +38,50 @@ const PAGE_NAMES_MAX: usize = 1000;
 /// Bounds a runaway listing. Ten million base backup parts would be 160 TiB.
 const PAGES_MAX: usize = 10_000;
 
+/// The part size of the AWS CLI: about a tenth of a second on one connection.
+const PART_BYTES: usize = 8 << 20;
+
 pub struct S3 {
     bucket: Bucket,
-    checksum: Checksum,
+    settings: S3Settings,
     client: Client,
     credentials: Credentials,
+    multipart: Mutex<multipart::Support>,
+    /// Until then, a failure more likely means a wrong address than an outage.
+    has_answered: AtomicBool,
 }
 
 impl S3 {
     /// `place` is `BUCKET/PREFIX`. It reads files, and sends nothing.
     pub fn open(place: &str, settings: &S3Settings) -> Result<S3> {
+        if !settings.sse_kms_key_id.is_empty() && !settings.sse.starts_with("aws:kms") {
+            return Err("--archive-sse-kms-key-id needs --archive-sse aws:kms".into());
+        }
         let environment = Environment::read()?;
         let bucket = Bucket::new(place, settings, &environment)?;
         let ca_file = environment.choose(&settings.ca_file, &["AWS_CA_BUNDLE"], "ca_bundle");
         let client = Client::new(ca_file, bucket.endpoint.is_secure)?;
         let credentials = Credentials::new(&bucket.region, settings.instance_metadata.clone());
-        Ok(S3 { bucket, checksum: settings.checksum, client, credentials })
+        let (multipart, has_answered) = Default::default();
+        Ok(S3 { bucket, settings: settings.clone(), client, credentials, multipart, has_answered })
+    }
+
+    fn put(&self, name: &str, bytes: &[u8]) -> Result<bool> {
+        let mut request = self.new_object("PUT", name).with("if-none-match", "*");
+        request.body = bytes;
+        request.headers.extend(checksum_header(self.settings.checksum, bytes));
+        self.send(("write", name), &request, |reply, _| is_stored(reply))
+    }
+
+    /// A request with the headers of server-side encryption.
+    fn new_object(&self, method: &'static str, name: &str) -> Request<'static> {
+        let mut request = self
+            .bucket
+            .object(method, name)
+            .with("x-amz-server-side-encryption", &self.settings.sse)
+            .with("x-amz-server-side-encryption-aws-kms-key-id", &self.settings.sse_kms_key_id);
+        request.headers.retain(|_, value| !value.is_empty());
+        request
     }
 
     /// Sends a signed request with retries. `understand` returns `None` for an error reply.
@@ -56,37 +89,50 @@ impl S3 {
         &self,
         (act, name): (&str, &str),
         request: &Request<'_>,
-        understand: impl Fn(&mut Reply) -> Option<T>,
+        understand: impl Fn(&mut Reply, &HeaderMap) -> Option<T>,
     ) -> Result<T> {
         let attempt = || {
             let keys = self.credentials.current(&self.client).map_err(Failure::Lasting)?;
             let signed = sign(request, &keys, &self.bucket.region, Timestamp::now());
-            let mut reply = self.client.send(&signed)?;
+            let (mut reply, headers) = self.client.send(&signed)?;
             if matches!(reply.status, 400 | 403) {
                 self.credentials.doubt();
             }
-            understand(&mut reply).ok_or_else(|| reply.refusal(&self.remedy(&reply)))
+            let outcome = understand(&mut reply, &headers);
+            self.has_answered.fetch_or(outcome.is_some() || act == "read", Relaxed);
+            outcome.ok_or_else(|| reply.refusal(&self.remedy(request, &reply)))
         };
         // A name may come from a manifest, and a proxy may resolve `..`.
         if name.is_empty() || name.split('/').any(|part| part == "..") {
             return Err(format!("invalid object name {name:?}"));
         }
         let Bucket { name: bucket, prefix, .. } = &self.bucket;
-        retry(attempt)
+        let outage_max = || self.settings.outage_max * u32::from(self.has_answered.load(Relaxed));
+        retry_within(outage_max, attempt)
             .map_err(|cause| format!("cannot {act} s3://{bucket}/{prefix}{name}: {cause}"))
     }
 
-    fn remedy(&self, reply: &Reply) -> String {
+    fn remedy(&self, request: &Request<'_>, reply: &Reply) -> String {
         if !reply.region.is_empty() && reply.region != self.bucket.region {
             return format!("give --archive-region {}", reply.region);
         }
         let remedy = match reply.code().as_str() {
             "NoSuchBucket" => "create the bucket",
+            "AccessDenied" if matches!(request.method, "PUT" | "POST") => {
+                "allow s3:PutObject, and give --archive-sse if the bucket's policy requires it"
+            }
+            "AccessDenied" if request.url.query.starts_with("uploadId") => {
+                "allow s3:AbortMultipartUpload"
+            }
             "AccessDenied" => "allow s3:ListBucket, GetObject, PutObject and DeleteObject",
             "InvalidAccessKeyId" | "SignatureDoesNotMatch" => "check the credentials",
             "AuthorizationHeaderMalformed" | "PermanentRedirect" => "check --archive-region",
             "RequestTimeTooSkewed" => "set this machine's clock",
-            "NotImplemented" | "InvalidRequest" => "try --archive-checksum md5",
+            "NotImplemented" => {
+                "the store must support If-None-Match, and --archive-sse if that is given. If it \
+                 does, try --archive-checksum md5"
+            }
+            "InvalidRequest" => "try --archive-checksum md5",
             "" if reply.status < 500 => "check --archive-endpoint and --archive-path-style",
             _ => "",
         };
@@ -97,12 +143,14 @@ impl S3 {
 impl ObjectStore for S3 {
     /// False also where an earlier try has stored these bytes, and its reply was lost.
     fn create(&self, name: &str, bytes: &[u8]) -> Result<bool> {
-        let mut request = self.bucket.object("PUT", name).with("if-none-match", "*");
-        request.body = bytes;
-        request.headers.extend(checksum_header(self.checksum, bytes));
-        self.send(("write", name), &request, |reply| {
-            matches!(reply.status, 200 | 412).then_some(reply.status == 200)
-        })
+        match self.settings.upload_concurrency.min(bytes.len() / multipart::PART_BYTES_MIN) {
+            0 | 1 => self.put(name, bytes),
+            count => self.put_in_parts(name, bytes, count),
+        }
+    }
+
+    fn preferred_object_bytes(&self) -> usize {
+        self.settings.upload_concurrency * PART_BYTES
     }
 
     fn get(&self, name: &str, first_bytes: Option<u64>) -> Result<Option<Vec<u8>>> {
@@ -116,7 +164,7 @@ impl ObjectStore for S3 {
             let last = last.map(|last| last.to_string()).unwrap_or_default();
             request = request.with("range", &format!("bytes={offset}-{last}"));
         }
-        self.send(("read", name), &request, |reply| match (reply.status, offset) {
+        self.send(("read", name), &request, |reply, _| match (reply.status, offset) {
             (200, 0) | (206, _) => {
                 reply.body.truncate(len as usize);
                 Some(Some(std::mem::take(&mut reply.body)))
@@ -133,12 +181,13 @@ impl ObjectStore for S3 {
         for _ in 0..PAGES_MAX {
             let mut query = vec![
                 ("list-type", "2".into()),
-                ("max-keys", (most - names.len()).min(PAGE_NAMES_MAX).to_string()),
+                // Asked for one key, MinIO returns only the folder placeholder, as the last page.
+                ("max-keys", (most - names.len()).clamp(2, PAGE_NAMES_MAX).to_string()),
                 ("prefix", format!("{root}{prefix}")),
             ];
             query.extend(from.clone());
             let request = self.bucket.listing(encode_query(query));
-            let (keys, token) = self.send(("list", prefix), &request, |reply| page(reply))?;
+            let (keys, token) = self.send(("list", prefix), &request, |reply, _| page(reply))?;
             // Skip folder placeholders, whose names end in a slash.
             let fits =
                 |name: &&str| name.starts_with(prefix) && *name > after && !name.ends_with('/');
@@ -154,9 +203,20 @@ impl ObjectStore for S3 {
     }
 
     fn delete(&self, name: &str) -> Result<()> {
-        self.send(("remove", name), &self.bucket.object("DELETE", name), |reply| {
-            (matches!(reply.status, 200 | 204) || reply.code() == "NoSuchKey").then_some(())
+        self.send(("remove", name), &self.bucket.object("DELETE", name), |reply, _| {
+            matches!((reply.status, reply.code().as_str()), (200 | 204, "") | (_, "NoSuchKey"))
+                .then_some(())
         })
+    }
+}
+
+/// False if the name is taken. `None` for an error, which may come with status 200.
+fn is_stored(reply: &Reply) -> Option<bool> {
+    let is_whole = || reply.body.trim_ascii().is_empty() || reply.xml().is_some();
+    match (reply.status, reply.code().as_str()) {
+        (200, "") if is_whole() => Some(true),
+        (412, _) | (200, "PreconditionFailed") => Some(false),
+        _ => None,
     }
 }
 

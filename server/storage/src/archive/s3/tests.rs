@@ -79,3 +79,24 @@ fn profiles_are_read_as_people_write_them() {
         );
     }
 }
+
+/// The right values are botocore's.
+#[test]
+fn endpoints_follow_partition_variant_and_services() {
+    let (fips, dual) = ("use_fips_endpoint = True", "use_dualstack_endpoint = true");
+    let own =
+        "endpoint_url = https://all\nservices = s\n[services s]\ns3 =\n endpoint_url = https://s";
+    for (profile, service, region, host) in [
+        ("", "s3", "eusc-de-east-1", "s3.eusc-de-east-1.amazonaws.eu"),
+        (fips, "kms", "us-east-2", "kms-fips.us-east-2.amazonaws.com"),
+        (dual, "s3", "cn-north-1", "s3.dualstack.cn-north-1.amazonaws.com.cn"),
+        (dual, "sts", "eu-west-1", "sts.eu-west-1.api.aws"),
+        (own, "s3", "", "s"),
+        (own, "kms", "", "all"),
+    ] {
+        let mut all = Environment::default();
+        all.add_profile(&format!("[default]\n{profile}"), "default");
+        let usual = all.aws_endpoint(service, region);
+        assert_eq!(all.endpoint("", service).unwrap_or(&usual), format!("https://{host}"));
+    }
+}
