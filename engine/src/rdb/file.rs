@@ -5,6 +5,9 @@ use std::borrow::Cow;
 use super::input::Input;
 use super::{Encoding, RdbError, Result, is_known, kind};
 
+/// Types count up from 0, and opcodes down from 255. A type is followed by the name of its key.
+const TYPE_MAX: u8 = 63;
+
 const SLOT_SIZES: u8 = 244;
 pub(super) const FUNCTIONS: u8 = 245;
 const MODULE_STATE: u8 = 247;
@@ -84,7 +87,7 @@ pub fn record<'a>(input: &mut Input<'a>, version: u16) -> Result<Record<'a>> {
                 let name = input.string()?;
                 return skip_module_data(input).map(|()| Record::ModuleKey(name));
             }
-            kind @ ..=kind::STREAM_5 => {
+            kind @ ..=TYPE_MAX => {
                 let encoding = Encoding { kind, version };
                 return Ok(Record::Key { name: input.string()?, expires_at_ms, encoding });
             }

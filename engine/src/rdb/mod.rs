@@ -32,6 +32,9 @@ const REDIS_7_4: u16 = 12;
 const REDIS_8_8: u16 = 14;
 const VALKEY_9: u16 = 80;
 
+/// How far beyond the known versions input is read. A changed layout always gets a new type byte.
+const NEWER_VERSIONS_MAX: u16 = 25;
+
 /// The type bytes.
 mod kind {
     pub const STRING: u8 = 0;
@@ -138,7 +141,8 @@ fn checked_content(payload: &[u8]) -> Option<(u16, &[u8])> {
 }
 
 fn is_known(version: u16) -> bool {
-    version <= REDIS_8_8 || version == VALKEY_9
+    let newest = if version < VALKEY_9 { REDIS_8_8 } else { VALKEY_9 };
+    version <= newest + NEWER_VERSIONS_MAX
 }
 
 fn require(holds: bool, part: &'static str) -> Result<()> {

@@ -108,3 +108,21 @@ fn skipping_counts_expanded_bytes_and_leaves_empty_or_cut_values() {
         assert_eq!((is_skipped, input.offset(), input.expanded_bytes()), expected);
     }
 }
+
+#[test]
+fn newer_versions_are_read_as_far_as_their_types_are_known() {
+    let mut fixture = Fixture::new(1);
+    fixture.run("HSET k a 1");
+    fixture.run("HEXPIRE k 100 FIELDS 1 a");
+    let of_redis = &dumped(&mut fixture, "k")[..];
+    let of_valkey = b"\x16\x01\x01a\x011\xff\xff\xff\xff\xff\xff\xff\xff";
+    for (version, bytes, expected) in
+        [(15, of_redis, OK), (81, of_valkey, OK), (81, of_redis, BAD), (15, b"\x1d\x01a", BAD)]
+    {
+        let mut payload = bytes.to_vec();
+        seal(&mut payload, version);
+        let reply = fixture.run_words(&[b"RESTORE", b"copy", b"0", &payload, b"REPLACE"]);
+        assert_eq!(reply, expected.as_bytes(), "{version}");
+        fixture.check(&[("HGET copy a", "$1\r\n1\r\n")]);
+    }
+}

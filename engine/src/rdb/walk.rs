@@ -36,6 +36,10 @@ pub type Visit<'v> = &'v mut dyn FnMut(Item<'_>) -> Result<()>;
 /// Reads one value. It checks the layout; duplicates and the order of ids are left to the visitor.
 pub fn walk(input: &mut Input<'_>, encoding: Encoding, visit: Visit<'_>) -> Result<()> {
     match encoding.kind {
+        // Valkey numbers its later types independently of Redis.
+        kind @ kind::HASH_TRIPLES_1.. if encoding.version > VALKEY_9 => {
+            Err(RdbError::UnknownType(kind))
+        }
         kind::STRING => visit(Item::String(&input.string()?)),
         kind::LIST => counted(input, |input| visit(Item::ListElement(&input.string()?))),
         kind::LIST_ZIPLIST => packed(input, Ziplist, list_element, visit),
@@ -123,7 +127,7 @@ fn triple(packed: &mut Packed<'_>, visit: Visit<'_>) -> Result<()> {
 
 fn hash_table(input: &mut Input<'_>, encoding: Encoding, visit: Visit<'_>) -> Result<()> {
     let expires = encoding.kind != kind::HASH;
-    let time_follows = expires && encoding.version == VALKEY_9;
+    let time_follows = expires && encoding.version >= VALKEY_9;
     let earliest_ms = if encoding.kind == kind::HASH_DELAYS { input.signed(8)? } else { 1 };
     counted(input, |input| {
         let delay = if expires && !time_follows { input.length()? } else { 0 };

@@ -25,6 +25,18 @@ pub enum Format {
 }
 
 impl Format {
+    /// The format with the oldest encoding that loses nothing of a value.
+    pub(super) fn oldest_for(value: ValueRef<'_>) -> Format {
+        let has_released = |group: &Group| group.released_from(Id::ZERO).next().is_some();
+        match value {
+            ValueRef::Stream(it) if it.idempotence().is_some() || it.groups().any(has_released) => {
+                Format::Redis88
+            }
+            _ if needs_newer_than_7_0(value) => Format::Redis74,
+            _ => Format::Redis70,
+        }
+    }
+
     pub(super) fn version(self) -> u16 {
         match self {
             Format::Redis70 => REDIS_7_0,
@@ -43,14 +55,17 @@ pub fn dump(value: ValueRef<'_>) -> Vec<u8> {
 
 /// As [`dump`], and in the format of Redis 7.0 where that loses nothing more.
 pub fn dump_portable(value: ValueRef<'_>) -> Vec<u8> {
-    let is_newer = match value {
+    if needs_newer_than_7_0(value) { dump(value) } else { dump_as(Format::Redis70, value) }
+}
+
+fn needs_newer_than_7_0(value: ValueRef<'_>) -> bool {
+    match value {
         ValueRef::ExpiringHash(hash) => hash.earliest().is_some(),
         ValueRef::Stream(stream) => {
             stream.groups().flat_map(Group::consumers).any(|it| it.active_ms != it.seen_ms)
         }
         _ => false,
-    };
-    if is_newer { dump(value) } else { dump_as(Format::Redis70, value) }
+    }
 }
 
 /// A payload has at most the version of Redis 7.2, unless its encoding is newer.

@@ -16,6 +16,7 @@ pub struct FileWriter {
     /// The sizes of the databases that have no key in the file yet.
     unannounced: Contents,
     db: Option<u16>,
+    is_portable: bool,
     pub counts: Counts,
 }
 
@@ -40,7 +41,13 @@ impl FileWriter {
         out.kind(PROPERTY).string(b"ctime");
         out.string((now_ms / 1000).to_string().as_bytes());
         let (digest, counts) = (CHECKSUM.digest(), Counts::default());
-        FileWriter { out, digest, unannounced: contents, db: None, counts }
+        FileWriter { out, digest, unannounced: contents, db: None, is_portable: false, counts }
+    }
+
+    /// A file for Redis 7.0, where a value gets a newer encoding if it would lose something.
+    /// Servers load each encoding that they know, whatever the file's version, and refuse others.
+    pub fn portable(now_ms: i64, contents: Contents) -> FileWriter {
+        FileWriter { is_portable: true, ..FileWriter::new(Format::Redis70, now_ms, contents) }
     }
 
     pub fn add(&mut self, head: Head<'_>, value: ValueRef<'_>) {
@@ -51,6 +58,9 @@ impl FileWriter {
             return counts.expired += 1;
         }
         counts.written += 1;
+        if self.is_portable {
+            out.format = Format::oldest_for(value);
+        }
         match value {
             ValueRef::ExpiringHash(hash)
                 if matches!(out.format, Format::Redis70 | Format::Redis72) =>

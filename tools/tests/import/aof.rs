@@ -63,3 +63,12 @@ fn past_deadlines_count_only_behind_the_last_command() {
     assert_eq!(target.run("MGET kept gone").flat(), "2 nil");
     assert_eq!(target.run("HPEXPIRETIME h FIELDS 2 a b").flat(), "4000000000000 -2");
 }
+
+#[test]
+fn suppressed_idempotent_xadd_adds_no_entry() {
+    let mut target = Target::start();
+    let script = "XADD x IDMP p 1 5-0 f v; XADD x IDMP p 1 * f v; XADD x IDMPAUTO p 6-0 * *; \
+                  XADD x IDMPAUTO p MAXLEN ~ 9 * * *; XADD x 7-0 IDMP *";
+    target.import(&commands(script), &[], 0, "imported");
+    assert_eq!(target.run("XRANGE x - +").flat(), "5-0 f v 6-0 * * 7-0 IDMP *");
+}

@@ -4,6 +4,7 @@
 mod aof;
 mod migrate;
 mod redis;
+mod sync;
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -209,5 +210,21 @@ fn a_value_that_loses_its_first_parts_is_absent_or_an_error() {
         target.run("CONFIG SET maxmemory 1gb maxmemory-policy allkeys-lru");
         target.import(&file, &["--replace"], 0, "1 keys were evicted");
         assert_eq!(target.run("DBSIZE"), Value::Integer(0), "{line}");
+    }
+}
+
+#[test]
+fn files_of_other_versions_load_unless_a_type_is_unknown() {
+    let mut target = Target::start();
+    let file = |start: &[u8]| [start, b"\xff", &[0; 8]].concat();
+    target.import(&file(b"REDIS0015\x1e\x01h\x00"), &[], 1, "not supported, in the key \"h\"");
+    // The last one has an empty stream with a stored length of 3.
+    for start in [
+        &b"REDIS0015\x00\x01k\x01v"[..],
+        b"VALKEY081\x00\x01k\x01v",
+        b"REDIS0009\x0f\x01k\0\x03\x01\0\0",
+    ] {
+        target.import(&file(start), &[], 0, "imported 1 keys");
+        assert_eq!(target.run("DEL k").flat(), "1");
     }
 }

@@ -38,13 +38,13 @@ commands! {
         run: Server(Sync), place: Node,
     }
     "replconf" "[argument...]" {
-        summary: "Says that there is no replication stream.",
+        summary: "Sets the options of SYNC.",
         group: "server", since: "3.0.0", cost: "O(1)",
         arity: -1, flags: [ADMIN NOSCRIPT LOADING STALE ALLOW_BUSY], acl: [], keys: [],
         run: Server(Sync), place: Node,
     }
     "sync" "" {
-        summary: "Says that there is no replication stream.",
+        summary: "Sends a snapshot as an RDB file.",
         group: "server", since: "1.0.0", cost: "O(1)",
         arity: 1, flags: [NO_ASYNC_LOADING ADMIN NO_MULTI NOSCRIPT], acl: [], keys: [],
         run: Server(Sync), place: Node,

@@ -26,6 +26,7 @@ pub enum LargeWork {
     Command(Box<LargeCommand>),
     Entry(Box<LargeEntry>),
     Undo(Box<LargeUndo>),
+    Rdb(Box<super::rdb_transfer::RdbTransfer>),
 }
 
 impl LargeWork {
@@ -34,6 +35,7 @@ impl LargeWork {
             LargeWork::Command(command) => command.run(),
             LargeWork::Entry(entry) => entry.run(),
             LargeWork::Undo(undo) => undo.run(),
+            LargeWork::Rdb(transfer) => transfer.run(),
         }
     }
 }

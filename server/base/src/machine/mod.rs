@@ -1,7 +1,7 @@
 //! The interface between a core (a deterministic state machine) and the runtime or a simulator.
 //!
 //! - [`io`]: inputs and outputs. [`host`]: synchronous calls. [`known_peers`]: peer identities.
-//! - [`line_rate`]: log rate limiting.
+//! - [`line_rate`]: log rate limiting. [`rdb_transfer`]: the reply to SYNC.
 //! - [`exchange`]: MIGRATE's requests. [`founding`]: a standalone server becomes a cluster.
 //! - [`tls`]: TLS settings and statistics. [`large`]: work for a background thread.
 //! - [`keyring`]: token issuers. [`audit`]: the audit log's queue.
@@ -16,6 +16,7 @@ pub mod known_peers;
 pub mod large;
 pub mod limits;
 pub mod line_rate;
+pub mod rdb_transfer;
 pub mod split;
 pub mod tls;
 pub mod toml_fault;

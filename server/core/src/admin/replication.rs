@@ -189,7 +189,7 @@ pub(crate) fn replicaof(replication: &Replication, connection: &mut Connection, 
     });
 }
 
-/// SYNC, PSYNC and REPLCONF.
+/// The reply to a Redis replica.
 pub(crate) fn refuse_stream(connection: &mut Connection) {
     let text = "ERR this server sends no replication stream: quoring-ctl export writes an RDB \
                 file, and --nodes or --join form a cluster";

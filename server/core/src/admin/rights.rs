@@ -57,7 +57,9 @@ fn check_limited(
     args: Args<'_>,
     way: Way,
 ) -> CommandResult {
-    if way == Way::Direct && is_checked_by_follower(connection, spec) {
+    if way == Way::Direct
+        && (is_checked_by_follower(connection, spec) || is_part_of_sync(connection, spec, args))
+    {
         return Ok(());
     }
     let is_queued = way == Way::Direct && connection.transaction.is_some();
@@ -98,6 +100,14 @@ fn is_checked_by_follower(connection: &Connection, spec: &CommandSpec) -> bool {
         connection.transaction.is_some() && !spec.has(UNQUEUED | NO_MULTI) && !spec.is_subscribe();
     (connection.is_tunnelled() || connection.replays_own())
         && (is_queued || matches!(spec.run, Run::Server(Multi | Ping | Unwatch)))
+}
+
+/// As in Redis, SYNC needs no other permission. A follower has checked its client's own exports.
+fn is_part_of_sync(connection: &Connection, spec: &CommandSpec, args: Args<'_>) -> bool {
+    let may_sync = |sync| may_run(connection, sync, args.head(1), connection.db);
+    (connection.sync.is_running || connection.is_tunnelled())
+        && matches!(spec.full_name, "exportbegin" | "exportread")
+        && engine::command::table::find(b"sync").is_some_and(may_sync)
 }
 
 /// Whether the client may run a command in a database. Nothing is logged.

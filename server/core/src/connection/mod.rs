@@ -19,6 +19,7 @@ use std::net::SocketAddr;
 
 use base::limits::{TUNNEL_BYTES_MAX, TUNNEL_COMMANDS_MAX, UNSENT_REPLY_BYTES_MAX};
 use base::machine::io::{ConnId, Now};
+use base::machine::rdb_transfer::RdbTransfer;
 use base::resp::parser::Parser;
 use engine::command::spec::CommandSpec;
 use engine::reply::{Protocol, Reply};
@@ -48,6 +49,17 @@ pub enum ReplyMode {
     SkipNext,
     /// Off for the command that runs now.
     Skipping,
+}
+
+/// The options of REPLCONF, and the transfer that SYNC began.
+#[derive(Debug, Default)]
+pub struct SyncState {
+    pub takes_end_mark: bool,
+    pub is_rdb_only: bool,
+    pub omits_keys: bool,
+    pub is_running: bool,
+    /// `None` while a background thread has it.
+    pub transfer: Option<Box<RdbTransfer>>,
 }
 
 #[derive(Debug)]
@@ -137,6 +149,7 @@ pub struct Connection {
     pub last_command: Option<&'static CommandSpec>,
     /// The export last read, which is abandoned on disconnect.
     pub export_id: Option<i64>,
+    pub sync: SyncState,
     pub commands_total: u64,
     pub bytes_in: u64,
     pub bytes_out: u64,
@@ -208,6 +221,7 @@ impl Connection {
             last_active_ns: now.mono_ns,
             last_command: None,
             export_id: None,
+            sync: SyncState::default(),
             commands_total: 0,
             bytes_in: 0,
             bytes_out: 0,

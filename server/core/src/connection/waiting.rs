@@ -33,6 +33,7 @@ pub enum Waiting {
     /// Its command waits until CLIENT PAUSE is over.
     Pause { command: OwnedArgs },
     /// Its login waits, after failures from its address, or for the check of its token.
+    /// SYNC schedules its commands this way too.
     Login { command: OwnedArgs, until_ns: u64 },
     /// The transaction's publications wait until all earlier writes are released.
     Publishing(Vec<Publication>),

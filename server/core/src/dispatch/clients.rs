@@ -35,7 +35,7 @@ impl Core {
             self.clients.refuse_tls_hello(&self.context, &mut connection, bytes);
         }
         note_received(&mut self.context, &mut connection, bytes.len());
-        if connection.closing {
+        if connection.closing || connection.sync.is_running {
             return self.clients.connections.put_back(connection);
         }
         let first = connection.query.is_empty() && !self.context.budget.crowded;
@@ -348,6 +348,9 @@ impl Core {
         self.pubsub.forget_client(&mut self.context, &mut self.store.shards, &mut connection);
         let migrating = self.clients.migrations.forget(conn);
         unwatch_keys(&mut self.context, &mut self.store, &mut self.waiting, migrating);
+        if let Some(transfer) = connection.sync.transfer.take() {
+            super::sync::abandon(&mut self.context, transfer);
+        }
         if let Some(id) = connection.export_id {
             self.store.abandon_export(&self.context, id);
             let ticket = self.context.next_ticket();
@@ -401,6 +404,9 @@ impl Core {
         let Some(connection) = self.clients.connections.get_mut(conn) else { return };
         connection.dirty = false;
         connection.replies.open(|shard| released[usize::from(shard)]);
+        if connection.sync.is_running {
+            return super::sync::on_replies(self, conn);
+        }
         if connection.awaits_shards() && !connection.replies.is_ready_plenty() {
             // More replies are imminent, so batch them into one send.
             return;

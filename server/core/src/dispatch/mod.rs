@@ -9,7 +9,7 @@
 //! - [`waiting`]: resuming blocked clients.
 //! - `spread`: admission with per-shard leaders.
 //! - `users`: ACL changes, and the recheck of a woken command.
-//! - `migration`: MIGRATE, which waits for another server.
+//! - `migration`: MIGRATE, which waits for another server. `sync`: an RDB file for a client.
 //! - `scripts`, `slice`: jobs with a script, and one time slice of such a job.
 //! - `large`: commands and entries that run on a worker thread.
 
@@ -33,6 +33,7 @@ mod scripts;
 pub mod server_commands;
 mod slice;
 mod spread;
+mod sync;
 pub mod tunnels;
 mod users;
 pub mod waiting;

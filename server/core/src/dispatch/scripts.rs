@@ -357,6 +357,7 @@ impl Core {
     pub(crate) fn on_large_run(&mut self, work: LargeWork) {
         match work {
             LargeWork::Command(command) => large::on_run(self, *command),
+            LargeWork::Rdb(transfer) => super::sync::on_converted(self, transfer),
             LargeWork::Undo(undo) => large::on_undone(self, *undo),
             LargeWork::Entry(entry) => large::on_applied(self, *entry),
         }

@@ -32,7 +32,7 @@ use crate::admin::login::auth;
 use crate::admin::lolwut::lolwut;
 use crate::admin::memory_command::{memory_command, write_memory};
 use crate::admin::nodes::{answer_members, answer_split, describe_nodes, nodes_command};
-use crate::admin::replication::{refuse_stream, replicaof, role, see_groups};
+use crate::admin::replication::{replicaof, role, see_groups};
 use crate::admin::rights::note_refusal;
 use crate::admin::save::{answer_checkpoint, bgsave, last_save_unix_s, lastsave, save};
 use crate::admin::session::{module_command, ping, quit, read_mode, select, shutdown, time};
@@ -108,7 +108,7 @@ impl Core {
             Command::Migrate => super::migration::migrate(self, connection, spec, args, None),
             Command::Module => module_command(connection, args),
             Command::Replicaof => replicaof(replication, connection, args),
-            Command::Sync => refuse_stream(connection),
+            Command::Sync => super::sync::command(self, connection, name, args),
             Command::Save => save(store, inquiries, connection),
             Command::Role => inquiries.ask(Question::Snapshot, Purpose::Role),
             Command::Asking => read_mode(context, replication, connection, spec),

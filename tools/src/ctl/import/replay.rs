@@ -7,6 +7,7 @@ pub mod sequence;
 mod target;
 
 use std::num::NonZeroU32;
+use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
 use deadlines::Deadlines;
@@ -31,6 +32,8 @@ pub struct Replay {
     target: Target,
     deadlines: Deadlines,
     database: usize,
+    /// When the current commands came from the source. Redis before 7.0 sends relative times.
+    pub received_at: Option<Instant>,
 }
 
 impl Replay {
@@ -46,7 +49,12 @@ impl Replay {
         target.megabytes_per_second = rate;
         let [seconds, micros] = target.ask(0, &["TIME"])?.pair()?;
         let now_ms = seconds.number()? * 1000 + micros.number()? / 1000;
-        Ok(Replay { target, deadlines: Deadlines::new(hold_ms as i64, now_ms), database: 0 })
+        Ok(Replay {
+            target,
+            deadlines: Deadlines::new(hold_ms as i64, now_ms),
+            database: 0,
+            received_at: None,
+        })
     }
 
     pub fn load(&mut self, entry: &Entry<'_>) -> Result<()> {
@@ -161,7 +169,8 @@ impl Replay {
     fn absolute(&self, form: &[u8], time: &[u8]) -> Result<i64> {
         let form = form.to_ascii_lowercase();
         let unit_ms = if form.starts_with(b"p") || form.starts_with(b"hp") { 1 } else { 1000 };
-        let base_ms = if form.ends_with(b"at") { 0 } else { self.now_ms() };
+        let lag_ms = self.received_at.map_or(0, |at| at.elapsed().as_millis() as i64);
+        let base_ms = if form.ends_with(b"at") { 0 } else { self.now_ms() - lag_ms };
         let time = parse_i64(time).context("a deadline is not a number")?;
         Ok(time.saturating_mul(unit_ms).saturating_add(base_ms))
     }
@@ -271,7 +280,9 @@ impl Outlet for Replay {
                 b"hexpire" | b"hpexpire" | b"hexpireat" | b"hpexpireat" | b"hsetex" | b"hgetex",
                 [_, ..],
             ) => self.send_with_fields(name, words),
-            (b"xadd" | b"xtrim", [_, ..]) => self.forward(&without_replica_options(words)),
+            (b"xadd" | b"xtrim", [_, ..]) => {
+                without_replica_options(words).map_or(Ok(()), |words| self.forward(&words))
+            }
             // Each shard of a Redis Cluster brings the same libraries.
             (b"function", [verb, source]) if is_any(verb, &["LOAD"]) => {
                 self.forward(&[b"FUNCTION", b"LOAD", b"REPLACE", source])
@@ -291,8 +302,9 @@ impl Outlet for Replay {
 }
 
 /// A primary makes the trimming exact and the id explicit. It keeps LIMIT and IDMP, which only a
-/// replica accepts then.
-fn without_replica_options<'a>(words: &[&'a [u8]]) -> Vec<&'a [u8]> {
+/// replica accepts then. `None` for a duplicate that the primary suppressed: its id is still `*`.
+fn without_replica_options<'a>(words: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
+    let mut is_idempotent = false;
     let (mut kept, mut rest) = (words[..2].to_vec(), &words[2..]);
     while let [option, next, ..] = rest {
         let (len, is_kept) = match &option.to_ascii_lowercase()[..] {
@@ -303,10 +315,11 @@ fn without_replica_options<'a>(words: &[&'a [u8]]) -> Vec<&'a [u8]> {
             _ => break,
         };
         let Some(part) = rest.split_off(..len) else { break };
+        is_idempotent |= is_any(option, &["IDMP", "IDMPAUTO"]);
         kept.extend(part.iter().filter(|_| is_kept));
     }
     kept.extend(rest);
-    kept
+    (!is_idempotent || !matches!(rest, [b"*", ..])).then_some(kept)
 }
 
 /// The index of EX or a similar option that has an argument.

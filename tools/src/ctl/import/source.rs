@@ -20,11 +20,13 @@ const READ_BYTES: u64 = 1 << 20;
 pub struct Unreadable {
     offset: u64,
     error: RdbError,
+    key: Option<String>,
 }
 
 impl std::fmt::Display for Unreadable {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "refused at offset {}: {}", self.offset, self.error)
+        write!(f, "refused at offset {}: {}", self.offset, self.error)?;
+        self.key.iter().try_for_each(|key| write!(f, ", in the key \"{key}\""))
     }
 }
 
@@ -105,21 +107,25 @@ impl Source {
         self.file.rewind()?;
         (&self.file).take(READ_BYTES).read_to_end(&mut window)?;
         let mut input = Input::new(&window, 0);
-        let version = file::header(&mut input).map_err(|error| Unreadable { offset: 0, error })?;
+        let version =
+            file::header(&mut input).map_err(|error| Unreadable { offset: 0, error, key: None })?;
         let (mut window_offset, mut at, mut database) = (0, input.offset(), 0);
         loop {
             let (mut input, offset) =
                 (Input::new(&window[at..], u64::MAX), window_offset + at as u64);
             let unread = self.len.saturating_sub(window_offset + window.len() as u64);
+            let mut key = None;
             let parsed = file::record(&mut input, version).and_then(|record| {
                 let (rest, mut exists) = (input.rest(), true);
-                if let Record::Key { encoding, .. } = record {
-                    exists = read_value(&mut input, encoding)?;
+                if let Record::Key { encoding, ref name, .. } = record {
+                    exists = read_value(&mut input, encoding)
+                        .inspect_err(|_| key = Some(name.escape_ascii().to_string()))?;
                 }
                 Ok(exists.then_some((record, &rest[..rest.len() - input.rest().len()])))
             });
             let (end, expanded_bytes) = (at + input.offset(), input.expanded_bytes());
-            let refuse = |error| Unreadable { offset: window_offset + end as u64, error };
+            let refuse =
+                |error| Unreadable { offset: window_offset + end as u64, error, key: None };
             match parsed {
                 Err(RdbError::Truncated { missing_bytes }) if missing_bytes <= unread => {
                     digest.update(window.drain(..at).as_slice());
@@ -130,7 +136,7 @@ impl Source {
                     bar.set_position(offset);
                     continue;
                 }
-                Err(error) => return Err(refuse(error).into()),
+                Err(error) => return Err(Unreadable { key, ..refuse(error) }.into()),
                 Ok(Some((Record::End { checksum }, _))) => {
                     digest.update(&window[..end - checksum.map_or(0, |sum| size_of_val(&sum))]);
                     let sum = digest.finalize();

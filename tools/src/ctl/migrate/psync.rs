@@ -60,7 +60,9 @@ impl Feed for Psync {
         }
         let window = &mut self.sequence.window;
         let held = window.len();
-        let Some((file, part)) = spool.take(held.max(STEP_BYTES) as u64) else {
+        let (received_at, len) = spool.arrival(self.sequence.offset + held as u64);
+        replay.received_at = received_at;
+        let Some((file, part)) = spool.take(len.min(held.max(STEP_BYTES) as u64)) else {
             return spool.failure.take().map_or(Ok(false), Err);
         };
         drop(spool);

@@ -22,6 +22,8 @@ use crate::ctl::import::stores::{spool_error, spool_file};
 /// Spool space is freed in units of this size.
 const SEGMENT_BYTES: u64 = 64 << 20;
 const ACK_EVERY: Duration = Duration::from_millis(100);
+/// The resolution of arrival times.
+const ARRIVAL_STEP: Duration = Duration::from_millis(100);
 /// Each costs the source a fork.
 const SNAPSHOTS_MAX: usize = 5;
 
@@ -31,6 +33,8 @@ pub struct Spool {
     pub snapshot: Option<(Source, u64)>,
     /// Files of the stream, and their unread parts.
     segments: VecDeque<(Arc<File>, Range<u64>)>,
+    /// Offsets of the stream, and when they arrived.
+    arrivals: VecDeque<(u64, Instant)>,
     pub replication_id: Option<String>,
     pub offset: u64,
     pub snapshot_bytes: u64,
@@ -61,6 +65,15 @@ pub fn start(shard: Shard, psync: Vec<String>, directory: PathBuf) -> Arc<Mutex<
 }
 
 impl Spool {
+    /// When the bytes at `offset` arrived, and at most how many came then. Forgets earlier times.
+    pub fn arrival(&mut self, offset: u64) -> (Option<Instant>, u64) {
+        while self.arrivals.get(1).is_some_and(|(start, _)| *start <= offset) {
+            self.arrivals.pop_front();
+        }
+        let len = self.arrivals.get(1).map_or(u64::MAX, |(start, _)| start - offset);
+        (self.arrivals.front().map(|(_, at)| *at), len)
+    }
+
     /// The location of the stream's next bytes.
     pub fn take(&mut self, bytes_max: u64) -> Option<(Arc<File>, Range<u64>)> {
         if self.segments.len() > 1 && self.segments[0].1.is_empty() {
@@ -187,7 +200,24 @@ impl Receiver {
         let (file, unread) = spool.segments.back_mut().expect("there is one by now");
         file.write_all_at(bytes, unread.end).map_err(spool_error)?;
         unread.end += bytes.len() as u64;
+        if spool.arrivals.back().is_none_or(|(_, at)| at.elapsed() >= ARRIVAL_STEP) {
+            let arrival = (spool.offset, Instant::now());
+            spool.arrivals.push_back(arrival);
+        }
         spool.offset += bytes.len() as u64;
         Ok(bytes.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spooled_bytes_keep_their_arrival_time() {
+        let [early, late] = [0, 7].map(|s| Instant::now() + Duration::from_secs(s));
+        let mut spool = Spool { arrivals: [(10, early), (50, late)].into(), ..Spool::default() };
+        assert_eq!(spool.arrival(49), (Some(early), 1));
+        assert_eq!(spool.arrival(50), (Some(late), u64::MAX));
     }
 }
