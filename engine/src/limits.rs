@@ -31,6 +31,10 @@ pub const REPLY_BYTES_MAX: usize = in_tests_a_64th((1 << 30) + (64 << 20));
 /// copying that much.
 pub const REPLY_UNMEASURED_BYTES_MAX: usize = in_tests_a_64th(64 << 20);
 
+/// A script, transaction or reply may grow by this much between checks of the free memory. A check
+/// takes about 0.1 ms, a small part of the time needed to fill these bytes.
+pub const UNCHECKED_BYTES_MAX: usize = 4 << 20;
+
 /// Size at which a log entry is closed before the turn ends, equal to the log's backlog limit. The
 /// next operation starts a new entry, and clients wait for the log.
 pub const ENTRY_CLOSED_BYTES: usize = 16 * 1024 * 1024;
@@ -125,7 +129,7 @@ pub const EXPORT_RESERVED_MS: u64 = 2_000;
 /// Old values that writes may force out of one shard ahead of an export's client.
 pub const EXPORT_WAITING_BYTES_MAX: usize = 256 << 20;
 
-/// Records per system section. A change copies the section: about 0.3 ms at this size.
+/// Records per system section. A lagging follower receives all of them.
 pub const SYSTEM_RECORDS_MAX: usize = 16_384;
 
 /// One record: the longest source that is compiled, and as much for its declarations.

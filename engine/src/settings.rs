@@ -1,7 +1,9 @@
 //! The settings of the keyspace; each core holds a copy.
 
 use crate::error::{CommandError, CommandResult};
-use crate::limits::{ENTRY_CLOSED_BYTES, ENTRY_COPIED_BYTES_MAX, ENTRY_WORDS_BYTES_MAX};
+use crate::limits::{
+    ENTRY_CLOSED_BYTES, ENTRY_COPIED_BYTES_MAX, ENTRY_WORDS_BYTES_MAX, UNCHECKED_BYTES_MAX,
+};
 use crate::value::limits::EncodingLimits;
 
 #[derive(Clone, Debug)]
@@ -16,10 +18,28 @@ pub struct Settings {
     pub entry: EntryLimits,
     /// Set while a script calls commands.
     pub is_in_script: bool,
+    /// Set during a script or transaction that can be undone.
+    pub is_in_job: bool,
     /// Without a log, effects only tell that something has changed.
     pub has_log: bool,
     /// Strings from this length on are shared. The simulator lowers it.
     pub shared_bytes_min: usize,
+    pub can_spare: CanSpare,
+}
+
+/// Whether the process has enough free memory to grow and copy a buffer of this size.
+pub type CanSpare = fn(usize) -> bool;
+
+pub const NO_MEMORY: &str = "OOM not enough memory for this operation, which has changed nothing";
+
+impl Settings {
+    /// Fails if there is no memory for a buffer that grows from `before` to `after` bytes.
+    #[inline]
+    pub fn check_growth(&self, before: usize, after: usize) -> CommandResult {
+        let is_due = after >= UNCHECKED_BYTES_MAX
+            && after / UNCHECKED_BYTES_MAX > before / UNCHECKED_BYTES_MAX;
+        if is_due && !(self.can_spare)(after) { Err(CommandError::new(NO_MEMORY)) } else { Ok(()) }
+    }
 }
 
 /// The beginning of the errors of [`EntryLimits`].
@@ -82,7 +102,9 @@ impl Default for Settings {
             eviction: Eviction::default(),
             entry: EntryLimits::default(),
             is_in_script: false,
+            is_in_job: false,
             has_log: true,
+            can_spare: |_| true,
             shared_bytes_min: crate::limits::SHARED_BYTES_MIN,
         }
     }

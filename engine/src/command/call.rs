@@ -42,6 +42,7 @@ pub enum ServerCommand {
     Hello,
     /// HELP of any container.
     Help,
+    Hotkeys,
     Info,
     Lastsave,
     Latency,
@@ -212,7 +213,7 @@ pub fn run_read(handler: Handler, call: &mut Call<'_, '_>) -> CommandResult {
     call.reply.copy_up_to(start + REPLY_UNMEASURED_BYTES_MAX);
     handler(call)?;
     match call.reply.left_out_bytes() {
-        0 => Ok(()),
+        0 => call.space.settings.check_growth(start, call.reply.position()),
         _ => read_again(handler, call, start, rng),
     }
 }
@@ -223,6 +224,7 @@ fn read_again(handler: Handler, call: &mut Call<'_, '_>, start: usize, rng: Rng)
     if length > REPLY_BYTES_MAX {
         return Err(reply_too_long(length));
     }
+    call.space.settings.check_growth(start, length)?;
     call.reply.truncate(start);
     call.reply.make_room(length - start);
     call.reply.copy_up_to(REPLY_BYTES_MAX);

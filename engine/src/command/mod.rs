@@ -29,6 +29,7 @@ pub mod glob;
 pub mod hash;
 pub mod hash_expiry;
 pub mod hyperloglog;
+mod increx;
 pub mod keys;
 pub mod lcs;
 pub mod list;

@@ -27,6 +27,13 @@ pub fn get(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
+/// For writes that may leave the value in place, so that a transaction can return it many times.
+fn get_if_it_fits(call: &mut Call<'_, '_>) -> CommandResult {
+    let start = call.reply.position();
+    get(call)?;
+    call.space.settings.check_growth(start, call.reply.position())
+}
+
 /// Ends the reply with a range of the key's string, which has been read.
 #[cold]
 fn reply_shared(call: &mut Call<'_, '_>, range: Range<usize>) -> CommandResult {
@@ -90,7 +97,7 @@ pub fn set(call: &mut Call<'_, '_>) -> CommandResult {
     let options = parse_set_options(call.args, 3)?;
     let expiry = options.expiry(call, "set")?;
     if options.return_old {
-        get(call)?;
+        get_if_it_fits(call)?;
     }
     let admitted = match options.comparison {
         Some((comparison, at)) => comparison.holds(call.space.string(key)?, call.args.at(at))?,
@@ -220,7 +227,7 @@ pub fn getex(call: &mut Call<'_, '_>) -> CommandResult {
         }
         _ => None,
     };
-    get(call)?;
+    get_if_it_fits(call)?;
     if let Some(at_ms) = at_ms {
         call.space.expire(key, at_ms);
     } else if persist {

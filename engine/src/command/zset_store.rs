@@ -26,13 +26,15 @@ enum Aggregate {
     Sum,
     Min,
     Max,
+    /// The sum of the weights alone.
+    Count,
 }
 
 impl Aggregate {
     fn join(self, a: f64, b: f64) -> f64 {
         match self {
             // Infinities of both signs cancel.
-            Aggregate::Sum => not_nan(a + b),
+            Aggregate::Sum | Aggregate::Count => not_nan(a + b),
             Aggregate::Min => a.min(b),
             Aggregate::Max => a.max(b),
         }
@@ -128,6 +130,7 @@ fn parse_options<'a>(
                 b"sum" => Aggregate::Sum,
                 b"min" => Aggregate::Min,
                 b"max" => Aggregate::Max,
+                b"count" => Aggregate::Count,
                 _ => return Err(SYNTAX),
             };
         } else if replies && args.is(at, "withscores") {
@@ -171,6 +174,7 @@ fn parse_keys<'a>(
 struct Input<'s> {
     value: Option<ValueRef<'s>>,
     weight: f64,
+    ignores_scores: bool,
 }
 
 impl<'s> Input<'s> {
@@ -184,11 +188,15 @@ impl<'s> Input<'s> {
             ValueRef::Set(set) if set.contains(member) => 1.0,
             _ => return None,
         };
-        Some(not_nan(score * self.weight))
+        Some(self.weighted(score))
+    }
+
+    fn weighted(self, score: f64) -> f64 {
+        if self.ignores_scores { self.weight } else { not_nan(score * self.weight) }
     }
 
     fn for_each(self, mut visit: impl FnMut(Member<'s>, f64)) {
-        let mut weigh = |member, score: f64| visit(member, not_nan(score * self.weight));
+        let mut weigh = |member, score: f64| visit(member, self.weighted(score));
         match self.value {
             Some(ValueRef::ZSet(zset)) => {
                 zset.iter().for_each(|(member, score)| weigh(Member::Bytes(member), score));
@@ -206,8 +214,11 @@ fn combine<'s>(
     operation: Operation,
     options: &Options<'_>,
 ) -> Result<Scores<'s>, CommandError> {
-    let input =
-        |(key, weight): (&&[u8], &f64)| Input { value: space.value_of(key), weight: *weight };
+    let input = |(key, weight): (&&[u8], &f64)| Input {
+        value: space.value_of(key),
+        weight: *weight,
+        ignores_scores: matches!(options.aggregate, Aggregate::Count),
+    };
     let mut inputs: Vec<Input<'s>> = options.keys.iter().zip(&options.weights).map(input).collect();
     if operation != Operation::Difference {
         // Sums of doubles depend on their order. Redis takes the smallest set first.

@@ -54,9 +54,11 @@ impl Space<'_> {
     /// Fails if the shard's log entry has no room for `bytes` of data that does not come from the
     /// command's arguments. Call before changing anything. See `limits.rs`.
     pub fn check_room(&mut self, key: &[u8], bytes: usize) -> CommandResult {
-        let entry = self.settings.entry;
         let (shard, _) = self.shards.of_key(key);
-        entry.check_copied(shard.effects.len(), key.len() + bytes + 2 * EFFECT_BYTES)
+        if self.settings.is_in_job {
+            self.settings.check_growth(0, bytes)?;
+        }
+        self.settings.entry.check_copied(shard.effects.len(), key.len() + bytes + 2 * EFFECT_BYTES)
     }
 
     /// Fails if the cluster version does not yet allow streams and hash field TTLs.

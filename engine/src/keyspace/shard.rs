@@ -147,7 +147,7 @@ pub struct Shard {
     pub(crate) walker: Option<Box<Walker>>,
     pub(crate) export: Option<Box<Export>>,
     /// Memory used by the entries and tables of all databases.
-    data_bytes: usize,
+    pub(super) data_bytes: usize,
     /// Databases that have timers.
     timed_databases: usize,
     pub(super) garbage: Garbage,

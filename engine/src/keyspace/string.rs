@@ -164,6 +164,7 @@ impl Space<'_> {
 
     /// Appends to the string, creating it where absent. Returns its new length.
     pub fn append_string(&mut self, key: &[u8], tail: &[u8]) -> Result<usize, CommandError> {
+        self.check_string_memory(key, |len| len + tail.len())?;
         let (db, max) = (self.db(), self.settings.string_bytes_max);
         let clock = self.access_clock();
         let (shard, hash) = self.shard_of(key);
@@ -233,6 +234,28 @@ impl Space<'_> {
         self.patch_string_parts(key, &parts)
     }
 
+    /// In an operation that can be undone, fails if there is no memory to grow or copy the string.
+    #[inline]
+    fn check_string_memory(
+        &mut self,
+        key: &[u8],
+        end: impl FnOnce(usize) -> usize,
+    ) -> CommandResult {
+        if !self.settings.is_in_job {
+            return Ok(());
+        }
+        let shared =
+            if let Some(ValueRef::Raw(text)) = self.value_of(key) { text.shared() } else { None };
+        let len = shared.map_or(0, |bytes| bytes.len());
+        let after = end(len).max(len);
+        match after <= self.settings.string_bytes_max
+            && shared.is_none_or(|bytes| bytes.must_move(after))
+        {
+            true => self.settings.check_growth(0, after),
+            false => Ok(()),
+        }
+    }
+
     /// Reads several strings at once. An absent key reads as an empty string.
     pub fn strings<'k>(
         &mut self,
@@ -253,6 +276,9 @@ impl Space<'_> {
         key: &[u8],
         parts: &[(usize, impl AsRef<[u8]>)],
     ) -> Result<usize, CommandError> {
+        let end =
+            parts.iter().map(|(offset, bytes)| offset.saturating_add(bytes.as_ref().len())).max();
+        self.check_string_memory(key, |_| end.unwrap_or(0))?;
         let (db, max) = (self.db(), self.settings.string_bytes_max);
         let clock = self.access_clock();
         let parts = || parts.iter().map(|(offset, bytes)| (*offset, bytes.as_ref()));

@@ -15,12 +15,25 @@ use crate::value::{ExpiringHash, Hash, List, Set, ZSet};
 impl Shard {
     /// Starts recording. The current log entry must stay open until commit or rollback.
     pub fn begin_undo_log(&mut self, whole_bytes_max: usize) {
+        (self.undo.data_bytes, self.undo.measured) =
+            (self.data_bytes + self.garbage_bytes(), (0, 0));
         let log = &mut self.undo;
         assert!(!log.is_on && log.steps.is_empty());
         (log.is_on, log.whole_bytes_max, log.first_valid) = (true, whole_bytes_max, 0);
         (log.effects_len, log.stats) = (self.effects.len(), self.stats);
         log.notices_len = self.notices.len();
         self.watched.begin_undo_log();
+    }
+
+    /// The memory taken since the undo log began, by data, effects, notices and that log itself.
+    pub fn growth_bytes(&mut self) -> usize {
+        let now =
+            self.data_bytes + self.garbage_bytes() + self.effects.len() + self.notices.bytes();
+        let UndoLog { steps, measured: (count, saved), data_bytes, effects_len, .. } =
+            &mut self.undo;
+        *saved += steps[*count..].iter().map(Step::memory_bytes).sum::<usize>();
+        *count = steps.len();
+        (now + *saved).saturating_sub(*data_bytes + *effects_len)
     }
 
     /// The elements that undoing would restore. The count of each step ends at about `most`.

@@ -26,6 +26,10 @@ pub(crate) struct UndoLog {
     pub(super) effects_len: usize,
     pub(super) notices_len: usize,
     pub(super) stats: ShardStats,
+    /// The size of the shard's data at the start.
+    pub(super) data_bytes: usize,
+    /// The number of steps that have been measured, and their size.
+    pub(super) measured: (usize, usize),
 }
 
 pub(super) struct Step {
@@ -55,6 +59,32 @@ pub(super) enum Part {
     /// A list element was inserted at this position.
     Inserted(usize),
     Removed(usize, Vec<Box<[u8]>>),
+}
+
+impl Step {
+    pub(super) fn memory_bytes(&self) -> usize {
+        let of_part = |part: &Part| {
+            size_of::<Part>()
+                + match part {
+                    Part::Field(name, value) => {
+                        name.len() + value.as_ref().map_or(0, |it| it.len())
+                    }
+                    Part::Deadline(name, _) | Part::Member(name, _) | Part::Score(name, _) => {
+                        name.len()
+                    }
+                    Part::Inserted(_) => 0,
+                    Part::Removed(_, all) => all.iter().map(|it| size_of_val(it) + it.len()).sum(),
+                }
+        };
+        let saved = match &self.was {
+            Was::Whole(Some(entry)) => entry.memory_bytes(),
+            Was::Text { bytes, .. } | Was::Named(bytes) => bytes.len(),
+            Was::Parts(parts) => parts.iter().map(of_part).sum(),
+            Was::Database(database) => size_of::<Database>() + database.memory_bytes(),
+            Was::Whole(None) | Was::Expiry(_) | Was::SwappedWith(_) | Was::System(_) => 0,
+        };
+        size_of::<Step>() + self.key.len() + saved
+    }
 }
 
 impl UndoLog {

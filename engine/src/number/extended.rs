@@ -40,6 +40,26 @@ use Extended::{Finite, Infinite};
 impl Extended {
     pub const ZERO: Extended = Finite { negative: false, mantissa: 0, exponent: EXPONENT_MIN };
 
+    pub const MAX: Extended =
+        Finite { negative: false, mantissa: u64::MAX, exponent: MAGNITUDE_MAX - 64 };
+
+    pub fn negated(mut self) -> Extended {
+        let (Finite { negative, .. } | Infinite { negative }) = &mut self;
+        *negative = !*negative;
+        self
+    }
+
+    /// An integer that orders as the number does.
+    pub fn rank(self) -> i128 {
+        let (negative, magnitude) = match self {
+            Finite { negative, mantissa, exponent } => {
+                (negative, i128::from(exponent - EXPONENT_MIN) << 64 | i128::from(mantissa))
+            }
+            Infinite { negative } => (negative, i128::MAX),
+        };
+        if negative { -magnitude } else { magnitude }
+    }
+
     /// Parses the whole text like C's `strtold`: decimal, hexadecimal or infinity. `None` for NaN,
     /// overflow, or underflow to 0.
     pub fn parse(text: &[u8]) -> Option<Extended> {

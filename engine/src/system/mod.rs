@@ -3,12 +3,14 @@
 //! It is stored in shard 0's log and checkpoints. Key commands cannot access it.
 
 pub mod library;
+mod map;
 mod records;
 #[cfg(test)]
 mod tests;
 
 use std::collections::VecDeque;
 
+pub use map::SharedMap;
 pub use records::{Bytes, Records, Section, Table};
 
 use crate::effect::{EFFECT_BYTES, Kind};

@@ -1,15 +1,15 @@
 //! One state of the system keyspace. A copy shares its memory, so each core can keep one.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::SharedMap;
 use crate::checkpoint::record::{self, Record};
 use crate::effect::decode::Reader;
 
 pub type Bytes = Arc<[u8]>;
 
 /// The records of a section. The pointer changes whenever they do.
-pub type Table = Arc<BTreeMap<Bytes, Bytes>>;
+pub type Table = Arc<SharedMap>;
 
 /// The numbers of `effect/FORMAT.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,11 +106,9 @@ impl Records {
 
     fn replace(&mut self, section: Section, name: Bytes, value: Option<Bytes>) {
         let table = Arc::make_mut(&mut self.tables[section as usize]);
-        self.bytes -= table.remove(&name).map_or(0, |old| name.len() + old.len());
-        if let Some(value) = value {
-            self.bytes += name.len() + value.len();
-            table.insert(name, value);
-        }
+        self.bytes -= table.get(&name).map_or(0, |old| name.len() + old.len());
+        self.bytes += value.as_ref().map_or(0, |new| name.len() + new.len());
+        table.set(name, value);
     }
 }
 

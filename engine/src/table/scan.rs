@@ -1,12 +1,28 @@
 //! Iteration in hash order: SCAN's cursor, views of one segment, deadlines, sampling.
 //!
 //! A cursor is the top 48 bits of a hash: everything below it has been visited. 0 begins and ends.
+//! Clients get a short form, because Lua and cjson print only 14 digits of a number.
 
 use super::segment::Segment;
 use super::{CURSOR_BITS, Entry, Table};
 
 const CURSOR_END: u64 = 1 << CURSOR_BITS;
 const CURSOR_SHIFT: u32 = 64 - CURSOR_BITS;
+
+/// A scan stops only at multiples of this.
+const SCAN_STEP: u64 = 1 << 16;
+
+/// The short form of a cursor is odd and below 2^33, which leaves room for the number of a shard.
+/// Older releases take it for an earlier position, so they repeat entries and miss none.
+fn shorten(cursor: u64) -> u64 {
+    if cursor == CURSOR_END { 0 } else { cursor / SCAN_STEP * 2 + 1 }
+}
+
+/// Also accepts the full cursors of older releases, which are even or large.
+pub(super) fn expand(cursor: u64) -> u64 {
+    let is_short = cursor % 2 == 1 && cursor / 2 < CURSOR_END / SCAN_STEP;
+    if is_short { cursor / 2 * SCAN_STEP } else { cursor % CURSOR_END }
+}
 
 /// Home chunks scanned per requested entry (plus one), so that a sparse table cannot stall a scan.
 /// Redis has the same bound.
@@ -55,26 +71,23 @@ impl<E: Entry> Table<E> {
     /// An entry that is in the table from the call with cursor 0 to the one that returns 0 is
     /// visited exactly once, regardless of other changes between the calls.
     pub fn scan(&self, cursor: u64, at_least: usize, mut visit: impl FnMut(&E)) -> u64 {
-        let mut from = cursor % CURSOR_END;
-        let mut visited = 0;
-        for _ in 0..at_least.saturating_add(1).saturating_mul(CHUNKS_PER_WANTED) {
+        let (mut from, mut end, mut visited) = (expand(cursor), CURSOR_END, 0);
+        let mut chunks_left = at_least.saturating_add(1).saturating_mul(CHUNKS_PER_WANTED);
+        while from < end {
             let segment = self.segment(from << CURSOR_SHIFT);
             let home = segment.home(from << CURSOR_SHIFT);
             segment.visit_home(home, &self.hasher, |hash, entry| {
-                if hash >> CURSOR_SHIFT >= from {
+                if (from..end).contains(&(hash >> CURSOR_SHIFT)) {
                     visited += 1;
                     visit(entry);
                 }
             });
-            from = segment.cursor_after(home);
-            if from == CURSOR_END {
-                return 0;
-            }
-            if visited >= at_least {
-                break;
+            (from, chunks_left) = (segment.cursor_after(home), chunks_left.saturating_sub(1));
+            if visited >= at_least || chunks_left == 0 {
+                end = end.min(from.next_multiple_of(SCAN_STEP));
             }
         }
-        from
+        shorten(end)
     }
 
     /// The segment where a cursor falls.
@@ -175,4 +188,17 @@ fn next_random(state: &mut u64) -> u64 {
 
 fn scale(random: u64, below: usize) -> usize {
     ((u128::from(random) * below as u128) >> 64) as usize
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cursors_have_14_digits_and_skip_nothing_across_releases() {
+        for full in [SCAN_STEP, 3 * SCAN_STEP, 1 << 33, CURSOR_END - SCAN_STEP] {
+            assert_eq!((expand(shorten(full)), expand(full)), (full, full));
+            assert!(shorten(full) <= full && (shorten(full) + 1) * 4096 < 10_u64.pow(14));
+        }
+    }
 }

@@ -254,8 +254,8 @@ fn a_scan_without_changes_visits_each_once_in_hash_order() {
         if cursor == 0 {
             break;
         }
-        assert!(high < cursor);
-        last = cursor;
+        last = scan::expand(cursor);
+        assert!(high < last);
     }
     assert_eq!(seen.len(), 50_000);
     // Cursors come from clients, so any value must be safe.

@@ -75,7 +75,7 @@ pub fn refusal(text: &str, detail: &[u8]) -> CommandError {
 }
 
 /// A host that limits the steps of a run, since it has no clock.
-struct Counting(u32);
+pub(crate) struct Counting(pub u32);
 
 impl Host for Counting {
     fn call(&mut self, _: Args<'_>, _: Protocol, _: &mut Vec<u8>, _: bool) -> Pace {

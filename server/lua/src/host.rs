@@ -28,6 +28,14 @@ pub trait Host {
     /// Polled every few microseconds. A script that cannot pause now does so as soon as it can.
     fn pace(&mut self, can_pause: bool) -> Pace;
 
+    /// Whether the script's heap, or one of its buffers, may grow to this size.
+    fn can_spare(&self, _bytes: usize) -> bool {
+        true
+    }
+
+    /// The script has failed for lack of memory.
+    fn on_exhausted(&mut self) {}
+
     /// `redis.acl_check_cmd`. A host without a user allows nothing.
     fn may_run(&self, _spec: &'static CommandSpec, _args: Args<'_>) -> bool {
         false

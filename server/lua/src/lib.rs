@@ -5,11 +5,13 @@
 //! # Layout
 //! - `host`: the interface to the server.
 //! - `sandbox`: scripts are compiled, started and resumed. `registration`: functions of a library.
+//! - `dialect`: rewrites the syntax of Lua 5.1 that Luau lacks.
 //! - `library`: `redis`, `cjson`, `cmsgpack`, `struct`, `bit`, and what Luau lacks of Lua 5.1.
 //! - `replies`: RESP to values and back. `wording`: errors and numbers as Lua 5.1 prints them.
 //! - `state`, `stack`: safe wrappers of Luau's C interface.
 //! - [`limits`]: the bounds.
 
+mod dialect;
 pub mod functions;
 mod host;
 mod library;

@@ -30,3 +30,9 @@ pub const BUFFER_KEPT_BYTES_MAX: usize = 64 << 10;
 
 /// Elements of a reply that are converted between polls of the host: about 0.3 ms.
 pub const ELEMENTS_PER_QUESTION: usize = 2048;
+
+/// The native stack of a long script, as large as a core's. Only the used pages take memory.
+pub const FIBER_STACK_BYTES: usize = 8 << 20;
+
+/// Elements that `table.sort` orders without polling the host: about a millisecond.
+pub const SORTED_AT_ONCE_MAX: usize = 4096;

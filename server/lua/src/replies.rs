@@ -3,7 +3,7 @@
 
 use std::ffi::CStr;
 
-use engine::limits::REPLY_BYTES_MAX;
+use engine::limits::UNCHECKED_BYTES_MAX;
 use engine::number::{parse_f64, parse_i64};
 use engine::reply::{Protocol, Reply};
 
@@ -115,6 +115,7 @@ pub fn write_value(
     depth: usize,
     reply: &mut Reply<'_>,
 ) -> Result<(), Exit> {
+    let start = reply.position();
     match frame.stack.get(at) {
         Value::Bytes(bytes) => {
             frame.spend((bytes.len() / BYTES_PER_TICK) as i32);
@@ -136,10 +137,7 @@ pub fn write_value(
         }
         _ => reply.null(),
     }
-    match reply.position() <= REPLY_BYTES_MAX {
-        true => Ok(()),
-        false => Err(format!("a reply has {REPLY_BYTES_MAX} bytes at most").into()),
-    }
+    frame.check_buffer(start, reply.position())
 }
 
 /// Writes a table that stands for an error, a status or a single value of RESP3.
@@ -221,9 +219,13 @@ pub fn write_elements(
 ) -> Result<(), Exit> {
     while let Some(nth) = left.next() {
         let element = frame.stack.push_element(table, nth);
+        let start = reply.position();
         write_value(frame, element, depth, reply)?;
         frame.stack.drop_from(element);
-        if depth == 1 && is_pause_due(frame, nth) {
+        let is_much = start / UNCHECKED_BYTES_MAX != reply.position() / UNCHECKED_BYTES_MAX;
+        if depth == 1
+            && (is_pause_due(frame, nth) || is_much && frame.host.pace(true) == Pace::Pause)
+        {
             frame.session.unwritten = Some(left);
             return Err(Exit::Pause);
         }

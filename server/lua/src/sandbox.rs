@@ -21,6 +21,7 @@ pub struct Sandbox {
     /// Memory after the last collection that [`Sandbox::collect_slice`] made.
     collected_bytes: usize,
     cycles_left: u8,
+    version: [u8; 3],
 }
 
 /// A running or paused script.
@@ -28,6 +29,14 @@ pub struct Run {
     thread: Thread,
     session: Session,
     callee: Callee,
+    uses_fiber: bool,
+}
+
+impl Run {
+    /// Lets the run also pause inside sorts, patterns, codecs, metamethods and coroutines.
+    pub fn allow_any_pause(&mut self) {
+        self.uses_fiber = true;
+    }
 }
 
 impl Default for Sandbox {
@@ -39,6 +48,7 @@ impl Default for Sandbox {
             spare: None,
             collected_bytes: 0,
             cycles_left: 0,
+            version: [0; 3],
         }
     }
 }
@@ -56,10 +66,16 @@ impl Sandbox {
     ) -> Option<Result<Registered, Vec<u8>>> {
         let (mut thread, mut session) = (self.state.prepare_library(code), Session::default());
         let resumed =
-            self.state.resume(&mut thread, &mut session, host, |frame, ending| match ending {
-                Ending::Returned => registration::read(frame),
-                Ending::Failed { .. } => Err(error_text(frame)),
-            });
+            self.state.resume(
+                &mut thread,
+                &mut session,
+                host,
+                false,
+                |frame, ending| match ending {
+                    Ending::Returned => registration::read(frame),
+                    Ending::Failed { .. } => Err(error_text(frame)),
+                },
+            );
         self.state.drop_thread(thread);
         if let Resumed::Ended(result) = resumed { Some(result) } else { None }
     }
@@ -86,9 +102,10 @@ impl Sandbox {
                 thread: self.state.new_thread(),
                 session: Session::default(),
                 callee: callee.clone(),
+                uses_fiber: false,
             })
         });
-        run.callee = callee.clone();
+        (run.callee, run.uses_fiber) = (callee.clone(), false);
         self.state.prepare(&mut run.thread, function, callee.is_function(), |stack| {
             for range in [0..key_count, key_count..words.len()] {
                 let table = stack.push_table(range.len(), 0);
@@ -110,13 +127,16 @@ impl Sandbox {
         reply: &mut Reply<'_>,
     ) -> Pace {
         let Some(mut run) = place.take() else { return Pace::Stop };
-        let Run { thread, session, callee } = &mut *run;
-        match self.state.resume(thread, session, host, |frame, ending| match ending {
+        let Run { thread, session, callee, uses_fiber } = &mut *run;
+        match self.state.resume(thread, session, host, *uses_fiber, |frame, ending| match ending {
             Ending::Returned => Ok(write_result(frame, reply)),
             Ending::Failed { line } => Err((error_text(frame), line)),
         }) {
             Resumed::Ended(result) => {
                 let pace = result.unwrap_or_else(|(text, line)| {
+                    if self.state.is_exhausted() {
+                        host.on_exhausted();
+                    }
                     reply.error(match line {
                         Some(line) => locate_error(text, line as usize, callee, host),
                         None => text,
@@ -131,6 +151,9 @@ impl Sandbox {
                 Pace::Pause
             }
             Resumed::Stopped => {
+                if self.state.is_exhausted() {
+                    host.on_exhausted();
+                }
                 self.abandon(*run);
                 Pace::Stop
             }
@@ -143,6 +166,24 @@ impl Sandbox {
 
     pub fn used_bytes(&self) -> usize {
         self.state.used_bytes()
+    }
+
+    /// The part of [`Sandbox::used_bytes`] that belongs to function libraries.
+    pub fn function_bytes(&self) -> usize {
+        self.state.function_bytes()
+    }
+
+    /// Sets `redis.REDIS_VERSION` and `redis.REDIS_VERSION_NUM`.
+    #[inline]
+    pub fn set_version(&mut self, version: [u8; 3]) {
+        if self.version != version {
+            self.version = version;
+            let [major, minor, patch] = version;
+            let (text, number) =
+                (format!("{major}.{minor}.{patch}"), u32::from_be_bytes([0, major, minor, patch]));
+            self.state.set_constant(c"REDIS_VERSION", Value::Bytes(text.as_bytes()));
+            self.state.set_constant(c"REDIS_VERSION_NUM", Value::Number(number.into()));
+        }
     }
 
     /// Whether scripts may have left much garbage. Luau collects only while they allocate.
@@ -188,6 +229,7 @@ fn write_result(frame: &mut Frame<'_>, reply: &mut Reply<'_>) -> Pace {
         Ok(()) => {}
         Err(Exit::Pause) => return Pace::Pause,
         Err(Exit::Error(text)) => {
+            frame.host.on_exhausted();
             reply.truncate(frame.session.result_start);
             reply.error(format!("ERR {text}"));
         }

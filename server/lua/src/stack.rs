@@ -13,6 +13,7 @@ use std::ptr;
 
 use mlua_sys as ffi;
 
+use crate::dialect;
 use crate::limits::{MEMORY_BYTES_MAX, SOURCE_BYTES_MAX};
 
 /// A position in the frame, from 1.
@@ -42,10 +43,26 @@ impl Bytecode {
                 format!(":1: {len} bytes, and a script has {SOURCE_BYTES_MAX} at most").into()
             );
         }
+        // The rewrite does not know Luau's own syntax, such as type annotations.
+        match dialect::rewrite(source) {
+            Some(rewritten) => Bytecode::of_luau(&rewritten)
+                .or_else(|error| Bytecode::of_luau(source).map_err(|_| error)),
+            None => Bytecode::of_luau(source),
+        }
+    }
+
+    fn of_luau(source: &[u8]) -> Result<Bytecode, Vec<u8>> {
         // KEYS and ARGV change per run. The others are absent, but would be inlined.
         let unknown = [c"KEYS", c"ARGV", c"bit32", c"buffer", c"vector", c"integer", c"typeof"];
-        let unknown: Vec<_> =
-            unknown.iter().map(|name| name.as_ptr()).chain([ptr::null()]).collect();
+        // The version is a setting, so it must not be bound when the script is loaded.
+        let reads_version = memchr::memmem::find(source, b"REDIS_VERSION").is_some();
+        let libraries = [c"redis", c"server"].into_iter().filter(|_| reads_version);
+        let unknown: Vec<_> = unknown
+            .into_iter()
+            .chain(libraries)
+            .map(|name| name.as_ptr())
+            .chain([ptr::null()])
+            .collect();
         let mut options = ffi::lua_CompileOptions::default();
         options.mutableGlobals = unknown.as_ptr();
         // SAFETY: the list ends with a null pointer and outlives the call.

@@ -1,22 +1,26 @@
-//! One Luau state: its memory, its threads, and the calls from Lua into Rust.
-//!
-//! Invariant: a Lua error is raised only by `enter` and `interrupt`, when they have nothing to
-//! drop.
+//! One Luau state: its memory and its threads.
 //!
 //! JUSTIFICATION: as in `stack.rs`.
 #![allow(unsafe_code)]
 
-use std::alloc::{self, Layout};
+mod builtins;
+mod callbacks;
+mod fiber;
+
 use std::cell::Cell;
-use std::ffi::{CStr, c_char, c_int, c_void};
+use std::ffi::{CStr, c_int};
 use std::ptr::{self, NonNull};
 
+use callbacks::{allocate, enter, enter_again, interrupt};
+use corosensei::stack::DefaultStack;
+use engine::limits::{REPLY_BYTES_MAX, UNCHECKED_BYTES_MAX};
+use fiber::{Fiber, Suspender};
 use mlua_sys as ffi;
 
+use crate::functions::Counting;
 use crate::host::{Host, Pace, Session};
-use crate::limits::{BYTES_PER_TICK, MEMORY_BYTES_MAX, TICKS_PER_QUESTION};
+use crate::limits::{MEMORY_BYTES_MAX, TICKS_PER_QUESTION};
 use crate::stack::{At, Bytecode, Stack, Value};
-use crate::wording;
 
 /// A function of the libraries. It returns the number of its results.
 pub type Native = fn(&mut Frame<'_>) -> Result<At, Exit>;
@@ -55,20 +59,38 @@ impl Frame<'_> {
 
     /// Fails if `bytes` more would exceed the script memory limit.
     pub fn check_room(&self, bytes: usize) -> Result<(), Exit> {
-        match self.used_bytes().saturating_add(bytes) <= MEMORY_BYTES_MAX {
+        let total = self.used_bytes().saturating_add(bytes);
+        match total <= self.shared.granted_bytes.get() || self.shared.grant_heap(self.host, total) {
             true => Ok(()),
             false => Err("not enough memory".into()),
         }
+    }
+
+    /// Fails if a command or reply buffer may not grow from `before` to `after` bytes.
+    #[inline]
+    pub fn check_buffer(&self, before: usize, after: usize) -> Result<(), Exit> {
+        if before / UNCHECKED_BYTES_MAX == after / UNCHECKED_BYTES_MAX
+            || after <= REPLY_BYTES_MAX && self.host.can_spare(after)
+        {
+            return Ok(());
+        }
+        self.shared.is_exhausted.set(true);
+        Err("not enough memory".into())
     }
 
     pub fn spend(&self, ticks: i32) {
         self.shared.spend(ticks);
     }
 
-    /// Checks for a stop and the memory limit. Call in every loop that a script can make long.
+    /// Pauses or stops if due, and checks memory. Call in every loop that a script can make long.
     pub fn tick(&mut self) -> Result<(), Exit> {
-        if self.shared.is_due() && self.shared.ask(self.host, false) == Pace::Stop {
-            return Err(Exit::Stop);
+        if self.shared.is_due() {
+            let can_pause = self.shared.is_on_fiber();
+            match self.shared.ask(self.host, can_pause) {
+                Pace::Stop => return Err(Exit::Stop),
+                Pace::Pause if can_pause => self.suspend()?,
+                Pace::Go | Pace::Pause => {}
+            }
         }
         self.check_room(0)
     }
@@ -78,6 +100,12 @@ impl Frame<'_> {
 #[derive(Default)]
 struct Shared {
     used_bytes: Cell<usize>,
+    /// The heap may grow to this size before the host is asked again.
+    granted_bytes: Cell<usize>,
+    /// Memory was refused in this time slice.
+    is_exhausted: Cell<bool>,
+    suspender: Cell<Option<Suspender>>,
+    spare_stack: Cell<Option<DefaultStack>>,
     /// Lua code is running, not a native function, so allocations may fail.
     in_lua: Cell<bool>,
     ticks: Cell<i32>,
@@ -88,6 +116,18 @@ struct Shared {
 }
 
 impl Shared {
+    #[cold]
+    fn grant_heap(&self, host: &dyn Host, bytes: usize) -> bool {
+        let granted = bytes.saturating_add(bytes / 8).clamp(UNCHECKED_BYTES_MAX, MEMORY_BYTES_MAX);
+        let fits = bytes <= granted && (granted == UNCHECKED_BYTES_MAX || host.can_spare(granted));
+        if fits {
+            self.granted_bytes.set(granted)
+        } else {
+            self.is_exhausted.set(true)
+        }
+        fits
+    }
+
     fn spend(&self, ticks: i32) {
         self.ticks.set(self.ticks.get().saturating_sub(ticks));
     }
@@ -129,6 +169,8 @@ pub struct Thread {
     words: Option<[c_int; 2]>,
     /// The argument count for the first resume.
     arguments: c_int,
+    /// Set while the script is paused where Luau cannot yield.
+    fiber: Option<Fiber>,
 }
 
 pub enum Resumed<R> {
@@ -146,6 +188,9 @@ pub enum Ending {
 const WORDS: [&CStr; 2] = [c"KEYS", c"ARGV"];
 const SCRIPT_NAME: &CStr = c"@user_script";
 const LIBRARY_NAME: &CStr = c"@user_function";
+
+/// Luau's memory category for function libraries and their calls. All else has 0.
+const FUNCTIONS_CATEGORY: c_int = 1;
 
 pub struct State {
     lua: *mut ffi::lua_State,
@@ -168,6 +213,7 @@ impl State {
             (*ffi::lua_callbacks(lua)).userdata = shared.as_ptr().cast();
             (*ffi::lua_callbacks(lua)).interrupt = Some(interrupt);
             ffi::luaL_openlibs(lua);
+            builtins::install(lua);
             Stack::new(lua).push_function(c"=", prelude);
             ffi::lua_newtable(lua);
             for (library, functions) in libraries {
@@ -197,8 +243,33 @@ impl State {
         self.shared().used_bytes.get()
     }
 
+    pub fn function_bytes(&self) -> usize {
+        // SAFETY: this only reads a counter.
+        unsafe { ffi::lua_totalbytes(self.lua, FUNCTIONS_CATEGORY) }
+    }
+
+    /// Whether the last [`State::resume`] was refused memory.
+    pub fn is_exhausted(&self) -> bool {
+        self.shared().is_exhausted.get()
+    }
+
+    /// Sets a field of the `redis` library.
+    pub fn set_constant(&mut self, name: &CStr, value: Value<'_>) {
+        // SAFETY: no script runs, and the prelude has made `redis` a table.
+        unsafe {
+            ffi::lua_rawgetfield(self.lua, ffi::LUA_GLOBALSINDEX, c"redis".as_ptr());
+            ffi::lua_setreadonly(self.lua, -1, 0);
+            Stack::new(self.lua).push(value);
+            ffi::lua_rawsetfield(self.lua, -2, name.as_ptr());
+            ffi::lua_setreadonly(self.lua, -1, 1);
+            ffi::lua_pop(self.lua, 1);
+        }
+    }
+
     /// A step of the collector. True at the end of a cycle.
     pub fn collect_step(&mut self) -> bool {
+        let granted = &self.shared().granted_bytes;
+        granted.set(granted.get().min(self.used_bytes() + UNCHECKED_BYTES_MAX));
         // SAFETY: no script runs.
         unsafe { ffi::lua_gc(self.lua, ffi::LUA_GCSTEP, 64) != 0 }
     }
@@ -222,11 +293,17 @@ impl State {
         // SAFETY: as in `load`.
         unsafe {
             ffi::lua_newthread(self.lua);
-            Thread { coroutine: self.keep_top(), words: None, arguments: 0 }
+            Thread { coroutine: self.keep_top(), words: None, arguments: 0, fiber: None }
         }
     }
 
-    pub fn drop_thread(&mut self, Thread { coroutine, words, .. }: Thread) {
+    pub fn drop_thread(&mut self, mut thread: Thread) {
+        if thread.fiber.is_some() {
+            // A stopped script unwinds its native frames without calling the host.
+            self.shared().is_stopped.set(true);
+            self.resume(&mut thread, &mut Session::default(), &mut Counting(0), true, |_, _| ());
+        }
+        let Thread { coroutine, words, .. } = thread;
         words.into_iter().flatten().chain([coroutine]).for_each(|kept| self.release(kept));
     }
 
@@ -243,6 +320,7 @@ impl State {
         assert!(thread.words.is_none());
         // SAFETY: no script runs, and the thread's stack is empty since its last end.
         unsafe {
+            ffi::lua_setmemcat(coroutine, if as_arguments { FUNCTIONS_CATEGORY } else { 0 });
             ffi::lua_rawgeti_(coroutine, ffi::LUA_REGISTRYINDEX, function.0);
             let mut stack = Stack::new(self.lua);
             words(&mut stack);
@@ -265,8 +343,8 @@ impl State {
             ffi::lua_settop(self.lua, 2);
             self.set_words();
             ffi::lua_rawgeti_(coroutine, ffi::LUA_REGISTRYINDEX, self.opener.0);
-            Stack::new(self.lua).push_function(LIBRARY_NAME, code);
-            ffi::lua_xmove(self.lua, coroutine, 1);
+            ffi::lua_setmemcat(coroutine, FUNCTIONS_CATEGORY);
+            Stack::new(coroutine).push_function(LIBRARY_NAME, code);
         }
         thread
     }
@@ -277,27 +355,25 @@ impl State {
         thread: &mut Thread,
         session: &mut Session,
         host: &mut dyn Host,
+        uses_fiber: bool,
         on_end: impl FnOnce(&mut Frame<'_>, Ending) -> R,
     ) -> Resumed<R> {
         let (lua, coroutine) = (self.lua, self.coroutine(thread));
         if let Some(words) = thread.words.take() {
-            for kept in words {
-                // SAFETY: the main stack has room for two values.
-                unsafe { ffi::lua_rawgeti_(lua, ffi::LUA_REGISTRYINDEX, kept) };
-                self.release(kept);
-            }
-            // SAFETY: both values were just pushed.
-            unsafe { self.set_words() };
+            self.restore_words(words);
         }
         let has_returned = session.unwritten.is_some();
         let (shared, mut running) = (self.shared(), Running { thread: coroutine, session, host });
         shared.running.set(Some(NonNull::from(&mut running).cast()));
         shared.ticks.set(TICKS_PER_QUESTION);
         shared.owes_pause.set(false);
+        shared.is_exhausted.set(false);
         shared.in_lua.set(true);
         let arguments = std::mem::take(&mut thread.arguments);
         let status = match has_returned {
             true => ffi::LUA_OK,
+            // SAFETY: `running` is set.
+            false if uses_fiber => unsafe { shared.resume_on_fiber(thread, coroutine, arguments) },
             // SAFETY: `running` outlives the call, which catches all Lua errors.
             false => unsafe { ffi::lua_resume_(coroutine, ptr::null_mut(), arguments) },
         };
@@ -334,6 +410,16 @@ impl State {
             }
             Resumed::Ended(ended)
         }
+    }
+
+    fn restore_words(&self, words: [c_int; 2]) {
+        for kept in words {
+            // SAFETY: the main stack has room for two values.
+            unsafe { ffi::lua_rawgeti_(self.lua, ffi::LUA_REGISTRYINDEX, kept) };
+            self.release(kept);
+        }
+        // SAFETY: both values were just pushed.
+        unsafe { self.set_words() };
     }
 
     fn coroutine(&self, thread: &Thread) -> *mut ffi::lua_State {
@@ -399,139 +485,5 @@ unsafe fn failed_line(coroutine: *mut ffi::lua_State) -> Option<u32> {
             level += 1;
         }
         None
-    }
-}
-
-unsafe extern "C" fn allocate(
-    shared: *mut c_void,
-    block: *mut c_void,
-    old: usize,
-    new: usize,
-) -> *mut c_void {
-    // SAFETY: Luau passes our `Shared`, and the size with which it got `block`.
-    unsafe {
-        let layout = |bytes| Layout::from_size_align_unchecked(bytes, 16);
-        let shared = &*shared.cast::<Shared>();
-        let used_bytes = (shared.used_bytes.get() - old).saturating_add(new);
-        if new > old && used_bytes > MEMORY_BYTES_MAX && shared.in_lua.get() {
-            return ptr::null_mut();
-        }
-        shared.used_bytes.set(used_bytes);
-        shared.spend((new.saturating_sub(1) / BYTES_PER_TICK) as i32);
-        let moved = match (block.is_null(), new) {
-            (true, 0) => return ptr::null_mut(),
-            (false, 0) => {
-                alloc::dealloc(block.cast(), layout(old));
-                return ptr::null_mut();
-            }
-            (true, _) => alloc::alloc(layout(new)),
-            (false, _) => alloc::realloc(block.cast(), layout(old), new),
-        };
-        if moved.is_null() {
-            alloc::handle_alloc_error(layout(new));
-        }
-        moved.cast()
-    }
-}
-
-/// Luau calls this at each call, return and loop round, and while it matches a pattern.
-unsafe extern "C-unwind" fn interrupt(lua: *mut ffi::lua_State, collector_state: c_int) {
-    // SAFETY: with `in_lua`, `resume` is under way and no `Frame` borrows its `Running`.
-    unsafe {
-        let shared = &*(*ffi::lua_callbacks(lua)).userdata.cast::<Shared>();
-        if collector_state >= 0 || !shared.in_lua.get() {
-            return;
-        }
-        let is_due = shared.is_due();
-        if !is_due && !shared.owes_pause.get() {
-            return;
-        }
-        let Some(mut running) = shared.running.get() else { return };
-        let can_pause = running.as_ref().thread == lua && ffi::lua_isyieldable(lua) != 0;
-        match if is_due { shared.ask(running.as_mut().host, can_pause) } else { Pace::Pause } {
-            Pace::Pause if can_pause => ffi::lua_break(lua),
-            Pace::Go | Pace::Pause => 0,
-            Pace::Stop => stop(lua, shared, can_pause),
-        };
-    }
-}
-
-/// Aborts a script. Where it cannot yield, errors are raised until it can.
-unsafe fn stop(lua: *mut ffi::lua_State, shared: &Shared, can_pause: bool) -> c_int {
-    shared.is_stopped.set(true);
-    shared.ticks.set(0);
-    // SAFETY: both callers own nothing that a jump would skip.
-    unsafe {
-        if can_pause {
-            return ffi::lua_break(lua);
-        }
-        ffi::lua_rawcheckstack(lua, 1);
-        ffi::lua_pushnil(lua);
-        ffi::lua_error(lua)
-    }
-}
-
-/// The C function of every [`Native`].
-unsafe extern "C-unwind" fn enter(lua: *mut ffi::lua_State) -> c_int {
-    // SAFETY: `new` has set the upvalue. A native calls no other, so `Running` is borrowed once.
-    // The frame and the error's text are dropped before anything jumps.
-    unsafe {
-        let shared = &*(*ffi::lua_callbacks(lua)).userdata.cast::<Shared>();
-        let row = ffi::lua_tolightuserdata(lua, ffi::lua_upvalueindex(1));
-        let (name, native) = *row.cast::<(&'static CStr, Native)>();
-        assert!(shared.in_lua.replace(false), "only scripts call the libraries");
-        let Running { thread, session, host } = shared.running.get().expect("in Lua").as_mut();
-        let can_pause = *thread == lua && ffi::lua_isyieldable(lua) != 0;
-        let mut frame =
-            Frame { stack: Stack::new(lua), session, host: *host, name, can_pause, shared };
-        let result = if shared.is_stopped.get() { Err(Exit::Stop) } else { native(&mut frame) };
-        let (pace, results) = match result {
-            Ok(results) => (Pace::Go, Some(results.min(frame.stack.top()))),
-            Err(Exit::Error(text)) => {
-                ffi::lua_rawcheckstack(lua, 2);
-                ffi::luaL_where(lua, 1);
-                Stack::new(lua).push(Value::Bytes(text.as_bytes()));
-                ffi::lua_concat(lua, 2);
-                (Pace::Go, None)
-            }
-            Err(Exit::Raise) => (Pace::Go, None),
-            Err(Exit::Pause) => (Pace::Pause, None),
-            Err(Exit::Stop) => (Pace::Stop, None),
-        };
-        shared.in_lua.set(true);
-        match (pace, results) {
-            (Pace::Go, Some(results)) => results as c_int,
-            (Pace::Go, None) => ffi::lua_error(lua),
-            (Pace::Pause, _) => ffi::lua_break(lua),
-            (Pace::Stop, _) => stop(lua, shared, can_pause),
-        }
-    }
-}
-
-unsafe extern "C-unwind" fn enter_again(lua: *mut ffi::lua_State, _status: c_int) -> c_int {
-    // SAFETY: a native that pauses finds its frame as it has left it.
-    unsafe { enter(lua) }
-}
-
-/// Takes the place of Luau's `luai_num2str` when the program is linked. So `..`, `tostring` and
-/// `table.concat` all print 14 digits, as Lua 5.1 does.
-#[unsafe(export_name = "_Z12luai_num2strPcd")]
-unsafe extern "C" fn print_number(buffer: *mut c_char, number: f64) -> *mut c_char {
-    // SAFETY: Luau's buffer has 48 bytes, and the text 21 at most.
-    wording::with_number(number, 14, |text| unsafe { print(buffer, text) })
-}
-
-/// Luau's version shares an object file with `luai_num2str`, which must not be linked.
-#[unsafe(export_name = "_Z12luai_int2strPcl")]
-unsafe extern "C" fn print_integer(buffer: *mut c_char, integer: i64) -> *mut c_char {
-    // SAFETY: Luau's buffer has room for any integer.
-    unsafe { print(buffer, itoa::Buffer::new().format(integer)) }
-}
-
-unsafe fn print(buffer: *mut c_char, text: &str) -> *mut c_char {
-    // SAFETY: the callers know the size of the buffer.
-    unsafe {
-        ptr::copy_nonoverlapping(text.as_ptr().cast(), buffer, text.len());
-        buffer.add(text.len())
     }
 }

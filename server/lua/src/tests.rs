@@ -93,7 +93,12 @@ fn endless_script_is_stopped_wherever_it_loops() {
         "cmsgpack.pack(wide)",
         "return wide",
         "loadstring('while true do end')()",
+        "table.insert({}, -2e9, 1)",
     ] {
+        let mut place = start(&mut sandbox, &format!("{common} {body}"), "");
+        (0..5).for_each(|_| _ = step_on_fiber(&mut sandbox, &mut place));
+        assert_eq!(place.is_none(), body == "return wide", "{body}");
+        place.into_iter().for_each(|run| sandbox.abandon(*run));
         assert_eq!(run(&mut sandbox, &format!("{common} {body}"), ""), None, "{body}");
         assert_eq!(run(&mut sandbox, "return 0.1 + 0.2 .. ''", "").unwrap(), "$3\r\n0.3\r\n");
     }
@@ -112,4 +117,57 @@ fn garbage_of_a_large_script_is_collected_without_another() {
         }
     }
     assert!(sandbox.used_bytes() < 2 << 20 && !sandbox.has_garbage());
+}
+
+/// Runs a script to its next pause. Returns its reply so far.
+fn step_on_fiber(sandbox: &mut Sandbox, place: &mut Option<Box<Run>>) -> Vec<u8> {
+    let (mut host, mut out) = (Impatient { questions_left: 9, has_paused: true }, Vec::new());
+    place.iter_mut().for_each(|run| run.allow_any_pause());
+    sandbox.resume(place, &mut host, &mut Reply::new(&mut out, Protocol::Resp2));
+    out
+}
+
+#[test]
+fn scripts_that_pause_in_native_code_keep_their_values_and_error_handlers() {
+    let source = "local t, n = {}, tonumber(ARGV[1])
+        for i = 1, n do t[i] = tostring(i * 7919 % n) end
+        table.sort(t)
+        t = cmsgpack.unpack(cmsgpack.pack(cjson.decode(cjson.encode(t))))
+        local _, count = table.concat(t, ','):gsub('%d+', '<%0>')
+        local _, raised = pcall(table.foreach, t, function(i, text)
+          if coroutine.wrap(redis.call)(text) ~= text or i == n then error({i}) end
+        end)
+        return count + raised[1] + ARGV[1]";
+    let mut sandbox = Sandbox::default();
+    let mut runs = ["5000", "4200", "4600"].map(|count| {
+        let mut place = start(&mut sandbox, source, count);
+        (step_on_fiber(&mut sandbox, &mut place), place)
+    });
+    while runs.iter().any(|(_, place)| place.is_some()) {
+        for (out, place) in &mut runs {
+            out.extend(step_on_fiber(&mut sandbox, place));
+        }
+    }
+    let replies = runs.map(|(out, _)| String::from_utf8(out).unwrap());
+    assert_eq!(replies, [":15000\r\n", ":12600\r\n", ":13800\r\n"]);
+}
+
+#[test]
+fn syntax_of_luau_keeps_its_meaning() {
+    for source in [
+        r"return '\x41\z  \u{42}'",
+        "local function f(arg, ...) return arg .. ... end return f('A', 'B')",
+        "local arg = 'AB' local function f(...): string return arg end return f()",
+    ] {
+        assert_eq!(run(&mut Sandbox::default(), source, "").unwrap(), "$2\r\nAB\r\n");
+    }
+}
+
+#[test]
+fn result_of_few_long_strings_pauses() {
+    let mut sandbox = Sandbox::default();
+    let mut place =
+        start(&mut sandbox, "local v = ARGV[1] return {v, v, v, v, v, v}", &"x".repeat(1 << 20));
+    let mebibytes = [(); 2].map(|()| step_on_fiber(&mut sandbox, &mut place).len() >> 20);
+    assert!(mebibytes == [4, 2] && place.is_none());
 }

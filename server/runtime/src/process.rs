@@ -28,6 +28,27 @@ fn page_bytes() -> u64 {
     unsafe { libc::sysconf(libc::_SC_PAGESIZE) }.max(0) as u64
 }
 
+/// Whether a buffer of this size can still grow and be copied: the machine and the cgroup have
+/// twice that much free, and the address space three times, since unused capacity counts there.
+pub fn can_spare(bytes: usize) -> bool {
+    use rustix::process::{Resource, getrlimit};
+    let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let available = meminfo.split_whitespace().skip_while(|word| *word != "MemAvailable:").nth(1);
+    let in_machine = available.and_then(|kib| kib.parse::<u64>().ok()).map(|kib| kib << 10);
+    let in_group = limit_bytes().map(|limit| limit.saturating_sub(resident_bytes()));
+    if in_machine.into_iter().chain(in_group).any(|free| free / 2 < bytes as u64) {
+        return false;
+    }
+    // Only the allocator knows how much of its address space is free. No page is touched.
+    let can_allocate = || {
+        let mut trial = Vec::<u8>::new();
+        std::hint::black_box(&mut trial).try_reserve_exact(bytes.saturating_mul(3)).is_ok()
+            && std::hint::black_box(trial).is_empty()
+    };
+    [Resource::As, Resource::Data].into_iter().all(|it| getrlimit(it).current.is_none())
+        || can_allocate()
+}
+
 /// The cgroup memory limit, if it is below physical memory.
 pub fn limit_bytes() -> Option<u64> {
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
@@ -108,6 +129,7 @@ mod tests {
     fn figures_are_there() {
         assert!(resident_bytes() > 0);
         assert!(system_bytes() > resident_bytes());
+        assert!(can_spare(1) && !can_spare(system_bytes() as usize));
         give_back();
         assert!(!allocator_report().is_empty());
     }

@@ -93,6 +93,7 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
     tell_memory_limit(&config);
     // A tenth is left for the kernel and for buffers.
     config.told.own.memory_possible_bytes = Some(crate::process::system_bytes() / 10 * 9);
+    config.can_spare = Some(crate::process::can_spare);
     // Held until the process ends.
     let (mut lock, mut hearing) = (None, None);
     let prepared = if config.durability == Durability::None {

@@ -11,7 +11,6 @@ use super::asking::LOOK_PERIOD;
 use super::peer_sessions::{PeerSession, PeerSessions};
 use super::startup_auth::StartupAuth;
 use crate::admin::hello::{Hello, hello_early};
-use crate::admin::session::REDIS_VERSION;
 use crate::config::Config;
 use crate::runtime::error::RuntimeError;
 use crate::runtime::signals;
@@ -26,6 +25,7 @@ pub struct Reception {
     /// The reported role. A cluster node cannot be the leader before it is ready.
     role: &'static str,
     mode: &'static str,
+    version: String,
 }
 
 impl Reception {
@@ -40,12 +40,14 @@ impl Reception {
         let is_node = config.cluster.is_some()
             || config.join.is_some()
             || Identity::load(&config.dir).is_ok_and(|identity| identity.is_member());
-        let role = if is_node { "slave" } else { "master" };
+        let role =
+            if is_node && !config.discovery.follower_acts_as_master() { "slave" } else { "master" };
         Ok(Reception {
             peer_sessions: PeerSessions::over(listeners).with_tls(config.tls.port, tls),
             startup_auth: StartupAuth::new(config),
             role,
             mode: config.discovery.mode(),
+            version: config.discovery.version_text(),
         })
     }
 
@@ -62,7 +64,9 @@ impl Reception {
         mut obey: impl FnMut(&[&[u8]]) -> Option<String>,
     ) -> Result<()> {
         let (startup_auth, role, mode) = (&self.startup_auth, self.role, self.mode);
-        let reply = |words: &[&[u8]]| obey(words).unwrap_or_else(|| answer(words, why, role, mode));
+        let reply = |words: &[&[u8]]| {
+            obey(words).unwrap_or_else(|| answer(words, why, role, mode, &self.version))
+        };
         let mut reply = reply;
         self.peer_sessions.hear(|session: &mut PeerSession| session.obey(startup_auth, &mut reply))
     }
@@ -118,17 +122,17 @@ impl Drop for Hearing {
 
 /// Replies like a Redis server that is loading, so that clients retry. Connection settings are
 /// acknowledged but not stored, since the connection will be closed.
-fn answer(words: &[&[u8]], why: &str, role: &str, mode: &str) -> String {
+fn answer(words: &[&[u8]], why: &str, role: &str, mode: &str, version: &str) -> String {
     let is = |place: usize, name: &str| {
         words.get(place).is_some_and(|word| word.eq_ignore_ascii_case(name.as_bytes()))
     };
     if is(0, "info") {
-        return info(why, role, mode);
+        return info(why, role, mode, version);
     }
     if is(0, "hello") {
         let protocol = Hello::parse(words).ok().and_then(|hello| hello.protocol);
         let role = if role == "slave" { "replica" } else { role };
-        return hello_early(protocol.unwrap_or_default(), role, mode);
+        return hello_early(protocol.unwrap_or_default(), role, mode, version);
     }
     if is(0, "shutdown") {
         // The signal thread ends the process, which closes this connection.
@@ -141,9 +145,9 @@ fn answer(words: &[&[u8]], why: &str, role: &str, mode: &str) -> String {
     format!("-LOADING {why}")
 }
 
-fn info(why: &str, role: &str, mode: &str) -> String {
+fn info(why: &str, role: &str, mode: &str, version: &str) -> String {
     let text = format!(
-        "# Server\r\nredis_version:{REDIS_VERSION}\r\nquoring_version:{}\r\n\
+        "# Server\r\nredis_version:{version}\r\nquoring_version:{}\r\n\
          redis_mode:{mode}\r\nprocess_id:{}\r\nquoring_ready:0\r\nquoring_waits_for:{why}\r\n\
          \r\n# Replication\r\nrole:{role}\r\n\r\n# Persistence\r\nloading:1\r\n{}",
         env!("CARGO_PKG_VERSION"),

@@ -20,7 +20,7 @@ const NEVER: Version = (u32::MAX, 0);
 pub static KNOWN: &[Known] = &[
     Known {
         versions: (ALWAYS, NEVER),
-        why: "XREAD with an odd number of keys and ids: the error has the text of 7.2",
+        why: "XREAD with an odd number of keys and ids: the error has the text of 8.8",
         applies: |_, redis, ours| {
             [redis, ours].iter().all(
                 |node| matches!(node, Node::Line(line) if line.starts_with(b"-ERR Unbalanced")),

@@ -77,3 +77,19 @@ fn reads_at_followers_never_see_half_an_mset() {
         assert!(reader.run("INFO").unwrap().flat().contains("quoring_tunnelled_commands:0\r"));
     }
 }
+
+#[test]
+fn follower_that_is_not_read_only_calls_itself_a_master() -> anyhow::Result<()> {
+    let cluster = Cluster::start_steady(3)?;
+    let follower = (cluster.leader()? + 1) % 3;
+    for (command, part) in [
+        ("INFO replication", "role:slave"),
+        ("CONFIG SET replica-read-only no", "OK"),
+        ("INFO replication", "role:master"),
+        ("HELLO", "role master"),
+        ("ROLE", "slave"),
+    ] {
+        assert!(cluster.ask_at(follower, command)?.flat().contains(part), "{command}");
+    }
+    Ok(())
+}

@@ -66,6 +66,8 @@ fn next_leader_has_the_pending_entries_and_expires_fields() {
 #[test]
 fn huge_wake_and_removal_of_its_consumer_leave_the_cores_of_all_nodes() {
     let cluster = Cluster::start_steady(3).unwrap();
+    // That change of members would interrupt the long script.
+    cluster.await_pins().unwrap();
     let leader = cluster.leader().unwrap();
     let mut writer = client(&cluster, leader);
     let fill = "for n = 1, 101000 do redis.call('xadd', 'a', n, 'f', 1) end";

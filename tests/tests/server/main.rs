@@ -22,6 +22,7 @@ mod metrics;
 mod migrate;
 mod notifications;
 mod processes;
+mod profiling;
 mod protocol;
 mod pubsub;
 mod reads;

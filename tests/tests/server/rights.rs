@@ -148,13 +148,23 @@ fn check_woken(address: SocketAddr, leader: SocketAddr) {
 fn every_command_needs_its_rights_on_every_way() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, users()).unwrap();
-    let flags = ["--aclfile", file.path().to_str().unwrap()];
+    // Without these notices, CLIENT MAINT_NOTIFICATIONS is an unknown subcommand.
+    let flags = ["--aclfile", file.path().to_str().unwrap(), "--cluster-move-notices", "yes"];
     with_cores(&[&flags[..], &["--durability", "none"]].concat(), |server| {
         let mut client = server.client().unwrap();
         KEYS.into_iter().for_each(|keys| check_commands(&mut client, keys));
         check_woken(server.address(), server.address());
     });
-    let cluster = Cluster::start_steady(3).unwrap();
+    let cluster = Cluster::start_with(
+        3,
+        &[
+            "--election-timeout-ms",
+            tests::harness::cluster::STEADY_MS,
+            "--cluster-move-notices",
+            "yes",
+        ],
+    )
+    .unwrap();
     let leader = cluster.leader().unwrap();
     let [follower, leader] = [(leader + 1) % 3, leader].map(|place| cluster.addresses()[place]);
     let mut client = Client::connect(follower).unwrap();

@@ -1,6 +1,6 @@
 //! Tests cross-core scripts, long scripts and the sandbox. `k` and `x` are in different shards.
 
-use tests::harness::cases::with_cores;
+use tests::harness::cases::{converse, everywhere, with_cores};
 use tests::harness::client::encode;
 use tests::harness::{Client, Server};
 
@@ -166,7 +166,7 @@ fn sandbox_holds_against_the_known_faults_of_lua() {
             ("local function f() ('x'):gsub('.', f) end f()", "stack overflow"),
             ("return cmsgpack.unpack(('\\145'):rep(1e5))", "stack overflow"),
             (
-                "redis.call('SET', 'k', 1) string.find(('a'):rep(99), ('a*'):rep(99) .. 'b')",
+                "redis.call('SET', 'k', 1) local t = {} for i = 1, 60 do t = {t, t} end return t",
                 "script-stall-limit",
             ),
         ] {
@@ -174,5 +174,121 @@ fn sandbox_holds_against_the_known_faults_of_lua() {
             assert!(reply.contains(said), "{source}: {reply}");
         }
         assert_eq!(run_all(client, "DBSIZE"), "0");
+    });
+}
+
+#[test]
+fn script_pauses_inside_native_code() {
+    with_cores(
+        &["--shards", "2", "--script-stall-limit", "1", "--large-command-elements", "100"],
+        |server| {
+            let [mut client, mut other] = [(); 2].map(|()| server.client().unwrap());
+            let finite = "local t = {} for i = 1, 20000 do t[i] = i * 7919 % 20000 end
+            table.sort(t, function(a, b) return a < b end)
+            table.foreach(cjson.decode(cjson.encode(t)),
+              function(_, n) redis.call('RPUSH', 'x', n) end)
+            return coroutine.wrap(redis.call)('SORT', 'x')[20000]";
+            assert_eq!(eval(&mut client, finite, "0"), "19999");
+            converse(&mut other, "LLEN x => 20000; CONFIG SET busy-reply-threshold 20");
+            let endless =
+                "redis.call('SET', 'k', 1) string.find(('a'):rep(99), ('a*'):rep(99) .. 'b')";
+            client.send(&["EVAL", endless, "0"]).unwrap();
+            other.await_reply("GET k", "BUSY").unwrap();
+            converse(&mut other, "SCRIPT KILL => OK");
+            assert!(client.read().unwrap().flat().contains("killed by user"));
+            converse(&mut client, "EXISTS k => 0");
+        },
+    );
+}
+
+#[test]
+fn info_in_a_script_covers_all_cores_and_its_own_writes() {
+    everywhere(|address| {
+        let client = &mut Client::connect(address).unwrap();
+        converse(client, "MSET a 1 b 1 c 1 d 1 e 1 f 1");
+        let keys =
+            "redis.call('MSET', 'k', 1, 'x', 1) return redis.call('INFO'):match('db0:keys=(%d+)')";
+        assert_eq!(eval(client, keys, "0"), "8");
+        let hits =
+            "return coroutine.wrap(redis.call)('INFO', 'stats'):match('keyspace_hits:(%d+)')";
+        let before: u64 = eval(client, hits, "0").parse().unwrap();
+        converse(client, "GET k; GET x");
+        assert_eq!(eval(client, hits, "1 k"), (before + 2).to_string());
+    });
+}
+
+#[test]
+fn reported_version_reaches_loaded_scripts_and_functions_count_their_memory() {
+    with_cores(&[], |server| {
+        let client = &mut server.client().unwrap();
+        let source = "return {redis.REDIS_VERSION, server.REDIS_VERSION_NUM}";
+        assert_eq!(eval(client, source, "0"), format!("7.4.0 {}", 0x07_04_00));
+        converse(client, "CONFIG SET reported-version 8.8.1 => OK");
+        assert!(run_all(client, "CONFIG SET reported-version 9").contains("such as"));
+        assert_eq!(eval(client, source, "0"), format!("8.8.1 {}", 0x08_08_01));
+        assert!(run_all(client, "HELLO").contains("version 8.8.1"));
+        let library = "#!lua name=l\nlocal kept = (function(...) return arg end)()
+            redis.register_function('f', function() kept[1] = ('x'):rep(1e6) return kept.n end)";
+        client.send(&["FUNCTION", "LOAD", library]).unwrap();
+        client.read().unwrap();
+        converse(client, "FCALL f 0 => 0");
+        let info = run_all(client, "INFO");
+        let bytes = info.lines().find_map(|line| line.strip_prefix("used_memory_vm_functions:"));
+        assert!(
+            bytes.unwrap().parse::<u64>().unwrap() > 1_000_000
+                && info.contains("redis_version:8.8.1")
+        );
+    });
+}
+
+#[test]
+fn operation_that_would_exhaust_the_address_space_is_undone() {
+    for durability in ["sync", "none"] {
+        let (directory, mut shell) =
+            (tempfile::tempdir().unwrap(), std::process::Command::new("sh"));
+        shell
+            .args(["-c", "ulimit -v 1000000; exec \"$0\" \"$@\""])
+            .arg(tests::harness::server::binary().unwrap());
+        let server = Server::start_by(
+            shell,
+            directory.path(),
+            &["--cores", "2", "--durability", durability],
+        )
+        .unwrap();
+        let client = &mut server.client().unwrap();
+        converse(client, "SETRANGE mb 1000000 x");
+        for body in [
+            "redis.pcall('RPUSH', 'l', v)",
+            "redis.call('SETRANGE', 'mb', 0, v)",
+            "redis.pcall('SETBIT', i, 4e9, 1)",
+            "t[i] = v",
+            "t[i] = v .. i",
+        ] {
+            let source = format!(
+                "local v, t = redis.call('GET', 'mb'), {{}} redis.call('SET', 'k', 1) for i = 1, 5000 do {body} end return t"
+            );
+            assert!(eval(client, &source, "0").starts_with("OOM"), "{body}");
+        }
+        for command in ["SETRANGE k# 3000000 x", "COPY mb k#; APPEND k# x"] {
+            run_all(client, "MULTI; PING");
+            (0..1000)
+                .for_each(|nth| drop(run_all(client, &command.replace('#', &nth.to_string()))));
+            assert!(run_all(client, "EXEC").contains("OOM"), "{command}");
+        }
+        converse(client, "DBSIZE => 1");
+        server.stop().unwrap();
+    }
+}
+
+#[test]
+fn script_may_exceed_maxmemory_moderately() {
+    with_cores(&["--maxmemory", "10mb"], |server| {
+        let client = &mut server.client().unwrap();
+        let source =
+            "local v = ('x'):rep(1e6) for i = 1, ARGV[1] do redis.call('RPUSH', 'l', v) end";
+        assert!(eval(client, source, "0 400").starts_with("OOM not enough memory"));
+        client.await_reply("SET k 1", "OK").unwrap();
+        eval(client, source, "0 20");
+        converse(client, "LLEN l => 20");
     });
 }

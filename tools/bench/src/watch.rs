@@ -72,6 +72,10 @@ struct Info(HashMap<String, String>);
 
 impl Info {
     fn field(&self, name: &str) -> &str {
+        // With `replica-read-only no`, a follower calls itself a master.
+        if name == "role" && self.0.contains_key("master_host") {
+            return "slave";
+        }
         self.0.get(name).map_or("", String::as_str)
     }
 

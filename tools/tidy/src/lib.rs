@@ -14,12 +14,19 @@ const FUNCTION_LINES_MAX: usize = 70;
 const LINE_CHARS_MAX: usize = 100;
 
 /// Functions longer than the bound, by file and name, with the length they have.
-const OVER_LENGTH: &[(&str, &str, usize)] = &[("server/runtime/src/threads.rs", "start", 78)];
+const OVER_LENGTH: &[(&str, &str, usize)] = &[
+    ("server/runtime/src/threads.rs", "start", 78),
+    // One line for each field.
+    ("server/base/src/config/mod.rs", "default", 73),
+];
 
 /// Files that may use `unsafe`; each says why.
 const UNSAFE_FILES: &[&str] = &[
     "server/lua/src/stack.rs",
     "server/lua/src/state.rs",
+    "server/lua/src/state/builtins.rs",
+    "server/lua/src/state/callbacks.rs",
+    "server/lua/src/state/fiber.rs",
     "engine/allocator/src/lib.rs",
     "engine/src/command/vector.rs",
     "engine/src/defrag.rs",

@@ -49,6 +49,7 @@ struct Key {
 #[derive(Clone, Copy, Default)]
 struct Shape {
     type_name: &'static str,
+    has_expiry: bool,
     /// Entries of a stream, or live fields of a hash.
     len: usize,
     entries_added: u64,
@@ -161,7 +162,12 @@ impl Observed<'_> {
         let (key, now_ms) = (self.args.at(at), self.now_ms);
         let place = shards.locate(key);
         let value = shards.get(place.shard.into())?.live_value(db, place.hash, key, now_ms)?;
-        let shape = Shape { type_name: type_name(value), ..Shape::default() };
+        let entry = shards.get(place.shard.into())?.database(db).table.get(place.hash, key)?;
+        let shape = Shape {
+            type_name: type_name(value),
+            has_expiry: entry.expires_at_ms().is_some(),
+            ..Shape::default()
+        };
         Some(match value {
             ValueRef::Hash(hash) => Shape { len: hash.len(), ..shape },
             ValueRef::ExpiringHash(hash) => Shape { len: hash.live(now_ms).len(), ..shape },

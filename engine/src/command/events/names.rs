@@ -25,7 +25,7 @@ impl Observed<'_> {
             if key.before.is_none() {
                 emit(Classes::NEW, "new");
             }
-            if !replaces && class != Classes::GENERIC {
+            if !replaces && class != Classes::GENERIC && self.spec.name != "increx" {
                 let events = main.map(|name| (class, name)).into_iter();
                 events.chain(self.second_event(key, 0)).for_each(|(class, name)| emit(class, name));
             }
@@ -106,6 +106,7 @@ impl Observed<'_> {
             "setnx" | "setex" | "psetex" | "getset" | "bitop" => "set",
             "mset" | "msetnx" | "msetex" => "set",
             "incr" | "decr" | "decrby" => "incrby",
+            "increx" => either(self.has_option(2, "byfloat"), "incrbyfloat", "incrby"),
             "bitfield" => "setbit",
             "pfmerge" => "pfadd",
 
@@ -145,8 +146,14 @@ impl Observed<'_> {
     /// The event after the main one. `len` is the value's length afterwards.
     fn second_event(&self, key: &Key, len: usize) -> Option<(Classes, &'static str)> {
         let (args, expire) = (self.args, (Classes::GENERIC, "expire"));
+        let had_expiry = key.before.is_some_and(|before| before.has_expiry);
         match self.spec.name {
             "setex" | "psetex" => Some(expire),
+            "increx" if had_expiry && self.has_option(2, "persist") => {
+                Some((Classes::GENERIC, "persist"))
+            }
+            "increx" if had_expiry && self.has_option(2, "enx") => None,
+            "increx" => self.deadline_ms(2).map(|_| expire),
             "set" => self.deadline_ms(3).map(|_| expire),
             "msetex" => self.deadline_ms(2 + 2 * parse_i64(args.at(1))? as usize).map(|_| expire),
             "hsetex" if self.deadline_ms(2)? <= self.now_ms => Some((Classes::HASH, "hdel")),

@@ -163,9 +163,13 @@ impl<'a> Read<'a> {
         }
         if !options.left().is_multiple_of(2) {
             return Err(error_with(
-                "ERR Unbalanced '{}' list of streams: for each stream key an ID or '{}' must be \
+                "ERR Unbalanced '{}' list of streams: for each stream key an ID{} must be \
                  specified.",
-                if has_group { &[b"xreadgroup", b">"] } else { &[b"xread", b"$"] },
+                if has_group {
+                    &[b"xreadgroup", b" or '>'"]
+                } else {
+                    &[b"xread", b", '+', or '$'"]
+                },
             ));
         }
         let keys = options.at..options.at + options.left() / 2;

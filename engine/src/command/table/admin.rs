@@ -14,7 +14,7 @@ commands! {
         arity: 1, flags: [FAST], acl: [CONNECTION], keys: [],
         run: Server(Asking), place: SessionChange,
     }
-    "bgsave" "[SCHEDULE]" {
+    "bgsave" "[SCHEDULE | CANCEL]:operation" {
         summary: "Begins checkpoints of all shards.",
         group: "server", since: "1.0.0", cost: "O(1)",
         arity: -1, flags: [NO_ASYNC_LOADING ADMIN NOSCRIPT], acl: [], keys: [],

@@ -16,6 +16,7 @@ mod hyperloglog;
 mod list;
 #[cfg(test)]
 mod page;
+mod profiling;
 mod pubsub;
 mod redis;
 mod row;
@@ -65,6 +66,7 @@ static FAMILIES: &[&[CommandSpec]] = &[
     debug::COMMANDS,
     redis::COMMANDS,
     cluster::COMMANDS,
+    profiling::COMMANDS,
 ];
 
 /// Longest name of a command or subcommand.

@@ -1,7 +1,7 @@
 //! Rows of the command table: Redis's own files, modules and replication.
 
 use super::row::commands;
-use crate::command::call::ServerCommand::{Bgsave, Module, Replicaof, Sync};
+use crate::command::call::ServerCommand::{Bgsave, Help, Module, Replicaof, Sync};
 
 commands! {
     "bgrewriteaof" "" {
@@ -10,12 +10,48 @@ commands! {
         arity: 1, flags: [NO_ASYNC_LOADING ADMIN NOSCRIPT], acl: [], keys: [],
         run: Server(Bgsave), place: Node,
     }
-    "module" "subcommand [argument...]" {
+    "module" "" {
         summary: "Says that there are no modules.",
-        group: "server", since: "4.0.0", cost: "O(1)",
-        arity: -2, flags: [ADMIN NOSCRIPT], acl: [], keys: [],
-        run: Server(Module), place: Node,
-        help: ["LIST", "    The modules: there are none."],
+        group: "server", since: "4.0.0", cost: "",
+        arity: -2, flags: [], acl: [], keys: [],
+        run: Container, place: Node,
+        subcommands: {
+            "help" "" {
+                summary: "Shows the forms of MODULE.",
+                group: "server", since: "4.0.0", cost: "O(1)",
+                arity: 2, flags: [LOADING STALE], acl: [], keys: [],
+                run: Server(Help), place: Session,
+            }
+            "list" "" {
+                summary: "Returns an empty list.",
+                group: "server", since: "4.0.0", cost: "O(1)",
+                arity: 2, flags: [ADMIN NOSCRIPT], acl: [], keys: [],
+                run: Server(Module), place: Node,
+                tips: ["nondeterministic_output_order"],
+                help: ["LIST", "    Returns an empty list."],
+            }
+            "load" "path [arg...]" {
+                summary: "Is always refused.",
+                group: "server", since: "4.0.0", cost: "O(1)",
+                arity: -3, flags: [NO_ASYNC_LOADING ADMIN NOSCRIPT], acl: [], keys: [],
+                run: Server(Module), place: Node,
+                help: ["LOAD", "    Is always refused."],
+            }
+            "loadex" "path [arg...]" {
+                summary: "Is always refused.",
+                group: "server", since: "7.0.0", cost: "O(1)",
+                arity: -3, flags: [NO_ASYNC_LOADING ADMIN NOSCRIPT], acl: [], keys: [],
+                run: Server(Module), place: Node,
+                help: ["LOADEX", "    Is always refused."],
+            }
+            "unload" "name" {
+                summary: "Is always refused.",
+                group: "server", since: "4.0.0", cost: "O(1)",
+                arity: 3, flags: [NO_ASYNC_LOADING ADMIN NOSCRIPT], acl: [], keys: [],
+                run: Server(Module), place: Node,
+                help: ["UNLOAD", "    Is always refused."],
+            }
+        },
     }
     "replicaof" "host port" {
         summary: "Says whether this server follows another one.",

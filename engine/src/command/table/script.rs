@@ -67,7 +67,7 @@ commands! {
                 run: Server(Function), place: Read,
                 help: ["DUMP", "    A payload for FUNCTION RESTORE."],
             }
-            "flush" "[ASYNC|SYNC]" {
+            "flush" "[ASYNC | SYNC]:flush-type" {
                 summary: "Removes all libraries.",
                 group: "scripting", since: "7.0.0", cost: "O(N), N the number of functions",
                 arity: -2, flags: [WRITE NOSCRIPT SYSTEM], acl: [SCRIPTING], keys: [],
@@ -105,7 +105,7 @@ commands! {
                 tips: ["request_policy:all_shards", "response_policy:all_succeeded"],
                 help: ["LOAD [REPLACE] <source>", "    Stores a library and returns its name."],
             }
-            "restore" "serialized-value [FLUSH|APPEND|REPLACE]" {
+            "restore" "serialized-value [FLUSH | APPEND | REPLACE]:policy" {
                 summary: "Loads the libraries of a payload.",
                 group: "scripting", since: "7.0.0", cost: "O(N), N the length of the sources",
                 arity: -3, flags: [WRITE DENYOOM NOSCRIPT SYSTEM], acl: [SCRIPTING], keys: [],
@@ -147,7 +147,7 @@ commands! {
                 tips: ["request_policy:all_shards", "response_policy:agg_logical_and"],
                 help: ["EXISTS <sha1> [<sha1> ...]", "    1 for each script in the cache, else 0."],
             }
-            "flush" "[ASYNC|SYNC]" {
+            "flush" "[ASYNC | SYNC]:flush-type" {
                 summary: "Empties the cache of scripts.",
                 group: "scripting", since: "2.6.0", cost: "O(N), N the number of scripts",
                 arity: -2, flags: [NOSCRIPT STALE], acl: [SCRIPTING], keys: [],

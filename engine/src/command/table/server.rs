@@ -68,7 +68,13 @@ commands! {
             "kill" "(old-format\"ip:port\" | (ID client-id:int | TYPE (normal=normal | \
                     master=master | slave=slave | replica=replica | pubsub=pubsub):client-type | \
                     USER username | ADDR addr\"ip:port\" | LADDR laddr\"ip:port\" | SKIPME (YES \
-                    | NO):skipme | MAXAGE maxage:int):new-format...):filter" {
+                    | NO):skipme | MAXAGE maxage:int \
+                    | IDLE idle:int | NAME name | FLAGS flags | LIB-NAME lib-name | LIB-VER \
+                    lib-ver | DB db:int | CAPA capa | IP ip | NOT-ID not-client-id:int... | \
+                    NOT-TYPE not-client-type | NOT-USER not-username | NOT-ADDR not-addr | \
+                    NOT-LADDR not-laddr | NOT-NAME not-name | NOT-FLAGS not-flags | \
+                    NOT-LIB-NAME not-lib-name | NOT-LIB-VER not-lib-ver | NOT-DB not-db:int | \
+                    NOT-CAPA not-capa | NOT-IP not-ip):new-format...):filter" {
                 summary: "Closes connections.",
                 group: "connection", since: "2.4.0",
                 cost: "O(1), and O(N) for N clients where one is looked for",
@@ -83,7 +89,14 @@ commands! {
                 ],
             }
             "list" "[TYPE (normal=normal | master=master | replica=replica | \
-                    pubsub=pubsub):client-type] [ID client-id:int...]" {
+                    pubsub=pubsub):client-type] [ID client-id:int...] \
+                    [USER username] [ADDR addr] [LADDR laddr] [SKIPME (YES | NO):skipme] \
+                    [MAXAGE maxage:int] [IDLE idle:int] [NAME name] [FLAGS flags] [LIB-NAME \
+                    lib-name] [LIB-VER lib-ver] [DB db:int] [CAPA capa] [IP ip] [NOT-ID \
+                    not-client-id:int...] [NOT-TYPE not-client-type] [NOT-USER not-username] \
+                    [NOT-ADDR not-addr] [NOT-LADDR not-laddr] [NOT-NAME not-name] [NOT-FLAGS \
+                    not-flags] [NOT-LIB-NAME not-lib-name] [NOT-LIB-VER not-lib-ver] [NOT-DB \
+                    not-db:int] [NOT-CAPA not-capa] [NOT-IP not-ip]" {
                 summary: "Describes all connections.",
                 group: "connection", since: "2.4.0", cost: "O(N), N the number of clients",
                 arity: -2, flags: [ADMIN NOSCRIPT LOADING STALE], acl: [CONNECTION], keys: [],

@@ -1,6 +1,7 @@
 //! Rows of the command table: strings.
 
 use super::row::commands;
+use crate::command::increx::increx;
 use crate::command::{compare, lcs, string};
 
 commands! {
@@ -176,6 +177,15 @@ commands! {
         group: "string", since: "2.6.0", cost: "O(1)",
         arity: 3, flags: [WRITE DENYOOM FAST], acl: [STRING], keys: [one(1) [RW ACCESS UPDATE]],
         run: Engine(string::incrbyfloat), place: Primary,
+    }
+    "increx" "key [BYFLOAT float:double | BYINT integer:int]:increment [SATURATE] [LBOUND \
+              lowerbound] [UBOUND upperbound] [EX seconds:int | PX milliseconds:int | EXAT \
+              unix-time-seconds:unix-time | PXAT unix-time-milliseconds:unix-time | \
+              PERSIST]:expiration [ENX]" {
+        summary: "Increments a number within bounds, and sets its expiry.",
+        group: "string", since: "8.8.0", cost: "O(1)",
+        arity: -2, flags: [WRITE DENYOOM FAST], acl: [STRING], keys: [one(1) [RW ACCESS UPDATE]],
+        run: Engine(increx), place: Primary,
     }
     "lcs" "key1:key key2:key [LEN] [IDX] [MINMATCHLEN min-match-len:int] [WITHMATCHLEN]" {
         summary: "Finds the longest common subsequence of two strings.",

@@ -67,7 +67,7 @@ commands! {
         run: Engine(zset::zincrby), place: Primary,
     }
     "zinter" "numkeys:int key... [WEIGHTS weight:double...] [AGGREGATE (SUM | MIN | \
-              MAX):aggregate] [WITHSCORES]" {
+              MAX | COUNT):aggregate] [WITHSCORES]" {
         summary: "Returns the members common to sorted sets.",
         group: "sorted-set", since: "6.2.0",
         cost: "O(N*K+M*log(M)), N the smallest set's members, K the number of sets, M those of the result",
@@ -82,7 +82,7 @@ commands! {
         run: Engine(zset_store::zintercard), place: Read,
     }
     "zinterstore" "destination:key numkeys:int key@1... [WEIGHTS weight:double...] [AGGREGATE \
-                   (SUM | MIN | MAX):aggregate]" {
+                   (SUM | MIN | MAX | COUNT):aggregate]" {
         summary: "Stores the members common to sorted sets.",
         group: "sorted-set", since: "2.0.0",
         cost: "O(N*K+M*log(M)), N the smallest set's members, K the number of sets, M those of the result",
@@ -155,7 +155,7 @@ commands! {
         run: Engine(zset::zscore), place: Read,
     }
     "zunion" "numkeys:int key... [WEIGHTS weight:double...] [AGGREGATE (SUM | MIN | \
-              MAX):aggregate] [WITHSCORES]" {
+              MAX | COUNT):aggregate] [WITHSCORES]" {
         summary: "Returns the members of any of the sorted sets.",
         group: "sorted-set", since: "6.2.0",
         cost: "O(N+M*log(M)), N the members of all sets, M those of the result",
@@ -163,7 +163,7 @@ commands! {
         run: Engine(zset_store::zunion), place: Read,
     }
     "zunionstore" "destination:key numkeys:int key@1... [WEIGHTS weight:double...] [AGGREGATE \
-                   (SUM | MIN | MAX):aggregate]" {
+                   (SUM | MIN | MAX | COUNT):aggregate]" {
         summary: "Stores the members of any of the sorted sets.",
         group: "sorted-set", since: "2.0.0",
         cost: "O(N+M*log(M)), N the members of all sets, M those of the result",

@@ -24,6 +24,9 @@ pub struct Discovery {
     pub master_name: String,
     /// Whether `requirepass` applies on the Sentinel port.
     pub sentinel_auth: bool,
+    /// The Redis version that clients are told.
+    pub version: [u8; 3],
+    pub replica_read_only: bool,
 }
 
 impl Default for Discovery {
@@ -39,6 +42,8 @@ impl Default for Discovery {
             sentinel_port: 0,
             master_name: "mymaster".into(),
             sentinel_auth: true,
+            version: [7, 4, 0],
+            replica_read_only: true,
         }
     }
 }
@@ -47,6 +52,15 @@ impl Discovery {
     /// The mode reported by INFO and HELLO on the client port.
     pub fn mode(&self) -> &'static str {
         if self.cluster_enabled { "cluster" } else { "standalone" }
+    }
+
+    pub fn version_text(&self) -> String {
+        self.version.map(|part| part.to_string()).join(".")
+    }
+
+    /// Whether a follower calls itself a master in INFO and HELLO. Cluster clients need true roles.
+    pub fn follower_acts_as_master(&self) -> bool {
+        !self.replica_read_only && !self.cluster_enabled
     }
 
     pub fn is_sentinel_port(&self, port: u16) -> bool {

@@ -155,6 +155,10 @@ pub struct Config {
     pub protected_mode: bool,
     /// No transparent huge pages for this process: a fault then never waits for 2 MB.
     pub disable_thp: bool,
+    pub defrag: defrag::DefragSettings,
+    /// `None`: memory is unlimited, as in the simulator.
+    pub can_spare: Option<engine::settings::CanSpare>,
+    pub size_logs: SizeLogs,
     pub maxclients: usize,
     /// The client limit that file descriptors allow. Not configurable.
     pub clients_possible: usize,
@@ -211,18 +215,31 @@ pub struct Config {
     pub started: crate::machine::io::Now,
 }
 
-/// What this node decides for itself, whatever its cluster's settings.
+/// The ways in which this node may depart from its cluster's settings.
 #[derive(Clone, Debug, Default)]
 pub struct Own {
     /// Settings that flags or the environment name. They override the file.
     pub flag_names: Vec<&'static str>,
-    pub defrag: defrag::DefragSettings,
     /// Cluster settings for which this node keeps its own value.
     pub local_settings: Vec<&'static str>,
     /// The cluster has another password, of which this node knows only the hash.
     pub is_password_outdated: bool,
     /// This host's cap on the cluster's `maxmemory`.
     pub memory_possible_bytes: Option<u64>,
+}
+
+/// COMMANDLOG's logs of large requests and of large replies, in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SizeLogs {
+    /// A negative value disables the log.
+    pub bytes_min: [i64; 2],
+    pub entries_max: [usize; 2],
+}
+
+impl Default for SizeLogs {
+    fn default() -> SizeLogs {
+        SizeLogs { bytes_min: [1 << 20; 2], entries_max: [SLOWLOG_ENTRIES_MAX; 2] }
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -298,6 +315,9 @@ impl Default for Config {
             access: access::Access::default(),
             protected_mode: true,
             disable_thp: true,
+            defrag: defrag::DefragSettings::default(),
+            can_spare: None,
+            size_logs: SizeLogs::default(),
             maxclients: CLIENTS_MAX,
             clients_possible: usize::MAX,
             timeout_s: 0,
@@ -424,6 +444,8 @@ impl Config {
             active_expire: self.active_expire,
             cluster_enabled: self.discovery.cluster_enabled,
             is_in_script: false,
+            is_in_job: false,
+            can_spare: self.can_spare.unwrap_or(|_| true),
             has_log: self.durability != Durability::None,
             eviction: self.eviction,
             entry: self.entry,

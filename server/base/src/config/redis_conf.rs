@@ -21,7 +21,6 @@ const PASSED_OVER: &[(&str, &str)] = &[
     ("bio_cpulist", "taskset says which processors are used"),
     ("cluster-announce-", "cluster-announce-ip takes a name or an address"),
     ("cluster-", "--nodes or --join form a cluster"),
-    ("commandlog-", "slowlog-log-slower-than and slowlog-max-len apply"),
     ("crash-", ""),
     ("dbfilename", "checkpoints take the place of dump.rdb"),
     ("dual-channel-", "--nodes or --join form a cluster"),

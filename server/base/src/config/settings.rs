@@ -11,6 +11,7 @@ mod defrag_rows;
 mod encryption_rows;
 #[cfg(test)]
 mod page;
+mod reporting_rows;
 mod row;
 mod rows;
 mod tls_rows;

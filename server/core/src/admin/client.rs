@@ -9,8 +9,7 @@ use engine::reply::Protocol;
 use super::pause::client_pause;
 use crate::clients::Clients;
 use crate::clients::listings::Listing;
-use crate::connection::filter::{ClientFilter, parse_address};
-use crate::connection::listener::Mode;
+use crate::connection::filter::{ClientFilter, flags_of, parse_address};
 use crate::connection::subscriptions::Kind;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode, Transaction};
@@ -49,7 +48,7 @@ pub(crate) fn client_command(
             let line = client_line(context, connection, true) + "\n";
             connection.reply(|reply| reply.verbatim(&line));
         }
-        "list" => match ClientFilter::of_list(&context.auth.users, args) {
+        "list" => match ClientFilter::of_list(&context.auth.users, connection.client_id, args) {
             Ok(filter) => {
                 let question = Question::Clients(filter);
                 inquiries.ask(question, Purpose::ClientList);
@@ -240,22 +239,6 @@ impl Line {
         }
         self.number(":", address.port())
     }
-}
-
-fn flags_of(c: &Connection) -> String {
-    let blocked = matches!(c.waiting, Waiting::Key(_) | Waiting::Nodes(_) | Waiting::Pause { .. });
-    let tracking = c.listening.tracking();
-    let flags = [
-        (c.monitors(), 'O'),
-        (c.is_subscribed(), 'P'),
-        (c.transaction.is_some() && !blocked, 'x'),
-        (blocked, 'b'),
-        (tracking.is_some(), 't'),
-        (c.listening.is_redirect_broken, 'R'),
-        (tracking.is_some_and(|tracking| tracking.mode == Mode::Broadcast), 'B'),
-    ];
-    let flags: String = flags.iter().filter(|(holds, _)| *holds).map(|(_, flag)| flag).collect();
-    if flags.is_empty() { "N".into() } else { flags }
 }
 
 fn is_plain(text: &[u8]) -> bool {

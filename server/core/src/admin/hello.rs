@@ -6,7 +6,6 @@ use engine::reply::Protocol;
 
 use super::client::{check_name, set_name};
 use super::login::log_in;
-use super::session::REDIS_VERSION;
 use crate::connection::Connection;
 use crate::context::Context;
 use crate::replica::Replication;
@@ -67,8 +66,12 @@ pub(crate) fn hello(
     if let Err(text) = try_hello(context, connection, args, in_exec) {
         return connection.reply(|reply| reply.error(&text));
     }
+    let version = context.config.discovery.version_text();
     let id = connection.client_id as i64;
-    let role = if replication.replicas.is_grouped() && !replication.leadership.leads() {
+    let role = if replication.replicas.is_grouped()
+        && !replication.leadership.leads()
+        && !context.config.discovery.follower_acts_as_master()
+    {
         "replica"
     } else {
         "master"
@@ -79,7 +82,7 @@ pub(crate) fn hello(
     };
     connection.reply(|reply| {
         reply.map(5 + standing.len());
-        for (name, value) in [("server", "redis"), ("version", REDIS_VERSION)] {
+        for (name, value) in [("server", "redis"), ("version", &version)] {
             reply.bulk(name.as_bytes());
             reply.bulk(value.as_bytes());
         }
@@ -121,13 +124,13 @@ fn try_hello(
 }
 
 /// The HELLO reply of a server that is not ready yet, in the given protocol.
-pub fn hello_early(protocol: Protocol, role: &str, mode: &str) -> String {
+pub fn hello_early(protocol: Protocol, role: &str, mode: &str, version: &str) -> String {
     let (begins, proto) = match protocol {
         Protocol::Resp2 => ("*14", 2),
         Protocol::Resp3 => ("%7", 3),
     };
     let bulk = |text: &str| format!("${}\r\n{text}\r\n", text.len());
-    let fields = ["server", "redis", "version", REDIS_VERSION].map(bulk).concat();
+    let fields = ["server", "redis", "version", version].map(bulk).concat();
     let rest = ["mode", mode, "role", role, "modules"].map(bulk).concat();
     format!("{begins}\r\n{fields}$5\r\nproto\r\n:{proto}\r\n$2\r\nid\r\n:0\r\n{rest}*0")
 }

@@ -7,7 +7,6 @@ use engine::args::Args;
 
 use super::replication::info_replication;
 use super::save::info_checkpoints;
-use super::session::REDIS_VERSION;
 use crate::connection::subscriptions::Kind;
 use crate::context::Context;
 use crate::crossing::inquiries::{Inquiries, Purpose};
@@ -59,17 +58,30 @@ const OF_NOTHING: &str = "\
     slave_expires_tracked_keys:0\r\nunexpected_error_replies:0\r\n";
 
 pub(crate) fn info(inquiries: &mut Inquiries, is_at_core_port: bool, args: Args<'_>) {
+    inquiries
+        .ask(Question::Snapshot, Purpose::Info { sections: sections_of(args), is_at_core_port });
+}
+
+/// Applies `replica-read-only no` to the text for a client. Metrics keep the true role.
+pub(crate) fn with_presented_role(context: &Context, text: String) -> String {
+    if !context.config.discovery.follower_acts_as_master() {
+        return text;
+    }
+    text.replace("\nrole:slave", "\nrole:master")
+        .replace("\nslave_read_only:1", "\nslave_read_only:0")
+}
+
+pub(crate) fn sections_of(args: Args<'_>) -> Vec<String> {
     let asked: Vec<String> =
         args.iter_from(1).map(|name| String::from_utf8_lossy(name).to_lowercase()).collect();
     let named = |names: &[&str]| asked.iter().any(|name| names.contains(&name.as_str()));
     let all = named(&["all", "everything"]);
     let default = asked.is_empty() || named(&["default"]);
-    let sections = SECTIONS
+    SECTIONS
         .iter()
         .filter(|section| all || default && !ON_REQUEST.contains(section) || named(&[**section]))
         .map(|section| (*section).to_owned())
-        .collect();
-    inquiries.ask(Question::Snapshot, Purpose::Info { sections, is_at_core_port });
+        .collect()
 }
 
 pub(crate) fn all_sections() -> Vec<String> {
@@ -133,10 +145,11 @@ pub(crate) fn info_text(
 }
 
 fn info_server(context: &Context, store: &Store, replication: &Replication) -> String {
+    let version = context.config.discovery.version_text();
     let uptime_s =
         context.now.mono_ns.saturating_sub(context.config.started.mono_ns) / 1_000_000_000;
     format!(
-        "# Server\r\nredis_version:{REDIS_VERSION}\r\n\
+        "# Server\r\nredis_version:{version}\r\n\
          redis_git_sha1:00000000\r\nredis_git_dirty:0\r\nquoring_version:{}\r\n\
          redis_mode:{}\r\nos:Linux\r\narch_bits:64\r\nmultiplexing_api:{}\r\n\
          redis_build_id:0\r\nmonotonic_clock:POSIX clock_gettime\r\ngcc_version:0.0.0\r\n\

@@ -4,7 +4,6 @@ use engine::args::Args;
 use engine::number::parse_i64;
 use engine::rng::Rng;
 
-use super::session::REDIS_VERSION;
 use crate::connection::Connection;
 use crate::context::Context;
 
@@ -36,7 +35,8 @@ pub(crate) fn lolwut(context: &mut Context, connection: &mut Connection, args: A
     let columns = sizes.first().copied().unwrap_or(COLUMNS).clamp(1, COLUMNS_MAX);
     let rows = sizes.get(1).copied().unwrap_or(ROWS).clamp(1, ROWS_MAX);
     let mut text = rings(&mut context.rng, columns as usize, rows as usize);
-    text += &format!("\nRings on a pond, and no two ponds alike. Redis ver. {REDIS_VERSION}\n");
+    let version = context.config.discovery.version_text();
+    text += &format!("\nRings on a pond, and no two ponds alike. Redis ver. {version}\n");
     connection.reply(|reply| reply.verbatim(&text));
 }
 

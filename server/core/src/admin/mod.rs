@@ -9,6 +9,7 @@
 //! - [`info`], with [`replication`]. [`slowlog`]. [`latency`], with [`graph`]. [`memory_command`].
 //! - [`cluster`], [`sentinel`]: discovery of the leader by clients.
 //! - [`nodes`], with [`shards`]. [`failover`]. [`save`]. [`debug`]. [`lolwut`]. [`migrate`].
+//! - [`hotkeys`].
 
 pub mod acl_command;
 pub mod answers;
@@ -25,6 +26,7 @@ pub mod encryption;
 pub mod failover;
 pub mod graph;
 pub mod hello;
+pub mod hotkeys;
 pub mod info;
 pub mod latency;
 pub mod login;

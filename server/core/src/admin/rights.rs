@@ -73,6 +73,10 @@ fn check_limited(
     let Err(denial) = request.check(user) else {
         return if is_queued { Ok(()) } else { request.check_patterns(user) };
     };
+    // Clients send it unprompted. While it is disabled, it fails as an unknown subcommand.
+    if spec.name == "maint_notifications" && !context.config.discovery.has_move_notices {
+        return Ok(());
+    }
     context.audit_client("denied", connection, |line| {
         let line = line.text("command", spec.full_name);
         let line = line.text("reason", Reason::NAMES[denial.reason as usize].0);

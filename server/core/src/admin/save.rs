@@ -15,8 +15,8 @@ use crate::store::Store;
 const NO_DIRECTORY: &str =
     "ERR there is no data directory to save to: the server runs with --durability none";
 
-/// BGSAVE [SCHEDULE] and BGREWRITEAOF. A checkpoint in progress is not restarted; another follows
-/// if its shard has changed.
+/// BGSAVE [SCHEDULE | CANCEL] and BGREWRITEAOF. A checkpoint in progress is not restarted; another
+/// follows if its shard has changed.
 pub(crate) fn bgsave(
     store: &Store,
     inquiries: &mut Inquiries,
@@ -24,6 +24,9 @@ pub(crate) fn bgsave(
     spec: &CommandSpec,
     args: Args<'_>,
 ) {
+    if args.len() == 2 && args.is(1, "cancel") {
+        return inquiries.ask(Question::CancelSave, Purpose::CancelSave);
+    }
     let known = args.len() == 1 || args.len() == 2 && args.is(1, "schedule");
     if !known {
         return connection.reply(|reply| reply.error("ERR syntax error"));
@@ -65,8 +68,12 @@ pub(crate) fn answer_checkpoint(
     wait: bool,
     asker: Asker,
 ) -> Answer {
-    let asked = checkpoints.ask_checkpoints(context, store, wait.then_some(asker));
-    if wait && asked { Answer::Later } else { Answer::Count(0) }
+    if !wait {
+        checkpoints.begin_background_save(context, store);
+    } else if checkpoints.ask_checkpoints(context, store, Some(asker)) {
+        return Answer::Later;
+    }
+    Answer::Count(0)
 }
 
 pub(crate) fn info_checkpoints(context: &Context, sum: &Snapshot) -> String {

@@ -13,7 +13,6 @@ use instances::Watched;
 use replication::group::NodeId;
 
 use super::rights::{Way, check_rights};
-use super::session::REDIS_VERSION;
 use crate::clients::Clients;
 use crate::connection::Connection;
 use crate::connection::subscriptions::Kind;
@@ -214,8 +213,9 @@ fn check_failover(
 }
 
 fn info(context: &Context, topology: &Topology, args: Args<'_>) -> String {
+    let version = context.config.discovery.version_text();
     let server = format!(
-        "# Server\r\nredis_version:{REDIS_VERSION}\r\nquoring_version:{}\r\nredis_mode:sentinel\r\n\
+        "# Server\r\nredis_version:{version}\r\nquoring_version:{}\r\nredis_mode:sentinel\r\n\
          run_id:{}\r\ntcp_port:{}\r\n",
         env!("CARGO_PKG_VERSION"),
         context.config.run_id,

@@ -4,7 +4,6 @@ use engine::args::Args;
 use engine::command::parse;
 use engine::command::slots::NO_CLUSTER;
 use engine::command::spec::CommandSpec;
-use engine::command::table::write_help;
 use engine::reply::Protocol;
 
 use super::audit::audit_order;
@@ -14,16 +13,12 @@ use crate::crossing::inquiries::{Inquiries, Purpose};
 use crate::mesh::question::Question;
 use crate::replica::Replication;
 
-/// The Redis version reported to clients. redis-py has no client-side cache below 7.4.
+/// The default of `reported-version`. Below it, redis-py refuses client-side caching.
 pub const REDIS_VERSION: &str = "7.4.0";
 
 /// MODULE and its subcommands.
 pub(crate) fn module_command(connection: &mut Connection, args: Args<'_>) {
-    if args.is(1, "help") && args.len() == 2 {
-        return connection.reply(|reply| write_help(reply, args.at(0)));
-    }
-    let lists = args.is(1, "list") && args.len() == 2;
-    connection.reply(|reply| match lists {
+    connection.reply(|reply| match args.is(1, "list") {
         true => reply.array(0),
         false => reply.error("ERR modules are not supported"),
     });

@@ -1,5 +1,6 @@
 //! SLOWLOG, with Redis's entry format and truncation rules. Each core keeps the entries of its own
 //! clients, and a reply merges them. SLOWLOG STAGES shows slow write batches in the same way.
+//! COMMANDLOG, of Valkey, adds logs of large requests and replies.
 
 use engine::args::Args;
 use engine::command::table::unknown_or_arity;
@@ -17,7 +18,21 @@ use crate::metrics::stages::{Outcome, SlowPassage};
 /// The default count of SLOWLOG GET.
 const SHOWN_BY_DEFAULT: usize = 10;
 
-pub(crate) fn slowlog_command(
+const INVALID_COUNT: &str = "ERR count should be greater than or equal to -1";
+
+/// SLOWLOG and COMMANDLOG.
+pub(crate) fn log_command(
+    context: &Context,
+    inquiries: &mut Inquiries,
+    connection: &mut Connection,
+    sub: &str,
+    args: Args<'_>,
+) {
+    let run = if args.is(0, "slowlog") { slowlog_command } else { commandlog_command };
+    run(context, inquiries, connection, sub, args);
+}
+
+fn slowlog_command(
     context: &Context,
     inquiries: &mut Inquiries,
     connection: &mut Connection,
@@ -35,9 +50,7 @@ pub(crate) fn slowlog_command(
                 }
             };
             let Some(count) = count else {
-                return connection.reply(|reply| {
-                    reply.error("ERR count should be greater than or equal to -1");
-                });
+                return connection.reply(|reply| reply.error(INVALID_COUNT));
             };
             let most = context.config.slowlog_entries_max;
             let count = usize::try_from(count).map_or(most, |count| count.min(most));
@@ -54,6 +67,35 @@ pub(crate) fn slowlog_command(
     }
 }
 
+fn commandlog_command(
+    context: &Context,
+    inquiries: &mut Inquiries,
+    connection: &mut Connection,
+    sub: &str,
+    args: Args<'_>,
+) {
+    const INVALID_TYPE: &str =
+        "ERR type should be one of the following: slow, large-request, large-reply";
+    let Some(count @ -1..) = (if sub == "get" { parse_i64(args.at(2)) } else { Some(0) }) else {
+        return connection.reply(|reply| reply.error(INVALID_COUNT));
+    };
+    let last = args.len() - 1;
+    if args.is(last, "slow") {
+        return slowlog_command(context, inquiries, connection, sub, args.head(last));
+    }
+    let Some(log) = ["large-request", "large-reply"].iter().position(|name| args.is(last, name))
+    else {
+        return connection.reply(|reply| reply.error(INVALID_TYPE));
+    };
+    let most = context.config.size_logs.entries_max[log];
+    let count = usize::try_from(count).map_or(most, |count| count.min(most));
+    match sub {
+        "get" => inquiries.ask(Question::SizeLog { log, count }, Purpose::Slowlog { count }),
+        "len" => inquiries.ask(Question::SizeLogLen(log), Purpose::CountUpTo(most as u64)),
+        _ => inquiries.ask(Question::ResetSizeLog(log), Purpose::Ok),
+    }
+}
+
 /// The newest entries of all cores.
 pub fn write_entries(reply: &mut Reply<'_>, answers: &[Answer], count: usize) {
     let mut entries: Vec<&SlowEntry> = answers
@@ -67,7 +109,7 @@ pub fn write_entries(reply: &mut Reply<'_>, answers: &[Answer], count: usize) {
         reply.array(6);
         reply.integer(entry.id as i64);
         reply.integer(entry.unix_s);
-        reply.integer(entry.duration_us as i64);
+        reply.integer(entry.amount as i64);
         let command = entry.command.as_args();
         reply.array(command.len());
         command.iter_from(0).for_each(|word| reply.bulk(word));

@@ -135,6 +135,7 @@ impl Checkpoints {
         self.changes_taken = held.stats.changes;
         let (began_at, contents) = held.begin_checkpoint();
         debug_assert_eq!(began_at, index.0);
+        self.was_due = self.due.contains(&shard);
         self.due.retain(|due| *due != shard);
         self.begun += 1;
         // Unique across the cores of this process.
@@ -222,6 +223,9 @@ impl Checkpoints {
                 self.may_release = true;
                 self.look_at_space(context, store);
             }
+            Outcome::Abandoned(why) if why.what == CANCELLED => {
+                return self.on_cancelled(shard, taken_bytes);
+            }
             Outcome::Abandoned(why) => {
                 self.asked_since = false;
                 // The entries logged before this attempt still need a checkpoint.
@@ -259,6 +263,10 @@ impl Checkpoints {
                 }
             }
         }
+        self.settle_requests(shard);
+    }
+
+    fn settle_requests(&mut self, shard: u16) {
         if !std::mem::take(&mut self.asked_since) {
             self.asked.retain(|asked| *asked != shard);
         }
@@ -313,6 +321,7 @@ impl Checkpoints {
 
     /// Requests a checkpoint of one shard, for another node.
     pub(crate) fn ask_checkpoint_of(&mut self, shard: u16) {
+        (self.is_cancellable, self.was_due) = (false, true);
         let round = self.round.as_ref().map(Round::shard);
         if round != Some(shard) && !self.asked.contains(&shard) {
             self.asked.push_back(shard);
@@ -340,7 +349,34 @@ impl Checkpoints {
             self.asked_since |= !same;
         }
         self.waiting.extend(asker);
+        self.is_cancellable = false;
         !self.asked.is_empty()
+    }
+
+    pub(crate) fn begin_background_save(&mut self, context: &Context, store: &Store) {
+        let is_alone = self.asked.is_empty() || self.is_cancellable;
+        self.is_cancellable = self.ask_checkpoints(context, store, None) && is_alone;
+    }
+
+    /// Returns whether a BGSAVE was in progress. Checkpoints that are needed anyway continue.
+    pub(crate) fn cancel_background_save(&mut self) -> bool {
+        if !self.is_cancellable || self.stopping || self.asked.is_empty() {
+            return false;
+        }
+        self.asked.clear();
+        self.asked_failed = false;
+        if let Some(round) = self.round.as_mut().filter(|_| !self.was_due) {
+            round.writer.abandon(CANCELLED);
+        }
+        true
+    }
+
+    fn on_cancelled(&mut self, shard: u16, taken_bytes: u64) {
+        self.asked_since = false;
+        self.logged_bytes[usize::from(shard)] += taken_bytes;
+        if self.was_due {
+            self.make_due(shard);
+        }
     }
 
     pub(crate) fn checkpoint_stats(&self, store: &Store) -> CheckpointStats {
@@ -400,6 +436,7 @@ impl Checkpoints {
 
 /// The reason for abandoning a checkpoint without a failure.
 const MEMBERS_CHANGED: &str = "the membership changed";
+const CANCELLED: &str = "BGSAVE CANCEL";
 
 /// The state of replication, as far as checkpoints depend on it.
 #[derive(Clone, Copy, Default)]

@@ -42,6 +42,10 @@ pub struct Checkpoints {
     presence: Presence,
     /// Shards with a requested checkpoint.
     asked: VecDeque<u16>,
+    /// Only BGSAVE has requested them.
+    is_cancellable: bool,
+    /// The running checkpoint was due, whether requested or not.
+    was_due: bool,
     /// A requested checkpoint failed.
     asked_failed: bool,
     /// The shard changed between the start of the running checkpoint and a request for one, so
@@ -93,6 +97,8 @@ impl Checkpoints {
             untidy: ShardBits::full(files.len()),
             files,
             asked: VecDeque::new(),
+            is_cancellable: false,
+            was_due: false,
             asked_failed: false,
             asked_since: false,
             changes_taken: 0,

@@ -49,9 +49,8 @@ pub struct Clients {
 impl Clients {
     /// Adds a SLOWLOG entry for a client's command that ran on another core.
     pub(crate) fn on_slow(&mut self, context: &mut Context, conn: ConnId, slow: SlowCommand) {
-        let (id, cores) = (context.id, context.config.cores);
         if let Some(connection) = self.connections.get_mut(conn) {
-            context.measures.slowlog.push(slow, connection, id, cores);
+            context.log_slow(connection, slow);
         }
     }
 

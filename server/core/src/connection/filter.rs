@@ -1,27 +1,50 @@
 //! The filters of CLIENT KILL and CLIENT LIST.
 
+use std::mem::discriminant;
 use std::net::SocketAddr;
 
 use base::acl::table::Users;
 use base::machine::io::Now;
 use engine::args::Args;
+use engine::limits::DATABASE_COUNT;
 use engine::number::parse_i64;
 
 use super::Connection;
+use super::listener::Mode;
+use super::waiting::Waiting;
 
-/// A client has to fit everything that is set.
+const SYNTAX: &str = "ERR syntax error";
+
+/// The flags that Valkey knows.
+const FLAGS: &[u8] = b"bcdeirtuxABEIMNOPRSTU";
+
 #[derive(Clone, Debug, Default)]
 pub struct ClientFilter {
-    /// Any of these.
-    client_ids: Option<Vec<u64>>,
-    peer: Option<String>,
-    local: Option<String>,
+    /// A client has to give each condition's expected result. `NOT-` options expect false.
+    conditions: Vec<(Condition, bool)>,
     /// The asking client, if it is to be spared.
     spared: Option<u64>,
-    class: Option<Class>,
-    user: Option<Vec<u8>>,
-    /// Connected for so many seconds or longer.
-    age_s_min: Option<u64>,
+}
+
+#[derive(Clone, Debug)]
+enum Condition {
+    /// Any of these.
+    Ids(Vec<u64>),
+    Peer(String),
+    Local(String),
+    Ip(String),
+    Class(Class),
+    User(Vec<u8>),
+    Name(Vec<u8>),
+    Library(Vec<u8>),
+    LibraryVersion(Vec<u8>),
+    Database(u16),
+    /// All of these.
+    Flags(String),
+    Capabilities(String),
+    /// At least so many seconds.
+    Age(u64),
+    Idle(u64),
 }
 
 /// A kind of client, as TYPE names it.
@@ -41,7 +64,7 @@ impl Class {
     fn parse(text: &[u8]) -> Result<Class, String> {
         match text.to_ascii_lowercase().as_slice() {
             b"normal" => Ok(Class::Normal),
-            b"master" => Ok(Class::Master),
+            b"master" | b"primary" => Ok(Class::Master),
             b"replica" | b"slave" => Ok(Class::Replica),
             b"pubsub" => Ok(Class::Pubsub),
             _ => Err(format!("ERR Unknown client type '{}'", String::from_utf8_lossy(text))),
@@ -49,82 +72,156 @@ impl Class {
     }
 }
 
+impl Condition {
+    /// `option` is in upper case.
+    fn parse(users: &Users, option: &str, value: &[u8]) -> Result<Condition, String> {
+        let text = String::from_utf8_lossy(value).into_owned();
+        let integer = |name: &str| {
+            parse_i64(value).ok_or(format!("ERR {name} is not an integer or out of range"))
+        };
+        let seconds = |name| positive(name, integer(name)?);
+        let letters = |kind: &str, known: &[u8]| {
+            let filter = if option.starts_with("NOT-") { option } else { "provided" };
+            match value.iter().all(|letter| known.contains(letter)) {
+                true => Ok(text.clone()),
+                false => Err(format!("ERR Unknown {kind} found in the {filter} filter: {text}")),
+            }
+        };
+        Ok(match option.strip_prefix("NOT-").unwrap_or(option) {
+            "ADDR" => Condition::Peer(text),
+            "LADDR" => Condition::Local(text),
+            "IP" => Condition::Ip(text),
+            "TYPE" => Condition::Class(Class::parse(value)?),
+            "USER" => Condition::User(known_user(users, value)?),
+            "NAME" => Condition::Name(value.into()),
+            "LIB-NAME" => Condition::Library(value.into()),
+            "LIB-VER" => Condition::LibraryVersion(value.into()),
+            "FLAGS" => Condition::Flags(letters("flags", FLAGS)?),
+            "CAPA" => Condition::Capabilities(letters("capa", b"r")?),
+            "DB" => {
+                let (db, last) = (integer(option)?, DATABASE_COUNT as i64 - 1);
+                if !(0..=last).contains(&db) {
+                    return Err(format!("ERR {option} number should be between 0 and {last}"));
+                }
+                Condition::Database(db as u16)
+            }
+            _ if option == "MAXAGE" => Condition::Age(seconds("maxage")?),
+            _ if option == "IDLE" => Condition::Idle(seconds("idle")?),
+            _ => return Err(SYNTAX.into()),
+        })
+    }
+
+    fn holds(&self, client: &Connection, now: Now) -> bool {
+        let seconds_since = |ns| now.mono_ns.saturating_sub(ns) / 1_000_000_000;
+        let is_set_to = |own: &[u8], wanted: &[u8]| !own.is_empty() && own == wanted;
+        match self {
+            Condition::Ids(ids) => ids.contains(&client.client_id),
+            Condition::Peer(address) => *address == client.peer.to_string(),
+            Condition::Local(address) => *address == client.local.to_string(),
+            Condition::Ip(ip) => *ip == client.peer.ip().to_string(),
+            Condition::Class(class) => *class == Class::of(client),
+            Condition::User(name) => *name == client.login.user().name,
+            Condition::Name(name) => is_set_to(&client.name, name),
+            Condition::Library(name) => is_set_to(&client.library_name, name),
+            Condition::LibraryVersion(version) => is_set_to(&client.library_version, version),
+            Condition::Database(db) => *db == client.db,
+            Condition::Flags(wanted) => {
+                let flags = flags_of(client);
+                wanted.chars().all(|flag| flags.contains(flag))
+            }
+            // Without CLIENT CAPA, no client has any.
+            Condition::Capabilities(wanted) => wanted.is_empty(),
+            Condition::Age(least) => seconds_since(client.created_ns) >= *least,
+            Condition::Idle(least) => seconds_since(client.last_active_ns) >= *least,
+        }
+    }
+}
+
 impl ClientFilter {
     pub fn of_peer(peer: SocketAddr) -> ClientFilter {
-        ClientFilter { peer: Some(peer.to_string()), ..ClientFilter::default() }
+        ClientFilter { conditions: vec![(Condition::Peer(peer.to_string()), true)], spared: None }
     }
 
     pub fn fits(&self, connection: &Connection, now: Now) -> bool {
-        let age_s = now.mono_ns.saturating_sub(connection.created_ns) / 1_000_000_000;
-        let is = |wanted: &Option<String>, address: SocketAddr| {
-            wanted.as_ref().is_none_or(|wanted| *wanted == address.to_string())
-        };
-        self.client_ids.as_ref().is_none_or(|ids| ids.contains(&connection.client_id))
-            && is(&self.peer, connection.peer)
-            && is(&self.local, connection.local)
-            && self.spared != Some(connection.client_id)
-            && self.class.is_none_or(|class| class == Class::of(connection))
-            && self.user.as_ref().is_none_or(|name| *name == connection.login.user().name)
-            && self.age_s_min.is_none_or(|min| age_s >= min)
+        self.spared != Some(connection.client_id)
+            && self.conditions.iter().all(|(it, expected)| it.holds(connection, now) == *expected)
     }
 
-    /// CLIENT LIST [TYPE kind | USER name | ID id …].
-    pub fn of_list(users: &Users, args: Args<'_>) -> Result<ClientFilter, String> {
-        let mut filter = ClientFilter::default();
-        match args.len() {
-            2 => {}
-            4 if args.is(2, "type") => filter.class = Some(Class::parse(args.at(3))?),
-            4 if args.is(2, "user") => filter.user = Some(known_user(users, args.at(3))?),
-            4.. if args.is(2, "id") => {
-                let ids = args.iter_from(3).map(|text| {
-                    let id = parse_i64(text).and_then(|id| u64::try_from(id).ok());
-                    id.ok_or_else(|| "ERR Invalid client ID".to_owned())
-                });
-                filter.client_ids = Some(ids.collect::<Result<_, _>>()?);
-            }
-            _ => return Err("ERR syntax error".into()),
-        }
-        Ok(filter)
+    pub fn of_list(users: &Users, asking: u64, args: Args<'_>) -> Result<ClientFilter, String> {
+        ClientFilter::parse(users, asking, args, false)
     }
 
     /// CLIENT KILL with options; `asking` is spared unless SKIPME says no.
     pub fn of_kill(users: &Users, asking: u64, args: Args<'_>) -> Result<ClientFilter, String> {
-        let syntax = || "ERR syntax error".to_owned();
-        let mut filter = ClientFilter { spared: Some(asking), ..ClientFilter::default() };
-        if !args.len().is_multiple_of(2) {
-            return Err(syntax());
-        }
-        for at in (2..args.len()).step_by(2) {
-            let value = args.at(at + 1);
-            let text = || String::from_utf8_lossy(value).into_owned();
-            if args.is(at, "id") {
-                let id = parse_i64(value).filter(|id| *id > 0);
-                let id = id.ok_or("ERR client-id should be greater than 0")?;
-                filter.client_ids = Some(vec![id as u64]);
-            } else if args.is(at, "addr") {
-                filter.peer = Some(text());
-            } else if args.is(at, "laddr") {
-                filter.local = Some(text());
-            } else if args.is(at, "type") {
-                filter.class = Some(Class::parse(value)?);
-            } else if args.is(at, "user") {
-                filter.user = Some(known_user(users, value)?);
-            } else if args.is(at, "maxage") {
-                let age = parse_i64(value).ok_or("ERR maxage is not an integer or out of range")?;
-                let age = u64::try_from(age).ok().filter(|age| *age > 0);
-                filter.age_s_min = Some(age.ok_or("ERR maxage should be greater than 0")?);
-            } else if args.is(at, "skipme") {
-                filter.spared = match value.to_ascii_lowercase().as_slice() {
-                    b"yes" => Some(asking),
-                    b"no" => None,
-                    _ => return Err(syntax()),
-                };
-            } else {
-                return Err(syntax());
-            }
+        ClientFilter::parse(users, asking, args, true)
+    }
+
+    /// A repeated option replaces the earlier one. Invalid ids get Redis's errors, not Valkey's.
+    fn parse(
+        users: &Users,
+        asking: u64,
+        args: Args<'_>,
+        kills: bool,
+    ) -> Result<ClientFilter, String> {
+        let mut filter = ClientFilter { conditions: Vec::new(), spared: kills.then_some(asking) };
+        let mut words = args.iter_from(2).peekable();
+        let parse_id = |text| match parse_i64(text) {
+            id if kills => positive("client-id", id.unwrap_or(0)),
+            Some(id @ 0..) => Ok(id as u64),
+            _ => Err("ERR Invalid client ID".into()),
+        };
+        while let Some(option) = words.next() {
+            let (option, value) =
+                (String::from_utf8_lossy(option).to_ascii_uppercase(), words.next().ok_or(SYNTAX)?);
+            let condition = match option.as_str() {
+                "SKIPME" => {
+                    filter.spared = match &value.to_ascii_lowercase()[..] {
+                        b"yes" => Some(asking),
+                        b"no" => None,
+                        _ => return Err(SYNTAX.into()),
+                    };
+                    continue;
+                }
+                "ID" | "NOT-ID" => {
+                    let more = std::iter::from_fn(|| words.next_if(|it| parse_i64(it).is_some()));
+                    Condition::Ids(
+                        [value].into_iter().chain(more).map(parse_id).collect::<Result<_, _>>()?,
+                    )
+                }
+                _ => Condition::parse(users, &option, value)?,
+            };
+            let (kind, expected) = (discriminant(&condition), !option.starts_with("NOT-"));
+            filter.conditions.retain(|old| {
+                option == "NOT-ID" || (discriminant(&old.0), old.1) != (kind, expected)
+            });
+            filter.conditions.push((condition, expected));
         }
         Ok(filter)
     }
+}
+
+/// The `flags` field of CLIENT LIST.
+pub(crate) fn flags_of(c: &Connection) -> String {
+    let blocked = matches!(c.waiting, Waiting::Key(_) | Waiting::Nodes(_) | Waiting::Pause { .. });
+    let tracking = c.listening.tracking();
+    let flags = [
+        (c.monitors(), 'O'),
+        (c.is_subscribed(), 'P'),
+        (c.transaction.is_some() && !blocked, 'x'),
+        (blocked, 'b'),
+        (tracking.is_some(), 't'),
+        (c.listening.is_redirect_broken, 'R'),
+        (tracking.is_some_and(|tracking| tracking.mode == Mode::Broadcast), 'B'),
+        (c.reads_replica, 'r'),
+        (c.no_evict, 'e'),
+        (c.no_touch, 'T'),
+    ];
+    let flags: String = flags.iter().filter(|(holds, _)| *holds).map(|(_, flag)| flag).collect();
+    if flags.is_empty() { "N".into() } else { flags }
+}
+
+fn positive(name: &str, number: i64) -> Result<u64, String> {
+    if number > 0 { Ok(number as u64) } else { Err(format!("ERR {name} should be greater than 0")) }
 }
 
 fn known_user(users: &Users, name: &[u8]) -> Result<Vec<u8>, String> {

@@ -46,6 +46,19 @@ impl Extent {
     }
 }
 
+/// An upper bound on the zeros with which a command extends a string.
+fn padding_bytes(spec: &CommandSpec, args: Args<'_>) -> usize {
+    let number = |text: &[u8]| parse::integer(text).unwrap_or(0).max(0) as usize;
+    let of_bits = |text: &[u8]| {
+        text.strip_prefix(b"#").map_or(number(text) / 8, |field| number(field).saturating_mul(8))
+    };
+    match spec.name {
+        "setrange" => number(args.at(2)),
+        "setbit" | "bitfield" => args.iter_from(2).map(of_bits).max().unwrap_or(0),
+        _ => 0,
+    }
+}
+
 #[derive(Debug, Default)]
 pub struct Transaction {
     commands: Vec<OwnedArgs>,
@@ -64,6 +77,9 @@ pub struct Transaction {
     pub has_script: bool,
     /// The greatest among them.
     pub extent: Extent,
+    /// The sum of the offsets at which strings are written, and the commands that may copy values.
+    pub padding_bytes: usize,
+    pub copies: usize,
     pub edits_system: bool,
     /// The database of the last SELECT among them.
     pub db: Option<u16>,
@@ -73,7 +89,11 @@ impl Transaction {
     pub fn add(&mut self, spec: &'static CommandSpec, args: Args<'_>, needed: &[u16]) {
         self.waits |= spec.waits_for_nodes();
         self.has_script |= spec.is_script();
-        self.extent = self.extent.max(Extent::of(spec, args));
+        if let extent @ (Extent::OfKeys | Extent::Unknown) = Extent::of(spec, args) {
+            self.extent = self.extent.max(extent);
+            self.copies += usize::from(extent == Extent::Unknown);
+            self.padding_bytes = self.padding_bytes.saturating_add(padding_bytes(spec, args));
+        }
         self.edits_system |= spec.has(SYSTEM);
         if matches!(spec.run, Run::Server(ServerCommand::Select)) {
             self.db = parse::database(args.at(1)).ok().or(self.db);

@@ -3,13 +3,17 @@
 use base::limits::{COMMAND_NS, TURN_CPU_PERIOD_NS, TURN_WARNED_NS, TURN_WARNING_PERIOD_NS};
 use engine::args::Args;
 use engine::command::spec::CommandSpec;
-use engine::command::spec::flag::FAST;
+use engine::command::spec::flag::{FAST, SKIP_SLOWLOG};
 
 use super::Context;
 use crate::connection::Connection;
+use crate::metrics::hotkeys::{Order, Tracker};
 use crate::metrics::measure::Timing;
 use crate::metrics::slowlog::{SlowCommand, kept_args};
 use crate::metrics::turns::TurnTimes;
+
+/// The bytes that RESP adds to an argument.
+const FRAMING_BYTES_MAX: usize = 16;
 
 impl Context {
     /// Counts a starting command. Returns its start time if the command is timed.
@@ -25,13 +29,31 @@ impl Context {
         (times || sample).then(|| Timing { began_ns: self.host.monotonic_ns(), sample: !times })
     }
 
-    /// Records a command's duration. Returns a SLOWLOG entry if the command was slow.
+    /// As [`Context::note_command`], for a command that may not have been timed.
+    #[inline(always)]
+    pub(crate) fn note_outcome(
+        &mut self,
+        timing: Option<Timing>,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+        reply_bytes: usize,
+    ) -> Option<SlowCommand> {
+        match timing {
+            Some(timing) => self.note_command(timing, spec, args, reply_bytes),
+            None if reply_bytes < self.measures.noted_bytes_min => None,
+            None => self.note_expense((self.host.monotonic_ns(), 0), spec, args, reply_bytes),
+        }
+    }
+
+    /// Records a command's duration. Returns a log entry if the command was slow or large.
+    /// `reply_bytes` is 0 if the command has no reply yet.
     #[cold]
     pub(crate) fn note_command(
         &mut self,
         timing: Timing,
         spec: &'static CommandSpec,
         args: Args<'_>,
+        reply_bytes: usize,
     ) -> Option<SlowCommand> {
         let ns = self.host.monotonic_ns().saturating_sub(timing.began_ns);
         self.measures.add_time(spec, timing.sample, ns);
@@ -44,16 +66,59 @@ impl Context {
         }
         let event = if spec.has(FAST) { "fast-command" } else { "command" };
         self.measures.note_event(event, ns, unix_s);
-        if !self.measures.is_slow(spec, ns) {
+        let bytes = reply_bytes.max(args.span_bytes() + (args.len() + 1) * FRAMING_BYTES_MAX);
+        if bytes < self.measures.noted_bytes_min && !self.measures.is_slow(spec, ns) {
             return None;
         }
-        self.measures.stages.note_slow(spec, args, ns);
-        Some(SlowCommand {
-            unix_s,
-            ended_ns: timing.began_ns + ns,
-            duration_us: ns / 1_000,
-            command: kept_args(spec, args),
-        })
+        self.note_expense((timing.began_ns + ns, ns), spec, args, reply_bytes)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn note_expense(
+        &mut self,
+        (ended_ns, ns): (u64, u64),
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+        reply_bytes: usize,
+    ) -> Option<SlowCommand> {
+        let mut sizes = [None; 2];
+        // The calls of a script cause no traffic, and their time is part of the script's.
+        if reply_bytes > 0 && !self.settings.is_in_script && !spec.has(SKIP_SLOWLOG) {
+            let bytes = [request_bytes(args), reply_bytes].map(|bytes| bytes as u64);
+            sizes = [0, 1].map(|log| {
+                (0..=bytes[log] as i64)
+                    .contains(&self.config.size_logs.bytes_min[log])
+                    .then_some(bytes[log])
+            });
+            match self.measures.hotkeys.as_mut().filter(|it| it.is_active) {
+                Some(tracker) if self.now.mono_ns < tracker.ends_ns => {
+                    tracker.add(spec, args, [ns, bytes[0] + bytes[1]])
+                }
+                Some(_) => self.track_hotkeys(&Order::Stop),
+                None => {}
+            }
+        }
+        let duration_us = self.measures.is_slow(spec, ns).then_some(ns / 1_000);
+        if duration_us.is_some() {
+            self.measures.stages.note_slow(spec, args, ns);
+        } else if sizes == [None; 2] {
+            return None;
+        }
+        let (unix_s, command) = (self.now.unix_us / 1_000_000, kept_args(spec, args));
+        Some(SlowCommand { unix_s, ended_ns, duration_us, sizes, command })
+    }
+
+    pub(crate) fn track_hotkeys(&mut self, order: &Order) {
+        let tracker = &mut self.measures.hotkeys;
+        match order {
+            Order::Start(session) => {
+                *tracker = Some(Box::new(Tracker::new(session.clone(), self.rng.next_u64())))
+            }
+            Order::Stop => tracker.iter_mut().for_each(|it| it.stop(self.now.mono_ns)),
+            Order::Reset => *tracker = None,
+        }
+        self.measures.configure(&self.config);
     }
 
     /// Uncounts a command that has to wait. It is counted again when it runs.
@@ -83,7 +148,12 @@ impl Context {
     }
 
     pub(crate) fn log_slow(&mut self, connection: &Connection, slow: SlowCommand) {
-        self.measures.slowlog.push(slow, connection, self.id, self.config.cores);
+        let logs = self.measures.size_logs.iter_mut().zip(slow.sizes);
+        for (log, amount) in logs.chain([(&mut self.measures.slowlog, slow.duration_us)]) {
+            if let Some(amount) = amount {
+                log.push(&slow, amount, connection, self.id, self.config.cores);
+            }
+        }
     }
 
     /// The commands that run until `Measures::end_waited` have waited since this time.
@@ -138,4 +208,11 @@ impl Context {
     pub(crate) fn reset_turn_times(&mut self) {
         self.turn_meter.times = TurnTimes::default();
     }
+}
+
+/// The size of a command in RESP.
+fn request_bytes(args: Args<'_>) -> usize {
+    let header = |count: usize| count.max(1).ilog10() as usize + "*0\r\n".len();
+    header(args.len())
+        + args.iter_from(0).map(|word| header(word.len()) + word.len() + 2).sum::<usize>()
 }

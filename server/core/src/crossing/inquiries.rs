@@ -46,6 +46,8 @@ pub enum Purpose {
     SlowStages {
         count: usize,
     },
+    Hotkeys,
+    CancelSave,
     Latency(View),
     Histograms {
         names: Vec<String>,
@@ -79,6 +81,8 @@ pub struct Inquiries {
     new: Option<(Question, Purpose)>,
     /// Requests in flight, by ticket.
     pub(crate) pending: HashMap<u64, Pending>,
+    /// The other cores' answers to the command that a script is calling.
+    pub(crate) prefetched: Vec<Answer>,
 }
 
 impl Inquiries {

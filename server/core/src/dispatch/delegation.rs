@@ -202,7 +202,9 @@ fn attempt(
             Delegated::NotRun
         }
         Ok(()) => {
-            if let Some(slow) = timing.and_then(|it| core.context.note_command(it, spec, args)) {
+            if let Some(slow) =
+                timing.and_then(|it| core.context.note_command(it, spec, args, job.replies.len()))
+            {
                 core.context.log_slow(guest, slow);
             }
             return finish(core, guest, delegation, job);

@@ -118,20 +118,23 @@ impl Core {
         who: Caller,
     ) -> (usize, Outcome) {
         let timing = self.context.start_timing(spec, args);
-        let (start, outcome) = if matches!(spec.frees, Some(Frees::Everything)) {
-            self.call_flush(to, spec, args, who)
+        let (start, outcome, end) = if matches!(spec.frees, Some(Frees::Everything)) {
+            let (start, outcome) = self.call_flush(to, spec, args, who);
+            (start, outcome, to.begin_reply().0.len())
         } else if self.pubsub.observes_keys {
             let reader = to.reader(self.context.id);
             let (out, start) = to.begin_reply();
-            (start, self.call_observed(spec, args, who, reader, out))
+            (start, self.call_observed(spec, args, who, reader, out), out.len())
         } else {
             let (out, start) = to.begin_reply();
-            (start, self.call_engine(spec, args, who, Reply::new(out, who.protocol)))
+            (start, self.call_engine(spec, args, who, Reply::new(out, who.protocol)), out.len())
         };
-        if let Some(timing) = timing
-            && let Outcome::Answered | Outcome::Shared(_) = outcome
-            && let Some(slow) = self.context.note_command(timing, spec, args)
-        {
+        let reply_bytes = match &outcome {
+            Outcome::Answered => end - start,
+            Outcome::Shared(bytes) => end - start + bytes.len(),
+            Outcome::Blocked(_) | Outcome::Large => return (start, outcome),
+        };
+        if let Some(slow) = self.context.note_outcome(timing, spec, args, reply_bytes) {
             match to {
                 Recipient::Client(connection) => self.context.log_slow(connection, slow),
                 Recipient::Remote { core, head, .. } => self
@@ -152,7 +155,8 @@ impl Core {
         args: Args<'_>,
         run: impl FnOnce(&mut Core, &mut Connection),
     ) {
-        let timing = self.context.start_timing(spec, args);
+        let timing =
+            self.context.start_timing(spec, args).map(|it| (it, connection.replies.unsent_bytes()));
         connection.replied_error = None;
         run(self, connection);
         if let Some((question, purpose)) = self.inquiries.take_new() {
@@ -162,7 +166,9 @@ impl Core {
             self.context.count_error(&text);
             self.context.measures.calls.fail(spec);
         }
-        if let Some(slow) = timing.and_then(|timing| self.context.note_command(timing, spec, args))
+        if let Some((timing, before)) = timing
+            && let bytes = connection.replies.unsent_bytes().saturating_sub(before)
+            && let Some(slow) = self.context.note_command(timing, spec, args, bytes)
         {
             self.context.log_slow(connection, slow);
         }

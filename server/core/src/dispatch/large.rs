@@ -16,7 +16,7 @@ use engine::command::spec::flag::{TOUCHES, WRITE};
 use engine::command::table::find_command;
 use engine::keyspace::notices::Client;
 use engine::keyspace::{Shards, Space};
-use engine::limits::UNDO_WHOLE_BYTES_MAX;
+use engine::limits::{UNCHECKED_BYTES_MAX, UNDO_WHOLE_BYTES_MAX};
 use engine::rng::Rng;
 use engine::settings::Settings;
 use replication::fault::{Fault, is_planted};
@@ -56,8 +56,8 @@ impl Invocation {
     }
 }
 
-/// Whether a transaction may hit a large command or the entry size limit. As a job, it can pause
-/// for the former and roll back for the latter.
+/// Whether a transaction may hit a large command, the entry size limit or the end of memory. As a
+/// job, it can pause for the first and roll back for the others.
 pub(super) fn needs_job(core: &mut Core, db: u16, transaction: &Transaction) -> bool {
     let is_unknown = transaction.extent == Extent::Unknown || transaction.db.is_some();
     if is_unknown && transaction.keeps_order() {
@@ -74,7 +74,10 @@ pub(super) fn needs_job(core: &mut Core, db: u16, transaction: &Transaction) -> 
         Some(args.len() + values.map(|value| value.elements()).sum::<usize>())
     };
     let elements: usize = transaction.commands().iter().filter_map(weigh).sum();
+    let bytes = transaction.padding_bytes.saturating_add(transaction.bytes);
     (1..=elements).contains(&context.config.large.command_elements)
+        || transaction.padding_bytes >= UNCHECKED_BYTES_MAX
+        || bytes.saturating_mul(transaction.copies) >= UNCHECKED_BYTES_MAX
 }
 
 /// CLIENT PAUSE. Its reply waits for the large writes in progress.
@@ -221,6 +224,7 @@ pub(super) fn run_beside(core: &mut Core, long: &mut LongJob, command: Invocatio
         shards,
         settings: Settings {
             is_in_script: long.job.run.is_some(),
+            is_in_job: true,
             ..core.context.settings.clone()
         },
         db,

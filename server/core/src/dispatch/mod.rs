@@ -33,6 +33,7 @@ mod scripts;
 pub mod server_commands;
 mod slice;
 mod spread;
+mod statistics;
 mod sync;
 pub mod tunnels;
 mod users;

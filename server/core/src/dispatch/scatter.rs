@@ -142,13 +142,18 @@ fn answer(core: &mut Core, mut sent: Sent) {
         let connection = core.clients.connections.take(batch.conn);
         out.clear();
         for step in &layout.steps[batch.steps.clone()] {
+            let start = out.len();
             cursors.merge(step.merge, &layout.owners[step.parts.clone()], &mut out);
-            let Some(sample) = step.timed else { continue };
+            let bytes = out.len() - start;
+            if step.timed.is_none() && bytes < core.context.measures.noted_bytes_min {
+                continue;
+            }
             let ns =
                 timed_ns.get(&step.words.0).copied().unwrap_or(part_ns * step.parts.len() as u64);
             let began_ns = core.context.host.monotonic_ns().saturating_sub(ns);
             let args = scatter.words.get(step.words.0, step.words.1);
-            let slow = core.context.note_command(Timing { began_ns, sample }, step.spec, args);
+            let timing = step.timed.map(|sample| Timing { began_ns, sample });
+            let slow = core.context.note_outcome(timing, step.spec, args, bytes);
             if let Some((slow, connection)) = slow.zip(connection.as_ref()) {
                 core.context.log_slow(connection, slow);
             }

@@ -385,6 +385,7 @@ impl Core {
             return self.postpone_long_job(connection, long);
         }
         long.shards.drain(..).for_each(|shard| self.store.shards.put(shard));
+        long.job.is_long = true;
         let (held, timer) = (long.held(), Timer::new(slice_ns));
         let slice = Slice {
             core: self,

@@ -7,11 +7,8 @@ use engine::command::call::{ServerCommand, reply_too_long};
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::SYSTEM;
 use engine::command::table::write_help;
-use engine::keyspace::Shard;
-use engine::keyspace::shard::ShardStats;
-use engine::limits::{DATABASE_COUNT, REPLY_BYTES_MAX};
+use engine::limits::REPLY_BYTES_MAX;
 use engine::reply::Protocol;
-use replication::log::LogWriter;
 
 use super::slice::NOT_IN_SCRIPTS;
 use super::users;
@@ -26,18 +23,19 @@ use crate::admin::debug::{apply_debug_setting, debug_command};
 use crate::admin::encryption::{answer_encryption, encryption_command};
 use crate::admin::failover::failover;
 use crate::admin::hello::hello;
-use crate::admin::info::{all_sections, info, info_text};
+use crate::admin::hotkeys::{hotkeys_command, write_hotkeys};
+use crate::admin::info::{all_sections, info, info_text, with_presented_role};
 use crate::admin::latency::{latency_command, write_events, write_histograms};
 use crate::admin::login::auth;
 use crate::admin::lolwut::lolwut;
 use crate::admin::memory_command::{memory_command, write_memory};
 use crate::admin::nodes::{answer_members, answer_split, describe_nodes, nodes_command};
-use crate::admin::replication::{replicaof, role, see_groups};
+use crate::admin::replication::{replicaof, role};
 use crate::admin::rights::note_refusal;
 use crate::admin::save::{answer_checkpoint, bgsave, last_save_unix_s, lastsave, save};
 use crate::admin::session::{module_command, ping, quit, read_mode, select, shutdown, time};
 use crate::admin::shards::{answer_shards, write_text};
-use crate::admin::slowlog::{slowlog_command, write_entries, write_passages};
+use crate::admin::slowlog::{log_command, write_entries, write_passages};
 use crate::admin::transaction::{multi, watch};
 use crate::admin::wait::{check_wait, wait_in_transaction, write_holders};
 use crate::connection::replies::{Hold, take_long_body};
@@ -49,8 +47,6 @@ use crate::mesh::message::Message;
 use crate::mesh::question::{Answer, Asker, Question, Watching};
 use crate::metrics::memory_figures::Figures;
 use crate::metrics::probe::{Asked, Probe, Told};
-use crate::metrics::snapshot::{Snapshot, TtlSums};
-use crate::metrics::stats::CheckpointStats;
 use crate::pubsub::tracking::{NO_TARGET, find_target};
 
 impl Core {
@@ -97,7 +93,8 @@ impl Core {
             Command::Info => info(inquiries, connection.is_at_core_port(), args),
             Command::Command => command_command(connection, spec, args),
             Command::Help => connection.reply(|reply| write_help(reply, args.at(0))),
-            Command::Slowlog => slowlog_command(context, inquiries, connection, name, args),
+            Command::Slowlog => log_command(context, inquiries, connection, name, args),
+            Command::Hotkeys => hotkeys_command(context, inquiries, connection, name, args),
             Command::Latency => latency_command(inquiries, name, args),
             Command::Memory => memory_command(context, inquiries, connection, name),
             Command::Debug => debug_command(context, inquiries, connection, name, args),
@@ -112,9 +109,7 @@ impl Core {
             Command::Save => save(store, inquiries, connection),
             Command::Role => inquiries.ask(Question::Snapshot, Purpose::Role),
             Command::Asking => read_mode(context, replication, connection, spec),
-            Command::Wait | Command::Waitaof if in_exec => {
-                wait_in_transaction(context, store, inquiries, connection, args)
-            }
+            Command::Wait | Command::Waitaof if in_exec => self.wait_in_exec(connection, args),
             Command::Wait | Command::Waitaof => self.wait(connection, spec, args),
             Command::Shutdown => shutdown(context, inquiries, connection, args),
             Command::Nodes => nodes_command(context, inquiries, connection, args),
@@ -149,6 +144,11 @@ impl Core {
             let parts = (context, shards, inquiries);
             pubsub.tracking_command(parts, connection, spec.name, args, in_exec);
         }
+    }
+
+    fn wait_in_exec(&mut self, connection: &mut Connection, args: Args<'_>) {
+        let Core { context, store, inquiries, .. } = self;
+        wait_in_transaction(context, store, inquiries, connection, args);
     }
 
     fn unwatch(&mut self, connection: &mut Connection) {
@@ -227,14 +227,14 @@ impl Core {
         self.waiting.enter(connection, Waiting::Answer);
     }
 
-    /// A script cannot wait for other cores. Its own writes are on no disk yet.
+    /// Answers a script's command without waiting. The script's own writes are on no disk yet.
     fn answer_alone(&mut self, connection: &mut Connection, purpose: &Purpose) {
         let bytes = match purpose {
             Purpose::Wait { aof: false } => b":0\r\n".to_vec(),
             Purpose::Wait { aof: true } => b"*2\r\n:0\r\n:0\r\n".to_vec(),
             Purpose::Info { .. } | Purpose::LastSave => {
-                let own = [Answer::Snapshot(Box::new(self.snapshot()))];
-                self.answers_reply(connection.protocol, purpose, &own)
+                let answers = self.snapshots_for_script(connection);
+                self.answers_reply(connection.protocol, purpose, &answers)
             }
             _ => return connection.reply(|reply| reply.error(NOT_IN_SCRIPTS)),
         };
@@ -259,10 +259,10 @@ impl Core {
 
     pub(crate) fn on_told(&mut self, ticket: u64, answer: Answer) {
         let Some(pending) = self.inquiries.pending.get_mut(&ticket) else {
-            if let Answer::Holders { nodes, first } = answer {
-                self.on_holders(ticket, &nodes, first);
-            }
-            return;
+            return match answer {
+                Answer::Holders { nodes, first } => self.on_holders(ticket, &nodes, first),
+                answer => self.jobs.on_survey_answer(ticket, answer),
+            };
         };
         pending.answers.push(answer);
         pending.missing -= 1;
@@ -320,6 +320,14 @@ impl Core {
                 Answer::Count(u64::from(unblocked))
             }
             Question::Slowlog { count } => Answer::Slowlog(context.measures.slowlog.newest(*count)),
+            Question::SizeLog { log, count } => {
+                Answer::Slowlog(context.measures.size_logs[*log].newest(*count))
+            }
+            Question::SizeLogLen(log) => {
+                Answer::Count(context.measures.size_logs[*log].len() as u64)
+            }
+            Question::Hotkeys => Answer::Hotkeys(context.measures.hotkeys.clone()),
+            Question::CancelSave => Answer::Count(checkpoints.cancel_background_save().into()),
             Question::SlowStages { count } => {
                 Answer::SlowStages(context.measures.newest_passages(*count))
             }
@@ -370,6 +378,8 @@ impl Core {
             Question::Unpause => self.end_pause(),
             Question::Refused(refusal) => note_refusal(context, refusal),
             Question::ResetAclLog => context.auth.acl_log.reset(),
+            Question::ResetSizeLog(log) => context.measures.size_logs[*log].reset(),
+            Question::TrackHotkeys(order) => context.track_hotkeys(order),
             Question::ResetSlowlog => context.measures.reset_slowlog(),
             Question::Debug(setting) => apply_debug_setting(context, *setting),
             Question::Subscriptions(change) => pubsub.note_subscriptions(change),
@@ -392,86 +402,6 @@ impl Core {
                 Told::Info(text, sum)
             }
         });
-    }
-
-    pub(super) fn snapshot(&mut self) -> Snapshot {
-        let Core { context, store, memory, replication, waiting, .. } = self;
-        memory.note_all_memory(context, store, self.clients.connections.bytes());
-        let (mut effect_bytes, mut unfreed) = (0, 0);
-        let mut shards = ShardStats::default();
-        let mut databases = [(0, 0); DATABASE_COUNT];
-        let mut table_bytes = [0; DATABASE_COUNT];
-        for shard in store.figures(context) {
-            let stats = shard.stats;
-            shards.hits += stats.hits;
-            shards.misses += stats.misses;
-            shards.expired += stats.expired;
-            shards.evicted += stats.evicted;
-            shards.changes += stats.changes;
-            shards.changes_saved += stats.changes_saved;
-            effect_bytes += shard.effect_bytes;
-            unfreed += shard.unfreed;
-            for (db, (keys, volatile, bytes)) in shard.databases.into_iter().enumerate() {
-                databases[db].0 += keys;
-                databases[db].1 += volatile;
-                table_bytes[db] += bytes;
-            }
-        }
-        Snapshot {
-            stats: context.stats.clone(),
-            per_second: context.measures.rates.per_second(context.now.mono_ns, &context.stats),
-            shards,
-            clients: self.clients.connections.len(),
-            pubsub_clients: self.clients.connections.iter().filter(|c| c.is_subscribed()).count(),
-            tracked: self.pubsub.tables.counts(),
-            blocked: waiting.blocked_count(),
-            blocked_with_timeout: waiting.deadline_count(),
-            blocking_keys: store.blocking_keys(context),
-            migrate_sockets: self.clients.migrations.socket_count(),
-            databases,
-            log_records: store.log.as_ref().map_or(0, |log| log.appended().0),
-            log_durable: store.log.as_ref().map_or(0, |log| log.durable().0),
-            log_written_bytes: store.log.as_ref().map_or(0, LogWriter::written_bytes),
-            log_payload_bytes: store.log.as_ref().map_or(0, LogWriter::payload_bytes),
-            used_bytes: memory.account.used_bytes(),
-            counted_bytes: memory.account.own_bytes(),
-            room_bytes: memory.account.room_bytes(),
-            used_peak_bytes: memory.account.peak_bytes(),
-            empty_bytes: context.own_shards().len() as u64
-                * Shard::new(0, store.shards.hasher()).memory_bytes() as u64,
-            client_bytes: self.clients.connections.bytes() as u64,
-            log_bytes: effect_bytes + store.log.as_ref().map_or(0, |log| log.queued_bytes() as u64),
-            table_bytes,
-            checkpoints: CheckpointStats {
-                refused_for: replication.membership.lack_of_log(store),
-                disk_hangs: replication.membership.is_disk_hanging(),
-                ..self.checkpoints.checkpoint_stats(store)
-            },
-            turns: context.turn_times().clone(),
-            stages: context.measures.stages.figures_at(context.now.mono_ns),
-            calls: context.measures.calls.all(),
-            histograms: context.measures.histograms.all().into_iter().collect(),
-            durations: context.measures.durations.clone().unwrap_or_default(),
-            unfreed,
-            ttls: TtlSums::of(&store.shards, context.now.unix_ms),
-            defrag: self.memory.defrag.figures(context.now.mono_ns),
-            archive: (context.is_coordinator() && context.config.archive.is_on())
-                .then(|| self.checkpoints.archiving.figures.clone()),
-            scripts: self.scripts.figures(context, &self.jobs),
-            groups: see_groups(context, replication),
-        }
-    }
-
-    fn reset_stats(&mut self) {
-        self.memory.defrag.reset_figures();
-        self.scripts.reset_figures();
-        self.jobs.large_commands = 0;
-        self.context.stats = Default::default();
-        self.context.measures.reset_counts();
-        self.context.reset_turn_times();
-        for shard in self.store.shards.held_mut() {
-            shard.stats = ShardStats::default();
-        }
     }
 
     fn answers_reply(&self, protocol: Protocol, purpose: &Purpose, answers: &[Answer]) -> Vec<u8> {
@@ -498,7 +428,12 @@ impl Core {
                 }
                 let own = *is_at_core_port;
                 let text = info_text(context, store, replication, pubsub, &sum, sections, own);
-                reply.verbatim(&text);
+                reply.verbatim(&with_presented_role(context, text));
+            }
+            Purpose::Hotkeys => write_hotkeys(context, reply, answers),
+            Purpose::CancelSave if count > 0 => reply.simple("Background saving cancelled"),
+            Purpose::CancelSave => {
+                reply.error("ERR Background saving is currently not in progress or scheduled")
             }
             Purpose::AclLog => write_log(context, reply, answers),
             Purpose::Slowlog { count } => write_entries(reply, answers, *count),

@@ -1,5 +1,8 @@
 //! Runs one time slice of a job (a script or transaction that can be rolled back).
 
+mod memory;
+mod survey;
+
 use base::limits::{EXEC_COMMANDS_PER_READING, SCRIPT_PUBLISHED_BYTES_MAX};
 use base::placement::{ShardSet, add_shard};
 use engine::args::{Args, OwnedArgs};
@@ -12,7 +15,7 @@ use engine::error::{CommandError, CommandResult};
 use engine::keyspace::Space;
 use engine::limits::{REPLY_BYTES_MAX, UNDO_WHOLE_BYTES_MAX};
 use engine::reply::{Protocol, Reply};
-use engine::settings::TOO_MUCH;
+use engine::settings::{NO_MEMORY, TOO_MUCH};
 use engine::system::SYSTEM_SHARD;
 use lua::{Host, Pace};
 use replication::buggify::{self, Point};
@@ -36,10 +39,6 @@ use crate::replica::lead::serving::READ_ONLY;
 
 pub(super) const NOT_IN_SCRIPTS: &str = "ERR This Redis command is not allowed from script";
 
-/// A script that cannot pause runs a large command in place. In a cluster it is undone from so
-/// many elements on, which take about as long as the default election timeout.
-const IN_PLACE_ELEMENTS_MAX: usize = 250_000;
-
 /// Commands of an EXEC between two readings of the clock, if each may take milliseconds.
 const WIDE_COMMANDS_PER_READING: usize = 8;
 
@@ -55,6 +54,13 @@ pub(super) enum Halt {
     /// This command is to run on a thread. The job goes on with its reply.
     Large(Box<Invocation>),
     Fails(CommandError),
+}
+
+impl Halt {
+    /// The job has to be undone, and to start again as a long job.
+    fn restart() -> Halt {
+        Halt::Lacks { shards: ShardSet::new(), can_go_on: false }
+    }
 }
 
 pub(super) struct Slice<'a> {
@@ -77,6 +83,7 @@ impl Slice<'_> {
             self.job.unix_ms = unix_ms;
         }
         self.core.context.now.unix_ms = self.job.unix_ms;
+        self.core.context.settings.is_in_job = true;
         let transaction = self.connection.transaction.take();
         let result = match &transaction {
             Some(transaction) => {
@@ -90,6 +97,7 @@ impl Slice<'_> {
             }
             None => self.run_queued(spec, args),
         };
+        self.core.context.settings.is_in_job = false;
         self.connection.transaction = transaction;
         (self.connection.db, self.connection.reply_mode) = (db, reply_mode);
         self.core.context.now.unix_ms = unix_ms;
@@ -170,18 +178,24 @@ impl Slice<'_> {
         }
         match spec.run {
             Run::Server(Eval) => {
+                let (mut timing, start) = (None, self.job.replies.len());
                 if self.job.run.is_none() {
                     pubsub.show_command(context, self.connection, spec, args);
-                    context.start_timing(spec, args);
+                    timing = context.start_timing(spec, args);
                 }
-                return self.run_script(spec, args);
+                self.run_script(spec, args)?;
+                let (context, bytes) =
+                    (&mut self.core.context, self.job.replies.len().saturating_sub(start));
+                if let Some(slow) = context.note_outcome(timing, spec, args, bytes) {
+                    context.log_slow(self.connection, slow);
+                }
             }
             Run::Server(Function | Script) if spec.has(ALLOW_BUSY) => {}
             Run::Engine(_) | Run::Server(Function | Publish | Script | Select) => {
                 self.prepare(spec, args, true)?;
                 self.core.pubsub.show_command(&self.core.context, self.connection, spec, args);
                 let mut replies = std::mem::take(&mut self.job.replies);
-                let result = self.execute(spec, args, (false, true), &mut replies);
+                let result = self.execute(spec, args, false, &mut replies);
                 (self.job.replies, self.job.db) = (replies, self.connection.db);
                 result?;
             }
@@ -223,18 +237,20 @@ impl Slice<'_> {
     fn resume(&mut self, protocol: Protocol) -> Result<(), Halt> {
         let mut sandbox = self.core.scripts.sandbox.take().expect("a run has its sandbox");
         let (mut run, mut replies) = (self.job.run.take(), std::mem::take(&mut self.job.replies));
+        if self.job.is_long {
+            run.iter_mut().for_each(|run| run.allow_any_pause());
+        }
         self.core.context.settings.is_in_script = true;
         let pace = sandbox.resume(&mut run, self, &mut Reply::new(&mut replies, protocol));
         self.core.context.settings.is_in_script = false;
         self.core.scripts.sandbox = Some(sandbox);
         (self.job.run, self.job.replies, self.connection.protocol) = (run, replies, protocol);
         match (pace, self.halt.take()) {
-            (Pace::Go, _) => Ok(()),
+            (Pace::Go, None) => Ok(()),
             (_, Some(halt)) => Err(halt),
             (Pace::Pause, None) => Err(Halt::Long),
             (Pace::Stop, None) => Err(Halt::Fails(CommandError::from_text(format!(
-                "ERR Script undone: it spent over {} ms where it cannot pause, as in a pattern, a \
-                 sort or a coroutine. See script-stall-limit",
+                "ERR Script undone: converting its result took over {} ms. See script-stall-limit",
                 self.core.context.config.script_stall_limit_ms
             )))),
         }
@@ -280,6 +296,7 @@ impl Slice<'_> {
             return Err(Halt::Fails(CommandError::new(spread::CROSSSLOT)));
         }
         self.touch(&needed, can_go_on)?;
+        self.check_memory(args)?;
         let mut shards =
             needed.iter().filter_map(|shard| self.core.store.shards.get(usize::from(*shard)));
         if shards.any(|held| held.notices.bytes() > SCRIPT_PUBLISHED_BYTES_MAX) {
@@ -339,24 +356,19 @@ impl Slice<'_> {
         &mut self,
         spec: &'static CommandSpec,
         args: Args<'_>,
-        (lacks_memory, can_pause): (bool, bool),
+        lacks_memory: bool,
         out: &mut Vec<u8>,
     ) -> Result<(), Halt> {
         let (_, start) = self.connection.replies.begin();
-        let large_elements = match self.core.context.config.large.command_elements {
-            large if can_pause || large == 0 => large,
-            large if self.core.replication.replicas.is_grouped() => {
-                large.max(IN_PLACE_ELEMENTS_MAX)
-            }
-            _ => 0,
-        };
+        let large_elements = self.core.context.config.large.command_elements;
         let who = Caller { lacks_memory, large_elements, ..Caller::of(self.connection) };
         let has_run = self.core.execute_queued(self.connection, spec, args, who);
         let before = out.len();
         self.connection.replies.move_from(start, out);
         self.job.has_written |= spec.has(WRITE) && !lacks_memory;
         if !has_run {
-            return Err(self.halt_at_large(spec, args, can_pause));
+            let command = Invocation::of(&self.core.context, self.connection, spec, args);
+            return Err(Halt::Large(Box::new(command)));
         }
         check_logged(&out[before..])?;
         if let Some(publication) = self.core.pubsub.in_transaction.pop() {
@@ -367,23 +379,6 @@ impl Slice<'_> {
             true => Ok(()),
             false => Err(tells_too_much()),
         }
-    }
-
-    #[cold]
-    fn halt_at_large(&self, spec: &'static CommandSpec, args: Args<'_>, can_pause: bool) -> Halt {
-        if can_pause {
-            return Halt::Large(Box::new(Invocation::of(
-                &self.core.context,
-                self.connection,
-                spec,
-                args,
-            )));
-        }
-        Halt::Fails(CommandError::from_text(format!(
-            "ERR Script undone: it calls a very large '{}' where it cannot pause, as in a sort or \
-             a coroutine",
-            spec.full_name
-        )))
     }
 
     fn try_call(
@@ -419,6 +414,9 @@ impl Slice<'_> {
             return Ok(());
         }
         self.prepare(spec, args, can_pause)?;
+        if let Run::Server(ServerCommand::Info | ServerCommand::Lastsave) = spec.run {
+            self.survey(spec, args, can_pause)?;
+        }
         self.core.pubsub.feed_monitors(&self.core.context, Origin::Lua, script.db, spec, args);
         // As in Redis, a script that has written goes on to its end.
         let lacks_memory = self.job.lacks_memory
@@ -427,7 +425,7 @@ impl Slice<'_> {
             && !self.job.has_written;
         self.connection.commands_total += 1;
         self.connection.db = script.db;
-        self.execute(spec, args, (lacks_memory, can_pause), reply)?;
+        self.execute(spec, args, lacks_memory, reply)?;
         script.db = self.connection.db;
         self.job.script = Some(script);
         Ok(())
@@ -453,13 +451,34 @@ impl Host for Slice<'_> {
         }
         match self.halt {
             None => Pace::Go,
-            Some(Halt::Lacks { can_go_on: true, .. } | Halt::Large(_)) => Pace::Pause,
+            Some(Halt::Lacks { can_go_on: true, .. } | Halt::Large(_) | Halt::Long)
+                if can_pause =>
+            {
+                Pace::Pause
+            }
             Some(_) => Pace::Stop,
         }
     }
 
     fn pace(&mut self, can_pause: bool) -> Pace {
-        self.timer.pace(&self.core.context, can_pause)
+        let pace = self.timer.pace(&self.core.context, can_pause);
+        if pace != Pace::Go
+            && !can_pause
+            && !self.job.is_long
+            && self.timer.has_overrun(&self.core.context)
+        {
+            self.halt = Some(Halt::restart());
+            return Pace::Stop;
+        }
+        pace
+    }
+
+    fn can_spare(&self, bytes: usize) -> bool {
+        (self.core.context.settings.can_spare)(bytes)
+    }
+
+    fn on_exhausted(&mut self) {
+        self.halt = Some(Halt::Fails(CommandError::new(NO_MEMORY)));
     }
 
     fn may_run(&self, spec: &'static CommandSpec, args: Args<'_>) -> bool {
@@ -493,9 +512,12 @@ fn admit(context: &Context, flags: Flags, lacks_memory: bool) -> CommandResult {
     }
 }
 
-/// A job fails whole if the log has no room for one of its commands.
+/// A job fails whole if the log or the memory has no room for one of its commands.
 fn check_logged(reply: &[u8]) -> Result<(), Halt> {
-    match reply.strip_prefix(b"-").filter(|text| text.starts_with(TOO_MUCH.as_bytes())) {
+    match reply
+        .strip_prefix(b"-")
+        .filter(|text| [TOO_MUCH, NO_MEMORY].iter().any(|it| text.starts_with(it.as_bytes())))
+    {
         Some(text) => Err(Halt::Fails(CommandError(text.trim_ascii_end().to_vec().into()))),
         None => Ok(()),
     }

@@ -119,7 +119,7 @@ impl Defragmenter {
         let (used, resident) = heap.used_and_resident();
         let wasted = resident.saturating_sub(used + FIXED_BYTES * context.config.cores as u64);
         let changes = store.shards.in_use().map(|shard| shard.stats.changes).sum();
-        let (settings, now_ns) = (context.config.told.own.defrag, context.now.mono_ns);
+        let (settings, now_ns) = (context.config.defrag, context.now.mono_ns);
         let next_ns = self.history.next_pass_ns(wasted, used, changes);
         let percent = settings.effort(wasted, used).filter(|_| settings.is_on);
         // Free pages go back even if nothing may be moved. A busy core always has some more.
@@ -169,7 +169,7 @@ impl Defragmenter {
 impl Pass {
     /// Returns the time of the next slice; `None` at the end.
     fn run_slice(&mut self, context: &Context, store: &mut Store) -> Option<u64> {
-        let settings = context.config.told.own.defrag;
+        let settings = context.config.defrag;
         let began_ns = context.host.monotonic_ns();
         let earned_ns = began_ns.saturating_sub(self.last_slice_ns) * self.percent / 100;
         // Less the excess of a step, or the slices would grow to their limit.

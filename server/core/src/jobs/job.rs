@@ -13,6 +13,7 @@ use crate::connection::publication::Publication;
 use crate::context::Context;
 use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::message::ForwardedHead;
+use crate::mesh::question::Answer;
 use crate::mesh::scripts::Flags;
 use crate::metrics::measure::Timing;
 use crate::metrics::slowlog::SlowCommand;
@@ -46,6 +47,19 @@ pub struct Job {
     pub last_error: Vec<u8>,
     /// The reply of the large command at which the job is suspended.
     pub large_reply: Option<Vec<u8>>,
+    /// The job runs as a [`LongJob`], so its script can pause anywhere.
+    pub is_long: bool,
+    /// Commands since the job's memory was measured, and the highest result.
+    pub unmeasured_commands: usize,
+    pub memory_bytes: usize,
+    pub survey: Option<Box<Survey>>,
+}
+
+/// The statistics of the other cores, for a script that calls INFO.
+pub struct Survey {
+    pub ticket: u64,
+    pub missing: usize,
+    pub answers: Vec<Answer>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -110,7 +124,9 @@ pub enum Hand {
 
 impl LongJob {
     pub fn can_run(&self) -> bool {
-        matches!(self.hand, Hand::Empty | Hand::Holds { .. }) && !self.is_on_thread
+        matches!(self.hand, Hand::Empty | Hand::Holds { .. })
+            && !self.is_on_thread
+            && self.job.survey.as_ref().is_none_or(|survey| survey.missing == 0)
     }
 
     pub fn is_script(&self) -> bool {
@@ -143,7 +159,7 @@ impl LongJob {
     /// Records the finished job's duration. Returns a SLOWLOG entry if the job was slow.
     pub fn note_time(&self, context: &mut Context) -> Option<SlowCommand> {
         let timing = Timing { began_ns: self.began_ns, sample: false };
-        context.note_command(timing, self.spec, self.command.as_args())
+        context.note_command(timing, self.spec, self.command.as_args(), self.job.replies.len())
     }
 
     pub fn held(&self) -> ShardSet {

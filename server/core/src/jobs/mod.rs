@@ -150,6 +150,15 @@ impl LongJobs {
         self.jobs.remove(self.jobs.iter().position(holds)?)
     }
 
+    /// Passes another core's statistics to the script that has asked for them, if it still runs.
+    pub(crate) fn on_survey_answer(&mut self, ticket: u64, answer: Answer) {
+        let mut surveys = self.jobs.iter_mut().filter_map(|long| long.job.survey.as_mut());
+        if let Some(survey) = surveys.find(|survey| survey.ticket == ticket) {
+            survey.answers.push(answer);
+            survey.missing -= 1;
+        }
+    }
+
     pub fn script_count(&self) -> usize {
         self.jobs.iter().filter(|long| long.is_script()).count()
     }

@@ -21,6 +21,12 @@ impl Timer {
         Timer { slice_ns, ends_ns: None, questions_left, overdue: None }
     }
 
+    /// Whether the script has been unable to pause for a whole further slice.
+    pub fn has_overrun(&self, context: &Context) -> bool {
+        self.overdue
+            .is_some_and(|(since_ns, _)| context.host.monotonic_ns() > since_ns + self.slice_ns)
+    }
+
     pub fn pace(&mut self, context: &Context, can_pause: bool) -> Pace {
         let now_ns = context.host.monotonic_ns();
         self.questions_left = self.questions_left.saturating_sub(1);

@@ -16,6 +16,7 @@ use crate::connection::filter::ClientFilter;
 use crate::connection::subscriptions::{Kind, Name};
 use crate::metrics::events::Event;
 use crate::metrics::histogram::Histogram;
+use crate::metrics::hotkeys;
 use crate::metrics::slowlog::SlowEntry;
 use crate::metrics::snapshot::Snapshot;
 use crate::metrics::stages::SlowPassage;
@@ -73,6 +74,16 @@ pub enum Question {
         count: usize,
     },
     ResetSlowlog,
+    /// COMMANDLOG, for large requests (0) or large replies (1).
+    SizeLog {
+        log: usize,
+        count: usize,
+    },
+    SizeLogLen(usize),
+    ResetSizeLog(usize),
+    TrackHotkeys(hotkeys::Order),
+    Hotkeys,
+    CancelSave,
     Events,
     /// LATENCY RESET of these events, of all if there are none.
     ResetEvents(Vec<String>),
@@ -109,6 +120,7 @@ pub enum Answer {
     Function(Box<RunningFunction>),
     AclLog(Vec<Entry>),
     Slowlog(Vec<SlowEntry>),
+    Hotkeys(Option<Box<hotkeys::Tracker>>),
     SlowStages(Vec<SlowPassage>),
     Events(Vec<(&'static str, Event)>),
     Histograms(Vec<(String, Histogram)>),

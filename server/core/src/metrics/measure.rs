@@ -3,7 +3,8 @@
 //! A clock reading costs as much as a tenth of a small command. So by default only commands that
 //! can take long are timed: with SLOWLOG's usual threshold of 10 ms nothing is missed, as the
 //! others take microseconds unless they are large, and large ones are timed too. Every command is
-//! timed when the threshold is below a millisecond or `latency-tracking` asks for it.
+//! timed when the threshold is below a millisecond or `latency-tracking` asks for it. The same
+//! holds while HOTKEYS is tracking, or COMMANDLOG has a low size threshold.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,6 +18,7 @@ use super::calls::{Calls, SAMPLED_EVERY};
 use super::durations::Durations;
 use super::events::Events;
 use super::histogram::Histograms;
+use super::hotkeys::Tracker;
 use super::rates::Rates;
 use super::slowlog::Slowlog;
 use super::stage_times::STAGES;
@@ -31,8 +33,9 @@ const LARGE_BYTES_MIN: usize = 64 * 1024;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Timed {
+    /// Only commands that may be large requests for COMMANDLOG.
     #[default]
-    Nothing,
+    Large,
     /// Commands that can take long.
     Heavy,
     Everything,
@@ -47,6 +50,11 @@ pub struct Measures {
     latency_threshold_ms: u64,
     pub(crate) tracking: bool,
     pub slowlog: Slowlog,
+    /// Large requests and large replies.
+    pub size_logs: [Slowlog; 2],
+    /// The size of a smaller request or reply is of no interest.
+    pub(crate) noted_bytes_min: usize,
+    pub hotkeys: Option<Box<Tracker>>,
     pub events: Events,
     pub stages: Stages,
     /// SLOWLOG STAGES, newest first.
@@ -90,12 +98,22 @@ impl Measures {
         self.tracking = config.latency_tracking;
         self.slowlog.set_entries_max(config.slowlog_entries_max);
         let slow = self.slower_than_us >= 0 && config.slowlog_entries_max > 0;
-        self.timed = if self.tracking || slow && self.slower_than_us < TIME_ALL_BELOW_US {
+        for (log, entries_max) in self.size_logs.iter_mut().zip(config.size_logs.entries_max) {
+            log.set_entries_max(entries_max);
+        }
+        let [request, reply] =
+            config.size_logs.bytes_min.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
+        let tracks_keys = self.hotkeys.as_ref().is_some_and(|it| it.is_active);
+        self.noted_bytes_min = if tracks_keys { 0 } else { request.min(reply) };
+        self.timed = if self.tracking
+            || self.noted_bytes_min < 2 * LARGE_BYTES_MIN
+            || slow && self.slower_than_us < TIME_ALL_BELOW_US
+        {
             Timed::Everything
         } else if slow || self.latency_threshold_ms > 0 {
             Timed::Heavy
         } else {
-            Timed::Nothing
+            Timed::Large
         };
     }
 
@@ -158,7 +176,7 @@ impl Measures {
     #[inline]
     pub(crate) fn times(&self, spec: &CommandSpec, args: Args<'_>) -> bool {
         match self.timed {
-            Timed::Nothing => false,
+            Timed::Large => args.span_bytes() >= LARGE_BYTES_MIN,
             Timed::Heavy => is_heavy(spec, args),
             Timed::Everything => true,
         }

@@ -3,6 +3,7 @@
 //! - [`stats`], [`rates`], [`calls`], [`errors`], [`turns`], [`groups`]: counters. [`snapshot`]:
 //!   all at one moment.
 //! - [`measure`]: timing, for [`slowlog`], [`events`] and [`histogram`]. [`redact`]: secrets.
+//! - [`hotkeys`]: time and traffic by key.
 //! - [`stages`]: write latency by stage. [`stage_times`]: its histograms.
 //! - [`memory_figures`]: memory, as INFO and MEMORY show it.
 //! - For the metrics port: [`probe`] queries a core, [`prometheus`] converts INFO, and
@@ -16,6 +17,7 @@ pub mod errors;
 pub mod events;
 pub mod groups;
 pub mod histogram;
+pub mod hotkeys;
 pub mod measure;
 pub mod memory_figures;
 pub mod probe;

@@ -10,6 +10,8 @@ pub struct ScriptFigures {
     pub libraries: [usize; 3],
     pub evicted: u64,
     pub sandbox_bytes: usize,
+    /// The part of the sandbox that function libraries use.
+    pub function_bytes: usize,
     pub long: usize,
     pub undone: u64,
     pub busy_shards: usize,
@@ -25,21 +27,24 @@ impl ScriptFigures {
         self.evicted = self.evicted.max(other.evicted);
         self.busy_shards = self.busy_shards.max(other.busy_shards);
         self.sandbox_bytes += other.sandbox_bytes;
+        self.function_bytes += other.function_bytes;
         self.long += other.long;
         self.undone += other.undone;
         self.large_commands += other.large_commands;
     }
 
     pub fn info_memory(&self) -> String {
-        let ScriptFigures { cached, cached_bytes, sandbox_bytes, .. } = *self;
+        let ScriptFigures { cached, cached_bytes, sandbox_bytes, function_bytes, .. } = *self;
+        let eval_bytes = sandbox_bytes.saturating_sub(function_bytes);
+        let eval = human(eval_bytes as u64);
         let [libraries, functions, library_bytes] = self.libraries;
         let all_bytes = cached_bytes + library_bytes;
         let (cache, sandbox) = (human(all_bytes as u64), human(sandbox_bytes as u64));
         format!(
-            "used_memory_lua:{sandbox_bytes}\r\nused_memory_vm_eval:{sandbox_bytes}\r\n\
-             used_memory_lua_human:{sandbox}\r\nused_memory_scripts_eval:{cached_bytes}\r\n\
+            "used_memory_lua:{eval_bytes}\r\nused_memory_vm_eval:{eval_bytes}\r\n\
+             used_memory_lua_human:{eval}\r\nused_memory_scripts_eval:{cached_bytes}\r\n\
              number_of_cached_scripts:{cached}\r\nnumber_of_functions:{functions}\r\n\
-             number_of_libraries:{libraries}\r\nused_memory_vm_functions:0\r\n\
+             number_of_libraries:{libraries}\r\nused_memory_vm_functions:{function_bytes}\r\n\
              used_memory_vm_total:{sandbox_bytes}\r\nused_memory_vm_total_human:{sandbox}\r\n\
              used_memory_functions:{library_bytes}\r\nused_memory_scripts:{all_bytes}\r\n\
              used_memory_scripts_human:{cache}\r\n"

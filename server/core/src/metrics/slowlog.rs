@@ -1,4 +1,4 @@
-//! The slow commands that a core keeps for SLOWLOG.
+//! The slow commands that a core keeps for SLOWLOG, and the large ones for COMMANDLOG.
 
 use std::collections::VecDeque;
 
@@ -13,12 +13,14 @@ const WORDS_MAX: usize = 32;
 
 const WORD_BYTES_MAX: usize = 128;
 
-/// A slow command, without its client's details yet.
+/// A slow or large command, without its client's details yet.
 pub struct SlowCommand {
     pub unix_s: i64,
     /// Monotonic time, to order the entries of all cores.
     pub ended_ns: u64,
-    pub duration_us: u64,
+    /// Each is set if it reaches its threshold. The sizes are those of the request and the reply.
+    pub duration_us: Option<u64>,
+    pub sizes: [Option<u64>; 2],
     /// Truncated and redacted.
     pub command: OwnedArgs,
 }
@@ -28,7 +30,8 @@ pub struct SlowEntry {
     pub(crate) id: u64,
     pub(crate) unix_s: i64,
     pub(crate) ended_ns: u64,
-    pub(crate) duration_us: u64,
+    /// Microseconds or bytes.
+    pub(crate) amount: u64,
     pub(crate) command: OwnedArgs,
     pub(crate) address: String,
     pub(crate) name: Vec<u8>,
@@ -52,14 +55,21 @@ impl Slowlog {
     }
 
     /// Ids increase per core, and are unique because `id % cores` is the core.
-    pub fn push(&mut self, slow: SlowCommand, client: &Connection, core: u16, cores: usize) {
-        let SlowCommand { unix_s, ended_ns, duration_us, command } = slow;
+    pub fn push(
+        &mut self,
+        slow: &SlowCommand,
+        amount: u64,
+        client: &Connection,
+        core: u16,
+        cores: usize,
+    ) {
+        let SlowCommand { unix_s, ended_ns, .. } = *slow;
         self.entries.push_front(SlowEntry {
             id: self.pushed * cores as u64 + u64::from(core),
             unix_s,
             ended_ns,
-            duration_us,
-            command,
+            amount,
+            command: slow.command.clone(),
             address: client.peer.to_string(),
             name: client.name.clone(),
         });

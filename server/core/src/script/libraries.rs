@@ -97,12 +97,8 @@ impl Libraries {
     }
 }
 
-fn only_in<'a>(one: &'a Table, other: &Table) -> impl Iterator<Item = (&'a Bytes, Library<'a>)> {
-    let is_shared = |name, record| {
-        other.get::<Bytes>(name).is_some_and(|it| Arc::ptr_eq(it, record) || it == record)
-    };
-    let own = one.iter().filter(move |(name, record)| !is_shared(name, record));
-    own.filter_map(|(name, record)| Some((name, Library::decode(record)?)))
+fn only_in<'a>(one: &'a Table, other: &'a Table) -> impl Iterator<Item = (&'a Bytes, Library<'a>)> {
+    one.difference(other).filter_map(|(name, record)| Some((name, Library::decode(record)?)))
 }
 
 fn lower_case(name: &[u8]) -> SmallVec<[u8; 64]> {

@@ -151,6 +151,7 @@ impl Scripts {
         flags.no_writes |= spec.has(READONLY);
         admit(context, flags)?;
         let sandbox = self.sandbox.get_or_insert_default();
+        sandbox.set_version(context.config.discovery.version);
         let run = sandbox.start(function, &callee, args.tail(3), key_count);
         job.run = Some(run.ok_or(CommandError::new("ERR not enough memory"))?);
         job.script = Some(Running { flags, db: job.db });
@@ -238,6 +239,7 @@ impl Scripts {
             ],
             evicted: self.cache.evicted,
             sandbox_bytes: self.sandbox.as_ref().map_or(0, |sandbox| sandbox.used_bytes()),
+            function_bytes: self.sandbox.as_ref().map_or(0, |sandbox| sandbox.function_bytes()),
             long: jobs.script_count(),
             large_commands: jobs.large_commands,
             undone: self.undone,

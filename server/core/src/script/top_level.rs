@@ -29,6 +29,7 @@ impl<'a> TopLevel<'a> {
         sandbox: &mut Sandbox,
         source: &[u8],
     ) -> Result<Registered, CommandError> {
+        sandbox.set_version(self.context.config.discovery.version);
         run_top_level(sandbox, source, self)
     }
 }
@@ -44,6 +45,10 @@ impl Host for TopLevel<'_> {
             Pace::Stop => Pace::Stop,
             Pace::Go | Pace::Pause => Pace::Go,
         }
+    }
+
+    fn can_spare(&self, bytes: usize) -> bool {
+        (self.context.settings.can_spare)(bytes)
     }
 
     /// The clock and the seed are fixed, so that every core gets the same functions.

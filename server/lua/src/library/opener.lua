@@ -78,8 +78,9 @@ return function(top_level)
     return locked(fields)
   end
   local environment = freeze(setmetatable({}, scope))
-  scope.__index =
-    locked({ redis = interface("redis"), server = interface("server"), _G = locked({}) })
+  scope.__index = locked({
+    redis = interface("redis"), server = interface("server"), _G = locked({}), __arg = pack,
+  })
   set_environment(top_level, environment)()
   scope.__index = globals
   return declared, environment

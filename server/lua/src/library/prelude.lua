@@ -1,6 +1,7 @@
 -- Turns the globals of Luau into those of a script in Redis, and locks them.
 local natives, null = ...
 local globals, base, freeze = _G, natives.base, table.freeze
+local pack = table.pack
 local plain_pcall, plain_xpcall, set_environment = pcall, xpcall, setfenv
 
 local function keep(library, names)
@@ -22,6 +23,8 @@ keep(math, [[abs acos asin atan atan2 ceil cos cosh deg exp floor fmod frexp hug
 math.mod, math.random, math.randomseed = math.fmod, base.random, base.randomseed
 string.gfind, string.dump, string.rep, string.sub = string.gmatch, base.dump, base.rep, base.sub
 globals._VERSION = "Lua 5.1"
+-- Builds the implicit `arg`: see dialect.rs.
+globals.__arg = pack
 globals.os = { clock = base.clock }
 globals.collectgarbage, globals.loadstring = base.collectgarbage, base.loadstring
 

@@ -7,7 +7,7 @@ use sha1::{Digest, Sha1};
 
 use super::arguments::{Functions, Results};
 use crate::host::Pace;
-use crate::limits::{BYTES_PER_TICK, MEMORY_BYTES_MAX, TICKS_PER_COMMAND};
+use crate::limits::{BYTES_PER_TICK, TICKS_PER_COMMAND};
 use crate::replies::{push_reply, push_wrapped, trim_line_ends};
 use crate::stack::Value;
 use crate::state::{Exit, Frame};
@@ -86,10 +86,11 @@ fn collect_words(frame: &mut Frame<'_>) -> Result<(), Exit> {
     for at in 1..=frame.stack.arguments() {
         let words = &mut frame.session.words;
         match frame.stack.argument(at) {
-            Value::Bytes(word) if words.bytes() + word.len() > MEMORY_BYTES_MAX => {
-                return Err("not enough memory".into());
+            Value::Bytes(word) => {
+                let before = words.bytes();
+                frame.check_buffer(before, before + word.len())?;
+                frame.session.words.push(word);
             }
-            Value::Bytes(word) => words.push(word),
             Value::Number(number)
                 if number.abs() <= (1u64 << 62) as f64 && number as i64 as f64 == number =>
             {

@@ -149,7 +149,7 @@ impl Pass {
         let mut pass = Pass {
             link,
             events,
-            is_old: major.parse::<u32>()? < 7,
+            is_old: major.parse::<u32>()? < 7 && info.text("quoring_version").is_err(),
             flushes,
             checked_at: Instant::now(),
             unscanned: keyspace.lines().filter_map(number).map(|one| (one, "0".into())).collect(),

@@ -113,7 +113,7 @@ impl Shard {
     pub fn check_primary(&self, link: &mut Link) -> Result<()> {
         let info = info(link, "replication")?;
         ensure!(
-            info.text("role")? == "master",
+            info.text("role")? == "master" && info.text("master_host").is_err(),
             "this is a replica, and its primary is at {}:{}",
             info.text("master_host")?,
             info.text("master_port")?

@@ -86,7 +86,10 @@ fn every_command_s_syntax_agrees_with_its_arity_and_keys() {
         let least = (least + words_of_name) as i32;
         let fixed = most.map(|most| (most + words_of_name) as i32) == Some(least);
         // QUIT accepts any arguments, which Redis does not document.
-        if name != "quit" && spec.arity != if fixed { least } else { -least } {
+        // HOTKEYS START reports missing arguments itself, as in Redis.
+        if !["quit", "hotkeys|start"].contains(&name)
+            && spec.arity != if fixed { least } else { -least }
+        {
             wrong.push(format!("{name}: {} {least}", spec.arity));
         }
         let mut specs = Vec::new();

@@ -10,56 +10,56 @@ pub(super) static DEFRAG: &[Setting] = &[
         "activedefrag",
         "yes|no",
         "Move data out of sparsely used memory pages",
-        |c| yes_no(c.told.own.defrag.is_on),
-        Text(|c, v| put(&mut c.told.own.defrag.is_on, switch(v))),
+        |c| yes_no(c.defrag.is_on),
+        Text(|c, v| put(&mut c.defrag.is_on, switch(v))),
     )
     .changes(Always),
     Setting::new(
         "active-defrag-ignore-bytes",
         "BYTES",
         "Waste below which nothing is moved, beyond 10 MiB a core",
-        |c| c.told.own.defrag.ignored_bytes.to_string(),
-        Text(|c, v| put(&mut c.told.own.defrag.ignored_bytes, memory(v, 1, i64::MAX as u64))),
+        |c| c.defrag.ignored_bytes.to_string(),
+        Text(|c, v| put(&mut c.defrag.ignored_bytes, memory(v, 1, i64::MAX as u64))),
     )
     .changes(Always),
     Setting::new(
         "active-defrag-threshold-lower",
         "PERCENT",
         "Waste, as a part of used memory, at which defragmentation starts",
-        |c| c.told.own.defrag.threshold_lower.to_string(),
-        Text(|c, v| put(&mut c.told.own.defrag.threshold_lower, number(v, 0, 1000))),
+        |c| c.defrag.threshold_lower.to_string(),
+        Text(|c, v| put(&mut c.defrag.threshold_lower, number(v, 0, 1000))),
     )
     .changes(Always),
     Setting::new(
         "active-defrag-threshold-upper",
         "PERCENT",
         "Waste at which it uses `active-defrag-cycle-max`",
-        |c| c.told.own.defrag.threshold_upper.to_string(),
-        Text(|c, v| put(&mut c.told.own.defrag.threshold_upper, number(v, 0, 1000))),
+        |c| c.defrag.threshold_upper.to_string(),
+        Text(|c, v| put(&mut c.defrag.threshold_upper, number(v, 0, 1000))),
     )
     .changes(Always),
     Setting::new(
         "active-defrag-cycle-min",
         "PERCENT",
         "Its part of each core's time at the lower threshold",
-        |c| c.told.own.defrag.cycle_min.to_string(),
-        Text(|c, v| put(&mut c.told.own.defrag.cycle_min, number(v, 1, 99))),
+        |c| c.defrag.cycle_min.to_string(),
+        Text(|c, v| put(&mut c.defrag.cycle_min, number(v, 1, 99))),
     )
     .changes(Always),
     Setting::new(
         "active-defrag-cycle-max",
         "PERCENT",
         "Its part of each core's time at the upper threshold",
-        |c| c.told.own.defrag.cycle_max.to_string(),
-        Text(|c, v| put(&mut c.told.own.defrag.cycle_max, number(v, 1, 99))),
+        |c| c.defrag.cycle_max.to_string(),
+        Text(|c, v| put(&mut c.defrag.cycle_max, number(v, 1, 99))),
     )
     .changes(Always),
     Setting::new(
         "active-defrag-max-scan-fields",
         "COUNT",
         "Allocations examined without a pause; at most 10,000 take effect",
-        |c| c.told.own.defrag.step_allocations.to_string(),
-        Text(|c, v| put(&mut c.told.own.defrag.step_allocations, number(v, 1, i64::MAX))),
+        |c| c.defrag.step_allocations.to_string(),
+        Text(|c, v| put(&mut c.defrag.step_allocations, number(v, 1, i64::MAX))),
     )
     .changes(Always),
 ];

@@ -30,7 +30,9 @@ pub static TOPICS: &[(&str, &[Setting])] = &[
     ("Defragmentation", super::defrag_rows::DEFRAG),
     ("Clusters", CLUSTERS),
     ("Cluster and Sentinel clients", DISCOVERY),
+    ("Version and role", super::reporting_rows::IDENTITY),
     ("Latency and monitoring", TIMES),
+    ("Command logs", super::reporting_rows::COMMAND_LOGS),
     ("Packed forms of values", PACKED),
     ("Archive", super::archive_rows::ARCHIVE),
 ];
@@ -369,14 +371,6 @@ static MEMORY: &[Setting] = &[
 ];
 
 static TIMES: &[Setting] = &[
-    Setting::new(
-        "slowlog-log-slower-than",
-        "MICROSECONDS",
-        "Minimum duration of a command in SLOWLOG; 0: every command, -1: none",
-        |c| c.slowlog_slower_than_us.to_string(),
-        Text(|c, v| put(&mut c.slowlog_slower_than_us, number(v, -1, i64::MAX))),
-    )
-    .changes_everywhere(),
     stale_data("replica-serve-stale-data"),
     stale_data("slave-serve-stale-data").second_name_of("replica-serve-stale-data"),
     Setting::new(
@@ -392,7 +386,7 @@ static TIMES: &[Setting] = &[
     Setting::new(
         "script-stall-limit",
         "MILLISECONDS",
-        "Roll back a script that runs this long without being able to yield",
+        "Time limit for a library's top-level code, and for converting a script's nested result",
         |c| c.script_stall_limit_ms.to_string(),
         Text(|c, v| put(&mut c.script_stall_limit_ms, number(v, 1, i64::MAX))),
     )
@@ -404,14 +398,6 @@ static TIMES: &[Setting] = &[
          never",
         |c| c.large.command_elements.to_string(),
         Text(|c, v| put(&mut c.large.command_elements, number(v, 0, i64::MAX))),
-    )
-    .changes_everywhere(),
-    Setting::new(
-        "slowlog-max-len",
-        "COUNT",
-        "Commands that SLOWLOG keeps",
-        |c| c.slowlog_entries_max.to_string(),
-        Text(|c, v| put(&mut c.slowlog_entries_max, number(v, 0, i64::MAX))),
     )
     .changes_everywhere(),
     Setting::new(

@@ -1,0 +1,111 @@
+//! Collects and resets a core's statistics.
+
+use engine::keyspace::Shard;
+use engine::keyspace::shard::ShardStats;
+use engine::limits::DATABASE_COUNT;
+use replication::log::LogWriter;
+
+use crate::admin::answers::sum_of;
+use crate::admin::replication::see_groups;
+use crate::connection::Connection;
+use crate::core::Core;
+use crate::mesh::question::Answer;
+use crate::metrics::snapshot::{Snapshot, TtlSums};
+use crate::metrics::stats::CheckpointStats;
+
+impl Core {
+    pub(super) fn snapshot(&mut self) -> Snapshot {
+        let Core { context, store, memory, replication, waiting, .. } = self;
+        memory.note_all_memory(context, store, self.clients.connections.bytes());
+        let (mut effect_bytes, mut unfreed) = (0, 0);
+        let mut shards = ShardStats::default();
+        let mut databases = [(0, 0); DATABASE_COUNT];
+        let mut table_bytes = [0; DATABASE_COUNT];
+        for shard in store.figures(context) {
+            let stats = shard.stats;
+            shards.hits += stats.hits;
+            shards.misses += stats.misses;
+            shards.expired += stats.expired;
+            shards.evicted += stats.evicted;
+            shards.changes += stats.changes;
+            shards.changes_saved += stats.changes_saved;
+            effect_bytes += shard.effect_bytes;
+            unfreed += shard.unfreed;
+            for (db, (keys, volatile, bytes)) in shard.databases.into_iter().enumerate() {
+                databases[db].0 += keys;
+                databases[db].1 += volatile;
+                table_bytes[db] += bytes;
+            }
+        }
+        Snapshot {
+            stats: context.stats.clone(),
+            per_second: context.measures.rates.per_second(context.now.mono_ns, &context.stats),
+            shards,
+            clients: self.clients.connections.len(),
+            pubsub_clients: self.clients.connections.iter().filter(|c| c.is_subscribed()).count(),
+            tracked: self.pubsub.tables.counts(),
+            blocked: waiting.blocked_count(),
+            blocked_with_timeout: waiting.deadline_count(),
+            blocking_keys: store.blocking_keys(context),
+            migrate_sockets: self.clients.migrations.socket_count(),
+            databases,
+            log_records: store.log.as_ref().map_or(0, |log| log.appended().0),
+            log_durable: store.log.as_ref().map_or(0, |log| log.durable().0),
+            log_written_bytes: store.log.as_ref().map_or(0, LogWriter::written_bytes),
+            log_payload_bytes: store.log.as_ref().map_or(0, LogWriter::payload_bytes),
+            used_bytes: memory.account.used_bytes(),
+            counted_bytes: memory.account.own_bytes(),
+            room_bytes: memory.account.room_bytes(),
+            used_peak_bytes: memory.account.peak_bytes(),
+            empty_bytes: context.own_shards().len() as u64
+                * Shard::new(0, store.shards.hasher()).memory_bytes() as u64,
+            client_bytes: self.clients.connections.bytes() as u64,
+            log_bytes: effect_bytes + store.log.as_ref().map_or(0, |log| log.queued_bytes() as u64),
+            table_bytes,
+            checkpoints: CheckpointStats {
+                refused_for: replication.membership.lack_of_log(store),
+                disk_hangs: replication.membership.is_disk_hanging(),
+                ..self.checkpoints.checkpoint_stats(store)
+            },
+            turns: context.turn_times().clone(),
+            stages: context.measures.stages.figures_at(context.now.mono_ns),
+            calls: context.measures.calls.all(),
+            histograms: context.measures.histograms.all().into_iter().collect(),
+            durations: context.measures.durations.clone().unwrap_or_default(),
+            unfreed,
+            ttls: TtlSums::of(&store.shards, context.now.unix_ms),
+            defrag: memory.defrag.figures(context.now.mono_ns),
+            archive: (context.is_coordinator() && context.config.archive.is_on())
+                .then(|| self.checkpoints.archiving.figures.clone()),
+            scripts: self.scripts.figures(context, &self.jobs),
+            groups: see_groups(context, replication),
+        }
+    }
+
+    pub(super) fn reset_stats(&mut self) {
+        self.memory.defrag.reset_figures();
+        self.scripts.reset_figures();
+        self.jobs.large_commands = 0;
+        self.context.stats = Default::default();
+        self.context.measures.reset_counts();
+        self.context.reset_turn_times();
+        for shard in self.store.shards.held_mut() {
+            shard.stats = ShardStats::default();
+        }
+    }
+
+    /// The statistics that `Slice::survey` has collected, after those of this core.
+    pub(super) fn snapshots_for_script(&mut self, connection: &Connection) -> Vec<Answer> {
+        let mut answers = vec![Answer::Snapshot(Box::new(self.snapshot()))];
+        answers.append(&mut self.inquiries.prefetched);
+        if connection.is_at_core_port() || self.replication.leadership.routes_by_slot() {
+            return answers;
+        }
+        let mut sum = sum_of(&answers);
+        sum.databases = std::array::from_fn(|db| {
+            let parts = self.store.shards.held().map(|shard| shard.database(db as u16));
+            parts.fold((0, 0), |(keys, volatile), it| (keys + it.len(), volatile + it.volatile()))
+        });
+        vec![Answer::Snapshot(Box::new(sum))]
+    }
+}
