@@ -168,6 +168,7 @@ impl Replication {
         // The follower will need the entries after a checkpoint that is in transfer.
         if log_follows_sent(context, store, shard, replica) {
             replica.group.forget_beyond(memory_bytes, replica.applied);
+            replica.retention.free_old(&mut replica.group, replica.applied, context.now.mono_ns);
         }
         self.catch_up.note_wanted_entries(&self.links, context, store, shard, replica);
         offer_checkpoint(context, checkpoints, shard, replica);

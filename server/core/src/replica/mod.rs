@@ -25,6 +25,7 @@ pub mod leadership;
 pub mod members;
 pub mod release;
 pub mod replicas;
+mod retention;
 pub mod settings;
 pub mod settings_exchange;
 pub mod shard;

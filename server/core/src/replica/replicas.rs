@@ -84,6 +84,7 @@ impl Replicas {
                 applied_ns: 0,
                 pending: VecDeque::new(),
                 pending_bytes: 0,
+                retention: Default::default(),
                 dependencies: Dependencies::recovered(applied),
                 refused: false,
                 is_out: false,

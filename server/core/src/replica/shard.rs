@@ -22,6 +22,7 @@ pub struct Replica {
     /// Committed entries after `applied`, and their total size.
     pub(crate) pending: VecDeque<Entry>,
     pub(crate) pending_bytes: usize,
+    pub(crate) retention: super::retention::Retention,
     pub(crate) dependencies: Dependencies,
     /// An entry that was executed could not be appended.
     pub(crate) refused: bool,

@@ -231,6 +231,9 @@ fn a_leader_keeps_so_many_bytes_in_memory_for_who_is_away() {
     let from_log = core.see().bytes_from_log() as usize;
     assert!(from_log > VALUES * VALUE_BYTES / 4, "{from_log} bytes");
     assert_eq!(core.see().checkpoints_received(), 0);
+    let is_freed =
+        |world: &World| world.machines.iter().all(|it| seen(it).kept_bytes < VALUE_BYTES);
+    world.run_until(10_000 * MS, "entries that all have are freed", is_freed).unwrap();
 }
 
 /// The followers' acknowledgements are delayed, so many entries commit at once.
