@@ -90,12 +90,12 @@ impl AccessClock {
         }
     }
 
-    /// The access field after an access. Only LFU draws from `dice`.
+    /// The access field after an access. Only LFU draws from `rng`.
     #[inline]
-    pub fn used(self, access: u32, dice: &mut Rng) -> u32 {
+    pub fn used(self, access: u32, rng: &mut Rng) -> u32 {
         match self.lfu {
             None => self.seconds,
-            Some(lfu) => lfu.used(access, dice),
+            Some(lfu) => lfu.used(access, rng),
         }
     }
 
@@ -124,12 +124,12 @@ impl Lfu {
         counter.saturating_sub(elapsed.checked_div(self.decay_minutes).unwrap_or(0))
     }
 
-    fn used(self, access: u32, dice: &mut Rng) -> u32 {
+    fn used(self, access: u32, rng: &mut Rng) -> u32 {
         let counter = if access == UNKNOWN { COUNTER_NEW } else { self.decayed(access) };
         let above_new = u64::from(counter.saturating_sub(COUNTER_NEW));
         // The counter grows with probability `1 / one_in`.
         let one_in = above_new * u64::from(self.log_factor) + 1;
-        let grows = counter < COUNTER_MAX && (one_in == 1 || dice.below(one_in) == 0);
+        let grows = counter < COUNTER_MAX && (one_in == 1 || rng.below(one_in) == 0);
         self.minutes << 8 | (counter + u32::from(grows))
     }
 }
@@ -161,12 +161,12 @@ mod tests {
 
     #[test]
     fn counters_start_grow_decay_and_end_as_redis_s() {
-        let dice = &mut Rng::new(1);
+        let rng = &mut Rng::new(1);
         // With a factor of 0 every use counts.
         let sure = lfu_at(10, 0, 1);
         let mut access = sure.fresh();
         assert_eq!(sure.frequency(access), Some(5));
-        (0..300).for_each(|_| access = sure.used(access, dice));
+        (0..300).for_each(|_| access = sure.used(access, rng));
         assert_eq!(sure.frequency(access), Some(255));
         // Decrements once per decay period, down to 0. A period of 0 disables decay.
         assert_eq!(lfu_at(13, 0, 1).frequency(access), Some(252));
@@ -185,11 +185,11 @@ mod tests {
             [(0, 250, 255, 255), (1, 100_000, 250, 255), (10, 100_000, 132, 152), (10, 100, 8, 12)]
         {
             let clock = lfu_at(10, factor, 1);
-            let dice = &mut Rng::new(7);
+            let rng = &mut Rng::new(7);
             let mut sum = 0;
             for _ in 0..20 {
                 let mut access = clock.fresh();
-                (0..hits).for_each(|_| access = clock.used(access, dice));
+                (0..hits).for_each(|_| access = clock.used(access, rng));
                 sum += clock.frequency(access).unwrap_or(0);
             }
             assert!((low..=high).contains(&(sum / 20)), "{factor} {hits}: {}", sum / 20);

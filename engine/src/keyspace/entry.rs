@@ -171,8 +171,8 @@ impl Entry {
 
     /// Records an access. Skips the write if the field is unchanged.
     #[inline]
-    pub fn note_use(&mut self, clock: AccessClock, dice: &mut Rng) {
-        let access = clock.used(self.access(), dice);
+    pub fn note_use(&mut self, clock: AccessClock, rng: &mut Rng) {
+        let access = clock.used(self.access(), rng);
         if access != self.access() {
             self.set_access(access);
         }

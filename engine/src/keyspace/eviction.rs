@@ -95,10 +95,10 @@ impl Evictor {
         owns: impl Fn(u16) -> bool,
         eviction: &Eviction,
         now_ms: i64,
-        dice: &mut Rng,
+        rng: &mut Rng,
     ) -> Option<u16> {
         self.has_yielded = false;
-        let tolerance = self.survey(shards, owns, eviction, now_ms, dice)?;
+        let tolerance = self.survey(shards, owns, eviction, now_ms, rng)?;
         self.has_yielded = self.rank.yields_to(&self.rival, tolerance);
         let best = self.pool.pop_if(|_| !self.has_yielded)?;
         shards.get_mut(best.shard.into())?.evict(best.db, best.hash, &best.key);
@@ -114,7 +114,7 @@ impl Evictor {
         owns: impl Fn(u16) -> bool,
         eviction: &Eviction,
         now_ms: i64,
-        dice: &mut Rng,
+        rng: &mut Rng,
     ) -> Option<u64> {
         if self.rank.policy != Some(eviction.policy) {
             self.rank = Rank::default();
@@ -127,16 +127,16 @@ impl Evictor {
         self.fresh_for -= 1;
         let moment = Moment { eviction, clock: AccessClock::new(now_ms, eviction), now_ms };
         for _ in 0..EVICTION_TRIES {
-            let Some((shard, db)) = self.choose_place(dice) else { break };
+            let Some((shard, db)) = self.choose_place(rng) else { break };
             let Some(held) = shards.get_mut(usize::from(shard)) else { break };
             if eviction.policy.is_random() {
-                let key = random_key(held, db, eviction.policy.is_volatile(), dice);
+                let key = random_key(held, db, eviction.policy.is_volatile(), rng);
                 let Some(key) = key else { continue };
                 let hash = held.database(db).table.hash(&key);
                 self.pool.clear();
                 self.pool.push(Candidate { score: 0, shard, db, hash, key });
             } else {
-                self.sample(held, db, moment, dice);
+                self.sample(held, db, moment, rng);
             }
             while self
                 .pool
@@ -173,22 +173,22 @@ impl Evictor {
     }
 
     /// Picks a random database, weighted by its evictable keys.
-    fn choose_place(&self, dice: &mut Rng) -> Option<(u16, u16)> {
+    fn choose_place(&self, rng: &mut Rng) -> Option<(u16, u16)> {
         let keys = self.places.last()?.keys_up_to;
-        let wanted = dice.below(keys as u64) as usize;
+        let wanted = rng.below(keys as u64) as usize;
         let place = self.places.partition_point(|place| place.keys_up_to <= wanted);
         self.places.get(place).map(|place| (place.shard, place.db))
     }
 
     /// Samples keys of a database into the pool.
-    fn sample(&mut self, shard: &mut Shard, db: u16, moment: Moment<'_>, dice: &mut Rng) {
+    fn sample(&mut self, shard: &mut Shard, db: u16, moment: Moment<'_>, rng: &mut Rng) {
         let wanted = moment.eviction.samples;
         let volatile = moment.eviction.policy.is_volatile();
         let (pool, id) = (&mut self.pool, shard.id());
         let since_ms = shard.observed_since_ms(moment.now_ms);
         let database = &mut shard.databases[usize::from(db)];
         let mut found = 0;
-        visit_some(database, volatile, dice, |table_hash, entry| {
+        visit_some(database, volatile, rng, |table_hash, entry| {
             offer(pool, (id, db), moment.score(entry, since_ms), entry, table_hash);
             found += 1;
             found >= wanted
@@ -281,7 +281,7 @@ fn offer(
 fn visit_some(
     database: &mut Database,
     volatile: bool,
-    dice: &mut Rng,
+    rng: &mut Rng,
     mut visit: impl FnMut(&dyn Fn() -> u64, &Entry) -> bool,
 ) {
     let hasher = database.table.hasher().clone();
@@ -292,22 +292,22 @@ fn visit_some(
         visit(&|| hasher.hash(entry.key()), entry)
     };
     if !volatile || database.volatile() * DENSE_ONE_IN >= database.len() {
-        return database.table.sample(dice.next_u64(), SAMPLED_KEYS_MAX, look);
+        return database.table.sample(rng.next_u64(), SAMPLED_KEYS_MAX, look);
     }
-    let segment = database.next_volatile_segment(dice);
+    let segment = database.next_volatile_segment(rng);
     if let Some(hash) = segment {
-        database.table.sample_segment(hash, dice.next_u64(), &mut look);
+        database.table.sample_segment(hash, rng.next_u64(), &mut look);
     }
 }
 
-fn random_key(shard: &mut Shard, db: u16, volatile: bool, dice: &mut Rng) -> Option<Vec<u8>> {
+fn random_key(shard: &mut Shard, db: u16, volatile: bool, rng: &mut Rng) -> Option<Vec<u8>> {
     let database = &mut shard.databases[usize::from(db)];
     let mut found = None;
     if !volatile {
-        let entry = database.table.random(dice.next_u64());
+        let entry = database.table.random(rng.next_u64());
         return entry.map(|entry| entry.key().to_vec());
     }
-    visit_some(database, true, dice, |_, entry| {
+    visit_some(database, true, rng, |_, entry| {
         found = Some(entry.key().to_vec());
         true
     });
@@ -317,10 +317,10 @@ fn random_key(shard: &mut Shard, db: u16, volatile: bool, dice: &mut Rng) -> Opt
 impl Database {
     /// Returns a hash in the next segment that has keys with a TTL. Resumes from the last search,
     /// and examines a bounded number of segments.
-    fn next_volatile_segment(&mut self, dice: &mut Rng) -> Option<u64> {
+    fn next_volatile_segment(&mut self, rng: &mut Rng) -> Option<u64> {
         if self.eviction_cursor == 0 {
             // Start at random, to avoid a bias towards the first segments.
-            self.eviction_cursor = dice.next_u64() >> (64 - crate::table::CURSOR_BITS);
+            self.eviction_cursor = rng.next_u64() >> (64 - crate::table::CURSOR_BITS);
         }
         let (found, next) =
             self.table.find_due(NO_DEADLINE - 1, self.eviction_cursor, SAMPLED_SEGMENTS_MAX);

@@ -144,7 +144,7 @@ impl Space<'_> {
             return Ok(false);
         };
         shard.drop_entry(db, to_hash, to);
-        let (at_ms, access) = (entry.expires_at_ms(), clock.used(entry.access(), &mut shard.dice));
+        let (at_ms, access) = (entry.expires_at_ms(), clock.used(entry.access(), &mut shard.rng));
         let mut moved = with_key(entry, to, at_ms);
         moved.set_access(access);
         shard.renamed(db, from, to);
@@ -302,10 +302,10 @@ fn set_expiry(
         shard.undo.push(db, hash, key, Was::Expiry(was));
     }
     shard.before_change(db, hash, key);
-    let Shard { databases, dice, .. } = &mut *shard;
+    let Shard { databases, rng, .. } = &mut *shard;
     let database = &mut databases[usize::from(db)];
     let Some(entry) = database.table.get_mut(hash, key) else { return false };
-    entry.note_use(clock, dice);
+    entry.note_use(clock, rng);
     let was_volatile = entry.expires_at_ms().is_some();
     let grown = entry.set_expires_at_ms(at_ms);
     database.volatile += usize::from(at_ms.is_some());

@@ -126,7 +126,7 @@ pub struct Shard {
     /// Set while the cluster version is below 3. Types that older servers cannot read are refused.
     pub awaits_version: bool,
     /// Randomness for LFU counters.
-    pub(super) dice: Rng,
+    pub(super) rng: Rng,
     touched: Touched,
     /// The first and the last time at which this copy could not see the uses of its keys.
     pub(super) unobserved_ms: Option<(i64, i64)>,
@@ -170,7 +170,7 @@ impl Shard {
             watched: Watched::default(),
             stats: ShardStats::default(),
             awaits_version: false,
-            dice: Rng::new(hasher.hash(&id.to_le_bytes())),
+            rng: Rng::new(hasher.hash(&id.to_le_bytes())),
             touched: Touched::default(),
             last_expired_ms: None,
             unobserved_ms: None,

@@ -204,13 +204,13 @@ impl<'a> Space<'a> {
         let hidden_ms = self.hidden_ms();
         let (shard, hash) = self.shard_at(key, place);
         shard.observe(hash);
-        let Shard { databases, stats, dice, .. } = shard;
+        let Shard { databases, stats, rng, .. } = shard;
         let entry = databases[usize::from(db)].table.get_mut(hash, key);
         match entry.filter(|entry| !is_hidden(entry, hidden_ms)) {
             Some(entry) => {
                 stats.hits += 1;
                 if notes_access {
-                    entry.note_use(clock, dice);
+                    entry.note_use(clock, rng);
                 }
                 Some(entry)
             }

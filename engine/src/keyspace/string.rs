@@ -79,7 +79,7 @@ impl Space<'_> {
         }
         shard.save_whole(db, hash, key);
         shard.before_change(db, hash, key);
-        let Shard { databases, dice, .. } = shard;
+        let Shard { databases, rng, .. } = shard;
         let database = &mut databases[usize::from(db)];
         match database.table.get_mut(hash, key) {
             Some(entry) => {
@@ -90,7 +90,7 @@ impl Space<'_> {
                     database.volatile += usize::from(at_ms.is_some());
                     database.volatile -= usize::from(was_volatile);
                 }
-                entry.note_use(clock, dice);
+                entry.note_use(clock, rng);
                 let Replaced { old, grown: more } = replace(entry, value);
                 shard.entry_grew(db, grown + more);
                 if let Some(at_ms) = at_ms {
@@ -141,9 +141,9 @@ impl Space<'_> {
                 *integer = sum;
                 shard.stats.hits += 1;
                 if notes_access {
-                    entry.note_use(clock, &mut shard.dice);
+                    entry.note_use(clock, &mut shard.rng);
                 }
-                entry.note_use(clock, &mut shard.dice);
+                entry.note_use(clock, &mut shard.rng);
                 sum
             }
             None => {
@@ -170,12 +170,12 @@ impl Space<'_> {
         let (shard, hash) = self.shard_of(key);
         shard.save_text(db, hash, key, 0..0);
         shard.before_change(db, hash, key);
-        let Shard { databases, dice, .. } = &mut *shard;
+        let Shard { databases, rng, .. } = &mut *shard;
         let Some(entry) = databases[usize::from(db)].table.get_mut(hash, key) else {
             self.set_string(key, tail, Expiry::Clear);
             return Ok(tail.len());
         };
-        entry.note_use(clock, dice);
+        entry.note_use(clock, rng);
         let old_len = string_of(entry.value())?.bytes().len();
         check_length(old_len, tail.len(), max)?;
         let before = entry.memory_bytes() as isize;
@@ -294,12 +294,12 @@ impl Space<'_> {
             shard.save_text(db, hash, key, offset..offset + bytes.len());
             shard.before_patch(db, hash, key, offset..offset + bytes.len());
         }
-        let Shard { databases, dice, .. } = &mut *shard;
+        let Shard { databases, rng, .. } = &mut *shard;
         let Some(entry) = databases[usize::from(db)].table.get_mut(hash, key) else {
             return Ok(0);
         };
         if known {
-            entry.note_use(clock, dice);
+            entry.note_use(clock, rng);
         }
         let before = entry.memory_bytes() as isize;
         let string = entry.raw_string_mut().ok_or(WRONG_TYPE)?;

@@ -152,7 +152,7 @@ impl Space<'_> {
         };
         let Some(found) = found else { return Ok(None) };
         if known && V::NOTES_ACCESS {
-            found.note_use(clock, &mut shard.dice);
+            found.note_use(clock, &mut shard.rng);
         }
         let mut copy = if V::MAY_BE_EMBEDDED { found.copy_embedded_hash() } else { None };
         let (value, before) = open::<V>(found, &mut copy).ok_or(WRONG_TYPE)?;

@@ -10,7 +10,7 @@ use crate::catalogue::{Catalogue, log_name};
 use crate::draft::Draft;
 pub use crate::draft::OTHER_HISTORY;
 use crate::inspection::Inspection;
-use crate::node::{NodeFiles, Situation};
+use crate::node::{NodeFiles, StepInput};
 use crate::spread::{Spread, WaitingCuts};
 use crate::store::ObjectStore;
 use crate::{Result, expiry, object};
@@ -77,7 +77,7 @@ impl Archiver {
         &mut self,
         store: &dyn ObjectStore,
         files: &mut dyn NodeFiles,
-        now: &Situation,
+        now: &StepInput,
     ) -> Result<(Need, bool)> {
         if let Some(share) = now.share {
             return self.step_spread(store, files, now, share);
@@ -145,7 +145,7 @@ impl Archiver {
     }
 
     /// Inspects and sweeps. Returns whether the catalogue needs a change.
-    pub(crate) fn maintain(&mut self, store: &dyn ObjectStore, now: &Situation) -> Result<bool> {
+    pub(crate) fn maintain(&mut self, store: &dyn ObjectStore, now: &StepInput) -> Result<bool> {
         let Some(stored) = &self.stored else { return Ok(false) };
         store.maintain(self.inspection.is_due)?;
         let inspects = self.inspection.is_due && !is_planted(Fault::ArchiveUninspected);
@@ -169,7 +169,7 @@ impl Archiver {
         Ok(!store.get(name, Some(STAMP_BYTES as u64))?.is_some_and(|it| it.starts_with(stamp)))
     }
 
-    pub(crate) fn fetch(&mut self, store: &dyn ObjectStore, now: &Situation) -> Result<()> {
+    pub(crate) fn fetch(&mut self, store: &dyn ObjectStore, now: &StepInput) -> Result<()> {
         self.reset();
         self.stored = check_access(store, now)?;
         self.is_current = !now.cores.is_empty();
@@ -178,7 +178,7 @@ impl Archiver {
 }
 
 /// Whether this node can read the archive, owns it, and can write to it. Returns its catalogue.
-pub fn check_access(store: &dyn ObjectStore, now: &Situation) -> Result<Option<Catalogue>> {
+pub fn check_access(store: &dyn ObjectStore, now: &StepInput) -> Result<Option<Catalogue>> {
     let newest = Catalogue::fetch(store)?;
     newest.iter().try_for_each(|newest| newest.check_owner(&now.owner()))?;
     // A follower probes too, so that it knows whether it could write as the leader.

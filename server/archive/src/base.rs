@@ -9,7 +9,7 @@ use crate::Result;
 use crate::catalogue::{Base, Catalogue, Cut, Image, Point, base_name};
 use crate::image::ImageReader;
 use crate::limits::{INCREMENTS_BYTES_MAX, INCREMENTS_MAX, OBJECT_BYTES};
-use crate::node::{NodeFiles, Situation};
+use crate::node::{NodeFiles, StepInput};
 use crate::object::{self, Record};
 use crate::store::ObjectStore;
 
@@ -76,7 +76,7 @@ impl Bases {
         store: &dyn ObjectStore,
         files: &mut dyn NodeFiles,
         next: &Catalogue,
-        now: &Situation,
+        now: &StepInput,
     ) -> Result<Need> {
         let is_due = next.is_base_due(now.policy.base_every_ms);
         if std::mem::take(&mut self.is_wanted) || self.upload.is_none() && is_due {
@@ -124,7 +124,7 @@ impl Upload {
         &mut self,
         files: &mut dyn NodeFiles,
         last: &[Image],
-        now: &Situation,
+        now: &StepInput,
     ) -> Result<Option<u16>> {
         let (shard, mut body) =
             (self.images.len() - usize::from(self.reader.is_some()), Vec::new());
@@ -161,7 +161,7 @@ impl Upload {
         files: &mut dyn NodeFiles,
         shard: u16,
         body: &mut Vec<u8>,
-        now: &Situation,
+        now: &StepInput,
     ) -> Result<bool> {
         let reader = match self.reader.take() {
             Some(reader) => reader,

@@ -12,7 +12,7 @@ use crate::base::Bases;
 use crate::catalogue::{Catalogue, End, Head, Position};
 use crate::decided::Entries;
 use crate::limits::OBJECT_CUTS_MAX;
-use crate::node::{CoreView, NodeFiles, Situation};
+use crate::node::{CoreView, NodeFiles, StepInput};
 use crate::object::{Kind, Record};
 use crate::tail::{Found, Tail};
 
@@ -36,7 +36,7 @@ pub struct Draft {
 }
 
 impl Draft {
-    pub fn new(stored: Option<&Catalogue>, now: &Situation) -> Draft {
+    pub fn new(stored: Option<&Catalogue>, now: &StepInput) -> Draft {
         let catalogue = match stored {
             Some(stored) => {
                 Catalogue { object: stored.object + 1, request: None, ..stored.clone() }
@@ -69,7 +69,7 @@ impl Draft {
         draft
     }
 
-    pub fn is_full(&self, now: &Situation) -> bool {
+    pub fn is_full(&self, now: &StepInput) -> bool {
         self.body.len() >= now.policy.object_bytes || self.head.cuts.len() >= OBJECT_CUTS_MAX
     }
 
@@ -79,7 +79,7 @@ impl Draft {
     }
 
     /// Reads until the object is full or the logs end. Logs that the next cut needs come first.
-    pub fn fill(&mut self, files: &mut dyn NodeFiles, now: &Situation) -> Result<()> {
+    pub fn fill(&mut self, files: &mut dyn NodeFiles, now: &StepInput) -> Result<()> {
         for (tail, view) in self.tails.iter_mut().zip(&now.cores) {
             tail.refresh(files, view)?;
         }
@@ -112,7 +112,7 @@ impl Draft {
         &mut self,
         files: &mut dyn NodeFiles,
         view: &CoreView,
-        now: &Situation,
+        now: &StepInput,
     ) -> Result<bool> {
         let own = view.points.iter().map(|&(shard, point)| (usize::from(shard), point));
         let tail = &mut self.tails[usize::from(view.log.core)];
@@ -141,7 +141,7 @@ impl Draft {
         Ok(true)
     }
 
-    fn add_decided(&mut self, shard: usize, now: &Situation) {
+    fn add_decided(&mut self, shard: usize, now: &StepInput) {
         while (shard > 0 || self.awaited.is_none())
             && let Some((index, effects)) = self.entries[shard].decided.pop_front()
         {
@@ -197,7 +197,7 @@ impl Draft {
     }
 
     /// Skips entries that no local log has. Later cuts are restorable only with a new base.
-    fn skip_to_present(&mut self, now: &Situation) {
+    fn skip_to_present(&mut self, now: &StepInput) {
         for (shard, point) in now.points() {
             let position = &mut self.head.catalogue.shards[shard];
             position.index = position.index.max(point);

@@ -5,7 +5,7 @@ use replication::ids::{Index, ShardId};
 
 use crate::Result;
 use crate::catalogue::Image;
-use crate::node::{NodeFiles, OpenCheckpoint, Situation};
+use crate::node::{NodeFiles, OpenCheckpoint, StepInput};
 use crate::object::{Kind, Record};
 
 pub struct ImageReader {
@@ -20,7 +20,7 @@ impl ImageReader {
         files: &mut dyn NodeFiles,
         (shard, least): (u16, &mut u64),
         body: &mut Vec<u8>,
-        now: &Situation,
+        now: &StepInput,
     ) -> Result<Option<(ImageReader, Image)>> {
         let Some((Index(index), file)) = files.open_checkpoint(ShardId(shard), Index(*least))?
         else {
@@ -39,7 +39,7 @@ impl ImageReader {
     }
 
     /// Fills the body of a part. `None` at the checkpoint's end.
-    pub fn read(mut self, body: &mut Vec<u8>, now: &Situation) -> Result<Option<ImageReader>> {
+    pub fn read(mut self, body: &mut Vec<u8>, now: &StepInput) -> Result<Option<ImageReader>> {
         let (shard, Index(index)) = (self.shard, self.reader.summary().identity.index);
         while body.len() < now.policy.object_bytes {
             match self.reader.next_payload().map_err(|it| damage(shard, it))? {

@@ -9,7 +9,7 @@ use crate::Result;
 use crate::base::Need;
 use crate::catalogue::{Base, Cut, Image, Point, Request};
 use crate::image::ImageReader;
-use crate::node::{NodeFiles, Situation};
+use crate::node::{NodeFiles, StepInput};
 use crate::object::{self, fetch_head};
 use crate::store::ObjectStore;
 
@@ -48,7 +48,7 @@ impl JointBase {
         &mut self,
         store: &dyn ObjectStore,
         files: &mut dyn NodeFiles,
-        now: &Situation,
+        now: &StepInput,
         is_first: bool,
     ) -> Result<Need> {
         if self.unsent.is_empty() {
@@ -85,7 +85,7 @@ impl JointBase {
         reader: ImageReader,
         mut upload: Upload,
         mut body: Vec<u8>,
-        now: &Situation,
+        now: &StepInput,
     ) -> Result<()> {
         let shard = reader.shard;
         let rest = reader.read(&mut body, now)?;
@@ -110,14 +110,14 @@ impl JointBase {
         format!("{}/image-", self.request.base_name())
     }
 
-    fn stored_shards(&self, store: &dyn ObjectStore, now: &Situation) -> Result<BTreeSet<usize>> {
+    fn stored_shards(&self, store: &dyn ObjectStore, now: &StepInput) -> Result<BTreeSet<usize>> {
         let (folder, prefix) = (self.request.base_name() + "/", self.image_prefix());
         let names = store.list(&folder, &prefix, usize::MAX)?;
         let shards = names.iter().filter_map(|name| name.strip_prefix(&prefix)?.parse().ok());
         Ok(shards.filter(|shard| *shard < now.shard_count).collect())
     }
 
-    fn join(&mut self, store: &dyn ObjectStore, now: &Situation) -> Result<Need> {
+    fn join(&mut self, store: &dyn ObjectStore, now: &StepInput) -> Result<Need> {
         if self.finished.is_none() {
             let fetch = |shard| fetch_head(store, &format!("{}{shard}", self.image_prefix()));
             let all: Vec<(Image, u64)> = (0..now.shard_count).map(fetch).collect::<Result<_>>()?;

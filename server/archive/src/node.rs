@@ -68,7 +68,7 @@ pub struct Owner {
 
 /// The input of one step.
 #[derive(Clone, Debug)]
-pub struct Situation {
+pub struct StepInput {
     pub cluster: u128,
     pub shard_count: usize,
     pub is_grouped: bool,
@@ -85,7 +85,7 @@ pub struct Situation {
     pub nonce: u64,
 }
 
-impl Situation {
+impl StepInput {
     pub fn owner(&self) -> Owner {
         let copy_id = self.policy.copy_id.clone();
         Owner { cluster: self.cluster, shard_count: self.shard_count, copy_id }
@@ -107,3 +107,7 @@ pub fn newest_checkpoint(
     };
     files.into_iter().filter_map(of_shard).max().filter(|(index, _)| *index >= least)
 }
+
+// Released under this name.
+#[doc(hidden)]
+pub use self::StepInput as Situation;

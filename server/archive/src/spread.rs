@@ -14,7 +14,7 @@ use crate::catalogue::{Catalogue, Cut, End, Head, Point, Request, log_name};
 use crate::draft::Draft;
 use crate::joint_base::JointBase;
 use crate::limits::{OBJECT_CUTS_MAX, WAITING_CUTS_MAX};
-use crate::node::{NodeFiles, Share, Situation};
+use crate::node::{NodeFiles, Share, StepInput};
 use crate::object;
 use crate::store::ObjectStore;
 
@@ -80,7 +80,7 @@ impl Archiver {
         &mut self,
         store: &dyn ObjectStore,
         files: &mut dyn NodeFiles,
-        now: &Situation,
+        now: &StepInput,
         share: Share,
     ) -> Result<(Need, bool)> {
         if !self.is_current {
@@ -119,7 +119,7 @@ impl Archiver {
     }
 
     /// Fetches the newest catalogue. Drops the draft if the store has lost objects.
-    fn refresh(&mut self, store: &dyn ObjectStore, now: &Situation) -> Result<()> {
+    fn refresh(&mut self, store: &dyn ObjectStore, now: &StepInput) -> Result<()> {
         let known = self.stored.as_ref().map(|stored| stored.object);
         match Catalogue::newest_number(store)? {
             newest if newest == known => {}
@@ -139,7 +139,7 @@ impl Archiver {
     }
 
     /// Writes the next log object. Returns false if another node took its name.
-    fn append(&mut self, store: &dyn ObjectStore, now: &Situation, is_first: bool) -> Result<bool> {
+    fn append(&mut self, store: &dyn ObjectStore, now: &StepInput, is_first: bool) -> Result<bool> {
         let Some(mut head) = self.next_head() else { return Ok(true) };
         self.inspection.enter(&mut head.catalogue);
         let cut_count = if is_first { self.add_cuts(&mut head) } else { 0 };
@@ -228,7 +228,7 @@ impl Archiver {
         &mut self,
         store: &dyn ObjectStore,
         files: &mut dyn NodeFiles,
-        now: &Situation,
+        now: &StepInput,
         is_first: bool,
     ) -> Result<Need> {
         let request = self.stored.as_ref().and_then(|stored| stored.request.as_ref());

@@ -104,8 +104,8 @@ mod tests {
         let long = "é".repeat(LINE_BYTES_MAX) + "\n";
         let line = String::from_utf8(plain(&[b"x", long.as_bytes()].concat()).into()).unwrap();
         let kept = LINE_BYTES_MAX / 2 - 1;
-        let left_out = 2 * (LINE_BYTES_MAX - kept);
-        assert_eq!(line, format!("x{}… and {left_out} bytes more\n", "é".repeat(kept)));
+        let suppressed = 2 * (LINE_BYTES_MAX - kept);
+        assert_eq!(line, format!("x{}… and {suppressed} bytes more\n", "é".repeat(kept)));
     }
 
     #[test]

@@ -71,10 +71,10 @@ pub fn settle_cluster(
             };
             if said.is_none() {
                 supervisor::tell_waiting(why);
-                tracing::info!(address = %clients.address()?, "{why}");
+                tracing::info!(address = %clients.address()?, "node {why}");
             }
             if said.as_ref() != Some(&reasons) {
-                tracing::info!("{reasons}");
+                tracing::info!("cannot form the cluster yet: {reasons}");
                 said = Some(reasons);
             }
             next_ask = Instant::now() + ASK_PERIOD;
@@ -102,11 +102,11 @@ fn await_addresses(cluster: &mut Cluster, clients: &mut Reception) -> Result<(),
             return Ok(());
         }
         let names: Vec<&str> = nameless.iter().map(|(_, name)| name.as_str()).collect();
-        let why = format!("waits for its cluster: no address has {}", names.join(", nor "));
+        let why = format!("waits for its cluster: cannot resolve {}", names.join(", "));
         clients.hear(&format!("This node {why}"), |_| None)?;
         if said.as_ref() != Some(&why) {
             supervisor::tell_waiting(&why);
-            tracing::info!(address = %clients.address()?, "{why}");
+            tracing::info!(address = %clients.address()?, "node {why}");
             said = Some(why);
         }
         if round.as_ref().is_some_and(JoinHandle::is_finished)

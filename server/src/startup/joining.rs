@@ -99,8 +99,8 @@ pub fn await_cluster(
     tracing::info!(
         address = %clients.address()?,
         peers = %address,
-        "waits for its cluster: no member has answered yet. For a new cluster, run `quoring-ctl \
-         init`; to extend a standalone server, run `quoring-ctl grow` there"
+        "node waits for its cluster: no member has answered yet. For a new cluster, run \
+         `quoring-ctl init`; to extend a standalone server, run `quoring-ctl grow` there"
     );
     supervisor::tell_waiting("waits for its cluster: quoring-ctl init");
     let (mut next_ask, mut round) = (Instant::now(), None::<Round>);
@@ -223,7 +223,7 @@ impl Joining<'_> {
         }));
         let said = reasons.join("; ");
         if said != self.said && !said.is_empty() {
-            tracing::info!("{said}");
+            tracing::info!("cannot join the cluster yet: {said}");
             self.said = said;
         }
     }

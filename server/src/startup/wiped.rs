@@ -100,7 +100,7 @@ fn await_operator(marker: &Marker, clients: &mut Reception) -> Result<(), StartE
         files.join(" and ")
     );
     supervisor::tell_waiting(&why);
-    tracing::error!(address = %clients.address()?, "{why}");
+    tracing::error!(address = %clients.address()?, "node {why}");
     loop {
         clients.hear(&format!("This node {why}"), |_| None)?;
         std::thread::sleep(LOOK_PERIOD);

@@ -9,7 +9,7 @@ struct Fixture {
     shards: Shards,
     settings: Settings,
     evictor: Evictor,
-    dice: Rng,
+    rng: Rng,
     now_ms: i64,
 }
 
@@ -20,8 +20,8 @@ impl Fixture {
         (0..shard_count).for_each(|id| shards.put(Box::new(Shard::new(id as u16, hasher.clone()))));
         let mut settings = Settings::default();
         settings.eviction.policy = policy;
-        let (evictor, dice) = (Evictor::default(), Rng::new(1));
-        Fixture { shards, settings, evictor, dice, now_ms: NOW_MS }
+        let (evictor, rng) = (Evictor::default(), Rng::new(1));
+        Fixture { shards, settings, evictor, rng, now_ms: NOW_MS }
     }
 
     fn space(&mut self, db: u16) -> Space<'_> {
@@ -41,13 +41,7 @@ impl Fixture {
     fn evict(&mut self, count: usize) -> usize {
         let eviction = &self.settings.eviction;
         let mut evict_one = || {
-            self.evictor.evict_one(
-                &mut self.shards,
-                |_| true,
-                eviction,
-                self.now_ms,
-                &mut self.dice,
-            )
+            self.evictor.evict_one(&mut self.shards, |_| true, eviction, self.now_ms, &mut self.rng)
         };
         (0..count).filter(|_| evict_one().is_some()).count()
     }
@@ -211,17 +205,16 @@ fn hit_rate(policy: Policy, cores: u16) -> f64 {
             let (evictor, own) = (&mut evictors[usize::from(core)], usize::from(core));
             let last = std::mem::take(&mut reported[own]);
             evictor.set_rivals(policy, reported.iter().copied());
-            let Fixture { shards, settings, dice, now_ms, .. } = &mut fixture;
+            let Fixture { shards, settings, rng, now_ms, .. } = &mut fixture;
             let gone = evictor.evict_one(
                 shards,
                 |it| it % cores == core,
                 &settings.eviction,
                 *now_ms,
-                dice,
+                rng,
             );
             keys -= i32::from(gone.is_some());
-            let is_due =
-                dice.below(8) == 0 || evictor.rank().outdates(&last, evictor.has_yielded());
+            let is_due = rng.below(8) == 0 || evictor.rank().outdates(&last, evictor.has_yielded());
             if evictor.key_count() > 0 {
                 reported[own] = if is_due { evictor.rank() } else { last };
             }

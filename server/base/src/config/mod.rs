@@ -94,7 +94,7 @@ impl DebugAccess {
 
 /// The raw cluster options, from which [`cluster`] and [`join`] are built.
 #[derive(Clone, Debug, Default)]
-pub struct Told {
+pub struct ClusterOptions {
     pub token: Option<String>,
     pub join: Option<String>,
     pub advertise: Option<String>,
@@ -118,7 +118,7 @@ pub struct Config {
     /// Derived from the token given at this startup.
     pub token_told: Option<Token>,
     /// Startup consumes all fields except `own`.
-    pub told: Told,
+    pub told: ClusterOptions,
     /// The cluster that the node is part of.
     pub cluster: Option<Cluster>,
     /// The peers to contact while the data directory is empty.
@@ -291,7 +291,7 @@ impl Default for Config {
             peer_port: 16379,
             peer_port_told: false,
             token_told: None,
-            told: Told::default(),
+            told: ClusterOptions::default(),
             cluster: None,
             join: None,
             discovery: Discovery::default(),
@@ -453,3 +453,7 @@ impl Config {
         }
     }
 }
+
+// Released under this name.
+#[doc(hidden)]
+pub use self::ClusterOptions as Told;

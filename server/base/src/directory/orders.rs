@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use archive::archiver::{Archiver, Need, check_access};
-use archive::node::{NodeFiles, Owner, Situation};
+use archive::node::{NodeFiles, Owner, StepInput};
 use archive::store::ObjectStore;
 use engine::hash::Hasher64;
 use engine::keyspace::Shard;
@@ -189,7 +189,7 @@ pub struct ArchiveStep {
     pub settings: Archive,
     pub encryption: Encryption,
     pub directory: PathBuf,
-    pub situation: Situation,
+    pub situation: StepInput,
     pub result: archive::Result<(Need, bool)>,
     /// Tested identically on leaders and followers. Otherwise an error that only writes hit, such
     /// as a full store, would cause endless leadership transfers.

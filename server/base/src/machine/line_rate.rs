@@ -8,12 +8,12 @@ pub struct LineRate<K> {
     /// Events logged in this period.
     told: Vec<K>,
     period_began_ns: u64,
-    left_out: u64,
+    suppressed: u64,
 }
 
 impl<K> Default for LineRate<K> {
     fn default() -> LineRate<K> {
-        LineRate { told: Vec::new(), period_began_ns: 0, left_out: 0 }
+        LineRate { told: Vec::new(), period_began_ns: 0, suppressed: 0 }
     }
 }
 
@@ -29,14 +29,14 @@ impl<K: PartialEq> LineRate<K> {
         let admits = self.told.len() < OUTSIDER_LINES_MAX && !self.told.contains(&event);
         match admits {
             true => self.told.push(event),
-            false => self.left_out += 1,
+            false => self.suppressed += 1,
         }
         admits
     }
 
     /// The number of events suppressed since the last call, if any.
     pub fn take_left_out(&mut self) -> Option<u64> {
-        Some(std::mem::take(&mut self.left_out)).filter(|left_out| *left_out > 0)
+        Some(std::mem::take(&mut self.suppressed)).filter(|suppressed| *suppressed > 0)
     }
 }
 

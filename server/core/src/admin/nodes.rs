@@ -98,8 +98,8 @@ pub(crate) fn describe_nodes(
             true => Some((own_host(context, address), context.config.client_port())),
             false => replication
                 .membership
-                .entrance_of(node)
-                .filter(|_| replication.membership.knows_entrance(node)),
+                .endpoint_of(node)
+                .filter(|_| replication.membership.knows_endpoint(node)),
         };
         let clients = clients.map_or("unknown".into(), |(host, port)| format!("{host}:{port}"));
         let pinned = if known.key.is_some() { "yes" } else { "no" };

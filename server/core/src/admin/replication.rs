@@ -81,7 +81,7 @@ pub(crate) fn see_groups(context: &Context, replication: &Replication) -> Groups
 fn others(context: &Context, replication: &Replication, groups: &GroupsSeen) -> Vec<Other> {
     let matched = |node: NodeId| groups.matched.get(&node.0).copied().unwrap_or_default();
     let other = |(node, _)| {
-        let (host, port) = replication.membership.entrance_of(node).unwrap_or_default();
+        let (host, port) = replication.membership.endpoint_of(node).unwrap_or_default();
         let linked = replication.links.is_linked(node) && !groups.silent.contains(&node.0);
         let silent_ns =
             replication.links.heard_ns(node).map(|at| context.now.mono_ns.saturating_sub(at));

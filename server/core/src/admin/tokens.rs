@@ -115,17 +115,17 @@ pub(super) fn tell_refusal(
 ) {
     let lines = &mut context.auth.tokens.refusal_lines;
     if lines.admits((user.to_vec(), reason), context.now.mono_ns) {
-        let (client, user, left_out) =
+        let (client, user, suppressed) =
             (connection.peer, user.escape_ascii(), lines.take_left_out());
         match detail {
             "" => {
                 tracing::warn!(
-                    %client, %user, left_out,
+                    %client, %user, suppressed,
                     "client disconnected: the token has expired"
                 )
             }
             _ => {
-                tracing::warn!(%client, %user, reason, left_out, "authentication failed: {detail}")
+                tracing::warn!(%client, %user, reason, suppressed, "authentication failed: {detail}")
             }
         }
     }

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use archive::archiver::{Need, OTHER_HISTORY};
 use archive::catalogue::Catalogue;
 use archive::limits::{FAILED_STEPS_MAX, INSPECTION_MS_MAX, LAG_MS_MAX, OBJECTION_CUTS};
-use archive::node::{CoreView, Owner, Policy, Share, Situation};
+use archive::node::{CoreView, Owner, Policy, Share, StepInput};
 use archive::spread::WaitingCuts;
 use base::config::archive::duration_text;
 use base::directory::orders::{ArchiveStep, StorageOperation};
@@ -271,7 +271,7 @@ impl Archiving {
             self.next_inspection_ns = context.now.mono_ns + pause_ms * 1_000_000;
         }
         let share = (lead == Some(LeaderEpoch::SPREAD)).then_some(Share { is_first, is_due });
-        let situation = Situation {
+        let situation = StepInput {
             share,
             cluster: context.node.cluster,
             shard_count: context.shard_count(),

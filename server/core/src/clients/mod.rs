@@ -62,8 +62,8 @@ impl Clients {
         why: &'static str,
     ) {
         if self.connections.told_of.admits((client, why), context.now.mono_ns) {
-            let left_out = self.connections.told_of.take_left_out();
-            tracing::warn!(%client, left_out, "client disconnected: {why}");
+            let suppressed = self.connections.told_of.take_left_out();
+            tracing::warn!(%client, suppressed, "client disconnected: {why}");
         }
     }
 

@@ -4,7 +4,7 @@ use base::config::shared::node::NodeSettings;
 use base::machine::io::ConnId;
 use engine::system::Records;
 
-use crate::mesh::system::Currency;
+use crate::mesh::system::Freshness;
 
 #[derive(Default)]
 pub struct SystemCopy {
@@ -13,7 +13,7 @@ pub struct SystemCopy {
     /// The first shard's own records, during an operation that may change them.
     pub draft: Option<Records>,
     pub settings: NodeSettings,
-    pub currency: Currency,
+    pub currency: Freshness,
     pub unconfirmed: Vec<Unconfirmed>,
 }
 

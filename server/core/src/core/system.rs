@@ -20,7 +20,7 @@ use crate::context::system::Unconfirmed;
 use crate::eviction::OUT_OF_MEMORY;
 use crate::mesh::kinds::SCRIPTS;
 use crate::mesh::message::Message;
-use crate::mesh::system::{Currency, SystemNews};
+use crate::mesh::system::{Freshness, SystemNews};
 use crate::replica::lead::serving::READ_ONLY;
 use crate::replica::settings::PERIOD_NS;
 
@@ -144,7 +144,7 @@ fn publish_records(core: &mut Core, owes_scripts: bool) {
         .filter(|records| records.revision() > known.revision())
         .max_by_key(|records| records.revision());
     let currency = replication.drive_leases(context, newer.as_ref().unwrap_or(known));
-    let currency = Currency { owes_scripts, ..currency };
+    let currency = Freshness { owes_scripts, ..currency };
     if newer.is_none() && currency == context.system.currency {
         return;
     }

@@ -98,13 +98,13 @@ impl LinkStats {
     pub fn on_refused(&mut self, address: SocketAddr, error: LinkError, now_ns: u64) {
         self.refused += 1;
         if self.refusals.admits((address.ip(), error.clone()), now_ns) {
-            let left_out = self.refusals.take_left_out();
+            let suppressed = self.refusals.take_left_out();
             if error.needs_operator() {
-                tracing::error!(%address, left_out, "peer connection rejected: {error}");
+                tracing::error!(%address, suppressed, "peer connection rejected: {error}");
             } else if error.is_passing() {
-                tracing::debug!(%address, left_out, "peer connection rejected: {error}");
+                tracing::debug!(%address, suppressed, "peer connection rejected: {error}");
             } else {
-                tracing::warn!(%address, left_out, %error, "peer connection rejected");
+                tracing::warn!(%address, suppressed, %error, "peer connection rejected");
             }
         }
         self.last_error = Some(error);

@@ -10,7 +10,7 @@
 //! | 5 | join request, relayed to the leader | the new node's directory id and address |
 //! | 6 | the sender's disk is full, so it must not lead | none |
 //! | 7 | a node's address has changed | node id u64, address |
-//! | 8 | the sender's client address | see `Entrance` |
+//! | 8 | the sender's client address | see `ClientEndpoint` |
 //! | 9 | the sender's endpoint for Cluster and Sentinel clients | see `Announcement` |
 //! | 10 | request to transfer leadership | u8: 1 to the sender, 0 to any node |
 //! | 11 | a follower's system records | revision, time, partly fetched revision, count: u64 each |

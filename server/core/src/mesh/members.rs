@@ -19,7 +19,7 @@ pub struct ClusterView {
     /// A newer roster, gossiped by a peer.
     pub(crate) heard: Roster,
     pub(crate) peers: BTreeMap<NodeId, SocketAddr>,
-    pub(crate) entrances: Entrances,
+    pub(crate) endpoints: Entrances,
     pub(crate) outlook: Outlook,
     pub(crate) ranking: super::fitness::Ranking,
     /// Addresses resolved from peer names, not yet matched to nodes.
@@ -131,13 +131,13 @@ pub enum MembersOrder {
 const NAME_BYTES_MAX: usize = 253;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entrance {
+pub struct ClientEndpoint {
     /// The advertised host. Without one, clients use the peer address.
     pub(crate) name: Option<String>,
     pub(crate) port: u16,
 }
 
-impl Entrance {
+impl ClientEndpoint {
     pub fn name(&self) -> Option<&str> {
         self.name.as_deref()
     }
@@ -149,18 +149,18 @@ impl Entrance {
         message
     }
 
-    pub(crate) fn decode(body: &[u8]) -> Option<Entrance> {
+    pub(crate) fn decode(body: &[u8]) -> Option<ClientEndpoint> {
         let (port, name) = body.split_first_chunk()?;
         let name = std::str::from_utf8(name).ok()?;
         let is_name = |c: char| c.is_ascii_alphanumeric() || ".-_:".contains(c);
         let is_known = name.len() <= NAME_BYTES_MAX && name.chars().all(is_name);
         let name = (!name.is_empty()).then(|| name.to_owned());
-        is_known.then_some(Entrance { name, port: u16::from_le_bytes(*port) })
+        is_known.then_some(ClientEndpoint { name, port: u16::from_le_bytes(*port) })
     }
 }
 
 /// The client address of each node.
-pub type Entrances = BTreeMap<NodeId, Entrance>;
+pub type Entrances = BTreeMap<NodeId, ClientEndpoint>;
 
 /// A node as cluster and Sentinel clients see it. Bytes: flags u8 (1: `cluster-enabled`, 2: a
 /// TLS port, 4: no plain port, 8: ports of cores), the Sentinel port u16, the port u16, the name.
@@ -168,18 +168,18 @@ pub type Entrances = BTreeMap<NodeId, Entrance>;
 pub struct Announcement {
     pub(crate) cluster_enabled: bool,
     pub(crate) has_tls: bool,
-    /// The port of `entrance` is the TLS port.
+    /// The port of `endpoint` is the TLS port.
     pub(crate) is_tls_only: bool,
     pub(crate) has_core_ports: bool,
     /// 0: none.
     pub(crate) sentinel_port: u16,
-    pub(crate) entrance: Entrance,
+    pub(crate) endpoint: ClientEndpoint,
 }
 
 impl Announcement {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let ports = [self.sentinel_port, self.entrance.port].map(u16::to_le_bytes);
-        let name = self.entrance.name().unwrap_or_default().as_bytes();
+        let ports = [self.sentinel_port, self.endpoint.port].map(u16::to_le_bytes);
+        let name = self.endpoint.name().unwrap_or_default().as_bytes();
         let flags = u8::from(self.cluster_enabled)
             | u8::from(self.has_tls) << 1
             | u8::from(self.is_tls_only) << 2
@@ -195,7 +195,7 @@ impl Announcement {
             is_tls_only: flags & 4 != 0,
             has_core_ports: flags & 8 != 0,
             sentinel_port: u16::from_le_bytes([low, high]),
-            entrance: Entrance::decode(rest)?,
+            endpoint: ClientEndpoint::decode(rest)?,
         })
     }
 }
@@ -247,20 +247,24 @@ impl MembersOrder {
 #[doc(hidden)] // Names of version 0.2.
 pub use self::ClusterView as Around;
 
+// Released under this name.
+#[doc(hidden)]
+pub use self::ClientEndpoint as Entrance;
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn an_announcement_has_these_bytes() {
-        let entrance = Entrance { name: Some("db".into()), port: 0x0304 };
+        let endpoint = ClientEndpoint { name: Some("db".into()), port: 0x0304 };
         let said = Announcement {
             cluster_enabled: true,
             has_tls: true,
             is_tls_only: false,
             has_core_ports: true,
             sentinel_port: 0x0102,
-            entrance,
+            endpoint,
         };
         assert_eq!(said.encode(), b"\x0b\x02\x01\x04\x03db\x09");
         assert_eq!(Announcement::decode(b"\xfb\x02\x01\x04\x03db"), Some(said));
@@ -268,16 +272,16 @@ mod tests {
     }
 
     #[test]
-    fn an_entrance_is_said_and_read() {
+    fn an_endpoint_is_said_and_read() {
         for name in [None, Some("db-1.example".into()), Some("fd00::1".into())] {
-            let entrance = Entrance { name, port: 6379 };
-            let message = entrance.encode();
+            let endpoint = ClientEndpoint { name, port: 6379 };
+            let message = endpoint.encode();
             let (kind, body) = message.split_last().unwrap();
-            assert_eq!((*kind, Entrance::decode(body)), (CLIENTS, Some(entrance)));
+            assert_eq!((*kind, ClientEndpoint::decode(body)), (CLIENTS, Some(endpoint)));
         }
         for wrong in [&b"\x01"[..], b"\x01\x02a b", b"\x01\x02a\r\nslave1:x", b"\x01\x02\xff"] {
-            assert_eq!(Entrance::decode(wrong), None, "{wrong:?}");
+            assert_eq!(ClientEndpoint::decode(wrong), None, "{wrong:?}");
         }
-        assert_eq!(Entrance::decode(&[b'a'; 300]), None);
+        assert_eq!(ClientEndpoint::decode(&[b'a'; 300]), None);
     }
 }

@@ -9,12 +9,12 @@ pub struct SystemNews {
     pub records: Records,
     /// This node had no lease, so clients may have authenticated against outdated users.
     pub is_late: bool,
-    pub currency: Currency,
+    pub currency: Freshness,
 }
 
 /// How current this node's copy of the system keyspace is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Currency {
+pub struct Freshness {
     /// At a leader: every node has this revision, or has no lease.
     pub confirmed: u64,
     /// Until then, the leader acknowledges no change that this node lacks.
@@ -35,3 +35,7 @@ pub struct SettingsChange {
     /// For the client's core at once, so that the rest of its transaction sees them.
     pub previewed: Vec<(String, Vec<u8>)>,
 }
+
+// Released under this name.
+#[doc(hidden)]
+pub use self::Freshness as Currency;

@@ -26,7 +26,7 @@ use crate::context::Context;
 use crate::links::Links;
 use crate::mesh::kinds::{SCRIPTS, SETTINGS, SYSTEM_LEASE, SYSTEM_PIECE, SYSTEM_REPORT};
 use crate::mesh::lead::LeaderEpoch;
-use crate::mesh::system::Currency;
+use crate::mesh::system::Freshness;
 use crate::replica::leadership::Mode;
 use crate::store::Store;
 
@@ -38,7 +38,7 @@ pub struct SystemLeases {
     offered: Option<Records>,
     /// Messages of this turn about cached scripts.
     scripts: Vec<(NodeId, Vec<u8>)>,
-    currency: Currency,
+    currency: Freshness,
 
     // As a follower.
     /// The receiver and revision of the last report, and the time for the next.
@@ -126,7 +126,7 @@ impl Replication {
     }
 
     /// Reports, grants and confirms. All cores get `records` before these messages leave.
-    pub(crate) fn drive_leases(&mut self, context: &Context, records: &Records) -> Currency {
+    pub(crate) fn drive_leases(&mut self, context: &Context, records: &Records) -> Freshness {
         self.system.due_ns = u64::MAX;
         if self.system.partial.0 <= records.revision() {
             self.system.partial = Default::default();
@@ -142,7 +142,7 @@ impl Replication {
         // An election in the first shard may outlast the leases, and should move no other lead.
         let is_long = self.spread.unleased_ns(context) > Some(duration_ns(context));
         self.set_isolated(self.leadership.mode() == Mode::PerShard && is_long);
-        Currency { is_behind: self.system.partial.0 != 0, ..self.system.currency }
+        Freshness { is_behind: self.system.partial.0 != 0, ..self.system.currency }
     }
 
     fn grant_and_confirm(&mut self, context: &Context, records: &Records) {

@@ -31,11 +31,11 @@ use crate::context::Context;
 use crate::replica::Replication;
 use crate::replica::lead::Serving;
 
-const NO_PRIMARY: &str = "CLUSTERDOWN No primary was found in time. Nothing was done; READONLY \
-                          first reads what this node has";
+const NO_PRIMARY: &str = "CLUSTERDOWN No primary was found in time. The command did not run; \
+                          use READONLY to read this node's copy";
 
 const PRIMARY_LOST: &str = "CLUSTERDOWN The primary was lost while this command read from it. It \
-                            is not run again by itself";
+                            was not retried";
 
 impl Tunnels {
     /// Advances a tunnel's state machine.

@@ -36,20 +36,20 @@ struct Shared {
 
 #[derive(Default)]
 struct Calls {
-    waiting: VecDeque<Order>,
+    waiting: VecDeque<Request>,
     /// Threads that are idle or still starting.
     idle_threads: usize,
     ending: bool,
 }
 
-struct Order {
+struct Request {
     call: FileCall,
     token: Token,
 }
 
 // SAFETY: what the call points at stays in place, unchanged, until its completion was taken, and
 // only the call itself uses it meanwhile.
-unsafe impl Send for Order {}
+unsafe impl Send for Request {}
 
 impl FileThreads {
     pub fn new() -> Result<FileThreads, Errno> {
@@ -74,7 +74,7 @@ impl FileThreads {
     /// or this value was dropped.
     pub unsafe fn give(&mut self, call: FileCall, token: Token) -> bool {
         let mut calls = lock(&self.shared.calls);
-        calls.waiting.push_back(Order { call, token });
+        calls.waiting.push_back(Request { call, token });
         let has_thread = calls.waiting.len() <= calls.idle_threads;
         drop(calls);
         if has_thread {
@@ -131,7 +131,7 @@ impl Shared {
     fn make_calls(&self) {
         // Do not compete with the core for its CPU.
         let _ = processors::unpin_thread();
-        while let Some(Order { call, token }) = self.next_call() {
+        while let Some(Request { call, token }) = self.next_call() {
             // SAFETY: by the promise given to `give`.
             let result = match unsafe { call.perform() } {
                 Ok(result) => result as i32,
@@ -151,7 +151,7 @@ impl Shared {
     }
 
     /// `None` at shutdown.
-    fn next_call(&self) -> Option<Order> {
+    fn next_call(&self) -> Option<Request> {
         let mut calls = lock(&self.calls);
         loop {
             if calls.ending {

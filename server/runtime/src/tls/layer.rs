@@ -340,7 +340,7 @@ impl<M: Machine> Layer<M> {
     fn tell(&mut self, client: SocketAddr, why: TlsError) {
         if self.told.admits((client.ip(), why.clone()), self.now_ns) {
             tracing::warn!(
-                %client, left_out = self.told.take_left_out(),
+                %client, suppressed = self.told.take_left_out(),
                 "client disconnected: {why}"
             );
         }

@@ -292,8 +292,8 @@ impl<M: Machine> NodeLayer<M> {
         }
         let address = line.peer;
         if self.told.admits((address.ip(), why.clone()), self.now_ns) {
-            let left_out = self.told.take_left_out();
-            tracing::error!(%address, left_out, "peer connection rejected: {why}");
+            let suppressed = self.told.take_left_out();
+            tracing::error!(%address, suppressed, "peer connection rejected: {why}");
         }
         self.machine.on_input(Input::SendFailed { conn, error: OsError(libc::EPROTO) });
     }

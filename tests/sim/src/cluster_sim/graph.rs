@@ -26,7 +26,7 @@ impl Object {
 
 /// An observation of one object, taken from a reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Sight {
+pub enum Observation {
     All(Vec<u64>),
     /// The length after the operation's own append.
     Length(u64),
@@ -42,7 +42,7 @@ pub enum Sight {
 
 /// An operation's outcome: acknowledged, unanswered, or rejected without effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum OpStatus {
     Done { at_ns: u64 },
     Unknown,
     Refused,
@@ -50,99 +50,102 @@ pub enum Fate {
 
 /// One atomic client operation, with its writes and observations.
 #[derive(Clone, Debug)]
-pub struct Deed {
+pub struct ClientOp {
     /// Description for failure reports.
     pub name: String,
     pub asked_ns: u64,
-    pub fate: Fate,
+    pub fate: OpStatus,
     /// Elements appended: at most one per object, each unique to this operation.
     pub puts: Vec<(Object, u64)>,
     /// Observations. Empty unless the operation took effect.
-    pub sights: Vec<(Object, Sight)>,
+    pub sights: Vec<(Object, Observation)>,
 }
 
-impl Deed {
+impl ClientOp {
     fn put_to(&self, object: Object) -> Option<u64> {
         self.puts.iter().find(|(to, _)| *to == object).map(|(_, what)| *what)
     }
 
     fn reads(&self) -> impl Iterator<Item = (Object, &Vec<u64>)> {
         self.sights.iter().filter_map(|(object, sight)| match sight {
-            Sight::All(all) => Some((*object, all)),
+            Observation::All(all) => Some((*object, all)),
             _ => None,
         })
     }
 }
 
-pub fn check(mut deeds: Vec<Deed>) -> Result<(), String> {
-    let makers = makers_of(&deeds);
-    attribute_copies(&mut deeds, &makers);
-    let deeds = &deeds[..];
-    let done = find_done(deeds, &makers)?;
-    let mut graph = Graph { edges: vec![Vec::new(); deeds.len()] };
+pub fn check(mut ops: Vec<ClientOp>) -> Result<(), String> {
+    let makers = makers_of(&ops);
+    attribute_copies(&mut ops, &makers);
+    let ops = &ops[..];
+    let done = find_done(ops, &makers)?;
+    let mut graph = Graph { edges: vec![Vec::new(); ops.len()] };
     let objects: BTreeSet<Object> = makers.keys().map(|(object, _)| *object).collect();
-    let read = deeds.iter().flat_map(|deed| deed.reads().map(|(object, _)| object));
+    let read = ops.iter().flat_map(|op| op.reads().map(|(object, _)| object));
     for object in objects.into_iter().chain(read).collect::<BTreeSet<_>>() {
-        let steps = Steps::of(object, deeds)?;
-        graph.add_object(object, &steps, deeds, &done, &makers);
+        let steps = Steps::of(object, ops)?;
+        graph.add_object(object, &steps, ops, &done, &makers);
     }
-    graph.add_glimpses(deeds, &done, &makers);
-    graph.add_time(deeds, &done);
-    match graph.shortest_cycle(deeds.len()) {
-        Some(cycle) => Err(tell(&cycle, deeds)),
+    graph.add_glimpses(ops, &done, &makers);
+    graph.add_time(ops, &done);
+    match graph.shortest_cycle(ops.len()) {
+        Some(cycle) => Err(tell(&cycle, ops)),
         None => Ok(()),
     }
 }
 
-fn makers_of(deeds: &[Deed]) -> BTreeMap<(Object, u64), usize> {
-    let numbered = deeds.iter().enumerate();
-    numbered.flat_map(|(number, deed)| deed.puts.iter().map(move |put| (*put, number))).collect()
+fn makers_of(ops: &[ClientOp]) -> BTreeMap<(Object, u64), usize> {
+    let numbered = ops.iter().enumerate();
+    numbered.flat_map(|(number, op)| op.puts.iter().map(move |put| (*put, number))).collect()
 }
 
 /// Treats a copy's contents as a read of the source by the COPY that made it.
-fn attribute_copies(deeds: &mut [Deed], makers: &BTreeMap<(Object, u64), usize>) {
+fn attribute_copies(ops: &mut [ClientOp], makers: &BTreeMap<(Object, u64), usize>) {
     let mut attributed = BTreeSet::new();
-    for reader in 0..deeds.len() {
-        for place in 0..deeds[reader].sights.len() {
-            let (object, sight) = &mut deeds[reader].sights[place];
-            let Sight::Copied { number, of, all } = sight else { continue };
+    for reader in 0..ops.len() {
+        for place in 0..ops[reader].sights.len() {
+            let (object, sight) = &mut ops[reader].sights[place];
+            let Observation::Copied { number, of, all } = sight else { continue };
             let (object, number, of, all) = (*object, *number, *of, std::mem::take(all));
             let seen = if all.is_empty() { Vec::new() } else { vec![number] };
-            *sight = Sight::All(seen);
+            *sight = Observation::All(seen);
             let maker = makers.get(&(object, number)).filter(|_| !all.is_empty());
             if let Some(maker) = maker
                 && attributed.insert((object, all.clone()))
             {
-                deeds[*maker].sights.push((of, Sight::All(all)));
+                ops[*maker].sights.push((of, Observation::All(all)));
             }
         }
     }
 }
 
 /// Marks the operations that took effect: those acknowledged, or with an observed write.
-fn find_done(deeds: &[Deed], makers: &BTreeMap<(Object, u64), usize>) -> Result<Vec<bool>, String> {
+fn find_done(
+    ops: &[ClientOp],
+    makers: &BTreeMap<(Object, u64), usize>,
+) -> Result<Vec<bool>, String> {
     let mut done: Vec<bool> =
-        deeds.iter().map(|deed| matches!(deed.fate, Fate::Done { .. })).collect();
-    for deed in deeds {
-        for (object, sight) in &deed.sights {
+        ops.iter().map(|op| matches!(op.fate, OpStatus::Done { .. })).collect();
+    for op in ops {
+        for (object, sight) in &op.sights {
             let seen = match sight {
-                Sight::All(all) => &all[..],
-                Sight::Has(what) => std::slice::from_ref(what),
+                Observation::All(all) => &all[..],
+                Observation::Has(what) => std::slice::from_ref(what),
                 _ => continue,
             };
             for what in seen {
                 let maker = makers.get(&(*object, *what)).copied();
                 let maker = maker.ok_or_else(|| {
-                    format!("{what} is in {object:?}, which nobody put there: {}", deed.name)
+                    format!("{what} is in {object:?}, which nobody put there: {}", op.name)
                 })?;
-                if deeds[maker].fate == Fate::Refused {
-                    let (who, refused) = (&deed.name, &deeds[maker].name);
+                if ops[maker].fate == OpStatus::Refused {
+                    let (who, refused) = (&op.name, &ops[maker].name);
                     return Err(format!("{who} saw in {object:?} what was refused: {refused}"));
                 }
                 done[maker] = true;
             }
             if seen.iter().collect::<BTreeSet<_>>().len() < seen.len() {
-                return Err(format!("something is twice in {object:?}: {seen:?}: {}", deed.name));
+                return Err(format!("something is twice in {object:?}: {seen:?}: {}", op.name));
             }
         }
     }
@@ -157,31 +160,31 @@ struct Steps {
 }
 
 impl Steps {
-    fn of(object: Object, deeds: &[Deed]) -> Result<Steps, String> {
-        let mut seen: Vec<(Vec<u64>, &Deed)> = Vec::new();
-        for deed in deeds {
-            for (_, all) in deed.reads().filter(|(of, _)| *of == object) {
+    fn of(object: Object, ops: &[ClientOp]) -> Result<Steps, String> {
+        let mut seen: Vec<(Vec<u64>, &ClientOp)> = Vec::new();
+        for op in ops {
+            for (_, all) in op.reads().filter(|(of, _)| *of == object) {
                 // A read that includes its own write also reveals the state before it.
-                let before = without_own(object, deed, all)?;
-                seen.extend((before.len() < all.len()).then_some((before, deed)));
-                seen.push((all.clone(), deed));
+                let before = without_own(object, op, all)?;
+                seen.extend((before.len() < all.len()).then_some((before, op)));
+                seen.push((all.clone(), op));
             }
         }
         seen.sort_by_key(|(all, _)| all.len());
         let (mut blocks, mut states) = (Vec::new(), BTreeMap::from([(0, 0)]));
-        let mut last: Option<(&[u64], &Deed)> = None;
-        for (all, deed) in &seen {
-            let (less, other) = last.unwrap_or((&[], deed));
+        let mut last: Option<(&[u64], &ClientOp)> = None;
+        for (all, op) in &seen {
+            let (less, other) = last.unwrap_or((&[], op));
             let more: Vec<u64> = all.iter().copied().filter(|what| !less.contains(what)).collect();
             let is_longer = less.len() + more.len() == all.len();
             if !is_longer || object.is_ordered() && !all.starts_with(less) {
                 return Err(format!(
                     "{object:?} was {less:?} and {all:?}, of which neither can become the other: \
                      {} and {}",
-                    other.name, deed.name
+                    other.name, op.name
                 ));
             }
-            last = Some((all, deed));
+            last = Some((all, op));
             let parts = if object.is_ordered() { 1 } else { more.len().max(1) };
             for part in more.chunks(parts) {
                 blocks.push(part.to_vec());
@@ -191,24 +194,24 @@ impl Steps {
         }
         let steps = Steps { blocks, states };
         if object.is_ordered() {
-            steps.check_lengths(object, deeds)?;
+            steps.check_lengths(object, ops)?;
         }
         Ok(steps)
     }
 
     /// Checks that each element is at the position that its push returned.
-    fn check_lengths(&self, object: Object, deeds: &[Deed]) -> Result<(), String> {
+    fn check_lengths(&self, object: Object, ops: &[ClientOp]) -> Result<(), String> {
         let all = self.blocks.concat();
-        for deed in deeds {
-            for (of, sight) in &deed.sights {
-                let (Sight::Length(length), Some(put)) = (sight, deed.put_to(object)) else {
+        for op in ops {
+            for (of, sight) in &op.sights {
+                let (Observation::Length(length), Some(put)) = (sight, op.put_to(object)) else {
                     continue;
                 };
                 let place = all.iter().position(|what| *what == put);
                 let told = *length as usize;
                 let right = place.map_or(told > all.len(), |place| place + 1 == told);
                 if *of == object && !right {
-                    let name = &deed.name;
+                    let name = &op.name;
                     return Err(format!("{object:?} was to be {told} long, but {all:?}: {name}"));
                 }
             }
@@ -218,11 +221,11 @@ impl Steps {
 }
 
 /// Returns `all` without the operation's own write.
-fn without_own(object: Object, deed: &Deed, all: &[u64]) -> Result<Vec<u64>, String> {
-    let own = deed.put_to(object);
+fn without_own(object: Object, op: &ClientOp, all: &[u64]) -> Result<Vec<u64>, String> {
+    let own = op.put_to(object);
     let before: Vec<u64> = all.iter().copied().filter(|what| Some(*what) != own).collect();
     if object.is_ordered() && !all.starts_with(&before) {
-        return Err(format!("something came behind its own in {object:?}: {all:?}: {}", deed.name));
+        return Err(format!("something came behind its own in {object:?}: {all:?}: {}", op.name));
     }
     Ok(before)
 }
@@ -267,7 +270,7 @@ impl Graph {
         &mut self,
         object: Object,
         steps: &Steps,
-        deeds: &[Deed],
+        ops: &[ClientOp],
         done: &[bool],
         makers: &BTreeMap<(Object, u64), usize>,
     ) {
@@ -289,9 +292,9 @@ impl Graph {
                 }
             }
         }
-        for (number, deed) in deeds.iter().enumerate() {
-            for (_, all) in deed.reads().filter(|(of, _)| *of == object) {
-                let own = deed.put_to(object).filter(|own| all.contains(own));
+        for (number, op) in ops.iter().enumerate() {
+            for (_, all) in op.reads().filter(|(of, _)| *of == object) {
+                let own = op.put_to(object).filter(|own| all.contains(own));
                 let place = steps.states[&(all.len() - usize::from(own.is_some()))];
                 self.add(states[place], number, Why::Seen(object));
                 for maker in blocks[place].iter().filter(|maker| **maker != number) {
@@ -304,19 +307,19 @@ impl Graph {
     /// Adds edges for replies that show one element as present or absent.
     fn add_glimpses(
         &mut self,
-        deeds: &[Deed],
+        ops: &[ClientOp],
         done: &[bool],
         makers: &BTreeMap<(Object, u64), usize>,
     ) {
-        for (number, deed) in deeds.iter().enumerate() {
-            for (object, sight) in &deed.sights {
+        for (number, op) in ops.iter().enumerate() {
+            for (object, sight) in &op.sights {
                 let maker = |what| makers.get(&(*object, what)).filter(|maker| done[**maker]);
                 match sight {
-                    Sight::Has(what) => {
+                    Observation::Has(what) => {
                         let maker = maker(*what).expect("what was seen was done");
                         self.add(*maker, number, Why::Seen(*object));
                     }
-                    Sight::Lacks(what) => {
+                    Observation::Lacks(what) => {
                         if let Some(maker) = maker(*what) {
                             self.add(number, *maker, Why::Unseen(*object));
                         }
@@ -328,9 +331,9 @@ impl Graph {
     }
 
     /// Adds real-time edges: replies form a chain, and each precedes all later requests.
-    fn add_time(&mut self, deeds: &[Deed], done: &[bool]) {
-        let answers = deeds.iter().enumerate().filter_map(|(number, deed)| match deed.fate {
-            Fate::Done { at_ns } => Some((at_ns, number)),
+    fn add_time(&mut self, ops: &[ClientOp], done: &[bool]) {
+        let answers = ops.iter().enumerate().filter_map(|(number, op)| match op.fate {
+            OpStatus::Done { at_ns } => Some((at_ns, number)),
             _ => None,
         });
         let mut answers: Vec<(u64, usize)> = answers.collect();
@@ -342,8 +345,8 @@ impl Graph {
                 self.add(moments[place - 1], moments[place], Why::Time);
             }
         }
-        for (number, deed) in deeds.iter().enumerate().filter(|(number, _)| done[*number]) {
-            let before = answers.partition_point(|(at_ns, _)| *at_ns < deed.asked_ns);
+        for (number, op) in ops.iter().enumerate().filter(|(number, _)| done[*number]) {
+            let before = answers.partition_point(|(at_ns, _)| *at_ns < op.asked_ns);
             if before > 0 {
                 self.add(moments[before - 1], number, Why::Time);
             }
@@ -366,12 +369,12 @@ impl Graph {
 
     /// Returns a cycle's operations, each with its incoming edge. Every cycle has an operation:
     /// states connect only through operations, and points in time only lead forward.
-    fn shortest_cycle(&self, deeds: usize) -> Option<Vec<(usize, Why)>> {
+    fn shortest_cycle(&self, ops: usize) -> Option<Vec<(usize, Why)>> {
         let knotted = self.knotted();
-        let begins = (0..deeds).filter(|deed| knotted[*deed]);
-        let cycles = begins.filter_map(|deed| self.way_back(deed, &knotted));
+        let begins = (0..ops).filter(|op| knotted[*op]);
+        let cycles = begins.filter_map(|op| self.way_back(op, &knotted));
         let cycles = cycles.map(|mut cycle| {
-            cycle.retain(|(node, _)| *node < deeds);
+            cycle.retain(|(node, _)| *node < ops);
             cycle
         });
         cycles.min_by_key(Vec::len)
@@ -402,14 +405,18 @@ impl Graph {
     }
 }
 
-fn tell(cycle: &[(usize, Why)], deeds: &[Deed]) -> String {
+fn tell(cycle: &[(usize, Why)], ops: &[ClientOp]) -> String {
     let (first, _) = cycle[cycle.len() - 1];
-    let mut told = format!("no order is possible:\n    {}", deeds[first].name);
+    let mut told = format!("no order is possible:\n    {}", ops[first].name);
     for (number, why) in cycle {
-        told += &format!("\n  {why}\n    {}", deeds[*number].name);
+        told += &format!("\n  {why}\n    {}", ops[*number].name);
     }
     told
 }
+
+// Released under these names.
+#[doc(hidden)]
+pub use self::{ClientOp as Deed, Observation as Sight, OpStatus as Fate};
 
 #[cfg(test)]
 mod tests;

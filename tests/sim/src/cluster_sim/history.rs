@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::graph::{self, Deed, Fate, Object, Sight};
+use super::graph::{self, ClientOp, Object, Observation, OpStatus};
 use super::growth::{self, Step};
 use super::operation::Operation;
 use super::register::{self, Access};
@@ -16,7 +16,7 @@ pub enum Seen {
     Length(u64),
     Elements(Vec<u64>),
     /// The observations of a multi-key operation.
-    Sights(Vec<(Object, Sight)>),
+    Sights(Vec<(Object, Observation)>),
 }
 
 /// An operation's outcome, as its client knows it.
@@ -165,7 +165,7 @@ impl History {
         let put: BTreeSet<(Object, u64)> = sights
             .flatten()
             .filter_map(|(object, sight)| match sight {
-                Sight::All(all) => Some(all.iter().map(move |what| (*object, *what))),
+                Observation::All(all) => Some(all.iter().map(move |what| (*object, *what))),
                 _ => None,
             })
             .flatten()
@@ -293,7 +293,7 @@ impl History {
             };
             verdict.map_err(|what| format!("{key:?}: {what}"))?;
         }
-        let several = graph::check(self.records.iter().filter_map(deed).collect());
+        let several = graph::check(self.records.iter().filter_map(op).collect());
         several.map_err(|what| format!("several keys: {what}"))
     }
 }
@@ -421,18 +421,18 @@ fn step(record: &Record) -> Step {
 }
 
 /// Converts a multi-key operation for the graph checker.
-fn deed(record: &Record) -> Option<Deed> {
+fn op(record: &Record) -> Option<ClientOp> {
     let Operation::Transaction(transaction) = record.operation else { return None };
     let (fate, sights, until) = match &record.ending {
         Ending::Done { at_ns, seen: Seen::Sights(sights) } => {
             let until = format!("{:.6} ms", *at_ns as f64 / 1e6);
-            (Fate::Done { at_ns: *at_ns }, sights.clone(), until)
+            (OpStatus::Done { at_ns: *at_ns }, sights.clone(), until)
         }
-        Ending::Refused => (Fate::Refused, Vec::new(), "refused".into()),
-        _ => (Fate::Unknown, Vec::new(), "never answered".into()),
+        Ending::Refused => (OpStatus::Refused, Vec::new(), "refused".into()),
+        _ => (OpStatus::Unknown, Vec::new(), "never answered".into()),
     };
     let puts = match fate {
-        Fate::Done { .. } => transaction.puts_having_seen(&sights),
+        OpStatus::Done { .. } => transaction.puts_having_seen(&sights),
         _ => transaction.puts(),
     };
     let connection = record.connection;
@@ -440,5 +440,5 @@ fn deed(record: &Record) -> Option<Deed> {
     let asked_ms = record.asked_ns as f64 / 1e6;
     let name =
         format!("connection {connection}{node}, {asked_ms:.6} ms to {until}: {transaction:?}");
-    Some(Deed { name, asked_ns: record.asked_ns, fate, puts, sights })
+    Some(ClientOp { name, asked_ns: record.asked_ns, fate, puts, sights })
 }

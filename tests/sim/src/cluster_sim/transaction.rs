@@ -6,7 +6,7 @@ use std::fmt;
 
 use engine::rng::Rng;
 
-use super::graph::{Object, Sight};
+use super::graph::{Object, Observation};
 use crate::sim::client::Reply;
 
 const LISTS: u64 = 4;
@@ -179,10 +179,10 @@ impl Transaction {
     }
 
     /// Like [`Transaction::puts`], but empty if `sights` show that the source was missing.
-    pub fn puts_having_seen(&self, sights: &[(Object, Sight)]) -> Vec<(Object, u64)> {
+    pub fn puts_having_seen(&self, sights: &[(Object, Observation)]) -> Vec<(Object, u64)> {
         let puts = match self {
             Transaction::Copy { .. } => sights.is_empty(),
-            _ => !sights.iter().any(|(_, sight)| matches!(sight, Sight::Lacks(_))),
+            _ => !sights.iter().any(|(_, sight)| matches!(sight, Observation::Lacks(_))),
         };
         if puts { self.puts() } else { Vec::new() }
     }
@@ -230,7 +230,7 @@ impl Transaction {
     }
 
     /// Parses the last reply into observations.
-    pub fn read(&self, reply: &Reply) -> Result<Vec<(Object, Sight)>, String> {
+    pub fn read(&self, reply: &Reply) -> Result<Vec<(Object, Observation)>, String> {
         let wrong = || format!("{self:?} was answered {reply:?}");
         let parts = match reply {
             Reply::Many(parts) if self.commands() > 1 => &parts[..],
@@ -255,7 +255,8 @@ impl Transaction {
             (Transaction::Add { .. }, [Reply::Integer(1)]) => Some(Vec::new()),
             (Transaction::Shift { sets, member }, [Reply::Integer(shifts @ 0..=1)]) => {
                 let was = added(member);
-                let sight = if *shifts == 1 { Sight::Has(was) } else { Sight::Lacks(was) };
+                let sight =
+                    if *shifts == 1 { Observation::Has(was) } else { Observation::Lacks(was) };
                 Some(vec![(Object::Sets(sets), sight)])
             }
             (Transaction::Members { sets }, [left, right]) => {
@@ -268,7 +269,7 @@ impl Transaction {
                 left.zip(right).map(|(left, right)| vec![members(sets, &left, &right)])
             }
             (Transaction::Copy { number }, [Reply::Integer(copied @ 0..=1)]) => {
-                let nothing = (Object::List(copied_by(number)), Sight::All(Vec::new()));
+                let nothing = (Object::List(copied_by(number)), Observation::All(Vec::new()));
                 Some(if *copied == 1 { Vec::new() } else { vec![nothing] })
             }
             (Transaction::Copies { first, .. }, parts) => copies(first, parts),
@@ -278,39 +279,39 @@ impl Transaction {
     }
 }
 
-fn appended(to: Lists, of: Lists, parts: &[Reply]) -> Option<Vec<(Object, Sight)>> {
+fn appended(to: Lists, of: Lists, parts: &[Reply]) -> Option<Vec<(Object, Observation)>> {
     let (lengths, ranges) = parts.split_at(to.len());
     let lengths = to.iter().zip(lengths).map(|(list, length)| {
-        Some((Object::List(list), Sight::Length(integer(length)?.try_into().ok()?)))
+        Some((Object::List(list), Observation::Length(integer(length)?.try_into().ok()?)))
     });
     let ranges = of
         .iter()
         .zip(ranges)
-        .map(|(list, range)| Some((Object::List(list), Sight::All(elements(range)?))));
+        .map(|(list, range)| Some((Object::List(list), Observation::All(elements(range)?))));
     lengths.chain(ranges).collect()
 }
 
 fn balances<'a>(
     bank: u64,
     accounts: impl Iterator<Item = (u64, &'a Reply)>,
-) -> Option<Vec<(Object, Sight)>> {
+) -> Option<Vec<(Object, Observation)>> {
     let sights = accounts.map(|(number, balance)| {
         let moves = moves_of(bank, integer(balance)?);
-        Some((Object::Account { bank, number }, Sight::All(moves)))
+        Some((Object::Account { bank, number }, Observation::All(moves)))
     });
     sights.collect()
 }
 
-fn members(sets: u64, left: &[u64], right: &[u64]) -> (Object, Sight) {
+fn members(sets: u64, left: &[u64], right: &[u64]) -> (Object, Observation) {
     let shifts = right.iter().map(|member| shifted(*member));
     let all = left.iter().chain(right).map(|member| added(*member)).chain(shifts);
-    (Object::Sets(sets), Sight::All(all.collect()))
+    (Object::Sets(sets), Observation::All(all.collect()))
 }
 
-fn copies(first: u64, parts: &[Reply]) -> Option<Vec<(Object, Sight)>> {
+fn copies(first: u64, parts: &[Reply]) -> Option<Vec<(Object, Observation)>> {
     let sights = (first..).zip(parts).map(|(number, part)| {
         let of = Object::List(copied_by(number));
-        let seen = Sight::Copied { number, of, all: elements(part)? };
+        let seen = Observation::Copied { number, of, all: elements(part)? };
         Some((Object::Copy(number), seen))
     });
     sights.collect()

@@ -65,7 +65,7 @@ impl Replication {
             return self.on_move_passed_on(context, store, body);
         }
         if *kind == CLIENTS {
-            return self.on_entrance(context, from, body);
+            return self.on_endpoint(context, from, body);
         }
         if *kind == ANNOUNCEMENT {
             return self.on_announcement(context, from, body);

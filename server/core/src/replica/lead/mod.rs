@@ -67,7 +67,7 @@ impl Coordinator {
 
 /// A core's last status report to the coordinator.
 #[derive(Default)]
-pub struct Told {
+pub struct LastReport {
     period: LeaderEpoch,
     ready: Option<(u64, Vec<LogSeen>)>,
     leased_until_ns: u64,
@@ -246,3 +246,7 @@ pub struct Growth {
     /// The entry count of this core's shards after the final empty entries.
     ended_at: Option<u64>,
 }
+
+// Released under this name.
+#[doc(hidden)]
+pub use self::LastReport as Told;

@@ -1,4 +1,4 @@
-//! Each node's entrance: its host and port for clients. Nodes announce theirs periodically. INFO,
+//! Each node's endpoint: its host and port for clients. Nodes announce theirs periodically. INFO,
 //! ROLE and NODES show it, and FAILOVER accepts it. Older versions ignore the message.
 
 use std::collections::BTreeSet;
@@ -11,7 +11,7 @@ use super::topology::{own_announcement, own_tls_port};
 use crate::context::Context;
 use crate::links::Links;
 use crate::mesh::kinds::{CORE_PORTS, TLS_PORT};
-use crate::mesh::members::Entrance;
+use crate::mesh::members::ClientEndpoint;
 use crate::replica::Replication;
 
 impl Replication {
@@ -22,18 +22,18 @@ impl Replication {
         let linked: BTreeSet<NodeId> = linked.filter(|node| self.links.is_linked(*node)).collect();
         let greeted = std::mem::replace(&mut self.membership.greeted, linked);
         for node in self.membership.greeted.difference(&greeted).copied().collect::<Vec<_>>() {
-            announce_entrance(&mut self.links, context, node, first);
+            announce_endpoint(&mut self.links, context, node, first);
             self.say_status(context, Some(node));
         }
     }
 
-    pub(crate) fn on_entrance(&mut self, context: &mut Context, from: NodeId, body: &[u8]) {
-        let Some(entrance) = Entrance::decode(body) else { return };
+    pub(crate) fn on_endpoint(&mut self, context: &mut Context, from: NodeId, body: &[u8]) {
+        let Some(endpoint) = ClientEndpoint::decode(body) else { return };
         if context.is_coordinator()
-            && self.membership.entrances.get(&from) != Some(&entrance)
+            && self.membership.endpoints.get(&from) != Some(&endpoint)
             && self.roster().get(from).is_some()
         {
-            self.membership.entrances.insert(from, entrance);
+            self.membership.endpoints.insert(from, endpoint);
             self.broadcast_cluster_view(context);
         }
     }
@@ -41,38 +41,38 @@ impl Replication {
 
 impl Membership {
     /// A peer's client address, or its peer address if it has announced none.
-    pub(crate) fn entrance_of(&self, node: NodeId) -> Option<(String, u16)> {
+    pub(crate) fn endpoint_of(&self, node: NodeId) -> Option<(String, u16)> {
         let address = self.other_nodes().find(|(other, _)| *other == node)?.1;
-        let (host, said) = (address.ip().to_string(), self.entrances().get(&node));
+        let (host, said) = (address.ip().to_string(), self.endpoints().get(&node));
         Some(match said {
-            Some(Entrance { name, port }) => (name.clone().unwrap_or(host), *port),
+            Some(ClientEndpoint { name, port }) => (name.clone().unwrap_or(host), *port),
             None => (host, address.port()),
         })
     }
 
     /// Whether a peer has announced its client address since this process started.
-    pub(crate) fn knows_entrance(&self, node: NodeId) -> bool {
-        self.entrances().contains_key(&node)
+    pub(crate) fn knows_endpoint(&self, node: NodeId) -> bool {
+        self.endpoints().contains_key(&node)
     }
 
     /// The peer with this client address or peer address.
     pub(crate) fn node_at(&self, host: &str, port: u16) -> Option<NodeId> {
         let is_there = |(node, address): &(NodeId, std::net::SocketAddr)| {
             let ip = address.ip().to_string();
-            let entrance = self.entrance_of(*node);
-            let is_entrance = entrance.is_some_and(|(name, at)| {
+            let endpoint = self.endpoint_of(*node);
+            let is_endpoint = endpoint.is_some_and(|(name, at)| {
                 at == port && (name.eq_ignore_ascii_case(host) || ip == host)
             });
-            is_entrance || ip == host && address.port() == port
+            is_endpoint || ip == host && address.port() == port
         };
         self.other_nodes().find(is_there).map(|(node, _)| node)
     }
 }
 
 /// Sends this node's client addresses to a peer, as part of the gossip.
-pub(crate) fn announce_entrance(links: &mut Links, context: &Context, to: NodeId, first: u16) {
+pub(crate) fn announce_endpoint(links: &mut Links, context: &Context, to: NodeId, first: u16) {
     let name = context.config.advertised_name().map(str::to_owned);
-    let message = Entrance { name, port: context.config.client_port() }.encode();
+    let message = ClientEndpoint { name, port: context.config.client_port() }.encode();
     links.send(to, ShardId(first), &message);
     if let Some([low, high]) = own_tls_port(context).map(u16::to_le_bytes) {
         links.send(to, ShardId(first), &[low, high, TLS_PORT]);

@@ -59,7 +59,7 @@ pub struct Membership {
     /// The roster gossiped by peers. A node that joined while this one was down may now lead.
     heard: Roster,
     found: BTreeMap<NodeId, Found>,
-    entrances: Entrances,
+    endpoints: Entrances,
     /// On the coordinator.
     outlook: Outlook,
     /// During an election, the leader before it.

@@ -47,7 +47,7 @@ impl Membership {
         }
         let mut names: Vec<String> = context.config.names_of_nodes().cloned().collect();
         names.extend(self.other_nodes().filter_map(|(node, address)| {
-            let host = self.entrances().get(&node)?.name()?;
+            let host = self.endpoints().get(&node)?.name()?;
             Some(format!("{host}:{}", address.port()))
         }));
         names.sort_unstable();

@@ -25,7 +25,7 @@ use crate::mesh::message::Message;
 use crate::replica::Replication;
 use crate::replica::lead::Serving;
 use crate::replica::leadership::Mode;
-use crate::replica::members::entrances::announce_entrance;
+use crate::replica::members::entrances::announce_endpoint;
 use crate::replica::members::versions::begin_versions;
 use crate::replica::shard::Replica;
 use crate::store::Store;
@@ -125,7 +125,7 @@ impl Replication {
         let later = later.filter(|known| known.node.0 > first.last_node);
         let nodes: Vec<Known> = known.chain(&first.nodes).chain(later).copied().collect();
         let (peers, heard) = (self.membership.reached(&nodes), self.membership.heard.clone());
-        let entrances = self.membership.entrances.clone();
+        let endpoints = self.membership.endpoints.clone();
         let named = self.membership.names.found.clone();
         let outlook = self.membership.outlook.clone();
         let ranking = self.membership.fitness.ranking.clone();
@@ -133,7 +133,7 @@ impl Replication {
             roster: first,
             heard,
             peers,
-            entrances,
+            endpoints,
             outlook,
             ranking,
             named,
@@ -288,7 +288,7 @@ impl Replication {
                 if (place + turn).is_multiple_of(turns) {
                     self.links.send(node, ShardId(first), &message);
                 }
-                announce_entrance(&mut self.links, context, node, first);
+                announce_endpoint(&mut self.links, context, node, first);
             }
         }
         self.say_status(context, None);
@@ -321,8 +321,8 @@ impl Membership {
         self.peers.iter().map(|(node, address)| (*node, *address))
     }
 
-    pub(crate) fn entrances(&self) -> &Entrances {
-        &self.around.entrances
+    pub(crate) fn endpoints(&self) -> &Entrances {
+        &self.around.endpoints
     }
 
     /// Whether a peer is responsive, according to the coordinator, which alone receives gossip.

@@ -13,7 +13,7 @@ use replication::group::NodeId;
 
 use super::Membership;
 use crate::context::Context;
-use crate::mesh::members::{Announcement, Entrance};
+use crate::mesh::members::{Announcement, ClientEndpoint};
 use crate::replica::Replication;
 use crate::replica::lead::Serving;
 use crate::replica::leadership::Mode;
@@ -261,7 +261,7 @@ pub(super) fn own_announcement(context: &Context) -> Announcement {
         has_core_ports: discovery.has_core_ports,
         cluster_enabled: discovery.cluster_enabled,
         sentinel_port: discovery.sentinel_port,
-        entrance: Entrance { name, port },
+        endpoint: ClientEndpoint { name, port },
     }
 }
 
@@ -291,8 +291,12 @@ fn endpoint_of(
     address: SocketAddr,
     is_up: bool,
 ) -> Endpoint {
-    let Announcement { cluster_enabled, sentinel_port, entrance: Entrance { name, port }, .. } =
-        said;
+    let Announcement {
+        cluster_enabled,
+        sentinel_port,
+        endpoint: ClientEndpoint { name, port },
+        ..
+    } = said;
     let plain_port = Some(port).filter(|_| !said.is_tls_only);
     let host = name.unwrap_or_else(|| address.ip().to_canonical().to_string());
     Endpoint {

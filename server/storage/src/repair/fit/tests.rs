@@ -53,9 +53,9 @@ fn any_lost_end_leaves_whole_transactions_alone() {
     let mut logs = vec![Vec::new(), Vec::new(), Vec::new()];
     for round in 0..20u64 {
         let parts = [(0, round + 1), (1, round + 1), (2, round + 1)];
-        let left_out = (round % 4) as usize;
+        let suppressed = (round % 4) as usize;
         for shard in 0..3u16 {
-            logs[usize::from(shard)].push(match left_out < 3 {
+            logs[usize::from(shard)].push(match suppressed < 3 {
                 true => part(shard, round, &parts),
                 false => plain(shard, round + 1),
             });

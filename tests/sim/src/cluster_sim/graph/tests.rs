@@ -2,16 +2,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use engine::rng::Rng;
 
-use super::{Deed, Fate, Object, Sight, check};
+use super::{ClientOp, Object, Observation, OpStatus, check};
 
 /// Each object's elements, in write order.
 type State = BTreeMap<Object, Vec<u64>>;
 
 const OBJECTS: [Object; 3] = [Object::List(0), Object::List(1), Object::Sets(0)];
 
-fn answered_ns(deed: &Deed) -> u64 {
-    match deed.fate {
-        Fate::Done { at_ns } => at_ns,
+fn answered_ns(op: &ClientOp) -> u64 {
+    match op.fate {
+        OpStatus::Done { at_ns } => at_ns,
         _ => u64::MAX,
     }
 }
@@ -21,7 +21,7 @@ fn has(state: &State, object: Object) -> &[u64] {
 }
 
 /// Whether `sight` is valid for an operation that turns `before` into `after`.
-fn fits(object: Object, sight: &Sight, before: &State, after: &State) -> bool {
+fn fits(object: Object, sight: &Observation, before: &State, after: &State) -> bool {
     let same = |all: &[u64], state: &State| match object {
         Object::List(_) => has(state, object) == all,
         _ => {
@@ -30,18 +30,18 @@ fn fits(object: Object, sight: &Sight, before: &State, after: &State) -> bool {
         }
     };
     match sight {
-        Sight::All(all) => same(all, before) || same(all, after),
-        Sight::Length(length) => has(after, object).len() as u64 == *length,
-        Sight::Has(what) => has(before, object).contains(what),
-        Sight::Lacks(what) => !has(before, object).contains(what),
-        Sight::Copied { .. } => false,
+        Observation::All(all) => same(all, before) || same(all, after),
+        Observation::Length(length) => has(after, object).len() as u64 == *length,
+        Observation::Has(what) => has(before, object).contains(what),
+        Observation::Lacks(what) => !has(before, object).contains(what),
+        Observation::Copied { .. } => false,
     }
 }
 
 /// Brute-force reference: tries every order.
-fn is_linearizable(left: &[&Deed], state: &State) -> bool {
+fn is_linearizable(left: &[&ClientOp], state: &State) -> bool {
     // Unanswered operations need not have taken effect.
-    let first_answer_ns = left.iter().map(|deed| answered_ns(deed)).min().unwrap_or(u64::MAX);
+    let first_answer_ns = left.iter().map(|op| answered_ns(op)).min().unwrap_or(u64::MAX);
     if first_answer_ns == u64::MAX {
         return true;
     }
@@ -59,95 +59,98 @@ fn is_linearizable(left: &[&Deed], state: &State) -> bool {
 }
 
 /// A valid history, from a serial execution.
-fn random_history(rng: &mut Rng) -> Vec<Deed> {
+fn random_history(rng: &mut Rng) -> Vec<ClientOp> {
     let mut state = State::new();
     let count = 2 + rng.below(5);
-    let mut deeds = Vec::new();
+    let mut ops = Vec::new();
     for number in 1..=count {
         let before = state.clone();
-        let mut deed = random_deed(rng, number, &mut state);
+        let mut op = random_op(rng, number, &mut state);
         let looks: Vec<u64> = OBJECTS.iter().map(|_| rng.below(4)).collect();
         for (object, look) in OBJECTS.into_iter().zip(looks) {
-            let own = deed.puts.iter().any(|(to, _)| *to == object);
+            let own = op.puts.iter().any(|(to, _)| *to == object);
             let seen = if rng.below(2) == 0 { &before } else { &state };
             let some = 1 + rng.below(count);
             let sight = match look {
-                0 => Sight::All(has(seen, object).to_vec()),
-                1 if own && object == OBJECTS[0] => Sight::Length(has(&state, object).len() as u64),
+                0 => Observation::All(has(seen, object).to_vec()),
+                1 if own && object == OBJECTS[0] => {
+                    Observation::Length(has(&state, object).len() as u64)
+                }
                 1 if object == OBJECTS[2] && some != number => {
                     let there = has(&before, object).contains(&some);
-                    if there { Sight::Has(some) } else { Sight::Lacks(some) }
+                    if there { Observation::Has(some) } else { Observation::Lacks(some) }
                 }
                 _ => continue,
             };
-            deed.sights.push((object, sight));
+            op.sights.push((object, sight));
         }
-        if deed.fate == Fate::Unknown {
-            deed.sights.clear();
+        if op.fate == OpStatus::Unknown {
+            op.sights.clear();
         }
-        deeds.push(deed);
+        ops.push(op);
     }
-    let sights = OBJECTS.map(|object| (object, Sight::All(has(&state, object).to_vec())));
-    deeds.push(Deed {
+    let sights = OBJECTS.map(|object| (object, Observation::All(has(&state, object).to_vec())));
+    ops.push(ClientOp {
         name: "last".into(),
         asked_ns: 1_000,
-        fate: Fate::Done { at_ns: 1_001 },
+        fate: OpStatus::Done { at_ns: 1_001 },
         puts: Vec::new(),
         sights: sights.into(),
     });
-    deeds
+    ops
 }
 
-fn random_deed(rng: &mut Rng, number: u64, state: &mut State) -> Deed {
+fn random_op(rng: &mut Rng, number: u64, state: &mut State) -> ClientOp {
     let moment_ns = 20 + number * 6;
     let asked_ns = moment_ns - rng.below(15);
     let fate = match rng.below(6) {
-        0 => Fate::Unknown,
-        _ => Fate::Done { at_ns: moment_ns + 1 + rng.below(15) },
+        0 => OpStatus::Unknown,
+        _ => OpStatus::Done { at_ns: moment_ns + 1 + rng.below(15) },
     };
     let mut puts: Vec<_> = OBJECTS.iter().map(|object| (*object, number)).collect();
     puts.retain(|_| rng.below(3) == 0);
     // Some unanswered operations have no effect.
-    if fate != Fate::Unknown || rng.below(3) > 0 {
+    if fate != OpStatus::Unknown || rng.below(3) > 0 {
         for (object, what) in &puts {
             state.entry(*object).or_default().push(*what);
         }
     }
-    Deed { name: format!("deed {number}"), asked_ns, fate, puts, sights: Vec::new() }
+    ClientOp { name: format!("deed {number}"), asked_ns, fate, puts, sights: Vec::new() }
 }
 
 /// Corrupts one observation or request time.
-fn spoil(rng: &mut Rng, deeds: &mut [Deed]) {
-    let (place, other) = (rng.below(deeds.len() as u64), rng.below(deeds.len() as u64));
+fn spoil(rng: &mut Rng, ops: &mut [ClientOp]) {
+    let (place, other) = (rng.below(ops.len() as u64), rng.below(ops.len() as u64));
     let (place, other) = (place as usize, other as usize);
     match rng.below(4) {
         0 => {
-            let times = (deeds[place].asked_ns, deeds[place].fate);
-            let known = |deed: &Deed| matches!(deed.fate, Fate::Done { .. });
-            if known(&deeds[place]) && known(&deeds[other]) {
-                (deeds[place].asked_ns, deeds[place].fate) =
-                    (deeds[other].asked_ns, deeds[other].fate);
-                (deeds[other].asked_ns, deeds[other].fate) = times;
+            let times = (ops[place].asked_ns, ops[place].fate);
+            let known = |op: &ClientOp| matches!(op.fate, OpStatus::Done { .. });
+            if known(&ops[place]) && known(&ops[other]) {
+                (ops[place].asked_ns, ops[place].fate) = (ops[other].asked_ns, ops[other].fate);
+                (ops[other].asked_ns, ops[other].fate) = times;
             }
         }
         kind => {
-            let count = deeds.len() as u64;
-            let sights = deeds[place].sights.len().max(1) as u64;
+            let count = ops.len() as u64;
+            let sights = ops[place].sights.len().max(1) as u64;
             let drawn = rng.below(sights) as usize;
-            match deeds[place].sights.get_mut(drawn).map(|(_, sight)| sight) {
-                Some(Sight::All(all)) if !all.is_empty() && kind < 3 => {
+            match ops[place].sights.get_mut(drawn).map(|(_, sight)| sight) {
+                Some(Observation::All(all)) if !all.is_empty() && kind < 3 => {
                     let at = rng.below(all.len() as u64) as usize;
                     let gone = all.remove(at);
                     if kind == 2 {
                         all.insert(rng.below(all.len() as u64 + 1) as usize, gone);
                     }
                 }
-                Some(Sight::All(all)) => all.push(1 + rng.below(count)),
-                Some(Sight::Length(length)) => *length = (*length + 1 - rng.below(2) * 2).max(1),
+                Some(Observation::All(all)) => all.push(1 + rng.below(count)),
+                Some(Observation::Length(length)) => {
+                    *length = (*length + 1 - rng.below(2) * 2).max(1)
+                }
                 Some(sight) => {
                     *sight = match *sight {
-                        Sight::Has(what) => Sight::Lacks(what),
-                        Sight::Lacks(what) => Sight::Has(what),
+                        Observation::Has(what) => Observation::Lacks(what),
+                        Observation::Lacks(what) => Observation::Has(what),
                         ref other => other.clone(),
                     }
                 }
@@ -162,13 +165,13 @@ fn the_graph_says_what_a_search_of_all_orders_says() {
     let mut rng = Rng::new(1);
     let (mut right, mut cycles) = (0, 0);
     for case in 0..40_000 {
-        let mut deeds = random_history(&mut rng);
+        let mut ops = random_history(&mut rng);
         let spoilt = rng.below(3);
-        (0..spoilt).for_each(|_| spoil(&mut rng, &mut deeds));
-        let verdict = check(deeds.clone());
-        let expected = is_linearizable(&deeds.iter().collect::<Vec<_>>(), &State::new());
-        assert_eq!(verdict.is_ok(), expected, "case {case}: {verdict:?}: {deeds:#?}");
-        assert!(expected || spoilt > 0, "case {case}: {deeds:#?}");
+        (0..spoilt).for_each(|_| spoil(&mut rng, &mut ops));
+        let verdict = check(ops.clone());
+        let expected = is_linearizable(&ops.iter().collect::<Vec<_>>(), &State::new());
+        assert_eq!(verdict.is_ok(), expected, "case {case}: {verdict:?}: {ops:#?}");
+        assert!(expected || spoilt > 0, "case {case}: {ops:#?}");
         right += usize::from(expected);
         cycles += usize::from(verdict.is_err_and(|what| what.starts_with("no order")));
     }
@@ -176,32 +179,37 @@ fn the_graph_says_what_a_search_of_all_orders_says() {
     assert!(cycles > 3_000, "{cycles} have a cycle");
 }
 
-fn deed(name: &str, times: (u64, u64), puts: &[(Object, u64)], sights: &[(Object, Sight)]) -> Deed {
-    let (name, fate) = (name.into(), Fate::Done { at_ns: times.1 });
-    Deed { name, asked_ns: times.0, fate, puts: puts.into(), sights: sights.into() }
+fn op(
+    name: &str,
+    times: (u64, u64),
+    puts: &[(Object, u64)],
+    sights: &[(Object, Observation)],
+) -> ClientOp {
+    let (name, fate) = (name.into(), OpStatus::Done { at_ns: times.1 });
+    ClientOp { name, asked_ns: times.0, fate, puts: puts.into(), sights: sights.into() }
 }
 
 /// Two lists order two operations differently; each list alone is valid.
 #[test]
 fn a_cycle_is_told_in_words() {
     let [left, right, _] = OBJECTS;
-    let all = |list, all: &[u64]| (list, Sight::All(all.into()));
-    let deeds = [
-        deed("one", (1, 9), &[(left, 1), (right, 1)], &[]),
-        deed("two", (2, 9), &[(left, 2), (right, 2)], &[]),
-        deed("last", (10, 11), &[], &[all(left, &[1, 2]), all(right, &[2, 1])]),
+    let all = |list, all: &[u64]| (list, Observation::All(all.into()));
+    let ops = [
+        op("one", (1, 9), &[(left, 1), (right, 1)], &[]),
+        op("two", (2, 9), &[(left, 2), (right, 2)], &[]),
+        op("last", (10, 11), &[], &[all(left, &[1, 2]), all(right, &[2, 1])]),
     ];
-    let told = check(deeds.to_vec()).unwrap_err();
+    let told = check(ops.to_vec()).unwrap_err();
     assert_eq!(
         told,
         "no order is possible:\n    one\n  in List(0) comes behind it\n    two\n  in List(1) comes \
          behind it\n    one"
     );
     for (list, seen) in [(left, [1, 2]), (right, [2, 1])] {
-        let alone = deeds.clone().map(|deed| Deed {
-            puts: deed.puts.iter().copied().filter(|(to, _)| *to == list).collect(),
-            sights: deed.sights.iter().map(|_| all(list, &seen)).take(1).collect(),
-            ..deed
+        let alone = ops.clone().map(|op| ClientOp {
+            puts: op.puts.iter().copied().filter(|(to, _)| *to == list).collect(),
+            sights: op.sights.iter().map(|_| all(list, &seen)).take(1).collect(),
+            ..op
         });
         assert_eq!(check(alone.to_vec()), Ok(()));
     }
@@ -211,10 +219,10 @@ fn a_cycle_is_told_in_words() {
 #[test]
 fn what_must_not_be_there_is_found() {
     let [list, ..] = OBJECTS;
-    let read = deed("read", (3, 4), &[], &[(list, Sight::All(vec![1]))]);
-    let put = deed("put", (1, 2), &[(list, 1)], &[]);
+    let read = op("read", (3, 4), &[], &[(list, Observation::All(vec![1]))]);
+    let put = op("put", (1, 2), &[(list, 1)], &[]);
     assert_eq!(check(vec![put.clone(), read.clone()]), Ok(()));
-    let refused = Deed { fate: Fate::Refused, ..put };
+    let refused = ClientOp { fate: OpStatus::Refused, ..put };
     assert_eq!(
         check(vec![refused, read.clone()]),
         Err("read saw in List(0) what was refused: put".into())
@@ -227,12 +235,13 @@ fn what_must_not_be_there_is_found() {
 #[test]
 fn what_a_copy_shows_was_there() {
     let [list, ..] = OBJECTS;
-    let put = |name, what| Deed { fate: Fate::Unknown, ..deed(name, (1, 2), &[(list, what)], &[]) };
+    let put =
+        |name, what| ClientOp { fate: OpStatus::Unknown, ..op(name, (1, 2), &[(list, what)], &[]) };
     let copy = Object::Copy(7);
-    let made = Deed { fate: Fate::Unknown, ..deed("copy", (3, 4), &[(copy, 7)], &[]) };
-    let seen = |all: &[u64]| (copy, Sight::Copied { number: 7, of: list, all: all.into() });
+    let made = ClientOp { fate: OpStatus::Unknown, ..op("copy", (3, 4), &[(copy, 7)], &[]) };
+    let seen = |all: &[u64]| (copy, Observation::Copied { number: 7, of: list, all: all.into() });
     let last = |list_all: &[u64], copied: &[u64]| {
-        deed("last", (8, 9), &[], &[(list, Sight::All(list_all.into())), seen(copied)])
+        op("last", (8, 9), &[], &[(list, Observation::All(list_all.into())), seen(copied)])
     };
     let verdict = |last| check(vec![put("one", 1), put("two", 2), made.clone(), last]);
     assert_eq!(verdict(last(&[1, 2], &[1])), Ok(()));
