@@ -128,6 +128,26 @@ impl Defrag {
         }
     }
 
+    /// Whether a shared name should be replaced by a copy.
+    pub(crate) fn selects_name(&mut self, name: &Arc<[u8]>) -> bool {
+        // SAFETY: the bytes are the end of the allocation, but for padding.
+        unsafe { self.selects(name.as_ptr(), name.len()) }
+    }
+
+    /// Moves a deque's buffer, and visits its items.
+    pub(crate) fn deque<T>(
+        &mut self,
+        deque: &mut VecDeque<T>,
+        mut visit: impl FnMut(&mut T, &mut Defrag) -> bool,
+    ) -> bool {
+        if self.path.is_empty() && deque.capacity() * size_of::<T>() <= MOVED_BYTES_MAX {
+            let mut items = Vec::from(std::mem::take(deque));
+            self.buffer(&mut items);
+            *deque = items.into();
+        }
+        self.each(deque.len(), |defrag, at| visit(&mut deque[at], defrag))
+    }
+
     /// Moves an `Arc` and returns its contents, unless it is shared.
     pub(crate) fn unshared<'a, T: Default>(&mut self, arc: &'a mut Arc<T>) -> Option<&'a mut T> {
         // SAFETY: the value is the end of the allocation, after the counts.
@@ -166,12 +186,17 @@ impl<T: Relocate> Relocate for Vec<T> {
 
 impl<T: Relocate> Relocate for VecDeque<T> {
     fn relocate(&mut self, defrag: &mut Defrag) -> bool {
-        if defrag.path.is_empty() && self.capacity() * size_of::<T>() <= MOVED_BYTES_MAX {
-            let mut items = Vec::from(std::mem::take(self));
-            defrag.buffer(&mut items);
-            *self = items.into();
+        defrag.deque(self, T::relocate)
+    }
+}
+
+/// Other holders keep the old copy.
+impl Relocate for Arc<[u8]> {
+    fn relocate(&mut self, defrag: &mut Defrag) -> bool {
+        if defrag.selects_name(self) {
+            *self = Arc::from(&**self);
         }
-        defrag.each(self.len(), |defrag, at| self[at].relocate(defrag))
+        true
     }
 }
 
@@ -230,12 +255,16 @@ mod tests {
             "RPUSH # @",
             "XADD k #-1 f @",
             "XADD # 1-1 f @",
+            "XGROUP CREATE k #@ 0 MKSTREAM",
+            "XGROUP CREATE k g 0 MKSTREAM;XADD k #-1 f v;XREADGROUP GROUP g #@ STREAMS k >",
         ];
         for write in writes {
             let mut fixture = Fixture::new(1);
             for number in 0..1000 {
                 let line = write.replace('#', &number.to_string()).replace('@', &"x".repeat(100));
-                fixture.call(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+                for line in line.split(';') {
+                    fixture.call(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
+                }
             }
             let (before, mut defrag) = (contents(fixture.shards()), Defrag::new(|_, _| true));
             let shard = fixture.shards_mut().get_mut(0).unwrap();

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::id::Id;
 use super::sequence::{Delivery, Sequence};
 use super::sorted::{Item, Sorted, arc_bytes};
-use crate::defrag::relocate_fields;
+use crate::defrag::{Defrag, Relocate, relocate_fields};
 
 /// Stands for a count or a time that is not known.
 pub const UNKNOWN: i64 = -1;
@@ -269,8 +269,25 @@ impl Item for (i64, Id) {
     }
 }
 
-relocate_fields!(Group: pending, consumers, released, by_time);
-relocate_fields!(Consumer: pending);
-relocate_fields!(Pending);
+impl Relocate for Group {
+    fn relocate(&mut self, defrag: &mut Defrag) -> bool {
+        let Group { name, pending, consumers, released, by_time, .. } = self;
+        defrag.each(2, |defrag, part| match part {
+            0 => defrag.all(&mut [name, consumers, released, by_time]),
+            // Pending entries follow the moved names of their consumers.
+            _ => pending.relocate_with(defrag, |entry, defrag| {
+                if let Some(name) = &mut entry.consumer
+                    && defrag.selects_name(name)
+                    && let Some(consumer) = consumers.get(name)
+                {
+                    *name = Arc::clone(&consumer.name);
+                }
+                true
+            }),
+        })
+    }
+}
+
+relocate_fields!(Consumer: name, pending);
 relocate_fields!(Id);
 relocate_fields!((i64, Id));

@@ -247,14 +247,21 @@ fn remove_and_shrink<T>(items: &mut VecDeque<T>, index: usize) -> Option<T> {
     item
 }
 
-impl<T: Relocate> Relocate for Sorted<T> {
-    fn relocate(&mut self, defrag: &mut Defrag) -> bool {
-        self.chunks.relocate(defrag)
+impl<T> Sorted<T> {
+    /// Skips chunks that a snapshot shares. `visit` must keep an item's key and size.
+    pub fn relocate_with(
+        &mut self,
+        defrag: &mut Defrag,
+        mut visit: impl FnMut(&mut T, &mut Defrag) -> bool,
+    ) -> bool {
+        defrag.deque(&mut self.chunks, |chunk, defrag| {
+            defrag.unshared(&mut chunk.items).is_none_or(|items| defrag.deque(items, &mut visit))
+        })
     }
 }
 
-impl<T: Relocate> Relocate for Chunk<T> {
+impl<T: Relocate> Relocate for Sorted<T> {
     fn relocate(&mut self, defrag: &mut Defrag) -> bool {
-        defrag.unshared(&mut self.items).is_none_or(|items| items.relocate(defrag))
+        self.relocate_with(defrag, T::relocate)
     }
 }

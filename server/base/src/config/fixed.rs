@@ -59,6 +59,7 @@ macro_rules! fixed {
 }
 
 pub static FIXED: &[Fixed] = fixed! {
+    "active-defrag-cycle-us" = "500": "a slice takes 0.2 to 1 ms";
     "active-expire-effort" = "1": "keys are removed when they expire";
     "activerehashing" = "yes";
     "always-show-logo" = "no";

@@ -8,7 +8,6 @@ use super::{fixed, settings};
 
 /// Name prefixes of ignored settings, such as those of Redis's persistence and replication.
 const PASSED_OVER: &[(&str, &str)] = &[
-    ("active-defrag-cycle-us", ""),
     ("aof", "the log takes the place of the AOF"),
     ("appenddirname", "the log takes the place of the AOF"),
     ("appendfilename", "the log takes the place of the AOF"),

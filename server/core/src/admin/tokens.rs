@@ -125,7 +125,10 @@ pub(super) fn tell_refusal(
                 )
             }
             _ => {
-                tracing::warn!(%client, %user, reason, suppressed, "authentication failed: {detail}")
+                tracing::warn!(
+                    %client, %user, reason, suppressed,
+                    "authentication failed: {detail}"
+                )
             }
         }
     }

@@ -31,6 +31,8 @@ pub struct Account {
     client_bytes: u64,
     can_evict: bool,
     rank: Rank,
+    /// The least excess since the limit or the policy changed; 0 once it has been evicted.
+    inherited_bytes: u64,
     /// Growth of the shards that this core has borrowed, which their owners cannot see yet.
     pub borrowed_growth_bytes: u64,
     /// The last report sent to the other cores.
@@ -59,6 +61,12 @@ impl Account {
     pub fn set_limit(&mut self, limit_bytes: u64) {
         if self.limit_bytes != limit_bytes {
             self.limit_bytes = limit_bytes;
+            self.inherited_bytes = u64::MAX;
+            if limit_bytes == 0 {
+                // No reports come without a limit.
+                (0..self.others.len())
+                    .for_each(|core| self.note_other(core as u16, MemoryReport::default()));
+            }
             (self.room_bytes, self.told) = (self.led_part_of(limit_bytes), None);
         }
     }
@@ -121,6 +129,9 @@ impl Account {
 
     pub fn note_other(&mut self, core: u16, report: MemoryReport) {
         let before = std::mem::replace(&mut self.others[usize::from(core)], report);
+        if before.bytes == 0 {
+            self.inherited_bytes = u64::MAX;
+        }
         self.others_bytes = self.others_bytes + report.bytes - before.bytes;
         self.others_garbage_bytes =
             self.others_garbage_bytes + report.garbage_bytes - before.garbage_bytes;
@@ -191,6 +202,14 @@ impl Account {
     /// Stops yielding to other cores until they report again.
     pub fn forget_rival_ranks(&mut self) {
         self.others.iter_mut().for_each(|other| other.rank = Rank::default());
+    }
+
+    /// Whether the excess stems from a new limit or policy, and has shrunk since the last call.
+    /// Clients need not wait for that.
+    pub fn is_catching_up(&mut self) -> bool {
+        let (excess, before) = (self.excess_bytes(), self.inherited_bytes);
+        self.inherited_bytes = if self.any_can_evict() { before.min(excess) } else { u64::MAX };
+        excess < before
     }
 
     pub fn any_can_evict(&self) -> bool {

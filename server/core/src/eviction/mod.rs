@@ -22,7 +22,7 @@ use crate::store::Store;
 const SURVEY_PART: u64 = 8;
 const SURVEY_PERIOD_NS: u64 = 250_000_000;
 /// How long clients wait for a core that should evict but does not, as during a long script.
-const YIELD_NS_MAX: u64 = 50_000_000;
+const YIELD_NS_MAX: u64 = 1_000_000_000;
 const KEY_BYTES_ESTIMATE: usize = 64;
 
 pub struct Memory {
@@ -206,14 +206,15 @@ impl Memory {
             self.account.forget_rival_ranks();
             yields = false;
         }
-        self.pressed = evicted > 0 && left > debt_max || awaits_others;
+        self.pressed =
+            !self.account.is_catching_up() && (evicted > 0 && left > debt_max || awaits_others);
         // A returning shard, the end of a pause or free disk space restarts eviction by itself.
         // Paused clients need another turn to resume.
         let goes_on = left > 0
             && !yields
             && may_evict(context, store)
             && evictable_shards(context, store).any(|s| store.shards.holds(s.into()));
-        goes_on || was_pressed && !awaits_others
+        goes_on || was_pressed && !(self.pressed && awaits_others)
     }
 
     /// A core that evicts nothing must still tell the others how good its candidates are.

@@ -303,21 +303,24 @@ fn while_memory_is_short_each_command_frees_some() {
     }
 }
 
-/// About 24 MB of keys against a limit of 4 MB.
+/// One write adds 18 MiB to a full cache.
 #[test]
 fn eviction_takes_some_keys_a_turn_and_clients_wait_while_much_is_over() {
     const KEYS: usize = 3_000;
     const VALUE_BYTES: usize = 8_000;
-    const LIMIT_BYTES: usize = 4 << 20;
+    const LIMIT_BYTES: usize = 25 << 20;
+    const ADDED_BYTES: usize = 18 << 20;
     let mut hand = Hand::start(config(1), 2);
     let value = "x".repeat(VALUE_BYTES);
-    hand.send(0, words("CONFIG SET maxmemory-policy allkeys-random"));
+    hand.send(0, words("CONFIG SET maxmemory-policy volatile-random"));
     for n in 0..KEYS {
-        hand.send(0, encode(&["SET", &format!("key:{n}"), &value]));
+        hand.send(0, encode(&["SET", &format!("key:{n}"), &value, "EX", "9999"]));
     }
     hand.settle();
-    assert_eq!(hand.replies(0), KEYS + 1);
     hand.send(0, words(&format!("CONFIG SET maxmemory {LIMIT_BYTES}")));
+    hand.settle();
+    assert_eq!(hand.replies(0), KEYS + 2);
+    hand.send(0, words(&format!("SETBIT big {} 1", ADDED_BYTES * 8)));
     let evicted = |hand: &Hand| hand.node.core(0).see().keys_gone().1 as usize;
     let (mut before, mut waited, mut turns) = (evicted(&hand), 0, 0);
     loop {
@@ -332,7 +335,7 @@ fn eviction_takes_some_keys_a_turn_and_clients_wait_while_much_is_over() {
             assert_eq!(now - before, EVICTED_PER_TURN_MAX, "as many as there may go");
             hand.send(1, words("PING"));
         } else if hand.replies(1) == 1 {
-            let left = ((KEYS - before) * VALUE_BYTES).saturating_sub(LIMIT_BYTES);
+            let left = ((KEYS - before) * VALUE_BYTES + ADDED_BYTES).saturating_sub(LIMIT_BYTES);
             let most = EVICTION_DEBT_BYTES_MIN as usize + EVICTED_PER_TURN_MAX * VALUE_BYTES;
             assert!(left <= most, "served with {left} bytes over the limit");
             break;
@@ -356,6 +359,19 @@ fn eviction_takes_some_keys_a_turn_and_clients_wait_while_much_is_over() {
     let used = text.split("used_memory:").nth(1).and_then(|rest| rest.split('\r').next());
     let used: usize = used.and_then(|bytes| bytes.parse().ok()).expect("a number");
     assert!(used < LIMIT_BYTES + (1 << 20), "{used} bytes");
+}
+
+#[test]
+fn clients_are_served_while_eviction_follows_a_lowered_limit() {
+    let mut hand = Hand::start(config(1), 2);
+    (0..3000).for_each(|n| hand.send(0, words(&format!("SETRANGE key:{n} 8000 x"))));
+    hand.settle();
+    hand.send(0, words("CONFIG SET maxmemory-policy allkeys-lru maxmemory 2mb"));
+    hand.turn(0);
+    hand.send(1, words("PING"));
+    hand.turn(0);
+    assert_eq!(hand.text(1), "+PONG\r\n");
+    assert_eq!(hand.node.core(0).see().keys_gone().1 as usize, 2 * EVICTED_PER_TURN_MAX);
 }
 
 /// A command that allocates evicts more than it adds, in the same turn.
