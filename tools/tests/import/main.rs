@@ -110,6 +110,16 @@ fn several_files_are_all_checked_before_one_is_loaded() {
 }
 
 #[test]
+fn only_an_eof_mark_may_follow_the_snapshot() {
+    let target = Target::start();
+    let with = |text: &str, count| [FILES[0], text.repeat(count).as_bytes()].concat();
+    for bytes in [with("a", 39), with("a", 41), with("x", 40)] {
+        target.import(&bytes, &[], 1, "more bytes follow");
+    }
+    target.import(&with("0f", 20), &[], 0, "imported 9 keys");
+}
+
+#[test]
 fn a_damaged_or_unsupported_file_loads_nothing() {
     let mut target = Target::start();
     for at in (0..FILES[0].len()).step_by(23) {

@@ -14,6 +14,7 @@ use engine::rdb::{self, CHECKSUM, Encoding, RdbError};
 use indicatif::{ProgressBar, ProgressStyle};
 
 const READ_BYTES: u64 = 1 << 20;
+const END_MARK_BYTES: usize = 40;
 
 /// The file's content is rejected.
 #[derive(Debug)]
@@ -88,6 +89,13 @@ impl Source {
         Ok(more > 0)
     }
 
+    /// Whether only the EOF mark of a diskless transfer follows, which `redis-cli --rdb -` keeps.
+    fn has_end_mark(&self) -> Result<bool> {
+        let mut rest = Vec::new();
+        self.read_behind(self.snapshot_len, &mut rest)?;
+        Ok(rest.len() == END_MARK_BYTES && rest.iter().all(u8::is_ascii_hexdigit))
+    }
+
     fn start(&self) -> Result<Vec<u8>> {
         let mut start = Vec::new();
         self.read_behind(0, &mut start).map(|_| start)
@@ -145,7 +153,9 @@ impl Source {
                         refuse(RdbError::Malformed("checksum"))
                     );
                     self.snapshot_len = window_offset + end as u64;
-                    let at_end = self.has_commands || unread == 0 && end == window.len();
+                    let at_end = self.has_commands
+                        || unread == 0 && end == window.len()
+                        || self.has_end_mark()?;
                     ensure!(at_end, refuse(RdbError::Malformed("end: more bytes follow")));
                     return Ok(sum);
                 }
