@@ -117,6 +117,7 @@ fn starts_without_the_key_name_it_and_change_nothing() {
     assert!(refusal("").contains("one.key (fingerprint"));
     assert!(refusal("--encryption-key file:@two.key").contains("it is a wrong key"));
     assert!(refusal("--encryption-key file:@none.key").contains("No such file"));
+    assert!(refusal("--encryption-key vault:q").contains("the mount is missing"));
     assert!(refusal("--encryption-key command:false").contains("command:false fails"));
     let said = site.refuses("data", &format!("--encryption-key {}", "1".repeat(64))).unwrap();
     assert!(said.contains("not the key itself") && !said.contains("1111"), "{said}");

@@ -81,6 +81,9 @@ impl KeySource {
             "vault" | "openbao" if rest.contains('/') && !rest.contains('@') => {
                 Ok(KeySource::Vault(rest))
             }
+            "vault" | "openbao" if !rest.contains('/') => {
+                Err("the mount is missing: give vault:MOUNT/KEY, such as vault:transit/KEY".into())
+            }
             "aws-kms" => Ok(KeySource::AwsKms(rest)),
             "arn" => Ok(KeySource::AwsKms(format!("arn:{rest}"))),
             _ => Err(FORMS.into()),

@@ -29,6 +29,11 @@ impl Addresses {
         self.seen.map(|ip| SocketAddr::new(ip, self.known.port()))
     }
 
+    /// Whether the address is attributed to this node, and not merely worth a try.
+    pub fn contains(&self, address: SocketAddr) -> bool {
+        self.all(std::iter::empty()).contains(&address)
+    }
+
     /// All that it may have, the likeliest first.
     pub fn all(&self, named: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
         let mut all = vec![self.best()];
@@ -111,5 +116,6 @@ mod tests {
         let addresses = Addresses::new(old);
         assert_eq!(addresses.in_order(&[new, other], &[named]), [new, other, old, named]);
         assert_eq!(addresses.in_order(&[other, old], &[named]), [old, other, named]);
+        assert!(addresses.contains(old) && !addresses.contains(named));
     }
 }

@@ -207,7 +207,12 @@ impl Links {
             Err(error) => {
                 let (count, chance) = (self.address_count(node), self.rng.next_u64());
                 let Some(peer) = self.peers.get_mut(&node) else { return };
-                self.stats.on_unreachable(node, address, (link, &mut peer.told), error);
+                if peer.addresses.contains(address) {
+                    self.stats.on_unreachable(node, address, (link, &mut peer.told), error);
+                } else {
+                    // A guess from the seed list may be another node's address: do not log it.
+                    self.stats.unreachable += 1;
+                }
                 peer.on_failed((link, probes), count, self.now_ns, chance);
             }
         }

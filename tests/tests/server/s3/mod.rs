@@ -142,6 +142,10 @@ fn refusals_name_their_cause() {
     site.check(KEYS, "archive list s3://other", Err("NoSuchBucket (HTTP 404): create the bucket"));
     site.check(&KEYS.replace("fixed", "other"), list, Err("InvalidAccessKeyId"));
     site.check("AWS_ACCESS_KEY_ID=fixed", list, Err("without AWS_SECRET_ACCESS_KEY"));
+    site.mock.state().faults.extend([("GET", 404, "NoSuchKey")]);
+    site.check(KEYS, list, Err("without the bucket's name"));
+    site.mock.state().faults.extend([("GET", 400, "")]);
+    site.check(KEYS, list, Err("with https://"));
     site.mock.state().faults.extend([("GET", 200, "")]);
     site.check(KEYS, list, Err("an unexpected reply"));
     site.mock.state().faults.extend([("GET", 503, "SlowDown"); 5]);

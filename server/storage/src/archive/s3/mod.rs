@@ -133,6 +133,13 @@ impl S3 {
                  does, try --archive-checksum md5"
             }
             "InvalidRequest" => "try --archive-checksum md5",
+            "NoSuchKey" if request.url.query.contains("list-type") => {
+                "give --archive-endpoint without the bucket's name"
+            }
+            "" if reply.status == 400 && !request.url.is_secure => {
+                "if the store uses TLS, give --archive-endpoint with https://. Otherwise check \
+                 the endpoint and --archive-path-style"
+            }
             "" if reply.status < 500 => "check --archive-endpoint and --archive-path-style",
             _ => "",
         };
