@@ -27,6 +27,13 @@ commands! {
                 run: Server(Tracking), place: PrimaryIfSubscribed,
                 help: ["CACHING (YES|NO)", "    Tracks the next command, or not: OPTIN, OPTOUT."],
             }
+            "capa" "capability..." {
+                summary: "Declares capabilities of the client.",
+                group: "connection", since: "8.0.0", cost: "O(1)",
+                arity: -3, flags: [NOSCRIPT LOADING STALE], acl: [CONNECTION], keys: [],
+                run: Server(ClientCommand), place: SessionChange,
+                help: ["CAPA <capability> [...]", "    Records REDIRECT for the CAPA filters."],
+            }
             "getname" "" {
                 summary: "Returns the name of the connection.",
                 group: "connection", since: "2.6.9", cost: "O(1)",

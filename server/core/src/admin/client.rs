@@ -9,7 +9,7 @@ use engine::reply::Protocol;
 use super::pause::client_pause;
 use crate::clients::Clients;
 use crate::clients::listings::Listing;
-use crate::connection::filter::{ClientFilter, flags_of, parse_address};
+use crate::connection::filter::{ClientFilter, flags_of};
 use crate::connection::subscriptions::Kind;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode, Transaction};
@@ -43,6 +43,11 @@ pub(crate) fn client_command(
         "setinfo" => {
             let result = set_info(connection, args.at(2), args.at(3));
             connection.reply_result(result);
+        }
+        "capa" => {
+            connection.filtering.accepts_redirects |=
+                (2..args.len()).any(|at| args.is(at, "redirect"));
+            connection.reply_ok();
         }
         "info" => {
             let line = client_line(context, connection, true) + "\n";
@@ -130,18 +135,11 @@ fn client_kill(
     connection: &mut Connection,
     args: Args<'_>,
 ) {
-    let (filter, purpose) = if args.len() == 3 {
-        let Some(peer) = parse_address(args.at(2)) else {
-            return connection.reply(|reply| reply.error("ERR No such client"));
-        };
-        (ClientFilter::of_peer(peer), Purpose::KillOne)
-    } else {
-        match ClientFilter::of_kill(&context.auth.users, connection.client_id, args) {
-            Ok(filter) => (filter, Purpose::Count),
-            Err(text) => return connection.reply(|reply| reply.error(&text)),
-        }
-    };
-    inquiries.ask(Question::KillClients(filter), purpose);
+    let purpose = if args.len() == 3 { Purpose::KillOne } else { Purpose::Count };
+    match ClientFilter::of_caller(&context.auth.users, connection, args) {
+        Ok(filter) => inquiries.ask(Question::KillClients(filter), purpose),
+        Err(text) => connection.reply(|reply| reply.error(&text)),
+    }
 }
 
 /// This core's lines of CLIENT LIST. With many clients, [`continue_listing`] produces them later.

@@ -8,6 +8,7 @@ use base::machine::io::Now;
 use engine::args::Args;
 use engine::limits::DATABASE_COUNT;
 use engine::number::parse_i64;
+use replication::group::NodeId;
 
 use super::Connection;
 use super::listener::Mode;
@@ -18,12 +19,27 @@ const SYNTAX: &str = "ERR syntax error";
 /// The flags that Valkey knows.
 const FLAGS: &[u8] = b"bcdeirtuxABEIMNOPRSTU";
 
+/// The flags of a proxied client that depend on state at the leader, and at its follower.
+const LEADER_FLAGS: [char; 7] = ['b', 't', 'B', 'O', 'P', 'R', 'N'];
+const FOLLOWER_FLAGS: [char; 5] = ['e', 'r', 'x', 'T', 'N'];
+
 #[derive(Clone, Debug, Default)]
 pub struct ClientFilter {
     /// A client has to give each condition's expected result. `NOT-` options expect false.
     conditions: Vec<(Condition, bool)>,
     /// The asking client, if it is to be spared.
     spared: Option<u64>,
+    /// The follower that has applied this CLIENT KILL to its own clients.
+    applied_at: Option<NodeId>,
+}
+
+/// Session state that only the filters use.
+#[derive(Debug, Default)]
+pub struct FilterState {
+    /// CLIENT CAPA redirect.
+    pub accepts_redirects: bool,
+    /// The client's follower has applied the current CLIENT KILL to its own clients.
+    pub has_killed_at_follower: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -111,6 +127,19 @@ impl Condition {
         })
     }
 
+    /// Whether a proxied client can change the result without the leader's knowledge. USER is
+    /// exempt: a client's commands at the leader run as the user that the leader knows.
+    fn needs_follower(&self) -> bool {
+        use Condition as C;
+        match self {
+            C::Ids(_) | C::Peer(_) | C::Local(_) | C::Ip(_) | C::Age(_) => false,
+            C::Class(_) | C::User(_) => false,
+            C::Name(_) | C::Library(_) | C::LibraryVersion(_) => true,
+            C::Database(_) | C::Capabilities(_) | C::Idle(_) => true,
+            C::Flags(flags) => flags.contains(FOLLOWER_FLAGS),
+        }
+    }
+
     fn holds(&self, client: &Connection, now: Now) -> bool {
         let seconds_since = |ns| now.mono_ns.saturating_sub(ns) / 1_000_000_000;
         let is_set_to = |own: &[u8], wanted: &[u8]| !own.is_empty() && own == wanted;
@@ -129,8 +158,9 @@ impl Condition {
                 let flags = flags_of(client);
                 wanted.chars().all(|flag| flags.contains(flag))
             }
-            // Without CLIENT CAPA, no client has any.
-            Condition::Capabilities(wanted) => wanted.is_empty(),
+            Condition::Capabilities(wanted) => {
+                wanted.is_empty() || client.filtering.accepts_redirects
+            }
             Condition::Age(least) => seconds_since(client.created_ns) >= *least,
             Condition::Idle(least) => seconds_since(client.last_active_ns) >= *least,
         }
@@ -139,7 +169,40 @@ impl Condition {
 
 impl ClientFilter {
     pub fn of_peer(peer: SocketAddr) -> ClientFilter {
-        ClientFilter { conditions: vec![(Condition::Peer(peer.to_string()), true)], spared: None }
+        let conditions = vec![(Condition::Peer(peer.to_string()), true)];
+        ClientFilter { conditions, ..ClientFilter::default() }
+    }
+
+    /// Either form of CLIENT KILL.
+    pub(crate) fn of_caller(
+        users: &Users,
+        caller: &Connection,
+        args: Args<'_>,
+    ) -> Result<ClientFilter, String> {
+        let filter = match args.len() {
+            3 => ClientFilter::of_peer(parse_address(args.at(2)).ok_or("ERR No such client")?),
+            _ => ClientFilter::of_kill(users, caller.client_id, args)?,
+        };
+        let applied_at = caller.speaker.filter(|_| caller.filtering.has_killed_at_follower);
+        Ok(ClientFilter { applied_at, ..filter })
+    }
+
+    /// Whether this node has all the client's state that the filter tests.
+    pub(crate) fn can_decide(&self, client: &Connection) -> bool {
+        if client.is_tunnelled() {
+            return !self.conditions.iter().any(|(it, _)| it.needs_follower());
+        }
+        !self.needs_leader() || client.tunnel.as_ref().is_none_or(|it| it.node().is_none())
+    }
+
+    /// Whether a proxied client's follower has already tested and counted it.
+    pub(crate) fn was_applied_to(&self, client: &Connection) -> bool {
+        client.is_tunnelled() && client.speaker == self.applied_at && !self.needs_leader()
+    }
+
+    fn needs_leader(&self) -> bool {
+        let mut all = self.conditions.iter();
+        all.any(|(it, _)| matches!(it, Condition::Flags(flags) if flags.contains(LEADER_FLAGS)))
     }
 
     pub fn fits(&self, connection: &Connection, now: Now) -> bool {
@@ -163,7 +226,7 @@ impl ClientFilter {
         args: Args<'_>,
         kills: bool,
     ) -> Result<ClientFilter, String> {
-        let mut filter = ClientFilter { conditions: Vec::new(), spared: kills.then_some(asking) };
+        let mut filter = ClientFilter { spared: kills.then_some(asking), ..Default::default() };
         let mut words = args.iter_from(2).peekable();
         let parse_id = |text| match parse_i64(text) {
             id if kills => positive("client-id", id.unwrap_or(0)),

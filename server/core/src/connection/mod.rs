@@ -96,6 +96,7 @@ pub struct Connection {
     pub no_touch: bool,
     /// CLIENT MAINT_NOTIFICATIONS.
     pub hears_moves: bool,
+    pub filtering: filter::FilterState,
     /// READONLY: reads are answered here where another node leads.
     pub reads_replica: bool,
     /// This node has handed over since it connected. Its next read gets MOVED despite READONLY,
@@ -194,6 +195,7 @@ impl Connection {
             no_evict: false,
             no_touch: false,
             hears_moves: false,
+            filtering: Default::default(),
             reads_replica: false,
             expects_leader: false,
             is_sentinel: false,

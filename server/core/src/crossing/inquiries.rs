@@ -32,6 +32,8 @@ pub enum Purpose {
     CountUpTo(u64),
     /// CLIENT KILL addr:port: OK if one was killed.
     KillOne,
+    /// CLIENT KILL at a follower: this encoded command goes to the leader next.
+    ForwardKill(Vec<u8>),
     KillScripts,
     FunctionStats,
     /// CLIENT TRACKING ON, until the client with this id is found.

@@ -18,7 +18,6 @@ use crate::admin::transaction::unwatch_keys;
 use crate::clients::ahead::{Ahead, Next, read_ahead};
 use crate::clients::unread::{UNAUTHENTICATED, is_over};
 use crate::clients::{note_received, note_sending};
-use crate::connection::filter::ClientFilter;
 use crate::connection::tunnel::Until;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode};
@@ -434,30 +433,6 @@ impl Core {
                 None => self.close_connection(conn),
             }
         }
-    }
-
-    /// Disconnects matching clients. The caller's own connection closes after its reply.
-    pub(crate) fn kill_clients(
-        &mut self,
-        filter: &ClientFilter,
-        asking: Option<&mut Connection>,
-    ) -> u64 {
-        let fitting: Vec<_> = self
-            .clients
-            .connections
-            .iter()
-            .filter(|c| filter.fits(c, self.context.now))
-            .map(|c| c.id)
-            .collect();
-        let mut count = fitting.len() as u64;
-        for conn in fitting {
-            self.kill_connection(conn);
-        }
-        if let Some(asking) = asking.filter(|asking| filter.fits(asking, self.context.now)) {
-            asking.closing = true;
-            count += 1;
-        }
-        count
     }
 
     /// CLIENT KILL. For a proxied client, the follower is asked to disconnect it. If replies are

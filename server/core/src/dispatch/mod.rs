@@ -7,7 +7,7 @@
 //! - `batch`, `scatter`, `rounds`, `parts`: operations that are split by key.
 //! - `delegation`: scripts and transactions on one shard. [`gathering`], `claims`: borrowed shards.
 //! - [`waiting`]: resuming blocked clients.
-//! - `spread`: admission with per-shard leaders.
+//! - `spread`: admission with per-shard leaders. `kill`: CLIENT KILL.
 //! - `users`: ACL changes, and the recheck of a woken command.
 //! - `migration`: MIGRATE, which waits for another server. `sync`: an RDB file for a client.
 //! - `scripts`, `slice`: jobs with a script, and one time slice of such a job.
@@ -23,6 +23,7 @@ mod delegation;
 pub mod execution;
 mod forwarded;
 pub mod gathering;
+mod kill;
 mod large;
 mod migration;
 mod parts;

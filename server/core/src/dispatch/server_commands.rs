@@ -11,7 +11,7 @@ use engine::limits::REPLY_BYTES_MAX;
 use engine::reply::Protocol;
 
 use super::slice::NOT_IN_SCRIPTS;
-use super::users;
+use super::{kill, users};
 use crate::admin::acl_command::{acl_command, write_log};
 use crate::admin::answers::{refusal_of, sum_of, write_client_lines};
 use crate::admin::archive::archive_command;
@@ -44,7 +44,7 @@ use crate::connection::{Connection, ReplyMode};
 use crate::core::{Core, settings};
 use crate::crossing::inquiries::{Pending, Purpose};
 use crate::mesh::message::Message;
-use crate::mesh::question::{Answer, Asker, Question, Watching};
+use crate::mesh::question::{Answer, Asker, Question, Watching, total_count};
 use crate::metrics::memory_figures::Figures;
 use crate::metrics::probe::{Asked, Probe, Told};
 use crate::pubsub::tracking::{NO_TARGET, find_target};
@@ -271,6 +271,10 @@ impl Core {
         }
         let Some(mut pending) = self.inquiries.pending.remove(&ticket) else { return };
         let Some(mut connection) = self.clients.connections.take(pending.conn) else { return };
+        if let Purpose::ForwardKill(command) = &pending.purpose {
+            kill::forward(self, &mut connection, command, &pending.answers);
+            return self.settle(connection);
+        }
         let shards = &mut self.store.shards;
         self.pubsub.on_answered(&mut self.context, shards, &mut connection, &mut pending);
         let unsent_bytes = connection.replies.unsent_bytes();
@@ -311,7 +315,9 @@ impl Core {
             Question::Clients(filter) => {
                 list_clients(context, &mut self.clients, (asker, asking.as_deref()), filter)
             }
-            Question::KillClients(filter) => Answer::Count(self.kill_clients(filter, asking)),
+            Question::KillClients(filter) => {
+                Answer::Count(kill::kill_clients(self, filter, asking))
+            }
             Question::RedirectTarget(id) => find_target(context.id, &mut self.clients, asking, *id),
             Question::Unblock { client_id, error } => {
                 let conn = self.clients.connections.iter().find(|c| c.client_id == *client_id);
@@ -406,11 +412,10 @@ impl Core {
 
     fn answers_reply(&self, protocol: Protocol, purpose: &Purpose, answers: &[Answer]) -> Vec<u8> {
         let Core { context, store, replication, pubsub, .. } = self;
-        let count: u64 =
-            answers.iter().map(|a| if let Answer::Count(n) = a { *n } else { 0 }).sum();
+        let count = total_count(answers);
         write_reply(protocol, |reply| match purpose {
             Purpose::Ok => reply.ok(),
-            Purpose::Nothing => {}
+            Purpose::Nothing | Purpose::ForwardKill(_) => {}
             Purpose::Said(bytes) => reply.raw(bytes),
             Purpose::Count => reply.integer(count as i64),
             Purpose::CountUpTo(most) => reply.integer(count.min(*most) as i64),

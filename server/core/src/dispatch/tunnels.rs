@@ -86,15 +86,13 @@ impl Core {
             Place::Node => self.run_on_node(connection, spec, args),
             Place::Primary => match spec.run {
                 Run::Server(ServerCommand::Exec) => self.exec_as_replica(connection, spec, args),
+                Run::Server(ServerCommand::ClientCommand) if spec.name == "kill" => {
+                    super::kill::begin_at_follower(self, connection, args)
+                }
                 _ => {
                     self.note_passed_script(spec, args);
-                    self.tunnels.pass_on(
-                        &mut self.context,
-                        &mut self.waiting,
-                        connection,
-                        spec,
-                        args,
-                    )
+                    let Core { context, waiting, tunnels, .. } = self;
+                    tunnels.pass_on(context, waiting, connection, spec, args)
                 }
             },
         }

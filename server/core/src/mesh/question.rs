@@ -169,3 +169,8 @@ pub struct Change {
     pub comes: bool,
     pub names: Arc<[Name]>,
 }
+
+/// The sum of the cores' counts.
+pub(crate) fn total_count(answers: &[Answer]) -> u64 {
+    answers.iter().map(|it| if let Answer::Count(count) = it { *count } else { 0 }).sum()
+}

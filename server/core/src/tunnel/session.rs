@@ -27,12 +27,14 @@ pub fn session_of(connection: &Connection) -> Vec<u8> {
     let mut out = Vec::new();
     let db = connection.db.to_string();
     let protocol: &[u8] = if connection.protocol == Protocol::Resp3 { b"3" } else { b"2" };
-    let flags: &[u8] = match (connection.no_evict, connection.no_touch) {
-        (false, false) => b"-",
-        (true, false) => b"e",
-        (false, true) => b"t",
-        (true, true) => b"et",
-    };
+    let flags = [
+        (connection.no_evict, b'e'),
+        (connection.no_touch, b't'),
+        (connection.filtering.accepts_redirects, b'r'),
+        (connection.filtering.has_killed_at_follower, b'k'),
+    ];
+    let flags: Vec<u8> = flags.iter().filter_map(|&(is_set, it)| is_set.then_some(it)).collect();
+    let flags: &[u8] = if flags.is_empty() { b"-" } else { &flags };
     // The scope comes first, where older versions ignore it.
     let scope = connection.scope.map_or(String::new(), |(first, end)| format!("{first}:{end}:"));
     let classes = match connection.listening.classes {
@@ -124,6 +126,8 @@ fn set_session(context: &Context, connection: &mut Connection, args: Args<'_>) -
     connection.library_version = args.at(5).to_vec();
     connection.no_evict = args.at(6).contains(&b'e');
     connection.no_touch = args.at(6).contains(&b't');
+    connection.filtering.accepts_redirects = args.at(6).contains(&b'r');
+    connection.filtering.has_killed_at_follower = args.at(6).contains(&b'k');
     let number = |text| parse_i64(text).and_then(|number| u16::try_from(number).ok());
     connection.scope = match args.at(6).split(|byte| *byte == b':').collect::<Vec<_>>()[..] {
         [first, end, _] => Some((number(first)?, number(end)?.min(context.shard_count() as u16))),

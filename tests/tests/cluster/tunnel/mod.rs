@@ -1,6 +1,7 @@
 //! Tests the tunnel through which a follower transparently forwards commands to the leader.
 
 mod caches;
+mod kills;
 mod leavers;
 mod listeners;
 mod primaries;

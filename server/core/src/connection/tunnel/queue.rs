@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 
 use engine::args::OwnedArgs;
+use engine::number::parse_i64;
 use engine::reply::{Protocol, Reply};
 use replication::fault::{Fault, is_planted};
 
@@ -68,6 +69,8 @@ pub struct Queue {
     watches: bool,
     /// Part of the first command's reply has gone to the client.
     begun: bool,
+    /// The clients that the first command has killed at this node, and the leader's reply so far.
+    killed: Option<(u64, Vec<u8>)>,
 }
 
 /// Answered bytes at the front of `text` are discarded beyond this size.
@@ -189,6 +192,12 @@ impl Queue {
         self.passed.push_back(passed);
     }
 
+    /// Adds to the leader's count for CLIENT KILL, which must be the only queued command.
+    pub(crate) fn add_killed(&mut self, count: u64) {
+        debug_assert_eq!(self.len(), 1);
+        self.killed = (count > 0).then_some((count, Vec::new()));
+    }
+
     /// Queues a local reply after the commands in flight.
     pub fn push_said(&mut self, bytes: Vec<u8>) {
         if bytes.is_empty() {
@@ -215,7 +224,7 @@ impl Queue {
         let Some(first) = self.passed.front() else { return false };
         if first.hidden_left == 0 && !first.silent && first.instead.is_none() {
             self.begun = true;
-            out.extend_from_slice(bytes);
+            self.killed.as_mut().map_or(out, |(_, reply)| reply).extend_from_slice(bytes);
         }
         true
     }
@@ -251,6 +260,9 @@ impl Queue {
     fn pop(&mut self, out: &mut Vec<u8>) {
         let Some(first) = self.passed.pop_front() else { return };
         self.begun = false;
+        if let Some((count, reply)) = self.killed.take() {
+            write_kill_reply(out, count, &reply);
+        }
         out.extend_from_slice(first.instead.as_deref().unwrap_or_default());
         match first.kind {
             Kind::Plain | Kind::Subscribe => {}
@@ -393,6 +405,17 @@ impl Queue {
             }
         }
         out
+    }
+}
+
+/// The leader's reply to CLIENT KILL, corrected for `count` more clients.
+#[cold]
+fn write_kill_reply(out: &mut Vec<u8>, count: u64, reply: &[u8]) {
+    let mut out = Reply::new(out, Protocol::Resp2);
+    match reply.trim_ascii_end().strip_prefix(b":").and_then(parse_i64) {
+        Some(others) => out.integer(others.saturating_add_unsigned(count)),
+        None if reply.starts_with(b"-ERR No such client") => out.ok(),
+        None => out.raw(reply),
     }
 }
 

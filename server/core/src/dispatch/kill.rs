@@ -1,0 +1,90 @@
+//! CLIENT KILL. A follower disconnects its own clients first, because the leader knows only those
+//! that have forwarded a command. It then forwards the command, and adds the two counts.
+
+use engine::args::Args;
+
+use crate::connection::Connection;
+use crate::connection::filter::ClientFilter;
+use crate::connection::tunnel::Until;
+use crate::connection::tunnel::queue::Passed;
+use crate::connection::tunnel::words::write_command;
+use crate::connection::waiting::Waiting;
+use crate::core::Core;
+use crate::crossing::inquiries::{Pending, Purpose};
+use crate::mesh::question::{Answer, Question, total_count};
+
+/// Disconnects this core's matching clients. The caller's own connection closes after its reply.
+pub(super) fn kill_clients(
+    core: &mut Core,
+    filter: &ClientFilter,
+    asking: Option<&mut Connection>,
+) -> u64 {
+    let (now, mut count, mut victims) = (core.context.now, 0, Vec::new());
+    let clients = core.clients.connections.iter();
+    for client in clients.filter(|it| filter.can_decide(it) && filter.fits(it, now)) {
+        let is_counted = filter.was_applied_to(client);
+        count += u64::from(!is_counted);
+        // The follower's close may still be in transit, and a pending command must not run.
+        if !is_counted || !client.may_run() || !client.query.is_empty() {
+            victims.push(client.id);
+        }
+    }
+    for conn in victims {
+        core.kill_connection(conn);
+    }
+    if let Some(asking) = asking.filter(|asking| filter.fits(asking, now)) {
+        asking.closing = true;
+        count += 1;
+    }
+    count
+}
+
+/// Applies the filter on all cores of a follower. The leader decides about the caller itself.
+pub(super) fn begin_at_follower(core: &mut Core, connection: &mut Connection, args: Args<'_>) {
+    if connection.is_tunnel_busy() {
+        return core.waiting.enter(connection, Waiting::for_tunnel(args, Until::Empty));
+    }
+    if connection.replies.has_held() {
+        return core.waiting.enter(connection, Waiting::for_tunnel(args, Until::Local));
+    }
+    let mut command = Vec::new();
+    write_command(&mut command, args.iter_from(0));
+    let Ok(filter) = ClientFilter::of_caller(&core.context.auth.users, connection, args) else {
+        // The leader reports the error, or knows a user that is not here yet.
+        return forward(core, connection, &command, &[]);
+    };
+    let answers = vec![Answer::Count(kill_clients(core, &filter, None))];
+    let missing = core.context.config.cores - 1;
+    if missing == 0 {
+        return forward(core, connection, &command, &answers);
+    }
+    let (ticket, purpose) = (core.context.next_ticket(), Purpose::ForwardKill(command));
+    let pending = Pending { conn: connection.id, purpose, missing, answers };
+    core.inquiries.pending.insert(ticket, pending);
+    core.context.ask_others(ticket, &Question::KillClients(filter));
+    core.waiting.enter(connection, Waiting::Answer);
+}
+
+/// Sends the command to the leader, once this node's cores have answered.
+pub(super) fn forward(
+    core: &mut Core,
+    connection: &mut Connection,
+    command: &[u8],
+    answers: &[Answer],
+) {
+    let Core { context, waiting, tunnels, .. } = core;
+    if connection.closing {
+        return;
+    }
+    let (silent, protocol) = (connection.is_silent(), connection.protocol);
+    let passed = Passed { silent, protocol, ..Passed::default() };
+    connection.filtering.has_killed_at_follower = !answers.is_empty();
+    connection.tunnel.iter_mut().for_each(|tunnel| tunnel.session_stale = true);
+    tunnels.pass(context, waiting, connection, passed, |text| text.extend_from_slice(command));
+    connection.filtering.has_killed_at_follower = false;
+    if let Some(tunnel) = &mut connection.tunnel {
+        tunnel.session_stale = true;
+        tunnel.queue.add_killed(total_count(answers));
+    }
+    waiting.enter(connection, Waiting::next_for_tunnel(Until::Empty));
+}
