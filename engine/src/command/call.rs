@@ -297,6 +297,32 @@ mod tests {
     }
 
     #[test]
+    fn repeating_a_value_without_spare_memory_changes_nothing() {
+        let (mut fixture, value) = (Fixture::new(2), "v".repeat(100_000));
+        for line in ["SET w1", "HSET h f", "XADD s 1 f"] {
+            fixture.run(&format!("{line} {value}"));
+        }
+        fixture.run("XGROUP CREATE s g 0");
+        fixture.run(&format!("RPUSH l{}", " 1".repeat(50)));
+        fixture.settings.can_spare = |_| false;
+        fixture.settings.entry.copied_bytes_max = 1 << 30;
+        for line in [
+            "SORT l BY w* ALPHA LIMIT 0 1".into(),
+            "SORT l GET w* STORE d".into(),
+            format!("HGETEX h EX 9 FIELDS 50{}", " f".repeat(50)),
+            format!("XCLAIM s g c 0{} FORCE", " 1".repeat(50)),
+        ] {
+            assert!(fixture.run(&line).starts_with("-OOM"), "{line}");
+            assert_eq!(fixture.logged_bytes(&line), 0, "{line}");
+        }
+        // The streams that fit in 4 MiB are delivered.
+        let read = format!("XREADGROUP GROUP g c STREAMS{} >{}", " s".repeat(50), " 0".repeat(49));
+        let reply = fixture.run(&read);
+        assert!(reply.starts_with("*41\r\n") && reply.ends_with("v\r\n"));
+        assert_eq!(reply.len() / value.len(), 41);
+    }
+
+    #[test]
     fn a_long_reply_leaves_the_traces_of_one_read() {
         let policy = Policy::AllkeysLfu;
         let counts_each = Eviction { policy, lfu_log_factor: 0, ..Eviction::default() };

@@ -144,7 +144,7 @@ fn for_fields(
     action: Action,
     answer: impl Fn(&mut Reply<'_>, Option<Field<'_>>) -> bool,
 ) -> CommandResult {
-    let key = call.args.at(1);
+    let (key, settings) = (call.args.at(1), call.space.settings);
     let (hash, mut chosen) = (call.space.hash(key)?, BTreeSet::new());
     call.reply.array(names.len());
     for name in names.iter_from(0) {
@@ -152,10 +152,12 @@ fn for_fields(
         let changed = stored.and_then(|field| action.result(field));
         // A repeated field sees the result of its first occurrence.
         let field = if chosen.contains(name) { changed } else { stored };
+        let start = call.reply.position();
         if answer(&mut call.reply, field) && changed.map(|it| it.1) != stored.map(|it| it.1) {
             chosen.insert(name);
         }
         check_reply_length(&call.reply)?;
+        settings.check_growth(start, call.reply.position())?;
     }
     action.apply(&mut call.space, key, &Vec::from_iter(chosen))
 }

@@ -85,6 +85,10 @@ fn move_element(call: &mut Call<'_, '_>, from: End, to: End) -> Result<bool, Com
     let Some(element) = taken.first() else { return Ok(false) };
     call.space.list(target)?;
     call.space.check_room(target, element.len())?;
+    // A transaction can return the same element many times.
+    let start = call.reply.position();
+    call.reply.bulk(element);
+    call.space.settings.check_growth(start, call.reply.position())?;
     if source == target {
         // In one update, so that a list of one element is not deleted in between. The element is
         // taken first, as in Redis: the list must not look longer than it ever is.
@@ -99,7 +103,6 @@ fn move_element(call: &mut Call<'_, '_>, from: End, to: End) -> Result<bool, Com
             push_one(list, to, element);
         })?;
     }
-    call.reply.bulk(element);
     Ok(true)
 }
 

@@ -223,8 +223,13 @@ fn order(
         && let Some(pattern) = by
     {
         // Elements without a weight come first. The sort is stable.
-        let weigh = |element: Element| (pattern.look_up(space, &element), element);
-        let mut weighted: Vec<_> = elements.drain(..).map(weigh).collect();
+        let (mut weighted, mut bytes) = (Vec::with_capacity(elements.len()), 0);
+        for element in elements.drain(..) {
+            let (weight, before) = (pattern.look_up(space, &element), bytes);
+            bytes += weight.as_ref().map_or(0, Vec::len);
+            space.settings.check_growth(before, bytes)?;
+            weighted.push((weight, element));
+        }
         weighted.sort_by(|a, b| directed(a.0.cmp(&b.0)));
         elements.extend(weighted.into_iter().map(|(_, element)| element));
     } else if options.alpha {
@@ -325,7 +330,7 @@ fn reply_with(call: &mut Call<'_, '_>, options: &Options<'_>, elements: &[Elemen
 }
 
 /// Stores the result as a list; an empty result deletes the target. Fails as soon as the list
-/// exceeds the log entry limit, since GET can repeat a value for every element.
+/// exceeds the log entry limit or free memory, since GET can repeat a value for every element.
 fn store(
     call: &mut Call<'_, '_>,
     options: &Options<'_>,
@@ -336,6 +341,7 @@ fn store(
     let mut list = List::new();
     let mut bytes = 0;
     let mut push = |space: &mut Space<'_>, item: &[u8]| {
+        space.settings.check_growth(bytes, bytes + item.len())?;
         bytes += item.len();
         list.push(End::Tail, item, &limits);
         space.check_room(target, bytes)

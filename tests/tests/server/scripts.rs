@@ -275,6 +275,15 @@ fn operation_that_would_exhaust_the_address_space_is_undone() {
                 .for_each(|nth| drop(run_all(client, &command.replace('#', &nth.to_string()))));
             assert!(run_all(client, "EXEC").contains("OOM"), "{command}");
         }
+        let library = format!(
+            "#!lua name=a\nredis.register_function('f', function() end) --{}",
+            "x".repeat(900_000)
+        );
+        client.send_raw(&tests::harness::client::encode(&["FUNCTION", "LOAD", &library])).unwrap();
+        client.read().unwrap();
+        run_all(client, "MULTI");
+        (0..1000).for_each(|_| drop(run_all(client, "FUNCTION LIST WITHCODE")));
+        assert!(run_all(client, "EXEC").contains("OOM"));
         converse(client, "DBSIZE => 1");
         server.stop().unwrap();
     }

@@ -45,6 +45,7 @@ impl Claim {
 }
 
 pub fn xclaim(call: &mut Call<'_, '_>) -> CommandResult {
+    let settings = call.space.settings;
     let (args, now_ms, reply) = (call.args, call.space.now_ms(), &mut call.reply);
     let found = update(&mut call.space, args.at(1), Missing::Skip, |stream| {
         let group = stream.group(args.at(2)).ok_or_else(|| no_key_or_group(args))?;
@@ -67,7 +68,9 @@ pub fn xclaim(call: &mut Call<'_, '_>) -> CommandResult {
                 }
                 _ => continue,
             };
+            let position = reply.position();
             let delivery = claim.take(entry, count, reply);
+            settings.check_growth(position, reply.position())?;
             claimed.insert(id, Pending { delivery, consumer: Some(owner.clone()) });
             batch.deliver(delivery);
             len += 1;
@@ -115,6 +118,7 @@ fn parse_claim(args: Args<'_>, now_ms: i64) -> Result<(Claim, Vec<Id>), CommandE
 }
 
 pub fn xautoclaim(call: &mut Call<'_, '_>) -> CommandResult {
+    let settings = call.space.settings;
     let (args, now_ms, reply) = (call.args, call.space.now_ms(), &mut call.reply);
     let (claim, start, mut count) = parse_autoclaim(args, now_ms)?;
     let found = update(&mut call.space, args.at(1), Missing::Skip, |stream| {
@@ -134,7 +138,9 @@ pub fn xautoclaim(call: &mut Call<'_, '_>) -> CommandResult {
                 None => batch.drop_pending(before.id),
                 Some(_) if !pending.is_idle(claim.idle_ms_min, now_ms) => continue,
                 Some(entry) => {
+                    let position = reply.position();
                     batch.deliver(claim.take(entry, before.count, reply));
+                    settings.check_growth(position, reply.position())?;
                     len += 1;
                 }
             }

@@ -11,6 +11,7 @@ use crate::keyspace::Missing;
 use crate::keyspace::waiters::Reading;
 use crate::limits::REPLY_BYTES_MAX;
 use crate::reply::Reply;
+use crate::settings::Settings;
 use crate::value::stream::{Delivery, Edit, Element, Id, Ids, Sequence, UNKNOWN};
 
 pub fn xreadgroup(call: &mut Call<'_, '_>) -> CommandResult {
@@ -18,7 +19,65 @@ pub fn xreadgroup(call: &mut Call<'_, '_>) -> CommandResult {
     let read = Read::parse(call.args, now_ms)?;
     let (group, consumer) =
         read.reader.ok_or(CommandError::new("ERR Missing GROUP option for XREADGROUP"))?;
-    let mut starts: SmallVec<[Option<Id>; 4]> = SmallVec::new();
+    let starts = check_streams(call, &read, group, consumer)?;
+    let (reply, settings) = (&mut call.reply, call.space.settings);
+    check_reply_length(reply)?;
+    let (head, mut served) = (reply.array_later(), 0);
+    for ((key, _), start) in read.streams().zip(starts) {
+        let position = reply.position();
+        let result = update(&mut call.space, key, Missing::Skip, |stream| {
+            stream.serve_nobody();
+            let mut batch = Batch::new(group, consumer, now_ms);
+            if read.claim_ms.is_some() {
+                stream.index_by_time(group);
+            }
+            let has_news =
+                stream.group(group).is_some_and(|it| stream.has_news(it, read.claim_ms, now_ms));
+            if (has_news || start.is_some()) && batch.has_room(stream, reply) {
+                write::stream_name(reply, key);
+                let entries = reply.array_later();
+                let len = match start {
+                    None => deliver_new(stream, &read, &mut batch, reply, settings)?,
+                    Some(start) => {
+                        deliver_again(stream, start, read.count, &mut batch, reply, settings)?
+                    }
+                };
+                reply.finish_array(entries, len);
+                served += 1;
+            }
+            if stream.has_room(0) || !batch.deliveries.is_empty() {
+                batch.finish(stream, start.is_none());
+            }
+            Ok(())
+        });
+        if result.is_err() && served > 0 {
+            // This stream is unchanged. The client must still get what the others have delivered.
+            reply.truncate(position);
+            break;
+        }
+        result?;
+    }
+    match read.timeout_ms {
+        _ if served > 0 => write::finish_streams(reply, head, served),
+        None => reply.null_array(),
+        Some(timeout_ms) => {
+            let readings = vec![Reading::Group(group.into(), read.claim_ms); read.keys.len()];
+            call.block = Some(Box::new(Block::for_streams(read.keys, readings, timeout_ms)));
+        }
+    }
+    Ok(())
+}
+
+/// Validates all streams before any is changed. Returns the result of [`parse_start`] for each.
+#[inline]
+fn check_streams(
+    call: &mut Call<'_, '_>,
+    read: &Read<'_>,
+    group: &[u8],
+    consumer: &[u8],
+) -> Result<SmallVec<[Option<Id>; 4]>, CommandError> {
+    let now_ms = call.space.now_ms();
+    let mut starts = SmallVec::new();
     for (key, id) in read.streams() {
         let found = call.space.stream(key)?.and_then(|it| Some((it, it.group(group)?)));
         let Some((stream, state)) = found else {
@@ -43,43 +102,7 @@ pub fn xreadgroup(call: &mut Call<'_, '_>) -> CommandResult {
         let names_bytes = 2 * group.len() + consumer.len() + 2 * EFFECT_BYTES;
         call.space.check_room(key, names_bytes.saturating_mul(read.keys.len()))?;
     }
-    let reply = &mut call.reply;
-    check_reply_length(reply)?;
-    let (head, mut served) = (reply.array_later(), 0);
-    for ((key, _), start) in read.streams().zip(starts) {
-        update(&mut call.space, key, Missing::Skip, |stream| {
-            stream.serve_nobody();
-            let mut batch = Batch::new(group, consumer, now_ms);
-            if read.claim_ms.is_some() {
-                stream.index_by_time(group);
-            }
-            let has_news =
-                stream.group(group).is_some_and(|it| stream.has_news(it, read.claim_ms, now_ms));
-            if (has_news || start.is_some()) && batch.has_room(stream, reply) {
-                served += 1;
-                write::stream_name(reply, key);
-                let entries = reply.array_later();
-                let len = match start {
-                    None => deliver_new(stream, &read, &mut batch, reply),
-                    Some(start) => deliver_again(stream, start, read.count, &mut batch, reply),
-                };
-                reply.finish_array(entries, len);
-            }
-            if stream.has_room(0) || !batch.deliveries.is_empty() {
-                batch.finish(stream, start.is_none());
-            }
-            Ok(())
-        })?;
-    }
-    match read.timeout_ms {
-        _ if served > 0 => write::finish_streams(reply, head, served),
-        None => reply.null_array(),
-        Some(timeout_ms) => {
-            let readings = vec![Reading::Group(group.into(), read.claim_ms); read.keys.len()];
-            call.block = Some(Box::new(Block::for_streams(read.keys, readings, timeout_ms)));
-        }
-    }
-    Ok(())
+    Ok(starts)
 }
 
 /// The first id of the consumer's history, or `None` for new entries.
@@ -103,17 +126,20 @@ fn deliver_new(
     read: &Read<'_>,
     batch: &mut Batch<'_>,
     reply: &mut Reply<'_>,
-) -> usize {
-    let Some(group) = stream.group(batch.group) else { return 0 };
+    settings: &Settings,
+) -> Result<usize, CommandError> {
+    let Some(group) = stream.group(batch.group) else { return Ok(0) };
     let (mut last_id, mut entries_read, mut len) = (group.last_id, group.entries_read, 0);
     let now_ms = batch.now_ms;
     if let Some(idle_ms) = read.claim_ms {
         for (entry, before) in stream.claimable(group, now_ms - idle_ms) {
             len += 1;
+            let position = reply.position();
             write::claimed_entry(reply, entry, now_ms - before.at_ms, before.count);
+            settings.check_growth(position, reply.position())?;
             batch.deliver(Delivery { at_ms: now_ms, count: next_count(before.count), ..before });
             if len == read.count || !batch.has_room(stream, reply) {
-                return len;
+                return Ok(len);
             }
         }
     }
@@ -121,10 +147,12 @@ fn deliver_new(
         entries_read = stream.entries_read_at(entry.id, last_id, entries_read);
         last_id = entry.id;
         len += 1;
+        let position = reply.position();
         match read.claim_ms {
             None => write::entry(reply, entry),
             Some(_) => write::claimed_entry(reply, entry, 0, 0),
         }
+        settings.check_growth(position, reply.position())?;
         if !read.no_ack {
             batch.deliver(Delivery { id: entry.id, at_ms: batch.now_ms, count: 1 });
         }
@@ -133,7 +161,7 @@ fn deliver_new(
         }
     }
     stream.edit(Edit::SetGroup { group: batch.group, last_id, entries_read });
-    len
+    Ok(len)
 }
 
 /// Delivers pending entries of the consumer. Returns the number of entries in the reply.
@@ -143,13 +171,15 @@ fn deliver_again(
     count: usize,
     batch: &mut Batch<'_>,
     reply: &mut Reply<'_>,
-) -> usize {
-    let Some(group) = stream.group(batch.group) else { return 0 };
-    let Some(consumer) = group.consumer(batch.consumer) else { return 0 };
+    settings: &Settings,
+) -> Result<usize, CommandError> {
+    let Some(group) = stream.group(batch.group) else { return Ok(0) };
+    let Some(consumer) = group.consumer(batch.consumer) else { return Ok(0) };
     let mut len = 0;
     for pending in group.pending_of(consumer, start).take(count) {
         let Delivery { id, count, .. } = pending.delivery;
         len += 1;
+        let position = reply.position();
         if let Some(entry) = stream.get(id) {
             write::entry(reply, entry);
             batch.deliver(Delivery { id, at_ms: batch.now_ms, count: next_count(count) });
@@ -158,11 +188,12 @@ fn deliver_again(
             write::id(reply, id);
             reply.null_array();
         }
+        settings.check_growth(position, reply.position())?;
         if !batch.has_room(stream, reply) {
             break;
         }
     }
-    len
+    Ok(len)
 }
 
 /// Increments a delivery count. Saturates at `i64::MAX`, the marker of XNACK FATAL.

@@ -18,7 +18,7 @@ use engine::effect::bytes_of_words;
 use engine::error::CommandError;
 use engine::keyspace::Space;
 use engine::keyspace::notices::Client;
-use engine::limits::REPLY_BYTES_MAX;
+use engine::limits::{REPLY_BYTES_MAX, UNCHECKED_BYTES_MAX};
 use engine::reply::Reply;
 use smallvec::SmallVec;
 
@@ -501,15 +501,41 @@ impl Core {
             return connection.reply(|reply| reply.error(why));
         }
         self.pubsub.show_command(&self.context, connection, spec, args);
-        if connection.replies.unsent_bytes() > REPLY_BYTES_MAX {
+        if connection.replies.unsent_bytes() >= UNCHECKED_BYTES_MAX {
+            return self.exec_after_long_replies(connection, spec, args);
+        }
+        self.execute_queued(connection, spec, args, Caller::of(connection));
+    }
+
+    #[cold]
+    fn exec_after_long_replies(
+        &mut self,
+        connection: &mut Connection,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) {
+        let before = connection.replies.unsent_bytes();
+        if before > REPLY_BYTES_MAX {
             // The replies can exceed the limit together, even if each is short or returns removed
             // data.
-            let CommandError(why) = reply_too_long(connection.replies.unsent_bytes());
+            let CommandError(why) = reply_too_long(before);
             self.context.stats.commands += 1;
             self.context.count_refused(spec, &why);
             return connection.reply(|reply| reply.error(why));
         }
         self.execute_queued(connection, spec, args, Caller::of(connection));
+        let bytes = connection.replies.unsent_bytes().saturating_sub(before);
+        // The engine checks the replies of its own commands.
+        if matches!(spec.run, Run::Server(_))
+            && !spec.is_subscribe()
+            && let Err(CommandError(why)) = self.check_report(before, bytes)
+            && let Some(start) = connection.replies.begin().1.checked_sub(bytes)
+        {
+            connection.replies.discard_from(start);
+            self.context.count_error(&why);
+            self.context.measures.calls.fail(spec);
+            connection.reply(|reply| reply.error(why));
+        }
     }
 
     /// Runs a command of a transaction or a script, where nothing waits. Returns false if it is

@@ -7,6 +7,7 @@ use engine::command::call::{ServerCommand, reply_too_long};
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::SYSTEM;
 use engine::command::table::write_help;
+use engine::error::CommandResult;
 use engine::limits::REPLY_BYTES_MAX;
 use engine::reply::Protocol;
 
@@ -248,6 +249,16 @@ impl Core {
         }
     }
 
+    /// Fails if there is no memory to queue a server command's reply of `bytes`.
+    pub(super) fn check_report(&self, unsent_bytes: usize, bytes: usize) -> CommandResult {
+        /// A reply up to this size may confirm a change, so it is never replaced.
+        const CONFIRMATION_BYTES_MAX: usize = 512;
+        match bytes {
+            ..=CONFIRMATION_BYTES_MAX => Ok(()),
+            _ => self.context.settings.check_growth(unsent_bytes, unsent_bytes + bytes),
+        }
+    }
+
     /// Delivers a deferred answer.
     pub(crate) fn tell_asker(&mut self, Asker { core, ticket }: Asker, answer: Answer) {
         if core == self.context.id {
@@ -285,6 +296,9 @@ impl Core {
             }),
             false => self.answers_reply(connection.protocol, &pending.purpose, &pending.answers),
         };
+        if let Err(why) = self.check_report(unsent_bytes, bytes.len()) {
+            bytes = write_reply(connection.protocol, |reply| reply.error(why.0));
+        }
         if let Some(text) = bytes.strip_prefix(b"-") {
             self.context.count_error(text);
         }
