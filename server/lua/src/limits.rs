@@ -36,3 +36,6 @@ pub const FIBER_STACK_BYTES: usize = 8 << 20;
 
 /// Elements that `table.sort` orders without polling the host: about a millisecond.
 pub const SORTED_AT_ONCE_MAX: usize = 4096;
+
+/// Strings up to this length are left to Luau's quadratic search, and sorted without polling.
+pub const SHORT_STRING_BYTES_MAX: usize = 1024;

@@ -171,3 +171,35 @@ fn result_of_few_long_strings_pauses() {
     let mebibytes = [(); 2].map(|()| step_on_fiber(&mut sandbox, &mut place).len() >> 20);
     assert!(mebibytes == [4, 2] && place.is_none());
 }
+
+#[test]
+fn searches_and_sorts_of_long_strings_poll_the_host() {
+    for body in [
+        "for i = 1, 99 do long:find('b') end",
+        "local t = {} for i = 1, 20 do t[i] = long end table.sort(t)",
+    ] {
+        let (mut sandbox, source) = (Sandbox::default(), format!("local long = ARGV[1] {body}"));
+        let mut place = start(&mut sandbox, &source, &"a".repeat(1 << 20));
+        (0..5).for_each(|_| _ = step_on_fiber(&mut sandbox, &mut place));
+        sandbox.abandon(*place.expect(body));
+    }
+}
+
+#[test]
+fn plain_search_is_linear_and_agrees_with_patterns() {
+    let source = "local text = ('ab.'):rep(500)
+        for _, from in ipairs({-9999, -3, -2, 0, 1, 2, 2.5, 1498, 1499, 1501, 2^40}) do
+          local function found(what, plain)
+            return table.concat({text:find(what, from, plain)}, ' ')
+          end
+          assert(found('ab') == found('[a]b') and found('.a', true) == found('%.a'))
+        end
+        return (('a'):rep(4e6) .. 'b'):find(('a'):rep(1e6) .. 'b')";
+    assert_eq!(run(&mut Sandbox::default(), source, "").unwrap(), ":3000001\r\n");
+}
+
+#[test]
+fn top_level_is_not_a_coroutine() {
+    let source = "return type(coroutine.running()) .. type(coroutine.wrap(coroutine.running)())";
+    assert_eq!(run(&mut Sandbox::default(), source, "").unwrap(), "$9\r\nnilthread\r\n");
+}
