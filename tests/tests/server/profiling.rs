@@ -75,3 +75,16 @@ fn cancelled_bgsave_is_no_failure() {
         converse(client, "CONFIG SET checkpoint-bytes-per-second 0; SAVE => OK");
     });
 }
+
+#[test]
+fn info_shows_whether_hotkeys_is_tracking() {
+    with_cores(&[], |server| {
+        let client = &mut server.client().unwrap();
+        for (order, active) in [("START METRICS 1 NET", "1"), ("STOP", "0"), ("RESET", "")] {
+            converse(client, &format!("HOTKEYS {order} => OK"));
+            let info = run_all(client, "INFO hotkeys");
+            let shown = info.split_once("hotkeys-tracking-active:").map_or("", |it| &it.1[..1]);
+            assert!(info.contains("# Hotkeys") && shown == active, "{info}");
+        }
+    });
+}

@@ -34,6 +34,7 @@ const SECTIONS: &[&str] = &[
     "stages",
     "replication",
     "cpu",
+    "hotkeys",
     "modules",
     "commandstats",
     "errorstats",
@@ -84,8 +85,13 @@ pub(crate) fn sections_of(args: Args<'_>) -> Vec<String> {
         .collect()
 }
 
+/// The sections for the metrics port. The fields of `hotkeys` are not valid metric names.
 pub(crate) fn all_sections() -> Vec<String> {
-    SECTIONS.iter().map(|section| (*section).to_owned()).collect()
+    SECTIONS
+        .iter()
+        .filter(|section| **section != "hotkeys")
+        .map(|section| (*section).to_owned())
+        .collect()
 }
 
 pub(crate) fn info_text(
@@ -100,6 +106,9 @@ pub(crate) fn info_text(
     let texts: Vec<String> = sections
         .iter()
         .filter(|section| *section != "tls" || context.host.tls_figures().is_some())
+        .filter(|section| {
+            *section != "hotkeys" || sections.len() == 1 || context.measures.hotkeys.is_some()
+        })
         .map(|section| match section.as_str() {
             "server" => info_server(context, store, replication),
             "clients" => info_clients(context, sum) + &pubsub.info_clients(),
@@ -127,6 +136,7 @@ pub(crate) fn info_text(
             "stages" => sum.stages.info(),
             "replication" => info_replication(context, replication, &sum.groups),
             "cpu" => info_cpu(context),
+            "hotkeys" => info_hotkeys(context),
             "modules" => "# Modules\r\n".into(),
             "cluster" => format!(
                 "# Cluster\r\ncluster_enabled:{}\r\n{}",
@@ -176,6 +186,15 @@ fn info_server(context: &Context, store: &Store, replication: &Replication) -> S
             Some(why) => format!("quoring_ready:0\r\nquoring_waits_for:{why}\r\n"),
         },
     )
+}
+
+/// The time that the tracking itself takes is not measured.
+fn info_hotkeys(context: &Context) -> String {
+    let lines = context.measures.hotkeys.as_ref().map(|tracker| {
+        let active = u8::from(context.now.mono_ns < tracker.ends_ns);
+        format!("hotkeys-tracking-active:{active}\r\nhotkeys-cmd-cpu-time:0\r\n")
+    });
+    format!("# Hotkeys\r\n{}", lines.unwrap_or_default())
 }
 
 fn info_tls(context: &Context) -> String {
