@@ -95,7 +95,6 @@ fn transfers_keep_their_sum_through_kills_of_leaders() {
 #[test]
 fn handover_undoes_an_endless_script_and_followers_run_reading_ones() {
     let cluster = Cluster::start_steady(3).unwrap();
-    cluster.await_pins().unwrap();
     let leader = cluster.leader().unwrap();
     cluster.ask("SET k 1").unwrap();
     cluster.await_equal().unwrap();
@@ -119,7 +118,6 @@ fn handover_undoes_an_endless_script_and_followers_run_reading_ones() {
 #[test]
 fn endless_scripts_yield_to_a_drain_and_to_a_kill_at_their_follower() {
     let cluster = Cluster::start_steady(3).unwrap();
-    cluster.await_pins().unwrap();
     let leader = cluster.leader().unwrap();
     let drain = format!("NODES DRAIN {}", leader + 1);
     for (place, order, said) in
