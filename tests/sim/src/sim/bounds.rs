@@ -354,7 +354,7 @@ fn eviction_takes_some_keys_a_turn_and_clients_wait_while_much_is_over() {
     hand.send(0, words("SET one more"));
     hand.send(1, words("INFO memory"));
     hand.settle();
-    assert_eq!(hand.text(0), "+OK\r\n");
+    assert_eq!(hand.text(0), ":0\r\n+OK\r\n");
     let text = hand.text(1);
     let used = text.split("used_memory:").nth(1).and_then(|rest| rest.split('\r').next());
     let used: usize = used.and_then(|bytes| bytes.parse().ok()).expect("a number");
