@@ -390,7 +390,8 @@ impl LogWriter {
         let due = self.offset == 0
             || self.offset >= self.current_bytes / 2
             || self.offset + next_len > self.current_bytes
-            || is_taken(Point::LogSegmentEarly);
+            || is_taken(Point::LogSegmentEarly)
+            || self.lacking.awaits_segment();
         let asks = due && self.next_segment == NextSegment::NotAsked || self.needs_reserve();
         if !asks {
             return None;

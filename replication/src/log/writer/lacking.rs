@@ -53,6 +53,11 @@ impl Lacking {
         self.lack.is_some() && !is_planted(Fault::ZerosAwaitWrites)
     }
 
+    /// Whether a failed request must be repeated, due or not: only its success ends the shortage.
+    pub(super) fn awaits_segment(&self) -> bool {
+        self.lack.is_some() && !self.spares_volume
+    }
+
     /// Records the result of preparing a segment. Returns the missing resource, if any.
     pub(super) fn note_segment(&mut self, result: Result<(), i32>) -> Option<Lack> {
         // Btrfs reports EIO when zero-filling runs out of space. No data depends on the zeros.
