@@ -223,7 +223,7 @@ impl Joining<'_> {
         }));
         let said = reasons.join("; ");
         if said != self.said && !said.is_empty() {
-            tracing::info!("cannot join the cluster yet: {said}");
+            tracing::info!("joining the cluster: {said}");
             self.said = said;
         }
     }

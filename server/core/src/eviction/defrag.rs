@@ -53,7 +53,7 @@ struct Pass {
 /// Decides whether another pass is worth its cost. Waste may be memory that no pass can move.
 #[derive(Default)]
 struct History {
-    /// The least waste since the last pass; 0 if that pass moved much.
+    /// The least waste since the last pass began; 0 if that pass moved much.
     floor_bytes: u64,
     /// The core's count of changes when it began.
     changes: u64,
@@ -70,8 +70,14 @@ impl History {
         }
     }
 
+    fn on_pass_began(&mut self, wasted: u64, changes: u64) {
+        (self.floor_bytes, self.changes) = (wasted, changes);
+    }
+
     fn on_pass_ended(&mut self, moved_much: bool, now_ns: u64, spent_ns: u64) {
-        self.floor_bytes = if moved_much { 0 } else { u64::MAX };
+        if moved_much {
+            self.floor_bytes = 0;
+        }
         self.retry_ns = now_ns + spent_ns * RETRY_FACTOR;
     }
 }
@@ -135,7 +141,7 @@ impl Defragmenter {
         if next_ns == Some(0) {
             wake_others(context);
         }
-        self.history.changes = changes;
+        self.history.on_pass_began(wasted, changes);
         self.pass = Some(Pass {
             defrag: Defrag::new(heap.should_move()),
             shards: context.own_shards().collect(),
@@ -206,9 +212,12 @@ mod tests {
         const MB: u64 = 1 << 20;
         let mut history = History::default();
         assert_eq!(history.next_pass_ns(100 * MB, 320 * MB, 0), Some(0));
+        history.on_pass_began(100 * MB, 0);
         history.on_pass_ended(true, 1000, 10);
         assert_eq!(history.next_pass_ns(60 * MB, 320 * MB, 0), Some(0));
+        history.on_pass_began(60 * MB, 0);
         history.on_pass_ended(false, 2000, 10);
+        assert_eq!(history.next_pass_ns(90 * MB, 320 * MB, 1), Some(0), "deleted behind the pass");
         assert_eq!(history.next_pass_ns(60 * MB, 320 * MB, 0), None);
         assert_eq!(history.next_pass_ns(69 * MB, 320 * MB, 1), Some(4000));
         assert_eq!(history.next_pass_ns(40 * MB, 320 * MB, 0), None);
