@@ -55,7 +55,7 @@ static FAMILIES: &[&Family] = &[
 /// The families that need more than Redis 7.0, with the first version to compare them with.
 const SINCE: &[(&str, (u32, u32))] = &[
     ("bitmaps-8.2", (8, 2)),
-    ("compare", (8, 4)),
+    ("compare", (8, 8)),
     ("delifeq", (9, 0)),
     ("hash-expiry", (8, 2)),
     ("streams-8.2", (8, 2)),

@@ -58,6 +58,7 @@ pub static COMPARE: Family = Family {
              fb95a7322f5da314 ) ]",
         ),
         (3, "digest <key>"),
+        (4, "increx <key> [ byint ( 1 | 7 | -3 ) ] { ubound 5 | saturate | ex <seconds> }"),
         (
             5,
             "msetex ( 1 | 2 <key> <value> | <count> ) <key> <value> { nx | xx | keepttl | ex \
