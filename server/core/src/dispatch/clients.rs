@@ -438,7 +438,14 @@ impl Core {
     /// CLIENT KILL. For a proxied client, the follower is asked to disconnect it. If replies are
     /// pending, the proxy connection is cut instead, which also disconnects the client.
     pub(crate) fn kill_connection(&mut self, conn: ConnId) {
-        let told = |c: &Connection| c.is_tunnelled() && c.replies.is_empty();
+        // A follower keeps an idle client whose tunnel just closes, so it must be told. The client
+        // may be idle even though the send of its last reply is not confirmed here yet.
+        const DRAINED_BYTES_MAX: usize = 64 << 10;
+        let told = |c: &Connection| {
+            c.is_tunnelled()
+                && !c.replies.has_held()
+                && c.replies.unsent_bytes() <= DRAINED_BYTES_MAX
+        };
         match self.clients.connections.take(conn) {
             Some(mut connection) if told(&connection) => {
                 self.stop_waiting(&mut connection);
