@@ -21,6 +21,11 @@ unsafe extern "C" {
     /// others free in it, so a thread calls this before it sleeps for good.
     #[link_name = "quoring_abandon"]
     pub safe fn abandon();
+
+    /// Lets the calling thread take over the pages of ended threads. It must trim them or end:
+    /// a sleeping owner would keep them resident after their data is deleted.
+    #[link_name = "quoring_allow_adoption"]
+    pub safe fn allow_adoption();
 }
 
 /// Whether an allocation lies in a sparse page or an oversized block. One that is too large to move

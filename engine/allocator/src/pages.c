@@ -1,6 +1,32 @@
 // mimalloc, and the operations on its pages that defragmentation needs. `lib.rs` documents them.
 // They use internals of version 2, so review them with every update.
-#include "static.c"
+#define _DEFAULT_SOURCE
+#include "mimalloc.h"
+#include "mimalloc/internal.h"
+
+#include "alloc.c"
+#include "alloc-aligned.c"
+#include "alloc-posix.c"
+#include "arena.c"
+#include "bitmap.c"
+#include "heap.c"
+#include "init.c"
+#include "libc.c"
+#include "options.c"
+#include "os.c"
+#include "page.c"
+#include "random.c"
+
+// Makes this option one of each thread.
+static _Thread_local bool may_adopt;
+#define mi_option_get_clamp(option, min, max) \
+  ((option) == mi_option_max_segment_reclaim && !may_adopt ? 0 : mi_option_get_clamp(option, min, max))
+#include "segment.c"
+#undef mi_option_get_clamp
+
+#include "segment-map.c"
+#include "stats.c"
+#include "prim/prim.c"
 
 _Static_assert(MI_MALLOC_VERSION / 10000 == 2, "written for mimalloc 2");
 
@@ -54,4 +80,8 @@ bool quoring_trim(void) {
 
 void quoring_abandon(void) {
   _mi_heap_collect_abandon(mi_heap_get_default());
+}
+
+void quoring_allow_adoption(void) {
+  may_adopt = true;
 }

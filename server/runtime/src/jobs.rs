@@ -64,6 +64,10 @@ impl Jobs {
                 let _ = sender.send(job());
                 shared.bells[usize::from(core.0)].ring_event();
             });
+            let work = move || {
+                allocator::allow_adoption();
+                work()
+            };
             Builder::new().name(format!("job-{}", core.0)).spawn(work).map(drop)
         });
         let waited = self.retry_ns.is_some();

@@ -40,9 +40,11 @@ pub fn can_spare(bytes: usize) -> bool {
         return false;
     }
     // Only the allocator knows how much of its address space is free. No page is touched.
+    // Each new thread takes about 100 MiB of it, for its stack and two heaps.
+    let trial_bytes = bytes.saturating_mul(3).saturating_add(128 << 20);
     let can_allocate = || {
         let mut trial = Vec::<u8>::new();
-        std::hint::black_box(&mut trial).try_reserve_exact(bytes.saturating_mul(3)).is_ok()
+        std::hint::black_box(&mut trial).try_reserve_exact(trial_bytes).is_ok()
             && std::hint::black_box(trial).is_empty()
     };
     [Resource::As, Resource::Data].into_iter().all(|it| getrlimit(it).current.is_none())

@@ -241,6 +241,7 @@ impl<T: Send> CoreThread<T> {
         M: Drives<Message = T>,
     {
         let Self { config, core, processor, mesh, listeners, shared, ready, go } = self;
+        allocator::allow_adoption();
         if let Some(processor) = processor
             && let Err(error) = processors::pin_thread(processor)
         {
