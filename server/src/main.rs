@@ -20,6 +20,7 @@ use tracing_subscriber::prelude::*;
 static ALLOCATOR: allocator::MiMalloc = allocator::MiMalloc;
 
 fn main() -> ExitCode {
+    runtime::process::save_address_space();
     match begin_log().and_then(|()| start(Flags::from_command_line())) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

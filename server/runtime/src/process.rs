@@ -40,7 +40,7 @@ pub fn can_spare(bytes: usize) -> bool {
         return false;
     }
     // Only the allocator knows how much of its address space is free. No page is touched.
-    // Each new thread takes about 100 MiB of it, for its stack and two heaps.
+    // Leave room for new threads, each of which takes over 32 MiB of it.
     let trial_bytes = bytes.saturating_mul(3).saturating_add(128 << 20);
     let can_allocate = || {
         let mut trial = Vec::<u8>::new();
@@ -92,6 +92,16 @@ pub fn cpu_seconds() -> (f64, f64) {
 pub fn give_back() {
     // SAFETY: no condition; it touches only the calling thread's heap and free pages.
     unsafe { allocator::ffi::mi_collect(true) };
+}
+
+/// Call before starting threads. glibc reserves 64 MiB of address space for each, which would leave
+/// little of a limit for data.
+pub fn save_address_space() {
+    #[cfg(target_env = "gnu")]
+    if rustix::process::getrlimit(rustix::process::Resource::As).current.is_some() {
+        // SAFETY: mallopt has no condition.
+        unsafe { libc::mallopt(libc::M_ARENA_MAX, 1) };
+    }
 }
 
 /// The memory of the host, or the container's limit.
