@@ -17,12 +17,16 @@
 #include "page.c"
 #include "random.c"
 
-// Makes this option one of each thread.
 static _Thread_local bool may_adopt;
+static void on_new_segment(mi_segment_t* segment);
+
+#define _mi_segment_map_allocated_at on_new_segment
+// Makes this option one of each thread.
 #define mi_option_get_clamp(option, min, max) \
   ((option) == mi_option_max_segment_reclaim && !may_adopt ? 0 : mi_option_get_clamp(option, min, max))
 #include "segment.c"
 #undef mi_option_get_clamp
+#undef _mi_segment_map_allocated_at
 
 #include "segment-map.c"
 #include "stats.c"
@@ -32,6 +36,22 @@ _Static_assert(MI_MALLOC_VERSION / 10000 == 2, "written for mimalloc 2");
 
 // Blocks leave a page whose use is below this.
 #define DENSE_PERCENT 88
+
+// A segment that was freed a moment ago is still resident, and mimalloc would never purge the part
+// that its new owner leaves unused. Allocating a page cancels its purge.
+static void on_new_segment(mi_segment_t* segment) {
+  _mi_segment_map_allocated_at(segment);
+  if (segment->memid.initially_zero || !segment->memid.initially_committed) return;
+  if (!segment->allow_purge || segment->segment_size != MI_SEGMENT_SIZE) return;
+  const size_t kept = MI_MiB, rest = MI_SEGMENT_SIZE - kept;
+  if (may_adopt) {
+    mi_commit_mask_create(kept / MI_COMMIT_SIZE, rest / MI_COMMIT_SIZE, &segment->purge_mask);
+    segment->purge_expire = _mi_clock_now() + mi_option_get(mi_option_purge_delay);
+  } else if (mi_prim_get_default_heap()->tld->segments.count == 1) {
+    // This thread may sleep for good.
+    madvise((uint8_t*)segment + kept, rest, MADV_DONTNEED);
+  }
+}
 
 // A large block has its own page, rounded up to 64 or 512 KiB. Earlier use may have left the
 // remainder resident.

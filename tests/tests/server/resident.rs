@@ -69,6 +69,8 @@ fn sparse_and_free_pages_go_back_to_the_system() {
     await_resident(&server, bound);
     assert!(figure(&mut client, "active_defrag_hits") > 5000);
     assert_eq!(client.run("HGET h 300").unwrap().flat(), value);
+    // Free pages go back without a pass, whichever core notices them first.
+    assert_eq!(client.run("CONFIG SET activedefrag no").unwrap(), Value::ok());
     client.run("FLUSHALL").unwrap();
     await_resident(&server, FIXED);
 }

@@ -31,8 +31,10 @@ const SIGNIFICANT_BYTES_MIN: u64 = 1 << 20;
 #[derive(Default)]
 pub struct Defragmenter {
     due_ns: u64,
-    /// False while the core is idle, so that it sets no timer.
+    /// False while the core is idle and nothing is wasted, so that it sets no timer.
     is_armed: bool,
+    /// The most that this core has used since it last reported a decrease.
+    peak_bytes: u64,
     /// Calls of [`Heap::trim`] in the current check.
     trims: u64,
     pass: Option<Pass>,
@@ -103,6 +105,12 @@ impl Defragmenter {
     pub fn drive(&mut self, context: &mut Context, store: &mut Store, own_bytes: u64) {
         let Some(heap) = context.host.heap() else { return self.due_ns = u64::MAX };
         heap.note_used(context.id, own_bytes);
+        self.peak_bytes = self.peak_bytes.max(own_bytes);
+        if self.peak_bytes - own_bytes >= SIGNIFICANT_BYTES_MIN {
+            // The others have compared with the old figure, which may have hidden their waste.
+            self.peak_bytes = own_bytes;
+            wake_others(context);
+        }
         self.due_ns = context.now.mono_ns + CHECK_PERIOD_NS;
         if self.pass.is_none() {
             self.check(context, store, heap);
@@ -113,9 +121,6 @@ impl Defragmenter {
         }
         let moved_much = is_significant(pass.defrag.counts.moved_bytes, own_bytes);
         self.history.on_pass_ended(moved_much, context.now.mono_ns, pass.spent_ns);
-        if moved_much {
-            wake_others(context);
-        }
         self.totals =
             DefragFigures { percent: 0, current_ms: 0, ..self.figures(context.now.mono_ns) };
         (self.pass, self.due_ns) = (None, context.now.mono_ns + CHECK_PERIOD_NS / 2);
@@ -133,7 +138,8 @@ impl Defragmenter {
             (self.due_ns, self.trims) = (now_ns + TRIM_PERIOD_NS, self.trims + 1);
             return;
         }
-        self.is_armed = percent.is_some() && next_ns.is_some();
+        // Other threads may still be freeing blocks in this core's pages.
+        self.is_armed = wasted >= TRIMMED_BYTES_MIN || percent.is_some() && next_ns.is_some();
         self.trims = 0;
         let Some(percent) = percent.filter(|_| next_ns.is_some_and(|at| at <= now_ns)) else {
             return;
@@ -197,8 +203,7 @@ impl Pass {
 
 /// Idle cores may own pages that this core has freed, or data in the pages that it empties.
 fn wake_others(context: &mut Context) {
-    let own = context.id;
-    for core in (0..context.config.cores as u16).filter(|core| *core != own) {
+    for core in context.other_cores() {
         context.outbox.send(core, Message::CheckHeap);
     }
 }
