@@ -286,6 +286,14 @@ pub enum Fault {
     /// A scattered read overtakes the commands that are queued for its shard. It needs a scripted
     /// backlog.
     ScatterJumpsLine,
+    /// A transaction keeps its writes when there is no memory for a reply.
+    ExecNotUndone,
+    /// A waiter pops an element that a chain of moves has brought after its own turn.
+    ChainOvertakes,
+    /// A core evicts its own keys although another core has better candidates.
+    EvictsLocally,
+    /// A node without a copy of a shard answers reads after READONLY.
+    ReadsWithoutCopy,
     /// A reserved entry is closed before its round has run.
     ReservedEntryClosed,
     /// A delegated script that needs another shard is not undone.

@@ -66,6 +66,27 @@ type Condition = (Awaited, Option<Reading>);
 /// The sequence number of the waiter that created the queue.
 type LineId = Place;
 
+/// How a key came to change: by a command, or by the BLMOVEs that it woke one after another.
+#[derive(Clone, Copy, Debug)]
+pub struct Cause {
+    /// Identifies the command, by a shard and a number within it.
+    root: (u16, u64),
+    moves: u32,
+}
+
+impl Cause {
+    /// Whether a single thread would have served all waiters of this change before `other` was
+    /// made. It serves keys breadth first.
+    pub fn precedes(self, other: Cause) -> bool {
+        self.root == other.root && self.moves + 2 <= other.moves
+    }
+
+    /// Whether another cause may precede this one.
+    pub fn is_late(self) -> bool {
+        self.moves >= 2
+    }
+}
+
 /// The waiters of one key.
 #[derive(Debug)]
 struct Line {
@@ -78,6 +99,8 @@ struct Line {
     order: u64,
     /// The key has changed, and may serve more waiters.
     is_pending: bool,
+    /// Set if a woken move made the last change.
+    cause: Option<Cause>,
 }
 
 #[derive(Debug, Default)]
@@ -125,6 +148,7 @@ impl Waiters {
                 unmet_before: 0,
                 order: self.last_order,
                 is_pending: false,
+                cause: None,
             }
         });
         let mut own = self.by_waiter.range((line.id, waiter, 0)..(line.id, waiter, place));
@@ -183,6 +207,13 @@ impl Waiters {
         }
     }
 
+    /// Notes that a move, which `source` woke, has just created the key.
+    pub fn note_move(&mut self, db: u16, key: &[u8], source: Cause) {
+        if let Some(line) = self.lines.get_mut(&(db, key.into())) {
+            line.cause = Some(Cause { moves: source.moves + 1, ..source });
+        }
+    }
+
     /// Resumes serving the queue of an unchanged key.
     pub fn resume(&mut self, db: u16, key: &[u8]) {
         self.make_ready(db, key, false);
@@ -224,7 +255,7 @@ impl Waiters {
         let name = (db, Box::from(key));
         let Some(line) = self.lines.get_mut(&name) else { return };
         if has_changed {
-            line.unmet_before = 0;
+            (line.unmet_before, line.cause) = (0, None);
             if !std::mem::replace(&mut line.is_pending, true) {
                 self.last_order += 1;
                 self.ready.remove(&std::mem::replace(&mut line.order, self.last_order));
@@ -281,6 +312,12 @@ impl Waiters {
 }
 
 impl Shard {
+    /// The cause of the last change of a key that has waiters.
+    pub fn cause_of(&self, db: u16, key: &[u8]) -> Option<Cause> {
+        let line = self.waiters.lines.get(&(db, key.into()))?;
+        Some(line.cause.unwrap_or(Cause { root: (self.id(), line.order), moves: 0 }))
+    }
+
     /// The first waiter following `after` that the key can serve now. Pass 0 to start.
     pub fn next_served(
         &mut self,

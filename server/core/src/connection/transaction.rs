@@ -32,6 +32,9 @@ impl Extent {
             _ if spec.has(WRITE) && spec.keys.len() > 1 => Extent::Unknown,
             _ if spec.has(ALL_SHARDS) && !spec.has(WRITE | FAST) => Extent::Unknown,
             _ if args.len() > LARGE_WORDS_MIN => Extent::OfKeys,
+            // These are refused if there is no memory for their reply.
+            "getex" | "hgetex" | "hgetdel" | "xclaim" => Extent::OfKeys,
+            "set" if !spec.answers_briefly(args) => Extent::OfKeys,
             "set" | "setex" | "psetex" | "mset" | "del" | "ltrim" => Extent::Small,
             "append" | "spop" | "lpop" | "rpop" | "zpopmin" | "zpopmax" if args.len() > 2 => {
                 Extent::OfKeys
@@ -80,6 +83,8 @@ pub struct Transaction {
     /// The sum of the offsets at which strings are written, and the commands that may copy values.
     pub padding_bytes: usize,
     pub copies: usize,
+    /// A reply may have any size.
+    pub returns_data: bool,
     pub edits_system: bool,
     /// The database of the last SELECT among them.
     pub db: Option<u16>,
@@ -89,6 +94,7 @@ impl Transaction {
     pub fn add(&mut self, spec: &'static CommandSpec, args: Args<'_>, needed: &[u16]) {
         self.waits |= spec.waits_for_nodes();
         self.has_script |= spec.is_script();
+        self.returns_data |= !spec.answers_briefly(args);
         if let extent @ (Extent::OfKeys | Extent::Unknown) = Extent::of(spec, args) {
             self.extent = self.extent.max(extent);
             self.copies += usize::from(extent == Extent::Unknown);

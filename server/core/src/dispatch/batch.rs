@@ -20,6 +20,9 @@ use crate::crossing::scatters::Shape;
 use crate::crossing::split::Merge;
 use crate::store::keys::single_key_at;
 
+/// A transaction that writes and has more replies of unknown size runs where it can be rolled back.
+const UNSIZED_REPLIES_MAX: usize = 64;
+
 /// Sums over the first commands of a batch.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Totals {
@@ -65,6 +68,9 @@ impl<'a> Plan<'a> {
             }
         }
         // Owners cannot refuse a batch that writes, however large its replies are.
+        if plan.totals.writes && plan.totals.unsized_replies > UNSIZED_REPLIES_MAX {
+            return None;
+        }
         let unsized_max = connection.replies.unsized_answers_max();
         // Commands on one key are cheaper to forward, so the batch does not end with them.
         let mut kept = plan.totals;

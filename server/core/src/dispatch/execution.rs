@@ -470,6 +470,8 @@ impl Core {
             || transaction.is_long(self.context.config.large.command_elements)
             || transaction.extent > Extent::Small
                 && large::needs_job(self, connection.db, &transaction)
+            || transaction.returns_data
+                && large::may_lack_reply_memory(self, connection, &transaction)
         {
             connection.transaction = Some(transaction);
             return self.run_job(connection, spec, args);

@@ -80,6 +80,41 @@ pub(super) fn needs_job(core: &mut Core, db: u16, transaction: &Transaction) -> 
         || bytes.saturating_mul(transaction.copies) >= UNCHECKED_BYTES_MAX
 }
 
+/// Whether a transaction that writes may be refused the memory for a reply, and must be able to
+/// roll back.
+pub(super) fn may_lack_reply_memory(
+    core: &mut Core,
+    connection: &Connection,
+    transaction: &Transaction,
+) -> bool {
+    /// The size of a reply over that of the packed data.
+    const EXPANSION_MAX: usize = 8;
+    if !transaction.specs.iter().any(|spec| spec.has(WRITE)) || is_planted(Fault::ExecNotUndone) {
+        return false;
+    }
+    if transaction.db.is_some() && transaction.keeps_order() {
+        return true;
+    }
+    let Core { context, store, .. } = core;
+    let space =
+        Space::new(&mut store.shards, &context.settings, connection.db, context.now.unix_ms);
+    let bound = |command: &OwnedArgs| {
+        let args = command.as_args();
+        let spec = find_command(args).ok().filter(|it| !it.answers_briefly(args))?;
+        if matches!(spec.full_name, "function|list" | "function|dump") {
+            return Some(UNCHECKED_BYTES_MAX);
+        }
+        let values =
+            key_positions(spec, args)?.into_iter().map(|at| space.value_of(args.at(at as usize)));
+        let stored_bytes = values.map(|value| value.map_or(0, |it| it.memory_bytes())).max()?;
+        // Each argument may name the same data, which the transaction itself may have written.
+        let bytes = stored_bytes + transaction.bytes + transaction.padding_bytes;
+        Some(bytes.saturating_mul(args.len().max(EXPANSION_MAX)))
+    };
+    let bounds = transaction.commands().iter().filter_map(bound);
+    bounds.fold(connection.replies.unsent_bytes(), usize::saturating_add) >= UNCHECKED_BYTES_MAX
+}
+
 /// CLIENT PAUSE. Its reply waits for the large writes in progress.
 pub(super) fn pause(core: &mut Core, asker: Asker, until_ns: u64, all: bool) -> Answer {
     core.context.pause.extend(until_ns, all);

@@ -207,9 +207,10 @@ impl Core {
         let Waiting::Key(blocked) = &self.clients.connections.get(conn)?.waiting else {
             return None;
         };
+        let earlier = self.store.earlier_key(&self.context, db, blocked, key);
         let shards = &mut self.store.shards;
         let keys = blocked.keys.iter().map(|at| blocked.command.as_args().at(*at));
-        keys.take_while(|other| *other != key).find_map(|other| {
+        keys.take_while(|other| *other != key).chain(earlier).find_map(|other| {
             let shard = Some(shards.shard_of(other)).filter(|it| *it != shards.shard_of(key))?;
             shards
                 .get_mut(shard)?
@@ -333,9 +334,17 @@ impl Core {
             if needed.iter().any(|shard| !self.context.is_home(usize::from(*shard))) {
                 self.await_homes(&mut connection);
             }
+            let chained =
+                self.store.chained_move(&self.context, connection.db, spec, command.as_args());
             let to = Recipient::Client(&mut connection);
             match self.run_operation(to, spec, command.as_args(), &needed) {
                 Outcome::Answered => {
+                    if let Some((key, cause)) = chained
+                        && let Some(held) =
+                            self.store.shards.get_mut(self.store.shards.shard_of(key))
+                    {
+                        held.waiters.note_move(connection.db, key, cause);
+                    }
                     if let Waiting::Key(blocked) = self.waiting.leave(&mut connection) {
                         self.waiting.forget(
                             &mut self.context,

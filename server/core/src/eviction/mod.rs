@@ -17,6 +17,7 @@ use engine::keyspace::eviction::Evictor;
 use crate::context::Context;
 use crate::mesh::message::Message;
 use crate::store::Store;
+use replication::fault::{Fault, is_planted};
 
 /// Cores compare candidates once less than this part of the limit is free, and at this interval.
 const SURVEY_PART: u64 = 8;
@@ -141,7 +142,9 @@ impl Memory {
         let target = self.account.own_bytes() - self.account.own_garbage_bytes();
         let target = target.saturating_sub(bytes);
         let mut evicted = 0;
-        self.evictor.set_rivals(context.settings.eviction.policy, self.account.rival_ranks());
+        if !is_planted(Fault::EvictsLocally) {
+            self.evictor.set_rivals(context.settings.eviction.policy, self.account.rival_ranks());
+        }
         while self.left > 0 && self.account.own_bytes() - self.account.own_garbage_bytes() > target
         {
             self.left -= 1;

@@ -14,6 +14,8 @@ use super::Store;
 use crate::connection::Connection;
 use crate::connection::waiting::{BlockedCommand, Waiting};
 use crate::context::Context;
+use engine::keyspace::waiters::Cause;
+use replication::fault::{Fault, is_planted};
 
 impl Store {
     /// The shard of a command that has one key.
@@ -117,12 +119,59 @@ impl Store {
         Some((held, held.live_value(db, self.shards.hash(key), key, context.now.unix_ms)))
     }
 
+    /// Another key of a blocked command that would have served it before `key` was filled, had the
+    /// waiters run on one thread.
+    pub(crate) fn earlier_key<'a>(
+        &self,
+        context: &Context,
+        db: u16,
+        blocked: &'a BlockedCommand,
+        key: &[u8],
+    ) -> Option<&'a [u8]> {
+        if blocked.keys.len() < 2 || is_planted(Fault::ChainOvertakes) {
+            return None;
+        }
+        let cause_of = |key| {
+            let (held, value) = self.look_at(context, db, key)?;
+            blocked
+                .awaited
+                .is_served(None, value, context.now.unix_ms)
+                .then(|| held.cause_of(db, key))?
+        };
+        let late = cause_of(key).filter(|cause| cause.is_late())?;
+        let mut keys = blocked.keys.iter().map(|at| blocked.command.as_args().at(*at));
+        keys.find(|other| cause_of(other).is_some_and(|cause| cause.precedes(late)))
+    }
+
+    /// For a woken move that will create its destination: that key, and what woke the move.
+    pub(crate) fn chained_move<'a>(
+        &self,
+        context: &Context,
+        db: u16,
+        spec: &CommandSpec,
+        args: Args<'a>,
+    ) -> Option<(&'a [u8], Cause)> {
+        let destination = matches!(spec.name, "blmove" | "brpoplpush").then(|| args.at(2))?;
+        self.look_at(context, db, destination)
+            .filter(|(held, value)| value.is_none() && !held.waiters.is_empty())?;
+        let (source, _) = self.look_at(context, db, args.at(1))?;
+        Some((destination, source.cause_of(db, args.at(1))?))
+    }
+
     /// Rewrites a command that blocks on any of several keys to name only the keys held by this
     /// core. `None` if the command needs other shards.
-    pub(super) fn command_in_hand(&self, blocked: &BlockedCommand) -> Option<OwnedArgs> {
+    pub(super) fn command_in_hand(
+        &self,
+        context: &Context,
+        db: u16,
+        blocked: &BlockedCommand,
+    ) -> Option<OwnedArgs> {
         let ServedBy::AnyKey { count_at } = blocked.served_by else { return None };
         let args = blocked.command.as_args();
-        let is_here = |at: &usize| self.is_free(self.shards.shard_of(args.at(*at)) as u16);
+        let is_here = |at: &usize| {
+            self.is_free(self.shards.shard_of(args.at(*at)) as u16)
+                && self.earlier_key(context, db, blocked, args.at(*at)).is_none()
+        };
         let here = blocked.keys.iter().filter(|at| is_here(at)).count();
         let count = here.to_string();
         let words = (0..args.len()).filter_map(|at| match blocked.keys.contains(&at) {
@@ -146,16 +195,22 @@ impl Store {
                 blocked.awaited.is_served(blocked.readings.get(nth), value, context.now.unix_ms)
             })
         };
-        keys.enumerate()
-            .any(serves)
-            .then(|| self.command_in_hand(blocked).unwrap_or_else(|| blocked.command.clone()))
+        keys.enumerate().any(serves).then(|| {
+            self.command_in_hand(context, connection.db, blocked)
+                .unwrap_or_else(|| blocked.command.clone())
+        })
     }
 
     /// Whether the shards held here suffice for a blocked command. A pop takes from its first
     /// non-empty key, so no earlier key may be on another core.
     pub(crate) fn suffices(&self, context: &Context, db: u16, blocked: &BlockedCommand) -> bool {
         let serves = |at: &usize| {
-            let (_, value) = self.look_at(context, db, blocked.command.as_args().at(*at))?;
+            let key = blocked.command.as_args().at(*at);
+            let (held, value) = self.look_at(context, db, key)?;
+            if value.is_some() && held.cause_of(db, key).is_some_and(Cause::is_late) {
+                // One of its other keys may be due first.
+                return None;
+            }
             Some(blocked.awaited.is_served(None, value, context.now.unix_ms))
         };
         let mut before_served =

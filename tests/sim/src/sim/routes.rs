@@ -3,7 +3,9 @@
 use harness::client::encode;
 use replication::fault::{Fault, plant};
 
-use super::hand::{Hand, config, key};
+use super::hand::{Hand, client, config, key};
+use super::node::Waiting;
+use server::config::Config;
 
 /// Sends commands in one piece. NEAR is a key of the clients' core, and FAR one of the other.
 fn send(hand: &mut Hand, client: u32, commands: &str) {
@@ -100,16 +102,85 @@ fn a_killed_client_still_publishes_what_its_transaction_has_sent() {
 
 #[test]
 fn a_scattered_read_follows_a_backlog_of_forwarded_writes() {
-    let sees_own_write = |fault| {
+    assert_finds(Fault::ScatterJumpsLine, || {
         let hand = &mut Hand::start(config(2), 6);
         // More than the other core runs in one turn.
         (1..6).for_each(|client| send(hand, client, &["INCR {FAR}n"; 1000].join("; ")));
         while hand.turn(0) {}
-        plant(fault);
-        let replies = run(hand, 0, "SET FAR v; MGET FAR NEAR");
-        plant(None);
-        replies == "+OK *2 $1 v $-1 "
+        run(hand, 0, "SET FAR v; MGET FAR NEAR") == "+OK *2 $1 v $-1 "
+    });
+}
+
+/// Asserts that a scenario succeeds, and fails with the fault.
+fn assert_finds(fault: Fault, succeeds: impl Fn() -> bool) {
+    assert!(succeeds());
+    plant(Some(fault));
+    let is_missed = succeeds();
+    plant(None);
+    assert!(!is_missed, "{fault:?} is not found");
+}
+
+#[test]
+fn a_transaction_without_memory_for_a_reply_is_undone() {
+    let is_undone = |mark: &str, command: &str| {
+        let hand = &mut Hand::start(Config { can_spare: Some(|_| false), ..config(2) }, 1);
+        let value = "x".repeat(150_000);
+        run(
+            hand,
+            0,
+            &format!("HSET {{NEAR}}h 1 {value}; SET {{NEAR}}s {value}; XADD NEAR 1 f {value}"),
+        );
+        run(hand, 0, "XGROUP CREATE NEAR g 0; XREADGROUP GROUP g c STREAMS NEAR >");
+        assert!(run(hand, 0, &format!("MULTI; SET {mark} 1; {command}; EXEC")).contains("OOM"));
+        run(hand, 0, &format!("EXISTS {mark}")) == ":0 "
     };
-    assert!(sees_own_write(None));
-    assert!(!sees_own_write(Some(Fault::ScatterJumpsLine)));
+    for command in [
+        format!("HGETEX {{NEAR}}h FIELDS 40{}", " 1".repeat(40)),
+        format!("XCLAIM NEAR g d 0{}", " 1".repeat(40)),
+        ["GETEX {NEAR}s EX 99"; 40].join("; "),
+        ["GET {NEAR}s"; 70].join("; "),
+    ] {
+        assert!(is_undone("FAR", &command), "{command}");
+        assert_finds(Fault::ExecNotUndone, || is_undone("{NEAR}mark", &command));
+    }
+}
+
+#[test]
+fn a_chain_of_moves_does_not_overtake_the_waiters_of_its_first_key() {
+    // The bits say which core has each key and each waiter.
+    let is_in_order = |bits: usize| {
+        let hand = &mut Hand::start(config(2), 1);
+        let [a, b, c] = [0, 1, 2].map(|at| key(bits >> at & 1, &at.to_string()));
+        let waits = [
+            format!("BLMOVE {b} {c} LEFT RIGHT 0"),
+            format!("BLMOVE {a} {b} LEFT RIGHT 0"),
+            format!("BLPOP {c} {a} 0"),
+        ];
+        for (number, wait) in (1..).zip(waits) {
+            let (core, words) =
+                ((bits >> (2 + number) & 1) as u16, Vec::from_iter(wait.split(' ')));
+            hand.node.add(core, Waiting::Accepted(client(number)));
+            hand.node.add(core, Waiting::Received(client(number), encode(&words)));
+            hand.settle();
+        }
+        run(hand, 0, &format!("RPUSH {a} x y"));
+        hand.text(3).ends_with("y\r\n") && run(hand, 0, &format!("LPOP {c}")) == "$1 x "
+    };
+    assert_finds(Fault::ChainOvertakes, || (0..64).all(is_in_order));
+}
+
+#[test]
+fn eviction_takes_the_best_candidates_of_all_cores() {
+    assert_finds(Fault::EvictsLocally, || {
+        let hand = &mut Hand::start(config(2), 1);
+        run(hand, 0, "CONFIG SET maxmemory 2mb maxmemory-policy volatile-ttl");
+        let value = "x".repeat(4000);
+        for (tag, count, seconds) in [("FAR", 600, 5000), ("NEAR", 200, 50_000)] {
+            for n in 0..count {
+                hand.now_ns += 5_000_000;
+                run(hand, 0, &format!("SET {{{tag}}}{n} {value} EX {seconds}"));
+            }
+        }
+        (0..200).filter(|n| run(hand, 0, &format!("EXISTS {{NEAR}}{n}")) == ":1 ").count() >= 190
+    });
 }
