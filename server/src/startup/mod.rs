@@ -493,7 +493,12 @@ fn runtime_config(config: &Config, signals: Signals) -> runtime::Config {
     let listen_on = |port| config.bind.iter().map(move |ip| SocketAddr::new(*ip, port));
     let sentinel = listen_on(config.discovery.sentinel_port).filter(|address| address.port() != 0);
     runtime::Config {
-        listen: config.client_ports().flat_map(listen_on).chain(sentinel).collect(),
+        listen: config
+            .client_ports()
+            .chain(config.replica_ports())
+            .flat_map(listen_on)
+            .chain(sentinel)
+            .collect(),
         core_listen: (config.all_ports_of_cores())
             .flat_map(|(core, port)| listen_on(port).map(move |at| (runtime::CoreId(core), at)))
             .collect(),

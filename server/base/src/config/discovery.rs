@@ -12,6 +12,8 @@ pub struct Discovery {
     /// `cluster-endpoint core`.
     pub has_core_ports: bool,
     pub port_step: u16,
+    /// The distance of the replica ports from the client ports. 0: there are none.
+    pub replica_port_offset: u16,
     /// Empty: none.
     pub zone: String,
     /// Off by default: clients request these notices unprompted, and some break node-redis.
@@ -35,6 +37,7 @@ impl Default for Discovery {
             cluster_enabled: false,
             has_core_ports: false,
             port_step: 10,
+            replica_port_offset: 0,
             zone: String::new(),
             has_move_notices: false,
             announced_host: String::new(),
@@ -85,6 +88,39 @@ impl Config {
     /// The per-core ports of both the plain and the TLS port.
     pub fn all_ports_of_cores(&self) -> impl Iterator<Item = (u16, u16)> {
         self.client_ports().flat_map(|port| self.ports_of_cores(port))
+    }
+
+    /// The replica port that belongs to a client port.
+    pub fn replica_port_of(&self, port: u16) -> Option<u16> {
+        let offset = self.discovery.replica_port_offset;
+        port.checked_add(offset).filter(|_| offset != 0 && port != 0)
+    }
+
+    pub fn replica_ports(&self) -> impl Iterator<Item = u16> {
+        self.client_ports().filter_map(|port| self.replica_port_of(port))
+    }
+
+    pub(super) fn check_replica_ports(&self) -> Result<(), String> {
+        if self.discovery.replica_port_offset == 0 {
+            return Ok(());
+        }
+        if !self.discovery.cluster_enabled {
+            return Err("cluster-replica-port-offset needs cluster-enabled yes".into());
+        }
+        let announced = [self.discovery.announced_port, self.tls.announced_port];
+        let mut ports = self.client_ports().chain(announced.into_iter().filter(|port| *port != 0));
+        if let Some(port) = ports.find(|port| self.replica_port_of(*port).is_none()) {
+            return Err(format!("cluster-replica-port-offset cannot be added to port {port}"));
+        }
+        let mut taken = vec![self.peer_port, self.discovery.sentinel_port, self.metrics.port];
+        taken.extend(self.client_ports().chain(self.all_ports_of_cores().map(|(_, port)| port)));
+        match self.replica_ports().find(|port| taken.contains(port)) {
+            Some(port) => Err(format!(
+                "replica port {port} is another port of this server: change \
+                 cluster-replica-port-offset"
+            )),
+            None => Ok(()),
+        }
     }
 
     pub(super) fn check_core_ports(&self) -> Result<(), String> {

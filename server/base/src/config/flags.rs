@@ -301,7 +301,7 @@ fn check(config: &Config) -> Result<(), ConfigError> {
         let port = config.peer_port;
         return refuse(format!("peer-port {port} is also the client port: choose another"));
     }
-    config.check_core_ports().map_err(ConfigError)?;
+    config.check_core_ports().and_then(|()| config.check_replica_ports()).map_err(ConfigError)?;
     if config.is_member() || config.join.is_some() {
         check_member(config)?;
     }

@@ -13,7 +13,6 @@ const PASSED_OVER: &[(&str, &str)] = &[
     ("appendfilename", "the log takes the place of the AOF"),
     ("array-", "there are no arrays"),
     ("auto-aof-", "the log is compacted automatically"),
-    ("availability-zone", ""),
     ("bgsave-cpulist", "taskset says which processors are used"),
     ("bgsave_cpulist", "taskset says which processors are used"),
     ("bio-cpulist", "taskset says which processors are used"),

@@ -46,7 +46,8 @@ impl Config {
     pub fn tls_ports(&self) -> impl Iterator<Item = u16> + use<> {
         let sentinel = self.has_sentinel_tls().then_some(self.discovery.sentinel_port);
         let of_cores = self.ports_of_cores(self.tls.port).map(|(_, port)| port);
-        sentinel.into_iter().chain([self.tls.port]).filter(|port| *port != 0).chain(of_cores)
+        let ports = sentinel.into_iter().chain([self.tls.port]).filter(|port| *port != 0);
+        ports.chain(of_cores).chain(self.replica_port_of(self.tls.port))
     }
 
     pub fn is_tls_port(&self, port: u16) -> bool {

@@ -1,10 +1,12 @@
 //! CLUSTER: presents the nodes as one shard of Redis Cluster, whose master has all slots. With
 //! `cluster-endpoint core` each core of the leader is a master. With per-shard leaders every node
-//! is one, and no replicas are listed.
+//! is one, and only replica ports are listed as replicas.
 //!
 //! Clients fail on a slot without an owner, on an empty host, and on an address with two roles. No
 //! reply contains any of these.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use base::placement::shards_of;
@@ -13,7 +15,7 @@ use engine::command::slots::NO_CLUSTER;
 use engine::command::table::{unknown_or_arity, write_help};
 use engine::error::{CommandError, CommandResult, SYNTAX, c_text};
 use engine::reply::Reply;
-use engine::slot::{SLOT_COUNT, first_slot_of, slot_of};
+use engine::slot::{SLOT_COUNT, first_slot_of, shard_of_slot, slot_of};
 use replication::group::NodeId;
 
 use crate::connection::Connection;
@@ -34,8 +36,13 @@ pub(crate) fn cluster_command(
     args: Args<'_>,
 ) {
     let core = connection.is_at_core_port().then_some(context.id);
-    let view =
+    let mut view =
         View::of(replication.topology(context, connection.local), context.shard_count(), core);
+    if replication.appears_as_replica(connection)
+        && let Some(own) = view.own.as_replica()
+    {
+        view.own = own;
+    }
     connection.reply(|reply| {
         let result = match name {
             _ if !context.config.discovery.cluster_enabled => Err(NO_CLUSTER),
@@ -172,13 +179,20 @@ impl View {
     }
 
     fn write_slots(&self, reply: &mut Reply<'_>) {
-        let ranges =
-            self.masters.iter().flat_map(|it| it.slots.iter().map(move |slots| (slots, it)));
-        let mut ranges: Vec<_> = ranges.collect();
-        ranges.sort_by_key(|(slots, _)| slots.start());
+        let mut ranges = Vec::new();
+        for master in &self.masters {
+            for slots in &master.slots {
+                let parts = match self.topology.shard_leaders {
+                    Some(_) => split_by_followers(&self.topology, master, slots),
+                    None => vec![(slots.clone(), master.replicas.clone())],
+                };
+                ranges.extend(parts.into_iter().map(|(slots, replicas)| (slots, master, replicas)));
+            }
+        }
+        ranges.sort_by_key(|(slots, ..)| *slots.start());
         reply.array(ranges.len());
-        for (slots, master) in ranges {
-            let replicas = master.replicas.iter().filter(|replica| replica.is_up);
+        for (slots, master, replicas) in &ranges {
+            let replicas = replicas.iter().filter(|replica| replica.is_up);
             reply.array(3 + replicas.clone().count());
             write_range(reply, slots);
             for endpoint in [&master.endpoint].into_iter().chain(replicas) {
@@ -308,7 +322,59 @@ fn spread_masters(
         let before = slots.pop_if(|before| before.end() + 1 == first);
         slots.push(before.map_or(first, |before| *before.start())..=last);
     }
+    assign_replicas(topology, &mut masters);
     masters
+}
+
+/// Splits a master's range into parts whose shards have the same replica ports, in node order.
+fn split_by_followers(
+    topology: &Topology,
+    master: &Master,
+    slots: &RangeInclusive<u16>,
+) -> Vec<(RangeInclusive<u16>, Vec<Endpoint>)> {
+    let count = topology.shard_voters.len();
+    if count == 0 {
+        return vec![(slots.clone(), Vec::new())];
+    }
+    let mut parts: Vec<(RangeInclusive<u16>, Vec<Endpoint>)> = Vec::new();
+    for shard in shard_of_slot(*slots.start(), count)..=shard_of_slot(*slots.end(), count) {
+        let followers = topology
+            .beside(&master.endpoint)
+            .filter(|it| topology.shard_voters[shard].contains(&it.node));
+        let replicas: Vec<Endpoint> = followers.filter_map(Endpoint::as_replica).collect();
+        let before = parts.pop_if(|(_, same)| {
+            same.iter().map(|it| it.node).eq(replicas.iter().map(|it| it.node))
+        });
+        let first = before.map_or(first_slot_of(shard, count), |(slots, _)| *slots.start());
+        parts.push((first..=first_slot_of(shard + 1, count) - 1, replicas));
+    }
+    parts
+}
+
+/// CLUSTER NODES and SHARDS allow a replica one master. It gets one of which it follows the largest
+/// share, and among those one with few replicas.
+fn assign_replicas(topology: &Topology, masters: &mut [Master]) {
+    let mut followed = BTreeMap::<NodeId, BTreeMap<usize, usize>>::new();
+    for (place, master) in masters.iter().enumerate() {
+        for (slots, replicas) in
+            master.slots.iter().flat_map(|it| split_by_followers(topology, master, it))
+        {
+            for replica in replicas {
+                *followed.entry(replica.node).or_default().entry(place).or_default() += slots.len();
+            }
+        }
+    }
+    for node in &topology.endpoints {
+        let rank = |&(place, slots): &(usize, usize)| {
+            let master = &masters[place];
+            let percent = 100 * slots / master.slots.iter().map(|it| it.len()).sum::<usize>();
+            (Reverse(percent), master.replicas.len(), master.endpoint.node < node.node)
+        };
+        if let Some((place, _)) = followed.remove(&node.node).into_iter().flatten().min_by_key(rank)
+        {
+            masters[place].replicas.extend(node.as_replica());
+        }
+    }
 }
 
 fn write_range(reply: &mut Reply<'_>, slots: &RangeInclusive<u16>) {

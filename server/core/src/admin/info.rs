@@ -58,13 +58,26 @@ const OF_NOTHING: &str = "\
     total_eviction_exceeded_time:0\r\ncurrent_eviction_exceeded_time:0\r\n\
     slave_expires_tracked_keys:0\r\nunexpected_error_replies:0\r\n";
 
-pub(crate) fn info(inquiries: &mut Inquiries, is_at_core_port: bool, args: Args<'_>) {
-    inquiries
-        .ask(Question::Snapshot, Purpose::Info { sections: sections_of(args), is_at_core_port });
+pub(crate) fn info(
+    inquiries: &mut Inquiries,
+    is_at_core_port: bool,
+    is_replica: bool,
+    args: Args<'_>,
+) {
+    inquiries.ask(
+        Question::Snapshot,
+        Purpose::Info { sections: sections_of(args), is_at_core_port, is_replica },
+    );
 }
 
-/// Applies `replica-read-only no` to the text for a client. Metrics keep the true role.
-pub(crate) fn with_presented_role(context: &Context, text: String) -> String {
+/// Applies replica ports and `replica-read-only no` to a client's text. Metrics keep the true role.
+pub(crate) fn with_presented_role(context: &Context, is_replica: bool, text: String) -> String {
+    if is_replica {
+        return text.replace(
+            "\nrole:master",
+            "\nrole:slave\r\nmaster_link_status:up\r\nslave_read_only:1",
+        );
+    }
     if !context.config.discovery.follower_acts_as_master() {
         return text;
     }
@@ -167,7 +180,7 @@ fn info_server(context: &Context, store: &Store, replication: &Replication) -> S
          server_time_usec:{}\r\nlru_clock:{}\r\nuptime_in_seconds:{uptime_s}\r\n\
          uptime_in_days:{}\r\ncores:{}\r\nshards:{}\r\nrun_id:{}\r\nhz:10\r\n\
          configured_hz:10\r\nprocess_supervised:no\r\nio_threads_active:0\r\n\
-         executable:{}\r\nconfig_file:{}\r\n{}",
+         executable:{}\r\nconfig_file:{}\r\navailability_zone:{}\r\n{}",
         env!("CARGO_PKG_VERSION"),
         context.config.discovery.mode(),
         context.config.io.unwrap_or_default().name(),
@@ -181,6 +194,7 @@ fn info_server(context: &Context, store: &Store, replication: &Replication) -> S
         context.config.run_id,
         std::env::current_exe().unwrap_or_default().display(),
         context.config.file.as_deref().unwrap_or(Path::new("")).display(),
+        context.config.discovery.zone,
         match replication.why_not_ready(context,) {
             None => "quoring_ready:1\r\n".into(),
             Some(why) => format!("quoring_ready:0\r\nquoring_waits_for:{why}\r\n"),

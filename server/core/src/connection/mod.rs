@@ -99,6 +99,7 @@ pub struct Connection {
     pub filtering: filter::FilterState,
     /// READONLY: reads are answered here where another node leads.
     pub reads_replica: bool,
+    pub is_at_replica_port: bool,
     /// This node has handed over since it connected. Its next read gets MOVED despite READONLY,
     /// which some clients send to leaders too.
     pub expects_leader: bool,
@@ -197,6 +198,7 @@ impl Connection {
             hears_moves: false,
             filtering: Default::default(),
             reads_replica: false,
+            is_at_replica_port: false,
             expects_leader: false,
             is_sentinel: false,
             scope: None,

@@ -187,6 +187,7 @@ pub(super) fn on_news(core: &mut Core, news: SpreadNews) {
                 .into_iter()
                 .for_each(|it| replication.on_outside(context, store, checkpoints, it));
         }
+        SpreadNews::Voters(changes) => replication.spread.on_voters(changes),
         SpreadNews::Goal(goal) => replication.on_goal(context, goal),
         SpreadNews::Moved { conn, ticket, slot, to } => {
             let connection = core.clients.connections.get_mut(conn);

@@ -23,6 +23,7 @@ pub enum Purpose {
         sections: Vec<String>,
         /// The keys of this core alone are counted.
         is_at_core_port: bool,
+        is_replica: bool,
     },
     ClientList,
     AclLog,

@@ -425,7 +425,8 @@ impl Core {
             protocol: connection.protocol,
             no_touch: connection.no_touch,
             is_tracked: connection.listening.tracks_reads,
-            reads_replica: connection.reads_replica,
+            reads_replica: connection.reads_replica
+                && (connection.is_at_replica_port || !self.replication.leadership.routes_by_slot()),
             period: self.replication.leadership.period(),
             words: (0, 0),
         }

@@ -18,6 +18,8 @@ pub struct Caller {
     pub no_touch: bool,
     /// See [`Connection::scope`]. No command that it concerns is forwarded.
     pub scope: Option<(u16, u16)>,
+    /// A forwarded read of a shard that this node may only follow.
+    pub reads_replica: bool,
     /// Eviction could not make room: a command that may need memory is refused.
     pub lacks_memory: bool,
     /// Memory and disk were checked for the whole operation, of which no part may be refused.
@@ -47,6 +49,7 @@ impl Caller {
             protocol,
             no_touch,
             scope: None,
+            reads_replica: head.is_replica_read(),
             lacks_memory: false,
             is_admitted: false,
             is_alone: false,
@@ -61,6 +64,7 @@ impl Caller {
             protocol,
             no_touch,
             scope: None,
+            reads_replica: false,
             lacks_memory: false,
             is_admitted: true,
             is_alone: false,
@@ -74,6 +78,7 @@ impl Caller {
             protocol: connection.protocol,
             no_touch: connection.no_touch,
             scope: connection.scope,
+            reads_replica: false,
             lacks_memory: false,
             is_admitted: false,
             is_alone: false,

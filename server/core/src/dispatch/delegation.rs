@@ -94,7 +94,8 @@ impl Core {
 }
 
 fn is_served(core: &Core, head: &ForwardedHead) -> bool {
-    head.period == core.replication.leadership.period() && !core.replication.must_refuse(head)
+    head.period == core.replication.leadership.period()
+        && !core.replication.must_refuse(&core.context, head)
 }
 
 pub(super) fn decline(core: &mut Core, mut delegation: Box<Delegation>) {

@@ -262,8 +262,10 @@ impl Core {
         if writes {
             self.context.measures.stages.note_write(spec, args);
         }
-        let keeps_expired =
-            !writes && (self.context.pause.is_on() || !self.replication.decides(&self.context));
+        let keeps_expired = !writes
+            && (who.reads_replica
+                || self.context.pause.is_on()
+                || !self.replication.decides(&self.context));
         let mut space = Space::new(
             &mut self.store.shards,
             &self.context.settings,

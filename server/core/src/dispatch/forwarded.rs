@@ -113,7 +113,7 @@ impl Core {
 
     /// Runs one command of another core's client: its shard is held here.
     pub(crate) fn run_forwarded(&mut self, from: u16, head: &ForwardedHead, args: Args<'_>) {
-        if self.replication.must_refuse(head) {
+        if self.replication.must_refuse(&self.context, head) {
             if self.replication.leadership.routes_by_slot() || head.period == LeaderEpoch::SPREAD {
                 return super::spread::hold_forwarded(self, from, head, args);
             }

@@ -251,7 +251,8 @@ pub(super) fn run_beside(core: &mut Core, long: &mut LongJob, command: Invocatio
         shard.notices.is_on |= core.pubsub.observes_keys;
         shards.put(shard);
     }
-    let is_frozen = core.context.pause.is_on() || !core.replication.decides(&core.context);
+    let is_frozen =
+        who.reads_replica || core.context.pause.is_on() || !core.replication.decides(&core.context);
     let command = LargeCommand {
         trip,
         spec,

@@ -481,8 +481,11 @@ impl Core {
             | Hand::Holds { held: shards, .. } => &shards[..],
             Hand::Empty => &[],
         };
+        let reads_copy =
+            matches!(long.work, Work::Forwarded { head, .. } if head.is_replica_read());
         (long.period, long.was_leader) != now
-            || shards.iter().any(|shard| self.store.shards.is_hidden((*shard).into()))
+            || !reads_copy
+                && shards.iter().any(|shard| self.store.shards.is_hidden((*shard).into()))
             || !long.shards.iter().all(|shard| self.replication.replicas.is_of_this_period(shard))
     }
 

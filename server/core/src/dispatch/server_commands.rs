@@ -91,7 +91,12 @@ impl Core {
             Command::Config => {
                 config_command(context, replication, inquiries, connection, name, args, in_exec)
             }
-            Command::Info => info(inquiries, connection.is_at_core_port(), args),
+            Command::Info => info(
+                inquiries,
+                connection.is_at_core_port(),
+                replication.appears_as_replica(connection),
+                args,
+            ),
             Command::Command => command_command(connection, spec, args),
             Command::Help => connection.reply(|reply| write_help(reply, args.at(0))),
             Command::Slowlog => log_command(context, inquiries, connection, name, args),
@@ -439,7 +444,7 @@ impl Core {
             Purpose::KillOne => reply.error("ERR No such client"),
             Purpose::Redirect { .. } => reply.error(NO_TARGET),
             Purpose::ClientList => write_client_lines(reply, answers),
-            Purpose::Info { sections, is_at_core_port } => {
+            Purpose::Info { sections, is_at_core_port, is_replica } => {
                 let mut sum = sum_of(answers);
                 // This core has answered first.
                 if let (true, Some(Answer::Snapshot(own))) = (is_at_core_port, answers.first()) {
@@ -447,7 +452,7 @@ impl Core {
                 }
                 let own = *is_at_core_port;
                 let text = info_text(context, store, replication, pubsub, &sum, sections, own);
-                reply.verbatim(&with_presented_role(context, text));
+                reply.verbatim(&with_presented_role(context, *is_replica, text));
             }
             Purpose::Hotkeys => write_hotkeys(context, reply, answers),
             Purpose::CancelSave if count > 0 => reply.simple("Background saving cancelled"),

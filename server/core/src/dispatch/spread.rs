@@ -7,7 +7,7 @@ use engine::command::keys::{KeyPositions, key_positions, needs_all_shards};
 use engine::command::place::Place;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{
-    ADMIN, ALL_SHARDS, MAY_REPLICATE, READONLY, SHARD_CURSOR, SYSTEM, WRITE,
+    ADMIN, ALL_SHARDS, BLOCKING, MAY_REPLICATE, READONLY, SHARD_CURSOR, SYSTEM, WRITE,
 };
 use engine::command::table::find_command;
 use engine::keyspace::Shard;
@@ -24,6 +24,7 @@ use crate::core::Core;
 use crate::mesh::message::ForwardedHead;
 use crate::mesh::spread::SpreadNews;
 use crate::replica::lead::Serving;
+use crate::replica::lead::serving::READ_ONLY;
 use crate::replica::spread::limits::LEADER_WAIT_NS_MAX;
 use crate::replica::spread::verdict::Verdict;
 use crate::tunnel::follower::place_of;
@@ -99,6 +100,14 @@ pub(super) fn run(
         Ok(()) if begins_scan(spec, args) && connection.transaction.is_none() => {
             core.run_here(connection, spec, args, &[])
         }
+        Ok(()) if is_replica_read(connection, spec, args) => match core
+            .store
+            .shards_needed(spec, args)[..]
+        {
+            // Also to this core: one path decides whether the copy can be read.
+            [shard] => core.forward(connection, (core.context.home_of(shard), shard), spec, args),
+            _ => core.admit(connection, spec, args),
+        },
         Ok(()) => core.admit(connection, spec, args),
         Err(Obstacle::Wait) => {
             core.waiting.enter(connection, Waiting::Lead { command: OwnedArgs::copy_of(args) });
@@ -169,6 +178,9 @@ fn examine(
     if is_node_wide(spec) || spec.has(SYSTEM) {
         return match () {
             () if in_multi => Err(NOT_IN_TRANSACTIONS.into()),
+            () if connection.is_at_replica_port && spec.has(WRITE) && !spec.has(SYSTEM) => {
+                Err(READ_ONLY.into())
+            }
             () if spec.has(SYSTEM) => judge(core, connection, SYSTEM_SHARD, None),
             () if spec.has(ADMIN) && !spec.name.starts_with("export") => Err(NEEDS_ALL.into()),
             // Clients add up the nodes' answers, and a shard between two leaders is in none.
@@ -194,7 +206,7 @@ fn examine(
             connection.watched.keys().try_for_each(|watched| join(&mut key, watched))?;
         }
     }
-    key.map_or(Ok(()), |key| {
+    key.filter(|_| !is_replica_read(connection, spec, args)).map_or(Ok(()), |key| {
         judge(core, connection, core.store.shards.shard_of(key) as u16, Some(key))
     })
 }
@@ -228,7 +240,13 @@ fn judge(
     shard: u16,
     key: Option<&[u8]>,
 ) -> Result<(), Obstacle> {
-    match (verdict(core, shard), key) {
+    let verdict = match verdict(core, shard) {
+        Verdict::Run if connection.is_at_replica_port && key.is_some() => {
+            Verdict::Moved(NodeId(core.context.node.node))
+        }
+        other => other,
+    };
+    match (verdict, key) {
         (Verdict::Run, _) => Ok(()),
         (Verdict::Moved(node), Some(key)) => Err(Obstacle::Refusal(moved_to(
             &core.context,
@@ -366,6 +384,18 @@ pub(super) fn refuse_call(
         [shard] if touched.iter().all(|before| *before == shard) => None,
         _ => Some("ERR Script attempted to access keys that do not hash to the same slot"),
     }
+}
+
+/// Whether a follower may answer. At a master's port READONLY has no effect, since some clients
+/// send it on every connection (ADR 78).
+fn is_replica_read(connection: &Connection, spec: &CommandSpec, args: Args<'_>) -> bool {
+    connection.is_at_replica_port
+        && connection.reads_replica
+        && connection.transaction.is_none()
+        && !connection.listening.tracks_reads
+        && spec.is_read()
+        && spec.names_keys()
+        && !(spec.has(BLOCKING) && (1..args.len()).any(|at| args.is(at, "block")))
 }
 
 /// Whether a command covers all shards that this node leads.

@@ -163,7 +163,8 @@ impl ClientEndpoint {
 pub type Entrances = BTreeMap<NodeId, ClientEndpoint>;
 
 /// A node as cluster and Sentinel clients see it. Bytes: flags u8 (1: `cluster-enabled`, 2: a
-/// TLS port, 4: no plain port, 8: ports of cores), the Sentinel port u16, the port u16, the name.
+/// TLS port, 4: no plain port, 8: ports of cores, 16: replica ports), the Sentinel port u16, the
+/// port u16, the name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Announcement {
     pub(crate) cluster_enabled: bool,
@@ -171,6 +172,7 @@ pub struct Announcement {
     /// The port of `endpoint` is the TLS port.
     pub(crate) is_tls_only: bool,
     pub(crate) has_core_ports: bool,
+    pub(crate) has_replica_ports: bool,
     /// 0: none.
     pub(crate) sentinel_port: u16,
     pub(crate) endpoint: ClientEndpoint,
@@ -183,7 +185,8 @@ impl Announcement {
         let flags = u8::from(self.cluster_enabled)
             | u8::from(self.has_tls) << 1
             | u8::from(self.is_tls_only) << 2
-            | u8::from(self.has_core_ports) << 3;
+            | u8::from(self.has_core_ports) << 3
+            | u8::from(self.has_replica_ports) << 4;
         [&[flags], ports.as_flattened(), name, &[ANNOUNCEMENT]].concat()
     }
 
@@ -194,6 +197,7 @@ impl Announcement {
             has_tls: flags & 2 != 0,
             is_tls_only: flags & 4 != 0,
             has_core_ports: flags & 8 != 0,
+            has_replica_ports: flags & 16 != 0,
             sentinel_port: u16::from_le_bytes([low, high]),
             endpoint: ClientEndpoint::decode(rest)?,
         })
@@ -204,6 +208,7 @@ impl Announcement {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outlook {
     pub(crate) announcements: BTreeMap<NodeId, Announcement>,
+    pub(crate) replica_offsets: BTreeMap<NodeId, u16>,
     pub(crate) tls_ports: BTreeMap<NodeId, u16>,
     pub(crate) core_ports: BTreeMap<NodeId, base::placement::CorePorts>,
     /// Other nodes that are linked and not silent.
@@ -263,10 +268,11 @@ mod tests {
             has_tls: true,
             is_tls_only: false,
             has_core_ports: true,
+            has_replica_ports: true,
             sentinel_port: 0x0102,
             endpoint,
         };
-        assert_eq!(said.encode(), b"\x0b\x02\x01\x04\x03db\x09");
+        assert_eq!(said.encode(), b"\x1b\x02\x01\x04\x03db\x09");
         assert_eq!(Announcement::decode(b"\xfb\x02\x01\x04\x03db"), Some(said));
         assert_eq!(Announcement::decode(b"\x01\x02\x01\x04"), None);
     }

@@ -357,3 +357,11 @@ pub struct Loan {
     /// The leader epoch in which the shard was lent.
     pub(crate) period: LeaderEpoch,
 }
+
+impl ForwardedHead {
+    /// Whether it is a read from a replica port, with per-shard leaders.
+    #[inline]
+    pub(crate) fn is_replica_read(&self) -> bool {
+        self.reads_replica && self.period == LeaderEpoch::SPREAD && self.spec.is_read()
+    }
+}

@@ -75,6 +75,8 @@ pub enum SpreadNews {
     Reports(Vec<Report>),
     /// From the coordinator to all.
     Claims(Vec<(u16, Claim)>),
+    /// From the coordinator of a node with replica ports: shards whose voters have changed.
+    Voters(Vec<(u16, Vec<NodeId>)>),
     /// From the coordinator to the home of shards whose groups lack this node.
     Outside(Vec<Report>),
     Goal(Goal),

@@ -75,6 +75,7 @@ planted! {
     votes_unmet VotesUnmet 8
     membership_unmarked MembershipUnmarked 13
     pins_unchecked PinsUnchecked 0
+    reads_without_copy ReadsWithoutCopy 0
     vacant_takes_entries VacantTakesEntries 0
     shard_unleased ShardUnleased 573
     shard_answers_kept ShardAnswersKept 40
@@ -268,6 +269,9 @@ fn plan_of_spread(fault: Fault, usual: Plan) -> Plan {
     let usual =
         Plan { nodes: 3, shards: 2, cores: 2, operations: 600, clients: 12, ..usual }.spread();
     match fault {
+        Fault::ReadsWithoutCopy => {
+            Plan { nodes: 5, probes: true, only: Some(Trouble::PartitionsEnd), ..usual }
+        }
         Fault::VacantTakesEntries => Plan { nodes: 5, only: Some(Trouble::PartitionsEnd), ..usual },
         Fault::SpreadUnsettled => Plan {
             shards: 3,
@@ -296,7 +300,9 @@ pub fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
             cores: 1,
             ..plan(seed)
         },
-        false if Fault::OF_SPREAD.contains(&fault) => plan_of_spread(fault, plan(seed)),
+        false if Fault::OF_SPREAD.contains(&fault) || fault == Fault::ReadsWithoutCopy => {
+            plan_of_spread(fault, plan(seed))
+        }
         false => plan_to_find(fault, seed),
     };
     try_plan(fault, seed, plan, run)

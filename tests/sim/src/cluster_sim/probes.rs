@@ -48,6 +48,9 @@ pub struct Probes {
 }
 
 pub fn configure(config: &mut Config, plan: &Plan, machine: usize) {
+    if plan.probes && plan.spreads {
+        config.discovery.replica_port_offset = 9000;
+    }
     if plan.probes && machine == 1 {
         config.slowlog_entries_max = 7;
     }

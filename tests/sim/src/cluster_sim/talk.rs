@@ -247,9 +247,14 @@ impl World {
         self.machines[machine].set_wire(conn, wire);
         let (config, own) = (&self.machines[machine].config, &self.clients[client]);
         let is_plain = !own.scripted && !own.listens && own.actor.is_none() && own.cache.is_none();
-        let ports = config.core_ports().filter(|_| is_plain && !client.is_multiple_of(3));
-        let accepted = match ports {
-            Some(ports) => Waiting::AcceptedAt(conn, ports.port_of(core, config.port)),
+        let replica_port = config
+            .replica_port_of(config.port)
+            .filter(|_| is_plain && self.last_connection.is_multiple_of(3));
+        let ports = config
+            .core_ports()
+            .filter(|_| is_plain && replica_port.is_none() && !client.is_multiple_of(3));
+        let accepted = match ports.map(|it| it.port_of(core, config.port)).or(replica_port) {
+            Some(port) => Waiting::AcceptedAt(conn, port),
             None => Waiting::Accepted(conn),
         };
         self.add(machine, core, accepted);
@@ -261,7 +266,9 @@ impl World {
         own.ended = false;
         // A lone server has no READONLY.
         let has_followers = !self.is_growing || self.outcome.joined > 0;
-        own.reader = !own.scripted && self.rng.below(4) == 0 && has_followers;
+        own.reader = !own.scripted
+            && self.rng.below(4) <= 2 * u64::from(replica_port.is_some())
+            && has_followers;
         own.reads_left = 1 + self.rng.below(READS_MAX);
         own.writes_percent = [4, 50, 50][self.rng.below(3) as usize];
         if own.reader {

@@ -174,6 +174,21 @@ pub static DISCOVERY: &[Setting] = &[
         Text(|c, v| put(&mut c.discovery.zone, parse_name(v))),
     ),
     Setting::new(
+        "availability-zone",
+        "NAME",
+        "Valkey's name for `zone`",
+        |c| c.discovery.zone.clone(),
+        Text(|c, v| put(&mut c.discovery.zone, parse_name(v))),
+    )
+    .second_name_of("zone"),
+    Setting::new(
+        "cluster-replica-port-offset",
+        "N",
+        "With spread leaders, clients read from followers at `port` and `tls-port` plus N; 0: off",
+        |c| c.discovery.replica_port_offset.to_string(),
+        Text(|c, v| put(&mut c.discovery.replica_port_offset, number(v, 0, u16::MAX.into()))),
+    ),
+    Setting::new(
         "cluster-move-notices",
         "yes|no",
         "With spread leaders, clients that ask for it get SMIGRATED when a leader changes",

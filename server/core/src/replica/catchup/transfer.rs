@@ -16,8 +16,8 @@ use crate::checkpoint::Checkpoints;
 use crate::context::Context;
 use crate::mesh::kinds::{
     ANNOUNCEMENT, CLIENTS, CORE_PORTS, CUT, DAMAGED, FITNESS, FLOOR, FULL, HAND_OVER, JOIN, MOVED,
-    NAMED, OF_GROUP, PIECE, PROGRESS, REMOVED, REPORTS, ROSTER, SCRIPTS, SETTINGS, SPLIT,
-    STALL_WARNING, SYSTEM_PIECE, SYSTEM_REPORT, TLS_PORT,
+    NAMED, OF_GROUP, PIECE, PROGRESS, REMOVED, REPLICA_PORT, REPORTS, ROSTER, SCRIPTS, SETTINGS,
+    SPLIT, STALL_WARNING, SYSTEM_PIECE, SYSTEM_REPORT, TLS_PORT,
 };
 use crate::replica::Replication;
 use crate::replica::alignment::on_floor_message;
@@ -83,8 +83,8 @@ impl Replication {
         if *kind == SPLIT {
             return self.membership.on_split_answer(from, body);
         }
-        if *kind == TLS_PORT {
-            return self.membership.on_tls_port(context, from, body);
+        if matches!(*kind, TLS_PORT | REPLICA_PORT) {
+            return self.membership.on_port(context, from, *kind, body);
         }
         if *kind == CORE_PORTS {
             return self.membership.on_core_ports(context, from, body);

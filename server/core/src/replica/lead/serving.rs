@@ -103,10 +103,12 @@ impl Replication {
     /// Whether to refuse a forwarded command, because this core does not lead the shard or the
     /// command was sent in another leader epoch.
     #[inline]
-    pub(crate) fn must_refuse(&self, head: &ForwardedHead) -> bool {
+    pub(crate) fn must_refuse(&self, context: &Context, head: &ForwardedHead) -> bool {
         match self.leadership.mode() {
             Mode::Standalone => false,
-            Mode::PerShard => self.verdict(head.shard, true) != Verdict::Run,
+            Mode::PerShard => {
+                self.verdict(head.shard, true) != Verdict::Run && !self.reads_copy(context, head)
+            }
             Mode::Single => {
                 let same =
                     head.period == self.leadership.period && self.leadership.period.is_primary();
@@ -143,6 +145,11 @@ impl Replication {
                      has"
             .into(),
         })
+    }
+
+    /// Whether a client has reached this node at a replica port, with per-shard leaders.
+    pub(crate) fn appears_as_replica(&self, connection: &Connection) -> bool {
+        connection.is_at_replica_port && self.leadership.routes_by_slot()
     }
 
     /// Whether the single leader must end its period now.

@@ -10,7 +10,7 @@ use super::Membership;
 use super::topology::{own_announcement, own_tls_port};
 use crate::context::Context;
 use crate::links::Links;
-use crate::mesh::kinds::{CORE_PORTS, TLS_PORT};
+use crate::mesh::kinds::{CORE_PORTS, REPLICA_PORT, TLS_PORT};
 use crate::mesh::members::ClientEndpoint;
 use crate::replica::Replication;
 
@@ -76,6 +76,10 @@ pub(crate) fn announce_endpoint(links: &mut Links, context: &Context, to: NodeId
     links.send(to, ShardId(first), &message);
     if let Some([low, high]) = own_tls_port(context).map(u16::to_le_bytes) {
         links.send(to, ShardId(first), &[low, high, TLS_PORT]);
+    }
+    if let offset @ 1.. = context.config.discovery.replica_port_offset {
+        let [low, high] = offset.to_le_bytes();
+        links.send(to, ShardId(first), &[low, high, REPLICA_PORT]);
     }
     if let Some(ports) = context.config.core_ports() {
         let numbers = [ports.cores, ports.step].map(u16::to_le_bytes);

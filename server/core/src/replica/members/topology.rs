@@ -13,6 +13,7 @@ use replication::group::NodeId;
 
 use super::Membership;
 use crate::context::Context;
+use crate::mesh::kinds::TLS_PORT;
 use crate::mesh::members::{Announcement, ClientEndpoint};
 use crate::replica::Replication;
 use crate::replica::lead::Serving;
@@ -20,6 +21,8 @@ use crate::replica::leadership::Mode;
 
 /// An id has the core above the node's number: room for a million nodes and 4,095 cores.
 const CORE_SHIFT: u32 = 20;
+/// Takes the place of a core's number for the replica port.
+const REPLICA: u16 = 4094;
 
 /// An epoch has the roster's revision above the term, since terms begin anew at a split.
 const EPOCH_SHIFT: u32 = 16;
@@ -40,6 +43,8 @@ pub struct Endpoint {
     pub cluster_enabled: bool,
     pub is_up: bool,
     pub core_ports: Option<CorePorts>,
+    /// 0: no replica port.
+    pub replica_offset: u16,
     /// The ports above are those of this core, or else the node's.
     pub core: Option<u16>,
 }
@@ -52,6 +57,8 @@ pub struct Topology {
     pub leader: Option<Endpoint>,
     /// By shard, with per-shard leaders: its last known leader.
     pub shard_leaders: Option<Vec<Option<NodeId>>>,
+    /// By shard, with per-shard leaders and replica ports.
+    pub shard_voters: Vec<Vec<NodeId>>,
     /// No election is in progress.
     pub is_led: bool,
     pub has_majority: bool,
@@ -84,6 +91,18 @@ impl Endpoint {
             core: Some(core),
             ..self.clone()
         }
+    }
+
+    /// The endpoint at which a node serves reads of the shards that it follows.
+    pub(crate) fn as_replica(&self) -> Option<Endpoint> {
+        let shift = |port: u16| port.checked_add(self.replica_offset).filter(|it| *it != port);
+        Some(Endpoint {
+            port: shift(self.port)?,
+            plain_port: self.plain_port.and_then(shift),
+            tls_port: self.tls_port.and_then(shift),
+            core: Some(REPLICA),
+            ..self.clone()
+        })
     }
 
     /// The endpoint of the core that owns a slot.
@@ -157,6 +176,7 @@ impl Replication {
             shard_leaders: (self.leadership.mode() == Mode::PerShard).then(|| {
                 self.spread.leads.iter().map(|lead| lead.claim.map(|claim| claim.node)).collect()
             }),
+            shard_voters: self.spread.voters.clone(),
             endpoints,
             own,
             is_led: self.leadership.leader(context).is_some(),
@@ -205,6 +225,7 @@ impl Replication {
         let revision = first.group.members().roster.layout.revision;
         (outlook.heard, outlook.epoch) = (heard, (revision << EPOCH_SHIFT) + first.group.term().0);
         outlook.announcements.retain(|node, _| self.membership.peers.contains_key(node));
+        outlook.replica_offsets.retain(|node, _| self.membership.peers.contains_key(node));
         outlook.tls_ports.retain(|node, _| self.membership.peers.contains_key(node));
         outlook.core_ports.retain(|node, _| self.membership.peers.contains_key(node));
         if *outlook != self.membership.around.outlook {
@@ -226,17 +247,29 @@ impl Membership {
         let core_ports = around.outlook.core_ports.get(&node).filter(|_| said.has_core_ports);
         let is_up = around.outlook.heard.contains(&node);
         let core_ports = core_ports.copied();
-        Some(Endpoint { core_ports, ..endpoint_of(node, said, tls_port, address, is_up) })
+        let offset = around.outlook.replica_offsets.get(&node).filter(|_| said.has_replica_ports);
+        let replica_offset = offset.copied().unwrap_or(0);
+        Some(Endpoint {
+            core_ports,
+            replica_offset,
+            ..endpoint_of(node, said, tls_port, address, is_up)
+        })
     }
 
-    /// Records a peer's TLS port, which takes effect with the announcement that follows.
-    pub(crate) fn on_tls_port(&mut self, context: &Context, from: NodeId, body: &[u8]) {
+    /// Records a peer's TLS port or replica offset, which takes effect with its next announcement.
+    pub(crate) fn on_port(&mut self, context: &Context, from: NodeId, kind: u8, body: &[u8]) {
         if let Some(port) = body.first_chunk().filter(|_| keeps_outlook(context)) {
-            self.outlook.tls_ports.insert(from, u16::from_le_bytes(*port));
+            let outlook = &mut self.outlook;
+            let ports = if kind == TLS_PORT {
+                &mut outlook.tls_ports
+            } else {
+                &mut outlook.replica_offsets
+            };
+            ports.insert(from, u16::from_le_bytes(*port));
         }
     }
 
-    /// Records a peer's per-core ports, like [`Self::on_tls_port`].
+    /// Records a peer's per-core ports, like [`Self::on_port`].
     pub(crate) fn on_core_ports(&mut self, context: &Context, from: NodeId, body: &[u8]) {
         let Some(&[a, b, c, d]) = body.first_chunk().filter(|_| keeps_outlook(context)) else {
             return;
@@ -259,6 +292,7 @@ pub(super) fn own_announcement(context: &Context) -> Announcement {
         has_tls: config.tls.port != 0,
         is_tls_only: config.is_tls_only(),
         has_core_ports: discovery.has_core_ports,
+        has_replica_ports: discovery.replica_port_offset != 0,
         cluster_enabled: discovery.cluster_enabled,
         sentinel_port: discovery.sentinel_port,
         endpoint: ClientEndpoint { name, port },
@@ -280,7 +314,12 @@ fn keeps_outlook(context: &Context) -> bool {
 fn own_endpoint(context: &Context, address: SocketAddr) -> Endpoint {
     let (node, said) = (NodeId(context.node.node), own_announcement(context));
     let core_ports = context.config.core_ports();
-    Endpoint { core_ports, ..endpoint_of(node, said, own_tls_port(context), address, true) }
+    let replica_offset = context.config.discovery.replica_port_offset;
+    Endpoint {
+        core_ports,
+        replica_offset,
+        ..endpoint_of(node, said, own_tls_port(context), address, true)
+    }
 }
 
 /// `address` is the peer address.
@@ -310,6 +349,7 @@ fn endpoint_of(
         cluster_enabled,
         is_up,
         core_ports: None,
+        replica_offset: 0,
         core: None,
     }
 }

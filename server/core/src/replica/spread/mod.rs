@@ -31,6 +31,8 @@ pub struct Spread {
     pub(super) checked_ns: u64,
     /// By shard, of all cores.
     pub(super) leads: Vec<ShardLead>,
+    /// By shard. Empty on a node without replica ports.
+    pub(super) voters: Vec<Vec<NodeId>>,
     /// By shard; those of other cores stay unused.
     tenures: Vec<Tenure>,
     /// A tick has passed since `take_tick`, or a move can continue at once.
@@ -125,6 +127,11 @@ impl Spread {
 
     pub(crate) fn set_lease(&mut self, shard: u16, until_ns: u64) {
         self.leads[usize::from(shard)].leased_until_ns = until_ns;
+    }
+
+    pub(crate) fn on_voters(&mut self, changes: Vec<(u16, Vec<NodeId>)>) {
+        self.voters.resize(self.leads.len(), Vec::new());
+        changes.into_iter().for_each(|(shard, voters)| self.voters[usize::from(shard)] = voters);
     }
 
     pub(crate) fn is_wanted(&self) -> bool {

@@ -196,7 +196,7 @@ impl Spread {
 
     fn take_reports(&mut self, context: &mut Context, reports: Vec<Report>) {
         let (mut claims, mut outside) = (Vec::new(), BTreeMap::<u16, Vec<Report>>::new());
-        let mut has_moved = false;
+        let (mut has_moved, mut voters) = (false, Vec::new());
         for report in reports {
             let place = usize::from(report.shard);
             let Some(known) = self.known.get_mut(place) else { continue };
@@ -216,6 +216,11 @@ impl Spread {
                 before.for_each(|node| *held.entry(node).or_default() -= 1);
                 has_moved = true;
             }
+            if context.config.discovery.replica_port_offset != 0
+                && known.as_ref().is_none_or(|known| known.voters != report.voters)
+            {
+                voters.push((report.shard, report.voters.clone()));
+            }
             *known = Some(report);
         }
         if has_moved {
@@ -224,6 +229,9 @@ impl Spread {
         }
         for core in (0..context.config.cores as u16).filter(|_| !claims.is_empty()) {
             context.send_news(core, SpreadNews::Claims(claims.clone()));
+        }
+        for core in (0..context.config.cores as u16).filter(|_| !voters.is_empty()) {
+            context.send_news(core, SpreadNews::Voters(voters.clone()));
         }
         for (home, reports) in outside {
             context.send_news(home, SpreadNews::Outside(reports));
