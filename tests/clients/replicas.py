@@ -3,6 +3,7 @@
 Usage: replicas.py SERVER [NODE]
 """
 
+import re
 import subprocess
 import sys
 import tempfile
@@ -78,17 +79,27 @@ def check(step: str, ports: list[int], readers: dict[str, Reader]) -> None:
     print(f"{', '.join(readers)} read at followers after {step}")
 
 
-def holders(port: int, slot: int) -> list[int]:
-    """The client ports of a slot's leader and followers."""
-    (found,) = (it for it in ask(port, "CLUSTER", "SLOTS") if it[0] <= slot <= it[1])
-    return [found[2][1], *(replica[1] - 1 for replica in found[3:])]
+def holders(port: int) -> list[int]:
+    """The client ports of the leader and the followers of shard 1."""
+
+    def complete() -> list[int]:
+        (found,) = (it for it in ask(port, "CLUSTER", "SLOTS") if it[0] <= 4096 <= it[1])
+        ports = [found[2][1], *(replica[1] - 1 for replica in found[3:])]
+        return ports if len(set(ports)) == 3 else []
+
+    return wait_for("three holders", complete)
+
+
+def is_placed(port: int) -> bool:
+    shards = ask(port, "NODES", "SHARDS")
+    return len(re.findall(r" voters=\d,\d,\d ", shards)) == 3 and "to_voters" not in shards
 
 
 def check_port(ports: list[int]) -> None:
     """What a replica port answers and redirects. The tag is in shard 1."""
     writer = connect(ports)
     wait_for("a large set", lambda: writer.sadd("{c}set", *range(200_000)) >= 0)
-    leader, follower, other = holders(ports[0], writer.keyslot("c"))
+    leader, follower, other = holders(ports[0])
     outsider = next(port for port in ports if port not in (leader, follower, other))
 
     def reply(port: int, *commands: str) -> object:
@@ -118,19 +129,18 @@ def run(stack: ExitStack) -> None:
     leader_among(ports, 4)
     wait_for("writes", lambda: all(map(connect(ports).set, KEYS, KEYS)))
     wait_for("spreading", lambda: ask(ports[0], "NODES", "SPREAD", "3"))
-    slots = (4096, 8192, 12288)
-    wait_for("placement", lambda: all(len(holders(at, it)) == 3 for at in ports for it in slots))
+    wait_for("placement", lambda: is_placed(ports[0]))
     wait_for("balance off", lambda: ask(ports[0], "NODES", "BALANCE", "OFF"))
-    wait_for("rest", lambda: "to_voters" not in ask(ports[0], "NODES", "SHARDS"))
+    wait_for("rest", lambda: all(map(is_placed, ports)))
     check_port(ports)
     readers = readers_of(stack, ports)
     check("spreading", ports, readers)
 
-    old = holders(ports[0], slots[0])
+    old = holders(ports[0])
     source, target = old[1], next(port for port in ports if port not in old)
     move = [str(ports.index(port) + 1) for port in (source, target)]
     wait_for("an order", lambda: ask(ports[0], "NODES", "MOVE", "1", *move))
-    wait_for("a move", lambda: source not in holders(ports[0], slots[0]))
+    wait_for("a move", lambda: is_placed(ports[0]) and source not in holders(ports[0]))
     check("moving", ports, readers)
 
     nodes[ports.index(old[0])].kill()

@@ -134,7 +134,7 @@ impl Group {
         start: GroupStart,
         seed: u64,
     ) -> Result<Group, GroupError> {
-        let hard_state = HardState {
+        let mut hard_state = HardState {
             term: start.vote.term.0,
             vote: start.vote.voted_for.map_or(0, |node| node.0),
             commit: committed_at_least(&start),
@@ -146,6 +146,10 @@ impl Group {
         let said = start.entries.iter().map(payload::said_version);
         let said_version = said.fold(members.roster.version, Version::max);
         let alone = members.voters == [node] && members.voters_outgoing.is_empty();
+        if alone && base.term > hard_state.term {
+            // A restored checkpoint is durable before its term is.
+            (hard_state.term, hard_state.vote) = (base.term, 0);
+        }
         let entries = start.entries.iter().map(Into::into).collect();
         let store = EntryStore::new(base, start.terms, entries, hard_state, start.checkpoint);
         let logger = slog::Logger::root(slog::Discard, slog::o!());

@@ -43,6 +43,20 @@ impl Group {
         self.set_reluctant(reluctant);
     }
 
+    /// Replaces the log by a checkpoint whose only voter is this node (`docs/adr/0079`). The former
+    /// members must be unable to elect a leader. Returns false if the replica is busy.
+    pub fn restore(&mut self, term: Term, index: Index) -> bool {
+        if self.installing.is_some() || self.raft.has_ready() {
+            return false;
+        }
+        let members = Members::of_voters([NodeId(self.raft.raft.id)]);
+        let base = Base { index: index.0, term: term.0, members, ended: None };
+        self.raft.raft.become_follower(term.0, raft::INVALID_ID);
+        let is_restored = self.raft.raft.restore(base.to_message());
+        self.settle();
+        is_restored
+    }
+
     /// On a leader: the lowest checkpoint index that satisfies all vacant replicas' requests.
     pub fn checkpoint_index_min(&self) -> Index {
         let asked = self.raft.raft.prs().iter().map(|(_, it)| it.pending_request_snapshot);

@@ -75,6 +75,13 @@ enum Action {
         #[command(flatten)]
         at: At,
     },
+    /// Restore the shards that have lost most of their replicas, while the others keep serving
+    RestoreShard {
+        #[command(flatten)]
+        options: shards::restore::Options,
+        #[command(flatten)]
+        at: At,
+    },
     /// List, verify, mark or expire an archive
     #[command(subcommand)]
     Archive(ArchiveAction),
@@ -418,6 +425,7 @@ fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
     match action {
         Action::Restore { options, at } => restore::restore(&options, &at.server()?, out),
         Action::UndoFlush { options, at } => undo_flush::run(&options, &at.server()?, out),
+        Action::RestoreShard { options, at } => shards::restore::run(&options, &at.server()?, out),
         Action::Archive(action) => action.run(out),
         Action::Encryption(EncryptionAction::Rotate(at)) => {
             encryption::order(&at.server()?, "ROTATE", out)

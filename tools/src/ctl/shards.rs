@@ -2,10 +2,11 @@
 //! leaders are spread. A command only starts a change, so each waits until that is done.
 //!
 //! - `placement`: the nodes and shards, as the server reports them. `table`: prints them.
-//! - `progress`: what a change still waits for.
+//! - `progress`: what a change still waits for. [`restore`]: replaces lost shards.
 
 mod placement;
 mod progress;
+pub mod restore;
 mod table;
 
 use std::io::{IsTerminal, Write};

@@ -326,7 +326,7 @@ fn spread_masters(
     masters
 }
 
-/// Splits a master's range into parts whose shards have the same replica ports, in node order.
+/// Splits a master's range into parts whose shards have the same replica ports.
 fn split_by_followers(
     topology: &Topology,
     master: &Master,
@@ -336,12 +336,15 @@ fn split_by_followers(
     if count == 0 {
         return vec![(slots.clone(), Vec::new())];
     }
+    let leader = topology.endpoints.iter().find(|it| it.node == master.endpoint.node);
     let mut parts: Vec<(RangeInclusive<u16>, Vec<Endpoint>)> = Vec::new();
     for shard in shard_of_slot(*slots.start(), count)..=shard_of_slot(*slots.end(), count) {
         let followers = topology
             .beside(&master.endpoint)
             .filter(|it| topology.shard_voters[shard].contains(&it.node));
-        let replicas: Vec<Endpoint> = followers.filter_map(Endpoint::as_replica).collect();
+        // redis-py fails if the lists differ in length, so the leader's replica port fills gaps.
+        let usable = followers.chain(leader).filter(|it| it.is_up).filter_map(Endpoint::as_replica);
+        let replicas: Vec<Endpoint> = usable.cycle().take(topology.follower_count).collect();
         let before = parts.pop_if(|(_, same)| {
             same.iter().map(|it| it.node).eq(replicas.iter().map(|it| it.node))
         });

@@ -18,7 +18,7 @@ use crate::connection::Connection;
 use crate::context::Context;
 use crate::crossing::inquiries::{Inquiries, Purpose};
 use crate::mesh::members::MembersOrder;
-use crate::mesh::question::{Answer, Question};
+use crate::mesh::question::{Answer, Question, Upload};
 use crate::metrics::groups::GroupsSeen;
 use crate::replica::Replication;
 use crate::store::Store;
@@ -44,6 +44,12 @@ pub(crate) fn nodes_command(
     }
     if args.len() == 2 && args.is(1, "settings") {
         return connection.reply(|reply| reply.bulk(drift::describe(context).as_bytes()));
+    }
+    if let Some((shard, upload)) = restore_of(context, args) {
+        if upload.as_ref().is_some_and(|it| it.offset == 0 && !it.bytes.is_empty()) {
+            audit_order(context, connection, args.iter_from(0).take(3));
+        }
+        return inquiries.ask(Question::RestoreShard(shard, upload.map(Into::into)), Purpose::Text);
     }
     if args.is(1, "grow") {
         audit_order(context, connection, args.iter_from(0).take(2));
@@ -180,6 +186,25 @@ pub(crate) fn answer_members(
     }
 }
 
+/// NODES RESTORE shard [term index size offset bytes], for `quoring-ctl restore-shard`.
+fn restore_of(context: &Context, args: Args<'_>) -> Option<(u16, Option<Upload>)> {
+    let number = |at| u64::try_from(parse_i64(args.get(at)?)?).ok();
+    let shard =
+        number(2).filter(|it| args.is(1, "restore") && *it < context.shard_count() as u64)?;
+    let upload = match args.len() {
+        3 => None,
+        8 => Some(Upload {
+            term: number(3)?,
+            index: number(4)?,
+            file_bytes: number(5)?,
+            offset: number(6)?,
+            bytes: args.at(7).to_vec(),
+        }),
+        _ => return None,
+    };
+    Some((shard as u16, upload))
+}
+
 fn order_of(args: Args<'_>) -> Option<MembersOrder> {
     if args.len() == 2 && args.is(1, "raise-version") {
         return Some(MembersOrder::Raise(None));
@@ -195,6 +220,7 @@ fn order_of(args: Args<'_>) -> Option<MembersOrder> {
     let node = number.and_then(|number| u64::try_from(number).ok())?;
     let order = [
         ("remove", MembersOrder::Remove as fn(NodeId) -> MembersOrder),
+        ("forget", MembersOrder::Forget),
         ("drain", MembersOrder::Drain),
         ("undrain", MembersOrder::Undrain),
     ];

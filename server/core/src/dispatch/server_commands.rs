@@ -373,6 +373,9 @@ impl Core {
             Question::Members(order) => answer_members(context, store, replication, *order),
             Question::Shards { is_plan } => answer_shards(context, replication, *is_plan),
             Question::ClusterSettings(change) => settings::on_order(self, change, asker),
+            Question::RestoreShard(shard, upload) => {
+                replication.answer_restore(context, checkpoints, *shard, upload.as_deref())
+            }
             Question::Split => answer_split(context, replication),
             Question::Grow(order) => replication.growth.order_growth(context, order, asker),
             Question::Checkpoint { wait } => {

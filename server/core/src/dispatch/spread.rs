@@ -60,7 +60,8 @@ pub(super) fn run(
     args: Args<'_>,
 ) {
     let Core { context, replication, waiting, tunnels, .. } = core;
-    let is_nodes = matches!(spec.run, Run::Server(ServerCommand::Nodes));
+    let is_nodes = matches!(spec.run, Run::Server(ServerCommand::Nodes))
+        && !(args.len() > 1 && args.is(1, "restore"));
     let first_leader = match replication.leadership.serving() {
         Serving::AsReplica(leader) => Some(leader),
         Serving::Everything | Serving::Waits => None,

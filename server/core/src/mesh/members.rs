@@ -107,6 +107,8 @@ pub enum MembersOrder {
         directory: DirectoryId,
     },
     Remove(NodeId),
+    /// Remove a dead node at once, although shards without a majority still count on it.
+    Forget(NodeId),
     Drain(NodeId),
     Undrain(NodeId),
     /// Raise the cluster version; by default to the newest that the leader supports.
@@ -236,6 +238,7 @@ impl MembersOrder {
         match self {
             MembersOrder::Add { .. } => "add",
             MembersOrder::Remove(_) => "remove",
+            MembersOrder::Forget(_) => "forget",
             MembersOrder::Drain(_) => "drain",
             MembersOrder::Undrain(_) => "undrain",
             MembersOrder::Move(..) => "move",

@@ -21,6 +21,16 @@ use crate::metrics::slowlog::SlowEntry;
 use crate::metrics::snapshot::Snapshot;
 use crate::metrics::stages::SlowPassage;
 
+/// A piece of the checkpoint that replaces a lost shard. It may be empty, to ask for the progress.
+#[derive(Debug)]
+pub struct Upload {
+    pub term: u64,
+    pub index: u64,
+    pub file_bytes: u64,
+    pub offset: u64,
+    pub bytes: Vec<u8>,
+}
+
 #[derive(Clone, Debug)]
 pub enum Question {
     Snapshot,
@@ -50,6 +60,8 @@ pub enum Question {
     Shards {
         is_plan: bool,
     },
+    /// The shard's core answers. Without an upload, it only checks that the shard is lost.
+    RestoreShard(u16, Option<std::sync::Arc<Upload>>),
     /// How far a split of the shards is.
     Split,
     /// NODES GROW; the coordinator answers.

@@ -22,7 +22,9 @@ pub fn is_secret(spec: &CommandSpec, args: Args<'_>, at: usize) -> bool {
         Run::Server(ServerCommand::Hello) => {
             (at.saturating_sub(2)..at).any(|before| before >= 1 && args.is(before, "auth"))
         }
-        Run::Server(ServerCommand::Nodes) => at > 1 && args.is(1, "grow"),
+        Run::Server(ServerCommand::Nodes) => {
+            at > 1 && (args.is(1, "grow") || args.is(1, "restore"))
+        }
         Run::Server(ServerCommand::Migrate) => {
             at > 6 && (args.is(at - 1, "auth") || (at - 2..at).any(|at| args.is(at, "auth2")))
         }

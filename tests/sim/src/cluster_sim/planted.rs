@@ -65,7 +65,7 @@ planted! {
     checkpoint_unaligned CheckpointUnaligned 4
     scripts_unshared ScriptsUnshared 2
     settings_ignored SettingsIgnored 0
-    writes_unleased WritesUnleased 307
+    writes_unleased WritesUnleased 316
     token_outlives_expiry TokenOutlivesExpiry 24
     gap_unrecorded GapUnrecorded 87
     base_too_early BaseTooEarly 0
@@ -75,7 +75,7 @@ planted! {
     votes_unmet VotesUnmet 8
     membership_unmarked MembershipUnmarked 13
     pins_unchecked PinsUnchecked 0
-    reads_without_copy ReadsWithoutCopy 0
+    reads_without_copy ReadsWithoutCopy 2
     vacant_takes_entries VacantTakesEntries 0
     shard_unleased ShardUnleased 573
     shard_answers_kept ShardAnswersKept 40

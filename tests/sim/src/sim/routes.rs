@@ -134,15 +134,14 @@ fn a_transaction_without_memory_for_a_reply_is_undone() {
         assert!(run(hand, 0, &format!("MULTI; SET {mark} 1; {command}; EXEC")).contains("OOM"));
         run(hand, 0, &format!("EXISTS {mark}")) == ":0 "
     };
-    for command in [
+    let commands = [
         format!("HGETEX {{NEAR}}h FIELDS 40{}", " 1".repeat(40)),
         format!("XCLAIM NEAR g d 0{}", " 1".repeat(40)),
         ["GETEX {NEAR}s EX 99"; 40].join("; "),
         ["GET {NEAR}s"; 70].join("; "),
-    ] {
-        assert!(is_undone("FAR", &command), "{command}");
-        assert_finds(Fault::ExecNotUndone, || is_undone("{NEAR}mark", &command));
-    }
+    ];
+    assert!(commands.iter().all(|it| is_undone("FAR", it)));
+    assert_finds(Fault::ExecNotUndone, || commands.iter().all(|it| is_undone("{NEAR}mark", it)));
 }
 
 #[test]

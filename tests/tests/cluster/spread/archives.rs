@@ -3,12 +3,12 @@
 use std::ffi::OsStr;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use tests::harness::Server;
 use tests::harness::cluster::SHARDS;
 use tests::harness::server::ctl;
 use tests::harness::site::Site;
+use tests::harness::{Client, Server};
 
-use super::nodes::{Nodes, key_of};
+use super::nodes::{Nodes, await_that, key_of};
 
 /// Ends the writer, also after a failed assertion.
 struct Stop<'a>(&'a AtomicBool);
@@ -112,4 +112,65 @@ fn flush_is_undone_a_lost_base_is_replaced_and_a_stop_archives_the_rest() {
     for key in (0..SHARDS).map(|shard| key_of(shard, "n")) {
         assert_eq!(server.client().unwrap().run(&format!("GET {key}")).unwrap().flat(), "2");
     }
+}
+
+#[test]
+fn lost_shards_are_restored_alone_and_their_old_nodes_stay_out() {
+    let folder = tempfile::tempdir().unwrap();
+    let archive = folder.path().join("archive").display().to_string();
+    let mut nodes =
+        Nodes::start_with(5, "2000", &format!(" --archive {archive} --archive-every 200ms"));
+    nodes.order("leaders spread --replicas 2");
+    nodes.order("balance off");
+    // Shard 1 will lose all copies, shard 2 its majority, and shard 3 nothing.
+    for (shard, wanted) in [(1, [4, 5]), (2, [3, 4]), (3, [1, 2])] {
+        let voters = nodes.shards().remove(shard).voters;
+        let surplus = voters.iter().filter(|node| !wanted.contains(node));
+        for (from, to) in surplus.zip(wanted.iter().filter(|node| !voters.contains(node))) {
+            nodes.move_replica(shard, *from, *to);
+        }
+    }
+    let mark = |nodes: &Nodes, name: &str| {
+        nodes.ctl_until(&format!("archive mark {archive} {name}"), |is_done, said| {
+            is_done || said.contains("this mark exists")
+        });
+    };
+    let run = |nodes: &Nodes, shard, command: &str| {
+        nodes.router().repeat(&command.replace("KEY", &key_of(shard, "k")))
+    };
+    // Several pieces, even if compressed.
+    let value: String =
+        (1..60_000u64).map(|n| n.wrapping_mul(0x9E37_79B9_7F4A_7C15).to_string()).collect();
+    (0..SHARDS).for_each(|shard| drop(run(&nodes, shard, &format!("SET KEY {value}"))));
+    mark(&nodes, "before");
+    assert!(nodes.ask(1, "NODES RESTORE 1").contains("shard 1 is not"));
+    [3, 4].into_iter().for_each(|place| nodes.cluster.kill(place).unwrap());
+    assert_eq!(run(&nodes, 3, "SET KEY newer"), "OK");
+
+    let restore = format!("restore-shard {archive} --wait 60 --lost-nodes 4");
+    nodes.ctl_until(&restore, |is_done, said| !is_done && said.contains("node 5 is down"));
+    nodes.ctl_until(&format!("{restore},5"), |is_done, said| {
+        !is_done && said.contains("shards 1,2\n")
+    });
+    for _ in 0..2 {
+        nodes.order(&format!("{restore},5 --yes-i-accept-losing-acknowledged-writes"));
+    }
+    assert_eq!(run(&nodes, 3, "GET KEY"), "newer");
+    assert_eq!(run(&nodes, 1, "SET KEY2 after"), "OK");
+    mark(&nodes, "after");
+    nodes.cluster.kill(0).unwrap();
+    nodes.restart(1);
+    assert!((0..3).all(|shard| run(&nodes, shard, "GET KEY") == value));
+
+    [4, 5].into_iter().for_each(|node| nodes.launch(node));
+    for node in [4, 5] {
+        await_that("an old node learns of its removal", || {
+            let Ok(mut client) = Client::connect(nodes.address(node)) else { return false };
+            let mut ask =
+                |command: &str| client.run(command).map(|it| it.flat()).unwrap_or_default();
+            assert_ne!(ask(&format!("SET {} stale", key_of(1, "k2"))), "OK");
+            ask("INFO server").contains("removed")
+        });
+    }
+    assert_eq!(run(&nodes, 1, "GET KEY2"), "after");
 }

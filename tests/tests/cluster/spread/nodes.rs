@@ -183,7 +183,7 @@ impl Nodes {
         }
     }
 
-    fn launch(&mut self, node: usize) {
+    pub fn launch(&mut self, node: usize) {
         self.cluster.more = self.flags(node).split(' ').map(String::from).collect();
         self.cluster.launch_node(node - 1, Command::new(binary().unwrap())).unwrap();
     }

@@ -7,6 +7,7 @@ pub mod backoff;
 pub mod log;
 pub mod pace;
 pub mod receiving;
+mod restore;
 pub mod transfer;
 
 use std::collections::{BTreeMap, VecDeque};

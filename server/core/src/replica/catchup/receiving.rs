@@ -212,6 +212,7 @@ impl CatchUp {
         {
             // A former leader stops sending, and the group may be waiting for this node.
             let abandoned = receiving.shard == shard
+                && receiving.from.0 != context.node.node
                 && leader.is_some_and(|leader| leader != receiving.from)
                 && !is_planted(Fault::AbandonedAwaited);
             let silent = now_ns > receiving.heard_ns + TRANSFER_SILENCE_NS;

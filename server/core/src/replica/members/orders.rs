@@ -55,6 +55,7 @@ impl Replication {
         }
         if let Some(known) = members.roster.nodes.iter().find(|of| of.duty == Duty::Leaving)
             && order != MembersOrder::Undrain(known.node)
+            && !matches!(order, MembersOrder::Forget(_))
         {
             return Err(format!("node {} is being removed; one at a time", known.node.0));
         }
@@ -110,6 +111,9 @@ impl Replication {
                 self.check_removal(context, members, node)?;
                 known_of(&mut goal.roster, node)?.duty = Duty::Leaving;
                 node
+            }
+            MembersOrder::Forget(node) => {
+                return Ok((self.check_forget(context, members, node)?, node));
             }
             MembersOrder::Drain(node) => {
                 self.check_others_lead(context, members, node)?;
@@ -245,6 +249,32 @@ impl Replication {
             true => self.check_others_lead(context, members, node),
             false => Ok(()),
         }
+    }
+
+    /// Returns the members without the node.
+    fn check_forget(
+        &self,
+        context: &Context,
+        members: &Members,
+        node: NodeId,
+    ) -> Result<Members, String> {
+        let (rest, NodeId(number)) = (without(members, node), node);
+        Err(match () {
+            () if number == 0 || number > members.roster.last_node => {
+                format!("there is no node {number}")
+            }
+            () if rest == *members => return Ok(rest),
+            () if number == context.node.node || self.links.is_heard(node) => {
+                format!("node {number} is up")
+            }
+            () if self.shards_down().next().is_none() => {
+                "no shard is down; use quoring-ctl remove-node".into()
+            }
+            () if !self.has_majority(&rest) => {
+                "the followers lag too far behind; ask again in a moment".into()
+            }
+            () => return Ok(rest),
+        })
     }
 
     /// Checks that a voter other than `node` is reachable and may lead.

@@ -59,6 +59,8 @@ pub struct Topology {
     pub shard_leaders: Option<Vec<Option<NodeId>>>,
     /// By shard, with per-shard leaders and replica ports.
     pub shard_voters: Vec<Vec<NodeId>>,
+    /// How many followers a shard should have, with per-shard leaders.
+    pub follower_count: usize,
     /// No election is in progress.
     pub is_led: bool,
     pub has_majority: bool,
@@ -177,6 +179,12 @@ impl Replication {
                 self.spread.leads.iter().map(|lead| lead.claim.map(|claim| claim.node)).collect()
             }),
             shard_voters: self.spread.voters.clone(),
+            follower_count: self
+                .roster()
+                .nodes
+                .len()
+                .min(self.roster().layout.replicas.into())
+                .saturating_sub(1),
             endpoints,
             own,
             is_led: self.leadership.leader(context).is_some(),

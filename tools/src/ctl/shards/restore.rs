@@ -1,0 +1,234 @@
+//! `quoring-ctl restore-shard`: replaces the shards that have lost their majority by their last
+//! archived state, while the others keep serving (ADR 79).
+
+use std::io::Write;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Error, Result, bail, ensure};
+use archive::catalogue::{Catalogue, End};
+use archive::plan::{Plan, Target};
+use archive::replay::Replay;
+use base::directory::public_id;
+use base::limits::TRANSFER_PIECE_BYTES;
+use engine::checkpoint::packer::Packer;
+use engine::keyspace::Shard;
+use engine::settings::Settings;
+use replication::checkpoint::{CheckpointIdentity, CheckpointWriter, FileOperation, OfGroup};
+use replication::cipher::Keyring;
+use replication::group::{Members, NodeId};
+use replication::ids::{Index, ShardId, Term};
+use storage::archive::random_hasher;
+
+use super::placement::{Placement, field, list, number};
+use super::{Change, LEADER_WAIT, LOOK_PERIOD, Patience};
+use crate::ctl::archive::location::Location;
+use crate::ctl::archive::{hold, time};
+use crate::ctl::client::{Link, Server, command};
+use crate::ctl::status::Info;
+
+/// More elections than the lost nodes can have held unseen.
+const TERM_MARGIN: u64 = 1 << 20;
+/// An upload waits for a checkpoint that its core is writing.
+const STALL_MAX: Duration = Duration::from_secs(600);
+
+#[derive(clap::Args)]
+pub struct Options {
+    #[command(flatten)]
+    location: Location,
+    /// The nodes whose data is gone for good. They are removed from the cluster
+    #[arg(long, value_name = "NODE,…", value_delimiter = ',')]
+    lost_nodes: Vec<u64>,
+    /// Restore. Without this flag, the command only shows what it would do
+    #[arg(long)]
+    yes_i_accept_losing_acknowledged_writes: bool,
+    #[command(flatten)]
+    patience: Patience,
+}
+
+pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
+    let lost = lost_shards(&Placement::ask(server)?, &options.lost_nodes)?;
+    if lost.is_empty() {
+        writeln!(out, "No shard is lost.")?;
+        return Ok(true);
+    }
+    let (store, catalogue, _) = options.location.open_with_keys()?;
+    let cluster = check_owner(server, &catalogue)?;
+    let plan = Plan::find(&*store, &catalogue, &Target::Latest).map_err(Error::msg)?;
+    let mut plan = plan.context("the archive has no restore point")?;
+    writeln!(out, "lost shards {}", list(&lost))?;
+    writeln!(out, "archived to {}; later writes may be lost", time::both(plan.cut.point.time_ms))?;
+    let nodes = remaining_nodes(server, &options.lost_nodes)?;
+    if !options.yes_i_accept_losing_acknowledged_writes {
+        writeln!(
+            out,
+            "Nothing was changed. To go on, add --yes-i-accept-losing-acknowledged-writes"
+        )?;
+        return Ok(false);
+    }
+    let _hold = hold(&store, &plan.base);
+    // Unless there is a gap, the entries after the last restore point are applied too.
+    let is_whole = catalogue.ranges.last().is_some_and(|range| range.end != End::Gap);
+    if is_whole {
+        plan.cut.point.object = catalogue.object;
+    }
+    let (mut change, settings) = (Change::new(server, options.patience, out), Settings::default());
+    for &shard in &lost {
+        let archived = catalogue.shards[usize::from(shard)].index;
+        let mut replay = Replay::new(&plan, shard, &settings, random_hasher());
+        replay.through = if is_whole { archived } else { replay.through };
+        // No node is removed before the archive has proved readable.
+        let data = replay.run(&*store).map_err(Error::msg)?;
+        for node in &options.lost_nodes {
+            ensure!(change.order(&format!("FORGET {node}"))?, "node {node} was not removed");
+        }
+        let (term, index) = agreed_position(&nodes, shard)?;
+        // The clock's seconds are a margin, and distinguish the file of an interrupted run.
+        let index = Index(index.max(archived) + (time::now_ms() / 1000).unsigned_abs());
+        let ((node, target), term) = (&nodes[0], Term(term + TERM_MARGIN));
+        writeln!(change.out, "shard {shard}: sending {} keys to node {node}", data.key_count())?;
+        let identity = CheckpointIdentity {
+            cluster,
+            node: *node,
+            shard: ShardId(shard),
+            index,
+            term,
+            stamp: index.0,
+        };
+        upload(target, identity, &encode(identity, data, plan.images.len()))?;
+    }
+    let is_done = change.await_end(|server| {
+        let placement = Placement::ask(server)?;
+        let mut shards = placement.shards.iter().map(|it| (it.number, placement.troubles(it)));
+        Ok(shards
+            .find(|it| !it.1.is_empty())
+            .map(|(shard, troubles)| format!("shard {shard}: {}", troubles.join(", "))))
+    })?;
+    if is_done {
+        writeln!(
+            out,
+            "Every shard has its replicas. Wipe the lost nodes before they start again."
+        )?;
+    }
+    Ok(is_done)
+}
+
+/// Requires that the operator has named exactly the nodes that are down.
+fn lost_shards(placement: &Placement, named: &[u64]) -> Result<Vec<u16>> {
+    ensure!(
+        placement.leaders == "spread",
+        "leaders are together, so no shard is lost alone: see quoring-ctl force-quorum"
+    );
+    ensure!(
+        placement.shards[0].leader.is_some(),
+        "shard 0 has no leader. Start most of the nodes, or restore a new cluster"
+    );
+    let is_up = |node: &&u64| placement.node(**node).is_some_and(|it| it.is_up);
+    let lost = placement.shards.iter().filter(|it| {
+        it.leader.is_none() && it.voters.iter().filter(is_up).count() * 2 <= it.voters.len()
+    });
+    let lost: Vec<u16> = lost.map(|shard| shard.number).collect();
+    for node in placement.nodes.iter().filter(|_| !lost.is_empty()) {
+        match (node.number, node.is_up, named.contains(&node.number)) {
+            (number, true, true) => bail!("node {number} is up, so it is not lost"),
+            (number, false, false) => bail!(
+                "node {number} is down. Start it, or add it to --lost-nodes if its data is gone"
+            ),
+            _ => {}
+        }
+    }
+    Ok(lost)
+}
+
+/// Returns the cluster's id.
+fn check_owner(server: &Server, catalogue: &Catalogue) -> Result<u128> {
+    let cluster = u128::from_str_radix(&catalogue.cluster, 16)?;
+    let info = Info::parse(&command(server, &["INFO"])?);
+    let is_own = info.text("master_replid")?.starts_with(&format!("{:032x}", public_id(cluster)))
+        && info.text("shards")? == catalogue.shards.len().to_string();
+    ensure!(is_own, "the archive belongs to another cluster, or predates a split of the shards");
+    Ok(cluster)
+}
+
+/// In ascending order. Fails unless all can be reached.
+fn remaining_nodes(server: &Server, lost: &[u64]) -> Result<Vec<(u64, Server)>> {
+    let mut nodes = Vec::new();
+    for line in command(server, &["NODES"])?.lines() {
+        let Some(node) = number(line, "node").filter(|it| !lost.contains(it)) else { continue };
+        let address = field(line, "clients").and_then(|it| it.rsplit_once(':'));
+        let (host, port) = address.with_context(|| format!("node {node} has no known address"))?;
+        let other = Server { host: host.into(), port: port.parse()?, ..server.clone() };
+        command(&other, &["PING"]).with_context(|| format!("node {node}"))?;
+        nodes.push((node, other));
+    }
+    nodes.sort_by_key(|(node, _)| *node);
+    Ok(nodes)
+}
+
+/// Every node must confirm that the shard is lost. Returns their highest term and index.
+fn agreed_position(nodes: &[(u64, Server)], shard: u16) -> Result<(u64, u64)> {
+    nodes.iter().try_fold((0, 0), |(term, index): (u64, u64), (node, server)| {
+        let began = Instant::now();
+        let reply = loop {
+            match command(server, &["NODES", "RESTORE", &shard.to_string()]) {
+                // It may not have applied the removals yet.
+                Err(_) if began.elapsed() < LEADER_WAIT => std::thread::sleep(LOOK_PERIOD),
+                reply => break reply.with_context(|| format!("node {node}"))?,
+            }
+        };
+        let own = reply.trim().split_once(' ').context("unexpected reply to NODES RESTORE")?;
+        Ok((term.max(own.0.parse()?), index.max(own.1.parse()?)))
+    })
+}
+
+/// An unencrypted checkpoint, which stays in memory. The node encrypts what it stores.
+fn encode(identity: CheckpointIdentity, mut data: Box<Shard>, shard_count: usize) -> Vec<u8> {
+    let mut packer = Packer::new(shard_count, data.id());
+    packer.add_shard(&mut data);
+    drop(data);
+    let (contents, blocks) = &mut packer.shards[usize::from(identity.shard.0)];
+    let group = OfGroup { members: Members::of_voters([NodeId(identity.node)]), ended: None };
+    let mut writer =
+        CheckpointWriter::new(identity, Some(&group), &contents.encode(), &Keyring::default());
+    let mut file = Vec::new();
+    let mut drain = |writer: &mut CheckpointWriter| {
+        while let Some(operation) = writer.poll_operation() {
+            if let FileOperation::Write { buffer, .. } = operation {
+                file.extend_from_slice(buffer.bytes());
+            }
+            writer.on_done(Ok(()));
+        }
+    };
+    blocks.seal();
+    while let Some(block) = blocks.take() {
+        writer.add_block(&block);
+        drain(&mut writer);
+    }
+    writer.end_blocks();
+    writer.on_released();
+    drain(&mut writer);
+    file
+}
+
+fn upload(server: &Server, identity: CheckpointIdentity, file: &[u8]) -> Result<()> {
+    let CheckpointIdentity { shard: ShardId(shard), term: Term(term), index: Index(index), .. } =
+        identity;
+    let (mut link, mut wanted) = (Link::open(server)?, Some(0));
+    let (mut furthest, mut progressed_at) = (None, Instant::now());
+    while progressed_at.elapsed() < STALL_MAX {
+        let rest = wanted.and_then(|offset| file.get(offset..)).unwrap_or_default();
+        let head =
+            format!("NODES RESTORE {shard} {term} {index} {} {}", file.len(), wanted.unwrap_or(0));
+        let piece = &rest[..rest.len().min(TRANSFER_PIECE_BYTES)];
+        let words: Vec<&[u8]> = head.split(' ').map(str::as_bytes).chain([piece]).collect();
+        wanted = match link.ask(&words)?.text()?.as_str() {
+            "installed" => return Ok(()),
+            other => other.parse().ok(),
+        };
+        if wanted > furthest {
+            (furthest, progressed_at) = (wanted, Instant::now());
+        } else {
+            std::thread::sleep((progressed_at.elapsed() / 2).min(LOOK_PERIOD));
+        }
+    }
+    bail!("node {} does not store shard {shard}: see its log", identity.node)
+}
