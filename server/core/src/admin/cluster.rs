@@ -38,7 +38,7 @@ pub(crate) fn cluster_command(
     let core = connection.is_at_core_port().then_some(context.id);
     let mut view =
         View::of(replication.topology(context, connection.local), context.shard_count(), core);
-    if replication.appears_as_replica(connection)
+    if replication.appears_as_replica(context, connection)
         && let Some(own) = view.own.as_replica()
     {
         view.own = own;

@@ -71,7 +71,7 @@ pub(crate) fn hello(
     let role = if replication.replicas.is_grouped()
         && !replication.leadership.leads()
         && !context.config.discovery.follower_acts_as_master()
-        || replication.appears_as_replica(connection)
+        || replication.appears_as_replica(context, connection)
     {
         "replica"
     } else {

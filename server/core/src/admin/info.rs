@@ -7,6 +7,7 @@ use engine::args::Args;
 
 use super::replication::info_replication;
 use super::save::info_checkpoints;
+use crate::connection::Connection;
 use crate::connection::subscriptions::Kind;
 use crate::context::Context;
 use crate::crossing::inquiries::{Inquiries, Purpose};
@@ -59,11 +60,14 @@ const OF_NOTHING: &str = "\
     slave_expires_tracked_keys:0\r\nunexpected_error_replies:0\r\n";
 
 pub(crate) fn info(
+    context: &Context,
+    replication: &Replication,
     inquiries: &mut Inquiries,
-    is_at_core_port: bool,
-    is_replica: bool,
+    connection: &Connection,
     args: Args<'_>,
 ) {
+    let is_at_core_port = connection.is_at_core_port();
+    let is_replica = replication.appears_as_replica(context, connection);
     inquiries.ask(
         Question::Snapshot,
         Purpose::Info { sections: sections_of(args), is_at_core_port, is_replica },

@@ -107,7 +107,6 @@ impl Clients {
         let login = context.auth.first_login();
         let mut connection = Connection::new(conn, client_id, peer, local, login, context.now);
         connection.is_sentinel = context.config.discovery.is_sentinel_port(local.port());
-        connection.is_at_replica_port = context.config.replica_ports().any(|it| it == local.port());
         if context.config.all_ports_of_cores().any(|own| own == (context.id, local.port())) {
             let own = context.own_shards();
             connection.scope = Some((own.start, own.end));

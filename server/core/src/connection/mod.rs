@@ -17,6 +17,7 @@ pub mod watched;
 
 use std::net::SocketAddr;
 
+use base::config::Config;
 use base::limits::{TUNNEL_BYTES_MAX, TUNNEL_COMMANDS_MAX, UNSENT_REPLY_BYTES_MAX};
 use base::machine::io::{ConnId, Now};
 use base::machine::rdb_transfer::RdbTransfer;
@@ -99,7 +100,6 @@ pub struct Connection {
     pub filtering: filter::FilterState,
     /// READONLY: reads are answered here where another node leads.
     pub reads_replica: bool,
-    pub is_at_replica_port: bool,
     /// This node has handed over since it connected. Its next read gets MOVED despite READONLY,
     /// which some clients send to leaders too.
     pub expects_leader: bool,
@@ -198,7 +198,6 @@ impl Connection {
             hears_moves: false,
             filtering: Default::default(),
             reads_replica: false,
-            is_at_replica_port: false,
             expects_leader: false,
             is_sentinel: false,
             scope: None,
@@ -437,6 +436,12 @@ impl Connection {
         self.replies.open(released);
         self.unreleased.retain(|(shard, index)| released(*shard) < *index);
         self.replies.has_held() || !self.unreleased.is_empty()
+    }
+
+    #[inline]
+    pub fn is_at_replica_port(&self, config: &Config) -> bool {
+        config.discovery.replica_port_offset != 0
+            && config.replica_ports().any(|port| port == self.local.port())
     }
 }
 

@@ -10,7 +10,7 @@
 //! - `spread`: admission with per-shard leaders. `kill`: CLIENT KILL.
 //! - `users`: ACL changes, and the recheck of a woken command.
 //! - `migration`: MIGRATE, which waits for another server. `sync`: an RDB file for a client.
-//! - `scripts`, `slice`: jobs with a script, and one time slice of such a job.
+//! - `scripts`, `slice`, `long_jobs`: jobs with a script, one time slice, and jobs of many slices.
 //! - `large`: commands and entries that run on a worker thread.
 
 pub mod admission;
@@ -25,6 +25,7 @@ mod forwarded;
 pub mod gathering;
 mod kill;
 mod large;
+mod long_jobs;
 mod migration;
 mod parts;
 mod rounds;

@@ -46,6 +46,7 @@ use crate::core::{Core, settings};
 use crate::crossing::inquiries::{Pending, Purpose};
 use crate::mesh::message::Message;
 use crate::mesh::question::{Answer, Asker, Question, Watching, total_count};
+use crate::metrics::measure::Measures;
 use crate::metrics::memory_figures::Figures;
 use crate::metrics::probe::{Asked, Probe, Told};
 use crate::pubsub::tracking::{NO_TARGET, find_target};
@@ -91,12 +92,7 @@ impl Core {
             Command::Config => {
                 config_command(context, replication, inquiries, connection, name, args, in_exec)
             }
-            Command::Info => info(
-                inquiries,
-                connection.is_at_core_port(),
-                replication.appears_as_replica(connection),
-                args,
-            ),
+            Command::Info => info(context, replication, inquiries, connection, args),
             Command::Command => command_command(connection, spec, args),
             Command::Help => connection.reply(|reply| write_help(reply, args.at(0))),
             Command::Slowlog => log_command(context, inquiries, connection, name, args),
@@ -344,18 +340,7 @@ impl Core {
                 let unblocked = conn.map(|c| c.id).is_some_and(|id| self.end_waiting(id, error));
                 Answer::Count(u64::from(unblocked))
             }
-            Question::Slowlog { count } => Answer::Slowlog(context.measures.slowlog.newest(*count)),
-            Question::SizeLog { log, count } => {
-                Answer::Slowlog(context.measures.size_logs[*log].newest(*count))
-            }
-            Question::SizeLogLen(log) => {
-                Answer::Count(context.measures.size_logs[*log].len() as u64)
-            }
-            Question::Hotkeys => Answer::Hotkeys(context.measures.hotkeys.clone()),
             Question::CancelSave => Answer::Count(checkpoints.cancel_background_save().into()),
-            Question::SlowStages { count } => {
-                Answer::SlowStages(context.measures.newest_passages(*count))
-            }
             Question::AclLog { count } => Answer::AclLog(context.auth.acl_log.newest(*count)),
             Question::Pause { until_ns, all } => super::large::pause(self, asker, *until_ns, *all),
             Question::KillScripts => Answer::Count(self.jobs.kill(context)),
@@ -366,10 +351,6 @@ impl Core {
                 let owner = self.checkpoints.archiving.owner(context, has_leader);
                 answer_encryption(context, owner, *rotates, asker)
             }
-            Question::SlowlogLen => Answer::Count(context.measures.slowlog.len() as u64),
-            Question::Events => Answer::Events(context.measures.events.all()),
-            Question::ResetEvents(names) => Answer::Events(context.measures.events.reset(names)),
-            Question::Histograms => Answer::Histograms(context.measures.histograms.all()),
             Question::Members(order) => answer_members(context, store, replication, *order),
             Question::Shards { is_plan } => answer_shards(context, replication, *is_plan),
             Question::ClusterSettings(change) => settings::on_order(self, change, asker),
@@ -387,10 +368,10 @@ impl Core {
                 replication.watch_holders(store, asker, *watching);
                 Answer::Later
             }
-            order => {
-                self.obey(order);
+            other => answer_measures(&mut context.measures, other).unwrap_or_else(|| {
+                self.obey(other);
                 Answer::Done
-            }
+            }),
         }
     }
 
@@ -531,4 +512,22 @@ impl Core {
             context.outbox.send(core, Message::Ask { from: context.id, ticket, question });
         }
     }
+}
+
+/// `None` unless the question is about this core's measurements.
+fn answer_measures(measures: &mut Measures, question: &Question) -> Option<Answer> {
+    Some(match question {
+        Question::Slowlog { count } => Answer::Slowlog(measures.slowlog.newest(*count)),
+        Question::SlowlogLen => Answer::Count(measures.slowlog.len() as u64),
+        Question::SizeLog { log, count } => {
+            Answer::Slowlog(measures.size_logs[*log].newest(*count))
+        }
+        Question::SizeLogLen(log) => Answer::Count(measures.size_logs[*log].len() as u64),
+        Question::Hotkeys => Answer::Hotkeys(measures.hotkeys.clone()),
+        Question::SlowStages { count } => Answer::SlowStages(measures.newest_passages(*count)),
+        Question::Events => Answer::Events(measures.events.all()),
+        Question::ResetEvents(names) => Answer::Events(measures.events.reset(names)),
+        Question::Histograms => Answer::Histograms(measures.histograms.all()),
+        _ => return None,
+    })
 }

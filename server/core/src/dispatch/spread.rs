@@ -101,7 +101,7 @@ pub(super) fn run(
         Ok(()) if begins_scan(spec, args) && connection.transaction.is_none() => {
             core.run_here(connection, spec, args, &[])
         }
-        Ok(()) if is_replica_read(connection, spec, args) => match core
+        Ok(()) if is_replica_read(core, connection, spec, args) => match core
             .store
             .shards_needed(spec, args)[..]
         {
@@ -179,7 +179,10 @@ fn examine(
     if is_node_wide(spec) || spec.has(SYSTEM) {
         return match () {
             () if in_multi => Err(NOT_IN_TRANSACTIONS.into()),
-            () if connection.is_at_replica_port && spec.has(WRITE) && !spec.has(SYSTEM) => {
+            () if connection.is_at_replica_port(&core.context.config)
+                && spec.has(WRITE)
+                && !spec.has(SYSTEM) =>
+            {
                 Err(READ_ONLY.into())
             }
             () if spec.has(SYSTEM) => judge(core, connection, SYSTEM_SHARD, None),
@@ -207,7 +210,7 @@ fn examine(
             connection.watched.keys().try_for_each(|watched| join(&mut key, watched))?;
         }
     }
-    key.filter(|_| !is_replica_read(connection, spec, args)).map_or(Ok(()), |key| {
+    key.filter(|_| !is_replica_read(core, connection, spec, args)).map_or(Ok(()), |key| {
         judge(core, connection, core.store.shards.shard_of(key) as u16, Some(key))
     })
 }
@@ -242,7 +245,7 @@ fn judge(
     key: Option<&[u8]>,
 ) -> Result<(), Obstacle> {
     let verdict = match verdict(core, shard) {
-        Verdict::Run if connection.is_at_replica_port && key.is_some() => {
+        Verdict::Run if connection.is_at_replica_port(&core.context.config) && key.is_some() => {
             Verdict::Moved(NodeId(core.context.node.node))
         }
         other => other,
@@ -389,8 +392,13 @@ pub(super) fn refuse_call(
 
 /// Whether a follower may answer. At a master's port READONLY has no effect, since some clients
 /// send it on every connection (ADR 78).
-fn is_replica_read(connection: &Connection, spec: &CommandSpec, args: Args<'_>) -> bool {
-    connection.is_at_replica_port
+fn is_replica_read(
+    core: &Core,
+    connection: &Connection,
+    spec: &CommandSpec,
+    args: Args<'_>,
+) -> bool {
+    connection.is_at_replica_port(&core.context.config)
         && connection.reads_replica
         && connection.transaction.is_none()
         && !connection.listening.tracks_reads

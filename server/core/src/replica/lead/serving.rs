@@ -148,8 +148,8 @@ impl Replication {
     }
 
     /// Whether a client has reached this node at a replica port, with per-shard leaders.
-    pub(crate) fn appears_as_replica(&self, connection: &Connection) -> bool {
-        connection.is_at_replica_port && self.leadership.routes_by_slot()
+    pub(crate) fn appears_as_replica(&self, context: &Context, connection: &Connection) -> bool {
+        connection.is_at_replica_port(&context.config) && self.leadership.routes_by_slot()
     }
 
     /// Whether the single leader must end its period now.
