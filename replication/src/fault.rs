@@ -97,6 +97,12 @@ pub enum Fault {
     FullKeepsLead,
     /// A founder with an empty log votes before all other founders have accepted its directory.
     VotesUnmet,
+    /// A namesake replaces a node that is still heard.
+    LivingNodeReplaced,
+    /// A dead node is removed before its successor has the data.
+    ReplacedTooEarly,
+    /// The balancer leaves replicas on a dead node.
+    DeadReplicasKept,
     /// A node whose flags would found a second cluster leaves no marker outside its directory.
     MembershipUnmarked,
     /// A follower answers a heartbeat only after its earlier entries are written.

@@ -32,6 +32,9 @@ impl Group {
         let is_own = self.role() == Role::Leader && message.term == raft.term;
         if message.get_msg_type() == MessageType::MsgHeartbeat && is_own {
             message.index = raft.prs().get(message.to).map_or(0, |progress| progress.matched);
+            if self.announces_commit {
+                message.log_term = raft.raft_log.committed;
+            }
         }
     }
 
@@ -48,6 +51,7 @@ impl Group {
         if message.term < raft.term {
             return Ok(true);
         }
+        self.note_leader_commit(message);
         let why = match message.get_msg_type() {
             MessageType::MsgHeartbeat => return Ok(self.admit_heartbeat(message)),
             MessageType::MsgAppend => self.contradiction_of_entries(message),
@@ -70,6 +74,28 @@ impl Group {
                 self.contradicted = (message.term, message.from);
                 Err(GroupError(why))
             }
+        }
+    }
+
+    /// Makes heartbeats carry the commit index in the unused `log_term`. The crate caps their
+    /// `commit` at what the follower has, which hides its lag.
+    pub fn announce_commit_index(&mut self) {
+        self.announces_commit = true;
+    }
+
+    /// The highest commit index that a leader has sent since startup.
+    pub fn leader_commit_index(&self) -> Option<Index> {
+        self.leader_commit
+    }
+
+    fn note_leader_commit(&mut self, message: &Message) {
+        let index = match message.get_msg_type() {
+            MessageType::MsgHeartbeat => message.commit.max(message.log_term),
+            MessageType::MsgAppend => message.commit,
+            _ => 0,
+        };
+        if index > 0 {
+            self.leader_commit = self.leader_commit.max(Some(Index(index)));
         }
     }
 

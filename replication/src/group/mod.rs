@@ -123,6 +123,9 @@ pub struct Group {
     loss: Option<Loss>,
     /// Term and sender of the last contradictory message reported.
     contradicted: (u64, u64),
+    /// Whether heartbeats carry the commit index, and the highest one received from a leader.
+    announces_commit: bool,
+    leader_commit: Option<Index>,
     seen: (Term, Role),
 }
 
@@ -176,6 +179,8 @@ impl Group {
             said_version,
             loss: None,
             contradicted: (0, 0),
+            announces_commit: false,
+            leader_commit: None,
             seen: (Term(0), Role::Follower),
         };
         group.await_checkpoint_if_vacant();

@@ -33,6 +33,7 @@
 
 use std::ops::Range;
 
+use super::channel::Fingerprint;
 use super::start::{KnownStart, Start};
 use super::{CORES_MAX, LinkError, VERSIONS};
 use crate::fault::{Fault, is_planted};
@@ -76,6 +77,29 @@ pub const CORE_UNKNOWN: u16 = u16::MAX;
 /// The unique ID of a data directory, assigned at creation. Zeros mean none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct DirectoryId(pub [u8; 16]);
+
+/// A hash of a node's name. The directory ID of a joining node begins with it, so the name enters
+/// the roster together with the node (`docs/adr/0076`). The other 80 bits stay random.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NameTag([u8; 6]);
+
+impl NameTag {
+    pub fn of(name: &str) -> NameTag {
+        NameTag(bytes_at(&Fingerprint::of(name.as_bytes()).0, 0))
+    }
+}
+
+impl DirectoryId {
+    pub fn name_tag(self) -> NameTag {
+        NameTag(bytes_at(&self.0, 0))
+    }
+
+    pub fn with_name(mut self, name: &str) -> DirectoryId {
+        let NameTag(tag) = NameTag::of(name);
+        self.0[..tag.len()].copy_from_slice(&tag);
+        self
+    }
+}
 
 /// A placeholder that reveals no directory and matches none.
 const NO_DIRECTORY: DirectoryId = DirectoryId([0xff; 16]);

@@ -28,6 +28,7 @@ pub struct Notes {
     /// How many cores' logs have been removed.
     pub removed: AtomicUsize,
     pub is_stop_asked: AtomicBool,
+    pub must_rejoin: AtomicBool,
     pub restart: Restart,
 }
 
@@ -135,6 +136,12 @@ impl Host for Machine {
 
     fn note_reach(&self, directory: &Path, core: u16, record: u64) -> io::Result<()> {
         note_reach(directory, core, record)
+    }
+
+    fn stop_to_rejoin(&self) {
+        if !self.notes.must_rejoin.swap(true, Ordering::Relaxed) {
+            crate::signals::ask_for_end();
+        }
     }
 
     fn note_stop_asked(&self) {

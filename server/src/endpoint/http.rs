@@ -8,13 +8,14 @@ use rustix::event::{PollFd, PollFlags};
 
 use crate::limits::{METRICS_EXCHANGE_MS_MAX, METRICS_REQUEST_BYTES_MAX};
 
-const PATHS: &str = "this port speaks plain HTTP: GET /metrics, /healthz or /readyz";
+const PATHS: &str = "this port speaks plain HTTP: GET /metrics, /healthz, /readyz or /syncedz";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
     Metrics,
     Health,
     Readiness,
+    Synced,
 }
 
 pub struct Response {
@@ -139,6 +140,7 @@ pub fn parse(request: &[u8]) -> Result<Option<Route>, &'static str> {
             Some("/metrics") => Ok(Some(Route::Metrics)),
             Some("/healthz") => Ok(Some(Route::Health)),
             Some("/readyz") => Ok(Some(Route::Readiness)),
+            Some("/syncedz") => Ok(Some(Route::Synced)),
             _ => Err("404 Not Found"),
         },
         Some(_) => Err("405 Method Not Allowed"),

@@ -1,4 +1,4 @@
-//! The metrics port: `/metrics`, `/healthz` and `/readyz`. A dedicated thread serves it from before
+//! The metrics port: `/metrics` and the health probes. A dedicated thread serves it from before
 //! recovery until the cores have stopped, and never blocks on a connection or a core.
 //!
 //! `http` handles one connection. `rounds` queries the cores and builds the responses.
@@ -18,6 +18,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::config::Config;
 use crate::limits::{METRICS_CONNECTIONS_MAX, METRICS_TICK_MS};
+use crate::metrics::probe::Asked;
 use crate::runtime::socket::listen_early;
 use crate::runtime::threads::Messenger;
 use crate::storage::error::StartError;
@@ -52,7 +53,8 @@ impl Endpoint {
         let server = Server {
             listeners,
             exchanges: Vec::new(),
-            health: Health::new(&mailbox),
+            health: Health::new(&mailbox, || Asked::Readiness),
+            synced: Health::new(&mailbox, || Asked::Synced),
             scrape: Scrape::new(&mailbox),
             mailbox: mailbox.clone(),
         };
@@ -81,6 +83,7 @@ struct Server {
     /// Oldest first.
     exchanges: Vec<Exchange>,
     health: Health,
+    synced: Health,
     scrape: Scrape,
     mailbox: Arc<Mailbox>,
 }
@@ -132,11 +135,13 @@ impl Server {
         let is_awaited = |route| self.exchanges.iter().any(|it| it.awaited() == Some(route));
         let is_probed = is_awaited(Route::Health) || is_awaited(Route::Readiness);
         let probes = self.health.advance(is_probed, now);
+        let synced = self.synced.advance(is_awaited(Route::Synced), now);
         let metrics = self.scrape.advance(is_awaited(Route::Metrics), now);
         for exchange in &mut self.exchanges {
             let response = match exchange.awaited() {
                 Some(Route::Health) => probes.as_ref().map(|it| &it.health),
                 Some(Route::Readiness) => probes.as_ref().map(|it| &it.readiness),
+                Some(Route::Synced) => synced.as_ref().map(|it| &it.readiness),
                 Some(Route::Metrics) => metrics.as_ref(),
                 None => None,
             };

@@ -1,5 +1,5 @@
 //! Queries all cores for the metrics port and builds the responses. A round is one query per core.
-//! HTTP requests share the round in flight, so a stuck core has at most two queries queued.
+//! HTTP requests share the round in flight, so a stuck core has at most three queries queued.
 
 use std::os::fd::OwnedFd;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -44,21 +44,22 @@ impl Mailbox {
     }
 }
 
-/// The responses of `/healthz` and `/readyz`.
+/// The responses of `/healthz`, and of `/readyz` or `/syncedz`.
 pub struct Probes {
     pub health: Response,
     pub readiness: Response,
 }
 
 pub struct Health {
+    question: fn() -> Asked,
     round: Round,
     /// The first reason that a core gave in this round for not being ready.
     obstacle: Option<&'static str>,
 }
 
 impl Health {
-    pub fn new(mailbox: &Arc<Mailbox>) -> Health {
-        Health { round: Round::new(mailbox), obstacle: None }
+    pub fn new(mailbox: &Arc<Mailbox>, question: fn() -> Asked) -> Health {
+        Health { question, round: Round::new(mailbox), obstacle: None }
     }
 
     /// Returns the responses once they are requested and available.
@@ -81,7 +82,7 @@ impl Health {
         if !is_wanted {
             return None;
         }
-        if !self.round.begin(now, || Asked::Readiness) {
+        if !self.round.begin(now, self.question) {
             return Some(probes(Some("this node loads its data, or waits for its cluster")));
         }
         let core = *self.round.stuck(now).first()?;

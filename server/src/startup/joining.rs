@@ -21,7 +21,9 @@ use super::asking::{ASK_PERIOD, AskError, Asked, Found, LOOK_PERIOD, Reply, ask,
 use super::own_address::{OwnAddress, found, is_own};
 use super::peer_sessions::{PeerSession, PeerSessions};
 use super::reception::Reception;
+use super::unattended::record_founding;
 use crate::config::Config;
+use crate::config::healing::AutoInit;
 use crate::config::join::Join;
 use crate::config::settings::take_all;
 use crate::config::shared::{ARCHIVE, Values};
@@ -33,6 +35,8 @@ use crate::storage::keys;
 
 /// A peer that has sent no request for this long counts as absent.
 const MET_MAX: Duration = Duration::from_secs(5);
+/// Interval between runs of a failing `auto-init` command.
+const AUTO_INIT_RETRY: Duration = Duration::from_secs(5);
 /// Maximum number of peers reported as having a different token.
 const STRANGERS_MAX: usize = 8;
 
@@ -58,6 +62,8 @@ struct Joining<'a> {
     formed: Option<Identity>,
     /// Advice for the operator, if the last round found an existing cluster.
     existing: Option<String>,
+    /// Why the `auto-init` command failed last, and when.
+    veto: Option<(String, Instant)>,
 }
 
 /// Blocks until the data directory, already locked, has the identity of a cluster member.
@@ -85,17 +91,22 @@ pub fn await_cluster(
         )
         .into());
     }
-    let shards = config.shards.unwrap_or(0) as u16;
-    // The peer supplies the cluster id.
-    let cluster = [0; 16];
-    let election_timeout_ms = config.election_timeout_ms as u16;
-    let applied = config.applied;
-    let means = Means { has_key: config.encryption.is_on(), has_archive: config.is_local(ARCHIVE) };
-    let own = Question { cluster, directory, shards, address, election_timeout_ms, applied, means };
+    let own = join_request(config, directory, address);
     let (met, strangers, said) = (BTreeMap::new(), BTreeMap::new(), String::new());
     let (tls, formed, existing) = (tls.cloned(), None, None);
-    let mut joining =
-        Joining { config, join, tls, host, own, met, strangers, said, formed, existing };
+    let mut joining = Joining {
+        config,
+        join,
+        tls,
+        host,
+        own,
+        met,
+        strangers,
+        said,
+        formed,
+        existing,
+        veto: None,
+    };
     tracing::info!(
         address = %clients.address()?,
         peers = %address,
@@ -125,6 +136,19 @@ pub fn await_cluster(
             return Ok(());
         }
         std::thread::sleep(LOOK_PERIOD);
+    }
+}
+
+fn join_request(config: &Config, directory: DirectoryId, address: SocketAddr) -> Question {
+    Question {
+        // The peer supplies the cluster id.
+        cluster: [0; 16],
+        directory: directory.with_name(&config.node_name(address)),
+        shards: config.shards.unwrap_or(0) as u16,
+        address,
+        election_timeout_ms: config.election_timeout_ms as u16,
+        applied: config.applied,
+        means: Means { has_key: config.encryption.is_on(), has_archive: config.is_local(ARCHIVE) },
     }
 }
 
@@ -159,8 +183,9 @@ impl Joining<'_> {
     }
 
     fn answer_to(&mut self, question: Question) -> String {
-        // The peer's address may have changed.
-        self.met.retain(|_, (before, _)| before.directory != question.directory);
+        // The peer's address may have changed, and its name with it.
+        let unnamed = |question: &Question| question.directory.with_name("");
+        self.met.retain(|_, (before, _)| unnamed(before) != unnamed(&question));
         self.met.insert(question.address, (question, Instant::now()));
         let waits = || format!("{} waits too, for `quoring-ctl init`", self.own.address);
         self.why_apart(&question).unwrap_or_else(waits)
@@ -194,6 +219,7 @@ impl Joining<'_> {
     fn on_answers(&mut self, answers: Vec<Result<Reply, AskError>>) {
         let (mut reasons, mut archive) = (Vec::new(), None);
         self.existing = None;
+        let are_all_empty = answers.iter().all(|answer| matches!(answer, Ok(Reply::Wait(_))));
         for answer in answers {
             match answer {
                 Ok(Reply::Welcome(found, welcome)) => {
@@ -214,6 +240,9 @@ impl Joining<'_> {
             Some(Err(why)) => reasons.push(why),
             None => {}
         }
+        if are_all_empty {
+            reasons.extend(self.auto_init().err());
+        }
         self.strangers.retain(|_, at| at.elapsed() < MET_MAX);
         reasons.extend(self.strangers.keys().map(|address| {
             format!(
@@ -226,6 +255,26 @@ impl Joining<'_> {
             tracing::info!("joining the cluster: {said}");
             self.said = said;
         }
+    }
+
+    /// At the first node of `--join`: forms a cluster of the listed nodes. Others join it later.
+    fn auto_init(&mut self) -> Result<(), String> {
+        let (setting, named) = (&self.config.healing().auto_init, &self.join.named);
+        if *setting == AutoInit::No || !is_own(self.own.address, &found(&named[0])) {
+            return Ok(());
+        }
+        if let Some((why, _)) = self.veto.as_ref().filter(|it| it.1.elapsed() < AUTO_INIT_RETRY) {
+            return Err(why.clone());
+        }
+        let listed: Vec<SocketAddr> = named.iter().flat_map(|name| found(name)).collect();
+        self.met.retain(|address, _| listed.contains(address));
+        let identity = self.init()?;
+        if let AutoInit::Command(command) = setting {
+            record_founding(command, identity.cluster)
+                .inspect_err(|why| self.veto = Some((why.clone(), Instant::now())))?;
+        }
+        self.formed = Some(identity);
+        Ok(())
     }
 
     fn identity_of(&self, found: Found, welcome: &Welcome) -> Identity {
@@ -256,6 +305,8 @@ impl Joining<'_> {
             why = format!("This node waits for its cluster: {}", self.said);
         } else if let Some(existing) = &self.existing {
             why = format!("This node waits for its cluster: {existing}");
+        } else if let Some((veto, _)) = &self.veto {
+            why = format!("This node waits for its cluster: {veto}");
         }
         clients.hear(&why, |words| {
             let is = |at: usize, name: &str| words[at].eq_ignore_ascii_case(name.as_bytes());

@@ -7,6 +7,7 @@
 //! - `tls`: certificates, and the TLS layers around each core. `banner`: the startup banner.
 //! - `encryption`: core dumps, swap, and key rotation.
 //! - `wiped`: detects a cluster member whose directory was emptied.
+//! - `unattended`: records an automatic founding, and sets a removed directory aside.
 //! - `split`: increases the number of shards.
 //! - `access`: token issuers and the audit log.
 
@@ -25,6 +26,7 @@ mod split;
 pub mod starts;
 mod startup_auth;
 mod tls;
+mod unattended;
 mod wiped;
 
 use std::net::SocketAddr;
@@ -134,6 +136,9 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
     let Some(lock) = lock else { return Ok(()) };
     keys::put_back(&config.dir);
     check_left(&config.dir, notes.removed.load(Ordering::Relaxed) > 0)?;
+    if notes.must_rejoin.load(Ordering::Relaxed) {
+        return Err(unattended::set_aside(&config.dir).into());
+    }
     drop(lock);
     split::start_again_if_due(&config, &notes, &signals)
 }

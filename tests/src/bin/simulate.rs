@@ -50,6 +50,9 @@ struct Options {
     /// The shards of a cluster are split first
     #[arg(long)]
     splits: bool,
+    /// A node of a cluster is lost for good, and is replaced without an operator.
+    #[arg(long, conflicts_with_all = ["upgrades", "grows", "splits"])]
+    loses_node: bool,
     /// The one kind of troubles of a cluster, by its name in the code; all kinds if left out.
     #[arg(long, value_parser = trouble_named)]
     only: Option<Trouble>,
@@ -160,10 +163,13 @@ fn main() -> Result<ExitCode> {
                     forgetful: options.forgetful,
                     spreads: false,
                     splits: false,
+                    heals: seed % 39 > 13,
+                    loses_node: false,
                     wipes_many: seed.is_multiple_of(3),
                     all_huge: seed % 7 == 3,
                 };
                 let plan = if options.splits { plan.split() } else { plan };
+                let plan = if options.loses_node { plan.with_loss() } else { plan };
                 if options.spreads { plan.spread() } else { plan }
             },
             cluster_sim::world::run,
@@ -209,10 +215,11 @@ fn flags_of_cluster(plan: &Plan) -> String {
     let grows = if plan.grows { " --grows" } else { "" };
     let spreads = if plan.spreads { " --spreads" } else { "" };
     let splits = if plan.splits { " --splits" } else { "" };
+    let loss = if plan.loses_node { " --loses-node" } else { "" };
     let forgetful = if plan.forgetful { " --forgetful" } else { "" };
     format!(
         "--nodes {nodes} --shards {shards} --cores {cores} --buggify \
-         {rare}{only}{timeout}{upgrades}{forgetful}{grows}{spreads}{splits}"
+         {rare}{only}{timeout}{upgrades}{forgetful}{grows}{spreads}{splits}{loss}"
     )
 }
 

@@ -7,8 +7,12 @@ use super::damage::{contains, damaged, pieces};
 use super::memory::within;
 use crate::differential::random::Random;
 
-const ROUTES: [(&str, Route); 3] =
-    [("/metrics", Route::Metrics), ("/healthz", Route::Health), ("/readyz", Route::Readiness)];
+const ROUTES: [(&str, Route); 4] = [
+    ("/metrics", Route::Metrics),
+    ("/healthz", Route::Health),
+    ("/readyz", Route::Readiness),
+    ("/syncedz", Route::Synced),
+];
 
 pub fn case(seed: u64) {
     let random = &mut Random::new(seed);

@@ -13,6 +13,7 @@ mod exports;
 mod failover;
 mod growth;
 mod handover;
+mod healing;
 mod links;
 mod logins;
 mod members;

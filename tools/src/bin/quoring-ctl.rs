@@ -104,11 +104,19 @@ enum Action {
     },
     /// List the cluster's members
     Nodes(At),
+    /// Exit with 0 if every shard keeps a majority without this node; otherwise print the reason
+    CanStop {
+        #[command(flatten)]
+        options: tools::ctl::can_stop::Options,
+        #[command(flatten)]
+        at: At,
+    },
     /// Explain how to add a node with --join
     AddNode,
     /// Remove a node from the cluster; run it against any remaining node
     RemoveNode {
-        node: u64,
+        /// The node's number or name
+        node: String,
         #[command(flatten)]
         wait: Patience,
         #[command(flatten)]
@@ -375,7 +383,10 @@ const SHOWN_BYTES_MAX: usize = 64;
 /// The sections of `--help`. `tools/package/manual` finds them by the word "commands".
 const GROUPS: [(&str, &[&str]); 7] = [
     ("Status", &["status", "ready", "nodes", "shards"]),
-    ("Cluster", &["init", "add-node", "remove-node", "drain", "undrain", "raise-version"]),
+    (
+        "Cluster",
+        &["init", "add-node", "can-stop", "remove-node", "drain", "undrain", "raise-version"],
+    ),
     ("Scaling", &["grow", "leaders", "move-shard", "balance", "split"]),
     ("Backup", &["archive", "restore", "undo-flush"]),
     ("Migration", &["import", "export", "migrate"]),
@@ -441,7 +452,11 @@ fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
         Action::Grow { options, at } => grow::grow(&options, &at.server()?, out),
         Action::Nodes(at) => nodes::print(&at.server()?, out),
         Action::AddNode => nodes::say_how_to_add(out),
-        Action::RemoveNode { node, wait, at } => nodes::remove(&at.server()?, node, wait, out),
+        Action::RemoveNode { node, wait, at } => {
+            let server = at.server()?;
+            nodes::remove(&server, nodes::resolve(&server, &node)?, wait, out)
+        }
+        Action::CanStop { options, at } => tools::ctl::can_stop::run(&options, &at.server()?, out),
         Action::Drain { node, wait, at } => nodes::drain(&at.server()?, node, wait, out),
         Action::Undrain { node, at } => nodes::undrain(&at.server()?, node, out),
         Action::Shard(action) => action.run(out),

@@ -4,6 +4,7 @@
 //! - [`client`]: the RESP client.
 //! - [`effects`]: formats logged effects.
 //! - [`nodes`]: membership. [`token`]: rotates the cluster token.
+//! - [`can_stop`]: whether the cluster tolerates the loss of a node.
 //! - [`shards`]: spread leaders and shard moves. [`masters`]: each slot's leader.
 //! - [`grow`]: converts a standalone server to a cluster. [`split`]: adds shards.
 //! - [`import`]: loads RDB and AOF files. [`export`]: writes an RDB file.
@@ -15,6 +16,7 @@
 //! - [`status`]: a server's health; [`cluster`]: its cluster section.
 
 pub mod archive;
+pub mod can_stop;
 pub mod client;
 pub mod cluster;
 pub mod destination;

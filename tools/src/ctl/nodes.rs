@@ -67,6 +67,27 @@ pub fn print(server: &Server, out: &mut impl Write) -> Result<bool> {
     Ok(true)
 }
 
+/// The number of the node that the operator gave by number or by name.
+pub fn resolve(server: &Server, node: &str) -> Result<u64> {
+    node.parse().or_else(|_| find_node(&command(server, &["NODES"])?, node))
+}
+
+/// Looks up a number or a name in the reply to NODES.
+pub(super) fn find_node(nodes: &str, node: &str) -> Result<u64> {
+    let key = if node.parse::<u64>().is_ok() { "node" } else { "name" };
+    let lines = nodes.lines().filter(|line| field(line, key) == Some(node));
+    match lines.filter_map(|line| field(line, "node")).collect::<Vec<_>>()[..] {
+        [] => bail!("there is no node {node}: see quoring-ctl nodes"),
+        [number] => Ok(number.parse()?),
+        ref several => bail!("nodes {} are named {node}: give a number", several.join(" and ")),
+    }
+}
+
+/// The value of `name=value` in a line of NODES.
+pub(super) fn field<'a>(line: &'a str, name: &str) -> Option<&'a str> {
+    line.split(' ').find_map(|field| field.strip_prefix(name)?.strip_prefix('='))
+}
+
 /// Removes a node, and waits until it is gone.
 pub fn remove(server: &Server, node: u64, wait: Patience, out: &mut impl Write) -> Result<bool> {
     if is_spread(server) {

@@ -1,6 +1,7 @@
 //! The settings by which cluster clients and Sentinel clients find the nodes.
 
 use super::Config;
+use super::healing::Healing;
 use crate::placement::CorePorts;
 
 /// The maximum DNS name length.
@@ -14,6 +15,7 @@ pub struct Discovery {
     pub port_step: u16,
     /// Empty: none.
     pub zone: String,
+    pub healing: Healing,
     /// Off by default: clients request these notices unprompted, and some break node-redis.
     pub has_move_notices: bool,
     /// The address announced to clients. Empty or 0: the node's own.
@@ -36,6 +38,7 @@ impl Default for Discovery {
             has_core_ports: false,
             port_step: 10,
             zone: String::new(),
+            healing: Healing::default(),
             has_move_notices: false,
             announced_host: String::new(),
             announced_port: 0,

@@ -3,7 +3,7 @@
 //! - [`flags`]: the command line and the file.
 //! - [`cluster`], [`join`]: membership. `growth`: a standalone server becomes a cluster.
 //! - [`tls`]: TLS ports. [`access`]: users and logins.
-//! - [`discovery`]: cluster and Sentinel clients.
+//! - [`discovery`]: cluster and Sentinel clients. [`healing`]: node names and replacement.
 //! - [`settings`]: the table that defines every setting. [`shared`]: cluster-wide settings.
 //! - [`fixed`]: Redis settings with a fixed value.
 //! - [`redis_conf`], [`redis_flags`]: Redis's file format and command line.
@@ -20,6 +20,7 @@ pub mod encryption;
 pub mod fixed;
 pub mod flags;
 mod growth;
+pub mod healing;
 pub mod io_backend;
 pub mod join;
 pub mod log_filter;

@@ -76,6 +76,8 @@ pub struct Report {
     /// Cluster settings that the node cannot honour.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unmet: Vec<String>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub name: String,
     pub zone: String,
     pub encrypts: bool,
     /// The id of the node's last `Order`, so that a resent one is applied once.

@@ -77,6 +77,9 @@ pub trait Host: Send {
     /// Records SIGTERM or SHUTDOWN, which cancels the restart for a split.
     fn note_stop_asked(&self) {}
 
+    /// Stops the server and sets its directory aside, so that the next start joins as a new node.
+    fn stop_to_rejoin(&self) {}
+
     /// Records a CONFIG SET, so that it survives the restart for a split.
     fn note_setting(&self, _name: &str, _value: &[u8]) {}
 

@@ -17,7 +17,9 @@ pub(super) fn node_fields(context: &Context, node: u64) -> String {
     ]
     .map(|text| if text.is_empty() { "none".into() } else { text });
     let encrypted = if report.encrypts { "yes" } else { "no" };
-    format!(" zone={zone} encrypted={encrypted} drift={drift} local={local} unmet={unmet}")
+    let name =
+        if report.name.is_empty() { String::new() } else { format!(" name={}", report.name) };
+    format!(" zone={zone} encrypted={encrypted} drift={drift} local={local} unmet={unmet}{name}")
 }
 
 /// NODES SETTINGS: a line for each setting in which a node differs from the cluster.

@@ -107,10 +107,15 @@ pub(crate) fn describe_nodes(
             true => own_protection(context),
             false => replication.links.protection_of(node),
         };
+        let synced = match replication.links.applied_by(node) {
+            _ if groups.synced.contains(&node) => "yes",
+            Some(applied) if applied.most < Version::SETTINGS => "unknown",
+            _ => "no",
+        };
         text += &format!(
             "node={number} address={address} role={role} duty={duty} leads={leads} \
              link={link} lag={lag} applies={applies} protection={protection} \
-             pinned={pinned} clients={clients}{}\r\n",
+             pinned={pinned} clients={clients} synced={synced}{}\r\n",
             drift::node_fields(context, number)
         );
     }

@@ -73,6 +73,7 @@ pub(crate) fn see_groups(context: &Context, replication: &Replication) -> Groups
             .membership
             .other_nodes()
             .filter(|(node, _)| !replication.links.is_heard(*node));
+        seen.synced = replication.synced_nodes(context);
         seen.silent = silent.map(|(node, _)| node.0).collect();
     }
     seen
@@ -138,6 +139,8 @@ pub(super) fn info_replication(
         replication.membership.unfitness(NodeId(context.node.node)).map_or("no", |why| why.name());
     text += &format!("quoring_unfit_to_lead:{unfit}\r\n");
     text += &format!("quoring_cluster_tokens:{}\r\n", replication.links.token_count());
+    let is_synced = groups.synced.contains(&NodeId(context.node.node));
+    text += &format!("quoring_synced:{}\r\n", u8::from(is_synced));
     text += &super::drift::info(context);
     let served = groups.shards.values().filter(|line| line.contains("standing=serving")).count();
     text += &format!(

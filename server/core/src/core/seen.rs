@@ -3,7 +3,7 @@
 use base::config::cluster::Cluster;
 use engine::keyspace::digest::{Digest, digest_of_database};
 use replication::group::roster::Roster;
-use replication::group::{Members, Role};
+use replication::group::{Members, NodeId, Role};
 use replication::ids::{Index, Term};
 use replication::link::hello::DirectoryId;
 use replication::version::Version;
@@ -62,6 +62,15 @@ impl<'a> Inspection<'a> {
     /// The nodes of the cluster, as this core knows them.
     pub fn roster(self) -> &'a Roster {
         self.0.replication.roster()
+    }
+
+    pub fn hears(self, node: NodeId) -> bool {
+        self.0.replication.links.is_heard(node)
+    }
+
+    /// Whether all founders have reported their names.
+    pub fn knows_names(self) -> bool {
+        self.0.context.system.settings.cluster.is_complete()
     }
 
     /// The answer to a machine with this directory, once it is a node.

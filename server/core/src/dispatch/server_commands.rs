@@ -415,6 +415,7 @@ impl Core {
         let Core { context, store, replication, pubsub, .. } = &*self;
         reply(match asked {
             Asked::Readiness => Told::Readiness(replication.why_not_ready(context)),
+            Asked::Synced => Told::Readiness(replication.why_not_synced(context)),
             Asked::Snapshot => Told::Snapshot(Box::new(self.snapshot())),
             Asked::Info(sum) => {
                 let text =

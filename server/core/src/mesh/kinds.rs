@@ -29,6 +29,7 @@
 //! | 25 | query for the shard's commit index | a time u64; in the response also the index u64 |
 //! | 28 | the sender's fitness to lead | `Unfit` or 0: u8; its log's latency in µs: u32 |
 //! | 29 | the core of the shard's leader may stall | none |
+//! | 30 | the sender's health | the peers that it cannot hear: u64 each; `SyncState`: u8 |
 
 pub const OF_GROUP: u8 = 0;
 pub(crate) const PIECE: u8 = 1;
@@ -57,5 +58,6 @@ pub(crate) const SCRIPTS: u8 = 24;
 pub(crate) const FLOOR: u8 = 25;
 pub(crate) const FITNESS: u8 = 28;
 pub(crate) const STALL_WARNING: u8 = 29;
+pub(crate) const HEALTH: u8 = 30;
 pub(crate) const NAMED: u64 = u64::MAX;
 pub(crate) const DAMAGED: u64 = u64::MAX - 1;

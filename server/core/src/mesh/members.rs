@@ -34,6 +34,17 @@ pub struct GroupsHave {
     pub(crate) nodes: Vec<Known>,
     /// All of the groups have removed this node.
     pub(crate) without_own: bool,
+    pub(crate) state: SyncState,
+}
+
+/// The state of the least advanced replica of a core or node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SyncState {
+    #[default]
+    Behind = 0,
+    /// Has the data, but cannot be counted on for a majority.
+    CaughtUp = 1,
+    Synced = 2,
 }
 
 /// Why a node is excluded although it is a member.

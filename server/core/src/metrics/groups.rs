@@ -22,6 +22,8 @@ pub struct GroupsSeen {
     pub(crate) caught: BTreeMap<u64, Caught>,
     /// Unresponsive peers, according to the coordinator.
     pub(crate) silent: BTreeSet<u64>,
+    /// Nodes that vote and have caught up, according to the coordinator.
+    pub(crate) synced: BTreeSet<NodeId>,
     /// One INFO line per shard.
     pub(crate) shards: BTreeMap<u16, String>,
     /// The state of a leadership transfer and the last result, from the coordinator core.
@@ -50,6 +52,7 @@ impl GroupsSeen {
         }
         self.shards.extend(other.shards.iter().map(|(shard, line)| (*shard, line.clone())));
         self.silent.extend(&other.silent);
+        self.synced.extend(&other.synced);
         self.failover = self.failover.or(other.failover);
         self.version = self.version.into_iter().chain(other.version).min();
     }

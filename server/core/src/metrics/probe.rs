@@ -10,13 +10,15 @@ pub struct Probe {
 
 pub enum Asked {
     Readiness,
+    /// Answered with [`Told::Readiness`].
+    Synced,
     Snapshot,
     /// All sections of INFO, for this sum of the cores' snapshots.
     Info(Box<Snapshot>),
 }
 
 pub enum Told {
-    /// Why the node serves no clients, if so.
+    /// Why the node fails the probe, if it does.
     Readiness(Option<&'static str>),
     Snapshot(Box<Snapshot>),
     /// The text, and the sum that was given.

@@ -94,6 +94,7 @@ impl Replicas {
                 sending: Vec::new(),
                 pins: Vec::new(),
                 voids: 0,
+                lag: Default::default(),
             }));
         }
         let mut clock = Clock::new(shard_count, tick_ns);

@@ -68,6 +68,7 @@ impl Replication {
             return;
         }
         let mut report = context.system.settings.report(&context.config, lacks_archive);
+        report.name = self.own_name(context);
         self.settings.note_unmet(&report.unmet);
         let Some(leader) =
             self.leadership.leader(context).filter(|_| self.has_current_users(context))

@@ -41,6 +41,15 @@ pub struct Replica {
     pub(crate) pins: Vec<NodeId>,
     /// Times that entries were voided.
     pub(crate) voids: u64,
+    pub(crate) lag: Lag,
+}
+
+/// Whether a replica keeps up with its leader.
+#[derive(Default)]
+pub(crate) struct Lag {
+    pub is_caught_up: bool,
+    /// A commit index of the leader, and when it was sampled.
+    pub target: Option<(Index, u64)>,
 }
 
 impl Replica {

@@ -28,7 +28,7 @@ const ANSWER_OF_MOVED_NS_MAX: u64 = 5_000_000_000;
 
 impl World {
     pub fn live(&mut self) -> Result<(), String> {
-        while (self.left > 0 || self.is_growing || self.splits_into.is_some())
+        while (self.left > 0 || self.is_growing || self.is_healing || self.splits_into.is_some())
             && self.now_ns < FAULTS_NS_MAX
         {
             self.step()?;
@@ -58,6 +58,7 @@ impl World {
         self.wake_clients();
         self.run_until(PROGRESS_NS_MAX, "a write", |world| world.written_ns.is_some())?;
         self.run_until(SETTLE_NS_MAX, "the last operations", World::is_quiet)?;
+        self.run_until(2 * MEMBERS_NS_MAX, "healing", |world| !world.is_healing)?;
         if self.plan.spreads {
             self.end_spread()?;
         }

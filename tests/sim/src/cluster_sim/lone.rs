@@ -53,6 +53,7 @@ impl World {
         use Trouble::{Move, OldDirectory, Remove, Rot, Wipe};
         (!self.is_growing || !matches!(kind, Move | OldDirectory | Remove | Rot | Wipe))
             && self.bears_in_split(kind)
+            && self.bears_with_loss(kind)
     }
 
     /// Runs after each turn. Random faults rarely hit the brief conversion, so this cuts power.

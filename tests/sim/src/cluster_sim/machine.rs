@@ -167,6 +167,7 @@ impl Machine {
                 has_core_ports: plan.redirects && plan.seed % 2 == 1 && number != 3,
                 zone: ["a", "b", "c"][number % 3]
                     .repeat((plan.spreads && plan.seed % 4 > 1).into()),
+                healing: super::healing::settings(plan, number),
                 port_step: super::talk::PORT_STEP,
                 ..Discovery::default()
             },
@@ -442,6 +443,13 @@ impl Machine {
 
     pub fn directory(&self) -> DirectoryId {
         self.known.own()
+    }
+
+    /// Gives a new machine the name of the machine `namesake`.
+    pub fn join_as(&mut self, namesake: usize) {
+        let name = format!("m{namesake}");
+        self.known = Arc::new(Remembered::new(self.directory().with_name(&name)));
+        self.config.discovery.healing.node_name = name;
     }
 
     /// The peer address.

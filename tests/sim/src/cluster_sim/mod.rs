@@ -6,6 +6,7 @@
 //! - [`world`]: the event loop; [`network`] and [`nodes`]: its events. [`ending`]: final checks.
 //! - [`faults`]: fault injection. [`rot`]: bit rot. [`spoiling`]: checkpoint I/O errors.
 //!   [`clocks`]: clock jumps. [`pins`]: lost node keys. [`wipes`]: lost data directories.
+//! - [`healing`]: a lost node is replaced without an operator.
 //! - Operator actions: [`timeouts`] (election timeout), [`members`], [`upgrades`], [`lone`]
 //!   (standalone to cluster), [`spread`] (per-shard leaders), [`split`] (more shards).
 //! - [`machine`]: a node's disk, clock and sockets. [`wires`]: connections. [`crowd`]: many nodes.
@@ -27,6 +28,7 @@ pub mod ending;
 pub mod faults;
 pub mod graph;
 pub mod growth;
+pub mod healing;
 pub mod history;
 pub mod holders;
 pub mod lone;

@@ -87,6 +87,7 @@ counts! {
     joined: usize = "joined",
     removed: usize = "removed",
     drained: usize = "drained",
+    healed: usize = "lost nodes replaced",
     splits: usize = "splits of the shards",
     /// The operator's looks at a cluster with spread leaders; replicas without data in the end.
     spread: usize = "looks at spread leaders",

@@ -67,6 +67,10 @@ pub struct Plan {
     pub spreads: bool,
     /// An operator splits the shards, before anything is spread.
     pub splits: bool,
+    /// Nodes have names, gossip their health, and replace dead nodes.
+    pub heals: bool,
+    /// A node is lost for good, or another machine claims its name.
+    pub loses_node: bool,
     /// An operator wipes any nodes except one at once, and restarts them again and again.
     pub wipes_many: bool,
     /// Where every command is large, so is every undo and every command of a woken client.
@@ -77,6 +81,11 @@ impl Plan {
     /// Adds a split, and disables the checks that depend on shard numbers.
     pub fn split(self) -> Plan {
         Plan { splits: true, waits: false, archives: false, upgrades: false, ..self }
+    }
+
+    /// Adds the loss of a node, and disables the changes that need all nodes.
+    pub fn with_loss(self) -> Plan {
+        Plan { heals: true, loses_node: true, upgrades: false, grows: false, splits: false, ..self }
     }
 
     /// Adds spread leaders, and disables the workloads that need a single leader.

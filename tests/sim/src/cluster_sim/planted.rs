@@ -74,6 +74,9 @@ planted! {
     names_forgotten NamesForgotten 1
     votes_unmet VotesUnmet 8
     membership_unmarked MembershipUnmarked 13
+    living_node_replaced LivingNodeReplaced 0
+    replaced_too_early ReplacedTooEarly 0
+    dead_replicas_kept DeadReplicasKept 0
     pins_unchecked PinsUnchecked 0
     vacant_takes_entries VacantTakesEntries 0
     shard_unleased ShardUnleased 573
@@ -124,6 +127,8 @@ pub fn plan(seed: u64) -> Plan {
         grows: false,
         spreads: false,
         splits: false,
+        heals: false,
+        loses_node: false,
         wipes_many: false,
         all_huge: false,
     }
@@ -253,6 +258,12 @@ fn plan_of_forgetful(fault: Fault, usual: Plan) -> Plan {
         Fault::VotesUnmet | Fault::MembershipUnmarked => {
             let grows = fault == Fault::MembershipUnmarked;
             Plan { nodes: 3, grows, wipes_many: true, only: Some(Trouble::Wipe), ..usual }
+        }
+        Fault::LivingNodeReplaced | Fault::ReplacedTooEarly => {
+            Plan { only: Some(Trouble::Partition), ..usual }.with_loss()
+        }
+        Fault::DeadReplicasKept => {
+            Plan { nodes: 4, only: Some(Trouble::Partition), ..usual }.with_loss().spread()
         }
         Fault::PinsUnchecked => Plan { proves: true, only: Some(Trouble::OtherKey), ..killed },
         // Only fields of hashes expire.

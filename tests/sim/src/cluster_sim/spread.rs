@@ -65,11 +65,11 @@ impl World {
         self.after(delay_ns, Event::Operate);
     }
 
-    fn roster(&self) -> Option<&Roster> {
+    pub fn roster(&self) -> Option<&Roster> {
         Some(self.see(self.newest_leader()?, 0)?.roster())
     }
 
-    fn see(&self, machine: usize, shard: u16) -> Option<Inspection<'_>> {
+    pub fn see(&self, machine: usize, shard: u16) -> Option<Inspection<'_>> {
         let machine = &self.machines[machine];
         Some(machine.node()?.core(machine.home_of(shard)).see())
     }

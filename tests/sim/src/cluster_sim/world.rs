@@ -109,6 +109,8 @@ pub enum Event {
         machine: usize,
     },
     Trouble,
+    /// The next look at a lost node.
+    Incident,
     /// The next order about spread leaders.
     Operate,
     /// The operator picks a new election timeout.
@@ -152,6 +154,9 @@ pub struct World {
     pub splits_into: Option<u16>,
     /// Corrupt machines that the operator has yet to remove.
     pub to_replace: usize,
+    pub incident: Option<super::healing::Incident>,
+    /// The incident of `Plan::loses_node` is not over.
+    pub is_healing: bool,
     /// Logs keep everything.
     pub roomy: bool,
     /// Fault injection has ended.
@@ -225,6 +230,8 @@ impl World {
             is_growing: plan.grows,
             splits_into: plan.splits.then(|| plan.shards + 1 + (plan.seed % 4) as u16),
             to_replace: 0,
+            incident: None,
+            is_healing: plan.loses_node,
             roomy,
             calm: false,
             patient: false,
@@ -276,6 +283,10 @@ impl World {
         }
         if plan.spreads {
             self.after(delay_ns / 2, Event::Operate);
+        }
+        if plan.loses_node {
+            self.keep_spread();
+            self.after(delay_ns, Event::Incident);
         }
         if plan.retimed {
             self.retime_later();
@@ -337,6 +348,7 @@ impl World {
             Event::Admit => self.on_admit()?,
             Event::Replace { machine } => self.replace(machine),
             Event::Trouble => self.trouble()?,
+            Event::Incident => self.drive_incident()?,
             Event::Operate => self.operate(),
             Event::Retime => self.retime(),
             Event::RetimeOne { machine } => self.retime_one(machine),

@@ -4,8 +4,10 @@ use super::Change::Always;
 use super::Set::Text;
 use super::Setting;
 use super::values::{memory, number, put, switch, yes_no};
+use crate::config::archive::{duration_text, parse_duration};
 use crate::config::cluster::Cluster;
 use crate::config::discovery::{parse_endpoint, parse_name};
+use crate::config::healing::AutoInit;
 use crate::limits::{
     CATCH_UP_BYTES_PER_SECOND_MIN, CATCH_UP_MEMORY_BYTES_MIN, ELECTION_TIMEOUT_MS_MAX,
     ELECTION_TIMEOUT_MS_MIN,
@@ -47,6 +49,39 @@ pub static CLUSTERS: &[Setting] = &[
         }),
     )
     .usually("the listen address"),
+    Setting::new(
+        "node-name",
+        "NAME",
+        "Stable name; a machine that joins under the name of a silent node replaces it",
+        |c| c.healing().node_name.clone(),
+        Text(|c, v| put(&mut c.discovery.healing.node_name, parse_name(v))),
+    )
+    .usually("the advertised name and peer port"),
+    Setting::new(
+        "dead-node-timeout",
+        "TIME|no",
+        "Silence after which a node's replicas are re-created elsewhere; 5s is the least in effect",
+        |c| c.healing().dead_node_timeout_ms.map_or("no".into(), duration_text),
+        Text(|c, v| {
+            let timeout_ms = (v != "no").then(|| parse_duration(v)).transpose();
+            put(&mut c.discovery.healing.dead_node_timeout_ms, timeout_ms)
+        }),
+    )
+    .changes_everywhere(),
+    Setting::new(
+        "auto-init",
+        "no|yes|command:COMMAND",
+        "Form a cluster once all nodes of `join` are up and empty, and the command succeeds",
+        |c| c.healing().auto_init.text(),
+        Text(|c, v| put(&mut c.discovery.healing.auto_init, AutoInit::parse(v))),
+    ),
+    Setting::new(
+        "auto-rejoin",
+        "yes|no",
+        "A removed node that starts with `join` renames its directory and exits, to join anew",
+        |c| yes_no(c.healing().auto_rejoin),
+        Text(|c, v| put(&mut c.discovery.healing.auto_rejoin, switch(v))),
+    ),
     Setting::new(
         "nodes",
         "1=HOST:PORT,…",

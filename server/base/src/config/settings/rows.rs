@@ -55,7 +55,7 @@ static SERVER: &[Setting] = &[
     Setting::new(
         "metrics-port",
         "PORT",
-        "Port of `/metrics`, `/healthz` and `/readyz`, in HTTP without a password; 0: none",
+        "Port of `/metrics`, `/healthz`, `/readyz` and `/syncedz`, without TLS or login; 0: none",
         |c| c.metrics.port.to_string(),
         Text(|c, v| put(&mut c.metrics.port, number(v, 0, u16::MAX.into()))),
     ),

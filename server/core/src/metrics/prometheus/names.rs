@@ -49,6 +49,7 @@ pub const NUMBERS: &[(&str, &str, &str)] = &[
         "settings_drift",
         "Cluster settings that its file names differently",
     ),
+    ("quoring_synced", "synced", "1 if this node votes and has caught up in all its shards"),
     ("quoring_settings_unmet", "settings_unmet", "Cluster settings that this node cannot honour"),
     ("archive_enabled", "archive_enabled", "1 with an archive"),
     ("archive_gaps", "archive_gaps", "Times in the window that cannot be restored"),

@@ -15,8 +15,8 @@ use super::Sending;
 use crate::checkpoint::Checkpoints;
 use crate::context::Context;
 use crate::mesh::kinds::{
-    ANNOUNCEMENT, CLIENTS, CORE_PORTS, CUT, DAMAGED, FITNESS, FLOOR, FULL, HAND_OVER, JOIN, MOVED,
-    NAMED, OF_GROUP, PIECE, PROGRESS, REMOVED, REPORTS, ROSTER, SCRIPTS, SETTINGS, SPLIT,
+    ANNOUNCEMENT, CLIENTS, CORE_PORTS, CUT, DAMAGED, FITNESS, FLOOR, FULL, HAND_OVER, HEALTH, JOIN,
+    MOVED, NAMED, OF_GROUP, PIECE, PROGRESS, REMOVED, REPORTS, ROSTER, SCRIPTS, SETTINGS, SPLIT,
     STALL_WARNING, SYSTEM_PIECE, SYSTEM_REPORT, TLS_PORT,
 };
 use crate::replica::Replication;
@@ -98,6 +98,7 @@ impl Replication {
                 let piece = Piece { size, stamp, bytes: body[32..].to_vec() };
                 self.on_piece(context, checkpoints, from, shard, (Index(index), offset), piece);
             }
+            (HEALTH, ..) => self.membership.health.on_report(from, body),
             (STALL_WARNING, ..) => self.stall_warnings.on_received(context, from, shard),
             (PROGRESS, Some(index), Some(offset), _) => {
                 self.on_progress(context, from, shard, Index(index), offset);

@@ -26,3 +26,17 @@ pub const SLOW_HOLD_DOUBLINGS_MAX: u32 = 6;
 
 /// Allows for three writes to a slow disk. A write of more than 3 s ends leadership anyway.
 pub const SLOW_DRAIN_NS_MAX: u64 = 9_000_000_000;
+
+/// Interval at which a core compares its replicas with their leaders.
+pub const SYNC_SAMPLE_NS: u64 = 100_000_000;
+
+/// A replica has caught up once it applies a commit within the first time, and has fallen behind
+/// once it takes the second. The gap keeps a probe from flapping.
+pub const CAUGHT_UP_NS_MAX: u64 = 1_000_000_000;
+pub const FALLEN_BEHIND_NS: u64 = 3_000_000_000;
+
+/// A node that hears no peer for this long must assume that the others go on without it.
+pub const ISOLATED_NS: u64 = 5_000_000_000;
+
+/// Silence after which a namesake may replace a node: twice the timeout of a connection attempt.
+pub const NAMESAKE_SILENCE_NS: u64 = 5_000_000_000;

@@ -3,11 +3,14 @@
 //! - [`peers`]: known nodes. [`orders`], [`plan`]: adding and removing. [`versions`]: upgrades.
 //! - [`moves`], [`names`], [`entrances`]: peer addresses, DNS names and client addresses.
 //! - [`fitness`]: whether a node should lead. `slow_disk`, [`hanging`]: disk health.
+//! - `health`: whether a node has caught up. `healing`: replacing dead nodes.
 //! - [`topology`]: the view of cluster and Sentinel clients. [`split`]: increasing the shard count.
 
 pub mod entrances;
 pub mod fitness;
 pub mod hanging;
+mod healing;
+mod health;
 mod limits;
 pub mod moves;
 pub mod names;
@@ -27,7 +30,9 @@ use replication::group::roster::Roster;
 use replication::ids::Lsn;
 
 use crate::mesh::fitness::{DiskReport, Ranking, Unfit};
-use crate::mesh::members::{ClusterView, Entrances, Followed, GroupsHave, Out, Outlook, Plan};
+use crate::mesh::members::{
+    ClusterView, Entrances, Followed, GroupsHave, Out, Outlook, Plan, SyncState,
+};
 
 #[derive(Default)]
 pub struct Membership {
@@ -77,7 +82,41 @@ pub struct Membership {
     has_had_leader: bool,
     fitness: Fitness,
     hanging: Hanging,
+    pub(super) health: Health,
     pub(super) split: Splitting,
+}
+
+/// The health of this core's replicas. The coordinator also knows its node, and the others.
+#[derive(Default)]
+pub(crate) struct Health {
+    of_core: SyncState,
+    next_sample_ns: u64,
+
+    /// This node has been synced at some time since startup.
+    was_synced: bool,
+    /// When any peer was last heard.
+    connected_ns: u64,
+    announced: PeerHealth,
+    next_gossip_ns: u64,
+    /// The latest reports of the peers that this node hears.
+    peers: BTreeMap<NodeId, PeerHealth>,
+    silences: BTreeMap<NodeId, Silence>,
+    timed_ns: u64,
+}
+
+#[derive(Default, PartialEq, Eq)]
+struct PeerHealth {
+    state: SyncState,
+    unheard: Vec<NodeId>,
+}
+
+/// A period in which no node hears a member.
+#[derive(Default)]
+struct Silence {
+    length_ns: u64,
+    /// The cluster's size and highest node ID when the period began.
+    size: usize,
+    last_node: u64,
 }
 
 /// A split of the shards; on the coordinator.

@@ -46,6 +46,14 @@ impl Replication {
         if let MembersOrder::MoveShard { shard, from, to } = order {
             return self.order_move(context, shard, from, to).map(|()| to);
         }
+        // A machine that lost its directory while joining would wait for itself.
+        if let MembersOrder::Add { directory, .. } = order
+            && let Ok(namesakes) = self.check_namesakes(context, directory)
+            && let Some(learner) = members.learners.iter().find(|it| namesakes.contains(it))
+        {
+            self.obey_members(context, store, MembersOrder::Remove(*learner))?;
+            return Err(UNDER_WAY.into());
+        }
         let (goal, node) = self.goal_of_order(context, &members, order)?;
         if goal == members {
             return Ok(node);
@@ -101,7 +109,7 @@ impl Replication {
                 if let Some(known) = known.find(|known| known.directory == directory) {
                     return Ok((goal, known.node));
                 }
-                self.check_join(context, members, address)?;
+                self.check_join(context, members, address, directory)?;
                 let node = goal.roster.add(address, directory);
                 goal.learners.push(node);
                 node
@@ -184,8 +192,11 @@ impl Replication {
         context: &Context,
         members: &Members,
         address: SocketAddr,
+        directory: DirectoryId,
     ) -> Result<(), String> {
-        if let Some(known) = members.roster.nodes.iter().find(|known| known.address == address) {
+        let replaced = self.check_namesakes(context, directory)?;
+        let mut others = members.roster.nodes.iter().filter(|it| !replaced.contains(&it.node));
+        if let Some(known) = others.find(|known| known.address == address) {
             let node = known.node.0;
             return Err(format!(
                 "node {node} is at {address}, with another data directory. If that is lost, \
@@ -193,7 +204,7 @@ impl Replication {
             ));
         }
         let most = if members.roster.layout.is_spread() { SPREAD_NODES_MAX } else { NODES_MAX };
-        if members.roster.nodes.len() >= most {
+        if members.roster.nodes.len() >= (most + replaced.len()).min(SPREAD_NODES_MAX) {
             return Err(format!("a cluster has {most} nodes at most"));
         }
         if members.roster.nodes.len() >= NARROW_NODES_MAX && members.roster.version < Version::WIDE
@@ -334,7 +345,9 @@ impl Replication {
                 };
                 let members = members_of_first(&self.links, &self.replicas, context).filter(is_new);
                 let why = members
-                    .and_then(|members| self.check_join(context, &members, address).err())
+                    .and_then(|members| {
+                        self.check_join(context, &members, address, directory).err()
+                    })
                     .unwrap_or(why);
                 meeting::Answer::Wait(format!("node {}: {why}", context.node.node))
             }

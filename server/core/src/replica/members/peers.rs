@@ -87,6 +87,7 @@ impl Replication {
             from: context.id,
             nodes: nodes.into_values().collect(),
             without_own: rosters.iter().all(|roster| roster.has_removed(own)),
+            state: self.membership.health.of_core,
         };
         for known in have.nodes.iter().filter(|known| known.directory != DirectoryId::default()) {
             if let Err(error) = self.links.note_directory(known.node, known.directory) {
@@ -194,6 +195,7 @@ impl Replication {
 
     /// Once a tick.
     pub(crate) fn drive_peers(&mut self, context: &mut Context, store: &mut Store) {
+        self.sample_replicas(context);
         if self.membership.changed {
             self.note_members(context);
         } else if std::mem::take(&mut self.membership.peers_changed) {
@@ -217,6 +219,11 @@ impl Replication {
             self.membership.call_founders(&mut self.links, context);
             self.drive_fitness(context);
             self.refresh_outlook(context);
+            if context.config.healing().is_enabled {
+                self.time_silences(context);
+                self.gossip_health(context);
+            }
+            self.membership.rejoin_if_removed(context);
         }
     }
 
@@ -344,6 +351,14 @@ impl Membership {
                 "this node was removed from the cluster and serves no clients. Stop it. To use \
                  the machine again, start it with an empty directory and --join"
             );
+        }
+    }
+
+    /// A node that is removed while it runs stays out, since the operator is about to stop it.
+    fn rejoin_if_removed(&self, context: &Context) {
+        let is_wanted = context.config.healing().auto_rejoin && context.config.join.is_some();
+        if is_wanted && self.removed && self.out.is_none() && !self.has_had_leader {
+            context.host.stop_to_rejoin();
         }
     }
 

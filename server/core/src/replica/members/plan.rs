@@ -169,6 +169,10 @@ impl Replication {
         {
             return;
         }
+        // The dead voter goes first. Promoting its successor would raise the quorum.
+        if self.heal(context, store, &members) {
+            return;
+        }
         if let Some(node) = self.membership.plan.as_ref().and_then(|plan| plan.voting) {
             if self.is_near(node) {
                 self.replicas.change_first(store, &with_voter(&members, node));
@@ -181,6 +185,7 @@ impl Replication {
     /// The same with a leader per shard. The balancer changes the other groups.
     fn take_next_step_per_shard(&mut self, context: &mut Context, store: &mut Store) {
         let Some(members) = self.members_to_change(context, store) else { return };
+        self.heal(context, store, &members);
         // A leaving node blocks no join, since its shards may need the new node.
         if let Some(node) = leaving_node(context, &members)
             && self.is_followed()

@@ -1,8 +1,8 @@
 //! Chooses the next move of a replica or leader between nodes. No I/O.
 //!
-//! Repairs come first: replica counts, leaving nodes, zones. Then leaders are balanced by load, and
-//! replicas by size. A move must narrow the gap between two nodes by more than a tolerance, so
-//! balancing converges.
+//! Repairs come first: replica counts, leaving and dead nodes, zones. Then leaders are balanced by
+//! load, and replicas by size. A move must narrow the gap between two nodes by more than a
+//! tolerance, so balancing converges.
 
 use replication::group::NodeId;
 
@@ -47,9 +47,12 @@ pub struct Balancer {
     led: Vec<i64>,
     held: Vec<i64>,
     copies: Vec<usize>,
+    shard_counts: Vec<i64>,
+    dead: Vec<bool>,
     shards: Vec<Place>,
     replicas: usize,
     copies_max: usize,
+    shards_per_node_max: usize,
 }
 
 /// New voters, and the leader if that is to change.
@@ -96,6 +99,9 @@ impl Balancer {
             led: vec![0; nodes.len()],
             held: vec![0; nodes.len()],
             copies: vec![0; nodes.len()],
+            shard_counts: vec![0; nodes.len()],
+            dead: vec![false; nodes.len()],
+            shards_per_node_max: usize::MAX,
             replicas: replicas.min(staying).max(1),
             copies_max: COPIES_PER_NODE_MAX,
             shards,
@@ -103,6 +109,12 @@ impl Balancer {
         };
         (0..reports.len()).for_each(|shard| balancer.count(shard, 1));
         balancer
+    }
+
+    /// Moves replicas off dead nodes, to nodes that have fewer than `shards_per_node_max`.
+    pub fn with_dead(self, is_dead: impl Fn(NodeId) -> bool, shards_per_node_max: usize) -> Self {
+        let dead = self.nodes.iter().map(|node| !node.is_leaving && is_dead(node.id)).collect();
+        Balancer { dead, shards_per_node_max, ..self }
     }
 
     /// For a dry run: moves do not wait for each other.
@@ -141,6 +153,7 @@ impl Balancer {
         let place = &self.shards[shard];
         place.leader.iter().for_each(|at| self.led[*at] += sign * place.load);
         place.voters.iter().for_each(|at| self.held[*at] += sign * place.bytes);
+        place.voters.iter().for_each(|at| self.shard_counts[*at] += sign);
     }
 
     fn apply(&mut self, (shard, voters, leader): Choice) {
@@ -189,7 +202,7 @@ impl Balancer {
             let is_sound = place.voters.len() == self.replicas
                 && place.learners.is_empty()
                 && !place.has_strangers
-                && place.voters.iter().all(|at| !self.nodes[*at].is_leaving)
+                && place.voters.iter().all(|at| !self.nodes[*at].is_leaving && !self.dead[*at])
                 && self.can_be_led(&place.voters);
             if is_sound && self.zone_count(&place.voters) >= zones {
                 return None;
@@ -214,10 +227,23 @@ impl Balancer {
         let mut left: Vec<usize> =
             staying.chain(takers.iter().copied().filter(|at| !place.voters.contains(at))).collect();
         let is_voter = |at: usize| place.voters.contains(&at);
+        let has_dead = place.voters.iter().any(|at| self.dead[*at]);
+        // A dead voter is better than a replica that does not fit.
+        let is_full = |at: usize| {
+            has_dead && !is_voter(at) && self.shard_counts[at] as usize >= self.shards_per_node_max
+        };
         let shrinks = place.voters.len() > self.replicas + 1;
         let first = *left.iter().min_by_key(|at| {
             let others = self.led[**at] - if **at == leader { place.load } else { 0 };
-            (!self.leads(**at), !is_voter(**at), !shrinks && **at != leader, others, **at != leader)
+            let is_other = **at != leader;
+            (
+                self.dead[**at],
+                !self.leads(**at),
+                !is_voter(**at),
+                !shrinks && is_other,
+                others,
+                is_other,
+            )
         })?;
         let mut chosen = vec![first];
         while chosen.len() < self.replicas {
@@ -226,7 +252,15 @@ impl Balancer {
                 let at = **at;
                 let in_zone = chosen.iter().filter(|it| self.zones[**it] == self.zones[at]).count();
                 let is_learner = place.learners.contains(&at);
-                (in_zone, !is_voter(at), !self.nodes[at].is_up, !is_learner, self.held[at])
+                (
+                    is_full(at),
+                    self.dead[at],
+                    in_zone,
+                    !is_voter(at),
+                    !self.nodes[at].is_up,
+                    !is_learner,
+                    self.held[at],
+                )
             }) else {
                 break;
             };

@@ -2,6 +2,7 @@
 //! shard 0's leader, and keeps no state that a successor needs.
 
 use base::limits::GOSSIP_NS;
+use replication::fault::{Fault, is_planted};
 use replication::group::NodeId;
 use replication::group::roster::{Duty, Known};
 use replication::ids::ShardId;
@@ -58,7 +59,29 @@ impl Replication {
             Some(Node { id, zone, is_up, is_leaving, takes_replicas, may_lead })
         };
         let nodes = self.roster().nodes.iter().map(node).collect::<Option<_>>()?;
-        Some(Balancer::new(nodes, &reports?, self.roster().layout.replicas.into()))
+        let balancer = Balancer::new(nodes, &reports?, self.roster().layout.replicas.into());
+        let is_dead = |node| self.is_dead(context, node) && !is_planted(Fault::DeadReplicasKept);
+        Some(balancer.with_dead(is_dead, self.shards_per_node_max(context)))
+    }
+
+    /// How many shards fit on a node. Beyond `held_max`, each shard's part of `maxmemory` shrinks,
+    /// so the largest shard must still fit its part with a quarter to spare.
+    fn shards_per_node_max(&self, context: &Context) -> usize {
+        let limit_bytes = match context.config.maxmemory_bytes {
+            0 => context.config.told.own.memory_possible_bytes.unwrap_or(u64::MAX),
+            bytes => bytes,
+        };
+        let largest_bytes = self.spread.known.iter().flatten().map(|it| it.bytes).fold(1, u64::max);
+        (limit_bytes / 4 * 3 / largest_bytes).max(self.spread.held_max.into()) as usize
+    }
+
+    /// Whether each shard has left a node, or already has a voter on every other node.
+    pub(crate) fn is_evacuated(&self, node: NodeId) -> bool {
+        let is_everywhere =
+            |report: &Report| self.roster().nodes.iter().all(|it| report.voters.contains(&it.node));
+        let is_safe = |report: &Report| !report.has(node) || is_everywhere(report);
+        let mut others = self.spread.known.iter().skip(1);
+        others.all(|report| report.as_ref().is_some_and(is_safe))
     }
 
     pub(crate) fn zone_of<'a>(&'a self, context: &'a Context, node: NodeId) -> Option<&'a str> {

@@ -194,3 +194,18 @@ fn ten_machines_that_join_ninety_get_their_share_and_little_else_moves() {
     assert!(model.copies <= share * 5 / 4, "{} copies", model.copies);
     assert!(held.1 - held.0 <= 10 && model.leads().1 - model.leads().0 <= 3);
 }
+
+#[test]
+fn replicas_leave_a_dead_node_only_for_nodes_with_room() {
+    let mut model = Model::new(4, 6, 3);
+    model.nodes[2].is_up = false;
+    let reports: Vec<&Report> = model.reports.iter().collect();
+    // Node 4 has shard 0 already.
+    for (dead, shards_max, moves) in [(0, 6, 0), (3, 6, 5), (3, 3, 2), (3, 1, 0)] {
+        let balancer = Balancer::new(model.nodes.clone(), &reports, 3).without_pace();
+        let mut balancer = balancer.with_dead(|node| node.0 == dead, shards_max);
+        let goals: Vec<Goal> = std::iter::from_fn(|| balancer.next(false, 1)).collect();
+        assert_eq!(goals.len(), moves);
+        assert!(goals.iter().all(|goal| goal.voters == [1, 2, 4].map(NodeId)));
+    }
+}

@@ -1,0 +1,77 @@
+//! Settings for a cluster that forms and replaces nodes without an operator (`docs/adr/0076`).
+
+use std::net::SocketAddr;
+
+use super::Config;
+
+/// Longer than a reboot followed by the recovery of a large data set.
+const DEAD_NODE_TIMEOUT_MS: u64 = 10 * 60 * 1000;
+
+#[derive(Clone, Debug)]
+pub struct Healing {
+    /// Only the simulator turns this off, to replay seeds that predate healing.
+    pub is_enabled: bool,
+    /// Empty: see [`Config::node_name`].
+    pub node_name: String,
+    /// `None`: only a namesake replaces a node.
+    pub dead_node_timeout_ms: Option<u64>,
+    pub auto_init: AutoInit,
+    pub auto_rejoin: bool,
+}
+
+/// Whether the first node of `join` forms the cluster by itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AutoInit {
+    No,
+    Yes,
+    /// Only if this shell command succeeds.
+    Command(String),
+}
+
+impl Default for Healing {
+    fn default() -> Healing {
+        Healing {
+            is_enabled: true,
+            node_name: String::new(),
+            dead_node_timeout_ms: Some(DEAD_NODE_TIMEOUT_MS),
+            auto_init: AutoInit::No,
+            auto_rejoin: false,
+        }
+    }
+}
+
+impl AutoInit {
+    pub fn parse(text: &str) -> Result<AutoInit, String> {
+        match (text, text.strip_prefix("command:")) {
+            ("no", _) => Ok(AutoInit::No),
+            ("yes", _) => Ok(AutoInit::Yes),
+            (_, Some(command)) if !command.trim().is_empty() => {
+                Ok(AutoInit::Command(command.into()))
+            }
+            _ => Err("argument must be no, yes or command:COMMAND".into()),
+        }
+    }
+
+    pub fn text(&self) -> String {
+        match self {
+            AutoInit::No => "no".into(),
+            AutoInit::Yes => "yes".into(),
+            AutoInit::Command(command) => format!("command:{command}"),
+        }
+    }
+}
+
+impl Config {
+    pub fn healing(&self) -> &Healing {
+        &self.discovery.healing
+    }
+
+    /// `node-name`, or else the advertised name and peer port, or else the peer address.
+    pub fn node_name(&self, peer_address: SocketAddr) -> String {
+        match (self.healing().node_name.as_str(), self.advertised_name()) {
+            ("", Some(host)) => format!("{host}:{}", peer_address.port()),
+            ("", None) => format!("{}:{}", peer_address.ip(), peer_address.port()),
+            (name, _) => name.into(),
+        }
+    }
+}

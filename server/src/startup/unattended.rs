@@ -1,0 +1,54 @@
+//! The parts of `auto-init` and `auto-rejoin` that act outside the server (`docs/adr/0076`).
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use replication::link::channel::Fingerprint;
+
+use crate::storage::identity::Identity;
+
+/// Runs the command of `auto-init`, which must succeed for at most one `QUORING_FOUNDING_ID`. The
+/// same founders get the same ID, so an interrupted attempt can be repeated.
+pub fn record_founding(command: &str, cluster: u128) -> Result<(), String> {
+    // The cluster ID seeds the key hashes, so it stays secret.
+    let Fingerprint(hash) = Fingerprint::of(&cluster.to_le_bytes());
+    let id: String = hash[..16].iter().map(|byte| format!("{byte:02x}")).collect();
+    let mut shell = Command::new("/bin/sh");
+    shell.args(["-c", command]).env("QUORING_FOUNDING_ID", id).stdin(Stdio::null());
+    let output = shell.output().map_err(|error| format!("cannot run /bin/sh: {error}"))?;
+    if output.status.success() {
+        return Ok(());
+    }
+    let errors = String::from_utf8_lossy(&output.stderr);
+    let errors = errors.split_whitespace().collect::<Vec<_>>().join(" ");
+    Err(format!("the auto-init command failed ({}): {errors}", output.status))
+}
+
+/// Renames the directory of a removed node. Returns the message with which the server exits.
+pub fn set_aside(directory: &Path) -> String {
+    match rename(directory) {
+        Ok(aside) => format!(
+            "this node was removed from the cluster. Its data directory is now {}, which you may \
+             delete. The next start joins as a new node",
+            aside.display()
+        ),
+        Err(error) => format!(
+            "this node was removed from the cluster, and auto-rejoin cannot rename {}: {error}. \
+             Empty that directory, or make --dir a subdirectory of the volume",
+            directory.display()
+        ),
+    }
+}
+
+fn rename(directory: &Path) -> std::io::Result<PathBuf> {
+    let node = Identity::load(directory).map_err(std::io::Error::other)?.node;
+    let directory = directory.canonicalize()?;
+    let mut aside = directory.clone().into_os_string();
+    aside.push(format!(".removed-{node}"));
+    std::fs::rename(&directory, &aside)?;
+    std::fs::create_dir(&directory)?;
+    std::fs::set_permissions(&directory, std::fs::metadata(&aside)?.permissions())?;
+    File::open(directory.join(".."))?.sync_all()?;
+    Ok(aside.into())
+}

@@ -1,0 +1,183 @@
+//! A node is lost for good, or a machine claims a living node's name, while the other faults go on.
+//! The cluster must heal by itself, and never remove a copy that it still needs.
+
+use replication::group::NodeId;
+use replication::group::roster::Duty;
+use replication::ids::Index;
+use server::config::healing::Healing;
+use server::mesh::members::MembersOrder;
+
+use super::plan::{Plan, Trouble};
+use super::world::{Event, World};
+
+const PERIOD_NS: u64 = 50_000_000;
+const DEAD_NODE_TIMEOUT_MS: u64 = 8_000;
+/// The spare arrives, or the impostor gives up, this long after the start.
+const WAIT_NS: u64 = 12_000_000_000;
+/// Nodes that restart forget which member is the spare. The operator acts this long after the faults.
+const OPERATOR_NS: u64 = 30_000_000_000;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Newcomer {
+    /// Has the name of the lost node.
+    Successor,
+    /// Has a name of its own.
+    Spare,
+    /// Has the name of a node that keeps running.
+    Impostor,
+}
+
+#[derive(Clone)]
+pub struct Incident {
+    victim: usize,
+    kind: Newcomer,
+    newcomer: Option<usize>,
+    began_ns: u64,
+    /// By shard: the victim's commit index at the start.
+    committed: Vec<Index>,
+    /// The victim has been out of the leader's reach.
+    was_unheard: bool,
+    is_condemned: bool,
+}
+
+pub fn settings(plan: &Plan, machine: usize) -> Healing {
+    let usual =
+        Healing { is_enabled: plan.heals, node_name: format!("m{machine}"), ..Healing::default() };
+    match plan.loses_node {
+        true => Healing { dead_node_timeout_ms: Some(DEAD_NODE_TIMEOUT_MS), ..usual },
+        false => usual,
+    }
+}
+
+impl World {
+    /// A second lost directory could cost the majority, and the checks assume a fixed cluster size.
+    pub fn bears_with_loss(&self, kind: Trouble) -> bool {
+        use Trouble::{Join, Move, OldDirectory, Remove, Rot, Wipe};
+        !self.plan.loses_node || !matches!(kind, Join | Move | OldDirectory | Remove | Rot | Wipe)
+    }
+
+    pub fn drive_incident(&mut self) -> Result<(), String> {
+        self.incident = match self.incident.take() {
+            Some(mut incident) => {
+                self.check_removal(&mut incident)?;
+                self.is_healing = !self.advance(&mut incident);
+                Some(incident)
+            }
+            None => self.begin_incident(),
+        };
+        if self.is_healing {
+            // Keep the clients writing.
+            if self.left == 0 && !self.calm {
+                self.left = 2;
+                self.wake_clients();
+            }
+            self.after(PERIOD_NS, Event::Incident);
+        }
+        Ok(())
+    }
+
+    fn begin_incident(&mut self) -> Option<Incident> {
+        let victim = self.rng.below(self.plan.nodes) as usize;
+        let leader = self.see(self.newest_leader()?, 0)?;
+        let has_begun = |machine| self.see(machine, 0).is_some_and(|it| it.knows_names());
+        let is_ready = leader.roster().layout.is_spread() == self.plan.spreads;
+        (is_ready && self.members().into_iter().all(has_begun)).then_some(())?;
+        let committed = self.shards().map(|it| Some(self.see(victim, it)?.replica(it)?.committed));
+        let committed = committed.collect::<Option<_>>()?;
+        let kinds = [Newcomer::Successor, Newcomer::Successor, Newcomer::Spare, Newcomer::Impostor];
+        let kind = kinds[self.rng.below(4) as usize];
+        if kind != Newcomer::Impostor {
+            self.history.note(self.now_ns, || format!("node {} is lost", victim + 1));
+            self.machines[victim].is_lost = true;
+            self.stop(victim, true, 1);
+        }
+        let (began_ns, was_unheard, is_condemned) = (self.now_ns, false, false);
+        Some(Incident {
+            victim,
+            kind,
+            newcomer: None,
+            began_ns,
+            committed,
+            was_unheard,
+            is_condemned,
+        })
+    }
+
+    /// Returns whether the incident is over.
+    fn advance(&mut self, incident: &mut Incident) -> bool {
+        let Incident { victim, kind, newcomer, .. } = *incident;
+        let Some(roster) = self.roster() else { return false };
+        if roster.has_removed(node_of(victim)) {
+            self.outcome.healed += 1;
+            return true;
+        }
+        let has_waited = self.now_ns > incident.began_ns + WAIT_NS;
+        // A learner that stays silent is removed too.
+        let is_needed = newcomer.is_none_or(|machine| roster.has_removed(node_of(machine)));
+        if is_needed && (kind != Newcomer::Spare || has_waited) {
+            let machine = self.machines.len();
+            self.add_machine();
+            self.machines[machine].join_as(if kind == Newcomer::Spare { machine } else { victim });
+            incident.newcomer = Some(machine);
+        } else if kind == Newcomer::Impostor && has_waited {
+            self.joining = None;
+            return true;
+        } else if kind == Newcomer::Spare && self.needs_operator(victim) {
+            self.order(MembersOrder::Remove(node_of(victim)));
+        }
+        false
+    }
+
+    /// Replicas must be re-created without the operator in any case.
+    fn needs_operator(&self, victim: usize) -> bool {
+        let is_evacuated = |shard| {
+            let mut views =
+                self.members().into_iter().filter_map(|it| self.see(it, shard)?.members(shard));
+            views.any(|members| !members.is_vacant && !members.contains(node_of(victim)))
+        };
+        self.calm
+            && self.now_ns > self.calm_since_ns + OPERATOR_NS
+            && self.plan.only != Some(Trouble::PartitionsEnd)
+            && (!self.plan.spreads || self.shards().skip(1).all(is_evacuated))
+    }
+
+    fn check_removal(&self, incident: &mut Incident) -> Result<(), String> {
+        let (victim, node) = (incident.victim, node_of(incident.victim));
+        let hears = |it| it == victim || self.see(it, 0).is_some_and(|leader| leader.hears(node));
+        let Some(roster) = self.roster() else { return Ok(()) };
+        if roster.get(node).is_some_and(|known| known.duty != Duty::Leaving) {
+            incident.was_unheard |= !self.newest_leader().is_some_and(hears);
+            return Ok(());
+        }
+        if std::mem::replace(&mut incident.is_condemned, true) {
+            return Ok(());
+        }
+        if incident.kind == Newcomer::Impostor && !incident.was_unheard {
+            return Err(format!("node {} is removed although it was always heard", node.0));
+        }
+        for (shard, committed) in self.shards().zip(&incident.committed) {
+            // The disk of a node that is down cannot be inspected.
+            let has_copy = |machine: &usize| match self.see(*machine, shard) {
+                Some(core) => {
+                    core.replica(shard).is_some_and(|it| it.last >= *committed)
+                        && core.members(shard).is_some_and(|it| !it.is_vacant)
+                }
+                None => self.joining != Some(*machine),
+            };
+            let copies =
+                (0..self.machines.len()).filter(|it| *it != victim).filter(has_copy).count();
+            let wanted = if self.plan.spreads { 3 } else { self.plan.nodes as usize };
+            if copies < wanted {
+                return Err(format!(
+                    "node {} is removed with {copies} copies of shard {shard}",
+                    node.0
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn node_of(machine: usize) -> NodeId {
+    NodeId(machine as u64 + 1)
+}

@@ -1,0 +1,76 @@
+{{- define "quoring.name" -}}
+{{- $name := ternary .Release.Name (printf "%s-quoring" .Release.Name) (contains "quoring" .Release.Name) -}}
+{{- $name | trunc 52 | trimSuffix "-" -}}
+{{- end -}}
+
+{{- define "quoring.selector" -}}
+app.kubernetes.io/name: quoring
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end -}}
+
+{{- define "quoring.labels" -}}
+{{ include "quoring.selector" . }}
+app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+{{- end -}}
+
+{{- define "quoring.secret" -}}
+{{ .Values.auth.existingSecret | default (include "quoring.name" .) }}
+{{- end -}}
+
+{{/* The DNS domain of the pods. */}}
+{{- define "quoring.domain" -}}
+{{ include "quoring.name" . }}-nodes.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end -}}
+
+{{/* The server's flags. They do not depend on `replicas`, so scaling restarts no pod. */}}
+{{- define "quoring.args" -}}
+{{- $name := include "quoring.name" . -}}
+{{- $domain := include "quoring.domain" . -}}
+{{- $founders := list -}}
+{{- range until 3 -}}
+  {{- $founders = append $founders (printf "%s-%d.%s:16379" $name . $domain) -}}
+{{- end -}}
+{{- $flags := dict
+  "dir" "/data/node"
+  "bind" "0.0.0.0"
+  "metrics-port" 9121
+  "node-name" "$(POD_NAME)"
+  "advertise" (printf "$(POD_NAME).%s" $domain)
+  "zone" "$(POD_ZONE)"
+  "join" (join "," $founders)
+  "auto-init" (printf "command:sh /etc/quoring/scripts/record-founding %s-founding" $name)
+  "auto-rejoin" true
+  "shards" .Values.shards
+  "cores" .Values.cores
+  "maxmemory" .Values.maxmemory -}}
+{{- if .Values.tls.existingSecret -}}
+  {{- $flags = merge (dict
+    "port" "0"
+    "tls-port" 6379
+    "tls-cert-file" "/etc/quoring/tls/tls.crt"
+    "tls-key-file" "/etc/quoring/tls/tls.key"
+    "tls-ca-cert-file" "/etc/quoring/tls/ca.crt"
+    "tls-auth-clients" .Values.tls.authClients
+    "tls-auto-reload-interval" 60) $flags -}}
+{{- end -}}
+{{- if .Values.encryption.existingSecret -}}
+  {{- $_ := set $flags "encryption-key" "file:/etc/quoring/encryption/key" -}}
+{{- end -}}
+{{- with .Values.archive.location -}}
+  {{- $_ := set $flags "archive" . -}}
+{{- end -}}
+{{- range $flag, $value := .Values.config -}}
+  {{- $_ := set $flags $flag $value -}}
+{{- end -}}
+{{- range $flag, $value := $flags }}
+- --{{ $flag }}
+  {{- if kindIs "bool" $value }}
+- {{ ternary "yes" "no" $value | quote }}
+  {{- else if kindIs "float64" $value }}
+- {{ int64 $value | quote }}
+  {{- else }}
+- {{ quote $value }}
+  {{- end }}
+{{- end }}
+{{- end -}}

@@ -1,0 +1,35 @@
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ include "quoring.name" . }}
+  namespace: {{ quote .Release.Namespace }}
+  labels: {{- include "quoring.labels" . | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{- include "quoring.selector" . | nindent 6 }}
+{{- if .Values.networkPolicy.enabled }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ include "quoring.name" . }}
+  namespace: {{ quote .Release.Namespace }}
+  labels: {{- include "quoring.labels" . | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels: {{- include "quoring.selector" . | nindent 6 }}
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels: {{- include "quoring.selector" . | nindent 14 }}
+    {{- with .Values.networkPolicy.clients }}
+    - from: {{ toJson . }}
+      ports: [{ port: 6379 }]
+    {{- end }}
+    {{- with .Values.networkPolicy.monitors }}
+    - from: {{ toJson . }}
+      ports: [{ port: 9121 }]
+    {{- end }}
+{{- end }}

@@ -1,0 +1,87 @@
+# See docs/operate/kubernetes.md.
+image:
+  # Built from tools/package/Containerfile.
+  repository: quoring
+  # Empty: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# Run quoring-ctl remove-node before lowering this. More than 7 need spread leaders.
+replicas: 3
+# Fixed at installation. A shard uses one core at a time.
+shards: 16
+cores: 2
+# At most three quarters of the memory limit.
+maxmemory: 1500mb
+resources:
+  requests: { cpu: 2, memory: 2Gi }
+  limits: { memory: 2Gi }
+persistence:
+  size: 20Gi
+  # Empty: the default class.
+  storageClass: ""
+
+# More server settings, such as `cluster-enabled: true`.
+config: {}
+extraEnv: []
+
+auth:
+  # A Secret with the keys `password` and `cluster-token`. Empty: the chart generates one.
+  # Required with tools that use `helm template`, which would generate a new one each time.
+  existingSecret: ""
+tls:
+  # A Secret with `tls.crt`, `tls.key` and `ca.crt`. Clients must then use TLS.
+  existingSecret: ""
+  # Clients must present a certificate.
+  authClients: false
+encryption:
+  # A Secret whose key `key` has 32 bytes: raw, hexadecimal or Base64.
+  existingSecret: ""
+archive:
+  # s3://BUCKET/PREFIX
+  location: ""
+  # A Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Or annotate the service account.
+  existingSecret: ""
+
+serviceAccount:
+  annotations: {}
+service:
+  type: ClusterIP
+  annotations: {}
+clusterDomain: cluster.local
+networkPolicy:
+  enabled: true
+  # Sources that may reach the client port, and the metrics port.
+  clients:
+    - podSelector: {}
+  monitors:
+    - namespaceSelector: {}
+# Both need the Prometheus operator.
+monitoring:
+  podMonitor: false
+  prometheusRule: false
+  labels: {}
+
+# DoNotSchedule or ScheduleAnyway, if pods cannot be spread evenly. DoNotSchedule for zones excludes
+# machines without a zone label.
+spread:
+  zones: ScheduleAnyway
+  hosts: DoNotSchedule
+nodeSelector: {}
+tolerations: []
+affinity: {}
+priorityClassName: ""
+podAnnotations: {}
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 999
+  runAsGroup: 999
+  fsGroup: 999
+  fsGroupChangePolicy: OnRootMismatch
+  # This profile usually forbids io_uring. The server then uses epoll.
+  seccompProfile: { type: RuntimeDefault }
+
+# A rollout waits this long after each pod, so that clients find it before the next one stops.
+minReadySeconds: 10
+terminationGracePeriodSeconds: 60

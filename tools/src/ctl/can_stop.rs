@@ -1,0 +1,140 @@
+//! `quoring-ctl can-stop`: whether every shard keeps a majority of synced voters without a node.
+
+use std::io::Write;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+
+use super::client::{Server, command};
+use super::nodes::{field, find_node};
+
+const POLL_PERIOD: Duration = Duration::from_millis(200);
+/// A node of release 0.2 does not report whether it is synced. It counts up to this lag in entries.
+const LAG_MAX: u64 = 64;
+
+#[derive(clap::Args)]
+pub struct Options {
+    /// The node's number or name
+    node: String,
+    /// Time to wait until the node can stop [default: 0; without a value: 3600]
+    #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "3600")]
+    wait: Option<u64>,
+}
+
+/// Prints the verdict, and each new obstacle while waiting. Returns whether the node can stop.
+pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
+    let (began, mut printed) = (Instant::now(), String::new());
+    loop {
+        let is_last = began.elapsed().as_secs() >= options.wait.unwrap_or(0);
+        let why = match command(server, &["NODES"]) {
+            Ok(nodes) => {
+                ensure!(nodes.starts_with("node="), "this server is not part of a cluster");
+                let node = find_node(&nodes, &options.node)?;
+                match command(server, &["NODES", "SHARDS"]) {
+                    Ok(shards) => obstacle(&nodes, &shards, node),
+                    Err(error) if is_temporary(&error) => Some(format!("{error:#}")),
+                    Err(error) => return Err(error),
+                }
+            }
+            Err(error) if !is_last && is_temporary(&error) => Some(format!("{error:#}")),
+            Err(error) => return Err(error),
+        };
+        let Some(why) = why else {
+            writeln!(out, "node {} can stop: every shard keeps a majority", options.node)?;
+            return Ok(true);
+        };
+        if why != printed {
+            writeln!(out, "node {} cannot stop: {why}", options.node)?;
+            out.flush()?;
+            printed = why;
+        }
+        if is_last {
+            return Ok(false);
+        }
+        std::thread::sleep(POLL_PERIOD);
+    }
+}
+
+/// Why `node` must keep running, given the replies to NODES and NODES SHARDS.
+pub fn obstacle(nodes: &str, shards: &str, node: u64) -> Option<String> {
+    let node = node.to_string();
+    let line_of = |number: &str| nodes.lines().find(|line| field(line, "node") == Some(number));
+    // While leaders are together, NODES SHARDS lists learners as voters.
+    let votes = |number: &&str| line_of(number).is_none_or(|it| field(it, "role") == Some("voter"));
+    shards.lines().find_map(|line| {
+        let (shard, listed) = (field(line, "shard")?, field(line, "voters")?);
+        let voters: Vec<&str> = listed.split(',').filter(votes).collect();
+        if !listed.is_empty() && !voters.contains(&node.as_str()) {
+            return None;
+        }
+        if field(line, "leader") == Some("0") {
+            return Some(format!("shard {shard} has no leader"));
+        }
+        let describe = |it: &&str| Some(format!("; node {it} {}", fault(line_of(it))?));
+        let faults: Vec<String> =
+            voters.iter().filter(|it| **it != node).filter_map(describe).collect();
+        let (all, needed) = (voters.len(), voters.len() / 2 + 1);
+        let left = all.saturating_sub(1 + faults.len());
+        (left < needed).then(|| {
+            let faults = faults.concat();
+            format!("shard {shard} would have {left} of {all} voters, and needs {needed}{faults}")
+        })
+    })
+}
+
+/// Why the node of this NODES line does not count towards a majority.
+fn fault(line: Option<&str>) -> Option<&'static str> {
+    let field = |name| field(line?, name);
+    let is_close =
+        field("lag").and_then(|lag| lag.parse().ok()).is_some_and(|it: u64| it <= LAG_MAX);
+    match field("synced") {
+        _ if field("link") != Some("up") => Some("is down"),
+        _ if field("duty") == Some("leaving") => Some("is being removed"),
+        Some("yes") => None,
+        None | Some("unknown") if is_close => None,
+        _ => Some("is not synced"),
+    }
+}
+
+/// Whether the server is restarting, or has no leader at the moment.
+fn is_temporary(error: &anyhow::Error) -> bool {
+    let text = format!("{error:#}");
+    super::client::is_transient(error)
+        || ["LOADING", "CLUSTERDOWN"].iter().any(|it| text.contains(it))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::obstacle;
+
+    /// Judges node 1. Nodes 1 and 2 are healthy.
+    fn check(third: &str, shard: &str) -> String {
+        let healthy = "role=voter link=up synced=yes";
+        let nodes = format!("node=1 {healthy}\r\nnode=2 {healthy}\r\nnode=3 {third}\r\n");
+        obstacle(&nodes, &format!("leaders=spread\r\nshard=5 {shard}\r\n"), 1).unwrap_or_default()
+    }
+
+    #[test]
+    fn only_synced_voters_count() {
+        let short = "shard 5 would have 1 of 3 voters, and needs 2; node 3";
+        for (third, expected) in [
+            ("role=voter link=up lag=900 synced=yes", String::new()),
+            ("role=voter link=up lag=3 synced=unknown", String::new()),
+            ("role=voter link=up lag=400", format!("{short} is not synced")),
+            ("role=voter link=up lag=0 synced=no", format!("{short} is not synced")),
+            ("role=voter link=silent synced=yes", format!("{short} is down")),
+            ("role=voter duty=leaving link=up synced=yes", format!("{short} is being removed")),
+            ("role=learner link=up", "shard 5 would have 1 of 2 voters, and needs 2".into()),
+        ] {
+            assert_eq!(check(third, "leader=2 voters=1,2,3"), expected, "{third}");
+        }
+    }
+
+    #[test]
+    fn only_shards_that_may_be_on_the_node_matter() {
+        let down = "role=voter link=down";
+        assert_eq!(check(down, "leader=0 voters=2,3"), "");
+        assert_eq!(check(down, "leader=0 voters=1,3"), "shard 5 has no leader");
+        assert_eq!(check(down, "leader=0 voters="), "shard 5 has no leader");
+    }
+}
