@@ -14,7 +14,7 @@ const PERIOD_NS: u64 = 50_000_000;
 const DEAD_NODE_TIMEOUT_MS: u64 = 8_000;
 /// The spare arrives, or the impostor gives up, this long after the start.
 const WAIT_NS: u64 = 12_000_000_000;
-/// Nodes that restart forget which member is the spare. The operator acts this long after the faults.
+/// Restarted nodes forget which member is a spare. An operator acts this long after the faults.
 const OPERATOR_NS: u64 = 30_000_000_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
