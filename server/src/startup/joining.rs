@@ -93,20 +93,9 @@ pub fn await_cluster(
     }
     let own = join_request(config, directory, address);
     let (met, strangers, said) = (BTreeMap::new(), BTreeMap::new(), String::new());
-    let (tls, formed, existing) = (tls.cloned(), None, None);
-    let mut joining = Joining {
-        config,
-        join,
-        tls,
-        host,
-        own,
-        met,
-        strangers,
-        said,
-        formed,
-        existing,
-        veto: None,
-    };
+    let (tls, formed, existing, veto) = (tls.cloned(), None, None, None);
+    let mut joining =
+        Joining { config, join, tls, host, own, met, strangers, said, formed, existing, veto };
     tracing::info!(
         address = %clients.address()?,
         peers = %address,

@@ -1,5 +1,7 @@
 //! The settings by which cluster clients and Sentinel clients find the nodes.
 
+use std::net::SocketAddr;
+
 use super::Config;
 use super::healing::Healing;
 use crate::placement::CorePorts;
@@ -72,6 +74,19 @@ impl Discovery {
 }
 
 impl Config {
+    pub fn healing(&self) -> &Healing {
+        &self.discovery.healing
+    }
+
+    /// `node-name`, or else the advertised name and peer port, or else the peer address.
+    pub fn node_name(&self, peer_address: SocketAddr) -> String {
+        match (self.healing().node_name.as_str(), self.advertised_name()) {
+            ("", Some(host)) => format!("{host}:{}", peer_address.port()),
+            ("", None) => format!("{}:{}", peer_address.ip(), peer_address.port()),
+            (name, _) => name.into(),
+        }
+    }
+
     pub fn core_ports(&self) -> Option<CorePorts> {
         let Discovery { has_core_ports, port_step, .. } = self.discovery;
         has_core_ports.then_some(CorePorts { cores: self.cores as u16, step: port_step })

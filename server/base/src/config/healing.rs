@@ -1,9 +1,5 @@
 //! Settings for a cluster that forms and replaces nodes without an operator (`docs/adr/0076`).
 
-use std::net::SocketAddr;
-
-use super::Config;
-
 /// Longer than a reboot followed by the recovery of a large data set.
 const DEAD_NODE_TIMEOUT_MS: u64 = 10 * 60 * 1000;
 
@@ -11,7 +7,7 @@ const DEAD_NODE_TIMEOUT_MS: u64 = 10 * 60 * 1000;
 pub struct Healing {
     /// Only the simulator turns this off, to replay seeds that predate healing.
     pub is_enabled: bool,
-    /// Empty: see [`Config::node_name`].
+    /// Empty: see `Config::node_name`.
     pub node_name: String,
     /// `None`: only a namesake replaces a node.
     pub dead_node_timeout_ms: Option<u64>,
@@ -57,21 +53,6 @@ impl AutoInit {
             AutoInit::No => "no".into(),
             AutoInit::Yes => "yes".into(),
             AutoInit::Command(command) => format!("command:{command}"),
-        }
-    }
-}
-
-impl Config {
-    pub fn healing(&self) -> &Healing {
-        &self.discovery.healing
-    }
-
-    /// `node-name`, or else the advertised name and peer port, or else the peer address.
-    pub fn node_name(&self, peer_address: SocketAddr) -> String {
-        match (self.healing().node_name.as_str(), self.advertised_name()) {
-            ("", Some(host)) => format!("{host}:{}", peer_address.port()),
-            ("", None) => format!("{}:{}", peer_address.ip(), peer_address.port()),
-            (name, _) => name.into(),
         }
     }
 }

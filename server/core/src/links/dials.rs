@@ -114,6 +114,11 @@ impl Links {
         self.peers.get(&node).map(|peer| peer.addresses.best())
     }
 
+    /// Whether a peer has connected from a new address that is not confirmed yet.
+    pub fn is_locating(&self) -> bool {
+        self.peers.values().any(|peer| peer.is_linked() && peer.probe.is_some())
+    }
+
     /// Takes the peer addresses confirmed since the last call.
     pub fn take_reached(&mut self) -> Vec<(NodeId, SocketAddr)> {
         while let Some((node, conn)) = self.take_doubted() {

@@ -29,7 +29,7 @@
 //! | 25 | query for the shard's commit index | a time u64; in the response also the index u64 |
 //! | 28 | the sender's fitness to lead | `Unfit` or 0: u8; its log's latency in µs: u32 |
 //! | 29 | the core of the shard's leader may stall | none |
-//! | 30 | the sender's health | the peers that it cannot hear: u64 each; `SyncState`: u8 |
+//! | 30 | the sender's health | unheard peers: u64 each; `SyncState` u8; is locating a peer u8 |
 
 pub const OF_GROUP: u8 = 0;
 pub(crate) const PIECE: u8 = 1;

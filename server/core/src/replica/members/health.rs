@@ -9,7 +9,9 @@ use replication::group::NodeId;
 use replication::ids::{Index, ShardId};
 use replication::version::Version;
 
-use super::limits::{CAUGHT_UP_NS_MAX, FALLEN_BEHIND_NS, ISOLATED_NS, SYNC_SAMPLE_NS};
+use super::limits::{
+    CAUGHT_UP_NS_MAX, FALLEN_BEHIND_NS, ISOLATED_NS, LOCATING_NS_MAX, SYNC_SAMPLE_NS,
+};
 use super::{Health, PeerHealth};
 use crate::context::Context;
 use crate::mesh::kinds::HEALTH;
@@ -43,6 +45,13 @@ impl Replication {
             }
             // The next restart in a rollout may leave these two nodes as the majority.
             SyncState::Synced if self.lacks_link() => "this node is connecting to its peers",
+            // Until then, commands would be forwarded to a new leader's old address.
+            SyncState::Synced
+                if self.is_locating()
+                    && context.now.mono_ns < health.located_ns + LOCATING_NS_MAX =>
+            {
+                "a node's new address is not confirmed yet"
+            }
             SyncState::Synced => return None,
         })
     }
@@ -107,15 +116,23 @@ impl Replication {
         if unheard.len() < peers.len() || is_sole_voter {
             health.connected_ns = now_ns;
         }
-        let own =
-            PeerHealth { state: self.sync_state(context, NodeId(context.node.node)), unheard };
+        if !self.is_locating() {
+            self.membership.health.located_ns = now_ns;
+        }
+        let is_locating = self.links.is_locating();
+        let own = PeerHealth {
+            state: self.sync_state(context, NodeId(context.node.node)),
+            unheard,
+            is_locating,
+        };
         let health = &mut self.membership.health;
         health.was_synced |= own.state == SyncState::Synced;
         if own == health.announced && now_ns < health.next_gossip_ns {
             return;
         }
         let numbers = own.unheard.iter().flat_map(|node| node.0.to_le_bytes());
-        let message: Vec<u8> = numbers.chain([own.state as u8, HEALTH]).collect();
+        let message: Vec<u8> =
+            numbers.chain([own.state as u8, is_locating.into(), HEALTH]).collect();
         (health.announced, health.next_gossip_ns) = (own, now_ns + GOSSIP_NS);
         for (node, _) in self.links.peers_applying(Version::SETTINGS) {
             self.links.send(node, ShardId(0), &message);
@@ -127,6 +144,10 @@ impl Replication {
         cores.map(|have| have.as_ref().map(|it| it.state)).min().flatten().unwrap_or_default()
     }
 
+    fn is_locating(&self) -> bool {
+        self.links.is_locating() || self.membership.health.peers.values().any(|it| it.is_locating)
+    }
+
     fn lacks_link(&self) -> bool {
         self.membership
             .other_nodes()
@@ -136,13 +157,14 @@ impl Replication {
 
 impl Health {
     pub(crate) fn on_report(&mut self, from: NodeId, body: &[u8]) {
-        let (numbers, state) = match body.as_chunks() {
-            (numbers, [1]) => (numbers, SyncState::CaughtUp),
-            (numbers, [2]) => (numbers, SyncState::Synced),
-            (numbers, _) => (numbers, SyncState::Behind),
+        let (numbers, &[state, is_locating, ..]) = body.as_chunks::<8>() else { return };
+        let state = match state {
+            1 => SyncState::CaughtUp,
+            2 => SyncState::Synced,
+            _ => SyncState::Behind,
         };
         let unheard = numbers.iter().map(|bytes| NodeId(u64::from_le_bytes(*bytes))).collect();
-        self.peers.insert(from, PeerHealth { state, unheard });
+        self.peers.insert(from, PeerHealth { state, unheard, is_locating: is_locating != 0 });
     }
 }
 

@@ -38,5 +38,8 @@ pub const FALLEN_BEHIND_NS: u64 = 3_000_000_000;
 /// A node that hears no peer for this long must assume that the others go on without it.
 pub const ISOLATED_NS: u64 = 5_000_000_000;
 
+/// How long a starting node waits for new addresses to be confirmed: four connection attempts.
+pub const LOCATING_NS_MAX: u64 = 10_000_000_000;
+
 /// Silence after which a namesake may replace a node: twice the timeout of a connection attempt.
 pub const NAMESAKE_SILENCE_NS: u64 = 5_000_000_000;

@@ -96,6 +96,8 @@ pub(crate) struct Health {
     was_synced: bool,
     /// When any peer was last heard.
     connected_ns: u64,
+    /// When no node was last known to be locating a peer.
+    located_ns: u64,
     announced: PeerHealth,
     next_gossip_ns: u64,
     /// The latest reports of the peers that this node hears.
@@ -108,6 +110,7 @@ pub(crate) struct Health {
 struct PeerHealth {
     state: SyncState,
     unheard: Vec<NodeId>,
+    is_locating: bool,
 }
 
 /// A period in which no node hears a member.
