@@ -109,7 +109,8 @@ def start() -> None:
         volume = {"metadata": {"name": f"volume-{number}"}, "spec": spec}
         api("POST", "/api/v1/persistentvolumes", volume)
     common = "--kubeconfig kubeconfig --leader-elect=false --secure-port 0"
-    spawn(f"kube-scheduler {common}")
+    # The scheduler can miss the binding of a claim, and would retry that pod only after 5 minutes.
+    spawn(f"kube-scheduler {common} --pod-max-in-unschedulable-pods-duration 1s")
     spawn(
         f"kube-controller-manager {common} --flex-volume-plugin-dir plugins "
         "--controllers statefulset,disruption,persistentvolume-binder"

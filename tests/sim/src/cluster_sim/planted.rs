@@ -74,9 +74,9 @@ planted! {
     names_forgotten NamesForgotten 1
     votes_unmet VotesUnmet 8
     membership_unmarked MembershipUnmarked 13
-    living_node_replaced LivingNodeReplaced 3
+    living_node_replaced LivingNodeReplaced 8
     replaced_too_early ReplacedTooEarly 2
-    dead_replicas_kept DeadReplicasKept 2
+    dead_replicas_kept DeadReplicasKept 11
     pins_unchecked PinsUnchecked 0
     vacant_takes_entries VacantTakesEntries 0
     shard_unleased ShardUnleased 573
