@@ -1,6 +1,9 @@
 //! The settings by which cluster clients and Sentinel clients find the nodes.
 
+use std::net::SocketAddr;
+
 use super::Config;
+use super::healing::Healing;
 use crate::placement::CorePorts;
 
 /// The maximum DNS name length.
@@ -16,6 +19,7 @@ pub struct Discovery {
     pub replica_port_offset: u16,
     /// Empty: none.
     pub zone: String,
+    pub healing: Healing,
     /// Off by default: clients request these notices unprompted, and some break node-redis.
     pub has_move_notices: bool,
     /// The address announced to clients. Empty or 0: the node's own.
@@ -39,6 +43,7 @@ impl Default for Discovery {
             port_step: 10,
             replica_port_offset: 0,
             zone: String::new(),
+            healing: Healing::default(),
             has_move_notices: false,
             announced_host: String::new(),
             announced_port: 0,
@@ -72,6 +77,19 @@ impl Discovery {
 }
 
 impl Config {
+    pub fn healing(&self) -> &Healing {
+        &self.discovery.healing
+    }
+
+    /// `node-name`, or else the advertised name and peer port, or else the peer address.
+    pub fn node_name(&self, peer_address: SocketAddr) -> String {
+        match (self.healing().node_name.as_str(), self.advertised_name()) {
+            ("", Some(host)) => format!("{host}:{}", peer_address.port()),
+            ("", None) => format!("{}:{}", peer_address.ip(), peer_address.port()),
+            (name, _) => name.into(),
+        }
+    }
+
     pub fn core_ports(&self) -> Option<CorePorts> {
         let Discovery { has_core_ports, port_step, .. } = self.discovery;
         has_core_ports.then_some(CorePorts { cores: self.cores as u16, step: port_step })
