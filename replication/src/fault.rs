@@ -17,6 +17,8 @@ pub enum Fault {
     ScriptsUnshared,
     /// A node keeps its own values of cluster settings.
     SettingsIgnored,
+    /// The leader records an event again when its node resends it.
+    EventRepeated,
     /// The leader of a shard takes writes without a lease on users and libraries.
     WritesUnleased,
     /// Reads return unreleased data.

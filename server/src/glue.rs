@@ -116,6 +116,12 @@ impl Drives for DrivenCore {
                 let result = crate::storage::keys::obey(&order);
                 Box::new(LogDone::Keys { asker: order.asker, result })
             })),
+            StorageOperation::InspectKeys(settings, asker) => Operation::Job(Box::new(move || {
+                Box::new(LogDone::KeysInspected {
+                    asker,
+                    result: crate::storage::keys::inspect(&settings),
+                })
+            })),
             StorageOperation::LookUp(order) => Operation::Job(Box::new(move || {
                 let (found, unknown) = look_up(&order.names, &order.own);
                 Box::new(LogDone::LookedUp { found, unknown })

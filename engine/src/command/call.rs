@@ -67,6 +67,7 @@ pub enum ServerCommand {
     Function,
     Archive,
     Encryption,
+    NodeToken,
     Select,
     Shutdown,
     Slowlog,

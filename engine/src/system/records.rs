@@ -17,10 +17,12 @@ pub enum Section {
     Users = 0,
     Libraries = 1,
     Settings = 2,
+    Events = 3,
 }
 
 impl Section {
-    const ALL: [Section; 3] = [Section::Users, Section::Libraries, Section::Settings];
+    const ALL: [Section; 4] =
+        [Section::Users, Section::Libraries, Section::Settings, Section::Events];
 
     pub fn from_number(number: u16) -> Option<Section> {
         Section::ALL.get(usize::from(number)).copied()

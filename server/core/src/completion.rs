@@ -57,6 +57,10 @@ pub enum LogDone {
     Archived(Box<ArchiveStep>),
     Rehearsed(Result<(), String>),
     GrowthPrepared(Box<Result<Prepared, String>>),
+    KeysInspected {
+        asker: (u16, u64),
+        result: Result<String, String>,
+    },
     Keys {
         asker: (u16, u64),
         result: Result<(), String>,

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use base::machine::founding::{Founding, FoundingError};
-use base::machine::known_peers::{Announced, KnownPeer, KnownPeers};
+use base::machine::known_peers::{Announced, KeysChange, KnownPeer, KnownPeers};
 use base::machine::split::SplitPlan;
 use replication::link::hello::DirectoryId;
 use replication::link::proof::Keys;
@@ -139,14 +139,26 @@ impl KnownPeers for Noted {
         self.note(|identity| identity.split = plan)
     }
 
-    fn end_token_before(&self) -> io::Result<()> {
+    fn change_keys(&self, own: Keys, change: KeysChange<'_>) -> Result<Keys, String> {
         // Each core calls this independently.
-        let Some(keys) = self.identity().keys.filter(Keys::is_being_replaced) else {
-            return Ok(());
-        };
-        self.note(|identity| identity.keys = Some(keys.newest.into()))?;
-        tracing::info!("cluster token rotation complete; the old token is no longer valid");
-        Ok(())
+        let mut identity = self.identity();
+        let keys = change(identity.keys.unwrap_or(own))?;
+        if identity.keys != Some(keys) {
+            let changed = Identity { keys: Some(keys), ..identity.clone() };
+            changed
+                .create(&self.directory)
+                .map_err(|why| format!("cannot write node.toml: {why}"))?;
+            *identity = changed;
+            if !keys.is_being_replaced() {
+                tracing::info!("cluster token rotation complete; the old token is no longer valid");
+            }
+        }
+        Ok(keys)
+    }
+
+    fn end_token_before(&self) -> io::Result<()> {
+        let Some(own) = self.identity().keys else { return Ok(()) };
+        self.change_keys(own, &|keys| Ok(keys.newest.into())).map(drop).map_err(io::Error::other)
     }
 }
 

@@ -12,8 +12,8 @@ use tools::ctl::client::Server;
 use tools::ctl::encryption::KeyFlags;
 use tools::ctl::shards::{self, Change, Patience};
 use tools::ctl::{
-    archive, encryption, export, grow, import, log, migrate, nodes, rescue, restore, status, tls,
-    token, undo_flush, unfinished, verify,
+    archive, console, dev, encryption, events, export, grow, import, log, migrate, nodes, rescue,
+    restore, rotate, status, tls, token, undo_flush, unfinished, verify,
 };
 
 #[global_allocator]
@@ -91,6 +91,22 @@ enum Action {
         #[arg(long, hide = true)]
         port: Option<u16>,
     },
+    /// Show the cluster's history: leaders, members, settings, flushes and the archive
+    Events {
+        #[command(flatten)]
+        options: events::Options,
+        #[command(flatten)]
+        at: At,
+    },
+    /// Serve a read-only web console; people log in there as ACL users
+    Console {
+        #[command(flatten)]
+        options: console::Options,
+        #[command(flatten)]
+        at: At,
+    },
+    /// Run a local cluster with its console, for trials
+    Dev(dev::Options),
     /// Exit with 0 if the node serves clients; otherwise print the reason
     Ready(At),
     /// Form a cluster from nodes started with --join; run it against one of them
@@ -163,7 +179,21 @@ enum Action {
         #[arg(long)]
         yes_the_original_is_stopped_for_good: bool,
     },
-    /// Rotate the cluster token, one stopped node at a time
+    /// Replace the cluster token on all running nodes
+    RotateToken {
+        #[command(flatten)]
+        options: rotate::TokenOptions,
+        #[command(flatten)]
+        at: At,
+    },
+    /// Switch all running nodes and the archive to a new key-encrypting key
+    RotateKey {
+        #[command(flatten)]
+        options: rotate::KeyOptions,
+        #[command(flatten)]
+        at: At,
+    },
+    /// Set the cluster token in a stopped node's directory
     Token {
         /// The node's --dir, whose server is stopped
         directory: PathBuf,
@@ -373,13 +403,14 @@ impl At {
 const SHOWN_BYTES_MAX: usize = 64;
 
 /// The sections of `--help`. `tools/package/manual` finds them by the word "commands".
-const GROUPS: [(&str, &[&str]); 7] = [
+const GROUPS: [(&str, &[&str]); 8] = [
     ("Status", &["status", "ready", "nodes", "shards"]),
     ("Cluster", &["init", "add-node", "remove-node", "drain", "undrain", "raise-version"]),
     ("Scaling", &["grow", "leaders", "move-shard", "balance", "split"]),
     ("Backup", &["archive", "restore", "undo-flush"]),
+    ("Console", &["events", "console", "dev"]),
     ("Migration", &["import", "export", "migrate"]),
-    ("Security", &["encryption", "token", "rescue"]),
+    ("Security", &["rotate-token", "rotate-key", "encryption", "token", "rescue"]),
     ("Recovery", &["verify", "log", "repair", "force-quorum", "detach", "moved"]),
 ];
 
@@ -418,6 +449,11 @@ fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
     match action {
         Action::Restore { options, at } => restore::restore(&options, &at.server()?, out),
         Action::UndoFlush { options, at } => undo_flush::run(&options, &at.server()?, out),
+        Action::Events { options, at } => events::print(&options, &at.server()?, out),
+        Action::Console { options, at } => console::run(&options, at.server()?, out),
+        Action::Dev(options) => dev::run(&options, out),
+        Action::RotateToken { options, at } => rotate::token(&options, &at.server()?, out),
+        Action::RotateKey { options, at } => rotate::key(&options, &at.server()?, out),
         Action::Archive(action) => action.run(out),
         Action::Encryption(EncryptionAction::Rotate(at)) => {
             encryption::order(&at.server()?, "ROTATE", out)

@@ -39,6 +39,22 @@ pub struct Server {
 }
 
 impl Server {
+    /// As `--at` takes it.
+    pub fn address(&self) -> String {
+        let Server { host, port, .. } = self;
+        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    }
+
+    /// Another server at HOST:PORT, with the same credentials.
+    pub fn at(&self, address: &str) -> Option<Server> {
+        let (host, port) = address.rsplit_once(':')?;
+        Some(Server {
+            host: host.trim_matches(['[', ']']).into(),
+            port: port.parse().ok()?,
+            ..self.clone()
+        })
+    }
+
     /// The AUTH command, if there are credentials.
     pub(super) fn login(&self) -> Option<Vec<&str>> {
         match (self.user.as_deref(), self.password.as_deref()) {
@@ -99,9 +115,10 @@ pub(super) fn command(server: &Server, words: &[&str]) -> Result<String> {
 }
 
 /// `wait` bounds each read and write.
-fn connect(server: &Server, wait: Duration) -> Result<Stream> {
+fn connect(server: &Server, dial_wait: Duration, wait: Duration) -> Result<Stream> {
     let Server { host, port, tls, .. } = server;
-    let socket = dial(server).with_context(|| format!("cannot connect to {host}:{port}"))?;
+    let socket =
+        dial(server, dial_wait).with_context(|| format!("cannot connect to {host}:{port}"))?;
     socket.set_nodelay(true)?;
     socket.set_read_timeout(Some(wait))?;
     socket.set_write_timeout(Some(wait))?;
@@ -111,10 +128,10 @@ fn connect(server: &Server, wait: Duration) -> Result<Stream> {
     }
 }
 
-fn dial(server: &Server) -> Result<TcpStream> {
+fn dial(server: &Server, wait: Duration) -> Result<TcpStream> {
     let mut last = None;
     for address in (server.host.as_str(), server.port).to_socket_addrs()? {
-        match TcpStream::connect_timeout(&address, COMMAND_TIMEOUT) {
+        match TcpStream::connect_timeout(&address, wait) {
             Ok(stream) => return Ok(stream),
             Err(error) => last = Some(error),
         }
@@ -132,12 +149,18 @@ impl Link {
 
     /// Connects without logging in. `timeout` bounds each read and write, and also a poll.
     pub(super) fn connect(server: &Server, timeout: Duration) -> Result<Link> {
-        Ok(Link::new(connect(server, timeout)?, timeout))
+        Ok(Link::new(connect(server, timeout.min(COMMAND_TIMEOUT), timeout)?, timeout))
     }
 
     /// Connects and logs in.
     pub fn open(server: &Server) -> Result<Link> {
-        let mut link = Link::new(connect(server, POLL_WAIT)?, SILENCE_MAX);
+        Link::open_within(server, SILENCE_MAX)
+    }
+
+    /// Connects and logs in. `timeout` bounds connecting, and each read and write.
+    pub(super) fn open_within(server: &Server, timeout: Duration) -> Result<Link> {
+        let mut link =
+            Link::new(connect(server, timeout.min(COMMAND_TIMEOUT), POLL_WAIT)?, timeout);
         if let Some(login) = server.login() {
             link.ask(&login).context("AUTH")?;
         }

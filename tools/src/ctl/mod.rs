@@ -13,24 +13,31 @@
 //! - [`owner`]: makes root write as the directory's owner. [`tls`]: TLS flags.
 //! - [`rescue`]: a login for an operator who is locked out.
 //! - [`status`]: a server's health; [`cluster`]: its cluster section.
+//! - [`rotate`]: a new token or key for all [`members`]. [`events`]: the cluster's history.
+//! - [`console`]: the web console. [`dev`]: a local cluster for trials.
 
 pub mod archive;
 pub mod client;
 pub mod cluster;
+pub mod console;
 pub mod destination;
+pub mod dev;
 pub mod effects;
 pub mod encryption;
+pub mod events;
 pub mod export;
 pub mod grow;
 pub mod import;
 pub mod log;
 pub mod masters;
+pub mod members;
 pub mod migrate;
 pub mod nodes;
 pub mod owner;
 pub mod parallel;
 pub mod rescue;
 pub mod restore;
+pub mod rotate;
 pub mod shards;
 pub mod split;
 pub mod status;

@@ -1,5 +1,6 @@
 //! `quoring-ctl restore`: restores an archive's cut (restore point) to a new directory or a server.
 
+mod cluster;
 pub(super) mod delivery;
 
 use std::io::Write;
@@ -28,7 +29,7 @@ use super::{parallel, unfinished};
 #[derive(clap::Args)]
 #[command(group(clap::ArgGroup::new("moment").required(true).args(["to", "to_mark", "latest"])))]
 #[command(group(clap::ArgGroup::new("goal").required(true).multiple(true)
-    .args(["dir", "keys", "all", "dry_run"])))]
+    .args(["dir", "keys", "all", "cluster", "dry_run"])))]
 pub struct Options {
     #[command(flatten)]
     location: Location,
@@ -50,8 +51,11 @@ pub struct Options {
     #[arg(long, requires = "keys", conflicts_with_all = ["dir", "all"])]
     db: Option<u16>,
     /// Restore all keys and libraries into an empty running server or cluster
-    #[arg(long, conflicts_with_all = ["dir", "keys"])]
+    #[arg(long, conflicts_with_all = ["dir", "keys"], default_value_if("cluster", "true", "true"))]
     all: bool,
+    /// Rebuild a lost cluster on new nodes: form it, and restore settings, users and all data
+    #[arg(long, conflicts_with_all = ["dir", "keys", "only_missing"])]
+    cluster: bool,
     /// Keep the keys and libraries that the server has. With this, --all needs no empty server
     #[arg(long, conflicts_with = "dir")]
     only_missing: bool,
@@ -82,7 +86,8 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
     let mut fetcher = Fetcher { store, cache: None, megabytes_per_second: options.rate };
     let path = options.destination.dir.as_deref();
     let is_online = path.is_none() && !options.dry_run;
-    let has_keys = is_online && import::has_keys(server)?;
+    let is_unformed = is_online && options.cluster && cluster::awaits_init(server)?;
+    let has_keys = is_online && !is_unformed && import::has_keys(server)?;
     let marker = unfinished::Restore { server, command: options.describe(&catalogue) };
     let resumed = if has_keys { marker.interrupted_cut()? } else { None };
     let Some(plan) = announce(options, &fetcher, &catalogue, resumed, out)? else {
@@ -108,6 +113,13 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
     }
     let shards = retime(fetcher.restore(&plan)?, options.ttl, plan.cut.point.time_ms, out)?;
     let Some((directory, path)) = directory.zip(path) else {
+        if is_unformed {
+            cluster::form(server, out)?;
+        }
+        // The marker is written later, so a resumed restore has these already.
+        if options.cluster && resumed.is_none() {
+            cluster::restore_system(shards[0].system.records(), server, out)?;
+        }
         let keeps = options.all || options.only_missing;
         let existing = if keeps { Existing::Keep } else { Existing::Overwrite };
         let cut = plan.cut.point.number;
@@ -142,7 +154,8 @@ impl Options {
         };
         let keys = self.keys.iter().map(|pattern| format!(" --keys '{pattern}'"));
         let db = self.db.map(|db| format!(" --db {db}"));
-        let goal: String = keys.chain(db).chain(self.all.then(|| " --all".into())).collect();
+        let whole = if self.cluster { " --cluster" } else { " --all" };
+        let goal: String = keys.chain(db).chain(self.all.then(|| whole.into())).collect();
         format!("restore {moment}{goal}, of data {}", catalogue.cluster)
     }
 }
@@ -237,8 +250,12 @@ fn send(
         writeln!(out, "No key of that moment matches.")?;
         return Ok(false);
     }
-    match options.dry_run {
-        true => delivery::list_keys(wanted, out),
-        false => delivery.send(wanted, options.all.then(|| shards[0].system.records()), out),
+    if options.dry_run {
+        return delivery::list_keys(wanted, out);
     }
+    let is_sent = delivery.send(wanted, options.all.then(|| shards[0].system.records()), out)?;
+    if options.cluster {
+        cluster::report_archive(delivery.marker.server, out)?;
+    }
+    Ok(is_sent)
 }

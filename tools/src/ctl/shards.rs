@@ -4,7 +4,7 @@
 //! - `placement`: the nodes and shards, as the server reports them. `table`: prints them.
 //! - `progress`: what a change still waits for.
 
-mod placement;
+pub(super) mod placement;
 mod progress;
 mod table;
 

@@ -41,7 +41,7 @@ pub fn report(address: &str, info: &str, out: &mut impl Write) -> Result<bool> {
     let archives_well = print_archive(&info, out)?;
     let tokens = info.number("quoring_cluster_tokens").unwrap_or(1);
     if tokens > 1 {
-        let remedy = "give every node the same new one with quoring-ctl token";
+        let remedy = "repeat quoring-ctl rotate-token, or quoring-ctl token at each node";
         writeln!(out, "{:<17} CHANGE UNFINISHED: {tokens} tokens are valid; {remedy}", "token")?;
     }
     if let Some(why) = info.fields.get("quoring_unfit_to_lead").filter(|why| *why != "no") {
@@ -112,7 +112,7 @@ fn lines(info: &Info) -> Result<Vec<(&'static str, String)>> {
 }
 
 /// Why writes are refused, if they are. Older servers do not report it.
-fn refusal(info: &Info) -> Option<&'static str> {
+pub(super) fn refusal(info: &Info) -> Option<&'static str> {
     let number = |name| info.number(name).unwrap_or_default();
     if number("busy_shards") > 0 {
         return Some("BUSY: a long script holds up reads and writes; SCRIPT KILL ends it");
@@ -184,7 +184,7 @@ fn last_checkpoint(info: &Info) -> Result<String> {
     })
 }
 
-fn duration(seconds: u64) -> String {
+pub(super) fn duration(seconds: u64) -> String {
     let (days, hours) = (seconds / 86_400, seconds / 3_600 % 24);
     let (minutes, seconds) = (seconds / 60 % 60, seconds % 60);
     match (days, hours, minutes) {
@@ -208,6 +208,7 @@ pub(super) fn bytes(count: u64) -> String {
 }
 
 /// The fields of INFO.
+#[derive(Clone)]
 pub(super) struct Info {
     fields: HashMap<String, String>,
 }
@@ -246,8 +247,13 @@ impl Info {
         text.parse().with_context(|| format!("the server's INFO says {name}:{text}"))
     }
 
+    /// The databases that have keys.
+    pub fn databases(&self) -> impl Iterator<Item = u16> {
+        self.fields.keys().filter_map(|name| name.strip_prefix("db")?.parse().ok())
+    }
+
     /// Keys of all databases.
-    fn keys(&self) -> Result<u64> {
+    pub fn keys(&self) -> Result<u64> {
         self.sum_of_databases("keys=")
     }
 

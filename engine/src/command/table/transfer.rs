@@ -2,7 +2,7 @@
 
 use super::row::commands;
 use crate::command::call::ServerCommand::Migrate;
-use crate::command::call::ServerCommand::{Archive, Encryption, Help};
+use crate::command::call::ServerCommand::{Archive, Encryption, Help, NodeToken};
 use crate::command::export;
 
 commands! {
@@ -66,6 +66,41 @@ commands! {
                 arity: 2, flags: [ADMIN NOSCRIPT NO_MULTI STALE], acl: [], keys: [],
                 run: Server(Encryption), place: Node,
                 help: ["ROTATE", "    Makes a new data key for what this node writes from now on."],
+            }
+            "status" "" {
+                summary: "Names the key-encrypting key in use, and the one that its source has now.",
+                group: "server", since: "7.2.4", cost: "O(1)",
+                arity: 2, flags: [ADMIN NOSCRIPT NO_MULTI STALE], acl: [], keys: [],
+                run: Server(Encryption), place: Node,
+                help: ["STATUS", "    Names the key-encrypting key in use, and the one that REWRAP would use."],
+            }
+        },
+    }
+    "nodetoken" "" {
+        summary: "Replaces this node's cluster token, for quoring-ctl rotate-token.",
+        group: "server", since: "7.2.4", cost: "",
+        arity: -2, flags: [], acl: [], keys: [],
+        run: Container, place: Node,
+        subcommands: {
+            "add" "secret" {
+                summary: "Accepts a new cluster token beside the current one.",
+                group: "server", since: "7.2.4", cost: "O(1)",
+                arity: 3, flags: [ADMIN NOSCRIPT NO_MULTI STALE], acl: [], keys: [],
+                run: Server(NodeToken), place: Node,
+                help: ["ADD <secret>", "    Also accepts the token from which this secret was derived."],
+            }
+            "commit" "secret last-node:int" {
+                summary: "Revokes all cluster tokens except the newest.",
+                group: "server", since: "7.2.4", cost: "O(1)",
+                arity: 4, flags: [ADMIN NOSCRIPT NO_MULTI STALE], acl: [], keys: [],
+                run: Server(NodeToken), place: Node,
+                help: ["COMMIT <secret> <last-node>", "    Revokes all other tokens, unless a later node has joined."],
+            }
+            "help" "" {
+                summary: "Shows the forms of NODETOKEN.",
+                group: "server", since: "7.2.4", cost: "",
+                arity: 2, flags: [LOADING STALE], acl: [], keys: [],
+                run: Server(Help), place: Session,
             }
         },
     }

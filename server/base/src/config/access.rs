@@ -21,6 +21,8 @@ pub const RESCUE_PURPOSE: &[&[u8]] = &[b"rescue"];
 
 #[derive(Clone, Debug)]
 pub struct Access {
+    /// No event history is kept. Only simulations set this.
+    pub omits_events: bool,
     /// `aclfile`.
     pub file: Option<PathBuf>,
     /// The `user` lines, until startup has parsed them.
@@ -47,6 +49,7 @@ pub struct Audit {
 impl Default for Access {
     fn default() -> Access {
         Access {
+            omits_events: false,
             file: None,
             lines: String::new(),
             users: [].into(),

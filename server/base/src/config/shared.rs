@@ -115,6 +115,18 @@ impl ClusterSettings {
         self.entries.get(name).map(|entry| &entry.value).or_else(default).map(String::as_str)
     }
 
+    /// The name, old value and new value of each setting that differs from `before`.
+    pub fn changes_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = [&'a str; 3]> {
+        let values = |name: &&'static str| Some([*name, before.value(name)?, self.value(name)?]);
+        DEFAULTS.keys().filter_map(values).filter(|[_, old, new]| old != new)
+    }
+
+    /// The values that come from CONFIG SET, and so are in no configuration file.
+    pub fn ordered_values(&self) -> impl Iterator<Item = (&str, &str)> {
+        let ordered = self.entries.iter().filter(|(_, entry)| entry.is_ordered);
+        ordered.map(|(name, entry)| (name.as_str(), entry.value.as_str()))
+    }
+
     /// Settings whose value in a node's file is neither in effect nor replaced by CONFIG SET.
     pub fn drift(&self, report: &Report) -> Vec<&'static str> {
         let drifts = |name: &&str| {

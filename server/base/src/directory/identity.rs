@@ -294,7 +294,8 @@ impl Identity {
         if told.is_some_and(|told| !told.is_of(self.cluster, self.keys)) {
             tracing::error!(
                 "--cluster-token differs from the token in the data directory, and is ignored. \
-                 Joining nodes need the stored token. To replace it, {REPLACE}"
+                 Joining nodes need the stored token. To replace it, run `quoring-ctl \
+                 rotate-token`; or, {REPLACE}"
             );
         }
     }

@@ -50,6 +50,8 @@ pub enum StorageOperation {
     Rehearse(Vec<u64>, Box<Archive>),
     PrepareGrowth(Box<Preparation>),
     Keys(Box<KeysOrder>),
+    /// ENCRYPTION STATUS, with the core and the ticket of the client's request.
+    InspectKeys(Box<Encryption>, (u16, u64)),
     /// One at a time for each shard.
     RunLarge(LargeWork),
 }

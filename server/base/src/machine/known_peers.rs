@@ -9,10 +9,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use replication::link::hello::DirectoryId;
+use replication::link::proof::Keys;
 use replication::link::start::{KnownStart, Start, Starts};
 
 use super::founding::{Founding, FoundingError};
 use super::split::SplitPlan;
+
+/// Computes a node's next token keys, or refuses with a reason.
+pub type KeysChange<'a> = &'a dyn Fn(Keys) -> Result<Keys, &'static str>;
 
 /// The peer records in this node's directory, shared by all cores. Queried once per connection.
 pub trait KnownPeers: Send + Sync {
@@ -42,6 +46,11 @@ pub trait KnownPeers: Send + Sync {
     fn note_outdated(&self) -> io::Result<()>;
 
     fn is_outdated(&self) -> bool;
+
+    /// Changes the stored keys atomically and durably. `own` is the calling core's copy.
+    fn change_keys(&self, own: Keys, change: KeysChange<'_>) -> Result<Keys, String> {
+        Ok(change(own)?)
+    }
 
     /// Durably revokes the previous token, once all nodes have the newest.
     fn end_token_before(&self) -> io::Result<()>;

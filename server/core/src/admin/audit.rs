@@ -9,6 +9,8 @@ use engine::args::Args;
 
 use crate::connection::Connection;
 use crate::context::Context;
+use crate::mesh::events::EventKind;
+use crate::replica::events::EventRecorder;
 
 /// Logs the changes of ACL SETUSER, DELUSER or LOAD: the given rules for SETUSER, and the whole
 /// user for LOAD.
@@ -44,9 +46,21 @@ pub(crate) fn audit_order<'a>(
     });
 }
 
-/// Logs FLUSHALL or FLUSHDB with the number of removed keys, also to the server log.
-pub(crate) fn audit_flush(context: &Context, connection: &Connection, command: &str, keys: u64) {
-    let db = u64::from(connection.db);
+/// Logs FLUSHALL or FLUSHDB with the number of keys, also to the server log and as an event.
+pub(crate) fn record_flush(
+    context: &mut Context,
+    events: &mut EventRecorder,
+    client: Option<&Connection>,
+    (command, db, keys): (&str, u64, u64),
+) {
+    let name = if command == "flushdb" {
+        format!("FLUSHDB in database {db}")
+    } else {
+        command.to_uppercase()
+    };
+    let origin = client.map_or(String::new(), |client| format!(" for client {}", client.peer));
+    events.note(context, EventKind::Flush, &format!("ran {name}{origin}; keys deleted: {keys}"));
+    let Some(connection) = client else { return };
     tracing::info!(command, db, keys, client = %connection.peer, "keys are flushed");
     context.audit_client("flush", connection, |line| {
         line.text("command", command).number("db", db).number("keys", keys)

@@ -20,8 +20,23 @@ pub(crate) fn encryption_command(
         return connection
             .reply(|reply| reply.error("ERR This node encrypts no files: see --encryption-key"));
     }
+    if args.is(1, "status") {
+        return inquiries.ask(Question::KeyStatus, Purpose::Text);
+    }
     audit_order(context, connection, args.iter_from(0));
     inquiries.ask(Question::Encryption { rotates: args.is(1, "rotate") }, Purpose::Members);
+}
+
+/// The coordinator core asks the key source in the background.
+pub(crate) fn answer_key_status(context: &mut Context, asker: Asker) -> Answer {
+    if !context.is_coordinator() {
+        return Answer::Done;
+    }
+    let settings = Box::new(context.config.encryption.clone());
+    context
+        .outputs
+        .push(Output::Log(StorageOperation::InspectKeys(settings, (asker.core, asker.ticket))));
+    Answer::Later
 }
 
 /// The coordinator core starts the key change in the background.

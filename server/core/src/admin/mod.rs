@@ -9,7 +9,7 @@
 //! - [`info`], with [`replication`]. [`slowlog`]. [`latency`], with [`graph`]. [`memory_command`].
 //! - [`cluster`], [`sentinel`]: discovery of the leader by clients.
 //! - [`nodes`], with [`shards`]. [`failover`]. [`save`]. [`debug`]. [`lolwut`]. [`migrate`].
-//! - [`hotkeys`].
+//! - [`hotkeys`]. [`node_token`], [`encryption`]: rotation of secrets.
 
 pub mod acl_command;
 pub mod answers;
@@ -33,6 +33,7 @@ pub mod login;
 pub mod lolwut;
 pub mod memory_command;
 pub mod migrate;
+pub mod node_token;
 pub mod nodes;
 pub mod pause;
 pub mod replication;

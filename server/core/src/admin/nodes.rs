@@ -21,11 +21,12 @@ use crate::mesh::members::MembersOrder;
 use crate::mesh::question::{Answer, Question};
 use crate::metrics::groups::GroupsSeen;
 use crate::replica::Replication;
+use crate::replica::events::history;
 use crate::store::Store;
 
 /// NODES [REMOVE node | DRAIN node | UNDRAIN node | RAISE-VERSION [version] | GROW token …
 /// | SPREAD [replicas] | TOGETHER | BALANCE ON|OFF|PLAN | SHARDS | MOVE shard from to
-/// | LEAD shard node | SPLIT [shards] | SETTINGS]
+/// | LEAD shard node | SPLIT [shards] | SETTINGS | EVENTS]
 pub(crate) fn nodes_command(
     context: &Context,
     inquiries: &mut Inquiries,
@@ -45,6 +46,12 @@ pub(crate) fn nodes_command(
     if args.len() == 2 && args.is(1, "settings") {
         return connection.reply(|reply| reply.bulk(drift::describe(context).as_bytes()));
     }
+    if args.len() == 2 && args.is(1, "events") {
+        return connection.reply(|reply| match history::is_kept(context) {
+            true => reply.bulk(history::describe(&context.system.released).as_bytes()),
+            false => reply.error("ERR Only a cluster of version 8 or later records events"),
+        });
+    }
     if args.is(1, "grow") {
         audit_order(context, connection, args.iter_from(0).take(2));
         return match growth_order_of(args) {
@@ -62,7 +69,7 @@ pub(crate) fn nodes_command(
             "ERR NODES takes REMOVE, DRAIN or UNDRAIN, and the number of a node, or \
              RAISE-VERSION and the version, or GROW and the token, or SHARDS, SPREAD [replicas], \
              TOGETHER, BALANCE ON|OFF|PLAN, MOVE shard from to, LEAD shard node, SPLIT [shards], \
-             SETTINGS"
+             SETTINGS, EVENTS"
         }
     };
     connection.reply(|reply| reply.error(why));

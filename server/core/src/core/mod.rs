@@ -158,6 +158,15 @@ impl Core {
         self.replication.growth.order_growth(&mut self.context, order, asker);
     }
 
+    /// Records an event as a flush does, for simulations.
+    pub fn note_event(&mut self, action: &str) {
+        self.replication.events.note(
+            &mut self.context,
+            crate::mesh::events::EventKind::Flush,
+            action,
+        );
+    }
+
     /// A step of defragmentation outside its schedule, for simulations.
     pub fn relocate(
         &mut self,

@@ -9,6 +9,7 @@ use replication::link::hello::DirectoryId;
 use replication::version::Version;
 
 use super::Core;
+use crate::replica::events::history;
 use crate::replica::shard::Standing;
 
 /// A replica between two turns.
@@ -174,6 +175,12 @@ impl<'a> Inspection<'a> {
     /// Whether the balancer, on the coordinator core, is moving this shard.
     pub fn is_moving(self, shard: u16) -> bool {
         self.0.replication.spread.goal_of(shard).is_some()
+    }
+
+    /// As NODES EVENTS; `None` before the history begins.
+    pub fn events(self) -> Option<String> {
+        let context = &self.0.context;
+        history::is_kept(context).then(|| history::describe(&context.system.released))
     }
 
     pub fn archive(self) -> String {

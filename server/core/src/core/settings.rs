@@ -80,6 +80,7 @@ pub(super) fn drive(core: &mut Core) {
     if replication.shares_settings(context) {
         replication.report_settings(context, checkpoints.archiving.is_unusable());
         replication.store_settings(context, store);
+        replication.drive_events(context, store, &checkpoints.archiving.figures);
         replication.set_unfit_for_setting(context, !replication.settings.are_met());
     }
 }

@@ -209,6 +209,7 @@ impl Core {
             | LogDone::Rehearsed(_)
             | LogDone::Probed(_)
             | LogDone::Keys { .. }
+            | LogDone::KeysInspected { .. }
             | LogDone::Exchanged(_)
             | LogDone::RanLarge(_)
             | LogDone::GrowthPrepared(_) => {

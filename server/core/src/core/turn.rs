@@ -16,6 +16,7 @@ use crate::admin::migrate::on_exchanged;
 use crate::admin::tokens::take_expired;
 use crate::admin::transaction::on_unwatch;
 use crate::completion::LogDone;
+use crate::mesh::events::EventKind;
 use crate::mesh::message::Message;
 use crate::mesh::question::{Answer, Asker};
 use crate::replica::members::hanging::awaits_disk;
@@ -126,11 +127,18 @@ impl Machine for Core {
             Input::Log(LogDone::RanLarge(work)) => self.on_large_run(work),
             Input::Log(LogDone::Archived(step)) => archive::on_step(self, step),
             Input::Log(LogDone::Rehearsed(result)) => {
+                let outcome = if result.is_ok() { "passed" } else { "failed" };
+                let action = format!("{outcome} a restore rehearsal");
+                self.replication.events.note(&mut self.context, EventKind::Archive, &action);
                 self.checkpoints.archiving.on_rehearsed(&self.context, result)
             }
             Input::Log(LogDone::Probed(probe)) => self.on_probe(*probe),
             Input::Log(LogDone::Keys { asker: (core, ticket), result }) => {
                 self.tell_asker(Asker { core, ticket }, Answer::Members(result));
+            }
+            Input::Log(LogDone::KeysInspected { asker: (core, ticket), result }) => {
+                let answer = result.map_or_else(|why| Answer::Members(Err(why)), Answer::Text);
+                self.tell_asker(Asker { core, ticket }, answer);
             }
             Input::Log(done) => self.on_log_done(done),
             Input::Shutdown => super::final_cut::on_stop(self, false),
@@ -344,6 +352,7 @@ impl Core {
             Message::Scripts(news) => self.scripts.on_news(context, *news),
             Message::Jobs(news) => self.jobs.on_news(context, *news),
             Message::System(news) => system::on_news(self, *news),
+            Message::Event(event) => replication.events.enqueue(*event),
             Message::Archive(news) => archive::on_news(self, *news),
             Message::Spread(news) => spread::on_news(self, *news),
             Message::WaitEnded(asker) => replication.holders.forget(asker),

@@ -101,6 +101,8 @@ impl Core {
         } else if shard == SYSTEM_SHARD && replication.settings.has_submissions() {
             // The shard may be away whenever the settings are due.
             replication.store_settings(context, store);
+        } else if shard == SYSTEM_SHARD && replication.events.is_pending() {
+            replication.store_events(context, store);
         }
         let leased_until_ns = match claim.period {
             LeaderEpoch::SPREAD => replication.spread.lead(shard).leased_until_ns,

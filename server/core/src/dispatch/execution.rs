@@ -24,7 +24,7 @@ use smallvec::SmallVec;
 
 use super::caller::{Caller, Outcome, Recipient};
 use super::large;
-use crate::admin::audit::audit_flush;
+use crate::admin::audit::record_flush;
 use crate::admin::rights::{Way, check_rights};
 use crate::admin::transaction::{DISCARDED_BECAUSE, unwatch_keys, watched_keys_hold};
 use crate::connection::replies::{Hold, Part};
@@ -182,7 +182,7 @@ impl Core {
         self.waiting.wake_keys(&self.store.shards, needed);
     }
 
-    /// FLUSHALL and FLUSHDB leave a line in the log and in the audit log.
+    /// FLUSHALL and FLUSHDB leave a line in the log, the audit log and the event history.
     #[cold]
     #[inline(never)]
     fn call_flush(
@@ -199,8 +199,10 @@ impl Core {
             true => self.call_observed(spec, args, who, reader, out),
             false => self.call_engine(spec, args, who, Reply::new(out, who.protocol)),
         };
-        if let (Recipient::Client(connection), keys @ 1..) = (to, before - count(self)) {
-            audit_flush(&self.context, connection, spec.full_name, keys);
+        if let keys @ 1.. = before - count(self) {
+            let client = if let Recipient::Client(client) = to { Some(&**client) } else { None };
+            let flush = (spec.full_name, who.db.into(), keys);
+            record_flush(&mut self.context, &mut self.replication.events, client, flush);
         }
         (start, outcome)
     }

@@ -21,7 +21,7 @@ use crate::admin::cluster::cluster_command;
 use crate::admin::command_command::command_command;
 use crate::admin::config_command::config_command;
 use crate::admin::debug::{apply_debug_setting, debug_command};
-use crate::admin::encryption::{answer_encryption, encryption_command};
+use crate::admin::encryption::{answer_encryption, answer_key_status, encryption_command};
 use crate::admin::failover::failover;
 use crate::admin::hello::hello;
 use crate::admin::hotkeys::{hotkeys_command, write_hotkeys};
@@ -30,6 +30,7 @@ use crate::admin::latency::{latency_command, write_events, write_histograms};
 use crate::admin::login::auth;
 use crate::admin::lolwut::lolwut;
 use crate::admin::memory_command::{memory_command, write_memory};
+use crate::admin::node_token::{answer_token, token_command};
 use crate::admin::nodes::{answer_members, answer_split, describe_nodes, nodes_command};
 use crate::admin::replication::{replicaof, role};
 use crate::admin::rights::note_refusal;
@@ -116,6 +117,7 @@ impl Core {
             Command::Nodes => nodes_command(context, inquiries, connection, args),
             Command::Archive => archive_command(context, inquiries, connection, args),
             Command::Encryption => encryption_command(context, inquiries, connection, args),
+            Command::NodeToken => token_command(context, inquiries, connection, args),
             Command::Failover => failover(context, replication, inquiries, connection, args),
             Command::Pubsub => pubsub.pubsub_command(connection, name, args),
         }
@@ -361,6 +363,8 @@ impl Core {
                 let owner = self.checkpoints.archiving.owner(context, has_leader);
                 answer_encryption(context, owner, *rotates, asker)
             }
+            Question::KeyStatus => answer_key_status(context, asker),
+            Question::Token(order) => answer_token(context, replication, **order),
             Question::SlowlogLen => Answer::Count(context.measures.slowlog.len() as u64),
             Question::Events => Answer::Events(context.measures.events.all()),
             Question::ResetEvents(names) => Answer::Events(context.measures.events.reset(names)),

@@ -65,7 +65,8 @@ pub(super) fn run(
         Serving::Everything | Serving::Waits => None,
     };
     // If shard 0 has no leader, queries are answered from local state.
-    let only_asks = || args.len() == 1 || args.is(1, "shards") || args.is(1, "settings");
+    let only_asks =
+        || args.len() == 1 || ["shards", "settings", "events"].iter().any(|it| args.is(1, it));
     let is_order = matches!(spec.run, Run::Server(ServerCommand::Archive))
         && place_of(connection, spec) == Place::Primary;
     let is_for_first =

@@ -4,6 +4,7 @@
 //! During a token rotation, the old token stays valid until all nodes have the new one.
 
 use base::machine::io::ConnId;
+use base::machine::known_peers::KeysChange;
 use replication::link::LinkError;
 use replication::link::hello::{FIRST_BYTES, Hello};
 use replication::link::meeting::{Answer, Question};
@@ -34,12 +35,34 @@ impl Links {
         if self.peers.is_empty() || self.peers.values().any(|peer| !peer.has_newest_token) {
             return;
         }
-        match self.known_peers.end_token_before() {
-            Ok(()) => self.place.keys = Some(keys.newest.into()),
-            Err(error) => {
-                tracing::error!("cannot retire the old cluster token: node.toml: {error}")
-            }
+        if let Err(error) = self.commit_token(keys.newest) {
+            tracing::error!("cannot retire the old cluster token: {error}");
         }
+    }
+
+    /// Durably accepts a new token beside the current ones. Established links stay.
+    pub(crate) fn add_token(&mut self, key: Key) -> Result<Keys, String> {
+        self.change_keys(&|keys| {
+            keys.replaced_by(key).ok_or("too many unfinished token rotations: finish the last one")
+        })
+    }
+
+    /// Durably revokes all tokens except the newest, which must be `key`.
+    pub(crate) fn commit_token(&mut self, key: Key) -> Result<Keys, String> {
+        self.change_keys(&|keys| {
+            (keys.newest == key).then(|| key.into()).ok_or("this is not the node's newest token")
+        })
+    }
+
+    fn change_keys(&mut self, change: KeysChange<'_>) -> Result<Keys, String> {
+        let own = self.place.keys.ok_or(
+            "an older binary formed this cluster: replace its first token with quoring-ctl token",
+        )?;
+        let keys = self.known_peers.change_keys(own, change)?;
+        if keys.newest != own.newest {
+            self.peers.values_mut().for_each(|peer| peer.has_newest_token = false);
+        }
+        Ok(*self.place.keys.insert(keys))
     }
 
     /// How many tokens admit a node: more than one until a change of the token is finished.

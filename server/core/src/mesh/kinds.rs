@@ -27,6 +27,7 @@
 //! | 23 | a node's settings and change request, or its confirmation | JSON |
 //! | 24 | cached scripts, or their receipt | see `script/sharing.rs` |
 //! | 25 | query for the shard's commit index | a time u64; in the response also the index u64 |
+//! | 27 | a node's events, for the history | JSON |
 //! | 28 | the sender's fitness to lead | `Unfit` or 0: u8; its log's latency in µs: u32 |
 //! | 29 | the core of the shard's leader may stall | none |
 
@@ -55,6 +56,7 @@ pub(crate) const SPLIT: u8 = 22;
 pub(crate) const SETTINGS: u8 = 23;
 pub(crate) const SCRIPTS: u8 = 24;
 pub(crate) const FLOOR: u8 = 25;
+pub(crate) const EVENTS: u8 = 27;
 pub(crate) const FITNESS: u8 = 28;
 pub(crate) const STALL_WARNING: u8 = 29;
 pub(crate) const NAMED: u64 = u64::MAX;

@@ -162,6 +162,8 @@ pub enum Message {
     Scripts(Box<ScriptNews>),
     Jobs(Box<JobNews>),
     System(Box<SystemNews>),
+    /// For the coordinator.
+    Event(Box<super::events::ClusterEvent>),
     Archive(Box<ArchiveNews>),
     Spread(Box<SpreadNews>),
 }

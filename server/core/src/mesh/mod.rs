@@ -10,6 +10,7 @@ pub mod archive;
 pub mod claims;
 pub mod cuts;
 pub mod delegation;
+pub mod events;
 pub mod fitness;
 pub mod growth;
 pub mod kinds;

@@ -6,6 +6,7 @@ use base::acl::log::{Entry, Refusal};
 use base::machine::founding::GrowthOrder;
 use engine::keyspace::notices::Client;
 use replication::group::NodeId;
+use replication::link::proof::Key;
 
 use super::archive::ArchiveOrder;
 use super::lead::FailoverOrder;
@@ -99,6 +100,9 @@ pub enum Question {
     Encryption {
         rotates: bool,
     },
+    /// ENCRYPTION STATUS; the coordinator answers.
+    KeyStatus,
+    Token(Box<TokenOrder>),
     /// Another core's subscriptions have changed.
     Subscriptions(Change),
     /// Which nodes have durably stored the entries that this core has released so far.
@@ -133,6 +137,15 @@ pub enum Answer {
     },
     /// The answer is deferred.
     Later,
+}
+
+/// A step of a token rotation.
+#[derive(Clone, Copy, Debug)]
+pub enum TokenOrder {
+    /// Accept this token too, and prefer it.
+    Add(Key),
+    /// Accept only this token. All members up to the given one have it.
+    Commit(Key, NodeId),
 }
 
 /// The return address for a deferred answer.

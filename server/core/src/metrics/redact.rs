@@ -23,6 +23,7 @@ pub fn is_secret(spec: &CommandSpec, args: Args<'_>, at: usize) -> bool {
             (at.saturating_sub(2)..at).any(|before| before >= 1 && args.is(before, "auth"))
         }
         Run::Server(ServerCommand::Nodes) => at > 1 && args.is(1, "grow"),
+        Run::Server(ServerCommand::NodeToken) => at > 1,
         Run::Server(ServerCommand::Migrate) => {
             at > 6 && (args.is(at - 1, "auth") || (at - 2..at).any(|at| args.is(at, "auth2")))
         }

@@ -80,6 +80,9 @@ impl StageFigures {
                 "stage_usec_{name}:p50={p50},p99={p99},p99.9={p999},longest={longest}\r\n"
             );
         }
+        let totals = STAGES.iter().zip(&self.times);
+        let totals = totals.map(|((name, _), times)| format!("{name}={}", times.sum_ns / 1_000));
+        text += &format!("stage_total_usec:{}\r\n", totals.collect::<Vec<_>>().join(","));
         let (log_ms, quorum_ms) = (self.log_wait_ns / 1_000_000, self.quorum_wait_ns / 1_000_000);
         text + &format!("stage_log_wait_ms:{log_ms}\r\nstage_quorum_wait_ms:{quorum_ms}\r\n")
     }

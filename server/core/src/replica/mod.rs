@@ -12,6 +12,7 @@
 //! - [`lead`]: failover and hand-over. [`members`]: the nodes. [`catchup`]: lagging followers.
 //! - [`system`]: followers' leases on users and libraries. [`spread`]: a leader for each shard.
 //! - [`settings`]: cluster-wide settings. [`dependencies`]: consistent reads at followers.
+//! - [`events`]: the cluster's event history.
 
 mod alignment;
 pub mod catchup;
@@ -19,6 +20,7 @@ mod clock;
 mod commit_notices;
 pub mod dependencies;
 pub mod drive;
+pub mod events;
 pub mod holders;
 pub mod lead;
 pub mod leadership;
@@ -61,6 +63,7 @@ pub struct Replication {
     pub holders: Holders,
     pub system: SystemLeases,
     pub settings: SettingsExchange,
+    pub events: events::EventRecorder,
     pub floors: FloorQueries,
     pub growth: Growth,
     pub spread: Spread,
@@ -82,6 +85,7 @@ impl Replication {
             holders: Holders::default(),
             system: SystemLeases::default(),
             settings: SettingsExchange::default(),
+            events: events::EventRecorder::default(),
             floors: FloorQueries::default(),
             growth: Growth::default(),
             stall_warnings: StallWarnings::default(),

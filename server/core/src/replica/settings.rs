@@ -125,12 +125,14 @@ impl Replication {
         shared.retain_nodes(|node| members.roster.nodes.iter().any(|known| known.node.0 == node));
         shared.reconcile(&electorate);
         self.settings.reconciled = membership;
+        let before = records.clone();
         let edit = (RECORD.into(), Some(shared.encode().into()));
         if let Err(CommandError(why)) =
             held.edit_system(&context.settings, Section::Settings, vec![edit])
         {
             return tracing::warn!("cannot store the cluster settings: {}", why.escape_ascii());
         }
+        super::events::history::record_settings(context, held, &before, &shared);
         let revision = held.system.records().revision();
         for (node, id) in orders {
             if self.settings.unconfirmed.get(&node).is_none_or(|(before, _)| *before != id) {

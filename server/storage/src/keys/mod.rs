@@ -108,6 +108,25 @@ pub fn obey(order: &KeysOrder) -> Result<(), String> {
     }
 }
 
+/// ENCRYPTION STATUS: names the key that wraps the data keys, and the one that a rewrap would use.
+pub fn inspect(settings: &Encryption) -> Result<String, String> {
+    let _ = runtime::processors::unpin_thread();
+    let offered = offered_key(settings)?;
+    let stored = own().as_ref().ok_or("the directory is not encrypted")?.1.newest.by.clone();
+    Ok(format!("stored_key:{}\r\noffered_key:{offered}\r\n", key_name(&stored)))
+}
+
+/// The name of the key with which the configured source wraps now.
+pub fn offered_key(settings: &Encryption) -> Result<String, String> {
+    let wrapper = Wrapper::of(settings).ok_or("there is no --encryption-key")?;
+    Ok(key_name(&wrapper.wrap(&new_key()?)?.by).into())
+}
+
+/// Omits the path or command, which may differ between nodes that have the same key.
+fn key_name(by: &str) -> &str {
+    by.strip_suffix(')').and_then(|it| it.rsplit_once(" (")).map_or(by, |(_, name)| name)
+}
+
 /// Restores deleted key files, rotates the data key, and renews Vault's token. Never returns.
 pub fn tend(directory: &Path, settings: &Encryption) {
     if let Some(KeySource::Vault(place)) = settings.key.clone() {

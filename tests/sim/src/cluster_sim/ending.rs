@@ -88,6 +88,7 @@ impl World {
         self.check_versions()?;
         self.audit()?;
         self.answer_all()?;
+        self.audit_events()?;
         self.audit_archive()?;
         self.make_archive_slips()
     }

@@ -44,6 +44,7 @@ impl World {
         let any = self.rng.below(self.machines.len() as u64) as usize;
         let leader = self.leaders.values().next_back().copied().unwrap_or(any);
         let machine = if self.rng.below(2) == 0 { leader } else { any };
+        self.add_event(any);
         let kinds = &self.mood.kinds;
         let drawn = self.rng.below(kinds.len().max(1) as u64) as usize;
         let Some(kind) = kinds.get(drawn).copied().filter(|kind| self.bears(*kind)) else {

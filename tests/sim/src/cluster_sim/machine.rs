@@ -175,6 +175,7 @@ impl Machine {
         let mut config = if plan.forgetful { forgetful(config, &mut catch_up) } else { config };
         config.serves_stale_data = !plan.rights || plan.probes_leaders_only();
         super::probes::configure(&mut config, plan, number);
+        config.access.omits_events = !plan.events;
         if matches!(plan.seed % 7, 2 | 3) && !plan.retimed {
             config.large.command_elements = 1;
         }

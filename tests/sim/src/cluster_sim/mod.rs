@@ -12,7 +12,7 @@
 //! - [`client`]: client state; [`talk`]: client behaviour; [`operation`] and [`transaction`]:
 //!   requests. [`caches`]: client-side caching. [`rights`]: users and libraries.
 //! - [`archives`]: restores. [`archive_slips`]: operator mistakes with the archive.
-//! - [`holders`]: checks WAIT's replies against the disks.
+//! - [`holders`]: checks WAIT's replies against the disks. [`events`]: checks the event history.
 //! - [`history`]: requests and replies, checked by [`register`], [`growth`] and [`graph`].
 //! - The tests `transfers`, `takeovers`, `full_disks` and `stops` script scenarios that random
 //!   seeds rarely reach; `bounds` tests limits.
@@ -24,6 +24,7 @@ pub mod client;
 pub mod clocks;
 pub mod crowd;
 pub mod ending;
+pub mod events;
 pub mod faults;
 pub mod graph;
 pub mod growth;

@@ -65,6 +65,7 @@ planted! {
     checkpoint_unaligned CheckpointUnaligned 4
     scripts_unshared ScriptsUnshared 2
     settings_ignored SettingsIgnored 0
+    event_repeated EventRepeated 0
     writes_unleased WritesUnleased 307
     token_outlives_expiry TokenOutlivesExpiry 24
     gap_unrecorded GapUnrecorded 87
@@ -110,6 +111,7 @@ pub fn plan(seed: u64) -> Plan {
         caches: false,
         rights: false,
         probes: false,
+        events: false,
         archives: false,
         archive_slips: false,
         encrypts: false,
@@ -296,6 +298,7 @@ pub fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
             cores: 1,
             ..plan(seed)
         },
+        false if fault == Fault::EventRepeated => Plan { events: true, ..plan(seed) },
         false if Fault::OF_SPREAD.contains(&fault) => plan_of_spread(fault, plan(seed)),
         false => plan_to_find(fault, seed),
     };

@@ -223,7 +223,9 @@ impl Disk {
             StorageOperation::Exchange(_) => unreachable!("no workload sends MIGRATE"),
             StorageOperation::Archive(step) => UnderWay::Archive(step),
             StorageOperation::Rehearse(..) => unreachable!("no workload rehearses"),
-            StorageOperation::Keys(_) => unreachable!("keys rotate without a command"),
+            StorageOperation::Keys(_) | StorageOperation::InspectKeys(..) => {
+                unreachable!("keys rotate without a command")
+            }
             StorageOperation::RunLarge(work) => UnderWay::Large(Mutex::new(work)),
             StorageOperation::LookUp(order) => UnderWay::LookUp(order),
             StorageOperation::PrepareGrowth(order) => UnderWay::PrepareGrowth(order),

@@ -129,6 +129,8 @@ pub enum Waiting {
     Log(LogDone),
     Shutdown,
     Failover,
+    /// For the event history.
+    Event(String),
     /// An operator's membership command to the leader.
     Members(MembersOrder),
     Grow(GrowthOrder),
@@ -469,6 +471,7 @@ fn deliver(core: &mut Core, input: Waiting) {
         Waiting::SentPart(conn) => Input::SentPart { conn: *conn },
         Waiting::SendFailed(conn) => Input::SendFailed { conn: *conn, error: OsError(EPIPE) },
         Waiting::Shutdown => Input::Shutdown,
+        Waiting::Event(action) => return core.note_event(action),
         Waiting::Grow(order) => return core.order_growth(order),
         Waiting::Sent(..) | Waiting::Log(_) | Waiting::Failover | Waiting::Members(_) => {
             return core.on_input(match input {

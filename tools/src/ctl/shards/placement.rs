@@ -22,6 +22,7 @@ pub struct Node {
     pub is_up: bool,
 }
 
+#[derive(Default)]
 pub struct Shard {
     pub number: u16,
     pub slots: String,
@@ -136,11 +137,11 @@ pub fn list(numbers: impl IntoIterator<Item = impl ToString>) -> String {
     numbers.into_iter().map(|number| number.to_string()).collect::<Vec<_>>().join(",")
 }
 
-fn field<'a>(line: &'a str, name: &str) -> Option<&'a str> {
+pub fn field<'a>(line: &'a str, name: &str) -> Option<&'a str> {
     line.split(' ').find_map(|field| field.strip_prefix(name)?.strip_prefix('='))
 }
 
-fn number(line: &str, name: &str) -> Option<u64> {
+pub fn number(line: &str, name: &str) -> Option<u64> {
     field(line, name)?.parse().ok()
 }
 

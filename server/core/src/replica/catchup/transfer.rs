@@ -77,6 +77,9 @@ impl Replication {
         if matches!(*kind, SYSTEM_REPORT..=SYSTEM_PIECE | SETTINGS | SCRIPTS) {
             return self.system.on_system_message(&mut self.settings, context, from, *kind, body);
         }
+        if *kind == crate::mesh::kinds::EVENTS {
+            return self.events.on_message(context, from, body);
+        }
         if (REPORTS..=CUT).contains(kind) {
             return self.on_spread_message(context, (from, shard), *kind, body);
         }

@@ -1,0 +1,276 @@
+//! Slow commands, hot keys, big keys and the lag of stream groups.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result};
+use serde::Serialize;
+
+use super::nodes::{Nodes, Peer};
+use crate::ctl::client::{UNEXPECTED, Value, encode, is_transient};
+
+const ROWS_MAX: usize = 20;
+const STREAMS_MAX: usize = 200;
+const SHOWN_BYTES_MAX: usize = 200;
+/// The work of one page refresh: at most 20 batches of 250 keys.
+const SCAN_BATCHES_MAX: usize = 20;
+const SCAN_COUNT: &str = "250";
+const SCAN_TIME_MAX: Duration = Duration::from_millis(300);
+
+/// Rows from several nodes, and the errors of the others.
+#[derive(Serialize)]
+pub struct Table<T> {
+    rows: Vec<T>,
+    errors: BTreeSet<String>,
+}
+
+#[derive(Serialize)]
+pub struct SlowCommand {
+    node: u64,
+    unix_s: i64,
+    duration_us: i64,
+    command: String,
+    client: String,
+    client_name: String,
+}
+
+#[derive(Serialize)]
+pub struct HotKey {
+    node: u64,
+    key: String,
+    cpu_us: Option<i64>,
+    bytes: Option<i64>,
+}
+
+#[derive(Serialize, PartialEq)]
+struct BigKey {
+    db: u16,
+    key: String,
+    kind: String,
+    bytes: i64,
+}
+
+#[derive(Serialize)]
+pub struct Group {
+    db: u16,
+    stream: String,
+    name: String,
+    consumers: Option<i64>,
+    pending: Option<i64>,
+    lag: Option<i64>,
+}
+
+/// One pass over all keys, which advances only while its page is open.
+#[derive(Default, Serialize)]
+pub struct Scan {
+    /// Node and shard count of each leader. A change restarts the pass.
+    leaders: Vec<(u64, u64)>,
+    /// Node, database and cursor.
+    remaining: Vec<(u64, u16, String)>,
+    scanned: usize,
+    /// Keys that the user may not inspect.
+    denied: usize,
+    biggest: Vec<BigKey>,
+    #[serde(skip)]
+    streams: BTreeMap<(u64, u16), BTreeSet<Vec<u8>>>,
+    has_more_streams: bool,
+    error: Option<String>,
+}
+
+pub fn slow_commands(nodes: &mut Nodes) -> Table<SlowCommand> {
+    let all = nodes.infos().map(|(node, _)| node).collect();
+    let fetch = |node| {
+        let entries = nodes.ask(node, &["SLOWLOG", "GET", "128"])?.items()?;
+        entries.into_iter().map(|entry| slow_command(node, entry)).collect()
+    };
+    Table::collect(all, fetch, |row: &SlowCommand| row.duration_us)
+}
+
+fn slow_command(node: u64, entry: Value) -> Result<SlowCommand> {
+    let mut parts = entry.items()?.into_iter().skip(1);
+    let mut next = || parts.next().context(UNEXPECTED);
+    let (unix_s, duration_us) = (next()?.number()?, next()?.number()?);
+    let words = next()?.items()?.into_iter().map(Value::bytes).collect::<Result<Vec<_>>>()?;
+    let (client, client_name) = (next()?.text()?, shown(&next()?.bytes()?));
+    Ok(SlowCommand {
+        node,
+        unix_s,
+        duration_us,
+        command: shown(&words.join(&b' ')),
+        client,
+        client_name,
+    })
+}
+
+pub fn hot_keys(nodes: &mut Nodes) -> Table<HotKey> {
+    let leaders = nodes.leaders().map(|(node, _)| node).collect();
+    let fetch = |node| {
+        let report = nodes.ask(node, &["HOTKEYS", "GET"])?.items().unwrap_or_default().pop();
+        let mut report = map(report);
+        let [mut cpu, mut net] =
+            ["by-cpu-time-us", "by-net-bytes"].map(|it| map(report.remove(it)));
+        let keys: BTreeSet<String> = cpu.keys().chain(net.keys()).cloned().collect();
+        let row = |key: String| HotKey {
+            node,
+            cpu_us: take(&mut cpu, &key),
+            bytes: take(&mut net, &key),
+            key,
+        };
+        Ok(keys.into_iter().map(row).collect())
+    };
+    Table::collect(leaders, fetch, |row| (row.cpu_us, row.bytes))
+}
+
+impl<T> Table<T> {
+    fn collect<S, K: Ord>(
+        sources: Vec<S>,
+        fetch: impl FnMut(S) -> Result<Vec<T>>,
+        weight: impl Fn(&T) -> K,
+    ) -> Table<T> {
+        let (mut rows, mut errors) = (Vec::new(), BTreeSet::new());
+        for result in sources.into_iter().map(fetch) {
+            match result {
+                Ok(more) => rows.extend(more),
+                Err(error) => _ = errors.insert(format!("{error:#}")),
+            }
+        }
+        rows.sort_by_key(|row| Reverse(weight(row)));
+        rows.truncate(ROWS_MAX);
+        Table { rows, errors }
+    }
+}
+
+impl Scan {
+    pub fn advance(&mut self, nodes: &mut Nodes) {
+        let leaders =
+            nodes.leaders().map(|(node, it)| (node, it.number("quoring_shards_led").unwrap_or(0)));
+        let leaders: Vec<_> = leaders.collect();
+        if leaders != self.leaders || self.scanned == 0 && self.remaining.is_empty() {
+            *self = Scan { leaders, ..Scan::default() };
+            for (node, info) in nodes.leaders() {
+                self.remaining.extend(info.databases().map(|db| (node, db, "0".into())));
+            }
+        }
+        let began = Instant::now();
+        for _ in (0..SCAN_BATCHES_MAX).take_while(|_| began.elapsed() < SCAN_TIME_MAX) {
+            let Some((node, db, cursor)) = self.remaining.pop() else { return };
+            match nodes.peer(node).and_then(|peer| self.step(peer, (node, db), &cursor)) {
+                Ok(next) => self.remaining.extend((next != "0").then_some((node, db, next))),
+                Err(error) if is_transient(&error) => {
+                    return self.remaining.push((node, db, cursor));
+                }
+                Err(error) => self.error = Some(format!("Node {node}, database {db}: {error:#}")),
+            }
+        }
+    }
+
+    /// The current state of the groups of the streams found so far.
+    pub fn groups(&self, nodes: &mut Nodes) -> Table<Group> {
+        let fetch = |(&(node, db), keys): (&(u64, u16), &BTreeSet<Vec<u8>>)| {
+            let mut rows = Vec::new();
+            for (key, reply) in
+                keys.iter().zip(ask_each(nodes.peer(node)?, db, &["XINFO", "GROUPS"], keys)?)
+            {
+                // The stream may have been deleted.
+                let groups = if is_denied(&reply) {
+                    reply.items()?
+                } else {
+                    reply.items().unwrap_or_default()
+                };
+                for mut group in groups.into_iter().map(Some).map(map) {
+                    let name = shown(&group.remove("name").context(UNEXPECTED)?.bytes()?);
+                    let [consumers, pending, lag] =
+                        ["consumers", "pending", "lag"].map(|it| take(&mut group, it));
+                    rows.push(Group { db, stream: shown(key), name, consumers, pending, lag });
+                }
+            }
+            Ok(rows)
+        };
+        Table::collect(self.streams.iter().collect(), fetch, |row| {
+            (row.lag.unwrap_or(i64::MAX), row.pending)
+        })
+    }
+
+    /// Returns the next cursor.
+    fn step(&mut self, peer: &mut Peer, (node, db): (u64, u16), cursor: &str) -> Result<String> {
+        let [next, keys] =
+            ask_each(peer, db, &["SCAN", cursor, "COUNT"], [SCAN_COUNT])?.remove(0).pair()?;
+        let keys = keys.items()?.into_iter().map(Value::bytes).collect::<Result<Vec<_>>>()?;
+        let sizes = ask_each(peer, db, &["MEMORY", "USAGE"], &keys)?;
+        let kinds = ask_each(peer, db, &["TYPE"], &keys)?;
+        self.scanned += keys.len();
+        for ((key, size), kind) in keys.into_iter().zip(sizes).zip(kinds) {
+            self.denied += usize::from(is_denied(&size) || is_denied(&kind));
+            let (Ok(bytes), Ok(kind)) = (size.number(), kind.text()) else { continue };
+            let row = BigKey { db, key: shown(&key), kind, bytes };
+            if row.kind == "stream" {
+                self.has_more_streams =
+                    self.streams.values().map(BTreeSet::len).sum::<usize>() >= STREAMS_MAX;
+                self.streams
+                    .entry((node, db))
+                    .or_default()
+                    .extend((!self.has_more_streams).then_some(key));
+            }
+            // SCAN may repeat a key.
+            if !self.biggest.contains(&row) {
+                self.biggest.insert(self.biggest.partition_point(|it| it.bytes >= bytes), row);
+                self.biggest.truncate(ROWS_MAX);
+            }
+        }
+        next.text()
+    }
+}
+
+/// Runs a command once for each last argument. The connection is in database 0 afterwards.
+fn ask_each(
+    peer: &mut Peer,
+    db: u16,
+    command: &[&str],
+    arguments: impl IntoIterator<Item = impl AsRef<[u8]>>,
+) -> Result<Vec<Value>> {
+    let (mut bytes, mut count) = (Vec::new(), 0);
+    if db != 0 {
+        encode(&mut bytes, &["SELECT", &db.to_string()]);
+    }
+    for last in arguments {
+        let words = command.iter().map(|word| word.as_bytes()).chain([last.as_ref()]);
+        encode(&mut bytes, &words.collect::<Vec<_>>());
+        count += 1;
+    }
+    if db == 0 {
+        return peer.pipeline(&bytes, count);
+    }
+    encode(&mut bytes, &["SELECT", "0"]);
+    let mut replies = peer.pipeline(&bytes, count + 2)?;
+    if replies.pop().is_some_and(|reply| is_denied(&reply)) {
+        peer.disconnect();
+    }
+    replies.remove(0).checked().map(|_| replies)
+}
+
+fn is_denied(reply: &Value) -> bool {
+    matches!(reply, Value::Error(refusal) if refusal.0.starts_with("NOPERM"))
+}
+
+/// Reads an array of alternating names and values.
+fn map(reply: Option<Value>) -> BTreeMap<String, Value> {
+    let mut items = reply.and_then(|it| it.items().ok()).unwrap_or_default().into_iter();
+    std::iter::from_fn(|| Some((shown(&items.next()?.bytes().ok()?), items.next()?))).collect()
+}
+
+fn take(map: &mut BTreeMap<String, Value>, name: &str) -> Option<i64> {
+    map.remove(name)?.number().ok()
+}
+
+/// Shortens a client's bytes, and makes invisible characters visible. Templates escape HTML.
+fn shown(bytes: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in bytes[..bytes.len().min(SHOWN_BYTES_MAX)].utf8_chunks() {
+        for sign in chunk.valid().chars() {
+            if sign.is_ascii_graphic() { text.push(sign) } else { text.extend(sign.escape_debug()) }
+        }
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    text + if bytes.len() > SHOWN_BYTES_MAX { "…" } else { "" }
+}

@@ -1,0 +1,188 @@
+//! The nodes and shards of the cluster at one moment, as the templates see them.
+
+use std::collections::BTreeSet;
+
+use engine::slot::first_slot_of;
+use serde::Serialize;
+
+use super::nodes::{Nodes, Peer, part};
+use crate::ctl::client::Server;
+use crate::ctl::shards::placement::{Shard, field, number};
+use crate::ctl::status::Info;
+
+#[derive(Default, Serialize)]
+pub struct Snapshot {
+    /// The client address of the node whose view this is.
+    pub at: String,
+    pub is_cluster: bool,
+    pub is_spread: bool,
+    pub zones: BTreeSet<String>,
+    pub nodes: Vec<NodeView>,
+    pub shards: Vec<ShardView>,
+    /// Kind and description of each line of NODES SETTINGS.
+    pub differences: Vec<(String, String)>,
+    keys: u64,
+}
+
+#[derive(Default, Serialize)]
+pub struct NodeView {
+    pub id: u64,
+    pub zone: String,
+    pub address: String,
+    pub is_voter: bool,
+    /// The source of this view hears from it.
+    pub is_up: bool,
+    /// It is catching up from a leader's disk.
+    pub is_behind: bool,
+    pub duty: String,
+    /// Why the console cannot query it.
+    pub error: String,
+    pub lag: Option<u64>,
+    pub led: usize,
+    pub held: usize,
+    pub figures: Option<Figures>,
+}
+
+#[derive(Serialize)]
+pub struct Figures {
+    version: String,
+    uptime_s: u64,
+    clients: u64,
+    commands: u64,
+    memory: u64,
+    memory_max: u64,
+}
+
+#[derive(Default, Serialize)]
+pub struct ShardView {
+    pub id: u16,
+    pub slots: String,
+    pub leader: Option<u64>,
+    pub voters: Vec<u64>,
+    pub learners: Vec<u64>,
+    /// Voters that are down or catching up.
+    pub missing: Vec<u64>,
+    pub keys: Option<u64>,
+    pub bytes: Option<u64>,
+    pub load: Option<u64>,
+    pub movement: Option<String>,
+}
+
+impl Snapshot {
+    pub fn take(nodes: &mut Nodes) -> Snapshot {
+        let is_spread = nodes.source_info().is_some_and(Info::is_spread);
+        let source = nodes.source.and_then(|node| nodes.peers.get(&node)?.server.as_ref());
+        let mut snapshot = Snapshot {
+            at: source.unwrap_or(&nodes.seed).address(),
+            is_cluster: nodes.roster.starts_with("node="),
+            is_spread,
+            nodes: nodes.peers.iter().map(|(id, peer)| NodeView::new(*id, peer, nodes)).collect(),
+            keys: nodes.leaders().filter_map(|(_, info)| info.keys().ok()).sum(),
+            ..Snapshot::default()
+        };
+        let shards = match is_spread {
+            true => {
+                let reply = nodes.ask_source(&["NODES", "SHARDS"]).unwrap_or_default();
+                reply.lines().filter_map(|line| Shard::parse(line).ok()).collect()
+            }
+            false => nodes.source_info().map_or(Vec::new(), |info| snapshot.shards_together(info)),
+        };
+        snapshot.shards =
+            shards.into_iter().map(|it| ShardView::new(it, &snapshot.nodes)).collect();
+        for node in &mut snapshot.nodes {
+            node.led = snapshot.shards.iter().filter(|it| it.leader == Some(node.id)).count();
+            node.held = snapshot.shards.iter().filter(|it| it.voters.contains(&node.id)).count();
+            snapshot.zones.insert(node.zone.clone());
+        }
+        if nodes
+            .source_info()
+            .is_some_and(|it| it.number("quoring_settings_shared").ok() == Some(1))
+        {
+            let reply = nodes.ask_source(&["NODES", "SETTINGS"]).unwrap_or_default();
+            let lines = reply.lines().filter_map(|line| line.split_once(": "));
+            snapshot.differences = lines.map(|(kind, text)| (kind.into(), text.into())).collect();
+        }
+        snapshot
+    }
+
+    /// NODES SHARDS would need a leader.
+    fn shards_together(&self, info: &Info) -> Vec<Shard> {
+        let count = info.number("shards").unwrap_or(1).min(1 << 14) as usize;
+        let ids =
+            |votes| self.nodes.iter().filter(|it| it.is_voter == votes).map(|it| it.id).collect();
+        let shard = |shard| Shard {
+            number: shard as u16,
+            slots: format!(
+                "{}-{}",
+                first_slot_of(shard, count),
+                first_slot_of(shard + 1, count) - 1
+            ),
+            leader: Some(info.number("quoring_leader").unwrap_or(1)),
+            voters: ids(true),
+            learners: ids(false),
+            ..Shard::default()
+        };
+        (0..count).map(shard).collect()
+    }
+}
+
+impl NodeView {
+    fn new(id: u64, peer: &Peer, nodes: &Nodes) -> NodeView {
+        let line = nodes.roster.lines().find(|line| number(line, "node") == Some(id));
+        let text = |name| field(line?, name);
+        let feeds = |info: &Info| {
+            let peers = (0..nodes.peers.len()).map(|place| format!("quoring_peer{place}"));
+            let mut own = peers.filter(|it| part(info, it, "node") == Some(&id.to_string()));
+            own.any(|it| matches!(part(info, &it, "catch_up"), Some("log" | "checkpoint")))
+        };
+        NodeView {
+            id,
+            zone: text("zone").filter(|zone| *zone != "none").unwrap_or_default().into(),
+            address: peer.server.as_ref().map_or("unknown address".into(), Server::address),
+            is_voter: text("role") != Some("learner"),
+            is_up: nodes.source.is_some() && text("link").is_none_or(|link| link == "up"),
+            is_behind: nodes.leaders().any(|(_, info)| feeds(info)),
+            duty: text("duty").unwrap_or("full").into(),
+            error: peer.error.clone(),
+            lag: line.and_then(|line| number(line, "lag")),
+            figures: peer.info.as_ref().map(Figures::new),
+            ..NodeView::default()
+        }
+    }
+}
+
+impl Figures {
+    fn new(info: &Info) -> Figures {
+        let number = |name| info.number(name).unwrap_or(0);
+        Figures {
+            version: info.text("quoring_version").unwrap_or_default().into(),
+            uptime_s: number("uptime_in_seconds"),
+            clients: number("connected_clients"),
+            commands: number("instantaneous_ops_per_sec"),
+            memory: number("used_memory"),
+            memory_max: Some(number("maxmemory"))
+                .filter(|it| *it > 0)
+                .unwrap_or(number("total_system_memory")),
+        }
+    }
+}
+
+impl ShardView {
+    fn new(shard: Shard, nodes: &[NodeView]) -> ShardView {
+        let movement = shard.describe_move();
+        let Shard { number: id, slots, leader, voters, learners, keys, bytes, load, .. } = shard;
+        let up = |id: &u64| nodes.iter().find(|node| node.id == *id && node.is_up);
+        // A leader keeps its title for a moment after it has lost its majority.
+        let has_majority = voters.iter().filter_map(up).count() > voters.len() / 2;
+        let leader = leader.filter(|id| has_majority && up(id).is_some());
+        let missing =
+            voters.iter().copied().filter(|id| up(id).is_none_or(|it| it.is_behind)).collect();
+        ShardView { id, slots, leader, voters, learners, missing, keys, bytes, load, movement }
+    }
+
+    /// How many more voters may fail after those that are `lost`. `None`: no majority is left.
+    pub fn spare_voters(&self, lost: impl Fn(u64) -> bool) -> Option<usize> {
+        let left = self.voters.iter().filter(|id| !self.missing.contains(id) && !lost(**id));
+        left.count().checked_sub(self.voters.len() / 2 + 1)
+    }
+}

@@ -1,0 +1,80 @@
+//! The steps that `restore --cluster` adds to `--all`: forming the cluster, settings and users.
+
+use std::io::Write;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail};
+use base::acl::record::Record;
+use base::acl::user::sets_passwords;
+use base::config::shared::{ARCHIVE, ARCHIVE_ROUTE, ClusterSettings, RECORD};
+use engine::system::{Records, Section};
+
+use crate::ctl::client::{Link, Server, command, plain};
+use crate::ctl::nodes;
+use crate::ctl::status::Info;
+
+/// Nodes that have just started need a moment to find each other.
+const FORM_WAIT: Duration = Duration::from_secs(30);
+
+/// These describe the new nodes and their archive, so their own configuration decides.
+const KEPT_SETTINGS: [&str; 3] = [ARCHIVE, "requirepass", "encryption-required"];
+
+pub fn awaits_init(server: &Server) -> Result<bool> {
+    Ok(command(server, &["INFO", "server"])?.contains("waits for its cluster"))
+}
+
+/// The nodes refuse this if they find an existing cluster.
+pub fn form(server: &Server, out: &mut impl Write) -> Result<()> {
+    let began = Instant::now();
+    while awaits_init(server)? {
+        match nodes::init(server, &mut std::io::sink()) {
+            Ok(_) => return Ok(writeln!(out, "cluster     formed")?),
+            Err(error) if began.elapsed() > FORM_WAIT => return Err(error),
+            Err(_) => std::thread::sleep(Duration::from_millis(200)),
+        }
+    }
+    bail!("the node has entered a cluster meanwhile, and nothing was restored. Repeat this command")
+}
+
+pub fn restore_system(records: &Records, server: &Server, out: &mut impl Write) -> Result<()> {
+    let mut link = Link::open(server)?;
+    let record = records.get(Section::Settings, RECORD).map(|it| serde_json::from_slice(it));
+    let settings: ClusterSettings = record.transpose()?.unwrap_or_default();
+    for (name, value) in settings.ordered_values() {
+        if KEPT_SETTINGS.contains(&name) || ARCHIVE_ROUTE.contains(&name) {
+            writeln!(out, "setting     {name} stays as the new nodes have it")?;
+            continue;
+        }
+        link.ask(&["CONFIG", "SET", name, value]).with_context(|| format!("cannot set {name}"))?;
+        writeln!(out, "setting     {name} {value:?}")?;
+    }
+    let own = link.ask(&["ACL", "WHOAMI"])?.bytes()?;
+    for (name, record) in records.table(Section::Users).iter() {
+        let Some(rules) = Record::decode(name, record).user.map(|it| it.describe()) else {
+            continue;
+        };
+        let (rules, shown) = (rules.split(|byte| *byte == b' '), name.escape_ascii());
+        // The first could lock this command out. The second could lose `requirepass`.
+        if **name == *own || **name == *b"default" {
+            let rules = rules.filter(|rule| !sets_passwords(rule)).collect::<Vec<_>>().join(&b' ');
+            let rules = plain(&String::from_utf8_lossy(&rules));
+            writeln!(out, "user        {shown} is NOT CHANGED; in the archive it has: {rules}")?;
+            continue;
+        }
+        let words: Vec<&[u8]> =
+            [&b"ACL"[..], b"SETUSER", name, b"reset"].into_iter().chain(rules).collect();
+        link.ask(&words).with_context(|| format!("cannot restore the user {shown}"))?;
+        writeln!(out, "user        {shown}")?;
+    }
+    Ok(out.flush()?)
+}
+
+pub fn report_archive(server: &Server, out: &mut impl Write) -> Result<()> {
+    let info = Info::parse(&command(server, &["INFO", "archive"])?);
+    let state = match info.text("archive_status") {
+        Ok("failing") => format!("FAILS: {}", info.text("archive_last_error")?),
+        Ok(_) => "is on; check it with quoring-ctl archive rehearse".into(),
+        Err(_) => "is OFF: give the nodes --archive with a new prefix".into(),
+    };
+    Ok(writeln!(out, "The new cluster's archive {state}")?)
+}
