@@ -65,7 +65,7 @@ planted! {
     checkpoint_unaligned CheckpointUnaligned 4
     scripts_unshared ScriptsUnshared 2
     settings_ignored SettingsIgnored 0
-    event_repeated EventRepeated 0
+    event_repeated EventRepeated 156
     writes_unleased WritesUnleased 307
     token_outlives_expiry TokenOutlivesExpiry 24
     gap_unrecorded GapUnrecorded 87
