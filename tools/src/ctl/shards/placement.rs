@@ -22,6 +22,7 @@ pub struct Node {
     pub is_up: bool,
 }
 
+#[derive(Default)]
 pub struct Shard {
     pub number: u16,
     pub slots: String,

@@ -15,9 +15,9 @@ use super::Sending;
 use crate::checkpoint::Checkpoints;
 use crate::context::Context;
 use crate::mesh::kinds::{
-    ANNOUNCEMENT, CLIENTS, CORE_PORTS, CUT, DAMAGED, FITNESS, FLOOR, FULL, HAND_OVER, HEALTH, JOIN, MOVED,
-    NAMED, OF_GROUP, PIECE, PROGRESS, REMOVED, REPLICA_PORT, REPORTS, ROSTER, SCRIPTS, SETTINGS,
-    SPLIT, STALL_WARNING, SYSTEM_PIECE, SYSTEM_REPORT, TLS_PORT,
+    ANNOUNCEMENT, CLIENTS, CORE_PORTS, CUT, DAMAGED, FITNESS, FLOOR, FULL, HAND_OVER, HEALTH, JOIN,
+    MOVED, NAMED, OF_GROUP, PIECE, PROGRESS, REMOVED, REPLICA_PORT, REPORTS, ROSTER, SCRIPTS,
+    SETTINGS, SPLIT, STALL_WARNING, SYSTEM_PIECE, SYSTEM_REPORT, TLS_PORT,
 };
 use crate::replica::Replication;
 use crate::replica::alignment::on_floor_message;
@@ -76,6 +76,9 @@ impl Replication {
         }
         if matches!(*kind, SYSTEM_REPORT..=SYSTEM_PIECE | SETTINGS | SCRIPTS) {
             return self.system.on_system_message(&mut self.settings, context, from, *kind, body);
+        }
+        if *kind == crate::mesh::kinds::EVENTS {
+            return self.events.on_message(context, from, body);
         }
         if (REPORTS..=CUT).contains(kind) {
             return self.on_spread_message(context, (from, shard), *kind, body);
