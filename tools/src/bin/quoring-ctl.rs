@@ -425,7 +425,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
         &["init", "add-node", "can-stop", "remove-node", "drain", "undrain", "raise-version"],
     ),
     ("Scaling", &["grow", "leaders", "move-shard", "balance", "split"]),
-    ("Backup", &["archive", "restore", "undo-flush"]),
+    ("Backup", &["archive", "restore", "restore-shard", "undo-flush"]),
     ("Console", &["events", "console", "dev"]),
     ("Migration", &["import", "export", "migrate"]),
     ("Security", &["rotate-token", "rotate-key", "encryption", "token", "rescue"]),
