@@ -118,3 +118,23 @@ fn two_nodes_that_lost_their_directories_begin_no_empty_cluster() {
         assert!(reader.run(command).unwrap().flat().starts_with("LOADING"), "{command}");
     }
 }
+
+#[test]
+fn nodes_that_are_added_to_the_list_do_not_outvote_the_members() {
+    let mut cluster = Cluster::prepare(5, &["--election-timeout-ms", "1000"]).unwrap();
+    let founders = cluster.nodes().split(',').take(2).collect::<Vec<_>>().join(",");
+    let launch = |cluster: &mut Cluster, places: std::ops::Range<usize>| {
+        places.for_each(|it| cluster.launch_node(it, Command::new(binary().unwrap())).unwrap());
+        cluster.await_ready().unwrap();
+    };
+    cluster.more.extend(["--nodes".into(), founders]);
+    launch(&mut cluster, 0..2);
+    cluster.await_reply(0, "SET k v", "OK").unwrap();
+    (0..2).for_each(|place| cluster.kill(place).unwrap());
+    cluster.more.truncate(2);
+    launch(&mut cluster, 0..5);
+    for added in cluster.servers[2..].iter().flatten() {
+        assert!(added.await_line("votes only once node", WAIT_MAX).is_some());
+    }
+    assert_eq!(cluster.ask_at(0, "GET k").unwrap().flat(), "v");
+}

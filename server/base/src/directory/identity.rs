@@ -205,7 +205,8 @@ impl Identity {
 
     /// Stores the configured node addresses for later startups without those flags.
     pub fn note_addresses(&mut self, directory: &Path, told: &Cluster) -> std::io::Result<()> {
-        let is_told = |(node, _): &&(NodeId, SocketAddr)| told.told.contains(node);
+        let is_told =
+            |(node, _): &&(NodeId, SocketAddr)| told.told.contains(node) && self.knows(*node);
         let said = told.nodes.iter().filter(is_told).map(|(node, address)| (node.0, *address));
         let mut addresses = self.addresses.clone();
         addresses.extend(said);
@@ -234,7 +235,12 @@ impl Identity {
             None => known.collect(),
             Some(told) => {
                 let nameless = |(id, _): &(NodeId, _)| told.nameless().any(|(node, _)| node == *id);
-                told.nodes.iter().copied().chain(known.filter(nameless)).collect()
+                told.nodes
+                    .iter()
+                    .copied()
+                    .filter(|(node, _)| self.knows(*node))
+                    .chain(known.filter(nameless))
+                    .collect()
             }
         };
         Some(Cluster {
@@ -251,12 +257,29 @@ impl Identity {
         })
     }
 
+    /// Whether a node was ever a member, as far as this one knows. A later addition to `--nodes` is
+    /// not: it takes itself for a founder, and enough of them would elect a leader without data.
+    fn knows(&self, NodeId(node): NodeId) -> bool {
+        node == self.node
+            || self.voters.contains(&node)
+            || self.met.contains_key(&node)
+            || self.addresses.contains_key(&node)
+    }
+
     /// Warns of changed flags that an operator may wrongly expect to take effect.
     pub fn warn_of_flags(&self, config: &Config) {
         if !self.is_grouped() || self.origin.detached {
             return;
         }
         self.warn_of_token(config.token_told);
+        for NodeId(node) in
+            config.cluster.iter().flat_map(|it| &it.told).filter(|it| !self.knows(**it))
+        {
+            tracing::warn!(
+                "node {node} of --nodes is not a known member, and is ignored. To add a node, start \
+                 it with an empty directory and --join"
+            );
+        }
         let known = self.addresses.get(&self.node).copied();
         // A node without peers can change its port freely.
         let is_sought =
