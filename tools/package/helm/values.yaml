@@ -72,6 +72,8 @@ nodeSelector: {}
 tolerations: []
 affinity: {}
 priorityClassName: ""
+fullnameOverride: ""
+podLabels: {}
 podAnnotations: {}
 podSecurityContext:
   runAsNonRoot: true

@@ -1,10 +1,14 @@
 {{- define "quoring.name" -}}
-{{- $name := ternary .Release.Name (printf "%s-quoring" .Release.Name) (contains "quoring" .Release.Name) -}}
+{{- $name := ternary .Release.Name (printf "%s-%s" .Release.Name .Chart.Name) (contains .Chart.Name .Release.Name) -}}
+{{- $name = .Values.fullnameOverride | default $name -}}
+{{- if not (regexMatch "^[a-z][-a-z0-9]*$" $name) -}}
+  {{- fail (printf "%q is not a valid service name: set fullnameOverride" $name) -}}
+{{- end -}}
 {{- $name | trunc 52 | trimSuffix "-" -}}
 {{- end -}}
 
 {{- define "quoring.selector" -}}
-app.kubernetes.io/name: quoring
+app.kubernetes.io/name: {{ quote .Chart.Name }}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end -}}
 

@@ -26,5 +26,8 @@ metadata:
   namespace: {{ quote .Release.Namespace }}
   labels: {{- include "quoring.labels" . | nindent 4 }}
     {{- with .Values.monitoring.labels }}{{ toYaml . | nindent 4 }}{{ end }}
-spec: {{- .Files.Get "files/alerts.yml" | replace `job="quoring"` (printf "job=%q" $job) | fromYaml | toYaml | nindent 2 }}
+{{- /* Limits every series to this release. */}}
+{{- $rules := regexReplaceAll `\b(quoring_\w+)\{` (.Files.Get "files/alerts.yml") `${1}{job="quoring",` }}
+{{- $rules = regexReplaceAll `\b(quoring_\w+)([^\w{])` $rules `${1}{job="quoring"}${2}` }}
+spec: {{- $rules | replace `job="quoring"` (printf "job=%q" $job) | fromYaml | toYaml | nindent 2 }}
 {{- end }}

@@ -26,7 +26,20 @@ spec:
             matchLabels: {{- include "quoring.selector" . | nindent 14 }}
     {{- with .Values.networkPolicy.clients }}
     - from: {{ toJson . }}
-      ports: [{ port: 6379 }]
+      ports:
+        - port: 6379
+        {{- $config := $.Values.config }}
+        {{- with int (get $config "cluster-replica-port-offset") }}
+        - port: {{ add 6379 . }}
+        {{- end }}
+        {{- with int (get $config "sentinel-port") }}
+        - port: {{ . }}
+        {{- end }}
+        {{- if eq (get $config "cluster-endpoint") "core" }}
+        {{- range until (int $.Values.cores) }}
+        - port: {{ add 6379 (mul (add1 .) (get $config "cluster-port-step" | default 10)) }}
+        {{- end }}
+        {{- end }}
     {{- end }}
     {{- with .Values.networkPolicy.monitors }}
     - from: {{ toJson . }}

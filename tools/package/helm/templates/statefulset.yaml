@@ -18,6 +18,7 @@ spec:
   template:
     metadata:
       labels: {{- include "quoring.selector" . | nindent 8 }}
+        {{- with .Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
       serviceAccountName: {{ $name }}
@@ -52,9 +53,9 @@ spec:
             - name: POD_ZONE
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
             - name: QUORING_REQUIREPASS
-              valueFrom: { secretKeyRef: { name: {{ include "quoring.secret" . }}, key: password } }
+              valueFrom: { secretKeyRef: { name: {{ include "quoring.secret" . | quote }}, key: password } }
             - name: QUORING_CLUSTER_TOKEN
-              valueFrom: { secretKeyRef: { name: {{ include "quoring.secret" . }}, key: cluster-token } }
+              valueFrom: { secretKeyRef: { name: {{ include "quoring.secret" . | quote }}, key: cluster-token } }
             {{- if .Values.tls.existingSecret }}
             # For quoring-ctl.
             - { name: QUORING_AT, value: "$(POD_NAME).{{ include "quoring.domain" . }}:6379" }
@@ -67,7 +68,7 @@ spec:
             {{- end }}
           {{- with .Values.archive.existingSecret }}
           envFrom:
-            - secretRef: { name: {{ . }} }
+            - secretRef: { name: {{ . | quote }} }
           {{- end }}
           ports:
             - { name: client, containerPort: 6379 }
@@ -101,7 +102,7 @@ spec:
         - { name: scripts, configMap: { name: {{ $name }}-scripts } }
         {{- range $volume, $secret := $secrets }}
         {{- if $secret }}
-        - { name: {{ $volume }}, secret: { secretName: {{ $secret }}, defaultMode: 0440 } }
+        - { name: {{ $volume }}, secret: { secretName: {{ $secret | quote }}, defaultMode: 0440 } }
         {{- end }}
         {{- end }}
   volumeClaimTemplates:
@@ -110,7 +111,7 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.persistence.storageClass }}
-        storageClassName: {{ . }}
+        storageClassName: {{ . | quote }}
         {{- end }}
         resources:
           requests: { storage: {{ .Values.persistence.size }} }
