@@ -59,6 +59,14 @@ pub fn run(options: &Options, out: &mut impl Write) -> Result<bool> {
     let temporary = tempfile::Builder::new().prefix("quoring-dev-").tempdir()?;
     let directory = std::path::absolute(options.dir.as_deref().unwrap_or(temporary.path()))?;
     let token = load_token(&directory).with_context(|| directory.display().to_string())?;
+    let has_node = |number: u16| directory.join(format!("node-{number}")).exists();
+    let kept: Vec<u16> = (1..=7).filter(|number| has_node(*number)).collect();
+    if directory.join("archive").exists() && !kept.iter().copied().eq(1..=options.nodes) {
+        bail!(
+            "{} has the data of nodes {kept:?}, which does not match --nodes. Use a new --dir",
+            directory.display()
+        );
+    }
     // Otherwise another server could pass for a node.
     for port in options.port..options.port + 2 * options.nodes {
         std::net::TcpListener::bind(("127.0.0.1", port))
@@ -76,7 +84,7 @@ pub fn run(options: &Options, out: &mut impl Write) -> Result<bool> {
     }
     cluster.0.iter().try_for_each(|node| node.announce(out))?;
     writeln!(out, "data     {}", directory.display())?;
-    writeln!(out, "console  {} (user default, empty password)", console.url())?;
+    writeln!(out, "console  {} (user default; no password unless you set one)", console.url())?;
     writeln!(out, "Ready. Kill a node to see a failover. Ctrl-C stops the cluster.")?;
     while out.flush().is_ok() && console.serve_for(POLL_PERIOD) {
         cluster.0.iter_mut().try_for_each(|node| node.supervise(options.restart_after, out))?;
@@ -138,7 +146,10 @@ impl Node {
 
     fn is_ready(&mut self) -> Result<bool> {
         if self.process.try_wait()?.is_some() {
-            bail!("node {} did not start:\n{}", self.number, std::fs::read_to_string(&self.log)?);
+            let log = std::fs::read_to_string(&self.log)?;
+            let tail: Vec<&str> =
+                log.lines().skip(log.lines().count().saturating_sub(10)).collect();
+            bail!("node {} did not start:\n{}", self.number, tail.join("\n"));
         }
         Ok(match command(&self.server, &["INFO", "server"]) {
             Ok(info) => info.contains("quoring_ready:1"),

@@ -98,6 +98,11 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
         return Ok(true);
     }
     ensure!(
+        !has_keys || !options.cluster || resumed.is_some(),
+        "the cluster has keys, and --cluster needs empty nodes. An unfinished restore (see \
+         quoring-ctl status) must be repeated with the same flags"
+    );
+    ensure!(
         !has_keys || !options.all || options.only_missing || resumed.is_some(),
         "the server has keys. --only-missing keeps them, and --keys '*' overwrites them. After a \
          FLUSHALL, use quoring-ctl undo-flush"

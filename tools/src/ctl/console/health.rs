@@ -239,7 +239,8 @@ impl Health {
         self.archive = Some(Archive {
             range,
             lag_s: info.number("archive_lag_seconds").unwrap_or(0),
-            is_current,
+            // A follower reads the catalogue only now and then.
+            is_current: is_current && is_led,
         });
         let is_unrehearsed =
             |info: &Info| info.text("archive_rehearsal_status").ok() == Some("none");

@@ -19,11 +19,12 @@ use replication::group::{Members, NodeId};
 use replication::ids::{Index, ShardId, Term};
 use storage::archive::random_hasher;
 
-use super::placement::{Placement, field, list, number};
+use super::placement::{Placement, list};
 use super::{Change, LEADER_WAIT, LOOK_PERIOD, Patience};
 use crate::ctl::archive::location::Location;
 use crate::ctl::archive::{hold, time};
 use crate::ctl::client::{Link, Server, command};
+use crate::ctl::members::{Addresses, check_identity, node_of};
 use crate::ctl::status::Info;
 
 /// More elections than the lost nodes can have held unseen.
@@ -43,13 +44,17 @@ pub struct Options {
     yes_i_accept_losing_acknowledged_writes: bool,
     #[command(flatten)]
     patience: Patience,
+    #[command(flatten)]
+    addresses: Addresses,
 }
 
 pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
     let lost = lost_shards(&Placement::ask(server)?, &options.lost_nodes)?;
     if lost.is_empty() {
         writeln!(out, "No shard is lost.")?;
-        return Ok(true);
+        // An interrupted run may have left shards with one replica.
+        return Ok(!options.yes_i_accept_losing_acknowledged_writes
+            || await_replicas(Change::new(server, options.patience, out))?);
     }
     let (store, catalogue, _) = options.location.open_with_keys()?;
     let cluster = check_owner(server, &catalogue)?;
@@ -57,7 +62,7 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
     let mut plan = plan.context("the archive has no restore point")?;
     writeln!(out, "lost shards {}", list(&lost))?;
     writeln!(out, "archived to {}; later writes may be lost", time::both(plan.cut.point.time_ms))?;
-    let nodes = remaining_nodes(server, &options.lost_nodes)?;
+    let nodes = remaining_nodes(options, server)?;
     if !options.yes_i_accept_losing_acknowledged_writes {
         writeln!(
             out,
@@ -81,7 +86,10 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
         for node in &options.lost_nodes {
             ensure!(change.order(&format!("FORGET {node}"))?, "node {node} was not removed");
         }
-        let (term, index) = agreed_position(&nodes, shard)?;
+        let Some((term, index)) = agreed_position(&nodes, shard)? else {
+            writeln!(change.out, "shard {shard} has a majority, and stays as it is")?;
+            continue;
+        };
         // The clock's seconds are a margin, and distinguish the file of an interrupted run.
         let index = Index(index.max(archived) + (time::now_ms() / 1000).unsigned_abs());
         let ((node, target), term) = (&nodes[0], Term(term + TERM_MARGIN));
@@ -96,6 +104,10 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
         };
         upload(target, identity, &encode(identity, data, plan.images.len()))?;
     }
+    await_replicas(change)
+}
+
+fn await_replicas(mut change: Change<'_, impl Write>) -> Result<bool> {
     let is_done = change.await_end(|server| {
         let placement = Placement::ask(server)?;
         let mut shards = placement.shards.iter().map(|it| (it.number, placement.troubles(it)));
@@ -105,8 +117,8 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
     })?;
     if is_done {
         writeln!(
-            out,
-            "Every shard has its replicas. Wipe the lost nodes before they start again."
+            change.out,
+            "Every shard has its replicas. Never start the lost nodes' old directories."
         )?;
     }
     Ok(is_done)
@@ -123,9 +135,10 @@ fn lost_shards(placement: &Placement, named: &[u64]) -> Result<Vec<u16>> {
         "shard 0 has no leader. Start most of the nodes, or restore a new cluster"
     );
     let is_up = |node: &&u64| placement.node(**node).is_some_and(|it| it.is_up);
-    let lost = placement.shards.iter().filter(|it| {
-        it.leader.is_none() && it.voters.iter().filter(is_up).count() * 2 <= it.voters.len()
-    });
+    let lost = placement
+        .shards
+        .iter()
+        .filter(|it| it.voters.iter().filter(is_up).count() * 2 <= it.voters.len());
     let lost: Vec<u16> = lost.map(|shard| shard.number).collect();
     for node in placement.nodes.iter().filter(|_| !lost.is_empty()) {
         match (node.number, node.is_up, named.contains(&node.number)) {
@@ -150,34 +163,39 @@ fn check_owner(server: &Server, catalogue: &Catalogue) -> Result<u128> {
 }
 
 /// In ascending order. Fails unless all can be reached.
-fn remaining_nodes(server: &Server, lost: &[u64]) -> Result<Vec<(u64, Server)>> {
-    let mut nodes = Vec::new();
-    for line in command(server, &["NODES"])?.lines() {
-        let Some(node) = number(line, "node").filter(|it| !lost.contains(it)) else { continue };
-        let address = field(line, "clients").and_then(|it| it.rsplit_once(':'));
-        let (host, port) = address.with_context(|| format!("node {node} has no known address"))?;
-        let other = Server { host: host.into(), port: port.parse()?, ..server.clone() };
-        command(&other, &["PING"]).with_context(|| format!("node {node}"))?;
-        nodes.push((node, other));
-    }
-    nodes.sort_by_key(|(node, _)| *node);
-    Ok(nodes)
+fn remaining_nodes(options: &Options, seed: &Server) -> Result<Vec<(u64, Server)>> {
+    let info_of = |server: &Server| command(server, &["INFO"]).map(|text| Info::parse(&text));
+    let own = info_of(seed)?;
+    let members = options.addresses.resolve(seed, node_of(&own), &command(seed, &["NODES"])?);
+    let reach = |node, server: Option<Server>| {
+        let server = server.context("its address is unknown; use --node-at")?;
+        check_identity(&info_of(&server)?, node, own.text("master_replid")?)
+            .map(|()| (node, server))
+    };
+    let remaining = members.into_iter().filter(|(node, _)| !options.lost_nodes.contains(node));
+    remaining
+        .map(|(node, server)| reach(node, server).with_context(|| format!("node {node}")))
+        .collect()
 }
 
-/// Every node must confirm that the shard is lost. Returns their highest term and index.
-fn agreed_position(nodes: &[(u64, Server)], shard: u16) -> Result<(u64, u64)> {
-    nodes.iter().try_fold((0, 0), |(term, index): (u64, u64), (node, server)| {
+/// Every node must confirm that the shard is lost. Returns their highest term and index, or `None`
+/// if one objects, as after an interrupted run.
+fn agreed_position(nodes: &[(u64, Server)], shard: u16) -> Result<Option<(u64, u64)>> {
+    let (mut term, mut index) = (0u64, 0u64);
+    for (node, server) in nodes {
         let began = Instant::now();
         let reply = loop {
             match command(server, &["NODES", "RESTORE", &shard.to_string()]) {
                 // It may not have applied the removals yet.
                 Err(_) if began.elapsed() < LEADER_WAIT => std::thread::sleep(LOOK_PERIOD),
+                Err(why) if format!("{why:#}").contains("is not lost") => return Ok(None),
                 reply => break reply.with_context(|| format!("node {node}"))?,
             }
         };
         let own = reply.trim().split_once(' ').context("unexpected reply to NODES RESTORE")?;
-        Ok((term.max(own.0.parse()?), index.max(own.1.parse()?)))
-    })
+        (term, index) = (term.max(own.0.parse()?), index.max(own.1.parse()?));
+    }
+    Ok(Some((term, index)))
 }
 
 /// An unencrypted checkpoint, which stays in memory. The node encrypts what it stores.
