@@ -8,6 +8,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -111,6 +112,13 @@ def check_port(ports: list[int]) -> None:
 
     wait_for("its copy", lambda: reply(follower + 1, "READONLY", "SCARD {c}set") == 200_000)
     assert len(reply(follower + 1, "READONLY", "SMEMBERS {c}set")) == 200_000
+    with ThreadPoolExecutor() as pool:
+        copied = pool.submit(wait_for, "a union", lambda: writer.sunionstore("{c}2", "{c}set"))
+        # The follower applies it on another thread. Reads must wait, and not get MOVED.
+        for _ in range(100_000):
+            if found := reply(follower + 1, "READONLY", "EXISTS {c}2"):
+                break
+        assert found == 1 and copied.result()
     assert reply(follower + 1, "INFO")["role"] == "slave"
     assert reply(follower + 1, "GET c") in ports
     for port, command in [(follower, "GET c"), (outsider + 1, "GET c"), (leader + 1, "DEL c")]:
@@ -128,6 +136,10 @@ def run(stack: ExitStack) -> None:
         nodes.append(start(stack, words, cwd=directory, stderr=subprocess.DEVNULL))
     leader_among(ports, 4)
     wait_for("writes", lambda: all(map(connect(ports).set, KEYS, KEYS)))
+    for port in ports:
+        with redis.Redis("127.0.0.1", port, single_connection_client=True) as client:
+            client.readonly()
+            wait_for("XREAD", lambda client=client: not client.xread({"stream": 0}, block=1))
     wait_for("spreading", lambda: ask(ports[0], "NODES", "SPREAD", "3"))
     wait_for("placement", lambda: is_placed(ports[0]))
     wait_for("balance off", lambda: ask(ports[0], "NODES", "BALANCE", "OFF"))

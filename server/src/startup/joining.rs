@@ -249,7 +249,8 @@ impl Joining<'_> {
     /// At the first node of `--join`: forms a cluster of the listed nodes. Others join it later.
     fn auto_init(&mut self) -> Result<(), String> {
         let (setting, named) = (&self.config.healing().auto_init, &self.join.named);
-        if *setting == AutoInit::No || !is_own(self.own.address, &found(&named[0])) {
+        let AutoInit::Command(command) = setting else { return Ok(()) };
+        if !is_own(self.own.address, &found(&named[0])) {
             return Ok(());
         }
         if let Some((why, _)) = self.veto.as_ref().filter(|it| it.1.elapsed() < AUTO_INIT_RETRY) {
@@ -258,10 +259,9 @@ impl Joining<'_> {
         let listed: Vec<SocketAddr> = named.iter().flat_map(|name| found(name)).collect();
         self.met.retain(|address, _| listed.contains(address));
         let identity = self.init()?;
-        if let AutoInit::Command(command) = setting {
-            record_founding(command, identity.cluster)
-                .inspect_err(|why| self.veto = Some((why.clone(), Instant::now())))?;
-        }
+
+        record_founding(command, identity.cluster)
+            .inspect_err(|why| self.veto = Some((why.clone(), Instant::now())))?;
         self.formed = Some(identity);
         Ok(())
     }

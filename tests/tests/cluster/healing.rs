@@ -44,8 +44,8 @@ impl Site {
         let Machine { server, directory, peers, metrics } = &mut self.machines[place];
         let flags = format!(
             "--cores 2 --shards 3 --cluster-token the-secret-of-a-test --join {join} --auto-init \
-             yes --peer-port {} --metrics-port {} --cluster-enabled yes --election-timeout-ms 1000 \
-             {more}",
+             command:true --peer-port {} --metrics-port {} --cluster-enabled yes \
+             --election-timeout-ms 1000 {more}",
             peers.number, metrics.number
         );
         let flags: Vec<&str> = flags.split_whitespace().collect();

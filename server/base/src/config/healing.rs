@@ -19,7 +19,6 @@ pub struct Healing {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AutoInit {
     No,
-    Yes,
     /// Only if this shell command succeeds.
     Command(String),
 }
@@ -40,18 +39,16 @@ impl AutoInit {
     pub fn parse(text: &str) -> Result<AutoInit, String> {
         match (text, text.strip_prefix("command:")) {
             ("no", _) => Ok(AutoInit::No),
-            ("yes", _) => Ok(AutoInit::Yes),
             (_, Some(command)) if !command.trim().is_empty() => {
                 Ok(AutoInit::Command(command.into()))
             }
-            _ => Err("argument must be no, yes or command:COMMAND".into()),
+            _ => Err("argument must be no or command:COMMAND".into()),
         }
     }
 
     pub fn text(&self) -> String {
         match self {
             AutoInit::No => "no".into(),
-            AutoInit::Yes => "yes".into(),
             AutoInit::Command(command) => format!("command:{command}"),
         }
     }

@@ -60,20 +60,10 @@ pub(super) fn run(
     args: Args<'_>,
 ) {
     let Core { context, replication, waiting, tunnels, .. } = core;
-    let is_nodes = matches!(spec.run, Run::Server(ServerCommand::Nodes))
-        && !(args.len() > 1 && args.is(1, "restore"));
-    let first_leader = match replication.leadership.serving() {
-        Serving::AsReplica(leader) => Some(leader),
-        Serving::Everything | Serving::Waits => None,
-    };
-    // If shard 0 has no leader, queries are answered from local state.
-    let only_asks =
-        || args.len() == 1 || ["shards", "settings", "events"].iter().any(|it| args.is(1, it));
-    let is_order = matches!(spec.run, Run::Server(ServerCommand::Archive))
-        && place_of(connection, spec) == Place::Primary;
-    let is_for_first =
-        spec.has(SYSTEM) || is_order || is_nodes && (first_leader != Some(None) || !only_asks());
-    if is_for_first && first_leader.is_some() && connection.transaction.is_none() {
+    if let Serving::AsReplica(leader) = replication.leadership.serving()
+        && is_for_first_leader(connection, spec, args, leader.is_some())
+        && connection.transaction.is_none()
+    {
         connection.closing |= connection.is_tunnelled();
         if !connection.closing {
             tunnels.pass_on(context, waiting, connection, spec, args);
@@ -123,6 +113,28 @@ pub(super) fn run(
             core.refuse(connection, args, text.into_bytes().into());
         }
     }
+}
+
+/// Whether a command is forwarded to the leader of shard 0.
+fn is_for_first_leader(
+    connection: &Connection,
+    spec: &CommandSpec,
+    args: Args<'_>,
+    is_elected: bool,
+) -> bool {
+    let is_any = |names: &[&str]| args.len() > 1 && names.iter().any(|it| args.is(1, it));
+    spec.has(SYSTEM)
+        || match spec.run {
+            Run::Server(ServerCommand::Archive) => place_of(connection, spec) == Place::Primary,
+            // Without a leader, queries are answered from local state.
+            Run::Server(ServerCommand::Nodes)
+                if args.len() == 1 || is_any(&["shards", "settings", "events"]) =>
+            {
+                is_elected
+            }
+            Run::Server(ServerCommand::Nodes) => !is_any(&["restore"]),
+            _ => false,
+        }
 }
 
 /// This node's users and functions may be outdated. After READONLY it still reads, as followers do.
@@ -341,7 +353,10 @@ pub(super) fn clear_line(core: &mut Core, shard: u16) -> bool {
     core.turn_back_parked(shard);
     for parked in std::mem::take(core.waiting.line(shard)) {
         match parked {
-            Parked::Forwarded { from, head, command } => {
+            // A read waits for a busy copy: after MOVED, clients would choose a replica again.
+            Parked::Forwarded { from, head, command }
+                if !core.replication.reads_copy(&core.context, &head) =>
+            {
                 refuse_forwarded(core, from, (&head, command.as_args()), to);
             }
             Parked::Client(conn) => core.run_waiting(conn),

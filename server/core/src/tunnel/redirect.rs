@@ -33,8 +33,11 @@ pub(crate) fn redirect(
     }
     // A WATCH or replay that began through this node must finish through it.
     let watches = connection.tunnel.as_ref().is_some_and(|tunnel| tunnel.queue.watches());
-    let is_for_leader =
-        place_of(connection, spec) == Place::Primary || connection.expects_leader && spec.is_read();
+    // A client that reads from replicas would answer MOVED by asking a replica again.
+    let is_replica_read =
+        connection.reads_replica && spec.is_read() && connection.transaction.is_none();
+    let is_for_leader = place_of(connection, spec) == Place::Primary && !is_replica_read
+        || connection.expects_leader && spec.is_read();
     if !is_for_leader || watches || connection.replays_own() {
         return None;
     }

@@ -70,7 +70,7 @@ pub static CLUSTERS: &[Setting] = &[
     .changes_everywhere(),
     Setting::new(
         "auto-init",
-        "no|yes|command:COMMAND",
+        "no|command:COMMAND",
         "Form a cluster once all nodes of `join` are up and empty, and the command succeeds",
         |c| c.healing().auto_init.text(),
         Text(|c, v| put(&mut c.discovery.healing.auto_init, AutoInit::parse(v))),
