@@ -276,8 +276,8 @@ impl Identity {
             config.cluster.iter().flat_map(|it| &it.told).filter(|it| !self.knows(**it))
         {
             tracing::warn!(
-                "node {node} of --nodes is not a known member, and is ignored. To add a node, start \
-                 it with an empty directory and --join"
+                "node {node} of --nodes is not a known member, and is ignored. To add a node, \
+                 start it with an empty directory and --join"
             );
         }
         let known = self.addresses.get(&self.node).copied();
