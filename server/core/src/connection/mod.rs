@@ -100,6 +100,9 @@ pub struct Connection {
     pub filtering: filter::FilterState,
     /// READONLY: reads are answered here where another node leads.
     pub reads_replica: bool,
+    /// READONLY at a replica port. Where leaders are spread it has no effect at other ports, since
+    /// some clients send it on every connection (ADR 78).
+    pub reads_copies: bool,
     /// This node has handed over since it connected. Its next read gets MOVED despite READONLY,
     /// which some clients send to leaders too.
     pub expects_leader: bool,
@@ -198,6 +201,7 @@ impl Connection {
             hears_moves: false,
             filtering: Default::default(),
             reads_replica: false,
+            reads_copies: false,
             expects_leader: false,
             is_sentinel: false,
             scope: None,

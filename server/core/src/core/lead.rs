@@ -33,6 +33,7 @@ impl Core {
         }
         spread::take_own_news(self);
         for shard in self.replication.replicas.take_discarded() {
+            spread::refresh_copy(self, shard);
             self.turn_back_parked(shard);
         }
         self.replication.drive_catch_up(&mut self.context, &mut self.store);

@@ -36,6 +36,9 @@ pub(super) fn drive(core: &mut Core) {
     while advance_driven(core) && core.context.lifecycle.failure().is_none() {
         core.replication.drive_scheduled(&mut core.context, &mut core.store, &mut core.checkpoints);
     }
+    if has_ticked {
+        core.context.own_shards().for_each(|shard| refresh_copy(core, shard));
+    }
     let replication = &mut core.replication;
     if !replication.spread.is_wanted() && !replication.replicas.iter().any(|(_, it)| it.executes())
     {
@@ -116,9 +119,35 @@ fn advance_driven(core: &mut Core) -> bool {
         }
         let (here, until_ns) = core.replication.see_here(shard);
         core.replication.spread.set_lease(shard, until_ns);
+        refresh_copy(core, shard);
         say_here(core, shard, here);
     }
     acted
+}
+
+/// Tells all cores if an own shard has become readable at the replica port, or is so no longer.
+/// Wakes the readers that are blocked on it.
+pub(super) fn refresh_copy(core: &mut Core, shard: u16) {
+    if core.context.config.discovery.replica_port_offset == 0 {
+        return;
+    }
+    let has_copy = core.replication.is_copy_usable(&core.context, shard);
+    if has_copy != core.replication.spread.lead(shard).has_copy {
+        for other in core.context.other_cores() {
+            core.context.send_news(other, SpreadNews::Copy(shard, has_copy));
+        }
+        on_copy(core, shard, has_copy);
+    }
+    if has_copy {
+        core.waiting.wake_keys(&core.store.shards, &[shard]);
+    }
+}
+
+fn on_copy(core: &mut Core, shard: u16, has_copy: bool) {
+    core.replication.spread.set_copy(shard, has_copy);
+    if !has_copy {
+        detach_clients(core, shard);
+    }
 }
 
 fn say_here(core: &mut Core, shard: u16, here: LocalLeadState) {
@@ -177,6 +206,7 @@ pub(super) fn on_news(core: &mut Core, news: SpreadNews) {
     let Core { context, store, checkpoints, replication, .. } = core;
     match news {
         SpreadNews::Here(shard, here) => on_here(core, shard, here),
+        SpreadNews::Copy(shard, has_copy) => on_copy(core, shard, has_copy),
         SpreadNews::Reports(reports) => replication.on_own_reports(context, reports),
         SpreadNews::Claims(claims) => {
             announce_moves(context, replication, &mut core.clients, &claims);
@@ -231,7 +261,10 @@ fn on_here(core: &mut Core, shard: u16, here: LocalLeadState) {
         LocalLeadState::Serves if core.context.is_home(shard.into()) => {
             core.waiting.wake_keys(&core.store.shards, &[shard]);
         }
-        LocalLeadState::No if before != LocalLeadState::No => leave_shard(core, shard),
+        LocalLeadState::No if before != LocalLeadState::No => {
+            core.replication.spread.schedule_unsubscribe(&core.context, shard);
+            detach_clients(core, shard);
+        }
         _ => {}
     }
     if shard == 0 {
@@ -239,9 +272,8 @@ fn on_here(core: &mut Core, shard: u16, here: LocalLeadState) {
     }
 }
 
-/// Detaches this core's clients from a shard that this node no longer leads.
-fn leave_shard(core: &mut Core, shard: u16) {
-    core.replication.spread.schedule_unsubscribe(&core.context, shard);
+/// Detaches this core's clients from a shard that this node no longer leads, or no longer follows.
+fn detach_clients(core: &mut Core, shard: u16) {
     let count = core.store.shards.count();
     let is_of = |name: &[u8]| shard_of_slot(slot_of(name), count) == usize::from(shard);
     let is_blocked = |connection: &Connection| match &connection.waiting {
@@ -302,6 +334,7 @@ fn switch(core: &mut Core, mode: Mode) {
         if is_spread {
             core.store.set_access(shard, core.replication.spread.here(shard));
         } else if core.context.is_home(shard.into()) {
+            refresh_copy(core, shard);
             say_here(core, shard, LocalLeadState::No);
         }
     }

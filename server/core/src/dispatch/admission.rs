@@ -426,8 +426,7 @@ impl Core {
             no_touch: connection.no_touch,
             is_tracked: connection.listening.tracks_reads,
             reads_replica: connection.reads_replica
-                && (connection.is_at_replica_port(&self.context.config)
-                    || !self.replication.leadership.routes_by_slot()),
+                && (connection.reads_copies || !self.replication.leadership.routes_by_slot()),
             period: self.replication.leadership.period(),
             words: (0, 0),
         }

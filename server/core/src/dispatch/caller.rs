@@ -18,7 +18,7 @@ pub struct Caller {
     pub no_touch: bool,
     /// See [`Connection::scope`]. No command that it concerns is forwarded.
     pub scope: Option<(u16, u16)>,
-    /// A forwarded read of a shard that this node may only follow.
+    /// The client reads shards that this node may only follow.
     pub reads_replica: bool,
     /// Eviction could not make room: a command that may need memory is refused.
     pub lacks_memory: bool,
@@ -78,7 +78,7 @@ impl Caller {
             protocol: connection.protocol,
             no_touch: connection.no_touch,
             scope: connection.scope,
-            reads_replica: false,
+            reads_replica: connection.reads_copies,
             lacks_memory: false,
             is_admitted: false,
             is_alone: false,

@@ -16,7 +16,6 @@ use crate::mesh::alignment::Alignment;
 use crate::mesh::claims::{Claim, ClaimKind, Grant};
 use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::message::{Gather, Message};
-use crate::replica::spread::verdict::Verdict;
 use crate::store::away::Figures;
 
 impl Core {
@@ -28,7 +27,8 @@ impl Core {
         if awaited == 0 {
             return self.waiting.wake_trip(gather);
         }
-        let kind = ClaimKind::Borrow { is_alone: awaited == 1 };
+        let kind =
+            ClaimKind::Borrow { is_alone: awaited == 1, accepts_copy: gather.accepts_copies };
         let claim = Claim { origin: self.context.id, id, period: gather.period, kind };
         self.send_claims(Claim { kind: ClaimKind::Keep, ..claim }, &kept);
         self.send_claims(claim, &wanted);
@@ -81,7 +81,8 @@ impl Core {
     /// The answer to a claim that must not wait for its shard.
     fn deny_claim(&self, shard: u16, claim: Claim) -> Option<Grant> {
         let is_now = claim.period == self.replication.leadership.period();
-        if is_now && spread::verdict(self, shard) != Verdict::Run {
+        let accepts_copy = matches!(claim.kind, ClaimKind::Borrow { accepts_copy: true, .. });
+        if is_now && !spread::is_served(self, shard, accepts_copy) {
             return Some(Grant::Skipped);
         }
         // The claim's other shards would wait as long.
@@ -94,7 +95,7 @@ impl Core {
         let Core { context, store, replication, .. } = self;
         let mut alignment: Option<Box<Alignment>> = None;
         if replication.leadership.applies_shards_apart()
-            && claim.kind == (ClaimKind::Borrow { is_alone: false })
+            && matches!(claim.kind, ClaimKind::Borrow { is_alone: false, .. })
         {
             let new = Box::new(Alignment::new(context.shard_count()));
             replication.replicas.note_position(shard, alignment.insert(new));
@@ -105,6 +106,7 @@ impl Core {
             replication.store_events(context, store);
         }
         let leased_until_ns = match claim.period {
+            LeaderEpoch::SPREAD if replication.spread.lead(shard).has_copy => 0,
             LeaderEpoch::SPREAD => replication.spread.lead(shard).leased_until_ns,
             _ => u64::MAX,
         };
@@ -150,8 +152,11 @@ impl Core {
         match (grant, &mut trip.gather) {
             (Grant::Lent { shard, .. }, None) => unused = Some(shard),
             (Grant::Lent { shard, leased_until_ns, alignment }, Some(gather)) => {
+                match leased_until_ns {
+                    0 => gather.copies.push(shard.id()),
+                    _ => gather.leased_until_ns = gather.leased_until_ns.min(leased_until_ns),
+                }
                 gather.collected.push(shard);
-                gather.leased_until_ns = gather.leased_until_ns.min(leased_until_ns);
                 match (&mut gather.alignment, alignment) {
                     (Some(all), Some(one)) => all.merge(&one),
                     (all @ None, one) => *all = one,

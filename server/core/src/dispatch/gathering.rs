@@ -71,12 +71,11 @@ impl Core {
         let id = self.gatherings.last_id;
         let wanted = needed.to_vec();
         self.gatherings.collecting = Some(Trip { needed, departed_with });
-        self.start_trip(Gather::new(
-            self.context.id,
-            id,
-            wanted,
-            self.replication.leadership.period(),
-        ));
+        let mut gather =
+            Gather::new(self.context.id, id, wanted, self.replication.leadership.period());
+        // Each operation is admitted again when the shards have arrived.
+        gather.accepts_copies = true;
+        self.start_trip(gather);
     }
 
     /// Runs the queued operations that need only the gathered shards. One queued after the trip
@@ -103,7 +102,10 @@ impl Core {
             return self.give_back(gather);
         }
         for shard in gather.collected.iter().filter(|it| !self.context.is_home(it.id().into())) {
-            self.replication.spread.set_lease(shard.id(), gather.leased_until_ns);
+            let is_copy = gather.copies.contains(&shard.id());
+            self.replication
+                .spread
+                .set_lease(shard.id(), if is_copy { 0 } else { gather.leased_until_ns });
         }
         let is_aligned = gather.is_aligned();
         if is_aligned && gather.alignment.is_some() {
@@ -415,7 +417,8 @@ impl Core {
     #[inline]
     pub(super) fn collect_notices(&mut self, shard: &mut Shard) {
         if !shard.notices.is_empty() {
-            self.pubsub.collect(&mut self.context, shard, &self.store.shards.hasher());
+            let is_copy = self.store.shards.is_hidden(shard.id().into());
+            self.pubsub.collect(&mut self.context, shard, &self.store.shards.hasher(), is_copy);
         }
     }
 }

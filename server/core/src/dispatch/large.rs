@@ -150,6 +150,7 @@ pub(super) fn defer(
 ) {
     let mut long = new_job(core, connection.id, spec, args, Work::Command);
     long.hand = Hand::Wants(needed.into());
+    long.job.accepts_copies = spec.names_keys() && super::spread::is_replica_read(connection, spec);
     core.jobs.jobs.push_back(long);
     core.waiting.enter(connection, Waiting::Script);
 }
@@ -187,6 +188,7 @@ pub(super) fn defer_forwarded(core: &mut Core, from: u16, head: &ForwardedHead, 
         return core.suspend(head.shard);
     }
     let mut long = new_job(core, head.conn, head.spec, args, Work::Forwarded { from, head: *head });
+    long.job.accepts_copies = head.is_replica_read();
     core.close_entry(head.shard);
     long.shards.extend(core.send_away(head.shard));
     core.gatherings.last_id += 1;

@@ -8,7 +8,7 @@ use crate::clients::waiting_room::Parked;
 use crate::connection::Connection;
 use crate::connection::waiting::Waiting;
 use crate::core::Core;
-use crate::jobs::job::{Hand, LongJob, Work};
+use crate::jobs::job::{Hand, LongJob};
 use crate::jobs::timer::Timer;
 use crate::mesh::message::Gather;
 use crate::mesh::scripts::JobNews;
@@ -200,11 +200,16 @@ impl Core {
             | Hand::Holds { held: shards, .. } => &shards[..],
             Hand::Empty => &[],
         };
-        let reads_copy =
-            matches!(long.work, Work::Forwarded { head, .. } if head.is_replica_read());
+        let is_lost = |shard: &u16| match long.job.accepts_copies {
+            // A copy must return to its owner before this node can lead it.
+            true => {
+                self.store.is_frozen(*shard)
+                    && !self.replication.has_readable_copy(&self.context, *shard)
+            }
+            false => self.store.shards.is_hidden((*shard).into()),
+        };
         (long.period, long.was_leader) != now
-            || !reads_copy
-                && shards.iter().any(|shard| self.store.shards.is_hidden((*shard).into()))
+            || shards.iter().any(is_lost)
             || !long.shards.iter().all(|shard| self.replication.replicas.is_of_this_period(shard))
     }
 

@@ -98,6 +98,7 @@ impl Core {
     ) {
         let (mut job, has_strayed) =
             (self.new_job(connection), std::mem::take(&mut connection.has_strayed));
+        job.accepts_copies = super::spread::is_replica_read(connection, spec);
         let timer = Timer::new(SCRIPT_SLICE_NS_MAX);
         let slice = Slice { core: self, connection, job: &mut job, held: None, timer, halt: None };
         let (needed, can_go_on) = match slice.run(spec, args) {

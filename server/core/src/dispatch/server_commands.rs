@@ -183,7 +183,7 @@ impl Core {
         connection.no_evict = false;
         connection.no_touch = false;
         connection.hears_moves = false;
-        connection.reads_replica = false;
+        (connection.reads_replica, connection.reads_copies) = (false, false);
         connection.login = self.context.auth.first_login();
         connection.reply(|reply| reply.simple("RESET"));
     }

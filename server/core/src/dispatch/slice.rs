@@ -331,7 +331,7 @@ impl Slice<'_> {
                 needed.iter().for_each(|shard| add_shard(&mut all, *shard));
                 self.core.store.holds_all(&all)
             }
-            None => spread::serves_all(self.core, needed),
+            None => spread::serves_all(self.core, needed, self.job.accepts_copies),
         };
         if !is_in_hand {
             return Err(Halt::Lacks { shards: needed.into(), can_go_on });
@@ -407,7 +407,7 @@ impl Slice<'_> {
             return Ok(());
         }
         if self.core.replication.leadership.routes_by_slot()
-            && let Some(text) = spread::refuse_call(self.core, &self.job.touched, spec, args)
+            && let Some(text) = spread::refuse_call(self.core, self.job, spec, args)
         {
             self.core.context.count_rejected(spec, text.as_bytes());
             Reply::new(reply, self.connection.protocol).error(text);

@@ -7,7 +7,7 @@ use engine::command::keys::{KeyPositions, key_positions, needs_all_shards};
 use engine::command::place::Place;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{
-    ADMIN, ALL_SHARDS, BLOCKING, MAY_REPLICATE, READONLY, SHARD_CURSOR, SYSTEM, WRITE,
+    ADMIN, ALL_SHARDS, MAY_REPLICATE, READONLY, SHARD_CURSOR, SYSTEM, WRITE,
 };
 use engine::command::table::find_command;
 use engine::keyspace::Shard;
@@ -21,6 +21,7 @@ use crate::connection::Connection;
 use crate::connection::tunnel::Until;
 use crate::connection::waiting::Waiting;
 use crate::core::Core;
+use crate::jobs::job::Job;
 use crate::mesh::message::ForwardedHead;
 use crate::mesh::spread::SpreadNews;
 use crate::replica::lead::Serving;
@@ -92,14 +93,6 @@ pub(super) fn run(
         Ok(()) if begins_scan(spec, args) && connection.transaction.is_none() => {
             core.run_here(connection, spec, args, &[])
         }
-        Ok(()) if is_replica_read(core, connection, spec, args) => match core
-            .store
-            .shards_needed(spec, args)[..]
-        {
-            // Also to this core: one path decides whether the copy can be read.
-            [shard] => core.forward(connection, (core.context.home_of(shard), shard), spec, args),
-            _ => core.admit(connection, spec, args),
-        },
         Ok(()) => core.admit(connection, spec, args),
         Err(Obstacle::Wait) => {
             core.waiting.enter(connection, Waiting::Lead { command: OwnedArgs::copy_of(args) });
@@ -128,7 +121,7 @@ fn is_for_first_leader(
             Run::Server(ServerCommand::Archive) => place_of(connection, spec) == Place::Primary,
             // Without a leader, queries are answered from local state.
             Run::Server(ServerCommand::Nodes)
-                if args.len() == 1 || is_any(&["shards", "settings", "events"]) =>
+                if args.len() == 1 || is_any(&["list", "shards", "settings", "events"]) =>
             {
                 is_elected
             }
@@ -223,9 +216,11 @@ fn examine(
             connection.watched.keys().try_for_each(|watched| join(&mut key, watched))?;
         }
     }
-    key.filter(|_| !is_replica_read(core, connection, spec, args)).map_or(Ok(()), |key| {
-        judge(core, connection, core.store.shards.shard_of(key) as u16, Some(key))
-    })
+    let Some(shard) = key.map(|key| core.store.shards.shard_of(key) as u16) else { return Ok(()) };
+    if is_replica_read(connection, spec) && is_served(core, shard, true) {
+        return Ok(());
+    }
+    judge(core, connection, shard, key)
 }
 
 /// `first` is the first key so far. All others must have its slot.
@@ -291,10 +286,18 @@ fn is_any_awaited(core: &Core) -> bool {
     (0..core.store.shards.count() as u16).any(|shard| verdict(core, shard) == Verdict::Wait)
 }
 
-/// Whether these shards are held here, and may be read and changed.
+/// Whether this node leads the shard, or has a copy for an operation that `accepts_copy`.
 #[inline]
-pub(super) fn serves_all(core: &Core, shards: &[u16]) -> bool {
-    core.store.holds_all(shards) && shards.iter().all(|shard| verdict(core, *shard) == Verdict::Run)
+pub(super) fn is_served(core: &Core, shard: u16, accepts_copy: bool) -> bool {
+    verdict(core, shard) == Verdict::Run
+        || accepts_copy && core.replication.has_readable_copy(&core.context, shard)
+}
+
+/// Whether these shards are held and served here.
+#[inline]
+pub(super) fn serves_all(core: &Core, shards: &[u16], accepts_copies: bool) -> bool {
+    core.store.holds_all(shards)
+        && shards.iter().all(|shard| is_served(core, *shard, accepts_copies))
 }
 
 /// Whether a command can run with the gathered shards. If not, it is readmitted afterwards.
@@ -302,8 +305,10 @@ pub(super) fn admit_gathered(core: &mut Core, connection: &mut Connection) -> bo
     let Waiting::Trip { command, needed } = &connection.waiting else { return true };
     let args = command.as_args();
     let is_served = match find_command(args) {
-        Ok(spec) if is_node_wide(spec) => serves_all(core, &core.store.shards_needed(spec, args)),
-        _ => serves_all(core, needed),
+        Ok(spec) if is_node_wide(spec) => {
+            serves_all(core, &core.store.shards_needed(spec, args), false)
+        }
+        spec => serves_all(core, needed, spec.is_ok_and(|it| is_replica_read(connection, it))),
     };
     if !is_served && let Waiting::Trip { command, .. } = core.waiting.leave(connection) {
         core.waiting.enter(connection, Waiting::Lead { command });
@@ -350,13 +355,14 @@ pub(super) fn clear_line(core: &mut Core, shard: u16) -> bool {
         Verdict::Moved(node) => Some(node),
         Verdict::Down => None,
     };
-    core.turn_back_parked(shard);
+    // Reads wait for a busy copy: after MOVED, clients would choose a replica again.
+    let has_copy = core.replication.has_readable_copy(&core.context, shard);
+    if !has_copy {
+        core.turn_back_parked(shard);
+    }
     for parked in std::mem::take(core.waiting.line(shard)) {
         match parked {
-            // A read waits for a busy copy: after MOVED, clients would choose a replica again.
-            Parked::Forwarded { from, head, command }
-                if !core.replication.reads_copy(&core.context, &head) =>
-            {
+            Parked::Forwarded { from, head, command } if !(has_copy && head.is_replica_read()) => {
                 refuse_forwarded(core, from, (&head, command.as_args()), to);
             }
             Parked::Client(conn) => core.run_waiting(conn),
@@ -389,7 +395,7 @@ fn refuse_forwarded(
 /// The error for a script's call that would leave the shard of its first one.
 pub(super) fn refuse_call(
     core: &Core,
-    touched: &[u16],
+    job: &Job,
     spec: &CommandSpec,
     args: Args<'_>,
 ) -> Option<&'static str> {
@@ -398,29 +404,15 @@ pub(super) fn refuse_call(
     }
     match core.store.shards_needed(spec, args)[..] {
         [] => None,
-        [shard] if core.store.shards.is_hidden(shard.into()) => {
+        [shard]
+            if core.store.shards.is_hidden(shard.into())
+                && !is_served(core, shard, job.accepts_copies) =>
+        {
             Some("ERR Script attempted to access a non local key in a cluster node script")
         }
-        [shard] if touched.iter().all(|before| *before == shard) => None,
+        [shard] if job.touched.iter().all(|before| *before == shard) => None,
         _ => Some("ERR Script attempted to access keys that do not hash to the same slot"),
     }
-}
-
-/// Whether a follower may answer. At a master's port READONLY has no effect, since some clients
-/// send it on every connection (ADR 78).
-fn is_replica_read(
-    core: &Core,
-    connection: &Connection,
-    spec: &CommandSpec,
-    args: Args<'_>,
-) -> bool {
-    connection.is_at_replica_port(&core.context.config)
-        && connection.reads_replica
-        && connection.transaction.is_none()
-        && !connection.listening.tracks_reads
-        && spec.is_read()
-        && spec.names_keys()
-        && !(spec.has(BLOCKING) && (1..args.len()).any(|at| args.is(at, "block")))
 }
 
 /// Whether a command covers all shards that this node leads.
@@ -438,4 +430,18 @@ fn is_exec(spec: &CommandSpec) -> bool {
 
 fn begins_scan(spec: &CommandSpec, args: Args<'_>) -> bool {
     !spec.names_keys() && spec.name == "clusterscan" && args.at(1) == b"0"
+}
+
+/// Whether a command or transaction may run on a follower copy.
+#[inline]
+pub(super) fn is_replica_read(connection: &Connection, spec: &CommandSpec) -> bool {
+    let only_reads = |spec: &CommandSpec| spec.is_read() || spec.is_script() && spec.has(READONLY);
+    connection.reads_copies
+        && match &connection.transaction {
+            Some(queued) if is_exec(spec) => {
+                connection.watched.is_empty()
+                    && queued.specs.iter().all(|it| only_reads(it) || !it.needs_primary())
+            }
+            _ => only_reads(spec),
+        }
 }

@@ -121,7 +121,7 @@ impl Core {
 
     fn is_about_missing_nodes(&self, spec: &CommandSpec, args: Args<'_>) -> bool {
         matches!(spec.run, Run::Server(ServerCommand::Nodes))
-            && (args.len() == 1 || args.is(1, "settings") || args.is(1, "events"))
+            && (args.len() == 1 || ["list", "settings", "events"].iter().any(|it| args.is(1, it)))
             && self.replication.leadership.serving() == Serving::AsReplica(None)
     }
 

@@ -225,6 +225,7 @@ impl Core {
         if self.replication.leadership.has_left_lead()
             || self.replication.growth.is_at_rest()
             || self.store.is_frozen(shard)
+                && !self.replication.has_readable_copy(&self.context, shard)
         {
             return false;
         }

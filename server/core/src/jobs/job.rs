@@ -26,6 +26,8 @@ pub struct Job {
     /// The time seen by all commands of the job, fixed at the first one.
     pub unix_ms: i64,
     pub lacks_memory: bool,
+    /// The job only reads, for a client of a replica port.
+    pub accepts_copies: bool,
     pub has_written: bool,
     /// An upper bound on the log bytes that the arguments of the job's writes produce.
     pub written_bytes: usize,

@@ -104,7 +104,9 @@ impl LongJobs {
         *last_id += 1;
         self.trips.push(*last_id);
         long.hand = Hand::Fetches { trip: *last_id, wanted: wanted.clone() };
-        Some(Gather::new(context.id, *last_id, wanted.to_vec(), long.period))
+        let mut gather = Gather::new(context.id, *last_id, wanted.to_vec(), long.period);
+        gather.accepts_copies = long.job.accepts_copies;
+        Some(gather)
     }
 
     pub fn has_trip(&self, id: u64) -> bool {

@@ -20,7 +20,7 @@ pub struct Claim {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClaimKind {
     /// The shard is lent to the origin. `is_alone`: the trip has no other.
-    Borrow { is_alone: bool },
+    Borrow { is_alone: bool, accepts_copy: bool },
     /// The shard stays with its owner, and keeps its entry open for a round.
     Reserve,
     /// The origin has the shard already. Refused if an earlier claim waits for it.

@@ -281,6 +281,10 @@ pub struct Gather {
     pub is_turned_back: bool,
     /// Leaders are spread, and a wanted shard is not served here.
     pub has_skipped: bool,
+    /// Leaders are spread, and a follower copy will do for a shard that is not served here.
+    pub accepts_copies: bool,
+    /// The collected shards that came without a lease.
+    pub copies: Vec<u16>,
     /// With per-shard leaders: the earliest lease expiry of the collected shards.
     pub leased_until_ns: u64,
     /// At a follower, for several shards.
@@ -297,6 +301,8 @@ impl Gather {
             period,
             is_turned_back: false,
             has_skipped: false,
+            accepts_copies: false,
+            copies: Vec::new(),
             leased_until_ns: u64::MAX,
             alignment: None,
         })

@@ -71,6 +71,8 @@ pub struct Goal {
 pub enum SpreadNews {
     /// From a shard's home to all cores.
     Here(u16, LocalLeadState),
+    /// Likewise: whether this node's follower copy may be read.
+    Copy(u16, bool),
     /// From a shard's home to the coordinator.
     Reports(Vec<Report>),
     /// From the coordinator to all.

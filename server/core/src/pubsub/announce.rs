@@ -27,12 +27,19 @@ impl Pubsub {
 
     /// Drains an own shard's notices: at the end of a turn, and when it is lent out or returns.
     #[cold]
-    pub(crate) fn collect(&mut self, context: &mut Context, shard: &mut Shard, hasher: &Hasher64) {
+    pub(crate) fn collect(
+        &mut self,
+        context: &mut Context,
+        shard: &mut Shard,
+        hasher: &Hasher64,
+        is_copy: bool,
+    ) {
         let (id, classes) = (shard.id(), self.wanted_classes());
         for (notice, db, key) in shard.notices.since(0) {
             match notice {
                 Notice::Changed(writer) => self.on_change(id, key, writer),
                 Notice::Lapsed => self.on_change(id, key, None),
+                Notice::Read(reader) if is_copy => self.on_copy_read(key, reader),
                 Notice::Read(reader) => self.on_read(id, hasher, key, reader),
                 Notice::Event(class, name) if classes.has(class) => {
                     self.on_event(shard, db, key, name);
@@ -136,10 +143,11 @@ impl Pubsub {
     #[inline(never)]
     fn announce_all(&mut self, context: &mut Context, store: &mut Store, clients: &mut Clients) {
         let hasher = store.shards.hasher();
-        for shard in store.shards.held_mut() {
-            if context.is_home(shard.id().into()) {
+        for place in context.own_shards().map(usize::from) {
+            let is_copy = store.shards.is_hidden(place);
+            if let Some(shard) = store.shards.get_mut(place) {
                 shard.notices.is_on = self.observes_keys;
-                self.collect(context, shard, &hasher);
+                self.collect(context, shard, &hasher, is_copy);
             }
         }
         store.shards.has_notices = self.observes_keys;

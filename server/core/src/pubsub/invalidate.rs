@@ -27,6 +27,13 @@ impl Pubsub {
         }
     }
 
+    /// A follower records no changes, so what is read from its copy must not stay cached.
+    pub(super) fn on_copy_read(&mut self, key: &[u8], reader: Client) {
+        if let Some(tracking) = self.listeners.tracking(reader) {
+            self.pushes.invalidate(reader, tracking, Some(Arc::new([key.into()])));
+        }
+    }
+
     pub(super) fn on_change(&mut self, shard: u16, key: &[u8], writer: Option<Client>) {
         for prefix in self.listeners.prefixes_of(key) {
             let keys = self.tables.broadcast.entry(Name::clone(prefix)).or_default();

@@ -176,7 +176,12 @@ impl Scripts {
         if let (Some(sandbox), Some(run)) = (&mut self.sandbox, job.run.take()) {
             sandbox.abandon(*run);
         }
-        *job = Job { db, lacks_memory: job.lacks_memory, ..Job::default() };
+        *job = Job {
+            db,
+            lacks_memory: job.lacks_memory,
+            accepts_copies: job.accepts_copies,
+            ..Job::default()
+        };
         self.is_active = true;
     }
 

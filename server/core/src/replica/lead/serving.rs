@@ -107,7 +107,8 @@ impl Replication {
         match self.leadership.mode() {
             Mode::Standalone => false,
             Mode::PerShard => {
-                self.verdict(head.shard, true) != Verdict::Run && !self.reads_copy(context, head)
+                self.verdict(head.shard, true) != Verdict::Run
+                    && !(head.is_replica_read() && self.has_readable_copy(context, head.shard))
             }
             Mode::Single => {
                 let same =

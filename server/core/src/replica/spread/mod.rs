@@ -5,9 +5,11 @@
 //! - [`reports`]: leaders broadcast shard status. [`verdict`]: run, delay or redirect a command.
 //! - [`balancer`]: chooses moves. [`balancing`]: runs the balancer and manual moves.
 //! - [`switch`]: entering and leaving this mode. `loans`: a large shard borrows memory.
+//! - `copies`: reads at followers.
 
 pub mod balancer;
 pub mod balancing;
+mod copies;
 pub mod limits;
 mod loans;
 pub mod moves;
@@ -77,6 +79,8 @@ pub struct ShardLead {
     /// The first tick at which commands had to wait.
     waits_since_ns: Option<u64>,
     is_down: bool,
+    /// The owning core has announced a readable follower copy.
+    pub(crate) has_copy: bool,
 }
 
 /// The state of an own shard's lead.

@@ -6,12 +6,10 @@ use replication::group::NodeId;
 use super::Spread;
 use super::limits::{CLAIM_SPREADS_NS, LEADER_WAIT_NS_MAX, LOGGED_SHARDS_MAX, TIMED_PER_TICK_MAX};
 use crate::context::Context;
-use crate::mesh::message::ForwardedHead;
 use crate::mesh::spread::{Claim, LocalLeadState};
 use crate::replica::Replication;
 use crate::replica::leadership::Mode;
 use crate::replica::members::Membership;
-use crate::replica::shard::{Replica, Standing};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
@@ -41,18 +39,6 @@ impl Replication {
             _ if lead.is_down => Verdict::Down,
             _ => Verdict::Wait,
         }
-    }
-
-    /// Whether a forwarded read may use this follower's copy of an own shard.
-    pub(crate) fn reads_copy(&self, context: &Context, head: &ForwardedHead) -> bool {
-        let has_copy = |replica: &Replica| {
-            let is_voter = replica.group.members().voters.contains(&NodeId(context.node.node));
-            replica.standing == Standing::Following && is_voter
-        };
-        head.is_replica_read()
-            && !self.membership.takes_no_part()
-            && (self.replicas.get(head.shard).is_some_and(has_copy)
-                || is_planted(Fault::ReadsWithoutCopy))
     }
 
     /// Whether no other node can have led an own shard since the last input came.
