@@ -146,7 +146,8 @@ def check_healthy(tab: Tab, cluster: Cluster) -> None:
 
 
 def check_rights(tab: Tab, cluster: Cluster) -> None:
-    cluster.send("ACL SETUSER shop on >a&b=c ~shop:* +info +nodes +scan +type +memory +select")
+    rights = "+info +nodes|list +nodes|shards +nodes|settings +nodes|events"
+    cluster.send(f"ACL SETUSER shop on >a&b=c ~shop:* {rights} +scan +type +memory +select")
     tab.log_in("shop", "wrong")
     tab.sees("[role=alert]", "Wrong user name or password")
     tab.log_in("shop", "a&b=c")

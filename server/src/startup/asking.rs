@@ -22,6 +22,8 @@ use crate::storage::identity::random;
 pub const ASK_PERIOD: Duration = Duration::from_millis(300);
 pub const LOOK_PERIOD: Duration = Duration::from_millis(20);
 
+pub const OTHER_TOKEN: &str = "was started with another --cluster-token";
+
 /// The cluster that a queried peer belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Found {
@@ -139,9 +141,12 @@ fn talk(
     call.say(&[&exchange.proofs()[..], message].concat()).map_err(silent)?;
     let proof = call.read_next().map_err(silent)?;
     if exchange.key_of_called(&proof).is_none() {
+        if let Some(key) = token.trimmed_key {
+            return talk(name, (&Token { key, trimmed_key: None, ..*token }, tls), node, message);
+        }
         let who = if other.node > 0 { format!("node {}", other.node) } else { name.to_owned() };
         return Err(AskError::Refused(format!(
-            "{who} was started with another --cluster-token than this machine: start this one \
+            "{who} {OTHER_TOKEN} than this machine: start this one \
              with the cluster's value, or correct its --join or --nodes"
         )));
     }

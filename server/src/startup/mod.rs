@@ -183,6 +183,9 @@ fn open_directory(
     }
     settle_election_timeout(config, prepared.identity.as_mut(), alone_since)?;
     if let Some(identity) = &mut prepared.identity {
+        if unattended::has_missed_rotation(config, identity, tls.nodes.as_deref()) {
+            return Err(unattended::set_aside(&config.dir).into());
+        }
         let incarnation = next_incarnation(&prepared.recovered.tails);
         let begun = identity.begin_start(&config.dir, incarnation, chance[1] as u32);
         begun.map_err(|e| format!("cannot write node.toml of {}: {e}", config.dir.display()))?;

@@ -6,7 +6,11 @@ use std::process::{Command, Stdio};
 
 use replication::link::channel::Fingerprint;
 
+use super::asking::{AskError, OTHER_TOKEN, ask_cluster};
+use crate::runtime::tls::NodeTls;
 use crate::storage::identity::Identity;
+use base::config::Config;
+use base::config::cluster::Token;
 
 /// Runs the command of `auto-init`, which must succeed for at most one `QUORING_FOUNDING_ID`. The
 /// same founders get the same ID, so an interrupted attempt can be repeated.
@@ -23,6 +27,37 @@ pub fn record_founding(command: &str, cluster: u128) -> Result<(), String> {
     let errors = String::from_utf8_lossy(&output.stderr);
     let errors = errors.split_whitespace().collect::<Vec<_>>().join(" ");
     Err(format!("the auto-init command failed ({}): {errors}", output.status))
+}
+
+/// Whether the cluster has replaced its token without this directory, which it does only after
+/// removing the node. Such a node can no longer connect to be told of its removal.
+///
+/// Removed peers may still run with the old token, so most of `--join` must agree.
+pub fn has_missed_rotation(config: &Config, identity: &Identity, tls: Option<&NodeTls>) -> bool {
+    let (Some(join), Some(configured), Some(keys)) =
+        (&config.join, config.token_told, identity.keys)
+    else {
+        return false;
+    };
+    if !config.healing().auto_rejoin
+        || keys.is_being_replaced()
+        || configured.is_of(identity.cluster, identity.keys)
+    {
+        return false;
+    }
+    let stored = Token { key: keys.newest, trimmed_key: None, ..configured };
+    let mut agreeing = 0;
+    for peer in &join.named {
+        match ask_cluster(peer, &stored, tls, 0) {
+            Err(AskError::Refused(why)) if why.contains(OTHER_TOKEN) => {
+                let found = ask_cluster(peer, &configured, tls, 0).ok().flatten();
+                agreeing += usize::from(found.is_some_and(|it| it.cluster == identity.cluster));
+            }
+            Ok(Some(_)) => return false,
+            Ok(None) | Err(_) => {}
+        }
+    }
+    agreeing > join.named.len() / 2
 }
 
 /// Renames the directory of a removed node. Returns the message with which the server exits.

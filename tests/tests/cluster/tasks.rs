@@ -56,6 +56,31 @@ fn token_rotation_waits_for_all_nodes_and_finishes_an_interrupted_one() {
 }
 
 #[test]
+fn a_removed_node_that_missed_a_rotation_rejoins_with_the_new_token() {
+    // A Kubernetes secret from a file keeps its line break.
+    const NEW: &str = "the next secret of a test\n";
+    let (site, cluster) = (Site::new().unwrap(), Cluster::start_steady(2).unwrap());
+    let (port, directory) = (Port::reserve().unwrap(), site.path("joiner"));
+    let flags = format!(
+        "--cores 1 --auto-rejoin yes --election-timeout-ms {STEADY_MS} --peer-port {} \
+         --join 127.0.0.1:{} --cluster-token",
+        port.number,
+        cluster.peer_port(0)
+    );
+    let start =
+        |token| Server::start(&directory, &flags.split(' ').chain([token]).collect::<Vec<_>>());
+    drop(start(TOKEN).unwrap());
+    site.run(node(&cluster, 0), "remove-node 3", true);
+    std::fs::write(site.path("token"), NEW).unwrap();
+    site.run(node(&cluster, 0), "rotate-token --file @token --wait 60", true);
+
+    drop(start("a mistyped token").unwrap());
+    assert!(start(NEW).is_err() && site.path("joiner.removed-3").exists());
+    let _joiner = start(NEW).unwrap();
+    cluster.await_reply(0, "NODES LIST", "node=4 ").unwrap();
+}
+
+#[test]
 fn key_rotation_waits_until_every_node_has_the_new_key() {
     let (site, old, new) = (Site::new().unwrap(), "1".repeat(64), "2".repeat(64));
     let mount = |place: usize, keys: &str| {
@@ -92,6 +117,7 @@ fn key_rotation_waits_until_every_node_has_the_new_key() {
     assert!(said.contains("the key source of node 3") && status() == before, "{said}");
     mount(2, &format!("{new}\n{old}"));
     site.run(node(&cluster, 1), "rotate-key --new-key file:@key0 --wait 60", true);
+    cluster.await_reply(0, "NODES EVENTS", "node 3 renewed its encryption keys").unwrap();
 
     (0..3).for_each(|place| cluster.kill(place).unwrap());
     for place in 0..3 {

@@ -1,5 +1,6 @@
 //! `quoring-ctl events`: prints the cluster's event history.
 
+use std::collections::VecDeque;
 use std::io::Write;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use base::config::archive::parse_duration;
 
 use super::archive::time;
 use super::client::{Server, command};
+use super::nodes::field;
 
 pub(super) const KINDS: [&str; 5] = ["leader", "member", "setting", "flush", "archive"];
 const POLL_PERIOD: Duration = Duration::from_secs(1);
@@ -39,6 +41,7 @@ pub(super) struct Event {
 pub fn print(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
     let since_ms = options.since.map_or(i64::MIN, |ms| time::now_ms().saturating_sub_unsigned(ms));
     let (mut reply, mut last, mut has_warned) = (fetch(server)?, 0, false);
+    let mut members = VecDeque::from([server.clone()]);
     loop {
         for event in parse(&reply) {
             let is_wanted = options.kind.is_empty() || options.kind.contains(&event.kind);
@@ -61,8 +64,12 @@ pub fn print(options: &Options, server: &Server, out: &mut impl Write) -> Result
             return Ok(true);
         }
         out.flush()?;
+        if let Ok(nodes) = command(&members[0], &["NODES"]) {
+            members.truncate(1);
+            members.extend(nodes.lines().filter_map(|line| server.at(field(line, "clients")?)));
+        }
         std::thread::sleep(POLL_PERIOD);
-        match fetch(server) {
+        match fetch_from_any(&mut members) {
             Ok(text) => (reply, has_warned) = (text, false),
             Err(_) if std::mem::replace(&mut has_warned, true) => {}
             Err(error) => eprintln!("quoring-ctl: {error:#}; retrying"),
@@ -86,4 +93,15 @@ fn fetch(server: &Server) -> Result<String> {
         }
         reply => reply,
     }
+}
+
+/// Leaves the member that has answered in front.
+fn fetch_from_any(members: &mut VecDeque<Server>) -> Result<String> {
+    for _ in 1..members.len() {
+        match fetch(&members[0]) {
+            Ok(reply) => return Ok(reply),
+            Err(_) => members.rotate_left(1),
+        }
+    }
+    fetch(&members[0])
 }

@@ -41,6 +41,11 @@ impl Addresses {
         }
         members
     }
+
+    /// The addresses on the command line.
+    pub(super) fn named(&self) -> Vec<String> {
+        self.node_at.iter().map(|(_, address)| address.clone()).collect()
+    }
 }
 
 /// A standalone server counts as node 1.

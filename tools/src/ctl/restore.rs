@@ -259,8 +259,6 @@ fn send(
         return delivery::list_keys(wanted, out);
     }
     let is_sent = delivery.send(wanted, options.all.then(|| shards[0].system.records()), out)?;
-    if options.cluster {
-        cluster::report_archive(delivery.marker.server, out)?;
-    }
-    Ok(is_sent)
+    let is_archived = !options.cluster || cluster::report_archive(delivery.marker.server, out)?;
+    Ok(is_sent && is_archived)
 }

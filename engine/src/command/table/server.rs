@@ -359,7 +359,7 @@ commands! {
         run: Server(Failover), place: Node,
     }
     "nodes" "[REMOVE node:int | DRAIN node:int | UNDRAIN node:int \
-        | SPLIT [count:int] | SETTINGS | EVENTS | SHARDS | SPREAD [replicas:int] | TOGETHER \
+        | SPLIT [count:int] | LIST | SETTINGS | EVENTS | SHARDS | SPREAD [replicas:int] | TOGETHER \
         | BALANCE (ON | OFF | PLAN):balancing \
         | MOVE (shard:int from:int to:int):replica | LEAD (shard:int node:int):lead \
         | GROW (token [ADVERTISE host] [PEER-PORT port:int]):growth]:change" {

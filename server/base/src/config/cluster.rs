@@ -165,17 +165,23 @@ pub struct Token {
     pub key: Key,
     /// The cluster id that older versions derived from the token; 0 if it is too short.
     pub hashed_id: u128,
+    /// The key of a token that ends in a line break, without it. `quoring-ctl` reads files so.
+    pub trimmed_key: Option<Key>,
 }
 
 impl Token {
     pub fn of(text: &str) -> Token {
         let hashed_id = id_of_token(text).unwrap_or_default();
-        Token { key: Key::of_token(text.as_bytes()), hashed_id }
+        let trimmed = Some(text.trim_end_matches(['\r', '\n'])).filter(|it| *it != text);
+        let trimmed_key = trimmed.map(|it| Key::of_token(it.as_bytes()));
+        Token { key: Key::of_token(text.as_bytes()), hashed_id, trimmed_key }
     }
 
     /// Whether this is the newest token of the cluster with this id and these keys.
     pub fn is_of(&self, id: u128, keys: Option<Keys>) -> bool {
-        keys.map_or(self.hashed_id == id, |keys| self.key == keys.newest)
+        keys.map_or(self.hashed_id == id, |keys| {
+            self.key == keys.newest || self.trimmed_key == Some(keys.newest)
+        })
     }
 }
 

@@ -119,7 +119,11 @@ impl ClusterSettings {
 
     /// The name, old value and new value of each setting that differs from `before`.
     pub fn changes_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = [&'a str; 3]> {
-        let values = |name: &&'static str| Some([*name, before.value(name)?, self.value(name)?]);
+        let values = |name: &&'static str| {
+            // CONFIG SET can precede a new cluster's choice of initial values.
+            let unset = self.entries.get(*name).filter(|it| it.is_ordered).map(|_| "");
+            Some([*name, before.value(name).or(unset)?, self.value(name)?])
+        };
         DEFAULTS.keys().filter_map(values).filter(|[_, old, new]| old != new)
     }
 

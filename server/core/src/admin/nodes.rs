@@ -26,14 +26,15 @@ use crate::store::Store;
 
 /// NODES [REMOVE node | DRAIN node | UNDRAIN node | RAISE-VERSION [version] | GROW token …
 /// | SPREAD [replicas] | TOGETHER | BALANCE ON|OFF|PLAN | SHARDS | MOVE shard from to
-/// | LEAD shard node | SPLIT [shards] | SETTINGS | EVENTS]
+/// | LEAD shard node | SPLIT [shards] | LIST | SETTINGS | EVENTS]
 pub(crate) fn nodes_command(
     context: &Context,
     inquiries: &mut Inquiries,
     connection: &mut Connection,
     args: Args<'_>,
 ) {
-    if args.len() == 1 {
+    // With LIST, an ACL rule can allow the listing alone.
+    if args.len() == 1 || args.len() == 2 && args.is(1, "list") {
         return inquiries.ask(Question::Snapshot, Purpose::Nodes);
     }
     let is_plan = args.len() == 3 && args.is(1, "balance") && args.is(2, "plan");
@@ -75,7 +76,7 @@ pub(crate) fn nodes_command(
             "ERR NODES takes REMOVE, DRAIN or UNDRAIN, and the number of a node, or \
              RAISE-VERSION and the version, or GROW and the token, or SHARDS, SPREAD [replicas], \
              TOGETHER, BALANCE ON|OFF|PLAN, MOVE shard from to, LEAD shard node, SPLIT [shards], \
-             SETTINGS, EVENTS"
+             LIST, SETTINGS, EVENTS"
         }
     };
     connection.reply(|reply| reply.error(why));

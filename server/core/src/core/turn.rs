@@ -134,6 +134,10 @@ impl Machine for Core {
             }
             Input::Log(LogDone::Probed(probe)) => self.on_probe(*probe),
             Input::Log(LogDone::Keys { asker: (core, ticket), result }) => {
+                if result.is_ok() {
+                    let action = "renewed its encryption keys";
+                    self.replication.events.note(&mut self.context, EventKind::Setting, action);
+                }
                 self.tell_asker(Asker { core, ticket }, Answer::Members(result));
             }
             Input::Log(LogDone::KeysInspected { asker: (core, ticket), result }) => {

@@ -18,6 +18,7 @@ enum Level {
     Good,
 }
 
+use super::nodes::is_denied;
 use Level::{Bad, Good, Note, Warn};
 
 #[derive(Default, Serialize)]
@@ -142,6 +143,10 @@ impl Health {
             (false, true) => {
                 let detail = "It runs, but has no link to its peers. Check its peer port and log.";
                 add(Warn, "is cut off", detail, "status", own);
+            }
+            (true, false) if is_denied(error) => {
+                let detail = format!("{cause} Log in again.");
+                add(Note, "refuses your login", &detail, "nodes", source);
             }
             (true, false) => {
                 let detail =

@@ -46,7 +46,7 @@ impl Nodes {
                 anyhow::anyhow!("Wrong user name or password.")
             }
             Some(Refusal(text)) if text.starts_with("NOPERM") => {
-                anyhow::anyhow!("The console needs a user with the rights +info and +nodes.")
+                anyhow::anyhow!("The console needs a user with the rights +info and +nodes|list.")
             }
             _ => error,
         })
@@ -54,7 +54,7 @@ impl Nodes {
 
     fn open_at(seed: Server) -> Result<Nodes> {
         let mut peer = Peer { server: Some(seed.clone()), ..Peer::default() };
-        let (info, roster) = (peer.ask_info()?, peer.ask(&["NODES"])?.text()?);
+        let (info, roster) = (peer.ask_info()?, peer.ask_roster()?);
         let (cluster, peers) =
             (info.text("master_replid")?.into(), [(node_of(&info), peer)].into());
         Ok(Nodes { seed, cluster, peers, roster, source: None })
@@ -68,7 +68,7 @@ impl Nodes {
         ranked.sort_unstable();
         self.source = None;
         for (_, node) in ranked.into_iter().rev() {
-            match self.ask(node, &["NODES"]).and_then(Value::text) {
+            match self.peer(node).and_then(Peer::ask_roster) {
                 Ok(roster) => (self.roster, self.source) = (roster, Some(node)),
                 Err(error) if is_denied(&error.to_string()) => return false,
                 Err(_) => continue,
@@ -170,6 +170,15 @@ impl Peer {
         self.pipeline(&command, 1)?.remove(0).checked()
     }
 
+    fn ask_roster(&mut self) -> Result<String> {
+        match self.ask(&["NODES", "LIST"]) {
+            // Version 0.2 has no LIST.
+            Err(error) if error.to_string().contains("NODES takes") => self.ask(&["NODES"]),
+            reply => reply,
+        }?
+        .text()
+    }
+
     fn ask_info(&mut self) -> Result<Info> {
         let info = Info::parse(&self.ask(&["INFO", "default", "stages"])?.text()?);
         if let (Err(_), Ok(why)) = (info.text("uptime_in_seconds"), info.text("quoring_waits_for"))
@@ -191,6 +200,6 @@ fn rank(node: u64, info: &Info) -> (bool, bool, usize) {
     (leader == node, leader != 0, links.filter(|link| *link == "up").count())
 }
 
-fn is_denied(error: &str) -> bool {
+pub fn is_denied(error: &str) -> bool {
     ["WRONGPASS", "NOPERM", "NOAUTH"].iter().any(|code| error.starts_with(code))
 }

@@ -57,8 +57,8 @@ impl Site {
         let local = ["localhost", "127.0.0.1", "[::1]", &own.ip().to_string()].map(String::from);
         Ok(Site {
             seed,
+            fallbacks: Mutex::new(addresses.named()),
             addresses,
-            fallbacks: Mutex::default(),
             hosts: [&local, hosts].concat(),
             cookie: format!("quoring-console-{}=", own.port()),
             logins: Mutex::default(),

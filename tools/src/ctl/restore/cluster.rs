@@ -25,11 +25,15 @@ pub fn awaits_init(server: &Server) -> Result<bool> {
 
 /// The nodes refuse this if they find an existing cluster.
 pub fn form(server: &Server, out: &mut impl Write) -> Result<()> {
-    let began = Instant::now();
+    let (began, mut has_reported) = (Instant::now(), false);
     while awaits_init(server)? {
         match nodes::init(server, &mut std::io::sink()) {
             Ok(_) => return Ok(writeln!(out, "cluster     formed")?),
             Err(error) if began.elapsed() > FORM_WAIT => return Err(error),
+            Err(why) if !std::mem::replace(&mut has_reported, true) => {
+                writeln!(out, "cluster     waiting: {why:#}")?;
+                out.flush()?;
+            }
             Err(_) => std::thread::sleep(Duration::from_millis(200)),
         }
     }
@@ -69,12 +73,14 @@ pub fn restore_system(records: &Records, server: &Server, out: &mut impl Write) 
     Ok(out.flush()?)
 }
 
-pub fn report_archive(server: &Server, out: &mut impl Write) -> Result<()> {
+/// Returns false if the archive is failing.
+pub fn report_archive(server: &Server, out: &mut impl Write) -> Result<bool> {
     let info = Info::parse(&command(server, &["INFO", "archive"])?);
     let state = match info.text("archive_status") {
         Ok("failing") => format!("FAILS: {}", info.text("archive_last_error")?),
         Ok(_) => "is on; check it with quoring-ctl archive rehearse".into(),
         Err(_) => "is OFF: give the nodes --archive with a new prefix".into(),
     };
-    Ok(writeln!(out, "The new cluster's archive {state}")?)
+    writeln!(out, "The new cluster's archive {state}")?;
+    Ok(!matches!(info.text("archive_status"), Ok("failing")))
 }
