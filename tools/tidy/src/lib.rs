@@ -28,6 +28,7 @@ const UNSAFE_FILES: &[&str] = &[
     "server/lua/src/state/callbacks.rs",
     "server/lua/src/state/fiber.rs",
     "engine/allocator/src/lib.rs",
+    "engine/search/src/vector/kernels.rs",
     "engine/src/command/vector.rs",
     "engine/src/defrag.rs",
     "engine/src/keyspace/entry.rs",

@@ -1,0 +1,134 @@
+//! The functions of REDUCE.
+
+use super::value::{Value, compare_by};
+use super::{parse_sort_keys, resolve};
+use crate::Result;
+use crate::request::Request;
+use crate::words::{Words, bad, quote};
+
+#[derive(Debug)]
+pub struct Reducer {
+    kind: Kind,
+    property: usize,
+    /// The quantile, or the size of the sample.
+    parameter: f64,
+    /// The order of FIRST_VALUE.
+    keys: Vec<(usize, bool)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Count,
+    CountDistinct,
+    Sum,
+    Min,
+    Max,
+    Average,
+    Deviation,
+    Quantile,
+    List,
+    First,
+    Sample,
+}
+
+const KINDS: &[(&str, Kind)] = &[
+    ("COUNT", Kind::Count),
+    ("COUNT_DISTINCT", Kind::CountDistinct),
+    ("COUNT_DISTINCTISH", Kind::CountDistinct),
+    ("SUM", Kind::Sum),
+    ("MIN", Kind::Min),
+    ("MAX", Kind::Max),
+    ("AVG", Kind::Average),
+    ("STDDEV", Kind::Deviation),
+    ("QUANTILE", Kind::Quantile),
+    ("TOLIST", Kind::List),
+    ("FIRST_VALUE", Kind::First),
+    ("RANDOM_SAMPLE", Kind::Sample),
+];
+
+/// One reducer's view of one group.
+#[derive(Default)]
+pub struct State<'a> {
+    count: usize,
+    values: Vec<&'a Value>,
+    first: Option<&'a [Value]>,
+}
+
+impl Reducer {
+    /// Also returns the name of the result, for when there is no AS.
+    pub fn parse(request: &mut Request, words: &mut Words<'_>) -> Result<(Reducer, String)> {
+        let name = words.clone().text("REDUCE")?;
+        let (kind, mut list) = (words.choice("The reducer", KINDS)?, words.list(name)?);
+        let arguments: Vec<_> = list.clone().map(|it| quote(it).replace('@', "")).collect();
+        let property = if kind == Kind::Count { 0 } else { resolve(request, list.text(name)?)? };
+        let parameter = match kind {
+            Kind::Quantile => list.number_in(name, 0.0, 1.0)?,
+            Kind::Sample => list.number_in(name, 0.0, 1000.0)?,
+            _ => 0.0,
+        };
+        if !(list.0.is_empty() || kind == Kind::First && list.accept("BY")) {
+            return Err(bad(name, "Too many arguments"));
+        }
+        let reducer = Reducer { kind, property, parameter, keys: parse_sort_keys(request, list)? };
+        Ok((reducer, format!("__generated_alias{name}{}", arguments.join(",")).to_lowercase()))
+    }
+
+    /// Returns the number of values kept.
+    pub fn add<'a>(&self, state: &mut State<'a>, record: &'a [Value]) -> usize {
+        let before = state.values.len();
+        match self.kind {
+            Kind::Count => state.count += 1,
+            Kind::First => {
+                state.first = state
+                    .first
+                    .filter(|it| compare_by(&self.keys, it, record).is_le())
+                    .or(Some(record))
+            }
+            _ => state.values.extend(record[self.property].elements()),
+        }
+        state.values.len() - before
+    }
+
+    pub fn finish(&self, State { count, mut values, first }: State<'_>) -> Value {
+        if let Kind::CountDistinct | Kind::List = self.kind {
+            values.sort_unstable();
+            values.dedup();
+        }
+        let mut numbers: Vec<f64> = values.iter().filter_map(|it| it.number()).collect();
+        let (sum, len) = (numbers.iter().sum::<f64>(), numbers.len() as f64);
+        Value::Number(match self.kind {
+            Kind::First => {
+                return first
+                    .map(|it| &it[self.property])
+                    .filter(|it| !it.is_null())
+                    .map_or(Value::Null, Value::clone);
+            }
+            Kind::List => return Value::List(values.into_iter().cloned().collect()),
+            Kind::Sample => {
+                // A systematic sample, so that every node gives the same.
+                let size = values.len().min(self.parameter as usize);
+                return Value::List(
+                    (0..size).map(|at| values[at * values.len() / size].clone()).collect(),
+                );
+            }
+            Kind::Count => count as f64,
+            Kind::CountDistinct => values.len() as f64,
+            _ if numbers.is_empty() => 0.0,
+            Kind::Sum => sum,
+            Kind::Average => sum / len,
+            Kind::Min => numbers.into_iter().fold(f64::INFINITY, f64::min),
+            Kind::Max => numbers.into_iter().fold(f64::NEG_INFINITY, f64::max),
+            Kind::Deviation => (numbers.iter().map(|it| (it - sum / len).powi(2)).sum::<f64>()
+                / (len - 1.0).max(1.0))
+            .sqrt(),
+            Kind::Quantile => {
+                *numbers
+                    .select_nth_unstable_by(
+                        ((self.parameter * len).ceil() - 1.0) as usize,
+                        f64::total_cmp,
+                    )
+                    .1
+            }
+        })
+    }
+}

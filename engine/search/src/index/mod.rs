@@ -1,0 +1,271 @@
+//! One shard's part of an index.
+//!
+//! Documents are appended to *segments*, and never change. An update marks the old document as
+//! removed at the index's current version, so a query keeps its snapshot while writes go on. A
+//! segment that is mostly removed is compacted by indexing its remaining keys again.
+
+mod extract;
+pub(crate) mod matching;
+pub(crate) mod segment;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use extract::Extract;
+use segment::{DocId, LIVE, Segment};
+
+use crate::Budget;
+use crate::limits::SEGMENT_DOCUMENTS_MAX;
+use crate::schema::{FieldKind, Schema};
+use crate::source::Source;
+use crate::vector::VectorField;
+use crate::vector::lists::VectorIndex;
+
+pub struct Index {
+    pub schema: Arc<Schema>,
+    /// By slot. A free slot has an empty segment.
+    pub(crate) segments: Vec<Segment>,
+    /// The slot that takes new documents.
+    open: Option<usize>,
+    /// The live documents, by a hash of their keys.
+    by_key: BTreeSet<(u32, DocId)>,
+    seed: u64,
+    /// With their fields.
+    pub(crate) vectors: Vec<(usize, VectorIndex)>,
+    pub(crate) version: u64,
+    /// The segment being compacted, and its next document.
+    compaction: Option<(usize, usize)>,
+    /// Some segment may need compaction.
+    has_waste: bool,
+    segment_bytes: usize,
+    /// The sum of the live documents' lengths.
+    pub(crate) length: f64,
+    /// Keys with a hash tag, which are not spread evenly over the shards.
+    pub(crate) tagged_keys: usize,
+    pub(crate) failures: u64,
+    pub(crate) last_failure: Option<(String, Vec<u8>)>,
+    scratch: Extract,
+}
+
+/// The reason for indexing a key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Cause {
+    Write,
+    /// Its vectors are searched exactly until maintenance has listed them.
+    Backfill,
+    Compaction,
+}
+
+impl Index {
+    /// `seed` must be secret, so that clients cannot make keys collide.
+    pub fn new(schema: Arc<Schema>, seed: u64) -> Index {
+        let vectors = schema.fields.iter().enumerate().filter_map(|(at, field)| match field.kind {
+            FieldKind::Vector(kind) => Some((at, VectorIndex::new(kind))),
+            _ => None,
+        });
+        Index {
+            vectors: vectors.collect(),
+            schema,
+            segments: Vec::new(),
+            open: None,
+            by_key: BTreeSet::new(),
+            seed,
+            version: 0,
+            compaction: None,
+            has_waste: false,
+            segment_bytes: 0,
+            length: 0.0,
+            tagged_keys: 0,
+            failures: 0,
+            last_failure: None,
+            scratch: Extract::default(),
+        }
+    }
+
+    pub fn documents(&self) -> usize {
+        self.by_key.len()
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        size_of::<Index>() + self.segment_bytes + 14 * self.by_key.len() + self.vector_bytes()
+    }
+
+    pub(crate) fn vector_bytes(&self) -> usize {
+        self.vectors.iter().map(|(_, it)| it.memory_bytes()).sum()
+    }
+
+    /// Makes the index agree with a key that the schema covers, whether or not the key exists.
+    pub fn update(&mut self, source: &dyn Source, key: &[u8], cause: Cause, budget: &mut Budget) {
+        let (mut new, mut outcome) = (std::mem::take(&mut self.scratch), Ok(false));
+        source.read(key, self.schema.key_type, &mut |document| {
+            outcome = new.fill(&self.schema, key, document)
+        });
+        budget.spend(1000 + 40 * new.cells.len() + new.floats.len());
+        let is_indexed = outcome.unwrap_or_else(|why| {
+            self.failures += 1;
+            self.last_failure = Some((why, key[..key.len().min(256)].into()));
+            false
+        });
+        match self.find(key) {
+            Some(old)
+                if is_indexed
+                    && cause != Cause::Compaction
+                    && self.segments[old.slot()].refresh(old.local(), &new) => {}
+            old => {
+                old.into_iter().for_each(|old| self.remove(key, old));
+                if is_indexed {
+                    self.add(source, key, &new, cause, budget);
+                }
+            }
+        }
+        self.scratch = new.recycled();
+    }
+
+    /// Compacts segments, and improves the lists of vectors. Work is left if the budget is spent.
+    pub fn maintain(&mut self, source: &dyn Source, budget: &mut Budget) {
+        while self.has_waste && !budget.is_spent() && self.compact(source, budget) {}
+        for (field, vectors) in &mut self.vectors {
+            vectors.maintain(&Vectors::new(&self.schema, *field, &self.segments, source), budget);
+        }
+    }
+
+    /// Frees part of an index that is no longer used. Returns true once the rest is small.
+    pub fn drain(&mut self, budget: &mut Budget) -> bool {
+        while !budget.is_spent() && self.by_key.pop_first().is_some() {
+            budget.spend(20);
+        }
+        self.vectors.pop_if(|(_, vectors)| vectors.drain(budget));
+        while self.segments.pop_if(|segment| segment.drain(budget)).is_some() {}
+        self.by_key.is_empty() && self.vectors.is_empty() && self.segments.is_empty()
+    }
+
+    pub(crate) fn find(&self, key: &[u8]) -> Option<DocId> {
+        let hash = self.hash(key);
+        let equal = self.by_key.range((hash, DocId(0))..).take_while(|it| it.0 == hash);
+        equal.map(|it| it.1).find(|id| self.key(*id) == key)
+    }
+
+    pub(crate) fn key(&self, id: DocId) -> &[u8] {
+        self.segments[id.slot()].key(id.local())
+    }
+
+    pub(crate) fn vectors_of(&self, field: usize) -> &VectorIndex {
+        &self.vectors.iter().find(|it| it.0 == field).expect("the parser has checked the type").1
+    }
+
+    fn hash(&self, key: &[u8]) -> u32 {
+        xxhash_rust::xxh3::xxh3_64_with_seed(key, self.seed) as u32
+    }
+
+    fn add(
+        &mut self,
+        source: &dyn Source,
+        key: &[u8],
+        new: &Extract,
+        cause: Cause,
+        budget: &mut Budget,
+    ) {
+        let slot = *self.open.get_or_insert_with(|| {
+            self.segments.iter().position(|it| it.len() == 0).unwrap_or_else(|| {
+                self.segments.push(Segment::default());
+                self.segments.len() - 1
+            })
+        });
+        let segment = &mut self.segments[slot];
+        let (id, before) = (DocId::new(slot, segment.len()), segment.bytes);
+        segment.push(&self.schema, key, new);
+        self.segment_bytes += segment.bytes - before;
+        self.length += f64::from(segment.norms[id.local()].length);
+        self.open.take_if(|_| segment.is_full());
+        self.tagged_keys += usize::from(key.contains(&b'{'));
+        self.by_key.insert((self.hash(key), id));
+        for ((field, vectors), range) in self.vectors.iter_mut().zip(&new.vectors) {
+            vectors.add(id, range.len());
+            if cause != Cause::Backfill {
+                vectors
+                    .list_next(&Vectors::new(&self.schema, *field, &self.segments, source), budget);
+            }
+        }
+    }
+
+    fn remove(&mut self, key: &[u8], id: DocId) {
+        self.by_key.remove(&(self.hash(key), id));
+        self.version += 1;
+        let segment = &mut self.segments[id.slot()];
+        segment.states[id.local()].removed_at = self.version;
+        segment.removed += 1;
+        self.has_waste |= is_wasteful(segment);
+        self.length -= f64::from(segment.norms[id.local()].length);
+        self.tagged_keys -= usize::from(key.contains(&b'{'));
+        self.vectors.iter_mut().for_each(|(_, vectors)| vectors.remove(id));
+    }
+
+    /// Takes one step. False if there is none to take now.
+    fn compact(&mut self, source: &dyn Source, budget: &mut Budget) -> bool {
+        let is_due = |it: &Segment| is_wasteful(it) && !(it.removed == it.len() && it.is_pinned());
+        let Some((slot, local)) =
+            self.compaction.take().or_else(|| Some((self.segments.iter().position(is_due)?, 0)))
+        else {
+            self.has_waste = self.segments.iter().any(is_wasteful);
+            return false;
+        };
+        self.open.take_if(|open| *open == slot);
+        let segment = &mut self.segments[slot];
+        if let Some(live) = (local..segment.len()).find(|it| segment.states[*it].removed_at == LIVE)
+        {
+            let key = segment.key(live).to_vec();
+            self.compaction = Some((slot, live + 1));
+            self.update(source, &key, Cause::Compaction, budget);
+        } else if !segment.is_pinned() && segment.drain(budget) {
+            self.segment_bytes -= std::mem::take(segment).bytes;
+            self.vectors.iter_mut().for_each(|(_, vectors)| vectors.free_slot(slot));
+        }
+        true
+    }
+}
+
+/// Small segments are left alone, since they are likely to take more documents.
+fn is_wasteful(segment: &Segment) -> bool {
+    segment.removed * 2 > segment.len()
+        && (segment.removed > SEGMENT_DOCUMENTS_MAX / 64 || segment.bytes > 64 << 10)
+}
+
+/// Reads the full vectors of a field, which only the keys have.
+pub(crate) struct Vectors<'a> {
+    schema: &'a Schema,
+    field: usize,
+    segments: &'a [Segment],
+    source: &'a dyn Source,
+}
+
+impl<'a> Vectors<'a> {
+    pub fn new(
+        schema: &'a Schema,
+        field: usize,
+        segments: &'a [Segment],
+        source: &'a dyn Source,
+    ) -> Vectors<'a> {
+        Vectors { schema, field, segments, source }
+    }
+
+    /// Leaves `out` empty if the key has changed and has no vector now.
+    pub fn read(&self, id: DocId, kind: &VectorField, out: &mut Vec<f32>) {
+        out.clear();
+        let identifier = &self.schema.fields[self.field].identifier;
+        self.source.read(
+            self.segments[id.slot()].key(id.local()),
+            self.schema.key_type,
+            &mut |document| {
+                if !document.vectors(identifier, kind, out) {
+                    out.clear();
+                }
+            },
+        );
+    }
+
+    /// At most 16 documents are announced.
+    pub fn prefetch(&self, ids: impl Iterator<Item = DocId>) {
+        let keys = ids.take(16).map(|id| self.segments[id.slot()].key(id.local()));
+        self.source.prefetch(&keys.collect::<smallvec::SmallVec<[_; 16]>>());
+    }
+}

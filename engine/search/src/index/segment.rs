@@ -1,0 +1,267 @@
+//! A bounded group of documents, with its own dictionaries and columns.
+//!
+//! Invariant: every posting list and column is in the order of the documents.
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use smallvec::SmallVec;
+
+use super::extract::Extract;
+use crate::Budget;
+use crate::limits::{SEGMENT_BYTES_MAX, SEGMENT_DOCUMENTS_MAX};
+use crate::rows::{Cell, Cells};
+use crate::schema::{Field, FieldKind, Flag, Schema};
+use crate::source::Point;
+use crate::tokens::{Token, stem, words};
+
+pub const LIVE: u64 = u64::MAX;
+
+/// An entry of a dictionary, in tree nodes that are two thirds full.
+const ENTRY_BYTES: usize = 80;
+
+/// No phrase spans two elements of a JSON array.
+const VALUE_GAP: u32 = 100;
+
+/// A segment's slot, and a position in the segment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct DocId(pub u32);
+
+#[derive(Default)]
+pub struct Segment {
+    /// Each running query has a clone.
+    pub pin: Arc<()>,
+    keys: Vec<u8>,
+    key_ends: Vec<u32>,
+    /// The first distinctive bytes of each key. They decide most ties.
+    pub ordinals: Vec<u64>,
+    pub states: Vec<State>,
+    pub norms: Vec<Norms>,
+    pub terms: BTreeMap<Token, SmallVec<[Occurrence; 2]>>,
+    /// By stem: the terms that have it and differ from it.
+    pub forms: BTreeMap<Token, SmallVec<[Token; 1]>>,
+    /// By field.
+    pub columns: Vec<Column>,
+    pub removed: usize,
+    first_expiry_ms: Option<i64>,
+    pub bytes: usize,
+}
+
+pub struct State {
+    /// The index's version, or [`LIVE`].
+    pub removed_at: u64,
+    expires_at_ms: i64,
+    fingerprint: u64,
+}
+
+#[derive(Clone, Copy, Default)]
+pub struct Norms {
+    /// The weighted number of terms, and the count of the most frequent one.
+    pub length: f32,
+    pub top_frequency: f32,
+    pub score: f32,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Occurrence {
+    pub doc: u16,
+    pub field: u8,
+    pub position: u32,
+}
+
+/// Only the parts for the field's type are used.
+#[derive(Default)]
+pub struct Column {
+    pub tags: BTreeMap<Token, SmallVec<[u16; 8]>>,
+    /// The document of each number or point.
+    pub docs: Vec<u16>,
+    pub numbers: Vec<f64>,
+    pub points: Vec<Point>,
+    /// Positions in `numbers`, by value. The first query on a full segment sorts them.
+    pub by_value: OnceCell<Vec<u32>>,
+    pub missing: Vec<u16>,
+}
+
+/// The moment at which a query sees the documents.
+#[derive(Clone, Copy)]
+pub struct Snapshot {
+    pub version: u64,
+    pub now_ms: i64,
+}
+
+impl DocId {
+    pub fn new(slot: usize, local: usize) -> DocId {
+        DocId((slot * SEGMENT_DOCUMENTS_MAX + local) as u32)
+    }
+
+    pub fn slot(self) -> usize {
+        self.0 as usize / SEGMENT_DOCUMENTS_MAX
+    }
+
+    pub fn local(self) -> usize {
+        self.0 as usize % SEGMENT_DOCUMENTS_MAX
+    }
+}
+
+impl Segment {
+    pub fn len(&self) -> usize {
+        self.states.len()
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.len() == SEGMENT_DOCUMENTS_MAX || self.bytes >= SEGMENT_BYTES_MAX
+    }
+
+    pub fn is_pinned(&self) -> bool {
+        Arc::strong_count(&self.pin) > 1
+    }
+
+    pub fn key(&self, doc: usize) -> &[u8] {
+        &self.keys[doc.checked_sub(1).map_or(0, |before| self.key_ends[before]) as usize
+            ..self.key_ends[doc] as usize]
+    }
+
+    pub fn is_visible(&self, doc: usize, at: Snapshot) -> bool {
+        self.states[doc].removed_at > at.version && self.states[doc].expires_at_ms >= at.now_ms
+    }
+
+    pub fn has_expired(&self, now_ms: i64) -> bool {
+        self.first_expiry_ms.is_some_and(|at_ms| at_ms < now_ms)
+    }
+
+    /// Takes the new expiry. False if anything else has changed.
+    pub(super) fn refresh(&mut self, doc: usize, new: &Extract) -> bool {
+        let is_same = self.states[doc].fingerprint == new.fingerprint;
+        if is_same {
+            self.states[doc].expires_at_ms = new.expires_at_ms;
+            self.first_expiry_ms =
+                Some(self.first_expiry_ms.unwrap_or(i64::MAX).min(new.expires_at_ms));
+        }
+        is_same
+    }
+
+    pub(super) fn push(&mut self, schema: &Schema, key: &[u8], new: &Extract) {
+        let (doc, capacity) = (self.len(), self.keys.capacity());
+        self.keys.extend_from_slice(key);
+        let common = if let [prefix] = &schema.prefixes[..] { prefix.len() } else { 0 };
+        let ordinal = u64::from_be_bytes(std::array::from_fn(|at| {
+            key.get(common + at).copied().unwrap_or(0)
+        }));
+        self.bytes += self.keys.capacity() - capacity
+            + push(&mut self.key_ends, self.keys.len() as u32)
+            + push(&mut self.ordinals, ordinal)
+            + push(&mut self.norms, Norms { score: new.score, ..Norms::default() })
+            + push(
+                &mut self.states,
+                State { removed_at: LIVE, expires_at_ms: 0, fingerprint: new.fingerprint },
+            )
+            + size_of::<Column>() * (schema.fields.len() - self.columns.len());
+        self.columns.resize_with(schema.fields.len(), Column::default);
+        self.refresh(doc, new);
+        let mut cells = Cells(&new.cells);
+        for (number, field) in schema.fields.iter().enumerate() {
+            let mut at = Occurrence { doc: doc as u16, field: number as u8, position: 0 };
+            for cell in cells.by_ref().take_while(|cell| *cell != Cell::Missing) {
+                match (&field.kind, cell) {
+                    (FieldKind::Text { .. }, Cell::Text(text)) => {
+                        self.add_text(schema, new, text, &mut at)
+                    }
+                    _ => self.bytes += self.columns[number].add(field, at.doc, cell),
+                }
+                at.position += VALUE_GAP;
+            }
+            if at.position == 0 && field.has(Flag::IndexMissing) {
+                self.bytes += push(&mut self.columns[number].missing, at.doc);
+            }
+        }
+    }
+
+    /// Frees the dictionaries. Returns true once they are empty.
+    pub(super) fn drain(&mut self, budget: &mut Budget) -> bool {
+        while !budget.is_spent() {
+            budget.spend(100);
+            if self.terms.pop_first().is_none()
+                && self.forms.pop_first().is_none()
+                && self.columns.iter_mut().all(|it| it.tags.pop_first().is_none())
+            {
+                budget.spend(self.len());
+                return true;
+            }
+        }
+        false
+    }
+
+    fn add_text(&mut self, schema: &Schema, new: &Extract, text: &[u8], at: &mut Occurrence) {
+        let (field, norms) =
+            (&schema.fields[usize::from(at.field)], &mut self.norms[usize::from(at.doc)]);
+        let empty = (text.is_empty() && field.has(Flag::IndexEmpty)).then(Token::new);
+        for word in words(text).filter(|word| !schema.stopwords.contains(word)).chain(empty) {
+            let list = self.terms.entry(word.clone()).or_default();
+            // A known term has its stem already, unless documents differ in language.
+            if (list.is_empty() || schema.language_field.is_some())
+                && let stem = stem(&word, new.language.unwrap_or(schema.language))
+                && stem != word
+                && let forms = self.forms.entry(stem).or_default()
+                && !forms.contains(&word)
+            {
+                self.bytes += post(&word, forms, word.clone());
+            }
+            self.bytes += post(&word, list, *at);
+            let count = list.iter().rev().take(256).take_while(|it| it.doc == at.doc).count();
+            norms.top_frequency = norms.top_frequency.max(count as f32 * field.weight());
+            norms.length += field.weight();
+            at.position += 1;
+        }
+    }
+}
+
+impl Column {
+    /// The positions of a document's numbers or points.
+    pub fn range_of(&self, doc: u16) -> std::ops::Range<usize> {
+        let at = usize::from(doc);
+        // Usually every document has one value.
+        let is_dense = self.docs.get(at) == Some(&doc) && (at == 0 || self.docs[at - 1] < doc);
+        let start = if is_dense { at } else { self.docs.partition_point(|it| *it < doc) };
+        start..start + self.docs[start..].iter().take_while(|it| **it == doc).count()
+    }
+
+    /// Returns the growth in bytes.
+    fn add(&mut self, field: &Field, doc: u16, cell: Cell<'_>) -> usize {
+        match (&field.kind, cell) {
+            (_, Cell::Number(number)) => {
+                push(&mut self.docs, doc) + push(&mut self.numbers, number) + size_of::<u32>()
+            }
+            (FieldKind::Geo, Cell::Text(text)) => Point::parse(text)
+                .map_or(0, |point| push(&mut self.docs, doc) + push(&mut self.points, point)),
+            (FieldKind::Tag { separator }, Cell::Text(text)) => {
+                let tags = text
+                    .split(|byte| Some(*byte) == *separator)
+                    .map(|tag| if separator.is_some() { tag.trim_ascii() } else { tag });
+                let add = |tag| match self.tags.entry(field.normalize_tag(tag)).or_default() {
+                    list if list.last() == Some(&doc) => 0,
+                    list => post(tag, list, doc),
+                };
+                tags.filter(|tag| !tag.is_empty() || field.has(Flag::IndexEmpty)).map(add).sum()
+            }
+            _ => 0,
+        }
+    }
+}
+
+/// Returns the growth in bytes.
+pub fn push<T>(list: &mut Vec<T>, item: T) -> usize {
+    let before = list.capacity();
+    list.push(item);
+    (list.capacity() - before) * size_of::<T>()
+}
+
+/// As [`push`], for the list of a word in a dictionary.
+fn post<T, const N: usize>(word: &[u8], list: &mut SmallVec<[T; N]>, item: T) -> usize {
+    let heap_bytes =
+        |list: &SmallVec<[T; N]>| usize::from(list.spilled()) * list.capacity() * size_of::<T>();
+    let (before, is_new) = (heap_bytes(list), list.is_empty());
+    list.push(item);
+    heap_bytes(list) - before
+        + usize::from(is_new) * (ENTRY_BYTES + if word.len() > 16 { word.len() } else { 0 })
+}

@@ -1,0 +1,49 @@
+//! The bounds of indexes and queries, each with its reason.
+
+/// Every write compares its key with the prefixes of all indexes.
+pub const INDEXES_MAX: usize = 1000;
+pub const PREFIXES_MAX: usize = 64;
+
+/// A set of fields is one `u128`.
+pub const FIELDS_MAX: usize = 128;
+
+/// Every core parses a definition.
+pub const DEFINITION_BYTES_MAX: usize = 64 << 10;
+
+/// As MemoryDB.
+pub const DIMENSIONS_MAX: usize = 32_768;
+
+/// A document is indexed in one step. This much text takes about 50 ms.
+pub const DOCUMENT_BYTES_MAX: usize = 2 << 20;
+
+/// A query matches one segment in one step. A simple one then takes under 0.2 ms.
+pub const SEGMENT_DOCUMENTS_MAX: usize = if cfg!(test) { 128 } else { 1 << 14 };
+pub const SEGMENT_BYTES_MAX: usize = 4 << 20;
+
+/// A query that needs longer for one segment is refused.
+pub const SEGMENT_NS_MAX: usize = 50_000_000;
+
+/// Enough for a filter of several thousand ids.
+pub const QUERY_BYTES_MAX: usize = 256 << 10;
+pub const CLAUSES_MAX: usize = 8192;
+
+/// Parsers recurse, also on the small stacks of scripts.
+pub const DEPTH_MAX: usize = 64;
+
+/// Matching a wildcard or fuzzy pattern takes the product of both lengths.
+pub const PATTERN_BYTES_MAX: usize = 256;
+
+/// As Redis's MAXSEARCHRESULTS.
+pub const RESULTS_MAX: usize = 1_000_000;
+
+/// Properties of a row, and steps of a pipeline.
+pub const COLUMNS_MAX: usize = 256;
+
+/// The rows of one query, from all shards together.
+pub const RESULT_BYTES_MAX: usize = 512 << 20;
+
+/// Long enough for the backfill of several million documents.
+pub const TIMEOUT_MS_DEFAULT: u64 = 30_000;
+
+/// As Redis's CURSOR_MAX_IDLE.
+pub const CURSOR_IDLE_MS_MAX: u64 = 300_000;

@@ -1,0 +1,232 @@
+//! Parses the clauses that name a field: tags, numbers, places and vectors.
+
+use super::parser::{Parser, affixed};
+use super::{Node, Pattern};
+use crate::Result;
+use crate::limits::RESULTS_MAX;
+use crate::schema::{FieldKind, Flag};
+use crate::source::Point;
+use crate::vector::VectorQuery;
+use crate::words::{Words, parse_number, quote, unsupported};
+
+const UNITS: &[(&str, f64)] = &[("m", 1.0), ("km", 1000.0), ("mi", 1609.34), ("ft", 0.3048)];
+
+impl Parser<'_> {
+    pub fn field_clause(&mut self, scope: u128) -> Result<Option<Node>> {
+        let mut fields = vec![self.field_name()?];
+        while self.accept("|") {
+            fields.push(self.field_name()?);
+        }
+        let operator = ["==", "!=", ">=", "<=", ">", "<"].into_iter().find(|it| self.accept(it));
+        if operator.is_none() {
+            self.expect(":")?;
+        }
+        let node = match (fields[0], operator, self.rest.trim_ascii_start().first()) {
+            (Some(field), Some(operator), _) => self.comparison(field, operator)?,
+            (Some(field), _, Some(b'{')) if fields.len() == 1 => self.tags(field)?,
+            (Some(field), _, Some(b'[')) if fields.len() == 1 => self.range(field)?,
+            (None, _, Some(b'{' | b'[')) => {
+                self.take_while(|byte| !b"}]".contains(&byte));
+                self.rest.split_off_first().ok_or_else(|| self.syntax_error())?;
+                Node::NOTHING
+            }
+            _ => {
+                fields.iter().flatten().try_for_each(|field| self.check_type(*field, "TEXT"))?;
+                return self.operand(
+                    scope & fields.iter().flatten().fold(0, |mask, field| mask | 1 << field),
+                );
+            }
+        };
+        Ok(Some(node))
+    }
+
+    /// After `ismissing(`.
+    pub fn missing(&mut self) -> Result<Node> {
+        let field = self.field_name()?.ok_or_else(|| self.error("Unknown field"))?;
+        self.expect(")")?;
+        match &self.schema.fields[field] {
+            it if it.has(Flag::IndexMissing) => Ok(Node::Missing(field)),
+            it => Err(format!(
+                "'ismissing' requires field '{}' to be defined with 'INDEXMISSING'",
+                it.name
+            )),
+        }
+    }
+
+    /// After `=>`.
+    pub fn nearest_neighbors(&mut self) -> Result<()> {
+        self.expect("[")?;
+        self.expect("KNN")?;
+        let count = Words(&[self.value()?]).number_in("KNN", 0, RESULTS_MAX)?;
+        let field = self.field_name()?.ok_or_else(|| self.error("Unknown field"))?;
+        self.vector(field, Some(count), f32::INFINITY)
+    }
+
+    /// The rest of a vector clause, from its parameter on.
+    fn vector(&mut self, field: usize, neighbors: Option<usize>, radius: f32) -> Result<()> {
+        let definition = &self.schema.fields[field];
+        let FieldKind::Vector(kind) = &definition.kind else {
+            return Err(self.error("Expected a VECTOR field"));
+        };
+        let mut query = VectorQuery::new(field, kind, self.parameter()?)?;
+        (query.neighbors, query.radius) = (neighbors, radius);
+        query.alias = neighbors.map(|_| format!("__{}_score", definition.name));
+        let mut options = Vec::new();
+        while !self.accept("]") {
+            options.push((quote(self.bare_word()?).to_lowercase(), self.value()?));
+        }
+        for (name, value) in options.into_iter().chain(self.attributes()?) {
+            let mut value = Words(std::slice::from_ref(&value));
+            match name.as_str() {
+                "as" | "yield_distance_as" => query.alias = Some(value.text("AS")?.into()),
+                "ef_runtime" => query.effort = value.number_in("EF_RUNTIME", 1, RESULTS_MAX)?,
+                "hybrid_policy" => {
+                    query.is_exact |=
+                        value.choice("HYBRID_POLICY", &[("ADHOC_BF", true), ("BATCHES", false)])?
+                }
+                // These only tune Redis's search for the same result.
+                "epsilon" | "batch_size" | "shard_k_ratio" => {
+                    _ = value.number_in(&name, 0.0, 1e9)?
+                }
+                _ => return Err(unsupported(&format!("The vector option `{name}`"))),
+            }
+        }
+        if let Some(field) = query.alias.as_ref().and_then(|alias| self.schema.field(alias)) {
+            return Err(format!("Property `{}` already exists in schema", field.name));
+        }
+        self.query
+            .vector
+            .replace(query)
+            .map_or(Ok(()), |_| Err(unsupported("More than one vector clause")))
+    }
+
+    fn tags(&mut self, field: usize) -> Result<Node> {
+        self.check_type(field, "TAG")?;
+        self.expect("{")?;
+        let mut patterns = Vec::new();
+        while patterns.is_empty() || self.accept("|") {
+            self.count_clause()?;
+            patterns.push(self.tag(field)?);
+        }
+        self.expect("}")?;
+        Ok(Node::Tags { field, patterns })
+    }
+
+    fn tag(&mut self, field: usize) -> Result<Pattern> {
+        let (definition, is_suffix) = (&self.schema.fields[field], self.accept("*"));
+        if let Some(glob) = self.wildcard(|text| definition.normalize_tag(text))? {
+            return Ok(glob);
+        }
+        let tag = match self.rest.first() {
+            Some(b'$') => self.parameter()?.into(),
+            Some(b'"' | b'\'') => unescape(self.quoted()?),
+            _ => match self.take_while(|byte| !b"|{}*".contains(&byte)) {
+                [] => return Err(self.syntax_error()),
+                text if text.trim_ascii_end().ends_with(b"\\") => unescape(text),
+                text => unescape(text.trim_ascii_end()),
+            },
+        };
+        if tag.is_empty() {
+            self.check_empty(1 << field)?;
+        }
+        Ok(affixed(definition.normalize_tag(&tag), is_suffix, self.accept("*")))
+    }
+
+    fn range(&mut self, field: usize) -> Result<Node> {
+        self.expect("[")?;
+        if self.accept("VECTOR_RANGE") {
+            let radius = Words(&[self.value()?]).number_in("VECTOR_RANGE", 0.0, f32::INFINITY)?;
+            return self.vector(field, None, radius).map(|()| Node::VectorRange);
+        }
+        let mut bounds = Vec::new();
+        while !self.accept("]") && bounds.len() < 5 {
+            bounds.push(self.bound()?);
+            self.accept(",");
+        }
+        let bounds: Vec<&[u8]> = bounds.iter().map(Vec::as_slice).collect();
+        self.check_type(field, if bounds.len() == 4 { "GEO" } else { "NUMERIC" })?;
+        match bounds[..] {
+            [min @ max] | [min, max] => {
+                Node::numbers(field, min, max).map_err(|why| self.error(&why))
+            }
+            [_, _, _, _] => Node::circle(field, &mut Words(&bounds)),
+            _ => Err(self.syntax_error()),
+        }
+    }
+
+    /// A value, which may follow `(` and a sign.
+    fn bound(&mut self) -> Result<Vec<u8>> {
+        let [is_open, is_negative, _] = ["(", "-", "+"].map(|it| self.accept(it));
+        let (sign, digits): (&[u8], _) = match self.value()? {
+            [b'-', digits @ ..] if is_negative => (b"", digits),
+            digits => (if is_negative { b"-" } else { b"" }, digits),
+        };
+        Ok([&b"("[..usize::from(is_open)], sign, digits].concat())
+    }
+
+    fn comparison(&mut self, field: usize, operator: &str) -> Result<Node> {
+        self.check_type(field, "NUMERIC")?;
+        let number = parse_number(&self.bound()?).ok_or_else(|| self.syntax_error())?;
+        let (min, max) = match operator {
+            ">" => (number.next_up(), f64::INFINITY),
+            ">=" => (number, f64::INFINITY),
+            "<" => (f64::NEG_INFINITY, number.next_down()),
+            "<=" => (f64::NEG_INFINITY, number),
+            _ => (number, number),
+        };
+        let node = Node::Numbers { field, min, max };
+        Ok(if operator == "!=" { Node::Not(node.into()) } else { node })
+    }
+
+    /// In dialect 1 an unknown field is `None`, and matches nothing.
+    fn field_name(&mut self) -> Result<Option<usize>> {
+        self.accept("@");
+        match self.schema.position(&String::from_utf8_lossy(&unescape(self.bare_word()?))) {
+            None if self.options.dialect > 1 => Err(self.error("Unknown field")),
+            field => Ok(field),
+        }
+    }
+
+    fn check_type(&self, field: usize, wanted: &str) -> Result<()> {
+        match self.options.dialect == 1 || self.schema.fields[field].type_name() == wanted {
+            true => Ok(()),
+            false => Err(self.error(&format!("Expected a {wanted} field"))),
+        }
+    }
+}
+
+impl Node {
+    /// A bound that starts with `(` is exclusive.
+    pub fn numbers(field: usize, min: &[u8], max: &[u8]) -> Result<Node> {
+        let parse = |text: &[u8], inward: fn(f64) -> f64| {
+            let number = if let [b'(', rest @ ..] = text {
+                parse_number(rest).map(inward)
+            } else {
+                parse_number(text)
+            };
+            number.ok_or_else(|| format!("Invalid numeric value ({})", quote(text)))
+        };
+        Ok(Node::Numbers {
+            field,
+            min: parse(min, f64::next_up)?,
+            max: parse(max, f64::next_down)?,
+        })
+    }
+
+    /// Takes a longitude, a latitude, a radius and its unit.
+    pub fn circle(field: usize, words: &mut Words<'_>) -> Result<Node> {
+        let center = Point::new(words.number("<lon>")?, words.number("<lat>")?)
+            .ok_or("Invalid GeoFilter lat/lon")?;
+        let meters =
+            words.number_in("<radius>", 0.0, 1e12)? * words.choice("The distance unit", UNITS)?;
+        Ok(Node::Circle { field, center, meters })
+    }
+}
+
+fn unescape(text: &[u8]) -> Vec<u8> {
+    let mut bytes = text.iter().copied();
+    std::iter::from_fn(|| {
+        bytes.next().and_then(|it| if it == b'\\' { bytes.next() } else { Some(it) })
+    })
+    .collect()
+}

@@ -1,0 +1,197 @@
+//! The query language of FT.SEARCH and FT.AGGREGATE, resolved against a schema.
+
+mod explain;
+mod fields;
+mod parser;
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use crate::Budget;
+use crate::source::Point;
+use crate::tokens::{Language, Token};
+use crate::vector::VectorQuery;
+
+#[derive(Debug, Default)]
+pub struct Query {
+    pub(crate) root: Node,
+    /// The text terms. Nodes and statistics refer to them by position.
+    pub(crate) terms: Vec<Term>,
+    /// Applies to the matches of `root`.
+    pub(crate) vector: Option<VectorQuery>,
+}
+
+/// Names and values from PARAMS.
+pub(crate) type Parameters<'a> = [(&'a [u8], &'a [u8])];
+
+/// The command options that change the meaning of a query.
+pub(crate) struct Options<'a> {
+    pub dialect: u8,
+    pub parameters: Vec<(&'a [u8], &'a [u8])>,
+    pub language: Language,
+    pub is_verbatim: bool,
+    pub keeps_stopwords: bool,
+    pub fields: u128,
+    pub slop: Option<u32>,
+    pub in_order: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) enum Node {
+    #[default]
+    All,
+    /// Not empty.
+    And(Vec<Node>),
+    Or(Vec<Node>),
+    Not(Box<Node>),
+    /// Matches everything, and adds its score.
+    Optional(Box<Node>),
+    Weight(f32, Box<Node>),
+    Term(usize),
+    /// `slop` is the number of other words that may lie between the terms.
+    Phrase {
+        terms: Vec<usize>,
+        slop: u32,
+        in_order: bool,
+    },
+    Tags {
+        field: usize,
+        patterns: Vec<Pattern>,
+    },
+    /// Both bounds are inclusive.
+    Numbers {
+        field: usize,
+        min: f64,
+        max: f64,
+    },
+    Circle {
+        field: usize,
+        center: Point,
+        meters: f64,
+    },
+    Missing(usize),
+    /// Sorted.
+    Keys(Vec<Vec<u8>>),
+    /// The place of a VECTOR_RANGE clause, during parsing.
+    VectorRange,
+}
+
+#[derive(Debug)]
+pub(crate) struct Term {
+    pub pattern: Pattern,
+    pub fields: u128,
+    /// The stem, and the fields in which its other forms match too.
+    pub stem: Option<(Token, u128)>,
+}
+
+#[derive(Debug)]
+pub(crate) enum Pattern {
+    Exact(Token),
+    /// Bytes, with [`ANY`] and [`ONE`] as wildcards.
+    Glob(Token),
+    /// With the greatest Levenshtein distance.
+    Fuzzy(Token, usize),
+}
+
+/// These bytes never occur in UTF-8.
+const ANY: u8 = 0xff;
+const ONE: u8 = 0xfe;
+
+impl Query {
+    /// The K of a KNN clause.
+    pub(crate) fn neighbors(&self) -> Option<usize> {
+        self.vector.as_ref()?.neighbors
+    }
+}
+
+impl Node {
+    pub const NOTHING: Node = Node::Or(Vec::new());
+
+    pub fn and(self, other: Node) -> Node {
+        match (self, other) {
+            (Node::All, node) | (node, Node::All) => node,
+            (Node::And(mut all), node) => {
+                all.push(node);
+                Node::And(all)
+            }
+            (first, second) => Node::And(vec![first, second]),
+        }
+    }
+
+    fn or(self, other: Node) -> Node {
+        let mut all = if let Node::Or(all) = self { all } else { vec![self] };
+        all.push(other);
+        Node::Or(all)
+    }
+
+    /// Removes the VECTOR_RANGE clause. False unless every match must satisfy it.
+    fn remove_range(&mut self) -> bool {
+        match self {
+            Node::VectorRange => {
+                *self = Node::All;
+                true
+            }
+            Node::And(all) => all.iter_mut().any(Node::remove_range),
+            _ => false,
+        }
+    }
+}
+
+impl Pattern {
+    /// Visits the entries of a dictionary that match, until the budget is spent.
+    pub fn find<'a, T>(
+        &self,
+        dictionary: &'a BTreeMap<Token, T>,
+        budget: &mut Budget,
+        mut visit: impl FnMut(&'a T),
+    ) {
+        budget.spend(300);
+        let (pattern, prefix) = match self {
+            Pattern::Exact(word) => return dictionary.get(word).into_iter().for_each(visit),
+            Pattern::Glob(glob) => {
+                (glob, glob.split(|byte| *byte >= ONE).next().unwrap_or_default())
+            }
+            Pattern::Fuzzy(word, _) => (word, &[][..]),
+        };
+        for (word, value) in
+            dictionary.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded))
+        {
+            budget.spend(20 + word.len() * (pattern.len() - prefix.len()));
+            if !word.starts_with(prefix) || budget.is_spent() {
+                return;
+            }
+            let is_match = match *self {
+                Pattern::Fuzzy(_, distance) => is_near(pattern, word, distance),
+                _ => matches_glob(pattern, word),
+            };
+            if is_match {
+                visit(value);
+            }
+        }
+    }
+}
+
+fn is_near(a: &[u8], b: &[u8], distance: usize) -> bool {
+    let (Ok(a), Ok(b)) = (str::from_utf8(a), str::from_utf8(b)) else { return a == b };
+    a.chars().count().abs_diff(b.chars().count()) <= distance
+        && strsim::levenshtein(a, b) <= distance
+}
+
+/// Backtracks only to the last [`ANY`].
+fn matches_glob(mut glob: &[u8], mut word: &[u8]) -> bool {
+    let mut retry = None;
+    loop {
+        (glob, word) = match (glob, word) {
+            ([], []) | ([ANY], _) => return true,
+            ([ANY, rest @ ..], _) => *retry.insert((rest, word)),
+            ([ONE, rest @ ..], [_, tail @ ..]) => {
+                (rest, &tail[tail.iter().take_while(|it| **it >> 6 == 2).count()..])
+            }
+            ([a, rest @ ..], [b, tail @ ..]) if a == b => (rest, tail),
+            _ => match retry {
+                Some((rest, [_, tail @ ..])) => *retry.insert((rest, tail)),
+                _ => return false,
+            },
+        };
+    }
+}

@@ -1,0 +1,367 @@
+//! A parsed command that reads an index on all shards.
+
+use std::sync::Arc;
+
+use crate::Result;
+use crate::aggregate::Pipeline;
+use crate::limits::{
+    CLAUSES_MAX, COLUMNS_MAX, CURSOR_IDLE_MS_MAX, RESULTS_MAX, TIMEOUT_MS_DEFAULT,
+};
+use crate::query::{Node, Options, Query};
+use crate::schema::{FieldKind, Schema};
+use crate::tokens::LANGUAGES;
+use crate::words::{Words, bad, unsupported};
+
+#[derive(Debug)]
+pub struct Request {
+    pub schema: Arc<Schema>,
+    pub command: Command,
+    pub query: Query,
+    pub timeout_ms: u64,
+    /// The properties that shards load for each row.
+    pub columns: Vec<Column>,
+    pub loads_all: bool,
+    pub(crate) scorer: Scorer,
+    /// The column to sort by, and whether the order is descending.
+    pub sort: Option<(usize, bool)>,
+    pub offset: usize,
+    pub limit: usize,
+    pub shape: Shape,
+    pub pipeline: Pipeline,
+    pub cursor: Option<CursorOptions>,
+    /// From dialect 3 on, a JSON path returns all its matches.
+    pub(crate) returns_arrays: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Command {
+    Search,
+    Aggregate,
+    Info,
+    TagValues,
+}
+
+/// The parts of each result of FT.SEARCH.
+#[derive(Debug, Default)]
+pub struct Shape {
+    pub omits_content: bool,
+    pub has_score: bool,
+    pub has_sort_key: bool,
+    /// The column of the payload.
+    pub payload: Option<usize>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct CursorOptions {
+    pub count: usize,
+    pub idle_ms: u64,
+}
+
+#[derive(Debug)]
+pub struct Column {
+    pub name: String,
+    pub is_hidden: bool,
+    pub(crate) origin: Origin,
+}
+
+#[derive(Debug, PartialEq)]
+pub(crate) enum Origin {
+    Key,
+    Score,
+    Distance,
+    Field(usize),
+    /// A hash field or JSON path outside the schema.
+    Identifier(String),
+    Computed,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Scorer {
+    Bm25,
+    TfIdf,
+    TfIdfByLength,
+    Frequency,
+    Document,
+}
+
+const SCORERS: &[(&str, Scorer)] = &[
+    ("BM25STD", Scorer::Bm25),
+    ("BM25", Scorer::Bm25),
+    ("TFIDF", Scorer::TfIdf),
+    ("TFIDF.DOCNORM", Scorer::TfIdfByLength),
+    ("DISMAX", Scorer::Frequency),
+    ("DOCSCORE", Scorer::Document),
+];
+
+/// Options that can be resolved only after the query.
+type Deferred<'a> = Vec<(String, Words<'a>)>;
+
+impl Request {
+    /// Parses the arguments after the index name.
+    pub fn parse(schema: Arc<Schema>, command: Command, arguments: &[&[u8]]) -> Result<Request> {
+        let mut request = Request {
+            schema,
+            command,
+            query: Query::default(),
+            timeout_ms: TIMEOUT_MS_DEFAULT,
+            columns: Vec::new(),
+            loads_all: command == Command::Search,
+            scorer: Scorer::Bm25,
+            sort: None,
+            offset: 0,
+            limit: 10,
+            shape: Shape::default(),
+            pipeline: Pipeline::default(),
+            cursor: None,
+            returns_arrays: false,
+        };
+        let mut words = Words(arguments);
+        match command {
+            _ if arguments.len() > 2 * CLAUSES_MAX => {
+                return Err(format!("A query is limited to {} arguments", 2 * CLAUSES_MAX));
+            }
+            Command::Info => {}
+            Command::TagValues => {
+                let name = words.text("FT.TAGVALS")?;
+                let FieldKind::Tag { .. } = request.schema.field(name).ok_or("No such field")?.kind
+                else {
+                    return Err("Not a tag field".into());
+                };
+                request.add_column(name, request.origin_of(name))?;
+            }
+            Command::Search | Command::Aggregate => request.parse_query(words)?,
+        }
+        Ok(request)
+    }
+
+    /// Whether scores depend on term statistics, which a first pass over all shards collects.
+    pub fn needs_statistics(&self) -> bool {
+        let is_ranked = self.command == Command::Search
+            && self.sort.is_none()
+            && self.limit > 0
+            && self.query.vector.is_none();
+        !self.query.terms.is_empty()
+            && self.scorer != Scorer::Document
+            && (is_ranked || self.shape.has_score)
+    }
+
+    /// The number of best rows that each shard returns. `None` for all.
+    pub(crate) fn wanted(&self) -> Option<usize> {
+        let page = if self.limit == 0 { 0 } else { self.offset + self.limit };
+        self.query.neighbors().or((self.command == Command::Search).then_some(page))
+    }
+
+    pub fn is_numeric(&self, column: &Column) -> bool {
+        matches!(column.origin, Origin::Field(field) if matches!(self.schema.fields[field].kind, FieldKind::Numeric))
+    }
+
+    pub(crate) fn origin_of(&self, name: &str) -> Origin {
+        let alias = self.query.vector.as_ref().and_then(|it| it.alias.as_deref());
+        match self.schema.position(name) {
+            Some(field) => Origin::Field(field),
+            None if alias == Some(name) => Origin::Distance,
+            None if name == "__key" => Origin::Key,
+            None => Origin::Identifier(name.into()),
+        }
+    }
+
+    /// Returns its position. A name that exists keeps its column.
+    pub(crate) fn add_column(&mut self, name: &str, origin: Origin) -> Result<usize> {
+        if let Some(at) = self.columns.iter().position(|it| it.name == name) {
+            self.columns[at].is_hidden = false;
+            return Ok(at);
+        }
+        if self.columns.len() == COLUMNS_MAX {
+            return Err(format!("A query is limited to {COLUMNS_MAX} properties"));
+        }
+        self.columns.push(Column { name: name.into(), is_hidden: false, origin });
+        Ok(self.columns.len() - 1)
+    }
+
+    /// The list of RETURN or LOAD.
+    pub(crate) fn add_columns(&mut self, option: &str, mut list: Words<'_>) -> Result<()> {
+        while !list.0.is_empty() {
+            let property = list.text(option)?.trim_start_matches('@');
+            let name = if list.accept("AS") { list.text("AS")? } else { property };
+            self.add_column(name, self.origin_of(property))?;
+        }
+        Ok(())
+    }
+
+    fn parse_query(&mut self, mut words: Words<'_>) -> Result<()> {
+        let (text, mut deferred, count) =
+            (words.value("the query")?, Deferred::new(), words.0.len());
+        let mut options = Options {
+            dialect: 1,
+            parameters: Vec::new(),
+            language: self.schema.language,
+            is_verbatim: false,
+            keeps_stopwords: false,
+            fields: u128::MAX,
+            slop: None,
+            in_order: false,
+        };
+        while let Some((option, given)) = words.keyword() {
+            let before = words.clone();
+            if self.parse_common_option(&option, &mut words, &mut options)? {
+                continue;
+            }
+            let is_known = match self.command {
+                Command::Search => skip_search_option(&option, &mut words)?,
+                _ => Pipeline::skip_step(&option, &mut words)?,
+            };
+            if !is_known {
+                return Err(format!(
+                    "Unknown argument `{given}` at position {} for <main>",
+                    count - words.0.len()
+                ));
+            }
+            deferred.push((option, Words(&before.0[..before.0.len() - words.0.len()])));
+        }
+        options.parameters.sort_unstable_by_key(|(name, _)| *name);
+        self.returns_arrays = options.dialect >= 3;
+        self.query = Query::parse(&self.schema, text, &options)?;
+        if let Some(alias) = self.query.vector.as_ref().and_then(|it| it.alias.clone()) {
+            self.add_column(&alias, Origin::Distance)?;
+        }
+        if self.command == Command::Aggregate {
+            return Pipeline::parse(self, deferred, &options.parameters);
+        }
+        // RETURN hides the columns of the other options.
+        deferred.sort_by_key(|(option, _)| option == "RETURN");
+        deferred
+            .into_iter()
+            .try_for_each(|(option, words)| self.parse_search_option(&option, words))?;
+        self.loads_all &= !self.shape.omits_content;
+        Ok(())
+    }
+
+    fn parse_common_option<'a>(
+        &mut self,
+        option: &str,
+        words: &mut Words<'a>,
+        options: &mut Options<'a>,
+    ) -> Result<bool> {
+        match option {
+            "DIALECT" => options.dialect = words.number_in(option, 1, 4)?,
+            "PARAMS" => match words.list(option)?.0.as_chunks() {
+                (pairs, []) => {
+                    options.parameters.extend(pairs.iter().map(|[name, value]| (*name, *value)))
+                }
+                _ => return Err("Parameters must be specified in PARAM VALUE pairs".into()),
+            },
+            "VERBATIM" => options.is_verbatim = true,
+            "NOSTOPWORDS" => options.keeps_stopwords = true,
+            "LANGUAGE" => options.language = words.choice(option, LANGUAGES)?,
+            "SLOP" => options.slop = u32::try_from(words.number::<i32>(option)?).ok(),
+            "INORDER" => options.in_order = true,
+            "INFIELDS" => {
+                let Words(names) = words.list(option)?;
+                options.fields =
+                    self.schema.mask(|it| names.is_empty() || names.contains(&it.name.as_bytes()));
+            }
+            "SCORER" => self.scorer = words.choice(option, SCORERS)?,
+            "TIMEOUT" => self.timeout_ms = words.number::<u32>(option)?.wrapping_sub(1) as u64 + 1,
+            "WITHSCORES" | "ADDSCORES" => self.shape.has_score = true,
+            "WITHSORTKEYS" => self.shape.has_sort_key = true,
+            "NOCONTENT" => self.shape.omits_content = true,
+            // Counts are always exact.
+            "WITHCOUNT" | "WITHOUTCOUNT" => {}
+            "FORMAT" => words.choice(option, &[("STRING", ())])?,
+            "WITHCURSOR" if self.command == Command::Aggregate => {
+                self.cursor = Some(CursorOptions::parse(words)?)
+            }
+            "HIGHLIGHT" | "SUMMARIZE" | "EXPANDER" | "EXPLAINSCORE" | "PAYLOAD" | "WITHSCHEMA" => {
+                return Err(unsupported(option));
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    fn parse_search_option(&mut self, option: &str, mut words: Words<'_>) -> Result<()> {
+        match option {
+            "LIMIT" => {
+                (self.offset, self.limit) = (words.number(option)?, words.number(option)?);
+                if self.offset.max(self.limit) > RESULTS_MAX {
+                    return Err(format!("LIMIT exceeds maximum of {RESULTS_MAX}"));
+                }
+            }
+            "RETURN" => {
+                let list = words.list(option)?;
+                self.shape.omits_content |= list.0.is_empty();
+                if std::mem::take(&mut self.loads_all) {
+                    self.columns.iter_mut().for_each(|it| it.is_hidden = true);
+                }
+                self.add_columns(option, list)?;
+            }
+            "SORTBY" => {
+                let name = words.text(option)?.trim_start_matches('@');
+                if let Origin::Identifier(_) = self.origin_of(name) {
+                    return Err(format!("Property `{name}` not loaded nor in schema"));
+                }
+                self.sort =
+                    Some((self.add_column(name, self.origin_of(name))?, words.accept("DESC")));
+            }
+            "WITHPAYLOADS" => {
+                let origin =
+                    self.schema.payload_field.clone().map_or(Origin::Computed, Origin::Identifier);
+                let column = self.add_column("__payload", origin)?;
+                (self.columns[column].is_hidden, self.shape.payload) = (true, Some(column));
+            }
+            _ => {
+                let filter = self.parse_filter(option, words)?;
+                self.query.root = std::mem::take(&mut self.query.root).and(filter);
+            }
+        }
+        Ok(())
+    }
+
+    fn parse_filter(&self, option: &str, mut words: Words<'_>) -> Result<Node> {
+        if option == "INKEYS" {
+            let mut keys: Vec<_> = words.list(option)?.map(Vec::from).collect();
+            keys.sort_unstable();
+            return Ok(Node::Keys(keys));
+        }
+        let field = self
+            .schema
+            .position(words.text(option)?)
+            .ok_or_else(|| bad(option, "Unknown field"))?;
+        match option {
+            "FILTER" => Node::numbers(field, words.value(option)?, words.value(option)?),
+            _ => Node::circle(field, &mut words),
+        }
+    }
+}
+
+impl CursorOptions {
+    fn parse(words: &mut Words<'_>) -> Result<CursorOptions> {
+        let mut options = CursorOptions { count: 1000, idle_ms: CURSOR_IDLE_MS_MAX };
+        while let Some(option) = ["COUNT", "MAXIDLE"].into_iter().find(|it| words.accept(it)) {
+            // redis-py sends MAXIDLE with a decimal point.
+            match (option, words.number_in(option, 1.0, 1e18)?) {
+                ("COUNT", count) => options.count = count as usize,
+                (_, idle_ms) => options.idle_ms = CURSOR_IDLE_MS_MAX.min(idle_ms as u64),
+            }
+        }
+        Ok(options)
+    }
+}
+
+/// Moves past the arguments of an option. False if it is unknown.
+fn skip_search_option(option: &str, words: &mut Words<'_>) -> Result<bool> {
+    let count = match option {
+        "RETURN" | "INKEYS" => words.number(option)?,
+        "WITHPAYLOADS" => 0,
+        "SORTBY" => 1,
+        "LIMIT" => 2,
+        "FILTER" => 3,
+        "GEOFILTER" => 5,
+        _ => return Ok(false),
+    };
+    (0..count).try_for_each(|_: usize| words.value(option).map(drop))?;
+    if option == "SORTBY" && !words.accept("ASC") {
+        words.accept("DESC");
+    }
+    Ok(true)
+}

@@ -1,0 +1,99 @@
+//! Reads the fields of a match into a row.
+
+use super::ranking::Hit;
+use super::{Scan, View};
+use crate::index::matching::{Matcher, Scoring};
+use crate::index::segment::{LIVE, Snapshot};
+use crate::limits::RESULT_BYTES_MAX;
+use crate::request::{Origin, Request};
+use crate::rows::Cell;
+use crate::source::Document;
+use crate::{Budget, Result};
+
+impl Scan {
+    /// The index must be current, so that a changed document is noticed.
+    pub(super) fn load(&mut self, view: View<'_>, hit: &Hit, budget: &mut Budget) -> Result<()> {
+        let View { request, index, source } = view;
+        let is_stale = index.version != self.snapshot.version
+            && index.segments[hit.id.slot()].states[hit.id.local()].removed_at != LIVE;
+        if is_stale && !self.still_matches(view, &hit.key, budget)? {
+            self.result.counts[0] -= 1.0;
+            return Ok(());
+        }
+        let order = request
+            .query
+            .neighbors()
+            .and(request.sort)
+            .map(|_| hit.sort_rank(view, budget).to_bytes());
+        let row = &mut self.row;
+        row.clear();
+        for text in [&hit.rank.to_bytes()[..], &order.unwrap_or_default(), &hit.key] {
+            Cell::Text(text).put(row);
+        }
+        Cell::Number(hit.score()).put(row);
+        if request.loads_all
+            || request
+                .columns
+                .iter()
+                .any(|it| matches!(it.origin, Origin::Field(_) | Origin::Identifier(_)))
+        {
+            source.read(&hit.key, index.schema.key_type, &mut |document| {
+                write_fields(request, hit, Some(document), row)
+            });
+        } else {
+            write_fields(request, hit, None, row);
+        }
+        budget.spend(500 + 200 * request.columns.len() + 4 * row.len());
+        self.result_bytes += row.len();
+        self.result.push(row);
+        Ok(())
+    }
+
+    fn still_matches(
+        &self,
+        View { request, index, .. }: View<'_>,
+        key: &[u8],
+        budget: &mut Budget,
+    ) -> Result<bool> {
+        let Some(id) = index.find(key) else { return Ok(false) };
+        let now = Snapshot { version: index.version, ..self.snapshot };
+        let matches = Matcher::new(request, &index.segments[id.slot()], &Scoring::default()).run(
+            id.local() + 1,
+            now,
+            budget,
+        )?;
+        Ok(matches.last().is_some_and(|it| usize::from(it.doc) == id.local()))
+    }
+}
+
+fn write_fields(request: &Request, hit: &Hit, document: Option<&dyn Document>, row: &mut Vec<u8>) {
+    for column in &request.columns {
+        let start = row.len();
+        let mut render = |identifier| {
+            let mut put = |text: Option<&[u8]>| text.map_or(Cell::Null, Cell::Text).put(row);
+            document
+                .into_iter()
+                .for_each(|it| it.render(identifier, request.returns_arrays, &mut put));
+        };
+        match &column.origin {
+            _ if start > RESULT_BYTES_MAX => return,
+            Origin::Field(field) => render(&request.schema.fields[*field].identifier),
+            Origin::Identifier(identifier) => render(identifier),
+            Origin::Key => Cell::Text(&hit.key).put(row),
+            Origin::Score => Cell::Number(hit.score()).put(row),
+            Origin::Distance => Cell::Number(hit.distance()).put(row),
+            Origin::Computed => {}
+        }
+        if row.len() == start {
+            Cell::Missing.put(row);
+        }
+    }
+    let Some(document) = document.filter(|_| request.loads_all) else { return };
+    let taken = request.columns.iter().map(|it| &it.name).chain(&request.schema.payload_field);
+    document.render_all(request.returns_arrays, &mut |name, value| {
+        if row.len() <= RESULT_BYTES_MAX && !taken.clone().any(|it| it.as_bytes() == name) {
+            Cell::Text(name).put(row);
+            Cell::Text(value).put(row);
+        }
+    });
+}

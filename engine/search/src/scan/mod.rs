@@ -1,0 +1,287 @@
+//! Runs a request on one shard's index, in slices.
+//!
+//! A scan matches the documents that the index had at its start, and returns their current fields.
+//! It leaves out a document that a write has deleted, or changed to no longer match, in between.
+//!
+//! - `ranking`: keeps the best matches. `loading`: reads their rows. `eligible`: vector filters.
+
+mod eligible;
+mod loading;
+mod ranking;
+
+use std::sync::Arc;
+
+use eligible::Eligible;
+pub(crate) use ranking::sortable;
+use ranking::{Best, Hit};
+
+use crate::index::Index;
+use crate::index::matching::{Match, Matcher, Scoring};
+use crate::index::segment::{DocId, Snapshot};
+use crate::limits::RESULT_BYTES_MAX;
+use crate::query::Node;
+use crate::request::{Command, Origin, Request};
+use crate::rows::{Cell, Partial};
+use crate::source::Source;
+use crate::vector::VectorQuery;
+use crate::vector::probe::Probe;
+use crate::{Budget, Result};
+
+/// The positions of the counts that FT.INFO collects.
+#[derive(Clone, Copy)]
+pub enum Figure {
+    Documents,
+    Failures,
+    Bytes,
+    VectorBytes,
+    VectorBacklog,
+    Terms,
+    Records,
+    /// The shard's owner adds these: its keys, and those that the backfill has yet to read.
+    Keys,
+    UnreadKeys,
+}
+
+/// The shard that a scan reads.
+#[derive(Clone, Copy)]
+pub struct View<'a> {
+    pub request: &'a Request,
+    pub index: &'a Index,
+    pub source: &'a dyn Source,
+}
+
+pub struct Scan {
+    snapshot: Snapshot,
+    /// Slots with their lengths at the start. A pinned segment is not freed.
+    segments: Vec<(usize, usize, Arc<()>)>,
+    next_segment: usize,
+    /// `None` in the pass that collects statistics.
+    scoring: Option<Scoring>,
+    shard_count: usize,
+    /// Matches that are yet to be ranked, with their scores.
+    unranked: Vec<(DocId, f32)>,
+    eligible: Eligible,
+    probe: Option<Probe>,
+    best: Best,
+    result: Partial,
+    result_bytes: usize,
+    floats: Vec<f32>,
+    row: Vec<u8>,
+}
+
+impl Scan {
+    /// If the request needs `statistics` and they are empty, the scan collects them.
+    pub fn new(
+        View { request, index, .. }: View<'_>,
+        statistics: &[f64],
+        shard_count: usize,
+        now_ms: i64,
+    ) -> Scan {
+        let live = index.segments.iter().enumerate().filter(|(_, it)| it.removed < it.len());
+        let is_first_pass = request.needs_statistics() && statistics.is_empty();
+        let mut counts = vec![0.0];
+        if is_first_pass {
+            counts = vec![index.documents() as f64, index.length];
+            counts.resize(2 + request.query.terms.len(), 0.0);
+        }
+        Scan {
+            snapshot: Snapshot { version: index.version, now_ms },
+            segments: live.map(|(slot, it)| (slot, it.len(), it.pin.clone())).collect(),
+            next_segment: 0,
+            scoring: (!is_first_pass).then(|| Scoring::new(request.scorer, statistics)),
+            shard_count,
+            unranked: Vec::new(),
+            eligible: Eligible::default(),
+            probe: None,
+            best: Best::new(request.wanted()),
+            result: Partial { counts, chunks: Vec::new() },
+            result_bytes: 0,
+            floats: Vec::new(),
+            row: Vec::new(),
+        }
+    }
+
+    /// False if the index was rebuilt since the scan began. The scan must then start again.
+    pub fn is_of(&self, index: &Index) -> bool {
+        self.segments.first().is_none_or(|(slot, _, pin)| {
+            index.segments.get(*slot).is_some_and(|it| Arc::ptr_eq(&it.pin, pin))
+        })
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.result_bytes + self.best.memory_bytes()
+    }
+
+    /// `None` if the budget ends first.
+    pub fn run(&mut self, view: View<'_>, budget: &mut Budget) -> Result<Option<Partial>> {
+        if view.request.command == Command::Info {
+            return Ok(Some(describe(view.index)));
+        }
+        while !budget.is_spent() {
+            if !self.unranked.is_empty() {
+                self.rank_some(view, budget)?;
+            } else if let Some(&(slot, len, _)) = self.segments.get(self.next_segment) {
+                self.next_segment += 1;
+                self.read_segment(view, slot, len, budget)?;
+            } else if let Some(query) =
+                view.request.query.vector.as_ref().filter(|_| self.eligible.is_pending())
+            {
+                self.find_candidates(view, query, budget);
+            } else if let Some(hit) = self.best.pop() {
+                self.load(view, &hit, budget)?;
+            } else {
+                return Ok(Some(std::mem::take(&mut self.result)));
+            }
+            if self.memory_bytes() > RESULT_BYTES_MAX {
+                return Err(too_large());
+            }
+        }
+        Ok(None)
+    }
+
+    fn read_segment(
+        &mut self,
+        view: View<'_>,
+        slot: usize,
+        len: usize,
+        budget: &mut Budget,
+    ) -> Result<()> {
+        let (request, segment) = (view.request, &view.index.segments[slot]);
+        let Some(scoring) = &self.scoring else {
+            return Matcher::new(request, segment, &Scoring::default()).count_terms(
+                self.snapshot,
+                &mut self.result.counts[2..],
+                budget,
+            );
+        };
+        if request.command == Command::TagValues
+            && let Origin::Field(field) = request.columns[0].origin
+        {
+            for (tag, docs) in &segment.columns[field].tags {
+                budget.spend(50);
+                if docs.iter().any(|doc| segment.is_visible((*doc).into(), self.snapshot)) {
+                    self.result_bytes += tag.len();
+                    self.result.push(tag);
+                }
+            }
+            return Ok(());
+        }
+        let vectors =
+            request.query.vector.as_ref().map(|it| (it.is_exact, view.index.vectors_of(it.field)));
+        if let (Some((false, vectors)), Node::All) = (vectors, &request.query.root)
+            && !vectors.has_unlisted(slot)
+            && !segment.has_expired(self.snapshot.now_ms)
+        {
+            self.eligible.add_segment(slot, len, len.saturating_sub(segment.removed));
+            return Ok(());
+        }
+        let mut matches =
+            Matcher::new(request, segment, scoring).run(len, self.snapshot, budget)?;
+        let id = |it: &Match| DocId::new(slot, it.doc.into());
+        match vectors {
+            Some((is_exact, vectors)) => {
+                if !is_exact {
+                    self.eligible.add_matches(
+                        slot,
+                        matches.extract_if(.., |it| vectors.is_listed(id(it))).collect(),
+                    );
+                }
+                matches.retain(|it| vectors.has_vector(id(it)));
+            }
+            None => {
+                self.result.counts[0] += matches.len() as f64;
+                self.best.preselect(request, segment, &mut matches);
+            }
+        }
+        self.unranked.extend(matches.iter().map(|it| (id(it), it.score)));
+        Ok(())
+    }
+
+    /// Chooses the listed vectors that are compared exactly.
+    fn find_candidates(
+        &mut self,
+        View { index, .. }: View<'_>,
+        query: &VectorQuery,
+        budget: &mut Budget,
+    ) {
+        let (vectors, eligible) = (index.vectors_of(query.field), &mut self.eligible);
+        // An exact distance costs as much as a hundred codes.
+        if self.probe.is_none() && eligible.count() <= 32 + vectors.listed / 100 {
+            self.unranked = eligible.take_all();
+            return self
+                .unranked
+                .retain(|(id, _)| index.segments[id.slot()].is_visible(id.local(), self.snapshot));
+        }
+        let shards = if index.tagged_keys > 0 { 1 } else { self.shard_count };
+        let probe = self
+            .probe
+            .get_or_insert_with(|| Probe::new(vectors, query, eligible.count(), shards, budget));
+        if let Some(found) = probe.run(vectors, query, |id| eligible.contains(id), budget) {
+            self.unranked = eligible.take(found);
+        }
+    }
+
+    fn rank_some(&mut self, view: View<'_>, budget: &mut Budget) -> Result<()> {
+        let reader = view.request.query.vector.as_ref().map(|query| {
+            (
+                query,
+                crate::index::Vectors::new(
+                    &view.index.schema,
+                    query.field,
+                    &view.index.segments,
+                    view.source,
+                ),
+            )
+        });
+        reader
+            .iter()
+            .for_each(|(_, vectors)| vectors.prefetch(self.unranked.iter().rev().map(|it| it.0)));
+        for _ in 0..16 {
+            let Some((id, score)) = self.unranked.pop() else { break };
+            let mut distance = 0.0;
+            if let Some((query, vectors)) = &reader {
+                vectors.read(id, &query.kind, &mut self.floats);
+                budget.spend(300 + self.floats.len());
+                let Some(found) = query.distance(&self.floats).filter(|it| *it <= query.radius)
+                else {
+                    continue;
+                };
+                distance = found;
+                self.result.counts[0] += 1.0;
+            }
+            if let Some(hit) = self.best.offer(view, Hit::new(id, score, distance), budget) {
+                self.load(view, &hit, budget)?;
+            }
+            if budget.is_spent() {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+pub fn too_large() -> String {
+    format!("The result exceeds {RESULT_BYTES_MAX} bytes: use a smaller LIMIT, or fewer fields")
+}
+
+/// The counts of [`Figure`], and a row with the last error and its key.
+fn describe(index: &Index) -> Partial {
+    let backlog = index.vectors.iter().map(|(_, it)| it.backlog()).sum();
+    let terms = index.segments.iter().map(|it| it.terms.len()).sum();
+    let counts = [
+        index.documents(),
+        index.failures as usize,
+        index.memory_bytes(),
+        index.vector_bytes(),
+        backlog,
+        terms,
+        index.length as usize,
+    ];
+    let mut partial = Partial { counts: counts.map(|it| it as f64).into(), chunks: Vec::new() };
+    if let Some((why, key)) = &index.last_failure {
+        let mut row = Vec::new();
+        [why.as_bytes(), key].into_iter().for_each(|text| Cell::Text(text).put(&mut row));
+        partial.push(&row);
+    }
+    partial
+}

@@ -1,0 +1,217 @@
+//! Keeps a shard's best matches. Keys break ties, so that every node gives the same order.
+
+use std::collections::BinaryHeap;
+
+use smallvec::SmallVec;
+
+use super::View;
+use crate::Budget;
+use crate::index::matching::Match;
+use crate::index::segment::{DocId, Segment};
+use crate::request::{Origin, Request};
+use crate::schema::{FieldKind, Flag};
+use crate::tokens::lowercase;
+use crate::words::parse_number;
+
+/// Texts are ordered by their first bytes.
+const SORTED_BYTES_MAX: usize = 512;
+
+/// Smaller is better.
+#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Rank {
+    number: u64,
+    text: Vec<u8>,
+}
+
+#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Hit {
+    pub rank: Rank,
+    ordinal: u64,
+    pub key: SmallVec<[u8; 32]>,
+    pub id: DocId,
+    /// The bits of the score and the distance.
+    floats: [u32; 2],
+}
+
+pub struct Best {
+    /// `None`: all matches are wanted, and none is kept here.
+    capacity: Option<usize>,
+    hits: BinaryHeap<Hit>,
+}
+
+impl Rank {
+    const LAST: Rank = Rank::of(u64::MAX);
+
+    const fn of(number: u64) -> Rank {
+        Rank { number, text: Vec::new() }
+    }
+
+    /// Compares as the rank does.
+    pub fn to_bytes(&self) -> SmallVec<[u8; 16]> {
+        let mut bytes = SmallVec::from_slice(&self.number.to_be_bytes());
+        bytes.extend_from_slice(&self.text);
+        bytes
+    }
+}
+
+impl Hit {
+    pub fn new(id: DocId, score: f32, distance: f32) -> Hit {
+        Hit { id, floats: [score, distance].map(f32::to_bits), ..Hit::default() }
+    }
+
+    pub fn score(&self) -> f64 {
+        f32::from_bits(self.floats[0]).into()
+    }
+
+    pub fn distance(&self) -> f64 {
+        f32::from_bits(self.floats[1]).into()
+    }
+
+    /// The rank under SORTBY, or else by distance or score.
+    pub fn sort_rank(
+        &self,
+        View { request, index, source }: View<'_>,
+        budget: &mut Budget,
+    ) -> Rank {
+        let own = Match { doc: self.id.local() as u16, score: self.score() as f32 };
+        let (origin, descends) = match request.sort {
+            Some((column, descends)) => (&request.columns[column].origin, descends),
+            None if request.query.vector.is_some() => (&Origin::Distance, false),
+            None => (&Origin::Score, true),
+        };
+        let (key, mut rank) = (index.key(self.id), Rank::LAST);
+        match (origin, indexed_sort_field(request)) {
+            (Origin::Distance, _) => rank = Rank::of(directed(self.distance(), descends)),
+            (Origin::Score, by) | (_, by @ Some(_)) => {
+                rank = Rank::of(quick_rank(&index.segments[self.id.slot()], by, &own))
+            }
+            (Origin::Field(field), _) => source.read(key, index.schema.key_type, &mut |document| {
+                let field = &index.schema.fields[*field];
+                budget.spend(700);
+                document.render(&field.identifier, false, &mut |text| {
+                    rank = match text.map(|it| &it[..it.len().min(SORTED_BYTES_MAX)]) {
+                        None => Rank::LAST,
+                        Some(text) if matches!(field.kind, FieldKind::Numeric) => {
+                            parse_number(text)
+                                .map_or(Rank::LAST, |it| Rank::of(directed(it, descends)))
+                        }
+                        Some(text)
+                            if field.has(Flag::Sortable) && !field.has(Flag::Unnormalized) =>
+                        {
+                            text_rank(&lowercase(text), descends)
+                        }
+                        Some(text) => text_rank(text, descends),
+                    }
+                });
+            }),
+            _ => rank = text_rank(key, descends),
+        }
+        rank
+    }
+}
+
+impl Best {
+    pub fn new(capacity: Option<usize>) -> Best {
+        Best { capacity, hits: BinaryHeap::new() }
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.hits.capacity() * size_of::<Hit>()
+    }
+
+    pub fn pop(&mut self) -> Option<Hit> {
+        self.hits.pop()
+    }
+
+    /// Drops the matches that cannot be among the best, if the index alone can tell.
+    pub fn preselect(&self, request: &Request, segment: &Segment, matches: &mut Vec<Match>) {
+        let by = indexed_sort_field(request);
+        let count = match self.capacity {
+            Some(0) => return matches.clear(),
+            Some(count) if request.sort.is_none() || by.is_some() => count,
+            _ => return,
+        };
+        let order =
+            |it: &Match| (quick_rank(segment, by, it), segment.ordinals[usize::from(it.doc)]);
+        if let Some(worst) = self.worst() {
+            matches.retain(|it| {
+                quick_rank(segment, by, it) <= worst.rank.number
+                    && order(it) <= (worst.rank.number, worst.ordinal)
+            });
+        }
+        if matches.len() > 2 * count {
+            let key = |it: &Match| segment.key(it.doc.into());
+            matches.select_nth_unstable_by(count, |a, b| {
+                order(a).cmp(&order(b)).then_with(|| key(a).cmp(key(b)))
+            });
+            matches.truncate(count);
+        }
+    }
+
+    /// Returns the hit if all are wanted.
+    pub fn offer(&mut self, view: View<'_>, mut hit: Hit, budget: &mut Budget) -> Option<Hit> {
+        budget.spend(150);
+        hit.rank = match view.request.query.neighbors() {
+            Some(_) => Rank::of(sortable(hit.distance())),
+            None => hit.sort_rank(view, budget),
+        };
+        if self.worst().is_some_and(|worst| worst.rank < hit.rank) {
+            return None;
+        }
+        hit.ordinal = view.index.segments[hit.id.slot()].ordinals[hit.id.local()];
+        hit.key = view.index.key(hit.id).into();
+        match self.capacity {
+            None => return Some(hit),
+            Some(count) if self.hits.len() < count => self.hits.push(hit),
+            Some(_) => {
+                let mut worst = self.hits.peek_mut().filter(|worst| hit < **worst)?;
+                *worst = hit;
+            }
+        }
+        None
+    }
+
+    /// `None` while there is room.
+    fn worst(&self) -> Option<&Hit> {
+        self.hits.peek().filter(|_| Some(self.hits.len()) == self.capacity)
+    }
+}
+
+/// Bits that compare as the numbers do.
+#[inline]
+pub fn sortable(number: f64) -> u64 {
+    let bits = (number + 0.0).to_bits();
+    if bits >> 63 == 1 { !bits } else { bits | 1 << 63 }
+}
+
+#[inline]
+fn directed(number: f64, descends: bool) -> u64 {
+    sortable(if descends { -number } else { number })
+}
+
+fn text_rank(text: &[u8], descends: bool) -> Rank {
+    Rank {
+        number: 0,
+        text: if descends {
+            text.iter().chain(&[0]).map(|byte| !byte).collect()
+        } else {
+            text.into()
+        },
+    }
+}
+
+/// The field and direction of SORTBY, if the field's numbers are in the index.
+fn indexed_sort_field(request: &Request) -> Option<(usize, bool)> {
+    let (column, descends) = request.sort?;
+    let Origin::Field(field) = request.columns[column].origin else { return None };
+    (request.is_numeric(&request.columns[column])
+        && !request.schema.fields[field].has(Flag::NoIndex))
+    .then_some((field, descends))
+}
+
+#[inline]
+fn quick_rank(segment: &Segment, by: Option<(usize, bool)>, found: &Match) -> u64 {
+    let Some((field, descends)) = by else { return directed(found.score.into(), true) };
+    let column = &segment.columns[field];
+    column.range_of(found.doc).next().map_or(u64::MAX, |at| directed(column.numbers[at], descends))
+}

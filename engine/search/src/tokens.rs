@@ -1,0 +1,79 @@
+//! Splits text into terms, and finds their stems.
+
+use rust_stemmers::{Algorithm, Stemmer};
+use smallvec::SmallVec;
+
+pub type Token = SmallVec<[u8; 16]>;
+pub type Language = Algorithm;
+
+pub const LANGUAGES: &[(&str, Language)] = {
+    use Algorithm::*;
+    &[
+        ("arabic", Arabic),
+        ("danish", Danish),
+        ("dutch", Dutch),
+        ("english", English),
+        ("finnish", Finnish),
+        ("french", French),
+        ("german", German),
+        ("greek", Greek),
+        ("hungarian", Hungarian),
+        ("italian", Italian),
+        ("norwegian", Norwegian),
+        ("portuguese", Portuguese),
+        ("romanian", Romanian),
+        ("russian", Russian),
+        ("spanish", Spanish),
+        ("swedish", Swedish),
+        ("tamil", Tamil),
+        ("turkish", Turkish),
+    ]
+};
+
+/// The default of Lucene and Redis.
+pub const STOPWORDS: &str = "a an and are as at be but by for if in into is it no not of on or \
+                             such that the their then there these they this to was will with";
+
+pub fn is_word_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'\\' | 0x80..)
+}
+
+/// Takes the word at the start of `text`, in lower case. A backslash escapes the next byte.
+pub fn take_word(text: &mut &[u8]) -> Token {
+    let mut word = Token::new();
+    while let [byte, rest @ ..] = *text
+        && is_word_byte(*byte)
+    {
+        *text = rest;
+        match byte {
+            b'\\' => word.extend(text.split_off_first().map(u8::to_ascii_lowercase)),
+            _ => word.push(byte.to_ascii_lowercase()),
+        }
+    }
+    if word.is_ascii() { word } else { lowercase(&word) }
+}
+
+pub fn words(mut text: &[u8]) -> impl Iterator<Item = Token> {
+    let all = std::iter::from_fn(move || {
+        text = &text[text.iter().position(|byte| is_word_byte(*byte))?..];
+        Some(take_word(&mut text))
+    });
+    all.filter(|word| !word.is_empty())
+}
+
+pub fn lowercase(text: &[u8]) -> Token {
+    match str::from_utf8(text) {
+        Ok(text) if !text.is_ascii() => Token::from_slice(text.to_lowercase().as_bytes()),
+        _ => text.iter().map(u8::to_ascii_lowercase).collect(),
+    }
+}
+
+/// As in Redis, a word of under four bytes is its own stem.
+pub fn stem(word: &[u8], language: Language) -> Token {
+    match str::from_utf8(word) {
+        Ok(word) if (4..=64).contains(&word.len()) => {
+            Token::from_slice(Stemmer::create(language).stem(word).as_bytes())
+        }
+        _ => Token::from_slice(word),
+    }
+}

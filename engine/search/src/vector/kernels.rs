@@ -1,0 +1,252 @@
+//! The inner loops of vector search: AVX2 where the processor has it, NEON, or portable code.
+//!
+//! Invariant: all versions give the same bits. Sums have a fixed order, and nothing is fused.
+//!
+//! JUSTIFICATION: code for a processor feature is called through `unsafe`. No safe loop compiles to
+//! the byte shuffle, which scans codes over ten times faster than scalar lookups.
+#![allow(unsafe_code)]
+
+use super::from_bf16;
+
+/// The codes that are scanned together.
+pub const LANES: usize = 32;
+
+/// For four dimensions. As codes, byte `n` has the bits of lane `n`, and above them those of lane
+/// `n + 16`. As a table, it has a value for each combination of four bits.
+pub type Group = [u8; 16];
+
+/// So many table values fit a sum of 16 bits.
+const GROUPS_PER_SUM_MAX: usize = 256;
+
+/// Compiles a function a second time for AVX2. Only the calls that it inlines profit.
+macro_rules! vectorized {
+    ($($(#[$doc:meta])* pub fn $name:ident($($arg:ident: $type:ty),*) $(-> $result:ty)?
+        $body:block)*) => {$(
+        $(#[$doc])*
+        pub fn $name($($arg: $type),*) $(-> $result)? {
+            #[cfg(target_arch = "x86_64")]
+            if is_x86_feature_detected!("avx2") {
+                #[target_feature(enable = "avx2")]
+                fn wide($($arg: $type),*) $(-> $result)? $body
+                // SAFETY: the processor has the feature that `wide` is compiled for.
+                return unsafe { wide($($arg),*) };
+            }
+            $body
+        }
+    )*};
+}
+
+vectorized! {
+    pub fn dot(a: &[f32], b: &[f32]) -> f32 {
+        sum(a, b, |a, b| a * b)
+    }
+
+    pub fn squared_distance(a: &[f32], b: &[f32]) -> f32 {
+        sum(a, b, |a, b| (a - b) * (a - b))
+    }
+
+    pub fn dot_bf16(a: &[f32], b: &[u16]) -> f32 {
+        sum(a, b, |a, b| a * from_bf16(b))
+    }
+
+    pub fn squared_distance_bf16(a: &[f32], b: &[u16]) -> f32 {
+        sum(a, b, |a, b| (a - from_bf16(b)) * (a - from_bf16(b)))
+    }
+
+    /// Of the residual `a - b`: its L1 norm, and the product of its signs with `b`.
+    pub fn residual_sums(a: &[f32], b: &[u16]) -> (f32, f32) {
+        let signed = |a, b| if a > from_bf16(b) { from_bf16(b) } else { -from_bf16(b) };
+        (sum(a, b, |a, b| (a - from_bf16(b)).abs()), sum(a, b, signed))
+    }
+
+    /// Applies a fixed orthogonal transform, which spreads each value over all dimensions. It is
+    /// two rounds of sign flips and a Hadamard transform, in a form that suits any even length.
+    pub fn rotate(values: &mut [f32]) {
+        let (mut other, passes) = (values.to_vec(), values.len().ilog2() / 2);
+        for seed in [0x9e37_79b9_u32, 0x85eb_ca6b] {
+            let scale = 1.0 / (1 << passes) as f32;
+            for (at, value) in (1..u32::MAX).zip(values.iter_mut()) {
+                let hash = at.wrapping_mul(seed);
+                let sign = (hash ^ hash >> 15).wrapping_mul(0xc2b2_ae35) & 1 << 31;
+                *value = f32::from_bits(value.to_bits() ^ sign) * scale;
+            }
+            for _ in 0..passes {
+                butterfly(values, &mut other);
+                butterfly(&other, values);
+            }
+        }
+    }
+
+    /// Sums the magnitudes whose signs agree with each combination of bits, times `scale`.
+    pub fn fill_tables(values: &[[f32; 4]], scale: f32, tables: &mut [Group]) {
+        for (table, four) in tables.iter_mut().zip(values) {
+            // Adding 2^23 leaves the rounded number in the low bits.
+            let [a, b, c, d] = four.map(|it| [(-it * scale).max(0.0), (it * scale).max(0.0)]);
+            for (bits, byte) in table.iter_mut().enumerate() {
+                let total = (a[bits & 1] + b[bits >> 1 & 1]) + (c[bits >> 2 & 1] + d[bits >> 3]);
+                *byte = (total + 8_388_608.0).to_bits() as u8;
+            }
+        }
+    }
+
+    /// Computes `weight * offset + slope * (scale * sum + shift)` in each lane, where `sum` adds up
+    /// the table values of the code. Returns a bit for each result below `bound`.
+    pub fn estimate(
+        codes: &[Group], tables: &[Group], factors: &[[f32; LANES]; 2], terms: [f32; 4],
+        out: &mut [f32; LANES]
+    ) -> u32 {
+        let ([weight, scale, shift, bound], [offsets, slopes]) = (terms, factors);
+        let mut sums = [0.0; LANES];
+        for part in codes.chunks(GROUPS_PER_SUM_MAX).zip(tables.chunks(GROUPS_PER_SUM_MAX)) {
+            let more = look_up(part.0, part.1);
+            (0..LANES).for_each(|lane| sums[lane] += f32::from(more[lane]));
+        }
+        (0..LANES).fold(0, |below, lane| {
+            out[lane] = weight * offsets[lane] + slopes[lane] * (scale * sums[lane] + shift);
+            below | u32::from(out[lane] < bound) << lane
+        })
+    }
+}
+
+/// Asks the processor to load the memory of `items`.
+#[inline]
+pub fn prefetch<T>(items: &[T]) {
+    for offset in (0..size_of_val(items)).step_by(64) {
+        let _line = items.as_ptr().cast::<i8>().wrapping_add(offset);
+        #[cfg(target_arch = "x86_64")]
+        // SAFETY: a prefetch is a hint, and reads nothing.
+        unsafe {
+            std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(_line)
+        };
+    }
+}
+
+#[inline(always)]
+fn sum<T: Copy>(a: &[f32], b: &[T], term: impl Fn(f32, T) -> f32) -> f32 {
+    let ((a, a_rest), (b, b_rest)) = (a.as_chunks::<LANES>(), b.as_chunks::<LANES>());
+    let mut sums = [0.0; LANES];
+    for (a, b) in a.iter().zip(b) {
+        for lane in 0..LANES {
+            sums[lane] += term(a[lane], b[lane]);
+        }
+    }
+    a_rest.iter().zip(b_rest).fold(total(&sums), |total, (a, b)| total + term(*a, *b))
+}
+
+/// If it were inlined, the compiler would narrow the vectors of the loop before it.
+#[inline(never)]
+fn total(sums: &[f32; LANES]) -> f32 {
+    let four = sums
+        .as_chunks::<4>()
+        .0
+        .iter()
+        .fold([0.0; 4], |a, b| std::array::from_fn(|at| a[at] + b[at]));
+    (four[0] + four[1]) + (four[2] + four[3])
+}
+
+#[inline(always)]
+fn butterfly(from: &[f32], to: &mut [f32]) {
+    let (low, high) = from.split_at(from.len() / 2);
+    for ((a, b), pair) in low.iter().zip(high).zip(to.as_chunks_mut::<2>().0) {
+        *pair = [a + b, a - b];
+    }
+}
+
+#[inline(always)]
+fn look_up(codes: &[Group], tables: &[Group]) -> [u16; LANES] {
+    #[cfg(target_arch = "x86_64")]
+    if is_x86_feature_detected!("avx2") {
+        // SAFETY: the processor has AVX2.
+        return unsafe { look_up_avx2(codes, tables) };
+    }
+    #[cfg(target_arch = "aarch64")]
+    if std::arch::is_aarch64_feature_detected!("neon") {
+        // SAFETY: the processor has NEON.
+        return unsafe { look_up_neon(codes, tables) };
+    }
+    look_up_portably(codes, tables)
+}
+
+fn look_up_portably(codes: &[Group], tables: &[Group]) -> [u16; LANES] {
+    std::array::from_fn(|lane| {
+        let of = |(code, table): (&Group, &Group)| {
+            u16::from(table[usize::from(code[lane % 16] >> (lane / 16 * 4) & 15)])
+        };
+        codes.iter().zip(tables).map(of).sum()
+    })
+}
+
+/// Takes two groups a step. Pairs of bytes are added as words, and separated at the end.
+#[cfg(target_arch = "x86_64")]
+#[target_feature(enable = "avx2")]
+#[inline]
+fn look_up_avx2(codes: &[Group], tables: &[Group]) -> [u16; LANES] {
+    use std::arch::x86_64::*;
+    let mut sums = [[_mm256_setzero_si256(); 2]; 2];
+    for (codes, tables) in codes.as_chunks::<2>().0.iter().zip(tables.as_chunks::<2>().0) {
+        let (codes, tables): (__m256i, __m256i) = (bytemuck::cast(*codes), bytemuck::cast(*tables));
+        for (half, bits) in [(0, codes), (1, _mm256_srli_epi16::<4>(codes))] {
+            let values = _mm256_shuffle_epi8(tables, _mm256_and_si256(bits, _mm256_set1_epi8(15)));
+            let [both, odd] = sums[half];
+            sums[half] = [
+                _mm256_add_epi16(both, values),
+                _mm256_add_epi16(odd, _mm256_srli_epi16::<8>(values)),
+            ];
+        }
+    }
+    let fold = |it| _mm_add_epi16(_mm256_castsi256_si128(it), _mm256_extracti128_si256::<1>(it));
+    let separate = |[both, odd]: [__m256i; 2]| {
+        let (even, odd) = (fold(_mm256_sub_epi16(both, _mm256_slli_epi16::<8>(odd))), fold(odd));
+        [_mm_unpacklo_epi16(even, odd), _mm_unpackhi_epi16(even, odd)]
+    };
+    bytemuck::cast([separate(sums[0]), separate(sums[1])])
+}
+
+#[cfg(target_arch = "aarch64")]
+#[target_feature(enable = "neon")]
+fn look_up_neon(codes: &[Group], tables: &[Group]) -> [u16; LANES] {
+    use std::arch::aarch64::*;
+    let mut sums = [[vdupq_n_u16(0); 2]; 2];
+    for (codes, table) in codes.iter().zip(tables) {
+        // SAFETY: each pointer is to 16 bytes.
+        let (codes, table) = unsafe { (vld1q_u8(codes.as_ptr()), vld1q_u8(table.as_ptr())) };
+        for (half, bits) in [(0, vandq_u8(codes, vdupq_n_u8(15))), (1, vshrq_n_u8::<4>(codes))] {
+            let (values, [low, high]) = (vqtbl1q_u8(table, bits), sums[half]);
+            sums[half] = [vaddw_u8(low, vget_low_u8(values)), vaddw_high_u8(high, values)];
+        }
+    }
+    // SAFETY: both types are 32 words, and all bit patterns are valid.
+    unsafe { std::mem::transmute::<[[uint16x8_t; 2]; 2], [u16; LANES]>(sums) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::Rng;
+
+    #[test]
+    fn simd_versions_equal_the_portable_ones() {
+        let mut rng = Rng(1);
+        for len in [2, 96, GROUPS_PER_SUM_MAX] {
+            let [codes, tables] = [0, 0xc0].map(|high| {
+                Vec::from_iter((0..len).map(|_| [0; 16].map(|_| rng.below(256) as u8 | high)))
+            });
+            assert_eq!(look_up(&codes, &tables), look_up_portably(&codes, &tables));
+            let [a, b] = [(); 2].map(|()| rng.vector(len + 1));
+            assert_eq!(dot(&a, &b), sum(&a, &b, |a, b| a * b));
+        }
+    }
+
+    #[test]
+    fn rotation_keeps_products_and_spreads_a_spike() {
+        for len in [64, 384, 800] {
+            let (mut spike, mut other) = (vec![0.0; len], Rng(2).vector(len));
+            spike[5] = 1.0;
+            let before = dot(&spike, &other);
+            rotate(&mut spike);
+            rotate(&mut other);
+            assert!((dot(&spike, &other) - before).abs() < 1e-4);
+            assert!(spike.iter().map(|it| it.abs()).sum::<f32>() > 0.7 * (len as f32).sqrt());
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Vector fields, and exact distances.
+//!
+//! FLAT compares a query with every vector. HNSW is served without a graph (ADR 83): `lists`
+//! clusters the vectors, `codes` keeps one bit per dimension, and `probe` scans the nearest lists
+//! for candidates, which are then compared exactly. `kernels` has the SIMD loops.
+
+mod codes;
+mod kernels;
+pub(crate) mod lists;
+pub(crate) mod probe;
+
+use kernels::{dot, squared_distance};
+
+use crate::Result;
+use crate::limits::{DIMENSIONS_MAX, RESULTS_MAX};
+use crate::words::{Words, unsupported};
+
+#[derive(Clone, Copy, Debug)]
+pub struct VectorField {
+    pub is_approximate: bool,
+    element: Element,
+    pub dimensions: usize,
+    metric: Metric,
+    /// EF_RUNTIME.
+    pub effort: usize,
+    /// These two describe a graph. They are only reported.
+    pub m: usize,
+    pub ef_construction: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Element {
+    F32,
+    F64,
+    F16,
+    Bf16,
+    I8,
+    U8,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Metric {
+    L2,
+    InnerProduct,
+    Cosine,
+}
+
+/// Both are in the order of their enums.
+const ELEMENTS: &[(&str, Element)] = &[
+    ("FLOAT32", Element::F32),
+    ("FLOAT64", Element::F64),
+    ("FLOAT16", Element::F16),
+    ("BFLOAT16", Element::Bf16),
+    ("INT8", Element::I8),
+    ("UINT8", Element::U8),
+];
+const METRICS: &[(&str, Metric)] =
+    &[("L2", Metric::L2), ("IP", Metric::InnerProduct), ("COSINE", Metric::Cosine)];
+
+/// A KNN or VECTOR_RANGE clause.
+#[derive(Debug)]
+pub(crate) struct VectorQuery {
+    pub field: usize,
+    pub kind: VectorField,
+    values: Vec<f32>,
+    squared_norm: f32,
+    /// Shared by all shards of a node.
+    coded: std::sync::OnceLock<codes::Target>,
+    pub neighbors: Option<usize>,
+    pub radius: f32,
+    pub alias: Option<String>,
+    pub effort: usize,
+    pub is_exact: bool,
+}
+
+impl VectorField {
+    pub fn element_name(&self) -> &'static str {
+        ELEMENTS[self.element as usize].0
+    }
+
+    pub fn metric_name(&self) -> &'static str {
+        METRICS[self.metric as usize].0
+    }
+
+    /// Appends a vector from its little-endian bytes. False if their length is wrong.
+    pub fn decode(&self, blob: &[u8], out: &mut Vec<f32>) -> bool {
+        let halves = blob.as_chunks().0.iter().map(|it| u16::from_le_bytes(*it));
+        match self.element {
+            _ if blob.len() != self.blob_bytes() => return false,
+            Element::F32 => out.extend(blob.as_chunks().0.iter().map(|it| f32::from_le_bytes(*it))),
+            Element::F64 => {
+                out.extend(blob.as_chunks().0.iter().map(|it| f64::from_le_bytes(*it) as f32))
+            }
+            Element::F16 => out.extend(halves.map(from_f16)),
+            Element::Bf16 => out.extend(halves.map(from_bf16)),
+            Element::I8 => out.extend(blob.iter().map(|it| f32::from(it.cast_signed()))),
+            Element::U8 => out.extend(blob.iter().map(|it| f32::from(*it))),
+        }
+        true
+    }
+
+    /// Gives a JSON number the precision that it would have in a blob.
+    pub fn round(&self, number: f64) -> f32 {
+        let dropped = match self.element {
+            Element::F16 => 13,
+            Element::Bf16 => 16,
+            _ => return number as f32,
+        };
+        let bits = (number as f32).to_bits();
+        f32::from_bits(
+            (bits + (1 << (dropped - 1)) - 1 + (bits >> dropped & 1)) >> dropped << dropped,
+        )
+    }
+
+    pub(crate) fn parse(words: &mut Words<'_>) -> Result<VectorField> {
+        let algorithm =
+            words.choice("The vector algorithm", &[("FLAT", "FLAT"), ("HNSW", "HNSW")])?;
+        let mut list = words.list("vector similarity")?;
+        let (mut element, mut dimensions, mut metric) = (None, None, None);
+        let (mut effort, mut m, mut ef_construction) = (probe::EFFORT_DEFAULT, 16, 200);
+        while let Some((option, given)) = list.keyword() {
+            match option.as_str() {
+                "TYPE" => element = Some(list.choice(&option, ELEMENTS)?),
+                "DIM" => dimensions = Some(list.number_in(&option, 1, DIMENSIONS_MAX)?),
+                "DISTANCE_METRIC" => metric = Some(list.choice(&option, METRICS)?),
+                "EF_RUNTIME" => effort = list.number_in(&option, 1, RESULTS_MAX)?,
+                "M" => m = list.number_in(&option, 1, RESULTS_MAX)?,
+                "EF_CONSTRUCTION" => ef_construction = list.number_in(&option, 1, RESULTS_MAX)?,
+                "INITIAL_CAP" | "BLOCK_SIZE" | "EPSILON" => {
+                    _ = list.number_in(&option, 0.0, 1e18)?
+                }
+                _ => return Err(unsupported(&format!("The vector attribute `{given}`"))),
+            }
+        }
+        let missing = |name| {
+            format!(
+                "Missing mandatory parameter: cannot create {algorithm} index without specifying {name} argument"
+            )
+        };
+        Ok(VectorField {
+            is_approximate: algorithm == "HNSW",
+            element: element.ok_or_else(|| missing("TYPE"))?,
+            dimensions: dimensions.ok_or_else(|| missing("DIM"))?,
+            metric: metric.ok_or_else(|| missing("DISTANCE_METRIC"))?,
+            effort,
+            m,
+            ef_construction,
+        })
+    }
+
+    fn blob_bytes(&self) -> usize {
+        self.dimensions
+            * match self.element {
+                Element::F64 => 8,
+                Element::F32 => 4,
+                Element::F16 | Element::Bf16 => 2,
+                Element::I8 | Element::U8 => 1,
+            }
+    }
+}
+
+impl VectorQuery {
+    pub fn new(field: usize, kind: &VectorField, blob: &[u8]) -> Result<VectorQuery> {
+        const START: &str = "Error parsing vector similarity query: query vector";
+        let mut values = Vec::new();
+        if !kind.decode(blob, &mut values) {
+            let (given, wanted) = (blob.len(), kind.blob_bytes());
+            return Err(format!(
+                "{START} blob size ({given}) does not match index's expected size ({wanted})."
+            ));
+        }
+        if !is_finite(&values) {
+            return Err(format!("{START} has NaN, infinite or too large values."));
+        }
+        Ok(VectorQuery {
+            field,
+            kind: *kind,
+            squared_norm: dot(&values, &values),
+            values,
+            coded: Default::default(),
+            neighbors: None,
+            radius: f32::INFINITY,
+            alias: None,
+            effort: kind.effort,
+            is_exact: !kind.is_approximate,
+        })
+    }
+
+    /// The distance to the nearest of a document's vectors. L2 is squared, as in Redis.
+    pub fn distance(&self, vectors: &[f32]) -> Option<f32> {
+        let distances =
+            vectors.chunks_exact(self.values.len()).map(|other| match self.kind.metric {
+                Metric::L2 => squared_distance(&self.values, other),
+                Metric::InnerProduct => 1.0 - dot(&self.values, other),
+                Metric::Cosine => {
+                    let norms =
+                        (f64::from(self.squared_norm) * f64::from(dot(other, other))).sqrt();
+                    (1.0 - f64::from(dot(&self.values, other)) / norms.max(f64::MIN_POSITIVE))
+                        .clamp(0.0, 2.0) as f32
+                }
+            });
+        distances.reduce(f32::min)
+    }
+}
+
+/// Whether distances to these values cannot overflow.
+pub(crate) fn is_finite(values: &[f32]) -> bool {
+    dot(values, values) < 1e36
+}
+
+#[inline(always)]
+fn from_bf16(bits: u16) -> f32 {
+    f32::from_bits(u32::from(bits) << 16)
+}
+
+/// The multiplication corrects the exponent's bias, also of subnormal numbers.
+fn from_f16(bits: u16) -> f32 {
+    let shifted = f32::from_bits(u32::from(bits & 0x8000) << 16 | u32::from(bits & 0x7fff) << 13);
+    if bits & 0x7c00 == 0x7c00 { f32::NAN } else { shifted * f32::from_bits(0x7780_0000) }
+}
