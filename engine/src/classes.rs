@@ -20,7 +20,8 @@ impl Classes {
     pub const EXPIRED: Classes = Classes(1 << 6);
     pub const EVICTED: Classes = Classes(1 << 7);
     pub const STREAM: Classes = Classes(1 << 8);
-    /// `A`: all classes above, plus module events.
+    pub const MODULE: Classes = Classes(1 << 9);
+    /// `A`: all classes above.
     const USUAL: Classes = Classes((1 << 10) - 1);
     pub const NEW: Classes = Classes(1 << 10);
     pub const OVERWRITTEN: Classes = Classes(1 << 11);

@@ -134,6 +134,13 @@ impl Defrag {
         unsafe { self.selects(name.as_ptr(), name.len()) }
     }
 
+    /// Whether a box should be replaced by a copy.
+    #[expect(clippy::borrowed_box, reason = "the box proves that this is a whole allocation")]
+    pub(crate) fn selects_box<T: ?Sized>(&mut self, boxed: &Box<T>) -> bool {
+        // SAFETY: a box's allocation is as large as its contents.
+        unsafe { self.selects(std::ptr::from_ref::<T>(boxed).cast(), size_of_val::<T>(boxed)) }
+    }
+
     /// Moves a deque's buffer, and visits its items.
     pub(crate) fn deque<T>(
         &mut self,

@@ -47,6 +47,13 @@ pub const VERSION_NOT_RAISED: CommandError = CommandError::new(
      quoring-ctl raise-version",
 );
 
+/// [`VERSION_NOT_RAISED`] for any version.
+#[cold]
+pub fn version_not_raised(version: u16) -> CommandError {
+    let text = String::from_utf8_lossy(&VERSION_NOT_RAISED.0).replace('3', &version.to_string());
+    CommandError::from_text(text)
+}
+
 /// `name` as the client gave it, in lower case; a subcommand as `parent|sub`.
 pub fn wrong_arity(name: &str) -> CommandError {
     CommandError::from_text(format!("ERR wrong number of arguments for '{name}' command"))

@@ -5,6 +5,7 @@
 //! - [`command`]: the one command table and the commands, family by family.
 //! - [`keyspace`]: shards and the mutators, the only way to change data.
 //! - [`value`]: in-memory encodings; [`table`]: the hash table under them.
+//! - [`types`]: JSON documents and Bloom filters, behind one interface.
 //! - [`effect`]: logged changes; [`image`]: serialized values; [`checkpoint`]: incremental shard
 //!   snapshots.
 //! - [`defrag`]: moves data out of sparse memory pages.
@@ -36,5 +37,6 @@ pub mod shared;
 pub mod slot;
 pub mod system;
 pub mod table;
+pub mod types;
 pub mod value;
 pub mod words;

@@ -156,6 +156,12 @@ pub const UNLOGGED_STRING_BYTES_MIN: usize = 4096;
 /// some 0.3 µs.
 pub const STRING_ELEMENT_BYTES: usize = 256;
 
+/// The same for the memory of an extension value, which may have to be printed or parsed.
+pub const EXTENSION_ELEMENT_BYTES: usize = 64;
+
+/// The memory assumed for a snapshot in an undo log, which owns only the parts that have changed.
+pub const SNAPSHOT_BYTES_USUAL: usize = 32 * 1024;
+
 /// Assumed log bytes per element when estimating counts: a short member and its length.
 pub const ELEMENT_BYTES_USUAL: usize = 16;
 

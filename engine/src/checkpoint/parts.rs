@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use crate::effect::decode::{DecodeError, Reader};
 use crate::hash::Hasher64;
-use crate::image::{EXPIRING_HASH, HASH, LIST, SET, SORTED_SET, STREAM, STRING};
+use crate::image::{EXPIRING_HASH, EXTENSION, HASH, LIST, SET, SORTED_SET, STREAM, STRING};
 use crate::keyspace::entry::Value;
 use crate::limits::PREFETCHED_KEYS_MAX;
+use crate::types::{self, Extension};
 use crate::value::Text;
 use crate::value::expiring_hash::DEADLINES_ORDINAL;
 use crate::value::limits::EncodingLimits;
@@ -36,6 +37,10 @@ enum Partial {
     Hash(Hash),
     ExpiringHash(ExpiringHash),
     ZSet(Gathered),
+    Extension {
+        value: Extension,
+        next: u64,
+    },
     Stream {
         stream: Box<Stream>,
         next: u64,
@@ -76,6 +81,7 @@ impl Parts {
                 Partial::ExpiringHash(ExpiringHash::new(Hash::with_room(room / 2, limits, hasher)))
             }
             SORTED_SET => Partial::ZSet(Gathered::with_room(room, hasher)),
+            EXTENSION => Partial::Extension { value: Extension::default(), next: 1 },
             STREAM => Partial::Stream { stream: Box::default(), next: 1 },
             _ => return Err(PartsError::Wrong("there is no such type of value")),
         };
@@ -117,6 +123,11 @@ impl Parts {
                 add_all(hash.fields_mut(), elements, reader, limits, hasher)
             }
             Partial::ZSet(gathered) => add_all(gathered, elements, reader, limits, hasher),
+            Partial::Extension { value, next } => {
+                let fits = ordinal == *next && types::image::apply(value, content).is_some();
+                *next += 1;
+                fits.then_some(()).ok_or(PartsError::Wrong("a piece does not fit its value"))
+            }
             Partial::Stream { stream, next } => {
                 let fits = ordinal == *next && stream.apply_all(content, limits) == Some(elements);
                 *next += 1;
@@ -139,6 +150,7 @@ impl Parts {
             Partial::Hash(hash) => Value::Hash(hash),
             Partial::ExpiringHash(hash) => Value::ExpiringHash(Box::new(hash)),
             Partial::ZSet(gathered) => Value::ZSet(gathered.into_zset(limits, hasher)),
+            Partial::Extension { value, .. } => Value::Extension(value),
             Partial::Stream { stream, .. } => Value::Stream(stream),
         })
     }

@@ -4,6 +4,7 @@
 //! key or to its table segment's layout (`table/walk.rs`). A small value is written at once. A
 //! large value is only announced by a begin record; it then copies on write (`value/walk.rs`,
 //! `text.rs`) and is written in pieces. A database's *origin* is its number when the walk began.
+//! A large extension value is written from a snapshot instead, and never appears in `walks`.
 //!
 //! Invariant: a key is in `walks` exactly while its large value is announced, not fully written,
 //! and stored under that key in the database of that origin.
@@ -19,6 +20,8 @@ use crate::keyspace::entry::{Entry, Value, ValueMut, ValueRef};
 use crate::keyspace::shard::Database;
 use crate::limits::{CHECKPOINT_BLOCK_BYTES, CHECKPOINT_WHOLE_BYTES_MAX, DATABASE_COUNT};
 use crate::system::Records;
+use crate::types::Extension;
+use crate::types::image::Pieces;
 use crate::value::limits::EncodingLimits;
 use crate::value::walk::Piece;
 
@@ -64,6 +67,8 @@ pub struct Walker {
     orphans: Vec<(ValueWalk, Value)>,
     /// Memory used by `orphans`.
     orphan_bytes: usize,
+    /// Large extension values, with their ids.
+    snapshots: Vec<(u64, Pieces)>,
     /// Databases that were flushed meanwhile.
     flushed: Vec<Database>,
     last_id: u64,
@@ -78,6 +83,7 @@ pub struct Walker {
 pub enum Left {
     Value(Value),
     Database(Database),
+    Snapshot(Extension),
 }
 
 impl Walker {
@@ -100,6 +106,7 @@ impl Walker {
             walks: (0..DATABASE_COUNT).map(|_| BTreeMap::new()).collect(),
             orphans: Vec::new(),
             orphan_bytes: 0,
+            snapshots: Vec::new(),
             flushed: Vec::new(),
             last_id: 0,
             work: 0,
@@ -135,6 +142,7 @@ impl Walker {
             && self.taken == self.contents.keys
             && usize::from(self.database) == DATABASE_COUNT
             && self.orphans.is_empty()
+            && self.snapshots.is_empty()
             && self.walks.iter().all(BTreeMap::is_empty)
     }
 
@@ -161,6 +169,7 @@ impl Walker {
             }
             let stepped = self.step_system()
                 || self.step_orphan(limits, left)
+                || self.step_snapshot(left)
                 || self.step_value(databases, limits)
                 || self.step_table(databases, budget_bytes, left);
             if !stepped {
@@ -189,6 +198,19 @@ impl Walker {
             self.orphans.push((walk, value));
         } else {
             left.push(Left::Value(value));
+        }
+        true
+    }
+
+    fn step_snapshot(&mut self, left: &mut Vec<Left>) -> bool {
+        let Some((id, mut pieces)) = self.snapshots.pop() else { return false };
+        let piece = pieces.next_piece();
+        self.work += self.output.put(|out| record::put_piece(out, id, &piece));
+        if piece.elements == 0 {
+            self.snapshots.push((id, pieces));
+        } else {
+            self.work += self.output.put(|out| record::put_end(out, id));
+            left.push(Left::Snapshot(pieces.into_snapshot()));
         }
         true
     }
@@ -276,7 +298,11 @@ impl Walker {
             let head = Head { db: origin, expires_at_ms, key: entry.key() };
             let kind = image::kind_of(entry.value());
             self.work += self.output.put(|out| record::put_begin(out, head, walk.id, kind, total));
-            self.walks[usize::from(origin)].insert(entry.key().into(), walk);
+            if let ValueRef::Extension(value) = entry.value() {
+                self.snapshots.push((walk.id, Pieces::new(value)));
+            } else {
+                self.walks[usize::from(origin)].insert(entry.key().into(), walk);
+            }
             return;
         }
         let head = Head { db: origin, expires_at_ms, key: entry.key() };
@@ -309,6 +335,7 @@ impl Walker {
             ValueMut::Set(set) => (set.memory_bytes() > max && set.begin_walk(), set.len()),
             ValueMut::Hash(hash) => (hash.memory_bytes() > max && hash.begin_walk(), hash.len()),
             ValueMut::ZSet(zset) => (zset.memory_bytes() > max && zset.begin_walk(), zset.len()),
+            ValueMut::Extension(value) => (value.memory_bytes() > max, 1),
             ValueMut::Stream(stream) => {
                 (stream.memory_bytes() > max && stream.begin_walk(), stream.len() + 1)
             }
@@ -426,7 +453,8 @@ impl Walker {
             database.table.end_walk();
         }
         let values = self.orphans.into_iter().map(|(_, value)| Left::Value(value));
-        values.chain(flushed.into_iter().map(Left::Database)).collect()
+        let snapshots = self.snapshots.into_iter().map(|it| Left::Snapshot(it.1.into_snapshot()));
+        values.chain(snapshots).chain(flushed.into_iter().map(Left::Database)).collect()
     }
 }
 
@@ -442,6 +470,7 @@ fn find<'a>(
 fn next_piece(walk: &mut ValueWalk, value: &mut ValueMut<'_>) -> Option<Piece> {
     match value {
         ValueMut::Integer(_) | ValueMut::Embedded(_) | ValueMut::EmbeddedHash => None,
+        ValueMut::Extension(_) => None,
         ValueMut::Raw(text) => walk.text.as_mut()?.next_piece(text),
         ValueMut::List(list) => list.next_piece(),
         ValueMut::Set(set) => set.next_piece(),
@@ -455,7 +484,7 @@ fn next_piece(walk: &mut ValueWalk, value: &mut ValueMut<'_>) -> Option<Piece> {
 fn end_walk(value: ValueMut<'_>, limits: &EncodingLimits) {
     match value {
         ValueMut::Integer(_) | ValueMut::Embedded(_) | ValueMut::EmbeddedHash => {}
-        ValueMut::Raw(_) => {}
+        ValueMut::Raw(_) | ValueMut::Extension(_) => {}
         ValueMut::List(list) => list.end_walk(limits),
         ValueMut::Set(set) => set.end_walk(),
         ValueMut::Hash(hash) => hash.end_walk(),

@@ -6,6 +6,7 @@ use super::scan::type_of;
 use crate::error::{CommandError, CommandResult, NO_SUCH_KEY, SYNTAX};
 use crate::keyspace::ValueRef;
 use crate::keyspace::string::string_encoding;
+use crate::keyspace::strings;
 use crate::limits::DATABASE_COUNT;
 use crate::number;
 
@@ -154,7 +155,8 @@ pub fn encoding_of(value: ValueRef<'_>) -> &'static str {
         ValueRef::ExpiringHash(hash) => hash.encoding(),
         ValueRef::ZSet(zset) => zset.encoding(),
         ValueRef::Stream(_) => "stream",
-        string => string_encoding(string).unwrap_or("raw"),
+        ValueRef::Extension(_) => "raw",
+        strings!() => string_encoding(value).unwrap_or("raw"),
     }
 }
 

@@ -255,6 +255,7 @@ pub fn type_name(value: ValueRef<'_>) -> &'static str {
         ValueRef::Hash(_) | ValueRef::ExpiringHash(_) => "hash",
         ValueRef::ZSet(_) => "zset",
         ValueRef::Stream(_) => "stream",
+        ValueRef::Extension(value) => value.kind().name,
     }
 }
 

@@ -179,7 +179,7 @@ impl Fixture {
 
     /// Makes the key's shard behave as if older server versions had to read its log.
     pub fn await_version(&mut self, key: &[u8]) {
-        self.shards.of_key(key).0.awaits_version = true;
+        self.shards.of_key(key).0.cluster_version = 1;
     }
 
     /// Verifies replay. Returns whether there were effects.
@@ -235,7 +235,8 @@ fn describe(value: ValueRef<'_>) -> String {
             format!("hash {}", sorted(pairs.collect()))
         }
         ValueRef::ExpiringHash(hash) => crate::image::parts_of(hash).map(describe).collect(),
-        other => {
+        ValueRef::Extension(_) => format!("dump {}", text(&crate::rdb::dump(value))),
+        other @ (ValueRef::List(_) | ValueRef::ZSet(_) | ValueRef::Stream(_)) => {
             let mut image = Vec::new();
             crate::image::write(other, &mut image);
             format!("image {}", text(&image))

@@ -95,6 +95,7 @@ pub fn has_elements(payload: &[u8], least: usize) -> bool {
                 image.len().div_ceil(ELEMENT_BYTES_USUAL)
             }
             Change::Stream(edit) => edit.elements(),
+            Change::Extension { edit, .. } => edit.len().div_ceil(ELEMENT_BYTES_USUAL),
             _ => 1,
         };
         count >= least
@@ -247,6 +248,7 @@ fn apply_to_key(space: &mut Space<'_>, key: &[u8], change: &Change<'_>) -> Optio
             skip(space, key, |zset: &mut Update<'_, ZSet>| zset.remove(member))
         }
         Change::Stream(edit) => apply_to_stream(space, key, edit.unpack()),
+        Change::Extension { id, edit } => space.replay_extension(key, id, edit),
         Change::FlushDatabase | Change::SwapDatabases { .. } => None,
         ref list => apply_to_list(space, key, list),
     }

@@ -110,6 +110,11 @@ pub enum Change<'a> {
     },
     SortedSetRemove(&'a [u8]),
     Stream(PackedEdit<'a>),
+    /// An edit of the extension type with this id.
+    Extension {
+        id: u8,
+        edit: &'a [u8],
+    },
     /// The effect's database is a section of the system keyspace. `None` removes the record.
     System(Option<&'a [u8]>),
     Cut {
@@ -225,6 +230,7 @@ impl<'a> Decoder<'a> {
             }
             k if is(k, Kind::SortedSetRemove) => Change::SortedSetRemove(r.bytes()?),
             k if is(k, Kind::Stream) => Change::Stream(r.edit()?),
+            k if is(k, Kind::Extension) => Change::Extension { id: r.u8()?, edit: r.bytes()? },
             k if is(k, Kind::SystemPut) => Change::System(Some(r.bytes()?)),
             k if is(k, Kind::SystemDelete) => Change::System(None),
             k if is(k, Kind::Cut) => Change::Cut { at_ms: r.i64()?, shards: r.bytes()? },

@@ -143,6 +143,18 @@ impl Arguments<'_> {
         self
     }
 
+    /// As [`Arguments::bytes`], for the concatenated parts.
+    pub fn joined(self, parts: &[&[u8]]) -> Self {
+        put_varint(&mut self.0.buffer, parts.iter().map(|part| part.len() as u64).sum());
+        parts.iter().for_each(|part| self.0.buffer.extend_from_slice(part));
+        self
+    }
+
+    pub fn byte(self, byte: u8) -> Self {
+        self.0.buffer.push(byte);
+        self
+    }
+
     /// As [`Arguments::bytes`], without a copy.
     pub fn shared(self, bytes: &SharedBytes) -> Self {
         put_varint(&mut self.0.buffer, bytes.len() as u64);

@@ -51,6 +51,7 @@ pub enum Kind {
     SortedSetAdd = 40,
     SortedSetRemove = 41,
     Stream = 48,
+    Extension = 49,
     SystemPut = 56,
     SystemDelete = 57,
     Cut = 58,

@@ -5,6 +5,7 @@ use crate::effect::log::{put_bytes, put_varint};
 use crate::hash::Hasher64;
 use crate::keyspace::entry::{Value, ValueRef};
 use crate::number::parse_i64;
+use crate::types::{self, Extension};
 use crate::value::Text;
 use crate::value::limits::EncodingLimits;
 use crate::value::list::End;
@@ -18,6 +19,8 @@ pub(crate) const HASH: u8 = 4;
 pub(crate) const SORTED_SET: u8 = 5;
 pub(crate) const STREAM: u8 = 6;
 pub(crate) const EXPIRING_HASH: u8 = 7;
+/// Checkpoints use 8 to 12 for other records.
+pub(crate) const EXTENSION: u8 = 13;
 
 /// Maximum sizes of a length prefix and of a decimal integer.
 const LENGTH_BYTES_MAX: usize = 10;
@@ -37,6 +40,10 @@ pub(crate) fn bytes_max(value: ValueRef<'_>, small_bytes: usize) -> usize {
         ValueRef::Embedded(text) => return text_bytes(text),
         ValueRef::Raw(text) => return text_bytes(text),
         ValueRef::Stream(stream) => return LENGTH_BYTES_MAX + stream_bytes(stream),
+        ValueRef::Extension(value) => {
+            return LENGTH_BYTES_MAX
+                + types::image::edits(value).map(|it| text_bytes(&it)).sum::<usize>();
+        }
         ValueRef::ExpiringHash(hash) => {
             return parts_of(hash).map(|part| bytes_max(part, small_bytes / 2)).sum();
         }
@@ -71,11 +78,6 @@ fn stream_bytes(stream: &Stream) -> usize {
     total
 }
 
-/// Whether the type requires cluster version 3.
-pub(crate) fn needs_version(value: ValueRef<'_>) -> bool {
-    kind_of(value) >= STREAM
-}
-
 /// The type byte of the value's image.
 pub(crate) fn kind_of(value: ValueRef<'_>) -> u8 {
     match value {
@@ -86,6 +88,7 @@ pub(crate) fn kind_of(value: ValueRef<'_>) -> u8 {
         ValueRef::ZSet(_) => SORTED_SET,
         ValueRef::Stream(_) => STREAM,
         ValueRef::ExpiringHash(_) => EXPIRING_HASH,
+        ValueRef::Extension(_) => EXTENSION,
     }
 }
 
@@ -98,6 +101,7 @@ pub(crate) fn write_content(value: ValueRef<'_>, out: &mut Vec<u8>) {
         ValueRef::Embedded(bytes) => out.extend_from_slice(bytes),
         ValueRef::Raw(bytes) => out.extend_from_slice(bytes),
         ValueRef::Stream(stream) => stream.for_each_edit(|edit| edit.put(out)),
+        ValueRef::Extension(value) => types::image::write(value, out),
         ValueRef::ExpiringHash(hash) => parts_of(hash).for_each(|part| write_content(part, out)),
         ValueRef::List(list) => {
             put_varint(out, list.len() as u64);
@@ -151,6 +155,11 @@ pub(crate) fn read_content(
         });
     }
     let offset = reader.offset();
+    if kind == EXTENSION {
+        let mut value = Extension::default();
+        types::image::apply(&mut value, reader.rest()).ok_or(DecodeError::Malformed { offset })?;
+        return Ok(Value::Extension(value));
+    }
     if kind == STREAM {
         let mut stream = Box::<Stream>::default();
         let is_whole = stream.apply_all(reader.rest(), limits) == Some(stream.len() as u64 + 1);

@@ -23,6 +23,7 @@ use crate::limits::{EMBEDDED_HASH_BYTES_MAX, EMBEDDED_STRING_BYTES_MAX};
 use crate::number::parse_i64;
 use crate::rng::Rng;
 use crate::table::{Noted, alloc_size};
+use crate::types::Extension;
 use crate::value::{ExpiringHash, Hash, HashRef, List, Set, Stream, Text, ZSet};
 
 mod small_hash;
@@ -55,6 +56,7 @@ enum Kind {
     ZSet,
     Stream,
     ExpiringHash,
+    Extension,
 }
 
 /// The result of replacing a value.
@@ -191,6 +193,7 @@ impl Entry {
                 Kind::Set => ValueRef::Set(&*payload.cast()),
                 Kind::Hash => ValueRef::Hash(HashRef::Apart(&*payload.cast())),
                 Kind::ZSet => ValueRef::ZSet(&*payload.cast()),
+                Kind::Extension => ValueRef::Extension(&*payload.cast()),
                 Kind::Stream => ValueRef::Stream(&*payload.cast::<Box<Stream>>()),
                 Kind::ExpiringHash => ValueRef::ExpiringHash(&*payload.cast::<Box<ExpiringHash>>()),
             }
@@ -210,6 +213,7 @@ impl Entry {
                 Kind::Set => ValueMut::Set(&mut *payload.cast()),
                 Kind::Hash => ValueMut::Hash(&mut *payload.cast()),
                 Kind::ZSet => ValueMut::ZSet(&mut *payload.cast()),
+                Kind::Extension => ValueMut::Extension(&mut *payload.cast()),
                 Kind::Stream => ValueMut::Stream(&mut *payload.cast::<Box<Stream>>()),
                 Kind::ExpiringHash => {
                     ValueMut::ExpiringHash(&mut *payload.cast::<Box<ExpiringHash>>())
@@ -449,6 +453,7 @@ impl Entry {
                 Kind::Set => Value::Set(payload.cast::<Set>().read()),
                 Kind::Hash => Value::Hash(payload.cast::<Hash>().read()),
                 Kind::ZSet => Value::ZSet(payload.cast::<ZSet>().read()),
+                Kind::Extension => Value::Extension(payload.cast::<Extension>().read()),
                 Kind::Stream => Value::Stream(payload.cast::<Box<Stream>>().read()),
                 Kind::ExpiringHash => {
                     Value::ExpiringHash(payload.cast::<Box<ExpiringHash>>().read())
@@ -500,6 +505,7 @@ fn kind_of(value: &Value) -> Kind {
         Value::ZSet(_) => Kind::ZSet,
         Value::Stream(_) => Kind::Stream,
         Value::ExpiringHash(_) => Kind::ExpiringHash,
+        Value::Extension(_) => Kind::Extension,
     }
 }
 
@@ -507,7 +513,7 @@ fn kind_of(value: &Value) -> Kind {
 /// `payload` is 8-aligned, has room for 8 bytes and owns nothing yet.
 unsafe fn write_value(payload: *mut u8, value: Value) {
     const {
-        assert!(size_of::<Hash>() == 8 && size_of::<ZSet>() == 8);
+        assert!(size_of::<Hash>() == 8 && size_of::<ZSet>() == 8 && size_of::<Extension>() == 8);
         assert!(size_of::<Text>() == 8 && size_of::<List>() == 8 && size_of::<Set>() == 8);
     }
     // SAFETY: the caller's promise; each of these types is 8 bytes.
@@ -521,6 +527,7 @@ unsafe fn write_value(payload: *mut u8, value: Value) {
             Value::ZSet(zset) => payload.cast::<ZSet>().write(zset),
             Value::Stream(stream) => payload.cast::<Box<Stream>>().write(stream),
             Value::ExpiringHash(hash) => payload.cast::<Box<ExpiringHash>>().write(hash),
+            Value::Extension(value) => payload.cast::<Extension>().write(value),
         }
     }
 }

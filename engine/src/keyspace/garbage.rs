@@ -4,8 +4,10 @@
 use super::entry::{Entry, Value, ValueRef};
 use super::shard::Database;
 use super::undo_log::Part;
-use crate::limits::{FREED_AT_ONCE_MAX, FREED_WITH_TABLE_MAX};
+use super::{collections, strings};
+use crate::limits::{EXTENSION_ELEMENT_BYTES, FREED_AT_ONCE_MAX, FREED_WITH_TABLE_MAX};
 use crate::table::alloc_size;
+use crate::types::Extension;
 
 #[derive(Default)]
 pub struct Garbage {
@@ -18,6 +20,8 @@ enum Discarded {
     Database(Box<Database>),
     /// Only the `Vec` itself is counted.
     Parts(Vec<Part>),
+    /// With the bytes that are counted until it is gone.
+    Extension(Extension, usize),
 }
 
 impl Garbage {
@@ -43,8 +47,21 @@ impl Garbage {
 
     /// As `add_entry`, for an undo log. A saved stream is a snapshot, which owns little.
     pub(super) fn add_saved_entry(&mut self, entry: Entry) {
-        if !matches!(entry.value(), ValueRef::Stream(_)) {
-            self.add_entry(entry);
+        match entry.value() {
+            ValueRef::Stream(_) => {}
+            ValueRef::Extension(_) => {
+                if let Value::Extension(snapshot) = entry.into_value() {
+                    self.add_snapshot(snapshot);
+                }
+            }
+            strings!() | collections!() | ValueRef::ExpiringHash(_) => self.add_entry(entry),
+        }
+    }
+
+    /// Frees the parts that only this value owns. They are not counted: their size is unknown.
+    pub(super) fn add_snapshot(&mut self, mut snapshot: Extension) {
+        if !snapshot.drain_slice(FREED_AT_ONCE_MAX) {
+            self.waiting.push(Discarded::Extension(snapshot, 0));
         }
     }
 
@@ -69,8 +86,12 @@ impl Garbage {
     }
 
     fn keep(&mut self, value: Value) {
-        self.bytes += value.memory_bytes();
-        self.waiting.push(Discarded::Value(value));
+        let bytes = value.memory_bytes();
+        self.bytes += bytes;
+        self.waiting.push(match value {
+            Value::Extension(value) => Discarded::Extension(value, bytes),
+            value => Discarded::Value(value),
+        });
     }
 
     /// Frees up to about `max` elements. Returns how many were freed or looked at: less than
@@ -99,6 +120,13 @@ impl Garbage {
                     work += len - database.len() + 1;
                     self.bytes -= bytes - if done { 0 } else { database.memory_bytes() };
                     large.into_iter().for_each(|value| self.keep(value));
+                    done
+                }
+                Discarded::Extension(value, bytes) => {
+                    let done = value.drain_slice(room);
+                    work +=
+                        if done { room.min(1 + *bytes / EXTENSION_ELEMENT_BYTES) } else { room };
+                    self.bytes -= if done { *bytes } else { 0 };
                     done
                 }
                 Discarded::Parts(parts) => {
@@ -134,6 +162,7 @@ fn elements(value: ValueRef<'_>) -> usize {
         ValueRef::ZSet(zset) => zset.len(),
         ValueRef::Stream(stream) => stream.undrained(),
         ValueRef::ExpiringHash(hash) => hash.element_count(),
+        ValueRef::Extension(value) => value.elements(),
     }
 }
 
@@ -142,7 +171,10 @@ fn undrained(value: &Value) -> usize {
     match value {
         Value::ZSet(zset) => zset.undrained(),
         Value::ExpiringHash(hash) => hash.fields().len() + hash.deadlines().undrained(),
-        _ => elements(value.view()),
+        Value::Integer(_) | Value::Raw(_) | Value::Extension(_) => 0,
+        Value::List(_) | Value::Set(_) | Value::Hash(_) | Value::Stream(_) => {
+            elements(value.view())
+        }
     }
 }
 
@@ -153,6 +185,7 @@ fn drain(value: &mut Value, max: usize) -> bool {
         Value::ZSet(zset) => zset.drain_slice(max),
         Value::Stream(stream) => stream.drain_slice(max),
         Value::ExpiringHash(hash) => hash.drain_slice(max),
+        Value::Extension(value) => value.drain_slice(max),
         // A list's elements share blocks.
         Value::List(list) => list.drain_slice(max.saturating_mul(64)),
         Value::Integer(_) | Value::Raw(_) => true,

@@ -5,8 +5,9 @@ use super::entry::{Entry, Value, ValueRef};
 use super::shard::Shard;
 use super::space::Space;
 use super::undo_log::Was;
+use super::value::STREAMS_VERSION;
 use crate::effect::{EFFECT_BYTES, Kind};
-use crate::error::{CommandError, CommandResult, VERSION_NOT_RAISED};
+use crate::error::{CommandError, CommandResult, version_not_raised};
 use crate::image;
 use crate::limits::EMBEDDED_STRING_BYTES_MAX;
 
@@ -63,14 +64,18 @@ impl Space<'_> {
 
     /// Fails if the cluster version does not yet allow streams and hash field TTLs.
     pub fn check_version(&mut self, key: &[u8]) -> CommandResult {
-        if self.shards.of_key(key).0.awaits_version { Err(VERSION_NOT_RAISED) } else { Ok(()) }
+        self.require_version(key, STREAMS_VERSION)
     }
 
-    /// As [`Space::check_room`] for a whole value, with [`Space::check_version`] for its type.
+    /// Fails if the key's shard has a lower cluster version.
+    pub fn require_version(&mut self, key: &[u8], version: u16) -> CommandResult {
+        let is_allowed = version <= 1 || version <= self.shards.of_key(key).0.cluster_version;
+        if is_allowed { Ok(()) } else { Err(version_not_raised(version)) }
+    }
+
+    /// As [`Space::check_room`] for a whole value, with [`Space::require_version`] for its type.
     pub fn check_room_for(&mut self, key: &[u8], value: ValueRef<'_>) -> CommandResult {
-        if image::needs_version(value) {
-            self.check_version(key)?;
-        }
+        self.require_version(key, value.cluster_version())?;
         let small_bytes = self.settings.entry.copied_bytes_max / 2;
         self.check_room(key, image::bytes_max(value, small_bytes))
     }
@@ -81,9 +86,8 @@ impl Space<'_> {
         let (shard, hash) = self.shard_of(from);
         let entry = shard.table(db).get(hash, from);
         let bytes = entry.map_or(0, |entry| image::bytes_max(entry.value(), small_bytes));
-        if entry.is_some_and(|entry| image::needs_version(entry.value())) {
-            self.check_version(key)?;
-        }
+        let version = entry.map_or(1, |entry| entry.value().cluster_version());
+        self.require_version(key, version)?;
         self.check_room(key, bytes)
     }
 

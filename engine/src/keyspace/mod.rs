@@ -51,3 +51,4 @@ pub use shards::{KeyPlace, Shards};
 pub use space::Space;
 pub use string::Expiry;
 pub use update::{Missing, Update};
+pub(crate) use value::{collections, strings};

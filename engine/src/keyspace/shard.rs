@@ -21,6 +21,7 @@ use crate::limits::DATABASE_COUNT;
 use crate::rng::Rng;
 use crate::system::System;
 use crate::table::Table;
+use crate::types::Extension;
 use crate::value::ZSet;
 use crate::value::limits::EncodingLimits;
 
@@ -123,8 +124,8 @@ pub struct Shard {
     pub waiters: Waiters,
     pub watched: Watched,
     pub stats: ShardStats,
-    /// Set while the cluster version is below 3. Types that older servers cannot read are refused.
-    pub awaits_version: bool,
+    /// Types that need a higher version are refused, since some nodes could not read them.
+    pub cluster_version: u16,
     /// Randomness for LFU counters.
     pub(super) rng: Rng,
     touched: Touched,
@@ -169,7 +170,7 @@ impl Shard {
             waiters: Waiters::default(),
             watched: Watched::default(),
             stats: ShardStats::default(),
-            awaits_version: false,
+            cluster_version: u16::MAX,
             rng: Rng::new(hasher.hash(&id.to_le_bytes())),
             touched: Touched::default(),
             last_expired_ms: None,
@@ -402,7 +403,7 @@ impl Shard {
         database.entry_bytes -= bytes;
         self.data_bytes += database.table.memory_bytes();
         self.data_bytes -= table_bytes + bytes;
-        if let ValueRef::Stream(_) | ValueRef::ExpiringHash(_) = entry.value() {
+        if entry.value().has_dependents() {
             self.on_removed(db, key);
         }
         Some(entry)
@@ -470,7 +471,7 @@ impl Shard {
     pub(crate) fn discard(&mut self, db: u16, key: &[u8], value: Value) {
         match value {
             Value::Raw(text) if self.walker.is_none() => return drop(text),
-            Value::Stream(_) | Value::ExpiringHash(_) => self.on_removed(db, key),
+            _ if value.view().has_dependents() => self.on_removed(db, key),
             _ => {}
         }
         let kept = match &mut self.walker {
@@ -478,6 +479,11 @@ impl Shard {
             None => Some(value),
         };
         kept.into_iter().for_each(|value| self.garbage.add_value(value));
+    }
+
+    /// Frees a value that may share parts with others, lazily if it owns many.
+    pub(crate) fn discard_snapshot(&mut self, snapshot: Extension) {
+        self.garbage.add_snapshot(snapshot);
     }
 
     pub(crate) fn discard_database(&mut self, database: Database) {
@@ -493,6 +499,7 @@ impl Shard {
         for left in left {
             match left {
                 Left::Value(value) => self.garbage.add_value(value),
+                Left::Snapshot(snapshot) => self.garbage.add_snapshot(snapshot),
                 Left::Database(database) => self.garbage.add_database(database),
             }
         }

@@ -5,6 +5,7 @@
 use super::entry::{ValueMut, ValueRef};
 use super::shard::{Database, Shard};
 use super::update::Collection;
+use super::{collections, strings};
 use crate::effect::{EffectLog, Kind};
 use crate::limits::{ENTRY_CLOSED_BYTES, TIMERS_PACKED_MAX};
 use crate::value::limits::EncodingLimits;
@@ -17,7 +18,7 @@ impl ValueRef<'_> {
         match self {
             ValueRef::Stream(stream) => stream.part_deadline_ms(),
             ValueRef::ExpiringHash(hash) => hash.part_deadline_ms(),
-            _ => None,
+            strings!() | collections!() | ValueRef::Extension(_) => None,
         }
     }
 }
@@ -65,7 +66,9 @@ impl Shard {
         let (count, is_watched, is_empty) = match entry.value_mut() {
             ValueMut::Stream(stream) => (slice.expire_marks(stream), false, false),
             ValueMut::ExpiringHash(hash) => (slice.expire_fields(hash), true, hash.is_empty()),
-            _ => return 0,
+            ValueMut::Integer(_) | ValueMut::Embedded(_) | ValueMut::Raw(_) => return 0,
+            ValueMut::List(_) | ValueMut::Set(_) | ValueMut::ZSet(_) => return 0,
+            ValueMut::Hash(_) | ValueMut::EmbeddedHash | ValueMut::Extension(_) => return 0,
         };
         let (after, next_ms) = (entry.memory_bytes() as isize, entry.value().part_deadline_ms());
         self.entry_grew(db, after - before);

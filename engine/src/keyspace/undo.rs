@@ -6,6 +6,7 @@ use super::entry::{Entry, ValueRef};
 use super::shard::Shard;
 use super::shards::Shards;
 use super::space::Space;
+use super::strings;
 use super::undo_log::{Part, Step, UndoLog, Was};
 use super::update::{Collection, Missing, Update};
 use crate::limits::EFFECT_BUFFER_KEPT_BYTES_MAX;
@@ -145,13 +146,16 @@ fn restore_parts(space: &mut Space<'_>, key: &[u8], parts: Vec<Part>) {
             Part::Score(member, None) => _ = zset.remove(&member),
             _ => unreachable!("no part of a sorted set"),
         }),
-        _ => each::<List>(space, key, parts, |list, part| match part {
+        Some(ValueRef::List(_)) => each::<List>(space, key, parts, |list, part| match part {
             Part::Inserted(at) => assert!(list.remove_range(at, 1)),
             Part::Removed(at, elements) => {
                 assert!(elements.iter().zip(at..).all(|(element, at)| list.insert(at, element)));
             }
             _ => unreachable!("no part of a list"),
         }),
+        None | Some(strings!() | ValueRef::Stream(_) | ValueRef::Extension(_)) => {
+            unreachable!("only collections are saved in parts")
+        }
     }
 }
 

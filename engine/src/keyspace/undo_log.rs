@@ -9,7 +9,8 @@ use std::ops::Range;
 use super::entry::{Entry, Value, ValueRef};
 use super::shard::{Database, Shard, ShardStats};
 use super::space::{Space, string_of};
-use crate::limits::UNDO_STEPS_SEARCHED_MAX;
+use super::{collections, strings};
+use crate::limits::{SNAPSHOT_BYTES_USUAL, UNDO_STEPS_SEARCHED_MAX};
 use crate::system::System;
 
 #[derive(Default)]
@@ -77,6 +78,9 @@ impl Step {
                 }
         };
         let saved = match &self.was {
+            Was::Whole(Some(entry)) if matches!(entry.value(), ValueRef::Extension(_)) => {
+                entry.memory_bytes().min(SNAPSHOT_BYTES_USUAL)
+            }
             Was::Whole(Some(entry)) => entry.memory_bytes(),
             Was::Text { bytes, .. } | Was::Named(bytes) => bytes.len(),
             Was::Parts(parts) => parts.iter().map(of_part).sum(),
@@ -125,8 +129,8 @@ impl UndoLog {
                 ValueRef::ExpiringHash(hash) => hash.encoding() == "hashtable",
                 ValueRef::Set(set) => set.encoding() == "hashtable",
                 // A snapshot shares its chunks.
-                ValueRef::Stream(_) => false,
-                _ => true,
+                ValueRef::Stream(_) | ValueRef::Extension(_) => false,
+                strings!() | ValueRef::List(_) | ValueRef::ZSet(_) => true,
             }
     }
 }
@@ -222,7 +226,13 @@ impl Space<'_> {
             let shard = self.shards.get(self.shards.shard_of(key));
             shard.is_some_and(|it| it.undo.is_on && it.walker.is_some())
         };
-        keys.filter(copies).filter_map(|key| self.value_of(key)).map(ValueRef::elements).sum()
+        let copied = |value: ValueRef<'_>| match value {
+            ValueRef::Extension(_) => 0,
+            strings!() | collections!() | ValueRef::Stream(_) | ValueRef::ExpiringHash(_) => {
+                value.elements()
+            }
+        };
+        keys.filter(copies).filter_map(|key| self.value_of(key)).map(copied).sum()
     }
 }
 

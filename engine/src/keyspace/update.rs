@@ -45,7 +45,7 @@ pub trait Collection: Sized {
 /// A collection being changed. Dereferences to the collection for reading; changes go through the
 /// mutators, each of which changes memory and appends the effect.
 pub struct Update<'a, V> {
-    pub(super) value: &'a mut V,
+    pub(crate) value: &'a mut V,
     pub(super) limits: &'a EncodingLimits,
     pub(super) hasher: &'a Hasher64,
     effects: &'a mut EffectLog,
@@ -104,7 +104,7 @@ impl<V> Update<'_, V> {
     }
 
     /// Appends an effect on this key; called once for each change made.
-    pub(super) fn emit(
+    pub(crate) fn emit(
         &mut self,
         kind: Kind,
         arguments: impl FnOnce(Arguments<'_>) -> Arguments<'_>,

@@ -2,6 +2,7 @@
 
 use crate::args::Args;
 use crate::defrag::{Defrag, Relocate};
+use crate::types::Extension;
 use crate::value::{ExpiringHash, Hash, HashRef, List, Set, Stream, Text, ZSet};
 
 /// An owned value outside an entry.
@@ -15,6 +16,7 @@ pub enum Value {
     ZSet(ZSet),
     Stream(Box<Stream>),
     ExpiringHash(Box<ExpiringHash>),
+    Extension(Extension),
 }
 
 #[derive(Clone, Copy)]
@@ -29,15 +31,58 @@ pub enum ValueRef<'a> {
     ZSet(&'a ZSet),
     Stream(&'a Stream),
     ExpiringHash(&'a ExpiringHash),
+    Extension(&'a Extension),
 }
 
+/// A pattern for every encoding of a string. Matches on types use it instead of a wildcard, so that
+/// the compiler finds each place that a new type affects.
+macro_rules! strings {
+    () => {
+        ValueRef::Integer(_) | ValueRef::Embedded(_) | ValueRef::Raw(_)
+    };
+}
+
+/// A pattern for lists, sets, sorted sets and hashes without field TTLs.
+macro_rules! collections {
+    () => {
+        ValueRef::List(_) | ValueRef::Set(_) | ValueRef::Hash(_) | ValueRef::ZSet(_)
+    };
+}
+pub(crate) use {collections, strings};
+
+/// The cluster version that added streams and hash field TTLs.
+pub(crate) const STREAMS_VERSION: u16 = 3;
+
 impl ValueRef<'_> {
+    /// The least cluster version whose nodes can all read the value.
+    pub fn cluster_version(self) -> u16 {
+        match self {
+            strings!() | collections!() => 1,
+            ValueRef::Stream(_) | ValueRef::ExpiringHash(_) => STREAMS_VERSION,
+            ValueRef::Extension(value) => value.kind().cluster_version,
+        }
+    }
+
+    /// Whether the value may have a timer, or blocked readers that must notice its removal.
+    #[inline(always)]
+    pub(super) fn has_dependents(self) -> bool {
+        match self {
+            ValueRef::Stream(_) | ValueRef::ExpiringHash(_) => true,
+            strings!() | collections!() | ValueRef::Extension(_) => false,
+        }
+    }
+
     /// The uncompressed memory size, as an estimate of the work to write or copy the value.
     pub fn plain_bytes(self) -> usize {
         match self {
             ValueRef::List(list) => list.plain_bytes(),
             ValueRef::Hash(hash) => hash.plain_bytes(),
-            _ => self.memory_bytes(),
+            strings!()
+            | ValueRef::Set(_)
+            | ValueRef::ZSet(_)
+            | ValueRef::Stream(_)
+            | ValueRef::ExpiringHash(_)
+            | ValueRef::Extension(_) => self.memory_bytes(),
         }
     }
 
@@ -54,6 +99,7 @@ impl ValueRef<'_> {
                 stream.len() + stream.groups().map(|it| it.pending_count()).sum::<usize>()
             }
             ValueRef::ExpiringHash(hash) => hash.element_count(),
+            ValueRef::Extension(value) => value.elements(),
         }
     }
 
@@ -66,7 +112,11 @@ impl ValueRef<'_> {
             ValueRef::ZSet(zset) => {
                 zset.prefetch_all(commands.filter_map(|words| words.iter_from(0).last()));
             }
-            _ => {}
+            strings!()
+            | ValueRef::List(_)
+            | ValueRef::Stream(_)
+            | ValueRef::ExpiringHash(_)
+            | ValueRef::Extension(_) => {}
         }
     }
 
@@ -82,10 +132,11 @@ impl ValueRef<'_> {
             ValueRef::ZSet(zset) => zset.memory_bytes(),
             ValueRef::Stream(stream) => stream.memory_bytes(),
             ValueRef::ExpiringHash(hash) => hash.memory_bytes(),
+            ValueRef::Extension(value) => value.memory_bytes(),
         }
     }
 
-    /// A copy with an allocation of its own.
+    /// An independent copy.
     pub fn to_value(self) -> Value {
         match self {
             ValueRef::Integer(integer) => Value::Integer(integer),
@@ -97,6 +148,7 @@ impl ValueRef<'_> {
             ValueRef::ZSet(zset) => Value::ZSet(zset.clone()),
             ValueRef::Stream(stream) => Value::Stream(Box::new(stream.clone())),
             ValueRef::ExpiringHash(hash) => Value::ExpiringHash(Box::new(hash.clone())),
+            ValueRef::Extension(value) => Value::Extension(value.snapshot()),
         }
     }
 }
@@ -112,6 +164,7 @@ impl Value {
             Value::ZSet(zset) => ValueRef::ZSet(zset),
             Value::Stream(stream) => ValueRef::Stream(stream),
             Value::ExpiringHash(hash) => ValueRef::ExpiringHash(hash),
+            Value::Extension(value) => ValueRef::Extension(value),
         }
     }
 
@@ -133,6 +186,7 @@ pub enum ValueMut<'a> {
     ZSet(&'a mut ZSet),
     Stream(&'a mut Stream),
     ExpiringHash(&'a mut ExpiringHash),
+    Extension(&'a mut Extension),
 }
 
 impl Value {
@@ -146,6 +200,7 @@ impl Value {
             Value::ZSet(zset) => ValueMut::ZSet(zset),
             Value::Stream(stream) => ValueMut::Stream(stream),
             Value::ExpiringHash(hash) => ValueMut::ExpiringHash(hash),
+            Value::Extension(value) => ValueMut::Extension(value),
         }
     }
 }
@@ -161,6 +216,7 @@ impl Relocate for ValueMut<'_> {
             ValueMut::ZSet(value) => value.relocate(defrag),
             ValueMut::Stream(value) => value.relocate(defrag),
             ValueMut::ExpiringHash(value) => value.relocate(defrag),
+            ValueMut::Extension(value) => value.relocate(defrag),
         }
     }
 }

@@ -53,13 +53,14 @@ fn begin(first: Item<'_>) -> Value {
         Item::Scored(..) => Value::ZSet(ZSet::new()),
         Item::Field { .. } => Value::Hash(Hash::new()),
         Item::Stream(_) => Value::Stream(Box::default()),
+        Item::Extension(value) => Value::Extension(value.snapshot()),
     }
 }
 
 /// Returns whether the item is new and in order.
 fn add(value: &mut Value, item: Item<'_>, limits: &EncodingLimits, hasher: &Hasher64) -> bool {
     match (value, item) {
-        (_, Item::String(_)) => true,
+        (_, Item::String(_) | Item::Extension(_)) => true,
         (Value::List(list), Item::ListElement(element)) => {
             list.push(End::Tail, element, limits);
             true

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use super::input::Input;
-use super::{Encoding, RdbError, Result, is_known, kind};
+use super::{Encoding, RdbError, Result, is_known, kind, module};
 
 /// Types count up from 0, and opcodes down from 255. A type is followed by the name of its key.
 const TYPE_MAX: u8 = 63;
@@ -28,7 +28,7 @@ pub enum Record<'a> {
     Database(u64),
     /// The value follows in the input.
     Key { name: Cow<'a, [u8]>, expires_at_ms: Option<i64>, encoding: Encoding },
-    /// A key whose value only a module can read. The value is skipped.
+    /// A key of an unsupported module type. The value is skipped.
     ModuleKey(Cow<'a, [u8]>),
     /// The source of a library.
     Functions(Cow<'a, [u8]>),
@@ -72,7 +72,7 @@ pub fn record<'a>(input: &mut Input<'a>, version: u16) -> Result<Record<'a>> {
             SLOT_SIZES => skip_lengths(input, 3)?,
             FREQUENCY => input.byte().map(drop)?,
             PROPERTY => drop((input.string()?, input.string()?)),
-            MODULE_STATE => skip_module_data(input)?,
+            MODULE_STATE => module::skip(input)?,
             DATABASE => return input.length().map(Record::Database),
             FUNCTIONS => return input.string().map(Record::Functions),
             END if version < FIRST_VERSION_WITH_CHECKSUM => {
@@ -83,13 +83,12 @@ pub fn record<'a>(input: &mut Input<'a>, version: u16) -> Result<Record<'a>> {
                     checksum: Some(input.unsigned(8)?).filter(|sum| *sum != 0),
                 });
             }
-            kind::MODULE => {
-                let name = input.string()?;
-                return skip_module_data(input).map(|()| Record::ModuleKey(name));
-            }
             kind @ ..=TYPE_MAX => {
-                let encoding = Encoding { kind, version };
-                return Ok(Record::Key { name: input.string()?, expires_at_ms, encoding });
+                let (name, encoding) = (input.string()?, Encoding { kind, version });
+                if kind == kind::MODULE && module::find(input.clone().length()?).is_none() {
+                    return module::skip(input).map(|()| Record::ModuleKey(name));
+                }
+                return Ok(Record::Key { name, expires_at_ms, encoding });
             }
             kind => return Err(RdbError::UnknownType(kind)),
         }
@@ -98,19 +97,4 @@ pub fn record<'a>(input: &mut Input<'a>, version: u16) -> Result<Record<'a>> {
 
 fn skip_lengths(input: &mut Input<'_>, count: usize) -> Result<()> {
     (0..count).try_for_each(|_| input.length().map(drop))
-}
-
-/// A module's id, then tagged integers, floats, doubles and strings up to a zero.
-fn skip_module_data(input: &mut Input<'_>) -> Result<()> {
-    skip_lengths(input, 1)?;
-    loop {
-        match input.length()? {
-            0 => return Ok(()),
-            1 | 2 => skip_lengths(input, 1)?,
-            3 => input.take(4).map(drop)?,
-            4 => input.take(8).map(drop)?,
-            5 => input.string().map(drop)?,
-            _ => return Err(RdbError::Malformed("data of a module")),
-        }
-    }
 }

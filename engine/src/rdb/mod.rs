@@ -1,7 +1,7 @@
 //! RDB, the format of Redis's files and of DUMP's payloads. `FORMAT.md` lists the encodings.
 //!
 //! - [`input`]: lengths and strings; `packed`: the containers inside strings.
-//! - [`walk`], with `stream`: a value of any encoding as a sequence of items.
+//! - [`walk`], with `stream` and [`module`]: a value of any encoding as a sequence of items.
 //! - `build`: items into a value; `write`: a value into plain encodings.
 //! - [`file`](mod@file): the records of a file. [`writer`]: keys into a file.
 //! - [`libraries`]: the payload of FUNCTION DUMP. [`aof`]: append-only files.
@@ -13,6 +13,7 @@ mod build;
 pub mod file;
 pub mod input;
 pub mod libraries;
+pub mod module;
 mod packed;
 mod stream;
 pub mod walk;

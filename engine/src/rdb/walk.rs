@@ -3,8 +3,9 @@
 use super::input::Input;
 use super::packed::Container::{self, Intset, Listpack, Ziplist, Zipmap};
 use super::packed::Packed;
-use super::{Encoding, RdbError, Result, VALKEY_9, kind, require, stream};
+use super::{Encoding, RdbError, Result, VALKEY_9, kind, module, require, stream};
 use crate::number::parse_f64;
+use crate::types::Extension;
 use crate::value::expiring_hash::DEADLINE_MS_MAX;
 use crate::value::stream::Edit;
 
@@ -29,6 +30,8 @@ pub enum Item<'a> {
         deadline_ms: Option<i64>,
     },
     Stream(Edit<'a>),
+    /// A whole value.
+    Extension(&'a Extension),
 }
 
 pub type Visit<'v> = &'v mut dyn FnMut(Item<'_>) -> Result<()>;
@@ -41,6 +44,7 @@ pub fn walk(input: &mut Input<'_>, encoding: Encoding, visit: Visit<'_>) -> Resu
             Err(RdbError::UnknownType(kind))
         }
         kind::STRING => visit(Item::String(&input.string()?)),
+        kind::MODULE => visit(Item::Extension(&module::read(input)?)),
         kind::LIST => counted(input, |input| visit(Item::ListElement(&input.string()?))),
         kind::LIST_ZIPLIST => packed(input, Ziplist, list_element, visit),
         kind::LIST_ZIPLISTS => counted(input, |input| packed(input, Ziplist, list_element, visit)),

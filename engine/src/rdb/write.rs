@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use super::input::{INTEGER_8, LENGTH_32, LENGTH_64};
 use super::packed::{fits, listpack};
 use super::stream::SHARED_FIELDS;
-use super::{REDIS_7_0, REDIS_7_2, REDIS_7_4, REDIS_8_8, VALKEY_9, kind, seal};
-use crate::keyspace::ValueRef;
+use super::{REDIS_7_0, REDIS_7_2, REDIS_7_4, REDIS_8_8, VALKEY_9, kind, module, seal};
+use crate::keyspace::{ValueRef, collections, strings};
 use crate::number::parse_i64;
 use crate::value::LiveFields;
 use crate::value::stream::{Edit, Group, Id, Idempotence, Stream, StreamEntry, UNKNOWN, Word};
@@ -64,7 +64,7 @@ fn needs_newer_than_7_0(value: ValueRef<'_>) -> bool {
         ValueRef::Stream(stream) => {
             stream.groups().flat_map(Group::consumers).any(|it| it.active_ms != it.seen_ms)
         }
-        _ => false,
+        strings!() | collections!() | ValueRef::Extension(_) => false,
     }
 }
 
@@ -94,6 +94,7 @@ impl Output {
             ValueRef::Integer(integer) => self.string(integer.to_string().as_bytes()),
             ValueRef::Embedded(text) => self.string(text),
             ValueRef::Raw(text) => self.string(text),
+            ValueRef::Extension(value) => module::write(self, value),
             ValueRef::List(list) => {
                 self.count(list.len());
                 list.iter().for_each(|element| self.string(&element));
@@ -142,6 +143,7 @@ impl Output {
             ValueRef::Stream(_) if self.format == Format::Redis88 => kind::STREAM_5,
             ValueRef::Stream(_) if self.format == Format::Redis70 => kind::STREAM_2,
             ValueRef::Stream(_) => kind::STREAM_3,
+            ValueRef::Extension(_) => kind::MODULE,
         }
     }
 

@@ -4,6 +4,7 @@ use engine::effect::decode::{Change, Decoder, Effect};
 use engine::hash::Hasher64;
 use engine::image;
 use engine::keyspace::Value;
+use engine::types::ValueType;
 use engine::value::limits::EncodingLimits;
 use engine::value::stream::{Delivery, Edit, Ids};
 use replication::group::NodeId;
@@ -130,6 +131,10 @@ impl Words {
             }
             Change::SortedSetRemove(member) => format!("ZREM {key} {}", text(member)),
             Change::Stream(edit) => self.edit(key, edit.unpack()),
+            Change::Extension { id, edit } => {
+                let name = ValueType::by_id(id).map_or("UNKNOWN TYPE", |kind| kind.name);
+                format!("EDIT {key} {name} {}", text(edit))
+            }
         }
     }
 
@@ -199,6 +204,9 @@ impl Words {
             }
             Ok(Value::ZSet(zset)) => format!("sorted set of {}", zset.len()),
             Ok(Value::Stream(stream)) => format!("stream of {}", stream.len()),
+            Ok(Value::Extension(value)) => {
+                format!("{} of {} bytes", value.kind().name, bytes.len())
+            }
             Err(error) => format!("UNREADABLE VALUE: {error}"),
         }
     }

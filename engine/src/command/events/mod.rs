@@ -14,7 +14,7 @@ use super::spec::CommandSpec;
 use crate::args::Args;
 use crate::classes::Classes;
 use crate::keyspace::notices::{Client, Notice};
-use crate::keyspace::{Shards, ValueRef};
+use crate::keyspace::{Shards, ValueRef, strings};
 
 #[derive(Clone, Copy)]
 pub struct Observed<'a> {
@@ -181,7 +181,11 @@ impl Observed<'_> {
                     ..shape
                 }
             }
-            _ => shape,
+            strings!()
+            | ValueRef::List(_)
+            | ValueRef::Set(_)
+            | ValueRef::ZSet(_)
+            | ValueRef::Extension(_) => shape,
         })
     }
 

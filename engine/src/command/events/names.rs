@@ -6,6 +6,7 @@ use super::{Key, Observed, Shape};
 use crate::classes::Classes;
 use crate::command::parse::TimeForm;
 use crate::number::parse_i64;
+use crate::types::ValueType;
 
 impl Observed<'_> {
     /// Calls `emit` for each event of a changed key.
@@ -15,6 +16,14 @@ impl Observed<'_> {
         after: Option<Shape>,
         mut emit: impl FnMut(Classes, &'static str),
     ) {
+        if let Some(kind) = ValueType::of_command(self.spec) {
+            if key.before.is_none() {
+                emit(Classes::NEW, "new");
+            }
+            return (kind.event)(self.spec.name)
+                .into_iter()
+                .for_each(|it| emit(kind.event_class, it));
+        }
         let (main, class) = (self.main_event(key, after.unwrap_or_default()), self.class());
         let adds_key = matches!(main, Some("rename_to" | "copy_to" | "restore"));
         let replaces = main.is_some_and(|name| name == "set" || name.ends_with("store"));
@@ -70,6 +79,7 @@ impl Observed<'_> {
     /// Whether a key that is named twice has events twice.
     pub(super) fn tells_each_mention(&self) -> bool {
         self.spec.name.starts_with("mset")
+            || self.spec.name.ends_with(".mset")
             || matches!(self.spec.name, "lmove" | "blmove" | "rpoplpush" | "brpoplpush")
     }
 

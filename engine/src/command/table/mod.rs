@@ -19,7 +19,7 @@ mod page;
 mod profiling;
 mod pubsub;
 mod redis;
-mod row;
+pub(crate) mod row;
 mod script;
 mod server;
 mod set;
@@ -37,10 +37,11 @@ use super::spec::CommandSpec;
 use crate::args::Args;
 use crate::error::{CommandError, c_text};
 use crate::reply::Reply;
+use crate::types::TYPES;
 
 /// All commands, family by family.
 pub fn all() -> impl Iterator<Item = &'static CommandSpec> {
-    FAMILIES.iter().copied().flatten()
+    FAMILIES.iter().copied().chain(TYPES.iter().map(|kind| kind.commands)).flatten()
 }
 
 static FAMILIES: &[&[CommandSpec]] = &[

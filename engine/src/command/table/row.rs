@@ -68,10 +68,10 @@ macro_rules! commands {
             commands!(@rows ""; $($name $syntax $columns)*);
     };
 }
-pub(super) use commands;
+pub(crate) use commands;
 
 /// Checks at compile time the columns that depend on each other.
-pub(super) const fn checked(spec: CommandSpec) -> CommandSpec {
+pub(crate) const fn checked(spec: CommandSpec) -> CommandSpec {
     let may_free = spec.has(WRITE) && !spec.has(DENYOOM);
     assert!(spec.frees.is_some() == may_free, "`frees` goes with WRITE without DENYOOM");
     assert!(spec.timeout.is_some() == spec.has(BLOCKING), "`timeout` goes with BLOCKING");

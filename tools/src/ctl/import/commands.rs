@@ -174,6 +174,7 @@ impl Key<'_> {
             }
             Item::Field { name, value, .. } => outlet.send(&[b"HSET", key, name, value]),
             Item::Stream(edit) => self.send_edit(edit, outlet),
+            Item::Extension(_) => self.restore(&self.payload(), None, outlet),
         }
     }
 
@@ -219,6 +220,7 @@ fn measure(item: &Item<'_>) -> (&'static str, u64) {
         Item::SetMember(_) => ("SCARD", 1),
         Item::Scored(..) => ("ZCARD", 1),
         Item::Field { .. } => ("HLEN", 1),
+        Item::Extension(_) => ("EXISTS", 1),
         Item::Stream(edit) => ("XLEN", matches!(edit, Edit::Add { .. }).into()),
     }
 }

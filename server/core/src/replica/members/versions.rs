@@ -91,7 +91,7 @@ pub(crate) fn emitted_version(context: &Context, replica: &Replica) -> Version {
 /// Disables the features that the cluster version does not allow yet, in a shard held here.
 pub(crate) fn follow_version(context: &Context, store: &mut Store, shard: u16, replica: &Replica) {
     if let Some(held) = store.shards.get_mut(usize::from(shard)) {
-        held.awaits_version = emitted_version(context, replica) < Version::STREAMS;
+        held.cluster_version = emitted_version(context, replica).0;
         held.system.awaits_version = emitted_version(context, replica) < Version::SYSTEM;
         held.system.awaits_login_rules = emitted_version(context, replica) < Version::CLOSED;
     }

@@ -1,0 +1,108 @@
+//! Values of Redis modules: a 64-bit id, tagged items, and a zero.
+
+use std::borrow::Cow;
+
+use super::input::Input;
+use super::write::Output;
+use super::{RdbError, Result, kind, require};
+use crate::types::{Extension, TYPES, ValueType};
+
+const END: u64 = 0;
+const SIGNED: u64 = 1;
+const UNSIGNED: u64 = 2;
+const FLOAT: u64 = 3;
+const DOUBLE: u64 = 4;
+const STRING: u64 = 5;
+
+/// An id has six bits for each character of the type's name, then the encoding version.
+const ALPHABET: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+const VERSION_BITS: u32 = 10;
+
+const PART: &str = "data of a module";
+
+pub struct ModuleReader<'i, 'a>(&'i mut Input<'a>);
+
+impl<'a> ModuleReader<'_, 'a> {
+    /// Redis stores signed integers the same way, in two's complement.
+    pub fn unsigned(&mut self) -> Result<u64> {
+        require(matches!(self.0.length()?, SIGNED | UNSIGNED), PART)?;
+        self.0.length()
+    }
+
+    pub fn double(&mut self) -> Result<f64> {
+        require(self.0.length()? == DOUBLE, PART)?;
+        self.0.unsigned(8).map(f64::from_bits)
+    }
+
+    pub fn string(&mut self) -> Result<Cow<'a, [u8]>> {
+        require(self.0.length()? == STRING, PART)?;
+        self.0.string()
+    }
+}
+
+pub struct ModuleWriter<'o>(&'o mut Output);
+
+impl ModuleWriter<'_> {
+    pub fn unsigned(&mut self, value: u64) {
+        self.0.length(UNSIGNED);
+        self.0.length(value);
+    }
+
+    pub fn double(&mut self, value: f64) {
+        self.0.length(DOUBLE);
+        self.0.bytes.extend(value.to_le_bytes());
+    }
+
+    pub fn string(&mut self, text: &[u8]) {
+        self.0.length(STRING);
+        self.0.string(text);
+    }
+
+    /// A string whose `len` bytes are appended by `write`.
+    pub fn string_with(&mut self, len: usize, write: impl FnOnce(&mut Vec<u8>)) {
+        self.0.length(STRING);
+        self.0.length(len as u64);
+        write(&mut self.0.bytes);
+    }
+}
+
+pub(super) fn write(out: &mut Output, value: &Extension) {
+    let kind = value.kind();
+    out.length(id_of(kind, kind.rdb_versions[0]));
+    (kind.write_rdb)(value, &mut ModuleWriter(out));
+    out.length(END);
+}
+
+pub(super) fn read(input: &mut Input<'_>) -> Result<Extension> {
+    // A reader of a file retries with more input, so truncation is detected before any work.
+    skip(&mut input.clone())?;
+    let (kind, version) = find(input.length()?).ok_or(RdbError::UnknownType(kind::MODULE))?;
+    let value = (kind.read_rdb)(&mut ModuleReader(input), version)?;
+    require(input.length()? == END, PART).map(|()| value)
+}
+
+/// The type and encoding version of an id, if they are supported.
+pub(super) fn find(id: u64) -> Option<(&'static ValueType, u16)> {
+    let version = (id % (1 << VERSION_BITS)) as u16;
+    let kind = TYPES.iter().find(|kind| id_of(kind, version) == id)?;
+    kind.rdb_versions.contains(&version).then_some((kind, version))
+}
+
+pub(super) fn skip(input: &mut Input<'_>) -> Result<()> {
+    input.length()?;
+    loop {
+        match input.length()? {
+            END => return Ok(()),
+            SIGNED | UNSIGNED => input.length().map(drop)?,
+            FLOAT => input.take(4).map(drop)?,
+            DOUBLE => input.take(8).map(drop)?,
+            STRING => input.skip_string().map(drop)?,
+            _ => return Err(RdbError::Malformed(PART)),
+        }
+    }
+}
+
+fn id_of(kind: &ValueType, version: u16) -> u64 {
+    let digits = kind.name.bytes().filter_map(|letter| memchr::memchr(letter, ALPHABET));
+    digits.fold(0, |id, digit| id << 6 | digit as u64) << VERSION_BITS | u64::from(version)
+}

@@ -1,0 +1,67 @@
+//! Extension types: the values that Redis provides through modules (ADR 80).
+//!
+//! A type is one folder and one row of [`TYPES`]. It changes only through *edits*: byte strings
+//! that the log carries and that only the type interprets. Its image is a sequence of edits. Undo
+//! and checkpoints keep copy-on-write snapshots.
+//!
+//! - `extension`: a value in memory. `editor`: access for command handlers.
+//! - `image`: whole images, and the pieces of a checkpoint.
+
+mod editor;
+mod extension;
+pub(crate) mod image;
+
+pub use editor::Editor;
+pub use extension::{Extension, Object};
+
+use crate::classes::Classes;
+use crate::command::spec::CommandSpec;
+use crate::rdb;
+use crate::rdb::module::{ModuleReader, ModuleWriter};
+
+pub static TYPES: &[&ValueType] = &[];
+
+/// The edits that rebuild a value. The iterator owns a snapshot.
+pub type Edits = Box<dyn Iterator<Item = Vec<u8>> + Send>;
+
+/// Everything that the server knows about an extension type.
+pub struct ValueType {
+    /// Identifies the type in logs and checkpoints. Never reused.
+    pub id: u8,
+    /// The nine characters that TYPE reports and that RDB files store.
+    pub name: &'static str,
+    /// The name and version in MODULE LIST.
+    pub module: (&'static str, u32),
+    /// The least cluster version whose nodes can all read the type.
+    pub cluster_version: u16,
+    /// The ACL category of all its commands.
+    pub category: &'static str,
+    pub commands: &'static [CommandSpec],
+    pub event_class: Classes,
+    /// The keyspace event of a command that has changed a key.
+    pub event: fn(command: &'static str) -> Option<&'static str>,
+    /// Applies an edit, which may be corrupt, or returns `None`. A new key's value is blank. Large
+    /// parts that the edit removes go to the vector, to be freed incrementally.
+    pub apply: fn(&mut Extension, &[u8], &mut Vec<Extension>) -> Option<()>,
+    /// Takes constant time. No edit should be much longer than `CHECKPOINT_PIECE_BYTES`.
+    pub edits: fn(&Extension) -> Edits,
+    /// The module's encoding versions that can be read. The first is written.
+    pub rdb_versions: &'static [u16],
+    pub read_rdb: fn(&mut ModuleReader<'_, '_>, version: u16) -> rdb::Result<Extension>,
+    /// Equal values must give equal output, since the digest is computed from it.
+    pub write_rdb: fn(&Extension, &mut ModuleWriter<'_>),
+    /// Writes that the test of all types repeats in rounds, to build a large value under key `k`.
+    /// `#` stands for the round's number, and `@@` for 100 letters.
+    pub samples: &'static [&'static str],
+}
+
+impl ValueType {
+    pub fn by_id(id: u8) -> Option<&'static ValueType> {
+        TYPES.iter().copied().find(|kind| kind.id == id)
+    }
+
+    /// The type that provides a command or subcommand.
+    pub fn of_command(spec: &CommandSpec) -> Option<&'static ValueType> {
+        TYPES.iter().copied().find(|kind| kind.commands[0].group == spec.group)
+    }
+}
