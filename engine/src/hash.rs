@@ -30,6 +30,23 @@ impl Hasher64 {
     }
 }
 
+/// MurmurHash64A. Unlike [`Hasher64`], it is part of stored data: HyperLogLogs and Bloom filters.
+#[inline]
+pub(crate) fn murmur64a(bytes: &[u8], seed: u64) -> u64 {
+    const MULTIPLIER: u64 = 0xc6a4_a793_5bd1_e995;
+    let spread = |word: u64| word.wrapping_mul(MULTIPLIER);
+    let fold = |word: u64| word ^ word >> 47;
+    let (words, rest) = bytes.as_chunks();
+    let mut hash = seed ^ spread(bytes.len() as u64);
+    for word in words {
+        hash = spread(hash ^ spread(fold(spread(u64::from_le_bytes(*word)))));
+    }
+    if !rest.is_empty() {
+        hash = spread(hash ^ rest.iter().rfold(0, |word, byte| word << 8 | u64::from(*byte)));
+    }
+    fold(spread(fold(hash)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::Hasher64;

@@ -162,6 +162,20 @@ pub const EXTENSION_ELEMENT_BYTES: usize = 64;
 /// The memory assumed for a snapshot in an undo log, which owns only the parts that have changed.
 pub const SNAPSHOT_BYTES_USUAL: usize = 32 * 1024;
 
+/// The bitmaps of one Bloom filter, so that its DUMP fits a reply: 778 million items at 1 %.
+pub const BLOOM_BYTES_MAX: u64 = 1 << 30;
+
+/// An error rate can be halved 1,074 times. Each time adds a layer, with one more hash function.
+pub const BLOOM_LAYERS_MAX: usize = 1100;
+pub const BLOOM_HASHES_MAX: u64 = 1100;
+
+/// The unit in which a filter is allocated and copied. With its reference counts it fills a class
+/// of the allocator. The pointers to pages add 1 %.
+pub const BLOOM_PAGE_BYTES: usize = in_tests_a_64th(4096) - 16;
+
+/// A reply of BF.SCANDUMP, which takes about 0.2 ms to copy.
+pub const BLOOM_CHUNK_BYTES: usize = in_tests_a_64th(512 * 1024);
+
 /// Assumed log bytes per element when estimating counts: a short member and its length.
 pub const ELEMENT_BYTES_USUAL: usize = 16;
 

@@ -25,6 +25,8 @@ pub struct Settings {
     /// Strings from this length on are shared. The simulator lowers it.
     pub shared_bytes_min: usize,
     pub can_spare: CanSpare,
+    /// 0 for no limit.
+    pub maxmemory_bytes: u64,
 }
 
 /// Whether the process has enough free memory to grow and copy a buffer of this size.
@@ -33,6 +35,16 @@ pub type CanSpare = fn(usize) -> bool;
 pub const NO_MEMORY: &str = "OOM not enough memory for this operation, which has changed nothing";
 
 impl Settings {
+    /// Fails if a value of a size that the client chose could not be stored.
+    pub fn check_reservation(&self, bytes: usize) -> CommandResult {
+        let limit = self.maxmemory_bytes;
+        if limit > 0 && bytes as u64 > limit {
+            let text = format!("OOM the value needs {bytes} bytes, and maxmemory is {limit}");
+            return Err(CommandError::from_text(text));
+        }
+        self.check_growth(0, bytes)
+    }
+
     /// Fails if there is no memory for a buffer that grows from `before` to `after` bytes.
     #[inline]
     pub fn check_growth(&self, before: usize, after: usize) -> CommandResult {
@@ -105,6 +117,7 @@ impl Default for Settings {
             is_in_job: false,
             has_log: true,
             can_spare: |_| true,
+            maxmemory_bytes: 0,
             shared_bytes_min: crate::limits::SHARED_BYTES_MIN,
         }
     }

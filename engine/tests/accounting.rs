@@ -12,6 +12,7 @@ use engine::keyspace::{Shard, Shards, Space};
 use engine::reply::{Protocol, Reply};
 use engine::rng::Rng;
 use engine::settings::Settings;
+use engine::types::{TYPES, ValueType};
 
 const START_MS: i64 = 1_767_225_600_000;
 
@@ -49,7 +50,13 @@ impl Fixture {
             block: None,
             bound: call::WorkBound::NONE,
         };
-        assert!(!call::run(handler, false, &mut call), "{}", self.replies.escape_ascii());
+        // Samples repeat the command that creates their key.
+        let may_fail = ValueType::of_command(spec).is_some();
+        assert!(
+            !call::run(handler, false, &mut call) || may_fail,
+            "{}",
+            self.replies.escape_ascii()
+        );
         self.shards.held_mut().for_each(|shard| {
             shard.close_entry();
         });
@@ -171,6 +178,7 @@ fn shards_know_what_they_take_within_two_per_cent_of_the_allocator() {
     fixture.free_garbage();
     fixture.check("flushed");
     check_streams(&mut fixture);
+    check_extensions(&mut fixture);
     check_deadlines(&mut fixture);
 }
 
@@ -217,4 +225,24 @@ fn check_streams(fixture: &mut Fixture) {
     fixture.line("FLUSHALL");
     fixture.free_garbage();
     fixture.check("streams freed");
+}
+
+fn check_extensions(fixture: &mut Fixture) {
+    for kind in TYPES {
+        for (keys, rounds) in [(3_000, 1), (50, 100), (1, 5_000)] {
+            for (key, round) in (0..keys * rounds).map(|nth| (nth % keys, nth / keys)) {
+                for sample in kind.samples {
+                    let line = sample.replace(" k ", &format!(" k{key} "));
+                    fixture.line(
+                        &line.replace('#', &round.to_string()).replace("@@", &"x".repeat(100)),
+                    );
+                }
+            }
+            fixture.free_garbage();
+            fixture.check(&format!("{keys} of {}", kind.name));
+            fixture.line("FLUSHALL");
+            fixture.free_garbage();
+            fixture.check("extension values freed");
+        }
+    }
 }

@@ -137,6 +137,10 @@ pub enum Fault {
     FollowerExpires,
     /// A slice of expiry leaves no effects.
     ExpiryUnlogged,
+    /// Edits of an existing JSON document leave no effects.
+    JsonEditUnlogged,
+    /// Edits of an existing Bloom filter leave no effects.
+    BloomEditUnlogged,
     /// A leader replies before the entries are committed.
     AnswersUncommitted,
     /// A message is delivered before its publisher's earlier writes are released.

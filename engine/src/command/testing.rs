@@ -179,7 +179,7 @@ impl Fixture {
 
     /// Makes the key's shard behave as if older server versions had to read its log.
     pub fn await_version(&mut self, key: &[u8]) {
-        self.shards.of_key(key).0.cluster_version = 1;
+        self.shards.of_key(key).0.awaits_version = true;
     }
 
     /// Verifies replay. Returns whether there were effects.

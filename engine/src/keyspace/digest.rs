@@ -67,7 +67,9 @@ pub fn digest_of_value(value: ValueRef<'_>) -> Digest {
             sum ^= digest_of_value(ValueRef::ZSet(hash.deadlines()));
         }
         ValueRef::Stream(stream) => sum = digest_of_stream(stream),
-        ValueRef::Extension(_) => sum = Digest::of(&[b"extension", &crate::rdb::dump(value)]),
+        ValueRef::Extension(value) => {
+            sum = Digest::of(&[b"extension", &crate::rdb::module::encode(value)])
+        }
     }
     sum
 }

@@ -69,7 +69,8 @@ impl Space<'_> {
 
     /// Fails if the key's shard has a lower cluster version.
     pub fn require_version(&mut self, key: &[u8], version: u16) -> CommandResult {
-        let is_allowed = version <= 1 || version <= self.shards.of_key(key).0.cluster_version;
+        let allows = |shard: &Shard| version <= shard.cluster_version && !shard.awaits_version;
+        let is_allowed = version <= 1 || allows(self.shards.of_key(key).0);
         if is_allowed { Ok(()) } else { Err(version_not_raised(version)) }
     }
 

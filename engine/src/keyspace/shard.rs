@@ -126,6 +126,8 @@ pub struct Shard {
     pub stats: ShardStats,
     /// Types that need a higher version are refused, since some nodes could not read them.
     pub cluster_version: u16,
+    /// Acts as a `cluster_version` of 1. It remains for users of the released API.
+    pub awaits_version: bool,
     /// Randomness for LFU counters.
     pub(super) rng: Rng,
     touched: Touched,
@@ -171,6 +173,7 @@ impl Shard {
             watched: Watched::default(),
             stats: ShardStats::default(),
             cluster_version: u16::MAX,
+            awaits_version: false,
             rng: Rng::new(hasher.hash(&id.to_le_bytes())),
             touched: Touched::default(),
             last_expired_ms: None,

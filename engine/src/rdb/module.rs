@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use super::input::Input;
-use super::write::Output;
+use super::write::{Format, Output};
 use super::{RdbError, Result, kind, require};
 use crate::types::{Extension, TYPES, ValueType};
 
@@ -54,8 +54,7 @@ impl ModuleWriter<'_> {
     }
 
     pub fn string(&mut self, text: &[u8]) {
-        self.0.length(STRING);
-        self.0.string(text);
+        self.string_with(text.len(), |out| out.extend_from_slice(text));
     }
 
     /// A string whose `len` bytes are appended by `write`.
@@ -64,6 +63,13 @@ impl ModuleWriter<'_> {
         self.0.length(len as u64);
         write(&mut self.0.bytes);
     }
+}
+
+/// A value without type byte, version and checksum.
+pub(crate) fn encode(value: &Extension) -> Vec<u8> {
+    let mut out = Output { bytes: Vec::new(), format: Format::Redis70, now_ms: 0 };
+    write(&mut out, value);
+    out.bytes
 }
 
 pub(super) fn write(out: &mut Output, value: &Extension) {

@@ -7,7 +7,7 @@ use super::write::{Format, Output};
 use super::{CHECKSUM, VALKEY_9};
 use crate::checkpoint::Contents;
 use crate::checkpoint::record::Head;
-use crate::keyspace::ValueRef;
+use crate::keyspace::{ValueRef, collections, strings};
 use crate::system::Records;
 
 pub struct FileWriter {
@@ -28,6 +28,8 @@ pub struct Counts {
     /// Keys with parts that the format cannot hold.
     pub without_field_deadlines: u64,
     pub without_idempotent_ids: u64,
+    /// Keys that Redis can load only with a module.
+    pub of_modules: u64,
 }
 
 impl FileWriter {
@@ -70,7 +72,8 @@ impl FileWriter {
             ValueRef::Stream(stream) if out.format != Format::Redis88 => {
                 counts.without_idempotent_ids += u64::from(stream.idempotence().is_some());
             }
-            _ => {}
+            ValueRef::Extension(_) => counts.of_modules += 1,
+            strings!() | collections!() | ValueRef::ExpiringHash(_) | ValueRef::Stream(_) => {}
         }
         if self.db.replace(head.db) != Some(head.db) {
             out.kind(DATABASE).length(head.db.into());

@@ -7,6 +7,12 @@ use crate::keyspace::entry::ValueMut;
 use crate::keyspace::update::Collection;
 use crate::keyspace::{Entry, Missing, Space, Update, Value, ValueRef};
 
+#[cfg(feature = "testing")]
+thread_local! {
+    /// A deliberate bug for the simulator: edits of existing values with this id are not logged.
+    pub static UNLOGGED_TYPE: std::cell::Cell<Option<u8>> = const { std::cell::Cell::new(None) };
+}
+
 /// A value being changed. Dereferences to the value, which is blank if the key is new. Nothing is
 /// rolled back, so a command makes all its checks before its first edit.
 pub struct Editor<'e, 'u> {
@@ -33,6 +39,10 @@ impl Editor<'_, '_> {
         apply: impl FnOnce(&mut Extension, &mut Vec<Extension>) -> R,
     ) -> R {
         let id = self.kind.id;
+        #[cfg(feature = "testing")]
+        if UNLOGGED_TYPE.get() == Some(id) && !self.is_blank() {
+            return apply(self.update.value, self.removed);
+        }
         self.update.emit(Kind::Extension, |arguments| arguments.byte(id).joined(edit));
         apply(self.update.value, self.removed)
     }

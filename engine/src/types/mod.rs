@@ -7,11 +7,16 @@
 //! - `extension`: a value in memory. `editor`: access for command handlers.
 //! - `image`: whole images, and the pieces of a checkpoint.
 
+pub mod bloom;
 mod editor;
 mod extension;
 pub(crate) mod image;
+#[cfg(test)]
+mod tests;
 
 pub use editor::Editor;
+#[cfg(feature = "testing")]
+pub use editor::UNLOGGED_TYPE;
 pub use extension::{Extension, Object};
 
 use crate::classes::Classes;
@@ -19,10 +24,13 @@ use crate::command::spec::CommandSpec;
 use crate::rdb;
 use crate::rdb::module::{ModuleReader, ModuleWriter};
 
-pub static TYPES: &[&ValueType] = &[];
+pub static TYPES: &[&ValueType] = &[&bloom::TYPE];
 
 /// The edits that rebuild a value. The iterator owns a snapshot.
 pub type Edits = Box<dyn Iterator<Item = Vec<u8>> + Send>;
+
+/// Receives the words of a command.
+pub type SendCommand<'s> = &'s mut dyn FnMut(&[&[u8]]);
 
 /// Everything that the server knows about an extension type.
 pub struct ValueType {
@@ -50,6 +58,8 @@ pub struct ValueType {
     pub read_rdb: fn(&mut ModuleReader<'_, '_>, version: u16) -> rdb::Result<Extension>,
     /// Equal values must give equal output, since the digest is computed from it.
     pub write_rdb: fn(&Extension, &mut ModuleWriter<'_>),
+    /// Creates a large value with short commands. Without it, an import sends one RESTORE.
+    pub load_commands: Option<fn(&Extension, key: &[u8], SendCommand<'_>)>,
     /// Writes that the test of all types repeats in rounds, to build a large value under key `k`.
     /// `#` stands for the round's number, and `@@` for 100 letters.
     pub samples: &'static [&'static str],

@@ -9,7 +9,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Result, ensure};
-use replication::fault::{Fault, plant};
+use engine::types::{TYPES, UNLOGGED_TYPE};
+use replication::fault::Fault;
 
 /// A seed that fails with a planted bug, and only then.
 #[derive(Debug)]
@@ -132,4 +133,15 @@ pub fn try_plan<P: Copy + Debug, O>(
         panic!("{plan:?} is not right without the fault either: {violation}");
     }
     Some(Finding { seed, what: what.to_owned() })
+}
+
+/// The engine does not depend on `replication`, so its faults have a switch of their own.
+fn plant(fault: Option<Fault>) {
+    replication::fault::plant(fault);
+    let category = match fault {
+        Some(Fault::JsonEditUnlogged) => "json",
+        Some(Fault::BloomEditUnlogged) => "bloom",
+        _ => "",
+    };
+    UNLOGGED_TYPE.set(TYPES.iter().find(|kind| kind.category == category).map(|kind| kind.id));
 }

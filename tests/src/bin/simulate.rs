@@ -154,6 +154,7 @@ fn main() -> Result<ExitCode> {
                     archive_slips: seed % 17 < 3,
                     encrypts: options.encrypts || seed % 19 < 9,
                     tallies: Plan::tallies_of(seed),
+                    documents: Plan::documents_of(seed),
                     ends: Plan::ends_of(seed),
                     proves: Plan::proves_of(seed),
                     redirects: Plan::redirects_of(seed),

@@ -4,6 +4,7 @@
 //! - [`resp`]: the request parser. [`recovery`]: the recovery of a core's log.
 //! - [`acl`]: ACL rules. [`aof`]: append-only files. [`archive`]: objects of an archive.
 //! - [`rdb`]: payloads of RESTORE, and RDB files. [`streams`]: stream commands.
+//! - [`bloom`]: dumps of Bloom filters.
 //! - [`script`]: sources of scripts, payloads of libraries, and input of their codecs.
 //! - [`tokens`]: JWTs, key sets, IAM tokens and the issuers' file.
 //! - [`links`]: peer input. [`http`]: the metrics port. [`replies`]: of other servers.
@@ -13,6 +14,7 @@
 pub mod acl;
 pub mod aof;
 pub mod archive;
+pub mod bloom;
 pub mod certificates;
 mod damage;
 pub mod encryption;
@@ -45,6 +47,7 @@ pub const FUZZERS: &[Fuzzer] = &[
     Fuzzer { name: "acl", case: acl::case },
     Fuzzer { name: "aof", case: aof::case },
     Fuzzer { name: "archive", case: archive::case },
+    Fuzzer { name: "bloom", case: bloom::case },
     Fuzzer { name: "certificates", case: certificates::case },
     Fuzzer { name: "encryption", case: encryption::case },
     Fuzzer { name: "http", case: http::case },

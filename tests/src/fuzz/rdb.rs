@@ -94,7 +94,7 @@ fn sample(random: &mut Random, key: &[u8]) -> (Vec<u8>, u16) {
     ([&[encoding.kind], key, value].concat(), encoding.version)
 }
 
-fn damage(bytes: &mut Vec<u8>, random: &mut Random) {
+pub(super) fn damage(bytes: &mut Vec<u8>, random: &mut Random) {
     for _ in 0..random.between(1, 3) {
         let at = random.below(bytes.len());
         match random.below(8) {

@@ -11,6 +11,7 @@ mod discovery;
 mod encryption;
 mod events;
 mod exports;
+mod extensions;
 mod failover;
 mod growth;
 mod handover;

@@ -7,6 +7,7 @@ use engine::command::call::Run;
 use engine::command::spec::flag::WRITE;
 use engine::command::table;
 use engine::command::testing::Fixture;
+use engine::types::ValueType;
 use tests::differential::generate::{families, seed_steps};
 use tests::differential::step::{Kind, Words, name, show};
 use tests::words;
@@ -42,7 +43,9 @@ fn generated_commands_obey_the_law_of_effects() {
             }
         }
     }
+    // The generator has no commands of modules. `engine::types` checks theirs in the same way.
     let writes = table::all()
+        .filter(|spec| ValueType::of_command(spec).is_none())
         .filter(|spec| spec.has(WRITE) && matches!(spec.run, Run::Engine(_)))
         .map(|spec| spec.name.to_owned());
     let never: Vec<String> = writes.filter(|name| !changed.contains(name)).collect();

@@ -70,7 +70,7 @@ pub struct Options {
     /// Resume an interrupted import of this file
     #[arg(long)]
     resume: bool,
-    /// Leave out values of modules, unknown commands, and databases above 15
+    /// Leave out unknown module values and commands, and databases above 15
     #[arg(long)]
     skip_unsupported: bool,
     /// Rate limit in megabytes per second

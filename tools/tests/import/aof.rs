@@ -44,13 +44,24 @@ fn a_cut_end_is_left_out_and_damage_loads_nothing() {
     let text = String::from_utf8(sound.clone()).unwrap();
     target.import(text.replace("$5", "$4").as_bytes(), &[], 1, "refused at offset 27");
     target.import(text.replace("$5", "$500").as_bytes(), &[], 1, "reaches over");
-    target.import(&commands("SET a 1; JSON.SET j . 1; SHUTDOWN"), &[], 1, "2 unsupported");
+    target.import(&commands("SET a 1; CF.ADD j 1; SHUTDOWN"), &[], 1, "2 unsupported");
     assert_eq!(target.run("DBSIZE").flat(), "0");
     for (len, says) in [(30, "is cut off"), (sound.len() - 1, "has no EXEC")] {
         target.import(&sound[..len], &[], 0, says);
         assert_eq!(target.run("GETDEL a").flat(), "1");
     }
     target.import(&commands("SET a 1; LPUSH a 1"), &[], 2, "refuses LPUSH a: WRONGTYPE");
+}
+
+#[test]
+fn module_commands_are_replayed_and_only_a_full_filter_may_refuse_items() {
+    let mut target = Target::start();
+    let script = "JSON.SET j . [1]; BF.INSERT f CAPACITY 1 NONSCALING ITEMS a b; BF.ADD f c";
+    target.import(&commands(script), &[], 0, "imported");
+    assert_eq!(["JSON.GET j", "BF.CARD f"].map(|line| target.run(line).flat()), ["[1]", "1"]);
+    target.run("FLUSHALL");
+    let script = "BF.INSERT f CAPACITY 1 ERROR 1e-323 ITEMS a b";
+    target.import(&commands(script), &[], 2, "problem inserting");
 }
 
 #[test]

@@ -3,12 +3,12 @@
 
 use super::{INDEX_BITS, REGISTER_COUNT, Registers};
 use crate::command::vector::vectorized;
+use crate::hash::murmur64a;
 
 /// Bits of a hash that decide the rank.
 const TAIL_BITS: usize = 64 - INDEX_BITS;
 
 const SEED: u64 = 0xadc8_3b19;
-const MULTIPLIER: u64 = 0xc6a4_a793_5bd1_e995;
 
 /// Registers counted side by side. Each counter sees 128 of them, so a byte holds its count.
 const LANES: usize = 128;
@@ -45,23 +45,9 @@ vectorized! {
 
 /// The register that an element belongs to, and its rank there.
 pub fn observe(element: &[u8]) -> (usize, u8) {
-    let hash = murmur(element);
+    let hash = murmur64a(element, SEED);
     let zeros = (hash >> INDEX_BITS).trailing_zeros().min(TAIL_BITS as u32);
     (hash as usize % REGISTER_COUNT, zeros as u8 + 1)
-}
-
-fn murmur(bytes: &[u8]) -> u64 {
-    let spread = |word: u64| word.wrapping_mul(MULTIPLIER);
-    let fold = |word: u64| word ^ word >> 47;
-    let (words, rest) = bytes.as_chunks();
-    let mut hash = SEED ^ spread(bytes.len() as u64);
-    for word in words {
-        hash = spread(hash ^ spread(fold(spread(u64::from_le_bytes(*word)))));
-    }
-    if !rest.is_empty() {
-        hash = spread(hash ^ rest.iter().rfold(0, |word, byte| word << 8 | u64::from(*byte)));
-    }
-    fold(spread(fold(hash)))
 }
 
 /// The estimated number of distinct elements.

@@ -11,7 +11,7 @@ commands! {
         run: Server(Bgsave), place: Node,
     }
     "module" "" {
-        summary: "Says that there are no modules.",
+        summary: "Lists the built-in modules.",
         group: "server", since: "4.0.0", cost: "",
         arity: -2, flags: [], acl: [], keys: [],
         run: Container, place: Node,
@@ -23,12 +23,12 @@ commands! {
                 run: Server(Help), place: Session,
             }
             "list" "" {
-                summary: "Returns an empty list.",
+                summary: "Returns the built-in modules.",
                 group: "server", since: "4.0.0", cost: "O(1)",
                 arity: 2, flags: [ADMIN NOSCRIPT], acl: [], keys: [],
                 run: Server(Module), place: Node,
                 tips: ["nondeterministic_output_order"],
-                help: ["LIST", "    Returns an empty list."],
+                help: ["LIST", "    Returns the built-in modules."],
             }
             "load" "path [arg...]" {
                 summary: "Is always refused.",

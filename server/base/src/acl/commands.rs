@@ -6,6 +6,7 @@ use engine::args::Args;
 use engine::command::spec::flag::{ADMIN, BLOCKING, FAST, PROTECTED, PUBSUB, READONLY, WRITE};
 use engine::command::spec::{CommandSpec, category};
 use engine::command::table;
+use engine::types::{TYPES, ValueType};
 
 use super::error::{ARGUMENT_OF_SUBCOMMAND, SYNTAX, UNKNOWN_NAME, Why, check_word, push_bounded};
 
@@ -35,8 +36,13 @@ pub const CATEGORIES: [(&str, u32, u32); 21] = [
     ("scripting", category::SCRIPTING, 0),
 ];
 
+/// [`CATEGORIES`], then one for each extension type.
+pub fn all_categories() -> impl Iterator<Item = (&'static str, u32, u32)> {
+    CATEGORIES.into_iter().chain(TYPES.iter().map(|kind| (kind.category, 0, 0)))
+}
+
 pub fn categories(spec: &CommandSpec) -> Vec<&'static str> {
-    CATEGORIES.iter().filter(|category| is_in(spec, category)).map(|(name, ..)| *name).collect()
+    all_categories().filter(|category| is_in(spec, category)).map(|(name, ..)| name).collect()
 }
 
 fn is_in(spec: &CommandSpec, (name, categories, flags): &(&str, u32, u32)) -> bool {
@@ -45,6 +51,9 @@ fn is_in(spec: &CommandSpec, (name, categories, flags): &(&str, u32, u32)) -> bo
         // `@read` excludes scripts, exports and slot listings.
         "read" if spec.has(ADMIN) || spec.group == "scripting" => false,
         "read" if spec.full_name.starts_with("cluster|") => false,
+        name if categories | flags == 0 => {
+            ValueType::of_command(spec).is_some_and(|kind| kind.category == name)
+        }
         _ => spec.categories & categories != 0 || spec.has(*flags),
     }
 }
@@ -104,7 +113,8 @@ impl Commands {
     pub fn apply(&mut self, rule: &[u8], is_stored: bool) -> Result<(), Why> {
         let (allows, name) = (rule[0] == b'+', &rule[1..]);
         match self.apply_to_rows(name, allows) {
-            Err(UNKNOWN_NAME) if is_stored || is_foreign(name) => {}
+            Err(UNKNOWN_NAME) if is_stored => {}
+            Err(_) if is_foreign(name) => {}
             applied => applied?,
         }
         let is_replaced = |old: &[u8]| matches!(old.strip_prefix(name), Some([] | [b'|', ..]));
@@ -121,8 +131,8 @@ impl Commands {
     fn apply_to_rows(&mut self, name: &[u8], allows: bool) -> Result<(), Why> {
         if let Some(name) = name.strip_prefix(b"@") {
             let category =
-                CATEGORIES.iter().find(|it| it.0.as_bytes() == name).ok_or(UNKNOWN_NAME)?;
-            self.set(allows, |row| is_in(row, category));
+                all_categories().find(|it| it.0.as_bytes() == name).ok_or(UNKNOWN_NAME)?;
+            self.set(allows, |row| is_in(row, &category));
         } else if let Some(spec) = find(name) {
             self.set(allows, |row| std::ptr::eq(row, spec));
         } else {
@@ -161,9 +171,9 @@ impl Commands {
     }
 }
 
-/// Whether only other servers have this command or category. Their ACL files may name it.
+/// Whether other servers may have this command or category, so that their ACL files name it.
 fn is_foreign(name: &[u8]) -> bool {
-    const NAMES: &str = "host: post stralgo @array @bloom @cms @cuckoo @json @search @tdigest \
+    const NAMES: &str = "host: post stralgo @array @cms @cuckoo @search @tdigest \
                          @timeseries @topk";
     const MODULES: &str = "bf. cf. cms. ft. json. tdigest. topk. ts.";
     table::is_absent(name)

@@ -447,6 +447,7 @@ impl Config {
             is_in_script: false,
             is_in_job: false,
             can_spare: self.can_spare.unwrap_or(|_| true),
+            maxmemory_bytes: self.maxmemory_bytes,
             has_log: self.durability != Durability::None,
             eviction: self.eviction,
             entry: self.entry,

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use base::acl::changes::{Changes, Present};
 use base::acl::check::{Reason, Request};
-use base::acl::commands::{CATEGORIES, categories};
+use base::acl::commands::{all_categories, categories};
 use base::acl::error::quoting;
 use base::acl::file;
 use base::acl::method::Method;
@@ -116,7 +116,7 @@ pub(crate) fn info_denials(context: &Context, stats: &CoreStats) -> String {
 }
 
 fn cat(reply: &mut Reply<'_>, name: Option<&[u8]>) -> CommandResult {
-    let mut names: Vec<_> = CATEGORIES.iter().map(|(name, ..)| *name).collect();
+    let mut names: Vec<_> = all_categories().map(|(name, ..)| name).collect();
     if let Some(name) = name {
         let category = names.iter().find(|it| it.as_bytes().eq_ignore_ascii_case(name));
         let category = category.ok_or_else(|| quoting("ERR Unknown category '", name, "'"))?;

@@ -8,6 +8,7 @@ use engine::command::spec::flag::{self, NO_MANDATORY_KEYS, PROTECTED};
 use engine::command::spec::{Begin, CommandSpec, Find, KeySpec};
 use engine::command::table::{self, find_command};
 use engine::reply::Reply;
+use engine::types::ValueType;
 
 use super::docs::write_docs;
 use crate::connection::Connection;
@@ -79,6 +80,7 @@ fn write_info(reply: &mut Reply<'_>, spec: &CommandSpec) {
         .iter()
         .filter(|(bit, _)| spec.has(*bit & !PROTECTED))
         .map(|(_, name)| *name)
+        .chain(ValueType::of_command(spec).map(|_| "module"))
         .chain(has_movable_keys(spec).then_some("movablekeys"))
         .collect();
     reply.set(flags.len());
@@ -166,8 +168,7 @@ enum ListFilter {
     Everything,
     Pattern(Vec<u8>),
     Category(String),
-    /// There are no modules.
-    Module,
+    Module(Vec<u8>),
 }
 
 impl ListFilter {
@@ -181,7 +182,7 @@ impl ListFilter {
             5 if args.is(3, "aclcat") => {
                 Some(ListFilter::Category(String::from_utf8_lossy(args.at(4)).to_lowercase()))
             }
-            5 if args.is(3, "module") => Some(ListFilter::Module),
+            5 if args.is(3, "module") => Some(ListFilter::Module(args.at(4).into())),
             _ => None,
         }
     }
@@ -191,7 +192,8 @@ impl ListFilter {
             ListFilter::Everything => true,
             ListFilter::Pattern(pattern) => glob::matches(pattern, name.as_bytes()),
             ListFilter::Category(category) => categories(spec).contains(&category.as_str()),
-            ListFilter::Module => false,
+            ListFilter::Module(module) => ValueType::of_command(spec)
+                .is_some_and(|kind| kind.module.0.as_bytes().eq_ignore_ascii_case(module)),
         }
     }
 }

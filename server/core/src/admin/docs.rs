@@ -5,6 +5,7 @@ use engine::command::spec::CommandSpec;
 use engine::command::table;
 use engine::command::table::syntax::{Argument, arguments_of};
 use engine::reply::Reply;
+use engine::types::ValueType;
 
 use super::command_command::find_by_full_name;
 
@@ -24,10 +25,13 @@ fn write_named(reply: &mut Reply<'_>, spec: &CommandSpec) {
     let complexity = Some(spec.cost).filter(|cost| !cost.is_empty());
     let arguments = &arguments_of(spec);
     let subcommands = super::command_command::shown_subcommands(spec);
-    let optional = [complexity.is_some(), !arguments.is_empty(), !subcommands.is_empty()];
+    let module = ValueType::of_command(spec).map(|kind| ("module", kind.module.0));
+    let optional =
+        [module.is_some(), complexity.is_some(), !arguments.is_empty(), !subcommands.is_empty()];
     reply.map(3 + optional.into_iter().filter(|there| *there).count());
     let fields = [("summary", spec.summary), ("since", spec.since), ("group", spec.group)];
-    for (field, text) in fields.into_iter().chain(complexity.map(|text| ("complexity", text))) {
+    let fields = fields.into_iter().chain(complexity.map(|text| ("complexity", text)));
+    for (field, text) in fields.chain(module) {
         reply.bulk(field.as_bytes());
         reply.bulk(text.as_bytes());
     }

@@ -2,10 +2,11 @@
 
 use engine::args::Args;
 use engine::number::parse_i64;
-use engine::reply::Protocol;
+use engine::reply::{Protocol, Reply};
 
 use super::client::{check_name, set_name};
 use super::login::log_in;
+use super::modules::write_modules;
 use crate::connection::Connection;
 use crate::context::Context;
 use crate::replica::Replication;
@@ -96,7 +97,7 @@ pub(crate) fn hello(
             reply.bulk(value.as_bytes());
         }
         reply.bulk(b"modules");
-        reply.array(0);
+        write_modules(reply);
     });
 }
 
@@ -133,5 +134,8 @@ pub fn hello_early(protocol: Protocol, role: &str, mode: &str, version: &str) ->
     let bulk = |text: &str| format!("${}\r\n{text}\r\n", text.len());
     let fields = ["server", "redis", "version", version].map(bulk).concat();
     let rest = ["mode", mode, "role", role, "modules"].map(bulk).concat();
-    format!("{begins}\r\n{fields}$5\r\nproto\r\n:{proto}\r\n$2\r\nid\r\n:0\r\n{rest}*0")
+    let mut modules = Vec::new();
+    write_modules(&mut Reply::new(&mut modules, protocol));
+    let rest = rest + String::from_utf8_lossy(&modules).trim_end();
+    format!("{begins}\r\n{fields}$5\r\nproto\r\n:{proto}\r\n$2\r\nid\r\n:0\r\n{rest}")
 }

@@ -154,7 +154,7 @@ pub(crate) fn info_text(
             "replication" => info_replication(context, replication, &sum.groups),
             "cpu" => info_cpu(context),
             "hotkeys" => info_hotkeys(context),
-            "modules" => "# Modules\r\n".into(),
+            "modules" => super::modules::info(),
             "cluster" => format!(
                 "# Cluster\r\ncluster_enabled:{}\r\n{}",
                 u8::from(context.config.discovery.cluster_enabled),

@@ -33,6 +33,7 @@ pub mod login;
 pub mod lolwut;
 pub mod memory_command;
 pub mod migrate;
+mod modules;
 pub mod node_token;
 pub mod nodes;
 pub mod pause;

@@ -19,7 +19,7 @@ pub const REDIS_VERSION: &str = "7.4.0";
 /// MODULE and its subcommands.
 pub(crate) fn module_command(connection: &mut Connection, args: Args<'_>) {
     connection.reply(|reply| match args.is(1, "list") {
-        true => reply.array(0),
+        true => super::modules::write_modules(reply),
         false => reply.error("ERR modules are not supported"),
     });
 }

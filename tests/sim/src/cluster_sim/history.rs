@@ -79,6 +79,7 @@ enum Key {
     Pair(u64),
     Counter(u64),
     Tally,
+    Documents,
     List(u64),
 }
 
@@ -289,7 +290,9 @@ impl History {
         for (key, records) in by_key {
             let verdict = match key {
                 Key::Register(_) | Key::Ending(_) | Key::Pair(_) => check_register(&records),
-                Key::Counter(_) | Key::Tally | Key::List(_) => check_growth(&records),
+                Key::Counter(_) | Key::Tally | Key::Documents | Key::List(_) => {
+                    check_growth(&records)
+                }
             };
             verdict.map_err(|what| format!("{key:?}: {what}"))?;
         }
@@ -310,6 +313,7 @@ fn key_of(operation: &Operation) -> Option<Key> {
         }
         Operation::SetPair { key, .. } | Operation::GetPair { key, .. } => Key::Pair(key),
         Operation::Tally { .. } => Key::Tally,
+        Operation::Documents { .. } => Key::Documents,
         Operation::Wait { .. } | Operation::Transaction(_) => return None,
     })
 }

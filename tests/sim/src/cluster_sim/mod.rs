@@ -24,6 +24,7 @@ pub mod caches;
 pub mod client;
 pub mod clocks;
 pub mod crowd;
+mod documents;
 pub mod ending;
 pub mod events;
 pub mod faults;

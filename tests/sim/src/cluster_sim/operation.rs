@@ -3,6 +3,7 @@
 use engine::rng::Rng;
 use harness::client::encode;
 
+use super::documents;
 use super::history::Seen;
 use super::transaction::Transaction;
 use crate::sim::client::Reply;
@@ -72,6 +73,10 @@ pub enum Operation {
     GetWhile {
         key: u64,
     },
+    /// Increments the counter of `documents`.
+    Documents {
+        value: u64,
+    },
     /// Increments the counter of `sim::tally`.
     Tally {
         value: u64,
@@ -113,6 +118,7 @@ impl Operation {
             | Operation::WatchIncrement { .. }
             | Operation::Push { .. }
             | Operation::Tally { .. }
+            | Operation::Documents { .. }
             | Operation::Tell { .. }
             | Operation::SetFor { .. }
             | Operation::SetPair { .. } => true,
@@ -152,6 +158,7 @@ impl Operation {
             Operation::SetFor { key, value, ms } => format!("SET ending{key} {value} PX {ms}"),
             Operation::GetWhile { key } => format!("GET ending{key}"),
             Operation::Tally { value } => tally::commands(value).join(";"),
+            Operation::Documents { value } => documents::commands(value),
             Operation::Transaction(transaction) => transaction.words(),
         };
         let words = if is_tagged { super::spread::with_tags(&words) } else { words };
@@ -166,6 +173,7 @@ impl Operation {
             | Operation::Tell { transaction: true, .. }
             | Operation::GetPair { transaction: true, .. } => 4,
             Operation::Tally { .. } => tally::REPLY_COUNT,
+            Operation::Documents { .. } => documents::REPLY_COUNT,
             Operation::WatchIncrement { .. } => 5,
             Operation::Transaction(transaction) => transaction.reply_count(),
             _ => 1,
@@ -224,6 +232,7 @@ impl Operation {
                 Ok(Seen::Length(value(before)?.unwrap_or(0) + 1))
             }
             (Operation::Tally { .. }, _) => tally::count(reply).map(Seen::Length),
+            (Operation::Documents { .. }, _) => documents::count(reply).map(Seen::Length),
             (Operation::Count { .. }, _) => Ok(Seen::Length(value(reply)?.unwrap_or(0))),
             (Operation::Range { .. }, Reply::Many(items)) => {
                 let elements = items.iter().map(|item| value(item)?.ok_or("no element".into()));

@@ -47,6 +47,8 @@ pub struct Plan {
     pub encrypts: bool,
     /// Clients use `sim::tally`, unless older binaries take part.
     pub tallies: bool,
+    /// Clients use JSON documents and Bloom filters, unless older binaries take part.
+    pub documents: bool,
     /// Clients sometimes half-close with replies pending.
     pub ends: bool,
     /// Share of multi-key operations, on connections without READONLY.
@@ -133,6 +135,10 @@ impl Plan {
 
     pub fn tallies_of(seed: u64) -> bool {
         Rng::new(seed ^ 0x007A_111E_5000).below(2) == 0
+    }
+
+    pub fn documents_of(seed: u64) -> bool {
+        Rng::new(seed ^ 0x00D0_C5B1_0000).below(3) == 0
     }
 
     pub fn proves_of(seed: u64) -> bool {

@@ -34,6 +34,8 @@ planted! {
     checkpoint_unsynced CheckpointUnsynced 0
     handover_undrained HandoverUndrained 732
     expiry_unlogged ExpiryUnlogged 0
+    json_edit_unlogged JsonEditUnlogged 0
+    bloom_edit_unlogged BloomEditUnlogged 0
     follower_expires FollowerExpires 0
     sends_only_serving SendsOnlyServing 42
     pieces_mixed PiecesMixed 1496
@@ -120,6 +122,7 @@ pub fn plan(seed: u64) -> Plan {
         archive_slips: false,
         encrypts: false,
         tallies: false,
+        documents: false,
         ends: false,
         transactions_percent: 0,
         forgetful: false,
@@ -271,6 +274,7 @@ fn plan_of_forgetful(fault: Fault, usual: Plan) -> Plan {
         Fault::PinsUnchecked => Plan { proves: true, only: Some(Trouble::OtherKey), ..killed },
         // Only fields of hashes expire.
         Fault::ExpiryUnlogged => Plan { tallies: true, ..killed },
+        Fault::JsonEditUnlogged | Fault::BloomEditUnlogged => Plan { documents: true, ..killed },
         _ => Plan { forgetful: false, ..usual },
     }
 }

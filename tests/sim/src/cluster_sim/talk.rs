@@ -76,6 +76,12 @@ impl World {
                         {
                             Operation::Tally { value: self.last_value }
                         }
+                        Operation::SetPair { transaction: true, .. }
+                        | Operation::Push { key: 0, .. }
+                            if self.plan.documents && !self.plan.upgrades =>
+                        {
+                            Operation::Documents { value: self.last_value }
+                        }
                         operation => several.map_or(operation, Operation::Transaction),
                     }
                 }

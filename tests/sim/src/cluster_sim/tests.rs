@@ -34,6 +34,14 @@ fn caches_and_notifications_agree_with_the_leader() {
     assert!(compared.sum::<usize>() > 40);
 }
 
+#[test]
+fn documents_and_filters_lose_no_edit() {
+    for seed in 0..4 {
+        let plan = Plan { documents: true, forgetful: true, archives: seed % 2 == 1, ..plan(seed) };
+        run(plan).unwrap_or_else(|violation| panic!("{plan:?}: {violation}"));
+    }
+}
+
 /// Also asserts coverage: faults that never occur would prove nothing.
 #[test]
 #[ignore = "a long search"]

@@ -108,6 +108,9 @@ pub fn in_epoch(operation: Operation, epoch: u64) -> Operation {
         Operation::GetPair { key, transaction } => Operation::GetPair { key: at(key), transaction },
         Operation::SetFor { key, value, ms } => Operation::SetFor { key: at(key), value, ms },
         Operation::GetWhile { key } => Operation::GetWhile { key: at(key) },
-        Operation::Tally { .. } | Operation::Wait { .. } | Operation::Transaction(_) => operation,
+        Operation::Tally { .. }
+        | Operation::Documents { .. }
+        | Operation::Wait { .. }
+        | Operation::Transaction(_) => operation,
     }
 }

@@ -11,6 +11,7 @@ use engine::rdb::input::Input;
 use engine::rdb::walk::{Item, walk};
 use engine::rdb::{self, Encoding};
 use engine::slot::slot_of;
+use engine::types::Extension;
 use engine::value::limits::EncodingLimits;
 use engine::value::stream::{Edit, Stream, Word};
 
@@ -174,8 +175,21 @@ impl Key<'_> {
             }
             Item::Field { name, value, .. } => outlet.send(&[b"HSET", key, name, value]),
             Item::Stream(edit) => self.send_edit(edit, outlet),
-            Item::Extension(_) => self.restore(&self.payload(), None, outlet),
+            Item::Extension(value) => self.send_extension(value, outlet),
         }
+    }
+
+    fn send_extension(&self, value: &Extension, outlet: &mut impl Outlet) -> Result<()> {
+        let Some(load_commands) = value.kind().load_commands else {
+            return self.restore(&self.payload(), None, outlet);
+        };
+        let mut outcome = Ok(());
+        load_commands(value, self.name, &mut |words| {
+            if outcome.is_ok() {
+                outcome = outlet.send(words);
+            }
+        });
+        outcome
     }
 
     fn send_edit(&self, edit: Edit<'_>, outlet: &mut impl Outlet) -> Result<()> {

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, ensure};
 use engine::args::Args;
 use engine::rdb::aof;
+use engine::types::bloom;
 
 use crate::ctl::client::{Link, Refusal, Server, Value, encode, is_transient};
 use crate::ctl::import::pipeline::{Moved, parse_redirect};
@@ -23,6 +24,10 @@ const TRANSACTION_BYTES_MAX: usize = 8 << 20;
 const OUTAGE_MAX: Duration = Duration::from_secs(180);
 const RETRY_WAIT: Duration = Duration::from_millis(100);
 const NAME_BYTES_MAX: usize = 100;
+
+/// Each shard of a Redis Cluster deletes the same library, and Redis propagates additions that a
+/// full filter has refused.
+const EXPECTED_ERRORS: [&str; 2] = ["ERR Library not found", bloom::FULL];
 
 pub struct Target {
     addresses: Addresses,
@@ -202,9 +207,13 @@ impl Batch {
         let replies = link.read()?.checked().context("the target refuses a transaction")?;
         ensure!(replies != Value::Null, std::io::Error::other("the watch has ended"));
         for (index, reply) in replies.items()?.into_iter().enumerate() {
-            // Each shard of a Redis Cluster deletes the same library.
-            if let Value::Error(Refusal(why)) = reply
-                && why != "ERR Library not found"
+            // BF.MADD reports a failure as its last element.
+            let reply = match reply {
+                Value::Array(mut items) => items.pop(),
+                reply => Some(reply),
+            };
+            if let Some(Value::Error(Refusal(why))) = reply
+                && !EXPECTED_ERRORS.contains(&&*why)
             {
                 return Err(anyhow!("{}: {why}", self.refused(index)));
             }

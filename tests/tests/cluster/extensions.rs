@@ -1,0 +1,81 @@
+//! Tests JSON documents and Bloom filters with the features that concern every type.
+
+use tests::harness::cases::{converse, hear, with_cores};
+use tests::harness::{Cluster, Server};
+
+use crate::exports::{FLAGS, run, transfer};
+
+#[test]
+fn values_survive_followers_failover_checkpoints_export_and_import() {
+    let mut cluster = Cluster::start_steady(3).unwrap();
+    let leader = cluster.leader().unwrap();
+    let follower = (leader + 1) % 3;
+    let connect = |cluster: &Cluster, place: usize| {
+        cluster.servers[place].as_ref().unwrap().client().unwrap()
+    };
+    cluster.await_pins().unwrap();
+    let items: String = (0..15_000).map(|number| format!(" \"{number:040}\"")).collect();
+    let client = &mut connect(&cluster, follower);
+    run(client, &format!("BF.INSERT wide CAPACITY 900000 ITEMS{items}; BF.MADD grown{items}"));
+    run(client, &format!("JSON.SET long $ []; JSON.ARRAPPEND long ${items}; EXPIRE wide 9000"));
+    run(&mut connect(&cluster, leader), "SAVE");
+    run(client, "MULTI; BF.ADD wide a; JSON.SET long $[7] 1; JSON.SET short $ [2.5]; EXEC");
+    cluster.replace_leader(leader).unwrap();
+    assert_eq!(cluster.ask("BF.MADD wide a b").unwrap().flat(), "0 1");
+    cluster.start_node(leader).unwrap();
+    cluster.await_equal().unwrap();
+    let reads = "BF.MEXISTS wide b c => 1 0; JSON.GET long $[7] => [1]; JSON.GET short => [2.5]";
+    let reader = &mut cluster.reader(leader).unwrap();
+    converse(reader, reads);
+    let expected = format!("{reads}; DEBUG DIGEST => {}", run(reader, "DEBUG DIGEST"));
+
+    let directory = tempfile::tempdir().unwrap();
+    let server = Server::start(&directory.path().join("data"), &FLAGS).unwrap();
+    let (other, file) = (&mut server.client().unwrap(), &directory.path().join("dump.rdb"));
+    assert!(transfer("export", file, cluster.addresses()[leader]).contains("4 keys need"));
+    transfer("import", file, server.address());
+    converse(other, &format!("{expected}; DEL grown long => 2"));
+    for key in ["grown", "long"] {
+        let migrate = format!("MIGRATE 127.0.0.1 {} {key} 0 60000", server.address().port());
+        run(&mut connect(&cluster, follower), &migrate);
+    }
+    converse(other, &expected);
+}
+
+#[test]
+fn clients_find_and_use_the_types_like_built_in_ones() {
+    with_cores(&["--notify-keyspace-events", "Kd"], |server| {
+        for (name, module, category, write, read, event) in [
+            ("ReJSON-RL", "ReJSON", "json", "JSON.SET k $ #", "JSON.GET k", "json.set"),
+            ("MBbloom--", "bf", "bloom", "BF.ADD k #", "BF.CARD k", "bloom.add"),
+        ] {
+            let [client, listener, user] = &mut [(); 3].map(|()| server.client().unwrap());
+            let [first, second] = ["1", "2"].map(|number| write.replace('#', number));
+            let command = write.split(' ').next().unwrap().to_lowercase();
+            for list in ["MODULE LIST", "HELLO", "INFO", &format!("COMMAND DOCS {command}")] {
+                let words = run(client, list);
+                assert!(words.split([' ', '=', ',']).any(|word| word == module), "{list}");
+            }
+            let filter = format!("COMMAND LIST FILTERBY MODULE {module}");
+            let listed = run(client, &filter);
+            assert!(listed.contains(&command));
+            converse(client, &format!("ACL CAT {category} => {listed}"));
+
+            run(client, &format!("ACL SETUSER u reset on nopass ~* +@{category} +eval -@write"));
+            converse(listener, &format!("HELLO 3; CLIENT TRACKING ON; {read}"));
+            run(client, &first);
+            hear(listener, "invalidate k");
+            let script = "EVAL return(redis.call(unpack(ARGV))) 0";
+            converse(user, &format!("AUTH u any; {script} {read} => 1"));
+            assert!(user.run(&second).unwrap().flat().starts_with("NOPERM"));
+
+            converse(listener, "SUBSCRIBE __keyspace@0__:k");
+            converse(client, &format!("WATCH k; {script} {second}; MULTI; DEL k; EXEC => nil"));
+            hear(listener, &format!("message __keyspace@0__:k {event}"));
+            converse(client, &format!("{read} => 2; TYPE k => {name}"));
+            run(client, "CONFIG SET maxmemory-policy allkeys-lru maxmemory 1");
+            client.await_reply("EXISTS k", "0").unwrap();
+            run(client, "CONFIG SET maxmemory 0");
+        }
+    });
+}
