@@ -34,14 +34,14 @@ commands! {
         arity: -2, flags: [READONLY FAST], acl: [], keys: [one(1) [RO ACCESS]],
         run: Engine(bf::info), place: Read,
     }
-    "bf.insert" "key [CAPACITY capacity:integer] [ERROR error:double] \
-        [EXPANSION expansion:integer] [NOCREATE] [NONSCALING] ITEMS item..." {
+    "bf.insert" "key [CAPACITY capacity:int] [ERROR error:double] \
+        [EXPANSION expansion:int] [NOCREATE] [NONSCALING] ITEMS item..." {
         summary: "Adds items to a Bloom filter, which it creates with these options.",
         group: "bf", since: "1.0.0", cost: "O(K * N), N the number of items",
         arity: -4, flags: [WRITE DENYOOM], acl: [], keys: [one(1) [RW INSERT]],
         run: Engine(bf::insert), place: Primary,
     }
-    "bf.loadchunk" "key iterator:integer data" {
+    "bf.loadchunk" "key iterator:int data" {
         summary: "Restores a chunk that BF.SCANDUMP returned.",
         group: "bf", since: "1.0.0", cost: "O(N), N the size of the chunk",
         arity: 4, flags: [WRITE DENYOOM BRIEF], acl: [], keys: [one(1) [RW UPDATE]],
@@ -59,14 +59,14 @@ commands! {
         arity: -3, flags: [READONLY FAST], acl: [], keys: [one(1) [RO ACCESS]],
         run: Engine(bf::mexists), place: Read,
     }
-    "bf.reserve" "key error-rate:double capacity:integer [EXPANSION expansion:integer] \
+    "bf.reserve" "key error-rate:double capacity:int [EXPANSION expansion:int] \
         [NONSCALING]" {
         summary: "Creates an empty Bloom filter.",
         group: "bf", since: "1.0.0", cost: "O(1)",
         arity: -4, flags: [WRITE DENYOOM FAST BRIEF], acl: [], keys: [one(1) [RW INSERT]],
         run: Engine(bf::reserve), place: Primary,
     }
-    "bf.scandump" "key iterator:integer" {
+    "bf.scandump" "key iterator:int" {
         summary: "Returns the next chunk of a Bloom filter.",
         group: "bf", since: "1.0.0", cost: "O(N), N the size of the chunk",
         arity: 3, flags: [READONLY FAST], acl: [], keys: [one(1) [RO ACCESS]],
