@@ -14,6 +14,8 @@ import redis
 
 # Values that a checkpoint has in pieces.
 LARGE = """
+redis.call('BF.RESERVE', 'long:filter', 0.01, 90000)
+redis.call('JSON.SET', 'long:json', '$', '{"list":[],"text":""}')
 for n = 1, 1500 do
   local text = redis.sha1hex(n) .. redis.sha1hex(-n)
   redis.call('APPEND', 'long:text', text)
@@ -23,6 +25,10 @@ for n = 1, 1500 do
   redis.call('HSETEX', 'long:fields', 'EX', 9000 + n, 'FIELDS', 1, text, n)
   redis.call('ZADD', 'long:sorted', n / 7, text)
   redis.call('XADD', 'long:stream', n, 'f', text)
+  redis.call('BF.ADD', 'long:filter', text)
+  redis.call('JSON.SET', 'long:json', '$.m' .. text, n)
+  redis.call('JSON.ARRAPPEND', 'long:json', '$.list', n / 7)
+  redis.call('JSON.STRAPPEND', 'long:json', '$.text', cjson.encode(text))
 end
 redis.call('EXPIRE', 'long:list', 9000)
 redis.call('XGROUP', 'CREATE', 'long:stream', 'g', 0)
@@ -73,7 +79,7 @@ def check(client: redis.Redis, archive: Path) -> None:
     compare("increments")
     # An entry that has only a cut is not archived.
     known = {"effect": {*reader.EFFECTS} - {58}, "edit": reader.EDITS, "record": reader.RECORDS}
-    for name, kinds in (known | {"type in pieces": range(1, 8)}).items():
+    for name, kinds in (known | {"type in pieces": reader.IMAGES}).items():
         assert not (missed := {*kinds} - reader.met[name]), f"no {name} was of {missed}"
     print("the reader gets the server's digests")
 

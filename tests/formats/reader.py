@@ -16,24 +16,28 @@ from operator import xor
 from pathlib import Path
 from typing import Any
 
+import extensions
 import lz4.block
 from crc32c import crc32c
 from xxhash import xxh3_128_intdigest
 
 STRING, LIST, SET, HASH, ZSET, STREAM, TIMED_HASH = range(1, 8)
+EXTENSION = 13
+IMAGES = [*range(1, 8), EXTENSION]
 
 # Layouts: b bytes, v varint, i id, B u8, H u16, I u32, q i64, d f64.
 ELEMENTS = {LIST: "b", SET: "b", HASH: "bb", ZSET: "db"}
 EFFECTS = {
     1: "", 2: "b", 3: "qb", 4: "b", 5: "b", 6: "vb", 7: "q", 8: "", 9: "qb", 10: "", 11: "v",
     12: "b", 16: "bb", 17: "b", 18: "qb", 19: "b", 20: "b", 21: "b", 22: "v", 23: "v", 24: "vb",
-    25: "vb", 26: "vv", 32: "b", 33: "b", 40: "db", 41: "b", 48: "", 56: "b", 57: "", 58: "qb",
+    25: "vb", 26: "vv", 32: "b", 33: "b", 40: "db", 41: "b", 48: "", 49: "Bb",
+    56: "b", 57: "", 58: "qb",
 }
 EDITS = {
     1: "ibb", 2: "v", 3: "b", 4: "iiv", 5: "biv", 6: "b", 7: "bbvvb", 8: "bb", 9: "bb", 10: "b",
     11: "vvvv", 12: "bbi", 13: "v", 14: "bb",
 }
-RECORDS = {8: "vBv", 9: "vvvb", 10: "v", 11: "vbb", 12: "v"} | dict.fromkeys(range(1, 8), "b")
+RECORDS = {8: "vBv", 9: "vvvb", 10: "v", 11: "vbb", 12: "v"} | dict.fromkeys(IMAGES, "b")
 
 # The kinds that were read, by which a test knows its reach.
 met: dict[str, set[int]] = defaultdict(set)
@@ -149,6 +153,8 @@ class Value:
     def digest(self) -> int:
         if self.kind == STRING:
             return digest(b"string", self.data)
+        if self.kind == EXTENSION:
+            return digest(b"extension", self.data.rdb())
         if self.kind == LIST:
             return int(reduce(lambda before, item: digest(b"list", before, item), self.data, 0))
         scores = self.data if self.kind == ZSET else self.deadlines
@@ -168,6 +174,10 @@ def image(kind: int, data: Input, at: int = -1) -> Value:
     content: Any
     if kind == STRING:
         content = data.read()
+    elif kind == EXTENSION:
+        content = extensions.TYPES[data.one("B")]()
+        for (edit,) in data.rows("b"):
+            content.edit(Input(edit))
     elif kind == STREAM:
         content = Stream()
         while data:
@@ -183,6 +193,8 @@ def join(kind: int, pieces: list[Any]) -> bytes:
     """The content of a whole value."""
     if kind == TIMED_HASH:
         return b"".join(join(HASH, [p for p in pieces if p[0] == ordinal]) for ordinal in (0, 1))
+    if kind == EXTENSION:
+        return b"".join(piece[2][piece[0] > 1 :] for piece in pieces)
     count = pack(sum(piece[1] for piece in pieces)) if kind in ELEMENTS else b""
     return count + b"".join(piece[2] for piece in sorted(pieces))
 
@@ -232,10 +244,10 @@ class Shard:
     def load(self, block: Input) -> None:
         for (head,) in block.rows("B"):
             met["record"].add(kind := head & 127)
-            if kind <= 8:
+            if kind in (*IMAGES, 8):
                 db, at, key = block.one("v"), block.one("q") if head & 128 else -1, block.one("b")
             match kind, *block.take(RECORDS[kind]):
-                case _, content if kind < 8:
+                case _, content if kind in IMAGES:
                     self.databases[db][key] = image(kind, Input(content), at)
                 case 8, id, kind, _:
                     met["type in pieces"].add(kind)
@@ -271,6 +283,8 @@ class Shard:
                     keys[to] = keys.pop(key)
                 case (48,):
                     keys.setdefault(key, image(STREAM, Input())).data.edit(payload)
+                case 49, id, edit:
+                    keys.setdefault(key, image(EXTENSION, Input(pack(id)))).data.edit(Input(edit))
                 case effect if kind < 48:
                     made = {16: HASH, 20: LIST, 21: LIST, 32: SET, 40: ZSET}.get(kind, STRING)
                     change(value := keys.setdefault(key, image(made, Input())), effect)

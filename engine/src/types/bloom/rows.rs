@@ -7,7 +7,7 @@ commands! {
     "bf.add" "key item" {
         summary: "Adds an item to a Bloom filter.",
         group: "bf", since: "1.0.0", cost: "O(K), K the number of hash functions",
-        arity: 3, flags: [WRITE DENYOOM BRIEF], acl: [], keys: [one(1) [RW INSERT]],
+        arity: 3, flags: [WRITE DENYOOM FAST BRIEF], acl: [], keys: [one(1) [RW INSERT]],
         run: Engine(bf::add), place: Primary,
     }
     "bf.card" "key" {

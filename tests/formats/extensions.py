@@ -1,0 +1,155 @@
+"""JSON documents and Bloom filters for reader.py, from their FORMAT.md files."""
+
+import base64
+import io
+import json
+import re
+import struct
+from typing import Any
+
+HEADER, LAYER = struct.Struct("<QIII"), struct.Struct("<QQQddIQB")
+
+
+def count(number: int) -> bytes:
+    if number < 1 << 14:
+        return bytes([number]) if number < 64 else struct.pack(">H", 0x4000 | number)
+    is_short = number < 1 << 32
+    return struct.pack(">BI", 0x80, number) if is_short else struct.pack(">BQ", 0x81, number)
+
+
+def module_value(name: str, version: int, items: list[Any]) -> bytes:
+    out = count(int.from_bytes(base64.urlsafe_b64decode("AAA" + name), "big") << 10 | version)
+    for item in items:
+        match item:
+            case int():
+                out += b"\2" + count(item)
+            case float():
+                out += b"\4" + struct.pack("<d", item)
+            case _:
+                out += b"\5" + count(len(item)) + item
+    return out + b"\0"
+
+
+class Filter:
+    def __init__(self) -> None:
+        self.options: list[int] = []
+        self.layers: list[list[Any]] = []  # The fields, with the bitmap in place of its size.
+
+    def edit(self, data: Any) -> None:
+        match number := data.one("B"):
+            case 1 | 2:
+                if number == 1:
+                    self.options = list(HEADER.unpack(data.read(HEADER.size))[2:])
+                for size, *rest in LAYER.iter_unpack(data.read()):
+                    self.layers.append([bytearray(size), *rest])
+            case 3:
+                for (bit,) in data.rows("v"):
+                    self.layers[-1][0][bit // 8] |= 1 << bit % 8
+                self.layers[-1][2] += 1
+            case 4:
+                (layer, offset), new = data.take("vv"), data.read()
+                self.layers[layer][0][offset : offset + len(new)] = new
+
+    def rdb(self) -> bytes:
+        items = [sum(layer[2] for layer in self.layers), len(self.layers), *self.options]
+        for bitmap, bits, added, rate, per_item, hashes, capacity, log_bits in self.layers:
+            items += [capacity, rate, hashes, per_item, bits, log_bits, bitmap, added]
+        return module_value("MBbloom--", 4, items)
+
+
+def number_of(form: int, raw: bytes) -> int | float:
+    if form <= 8:
+        return int.from_bytes(raw, "little", signed=True)
+    raw = b"\0\0" + raw if form % 16 == 10 else raw
+    value: float = struct.unpack({2: "<e", 4: "<f", 8: "<d"}[len(raw)], raw)[0]
+    if form % 16 <= 11:
+        decimals = (float(f"{value:.{digits}e}") for digits in range(9))
+        value = next(it for it in decimals if struct.pack("f", it) == struct.pack("f", value))
+    is_whole = value.is_integer() and -(2**63) <= value < 2**63 and str(value) != "-0.0"
+    return int(value) if form > 16 and is_whole else value
+
+
+def packed(data: io.BytesIO) -> Any:
+    tag = data.read(1)[0]
+    if tag < 0x83:
+        return data.read(tag).decode() if tag < 64 else [*range(64), None, False, True][tag - 64]
+    if tag < 0x88:
+        return struct.unpack("<Q" if tag == 0x83 else "<d", data.read(8))[0]
+    if tag < 0x90:
+        return int.from_bytes(data.read(tag - 0x87), "little", signed=True)
+    body = data.read(int.from_bytes(data.read(4 if tag & 1 else 1), "little"))
+    if tag < 0x94:
+        return body.decode()
+    if tag < 0x96:
+        width = [*range(9), 2, 2, 4, 4, 8][body[0] % 16]
+        return [number_of(body[0], body[at : at + width]) for at in range(1, len(body), width)]
+    inner, values = io.BytesIO(body), []
+    while inner.tell() < len(body):
+        values.append(packed(inner))
+    return values if tag < 0x98 else dict(zip(values[::2], values[1::2], strict=True))
+
+
+def item_of(token: int, data: io.BytesIO) -> Any:
+    if token == 0xF8:
+        return packed(data)
+    parts: list[Any] = []
+    while (inner := data.read(1)[0]) != 0xFE:
+        if token != 0xFA:
+            parts += packed(data) if inner == 0xFC else [item_of(inner, data)]
+        elif inner == 0xFC:
+            parts += [(packed(data), member) for member in packed(data).items()]
+        else:
+            name, rank = packed(data), packed(data)
+            parts.append((rank, (name, item_of(data.read(1)[0], data))))
+    if token == 0xFA:
+        return dict(member for _, member in sorted(parts))
+    return "".join(parts) if token == 0xFB else parts
+
+
+def text_of(value: Any) -> str:
+    match value:
+        case dict():
+            return "{" + ",".join(f"{text_of(k)}:{text_of(v)}" for k, v in value.items()) + "}"
+        case list():
+            return "[" + ",".join(map(text_of, value)) + "]"
+        case float():
+            text = re.sub(r"(\d)\.?(\d*)e-05", r"0.0000\1\2", repr(value))
+            return re.sub(r"e\+?(-?)0?", r"e\1", text)
+    return json.dumps(value, ensure_ascii=False)
+
+
+class Document:
+    def __init__(self) -> None:
+        self.root: list[Any] = [None]
+        self.pieces = b""
+
+    def join_pieces(self) -> None:
+        if self.pieces:
+            self.root, self.pieces = [item_of(self.pieces[0], io.BytesIO(self.pieces[1:]))], b""
+
+    def edit(self, data: Any) -> None:
+        if data.getvalue() >= b"\xf8":
+            self.pieces += data.read()
+        while data:
+            self.join_pieces()
+            parent, step = self.root, 0
+            while (tag := data.one("B")) < 0xF0:
+                size = tag if tag < 0xE0 else int.from_bytes(data.read(4), "big")
+                parent, step = parent[step], size if tag == 0xE1 else data.read(size).decode()
+            match tag:
+                case 0xF0:
+                    parent[step] = packed(data)
+                case 0xF1:
+                    del parent[step]
+                case 0xF2:
+                    index, removed = packed(data), packed(data)
+                    parent[step][index : index + removed] = packed(data)
+                case 0xF3:
+                    parent[step] += packed(data)
+
+    def rdb(self) -> bytes:
+        self.join_pieces()
+        return module_value("ReJSON-RL", 3, [text_of(self.root[0]).encode()])
+
+
+TYPES = {1: Document, 2: Filter}
