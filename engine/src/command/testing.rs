@@ -235,7 +235,8 @@ fn describe(value: ValueRef<'_>) -> String {
             format!("hash {}", sorted(pairs.collect()))
         }
         ValueRef::ExpiringHash(hash) => crate::image::parts_of(hash).map(describe).collect(),
-        other => {
+        ValueRef::Extension(_) => format!("dump {}", text(&crate::rdb::dump(value))),
+        other @ (ValueRef::List(_) | ValueRef::ZSet(_) | ValueRef::Stream(_)) => {
             let mut image = Vec::new();
             crate::image::write(other, &mut image);
             format!("image {}", text(&image))

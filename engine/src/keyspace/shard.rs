@@ -21,6 +21,7 @@ use crate::limits::DATABASE_COUNT;
 use crate::rng::Rng;
 use crate::system::System;
 use crate::table::Table;
+use crate::types::Extension;
 use crate::value::ZSet;
 use crate::value::limits::EncodingLimits;
 
@@ -123,7 +124,9 @@ pub struct Shard {
     pub waiters: Waiters,
     pub watched: Watched,
     pub stats: ShardStats,
-    /// Set while the cluster version is below 3. Types that older servers cannot read are refused.
+    /// Types that need a higher version are refused, since some nodes could not read them.
+    pub cluster_version: u16,
+    /// Acts as a `cluster_version` of 1. It remains for users of the released API.
     pub awaits_version: bool,
     /// Randomness for LFU counters.
     pub(super) rng: Rng,
@@ -169,6 +172,7 @@ impl Shard {
             waiters: Waiters::default(),
             watched: Watched::default(),
             stats: ShardStats::default(),
+            cluster_version: u16::MAX,
             awaits_version: false,
             rng: Rng::new(hasher.hash(&id.to_le_bytes())),
             touched: Touched::default(),
@@ -402,7 +406,7 @@ impl Shard {
         database.entry_bytes -= bytes;
         self.data_bytes += database.table.memory_bytes();
         self.data_bytes -= table_bytes + bytes;
-        if let ValueRef::Stream(_) | ValueRef::ExpiringHash(_) = entry.value() {
+        if entry.value().has_dependents() {
             self.on_removed(db, key);
         }
         Some(entry)
@@ -470,7 +474,7 @@ impl Shard {
     pub(crate) fn discard(&mut self, db: u16, key: &[u8], value: Value) {
         match value {
             Value::Raw(text) if self.walker.is_none() => return drop(text),
-            Value::Stream(_) | Value::ExpiringHash(_) => self.on_removed(db, key),
+            _ if value.view().has_dependents() => self.on_removed(db, key),
             _ => {}
         }
         let kept = match &mut self.walker {
@@ -478,6 +482,11 @@ impl Shard {
             None => Some(value),
         };
         kept.into_iter().for_each(|value| self.garbage.add_value(value));
+    }
+
+    /// Frees a value that may share parts with others, lazily if it owns many.
+    pub(crate) fn discard_snapshot(&mut self, snapshot: Extension) {
+        self.garbage.add_snapshot(snapshot);
     }
 
     pub(crate) fn discard_database(&mut self, database: Database) {
@@ -493,6 +502,7 @@ impl Shard {
         for left in left {
             match left {
                 Left::Value(value) => self.garbage.add_value(value),
+                Left::Snapshot(snapshot) => self.garbage.add_snapshot(snapshot),
                 Left::Database(database) => self.garbage.add_database(database),
             }
         }
