@@ -128,10 +128,10 @@ impl Defrag {
         }
     }
 
-    /// Whether a shared name should be replaced by a copy.
-    pub(crate) fn selects_name(&mut self, name: &Arc<[u8]>) -> bool {
-        // SAFETY: the bytes are the end of the allocation, but for padding.
-        unsafe { self.selects(name.as_ptr(), name.len()) }
+    /// Whether an `Arc` should be replaced by a copy.
+    pub(crate) fn selects_arc<T: ?Sized>(&mut self, arc: &Arc<T>) -> bool {
+        // SAFETY: the contents are the end of the allocation, but for padding.
+        unsafe { self.selects(Arc::as_ptr(arc).cast(), size_of_val::<T>(arc)) }
     }
 
     /// Whether a box should be replaced by a copy.
@@ -200,7 +200,7 @@ impl<T: Relocate> Relocate for VecDeque<T> {
 /// Other holders keep the old copy.
 impl Relocate for Arc<[u8]> {
     fn relocate(&mut self, defrag: &mut Defrag) -> bool {
-        if defrag.selects_name(self) {
+        if defrag.selects_arc(self) {
             *self = Arc::from(&**self);
         }
         true

@@ -159,6 +159,12 @@ pub const STRING_ELEMENT_BYTES: usize = 256;
 /// The same for the memory of an extension value, which may have to be printed or parsed.
 pub const EXTENSION_ELEMENT_BYTES: usize = 64;
 
+/// The steps of a JSON command that take as long as one element of a collection.
+pub const JSON_STEPS_PER_ELEMENT: usize = 8;
+
+/// A transaction with a longer JSON command runs as a job, which can pause while it is parsed.
+pub const JSON_SHORT_COMMAND_BYTES_MAX: usize = 64 * 1024;
+
 /// The memory assumed for a snapshot in an undo log, which owns only the parts that have changed.
 pub const SNAPSHOT_BYTES_USUAL: usize = 32 * 1024;
 

@@ -129,6 +129,30 @@ impl<'a> Reply<'a> {
         self.raw(b"\r\n");
     }
 
+    /// A bulk string whose payload `write` appends to the buffer. It is never left out.
+    #[inline]
+    pub fn bulk_with<E>(
+        &mut self,
+        write: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        // The payload moves unless its length has two digits.
+        let at = self.out.len() + 1;
+        self.raw(b"$00\r\n");
+        write(self.out)?;
+        let (end, mut buffer) = (self.out.len(), itoa::Buffer::new());
+        match buffer.format(end - at - 4).as_bytes() {
+            &[tens, ones] => self.out[at..at + 2].copy_from_slice(&[tens, ones]),
+            digits => {
+                self.raw(&[0; BULK_FRAME_BYTES_MAX]);
+                self.out.copy_within(at + 2..end, at + digits.len());
+                self.out[at..at + digits.len()].copy_from_slice(digits);
+                self.out.truncate(end + digits.len() - 2);
+            }
+        }
+        self.raw(b"\r\n");
+        Ok(())
+    }
+
     /// Writes only a bulk string's framing. The payload belongs before the final CRLF.
     pub fn bulk_frame(&mut self, len: usize) {
         self.head(b'$', len as i64);

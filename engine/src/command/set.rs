@@ -102,7 +102,7 @@ fn spop_one(call: &mut Call<'_, '_>) -> CommandResult {
         };
         set.check_room(member.len())?;
         set.remove(&member);
-        Ok(Some(member))
+        Ok::<_, CommandError>(Some(member))
     })?;
     call.reply.bulk_or_null(popped.transpose()?.flatten().as_deref());
     Ok(())

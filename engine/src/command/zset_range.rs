@@ -253,7 +253,7 @@ fn remove(call: &mut Call<'_, '_>, by: By) -> CommandResult {
             let members: Vec<Vec<u8>> =
                 zset.range(ranks).map(|(member, _)| member.to_vec()).collect();
             zset.check_room(members.iter().map(|member| member.len() + EFFECT_BYTES).sum())?;
-            Ok(members.iter().filter(|member| zset.remove(member)).count())
+            Ok::<_, CommandError>(members.iter().filter(|member| zset.remove(member)).count())
         })?;
     call.reply.count(removed.transpose()?.unwrap_or(0));
     Ok(())

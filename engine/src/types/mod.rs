@@ -11,6 +11,7 @@ pub mod bloom;
 mod editor;
 mod extension;
 pub(crate) mod image;
+pub mod json;
 #[cfg(test)]
 mod tests;
 
@@ -24,7 +25,7 @@ use crate::command::spec::CommandSpec;
 use crate::rdb;
 use crate::rdb::module::{ModuleReader, ModuleWriter};
 
-pub static TYPES: &[&ValueType] = &[&bloom::TYPE];
+pub static TYPES: &[&ValueType] = &[&json::TYPE, &bloom::TYPE];
 
 /// The edits that rebuild a value. The iterator owns a snapshot.
 pub type Edits = Box<dyn Iterator<Item = Vec<u8>> + Send>;

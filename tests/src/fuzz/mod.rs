@@ -4,7 +4,7 @@
 //! - [`resp`]: the request parser. [`recovery`]: the recovery of a core's log.
 //! - [`acl`]: ACL rules. [`aof`]: append-only files. [`archive`]: objects of an archive.
 //! - [`rdb`]: payloads of RESTORE, and RDB files. [`streams`]: stream commands.
-//! - [`bloom`]: dumps of Bloom filters.
+//! - [`bloom`]: dumps of Bloom filters. [`json`]: JSON text, paths, edits and dumps.
 //! - [`script`]: sources of scripts, payloads of libraries, and input of their codecs.
 //! - [`tokens`]: JWTs, key sets, IAM tokens and the issuers' file.
 //! - [`links`]: peer input. [`http`]: the metrics port. [`replies`]: of other servers.
@@ -20,6 +20,7 @@ mod damage;
 pub mod encryption;
 pub mod http;
 pub mod identity;
+pub mod json;
 pub mod links;
 pub mod memory;
 pub mod rdb;
@@ -52,6 +53,10 @@ pub const FUZZERS: &[Fuzzer] = &[
     Fuzzer { name: "encryption", case: encryption::case },
     Fuzzer { name: "http", case: http::case },
     Fuzzer { name: "identity", case: identity::case },
+    Fuzzer { name: "json-text", case: json::text_case },
+    Fuzzer { name: "json-path", case: json::path_case },
+    Fuzzer { name: "json-edit", case: json::edit_case },
+    Fuzzer { name: "json-rdb", case: json::rdb_case },
     Fuzzer { name: "links", case: links::case },
     Fuzzer { name: "replies", case: replies::case },
     Fuzzer { name: "resp", case: resp::case },

@@ -277,7 +277,7 @@ impl Relocate for Group {
             // Pending entries follow the moved names of their consumers.
             _ => pending.relocate_with(defrag, |entry, defrag| {
                 if let Some(name) = &mut entry.consumer
-                    && defrag.selects_name(name)
+                    && defrag.selects_arc(name)
                     && let Some(consumer) = consumers.get(name)
                 {
                     *name = Arc::clone(&consumer.name);

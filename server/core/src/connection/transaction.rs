@@ -9,6 +9,7 @@ use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{ALL_SHARDS, FAST, SYSTEM, WRITE};
 use engine::effect::bytes_of_words;
 use engine::table::alloc_size;
+use engine::types::json;
 use smallvec::SmallVec;
 
 /// How much work a command may do, judging by its arguments.
@@ -29,6 +30,7 @@ impl Extent {
             "move" | "restore" | "lcs" | "srandmember" | "hrandfield" | "zrandmember" => {
                 Extent::Unknown
             }
+            _ if spec.group == "json" && json::may_be_large(spec, args) => Extent::Unknown,
             _ if spec.has(WRITE) && spec.keys.len() > 1 => Extent::Unknown,
             _ if spec.has(ALL_SHARDS) && !spec.has(WRITE | FAST) => Extent::Unknown,
             _ if args.len() > LARGE_WORDS_MIN => Extent::OfKeys,
