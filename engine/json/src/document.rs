@@ -140,7 +140,8 @@ impl Garbage {
         for freed in 0..count {
             match self.0.pop() {
                 Some(Part::Branch(children)) if Arc::strong_count(&children) == 1 => {
-                    self.0.extend(children.iter().map(|child| child.part.clone()));
+                    let parts = children.iter().map(|child| &child.part);
+                    self.0.extend(parts.filter(|part| !part.is_shared()).cloned());
                 }
                 Some(Part::Large(large)) => {
                     if let Some(large) = Arc::into_inner(large) {

@@ -1,8 +1,6 @@
 //! Edits as the log holds them, and their effect on packed values. An edit is a location, an
 //! operation and its operands (`FORMAT.md`).
 
-use std::ops::Range;
-
 use crate::error::{Error, Result};
 use crate::limits::{DEPTH_MAX, FLAT_BYTES_MAX};
 use crate::location::{Step, Steps};
@@ -58,15 +56,14 @@ pub fn check_edits(mut edits: &[u8]) -> Result {
     Ok(())
 }
 
-/// The fast path for one checked edit of a packed or missing document that stays small. Returns a
-/// range of the document and its replacement. The range has the same length, or is the whole.
-/// Otherwise the edits need a [`crate::Document`].
+/// The fast path for one checked edit of a packed or missing document that stays small. Returns
+/// the new document. Otherwise the edits need a [`crate::Document`].
 #[inline]
 pub fn edit_packed<'a>(
     document: Option<&[u8]>,
     mut edits: &'a [u8],
     buffer: &'a mut Vec<u8>,
-) -> Result<Option<(Range<usize>, &'a [u8])>> {
+) -> Result<Option<&'a [u8]>> {
     let (bytes, edit) = (edits.len(), Edit::take(&mut edits)?);
     if !edits.is_empty() || bytes > 2 * FLAT_BYTES_MAX {
         return Ok(None);
@@ -80,7 +77,7 @@ pub fn edit_packed<'a>(
             &buffer[..]
         }
     };
-    Ok(packed::is_small(new).then_some((0..document.map_or(0, <[u8]>::len), new)))
+    Ok(packed::is_small(new).then_some(new))
 }
 
 impl<'a> Edit<'a> {

@@ -66,18 +66,27 @@ impl<'a> Numbers<'a> {
     }
 
     pub fn get(self, index: usize) -> Option<Number> {
-        let bytes = self.0[1..].chunks_exact(self.width()).nth(index)?;
-        Some(decode(self.0[0], bits_of(bytes)))
+        let bytes = self.0[1..].get(index.checked_mul(self.width())?..)?.get(..self.width())?;
+        Some(self.decode(bytes))
     }
 
-    pub fn iter(self) -> impl Iterator<Item = Number> + 'a {
-        self.0[1..].chunks_exact(self.width()).map(move |bytes| decode(self.0[0], bits_of(bytes)))
+    pub fn elements(self) -> impl Iterator<Item = &'a [u8]> {
+        self.0[1..].chunks_exact(self.width())
+    }
+
+    #[inline]
+    pub fn decode(self, element: &[u8]) -> Number {
+        decode(self.0[0], bits_of(element))
+    }
+
+    /// Whether each element stands for the shortest decimal of its f32.
+    pub fn are_shortest(self) -> bool {
+        matches!(self.0[0] & !WHOLE, F16..=F32_SHORT)
     }
 
     /// The elements as f32, without the detour through their decimals.
     pub fn floats(self) -> impl Iterator<Item = f32> + 'a {
-        let elements = self.0[1..].chunks_exact(self.width());
-        elements.map(move |bytes| widen(self.0[0], bits_of(bytes)) as f32)
+        self.elements().map(move |bytes| widen(self.0[0], bits_of(bytes)) as f32)
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::error::{Budget, Error, Result};
 use crate::limits::{STEP_BYTES, TEXT_BYTES_MAX};
 use crate::numbers::Numbers;
-use crate::packed::{self, ARRAY, FALSE, NUMBERS, OBJECT, TRUE};
+use crate::packed::{self, FALSE, NUMBERS, OBJECT, TRUE};
 use crate::value::{Array, Container, Number, Object, Text, Value, needs_escape};
 
 /// The options of JSON.GET.
@@ -43,7 +43,7 @@ impl<'a> Printer<'a> {
     pub fn value(&mut self, value: Value<'_>) -> Result {
         match value {
             Value::Null => self.out.extend_from_slice(b"null"),
-            Value::Bool(flag) => put_packed(self.out, &[if flag { TRUE } else { FALSE }]),
+            Value::Bool(flag) => self.out.extend_from_slice(if flag { b"true" } else { b"false" }),
             Value::Number(number) => put_number(self.out, number),
             Value::String(text) => return self.text(text),
             Value::Array(_) | Value::Object(_) => return self.container(value),
@@ -80,7 +80,7 @@ impl<'a> Printer<'a> {
             {
                 let start = self.out.len();
                 self.out.reserve(bytes.len() * 3 / 2);
-                put_packed(self.out, bytes);
+                put_container(self.out, bytes);
                 self.pay(self.out.len() - start)
             }
             Value::Array(array) => self.array(array.iter()),
@@ -147,49 +147,71 @@ impl<'a> Printer<'a> {
     }
 }
 
+/// Prints the first value of `bytes`, then `separator`. Returns the value's packed length.
 #[inline(always)]
-fn put_packed(out: &mut Vec<u8>, value: &[u8]) {
-    match value[0] {
-        _ if packed::is_string(value) => put_text(out, packed::text(value)),
-        NUMBERS.. => put_container(out, value),
+fn put_packed(out: &mut Vec<u8>, bytes: &[u8], separator: u8) -> usize {
+    // Most items are short plain strings. A copy of fixed length avoids a call for each.
+    if let Some(block @ [..30, ..]) = bytes.first_chunk::<32>() {
+        let (start, len) = (out.len(), block[0] as usize);
+        out.extend_from_slice(block);
+        let copy = &mut out[start..start + 32];
+        (copy[0], copy[len + 1], copy[len + 2]) = (b'"', b'"', separator);
+        out.truncate(start + len + 3);
+        return 1 + len;
+    }
+    match bytes[0] {
+        _ if packed::is_string(bytes) => put_text(out, packed::text(bytes)),
+        NUMBERS.. => put_container(out, bytes),
         TRUE => out.extend_from_slice(b"true"),
         FALSE => out.extend_from_slice(b"false"),
-        _ => match packed::number(value) {
+        _ => match packed::number(bytes) {
             Some(number) => put_number(out, number),
             None => out.extend_from_slice(b"null"),
         },
     }
+    out.push(separator);
+    packed::extent(bytes).1
 }
 
-fn put_container(out: &mut Vec<u8>, value: &[u8]) {
-    let (kind, mut rest) = (packed::kind(value), packed::body(value));
+fn put_container(out: &mut Vec<u8>, bytes: &[u8]) {
+    let (kind, (mut at, end)) = (packed::kind(bytes), packed::extent(bytes));
     out.push(if kind == OBJECT { b'{' } else { b'[' });
     if kind == NUMBERS {
-        for number in Numbers(std::mem::take(&mut rest)).iter() {
-            put_number(out, number);
-            out.push(b',');
-        }
+        put_numbers(out, Numbers(&bytes[at..end]));
+        at = end;
     }
-    while !rest.is_empty() {
-        if kind != ARRAY {
-            put_text(out, packed::text(packed::take(&mut rest)));
-            out.push(b':');
+    while at < end {
+        if kind == OBJECT {
+            at += put_packed(out, &bytes[at..], b':');
         }
-        put_packed(out, packed::take(&mut rest));
-        out.push(b',');
+        at += put_packed(out, &bytes[at..], b',');
     }
     out.pop_if(|last| *last == b',');
     out.push(if kind == OBJECT { b'}' } else { b']' });
 }
 
+#[inline(never)]
+fn put_numbers(out: &mut Vec<u8>, numbers: Numbers<'_>) {
+    for (number, float) in numbers.elements().zip(numbers.floats()) {
+        // In this range an f32 prints as the f64 of its shortest decimal does.
+        match numbers.are_shortest() && (1e-4..1.0).contains(&float.abs()) {
+            true => out.extend_from_slice(zmij::Buffer::new().format_finite(float).as_bytes()),
+            false => put_number(out, numbers.decode(number)),
+        }
+        out.push(b',');
+    }
+}
+
+#[inline]
 fn put_number(out: &mut Vec<u8>, number: Number) {
-    let (mut digits, mut decimal) = (itoa::Buffer::new(), ryu::Buffer::new());
-    let text = match number {
-        Number::Signed(value) => digits.format(value),
-        Number::Unsigned(value) => digits.format(value),
-        Number::Float(value) => decimal.format_finite(value),
-    };
-    out.extend_from_slice(text.as_bytes());
+    let mut put = |text: &str| out.extend_from_slice(text.as_bytes());
+    match number {
+        Number::Signed(value) => put(itoa::Buffer::new().format(value)),
+        Number::Unsigned(value) => put(itoa::Buffer::new().format(value)),
+        Number::Float(value) if value.abs() < 1e15 => put(zmij::Buffer::new().format_finite(value)),
+        // Redis prints no sign before a positive exponent.
+        Number::Float(value) => zmij::Buffer::new().format_finite(value).split('+').for_each(put),
+    }
 }
 
 #[inline(always)]

@@ -209,6 +209,10 @@ impl Node {
         change: &mut impl FnMut(&mut Node, Target<'_>) -> Result<Replacement>,
     ) -> Result<Replacement> {
         let Part::Branch(children) = &mut self.part else { return change(self, target) };
+        if Arc::strong_count(children) > 1 {
+            // The copy increments these counts one by one. Plain loads overlap their cache misses.
+            std::hint::black_box(children.iter().filter(|it| it.part.is_shared()).count());
+        }
         let children = Arc::make_mut(children);
         let at = descend(children, &mut target);
         let child = &mut children[at];
@@ -257,6 +261,16 @@ impl Node {
             Part::Branch(children) => children.len() <= BRANCH_LEN_MAX / 3,
             Part::Run(run) => run.len() <= RUN_BYTES_MAX / 3,
             Part::Large(_) => false,
+        }
+    }
+}
+
+impl Part {
+    pub fn is_shared(&self) -> bool {
+        match self {
+            Part::Branch(children) => Arc::strong_count(children) > 1,
+            Part::Run(run) => Arc::strong_count(run) > 1,
+            Part::Large(large) => Arc::strong_count(large) > 1,
         }
     }
 }

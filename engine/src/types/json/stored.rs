@@ -78,8 +78,10 @@ pub fn apply_checked(
     if value.as_object::<Stored>().is_none() {
         let mut buffer = Vec::new();
         match json::edit_packed(value.as_packed(), edits, &mut buffer).ok()? {
-            Some((range, new)) if range.len() == new.len() => value.splice_packed(range, &[new]),
-            Some((_, new)) => *value = Extension::packed(&TYPE, &[new]),
+            Some(new) if value.as_packed().is_some_and(|old| old.len() == new.len()) => {
+                value.splice_packed(0..new.len(), &[new])
+            }
+            Some(new) => *value = Extension::packed(&TYPE, &[new]),
             None => {
                 let mut document = snapshot(value);
                 document.apply(edits, &mut Garbage::default()).ok()?;
