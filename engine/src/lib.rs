@@ -13,6 +13,7 @@
 //! - [`classes`]: the classes of keyspace notifications.
 //! - [`rdb`]: values and files in Redis's format.
 //! - [`args`], [`reply`], [`error`], [`number`], [`slot`], [`hash`], [`rng`]: utilities.
+//! - [`mod@search`]: secondary indexes, and the FT commands. [`modules`]: MODULE LIST.
 //! - [`settings`]: configuration; [`limits`]: fixed bounds.
 
 #![deny(clippy::print_stderr, clippy::print_stdout)] // These panic where nobody reads.
@@ -28,10 +29,12 @@ pub mod hash;
 pub mod image;
 pub mod keyspace;
 pub mod limits;
+pub mod modules;
 pub mod number;
 pub mod rdb;
 pub mod reply;
 pub mod rng;
+pub mod search;
 pub mod settings;
 pub mod shared;
 pub mod slot;

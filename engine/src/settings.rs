@@ -20,6 +20,8 @@ pub struct Settings {
     pub is_in_script: bool,
     /// Set during a script or transaction that can be undone.
     pub is_in_job: bool,
+    /// The search indexes that the command sees.
+    pub catalog: std::sync::Arc<crate::search::Catalog>,
     /// Without a log, effects only tell that something has changed.
     pub has_log: bool,
     /// Strings from this length on are shared. The simulator lowers it.
@@ -115,6 +117,7 @@ impl Default for Settings {
             entry: EntryLimits::default(),
             is_in_script: false,
             is_in_job: false,
+            catalog: Default::default(),
             has_log: true,
             can_spare: |_| true,
             maxmemory_bytes: 0,

@@ -306,6 +306,12 @@ pub enum Fault {
     EvictsLocally,
     /// A node without a copy of a shard answers reads after READONLY.
     ReadsWithoutCopy,
+    /// A follower does not index the entries that it applies.
+    FollowerUnindexed,
+    /// A search result leaves before the entries that it has seen are released.
+    SearchUnfenced,
+    /// A shard that fails a query is left out of its result.
+    SearchPartial,
     /// A reserved entry is closed before its round has run.
     ReservedEntryClosed,
     /// A delegated script that needs another shard is not undone.

@@ -11,7 +11,7 @@
 //! | 5 | users who log in by tokens; all links between nodes are encrypted |
 //! | 6 | rosters that say how leaders are spread |
 //! | 7 | rosters of more than 32 nodes, and rosters that say that the shards split |
-//! | 8 | cluster settings and events in the system keyspace; JSON documents and Bloom filters |
+//! | 8 | settings, events and indexes in the system keyspace; JSON documents and Bloom filters |
 //!
 //! The version is part of each Raft group's membership (`group/roster.rs`). A log entry raises it,
 //! and it takes effect in that group when the entry is applied.

@@ -68,6 +68,10 @@ pub enum ServerCommand {
     Archive,
     Encryption,
     NodeToken,
+    /// FT.CURSOR.
+    SearchCursor,
+    /// FT.CREATE and the other commands that change index definitions.
+    SearchDefinition,
     Select,
     Shutdown,
     Slowlog,

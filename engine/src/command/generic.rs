@@ -225,6 +225,9 @@ fn check_flush_option(call: &Call<'_, '_>) -> CommandResult {
 
 pub fn flushdb(call: &mut Call<'_, '_>) -> CommandResult {
     check_flush_option(call)?;
+    if call.space.db() == 0 {
+        crate::search::drop_all(&mut call.space)?;
+    }
     call.space.flush_database();
     call.space.shards.note_flush();
     call.reply.ok();
@@ -233,6 +236,7 @@ pub fn flushdb(call: &mut Call<'_, '_>) -> CommandResult {
 
 pub fn flushall(call: &mut Call<'_, '_>) -> CommandResult {
     check_flush_option(call)?;
+    crate::search::drop_all(&mut call.space)?;
     for db in 0..DATABASE_COUNT as u16 {
         call.space.in_database(db).flush_database();
     }

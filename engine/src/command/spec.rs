@@ -28,6 +28,8 @@ pub mod flag {
     pub const ALLOW_BUSY: u32 = 1 << 19;
 
     // The following flags are not Redis's, and clients do not see them.
+    /// Names a search index, and needs the rights to all its keys.
+    pub const INDEX: u32 = 1 << 21;
     /// Edits the system keyspace, so it must hold shard 0.
     pub const SYSTEM: u32 = 1 << 22;
     /// The reply is a status, a number or an id, whatever the keys hold.

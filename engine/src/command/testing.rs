@@ -129,7 +129,14 @@ impl Fixture {
         {
             spec = sub;
         }
-        let Run::Engine(handler) = spec.run else { return None };
+        let handler = match spec.run {
+            Run::Engine(handler) => handler,
+            Run::Server(call::ServerCommand::SearchDefinition) => define_index,
+            _ => return None,
+        };
+        if let Some(catalog) = self.settings.catalog.updated(self.shards.get(0)?.system.records()) {
+            self.settings.catalog = catalog.into();
+        }
         if !spec.arity_fits(words.len()) {
             return None;
         }
@@ -242,4 +249,14 @@ fn describe(value: ValueRef<'_>) -> String {
             format!("image {}", text(&image))
         }
     }
+}
+
+/// Stands in for the server, which also waits until all nodes have a definition.
+fn define_index(call: &mut Call<'_, '_>) -> crate::error::CommandResult {
+    let (name, db) = (String::from_utf8_lossy(call.args.at(0)).to_lowercase(), call.space.db());
+    let first = call.space.shards.get_mut(0).expect("a fixture has all shards");
+    let edits = crate::search::definition_edits(first, db, &name, call.args)?;
+    first
+        .edit_system(call.space.settings, crate::system::Section::Indexes, edits)
+        .map(|()| call.reply.ok())
 }

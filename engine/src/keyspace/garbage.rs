@@ -6,6 +6,7 @@ use super::shard::Database;
 use super::undo_log::Part;
 use super::{collections, strings};
 use crate::limits::{EXTENSION_ELEMENT_BYTES, FREED_AT_ONCE_MAX, FREED_WITH_TABLE_MAX};
+use crate::search::Indexes;
 use crate::table::alloc_size;
 use crate::types::Extension;
 
@@ -18,6 +19,8 @@ pub struct Garbage {
 enum Discarded {
     Value(Value),
     Database(Box<Database>),
+    /// Not counted.
+    Indexes(Box<Indexes>),
     /// Only the `Vec` itself is counted.
     Parts(Vec<Part>),
     /// With the bytes that are counted until it is gone.
@@ -85,6 +88,10 @@ impl Garbage {
         }
     }
 
+    pub(super) fn add_indexes(&mut self, indexes: Box<Indexes>) {
+        self.waiting.push(Discarded::Indexes(indexes));
+    }
+
     fn keep(&mut self, value: Value) {
         let bytes = value.memory_bytes();
         self.bytes += bytes;
@@ -128,6 +135,10 @@ impl Garbage {
                         if done { room.min(1 + *bytes / EXTENSION_ELEMENT_BYTES) } else { room };
                     self.bytes -= if done { *bytes } else { 0 };
                     done
+                }
+                Discarded::Indexes(indexes) => {
+                    work += room.min(1000);
+                    indexes.drain(&mut search::Budget(100_000))
                 }
                 Discarded::Parts(parts) => {
                     let kept = parts.len().saturating_sub(room);

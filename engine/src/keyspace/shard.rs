@@ -19,6 +19,7 @@ use crate::effect::{EffectLog, Kind as EffectKind};
 use crate::hash::Hasher64;
 use crate::limits::DATABASE_COUNT;
 use crate::rng::Rng;
+use crate::search::Indexes;
 use crate::system::System;
 use crate::table::Table;
 use crate::types::Extension;
@@ -149,8 +150,9 @@ pub struct Shard {
     /// The checkpoint in progress.
     pub(crate) walker: Option<Box<Walker>>,
     pub(crate) export: Option<Box<Export>>,
-    /// Memory used by the entries and tables of all databases.
-    pub(super) data_bytes: usize,
+    pub(crate) indexes: Option<Box<Indexes>>,
+    /// Memory used by the entries, tables and indexes of all databases.
+    pub(crate) data_bytes: usize,
     /// Databases that have timers.
     timed_databases: usize,
     pub(super) garbage: Garbage,
@@ -185,6 +187,7 @@ impl Shard {
             effects_before: 0,
             walker: None,
             export: None,
+            indexes: None,
             timed_databases: 0,
             garbage: Garbage::default(),
             undo: UndoLog::default(),
@@ -336,6 +339,7 @@ impl Shard {
         if self.notices.is_on {
             self.note_change(db, key);
         }
+        self.reindex(db, key);
     }
 
     #[cold]
@@ -450,6 +454,7 @@ impl Shard {
             self.undo.push(a, 0, b"", Was::SwappedWith(b));
         }
         self.databases.swap(usize::from(a), usize::from(b));
+        self.reindex_all(a.min(b));
     }
 
     pub(crate) fn take_database(&mut self, db: u16) -> Database {
@@ -457,6 +462,7 @@ impl Shard {
         self.data_bytes += fresh.memory_bytes();
         let taken = std::mem::replace(&mut self.databases[usize::from(db)], fresh);
         self.data_bytes -= taken.memory_bytes();
+        self.reindex_all(db);
         self.timed_databases -= usize::from(taken.timers.is_some());
         taken
     }
@@ -511,7 +517,8 @@ impl Shard {
 
     /// Recomputes `data_bytes`.
     pub(crate) fn count_data(&mut self) {
-        self.data_bytes = self.databases.iter().map(Database::memory_bytes).sum();
+        self.data_bytes =
+            self.databases.iter().map(Database::memory_bytes).sum::<usize>() + self.index_bytes();
     }
 
     /// Frees up to about `max` elements of discarded values. Returns how many were freed or looked
@@ -524,6 +531,8 @@ impl Shard {
     pub fn bury(&mut self, limits: &EncodingLimits) {
         self.finish_checkpoint(limits);
         self.effects.clear();
+        self.data_bytes -= self.index_bytes();
+        self.indexes.take().into_iter().for_each(|indexes| self.garbage.add_indexes(indexes));
         for db in 0..DATABASE_COUNT as u16 {
             let database = self.take_database(db);
             self.garbage.add_database(database);
@@ -551,7 +560,7 @@ impl Shard {
             }
         }
         let bytes: usize = self.databases.iter().map(Database::memory_bytes).sum();
-        assert_eq!(bytes, self.data_bytes);
+        assert_eq!(bytes + self.index_bytes(), self.data_bytes);
         assert!(!self.garbage.is_empty() || self.garbage.bytes() == 0);
     }
 }

@@ -95,6 +95,7 @@ fn restore(space: &mut Space<'_>, place: usize, key: &[u8], was: Was) {
             if let Some(entry) = entry {
                 shard.start_timer(db, key, entry.value().part_deadline_ms());
                 shard.insert_entry(db, hash, entry);
+                shard.reindex(db, key);
             }
         }
         Was::Expiry(Some(at_ms)) => assert!(space.expire(key, at_ms)),

@@ -1,4 +1,4 @@
-//! The system keyspace: replicated users, function libraries, settings and events (ADR 42).
+//! The system keyspace: replicated users, libraries, settings, events and indexes (ADR 42).
 //!
 //! It is stored in shard 0's log and checkpoints. Key commands cannot access it.
 

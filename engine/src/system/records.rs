@@ -18,11 +18,12 @@ pub enum Section {
     Libraries = 1,
     Settings = 2,
     Events = 3,
+    Indexes = 4,
 }
 
 impl Section {
-    const ALL: [Section; 4] =
-        [Section::Users, Section::Libraries, Section::Settings, Section::Events];
+    const ALL: [Section; 5] =
+        [Section::Users, Section::Libraries, Section::Settings, Section::Events, Section::Indexes];
 
     pub fn from_number(number: u16) -> Option<Section> {
         Section::ALL.get(usize::from(number)).copied()

@@ -28,5 +28,6 @@ pub mod metrics;
 pub mod pubsub;
 pub mod replica;
 pub mod script;
+mod search;
 pub mod store;
 pub mod tunnel;

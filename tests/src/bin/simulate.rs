@@ -149,6 +149,7 @@ fn main() -> Result<ExitCode> {
                     caches: seed % 11 > 2,
                     rights: seed % 13 < 4,
                     probes: seed % 23 < 10,
+                    searches: (10..22).contains(&(seed % 37)),
                     events: (14..26).contains(&(seed % 29)),
                     archives: seed % 17 < 5,
                     archive_slips: seed % 17 < 3,

@@ -28,6 +28,7 @@ pub mod recovery;
 pub mod replies;
 pub mod resp;
 pub mod script;
+pub mod search;
 pub mod streams;
 pub mod tokens;
 
@@ -60,6 +61,7 @@ pub const FUZZERS: &[Fuzzer] = &[
     Fuzzer { name: "links", case: links::case },
     Fuzzer { name: "replies", case: replies::case },
     Fuzzer { name: "resp", case: resp::case },
+    Fuzzer { name: "search", case: search::case },
     Fuzzer { name: "recovery", case: recovery::case },
     Fuzzer { name: "script", case: script::source_case },
     Fuzzer { name: "script-codecs", case: script::codec_case },

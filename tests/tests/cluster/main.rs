@@ -23,6 +23,7 @@ mod metrics;
 mod moves;
 mod network;
 mod scripts;
+mod search;
 mod sessions;
 mod settings;
 mod spread;

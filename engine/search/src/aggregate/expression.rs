@@ -118,7 +118,9 @@ impl<'a> Parser<'a> {
                         Expression::Constant(Value::Text(value.to_vec()))
                     }
                     Some(_) => {
-                        return Err(format!("The parameter `{name}` is too long for an expression"));
+                        return Err(format!(
+                            "The parameter `{name}` is too long for an expression"
+                        ));
                     }
                     None => return Err(format!("No such parameter `{name}`")),
                 }

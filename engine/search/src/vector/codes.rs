@@ -128,9 +128,11 @@ impl Codes {
 
     /// Visits the codes whose estimated distance is below a bound, which `visit` may lower. `base`
     /// is the distance to the centroid. Estimates are reduced by `margin` times their slope.
+    /// `next` is scanned next.
     #[inline]
     pub fn scan(
         &self,
+        next: &Codes,
         target: &Target,
         (base, margin): (f32, f32),
         mut bound: f32,
@@ -138,21 +140,22 @@ impl Codes {
     ) {
         let (weight, mut estimates) = (if target.is_product { 0.0 } else { 1.0 }, [0.0; LANES]);
         let blocks = self.groups.chunks_exact(target.tables.len()).zip(&self.factors);
+        let mut ahead = self
+            .groups
+            .chunks_exact(target.tables.len())
+            .skip(1)
+            .chain(next.groups.chunks_exact(target.tables.len()));
+        kernels::prefetch(&next.factors);
         for ((groups, factors), ids) in blocks.zip(self.ids.chunks(LANES)) {
+            let ahead = ahead.next().unwrap_or(groups);
             let terms = [weight, target.scale, target.shift + margin, bound - base];
             let mut below =
-                kernels::estimate(groups, &target.tables, factors, terms, &mut estimates);
+                kernels::estimate([groups, ahead], &target.tables, factors, terms, &mut estimates);
             while let Some(id) = ids.get(below.trailing_zeros() as usize) {
                 bound = visit(base + estimates[below.trailing_zeros() as usize], *id);
                 below &= below - 1;
             }
         }
-    }
-
-    /// The processor's own prefetcher takes over after the start.
-    pub fn prefetch(&self) {
-        kernels::prefetch(&self.groups[..self.groups.len().min(32)]);
-        kernels::prefetch(&self.factors[..self.factors.len().min(2)]);
     }
 
     fn resize(&mut self, blocks: usize, width: usize) {
@@ -184,10 +187,6 @@ pub struct Nearest {
 impl Nearest {
     pub fn new(count: usize, bound: f32) -> Nearest {
         Nearest { count, found: Vec::with_capacity(2 * count.min(512)), bound }
-    }
-
-    pub fn len(&self) -> usize {
-        self.found.len()
     }
 
     /// Returns the new bound.

@@ -90,15 +90,17 @@ vectorized! {
     }
 
     /// Computes `weight * offset + slope * (scale * sum + shift)` in each lane, where `sum` adds up
-    /// the table values of the code. Returns a bit for each result below `bound`.
+    /// the table values of the code. Returns a bit for each result below `bound`. The second block
+    /// is prefetched.
     pub fn estimate(
-        codes: &[Group], tables: &[Group], factors: &[[f32; LANES]; 2], terms: [f32; 4],
+        blocks: [&[Group]; 2], tables: &[Group], factors: &[[f32; LANES]; 2], terms: [f32; 4],
         out: &mut [f32; LANES]
     ) -> u32 {
         let ([weight, scale, shift, bound], [offsets, slopes]) = (terms, factors);
         let mut sums = [0.0; LANES];
-        for part in codes.chunks(GROUPS_PER_SUM_MAX).zip(tables.chunks(GROUPS_PER_SUM_MAX)) {
-            let more = look_up(part.0, part.1);
+        for at in (0..tables.len()).step_by(GROUPS_PER_SUM_MAX) {
+            let end = tables.len().min(at + GROUPS_PER_SUM_MAX);
+            let more = look_up(&blocks[0][at..end], &tables[at..end], &blocks[1][at..end]);
             (0..LANES).for_each(|lane| sums[lane] += f32::from(more[lane]));
         }
         (0..LANES).fold(0, |below, lane| {
@@ -153,12 +155,13 @@ fn butterfly(from: &[f32], to: &mut [f32]) {
 }
 
 #[inline(always)]
-fn look_up(codes: &[Group], tables: &[Group]) -> [u16; LANES] {
+fn look_up(codes: &[Group], tables: &[Group], ahead: &[Group]) -> [u16; LANES] {
     #[cfg(target_arch = "x86_64")]
     if is_x86_feature_detected!("avx2") {
         // SAFETY: the processor has AVX2.
-        return unsafe { look_up_avx2(codes, tables) };
+        return unsafe { look_up_avx2(codes, tables, ahead) };
     }
+    prefetch(ahead);
     #[cfg(target_arch = "aarch64")]
     if std::arch::is_aarch64_feature_detected!("neon") {
         // SAFETY: the processor has NEON.
@@ -180,10 +183,12 @@ fn look_up_portably(codes: &[Group], tables: &[Group]) -> [u16; LANES] {
 #[cfg(target_arch = "x86_64")]
 #[target_feature(enable = "avx2")]
 #[inline]
-fn look_up_avx2(codes: &[Group], tables: &[Group]) -> [u16; LANES] {
+fn look_up_avx2(codes: &[Group], tables: &[Group], ahead: &[Group]) -> [u16; LANES] {
     use std::arch::x86_64::*;
     let mut sums = [[_mm256_setzero_si256(); 2]; 2];
-    for (codes, tables) in codes.as_chunks::<2>().0.iter().zip(tables.as_chunks::<2>().0) {
+    let [codes, tables, ahead] = [codes, tables, ahead].map(|it| it.as_chunks::<2>().0);
+    for ((codes, tables), ahead) in codes.iter().zip(tables).zip(ahead) {
+        prefetch(ahead);
         let (codes, tables): (__m256i, __m256i) = (bytemuck::cast(*codes), bytemuck::cast(*tables));
         for (half, bits) in [(0, codes), (1, _mm256_srli_epi16::<4>(codes))] {
             let values = _mm256_shuffle_epi8(tables, _mm256_and_si256(bits, _mm256_set1_epi8(15)));
@@ -231,7 +236,7 @@ mod tests {
             let [codes, tables] = [0, 0xc0].map(|high| {
                 Vec::from_iter((0..len).map(|_| [0; 16].map(|_| rng.below(256) as u8 | high)))
             });
-            assert_eq!(look_up(&codes, &tables), look_up_portably(&codes, &tables));
+            assert_eq!(look_up(&codes, &tables, &codes), look_up_portably(&codes, &tables));
             let [a, b] = [(); 2].map(|()| rng.vector(len + 1));
             assert_eq!(dot(&a, &b), sum(&a, &b, |a, b| a * b));
         }

@@ -201,9 +201,13 @@ impl VectorIndex {
         budget: &mut Budget,
     ) -> Vec<(f32, DocId)> {
         let mut nearest = Nearest::new(count, f32::INFINITY);
-        self.directory.scan(target, (0.0, 0.0), nearest.bound, |distance, list| {
-            nearest.offer(distance, list)
-        });
+        self.directory.scan(
+            &Codes::default(),
+            target,
+            (0.0, 0.0),
+            nearest.bound,
+            |distance, list| nearest.offer(distance, list),
+        );
         let (mut found, centroid) =
             (nearest.take(), |list: DocId| &self.lists[list.0 as usize].centroid);
         for at in 0..found.len() {

@@ -99,17 +99,19 @@ impl VectorField {
         true
     }
 
-    /// Gives a JSON number the precision that it would have in a blob.
-    pub fn round(&self, number: f64) -> f32 {
+    /// Gives numbers from JSON the precision that they would have in a blob.
+    pub fn round(&self, values: &mut [f32]) {
         let dropped = match self.element {
             Element::F16 => 13,
             Element::Bf16 => 16,
-            _ => return number as f32,
+            _ => return,
         };
-        let bits = (number as f32).to_bits();
-        f32::from_bits(
-            (bits + (1 << (dropped - 1)) - 1 + (bits >> dropped & 1)) >> dropped << dropped,
-        )
+        for value in values {
+            let bits = value.to_bits();
+            *value = f32::from_bits(
+                (bits + (1 << (dropped - 1)) - 1 + (bits >> dropped & 1)) >> dropped << dropped,
+            );
+        }
     }
 
     pub(crate) fn parse(words: &mut Words<'_>) -> Result<VectorField> {

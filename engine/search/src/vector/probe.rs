@@ -15,11 +15,13 @@ const DEVIATION: f32 = 0.6;
 pub struct Probe {
     /// The lists that remain, nearest last.
     lists: Vec<(f32, DocId)>,
-    /// The eligible codes that are to be scanned, in all and from now on.
+    /// The search ends after this many eligible codes without a likely neighbor.
     quota: usize,
     left: usize,
     is_filtered: bool,
     nearest: Nearest,
+    /// The likely neighbors among the candidates.
+    leaders: Nearest,
 }
 
 impl Probe {
@@ -34,29 +36,36 @@ impl Probe {
     ) -> Probe {
         let (effort, k) =
             (query.effort as f64 / EFFORT_DEFAULT as f64, query.neighbors.unwrap_or(10) as f64);
-        let total = (3.0 * k + 40.0) * effort.sqrt();
-        let share = total / shards as f64;
-        let candidates = (share + 2.0 * share.sqrt()).min(total).max(k) as usize;
-        let quota = (effort * 45.0 * (eligible as f64).sqrt() * (k / 10.0).max(1.0).cbrt())
-            as usize
-            + 4 * candidates;
+        // This shard's part of a count, with a margin for chance.
+        let share = |count: f64| {
+            count.min(count / shards as f64 + 2.5 * (count / shards as f64).sqrt()).ceil() as usize
+        };
+        let total = k + (2.0 * k + 40.0) * effort.sqrt();
+        let quota = (effort * 30.0 * (eligible as f64).sqrt()) as usize + share(total);
         let is_filtered = eligible < index.listed;
         let count = match is_filtered || query.neighbors.is_none() {
             true => usize::MAX,
-            false => 2 * quota * index.directory.len() / index.listed.max(1) + 4,
+            false => 4 * (quota + 20 * share(k)) * index.directory.len() / index.listed.max(1) + 4,
         };
         let mut lists = index.nearest_lists(query.target(), count, budget);
         lists.reverse();
         let nearest = match (query.neighbors, query.kind.metric) {
-            (Some(_), _) => Nearest::new(candidates, f32::INFINITY),
+            (Some(_), _) => Nearest::new(share(total), f32::INFINITY),
             (None, Metric::L2) => Nearest::new(usize::MAX, query.radius),
             (None, Metric::Cosine) => Nearest::new(usize::MAX, 2.0 * query.radius),
             (None, Metric::InnerProduct) => Nearest::new(usize::MAX, 2.0 * (query.radius - 1.0)),
         };
-        Probe { lists, quota, left: quota, is_filtered, nearest }
+        Probe {
+            lists,
+            quota,
+            left: quota,
+            is_filtered,
+            nearest,
+            leaders: Nearest::new((k / shards as f64).ceil() as usize, f32::INFINITY),
+        }
     }
 
-    /// Returns the candidates once it is done. A range query goes on while it finds some.
+    /// Returns the candidates once it is done.
     pub fn run(
         &mut self,
         index: &VectorIndex,
@@ -69,10 +78,7 @@ impl Probe {
         while self.left > 0
             && let Some((_, DocId(list))) = self.lists.pop()
         {
-            self.lists
-                .last()
-                .into_iter()
-                .for_each(|next| index.lists[next.1.0 as usize].codes.prefetch());
+            let next = &index.lists[self.lists.last().map_or(list, |it| it.1.0) as usize].codes;
             // The list may have changed since the last slice.
             let list = &index.lists[list as usize];
             let eligible = if self.is_filtered {
@@ -80,20 +86,23 @@ impl Probe {
             } else {
                 list.codes.len()
             };
-            let (base, before) = (target.distance_to(&list.centroid), nearest.len());
+            let base = target.distance_to(&list.centroid);
+            self.left = self.left.saturating_sub(eligible);
             let reach = if target.is_product { query.squared_norm } else { base };
             let margin =
                 if is_range { 4.0 * DEVIATION * reach.sqrt() + target.rounding() } else { 0.0 };
             if eligible > 0 {
-                list.codes.scan(target, (base, margin), nearest.bound, |distance, id| {
-                    if is_eligible(id) { nearest.offer(distance, id) } else { nearest.bound }
+                list.codes.scan(next, target, (base, margin), nearest.bound, |distance, id| {
+                    if !is_eligible(id) {
+                        return nearest.bound;
+                    }
+                    if is_range || distance < self.leaders.bound {
+                        self.left = self.quota;
+                        self.leaders.offer(distance, id);
+                    }
+                    nearest.offer(distance, id)
                 });
             }
-            self.left = if is_range && nearest.len() > before {
-                self.quota
-            } else {
-                self.left.saturating_sub(eligible)
-            };
             budget.spend(100 + list.codes.len() * target.values.len() / 64);
             if budget.is_spent() {
                 return None;

@@ -68,6 +68,7 @@ static FAMILIES: &[&[CommandSpec]] = &[
     redis::COMMANDS,
     cluster::COMMANDS,
     profiling::COMMANDS,
+    crate::search::COMMANDS,
 ];
 
 /// Longest name of a command or subcommand.

@@ -10,6 +10,7 @@ use engine::error::CommandError;
 use super::commands::name_of;
 use super::selector::{READ, Selector, WRITE};
 use super::user::User;
+use engine::search::Catalog;
 
 /// Why access was denied. With several selectors the greatest is reported, as in Valkey.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,6 +72,30 @@ impl<'a> Request<'a> {
             )));
         }
         Ok(())
+    }
+
+    /// A command on an index needs the rights to every key that the index may have.
+    pub fn check_index(self, user: &User, catalog: &Catalog) -> Result<(), CommandError> {
+        let Request { spec, args, .. } = self;
+        let access = if spec.name == "ft.drop" { READ | WRITE } else { READ };
+        let places = match spec.name {
+            "ft.cursor" => 2..3,
+            "ft.aliasadd" | "ft.aliasupdate" => 1..3,
+            _ => 1..2,
+        };
+        let prefixes =
+            places.filter_map(|at| catalog.find(args.at(at))).flat_map(|it| &it.prefixes);
+        let suffices = |it: &Selector| {
+            self.denial_by(it).is_none()
+                && it.has_database(0)
+                && prefixes.clone().all(|prefix| it.has_prefix(prefix, access))
+        };
+        match user.all_selectors().any(suffices) {
+            true => Ok(()),
+            false => Err(CommandError::new(
+                "NOPERM User does not have the required permissions to query the index",
+            )),
+        }
     }
 
     /// The command, key, channel or database that is refused.

@@ -6,7 +6,7 @@ use engine::args::Args;
 use engine::command::spec::flag::{ADMIN, BLOCKING, FAST, PROTECTED, PUBSUB, READONLY, WRITE};
 use engine::command::spec::{CommandSpec, category};
 use engine::command::table;
-use engine::types::{TYPES, ValueType};
+use engine::modules::Module;
 
 use super::error::{ARGUMENT_OF_SUBCOMMAND, SYNTAX, UNKNOWN_NAME, Why, check_word, push_bounded};
 
@@ -36,9 +36,9 @@ pub const CATEGORIES: [(&str, u32, u32); 21] = [
     ("scripting", category::SCRIPTING, 0),
 ];
 
-/// [`CATEGORIES`], then one for each extension type.
+/// [`CATEGORIES`], then one for each module.
 pub fn all_categories() -> impl Iterator<Item = (&'static str, u32, u32)> {
-    CATEGORIES.into_iter().chain(TYPES.iter().map(|kind| (kind.category, 0, 0)))
+    CATEGORIES.into_iter().chain(Module::all().map(|kind| (kind.category, 0, 0)))
 }
 
 pub fn categories(spec: &CommandSpec) -> Vec<&'static str> {
@@ -52,7 +52,7 @@ fn is_in(spec: &CommandSpec, (name, categories, flags): &(&str, u32, u32)) -> bo
         "read" if spec.has(ADMIN) || spec.group == "scripting" => false,
         "read" if spec.full_name.starts_with("cluster|") => false,
         name if categories | flags == 0 => {
-            ValueType::of_command(spec).is_some_and(|kind| kind.category == name)
+            Module::of_command(spec).is_some_and(|kind| kind.category == name)
         }
         _ => spec.categories & categories != 0 || spec.has(*flags),
     }
@@ -173,7 +173,7 @@ impl Commands {
 
 /// Whether other servers may have this command or category, so that their ACL files name it.
 fn is_foreign(name: &[u8]) -> bool {
-    const NAMES: &str = "host: post stralgo @array @cms @cuckoo @search @tdigest \
+    const NAMES: &str = "host: post stralgo @array @cms @cuckoo @tdigest \
                          @timeseries @topk";
     const MODULES: &str = "bf. cf. cms. ft. json. tdigest. topk. ts.";
     table::is_absent(name)

@@ -62,6 +62,15 @@ impl Selector {
         self.has_pattern(access, |pattern| glob::matches(pattern, key))
     }
 
+    /// Whether one pattern matches all keys with this prefix.
+    pub fn has_prefix(&self, prefix: &[u8], access: u8) -> bool {
+        // Without brackets and escapes, a final star is a wildcard.
+        let is_open = |pattern: &[u8]| {
+            pattern.ends_with(b"*") && !pattern.iter().any(|it| b"[\\".contains(it))
+        };
+        self.has_pattern(access, |pattern| is_open(pattern) && glob::matches(pattern, prefix))
+    }
+
     /// A PSUBSCRIBE pattern must equal one of the selector's exactly.
     pub fn has_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         let fits = |own: &Vec<u8>| if is_pattern { own == name } else { glob::matches(own, name) };

@@ -446,6 +446,7 @@ impl Config {
             cluster_enabled: self.discovery.cluster_enabled,
             is_in_script: false,
             is_in_job: false,
+            catalog: Default::default(),
             can_spare: self.can_spare.unwrap_or(|_| true),
             maxmemory_bytes: self.maxmemory_bytes,
             has_log: self.durability != Durability::None,

@@ -26,6 +26,7 @@ pub enum LargeWork {
     Command(Box<LargeCommand>),
     Entry(Box<LargeEntry>),
     Undo(Box<LargeUndo>),
+    Merge(Box<LargeMerge>),
     Rdb(Box<super::rdb_transfer::RdbTransfer>),
 }
 
@@ -35,8 +36,33 @@ impl LargeWork {
             LargeWork::Command(command) => command.run(),
             LargeWork::Entry(entry) => entry.run(),
             LargeWork::Undo(undo) => undo.run(),
+            LargeWork::Merge(merge) => {
+                _ = merge.run_within(merge.request.timeout_ms as usize * 1_000_000)
+            }
             LargeWork::Rdb(transfer) => transfer.run(),
         }
+    }
+}
+
+/// The results of a search query from all shards.
+#[derive(Debug)]
+pub struct LargeMerge {
+    pub id: u64,
+    pub request: std::sync::Arc<search::request::Request>,
+    pub partial: search::rows::Partial,
+    pub protocol: Protocol,
+    pub reply: Vec<u8>,
+    pub result: search::Result<Option<engine::search::Cursor>>,
+}
+
+impl LargeMerge {
+    /// False if it needs more than `ns` of estimated time.
+    pub fn run_within(&mut self, ns: usize) -> bool {
+        let (mut reply, mut budget) =
+            (Reply::new(&mut self.reply, self.protocol), search::Budget(ns));
+        self.result =
+            engine::search::write_result(&mut reply, &self.request, &self.partial, &mut budget);
+        self.result.is_ok() || !budget.is_spent()
     }
 }
 

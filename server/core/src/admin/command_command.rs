@@ -7,8 +7,8 @@ use engine::command::keys::{key_positions, keys_with_flags};
 use engine::command::spec::flag::{self, NO_MANDATORY_KEYS, PROTECTED};
 use engine::command::spec::{Begin, CommandSpec, Find, KeySpec};
 use engine::command::table::{self, find_command};
+use engine::modules::Module;
 use engine::reply::Reply;
-use engine::types::ValueType;
 
 use super::docs::write_docs;
 use crate::connection::Connection;
@@ -80,7 +80,7 @@ fn write_info(reply: &mut Reply<'_>, spec: &CommandSpec) {
         .iter()
         .filter(|(bit, _)| spec.has(*bit & !PROTECTED))
         .map(|(_, name)| *name)
-        .chain(ValueType::of_command(spec).map(|_| "module"))
+        .chain(Module::of_command(spec).map(|_| "module"))
         .chain(has_movable_keys(spec).then_some("movablekeys"))
         .collect();
     reply.set(flags.len());
@@ -192,8 +192,8 @@ impl ListFilter {
             ListFilter::Everything => true,
             ListFilter::Pattern(pattern) => glob::matches(pattern, name.as_bytes()),
             ListFilter::Category(category) => categories(spec).contains(&category.as_str()),
-            ListFilter::Module(module) => ValueType::of_command(spec)
-                .is_some_and(|kind| kind.module.0.as_bytes().eq_ignore_ascii_case(module)),
+            ListFilter::Module(module) => Module::of_command(spec)
+                .is_some_and(|kind| kind.name.as_bytes().eq_ignore_ascii_case(module)),
         }
     }
 }

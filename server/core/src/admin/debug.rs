@@ -113,7 +113,7 @@ pub(crate) fn apply_debug_setting(context: &mut Context, setting: DebugSetting) 
             context.config.encoding.list_packed_threshold_bytes = bytes;
         }
     }
-    context.settings = context.config.engine_settings();
+    context.reload_settings();
 }
 
 /// DEBUG PROTOCOL: a sample reply of each type, for testing clients.

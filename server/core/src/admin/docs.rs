@@ -4,8 +4,8 @@ use engine::args::Args;
 use engine::command::spec::CommandSpec;
 use engine::command::table;
 use engine::command::table::syntax::{Argument, arguments_of};
+use engine::modules::Module;
 use engine::reply::Reply;
-use engine::types::ValueType;
 
 use super::command_command::find_by_full_name;
 
@@ -25,7 +25,7 @@ fn write_named(reply: &mut Reply<'_>, spec: &CommandSpec) {
     let complexity = Some(spec.cost).filter(|cost| !cost.is_empty());
     let arguments = &arguments_of(spec);
     let subcommands = super::command_command::shown_subcommands(spec);
-    let module = ValueType::of_command(spec).map(|kind| ("module", kind.module.0));
+    let module = Module::of_command(spec).map(|kind| ("module", kind.name));
     let optional =
         [module.is_some(), complexity.is_some(), !arguments.is_empty(), !subcommands.is_empty()];
     reply.map(3 + optional.into_iter().filter(|there| *there).count());

@@ -1,12 +1,12 @@
-//! Presents the extension types as the Redis modules that clients look for.
+//! Lists the built-in modules.
 
+use engine::modules::Module;
 use engine::reply::Reply;
-use engine::types::TYPES;
 
 /// The list in the replies of MODULE LIST and HELLO.
 pub fn write_modules(reply: &mut Reply<'_>) {
-    reply.array(TYPES.len());
-    for (name, version) in TYPES.iter().map(|kind| kind.module) {
+    reply.array(Module::all().count());
+    for Module { name, version, .. } in Module::all() {
         reply.map(4);
         ["name", name, "ver"].iter().for_each(|text| reply.bulk(text.as_bytes()));
         reply.integer(version.into());
@@ -18,7 +18,7 @@ pub fn write_modules(reply: &mut Reply<'_>) {
 /// The section of INFO.
 pub fn info() -> String {
     const CONSTANT: &str = "api=1,filters=0,usedby=[],using=[],options=[]";
-    TYPES.iter().map(|kind| kind.module).fold("# Modules\r\n".into(), |text, (name, version)| {
+    Module::all().fold("# Modules\r\n".into(), |text, Module { name, version, .. }| {
         format!("{text}module:name={name},ver={version},{CONSTANT}\r\n")
     })
 }

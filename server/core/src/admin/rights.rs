@@ -9,7 +9,7 @@ use base::limits::ACL_LOGGED_BYTES_MAX;
 use engine::args::Args;
 use engine::command::call::{Run, ServerCommand};
 use engine::command::spec::CommandSpec;
-use engine::command::spec::flag::{NO_MULTI, UNQUEUED};
+use engine::command::spec::flag::{INDEX, NO_MULTI, UNQUEUED};
 use engine::error::{CommandError, CommandResult};
 
 use super::client::client_line;
@@ -71,7 +71,11 @@ fn check_limited(
     };
     let (request, user) = (Request { spec, args, db }, connection.login.user());
     let Err(denial) = request.check(user) else {
-        return if is_queued { Ok(()) } else { request.check_patterns(user) };
+        return match () {
+            () if is_queued => Ok(()),
+            () if spec.has(INDEX) => request.check_index(user, &context.settings.catalog),
+            () => request.check_patterns(user),
+        };
     };
     // Clients send it unprompted. While it is disabled, it fails as an unknown subcommand.
     if spec.name == "maint_notifications" && !context.config.discovery.has_move_notices {

@@ -27,9 +27,8 @@ impl Extent {
     pub fn of(spec: &CommandSpec, args: Args<'_>) -> Extent {
         match spec.name {
             _ if !matches!(spec.run, Run::Engine(_)) => Extent::Small,
-            "move" | "restore" | "lcs" | "srandmember" | "hrandfield" | "zrandmember" => {
-                Extent::Unknown
-            }
+            "ft.drop" | "move" | "restore" | "lcs" | "srandmember" | "hrandfield"
+            | "zrandmember" => Extent::Unknown,
             _ if spec.group == "json" && json::may_be_large(spec, args) => Extent::Unknown,
             _ if spec.has(WRITE) && spec.keys.len() > 1 => Extent::Unknown,
             _ if spec.has(ALL_SHARDS) && !spec.has(WRITE | FAST) => Extent::Unknown,

@@ -41,6 +41,8 @@ pub enum Waiting {
     Tunnel { command: Option<OwnedArgs>, until: Until },
     /// Its script or large command goes on over several turns.
     Script,
+    /// Its search query runs on all shards.
+    Search,
     /// An answer of another core must arrive before anything else may run.
     Answer,
 }

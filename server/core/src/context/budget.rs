@@ -65,6 +65,14 @@ impl Budget {
         self.commands_left = self.commands_left.saturating_sub(commands);
         self.forwarded_left = self.forwarded_left.saturating_sub(commands);
     }
+
+    /// Leaves this turn few commands, so that indexing can catch up.
+    #[cold]
+    pub fn throttle(&mut self) {
+        const COMMANDS_MAX: usize = 8;
+        self.commands_left = self.commands_left.min(COMMANDS_MAX);
+        self.forwarded_left = self.forwarded_left.min(COMMANDS_MAX);
+    }
 }
 
 /// Tracks clients that are not read from because a queue is full.

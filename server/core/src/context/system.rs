@@ -30,3 +30,23 @@ impl SystemCopy {
         self.draft.as_ref().unwrap_or(&self.released)
     }
 }
+
+impl super::Context {
+    /// Call after the configuration has changed.
+    pub(crate) fn reload_settings(&mut self) {
+        let catalog = self.settings.catalog.clone();
+        self.settings = engine::settings::Settings { catalog, ..self.config.engine_settings() };
+    }
+
+    /// Call after the records that commands see have changed.
+    pub(crate) fn follow_catalog(&mut self) {
+        if let Some(catalog) = self.settings.catalog.updated(self.system.records()) {
+            self.settings.catalog = catalog.into();
+        }
+    }
+
+    /// Commands see the released records again. Returns the draft.
+    pub(crate) fn close_draft(&mut self) -> Option<Records> {
+        self.system.draft.take().inspect(|_| self.follow_catalog())
+    }
+}

@@ -76,6 +76,7 @@ pub struct Core {
     pub(crate) scatters: Scatters,
     pub(crate) scripts: Scripts,
     pub(crate) jobs: LongJobs,
+    pub(crate) searches: crate::search::Searches,
     pub(crate) inquiries: Inquiries,
 }
 
@@ -137,6 +138,7 @@ impl Core {
             scatters: Scatters::default(),
             scripts: Scripts::default(),
             jobs: LongJobs::default(),
+            searches: Default::default(),
             inquiries: Inquiries::default(),
         }
         .begun(start.system)

@@ -100,7 +100,7 @@ fn configure_parts(Core { context, store, memory, pubsub, .. }: &mut Core, keepa
     if seconds != keepalive_s {
         context.outputs.push(Output::Keepalive { seconds });
     }
-    context.settings = context.config.engine_settings();
+    context.reload_settings();
     memory.account.set_limit(context.config.maxmemory_bytes);
     context.measures.configure(&context.config);
     pubsub.configure(context, &mut store.shards);

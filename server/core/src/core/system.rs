@@ -60,6 +60,7 @@ pub(crate) fn begin_edits(core: &mut Core, connection: &mut Connection) -> u64 {
 /// Commands see the first shard's own records from here on.
 pub(crate) fn open_draft(Core { context, store, .. }: &mut Core) {
     context.system.draft = store.shards.get(PLACE).map(|held| held.system.records().clone());
+    context.follow_catalog();
 }
 
 /// Makes all edits or none, for a command whose row has the flag `SYSTEM`.
@@ -76,8 +77,8 @@ pub fn edit(core: &mut Core, section: Section, edits: Vec<Edit>) -> CommandResul
 /// Blocks the client until all nodes have the revision that it read or wrote.
 #[cold]
 pub(crate) fn end_edits(core: &mut Core, connection: &mut Connection, ticket: u64) {
+    let revision = core.context.close_draft().map_or(0, |draft| draft.revision());
     let system = &mut core.context.system;
-    let revision = system.draft.take().map_or(0, |draft| draft.revision());
     if revision <= system.currency.confirmed || core.replication.leadership.has_left_lead() {
         return connection.replies.open_answer(ticket);
     }
@@ -193,6 +194,8 @@ pub(super) fn on_records(core: &mut Core, is_late: bool) {
     tracing::debug!(core = core.context.id, revision, is_late, "system records updated");
     let before = is_late.then(|| core.context.auth.users.clone());
     settings::on_records(core);
+    core.context.follow_catalog();
+    core.searches.is_active |= core.context.settings.catalog.schemas().len() > 0;
     for conn in users::renew(&mut core.context, &mut core.clients, before) {
         core.kill_connection(conn);
     }

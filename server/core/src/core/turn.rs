@@ -40,6 +40,9 @@ impl Machine for Core {
         context.stats.turns += 1;
         context.begin_turn_meter();
         context.budget.renew();
+        if self.searches.is_behind {
+            context.budget.throttle();
+        }
         self.close_expired();
         self.refresh_serving();
         self.run_rest();
@@ -247,6 +250,9 @@ impl Core {
                 .for_each(|it| self.on_gather(it));
         }
         system::drive(self);
+        if self.searches.is_active {
+            crate::search::drive(self);
+        }
         self.waiting.wake_polled(&mut self.clients.connections);
         self.run_ready();
         self.pubsub.announce(&mut self.context, &mut self.store, &mut self.clients);
@@ -355,6 +361,7 @@ impl Core {
             }
             Message::Scripts(news) => self.scripts.on_news(context, *news),
             Message::Jobs(news) => self.jobs.on_news(context, *news),
+            Message::Search(message) => crate::search::on_message(self, *message),
             Message::System(news) => system::on_news(self, *news),
             Message::Event(event) => replication.events.enqueue(*event),
             Message::Archive(news) => archive::on_news(self, *news),
@@ -394,6 +401,7 @@ impl Core {
             .due_ns
             .min(archiving.cutting.wake_ns())
             .min(self.memory.defrag.wake_ns())
+            .min(self.searches.wake_ns())
             .max(self.context.now.mono_ns);
         Some(
             self.wake_times_ns()

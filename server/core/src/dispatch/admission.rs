@@ -9,7 +9,7 @@ use engine::command::call::{Run, ServerCommand};
 use engine::command::export;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{
-    ALLOW_BUSY, BLOCKING, NO_AUTH, NO_MULTI, PROTECTED, SHARD_CURSOR,
+    ALLOW_BUSY, BLOCKING, INDEX, NO_AUTH, NO_MULTI, PROTECTED, SHARD_CURSOR,
 };
 use engine::command::table::{self, find_command, unknown_or_arity};
 use engine::error::CommandError;
@@ -32,6 +32,7 @@ use crate::pubsub::subscribe::refused_while_subscribed;
 use crate::replica::leadership::Admission;
 use crate::tunnel::redirect::redirect_to_core;
 use crate::tunnel::session;
+use engine::search::{command_of, deletes_documents};
 
 impl Core {
     /// One command of a client: checked, then run here, sent to where it runs, or queued.
@@ -101,7 +102,7 @@ impl Core {
             }
         };
         connection.last_command = Some(spec);
-        if (connection.login.is_limited() || spec.has(SHARD_CURSOR | NO_AUTH))
+        if (connection.login.is_limited() || spec.has(SHARD_CURSOR | NO_AUTH | INDEX))
             && !self.screen(connection, spec, args)
         {
             return;
@@ -140,6 +141,10 @@ impl Core {
                 self.run_words(connection, words.as_args());
                 return false;
             }
+        }
+        if deletes_documents(spec, args) {
+            self.run_words(connection, OwnedArgs::from_words([b"FT.DROP", args.at(1)]).as_args());
+            return false;
         }
         let Some(delay) = wait_before(&mut self.context, connection, spec, args) else {
             return true;
@@ -242,6 +247,11 @@ impl Core {
         spec: &'static CommandSpec,
         args: Args<'_>,
     ) {
+        if spec.has(INDEX)
+            && let Some(command) = command_of(spec)
+        {
+            return crate::search::start(self, connection, (spec, command), args);
+        }
         let exec = matches!(
             spec.run,
             Run::Server(ServerCommand::Eval | ServerCommand::Exec | ServerCommand::Watch)

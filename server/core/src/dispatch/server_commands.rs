@@ -79,6 +79,8 @@ impl Core {
             Command::Exec | Command::Eval => unreachable!("`run_here` and jobs run these"),
             Command::Script => self.scripts.command(context, inquiries, connection, name, args),
             Command::Function => self.function(connection, name, args),
+            Command::SearchDefinition => crate::search::define(self, connection, name, args),
+            Command::SearchCursor => crate::search::start_cursor(self, connection, spec, args),
             Command::Discard => self.discard(connection),
             Command::Watch => watch(context, store, connection, (spec, period), args),
             Command::Publish if in_exec => pubsub.publish_in_transaction(connection, spec, args),

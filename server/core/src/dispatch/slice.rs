@@ -88,7 +88,7 @@ impl Slice<'_> {
         let result = match &transaction {
             Some(transaction) => {
                 let result = self.run_transaction(transaction);
-                self.core.context.system.draft = None;
+                self.core.context.close_draft();
                 result
             }
             None if spec.is_script() => self.run_script(spec, args),
@@ -160,7 +160,7 @@ impl Slice<'_> {
     }
 
     fn run_queued(&mut self, spec: &'static CommandSpec, args: Args<'_>) -> Result<(), Halt> {
-        use ServerCommand::{Eval, Function, Publish, Script, Select};
+        use ServerCommand::{Eval, Function, Publish, Script, SearchDefinition, Select};
         if self.job.run.is_none()
             && let Some(reply) = self.job.large_reply.take()
         {
@@ -191,7 +191,8 @@ impl Slice<'_> {
                 }
             }
             Run::Server(Function | Script) if spec.has(ALLOW_BUSY) => {}
-            Run::Engine(_) | Run::Server(Function | Publish | Script | Select) => {
+            Run::Engine(_)
+            | Run::Server(Function | Publish | Script | SearchDefinition | Select) => {
                 self.prepare(spec, args, true)?;
                 self.core.pubsub.show_command(&self.core.context, self.connection, spec, args);
                 let mut replies = std::mem::take(&mut self.job.replies);

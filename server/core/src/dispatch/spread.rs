@@ -82,7 +82,7 @@ pub(super) fn run(
         Some(unleased_ns) => examine_unleased(core, connection, spec, args, unleased_ns),
     };
     match verdict {
-        Ok(()) if is_node_wide(spec) => {
+        Ok(()) if is_node_wide(spec) && engine::search::command_of(spec).is_none() => {
             // Never forwarded, since the set of shards depends on this core's view.
             let needed = core.store.shards_needed(spec, args);
             match core.store.holds_all(&needed) {

@@ -164,6 +164,7 @@ impl Core {
             | Waiting::Scatter { .. }
             | Waiting::Delegation
             | Waiting::Script
+            | Waiting::Search
             | Waiting::Answer
             | Waiting::Nothing => return None,
         })

@@ -63,5 +63,7 @@ pub(crate) const FITNESS: u8 = 28;
 pub(crate) const STALL_WARNING: u8 = 29;
 pub(crate) const HEALTH: u8 = 30;
 pub(crate) const REPLICA_PORT: u8 = 31;
+pub(crate) const SEARCH_REQUEST: u8 = 32;
+pub(crate) const SEARCH_RESULT: u8 = 33;
 pub(crate) const NAMED: u64 = u64::MAX;
 pub(crate) const DAMAGED: u64 = u64::MAX - 1;

@@ -161,6 +161,7 @@ pub enum Message {
     WaitEnded(Asker),
     Scripts(Box<ScriptNews>),
     Jobs(Box<JobNews>),
+    Search(Box<super::search::SearchMessage>),
     System(Box<SystemNews>),
     /// For the coordinator.
     Event(Box<super::events::ClusterEvent>),

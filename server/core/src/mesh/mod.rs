@@ -22,5 +22,6 @@ pub mod outbox;
 pub mod question;
 pub mod scatter;
 pub mod scripts;
+pub mod search;
 pub mod spread;
 pub mod system;

@@ -47,6 +47,7 @@ pub mod probes;
 pub mod register;
 pub mod rights;
 pub mod rot;
+mod searches;
 pub mod split;
 pub mod spoiling;
 pub mod spread;

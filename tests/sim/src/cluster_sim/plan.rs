@@ -37,6 +37,8 @@ pub struct Plan {
     pub rights: bool,
     /// Further clients check reads at followers, cached scripts and settings.
     pub probes: bool,
+    /// Further clients change and search indexed hashes.
+    pub searches: bool,
     /// The cluster keeps its event history, and nodes add events at each fault.
     pub events: bool,
     /// The nodes archive, and every cut is restored.

@@ -36,6 +36,9 @@ planted! {
     expiry_unlogged ExpiryUnlogged 0
     json_edit_unlogged JsonEditUnlogged 0
     bloom_edit_unlogged BloomEditUnlogged 0
+    follower_unindexed FollowerUnindexed 0
+    search_unfenced SearchUnfenced 0
+    search_partial SearchPartial 0
     follower_expires FollowerExpires 0
     sends_only_serving SendsOnlyServing 42
     pieces_mixed PiecesMixed 1496
@@ -117,6 +120,7 @@ pub fn plan(seed: u64) -> Plan {
         caches: false,
         rights: false,
         probes: false,
+        searches: false,
         events: false,
         archives: false,
         archive_slips: false,
@@ -317,6 +321,12 @@ pub fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
             cores: 1,
             ..plan(seed)
         },
+        false if fault == Fault::SearchPartial => {
+            Plan { searches: true, ..plan_of_spread(fault, plan(seed)) }
+        }
+        false if matches!(fault, Fault::FollowerUnindexed | Fault::SearchUnfenced) => {
+            Plan { searches: true, only: Some(Trouble::Isolation), ..plan(seed) }
+        }
         false if fault == Fault::EventRepeated => Plan { events: true, ..plan(seed) },
         false if Fault::OF_SPREAD.contains(&fault) || fault == Fault::ReadsWithoutCopy => {
             plan_of_spread(fault, plan(seed))

@@ -5,6 +5,7 @@ use engine::rng::Rng;
 use server::config::Config;
 
 use super::plan::Plan;
+use super::searches::{Role, Searches};
 use super::world::World;
 use crate::sim::client::Reply;
 
@@ -27,6 +28,7 @@ pub enum Probe {
     Orders,
     /// Reads that setting in a transaction with a write.
     Setting,
+    Search(Role),
 }
 
 impl Probe {
@@ -35,6 +37,11 @@ impl Probe {
         [Transfers, Sums, Sums, Script, Script, Orders, Setting, Setting]
     };
 
+    pub fn of_searches() -> [Probe; 6] {
+        use Role::{Changes, Compares, Increments, Queries};
+        [Increments, Increments, Queries, Queries, Changes, Compares].map(Probe::Search)
+    }
+
     pub fn think_ns_max(self) -> u64 {
         if self == Probe::Orders { 1_500_000_000 } else { 120_000_000 }
     }
@@ -42,6 +49,7 @@ impl Probe {
 
 #[derive(Default)]
 pub struct Probes {
+    searches: Searches,
     ordered: u64,
     /// Ascending. An order without an answer may take effect at any later time.
     confirmed: Vec<u64>,
@@ -70,6 +78,7 @@ impl World {
                 let [from, to, amount] = [ACCOUNTS, ACCOUNTS, 1_000_000].map(|end| rng.below(end));
                 (0, format!("MULTI;DECRBY account{from} {amount};INCRBY account{to} {amount};EXEC"))
             }
+            Probe::Search(role) => self.probes.searches.begin(role, rng, is_new),
             Probe::Sums => (0, format!("READONLY;{}", read_accounts(rng))),
             Probe::Script => {
                 let source = format!("return({connection})");
@@ -113,6 +122,12 @@ impl World {
             (Probe::Sums, _) if sum(reply) != 0 && !self.plan.upgrades => {
                 return Err(format!("a read sees half a transaction: {reply:?}"));
             }
+            (Probe::Search(role), _) => self.probes.searches.check(
+                role,
+                number,
+                reply,
+                asked_ns >= self.history.leases_hold_ns(),
+            )?,
             (Probe::Orders, _) if number > 0 => self.probes.confirmed.push(number),
             (Probe::Setting, _) => {
                 let value = sum(reply) as u64;

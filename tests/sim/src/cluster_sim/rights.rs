@@ -66,8 +66,8 @@ impl World {
         }
     }
 
-    pub fn add_probes(&mut self) {
-        for probe in Probe::ALL {
+    pub fn add_probes(&mut self, probes: impl IntoIterator<Item = Probe>) {
+        for probe in probes {
             let mut client = Client::listener();
             client.actor = Some(Actor { probe: Some(probe), ..Actor::default() });
             self.clients.push(client);

@@ -13,6 +13,7 @@ use super::history::History;
 use super::machine::Machine;
 use super::outcome::Outcome;
 use super::plan::{Plan, Trouble};
+use super::probes::Probe;
 use super::rights::Rights;
 use super::spread::Operator;
 use super::timeouts::Timeouts;
@@ -261,7 +262,10 @@ impl World {
             self.add_actors();
         }
         if plan.probes {
-            self.add_probes();
+            self.add_probes(Probe::ALL);
+        }
+        if plan.searches {
+            self.add_probes(Probe::of_searches());
         }
         if plan.caches {
             self.add_caches();

@@ -17,7 +17,8 @@ use crate::context::Context;
 use crate::mesh::kinds::{
     ANNOUNCEMENT, CLIENTS, CORE_PORTS, CUT, DAMAGED, FITNESS, FLOOR, FULL, HAND_OVER, HEALTH, JOIN,
     MOVED, NAMED, OF_GROUP, PIECE, PROGRESS, REMOVED, REPLICA_PORT, REPORTS, ROSTER, SCRIPTS,
-    SETTINGS, SPLIT, STALL_WARNING, SYSTEM_PIECE, SYSTEM_REPORT, TLS_PORT,
+    SEARCH_REQUEST, SEARCH_RESULT, SETTINGS, SPLIT, STALL_WARNING, SYSTEM_PIECE, SYSTEM_REPORT,
+    TLS_PORT,
 };
 use crate::replica::Replication;
 use crate::replica::alignment::on_floor_message;
@@ -80,7 +81,7 @@ impl Replication {
         if *kind == crate::mesh::kinds::EVENTS {
             return self.events.on_message(context, from, body);
         }
-        if (REPORTS..=CUT).contains(kind) {
+        if matches!(*kind, REPORTS..=CUT | SEARCH_REQUEST | SEARCH_RESULT) {
             return self.on_spread_message(context, (from, shard), *kind, body);
         }
         if *kind == SPLIT {

@@ -195,7 +195,7 @@ impl Replication {
             replica.group.campaign()?;
         }
         context.config.grow(cluster);
-        context.settings = context.config.engine_settings();
+        context.reload_settings();
         self.links.found_cluster(founding, context.host.link_credential() != Ok(None));
         self.holders.renew_watches(&self.replicas, store);
         self.begin_membership(context);

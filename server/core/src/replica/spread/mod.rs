@@ -50,6 +50,8 @@ pub struct Spread {
     pub(super) has_news: bool,
     /// Pub/sub messages from other nodes, still encoded.
     published: Vec<Vec<u8>>,
+    /// Likewise search messages, with their senders, shards and kinds.
+    searches: Vec<(NodeId, u16, u8, Vec<u8>)>,
     /// An archive cut is in progress, so this core releases no further entries.
     pub(super) holds_replies: bool,
     /// Peers that missed pub/sub messages from this core and have not been notified.
@@ -165,5 +167,9 @@ impl Spread {
 
     pub(crate) fn hold_replies(&mut self) {
         self.holds_replies = true;
+    }
+
+    pub(crate) fn take_searches(&mut self) -> Vec<(NodeId, u16, u8, Vec<u8>)> {
+        std::mem::take(&mut self.searches)
     }
 }

@@ -15,7 +15,7 @@ use crate::context::{COORDINATOR, Context};
 use crate::links::Links;
 use crate::mesh::cuts::CutMessage;
 use crate::mesh::fitness::Unfit;
-use crate::mesh::kinds::{CUT, GOAL, PUBLISHED, READY};
+use crate::mesh::kinds::{CUT, GOAL, PUBLISHED, READY, SEARCH_REQUEST, SEARCH_RESULT};
 use crate::mesh::spread::{Claim, Goal, Report, SpreadNews, Status};
 use crate::replica::Replication;
 use crate::replica::lead::Handover;
@@ -92,7 +92,7 @@ impl Replication {
         }
     }
 
-    /// Reports, a goal, a step of a cut or publications of another node.
+    /// Reports, a goal, a step of a cut, publications or a search of another node.
     pub(crate) fn on_spread_message(
         &mut self,
         context: &mut Context,
@@ -105,6 +105,14 @@ impl Replication {
             READY => body.first().map(|says| self.on_ready(context, (from, shard), *says != 0)),
             CUT => CutMessage::decode(body)
                 .map(|message| context.send_news(context.id, SpreadNews::Cut(from, message))),
+            // Without an index nobody would take these.
+            SEARCH_REQUEST | SEARCH_RESULT if context.settings.catalog.schemas().len() == 0 => {
+                Some(())
+            }
+            SEARCH_REQUEST | SEARCH_RESULT => context
+                .own_shards()
+                .contains(&shard.0)
+                .then(|| self.spread.searches.push((from, shard.0, kind, body.to_vec()))),
             PUBLISHED => (self.leadership.mode() == Mode::PerShard)
                 .then(|| self.spread.published.push(body.to_vec())),
             _ => Status::decode(from, body).filter(|_| context.is_coordinator()).map(

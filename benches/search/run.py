@@ -1,0 +1,160 @@
+#!/usr/bin/env python3
+"""Measures search beside hnswlib, faiss, tantivy and Redis's vector sets. Run data.py first.
+
+Usage: run.py DIRECTORY QUORING REDIS-SERVER [sentences] [fashion] [text]
+
+The first run builds the peers' indexes, which takes half an hour. The plot is DIRECTORY/search.svg.
+"""
+
+import random
+import sys
+import tempfile
+import time
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+import numpy as np
+import others
+import tantivy
+from common import Array, Data, K, Server, curve, recall, server
+from matplotlib import pyplot
+
+Curve = list[tuple[float, float]]
+EFFORTS = (1, 2, 4, 7, 10, 15, 22, 33, 50)
+COUNT = "FT.SEARCH i * LIMIT 0 0"
+
+
+def seconds(work: Callable[[], object], clock: Callable[[], float] = time.monotonic) -> float:
+    began = clock()
+    work()
+    return clock() - began
+
+
+def nearest(own: Server, data: Data, effort: int, among: str = "*") -> Array:
+    query = ("FT.SEARCH", "i", f"{among}=>[KNN {K} @v $q EF_RUNTIME {effort}]", "NOCONTENT")
+    replies = own.pipe((*query, "PARAMS", 2, "q", it.tobytes()) for it in data.queries)
+    return [reply[1:] for reply in replies]
+
+
+def load(own: Server, vectors: Array) -> None:
+    """The field `n` is the number of zeros at the end of the key."""
+    zeros = (sum(key % 10**it == 0 for it in (1, 2, 3)) for key in range(len(vectors)))
+    own.pipe(("HSET", key, "n", n, "v", vectors[key].tobytes()) for key, n in enumerate(zeros))
+
+
+def settle(own: Server) -> None:
+    while (info := own.ask("FT.INFO i"))[info.index(b"vector_backlog") + 1]:
+        time.sleep(0.2)
+
+
+def info(own: Server, name: str) -> int:
+    return int(own.ask("INFO").split(f"\n{name}:".encode())[1].split()[0])
+
+
+def of_quoring(data: Data, program: str, shards: int, directory: Path) -> Curve:
+    start = partial(server, program, directory, f"--cores 1 --shards {shards}")
+    field = f"HNSW 6 TYPE FLOAT32 DIM {data.dimensions} DISTANCE_METRIC {data.metric}"
+    each = 1e6 / len(data.base)
+    with start() as own:
+
+        def report_recall(when: str, zeros: int = 0) -> None:
+            began = own.cpu_seconds()
+            found = nearest(own, data, 10, f"@n>={zeros}" if zeros else "*")
+            cost = 1e6 * (own.cpu_seconds() - began) / len(found)
+            truth = data.neighbors(10**zeros) if zeros else data.truth
+            print(f"  default recall {when}: {recall(found, truth):.3f}, {cost:.0f} us")
+
+        own.ask(f"FT.CREATE i SCHEMA n NUMERIC v VECTOR {field}")
+        rate = len(data.base) / seconds(lambda: load(own, data.base))
+        print(f"{data.name}, {shards} shards: {rate:.0f} durable inserts a second")
+        settle(own)
+        print(f"  CPU an insert, with refinement: {own.cpu_seconds() * each:.0f} us")
+        print(f"  memory over raw vectors: {info(own, 'used_memory') / data.base.nbytes:.2f}")
+        own.ask("SAVE")
+        points = curve(data, EFFORTS, partial(nearest, own, data), own.cpu_seconds)
+        for zeros in range(4):
+            report_recall(f"among {10**-zeros:.1%}", zeros)
+        if shards == 1:
+            return points
+        load(own, data.base[::-1])
+        load(own, data.base)
+        settle(own)
+        report_recall("after two replacements")
+        own.ask("SAVE")
+    for commands in ((COUNT, "FT.DROPINDEX i"), ("DBSIZE", "PING")):
+        began = time.monotonic()
+        with start() as own:
+            own.ask(commands[0])
+            print(f"  restart until {commands[0]}: {time.monotonic() - began:.2f} s")
+            own.ask(commands[1])
+    return points
+
+
+def vectors(data: Data, program: str, redis: str, axes: pyplot.Axes) -> None:
+    curves = {"hnswlib": others.of_hnswlib(data), "faiss": others.of_faiss(data)}
+    if data.metric == "COSINE":
+        curves["Redis"], cost = others.of_redis(data, redis)
+        print(f"Redis, CPU an insert: {cost:.0f} us")
+    for shards in (1, 16):
+        with tempfile.TemporaryDirectory(dir=data.directory) as directory:
+            curves[f"Quoring, shards {shards}"] = of_quoring(data, program, shards, Path(directory))
+    for name, points in curves.items():
+        recalls, costs = zip(*points, strict=True)
+        at = np.interp((0.95, 0.99), recalls, costs, right=np.nan)
+        print(f"{data.name}, {name}: {at[0]:.0f} us at recall 0.95, {at[1]:.0f} at 0.99")
+        axes.semilogy(recalls, costs, marker=".", label=name)
+    axes.set(title=data.name, xlabel="recall", ylabel="CPU a query, µs", xlim=(0.85, 1))
+    axes.legend()
+
+
+def text(directory: Path, program: str) -> None:
+    """Both sides parse, count all matches and return the best ten, with stems and BM25."""
+    lines = (directory / "sentences.txt").read_text().lower().splitlines()
+    schema = tantivy.SchemaBuilder().add_text_field("t", tokenizer_name="en_stem")
+    index = tantivy.Index(schema.add_text_field("g", tokenizer_name="raw").build())
+    writer = index.writer(1 << 30, 1)
+    for n, line in enumerate(lines):
+        writer.add_document(tantivy.Document(t=line, g=f"g{n % 100}"))
+    writer.commit()
+    index.reload()
+    searcher = index.searcher()
+    starts = (line.split()[:2] for line in random.Random(1).sample(lines, 5000))
+    pairs = [(a, b, n % 100) for n, (a, b) in enumerate(starts) if min(len(a), len(b)) > 4]
+    pairs = [it for it in pairs if (it[0] + it[1]).isalpha()]
+
+    def ask_tantivy(form: str) -> None:
+        for words in pairs:
+            searcher.search(index.parse_query(form.format(*words), ["t"]), K)
+
+    with tempfile.TemporaryDirectory() as files, server(program, Path(files), "--cores 1") as own:
+        own.ask("FT.CREATE i SCHEMA t TEXT g TAG")
+        own.pipe(("HSET", n, "t", line, "g", f"g{n % 100}") for n, line in enumerate(lines))
+        own.ask("SAVE")
+        for ours, theirs in (
+            ("{0}", "{0}"),
+            ("{0} {1}", "+{0} +{1}"),
+            ("{0}|{1}", "{0} {1}"),
+            ('"{0} {1}"', '"{0} {1}"'),
+            ("@g:{{g{2}}}", "g:g{2}"),
+            ("{0} @g:{{g{2}}}", "+{0} +g:g{2}"),
+        ):
+            queries = [("FT.SEARCH", "i", ours.format(*it), "NOCONTENT") for it in pairs]
+            a = seconds(partial(own.pipe, queries), own.cpu_seconds) * 1e6 / len(pairs)
+            b = seconds(partial(ask_tantivy, theirs), time.process_time) * 1e6 / len(pairs)
+            print(f"{ours.format('a', 'b', 1)}: {a:.0f} us, tantivy {b:.0f}, ratio {a / b:.1f}")
+
+
+def main(directory: str, program: str, redis: str, *parts: str) -> None:
+    pyplot.rcParams["svg.fonttype"] = "none"
+    figure, plots = pyplot.subplots(1, 2, figsize=(10, 4), layout="constrained")
+    for name, axes in zip(("sentences", "fashion"), plots, strict=True):
+        if name in parts or not parts:
+            vectors(Data(Path(directory), name), program, redis, axes)
+            figure.savefig(Path(directory) / "search.svg")
+    if "text" in parts or not parts:
+        text(Path(directory), program)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

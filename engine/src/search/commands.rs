@@ -1,0 +1,211 @@
+//! The FT commands that the engine runs. Queries come here only from transactions and scripts,
+//! which hold all shards. Otherwise the server sends them to the shards' cores.
+
+use search::Budget;
+use search::aggregate::OVER_BUDGET;
+use search::limits::{CURSOR_IDLE_MS_MAX, RESULT_BYTES_MAX, RESULTS_MAX, TIMEOUT_MS_DEFAULT};
+use search::request::{Command, Request};
+use search::rows::Partial;
+
+use super::catalog::{UNKNOWN_TO_DROP, removal};
+use super::{ShardQuery, write_result};
+use crate::args::Args;
+use crate::command::call::Call;
+use crate::command::spec::CommandSpec;
+use crate::effect::EFFECT_BYTES;
+use crate::error::{CommandError, CommandResult};
+use crate::keyspace::Space;
+use crate::system::{SYSTEM_SHARD, Section};
+
+/// The work that counts as one element of a large command.
+const ELEMENT_NS: usize = 100;
+
+/// The kind of query, if the command reads an index on all shards.
+pub fn command_of(spec: &CommandSpec) -> Option<Command> {
+    Some(match spec.name {
+        "ft.search" => Command::Search,
+        "ft.aggregate" => Command::Aggregate,
+        "ft.info" => Command::Info,
+        "ft.tagvals" => Command::TagValues,
+        _ => return None,
+    })
+}
+
+/// Whether this is FT.DROPINDEX with DD, which runs as FT.DROP.
+pub fn deletes_documents(spec: &CommandSpec, args: Args<'_>) -> bool {
+    spec.name == "ft.dropindex" && args.len() == 3 && args.is(2, "dd")
+}
+
+pub fn query(call: &mut Call<'_, '_>, command: Command) -> CommandResult {
+    let request = call.space.settings.catalog.request(command, call.space.db(), call.args)?;
+    if request.cursor.is_some() {
+        return Err(CommandError::new("WITHCURSOR is not supported in transactions and scripts"));
+    }
+    within_bound(call, &request, |call, budget| {
+        let statistics = if request.needs_statistics() {
+            scan_all(&mut call.space, &request, &[], budget)?.counts
+        } else {
+            Vec::new()
+        };
+        let partial = scan_all(&mut call.space, &request, &statistics, budget)?;
+        write_result(&mut call.reply, &request, &partial, budget).map(drop)
+    })
+}
+
+/// FT.DROP deletes an index together with its documents.
+pub fn drop_with_documents(call: &mut Call<'_, '_>) -> CommandResult {
+    if call.space.shards.are_spread() {
+        return Err(CommandError::new(
+            "DD is not supported while leaders are spread: delete the keys separately",
+        ));
+    }
+    let settings = call.space.settings;
+    let schema = settings
+        .catalog
+        .find(call.args.at(1))
+        .filter(|_| call.space.db() == 0)
+        .ok_or(CommandError::new(UNKNOWN_TO_DROP))?;
+    let query: &[u8] = match call.args.get(2) {
+        None | Some(b"") => b"*",
+        _ if call.args.is(2, "keepdocs") => b"",
+        _ => return Err(CommandError::new("Unknown argument")),
+    };
+    let request = Request::parse(schema.clone(), Command::Aggregate, &[query])
+        .map_err(CommandError::from_text)?;
+    let partial = within_bound(call, &request, |call, budget| {
+        scan_all(&mut call.space, &request, &[], budget)
+    })?;
+    let (_, rows) = partial.best(&request);
+    settings.entry.check_words(rows.iter().map(|row| row.key.len() + EFFECT_BYTES).sum())?;
+    let first =
+        call.space.shards.get_mut(SYSTEM_SHARD.into()).expect("the command holds all shards");
+    first.edit_system(
+        settings,
+        Section::Indexes,
+        removal(first.system.records().table(Section::Indexes), &schema.name),
+    )?;
+    rows.iter().for_each(|row| _ = call.space.delete(row.key));
+    call.reply.ok();
+    Ok(())
+}
+
+/// As in Redis, a flush of database 0 drops the indexes.
+pub fn drop_all(space: &mut Space<'_>) -> CommandResult {
+    let settings = space.settings;
+    let Some(first) = space.scoped_shards().find(|shard| shard.id() == SYSTEM_SHARD) else {
+        return Ok(());
+    };
+    let edits = first
+        .system
+        .records()
+        .table(Section::Indexes)
+        .keys()
+        .map(|name| (name.clone(), None))
+        .collect();
+    first.edit_system(settings, Section::Indexes, edits)
+}
+
+pub fn list(call: &mut Call<'_, '_>) -> CommandResult {
+    let schemas = call.space.settings.catalog.schemas();
+    call.reply.set(schemas.len());
+    schemas.for_each(|schema| call.reply.bulk(&schema.name));
+    Ok(())
+}
+
+pub fn explain(call: &mut Call<'_, '_>) -> CommandResult {
+    let parse = |command| call.space.settings.catalog.request(command, call.space.db(), call.args);
+    let request =
+        parse(Command::Search).or_else(|error| parse(Command::Aggregate).map_err(|_| error))?;
+    let mut lines = request.query.explain(&request.schema);
+    lines.push(String::new());
+    if call.args.is(0, "ft.explain") {
+        call.reply.bulk(lines.join("\n").as_bytes());
+    } else {
+        call.reply.array(lines.len());
+        lines.iter().for_each(|line| call.reply.bulk(line.as_bytes()));
+    }
+    Ok(())
+}
+
+/// Reports the fixed values of Redis's settings. SET accepts only those values.
+pub fn config(call: &mut Call<'_, '_>) -> CommandResult {
+    let args = call.args;
+    let mut all = vec![
+        ("DEFAULT_DIALECT", "1".into()),
+        ("ON_TIMEOUT", "fail".into()),
+        ("TIMEOUT", TIMEOUT_MS_DEFAULT.to_string()),
+        ("MAXSEARCHRESULTS", RESULTS_MAX.to_string()),
+        ("CURSOR_MAX_IDLE", CURSOR_IDLE_MS_MAX.to_string()),
+    ];
+    all.retain(|(name, _)| args.at(2) == b"*" || args.at(2).eq_ignore_ascii_case(name.as_bytes()));
+    match &all[..] {
+        [(_, value)] if args.is(1, "set") && args.len() == 4 && args.is(3, value) => {
+            call.reply.ok()
+        }
+        _ if args.is(1, "get") => {
+            if call.reply.is_resp3() {
+                call.reply.map(all.len())
+            } else {
+                call.reply.array(all.len())
+            }
+            for (name, value) in &all {
+                if !call.reply.is_resp3() {
+                    call.reply.array(2);
+                }
+                call.reply.simple(name);
+                call.reply.bulk(value.as_bytes());
+            }
+        }
+        _ => {
+            return Err(CommandError::new(
+                "FT.CONFIG SET is not supported: give DIALECT and TIMEOUT with each query",
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Work that exceeds the call's bound makes the command large, so that it runs again on a thread.
+fn within_bound<T>(
+    call: &mut Call<'_, '_>,
+    request: &Request,
+    work: impl FnOnce(&mut Call<'_, '_>, &mut Budget) -> search::Result<T>,
+) -> Result<T, CommandError> {
+    let mut budget = Budget(
+        call.bound
+            .elements_max
+            .saturating_mul(ELEMENT_NS)
+            .min(request.timeout_ms as usize * 1_000_000),
+    );
+    let result = work(call, &mut budget);
+    if result.is_err() && budget.is_spent() {
+        call.bound.admit(usize::MAX)?;
+    }
+    result.map_err(CommandError::from_text)
+}
+
+fn scan_all(
+    space: &mut Space<'_>,
+    request: &Request,
+    statistics: &[f64],
+    budget: &mut Budget,
+) -> search::Result<Partial> {
+    let (mut all, count, now_ms) = (Partial::default(), space.shards.count(), space.now_ms());
+    for shard in space.shards.held_mut() {
+        all.merge(
+            ShardQuery::default()
+                .run(
+                    (shard, count),
+                    &space.settings.catalog,
+                    (request, statistics),
+                    now_ms,
+                    budget,
+                )?
+                .ok_or(OVER_BUDGET)?,
+        );
+        if all.bytes() > RESULT_BYTES_MAX {
+            return Err(search::scan::too_large());
+        }
+    }
+    Ok(all)
+}

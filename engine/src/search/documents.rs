@@ -1,0 +1,144 @@
+//! Presents hashes and JSON values to indexes. Reading them is no access for eviction.
+
+use json::{Path, Value};
+use search::schema::KeyType;
+use search::source::{Document, Scalar, Source};
+use search::vector::VectorField;
+use smallvec::SmallVec;
+
+use crate::keyspace::{Entry, ValueRef};
+use crate::table::{Table, prefetch_lookups};
+use crate::types::json::{TYPE, root};
+use crate::value::expiring_hash::LiveFields;
+
+/// A path that needs more steps is an indexing failure: about 10 ms.
+const PATH_STEPS_MAX: usize = 500_000;
+
+pub struct Keys<'a> {
+    pub table: &'a Table<Entry>,
+    /// Hash fields that expire before this time are hidden.
+    pub now_ms: i64,
+}
+
+struct Hash<'a>(&'a Entry, LiveFields<'a>);
+
+struct Json<'a>(&'a Entry, Value<'a>);
+
+impl Source for Keys<'_> {
+    fn read(&self, key: &[u8], key_type: KeyType, visit: &mut dyn FnMut(&dyn Document)) {
+        let Some(entry) = self.table.get(self.table.hash(key), key) else { return };
+        match (key_type, entry.value()) {
+            (KeyType::Hash, ValueRef::Hash(hash)) => visit(&Hash(entry, hash.into())),
+            (KeyType::Hash, ValueRef::ExpiringHash(hash)) => {
+                visit(&Hash(entry, hash.live(self.now_ms)))
+            }
+            (KeyType::Json, ValueRef::Extension(value)) if value.kind().id == TYPE.id => {
+                visit(&Json(entry, root(value)))
+            }
+            (KeyType::Hash | KeyType::Json, _) => {}
+        }
+    }
+
+    fn prefetch(&self, keys: &[&[u8]]) {
+        prefetch_lookups(keys.iter().map(|key| (self.table, self.table.hash(key))));
+    }
+}
+
+impl Document for Hash<'_> {
+    fn expires_at_ms(&self) -> Option<i64> {
+        self.0.expires_at_ms()
+    }
+
+    fn values(&self, field: &str, visit: &mut dyn FnMut(Scalar<'_>)) {
+        self.1.get(field.as_bytes()).map(Scalar::Text).into_iter().for_each(visit);
+    }
+
+    fn vectors(&self, field: &str, kind: &VectorField, out: &mut Vec<f32>) -> bool {
+        self.1.get(field.as_bytes()).is_none_or(|blob| kind.decode(blob, out))
+    }
+
+    fn render(&self, field: &str, _: bool, visit: &mut dyn FnMut(Option<&[u8]>)) {
+        self.1.get(field.as_bytes()).map(Some).into_iter().for_each(visit);
+    }
+
+    fn render_all(&self, _: bool, visit: &mut dyn FnMut(&[u8], &[u8])) {
+        self.1.iter().for_each(|(field, value)| visit(field, value));
+    }
+}
+
+impl<'a> Json<'a> {
+    fn matches(&self, path: &str) -> Option<SmallVec<[Value<'a>; 1]>> {
+        Path::parse(path.as_bytes())
+            .ok()?
+            .values(self.1, &mut json::Budget::new(PATH_STEPS_MAX))
+            .ok()
+    }
+}
+
+impl Document for Json<'_> {
+    fn expires_at_ms(&self) -> Option<i64> {
+        self.0.expires_at_ms()
+    }
+
+    fn values(&self, path: &str, visit: &mut dyn FnMut(Scalar<'_>)) {
+        match self.matches(path).as_deref() {
+            None => visit(Scalar::Other),
+            Some([Value::Array(array)]) if array.is_empty() => visit(Scalar::Null),
+            Some([Value::Array(array)]) => array.iter().map(scalar).for_each(visit),
+            Some(values) => values.iter().copied().map(scalar).for_each(visit),
+        }
+    }
+
+    fn vectors(&self, path: &str, kind: &VectorField, out: &mut Vec<f32>) -> bool {
+        let start = out.len();
+        let read = |value| match value {
+            Value::Array(array) => {
+                array.len() == kind.dimensions
+                    && out.len() < 8 * PATH_STEPS_MAX
+                    && array.read_floats(out)
+            }
+            other => matches!(other, Value::Null),
+        };
+        let is_valid = self.matches(path).is_some_and(|values| values.into_iter().all(read));
+        kind.round(&mut out[start..]);
+        is_valid
+    }
+
+    fn render(&self, path: &str, as_array: bool, visit: &mut dyn FnMut(Option<&[u8]>)) {
+        let (values, mut text) = (self.matches(path).unwrap_or_default(), Vec::new());
+        match values.first() {
+            None => return,
+            Some(_) if as_array => {
+                let mut budget = json::Budget::new(json::limits::STEPS_BASE);
+                if json::Printer::new(&mut text, None, &mut budget)
+                    .array(values.into_iter())
+                    .is_err()
+                {
+                    return visit(None);
+                }
+            }
+            Some(Value::Null) => return visit(None),
+            Some(Value::String(string)) => return visit(Some(string.as_bytes())),
+            Some(Value::Bool(flag)) => text.push(b'0' + u8::from(*flag)),
+            Some(value) => value.print(&mut text),
+        }
+        visit(Some(&text));
+    }
+
+    fn render_all(&self, as_array: bool, visit: &mut dyn FnMut(&[u8], &[u8])) {
+        let mut text = Vec::from_iter(as_array.then_some(b'['));
+        self.1.print(&mut text);
+        text.extend(as_array.then_some(b']'));
+        visit(b"$", &text);
+    }
+}
+
+fn scalar(value: Value<'_>) -> Scalar<'_> {
+    match value {
+        Value::Null => Scalar::Null,
+        Value::Bool(flag) => Scalar::Boolean(flag),
+        Value::Number(number) => Scalar::Number(number.as_f64()),
+        Value::String(text) => Scalar::Text(text.as_bytes()),
+        Value::Array(_) | Value::Object(_) => Scalar::Other,
+    }
+}

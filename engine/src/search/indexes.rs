@@ -1,0 +1,248 @@
+//! Keeps a shard's indexes in step with its database 0.
+//!
+//! Every change queues its key, whatever its cause: a command, expiry, a replicated entry or an
+//! undo. Queued keys are indexed in slices. A flush or a swap starts the indexes again.
+//!
+//! Invariant: a query reads an index only while no key is queued and its backfill is done.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use search::Budget;
+use search::index::{Cause, Index};
+use search::request::{Command, Request};
+use search::rows::Partial;
+use search::scan::{Scan, View};
+use search::schema::Schema;
+use smallvec::SmallVec;
+
+use super::Catalog;
+use super::documents::Keys;
+use crate::keyspace::Shard;
+use crate::system::Table;
+
+/// With a longer queue, as at a follower that catches up, a backfill is cheaper.
+const QUEUED_KEYS_MAX: usize = 1 << 20;
+
+type Key = SmallVec<[u8; 32]>;
+
+#[derive(Default)]
+pub struct Indexes {
+    /// The definitions that `active` follows.
+    table: Table,
+    /// By name.
+    active: Vec<Active>,
+    queue: VecDeque<Key>,
+    /// The database was replaced, so all indexes are outdated.
+    is_reset: bool,
+    /// These are freed in slices.
+    retired: Vec<Index>,
+    /// Maintenance has found nothing to do since the last change.
+    is_idle: bool,
+    /// The part of the shard's `data_bytes`.
+    bytes: usize,
+}
+
+struct Active {
+    index: Index,
+    backfill: Option<Backfill>,
+}
+
+#[derive(Default)]
+struct Backfill {
+    /// `None` before the first step.
+    cursor: Option<u64>,
+    batch: Vec<Key>,
+    keys_read: usize,
+}
+
+/// The progress of a request on one shard.
+#[derive(Default)]
+pub struct ShardQuery(Option<Box<Scan>>);
+
+impl Indexes {
+    #[inline(never)]
+    fn note_change(&mut self, db: u16, key: &[u8]) {
+        let is_known = self.is_reset || self.queue.back().is_some_and(|last| **last == *key);
+        if db == 0 && !is_known && self.active.iter().any(|it| it.index.schema.covers(key)) {
+            self.queue.push_back(key.into());
+            (self.is_reset, self.is_idle) = (self.queue.len() >= QUEUED_KEYS_MAX, false);
+        }
+    }
+
+    /// Frees part of a discarded shard's indexes. Returns true once the rest is small.
+    pub(crate) fn drain(&mut self, budget: &mut Budget) -> bool {
+        self.retired.extend(self.active.drain(..).map(|it| it.index));
+        self.retired.pop_if(|index| index.drain(budget));
+        self.retired.is_empty()
+    }
+
+    fn position(&self, schema: &Schema) -> Option<usize> {
+        let at = self.active.binary_search_by(|it| it.index.schema.name.cmp(&schema.name)).ok()?;
+        (self.active[at].index.schema.id == schema.id).then_some(at)
+    }
+
+    fn follow(&mut self, catalog: &Catalog, keys: &Keys<'_>) {
+        let is_reset = std::mem::take(&mut self.is_reset);
+        let outdated =
+            self.active.extract_if(.., |it| is_reset || !catalog.contains(&it.index.schema));
+        self.retired.extend(outdated.map(|it| it.index));
+        if self.active.is_empty() {
+            self.queue = VecDeque::new();
+        }
+        for (at, schema) in catalog.schemas().enumerate() {
+            if self.position(schema).is_none() {
+                let index = Index::new(schema.clone(), keys.table.hash(&schema.record));
+                self.active.insert(at, Active { index, backfill: Some(Backfill::default()) });
+            }
+        }
+        (self.table, self.is_idle) = (catalog.table.clone(), false);
+    }
+
+    fn index_queued(&mut self, keys: &Keys<'_>, budget: &mut Budget) {
+        while !budget.is_spent()
+            && let Some(key) = self.queue.pop_front()
+        {
+            budget.spend(5 * self.active.len());
+            for Active { index, .. } in
+                self.active.iter_mut().filter(|it| it.index.schema.covers(&key))
+            {
+                index.update(keys, &key, Cause::Write, budget);
+            }
+        }
+        if self.queue.is_empty() {
+            self.queue.shrink_to(1024);
+        }
+    }
+}
+
+impl Active {
+    fn fill(&mut self, keys: &Keys<'_>, budget: &mut Budget) {
+        while let Some(Backfill { cursor, batch, keys_read }) =
+            self.backfill.as_mut().filter(|_| !budget.is_spent())
+        {
+            match batch.pop() {
+                Some(key) => self.index.update(keys, &key, Cause::Backfill, budget),
+                None if *cursor == Some(0) => self.backfill = None,
+                None => {
+                    *cursor = Some(keys.table.scan(cursor.unwrap_or(0), 32, |entry| {
+                        budget.spend(60);
+                        *keys_read += 1;
+                        batch.extend(
+                            self.index.schema.covers(entry.key()).then(|| entry.key().into()),
+                        );
+                    }))
+                }
+            }
+        }
+    }
+}
+
+impl Shard {
+    /// Indexes the changed keys. Returns whether some remain.
+    pub fn index_changes(&mut self, catalog: &Catalog, budget: &mut Budget) -> bool {
+        self.with_indexes(catalog, |indexes, keys| indexes.index_queued(keys, budget));
+        self.indexes.as_ref().is_some_and(|it| !it.queue.is_empty())
+    }
+
+    /// Backfills, compacts and frees indexes. Work is left if the budget is spent.
+    pub fn maintain_indexes(&mut self, catalog: &Catalog, budget: &mut Budget) {
+        self.with_indexes(catalog, |indexes, keys| {
+            while indexes.retired.pop_if(|index| index.drain(budget)).is_some() {}
+            indexes.active.iter_mut().for_each(|it| it.fill(keys, budget));
+            indexes.active.iter_mut().for_each(|it| it.index.maintain(keys, budget));
+            indexes.is_idle = !budget.is_spent() && indexes.queue.is_empty();
+        });
+        self.indexes.take_if(|it| it.active.is_empty() && it.retired.is_empty());
+    }
+
+    /// A planted fault of the simulator.
+    #[doc(hidden)]
+    pub fn forget_index_changes(&mut self) {
+        self.indexes.iter_mut().for_each(|it| it.queue.clear());
+    }
+
+    #[inline]
+    pub(crate) fn reindex(&mut self, db: u16, key: &[u8]) {
+        if let Some(indexes) = &mut self.indexes {
+            indexes.note_change(db, key);
+        }
+    }
+
+    pub(crate) fn reindex_all(&mut self, db: u16) {
+        if let Some(indexes) = self.indexes.as_mut().filter(|_| db == 0) {
+            (indexes.is_reset, indexes.is_idle) = (true, false);
+        }
+    }
+
+    pub(crate) fn index_bytes(&self) -> usize {
+        self.indexes.as_ref().map_or(0, |it| it.bytes)
+    }
+
+    /// Calls `act` unless the indexes are idle, and accounts for their memory.
+    fn with_indexes(&mut self, catalog: &Catalog, act: impl FnOnce(&mut Indexes, &Keys<'_>)) {
+        if self.indexes.is_none() && catalog.table.is_empty() {
+            return;
+        }
+        // An index has a field until its expiry is logged.
+        let (indexes, keys) = (
+            self.indexes.get_or_insert_default(),
+            Keys { table: &self.databases[0].table, now_ms: i64::MIN },
+        );
+        if indexes.is_reset || !Arc::ptr_eq(&indexes.table, &catalog.table) {
+            indexes.follow(catalog, &keys);
+        }
+        if indexes.is_idle {
+            return;
+        }
+        act(indexes, &keys);
+        let before = std::mem::replace(
+            &mut indexes.bytes,
+            indexes.active.iter().map(|it| it.index.memory_bytes()).sum(),
+        );
+        self.data_bytes = self.data_bytes + indexes.bytes - before;
+    }
+}
+
+impl ShardQuery {
+    /// Runs one slice. `None` if the budget ends first. The catalog must have the request's index.
+    pub fn run(
+        &mut self,
+        (shard, shard_count): (&mut Shard, usize),
+        catalog: &Catalog,
+        (request, statistics): (&Request, &[f64]),
+        now_ms: i64,
+        budget: &mut Budget,
+    ) -> search::Result<Option<Partial>> {
+        shard.with_indexes(catalog, |indexes, keys| {
+            indexes.index_queued(keys, budget);
+            indexes
+                .position(&request.schema)
+                .into_iter()
+                .for_each(|at| indexes.active[at].fill(keys, budget));
+        });
+        shard.observe_all();
+        let indexes = shard.indexes.as_ref().ok_or(super::catalog::UNKNOWN)?;
+        let Active { index, backfill } =
+            &indexes.active[indexes.position(&request.schema).ok_or(super::catalog::UNKNOWN)?];
+        if !indexes.queue.is_empty() || backfill.is_some() && request.command != Command::Info {
+            return Ok(None);
+        }
+        let table = &shard.databases[0].table;
+        let view = View { request, index, source: &Keys { table, now_ms } };
+        self.0.take_if(|scan| !scan.is_of(index));
+        let scan =
+            self.0.get_or_insert_with(|| Scan::new(view, statistics, shard_count, now_ms).into());
+        let Some(mut result) = scan.run(view, budget)? else { return Ok(None) };
+        if request.command == Command::Info {
+            let unread =
+                backfill.as_ref().map_or(0, |it| table.len().saturating_sub(it.keys_read).max(1));
+            result.counts.extend([table.len() as f64, unread as f64]);
+        }
+        Ok(Some(result))
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.0.as_ref().map_or(0, |scan| scan.memory_bytes())
+    }
+}

@@ -1,0 +1,26 @@
+//! The FT commands (ADR 82). The crate `search` has the indexes and queries themselves.
+//!
+//! - `catalog`: the definitions, in the system keyspace. `indexes`: a shard's indexes.
+//! - `documents`: hashes and JSON as indexes read them. `rows`: the command table.
+//! - `commands`: handlers that hold all shards. `replies`, `info`: the replies of queries.
+
+mod catalog;
+mod commands;
+mod documents;
+mod indexes;
+mod info;
+mod replies;
+mod rows;
+#[cfg(test)]
+mod tests;
+
+pub use catalog::{Catalog, definition_edits};
+pub(crate) use commands::drop_all;
+pub use commands::{command_of, deletes_documents};
+pub(crate) use indexes::Indexes;
+pub use indexes::ShardQuery;
+pub use replies::{Cursor, write_result};
+pub(crate) use rows::COMMANDS;
+
+/// The cluster version that added index definitions.
+const CLUSTER_VERSION: u16 = 8;

@@ -1,0 +1,190 @@
+//! Merges the shards' results into the reply of a query.
+
+use std::collections::BTreeSet;
+
+use search::Budget;
+use search::aggregate::{Pipeline, Record, Value};
+use search::request::{Command, Request};
+use search::rows::{Cell, Cells, Partial, Row, format_number};
+
+use crate::reply::{Protocol, Reply};
+
+/// The encoded records of FT.AGGREGATE, which FT.CURSOR returns in parts.
+#[derive(Debug)]
+pub struct Cursor {
+    pub protocol: Protocol,
+    bytes: Vec<u8>,
+    /// The start of each record, and the end of the last.
+    starts: Vec<usize>,
+    next: usize,
+}
+
+/// With WITHCURSOR, returns the records and writes nothing.
+pub fn write_result(
+    reply: &mut Reply<'_>,
+    request: &Request,
+    partial: &Partial,
+    budget: &mut Budget,
+) -> search::Result<Option<Cursor>> {
+    match request.command {
+        Command::Search => write_page(reply, request, partial),
+        Command::Info => super::info::write(reply, &request.schema, partial),
+        Command::TagValues => {
+            let tags: BTreeSet<_> = partial.items().collect();
+            reply.set(tags.len());
+            tags.into_iter().for_each(|tag| reply.bulk(tag));
+        }
+        Command::Aggregate => {
+            let ((total, records), names) =
+                (Pipeline::run(request, partial, budget)?, Pipeline::names(request));
+            if request.cursor.is_some() {
+                return Ok(Some(Cursor::new(reply.protocol(), &names, &records)));
+            }
+            write_results(reply, total, (records.len(), 1), |reply| {
+                records.iter().for_each(|it| write_record(reply, &names, it))
+            });
+        }
+    }
+    Ok(None)
+}
+
+impl Cursor {
+    fn new(protocol: Protocol, names: &[&str], records: &[Record<'_>]) -> Cursor {
+        let (mut bytes, mut starts) = (Vec::new(), vec![0]);
+        for record in records {
+            write_record(&mut Reply::new(&mut bytes, protocol), names, record);
+            starts.push(bytes.len());
+        }
+        Cursor { protocol, bytes, starts, next: 0 }
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.bytes.len() + size_of_val(&self.starts[..])
+    }
+
+    /// Writes up to `count` records, and about a megabyte at most. Returns whether more remain.
+    pub fn read(&mut self, reply: &mut Reply<'_>, id: i64, count: usize) -> bool {
+        let rest = &self.starts[self.next..];
+        let count =
+            count.min(rest.len() - 1).min(rest.partition_point(|start| start - rest[0] < 1 << 20));
+        let has_more = count + 1 < rest.len();
+        reply.array(2);
+        write_results(reply, self.starts.len() - 1, (count, 1), |reply| {
+            reply.raw(&self.bytes[rest[0]..rest[count]])
+        });
+        reply.integer(if has_more { id } else { 0 });
+        self.next += count;
+        has_more
+    }
+}
+
+/// In RESP2, each of the `count` results has `parts` elements.
+fn write_results(
+    reply: &mut Reply<'_>,
+    total: usize,
+    (count, parts): (usize, usize),
+    write: impl FnOnce(&mut Reply<'_>),
+) {
+    if !reply.is_resp3() {
+        reply.array(1 + count * parts);
+        reply.count(total);
+        return write(reply);
+    }
+    reply.raw(b"%5\r\n+attributes\r\n*0\r\n+total_results\r\n");
+    reply.count(total);
+    reply.raw(b"+format\r\n+STRING\r\n+results\r\n");
+    reply.array(count);
+    write(reply);
+    reply.raw(b"+warning\r\n*0\r\n");
+}
+
+/// One result is a map in RESP3, and has no frame in RESP2.
+fn write_parts(reply: &mut Reply<'_>, names: &[&str], mut write: impl FnMut(&mut Reply<'_>, &str)) {
+    if !reply.is_resp3() {
+        return names.iter().for_each(|name| write(reply, name));
+    }
+    reply.map(names.len() + 1);
+    for name in names {
+        reply.simple(name);
+        write(reply, name);
+    }
+    reply.raw(b"+values\r\n*0\r\n");
+}
+
+fn write_page(reply: &mut Reply<'_>, request: &Request, partial: &Partial) {
+    let ((total, rows), shape) = (partial.best(request), &request.shape);
+    let page = rows.iter().skip(request.offset).take(request.limit);
+    let parts = [
+        ("id", true),
+        ("score", shape.has_score),
+        ("payload", shape.payload.is_some()),
+        ("sortkey", shape.has_sort_key),
+        ("extra_attributes", !shape.omits_content),
+    ];
+    let parts: Vec<_> =
+        parts.into_iter().filter_map(|(name, is_wanted)| is_wanted.then_some(name)).collect();
+    write_results(reply, total, (page.len(), parts.len()), |reply| {
+        for row in page {
+            write_parts(reply, &parts, |reply, part| match part {
+                "id" => reply.bulk(row.key),
+                "score" => reply.double(row.score),
+                "payload" => write_cell(
+                    reply,
+                    shape.payload.and_then(|at| row.cells.clone().nth(at)).unwrap_or(Cell::Null),
+                ),
+                "sortkey" => reply.bulk_or_null(sort_key(request, row).as_deref()),
+                _ => write_fields(reply, request, row.cells.clone()),
+            });
+        }
+    });
+}
+
+fn sort_key(request: &Request, row: &Row<'_>) -> Option<Vec<u8>> {
+    let (column, _) = request.sort?;
+    match row.cells.clone().nth(column)? {
+        Cell::Number(number) => Some(format!("#{number}").into()),
+        Cell::Text(text) => Some(
+            [if request.is_numeric(&request.columns[column]) { b"#" } else { b"$" }, text].concat(),
+        ),
+        Cell::Missing | Cell::Null => None,
+    }
+}
+
+fn write_fields(reply: &mut Reply<'_>, request: &Request, cells: Cells<'_>) {
+    let shown = request
+        .columns
+        .iter()
+        .zip(cells.clone())
+        .filter(|(column, cell)| !column.is_hidden && *cell != Cell::Missing);
+    let all = shown
+        .flat_map(|(column, cell)| [Cell::Text(column.name.as_bytes()), cell])
+        .chain(cells.skip(request.columns.len()));
+    reply.map(all.clone().count() / 2);
+    all.for_each(|cell| write_cell(reply, cell));
+}
+
+fn write_cell(reply: &mut Reply<'_>, cell: Cell<'_>) {
+    match cell {
+        Cell::Missing | Cell::Null => reply.null(),
+        Cell::Number(number) => reply.bulk(format_number(number).as_bytes()),
+        Cell::Text(text) => reply.bulk(text),
+    }
+}
+
+fn write_record(reply: &mut Reply<'_>, names: &[&str], Record { values, rest }: &Record<'_>) {
+    write_parts(reply, &["extra_attributes"], |reply, _| {
+        let shown = names.iter().zip(values).filter(|(_, value)| !matches!(value, Value::Missing));
+        reply.map(shown.clone().count() + rest.clone().count() / 2);
+        for (name, value) in shown {
+            reply.bulk(name.as_bytes());
+            write_value(reply, value);
+        }
+        rest.clone().for_each(|cell| write_cell(reply, cell));
+    });
+}
+
+fn write_value(reply: &mut Reply<'_>, value: &Value) {
+    let Value::List(all) = value else { return reply.bulk_or_null(value.text().as_deref()) };
+    reply.array(all.len());
+    all.iter().for_each(|it| write_value(reply, it));
+}

@@ -1,0 +1,112 @@
+//! The rows of the FT commands. The manual lists further options.
+
+use search::request::Command;
+
+use super::commands::{config, drop_with_documents, explain, list, query};
+use crate::command::call::ServerCommand::{SearchCursor, SearchDefinition};
+use crate::command::table::row::commands;
+
+commands! {
+    "ft.create" "index [ON (HASH | JSON):type] [PREFIX (count:int prefix...):prefixes] \
+        SCHEMA (field (TEXT | TAG | NUMERIC | GEO | VECTOR):type [option...]):field..." {
+        summary: "Creates an index over hashes or JSON documents.",
+        group: "search", since: "2.0.0", cost: "O(1)",
+        arity: -5, flags: [WRITE DENYOOM NOSCRIPT SYSTEM], acl: [], keys: [],
+        run: Server(SearchDefinition), place: Primary,
+    }
+    "ft.alter" "index SCHEMA ADD field type [option...]" {
+        summary: "Adds fields to an index, and rebuilds it.",
+        group: "search", since: "2.0.0", cost: "O(1)",
+        arity: -6, flags: [WRITE DENYOOM NOSCRIPT SYSTEM INDEX], acl: [], keys: [],
+        run: Server(SearchDefinition), place: Primary,
+    }
+    "ft.dropindex" "index [DD]" {
+        summary: "Deletes an index, and with DD its documents.",
+        group: "search", since: "2.0.0", cost: "O(1)",
+        arity: -2, flags: [WRITE NOSCRIPT SYSTEM INDEX], acl: [DANGEROUS], keys: [],
+        run: Server(SearchDefinition), place: Primary, frees: Something,
+    }
+    "ft.drop" "index [KEEPDOCS]" {
+        summary: "Deletes an index and its documents.",
+        group: "search", since: "2.0.0", cost: "O(N) for N matching documents",
+        arity: -2, flags: [WRITE NOSCRIPT ALL_SHARDS INDEX], acl: [DANGEROUS], keys: [],
+        run: Engine(drop_with_documents), place: Primary, frees: Something,
+    }
+    "ft.aliasadd" "alias index" {
+        summary: "Adds another name for an index.",
+        group: "search", since: "2.0.0", cost: "O(1)",
+        arity: 3, flags: [WRITE DENYOOM NOSCRIPT SYSTEM INDEX], acl: [], keys: [],
+        run: Server(SearchDefinition), place: Primary,
+    }
+    "ft.aliasupdate" "alias index" {
+        summary: "Adds an alias, or points it at another index.",
+        group: "search", since: "2.0.0", cost: "O(1)",
+        arity: 3, flags: [WRITE DENYOOM NOSCRIPT SYSTEM INDEX], acl: [], keys: [],
+        run: Server(SearchDefinition), place: Primary,
+    }
+    "ft.aliasdel" "alias" {
+        summary: "Deletes an alias.",
+        group: "search", since: "2.0.0", cost: "O(1)",
+        arity: 2, flags: [WRITE NOSCRIPT SYSTEM INDEX], acl: [], keys: [],
+        run: Server(SearchDefinition), place: Primary, frees: Something,
+    }
+    "ft._list" "" {
+        summary: "Returns the names of all indexes.",
+        group: "search", since: "2.0.0", cost: "O(N) for N indexes",
+        arity: 1, flags: [READONLY], acl: [], keys: [],
+        run: Engine(list), place: Read,
+    }
+    "ft.info" "index" {
+        summary: "Returns the definition and the state of an index.",
+        group: "search", since: "2.0.0", cost: "O(1)",
+        arity: 2, flags: [READONLY ALL_SHARDS INDEX], acl: [], keys: [],
+        run: Engine(|call| query(call, Command::Info)), place: Read,
+    }
+    "ft.search" "index query [NOCONTENT] [WITHSCORES] [RETURN (count:int field...):fields] \
+        [SORTBY (field [ASC | DESC]:order):sort] [LIMIT (offset:int count:int):limit] \
+        [PARAMS (count:int (name value):pair...):params] \
+        [TIMEOUT milliseconds:int] [DIALECT dialect:int]" {
+        summary: "Returns the documents that match a query.",
+        group: "search", since: "2.0.0", cost: "O(N) for N matching documents",
+        arity: -3, flags: [READONLY ALL_SHARDS INDEX], acl: [], keys: [],
+        run: Engine(|call| query(call, Command::Search)), place: Read,
+    }
+    "ft.aggregate" "index query [step...] [WITHCURSOR] \
+        [PARAMS (count:int (name value):pair...):params] \
+        [TIMEOUT milliseconds:int] [DIALECT dialect:int]" {
+        summary: "Groups, transforms and sorts the documents that match a query.",
+        group: "search", since: "2.0.0", cost: "O(N) for N matching documents",
+        arity: -3, flags: [READONLY ALL_SHARDS INDEX], acl: [], keys: [],
+        run: Engine(|call| query(call, Command::Aggregate)), place: Read,
+    }
+    "ft.tagvals" "index field" {
+        summary: "Returns the distinct values of a tag field.",
+        group: "search", since: "2.0.0", cost: "O(N) for N matching documents",
+        arity: 3, flags: [READONLY ALL_SHARDS INDEX], acl: [], keys: [],
+        run: Engine(|call| query(call, Command::TagValues)), place: Read,
+    }
+    "ft.cursor" "(READ | DEL):action index cursor:int [COUNT count:int]" {
+        summary: "Reads or deletes a cursor of FT.AGGREGATE.",
+        group: "search", since: "2.0.0", cost: "O(N) for N returned rows",
+        arity: -4, flags: [READONLY NOSCRIPT NO_MULTI INDEX], acl: [], keys: [],
+        run: Server(SearchCursor), place: Read,
+    }
+    "ft.explain" "index query [DIALECT dialect:int]" {
+        summary: "Shows how a query is parsed.",
+        group: "search", since: "2.0.0", cost: "O(1)",
+        arity: -3, flags: [READONLY INDEX], acl: [], keys: [],
+        run: Engine(explain), place: Read,
+    }
+    "ft.explaincli" "index query [DIALECT dialect:int]" {
+        summary: "Shows how a query is parsed, as an array of lines.",
+        group: "search", since: "2.0.0", cost: "O(1)",
+        arity: -3, flags: [READONLY INDEX], acl: [], keys: [],
+        run: Engine(explain), place: Read,
+    }
+    "ft.config" "(GET | SET):action name [value]" {
+        summary: "Reports the fixed settings of search.",
+        group: "search", since: "2.0.0", cost: "O(1)",
+        arity: -3, flags: [], acl: [], keys: [],
+        run: Engine(config), place: Node,
+    }
+}

@@ -1,0 +1,67 @@
+//! The messages of a search query between the client's core and the others.
+
+use std::sync::Arc;
+
+use engine::args::OwnedArgs;
+use engine::reply::Protocol;
+use search::request::Request;
+use search::rows::Partial;
+
+use super::lead::LeaderEpoch;
+
+pub enum SearchMessage {
+    /// Each shard of the receiver answers with a `Result`.
+    Run {
+        origin: u16,
+        id: u64,
+        query: Arc<Query>,
+    },
+    Result {
+        id: u64,
+        result: Result<Partial, Failure>,
+    },
+    /// The receiver answers with a `Reply`.
+    Cursor {
+        origin: u16,
+        id: u64,
+        order: CursorOrder,
+    },
+    Reply {
+        id: u64,
+        result: Result<Vec<u8>, Failure>,
+    },
+}
+
+/// One pass over all shards.
+#[derive(Clone)]
+pub struct Query {
+    pub request: Arc<Request>,
+    /// Other nodes parse the command again.
+    pub command: Arc<OwnedArgs>,
+    /// The result of the first pass, if the request has two.
+    pub statistics: Vec<f64>,
+    pub period: LeaderEpoch,
+    pub reads_replica: bool,
+    pub deadline_ns: u64,
+}
+
+pub enum Failure {
+    Error(String),
+    /// The leader or the index has changed, so the command is admitted again.
+    Retry,
+}
+
+pub struct CursorOrder {
+    pub cursor: i64,
+    /// The id of the index for which the client's rights were checked.
+    pub index: u64,
+    pub protocol: Protocol,
+    pub count: Option<usize>,
+    pub is_deletion: bool,
+}
+
+impl<T: Into<String>> From<T> for Failure {
+    fn from(text: T) -> Failure {
+        Failure::Error(text.into())
+    }
+}

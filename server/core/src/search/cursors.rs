@@ -1,0 +1,87 @@
+//! The open cursors of FT.AGGREGATE. A cursor's id names its core, so any connection can read it.
+
+use std::collections::BTreeMap;
+
+use engine::reply::Reply;
+use engine::search::Cursor;
+use search::limits::RESULT_BYTES_MAX;
+use search::request::{CursorOptions, Request};
+
+use crate::context::Context;
+use crate::mesh::search::{CursorOrder, Failure};
+
+/// For each core. Redis has this limit for each index.
+const CURSORS_MAX: usize = 128;
+
+#[derive(Default)]
+pub struct Cursors(BTreeMap<i64, Open>);
+
+struct Open {
+    records: Cursor,
+    index: u64,
+    options: CursorOptions,
+    expires_ns: u64,
+}
+
+pub fn core_of(context: &Context, cursor: i64) -> u16 {
+    cursor.rem_euclid(context.config.cores as i64) as u16
+}
+
+impl Cursors {
+    /// Returns the first reply.
+    pub fn open(
+        &mut self,
+        context: &mut Context,
+        request: &Request,
+        records: Cursor,
+    ) -> Result<Vec<u8>, Failure> {
+        let bytes: usize = self.0.values().map(|it| it.records.memory_bytes()).sum();
+        let options = request.cursor.filter(|_| {
+            self.0.len() < CURSORS_MAX && bytes < RESULT_BYTES_MAX / context.config.cores
+        });
+        let options =
+            options.ok_or("Too many cursors allocated: read them to the end, or delete them")?;
+        // JavaScript clients need ids below 2^53.
+        let cursor = ((1 + context.rng.below(1 << 40)) * context.config.cores as u64
+            + u64::from(context.id)) as i64;
+        let order = CursorOrder {
+            cursor,
+            index: request.schema.id,
+            protocol: records.protocol,
+            count: None,
+            is_deletion: false,
+        };
+        self.0.insert(cursor, Open { records, index: order.index, options, expires_ns: 0 });
+        self.obey(&order, context.now.mono_ns)
+    }
+
+    pub fn obey(&mut self, order: &CursorOrder, now_ns: u64) -> Result<Vec<u8>, Failure> {
+        let open = self.0.get_mut(&order.cursor).filter(|it| it.index == order.index);
+        let open = open.ok_or(if order.is_deletion {
+            "Cursor does not exist"
+        } else {
+            "Cursor not found"
+        })?;
+        let mut bytes = Vec::new();
+        let mut reply = Reply::new(&mut bytes, order.protocol);
+        open.options.count = order.count.unwrap_or(open.options.count);
+        open.expires_ns = now_ns + open.options.idle_ms * 1_000_000;
+        if order.is_deletion {
+            reply.ok();
+        } else if order.protocol != open.records.protocol {
+            return Err("The cursor was opened with another protocol version".into());
+        } else if open.records.read(&mut reply, order.cursor, open.options.count) {
+            return Ok(bytes);
+        }
+        self.0.remove(&order.cursor);
+        Ok(bytes)
+    }
+
+    pub fn next_expiry_ns(&self) -> Option<u64> {
+        self.0.values().map(|it| it.expires_ns + super::TICK_NS).min()
+    }
+
+    pub fn expire(&mut self, now_ns: u64) {
+        self.0.retain(|_, it| now_ns < it.expires_ns);
+    }
+}

@@ -1,0 +1,232 @@
+//! A query on its client's core, from the command to the reply.
+//!
+//! Invariant: a reply has the results of all shards, or is an error.
+
+use std::sync::Arc;
+
+use base::machine::io::ConnId;
+use base::machine::large::{LargeMerge, LargeWork};
+use engine::args::{Args, OwnedArgs};
+use engine::command::spec::CommandSpec;
+use engine::number::parse_i64;
+use engine::reply::Protocol;
+use replication::fault::{Fault, is_planted};
+use search::aggregate::OVER_BUDGET;
+use search::limits::RESULT_BYTES_MAX;
+use search::request::Command;
+use search::rows::Partial;
+
+use super::{SLICE_NS, cursors, send};
+use crate::connection::Connection;
+use crate::connection::replies::take_long_body;
+use crate::connection::waiting::Waiting;
+use crate::core::Core;
+use crate::mesh::search::{CursorOrder, Failure, Query, SearchMessage};
+use crate::metrics::measure::Timing;
+
+/// Larger results are merged on a thread.
+const MERGED_HERE_BYTES_MAX: usize = 512 << 10;
+
+pub struct Pending {
+    conn: ConnId,
+    spec: &'static CommandSpec,
+    protocol: Protocol,
+    began_ns: u64,
+    /// `None` for FT.CURSOR.
+    query: Option<Arc<Query>>,
+    /// The shards that have not answered, and the results of the others.
+    missing: usize,
+    partial: Partial,
+}
+
+#[inline(never)]
+pub(crate) fn start(
+    core: &mut Core,
+    connection: &mut Connection,
+    (spec, command): (&'static CommandSpec, Command),
+    args: Args<'_>,
+) {
+    // The query must see the client's earlier writes, which may still be on their way.
+    if connection.has_unreleased(&core.store.released) {
+        return core.waiting.enter(connection, Waiting::for_release(args));
+    }
+    let request = match core.context.settings.catalog.request(command, connection.db, args) {
+        Ok(request) => Arc::new(request),
+        Err(error) => {
+            return core.execute_on_server(connection, spec, args, |_, client| {
+                client.reply(|it| it.error(error.0))
+            });
+        }
+    };
+    let query = Query {
+        deadline_ns: core.context.now.mono_ns + request.timeout_ms * 1_000_000,
+        request,
+        command: Arc::new(OwnedArgs::copy_of(args)),
+        statistics: Vec::new(),
+        period: core.replication.leadership.period(),
+        reads_replica: connection.reads_replica,
+    };
+    core.context.start_timing(spec, args);
+    let id = suspend(core, connection, spec);
+    begin_pass(core, id, query);
+}
+
+/// FT.CURSOR READ and DEL.
+pub(crate) fn start_cursor(
+    core: &mut Core,
+    connection: &mut Connection,
+    spec: &'static CommandSpec,
+    args: Args<'_>,
+) {
+    let count =
+        args.get(5).filter(|_| args.is(4, "count")).and_then(parse_i64).filter(|it| *it > 0);
+    let error = match (core.context.settings.catalog.find(args.at(2)), parse_i64(args.at(3))) {
+        _ if !args.is(1, "read") && !args.is(1, "del") => "Unknown subcommand",
+        _ if args.len() > 4 && count.is_none() => "Bad value for COUNT",
+        (None, _) => "Cursor not found",
+        (_, None) => "Bad cursor ID",
+        (Some(schema), Some(cursor)) => {
+            let order = CursorOrder {
+                cursor,
+                index: schema.id,
+                protocol: connection.protocol,
+                count: count.map(|it| it as usize),
+                is_deletion: args.is(1, "del"),
+            };
+            let (origin, id) = (core.context.id, suspend(core, connection, spec));
+            return send(
+                core,
+                cursors::core_of(&core.context, cursor),
+                SearchMessage::Cursor { origin, id, order },
+            );
+        }
+    };
+    connection.reply(|reply| reply.error(error));
+}
+
+fn suspend(core: &mut Core, connection: &mut Connection, spec: &'static CommandSpec) -> u64 {
+    let (id, began_ns) = (core.context.next_ticket(), core.context.now.mono_ns);
+    let pending = Pending {
+        conn: connection.id,
+        spec,
+        protocol: connection.protocol,
+        began_ns,
+        query: None,
+        missing: 0,
+        partial: Partial::default(),
+    };
+    core.searches.pending.insert(id, pending);
+    core.waiting.enter(connection, Waiting::Search);
+    id
+}
+
+fn begin_pass(core: &mut Core, id: u64, query: Query) {
+    let Some(pending) = core.searches.pending.get_mut(&id) else { return };
+    let (origin, query) = (core.context.id, pending.query.insert(Arc::new(query)).clone());
+    pending.missing = core.context.shard_count();
+    for to in core.context.cores_with_shards() {
+        send(core, to, SearchMessage::Run { origin, id, query: query.clone() });
+    }
+}
+
+pub fn on_result(core: &mut Core, id: u64, result: Result<Partial, Failure>) {
+    let Some(Pending { query: Some(query), missing, partial, protocol, .. }) =
+        core.searches.pending.get_mut(&id)
+    else {
+        return;
+    };
+    match result {
+        Ok(more) => partial.merge(more),
+        Err(_) if is_planted(Fault::SearchPartial) => {}
+        Err(failure) => return finish(core, id, Err(failure)),
+    }
+    *missing -= 1;
+    let bytes = partial.bytes();
+    if bytes > RESULT_BYTES_MAX {
+        return finish(core, id, Err(search::scan::too_large().into()));
+    }
+    if *missing > 0 {
+        return;
+    }
+    // A pipeline's records take several times the memory of their rows.
+    if let Err(error) = core.context.settings.check_growth(0, 6 * bytes) {
+        return finish(core, id, Err(String::from_utf8_lossy(&error.0).into()));
+    }
+    let (request, partial) = (query.request.clone(), std::mem::take(partial));
+    if request.needs_statistics() && query.statistics.is_empty() {
+        let query = Query { statistics: partial.counts, ..Query::clone(query) };
+        return begin_pass(core, id, query);
+    }
+    let mut merge = LargeMerge {
+        id,
+        request,
+        partial,
+        protocol: *protocol,
+        reply: Vec::new(),
+        result: Ok(None),
+    };
+    if bytes <= MERGED_HERE_BYTES_MAX && merge.run_within(SLICE_NS) {
+        return on_merged(core, merge);
+    }
+    core.context.run_beside(LargeWork::Merge(Box::new(merge)));
+}
+
+pub(crate) fn on_merged(
+    core: &mut Core,
+    LargeMerge { id, request, reply, result, .. }: LargeMerge,
+) {
+    let result = match result {
+        Ok(Some(records)) => core.searches.cursors.open(&mut core.context, &request, records),
+        other => other.map(|_| reply).map_err(Failure::from),
+    };
+    finish(core, id, result);
+}
+
+pub fn end_overdue(core: &mut Core) {
+    let is_overdue = |it: &Pending| {
+        it.query.as_ref().is_some_and(|it| core.context.now.mono_ns >= it.deadline_ns)
+    };
+    let overdue: Vec<u64> =
+        core.searches.pending.iter().filter(|it| is_overdue(it.1)).map(|it| *it.0).collect();
+    overdue.into_iter().for_each(|id| finish(core, id, Err(OVER_BUDGET.into())));
+}
+
+pub fn finish(core: &mut Core, id: u64, result: Result<Vec<u8>, Failure>) {
+    let Some(Pending { conn, spec, began_ns, query, .. }) = core.searches.pending.remove(&id)
+    else {
+        return;
+    };
+    let Some(mut connection) = core.clients.connections.take(conn) else { return };
+    // A change of leader may have dismissed the client.
+    if !matches!(connection.waiting, Waiting::Search) {
+        return core.clients.connections.put_back(connection);
+    }
+    core.waiting.leave(&mut connection);
+    let (context, args) = (&mut core.context, query.as_ref().map(|it| it.command.as_args()));
+    let bytes = result.as_ref().map_or(0, Vec::len);
+    if let Some(slow) = args.and_then(|args| {
+        context.note_command(Timing { began_ns, sample: false }, spec, args, bytes)
+    }) {
+        context.log_slow(&connection, slow);
+    }
+    match result {
+        Ok(mut bytes) => {
+            let body = take_long_body(&mut bytes, context.settings.shared_bytes_min);
+            connection.reply(|reply| reply.raw(&bytes));
+            if let Some(body) = body.filter(|_| !connection.is_silent()) {
+                connection.replies.share_last(body);
+            }
+        }
+        Err(Failure::Error(text)) => {
+            context.count_error(text.as_bytes());
+            context.measures.calls.fail(spec);
+            connection.reply(|reply| reply.error(text));
+        }
+        Err(Failure::Retry) => {
+            context.uncount(spec);
+            args.into_iter()
+                .for_each(|args| core.waiting.enter(&mut connection, Waiting::for_release(args)));
+        }
+    }
+    core.settle(connection);
+}

@@ -1,0 +1,143 @@
+//! A query's part on one shard, at the shard's core.
+//!
+//! Invariant: a result leaves only after the entries that it has seen are released, under the
+//! leadership that they were written in.
+
+use std::sync::Arc;
+
+use engine::search::ShardQuery;
+use replication::fault::{Fault, is_planted};
+use replication::group::NodeId;
+use search::Budget;
+use search::rows::Partial;
+
+use super::{remote, send};
+use crate::core::Core;
+use crate::mesh::search::{Failure, Query, SearchMessage};
+use crate::replica::shard::Standing;
+use crate::replica::spread::verdict::Verdict;
+use crate::tunnel::redirect::SHARD_DOWN;
+
+pub struct Task {
+    pub requester: Requester,
+    pub id: u64,
+    pub shard: u16,
+    pub query: Arc<Query>,
+    /// Set once another node was asked.
+    pub call: Option<remote::Call>,
+    /// The replica's state for which `scan` and `held` are valid.
+    standing: Option<Standing>,
+    scan: ShardQuery,
+    /// A result, and the entry that it waits for.
+    held: Option<(Partial, u64)>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Requester {
+    Core(u16),
+    Node(NodeId),
+}
+
+/// Advances the tasks in turn. Waiting ones cost no budget.
+pub fn run(core: &mut Core, budget: &mut Budget) {
+    core.searches.has_more = false;
+    for _ in 0..core.searches.tasks.len() {
+        if budget.is_spent() {
+            return;
+        }
+        let Some(mut task) = core.searches.tasks.pop_front() else { return };
+        // The client's core reports the timeout.
+        if core.context.now.mono_ns >= task.query.deadline_ns {
+            continue;
+        }
+        match task.advance(core, budget).transpose() {
+            None => core.searches.tasks.push_back(task),
+            Some(result) => task.answer(core, result),
+        }
+    }
+}
+
+impl Task {
+    pub fn new(requester: Requester, id: u64, shard: u16, query: Arc<Query>) -> Task {
+        Task {
+            requester,
+            id,
+            shard,
+            query,
+            call: None,
+            standing: None,
+            scan: ShardQuery::default(),
+            held: None,
+        }
+    }
+
+    pub fn answer(self, core: &mut Core, result: Result<Partial, Failure>) {
+        match self.requester {
+            Requester::Core(origin) => {
+                send(core, origin, SearchMessage::Result { id: self.id, result })
+            }
+            Requester::Node(node) => remote::answer(core, node, &self, result),
+        }
+    }
+
+    fn advance(
+        &mut self,
+        core: &mut Core,
+        budget: &mut Budget,
+    ) -> Result<Option<Partial>, Failure> {
+        let standing = core.replication.replicas.get(self.shard).map(|it| it.standing);
+        if std::mem::replace(&mut self.standing, standing) != standing {
+            (self.scan, self.held) = Default::default();
+        }
+        match (self.verdict(core).ok_or(Failure::Retry)?, self.requester) {
+            (Verdict::Run, _) if self.held.is_none() => self.read(core, budget)?,
+            (Verdict::Run | Verdict::Wait, _) => {}
+            (_, Requester::Node(_)) => return Err(Failure::Retry),
+            (Verdict::Moved(node), _) => remote::ask(core, node, self),
+            (Verdict::Down, _) => return Err(SHARD_DOWN.into()),
+        }
+        let released = core.store.released[usize::from(self.shard)];
+        Ok(self
+            .held
+            .take_if(|it| it.1 <= released || is_planted(Fault::SearchUnfenced))
+            .map(|it| it.0))
+    }
+
+    /// `None` if the query was admitted under another leader or definition.
+    fn verdict(&self, Core { context, replication, .. }: &Core) -> Option<Verdict> {
+        let (leadership, query) = (&replication.leadership, &self.query);
+        match () {
+            () if query.period != leadership.period()
+                || !context.settings.catalog.contains(&query.request.schema) =>
+            {
+                None
+            }
+            () if leadership.routes_by_slot() => Some(replication.verdict(self.shard, true)),
+            () if leadership.has_left_lead() => query.reads_replica.then_some(Verdict::Run),
+            () if replication.holds_lease(context, self.shard) => Some(Verdict::Run),
+            () => Some(Verdict::Wait),
+        }
+    }
+
+    fn read(
+        &mut self,
+        Core { context, store, .. }: &mut Core,
+        budget: &mut Budget,
+    ) -> Result<(), Failure> {
+        let (is_free, count, settings) =
+            (store.is_free(self.shard), store.shards.count(), &context.settings);
+        let Some(shard) = store.shards.get_mut(self.shard.into()).filter(|_| is_free) else {
+            return Ok(());
+        };
+        let (before, query) =
+            (self.scan.memory_bytes(), (&*self.query.request, &self.query.statistics[..]));
+        shard.begin_observing();
+        let result =
+            self.scan.run((shard, count), &settings.catalog, query, context.now.unix_ms, budget)?;
+        self.held = result.map(|partial| (partial, shard.observed()));
+        budget.spend(2000);
+        settings
+            .check_growth(before, self.scan.memory_bytes())
+            .map_err(|error| String::from_utf8_lossy(&error.0).into())
+    }
+}
