@@ -152,7 +152,8 @@ impl Request {
     }
 
     pub fn is_numeric(&self, column: &Column) -> bool {
-        matches!(column.origin, Origin::Field(field) if matches!(self.schema.fields[field].kind, FieldKind::Numeric))
+        let Origin::Field(field) = column.origin else { return false };
+        matches!(self.schema.fields[field].kind, FieldKind::Numeric)
     }
 
     pub(crate) fn origin_of(&self, name: &str) -> Origin {

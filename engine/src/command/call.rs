@@ -68,10 +68,8 @@ pub enum ServerCommand {
     Archive,
     Encryption,
     NodeToken,
-    /// FT.CURSOR.
-    SearchCursor,
-    /// FT.CREATE and the other commands that change index definitions.
-    SearchDefinition,
+    /// FT.CURSOR, and the commands that change index definitions.
+    Search,
     Select,
     Shutdown,
     Slowlog,

@@ -131,7 +131,7 @@ impl Fixture {
         }
         let handler = match spec.run {
             Run::Engine(handler) => handler,
-            Run::Server(call::ServerCommand::SearchDefinition) => define_index,
+            Run::Server(call::ServerCommand::Search) if spec.has(WRITE) => define_index,
             _ => return None,
         };
         if let Some(catalog) = self.settings.catalog.updated(self.shards.get(0)?.system.records()) {

@@ -78,7 +78,7 @@ impl Catalog {
             [vec![b"FT.CREATE", name], Schema::arguments_of(record)].concat()
         });
         indexes
-            .chain(of_kind(table, ALIAS).map(|(alias, name)| vec![b"FT.ALIASUPDATE", alias, name]))
+            .chain(of_kind(table, ALIAS).map(|(alias, name)| vec![b"FT.ALIASADD", alias, name]))
             .collect()
     }
 }

@@ -175,7 +175,7 @@ impl Shard {
         }
     }
 
-    pub(crate) fn index_bytes(&self) -> usize {
+    pub fn index_bytes(&self) -> usize {
         self.indexes.as_ref().map_or(0, |it| it.bytes)
     }
 
@@ -201,6 +201,10 @@ impl Shard {
             indexes.active.iter().map(|it| it.index.memory_bytes()).sum(),
         );
         self.data_bytes = self.data_bytes + indexes.bytes - before;
+    }
+
+    pub fn is_backfilling(&self) -> bool {
+        self.indexes.iter().flat_map(|it| &it.active).any(|it| it.backfill.is_some())
     }
 }
 

@@ -3,7 +3,7 @@
 use search::request::Command;
 
 use super::commands::{config, drop_with_documents, explain, list, query};
-use crate::command::call::ServerCommand::{SearchCursor, SearchDefinition};
+use crate::command::call::ServerCommand::Search;
 use crate::command::table::row::commands;
 
 commands! {
@@ -12,19 +12,19 @@ commands! {
         summary: "Creates an index over hashes or JSON documents.",
         group: "search", since: "2.0.0", cost: "O(1)",
         arity: -5, flags: [WRITE DENYOOM NOSCRIPT SYSTEM], acl: [], keys: [],
-        run: Server(SearchDefinition), place: Primary,
+        run: Server(Search), place: Primary,
     }
     "ft.alter" "index SCHEMA ADD field type [option...]" {
         summary: "Adds fields to an index, and rebuilds it.",
         group: "search", since: "2.0.0", cost: "O(1)",
         arity: -6, flags: [WRITE DENYOOM NOSCRIPT SYSTEM INDEX], acl: [], keys: [],
-        run: Server(SearchDefinition), place: Primary,
+        run: Server(Search), place: Primary,
     }
     "ft.dropindex" "index [DD]" {
         summary: "Deletes an index, and with DD its documents.",
         group: "search", since: "2.0.0", cost: "O(1)",
         arity: -2, flags: [WRITE NOSCRIPT SYSTEM INDEX], acl: [DANGEROUS], keys: [],
-        run: Server(SearchDefinition), place: Primary, frees: Something,
+        run: Server(Search), place: Primary, frees: Something,
     }
     "ft.drop" "index [KEEPDOCS]" {
         summary: "Deletes an index and its documents.",
@@ -36,19 +36,19 @@ commands! {
         summary: "Adds another name for an index.",
         group: "search", since: "2.0.0", cost: "O(1)",
         arity: 3, flags: [WRITE DENYOOM NOSCRIPT SYSTEM INDEX], acl: [], keys: [],
-        run: Server(SearchDefinition), place: Primary,
+        run: Server(Search), place: Primary,
     }
     "ft.aliasupdate" "alias index" {
         summary: "Adds an alias, or points it at another index.",
         group: "search", since: "2.0.0", cost: "O(1)",
         arity: 3, flags: [WRITE DENYOOM NOSCRIPT SYSTEM INDEX], acl: [], keys: [],
-        run: Server(SearchDefinition), place: Primary,
+        run: Server(Search), place: Primary,
     }
     "ft.aliasdel" "alias" {
         summary: "Deletes an alias.",
         group: "search", since: "2.0.0", cost: "O(1)",
         arity: 2, flags: [WRITE NOSCRIPT SYSTEM INDEX], acl: [], keys: [],
-        run: Server(SearchDefinition), place: Primary, frees: Something,
+        run: Server(Search), place: Primary, frees: Something,
     }
     "ft._list" "" {
         summary: "Returns the names of all indexes.",
@@ -89,7 +89,7 @@ commands! {
         summary: "Reads or deletes a cursor of FT.AGGREGATE.",
         group: "search", since: "2.0.0", cost: "O(N) for N returned rows",
         arity: -4, flags: [READONLY NOSCRIPT NO_MULTI INDEX], acl: [], keys: [],
-        run: Server(SearchCursor), place: Read,
+        run: Server(Search), place: Read,
     }
     "ft.explain" "index query [DIALECT dialect:int]" {
         summary: "Shows how a query is parsed.",

@@ -5,7 +5,8 @@
 //! - [`dispatch`] runs commands, and [`core`] the event loop's turn. Read `core::turn` first.
 //! - [`admin`]: the handlers of server commands.
 //! - The parts of a core: [`tunnel`], [`script`], [`jobs`], [`pubsub`], [`crossing`], [`clients`],
-//!   [`replica`] with its [`links`], [`checkpoint`], [`eviction`], [`store`], and the [`context`].
+//!   [`replica`] with its [`links`], [`checkpoint`], [`eviction`], [`store`], and the
+//!   [`context`]..
 //! - Plain data: [`mesh`] messages between cores, [`metrics`], a client's [`connection`], and the
 //!   [`completion`] of background work.
 
@@ -28,6 +29,6 @@ pub mod metrics;
 pub mod pubsub;
 pub mod replica;
 pub mod script;
-mod search;
+mod searches;
 pub mod store;
 pub mod tunnel;

@@ -242,6 +242,18 @@ fn undo_flush_restores_exactly_the_keys_not_written_since() {
 }
 
 #[test]
+fn undo_flush_restores_indexes_and_their_aliases() {
+    let (site, server, mut client) = filled();
+    for command in ["FT.CREATE i PREFIX 1 hash SCHEMA t TEXT", "FT.ALIASADD a i"] {
+        client.run(command).unwrap();
+    }
+    site.run(&server, "archive mark @archive indexed", true);
+    client.run("FLUSHALL").unwrap();
+    site.run(&server, "undo-flush @archive", true);
+    assert_eq!(ask(&server, "FT.SEARCH a * NOCONTENT"), "1 hash");
+}
+
+#[test]
 fn interrupted_restore_is_named_and_finishes_without_overwriting() {
     let (site, server, _) = filled();
     let target = site.start("target", "").unwrap();

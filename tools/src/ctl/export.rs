@@ -204,6 +204,9 @@ impl Output<'_> {
             let read = values.read(block, |head, value| writer.add(head, value));
             read.context("the server's data is unreadable; use the quoring-ctl of its version")?;
             if values.system.revision() > 0 {
+                if !values.system.table(engine::system::Section::Indexes).is_empty() {
+                    eprintln!("quoring-ctl: warning: the file has no search indexes");
+                }
                 writer.add_libraries(&std::mem::take(&mut values.system));
             }
             bar.set_position(writer.counts.written);

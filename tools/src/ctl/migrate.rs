@@ -46,6 +46,8 @@ const PAUSE_MS: &str = "31536000000";
 
 struct Migration<'a, W> {
     options: &'a Options,
+    target: &'a Server,
+    indexes: super::indexes::Copied,
     shards: Vec<Shard>,
     feeds: Vec<Box<dyn Feed>>,
     /// During a cut-over, a connection to each shard.
@@ -66,8 +68,17 @@ fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<()> {
     let scans = shards.iter().filter(|_| options.scan).map(start).collect::<Result<_>>()?;
     let mut replay = Replay::open(server, options.hold.unwrap_or(HOLD_MS_DEFAULT), options.rate)?;
     let (feeds, primaries, reported_at) = (Vec::new(), Vec::new(), Instant::now());
-    let mut migration =
-        Migration { options, shards, feeds, primaries, paused_at: None, reported_at, out };
+    let mut migration = Migration {
+        options,
+        target: server,
+        indexes: Default::default(),
+        shards,
+        feeds,
+        primaries,
+        paused_at: None,
+        reported_at,
+        out,
+    };
     let outcome = migration.start(scans, &mut replay).and_then(|()| migration.follow(&mut replay));
     let outcome = outcome.inspect_err(|_| migration.unpause());
     if let Err(error) = replay.end(outcome) {
@@ -167,8 +178,8 @@ impl<W: Write> Migration<'_, W> {
         while !self.follows() {
             self.step(replay)?;
         }
+        self.copy_indexes(replay)?;
         if !cut_over {
-            replay.settle()?;
             self.say(&format!("following; to cut over: touch {}", cut_over_file.display()));
         }
         loop {
@@ -177,6 +188,13 @@ impl<W: Write> Migration<'_, W> {
                 return self.cut_over(replay);
             }
         }
+    }
+
+    fn copy_indexes(&mut self, replay: &mut Replay) -> Result<()> {
+        replay.settle()?;
+        let lines = self.indexes.refresh(&mut self.shards[0].connect()?, self.target);
+        lines.context("search indexes")?.iter().for_each(|line| self.say(line));
+        Ok(())
     }
 
     fn follows(&self) -> bool {
@@ -213,6 +231,7 @@ impl<W: Write> Migration<'_, W> {
         }
         ensure!(self.catch_up(DRAIN_MAX, replay)?, "timeout waiting for the source's last writes");
         self.feeds.iter_mut().try_for_each(|feed| feed.complete(replay))?;
+        self.copy_indexes(replay)?;
         let (found, mut expected) = (replay.lasting_keys()?, 0);
         for (shard, primary) in self.shards.iter().zip(&mut self.primaries) {
             shard.check_primary(primary).context(shard.name())?;

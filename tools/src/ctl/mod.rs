@@ -30,6 +30,7 @@ pub mod events;
 pub mod export;
 pub mod grow;
 pub mod import;
+mod indexes;
 pub mod log;
 pub mod masters;
 pub mod members;

@@ -74,6 +74,7 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
     let (before, after, hasher) = (before?, after?, random_hasher());
     let _hold = (!options.dry_run).then(|| hold(&fetcher.store, &before.base));
     let shards = fetcher.restore_with(&before, &hasher)?;
+    let records = shards[0].system.records().clone();
     let spans = before.cut.indexes.iter().copied().zip(after.cut.indexes);
     let begin =
         |(shard, span)| Undo::new(Shards::new(before.images.len(), hasher.clone()), shard, span);
@@ -93,7 +94,12 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
         return list_keys(lost, out);
     }
     let (cut, is_secret) = (flush.before, keys.is_some());
-    Delivery { marker, cut, existing: Existing::Keep, is_secret }.send(lost, None, out)
+    let is_sent =
+        Delivery { marker, cut, existing: Existing::Keep, is_secret }.send(lost, None, out)?;
+    if flush.has_database(0) && options.covers(0) {
+        super::indexes::restore(&records, server, out)?;
+    }
+    Ok(is_sent)
 }
 
 impl Options {

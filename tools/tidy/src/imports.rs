@@ -43,6 +43,7 @@ const CORE: Layers = &[
     ("pubsub", "clients connection context crossing::inquiries mesh metrics::redact store"),
     ("jobs", "connection context mesh metrics"),
     ("script", "connection context crossing jobs mesh metrics"),
+    ("searches", "context mesh replica::shard"),
     ("tunnel", "clients connection context replica"),
     (
         "admin",

@@ -41,7 +41,7 @@ pub struct Matcher<'a> {
 type Among<'a> = Option<&'a [Match]>;
 
 impl Scoring {
-    /// `statistics` has the number of documents, their total length, and the documents of each term.
+    /// `statistics` counts the documents, their total length, and the documents of each term.
     pub fn new(scorer: Scorer, statistics: &[f64]) -> Scoring {
         let &[documents, length, ref counts @ ..] = statistics else { return Scoring::default() };
         let rarity = |count: &f64| match scorer {

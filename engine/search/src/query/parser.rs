@@ -378,7 +378,8 @@ fn with_proximity(node: Node, slop: Option<u32>, in_order: bool) -> Result<Node>
                     true
                 }
             });
-            let has_terms = |it: &Node| matches!(it, Node::Or(any) if any.iter().any(|it| matches!(it, Node::Term(_))));
+            let is_term = |it: &Node| matches!(it, Node::Term(_));
+            let has_terms = |it: &Node| matches!(it, Node::Or(any) if any.iter().any(is_term));
             if !terms.is_empty() && all.iter().any(has_terms) {
                 return Err(unsupported("SLOP or INORDER between a term and a union"));
             }

@@ -136,7 +136,8 @@ impl VectorField {
         }
         let missing = |name| {
             format!(
-                "Missing mandatory parameter: cannot create {algorithm} index without specifying {name} argument"
+                "Missing mandatory parameter: cannot create {algorithm} index without specifying \
+                 {name} argument"
             )
         };
         Ok(VectorField {

@@ -37,6 +37,7 @@ const SECTIONS: &[&str] = &[
     "cpu",
     "hotkeys",
     "modules",
+    "search",
     "commandstats",
     "errorstats",
     "latencystats",
@@ -45,7 +46,7 @@ const SECTIONS: &[&str] = &[
 ];
 
 /// Sections shown only when requested by name, or with `all` or `everything`.
-const ON_REQUEST: &[&str] = &["stages", "commandstats", "latencystats"];
+const ON_REQUEST: &[&str] = &["search", "stages", "commandstats", "latencystats"];
 
 /// The clock of Redis's LRU has seconds in 24 bits.
 const LRU_CLOCK_MAX: i64 = (1 << 24) - 1;
@@ -154,6 +155,7 @@ pub(crate) fn info_text(
             "replication" => info_replication(context, replication, &sum.groups),
             "cpu" => info_cpu(context),
             "hotkeys" => info_hotkeys(context),
+            "search" => super::modules::info_search(context, sum),
             "modules" => super::modules::info(),
             "cluster" => format!(
                 "# Cluster\r\ncluster_enabled:{}\r\n{}",

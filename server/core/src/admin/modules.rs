@@ -1,5 +1,7 @@
 //! Lists the built-in modules.
 
+use crate::context::Context;
+use crate::metrics::snapshot::Snapshot;
 use engine::modules::Module;
 use engine::reply::Reply;
 
@@ -21,4 +23,14 @@ pub fn info() -> String {
     Module::all().fold("# Modules\r\n".into(), |text, Module { name, version, .. }| {
         format!("{text}module:name={name},ver={version},{CONSTANT}\r\n")
     })
+}
+
+/// The search section of INFO, with the names of MemoryDB and Valkey.
+pub fn info_search(context: &Context, sum: &Snapshot) -> String {
+    let (count, bytes) = (context.settings.catalog.schemas().len(), sum.index_bytes);
+    let status = if sum.is_backfilling { "IN_PROGRESS" } else { "NO_ACTIVITY" };
+    format!(
+        "# Search\r\nsearch_number_of_indexes:{count}\r\nsearch_used_memory_bytes:{bytes}\r\n\
+         search_background_indexing_status:{status}\r\n"
+    )
 }

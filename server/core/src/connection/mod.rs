@@ -95,14 +95,10 @@ pub struct Connection {
     pub library_version: Vec<u8>,
     pub no_evict: bool,
     pub no_touch: bool,
-    /// CLIENT MAINT_NOTIFICATIONS.
-    pub hears_moves: bool,
     pub filtering: filter::FilterState,
     /// READONLY: reads are answered here where another node leads.
     pub reads_replica: bool,
-    /// READONLY at a replica port. Where leaders are spread it has no effect at other ports, since
-    /// some clients send it on every connection (ADR 78).
-    pub reads_copies: bool,
+    pub cluster: ClusterOptions,
     /// This node has handed over since it connected. Its next read gets MOVED despite READONLY,
     /// which some clients send to leaders too.
     pub expects_leader: bool,
@@ -164,6 +160,16 @@ pub struct Connection {
     pub noted_answers: usize,
 }
 
+/// The session options of a cluster client.
+#[derive(Debug, Default)]
+pub struct ClusterOptions {
+    /// CLIENT MAINT_NOTIFICATIONS.
+    pub hears_moves: bool,
+    /// READONLY at a replica port. Where leaders are spread it has no effect at other ports, since
+    /// some clients send it on every connection (ADR 78).
+    pub reads_copies: bool,
+}
+
 impl Connection {
     pub fn new(
         id: ConnId,
@@ -198,10 +204,9 @@ impl Connection {
             library_version: Vec::new(),
             no_evict: false,
             no_touch: false,
-            hears_moves: false,
+            cluster: ClusterOptions::default(),
             filtering: Default::default(),
             reads_replica: false,
-            reads_copies: false,
             expects_leader: false,
             is_sentinel: false,
             scope: None,

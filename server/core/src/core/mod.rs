@@ -57,6 +57,7 @@ use crate::pubsub::Pubsub;
 use crate::replica::Replication;
 use crate::replica::replicas::Replicas;
 use crate::script::Scripts;
+use crate::searches::Searches;
 use crate::store::Store;
 use crate::store::transaction::Transactions;
 use crate::tunnel::Tunnels;
@@ -76,7 +77,7 @@ pub struct Core {
     pub(crate) scatters: Scatters,
     pub(crate) scripts: Scripts,
     pub(crate) jobs: LongJobs,
-    pub(crate) searches: crate::search::Searches,
+    pub(crate) searches: Searches,
     pub(crate) inquiries: Inquiries,
 }
 

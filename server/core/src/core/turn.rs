@@ -251,7 +251,7 @@ impl Core {
         }
         system::drive(self);
         if self.searches.is_active {
-            crate::search::drive(self);
+            self.drive_searches();
         }
         self.waiting.wake_polled(&mut self.clients.connections);
         self.run_ready();
@@ -361,7 +361,7 @@ impl Core {
             }
             Message::Scripts(news) => self.scripts.on_news(context, *news),
             Message::Jobs(news) => self.jobs.on_news(context, *news),
-            Message::Search(message) => crate::search::on_message(self, *message),
+            Message::Search(message) => self.on_search_message(*message),
             Message::System(news) => system::on_news(self, *news),
             Message::Event(event) => replication.events.enqueue(*event),
             Message::Archive(news) => archive::on_news(self, *news),

@@ -250,7 +250,7 @@ impl Core {
         if spec.has(INDEX)
             && let Some(command) = command_of(spec)
         {
-            return crate::search::start(self, connection, (spec, command), args);
+            return super::search::start(self, connection, (spec, command), args);
         }
         let exec = matches!(
             spec.run,
@@ -436,7 +436,8 @@ impl Core {
             no_touch: connection.no_touch,
             is_tracked: connection.listening.tracks_reads,
             reads_replica: connection.reads_replica
-                && (connection.reads_copies || !self.replication.leadership.routes_by_slot()),
+                && (connection.cluster.reads_copies
+                    || !self.replication.leadership.routes_by_slot()),
             period: self.replication.leadership.period(),
             words: (0, 0),
         }

@@ -77,7 +77,7 @@ impl Core {
         match work {
             LargeWork::Command(command) => large::on_run(self, *command),
             LargeWork::Rdb(transfer) => super::sync::on_converted(self, transfer),
-            LargeWork::Merge(merge) => crate::search::on_merged(self, *merge),
+            LargeWork::Merge(merge) => super::search::on_merged(self, *merge),
             LargeWork::Undo(undo) => large::on_undone(self, *undo),
             LargeWork::Entry(entry) => large::on_applied(self, *entry),
         }

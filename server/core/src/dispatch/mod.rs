@@ -32,6 +32,7 @@ mod rounds;
 mod routing;
 mod scatter;
 mod scripts;
+mod search;
 pub mod server_commands;
 mod slice;
 mod spread;

@@ -56,12 +56,11 @@ impl Core {
     pub(crate) fn run_server_command(
         &mut self,
         connection: &mut Connection,
-        command: ServerCommand,
+        command: Command,
         spec: &'static CommandSpec,
         args: Args<'_>,
         in_exec: bool,
     ) {
-        use ServerCommand as Command;
         let Core { context, store, replication, waiting, pubsub, inquiries, .. } = self;
         let (name, period) = (spec.name, replication.leadership.period().0);
         match command {
@@ -79,8 +78,7 @@ impl Core {
             Command::Exec | Command::Eval => unreachable!("`run_here` and jobs run these"),
             Command::Script => self.scripts.command(context, inquiries, connection, name, args),
             Command::Function => self.function(connection, name, args),
-            Command::SearchDefinition => crate::search::define(self, connection, name, args),
-            Command::SearchCursor => crate::search::start_cursor(self, connection, spec, args),
+            Command::Search => super::search::command(self, connection, spec, args),
             Command::Discard => self.discard(connection),
             Command::Watch => watch(context, store, connection, (spec, period), args),
             Command::Publish if in_exec => pubsub.publish_in_transaction(connection, spec, args),
@@ -184,8 +182,8 @@ impl Core {
         connection.name.clear();
         connection.no_evict = false;
         connection.no_touch = false;
-        connection.hears_moves = false;
-        (connection.reads_replica, connection.reads_copies) = (false, false);
+        connection.cluster.hears_moves = false;
+        (connection.reads_replica, connection.cluster.reads_copies) = (false, false);
         connection.login = self.context.auth.first_login();
         connection.reply(|reply| reply.simple("RESET"));
     }

@@ -160,7 +160,7 @@ impl Slice<'_> {
     }
 
     fn run_queued(&mut self, spec: &'static CommandSpec, args: Args<'_>) -> Result<(), Halt> {
-        use ServerCommand::{Eval, Function, Publish, Script, SearchDefinition, Select};
+        use ServerCommand::{Eval, Function, Publish, Script, Search, Select};
         if self.job.run.is_none()
             && let Some(reply) = self.job.large_reply.take()
         {
@@ -191,8 +191,7 @@ impl Slice<'_> {
                 }
             }
             Run::Server(Function | Script) if spec.has(ALLOW_BUSY) => {}
-            Run::Engine(_)
-            | Run::Server(Function | Publish | Script | SearchDefinition | Select) => {
+            Run::Engine(_) | Run::Server(Function | Publish | Script | Search | Select) => {
                 self.prepare(spec, args, true)?;
                 self.core.pubsub.show_command(&self.core.context, self.connection, spec, args);
                 let mut replies = std::mem::take(&mut self.job.replies);

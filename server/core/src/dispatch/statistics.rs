@@ -17,10 +17,9 @@ impl Core {
     pub(super) fn snapshot(&mut self) -> Snapshot {
         let Core { context, store, memory, replication, waiting, .. } = self;
         memory.note_all_memory(context, store, self.clients.connections.bytes());
-        let (mut effect_bytes, mut unfreed) = (0, 0);
+        let (mut effect_bytes, mut unfreed, mut index_bytes, mut is_backfilling) = (0, 0, 0, false);
         let mut shards = ShardStats::default();
-        let mut databases = [(0, 0); DATABASE_COUNT];
-        let mut table_bytes = [0; DATABASE_COUNT];
+        let (mut databases, mut table_bytes) = ([(0, 0); DATABASE_COUNT], [0; DATABASE_COUNT]);
         for shard in store.figures(context) {
             let stats = shard.stats;
             shards.hits += stats.hits;
@@ -31,6 +30,8 @@ impl Core {
             shards.changes_saved += stats.changes_saved;
             effect_bytes += shard.effect_bytes;
             unfreed += shard.unfreed;
+            index_bytes += shard.index_bytes;
+            is_backfilling |= shard.is_backfilling;
             for (db, (keys, volatile, bytes)) in shard.databases.into_iter().enumerate() {
                 databases[db].0 += keys;
                 databases[db].1 += volatile;
@@ -73,6 +74,8 @@ impl Core {
             histograms: context.measures.histograms.all().into_iter().collect(),
             durations: context.measures.durations.clone().unwrap_or_default(),
             unfreed,
+            index_bytes,
+            is_backfilling,
             ttls: TtlSums::of(&store.shards, context.now.unix_ms),
             defrag: memory.defrag.figures(context.now.mono_ns),
             archive: (context.is_coordinator() && context.config.archive.is_on())

@@ -57,6 +57,8 @@ pub struct Snapshot {
     pub durations: BTreeMap<&'static str, Durations>,
     /// Values and databases deleted and not yet freed.
     pub unfreed: usize,
+    pub index_bytes: usize,
+    pub is_backfilling: bool,
     pub ttls: TtlSums,
     pub defrag: super::defrag::DefragFigures,
     pub groups: GroupsSeen,
@@ -129,6 +131,8 @@ impl Snapshot {
         self.defrag.add(&other.defrag);
         other.ttls.0.iter().enumerate().for_each(|(db, it)| self.ttls.add(db, *it));
         self.unfreed += other.unfreed;
+        self.index_bytes += other.index_bytes;
+        self.is_backfilling |= other.is_backfilling;
         self.groups.add(&other.groups);
         self.archive = self.archive.take().or_else(|| other.archive.clone());
         self.scripts.add(&other.scripts);

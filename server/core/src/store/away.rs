@@ -11,6 +11,8 @@ pub struct Figures {
     pub stats: ShardStats,
     pub effect_bytes: u64,
     pub unfreed: usize,
+    pub index_bytes: usize,
+    pub is_backfilling: bool,
     pub blocking_keys: [usize; 2],
     /// Per database: keys, keys with an expiry, and table bytes.
     pub databases: [(usize, usize, u64); DATABASE_COUNT],
@@ -26,6 +28,8 @@ impl Figures {
             stats: shard.stats,
             effect_bytes: shard.effects.memory_bytes() as u64,
             unfreed: shard.unfreed(),
+            index_bytes: shard.index_bytes(),
+            is_backfilling: shard.is_backfilling(),
             blocking_keys: shard.waiters.key_counts(),
             databases: std::array::from_fn(database),
         }

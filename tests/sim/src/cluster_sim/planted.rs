@@ -37,8 +37,8 @@ planted! {
     json_edit_unlogged JsonEditUnlogged 0
     bloom_edit_unlogged BloomEditUnlogged 0
     follower_unindexed FollowerUnindexed 0
-    search_unfenced SearchUnfenced 0
-    search_partial SearchPartial 0
+    search_unfenced SearchUnfenced 2
+    search_partial SearchPartial 4
     follower_expires FollowerExpires 0
     sends_only_serving SendsOnlyServing 42
     pieces_mixed PiecesMixed 1496

@@ -91,6 +91,11 @@ impl Replay {
         self.target.flush_if_full()
     }
 
+    /// Leaves out a command, which may end a transaction.
+    pub fn skip(&mut self, command: &Command<'_>) {
+        self.target.keeps_together &= command.is_continued;
+    }
+
     /// Replaces a key by the payload of a DUMP.
     pub fn restore(
         &mut self,

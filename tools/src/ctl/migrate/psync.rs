@@ -72,7 +72,14 @@ impl Feed for Psync {
         self.sequence.drain(&mut |command| {
             let deletes = ["DEL", "UNLINK", "HDEL"].iter().any(|name| command.args.is(0, name));
             self.write_count += u64::from(!deletes);
-            if has_all_keys { replay.apply(command) } else { apply(&self.shard, command, replay) }
+            if is_search(command) {
+                replay.skip(command);
+                Ok(())
+            } else if has_all_keys {
+                replay.apply(command)
+            } else {
+                apply(&self.shard, command, replay)
+            }
         })?;
         Ok(true)
     }
@@ -120,4 +127,13 @@ fn apply(shard: &Shard, command: &Command<'_>, replay: &mut Replay) -> Result<()
         "flushdb" => replay.delete_in(command.database, |key| shard.owns(key)),
         _ => replay.apply(command),
     }
+}
+
+/// Indexes are copied separately. Redis replicates them with internal commands.
+fn is_search(command: &Command<'_>) -> bool {
+    let name = command.args.at(0);
+    name.strip_prefix(b"_")
+        .unwrap_or(name)
+        .get(..3)
+        .is_some_and(|it| it.eq_ignore_ascii_case(b"ft."))
 }

@@ -61,6 +61,9 @@ impl Delivery<'_> {
         let is_sent = import::import(&options, self.marker.server, out).map_err(|error| {
             anyhow!(format!("{error:#}").replace(import::RESUME, "repeat the command to finish"))
         })?;
+        libraries.into_iter().try_for_each(|records| {
+            crate::ctl::indexes::restore(records, self.marker.server, out)
+        })?;
         self.marker.finish().map(|()| is_sent)
     }
 }

@@ -32,6 +32,8 @@ pub const NUMBERS: &[(&str, &str, &str)] = &[
     ("used_memory_led", "memory_led_used_bytes", "Memory of the shards that this node leads"),
     ("maxmemory_led", "memory_led_max_bytes", "Their part of maxmemory, or 0"),
     ("total_system_memory", "memory_system_bytes", "Memory of the machine"),
+    ("search_number_of_indexes", "search_indexes", "Search indexes"),
+    ("search_used_memory_bytes", "memory_search_bytes", "Memory of search indexes"),
     ("lazyfree_pending_objects", "unfreed_values", "Deleted values that are not freed yet"),
     ("rdb_changes_since_last_save", "changes_since_checkpoint", "Keys changed since then"),
     ("log_records", "log_records_total", "Records given to the log"),

@@ -16,28 +16,16 @@ use search::limits::RESULT_BYTES_MAX;
 use search::request::Command;
 use search::rows::Partial;
 
-use super::{SLICE_NS, cursors, send};
 use crate::connection::Connection;
 use crate::connection::replies::take_long_body;
 use crate::connection::waiting::Waiting;
 use crate::core::Core;
 use crate::mesh::search::{CursorOrder, Failure, Query, SearchMessage};
 use crate::metrics::measure::Timing;
+use crate::searches::{Pending, SLICE_NS, cursors};
 
 /// Larger results are merged on a thread.
 const MERGED_HERE_BYTES_MAX: usize = 512 << 10;
-
-pub struct Pending {
-    conn: ConnId,
-    spec: &'static CommandSpec,
-    protocol: Protocol,
-    began_ns: u64,
-    /// `None` for FT.CURSOR.
-    query: Option<Arc<Query>>,
-    /// The shards that have not answered, and the results of the others.
-    missing: usize,
-    partial: Partial,
-}
 
 #[inline(never)]
 pub(crate) fn start(
@@ -94,9 +82,10 @@ pub(crate) fn start_cursor(
                 is_deletion: args.is(1, "del"),
             };
             let (origin, id) = (core.context.id, suspend(core, connection, spec));
-            return send(
-                core,
-                cursors::core_of(&core.context, cursor),
+            let to = cursors::core_of(&core.context, cursor);
+            return core.searches.send(
+                &mut core.context,
+                to,
                 SearchMessage::Cursor { origin, id, order },
             );
         }
@@ -125,7 +114,11 @@ fn begin_pass(core: &mut Core, id: u64, query: Query) {
     let (origin, query) = (core.context.id, pending.query.insert(Arc::new(query)).clone());
     pending.missing = core.context.shard_count();
     for to in core.context.cores_with_shards() {
-        send(core, to, SearchMessage::Run { origin, id, query: query.clone() });
+        core.searches.send(
+            &mut core.context,
+            to,
+            SearchMessage::Run { origin, id, query: query.clone() },
+        );
     }
 }
 

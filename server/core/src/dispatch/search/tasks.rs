@@ -11,32 +11,13 @@ use replication::group::NodeId;
 use search::Budget;
 use search::rows::Partial;
 
-use super::{remote, send};
+use super::remote;
 use crate::core::Core;
 use crate::mesh::search::{Failure, Query, SearchMessage};
 use crate::replica::shard::Standing;
 use crate::replica::spread::verdict::Verdict;
+use crate::searches::{Requester, Task};
 use crate::tunnel::redirect::SHARD_DOWN;
-
-pub struct Task {
-    pub requester: Requester,
-    pub id: u64,
-    pub shard: u16,
-    pub query: Arc<Query>,
-    /// Set once another node was asked.
-    pub call: Option<remote::Call>,
-    /// The replica's state for which `scan` and `held` are valid.
-    standing: Option<Standing>,
-    scan: ShardQuery,
-    /// A result, and the entry that it waits for.
-    held: Option<(Partial, u64)>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Requester {
-    Core(u16),
-    Node(NodeId),
-}
 
 /// Advances the tasks in turn. Waiting ones cost no budget.
 pub fn run(core: &mut Core, budget: &mut Budget) {
@@ -73,9 +54,11 @@ impl Task {
 
     pub fn answer(self, core: &mut Core, result: Result<Partial, Failure>) {
         match self.requester {
-            Requester::Core(origin) => {
-                send(core, origin, SearchMessage::Result { id: self.id, result })
-            }
+            Requester::Core(origin) => core.searches.send(
+                &mut core.context,
+                origin,
+                SearchMessage::Result { id: self.id, result },
+            ),
             Requester::Node(node) => remote::answer(core, node, &self, result),
         }
     }

@@ -17,22 +17,16 @@ use replication::group::NodeId;
 use replication::ids::ShardId;
 use search::rows::{Cell, Cells, Partial};
 
-use super::tasks::{Requester, Task};
+use crate::context::Context;
 use crate::core::Core;
 use crate::mesh::kinds::{SEARCH_REQUEST, SEARCH_RESULT};
 use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::search::{Failure, Query};
+use crate::replica::Replication;
+use crate::searches::{Call, Requester, Task};
 
 /// The pause before a repetition doubles from the first to the second.
 const RETRY_NS: (u64, u64) = (50_000_000, 1_600_000_000);
-
-pub struct Call {
-    /// Random, so that an answer to an earlier process is ignored.
-    id: u64,
-    node: NodeId,
-    sent_ns: u64,
-    pause_ns: u64,
-}
 
 pub fn ask(Core { context, replication, .. }: &mut Core, node: NodeId, task: &mut Task) {
     let (now_ns, query) = (context.now.mono_ns, &task.query);
@@ -107,7 +101,7 @@ pub fn receive(core: &mut Core) {
 }
 
 /// `None` also if this node has another definition of the index, for the moment.
-fn decode_query(context: &crate::context::Context, mut cells: Cells<'_>) -> Option<Query> {
+fn decode_query(context: &Context, mut cells: Cells<'_>) -> Option<Query> {
     let (index, timeout_ms) = (cells.next()?.text(), cells.next()?.number()? as u32);
     let (statistics, words) = split_numbers(cells);
     let command =
@@ -134,7 +128,7 @@ fn split_numbers(mut cells: Cells<'_>) -> (Vec<f64>, Cells<'_>) {
 }
 
 fn send(
-    replication: &mut crate::replica::Replication,
+    replication: &mut Replication,
     (node, shard): (NodeId, u16),
     mut pieces: Vec<Vec<u8>>,
     kind: u8,

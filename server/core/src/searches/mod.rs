@@ -1,0 +1,105 @@
+//! The search queries in progress on a core, and its open cursors. `dispatch::search` runs them.
+
+pub mod cursors;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use base::machine::io::ConnId;
+use engine::command::spec::CommandSpec;
+use engine::reply::Protocol;
+use engine::search::ShardQuery;
+use replication::group::NodeId;
+use search::rows::Partial;
+
+use crate::context::Context;
+use crate::mesh::message::Message;
+use crate::mesh::search::{Query, SearchMessage};
+use crate::replica::shard::Standing;
+
+/// The estimated time that a turn gives to changed keys, and again to queries.
+pub const SLICE_NS: usize = 1_000_000;
+
+/// The period of timeouts and retries.
+pub const TICK_NS: u64 = 10_000_000;
+
+#[derive(Default)]
+pub(crate) struct Searches {
+    /// An index has existed. Until then, turns skip all of this.
+    pub is_active: bool,
+    /// Writes come faster than they are indexed.
+    pub is_behind: bool,
+    /// The last turn's budget was not enough.
+    pub has_more: bool,
+    pub pending: BTreeMap<u64, Pending>,
+    pub tasks: VecDeque<Task>,
+    pub cursors: cursors::Cursors,
+    /// Messages from this core to itself.
+    pub own: VecDeque<SearchMessage>,
+    pub next_tick_ns: u64,
+    /// The shard that gets the budget first.
+    pub first_shard: usize,
+}
+
+/// A command of this core's client.
+pub struct Pending {
+    pub conn: ConnId,
+    pub spec: &'static CommandSpec,
+    pub protocol: Protocol,
+    pub began_ns: u64,
+    /// `None` for FT.CURSOR.
+    pub query: Option<Arc<Query>>,
+    /// The shards that have not answered, and the results of the others.
+    pub missing: usize,
+    pub partial: Partial,
+}
+
+/// A query's part on one of this core's shards.
+pub struct Task {
+    pub requester: Requester,
+    pub id: u64,
+    pub shard: u16,
+    pub query: Arc<Query>,
+    /// Set once another node was asked.
+    pub call: Option<Call>,
+    /// The replica's state for which `scan` and `held` are valid.
+    pub standing: Option<Standing>,
+    pub scan: ShardQuery,
+    /// A result, and the entry that it waits for.
+    pub held: Option<(Partial, u64)>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Requester {
+    Core(u16),
+    Node(NodeId),
+}
+
+/// A request to a shard's leader.
+pub struct Call {
+    /// Random, so that an answer to an earlier process is ignored.
+    pub id: u64,
+    pub node: NodeId,
+    pub sent_ns: u64,
+    pub pause_ns: u64,
+}
+
+impl Searches {
+    #[inline]
+    pub fn wake_ns(&self) -> u64 {
+        match () {
+            () if !self.is_active => u64::MAX,
+            () if self.has_more || !self.own.is_empty() => 0,
+            () if !self.pending.is_empty() || !self.tasks.is_empty() => self.next_tick_ns,
+            () => self.cursors.next_expiry_ns().unwrap_or(u64::MAX),
+        }
+    }
+
+    pub fn send(&mut self, context: &mut Context, to: u16, message: SearchMessage) {
+        self.is_active = true;
+        match to == context.id {
+            true => self.own.push_back(message),
+            false => context.outbox.send(to, Message::Search(Box::new(message))),
+        }
+    }
+}

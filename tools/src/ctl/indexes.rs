@@ -1,0 +1,197 @@
+//! Carries the definitions of search indexes to a server, from an archive or another server.
+
+use std::collections::BTreeMap;
+use std::io::Write;
+
+use anyhow::{Context, Result};
+use engine::search::Catalog;
+use engine::system::Records;
+
+use super::client::{Link, Server, Value};
+
+type Words = Vec<Vec<u8>>;
+
+/// The options of FT.CREATE, by their names in FT.INFO.
+const OPTIONS: [(&str, &str); 9] = [
+    ("key_type", "ON"),
+    ("prefixes", "PREFIX"),
+    ("filter", "FILTER"),
+    ("default_language", "LANGUAGE"),
+    ("language_field", "LANGUAGE_FIELD"),
+    ("default_score", "SCORE"),
+    ("score_field", "SCORE_FIELD"),
+    ("payload_field", "PAYLOAD_FIELD"),
+    ("stopwords_list", "STOPWORDS"),
+];
+
+/// Likewise for vectors. Redis uses the first name, and Valkey the second.
+const VECTOR_OPTIONS: [(&str, &str); 6] = [
+    ("data_type", "TYPE"),
+    ("dim", "DIM"),
+    ("dimensions", "DIM"),
+    ("distance_metric", "DISTANCE_METRIC"),
+    ("m", "M"),
+    ("ef_runtime", "EF_RUNTIME"),
+];
+
+/// Creates the archived indexes and aliases that the server lacks.
+pub fn restore(records: &Records, server: &Server, out: &mut impl Write) -> Result<()> {
+    for words in Catalog::commands(records) {
+        let name = words[1].escape_ascii();
+        if create(&mut Link::open(server)?, &words)
+            .with_context(|| format!("cannot restore the index {name}"))?
+        {
+            writeln!(out, "index       {name}")?;
+        }
+    }
+    Ok(())
+}
+
+/// The indexes that a migration has copied, as commands.
+#[derive(Default)]
+pub struct Copied(BTreeMap<Vec<u8>, Words>);
+
+impl Copied {
+    /// Gives the target the source's indexes. Returns lines for the operator.
+    pub fn refresh(&mut self, source: &mut Link, target: &Server) -> Result<Vec<String>> {
+        source.send(&["FT._LIST"])?;
+        let names = match source.read()? {
+            Value::Error(why) if why.0.contains("unknown command") => return Ok(Vec::new()),
+            Value::Error(why) => {
+                return Ok(vec![format!("search indexes are NOT COPIED: {}", why.0)]);
+            }
+            names => flatten(&names),
+        };
+        let mut define = |name: Vec<u8>| {
+            Ok((name.clone(), definition(&name, &source.ask(&[&b"FT.INFO"[..], &name])?)))
+        };
+        let before = std::mem::replace(
+            &mut self.0,
+            names.into_iter().map(&mut define).collect::<Result<_>>()?,
+        );
+        let (mut target, mut lines) = (Link::open(target)?, Vec::new());
+        for name in before.keys().filter(|name| before.get(*name) != self.0.get(*name)) {
+            // A replicated flush may have dropped it already.
+            target.send(&[&b"FT.DROPINDEX"[..], name]).and_then(|()| target.read())?;
+        }
+        for (name, words) in &self.0 {
+            match (name.escape_ascii(), create(&mut target, words)) {
+                (_, Ok(false)) => {}
+                (name, Ok(true)) => {
+                    lines.push(format!("the index {name} is copied, without its aliases"))
+                }
+                (name, Err(why)) => lines.push(format!("the index {name} is NOT COPIED: {why:#}")),
+            }
+        }
+        Ok(lines)
+    }
+}
+
+/// False if the name exists.
+fn create(link: &mut Link, words: &[impl AsRef<[u8]>]) -> Result<bool> {
+    match link.ask(words) {
+        Err(why) if format!("{why:#}").ends_with("already exists") => Ok(false),
+        reply => reply.map(|_| true),
+    }
+}
+
+/// Builds FT.CREATE from the reply to FT.INFO. The target refuses it if something is missing.
+fn definition(name: &[u8], info: &Value) -> Words {
+    let mut words: Words = vec![b"FT.CREATE".into(), name.into()];
+    for (field, option) in OPTIONS {
+        let Some(value) =
+            get(info, "index_definition").and_then(|it| get(it, field)).or(get(info, field))
+        else {
+            continue;
+        };
+        words.push(option.into());
+        if let Value::Array(list) = value {
+            words.push(list.len().to_string().into());
+        }
+        words.extend(flatten(value));
+    }
+    words.push(b"SCHEMA".into());
+    if let Some(Value::Array(all)) = get(info, "attributes") {
+        all.iter().for_each(|it| add_field(&flatten(it), &mut words));
+    }
+    words
+}
+
+/// Redis lists a flag by its name alone. Valkey adds 0 or 1.
+fn add_field(parts: &[Vec<u8>], words: &mut Words) {
+    let ([_, identifier, _, name, rest @ ..], is) =
+        (parts, |word: &[u8], name: &str| word.eq_ignore_ascii_case(name.as_bytes()))
+    else {
+        return;
+    };
+    let after = |name: &str| {
+        rest.windows(2)
+            .find(|pair| is(&pair[0], name))
+            .map(|pair| pair[1].clone())
+            .filter(|it| !it.is_empty())
+    };
+    let options = |names: &[(&str, &str)]| -> Words {
+        names
+            .iter()
+            .filter_map(|(name, option)| Some([option.as_bytes().into(), after(name)?]))
+            .flatten()
+            .collect()
+    };
+    words.extend([identifier.clone(), b"AS".into(), name.clone()].into_iter().chain(after("type")));
+    if let Some(algorithm) = after("name").or(after("algorithm")) {
+        let list = options(&VECTOR_OPTIONS);
+        words.extend([algorithm, list.len().to_string().into()].into_iter().chain(list));
+    }
+    words.extend(options(&[("weight", "WEIGHT"), ("separator", "SEPARATOR")]));
+    for flag in [
+        "CASESENSITIVE",
+        "NOSTEM",
+        "NO_STEM",
+        "INDEXEMPTY",
+        "INDEXMISSING",
+        "SORTABLE",
+        "UNF",
+        "NOINDEX",
+    ] {
+        if rest.iter().any(|word| is(word, flag)) && after(flag).is_none_or(|it| it != b"0") {
+            words.push(flag.replace('_', "").into());
+        }
+    }
+}
+
+fn get<'a>(map: &'a Value, name: &str) -> Option<&'a Value> {
+    let Value::Array(items) = map else { return None };
+    items
+        .as_chunks()
+        .0
+        .iter()
+        .find(|[key, _]| matches!(key, Value::Text(text) if text == name.as_bytes()))
+        .map(|[_, value]| value)
+}
+
+fn flatten(value: &Value) -> Words {
+    match value {
+        Value::Text(text) => vec![text.clone()],
+        Value::Array(items) => items.iter().flat_map(flatten).collect(),
+        Value::Null | Value::Error(_) => vec![Vec::new()],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use engine::command::testing::Fixture;
+
+    use super::*;
+
+    #[test]
+    fn a_definition_survives_its_description() {
+        let command = "FT.CREATE i ON JSON PREFIX 2 a b FILTER @n>1 LANGUAGE german SCORE 0.5 \
+            STOPWORDS 0 SCHEMA $.t AS type TEXT WEIGHT 2 NOSTEM $.g AS g TAG CASESENSITIVE \
+            $.v AS v VECTOR FLAT 6 TYPE FLOAT16 DIM 3 DISTANCE_METRIC IP INDEXMISSING";
+        let mut fixture = Fixture::new(1);
+        fixture.run(command);
+        let info =
+            crate::ctl::client::read_value(&mut fixture.run("FT.INFO i").as_bytes()).unwrap();
+        assert_eq!(String::from_utf8(definition(b"i", &info).join(&b' ')).unwrap(), command);
+    }
+}
