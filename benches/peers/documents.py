@@ -113,7 +113,9 @@ def memory(bench: Bench) -> None:
     small = text(user(0))
     label = f"memory: {len(small)} bytes of JSON / as a string"
     show(label, per_key("JSON.SET", "$", small), per_key("SET", small), 1.1)
-    floats = struct.unpack("384f", struct.pack("384f", *(random.gauss(0, 0.05) for _ in range(384))))
+    floats = struct.unpack(
+        "384f", struct.pack("384f", *(random.gauss(0, 0.05) for _ in range(384)))
+    )
     short = [shortest(value) for value in floats]
     for spelling, vector in (("widened to f64", floats), ("shortest digits", short)):
         show(f"memory: 384 f32, {spelling} / 2 kB", per_key("JSON.SET", "$", text(vector)), 2000, 1)

@@ -160,7 +160,7 @@ pub const STRING_ELEMENT_BYTES: usize = 256;
 pub const EXTENSION_ELEMENT_BYTES: usize = 64;
 
 /// The steps of a JSON command that take as long as one element of a collection.
-pub const JSON_STEPS_PER_ELEMENT: usize = 8;
+pub const JSON_STEPS_PER_ELEMENT: usize = 4;
 
 /// A transaction with a longer JSON command runs as a job, which can pause while it is parsed.
 pub const JSON_SHORT_COMMAND_BYTES_MAX: usize = 64 * 1024;

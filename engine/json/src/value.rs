@@ -188,10 +188,17 @@ impl Number {
         }
     }
 
+    pub fn as_integer(self) -> Option<i128> {
+        match self {
+            Number::Signed(value) => Some(value.into()),
+            Number::Unsigned(value) => Some(value.into()),
+            Number::Float(_) => None,
+        }
+    }
+
     pub fn compare(self, other: Number) -> Ordering {
-        match (self, other) {
-            (Number::Signed(a), Number::Signed(b)) => a.cmp(&b),
-            (Number::Unsigned(a), Number::Unsigned(b)) => a.cmp(&b),
+        match (self.as_integer(), other.as_integer()) {
+            (Some(a), Some(b)) => a.cmp(&b),
             _ => self.as_f64().partial_cmp(&other.as_f64()).unwrap_or(Ordering::Equal),
         }
     }

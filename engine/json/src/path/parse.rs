@@ -95,7 +95,7 @@ pub fn general(text: &[u8], is_legacy: bool) -> Result<Form> {
     let mut parser = Parser { rest: &whole, len: text.len(), depth: 0, deepest: 0 };
     let expression = parser.sum()?;
     if parser.peek().is_some() {
-        return Err(parser.expected("'.', '[' or the end of the path"));
+        return Err(parser.expected("one of the following: '.', '[', the end of the path"));
     }
     Ok(match expression {
         Expression::Query { is_absolute: true, segments } if segments.is_empty() => {

@@ -1,7 +1,7 @@
 //! Commands that change each match of one type, and answer for each: numbers, booleans, strings
 //! and arrays. A match sees the changes made for earlier matches.
 
-use json::{Array, Budget, Builder, Document, Edits, Location, Number, Packed, Path, Value};
+use json::{Array, Budget, Builder, Document, Edits, Location, Number, Packed, Path, Step, Value};
 use smallvec::SmallVec;
 
 use super::replies::{Format, Output};
@@ -12,14 +12,16 @@ use crate::command::call::Call;
 use crate::error::{CommandError, CommandResult, wrong_arity};
 use crate::keyspace::Missing;
 
+const OVERFLOW: CommandError = CommandError::new("ERR numeric overflow");
+const NOT_A_NUMBER: CommandError = CommandError::new("ERR result is not a number");
 const OUT_OF_BOUNDS: CommandError = CommandError::new("ERR index out of bounds");
 
 pub fn numincrby(call: &mut Call<'_, '_>) -> CommandResult {
-    calculate(call, i64::checked_add, |a, b| a + b)
+    calculate(call, i128::checked_add, |a, b| a + b)
 }
 
 pub fn nummultby(call: &mut Call<'_, '_>) -> CommandResult {
-    calculate(call, i64::checked_mul, |a, b| a * b)
+    calculate(call, i128::checked_mul, |a, b| a * b)
 }
 
 pub fn numpowby(call: &mut Call<'_, '_>) -> CommandResult {
@@ -122,7 +124,7 @@ pub fn operand(text: &[u8]) -> Result<Packed> {
 
 fn calculate(
     call: &mut Call<'_, '_>,
-    integers: fn(i64, i64) -> Option<i64>,
+    integers: fn(i128, i128) -> Option<i128>,
     floats: fn(f64, f64) -> f64,
 ) -> CommandResult {
     let no_match = CommandError::new("ERR Path does not exist or does not contains a number");
@@ -136,12 +138,18 @@ fn calculate(
             .and_then(|it| it.value().as_number().ok_or(CommandError::new("bad input number")));
         plan.run(call, budget, &mut |edits, location, value| {
             let Value::Number(old) = value else { return Ok(Answer::WrongType) };
-            let new = Value::Number(match (old, operand.clone()?) {
-                (Number::Signed(a), Number::Signed(b)) => {
-                    Number::Signed(integers(a, b).ok_or(CommandError::new("ERR numeric overflow"))?)
-                }
-                (a, b) => Number::from_f64(floats(a.as_f64(), b.as_f64()))
-                    .ok_or(CommandError::new("ERR result is not a number"))?,
+            // Redis calculates with unsigned 64-bit integers only in arrays.
+            let is_element = || matches!(location.split_last(), Some((_, Step::Index(_))));
+            let narrow = |it: i128| match i64::try_from(it) {
+                Ok(signed) => Some(Number::Signed(signed)),
+                Err(_) => u64::try_from(it).ok().filter(|_| is_element()).map(Number::Unsigned),
+            };
+            let operand = operand.clone()?;
+            let exact = [old, operand].map(|it| it.as_integer().filter(|it| narrow(*it).is_some()));
+            let new = Value::Number(match exact {
+                [Some(a), Some(b)] => integers(a, b).and_then(narrow).ok_or(OVERFLOW)?,
+                _ => Number::from_f64(floats(old.as_f64(), operand.as_f64()))
+                    .ok_or_else(|| if is_element() { OVERFLOW } else { NOT_A_NUMBER })?,
             });
             edits.set(location, new)?;
             Ok(Answer::Scalar(new))

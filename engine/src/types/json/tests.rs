@@ -44,6 +44,7 @@ fn writes_change_each_match() {
         ("JSON.SET k $.x.y 3", "$-1"),
         ("JSON.NUMINCRBY k $['n','s','n'] 1", "[3,null,4]"),
         ("JSON.NUMPOWBY k n 0.5", "2.0"),
+        ("JSON.NUMINCRBY k a[0] 9223372036854775807", "9223372036854775808"),
         ("JSON.TOGGLE k o.n", "false"),
         (r#"JSON.STRAPPEND k s "x""#, ":3"),
         ("JSON.ARRINSERT k ..* 0 7 8", ":4"),
