@@ -45,7 +45,7 @@ def user(number: int) -> dict[str, object]:
     return {
         "id": 100_000 + number,
         "name": "Margaret Hamilton",
-        "email": "m.hamilton@example.com",
+        "email": "margaret.h.hamilton@example.com",
         "active": True,
         "score": 87.25,
         "city": "Cambridge",

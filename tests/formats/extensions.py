@@ -3,6 +3,7 @@
 import base64
 import io
 import json
+import math
 import re
 import struct
 from typing import Any
@@ -57,6 +58,13 @@ class Filter:
         return module_value("MBbloom--", 4, items)
 
 
+def rounded(value: float, form: int) -> float:
+    """The nearest f16, bfloat16 or f32."""
+    bits, least = {9: (11, -24), 10: (8, -133), 11: (24, -149)}[form]
+    unit = 2.0 ** max(math.frexp(value)[1] - bits, least)
+    return round(value / unit) * unit
+
+
 def number_of(form: int, raw: bytes) -> int | float:
     if form <= 8:
         return int.from_bytes(raw, "little", signed=True)
@@ -64,7 +72,7 @@ def number_of(form: int, raw: bytes) -> int | float:
     value: float = struct.unpack({2: "<e", 4: "<f", 8: "<d"}[len(raw)], raw)[0]
     if form % 16 <= 11:
         decimals = (float(f"{value:.{digits}e}") for digits in range(9))
-        value = next(it for it in decimals if struct.pack("f", it) == struct.pack("f", value))
+        value = next(it for it in decimals if rounded(it, form % 16) == value)
     is_whole = value.is_integer() and -(2**63) <= value < 2**63 and str(value) != "-0.0"
     return int(value) if form > 16 and is_whole else value
 

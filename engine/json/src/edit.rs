@@ -1,9 +1,10 @@
 //! Edits as the log holds them, and their effect on packed values. An edit is a location, an
 //! operation and its operands (`FORMAT.md`).
 
+use crate::build::Packed;
 use crate::error::{Error, Result};
 use crate::limits::{DEPTH_MAX, FLAT_BYTES_MAX};
-use crate::location::{Step, Steps};
+use crate::location::{Location, Step, Steps};
 use crate::numbers::{self, Numbers};
 use crate::packed::{self, ARRAY, NUMBERS, OBJECT, require};
 use crate::value::{Elements, Text, Value};
@@ -78,6 +79,25 @@ pub fn edit_packed<'a>(
         }
     };
     Ok(packed::is_small(new).then_some(new))
+}
+
+/// The fast path for setting a short value in a packed document, without a [`crate::Draft`].
+/// Returns the parts of the edit and the new document, unless the location has no parent or a limit
+/// could apply.
+#[inline]
+pub fn set_packed<'a>(
+    document: &[u8],
+    location: &'a Location,
+    value: &'a Packed,
+) -> Option<([&'a [u8]; 3], Vec<u8>)> {
+    // Each level takes at least one byte.
+    if location.0.len() + value.0.len() > DEPTH_MAX {
+        return None;
+    }
+    let mut new = Vec::with_capacity(document.len() + 2 * DEPTH_MAX);
+    let edit = Edit { steps: location.steps(), operation: Operation::Set(&value.0) };
+    edit.rewrite(document, &mut new).ok()?;
+    packed::is_small(&new).then_some(([&location.0[..], SET_ROOT, &value.0], new))
 }
 
 impl<'a> Edit<'a> {

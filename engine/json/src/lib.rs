@@ -35,7 +35,7 @@ pub use build::{Builder, Packed};
 pub use cbor::parse_cbor;
 pub use document::{Document, Garbage};
 pub use draft::{Draft, Edits};
-pub use edit::{SET_ROOT, check_edits, edit_packed};
+pub use edit::{SET_ROOT, check_edits, edit_packed, set_packed};
 pub use error::{Budget, Error};
 pub use image::{Loader, Pieces};
 pub use location::{Location, Step};

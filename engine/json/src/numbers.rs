@@ -18,6 +18,9 @@ const F64: u8 = 13;
 const WHOLE: u8 = 16;
 /// Shorter arrays gain too little.
 const UNBOXED_LEN_MIN: usize = 8;
+const SCALES: [f64; 13] = [1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12];
+/// Adding and subtracting this rounds to an integer.
+const ROUNDER: f64 = (3_u64 << 51) as f64;
 
 /// The precision to which arrays of floats are rounded on request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,12 +84,15 @@ impl<'a> Numbers<'a> {
 
     /// Whether each element stands for the shortest decimal of its f32.
     pub fn are_shortest(self) -> bool {
-        matches!(self.0[0] & !WHOLE, F16..=F32_SHORT)
+        self.0[0] & !WHOLE == F32_SHORT
     }
 
-    /// The elements as f32, without the detour through their decimals.
+    /// The nearest f32 to each element.
     pub fn floats(self) -> impl Iterator<Item = f32> + 'a {
-        self.elements().map(move |bytes| widen(self.0[0], bits_of(bytes)) as f32)
+        self.elements().map(move |bytes| match self.are_shortest() {
+            true => f32::from_le_bytes(chunk(bytes)),
+            false => self.decode(bytes).as_f64() as f32,
+        })
     }
 }
 
@@ -194,7 +200,8 @@ fn encode(format: u8, number: Number) -> Option<u64> {
 fn decode(format: u8, bits: u64) -> Number {
     let value = match format & !WHOLE {
         ..F16 => return Number::Signed(bits as i64),
-        F16..=F32_SHORT => shortest(widen(format, bits) as f32),
+        F16 | BF16 => shortest_half(format, bits),
+        F32_SHORT => shortest(widen(format, bits) as f32),
         _ => widen(format, bits),
     };
     match format & WHOLE != 0 && (value as i64 as f64).to_bits() == value.to_bits() {
@@ -244,10 +251,7 @@ fn power_of_two(exponent: i64) -> f64 {
 }
 
 /// The shortest decimal that identifies `value`.
-pub fn shortest(value: f32) -> f64 {
-    const SCALES: [f64; 13] = [1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12];
-    /// Adding and subtracting this rounds to an integer.
-    const ROUNDER: f64 = (3_u64 << 51) as f64;
+fn shortest(value: f32) -> f64 {
     if value == 0.0 || !value.is_finite() {
         return value.into();
     }
@@ -261,4 +265,23 @@ pub fn shortest(value: f32) -> f64 {
         }
     }
     ryu::Buffer::new().format_finite(value).parse().expect("ryu prints a float")
+}
+
+/// A 16-bit float, rounded to the fewest digits that identify it.
+fn shortest_half(format: u8, bits: u64) -> f64 {
+    let value = widen(format, bits);
+    let identifies = |decimal: &f64| narrow(format, *decimal) as u16 == bits as u16;
+    let round = |scaled: f64| scaled + ROUNDER - ROUNDER;
+    if value == 0.0 || !value.is_finite() {
+        return value;
+    }
+    let decimal = if (1e-8..1e12).contains(&value.abs()) {
+        let tens = SCALES[1..].iter().rev().filter(|unit| **unit <= value.abs());
+        let tenths = SCALES.iter().filter(|scale| *scale * value.abs() >= 1.0);
+        let coarse = tens.map(|unit| round(value / unit) * unit);
+        coarse.chain(tenths.map(|scale| round(value * scale) / scale)).find(identifies)
+    } else {
+        (0..5).filter_map(|digits| format!("{value:.digits$e}").parse().ok()).find(identifies)
+    };
+    decimal.expect("five digits identify a 16-bit float")
 }

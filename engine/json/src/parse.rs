@@ -8,7 +8,7 @@ use crate::error::Error;
 use crate::limits::DOCUMENT_BYTES_MAX;
 use crate::numbers::Precision;
 use crate::packed;
-use crate::value::{Number, Text, Value};
+use crate::value::{Number, Text, Value, needs_escape};
 
 /// With a `precision`, arrays of floats are rounded to it.
 pub fn parse(text: &[u8], precision: Option<Precision>) -> Result<Packed, Error> {
@@ -22,6 +22,14 @@ pub fn parse(text: &[u8], precision: Option<Precision>) -> Result<Packed, Error>
 impl Builder {
     /// Adds the value that `text` describes.
     pub fn push_json(&mut self, text: &[u8]) -> Result<(), Error> {
+        // The usual value of a field needs no parser.
+        if let [b'"', bytes @ .., b'"'] = text
+            && bytes.len() < 64
+            && bytes.iter().all(|byte| byte.is_ascii() && !needs_escape(*byte))
+        {
+            packed::put_text(&mut self.out, Text { bytes, is_plain: true });
+            return self.check_size();
+        }
         let text = str::from_utf8(text).map_err(|error| not_utf8(&text[..error.valid_up_to()]))?;
         let mut input = serde_json::Deserializer::from_str(text);
         input.disable_recursion_limit();

@@ -192,11 +192,14 @@ fn put_container(out: &mut Vec<u8>, bytes: &[u8]) {
 
 #[inline(never)]
 fn put_numbers(out: &mut Vec<u8>, numbers: Numbers<'_>) {
-    for (number, float) in numbers.elements().zip(numbers.floats()) {
+    for element in numbers.elements() {
+        let float = numbers.are_shortest().then(|| f32::from_le_bytes(packed::chunk(element)));
         // In this range an f32 prints as the f64 of its shortest decimal does.
-        match numbers.are_shortest() && (1e-4..1.0).contains(&float.abs()) {
-            true => out.extend_from_slice(zmij::Buffer::new().format_finite(float).as_bytes()),
-            false => put_number(out, numbers.decode(number)),
+        match float.filter(|float| (1e-4..1.0).contains(&float.abs())) {
+            Some(float) => {
+                out.extend_from_slice(zmij::Buffer::new().format_finite(float).as_bytes())
+            }
+            None => put_number(out, numbers.decode(element)),
         }
         out.push(b',');
     }

@@ -252,11 +252,21 @@ fn floats_of_32_bits_take_four_bytes_in_both_spellings() {
 fn precision_rounds_to_the_nearest_even() {
     let rounded = |source: &str, to| parse(source.as_bytes(), Some(to)).map(|it| text(it.value()));
     let halves = rounded("[0.1,2049,2051,65519,6e-8,-1e-9]", Precision::F16);
-    assert_eq!(halves.unwrap(), "[0.099975586,2048.0,2052.0,65504.0,5.9604645e-8,-0.0]");
-    assert_eq!(rounded("[3.14159,257]", Precision::Bf16).unwrap(), "[3.140625,256.0]");
+    assert_eq!(halves.unwrap(), "[0.1,2048.0,2052.0,65500.0,6e-8,-0.0]");
+    assert_eq!(rounded("[3.14159,257]", Precision::Bf16).unwrap(), "[3.14,256.0]");
     assert_eq!(rounded("[[1,2],0.1]", Precision::F16).unwrap(), "[[1,2],0.1]");
     assert!(rounded("[65520.0]", Precision::F16).is_err());
     assert!(rounded("[1e39]", Precision::F32).is_err());
+}
+
+#[test]
+fn every_half_float_keeps_two_bytes_through_its_text() {
+    for precision in [Precision::F16, Precision::Bf16] {
+        let all = (0..=u16::MAX).map(|bits| precision.decode(&bits.to_le_bytes()).as_f64());
+        let finite: Vec<_> = all.filter(|it| it.is_finite()).collect();
+        assert!(finite.is_sorted_by(|a, b| a.abs() < b.abs() || *b == 0.0));
+        assert_eq!(packed(json!(finite)).as_bytes().len(), 6 + 2 * finite.len());
+    }
 }
 
 /// From RFC 8949, appendix A, and with the tags of RFC 8746.
@@ -271,7 +281,7 @@ fn cbor_is_read() {
         (b"\xd8\x4d\x44\xff\xff\x00\x01", "[-1,256]"),
         (b"\xd8\x45\x44\xff\xff\x00\x01", "[65535,256]"),
         (b"\xd8\x55\x44\xcd\xcc\xcc\x3d", "[0.1]"),
-        (b"\xda\x00\x01\x00\x00\x42\x49\x40", "[3.140625]"),
+        (b"\xda\x00\x01\x00\x00\x42\x49\x40", "[3.14]"),
     ] {
         assert_eq!(text(parse_cbor(bytes).unwrap().value()), expected);
         assert!((0..bytes.len()).all(|len| parse_cbor(&bytes[..len]).is_err()));

@@ -442,14 +442,14 @@ fn a_change_forces_out_no_entry_but_its_own() {
     };
     for n in 0..2000 {
         assert_eq!(forced(&mut table, n), [n]);
-        assert_eq!(forced(&mut table, n), []);
+        assert_eq!(forced(&mut table, n), [0; 0]);
         take(&mut table, n);
         // The new key may land in an unused slot or a vacated one.
         let new = n + 10_000;
         if table.segment(table.hash(&new.to_le_bytes())).has_room() {
-            assert_eq!(forced(&mut table, new), []);
+            assert_eq!(forced(&mut table, new), [0; 0]);
             add(&mut table, new);
-            assert_eq!(forced(&mut table, new), []);
+            assert_eq!(forced(&mut table, new), [0; 0]);
         }
     }
 }

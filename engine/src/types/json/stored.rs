@@ -78,10 +78,7 @@ pub fn apply_checked(
     if value.as_object::<Stored>().is_none() {
         let mut buffer = Vec::new();
         match json::edit_packed(value.as_packed(), edits, &mut buffer).ok()? {
-            Some(new) if value.as_packed().is_some_and(|old| old.len() == new.len()) => {
-                value.splice_packed(0..new.len(), &[new])
-            }
-            Some(new) => *value = Extension::packed(&TYPE, &[new]),
+            Some(new) => overwrite(value, new),
             None => {
                 let mut document = snapshot(value);
                 document.apply(edits, &mut Garbage::default()).ok()?;
@@ -103,6 +100,14 @@ pub fn apply_checked(
         removed.push(Extension::object(&TYPE, Stored::Discarded(garbage)));
     }
     Some(())
+}
+
+/// Replaces a packed or blank value. Leaves no spare capacity.
+pub fn overwrite(value: &mut Extension, new: &[u8]) {
+    match value.as_packed() {
+        Some(old) if old.len() == new.len() => value.splice_packed(0..new.len(), &[new]),
+        _ => *value = Extension::packed(&TYPE, &[new]),
+    }
 }
 
 pub fn image(value: &Extension) -> Edits {

@@ -167,6 +167,9 @@ fn store(call: &mut Call<'_, '_>, mode: Mode) -> CommandResult {
             match mode {
                 _ if editor.is_blank() => replace(editor, &value).map(|()| true),
                 Mode::IfAbsent if is_root => Ok(false),
+                Mode::Always if path.as_ref().is_ok_and(|path| set_field(editor, path, &value)) => {
+                    Ok(true)
+                }
                 Mode::Always | Mode::IfPresent if is_root => replace(editor, &value).map(|()| true),
                 _ => with_draft(editor, budget, |draft, root| {
                     let path = path.as_ref().map_err(json::Error::clone)?;
@@ -224,6 +227,17 @@ fn replace(editor: &mut Editor<'_, '_>, value: &Packed) -> CommandResult {
     }
     editor.replace(&[json::SET_ROOT, value.as_bytes()], new);
     Ok(())
+}
+
+/// The most frequent write: one field of a small document. Returns false if it needs a draft.
+#[inline]
+fn set_field(editor: &mut Editor<'_, '_>, path: &Path, value: &Packed) -> bool {
+    let (Some(document), Some(location)) = (editor.as_packed(), path.as_location()) else {
+        return false;
+    };
+    let Some((edit, new)) = json::set_packed(document, location, value) else { return false };
+    editor.edit_with(&edit, |value, _| stored::overwrite(value, &new));
+    true
 }
 
 /// Returns whether the path led to a write.
