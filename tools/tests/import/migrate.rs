@@ -282,3 +282,19 @@ fn an_interrupted_migration_is_named_and_a_finished_one_is_not_wiped() {
     assert_eq!(target.run("GET new").flat(), "2");
     site.run(&target.server, "status", true);
 }
+
+#[test]
+fn scan_brings_bloom_filters_that_changed_without_events() {
+    let (mut source, mut target) = (Target::start(), Target::start());
+    source.run("ACL SETUSER default -config");
+    source.run("BF.ADD old a");
+    let (from, to) = (source.server.address(), target.server.address());
+    let migration = Migration::following(from, to, "--scan --trust-events");
+    for line in ["BF.ADD old b", "SELECT 2", "BF.ADD new a"] {
+        source.run(line);
+    }
+    let expected = source.run("DEBUG DIGEST");
+    migration.ask_for_cut_over();
+    migration.ends(0, "move the clients");
+    assert_eq!(target.take_digest(), expected);
+}

@@ -114,7 +114,7 @@ impl Commands {
         let (allows, name) = (rule[0] == b'+', &rule[1..]);
         match self.apply_to_rows(name, allows) {
             Err(UNKNOWN_NAME) if is_stored => {}
-            Err(_) if is_foreign(name) => {}
+            Err(_) if is_foreign(name) => check_word(name)?,
             applied => applied?,
         }
         let is_replaced = |old: &[u8]| matches!(old.strip_prefix(name), Some([] | [b'|', ..]));

@@ -1,7 +1,8 @@
 //! Follows a source without PSYNC: each key is copied by DUMP, and again after each of its events.
 //!
 //! Some changes have no event. FLUSHALL, FLUSHDB and SWAPDB show in INFO and restart the copy, as a
-//! lost subscription does. Streams, for their groups, and libraries are copied at the cut-over.
+//! lost subscription does. Streams, for their groups, Bloom filters and libraries are copied at the
+//! cut-over.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex};
@@ -9,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use engine::rdb::{self, file::Record};
+use engine::types::bloom;
 
 use super::events::{self, Events, Name};
 use super::feed::{Feed, lock};
@@ -126,8 +128,10 @@ impl Feed for Scan {
 
     fn complete(&mut self, replay: &mut Replay) -> Result<()> {
         let copy = self.copy.as_mut().context("the connection is lost")?;
-        let streams: Vec<_> = copy.streams.iter().cloned().collect();
-        streams.chunks(STEP_KEYS).try_for_each(|names| copy.transfer(names, replay))?;
+        let mut names = copy.filters()?;
+        names.iter().try_for_each(|(_, key)| self.shard.check_key(key))?;
+        names.extend(copy.streams.iter().cloned());
+        names.chunks(STEP_KEYS).try_for_each(|names| copy.transfer(names, replay))?;
         for source in copy.libraries()? {
             replay.run(0, &[b"FUNCTION", b"LOAD", &source])?;
         }
@@ -142,8 +146,7 @@ impl Pass {
         let events = events::subscribe(shard.connect()?)?;
         lock(&events).asked = 1;
         let flushes = count_flushes(&mut link)?;
-        let keyspace = link.ask(&["INFO", "keyspace"])?.text()?;
-        let number = |line: &str| line.strip_prefix("db")?.split_once(':')?.0.parse().ok();
+        let unscanned = first_cursors(&mut link)?;
         let info = shard::info(&mut link, "server")?;
         let major = info.text("redis_version")?.split('.').next().unwrap_or_default();
         let mut pass = Pass {
@@ -152,7 +155,7 @@ impl Pass {
             is_old: major.parse::<u32>()? < 7 && info.text("quoring_version").is_err(),
             flushes,
             checked_at: Instant::now(),
-            unscanned: keyspace.lines().filter_map(number).map(|one| (one, "0".into())).collect(),
+            unscanned,
             queue: Vec::new(),
             queued_at: 0,
             reached: 0,
@@ -170,21 +173,38 @@ impl Pass {
             ensure!(is_same, std::io::Error::other("a database was flushed or swapped"));
             self.checked_at = Instant::now();
         }
-        let Some((database, cursor)) = self.unscanned.pop() else {
+        if self.unscanned.is_empty() {
             let mut events = lock(&self.events);
             self.reached = std::mem::replace(&mut self.queued_at, events.heard);
             let changed = std::mem::take(&mut events.changed);
             drop(events);
             self.queue.extend(changed);
             return Ok(());
-        };
-        self.link.ask(&["SELECT", &database.to_string()])?;
-        let [next, keys] = self.link.ask(&["SCAN", &cursor, "COUNT", "1000"])?.pair()?;
-        self.unscanned.extend(Some((database, next.text()?)).filter(|(_, next)| next != "0"));
-        for key in keys.items()? {
-            self.queue.push((database, key.bytes()?));
         }
+        self.queue = self.scan(&[])?;
         Ok(())
+    }
+
+    /// The next keys of the databases in `unscanned`.
+    fn scan(&mut self, options: &[&str]) -> Result<Vec<Name>> {
+        let Some((database, cursor)) = self.unscanned.pop() else { return Ok(Vec::new()) };
+        self.link.ask(&["SELECT", &database.to_string()])?;
+        let [next, keys] =
+            self.link.ask(&[&["SCAN", &cursor, "COUNT", "1000"], options].concat())?.pair()?;
+        self.unscanned.extend(Some((database, next.text()?)).filter(|(_, next)| next != "0"));
+        keys.items()?.into_iter().map(|key| Ok((database, key.bytes()?))).collect()
+    }
+
+    /// All Bloom filters, if any BF command has run. Redis creates and changes them without events.
+    fn filters(&mut self) -> Result<Vec<Name>> {
+        let (stats, mut names) = (self.link.ask(&["INFO", "commandstats"])?.text()?, Vec::new());
+        if stats.to_lowercase().contains("cmdstat_bf.") {
+            self.unscanned = first_cursors(&mut self.link)?;
+        }
+        while !self.unscanned.is_empty() {
+            names.extend(self.scan(&["TYPE", bloom::TYPE.name])?);
+        }
+        Ok(names)
     }
 
     /// A key that changes between its two queries triggers another event.
@@ -229,6 +249,13 @@ impl Pass {
         let sources = rdb::libraries::sources(&payload).ok().context("unsupported: a library")?;
         Ok(sources.into_iter().map(Vec::from).collect())
     }
+}
+
+/// Each database that has keys, with the cursor that starts its scan.
+fn first_cursors(link: &mut Link) -> Result<Vec<(usize, String)>> {
+    let keyspace = link.ask(&["INFO", "keyspace"])?.text()?;
+    let number = |line: &str| line.strip_prefix("db")?.split_once(':')?.0.parse().ok();
+    Ok(keyspace.lines().filter_map(number).map(|one| (one, "0".into())).collect())
 }
 
 /// The counts of the commands that change keys without an event, and the id of the counting run.
