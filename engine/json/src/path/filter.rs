@@ -58,7 +58,7 @@ impl<'a> Term<'a> {
             (_, single) => (&[][..], single, None),
         };
         let array = if let Some(Value::Array(array)) = opened { array } else { Array::EMPTY };
-        nodes.iter().map(|node| -> Value<'_> { *node }).chain(single).chain(array.iter())
+        nodes.iter().copied().chain(single).chain(array.iter())
     }
 }
 
