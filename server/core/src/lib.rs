@@ -5,7 +5,7 @@
 //! - [`dispatch`] runs commands, and [`core`] the event loop's turn. Read `core::turn` first.
 //! - [`admin`]: the handlers of server commands.
 //! - The parts of a core: [`tunnel`], [`script`], [`jobs`], [`pubsub`], [`crossing`], [`clients`],
-//!   [`replica`] with its [`links`], [`checkpoint`], [`eviction`], [`store`], and the
+//!   `searches`, [`replica`] with its [`links`], [`checkpoint`], [`eviction`], [`store`], and the
 //!   [`context`]..
 //! - Plain data: [`mesh`] messages between cores, [`metrics`], a client's [`connection`], and the
 //!   [`completion`] of background work.

@@ -52,12 +52,12 @@ const CORE: Layers = &[
     (
         "core",
         "admin checkpoint clients completion connection context crossing eviction jobs links \
-         mesh pubsub replica script store tunnel",
+         mesh pubsub replica script searches store tunnel",
     ),
     (
         "dispatch",
         "admin clients connection context core crossing eviction jobs mesh metrics pubsub replica \
-         script store tunnel",
+         script searches store tunnel",
     ),
 ];
 

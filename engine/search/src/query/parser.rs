@@ -54,7 +54,7 @@ impl<'a> Parser<'a> {
     /// expression before the next field name.
     fn expression(&mut self, fields: u128, is_text: bool) -> Result<Option<Node>> {
         let (mut alternatives, mut current, depth) = (None, None, self.depth);
-        while !matches!(self.peek(), None | Some(b')' | b'=')) && !(is_text && self.is_at_field()) {
+        while !(matches!(self.peek(), None | Some(b')' | b'=')) || is_text && self.is_at_field()) {
             let is_union = self.accept("|");
             let next = self.clause(fields)?;
             current = match is_union {

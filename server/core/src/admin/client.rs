@@ -71,7 +71,7 @@ pub(crate) fn client_command(
         "maint_notifications"
             if leadership.routes_by_slot() && context.config.discovery.has_move_notices =>
         {
-            client_switch(connection, args, |c, on| c.cluster.hears_moves = on)
+            client_switch(connection, args, |c, on| c.hears_moves = on)
         }
         _ => {
             let name = String::from_utf8_lossy(args.at(1));

@@ -98,10 +98,9 @@ pub struct Connection {
     pub filtering: filter::FilterState,
     /// READONLY: reads are answered here where another node leads.
     pub reads_replica: bool,
-    pub cluster: ClusterOptions,
-    /// This node has handed over since it connected. Its next read gets MOVED despite READONLY,
-    /// which some clients send to leaders too.
-    pub expects_leader: bool,
+    /// CLIENT MAINT_NOTIFICATIONS.
+    pub hears_moves: bool,
+    pub cluster: ClusterSession,
     /// Connected through the Sentinel port.
     pub is_sentinel: bool,
     /// The shard range of the per-core port that the client used, here or on a follower.
@@ -160,11 +159,12 @@ pub struct Connection {
     pub noted_answers: usize,
 }
 
-/// The session options of a cluster client.
+/// The state that decides whether a cluster client is redirected.
 #[derive(Debug, Default)]
-pub struct ClusterOptions {
-    /// CLIENT MAINT_NOTIFICATIONS.
-    pub hears_moves: bool,
+pub struct ClusterSession {
+    /// This node has handed over since it connected. Its next read gets MOVED despite READONLY,
+    /// which some clients send to leaders too.
+    pub expects_leader: bool,
     /// READONLY at a replica port. Where leaders are spread it has no effect at other ports, since
     /// some clients send it on every connection (ADR 78).
     pub reads_copies: bool,
@@ -204,10 +204,10 @@ impl Connection {
             library_version: Vec::new(),
             no_evict: false,
             no_touch: false,
-            cluster: ClusterOptions::default(),
+            cluster: ClusterSession::default(),
             filtering: Default::default(),
             reads_replica: false,
-            expects_leader: false,
+            hears_moves: false,
             is_sentinel: false,
             scope: None,
             tunnel: None,

@@ -32,7 +32,7 @@ pub(super) fn announce_moves(
     if moves.is_empty() {
         return;
     }
-    let listens = |it: &&Connection| it.cluster.hears_moves && it.protocol == Protocol::Resp3;
+    let listens = |it: &&Connection| it.hears_moves && it.protocol == Protocol::Resp3;
     for conn in clients.connections.iter().filter(listens).map(|it| it.id).collect::<Vec<_>>() {
         let Some(connection) = clients.connections.get_mut(conn) else { continue };
         write_notice(context, replication, connection, &moves);

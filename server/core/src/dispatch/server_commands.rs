@@ -182,7 +182,7 @@ impl Core {
         connection.name.clear();
         connection.no_evict = false;
         connection.no_touch = false;
-        connection.cluster.hears_moves = false;
+        connection.hears_moves = false;
         (connection.reads_replica, connection.cluster.reads_copies) = (false, false);
         connection.login = self.context.auth.first_login();
         connection.reply(|reply| reply.simple("RESET"));
