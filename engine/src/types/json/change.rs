@@ -9,7 +9,7 @@ use super::write::with_draft;
 use super::{NO_ARRAY, NO_KEY, NOT_A_STRING, Result, TYPE};
 use super::{from_either_end, integer, metered, nearest};
 use crate::command::call::Call;
-use crate::error::{CommandError, CommandResult, wrong_arity};
+use crate::error::{CommandError, CommandResult};
 use crate::keyspace::Missing;
 
 const OVERFLOW: CommandError = CommandError::new("ERR numeric overflow");
@@ -64,7 +64,7 @@ pub fn strappend(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 pub fn arrappend(call: &mut Call<'_, '_>) -> CommandResult {
-    if call.args.len() < 4 { Err(wrong_arity("json.arrappend")) } else { insert(call, None) }
+    insert(call, None)
 }
 
 pub fn arrinsert(call: &mut Call<'_, '_>) -> CommandResult {

@@ -7,7 +7,7 @@ commands! {
     "json.arrappend" "key path value..." {
         summary: "Appends values to arrays.",
         group: "json", since: "1.0.0", cost: "O(N), N the size of the values",
-        arity: -3, flags: [WRITE DENYOOM], acl: [], keys: [one(1) [RW ACCESS UPDATE]],
+        arity: -4, flags: [WRITE DENYOOM], acl: [], keys: [one(1) [RW ACCESS UPDATE]],
         run: Engine(change::arrappend), place: Primary,
     }
     "json.arrindex" "key path value [start:int [stop:int]]:range" {
@@ -85,7 +85,7 @@ commands! {
         arity: -2, flags: [READONLY], acl: [], keys: [one(1) [RO ACCESS]],
         run: Engine(read::get), place: Read,
     }
-    "json.merge" "key path value" {
+    "json.merge" "key path value [FORMAT format]" {
         summary: "Merges a patch into values.",
         group: "json", since: "2.6.0", cost: "O(N), N the size of the values",
         arity: -4, flags: [WRITE DENYOOM BRIEF], acl: [], keys: [one(1) [RW ACCESS UPDATE]],
