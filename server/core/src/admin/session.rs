@@ -89,7 +89,7 @@ pub(crate) fn read_mode(
     }
     if !is_asking {
         connection.reads_replica = spec.name == "readonly";
-        connection.cluster.reads_copies =
+        connection.filtering.reads_copies =
             connection.reads_replica && connection.is_at_replica_port(&context.config);
     }
     connection.reply_ok();

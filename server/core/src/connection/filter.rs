@@ -36,6 +36,9 @@ pub struct ClientFilter {
 /// Session state that only the filters use.
 #[derive(Debug, Default)]
 pub struct FilterState {
+    /// READONLY at a replica port. Where leaders are spread it has no effect at other ports, since
+    /// some clients send it on every connection (ADR 78).
+    pub reads_copies: bool,
     /// CLIENT CAPA redirect.
     pub accepts_redirects: bool,
     /// The client's follower has applied the current CLIENT KILL to its own clients.

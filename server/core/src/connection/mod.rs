@@ -100,7 +100,9 @@ pub struct Connection {
     pub reads_replica: bool,
     /// CLIENT MAINT_NOTIFICATIONS.
     pub hears_moves: bool,
-    pub cluster: ClusterSession,
+    /// This node has handed over since it connected. Its next read gets MOVED despite READONLY,
+    /// which some clients send to leaders too.
+    pub expects_leader: bool,
     /// Connected through the Sentinel port.
     pub is_sentinel: bool,
     /// The shard range of the per-core port that the client used, here or on a follower.
@@ -159,17 +161,6 @@ pub struct Connection {
     pub noted_answers: usize,
 }
 
-/// The state that decides whether a cluster client is redirected.
-#[derive(Debug, Default)]
-pub struct ClusterSession {
-    /// This node has handed over since it connected. Its next read gets MOVED despite READONLY,
-    /// which some clients send to leaders too.
-    pub expects_leader: bool,
-    /// READONLY at a replica port. Where leaders are spread it has no effect at other ports, since
-    /// some clients send it on every connection (ADR 78).
-    pub reads_copies: bool,
-}
-
 impl Connection {
     pub fn new(
         id: ConnId,
@@ -204,7 +195,7 @@ impl Connection {
             library_version: Vec::new(),
             no_evict: false,
             no_touch: false,
-            cluster: ClusterSession::default(),
+            expects_leader: false,
             filtering: Default::default(),
             reads_replica: false,
             hears_moves: false,

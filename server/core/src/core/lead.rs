@@ -79,7 +79,7 @@ impl Core {
         self.end_reservations();
         if self.replication.leave_period(&mut self.context, &self.store, tell) {
             self.dismiss_subscribers();
-            self.clients.connections.iter_mut().for_each(|c| c.cluster.expects_leader = true);
+            self.clients.connections.iter_mut().for_each(|c| c.expects_leader = true);
             match self.replication.handover.stops() {
                 true => self.end_waits_of_leader(),
                 false => self.move_waits_of_leader(),

@@ -436,7 +436,7 @@ impl Core {
             no_touch: connection.no_touch,
             is_tracked: connection.listening.tracks_reads,
             reads_replica: connection.reads_replica
-                && (connection.cluster.reads_copies
+                && (connection.filtering.reads_copies
                     || !self.replication.leadership.routes_by_slot()),
             period: self.replication.leadership.period(),
             words: (0, 0),

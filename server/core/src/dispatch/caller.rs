@@ -78,7 +78,7 @@ impl Caller {
             protocol: connection.protocol,
             no_touch: connection.no_touch,
             scope: connection.scope,
-            reads_replica: connection.cluster.reads_copies,
+            reads_replica: connection.filtering.reads_copies,
             lacks_memory: false,
             is_admitted: false,
             is_alone: false,

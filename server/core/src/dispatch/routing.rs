@@ -142,7 +142,7 @@ fn may_leave(core: &Core, connection: &Connection, spec: &CommandSpec, needed: &
         && connection.reply_mode == ReplyMode::On
         && connection.listening.listener.is_none()
         && connection.scope.is_none()
-        && !connection.cluster.reads_copies
+        && !connection.filtering.reads_copies
         && !(connection.closing || connection.is_tunnel_busy() || connection.replays_own())
         && !core.pubsub.has_monitors()
         && !core.replication.leadership.has_left_lead()

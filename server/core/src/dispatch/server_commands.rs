@@ -3,7 +3,7 @@
 use base::limits::IDLE_BUFFER_BYTES_MAX;
 use base::resp::write_reply;
 use engine::args::{Args, OwnedArgs};
-use engine::command::call::{ServerCommand, reply_too_long};
+use engine::command::call::{ServerCommand as Command, reply_too_long};
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::SYSTEM;
 use engine::command::table::write_help;
@@ -183,7 +183,7 @@ impl Core {
         connection.no_evict = false;
         connection.no_touch = false;
         connection.hears_moves = false;
-        (connection.reads_replica, connection.cluster.reads_copies) = (false, false);
+        (connection.reads_replica, connection.filtering.reads_copies) = (false, false);
         connection.login = self.context.auth.first_login();
         connection.reply(|reply| reply.simple("RESET"));
     }

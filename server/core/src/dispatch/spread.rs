@@ -436,7 +436,7 @@ fn begins_scan(spec: &CommandSpec, args: Args<'_>) -> bool {
 #[inline]
 pub(super) fn is_replica_read(connection: &Connection, spec: &CommandSpec) -> bool {
     let only_reads = |spec: &CommandSpec| spec.is_read() || spec.is_script() && spec.has(READONLY);
-    connection.cluster.reads_copies
+    connection.filtering.reads_copies
         && match &connection.transaction {
             Some(queued) if is_exec(spec) => {
                 connection.watched.is_empty()

@@ -63,7 +63,7 @@ fn begin(core: &mut Core, connection: &mut Connection) {
         return connection.reply(|reply| reply.error(PENDING));
     }
     // Only the leader's shards are of one instant.
-    (connection.reads_replica, connection.cluster.reads_copies, connection.scope) =
+    (connection.reads_replica, connection.filtering.reads_copies, connection.scope) =
         (false, false, None);
     (connection.sync.is_running, connection.reply_mode) = (true, ReplyMode::On);
     let (has_keys, hasher) = (!connection.sync.omits_keys, core.store.shards.hasher());

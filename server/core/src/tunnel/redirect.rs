@@ -37,13 +37,13 @@ pub(crate) fn redirect(
     let is_replica_read =
         connection.reads_replica && spec.is_read() && connection.transaction.is_none();
     let is_for_leader = place_of(connection, spec) == Place::Primary && !is_replica_read
-        || connection.cluster.expects_leader && spec.is_read();
+        || connection.expects_leader && spec.is_read();
     if !is_for_leader || watches || connection.replays_own() {
         return None;
     }
     let slot = slot_of_command(spec, args)?;
     let leader = heard_leader(context, replication, connection)?;
-    connection.cluster.expects_leader = false;
+    connection.expects_leader = false;
     Some(moved(slot, &leader.of_slot(slot, context.shard_count())))
 }
 

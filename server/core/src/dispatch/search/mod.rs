@@ -9,7 +9,6 @@ mod origin;
 mod remote;
 mod tasks;
 
-use std::collections::{BTreeMap, VecDeque};
 
 use engine::args::Args;
 use engine::command::spec::{CommandSpec, flag};
@@ -23,7 +22,6 @@ pub(crate) use origin::{on_merged, start};
 
 use crate::connection::Connection;
 use crate::core::{Core, system};
-use crate::mesh::message::Message;
 use crate::mesh::search::SearchMessage;
 use crate::searches::{Requester, SLICE_NS, TICK_NS, Task};
 

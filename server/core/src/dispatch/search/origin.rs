@@ -4,12 +4,10 @@
 
 use std::sync::Arc;
 
-use base::machine::io::ConnId;
 use base::machine::large::{LargeMerge, LargeWork};
 use engine::args::{Args, OwnedArgs};
 use engine::command::spec::CommandSpec;
 use engine::number::parse_i64;
-use engine::reply::Protocol;
 use replication::fault::{Fault, is_planted};
 use search::aggregate::OVER_BUDGET;
 use search::limits::RESULT_BYTES_MAX;

@@ -7,14 +7,12 @@ use std::sync::Arc;
 
 use engine::search::ShardQuery;
 use replication::fault::{Fault, is_planted};
-use replication::group::NodeId;
 use search::Budget;
 use search::rows::Partial;
 
 use super::remote;
 use crate::core::Core;
 use crate::mesh::search::{Failure, Query, SearchMessage};
-use crate::replica::shard::Standing;
 use crate::replica::spread::verdict::Verdict;
 use crate::searches::{Requester, Task};
 use crate::tunnel::redirect::SHARD_DOWN;
