@@ -26,6 +26,7 @@ pub const SEGMENT_NS_MAX: usize = 50_000_000;
 /// Enough for a filter of several thousand ids.
 pub const QUERY_BYTES_MAX: usize = 256 << 10;
 pub const CLAUSES_MAX: usize = 8192;
+pub const VECTOR_CLAUSES_MAX: usize = 16;
 
 /// Parsers recurse, also on the small stacks of scripts.
 pub const DEPTH_MAX: usize = 64;

@@ -69,6 +69,8 @@ pub(crate) enum Origin {
     Key,
     Score,
     Distance,
+    /// The distance of a further VECTOR_RANGE clause.
+    Range(usize),
     Field(usize),
     /// A hash field or JSON path outside the schema.
     Identifier(String),
@@ -162,7 +164,12 @@ impl Request {
             Some(field) => Origin::Field(field),
             None if alias == Some(name) => Origin::Distance,
             None if name == "__key" => Origin::Key,
-            None => Origin::Identifier(name.into()),
+            None => self
+                .query
+                .ranges
+                .iter()
+                .position(|it| it.alias.as_deref() == Some(name))
+                .map_or_else(|| Origin::Identifier(name.into()), Origin::Range),
         }
     }
 
@@ -222,8 +229,9 @@ impl Request {
         options.parameters.sort_unstable_by_key(|(name, _)| *name);
         self.returns_arrays = options.dialect >= 3;
         self.query = Query::parse(&self.schema, text, &options)?;
-        if let Some(alias) = self.query.vector.as_ref().and_then(|it| it.alias.clone()) {
-            self.add_column(&alias, Origin::Distance)?;
+        let vectors = self.query.ranges.iter().chain(&self.query.vector);
+        for alias in vectors.filter_map(|it| it.alias.clone()).collect::<Vec<_>>() {
+            self.add_column(&alias, self.origin_of(&alias))?;
         }
         if self.command == Command::Aggregate {
             return Pipeline::parse(self, deferred, &options.parameters);

@@ -135,7 +135,7 @@ impl<'a> Row<'a> {
 /// Prints as Redis's search does: integers in full, and others like C's `%.12g`.
 pub fn format_number(number: f64) -> String {
     if !number.is_finite() || number.fract() == 0.0 && number.abs() < 9e18 {
-        return (number + 0.0).to_string().to_lowercase();
+        return format!("{:.0}", number + 0.0).to_lowercase();
     }
     let text = format!("{number:.11e}");
     let (digits, exponent) = text.split_once('e').unwrap_or_default();

@@ -185,6 +185,17 @@ fn queries_match_and_rank() {
 }
 
 #[test]
+fn vector_clauses_intersect_and_take_any_finite_values() {
+    let mut shard = sample();
+    for (key, value) in [1.0f32, 2.0, 3.0, 1e30].iter().enumerate() {
+        shard.set(key, [("v".into(), value.to_le_bytes().into())].into());
+    }
+    let both = "@v:[VECTOR_RANGE 1 $q]=>{$yield_distance_as:d} @v:[VECTOR_RANGE 9 $q]";
+    assert_eq!(shard.search(both, "SORTBY d DESC", &[1.0]).unwrap().1, ["1", "0"]);
+    assert_eq!(shard.search("*=>[KNN 2 @v $q]", "", &[1e30]).unwrap().1, ["3", "0"]);
+}
+
+#[test]
 fn bad_queries_name_their_cause() {
     for (query, options, error) in [
         ("x (y", "", "Syntax error at offset 4 near y"),

@@ -61,7 +61,10 @@ impl Catalog {
         db: u16,
         args: Args<'_>,
     ) -> Result<Request, CommandError> {
-        let schema = self.find(args.at(1)).filter(|_| db == 0).ok_or_else(|| match command {
+        if db != 0 && self.find(args.at(1)).is_some() {
+            return Err(CommandError::new("Indexes can be used only in database 0"));
+        }
+        let schema = self.find(args.at(1)).ok_or_else(|| match command {
             Command::Info | Command::TagValues => CommandError::new(UNKNOWN),
             _ => CommandError::from_text(
                 [&args.at(1)[..args.at(1).len().min(256)], b": no such index"].concat(),

@@ -35,6 +35,10 @@ pub fn write(reply: &mut Reply<'_>, schema: &Schema, partial: &Partial) {
         ("max_doc_id", count(Figure::Documents)),
         ("num_terms", count(Figure::Terms)),
         ("num_records", count(Figure::Records)),
+        (
+            "inverted_sz_mb",
+            Double((figure(Figure::Bytes) - figure(Figure::VectorBytes)) / f64::from(1 << 20)),
+        ),
         ("vector_index_sz_mb", megabytes(Figure::VectorBytes)),
         ("total_index_memory_sz_mb", megabytes(Figure::Bytes)),
         ("hash_indexing_failures", count(Figure::Failures)),

@@ -14,7 +14,7 @@ commands! {
         arity: -5, flags: [WRITE DENYOOM NOSCRIPT SYSTEM], acl: [], keys: [],
         run: Server(Search), place: Primary,
     }
-    "ft.alter" "index SCHEMA ADD field type [option...]" {
+    "ft.alter" "index (SCHEMA) (ADD) field type [option...]" {
         summary: "Adds fields to an index, and rebuilds it.",
         group: "search", since: "2.0.0", cost: "O(1)",
         arity: -6, flags: [WRITE DENYOOM NOSCRIPT SYSTEM INDEX], acl: [], keys: [],

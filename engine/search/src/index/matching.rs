@@ -4,10 +4,11 @@ use std::borrow::Cow;
 
 use smallvec::SmallVec;
 
-use super::segment::{Occurrence, Segment, Snapshot};
+use super::segment::{Occurrence, Postings, Segment, Snapshot};
 use crate::limits::SEGMENT_NS_MAX;
 use crate::query::{Node, Pattern};
 use crate::request::{Request, Scorer};
+use crate::schema::Flag;
 use crate::{Budget, Result};
 
 /// The usual parameters of BM25.
@@ -89,7 +90,11 @@ impl<'a> Matcher<'a> {
     ) -> Result<()> {
         let (segment, at) = (self.segment, Snapshot { now_ms: i64::MIN, ..at });
         for (term, count) in counts.iter_mut().enumerate() {
-            let occurrences = self.occurrences(term);
+            let (occurrences, known) = self.occurrences(term);
+            if let Some(known) = known.filter(|_| segment.removed == 0) {
+                *count += f64::from(known);
+                continue;
+            }
             *count += by_document(&occurrences)
                 .filter(|it| segment.removed == 0 || segment.is_visible(it[0].doc.into(), at))
                 .count() as f64;
@@ -183,40 +188,53 @@ impl<'a> Matcher<'a> {
         matches
     }
 
-    /// The occurrences of all words that a term stands for, in its fields.
-    fn occurrences(&mut self, term: usize) -> Cow<'a, [Occurrence]> {
-        let (segment, term) = (self.segment, &self.request.query.terms[term]);
-        let mut lists = SmallVec::<[(&[Occurrence], u128); 8]>::new();
-        term.pattern
-            .find(&segment.terms, &mut self.allowance, |list| lists.push((list, term.fields)));
-        if let (Some((stem, fields @ 1..)), Pattern::Exact(word)) = (&term.stem, &term.pattern) {
-            let forms = segment
-                .forms
-                .get(stem)
-                .into_iter()
-                .flatten()
-                .chain([stem])
-                .filter(|form| *form != word);
-            lists.extend(forms.filter_map(|form| Some((&segment.terms.get(form)?[..], *fields))));
+    /// The occurrences of all words that a term stands for, in its fields. Also the number of their
+    /// documents, if that is known without counting.
+    fn occurrences(&mut self, term: usize) -> (Cow<'a, [Occurrence]>, Option<u16>) {
+        let (terms, term) = (&self.segment.terms, &self.request.query.terms[term]);
+        let mut lists = SmallVec::<[(&Postings, bool); 4]>::new();
+        lists.extend(term.stem.iter().filter_map(|stem| Some((terms.entries.get(stem)?, true))));
+        if !term.is_stem_enough {
+            terms.find(&term.pattern, &mut self.allowance, |list| lists.push((list, false)));
         }
-        let count: usize = lists.iter().map(|it| it.0.len()).sum();
-        self.allowance.spend(count * if lists.len() > 1 { 20 } else { 2 });
+        let count: usize = lists.iter().map(|it| it.0.occurrences.len()).sum();
+        self.allowance.spend(300 + count * if lists.len() > 1 { 20 } else { 2 });
         match lists[..] {
-            _ if self.allowance.is_spent() => Cow::default(),
-            [(list, u128::MAX)] => list.into(),
+            _ if self.allowance.is_spent() => Default::default(),
+            [(list, is_stem)]
+                if term.fields == u128::MAX
+                    && (term.is_stem_enough || !is_stem && !list.has_derived) =>
+            {
+                (list.occurrences[..].into(), Some(list.documents))
+            }
             _ => {
-                let mut all = Vec::with_capacity(count);
-                lists.iter().for_each(|(list, fields)| {
-                    all.extend(list.iter().filter(|it| fields >> it.field & 1 == 1))
-                });
-                all.sort_by_key(|it: &Occurrence| u64::from(it.doc) << 48 | place(it));
-                all.into()
+                let (mut all, fields) = (Vec::with_capacity(count), &self.request.schema.fields);
+                for (list, is_stem) in &lists {
+                    let counts = |it: &&Occurrence| {
+                        if *is_stem {
+                            !fields[it.field()].has(Flag::NoStem)
+                        } else {
+                            !it.is_derived()
+                        }
+                    };
+                    all.extend(
+                        list.occurrences
+                            .iter()
+                            .filter(|it| term.fields >> it.field() & 1 == 1)
+                            .filter(counts),
+                    );
+                }
+                if lists.len() > 1 {
+                    all.sort_by_key(|it: &Occurrence| (it.doc, it.place()));
+                    all.dedup_by_key(|it| (it.doc, it.place()));
+                }
+                (all.into(), None)
             }
         }
     }
 
     fn term(&mut self, term: usize, among: Among<'_>) -> Vec<Match> {
-        let occurrences = self.occurrences(term);
+        let (occurrences, _) = self.occurrences(term);
         let to_match =
             |found: &[Occurrence]| Match { doc: found[0].doc, score: self.score(term, found) };
         match among.filter(|it| it.len() * 4 < occurrences.len()) {
@@ -236,15 +254,15 @@ impl<'a> Matcher<'a> {
     fn score(&self, term: usize, found: &[Occurrence]) -> f32 {
         let Some(rarity) = self.scoring.rarities.get(term) else { return 0.0 };
         let frequency: f32 =
-            found.iter().map(|it| self.request.schema.fields[usize::from(it.field)].weight()).sum();
-        let norms = self.segment.norms[usize::from(found[0].doc)];
+            found.iter().map(|it| self.request.schema.fields[it.field()].weight()).sum();
+        let (doc, length) = (usize::from(found[0].doc), found[0].length());
         match self.request.scorer {
             Scorer::Bm25 => {
                 rarity * frequency * (K1 + 1.0)
-                    / (frequency + K1 * (1.0 - B + B * norms.length / self.scoring.mean_length))
+                    / (frequency + K1 * (1.0 - B + B * length / self.scoring.mean_length))
             }
-            Scorer::TfIdf => rarity * frequency / norms.top_frequency.max(1.0),
-            Scorer::TfIdfByLength => rarity * frequency / norms.length.max(1.0),
+            Scorer::TfIdf => rarity * frequency / self.segment.norms[doc].top_frequency.max(1.0),
+            Scorer::TfIdfByLength => rarity * frequency / length.max(1.0),
             Scorer::Frequency | Scorer::Document => frequency,
         }
     }
@@ -252,7 +270,7 @@ impl<'a> Matcher<'a> {
     fn phrase(&mut self, terms: &[usize], slop: u32, in_order: bool) -> Vec<Match> {
         let lists: Option<SmallVec<[_; 4]>> = terms
             .iter()
-            .map(|term| Some(self.occurrences(*term)).filter(|it| !it.is_empty()))
+            .map(|term| Some(self.occurrences(*term).0).filter(|it| !it.is_empty()))
             .collect();
         let (lists, mut matches) = (lists.unwrap_or_default(), Vec::new());
         for doc in lists
@@ -281,19 +299,17 @@ impl<'a> Matcher<'a> {
         let mut matches = Vec::new();
         for pattern in patterns {
             let before = matches.len();
-            pattern.find(
-                &self.segment.columns[field].tags,
-                &mut self.allowance,
-                |docs| match among.filter(|it| it.len() * 8 < docs.len()) {
-                    Some(among) => matches.extend(
-                        among
-                            .iter()
-                            .filter(|it| docs.binary_search(&it.doc).is_ok())
-                            .map(|it| Match { score: 0.0, ..*it }),
-                    ),
-                    None => matches.extend(docs.iter().map(|&doc| Match { doc, score: 0.0 })),
-                },
-            );
+            self.segment.columns[field].tags.find(pattern, &mut self.allowance, |docs| match among
+                .filter(|it| it.len() * 8 < docs.len())
+            {
+                Some(among) => matches.extend(
+                    among
+                        .iter()
+                        .filter(|it| docs.binary_search(&it.doc).is_ok())
+                        .map(|it| Match { score: 0.0, ..*it }),
+                ),
+                None => matches.extend(docs.iter().map(|&doc| Match { doc, score: 0.0 })),
+            });
             self.allowance.spend(10 * (matches.len() - before));
             if self.allowance.is_spent() {
                 break;
@@ -380,15 +396,10 @@ fn of_document(all: &[Occurrence], doc: u16) -> Option<&[Occurrence]> {
     by_document(&all[all.partition_point(|it| it.doc < doc)..]).next().filter(|it| it[0].doc == doc)
 }
 
-/// Fields lie further apart than any slop.
-fn place(at: &Occurrence) -> u64 {
-    u64::from(at.field) << 40 | u64::from(at.position)
-}
-
 /// Whether `width` consecutive words include an occurrence from each list.
 fn has_window(lists: &mut [&[Occurrence]], width: u64, in_order: bool) -> bool {
     loop {
-        let head = |at: &usize| place(&lists[*at][0]);
+        let head = |at: &usize| lists[*at][0].place();
         let lagging = match (1..lists.len()).find(|at| in_order && head(at) <= head(&(at - 1))) {
             Some(at) => at,
             None => {

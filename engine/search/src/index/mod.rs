@@ -4,6 +4,7 @@
 //! removed at the index's current version, so a query keeps its snapshot while writes go on. A
 //! segment that is mostly removed is compacted by indexing its remaining keys again.
 
+mod dictionary;
 mod extract;
 pub(crate) mod matching;
 pub(crate) mod segment;
@@ -180,7 +181,7 @@ impl Index {
         self.tagged_keys += usize::from(key.contains(&b'{'));
         self.by_key.insert((self.hash(key), id));
         for ((field, vectors), range) in self.vectors.iter_mut().zip(&new.vectors) {
-            vectors.add(id, range.len());
+            vectors.add(id, &new.floats[range.clone()]);
             if cause != Cause::Backfill {
                 vectors
                     .list_next(&Vectors::new(&self.schema, *field, &self.segments, source), budget);

@@ -3,11 +3,12 @@
 //! Invariant: every posting list and column is in the order of the documents.
 
 use std::cell::OnceCell;
-use std::collections::BTreeMap;
+
 use std::sync::Arc;
 
 use smallvec::SmallVec;
 
+use super::dictionary::{Dictionary, post};
 use super::extract::Extract;
 use crate::Budget;
 use crate::limits::{SEGMENT_BYTES_MAX, SEGMENT_DOCUMENTS_MAX};
@@ -18,11 +19,9 @@ use crate::tokens::{Token, stem, words};
 
 pub const LIVE: u64 = u64::MAX;
 
-/// An entry of a dictionary, in tree nodes that are two thirds full.
-const ENTRY_BYTES: usize = 80;
-
 /// No phrase spans two elements of a JSON array.
 const VALUE_GAP: u32 = 100;
+const POSITION_MAX: u32 = (1 << 24) - 1;
 
 /// A segment's slot, and a position in the segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,9 +37,7 @@ pub struct Segment {
     pub ordinals: Vec<u64>,
     pub states: Vec<State>,
     pub norms: Vec<Norms>,
-    pub terms: BTreeMap<Token, SmallVec<[Occurrence; 2]>>,
-    /// By stem: the terms that have it and differ from it.
-    pub forms: BTreeMap<Token, SmallVec<[Token; 1]>>,
+    pub terms: Dictionary<Postings>,
     /// By field.
     pub columns: Vec<Column>,
     pub removed: usize,
@@ -63,17 +60,29 @@ pub struct Norms {
     pub score: f32,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// The occurrences of a word, and of the words that have it as their stem.
+#[derive(Default)]
+pub struct Postings {
+    pub occurrences: SmallVec<[Occurrence; 2]>,
+    pub documents: u16,
+    pub has_derived: bool,
+    /// The position of the word's own stem, plus one. 0 while it is unknown.
+    stem: u32,
+}
+
+#[derive(Clone, Copy)]
 pub struct Occurrence {
     pub doc: u16,
-    pub field: u8,
-    pub position: u32,
+    /// The document's length in bfloat16, which saves scoring a cache miss.
+    length: u16,
+    /// From the top: 7 bits of field, 24 of position, and whether the word is derived.
+    bits: u32,
 }
 
 /// Only the parts for the field's type are used.
 #[derive(Default)]
 pub struct Column {
-    pub tags: BTreeMap<Token, SmallVec<[u16; 8]>>,
+    pub tags: Dictionary<SmallVec<[u16; 8]>>,
     /// The document of each number or point.
     pub docs: Vec<u16>,
     pub numbers: Vec<f64>,
@@ -101,6 +110,34 @@ impl DocId {
 
     pub fn local(self) -> usize {
         self.0 as usize % SEGMENT_DOCUMENTS_MAX
+    }
+}
+
+impl Occurrence {
+    pub fn field(self) -> usize {
+        (self.bits >> 25) as usize
+    }
+
+    /// Fields lie further apart than any slop.
+    pub fn place(self) -> u64 {
+        (self.field() as u64) << 40 | u64::from(self.bits >> 1 & POSITION_MAX)
+    }
+
+    pub fn is_derived(self) -> bool {
+        self.bits & 1 == 1
+    }
+
+    pub fn length(self) -> f32 {
+        f32::from_bits(u32::from(self.length) << 16)
+    }
+}
+
+impl Postings {
+    /// Returns the growth in bytes.
+    fn add(&mut self, at: Occurrence) -> usize {
+        self.documents += u16::from(self.occurrences.last().is_none_or(|last| last.doc != at.doc));
+        self.has_derived |= at.is_derived();
+        post(&mut self.occurrences, at)
     }
 }
 
@@ -159,31 +196,39 @@ impl Segment {
             + size_of::<Column>() * (schema.fields.len() - self.columns.len());
         self.columns.resize_with(schema.fields.len(), Column::default);
         self.refresh(doc, new);
-        let mut cells = Cells(&new.cells);
-        for (number, field) in schema.fields.iter().enumerate() {
-            let mut at = Occurrence { doc: doc as u16, field: number as u8, position: 0 };
+        let (mut cells, mut found) = (Cells(&new.cells), Vec::new());
+        for ((number, field), column) in (0..).zip(&schema.fields).zip(&mut self.columns) {
+            let mut position = 0;
             for cell in cells.by_ref().take_while(|cell| *cell != Cell::Missing) {
-                match (&field.kind, cell) {
-                    (FieldKind::Text { .. }, Cell::Text(text)) => {
-                        self.add_text(schema, new, text, &mut at)
+                if let (FieldKind::Text { weight }, Cell::Text(text)) = (&field.kind, cell) {
+                    let empty = (text.is_empty() && field.has(Flag::IndexEmpty)).then(Token::new);
+                    for word in
+                        words(text).filter(|word| !schema.stopwords.contains(word)).chain(empty)
+                    {
+                        found.push((word, number << 25 | POSITION_MAX.min(position) << 1));
+                        self.norms[doc].length += weight;
+                        position += 1;
                     }
-                    _ => self.bytes += self.columns[number].add(field, at.doc, cell),
                 }
-                at.position += VALUE_GAP;
+                self.bytes += column.add(field, doc as u16, cell);
+                position += VALUE_GAP;
             }
-            if at.position == 0 && field.has(Flag::IndexMissing) {
-                self.bytes += push(&mut self.columns[number].missing, at.doc);
+            if position == 0 && field.has(Flag::IndexMissing) {
+                self.bytes += push(&mut column.missing, doc as u16);
             }
         }
+        let (length, doc) = ((self.norms[doc].length.to_bits() >> 16) as u16, doc as u16);
+        found.into_iter().for_each(|(word, bits)| {
+            self.add_word(schema, new, &word, Occurrence { doc, length, bits })
+        });
     }
 
     /// Frees the dictionaries. Returns true once they are empty.
     pub(super) fn drain(&mut self, budget: &mut Budget) -> bool {
         while !budget.is_spent() {
             budget.spend(100);
-            if self.terms.pop_first().is_none()
-                && self.forms.pop_first().is_none()
-                && self.columns.iter_mut().all(|it| it.tags.pop_first().is_none())
+            if self.terms.entries.pop().is_none()
+                && self.columns.iter_mut().all(|it| it.tags.entries.pop().is_none())
             {
                 budget.spend(self.len());
                 return true;
@@ -192,26 +237,25 @@ impl Segment {
         false
     }
 
-    fn add_text(&mut self, schema: &Schema, new: &Extract, text: &[u8], at: &mut Occurrence) {
-        let (field, norms) =
-            (&schema.fields[usize::from(at.field)], &mut self.norms[usize::from(at.doc)]);
-        let empty = (text.is_empty() && field.has(Flag::IndexEmpty)).then(Token::new);
-        for word in words(text).filter(|word| !schema.stopwords.contains(word)).chain(empty) {
-            let list = self.terms.entry(word.clone()).or_default();
-            // A known term has its stem already, unless documents differ in language.
-            if (list.is_empty() || schema.language_field.is_some())
-                && let stem = stem(&word, new.language.unwrap_or(schema.language))
-                && stem != word
-                && let forms = self.forms.entry(stem).or_default()
-                && !forms.contains(&word)
-            {
-                self.bytes += post(&word, forms, word.clone());
-            }
-            self.bytes += post(&word, list, *at);
-            let count = list.iter().rev().take(256).take_while(|it| it.doc == at.doc).count();
-            norms.top_frequency = norms.top_frequency.max(count as f32 * field.weight());
-            norms.length += field.weight();
-            at.position += 1;
+    fn add_word(&mut self, schema: &Schema, new: &Extract, word: &[u8], at: Occurrence) {
+        let Segment { terms, norms, bytes, .. } = self;
+        let (field, own) = (&schema.fields[at.field()], terms.intern(word, bytes));
+        *bytes += terms.entries[own].add(at);
+        let repeats =
+            terms.entries[own].occurrences.iter().rev().take(256).take_while(|it| it.doc == at.doc);
+        let top = &mut norms[usize::from(at.doc)].top_frequency;
+        *top = top.max(repeats.count() as f32 * field.weight());
+        if field.has(Flag::NoStem) {
+            return;
+        }
+        if terms.entries[own].stem == 0 || schema.language_field.is_some() {
+            terms.entries[own].stem = 1 + terms
+                .intern(&stem(word, new.language.unwrap_or(schema.language)), bytes)
+                as u32;
+        }
+        let stem = terms.entries[own].stem as usize - 1;
+        if stem != own {
+            *bytes += terms.entries[stem].add(Occurrence { bits: at.bits | 1, ..at });
         }
     }
 }
@@ -238,11 +282,15 @@ impl Column {
                 let tags = text
                     .split(|byte| Some(*byte) == *separator)
                     .map(|tag| if separator.is_some() { tag.trim_ascii() } else { tag });
-                let add = |tag| match self.tags.entry(field.normalize_tag(tag)).or_default() {
-                    list if list.last() == Some(&doc) => 0,
-                    list => post(tag, list, doc),
-                };
-                tags.filter(|tag| !tag.is_empty() || field.has(Flag::IndexEmpty)).map(add).sum()
+                let mut bytes = 0;
+                for tag in tags.filter(|tag| !tag.is_empty() || field.has(Flag::IndexEmpty)) {
+                    let at = self.tags.intern(&field.normalize_tag(tag), &mut bytes);
+                    let list = &mut self.tags.entries[at];
+                    if list.last() != Some(&doc) {
+                        bytes += post(list, doc);
+                    }
+                }
+                bytes
             }
             _ => 0,
         }
@@ -254,14 +302,4 @@ pub fn push<T>(list: &mut Vec<T>, item: T) -> usize {
     let before = list.capacity();
     list.push(item);
     (list.capacity() - before) * size_of::<T>()
-}
-
-/// As [`push`], for the list of a word in a dictionary.
-fn post<T, const N: usize>(word: &[u8], list: &mut SmallVec<[T; N]>, item: T) -> usize {
-    let heap_bytes =
-        |list: &SmallVec<[T; N]>| usize::from(list.spilled()) * list.capacity() * size_of::<T>();
-    let (before, is_new) = (heap_bytes(list), list.is_empty());
-    list.push(item);
-    heap_bytes(list) - before
-        + usize::from(is_new) * (ENTRY_BYTES + if word.len() > 16 { word.len() } else { 0 })
 }

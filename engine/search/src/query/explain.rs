@@ -5,11 +5,15 @@ use crate::schema::Schema;
 
 impl Query {
     pub fn explain(&self, schema: &Schema) -> Vec<String> {
-        let lines = self.lines(schema, &self.root);
-        let Some(vector) = &self.vector else { return lines };
-        let bound =
-            vector.neighbors.map_or(format!("radius {}", vector.radius), |k| format!("K={k}"));
-        block(&format!("VECTOR @{} {bound} ", schema.fields[vector.field].name), lines)
+        self.ranges.iter().chain(&self.vector).fold(
+            self.lines(schema, &self.root),
+            |lines, vector| {
+                let bound = vector
+                    .neighbors
+                    .map_or(format!("radius {}", vector.radius), |k| format!("K={k}"));
+                block(&format!("VECTOR @{} {bound} ", schema.fields[vector.field].name), lines)
+            },
+        )
     }
 
     fn lines(&self, schema: &Schema, node: &Node) -> Vec<String> {
@@ -52,12 +56,12 @@ impl Query {
     }
 }
 
-fn describe_term(schema: &Schema, Term { pattern, fields, stem }: &Term) -> Vec<String> {
+fn describe_term(schema: &Schema, Term { pattern, fields, stem, .. }: &Term) -> Vec<String> {
     let names = schema.fields.iter().enumerate().filter(|(bit, _)| fields >> bit & 1 == 1);
     let names: Vec<&str> = names.map(|(_, field)| field.name.as_str()).collect();
     let scope = if *fields == u128::MAX { String::new() } else { format!("@{}:", names.join("|")) };
     let word = format!("{scope}{}", describe(pattern));
-    let Some((stem, 1..)) = stem else { return vec![word] };
+    let Some(stem) = stem else { return vec![word] };
     block(
         &format!("{scope}UNION "),
         [word, format!("{scope}+{}(expanded)", String::from_utf8_lossy(stem))],

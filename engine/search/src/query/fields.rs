@@ -3,7 +3,7 @@
 use super::parser::{Parser, affixed};
 use super::{Node, Pattern};
 use crate::Result;
-use crate::limits::RESULTS_MAX;
+use crate::limits::{RESULTS_MAX, VECTOR_CLAUSES_MAX};
 use crate::schema::{FieldKind, Flag};
 use crate::source::Point;
 use crate::vector::VectorQuery;
@@ -94,10 +94,12 @@ impl Parser<'_> {
         if let Some(field) = query.alias.as_ref().and_then(|alias| self.schema.field(alias)) {
             return Err(format!("Property `{}` already exists in schema", field.name));
         }
-        self.query
-            .vector
-            .replace(query)
-            .map_or(Ok(()), |_| Err(unsupported("More than one vector clause")))
+        self.query.ranges.push(query);
+        if self.query.ranges.len() > VECTOR_CLAUSES_MAX {
+            Err(self.error("Too many vector clauses"))
+        } else {
+            Ok(())
+        }
     }
 
     fn tags(&mut self, field: usize) -> Result<Node> {

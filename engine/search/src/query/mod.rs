@@ -4,10 +4,6 @@ mod explain;
 mod fields;
 mod parser;
 
-use std::collections::BTreeMap;
-use std::ops::Bound;
-
-use crate::Budget;
 use crate::source::Point;
 use crate::tokens::{Language, Token};
 use crate::vector::VectorQuery;
@@ -19,6 +15,8 @@ pub struct Query {
     pub(crate) terms: Vec<Term>,
     /// Applies to the matches of `root`.
     pub(crate) vector: Option<VectorQuery>,
+    /// Further VECTOR_RANGE clauses, which are checked exactly.
+    pub(crate) ranges: Vec<VectorQuery>,
 }
 
 /// Names and values from PARAMS.
@@ -80,8 +78,10 @@ pub(crate) enum Node {
 pub(crate) struct Term {
     pub pattern: Pattern,
     pub fields: u128,
-    /// The stem, and the fields in which its other forms match too.
-    pub stem: Option<(Token, u128)>,
+    /// Words with this stem match too, in fields without NOSTEM.
+    pub stem: Option<Token>,
+    /// The stem's posting list has all matches.
+    pub is_stem_enough: bool,
 }
 
 #[derive(Debug)]
@@ -124,49 +124,34 @@ impl Node {
         Node::Or(all)
     }
 
-    /// Removes the VECTOR_RANGE clause. False unless every match must satisfy it.
-    fn remove_range(&mut self) -> bool {
+    /// Removes the VECTOR_RANGE clauses that every match must satisfy, and counts them.
+    fn remove_ranges(&mut self) -> usize {
         match self {
             Node::VectorRange => {
                 *self = Node::All;
-                true
+                1
             }
-            Node::And(all) => all.iter_mut().any(Node::remove_range),
-            _ => false,
+            Node::And(all) => all.iter_mut().map(Node::remove_ranges).sum(),
+            _ => 0,
         }
     }
 }
 
 impl Pattern {
-    /// Visits the entries of a dictionary that match, until the budget is spent.
-    pub fn find<'a, T>(
-        &self,
-        dictionary: &'a BTreeMap<Token, T>,
-        budget: &mut Budget,
-        mut visit: impl FnMut(&'a T),
-    ) {
-        budget.spend(300);
-        let (pattern, prefix) = match self {
-            Pattern::Exact(word) => return dictionary.get(word).into_iter().for_each(visit),
-            Pattern::Glob(glob) => {
-                (glob, glob.split(|byte| *byte >= ONE).next().unwrap_or_default())
-            }
-            Pattern::Fuzzy(word, _) => (word, &[][..]),
-        };
-        for (word, value) in
-            dictionary.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded))
-        {
-            budget.spend(20 + word.len() * (pattern.len() - prefix.len()));
-            if !word.starts_with(prefix) || budget.is_spent() {
-                return;
-            }
-            let is_match = match *self {
-                Pattern::Fuzzy(_, distance) => is_near(pattern, word, distance),
-                _ => matches_glob(pattern, word),
-            };
-            if is_match {
-                visit(value);
-            }
+    /// The prefix that all matching words have, and the rest.
+    pub fn split(&self) -> (&[u8], &[u8]) {
+        match self {
+            Pattern::Exact(word) => (word, b""),
+            Pattern::Glob(glob) => glob.split_at(glob.iter().take_while(|it| **it < ONE).count()),
+            Pattern::Fuzzy(word, _) => (b"", word),
+        }
+    }
+
+    pub fn matches(&self, word: &[u8]) -> bool {
+        match self {
+            Pattern::Exact(own) => **own == *word,
+            Pattern::Glob(glob) => matches_glob(glob, word),
+            Pattern::Fuzzy(own, distance) => is_near(own, word, *distance),
         }
     }
 }

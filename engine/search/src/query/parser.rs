@@ -36,11 +36,16 @@ impl Query {
             parameter_bytes: 0,
         };
         let mut root = parser.expression(options.fields, false)?.unwrap_or(Node::NOTHING);
-        if parser.query.vector.is_some() && !root.remove_range() {
+        if root.remove_ranges() < parser.query.ranges.len() {
             return Err(unsupported("VECTOR_RANGE under `|`, `-` or `~`"));
         }
         if parser.accept("=>") {
             parser.nearest_neighbors()?;
+        }
+        parser.query.vector = parser.query.ranges.pop();
+        // These would reject candidates that an approximate search has already counted.
+        if let Some(knn) = parser.query.vector.as_mut().filter(|it| it.neighbors.is_some()) {
+            knn.is_exact |= !parser.query.ranges.is_empty();
         }
         if parser.peek().is_some() {
             return Err(parser.syntax_error());
@@ -92,7 +97,7 @@ impl<'a> Parser<'a> {
             }
             _ if self.accept("ismissing(") => Some(self.missing()?),
             Some(b'@') => self.field_clause(fields)?,
-            Some(b'"') => self.phrase(fields)?,
+            Some(b'"' | b'\'') => self.phrase(fields)?,
             _ => self.word(fields)?,
         };
         let (mut slop, mut in_order, mut weight) = (None, false, None);
@@ -173,16 +178,17 @@ impl<'a> Parser<'a> {
             {
                 return Ok(None);
             }
-            Pattern::Exact(word) if stems => Some((
-                stem(word, self.options.language),
-                fields & !self.schema.mask(|it| it.has(Flag::NoStem)),
-            )),
+            Pattern::Exact(word) if stems => Some(stem(word, self.options.language)),
             Pattern::Fuzzy(word, _) if word.len() > PATTERN_BYTES_MAX => {
                 return Err(self.error("Pattern too long"));
             }
             _ => None,
         };
-        self.query.terms.push(Term { pattern, fields, stem });
+        let is_stem_enough = stem.is_some()
+            && self.options.language == self.schema.language
+            && self.schema.language_field.is_none()
+            && fields & self.schema.mask(|it| it.has(Flag::NoStem)) == 0;
+        self.query.terms.push(Term { pattern, fields, stem, is_stem_enough });
         Ok(Some(self.query.terms.len() - 1))
     }
 
@@ -284,6 +290,7 @@ impl<'a> Parser<'a> {
             if is_word_byte(byte)
                 || b"()[]{}|-~@\"*%$:".contains(&byte)
                 || self.rest.starts_with(b"=>")
+                || self.rest.starts_with(b"''")
             {
                 return Some(byte);
             }

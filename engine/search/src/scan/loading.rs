@@ -5,7 +5,7 @@ use super::{Scan, View};
 use crate::index::matching::{Matcher, Scoring};
 use crate::index::segment::{LIVE, Snapshot};
 use crate::limits::RESULT_BYTES_MAX;
-use crate::request::{Origin, Request};
+use crate::request::Origin;
 use crate::rows::Cell;
 use crate::source::Document;
 use crate::{Budget, Result};
@@ -38,10 +38,10 @@ impl Scan {
                 .any(|it| matches!(it.origin, Origin::Field(_) | Origin::Identifier(_)))
         {
             source.read(&hit.key, index.schema.key_type, &mut |document| {
-                write_fields(request, hit, Some(document), row)
+                write_fields(view, hit, Some(document), row)
             });
         } else {
-            write_fields(request, hit, None, row);
+            write_fields(view, hit, None, row);
         }
         budget.spend(500 + 200 * request.columns.len() + 4 * row.len());
         self.result_bytes += row.len();
@@ -66,7 +66,8 @@ impl Scan {
     }
 }
 
-fn write_fields(request: &Request, hit: &Hit, document: Option<&dyn Document>, row: &mut Vec<u8>) {
+fn write_fields(view: View<'_>, hit: &Hit, document: Option<&dyn Document>, row: &mut Vec<u8>) {
+    let request = view.request;
     for column in &request.columns {
         let start = row.len();
         let mut render = |identifier| {
@@ -82,6 +83,10 @@ fn write_fields(request: &Request, hit: &Hit, document: Option<&dyn Document>, r
             Origin::Key => Cell::Text(&hit.key).put(row),
             Origin::Score => Cell::Number(hit.score()).put(row),
             Origin::Distance => Cell::Number(hit.distance()).put(row),
+            Origin::Range(at) => view
+                .distance(&request.query.ranges[*at], hit.id)
+                .map_or(Cell::Missing, |it| Cell::Number(it.into()))
+                .put(row),
             Origin::Computed => {}
         }
         if row.len() == start {

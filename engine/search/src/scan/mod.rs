@@ -15,9 +15,9 @@ use eligible::Eligible;
 pub(crate) use ranking::sortable;
 use ranking::{Best, Hit};
 
-use crate::index::Index;
 use crate::index::matching::{Match, Matcher, Scoring};
 use crate::index::segment::{DocId, Snapshot};
+use crate::index::{Index, Vectors};
 use crate::limits::RESULT_BYTES_MAX;
 use crate::query::Node;
 use crate::request::{Command, Origin, Request};
@@ -157,7 +157,7 @@ impl Scan {
         if request.command == Command::TagValues
             && let Origin::Field(field) = request.columns[0].origin
         {
-            for (tag, docs) in &segment.columns[field].tags {
+            for (tag, docs) in &segment.columns[field].tags.entries {
                 budget.spend(50);
                 if docs.iter().any(|doc| segment.is_visible((*doc).into(), self.snapshot)) {
                     self.result_bytes += tag.len();
@@ -225,12 +225,7 @@ impl Scan {
         let reader = view.request.query.vector.as_ref().map(|query| {
             (
                 query,
-                crate::index::Vectors::new(
-                    &view.index.schema,
-                    query.field,
-                    &view.index.segments,
-                    view.source,
-                ),
+                Vectors::new(&view.index.schema, query.field, &view.index.segments, view.source),
             )
         });
         reader
@@ -246,6 +241,10 @@ impl Scan {
                 else {
                     continue;
                 };
+                let mut ranges = view.request.query.ranges.iter().inspect(|_| budget.spend(1000));
+                if !ranges.all(|it| view.distance(it, id).is_some_and(|own| own <= it.radius)) {
+                    continue;
+                }
                 distance = found;
                 self.result.counts[0] += 1.0;
             }
@@ -260,6 +259,18 @@ impl Scan {
     }
 }
 
+impl View<'_> {
+    fn distance(self, query: &VectorQuery, id: DocId) -> Option<f32> {
+        let mut floats = Vec::new();
+        Vectors::new(&self.index.schema, query.field, &self.index.segments, self.source).read(
+            id,
+            &query.kind,
+            &mut floats,
+        );
+        query.distance(&floats)
+    }
+}
+
 pub fn too_large() -> String {
     format!("The result exceeds {RESULT_BYTES_MAX} bytes: use a smaller LIMIT, or fewer fields")
 }
@@ -267,7 +278,7 @@ pub fn too_large() -> String {
 /// The counts of [`Figure`], and a row with the last error and its key.
 fn describe(index: &Index) -> Partial {
     let backlog = index.vectors.iter().map(|(_, it)| it.backlog()).sum();
-    let terms = index.segments.iter().map(|it| it.terms.len()).sum();
+    let terms = index.segments.iter().map(|it| it.terms.entries.len()).sum();
     let counts = [
         index.documents(),
         index.failures as usize,

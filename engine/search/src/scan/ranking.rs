@@ -68,11 +68,8 @@ impl Hit {
     }
 
     /// The rank under SORTBY, or else by distance or score.
-    pub fn sort_rank(
-        &self,
-        View { request, index, source }: View<'_>,
-        budget: &mut Budget,
-    ) -> Rank {
+    pub fn sort_rank(&self, view: View<'_>, budget: &mut Budget) -> Rank {
+        let View { request, index, source } = view;
         let own = Match { doc: self.id.local() as u16, score: self.score() as f32 };
         let (origin, descends) = match request.sort {
             Some((column, descends)) => (&request.columns[column].origin, descends),
@@ -82,6 +79,10 @@ impl Hit {
         let (key, mut rank) = (index.key(self.id), Rank::LAST);
         match (origin, indexed_sort_field(request)) {
             (Origin::Distance, _) => rank = Rank::of(directed(self.distance(), descends)),
+            (Origin::Range(at), _) => {
+                let distance = view.distance(&request.query.ranges[*at], self.id);
+                rank = distance.map_or(Rank::LAST, |it| Rank::of(directed(it.into(), descends)));
+            }
             (Origin::Score, by) | (_, by @ Some(_)) => {
                 rank = Rank::of(quick_rank(&index.segments[self.id.slot()], by, &own))
             }

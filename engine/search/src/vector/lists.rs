@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use super::codes::{Centroid, Codes, Nearest, Target};
 use super::kernels::{dot, prefetch, squared_distance};
-use super::{VectorField, is_finite};
+use super::{VectorField, is_moderate};
 use crate::Budget;
 use crate::index::Vectors;
 use crate::index::segment::{DocId, push};
@@ -109,10 +109,13 @@ impl VectorIndex {
         self.slots[slot].unlisted > 0
     }
 
-    /// Registers the next document of a segment, whose vectors have `floats` values together.
-    pub fn add(&mut self, id: DocId, floats: usize) {
-        let is_listable =
-            self.kind.is_approximate && floats == self.kind.dimensions && floats >= DIMENSIONS_MIN;
+    /// Registers the next document of a segment, with all its vectors.
+    pub fn add(&mut self, id: DocId, values: &[f32]) {
+        let floats = values.len();
+        let is_listable = self.kind.is_approximate
+            && floats == self.kind.dimensions
+            && floats >= DIMENSIONS_MIN
+            && is_moderate(values);
         self.queue.extend(is_listable.then_some(id));
         self.slots.resize_with(self.slots.len().max(id.slot() + 1), Slot::default);
         let slot = &mut self.slots[id.slot()];
@@ -237,7 +240,7 @@ impl VectorIndex {
     fn read(&self, vectors: &Vectors<'_>, id: DocId, budget: &mut Budget) -> Member {
         let mut values = Vec::with_capacity(self.kind.coded_dimensions());
         vectors.read(id, &self.kind, &mut values);
-        if !is_finite(&values) {
+        if !is_moderate(&values) {
             values.clear();
         }
         self.kind.transform(&mut values);

@@ -63,7 +63,7 @@ pub(crate) struct VectorQuery {
     pub field: usize,
     pub kind: VectorField,
     values: Vec<f32>,
-    squared_norm: f32,
+    squared_norm: f64,
     /// Shared by all shards of a node.
     coded: std::sync::OnceLock<codes::Target>,
     pub neighbors: Option<usize>,
@@ -173,19 +173,19 @@ impl VectorQuery {
             ));
         }
         if !is_finite(&values) {
-            return Err(format!("{START} has NaN, infinite or too large values."));
+            return Err(format!("{START} has NaN or infinite values."));
         }
         Ok(VectorQuery {
             field,
             kind: *kind,
-            squared_norm: dot(&values, &values),
+            squared_norm: product(&values, &values),
+            is_exact: !kind.is_approximate || !is_moderate(&values),
             values,
             coded: Default::default(),
             neighbors: None,
             radius: f32::INFINITY,
             alias: None,
             effort: kind.effort,
-            is_exact: !kind.is_approximate,
         })
     }
 
@@ -194,11 +194,10 @@ impl VectorQuery {
         let distances =
             vectors.chunks_exact(self.values.len()).map(|other| match self.kind.metric {
                 Metric::L2 => squared_distance(&self.values, other),
-                Metric::InnerProduct => 1.0 - dot(&self.values, other),
+                Metric::InnerProduct => (1.0 - product(&self.values, other)) as f32,
                 Metric::Cosine => {
-                    let norms =
-                        (f64::from(self.squared_norm) * f64::from(dot(other, other))).sqrt();
-                    (1.0 - f64::from(dot(&self.values, other)) / norms.max(f64::MIN_POSITIVE))
+                    let norms = (self.squared_norm * product(other, other)).sqrt();
+                    (1.0 - product(&self.values, other) / norms.max(f64::MIN_POSITIVE))
                         .clamp(0.0, 2.0) as f32
                 }
             });
@@ -206,8 +205,20 @@ impl VectorQuery {
     }
 }
 
-/// Whether distances to these values cannot overflow.
+/// Falls back to double precision where single precision overflows.
+fn product(a: &[f32], b: &[f32]) -> f64 {
+    match dot(a, b) {
+        sum if sum.is_finite() => sum.into(),
+        _ => a.iter().zip(b).map(|(a, b)| f64::from(*a) * f64::from(*b)).sum(),
+    }
+}
+
 pub(crate) fn is_finite(values: &[f32]) -> bool {
+    product(values, values).is_finite()
+}
+
+/// Whether estimates for these values cannot overflow.
+fn is_moderate(values: &[f32]) -> bool {
     dot(values, values) < 1e36
 }
 

@@ -88,7 +88,7 @@ impl Probe {
             };
             let base = target.distance_to(&list.centroid);
             self.left = self.left.saturating_sub(eligible);
-            let reach = if target.is_product { query.squared_norm } else { base };
+            let reach = if target.is_product { query.squared_norm as f32 } else { base };
             let margin =
                 if is_range { 4.0 * DEVIATION * reach.sqrt() + target.rounding() } else { 0.0 };
             if eligible > 0 {

@@ -33,7 +33,7 @@ pub struct ClientFilter {
     applied_at: Option<NodeId>,
 }
 
-/// Session state that only the filters use.
+/// Session flags that few clients set.
 #[derive(Debug, Default)]
 pub struct FilterState {
     /// READONLY at a replica port. Where leaders are spread it has no effect at other ports, since

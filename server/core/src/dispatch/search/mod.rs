@@ -9,7 +9,6 @@ mod origin;
 mod remote;
 mod tasks;
 
-
 use engine::args::Args;
 use engine::command::spec::{CommandSpec, flag};
 use engine::search::definition_edits;
