@@ -40,6 +40,9 @@ pub const RESULTS_MAX: usize = 1_000_000;
 /// Properties of a row, and steps of a pipeline.
 pub const COLUMNS_MAX: usize = 256;
 
+/// A row is copied in one step.
+pub const ROW_BYTES_MAX: usize = 64 << 20;
+
 /// The rows of one query, from all shards together.
 pub const RESULT_BYTES_MAX: usize = 512 << 20;
 

@@ -153,6 +153,8 @@ fn queries_match_and_rank() {
         ("run", "VERBATIM", "2"),
         ("cats", "", "23"),
         ("the", "", ""),
+        ("@t:'dogs big'", "", ""),
+        ("dogs' big'", "", "2"),
         ("WÖRLD", "", "1"),
         ("\"running big\"", "", "1"),
         ("\"big running\"", "", ""),
@@ -228,6 +230,7 @@ fn pipelines_transform_rows() {
             "FILTER @n>0&&!exists(@u) APPLY 1+2*@n^2 AS x APPLY timefmt(86400) AS y",
             "1.5 5.5 1970-01-02T00:00:00Z",
         ),
+        ("LIMIT 0 1 SORTBY 2 @n DESC", "10"),
         ("GROUPBY 0 REDUCE FIRST_VALUE 4 __key BY n DESC", "3"),
     ] {
         let (request, partial) =
@@ -238,6 +241,18 @@ fn pipelines_transform_rows() {
         assert_eq!(texts.join(&b' ').escape_ascii().to_string(), wanted);
     }
     assert_eq!([0.1f32.into(), 1.5e-7, -0.0].map(format_number), ["0.10000000149", "1.5e-07", "0"]);
+}
+
+#[test]
+fn expressions_stop_at_the_first_operand_over_the_limit() {
+    let mut shard = Shard::new("n NUMERIC");
+    shard.set(1, [("x".into(), vec![b'x'; 1 << 20])].into());
+    let query = format!("* LOAD 1 x APPLY format({}1)", "@x,".repeat(30));
+    let (request, partial) = shard.run(Command::Aggregate, &words(&query), |_| ()).unwrap();
+    assert!(
+        Pipeline::run(&request, &partial, &mut Budget(5 << 20))
+            .is_err_and(|why| why.contains("operands"))
+    );
 }
 
 /// Two words, a tag and a number.
@@ -312,7 +327,7 @@ fn a_sliced_scan_returns_each_document_once_and_only_while_it_matches() {
 
 #[test]
 fn approximate_search_keeps_its_recall_with_filters_and_after_the_data_has_moved() {
-    for metric in ["L2", "COSINE", "IP"] {
+    for (metric, offset) in [("L2", 1e4), ("COSINE", 0.0), ("IP", 0.0)] {
         let (mut shard, mut rng) = (
             Shard::new(&format!(
                 "n NUMERIC v VECTOR HNSW 6 TYPE FLOAT32 DIM 48 DISTANCE_METRIC {metric}"
@@ -321,7 +336,7 @@ fn approximate_search_keeps_its_recall_with_filters_and_after_the_data_has_moved
         );
         let mut draw = |era: usize| {
             let center = Rng((era * 100 + rng.below(50)) as u64).vector(48);
-            Vec::from_iter(center.iter().zip(rng.vector(48)).map(|(a, b)| a + b))
+            Vec::from_iter(center.iter().zip(rng.vector(48)).map(|(a, b)| a + b + offset))
         };
         for n in 0..8000 {
             let mut fields = hash(&format!("n={}", n % 100));

@@ -68,7 +68,14 @@ impl Expression {
                         of(b)?
                     }
                 }
-                _ => call(name, &arguments.iter().map(of).collect::<Result<Vec<_>>>()?)?,
+                ("exists", [Expression::Property(at)]) => Value::of_flag(!record[*at].is_null()),
+                _ => {
+                    let mut bytes = 0;
+                    let values = arguments
+                        .iter()
+                        .map(|it| of(it).and_then(|value| value.counted(&mut bytes)));
+                    call(name, &values.collect::<Result<Vec<_>>>()?)?
+                }
             },
         };
         budget.spend(2 * value.bytes());

@@ -7,7 +7,6 @@ use jiff::tz::TimeZone;
 
 use super::Value;
 use crate::Result;
-use crate::limits::DOCUMENT_BYTES_MAX;
 use crate::source::Point;
 
 /// Names, and their numbers of arguments.
@@ -25,9 +24,6 @@ pub const FUNCTIONS: &[(&str, RangeInclusive<usize>)] = &[
 const NOT_A_NUMBER: &str = "Could not convert value to a number";
 
 pub fn call(name: &str, arguments: &[Value]) -> Result<Value> {
-    if name != "exists" && arguments.iter().map(Value::bytes).sum::<usize>() > DOCUMENT_BYTES_MAX {
-        return Err(format!("The arguments of `{name}` exceed {DOCUMENT_BYTES_MAX} bytes"));
-    }
     Ok(match (name, arguments) {
         ("exists", [value]) => Value::of_flag(!value.is_null()),
         ("!", [value]) => Value::of_flag(!value.is_true()),

@@ -125,6 +125,9 @@ impl Pipeline {
                 "LIMIT" => Step::Limit { offset: words.number(name)?, count: words.number(name)? },
                 "SORTBY" => {
                     let keys = parse_sort_keys(request, words.list(name)?)?;
+                    // As in Redis, a LIMIT directly before applies after the sort.
+                    let earlier =
+                        request.pipeline.steps.pop_if(|_| at > 0 && steps[at - 1].0 == "LIMIT");
                     request.pipeline.steps.push(Step::Sort(keys));
                     let mut later = steps[at..].iter().take_while(|it| it.0 != "GROUPBY");
                     // As in Redis, LIMIT replaces MAX, whose default is 10.
@@ -132,7 +135,10 @@ impl Pipeline {
                         continue;
                     }
                     let count = if words.accept("MAX") { words.number("MAX")? } else { 0 };
-                    Step::Limit { offset: 0, count: if count == 0 { 10 } else { count } }
+                    earlier.unwrap_or(Step::Limit {
+                        offset: 0,
+                        count: if count == 0 { 10 } else { count },
+                    })
                 }
                 _ if request.pipeline.grouped.is_some() => {
                     return Err("LOAD cannot be applied after projectors or reducers".into());

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
+use crate::limits::DOCUMENT_BYTES_MAX;
 use crate::rows::{Cell, format_number};
 use crate::words::parse_number;
 
@@ -77,6 +78,16 @@ impl Value {
                 Value::List(all) => all.iter().map(Value::bytes).sum(),
                 _ => 0,
             }
+    }
+
+    /// Bounds the operands that an expression holds at once. `total` is their size so far.
+    pub(crate) fn counted(self, total: &mut usize) -> crate::Result<Value> {
+        *total += self.bytes();
+        if *total <= DOCUMENT_BYTES_MAX {
+            Ok(self)
+        } else {
+            Err(format!("The operands of an expression exceed {DOCUMENT_BYTES_MAX} bytes"))
+        }
     }
 }
 

@@ -37,7 +37,12 @@ impl Extract {
                 None if name == "__key" => Value::Text(key.into()),
                 None => property(document, name),
             };
-            let record: Vec<_> = filter.properties.iter().map(of).collect();
+            let mut bytes = 0;
+            let record: Vec<_> = filter
+                .properties
+                .iter()
+                .map(|it| of(it).counted(&mut bytes))
+                .collect::<Result<_>>()?;
             if !filter.expression.evaluate(&record, &mut Budget(SEGMENT_NS_MAX))?.is_true() {
                 return Ok(false);
             }

@@ -290,7 +290,7 @@ impl<'a> Parser<'a> {
             if is_word_byte(byte)
                 || b"()[]{}|-~@\"*%$:".contains(&byte)
                 || self.rest.starts_with(b"=>")
-                || self.rest.starts_with(b"''")
+                || byte == b'\'' && self.is_at_quotation()
             {
                 return Some(byte);
             }
@@ -309,6 +309,12 @@ impl<'a> Parser<'a> {
 
     pub fn expect(&mut self, token: &str) -> Result<()> {
         if self.accept(token) { Ok(()) } else { Err(self.syntax_error()) }
+    }
+
+    /// Tells an opening single quote from an apostrophe.
+    fn is_at_quotation(&self) -> bool {
+        let before = self.text[..self.text.len() - self.rest.len()].last();
+        !before.is_some_and(|byte| is_word_byte(*byte)) && self.rest[1..].contains(&b'\'')
     }
 
     fn is_at_field(&self) -> bool {

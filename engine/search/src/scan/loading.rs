@@ -4,7 +4,7 @@ use super::ranking::Hit;
 use super::{Scan, View};
 use crate::index::matching::{Matcher, Scoring};
 use crate::index::segment::{LIVE, Snapshot};
-use crate::limits::RESULT_BYTES_MAX;
+use crate::limits::ROW_BYTES_MAX;
 use crate::request::Origin;
 use crate::rows::Cell;
 use crate::source::Document;
@@ -43,6 +43,9 @@ impl Scan {
         } else {
             write_fields(view, hit, None, row);
         }
+        if row.len() > ROW_BYTES_MAX {
+            return Err(format!("A document exceeds {ROW_BYTES_MAX} bytes: return fewer fields"));
+        }
         budget.spend(500 + 200 * request.columns.len() + 4 * row.len());
         self.result_bytes += row.len();
         self.result.push(row);
@@ -77,7 +80,7 @@ fn write_fields(view: View<'_>, hit: &Hit, document: Option<&dyn Document>, row:
                 .for_each(|it| it.render(identifier, request.returns_arrays, &mut put));
         };
         match &column.origin {
-            _ if start > RESULT_BYTES_MAX => return,
+            _ if start > ROW_BYTES_MAX => return,
             Origin::Field(field) => render(&request.schema.fields[*field].identifier),
             Origin::Identifier(identifier) => render(identifier),
             Origin::Key => Cell::Text(&hit.key).put(row),
@@ -96,7 +99,7 @@ fn write_fields(view: View<'_>, hit: &Hit, document: Option<&dyn Document>, row:
     let Some(document) = document.filter(|_| request.loads_all) else { return };
     let taken = request.columns.iter().map(|it| &it.name).chain(&request.schema.payload_field);
     document.render_all(request.returns_arrays, &mut |name, value| {
-        if row.len() <= RESULT_BYTES_MAX && !taken.clone().any(|it| it.as_bytes() == name) {
+        if row.len() <= ROW_BYTES_MAX && !taken.clone().any(|it| it.as_bytes() == name) {
             Cell::Text(name).put(row);
             Cell::Text(value).put(row);
         }

@@ -5,7 +5,7 @@
 //! distance to `q` is about `|q - c|² + offset + slope (s·q)`, with `offset = |r|² + 2f (s·c)` and
 //! `slope = -2f`. One set of lookup tables for `s·q` serves all centroids.
 
-use super::kernels::{self, Group, LANES, dot, squared_distance_bf16};
+use super::kernels::{self, Group, LANES, squared_distance_bf16};
 use super::{Metric, VectorField, from_bf16};
 use crate::index::segment::DocId;
 
@@ -40,15 +40,14 @@ impl VectorField {
         self.dimensions.next_multiple_of(LANES).max(128)
     }
 
-    /// Afterwards the squared distance of two vectors is twice their cosine distance.
-    pub(super) fn transform(&self, values: &mut Vec<f32>) {
+    /// For COSINE, the squared distance of two results is twice their cosine distance.
+    pub(super) fn normalize(&self, values: &mut Vec<f32>) {
         values.truncate(self.dimensions);
         values.resize(self.coded_dimensions(), 0.0);
         if self.metric == Metric::Cosine {
-            let scale = dot(values, values).max(f32::MIN_POSITIVE).sqrt().recip();
+            let scale = super::product(values, values).max(1e-76).sqrt().recip() as f32;
             values.iter_mut().for_each(|it| *it *= scale);
         }
-        kernels::rotate(values);
     }
 }
 

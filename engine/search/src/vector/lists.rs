@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use super::codes::{Centroid, Codes, Nearest, Target};
-use super::kernels::{dot, prefetch, squared_distance};
+use super::kernels::{dot, prefetch, rotate, squared_distance};
 use super::{VectorField, is_moderate};
 use crate::Budget;
 use crate::index::Vectors;
@@ -40,9 +40,11 @@ pub struct VectorIndex {
     queue: VecDeque<DocId>,
     pub(super) lists: Vec<List>,
     free_lists: Vec<u32>,
-    /// The codes of the centroids, relative to `origin`. Their ids are list numbers.
+    /// The codes of the centroids, relative to the first one. Their ids are list numbers.
     pub(super) directory: Codes,
     origin: Centroid,
+    /// The first vector. It is subtracted from all, since rounding grows with their length.
+    pub(super) offset: Vec<f32>,
     /// The vectors in lists.
     pub listed: usize,
     /// Earned reassignments, the list being refined, and its members that remain.
@@ -80,6 +82,7 @@ impl VectorIndex {
             free_lists,
             directory,
             origin,
+            offset: Vec::new(),
             listed: 0,
             debt: 0,
             refined: 0,
@@ -161,6 +164,13 @@ impl VectorIndex {
             // A reused id may be queued twice.
             self.slots[id.slot()].homes[id.local()] = EXACT;
             self.slots[id.slot()].unlisted -= 1;
+            if self.listed == 0 && members.is_empty() {
+                vectors.read(id, &self.kind, &mut self.offset);
+                if !is_moderate(&self.offset) {
+                    self.offset.clear();
+                }
+                self.kind.normalize(&mut self.offset);
+            }
             members.push(self.read(vectors, id, budget));
         }
         let added = members.len() as isize;
@@ -222,6 +232,12 @@ impl VectorIndex {
         found
     }
 
+    /// Moves a normalized vector into the space of the codes.
+    pub(super) fn transform(&self, values: &mut [f32]) {
+        values.iter_mut().zip(&self.offset).for_each(|(value, offset)| *value -= offset);
+        rotate(values);
+    }
+
     fn can_list(&self) -> bool {
         self.queue.len() >= if self.listed == 0 { LIST_LEN_MAX / 2 } else { 1 }
     }
@@ -243,7 +259,8 @@ impl VectorIndex {
         if !is_moderate(&values) {
             values.clear();
         }
-        self.kind.transform(&mut values);
+        self.kind.normalize(&mut values);
+        self.transform(&mut values);
         budget.spend(700 + 6 * values.len());
         (id, values)
     }

@@ -64,8 +64,6 @@ pub(crate) struct VectorQuery {
     pub kind: VectorField,
     values: Vec<f32>,
     squared_norm: f64,
-    /// Shared by all shards of a node.
-    coded: std::sync::OnceLock<codes::Target>,
     pub neighbors: Option<usize>,
     pub radius: f32,
     pub alias: Option<String>,
@@ -181,7 +179,7 @@ impl VectorQuery {
             squared_norm: product(&values, &values),
             is_exact: !kind.is_approximate || !is_moderate(&values),
             values,
-            coded: Default::default(),
+
             neighbors: None,
             radius: f32::INFINITY,
             alias: None,
@@ -205,10 +203,10 @@ impl VectorQuery {
     }
 }
 
-/// Falls back to double precision where single precision overflows.
+/// Falls back to double precision where single precision is out of range.
 fn product(a: &[f32], b: &[f32]) -> f64 {
     match dot(a, b) {
-        sum if sum.is_finite() => sum.into(),
+        sum if sum.is_normal() => sum.into(),
         _ => a.iter().zip(b).map(|(a, b)| f64::from(*a) * f64::from(*b)).sum(),
     }
 }

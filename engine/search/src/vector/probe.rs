@@ -1,6 +1,7 @@
 //! Finds the candidates of an approximate query, by scanning the nearest lists.
 
 use super::codes::{Nearest, Target};
+use super::kernels::{dot, rotate};
 use super::lists::VectorIndex;
 use super::{Metric, VectorQuery};
 use crate::Budget;
@@ -12,7 +13,15 @@ pub const EFFORT_DEFAULT: usize = 10;
 /// One standard deviation of an estimate, over its slope and the distance to the centroid.
 const DEVIATION: f32 = 0.6;
 
+/// Codes cannot order a list that is this much closer to the query than the index's offset is, in
+/// squared distance. The nearest such lists are compared exactly.
+const DENSE_RATIO: f32 = 100.0;
+const DENSE_LISTS_MAX: usize = 4;
+
 pub struct Probe {
+    target: Target,
+    /// The members of dense lists.
+    certain: Vec<DocId>,
     /// The lists that remain, nearest last.
     lists: Vec<(f32, DocId)>,
     /// The search ends after this many eligible codes without a likely neighbor.
@@ -47,15 +56,34 @@ impl Probe {
             true => usize::MAX,
             false => 4 * (quota + 20 * share(k)) * index.directory.len() / index.listed.max(1) + 4,
         };
-        let mut lists = index.nearest_lists(query.target(), count, budget);
+        let (mut values, is_product) =
+            (query.values.clone(), query.kind.metric == Metric::InnerProduct);
+        query.kind.normalize(&mut values);
+        let shift = dot(&values, &index.offset);
+        if is_product {
+            rotate(&mut values)
+        } else {
+            index.transform(&mut values)
+        }
+        let target = Target::new(values, is_product);
+        let mut lists = index.nearest_lists(&target, count, budget);
         lists.reverse();
         let nearest = match (query.neighbors, query.kind.metric) {
             (Some(_), _) => Nearest::new(share(total), f32::INFINITY),
             (None, Metric::L2) => Nearest::new(usize::MAX, query.radius),
             (None, Metric::Cosine) => Nearest::new(usize::MAX, 2.0 * query.radius),
-            (None, Metric::InnerProduct) => Nearest::new(usize::MAX, 2.0 * (query.radius - 1.0)),
+            (None, Metric::InnerProduct) => {
+                Nearest::new(usize::MAX, 2.0 * (query.radius - 1.0 + shift))
+            }
         };
+        let limit =
+            if is_product { f32::MIN } else { dot(&target.values, &target.values) / DENSE_RATIO };
+        let dense = lists.iter().rev().take(DENSE_LISTS_MAX).take_while(|it| it.0 < limit);
+        let certain =
+            dense.flat_map(|it| &index.lists[it.1.0 as usize].codes.ids).copied().collect();
         Probe {
+            target,
+            certain,
             lists,
             quota,
             left: quota,
@@ -74,7 +102,7 @@ impl Probe {
         budget: &mut Budget,
     ) -> Option<Vec<DocId>> {
         let (target, is_range, nearest) =
-            (query.target(), query.neighbors.is_none(), &mut self.nearest);
+            (&self.target, query.neighbors.is_none(), &mut self.nearest);
         while self.left > 0
             && let Some((_, DocId(list))) = self.lists.pop()
         {
@@ -109,18 +137,9 @@ impl Probe {
             }
         }
         let mut found: Vec<_> = nearest.take().into_iter().map(|(_, id)| id).collect();
+        found.extend(self.certain.iter().filter(|id| is_eligible(**id)));
         found.sort_unstable();
         found.dedup();
         Some(found)
-    }
-}
-
-impl VectorQuery {
-    fn target(&self) -> &Target {
-        self.coded.get_or_init(|| {
-            let mut values = self.values.clone();
-            self.kind.transform(&mut values);
-            Target::new(values, self.kind.metric == Metric::InnerProduct)
-        })
     }
 }

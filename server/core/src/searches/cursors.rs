@@ -13,6 +13,9 @@ use crate::mesh::search::{CursorOrder, Failure};
 /// For each core. Redis has this limit for each index.
 const CURSORS_MAX: usize = 128;
 
+/// No cursor opens while the others hold more than one of these parts.
+const MAXMEMORY_PARTS: usize = 10;
+
 #[derive(Default)]
 pub struct Cursors(BTreeMap<i64, Open>);
 
@@ -36,8 +39,11 @@ impl Cursors {
         records: Cursor,
     ) -> Result<Vec<u8>, Failure> {
         let bytes: usize = self.0.values().map(|it| it.records.memory_bytes()).sum();
+        let share =
+            Some(context.config.maxmemory_bytes as usize / MAXMEMORY_PARTS).filter(|it| *it > 0);
         let options = request.cursor.filter(|_| {
-            self.0.len() < CURSORS_MAX && bytes < RESULT_BYTES_MAX / context.config.cores
+            self.0.len() < CURSORS_MAX
+                && bytes <= share.unwrap_or(usize::MAX).min(RESULT_BYTES_MAX) / context.config.cores
         });
         let options =
             options.ok_or("Too many cursors allocated: read them to the end, or delete them")?;
