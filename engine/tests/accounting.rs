@@ -88,6 +88,8 @@ impl Fixture {
         let allocated = allocated_bytes() - self.before_bytes;
         let error = counted as f64 / allocated as f64 * 100.0 - 100.0;
         println!("{what}: counted {counted}, allocated {allocated}, {error:+.2} %");
+        // The test harness keeps the output in a growing buffer.
+        self.before_bytes = allocated_bytes() - allocated;
         let allowed = allocated / 50 + 4096;
         assert!(counted.abs_diff(allocated) <= allowed, "{what}: {counted} of {allocated}");
     }

@@ -325,6 +325,7 @@ impl Shard {
     // Methods for the mutators.
 
     /// Every change of a key passes here, after its effect was appended.
+    #[inline]
     pub(crate) fn key_changed(&mut self, db: u16, hash: u64, key: &[u8]) {
         self.key_changed_unwatched(db, hash, key);
         self.watched.changed(db, key);
@@ -336,17 +337,18 @@ impl Shard {
         self.stats.changes += 1;
         self.touched.mark(hash, self.open_index);
         self.counts.forget(hash);
-        if self.notices.is_on {
+        if self.notices.is_on || self.indexes.is_some() {
             self.note_change(db, key);
         }
-        self.reindex(db, key);
     }
 
     #[cold]
+    #[inline(never)]
     fn note_change(&mut self, db: u16, key: &[u8]) {
-        if !self.effects.muted() {
+        if self.notices.is_on && !self.effects.muted() {
             self.notices.push(Notice::Changed(None), db, key);
         }
+        self.reindex(db, key);
     }
 
     pub(crate) fn everything_changed(&mut self) {
