@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::Result;
 use crate::aggregate::Pipeline;
+use crate::hybrid::{COMBINED, Hybrid};
 use crate::limits::{
     CLAUSES_MAX, COLUMNS_MAX, CURSOR_IDLE_MS_MAX, RESULTS_MAX, TIMEOUT_MS_DEFAULT,
 };
@@ -31,12 +32,14 @@ pub struct Request {
     pub cursor: Option<CursorOptions>,
     /// From dialect 3 on, a JSON path returns all its matches.
     pub(crate) returns_arrays: bool,
+    pub(crate) hybrid: Option<Box<Hybrid>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Command {
     Search,
     Aggregate,
+    Hybrid,
     Info,
     TagValues,
 }
@@ -57,14 +60,14 @@ pub struct CursorOptions {
     pub idle_ms: u64,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Column {
     pub name: String,
     pub is_hidden: bool,
     pub(crate) origin: Origin,
 }
 
-#[derive(Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Origin {
     Key,
     Score,
@@ -75,6 +78,8 @@ pub(crate) enum Origin {
     /// A hash field or JSON path outside the schema.
     Identifier(String),
     Computed,
+    /// One of the scores of FT.HYBRID.
+    Fused(usize),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,7 +91,7 @@ pub(crate) enum Scorer {
     Document,
 }
 
-const SCORERS: &[(&str, Scorer)] = &[
+pub(crate) const SCORERS: &[(&str, Scorer)] = &[
     ("BM25STD", Scorer::Bm25),
     ("BM25", Scorer::Bm25),
     ("TFIDF", Scorer::TfIdf),
@@ -99,9 +104,8 @@ const SCORERS: &[(&str, Scorer)] = &[
 type Deferred<'a> = Vec<(String, Words<'a>)>;
 
 impl Request {
-    /// Parses the arguments after the index name.
-    pub fn parse(schema: Arc<Schema>, command: Command, arguments: &[&[u8]]) -> Result<Request> {
-        let mut request = Request {
+    pub(crate) fn new(schema: Arc<Schema>, command: Command) -> Request {
+        Request {
             schema,
             command,
             query: Query::default(),
@@ -116,8 +120,13 @@ impl Request {
             pipeline: Pipeline::default(),
             cursor: None,
             returns_arrays: false,
-        };
-        let mut words = Words(arguments);
+            hybrid: None,
+        }
+    }
+
+    /// Parses the arguments after the index name.
+    pub fn parse(schema: Arc<Schema>, command: Command, arguments: &[&[u8]]) -> Result<Request> {
+        let (mut request, mut words) = (Request::new(schema, command), Words(arguments));
         match command {
             _ if arguments.len() > 2 * CLAUSES_MAX => {
                 return Err(format!("A query is limited to {} arguments", 2 * CLAUSES_MAX));
@@ -132,12 +141,27 @@ impl Request {
                 request.add_column(name, request.origin_of(name))?;
             }
             Command::Search | Command::Aggregate => request.parse_query(words)?,
+            Command::Hybrid => request.hybrid = Some(Hybrid::parse(&mut request, words)?.into()),
         }
         Ok(request)
     }
 
+    /// The requests that a shard scans for in one pass. Only the first uses the statistics.
+    pub fn scans(&self, statistics: &[f64]) -> &[Request] {
+        match &self.hybrid {
+            Some(hybrid) if self.needs_statistics() && statistics.is_empty() => {
+                &hybrid.queries[..1]
+            }
+            Some(hybrid) => &hybrid.queries,
+            None => std::slice::from_ref(self),
+        }
+    }
+
     /// Whether scores depend on term statistics, which a first pass over all shards collects.
     pub fn needs_statistics(&self) -> bool {
+        if let Some(hybrid) = &self.hybrid {
+            return hybrid.queries[0].needs_statistics();
+        }
         let is_ranked = self.command == Command::Search
             && self.sort.is_none()
             && self.limit > 0
@@ -164,6 +188,7 @@ impl Request {
             Some(field) => Origin::Field(field),
             None if alias == Some(name) => Origin::Distance,
             None if name == "__key" => Origin::Key,
+            None if name == "__score" && self.command == Command::Hybrid => Origin::Fused(COMBINED),
             None => self
                 .query
                 .ranges
@@ -196,11 +221,13 @@ impl Request {
         Ok(())
     }
 
-    fn parse_query(&mut self, mut words: Words<'_>) -> Result<()> {
-        let (text, mut deferred, count) =
-            (words.value("the query")?, Deferred::new(), words.0.len());
+    pub(crate) fn parse_options<'a>(
+        &mut self,
+        mut words: Words<'a>,
+    ) -> Result<(Options<'a>, Deferred<'a>)> {
+        let (mut deferred, count) = (Deferred::new(), words.0.len());
         let mut options = Options {
-            dialect: 1,
+            dialect: if self.command == Command::Hybrid { 2 } else { 1 },
             parameters: Vec::new(),
             language: self.schema.language,
             is_verbatim: false,
@@ -228,6 +255,12 @@ impl Request {
         }
         options.parameters.sort_unstable_by_key(|(name, _)| *name);
         self.returns_arrays = options.dialect >= 3;
+        Ok((options, deferred))
+    }
+
+    fn parse_query(&mut self, mut words: Words<'_>) -> Result<()> {
+        let text = words.value("the query")?;
+        let (options, mut deferred) = self.parse_options(words)?;
         self.query = Query::parse(&self.schema, text, &options)?;
         let vectors = self.query.ranges.iter().chain(&self.query.vector);
         for alias in vectors.filter_map(|it| it.alias.clone()).collect::<Vec<_>>() {
@@ -271,6 +304,10 @@ impl Request {
             }
             "SCORER" => self.scorer = words.choice(option, SCORERS)?,
             "TIMEOUT" => self.timeout_ms = words.number::<u32>(option)?.wrapping_sub(1) as u64 + 1,
+            "NOSORT" if self.command == Command::Hybrid => {}
+            "ADDSCORES" | "WITHSCORES" | "WITHCURSOR" if self.command == Command::Hybrid => {
+                return Err(unsupported(&format!("{option} in FT.HYBRID")));
+            }
             "WITHSCORES" | "ADDSCORES" => self.shape.has_score = true,
             "WITHSORTKEYS" => self.shape.has_sort_key = true,
             "NOCONTENT" => self.shape.omits_content = true,

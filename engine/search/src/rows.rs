@@ -109,14 +109,14 @@ impl Partial {
         self.chunks.iter().flat_map(|chunk| Cells(chunk)).map(Cell::text)
     }
 
+    pub(crate) fn rows(&self) -> impl Iterator<Item = Row<'_>> {
+        self.items().filter_map(Row::decode)
+    }
+
     /// The number of matches, and the best of them in their final order.
     pub fn best(&self, request: &Request) -> (usize, Vec<Row<'_>>) {
-        let mut rows: Vec<_> = self.items().filter_map(Row::decode).collect();
-        if let Some(wanted) = request.wanted().filter(|wanted| *wanted < rows.len()) {
-            rows.select_nth_unstable_by_key(wanted, |row| (row.rank, row.key));
-            rows.truncate(wanted);
-        }
-        rows.sort_unstable_by_key(|row| (row.order, row.rank, row.key));
+        let mut rows: Vec<_> = self.rows().collect();
+        keep_best(&mut rows, request);
         (
             if request.query.neighbors().is_some() { rows.len() } else { self.count(0) as usize },
             rows,
@@ -130,6 +130,14 @@ impl<'a> Row<'a> {
         let [rank, order, key] = [cells.next()?, cells.next()?, cells.next()?].map(Cell::text);
         Some(Row { rank, order, key, score: cells.next()?.number()?, cells })
     }
+}
+
+pub(crate) fn keep_best(rows: &mut Vec<Row<'_>>, request: &Request) {
+    if let Some(wanted) = request.wanted().filter(|wanted| *wanted < rows.len()) {
+        rows.select_nth_unstable_by_key(wanted, |row| (row.rank, row.key));
+        rows.truncate(wanted);
+    }
+    rows.sort_unstable_by_key(|row| (row.order, row.rank, row.key));
 }
 
 /// Prints as Redis's search does: integers in full, and others like C's `%.12g`.

@@ -53,6 +53,7 @@ pub struct Field {
     /// The name in queries.
     pub name: String,
     pub kind: FieldKind,
+    pub is_phonetic: bool,
     flags: u8,
 }
 
@@ -248,7 +249,7 @@ impl Field {
             "GEOSHAPE" => return Err(unsupported(&kind)),
             _ => return Err(format!("Invalid field type for field `{}`", quote(name.as_bytes()))),
         };
-        let mut flags = 0;
+        let (mut flags, mut is_phonetic) = (0, false);
         // The next field may be called `weight`.
         while !Field::begins(words) {
             match &mut kind {
@@ -256,7 +257,9 @@ impl Field {
                     *weight = words.number_in("WEIGHT", 0.0, 1e9)?
                 }
                 FieldKind::Text { .. } if words.accept("PHONETIC") => {
-                    return Err(unsupported("PHONETIC"));
+                    // As in Redis, all languages use the same rules.
+                    let matchers = ["dm:en", "dm:fr", "dm:pt", "dm:es"].map(|it| (it, true));
+                    is_phonetic = words.choice("PHONETIC", &matchers)?;
                 }
                 FieldKind::Tag { separator } if words.accept("SEPARATOR") => match words
                     .value("SEPARATOR")?
@@ -273,7 +276,7 @@ impl Field {
         if matches!(kind, FieldKind::Numeric) && flags >> Flag::Sortable as u8 & 1 == 1 {
             flags |= 1 << Flag::Unnormalized as u8;
         }
-        Ok(Field { identifier: identifier.into(), name: name.into(), kind, flags })
+        Ok(Field { identifier: identifier.into(), name: name.into(), kind, is_phonetic, flags })
     }
 
     fn begins(words: &Words<'_>) -> bool {

@@ -371,3 +371,12 @@ fn approximate_search_keeps_its_recall_with_filters_and_after_the_data_has_moved
         assert!(shard.index.memory_bytes() < full_bytes / 20);
     }
 }
+
+/// The rules look ahead and behind, which must not fail at the ends of a word.
+#[test]
+fn every_short_word_has_a_bounded_sound() {
+    for number in 0..27_u32.pow(4) {
+        let word = [0, 1, 2, 3].map(|at| b'a' + (number / 27_u32.pow(at) % 27) as u8);
+        assert!(crate::tokens::sound(&word).is_none_or(|it| (2..=5).contains(&it.len())));
+    }
+}

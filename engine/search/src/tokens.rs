@@ -1,5 +1,6 @@
 //! Splits text into terms, and finds their stems.
 
+use rphonetic::{DoubleMetaphone, Encoder};
 use rust_stemmers::{Algorithm, Stemmer};
 use smallvec::SmallVec;
 
@@ -66,6 +67,14 @@ pub fn lowercase(text: &[u8]) -> Token {
         Ok(text) if !text.is_ascii() => Token::from_slice(text.to_lowercase().as_bytes()),
         _ => text.iter().map(u8::to_ascii_lowercase).collect(),
     }
+}
+
+/// The Double Metaphone code of a word's ASCII letters, after a capital that no word contains.
+pub fn sound(word: &[u8]) -> Option<Token> {
+    let letters: String =
+        word.iter().take(64).map(|it| char::from(*it)).filter(char::is_ascii_alphabetic).collect();
+    let code = (letters.len() >= 3).then(|| DoubleMetaphone::default().encode(&letters))?;
+    (!code.is_empty()).then(|| [b'P'].into_iter().chain(code.bytes()).collect())
 }
 
 /// As in Redis, a word of under four bytes is its own stem.

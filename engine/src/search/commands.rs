@@ -25,6 +25,7 @@ pub fn command_of(spec: &CommandSpec) -> Option<Command> {
     Some(match spec.name {
         "ft.search" => Command::Search,
         "ft.aggregate" => Command::Aggregate,
+        "ft.hybrid" => Command::Hybrid,
         "ft.info" => Command::Info,
         "ft.tagvals" => Command::TagValues,
         _ => return None,
@@ -48,7 +49,7 @@ pub fn query(call: &mut Call<'_, '_>, command: Command) -> CommandResult {
             Vec::new()
         };
         let partial = scan_all(&mut call.space, &request, &statistics, budget)?;
-        write_result(&mut call.reply, &request, &partial, budget).map(drop)
+        write_result(&mut call.reply, &request, &partial, 0, budget).map(drop)
     })
 }
 

@@ -58,7 +58,11 @@ struct Backfill {
 
 /// The progress of a request on one shard.
 #[derive(Default)]
-pub struct ShardQuery(Option<Box<Scan>>);
+pub struct ShardQuery {
+    scan: Option<Box<Scan>>,
+    scans_done: usize,
+    result: Partial,
+}
 
 impl Indexes {
     #[inline(never)]
@@ -233,11 +237,18 @@ impl ShardQuery {
             return Ok(None);
         }
         let table = &shard.databases[0].table;
-        let view = View { request, index, source: &Keys { table, now_ms } };
-        self.0.take_if(|scan| !scan.is_of(index));
-        let scan =
-            self.0.get_or_insert_with(|| Scan::new(view, statistics, shard_count, now_ms).into());
-        let Some(mut result) = scan.run(view, budget)? else { return Ok(None) };
+        while let Some(request) = request.scans(statistics).get(self.scans_done) {
+            let view = View { request, index, source: &Keys { table, now_ms } };
+            let statistics = if self.scans_done == 0 { statistics } else { &[] };
+            self.scan.take_if(|scan| !scan.is_of(index));
+            let scan = self
+                .scan
+                .get_or_insert_with(|| Scan::new(view, statistics, shard_count, now_ms).into());
+            let Some(result) = scan.run(view, budget)? else { return Ok(None) };
+            self.result.merge(result);
+            (self.scan, self.scans_done) = (None, self.scans_done + 1);
+        }
+        let mut result = std::mem::take(self).result;
         if request.command == Command::Info {
             let unread =
                 backfill.as_ref().map_or(0, |it| table.len().saturating_sub(it.keys_read).max(1));
@@ -247,6 +258,6 @@ impl ShardQuery {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.0.as_ref().map_or(0, |scan| scan.memory_bytes())
+        self.result.bytes() + self.scan.as_ref().map_or(0, |scan| scan.memory_bytes())
     }
 }

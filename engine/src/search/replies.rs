@@ -24,6 +24,7 @@ pub fn write_result(
     reply: &mut Reply<'_>,
     request: &Request,
     partial: &Partial,
+    elapsed_ns: u64,
     budget: &mut Budget,
 ) -> search::Result<Option<Cursor>> {
     match request.command {
@@ -33,6 +34,18 @@ pub fn write_result(
             let tags: BTreeSet<_> = partial.items().collect();
             reply.set(tags.len());
             tags.into_iter().for_each(|tag| reply.bulk(tag));
+        }
+        Command::Hybrid => {
+            let ((total, records), names) =
+                (Pipeline::run(request, partial, budget)?, Pipeline::names(request));
+            reply.map(4);
+            reply.simple("total_results");
+            reply.count(total);
+            reply.simple("results");
+            reply.array(records.len());
+            records.iter().for_each(|it| write_properties(reply, &names, it));
+            reply.raw(b"+warnings\r\n*0\r\n+execution_time\r\n");
+            reply.double(elapsed_ns as f64 / 1e6);
         }
         Command::Aggregate => {
             let ((total, records), names) =
@@ -171,16 +184,18 @@ fn write_cell(reply: &mut Reply<'_>, cell: Cell<'_>) {
     }
 }
 
-fn write_record(reply: &mut Reply<'_>, names: &[&str], Record { values, rest }: &Record<'_>) {
-    write_parts(reply, &["extra_attributes"], |reply, _| {
-        let shown = names.iter().zip(values).filter(|(_, value)| !matches!(value, Value::Missing));
-        reply.map(shown.clone().count() + rest.clone().count() / 2);
-        for (name, value) in shown {
-            reply.bulk(name.as_bytes());
-            write_value(reply, value);
-        }
-        rest.clone().for_each(|cell| write_cell(reply, cell));
-    });
+fn write_record(reply: &mut Reply<'_>, names: &[&str], record: &Record<'_>) {
+    write_parts(reply, &["extra_attributes"], |reply, _| write_properties(reply, names, record));
+}
+
+fn write_properties(reply: &mut Reply<'_>, names: &[&str], Record { values, rest }: &Record<'_>) {
+    let shown = names.iter().zip(values).filter(|(_, value)| !matches!(value, Value::Missing));
+    reply.map(shown.clone().count() + rest.clone().count() / 2);
+    for (name, value) in shown {
+        reply.bulk(name.as_bytes());
+        write_value(reply, value);
+    }
+    rest.clone().for_each(|cell| write_cell(reply, cell));
 }
 
 fn write_value(reply: &mut Reply<'_>, value: &Value) {

@@ -79,6 +79,12 @@ commands! {
         arity: -3, flags: [READONLY ALL_SHARDS INDEX], acl: [], keys: [],
         run: Engine(|call| query(call, Command::Aggregate)), place: Read,
     }
+    "ft.hybrid" "index (SEARCH) query (VSIM) field vector [option...]" {
+        summary: "Fuses the rankings of a text query and a vector query.",
+        group: "search", since: "2.0.0", cost: "O(N) for N matching documents",
+        arity: -7, flags: [READONLY ALL_SHARDS INDEX], acl: [], keys: [],
+        run: Engine(|call| query(call, Command::Hybrid)), place: Read,
+    }
     "ft.tagvals" "index field" {
         summary: "Returns the distinct values of a tag field.",
         group: "search", since: "2.0.0", cost: "O(N) for N matching documents",

@@ -84,3 +84,44 @@ fn json_fields_are_indexed_by_path_and_count_as_memory() {
             .contains("a\r\n+extra_attributes\r\n%1\r\n$1\r\nd\r\n$1\r\n5\r\n")
     );
 }
+
+#[test]
+fn hybrid_queries_fuse_the_rankings_of_all_shards() {
+    let mut fixture = Fixture::new(3);
+    fixture.run("FT.CREATE i SCHEMA t TEXT v VECTOR FLAT 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2");
+    // By text the order is a, b. By distance it is c, b, d, a.
+    for fields in ["a t red,red v 9", "b t red,blue v 1", "c t blue v 0", "d t green v 2"] {
+        fixture.run(&format!("HSET {fields}"));
+    }
+    for (options, wanted) in [
+        ("LOAD 1 @v", ":4 +results v 1 v 9 v 0 v 2 +warnings"),
+        ("KNN 2 K 1 COMBINE RRF 2 CONSTANT 0", "__key c __score 1 __key b __score 0.5 +warnings"),
+        ("FILTER green COMBINE RRF 2 WINDOW 1 LOAD 1 @v", ":2 +results v 9 v 2 +warnings"),
+        ("RANGE 2 RADIUS 1 YIELD_SCORE_AS s LOAD 1 @v", "+results s 0.5 v 1 v 9 s 1 v 0 +warnings"),
+        ("COMBINE LINEAR 4 ALPHA 0 BETA 2 LIMIT 2 1", "+results __key d __score 0.4 +warnings"),
+        ("GROUPBY 0 REDUCE SUM 1 @v AS sum", "+results sum 12 +warnings"),
+        ("RANGE 2 K 1", "-Unknown argument `K` in RANGE"),
+        ("YIELD_SCORE_AS t", "-Property `t` already exists"),
+    ] {
+        let query = format!("FT.HYBRID i SEARCH red VSIM @v $q {options} PARAMS 2 q 0");
+        let reply = fixture.run_flat(&query);
+        assert!(reply.contains(wanted), "{options}: {reply}");
+    }
+}
+
+#[test]
+fn phonetic_fields_match_words_that_sound_alike() {
+    let mut fixture = Fixture::new(2);
+    fixture.run("FT.CREATE i SCHEMA p TEXT NOSTEM PHONETIC dm:en t TEXT");
+    for line in ["HSET a p John", "HSET b p Jon", "HSET c t John p Mary"] {
+        fixture.run(line);
+    }
+    for (query, wanted) in [
+        ("jon", ":2 a b"),
+        ("jon VERBATIM", ":1 b"),
+        ("@p:jon=>{$phonetic:false}", ":1 b"),
+        ("@t:jon=>{$phonetic:true}", "-field does not support phonetics"),
+    ] {
+        assert_eq!(fixture.run_flat(&format!("FT.SEARCH i {query} NOCONTENT SORTBY p")), wanted);
+    }
+}

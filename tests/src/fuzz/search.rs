@@ -8,7 +8,7 @@ use super::memory::within;
 use crate::differential::random::Random;
 
 const SCHEMA: &str = "PREFIX 1 k FILTER @n>-5 STOPWORDS 1 of SCHEMA t TEXT WEIGHT 2 INDEXEMPTY \
-    g TAG SEPARATOR , INDEXMISSING n NUMERIC SORTABLE p GEO \
+    PHONETIC dm:en g TAG SEPARATOR , INDEXMISSING n NUMERIC SORTABLE p GEO \
     v VECTOR HNSW 6 TYPE FLOAT16 DIM 2 DISTANCE_METRIC COSINE";
 const CLAUSES: &str = r#"*;runs;-of;~é*;*un*;%%rum%%;w'r?n*';"big run";(a|big run);@t|g:(a $q);|a
     @g:{a\ b|"c"|*d|$q};@n:[(1 +inf];@n!=-$k;@p:[1 2 $k km];ismissing(@g);@t:""
@@ -22,6 +22,8 @@ const STEPS: &str = "LOAD *;LOAD 2 @t __key;ADDSCORES;LIMIT 1 2;SORTBY 3 @n DESC
     APPLY parsetime(timefmt(@n^9),'%FT%TZ')/month(1e9);APPLY geodistance(@p,1,$k)
     GROUPBY 2 @g @t REDUCE QUANTILE 2 n 0.5 AS n;GROUPBY 0 REDUCE FIRST_VALUE 3 t BY n AS g
     GROUPBY 1 @n REDUCE RANDOM_SAMPLE 2 g 2 AS g REDUCE STDDEV 1 n";
+const FUSIONS: &str = "KNN 2 K 2;RANGE 4 RADIUS 1 YIELD_SCORE_AS s;FILTER 3 @n>1 POLICY ADHOC
+    COMBINE RRF 4 WINDOW 2 CONSTANT 0;COMBINE LINEAR 2 ALPHA 1 YIELD_SCORE_AS c;SORTBY 1 @__score";
 
 pub fn case(seed: u64) {
     let (random, mut fixture) = (&mut Random::new(seed), Fixture::new(2));
@@ -47,6 +49,13 @@ pub fn case(seed: u64) {
             2,
             if random.percent(40) { damaged(query.as_bytes(), random) } else { query.into() },
         );
+        run(&mut fixture, all);
+    }
+    for _ in 0..5 {
+        let (fusion, steps) = (some_of(FUSIONS, random), some_of(STEPS, random));
+        let line = format!("FT.HYBRID i SEARCH VSIM @v $q {fusion} {steps} PARAMS 4 k 2 q 4321");
+        let mut all = words(&line, 2, random);
+        all.insert(3, some_of(CLAUSES, random).into());
         run(&mut fixture, all);
     }
 }

@@ -11,9 +11,12 @@ fn every_node_answers_for_all_shards_and_only_to_users_of_the_prefix() {
             .unwrap();
     let leader = cluster.leader().unwrap();
     let follower = (leader + 1) % 3;
-    cluster.await_reply(follower, "FT.CREATE i PREFIX 1 k SCHEMA t TEXT n NUMERIC", "OK").unwrap();
+    let schema = "t TEXT n NUMERIC v VECTOR FLAT 6 TYPE UINT8 DIM 2 DISTANCE_METRIC L2";
+    cluster
+        .await_reply(follower, &format!("FT.CREATE i PREFIX 1 k SCHEMA {schema}"), "OK")
+        .unwrap();
     for n in 0..20 {
-        cluster.ask(&format!("HSET k{n} t running n {n}")).unwrap();
+        cluster.ask(&format!("HSET k{n} t running n {n} v {n:02}")).unwrap();
     }
     assert_eq!(cluster.ask(QUERY).unwrap().flat(), "20 k19 k18");
     cluster.reader(follower).unwrap().await_reply(QUERY, "20 k19 k18").unwrap();
@@ -43,6 +46,8 @@ fn every_node_answers_for_all_shards_and_only_to_users_of_the_prefix() {
     for place in 0..3 {
         cluster.await_reply(place, QUERY, "20 k19 k18").unwrap();
         cluster.await_reply(place, "FT.SEARCH i run LIMIT 0 1 NOCONTENT", "20 k0").unwrap();
+        let hybrid = "FT.HYBRID i SEARCH run VSIM @v $q KNN 2 K 1 PARAMS 2 q 17";
+        cluster.await_reply(place, hybrid, "total_results 20 results __key k17").unwrap();
         let first = cluster
             .ask_at(place, "FT.AGGREGATE i @n<2 LOAD 1 n WITHCURSOR COUNT 1")
             .unwrap()

@@ -37,6 +37,10 @@ fn generated_commands_obey_the_law_of_effects() {
                     fixture.advance_ms(WAIT_MS);
                 }
             }
+            run(&mut fixture, &words!["ft.create", "i", "schema", "f", "tag"], seed);
+            if run(&mut fixture, &words!["ft.drop", "i"], seed) {
+                changed.insert("ft.drop".to_owned());
+            }
             // The tester begins each seed with FLUSHALL.
             if run(&mut fixture, &words!["flushall"], seed) {
                 changed.insert("flushall".to_owned());

@@ -63,8 +63,12 @@ impl Pipeline {
         partial: &'a Partial,
         budget: &mut Budget,
     ) -> Result<(usize, Vec<Record<'a>>)> {
-        let mut records: Vec<_> =
-            partial.best(request).1.into_iter().map(|row| Record::of(request, row)).collect();
+        let mut records = match &request.hybrid {
+            Some(hybrid) => hybrid.fuse(request, partial),
+            None => {
+                partial.best(request).1.into_iter().map(|row| Record::of(request, row)).collect()
+            }
+        };
         let (mut total, mut meter) = (records.len(), Meter { budget, bytes: 0 });
         for step in &request.pipeline.steps {
             meter.charge(100 * records.len(), 0)?;
@@ -209,7 +213,7 @@ impl Step {
 }
 
 impl<'a> Record<'a> {
-    fn of(request: &Request, Row { cells: mut rest, .. }: Row<'a>) -> Record<'a> {
+    pub(crate) fn of(request: &Request, Row { cells: mut rest, .. }: Row<'a>) -> Record<'a> {
         let values = request.columns.iter().map(|it| {
             rest.next().map_or(Value::Missing, |cell| Value::of(cell, request.is_numeric(it)))
         });

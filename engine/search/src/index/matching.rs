@@ -41,6 +41,14 @@ pub struct Matcher<'a> {
 /// If given, only these documents are of interest. A result may be wrong about the others.
 type Among<'a> = Option<&'a [Match]>;
 
+/// How a posting list matches a term.
+#[derive(Clone, Copy, PartialEq)]
+enum Relation {
+    Word,
+    Stem,
+    Sound,
+}
+
 impl Scoring {
     /// `statistics` counts the documents, their total length, and the documents of each term.
     pub fn new(scorer: Scorer, statistics: &[f64]) -> Scoring {
@@ -192,30 +200,35 @@ impl<'a> Matcher<'a> {
     /// documents, if that is known without counting.
     fn occurrences(&mut self, term: usize) -> (Cow<'a, [Occurrence]>, Option<u16>) {
         let (terms, term) = (&self.segment.terms, &self.request.query.terms[term]);
-        let mut lists = SmallVec::<[(&Postings, bool); 4]>::new();
-        lists.extend(term.stem.iter().filter_map(|stem| Some((terms.entries.get(stem)?, true))));
+        let mut lists = SmallVec::<[(&Postings, Relation); 4]>::new();
+        lists.extend(
+            term.stem.iter().filter_map(|stem| Some((terms.entries.get(stem)?, Relation::Stem))),
+        );
+        lists.extend(
+            term.sound.iter().filter_map(|it| Some((terms.entries.get(it)?, Relation::Sound))),
+        );
         if !term.is_stem_enough {
-            terms.find(&term.pattern, &mut self.allowance, |list| lists.push((list, false)));
+            terms.find(&term.pattern, &mut self.allowance, |list| {
+                lists.push((list, Relation::Word))
+            });
         }
         let count: usize = lists.iter().map(|it| it.0.occurrences.len()).sum();
         self.allowance.spend(300 + count * if lists.len() > 1 { 20 } else { 2 });
         match lists[..] {
             _ if self.allowance.is_spent() => Default::default(),
-            [(list, is_stem)]
+            [(list, relation)]
                 if term.fields == u128::MAX
-                    && (term.is_stem_enough || !is_stem && !list.has_derived) =>
+                    && (term.is_stem_enough || relation == Relation::Word && !list.has_derived) =>
             {
                 (list.occurrences[..].into(), Some(list.documents))
             }
             _ => {
                 let (mut all, fields) = (Vec::with_capacity(count), &self.request.schema.fields);
-                for (list, is_stem) in &lists {
-                    let counts = |it: &&Occurrence| {
-                        if *is_stem {
-                            !fields[it.field()].has(Flag::NoStem)
-                        } else {
-                            !it.is_derived()
-                        }
+                for (list, relation) in &lists {
+                    let counts = |it: &&Occurrence| match relation {
+                        Relation::Word => !it.is_derived(),
+                        Relation::Stem => !fields[it.field()].has(Flag::NoStem),
+                        Relation::Sound => true,
                     };
                     all.extend(
                         list.occurrences
@@ -251,6 +264,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
+    #[inline(always)]
     fn score(&self, term: usize, found: &[Occurrence]) -> f32 {
         let Some(rarity) = self.scoring.rarities.get(term) else { return 0.0 };
         let frequency: f32 =

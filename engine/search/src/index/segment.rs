@@ -15,7 +15,7 @@ use crate::limits::{SEGMENT_BYTES_MAX, SEGMENT_DOCUMENTS_MAX};
 use crate::rows::{Cell, Cells};
 use crate::schema::{Field, FieldKind, Flag, Schema};
 use crate::source::Point;
-use crate::tokens::{Token, stem, words};
+use crate::tokens::{Token, sound, stem, words};
 
 pub const LIVE: u64 = u64::MAX;
 
@@ -35,6 +35,7 @@ pub struct Segment {
     key_ends: Vec<u32>,
     /// The first distinctive bytes of each key. They decide most ties.
     pub ordinals: Vec<u64>,
+    pub least_ordinal: u64,
     pub states: Vec<State>,
     pub norms: Vec<Norms>,
     pub terms: Dictionary<Postings>,
@@ -60,7 +61,7 @@ pub struct Norms {
     pub score: f32,
 }
 
-/// The occurrences of a word, and of the words that have it as their stem.
+/// The occurrences of a word, and of the words that have it as their stem or sound.
 #[derive(Default)]
 pub struct Postings {
     pub occurrences: SmallVec<[Occurrence; 2]>,
@@ -185,6 +186,8 @@ impl Segment {
         let ordinal = u64::from_be_bytes(std::array::from_fn(|at| {
             key.get(common + at).copied().unwrap_or(0)
         }));
+        self.least_ordinal =
+            if self.ordinals.is_empty() { ordinal } else { ordinal.min(self.least_ordinal) };
         self.bytes += self.keys.capacity() - capacity
             + push(&mut self.key_ends, self.keys.len() as u32)
             + push(&mut self.ordinals, ordinal)
@@ -245,6 +248,12 @@ impl Segment {
             terms.entries[own].occurrences.iter().rev().take(256).take_while(|it| it.doc == at.doc);
         let top = &mut norms[usize::from(at.doc)].top_frequency;
         *top = top.max(repeats.count() as f32 * field.weight());
+        if field.is_phonetic
+            && let Some(sound) = sound(word)
+        {
+            let sound = terms.intern(&sound, bytes);
+            *bytes += terms.entries[sound].add(Occurrence { bits: at.bits | 1, ..at });
+        }
         if field.has(Flag::NoStem) {
             return;
         }

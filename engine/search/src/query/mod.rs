@@ -4,9 +4,11 @@ mod explain;
 mod fields;
 mod parser;
 
+use crate::Result;
 use crate::source::Point;
 use crate::tokens::{Language, Token};
 use crate::vector::VectorQuery;
+use crate::words::quote;
 
 #[derive(Debug, Default)]
 pub struct Query {
@@ -80,8 +82,10 @@ pub(crate) struct Term {
     pub fields: u128,
     /// Words with this stem match too, in fields without NOSTEM.
     pub stem: Option<Token>,
-    /// The stem's posting list has all matches.
+    /// The stem's posting list includes the word's.
     pub is_stem_enough: bool,
+    /// Words with this sound match too, in PHONETIC fields.
+    pub sound: Option<Token>,
 }
 
 #[derive(Debug)]
@@ -96,6 +100,13 @@ pub(crate) enum Pattern {
 /// These bytes never occur in UTF-8.
 const ANY: u8 = 0xff;
 const ONE: u8 = 0xfe;
+
+impl<'a> Options<'a> {
+    pub fn parameter(&self, name: &[u8]) -> Result<&'a [u8]> {
+        let found = self.parameters.binary_search_by_key(&name, |it| it.0);
+        Ok(self.parameters[found.map_err(|_| format!("No such parameter `{}`", quote(name)))?].1)
+    }
+}
 
 impl Query {
     /// The K of a KNN clause.

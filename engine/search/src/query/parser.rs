@@ -6,7 +6,7 @@ use super::{ANY, Node, ONE, Options, Pattern, Query, Term};
 use crate::Result;
 use crate::limits::{CLAUSES_MAX, DEPTH_MAX, PATTERN_BYTES_MAX, QUERY_BYTES_MAX};
 use crate::schema::{Flag, Schema};
-use crate::tokens::{Token, is_word_byte, lowercase, stem, take_word, words};
+use crate::tokens::{Token, is_word_byte, lowercase, sound, stem, take_word, words};
 use crate::words::{quote, unsupported};
 
 pub(super) struct Parser<'a> {
@@ -87,6 +87,7 @@ impl<'a> Parser<'a> {
     fn clause(&mut self, fields: u128) -> Result<Option<Node>> {
         self.depth += 1;
         self.count_clause()?;
+        let first_term = self.query.terms.len();
         let mut node = match self.peek() {
             _ if self.accept("-") => self.operand(fields)?.map(|node| Node::Not(node.into())),
             _ if self.accept("~") => self.operand(fields)?.map(|node| Node::Optional(node.into())),
@@ -101,12 +102,16 @@ impl<'a> Parser<'a> {
             _ => self.word(fields)?,
         };
         let (mut slop, mut in_order, mut weight) = (None, false, None);
+        let mut phonetic = None;
         for (name, value) in self.attributes()? {
             let invalid = || format!("Invalid value ({}) for `{name}`", quote(value));
             match name.as_str() {
                 "slop" => slop = Some(quote(value).parse().map_err(|_| invalid())?),
                 "inorder" => {
                     in_order = quote(value).to_lowercase().parse().map_err(|_| invalid())?
+                }
+                "phonetic" => {
+                    phonetic = Some(quote(value).to_lowercase().parse().map_err(|_| invalid())?)
                 }
                 "weight" => {
                     weight = Some(
@@ -119,6 +124,9 @@ impl<'a> Parser<'a> {
                 }
                 _ => return Err(unsupported(&format!("The attribute `{name}`"))),
             }
+        }
+        if let Some(is_on) = phonetic {
+            self.set_phonetic(first_term, is_on)?;
         }
         node = node.map(|node| with_proximity(node, slop, in_order)).transpose()?;
         self.depth -= 1;
@@ -188,8 +196,26 @@ impl<'a> Parser<'a> {
             && self.options.language == self.schema.language
             && self.schema.language_field.is_none()
             && fields & self.schema.mask(|it| it.has(Flag::NoStem)) == 0;
-        self.query.terms.push(Term { pattern, fields, stem, is_stem_enough });
+        let sound = match &pattern {
+            Pattern::Exact(word) if stems && self.is_phonetic(fields) => sound(word),
+            _ => None,
+        };
+        self.query.terms.push(Term { pattern, fields, stem, is_stem_enough, sound });
         Ok(Some(self.query.terms.len() - 1))
+    }
+
+    fn is_phonetic(&self, fields: u128) -> bool {
+        fields & self.schema.mask(|it| it.is_phonetic) != 0
+    }
+
+    /// The attribute `$phonetic`, for the terms from `first` on.
+    fn set_phonetic(&mut self, first: usize, is_on: bool) -> Result<()> {
+        if !is_on {
+            self.query.terms[first..].iter_mut().for_each(|it| it.sound = None);
+        } else if !self.query.terms[first..].iter().all(|it| self.is_phonetic(it.fields)) {
+            return Err("field does not support phonetics".into());
+        }
+        Ok(())
     }
 
     /// `w'a?b*'`, if that comes next.
@@ -249,9 +275,7 @@ impl<'a> Parser<'a> {
     }
 
     fn look_up(&mut self, name: &[u8]) -> Result<&'a [u8]> {
-        let found = self.options.parameters.binary_search_by_key(&name, |it| it.0);
-        let (_, value) = self.options.parameters
-            [found.map_err(|_| format!("No such parameter `{}`", quote(name)))?];
+        let value = self.options.parameter(name)?;
         self.parameter_bytes += value.len();
         if self.parameter_bytes > 2 * QUERY_BYTES_MAX {
             Err(self.error("Parameters too long"))

@@ -90,7 +90,7 @@ fn write_fields(view: View<'_>, hit: &Hit, document: Option<&dyn Document>, row:
                 .distance(&request.query.ranges[*at], hit.id)
                 .map_or(Cell::Missing, |it| Cell::Number(it.into()))
                 .put(row),
-            Origin::Computed => {}
+            Origin::Computed | Origin::Fused(_) => {}
         }
         if row.len() == start {
             Cell::Missing.put(row);

@@ -1,5 +1,6 @@
 //! Keeps a shard's best matches. Keys break ties, so that every node gives the same order.
 
+use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
 use smallvec::SmallVec;
@@ -135,9 +136,11 @@ impl Best {
         let order =
             |it: &Match| (quick_rank(segment, by, it), segment.ordinals[usize::from(it.doc)]);
         if let Some(worst) = self.worst() {
-            matches.retain(|it| {
-                quick_rank(segment, by, it) <= worst.rank.number
-                    && order(it) <= (worst.rank.number, worst.ordinal)
+            // Reading an ordinal is usually a cache miss.
+            let may_win_ties = segment.least_ordinal <= worst.ordinal;
+            matches.retain(|it| match quick_rank(segment, by, it).cmp(&worst.rank.number) {
+                Ordering::Equal => may_win_ties && order(it).1 <= worst.ordinal,
+                other => other.is_lt(),
             });
         }
         if matches.len() > 2 * count {

@@ -72,6 +72,14 @@ pub(crate) struct VectorQuery {
 }
 
 impl VectorField {
+    /// A score that is 1 for equal unit vectors, and falls with the distance.
+    pub(crate) fn similarity(&self, distance: f64) -> f64 {
+        match self.metric {
+            Metric::L2 => 1.0 / (1.0 + distance),
+            Metric::InnerProduct | Metric::Cosine => 1.0 - distance / 2.0,
+        }
+    }
+
     pub fn element_name(&self) -> &'static str {
         ELEMENTS[self.element as usize].0
     }

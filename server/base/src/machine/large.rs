@@ -47,6 +47,8 @@ impl LargeWork {
 /// The results of a search query from all shards.
 #[derive(Debug)]
 pub struct LargeMerge {
+    /// The time that the shards took. Only FT.HYBRID measures it.
+    pub elapsed_ns: u64,
     pub id: u64,
     pub request: std::sync::Arc<search::request::Request>,
     pub partial: search::rows::Partial,
@@ -60,8 +62,13 @@ impl LargeMerge {
     pub fn run_within(&mut self, ns: usize) -> bool {
         let (mut reply, mut budget) =
             (Reply::new(&mut self.reply, self.protocol), search::Budget(ns));
-        self.result =
-            engine::search::write_result(&mut reply, &self.request, &self.partial, &mut budget);
+        self.result = engine::search::write_result(
+            &mut reply,
+            &self.request,
+            &self.partial,
+            self.elapsed_ns,
+            &mut budget,
+        );
         self.result.is_ok() || !budget.is_spent()
     }
 }

@@ -121,7 +121,7 @@ fn begin_pass(core: &mut Core, id: u64, query: Query) {
 }
 
 pub fn on_result(core: &mut Core, id: u64, result: Result<Partial, Failure>) {
-    let Some(Pending { query: Some(query), missing, partial, protocol, .. }) =
+    let Some(Pending { query: Some(query), missing, partial, protocol, began_ns, .. }) =
         core.searches.pending.get_mut(&id)
     else {
         return;
@@ -149,6 +149,10 @@ pub fn on_result(core: &mut Core, id: u64, result: Result<Partial, Failure>) {
         return begin_pass(core, id, query);
     }
     let mut merge = LargeMerge {
+        elapsed_ns: match request.command {
+            Command::Hybrid => core.context.host.monotonic_ns().saturating_sub(*began_ns),
+            _ => 0,
+        },
         id,
         request,
         partial,

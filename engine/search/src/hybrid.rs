@@ -1,0 +1,247 @@
+//! FT.HYBRID: a text query and a vector query, whose rankings are fused before the pipeline.
+//!
+//! Each shard runs both. Their rows start with an extra cell, which tells them apart: the distance,
+//! or nothing for the text query.
+
+use std::collections::BTreeMap;
+
+use crate::Result;
+use crate::aggregate::{Pipeline, Record, Value};
+use crate::limits::RESULTS_MAX;
+use crate::query::{Options, Query};
+use crate::request::{Column, Command, Origin, Request, SCORERS};
+use crate::rows::{Partial, keep_best};
+use crate::schema::FieldKind;
+use crate::vector::VectorQuery;
+use crate::words::{Words, bad, quote};
+
+/// The positions of a document's scores. The first two are also those of the queries.
+const TEXT: usize = 0;
+const VECTOR: usize = 1;
+pub(crate) const COMBINED: usize = 2;
+
+#[derive(Debug)]
+pub struct Hybrid {
+    pub queries: [Request; 2],
+    fusion: Fusion,
+}
+
+#[derive(Debug)]
+enum Fusion {
+    ReciprocalRank { constant: f64 },
+    Linear { weights: [f64; 2] },
+}
+
+/// The VSIM clause. It is resolved once PARAMS is known.
+#[derive(Default)]
+struct Similarity<'a> {
+    field: &'a str,
+    vector: &'a [u8],
+    filter: Option<&'a [u8]>,
+    neighbors: Option<usize>,
+    radius: Option<f32>,
+    effort: Option<usize>,
+    is_exact: bool,
+}
+
+impl Hybrid {
+    pub(crate) fn parse(request: &mut Request, mut words: Words<'_>) -> Result<Hybrid> {
+        let text = clause(&mut words, "SEARCH")?.value("SEARCH")?;
+        accept_alias(request, &mut words, TEXT)?;
+        if words.accept("SCORER") {
+            request.scorer = words.choice("SCORER", SCORERS)?;
+        }
+        accept_alias(request, &mut words, TEXT)?;
+        let similarity = Similarity::parse(request, clause(&mut words, "VSIM")?)?;
+        let mut window = similarity.neighbors.unwrap_or(0).max(20);
+        let fusion = Fusion::parse(request, &mut words, &mut window)?;
+        let (options, mut steps) = request.parse_options(words)?;
+        if !steps.iter().any(|(name, _)| name == "LOAD") {
+            request.add_column("__key", Origin::Key)?;
+            if !request.columns.iter().any(|it| it.origin == Origin::Fused(COMBINED)) {
+                request.add_column("__score", Origin::Fused(COMBINED))?;
+            }
+        }
+        if !steps.iter().any(|(name, _)| name == "LIMIT") {
+            steps.push(("LIMIT".into(), Words(&[b"0", b"10"])));
+        }
+        Pipeline::parse(request, steps, &options.parameters)?;
+        let text = subquery(request, text, &options, window)?;
+        let mut near = subquery(request, similarity.filter.unwrap_or(b"*"), &options, window)?;
+        near.query.vector = Some(similarity.resolve(request, &options, window)?);
+        near.columns[0].origin = Origin::Distance;
+        Ok(Hybrid { queries: [text, near], fusion })
+    }
+
+    /// The documents that either query has found, best first.
+    pub(crate) fn fuse<'a>(&self, request: &Request, partial: &'a Partial) -> Vec<Record<'a>> {
+        let (mut rankings, mut documents) = ([Vec::new(), Vec::new()], BTreeMap::new());
+        for mut row in partial.rows() {
+            let distance = row.cells.next().and_then(|cell| cell.number());
+            if let Some((distance, query)) =
+                distance.zip(self.queries[VECTOR].query.vector.as_ref())
+            {
+                row.score = query.kind.similarity(distance);
+            }
+            rankings[if distance.is_some() { VECTOR } else { TEXT }].push(row);
+        }
+        for (query, mut rows) in rankings.into_iter().enumerate() {
+            keep_best(&mut rows, &self.queries[query]);
+            for (rank, row) in (1..).zip(rows) {
+                let score = row.score;
+                let (scores, _) = documents.entry(row.key).or_insert(([None; 3], row));
+                scores[query] = Some(score);
+                *scores[COMBINED].get_or_insert(0.0) += match self.fusion {
+                    Fusion::ReciprocalRank { constant } => 1.0 / (constant + f64::from(rank)),
+                    Fusion::Linear { weights } => weights[query] * score,
+                };
+            }
+        }
+        let mut documents: Vec<_> = documents.into_values().collect();
+        documents.sort_by_key(|(scores, _)| scores[COMBINED].map(|it| crate::scan::sortable(-it)));
+        let records = documents.into_iter().map(|(scores, row)| {
+            let mut record = Record::of(request, row);
+            for (column, value) in request.columns.iter().zip(&mut record.values) {
+                if let Origin::Fused(at) = column.origin {
+                    *value = scores[at].map_or(Value::Missing, Value::Number);
+                }
+            }
+            record
+        });
+        records.collect()
+    }
+}
+
+impl Fusion {
+    fn parse(request: &mut Request, words: &mut Words<'_>, window: &mut usize) -> Result<Fusion> {
+        let (mut constant, mut weights, mut is_linear) = (60.0, [0.3, 0.7], false);
+        if words.accept("COMBINE") {
+            is_linear = words.choice("COMBINE", &[("RRF", false), ("LINEAR", true)])?;
+            let has_list = words.clone().number::<usize>("").is_ok();
+            let mut list = if has_list { words.list("COMBINE")? } else { Words(&[]) };
+            while let Some((option, given)) = list.keyword() {
+                match (option.as_str(), is_linear) {
+                    ("WINDOW", _) => *window = list.number_in(&option, 1, RESULTS_MAX)?,
+                    ("CONSTANT", false) => constant = list.number_in(&option, 0.0, 1e9)?,
+                    ("ALPHA", true) => weights[TEXT] = list.number_in(&option, -1e9, 1e9)?,
+                    ("BETA", true) => weights[VECTOR] = list.number_in(&option, -1e9, 1e9)?,
+                    ("YIELD_SCORE_AS", _) => add_alias(request, &mut list, COMBINED)?,
+                    _ => return Err(format!("Unknown argument `{given}` in COMBINE")),
+                }
+            }
+            accept_alias(request, words, COMBINED)?;
+        }
+        Ok(if is_linear { Fusion::Linear { weights } } else { Fusion::ReciprocalRank { constant } })
+    }
+}
+
+impl<'a> Similarity<'a> {
+    fn parse(request: &mut Request, words: &mut Words<'a>) -> Result<Similarity<'a>> {
+        let (field, vector) = (words.text("VSIM")?.trim_start_matches('@'), words.value("VSIM")?);
+        let mut own = Similarity { field, vector, ..Similarity::default() };
+        if let Some(method) = ["KNN", "RANGE"].into_iter().find(|it| words.accept(it)) {
+            own.parse_options(request, method, words.list(method)?)?;
+            if own.neighbors.is_none() && own.radius.is_none() {
+                return Err(bad(method, "KNN needs K, and RANGE needs RADIUS"));
+            }
+        }
+        accept_alias(request, words, VECTOR)?;
+        if words.accept("FILTER") {
+            if words.clone().number::<usize>("").is_ok() {
+                let mut list = words.list("FILTER")?;
+                own.filter = Some(list.value("FILTER")?);
+                own.parse_options(request, "FILTER", list)?;
+            } else {
+                own.filter = Some(words.value("FILTER")?);
+            }
+        }
+        accept_alias(request, words, VECTOR)?;
+        Ok(own)
+    }
+
+    fn parse_options(
+        &mut self,
+        request: &mut Request,
+        of: &str,
+        mut list: Words<'_>,
+    ) -> Result<()> {
+        while let Some((name, given)) = list.keyword() {
+            match (of, name.as_str()) {
+                ("KNN", "K") => self.neighbors = Some(list.number_in(&name, 1, RESULTS_MAX)?),
+                ("RANGE", "RADIUS") => self.radius = Some(list.number_in(&name, 0.0, f32::MAX)?),
+                (_, "EF_RUNTIME") => self.effort = Some(list.number_in(&name, 1, RESULTS_MAX)?),
+                (_, "EPSILON" | "BATCH_SIZE" | "SHARD_K_RATIO") => {
+                    list.number_in(&name, 0.0, 1e9)?;
+                }
+                (_, "POLICY") => {
+                    self.is_exact = list.choice(&name, &[("ADHOC", true), ("BATCHES", false)])?
+                }
+                (_, "YIELD_SCORE_AS") => add_alias(request, &mut list, VECTOR)?,
+                _ => return Err(format!("Unknown argument `{given}` in {of}")),
+            }
+        }
+        Ok(())
+    }
+
+    fn resolve(
+        &self,
+        request: &Request,
+        options: &Options<'_>,
+        window: usize,
+    ) -> Result<VectorQuery> {
+        let schema = &request.schema;
+        let Some((field, FieldKind::Vector(kind))) =
+            schema.position(self.field).map(|at| (at, &schema.fields[at].kind))
+        else {
+            return Err(format!("`{}` is not a VECTOR field", quote(self.field.as_bytes())));
+        };
+        let name =
+            self.vector.strip_prefix(b"$").ok_or_else(|| bad("VSIM", "Expected a $parameter"))?;
+        let mut query = VectorQuery::new(field, kind, options.parameter(name)?)?;
+        query.neighbors = self.radius.is_none().then(|| self.neighbors.unwrap_or(10).min(window));
+        query.radius = self.radius.unwrap_or(f32::INFINITY);
+        query.effort = self.effort.unwrap_or(query.effort);
+        query.is_exact |= self.is_exact;
+        Ok(query)
+    }
+}
+
+fn subquery(
+    request: &Request,
+    text: &[u8],
+    options: &Options<'_>,
+    limit: usize,
+) -> Result<Request> {
+    let query = Query::parse(&request.schema, text, options)?;
+    if query.vector.is_some() {
+        return Err(
+            "Vector expressions are not allowed in the SEARCH or FILTER of FT.HYBRID".into()
+        );
+    }
+    let first = Column { name: String::new(), is_hidden: true, origin: Origin::Computed };
+    Ok(Request {
+        query,
+        limit,
+        columns: [first].into_iter().chain(request.columns.iter().cloned()).collect(),
+        loads_all: request.loads_all,
+        scorer: request.scorer,
+        returns_arrays: request.returns_arrays,
+        ..Request::new(request.schema.clone(), Command::Search)
+    })
+}
+
+fn clause<'w, 'a>(words: &'w mut Words<'a>, name: &str) -> Result<&'w mut Words<'a>> {
+    if words.accept(name) { Ok(words) } else { Err(format!("{name} argument is required")) }
+}
+
+fn accept_alias(request: &mut Request, words: &mut Words<'_>, score: usize) -> Result<()> {
+    if words.accept("YIELD_SCORE_AS") { add_alias(request, words, score) } else { Ok(()) }
+}
+
+fn add_alias(request: &mut Request, words: &mut Words<'_>, score: usize) -> Result<()> {
+    let name = words.text("YIELD_SCORE_AS")?;
+    if request.schema.field(name).is_some() || request.columns.iter().any(|it| it.name == name) {
+        return Err(format!("Property `{}` already exists", quote(name.as_bytes())));
+    }
+    request.add_column(name, Origin::Fused(score)).map(drop)
+}
