@@ -104,6 +104,12 @@ pub fn family_step(random: &mut Random, family: &Family) -> Step {
     let template = *random.weighted(family.templates);
     let mut words = grammar::expand(template, family.letter, random);
     grammar::spoil(&mut words, random);
+    // This word was drawn as an invalid one, but Redis 8.8 accepts it. A transcript tests that.
+    if let Some(at) =
+        words.windows(2).position(|it| lower(&it[0]) == "aggregate" && it[1] == b"COUNT")
+    {
+        words[at + 1] = b"MEAN".into();
+    }
     let kind = match name(&words).as_str() {
         "spop" => Kind::Pop,
         "scan" | "hscan" | "sscan" | "zscan" => Kind::Scan,
