@@ -213,7 +213,10 @@ impl World {
             }
             // A node without a lease still takes logins.
             let is_denied = |text: &str| text.starts_with("NOPERM") || text.contains("not found");
-            if self.rights.granted == Some((n, false)) && error.is_some_and(is_denied) {
+            // With spread leaders, only that lease stops an isolated node from using old functions.
+            let may_be_outdated = self.plan.spreads && !is_certain;
+            let is_granted = self.rights.granted == Some((n, false)) && !may_be_outdated;
+            if is_granted && error.is_some_and(is_denied) {
                 return Err(format!("right {n} was granted, and client {client} gets {error:?}"));
             }
         }
