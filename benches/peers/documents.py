@@ -11,6 +11,7 @@ import os
 import random
 import struct
 import subprocess
+import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
@@ -108,6 +109,8 @@ class Bench:
 def memory(bench: Bench) -> None:
     def per_key(name: str, *words: object) -> float:
         bench.run("FLUSHALL", "SYNC")
+        while bench.field("lazyfree_pending_objects"):
+            time.sleep(0.01)
         return bench.fill(name, "key", *words)
 
     small = text(user(0))

@@ -49,7 +49,15 @@ def settle(own: Server) -> None:
 
 
 def info(own: Server, name: str) -> int:
-    return int(own.ask("INFO").split(f"\n{name}:".encode())[1].split()[0])
+    return int(own.ask("INFO everything").split(f"\n{name}:".encode())[1].split()[0])
+
+
+def longest_turn(own: Server, *commands: str) -> None:
+    own.ask("CONFIG RESETSTAT")
+    for command in commands:
+        own.ask(command)
+    longest_ms = info(own, "turn_usec_longest_cpu") / 1000
+    print(f"  longest turn of {commands[0][:60]}: {longest_ms:.1f} ms of CPU")
 
 
 def of_quoring(data: Data, program: str, shards: int, directory: Path) -> Curve:
@@ -76,6 +84,7 @@ def of_quoring(data: Data, program: str, shards: int, directory: Path) -> Curve:
         for zeros in range(4):
             report_recall(f"among {10**-zeros:.1%}", zeros)
         if shards == 1:
+            longest_turn(own, "FT.ALTER i SCHEMA ADD g TAG", COUNT)
             return points
         load(own, data.base[::-1])
         load(own, data.base)
@@ -143,6 +152,10 @@ def text(directory: Path, program: str) -> None:
             a = seconds(partial(own.pipe, queries), own.cpu_seconds) * 1e6 / len(pairs)
             b = seconds(partial(ask_tantivy, theirs), time.process_time) * 1e6 / len(pairs)
             print(f"{ours.format('a', 'b', 1)}: {a:.0f} us, tantivy {b:.0f}, ratio {a / b:.1f}")
+        longest_turn(own, "FT.ALTER i SCHEMA ADD n NUMERIC", COUNT)
+        longest_turn(own, "FT.AGGREGATE i * GROUPBY 1 @g REDUCE COUNT_DISTINCT 1 @t")
+        for query in ("* SORTBY t LIMIT 0 10000", "co*|re*", "*ing", "%%house%%"):
+            longest_turn(own, f"FT.SEARCH i {query}")
 
 
 def main(directory: str, program: str, redis: str, *parts: str) -> None:
