@@ -285,6 +285,16 @@ pub enum Fault {
     ArchiveUninspected,
     /// Writes go on while a stopping cluster archives its last ones.
     StopUnpaused,
+    /// A reader of the archive continues across lost entries.
+    ReaderSkipsGap,
+    /// A standby's new leader applies entries that its shard already has.
+    StandbyRepeats,
+    /// A standby is promoted while its shards are at different cuts.
+    PromotesUnaligned,
+    /// A planned switch promotes the standby before it has the primary's last writes.
+    PromotesEarly,
+    /// A primary accepts writes although its archive is sealed.
+    SealIgnored,
     /// A base backup counts before it is complete.
     BaseTooEarly,
     /// A restorable range goes on although the clock was set back.

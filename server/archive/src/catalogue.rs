@@ -118,11 +118,13 @@ pub fn log_number(name: &str) -> Option<u64> {
 
 impl Head {
     pub fn fetch(store: &dyn ObjectStore, number: u64) -> Result<Head> {
-        let name = log_name(number);
-        let head: Head = fetch_head(store, &name)?;
-        match head.catalogue.object == number && head.is_sound() {
-            true => Ok(head),
-            false => Err(format!("invalid numbers in the header of {name}")),
+        fetch_head::<Head>(store, &log_name(number))?.checked(number)
+    }
+
+    pub(crate) fn checked(self, number: u64) -> Result<Head> {
+        match self.catalogue.object == number && self.is_sound() {
+            true => Ok(self),
+            false => Err(format!("invalid numbers in the header of {}", log_name(number))),
         }
     }
 

@@ -11,6 +11,7 @@
 //! - [`spread`], `joint_base`: the same for spread leaders. `image`: a checkpoint in parts.
 //! - [`node`]: the writer's view of its node. `tail`, `decided`: entries from a core's log.
 //! - [`plan`], [`replay`]: restore. [`expiry`]: retention. [`limits`]: bounds.
+//! - [`reader`]: follows the log objects. [`seal`]: the mark of a forced promotion.
 //! - [`inspection`]: finds missing objects. [`flushes`], [`undo`]: FLUSHALL and FLUSHDB.
 
 pub mod archiver;
@@ -27,7 +28,9 @@ pub mod limits;
 pub mod node;
 pub mod object;
 pub mod plan;
+pub mod reader;
 pub mod replay;
+pub mod seal;
 pub mod spread;
 pub mod store;
 mod tail;

@@ -70,3 +70,9 @@ pub const FINAL_CUT_LEASE_NS: u64 = 1_000_000_000;
 /// A leader whose log contradicts the archive objects at each cut. After this many periods with no
 /// objection, the other nodes accept the archive as their cluster's.
 pub const OBJECTION_CUTS: u64 = 10;
+
+/// Entries that a reader keeps while it waits for their cut: a second of the fastest writer.
+pub const READ_AHEAD_BYTES_MAX: usize = 256 << 20;
+
+/// A listing costs as much as twelve reads at S3, so a waiting reader makes few.
+pub const IDLE_READS_PER_LISTING: u64 = 16;

@@ -67,9 +67,14 @@ pub fn seal(name: &str, head: &impl Serialize, body: &[u8]) -> Vec<u8> {
 }
 
 pub fn body(name: &str, bytes: &[u8]) -> Result<Vec<u8>> {
-    let (IgnoredAny, mut reader) = Reader::begin(name, bytes)?;
+    open(name, bytes).map(|(IgnoredAny, body)| body)
+}
+
+/// The head and the body.
+pub fn open<H: DeserializeOwned>(name: &str, bytes: &[u8]) -> Result<(H, Vec<u8>)> {
+    let (head, mut reader) = Reader::begin(name, bytes)?;
     let body = reader.section()?;
-    if reader.rest.is_empty() { Ok(body) } else { Err(reader.damage()) }
+    if reader.rest.is_empty() { Ok((head, body)) } else { Err(reader.damage()) }
 }
 
 pub fn fetch_head<H: DeserializeOwned>(store: &dyn ObjectStore, name: &str) -> Result<H> {

@@ -1,0 +1,224 @@
+//! Reads the log objects cut by cut, for the standby, the change feed and the mirror.
+//!
+//! Invariant: an entry is returned only once a cut that covers it is in the store. Each shard's
+//! entries are returned once, in order, and none is skipped without an [`Error::Gap`].
+
+use std::collections::{BTreeMap, VecDeque};
+
+use replication::fault::{Fault, is_planted};
+use serde::{Deserialize, Serialize};
+
+use crate::catalogue::{Base, Catalogue, Cut, End, Head, log_name};
+use crate::limits::{IDLE_READS_PER_LISTING, READ_AHEAD_BYTES_MAX};
+use crate::object::{self, DAMAGED, Kind, Record};
+use crate::store::{MISSING, ObjectStore};
+
+/// A place between two cuts. With an index for each shard, a reader can resume from it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Cursor {
+    /// The number of the last cut that was read.
+    pub cut: u64,
+    /// The first log objects that may have the next cut, and later entries.
+    pub cut_object: u64,
+    pub entry_object: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Error {
+    /// Entries are lost, corrupt or expired. Reading can continue only from a later base.
+    Gap(String),
+    /// The call may be repeated.
+    Store(String),
+}
+
+pub struct Entry {
+    pub shard: u16,
+    pub index: u64,
+    pub effects: Vec<u8>,
+}
+
+/// The unread entries of a log object, by shard.
+type Unread = Vec<VecDeque<Entry>>;
+
+pub struct Reader {
+    cluster: String,
+    cursor: Cursor,
+    indexes: Vec<u64>,
+    cuts: VecDeque<Cut>,
+    /// Entries are missing after the last of `cuts`.
+    has_gap: bool,
+    next_head: u64,
+    next_body: u64,
+    /// The first object with entries after the current cut, among those visited for it.
+    first_unread: Option<u64>,
+    cache: BTreeMap<u64, (usize, Unread)>,
+    idle_reads: u64,
+}
+
+impl Cursor {
+    /// Goes with the cut's indexes.
+    pub fn after(store: &dyn ObjectStore, all: &Catalogue, cut: &Cut) -> Result<Cursor, Error> {
+        let base = all.bases.iter().rfind(|base| base.from.number <= cut.point.number);
+        let mut objects = base.map_or(0, |base| base.first_object)..cut.point.object;
+        while !objects.is_empty() {
+            let middle = objects.start.midpoint(objects.end);
+            let shards = Head::fetch(store, middle)?.catalogue.shards;
+            match shards.iter().zip(&cut.indexes).any(|(shard, index)| shard.index > *index) {
+                true => objects.end = middle,
+                false => objects.start = middle + 1,
+            }
+        }
+        let (cut, cut_object) = (cut.point.number, cut.point.object);
+        Ok(Cursor { cut, cut_object, entry_object: objects.end })
+    }
+
+    /// Goes with the indexes of the base's images. The next cut is the first that the base serves.
+    pub fn of_base(base: &Base) -> Cursor {
+        let cut = base.from.number.saturating_sub(1);
+        Cursor { cut, cut_object: base.from.object, entry_object: base.first_object }
+    }
+}
+
+impl Reader {
+    /// Reads the entries after `indexes`. With `u64::MAX` a shard is left out.
+    pub fn new(cluster: &str, cursor: Cursor, indexes: Vec<u64>) -> Reader {
+        Reader {
+            cluster: cluster.into(),
+            cursor,
+            indexes,
+            cuts: VecDeque::new(),
+            has_gap: false,
+            next_head: cursor.cut_object,
+            next_body: cursor.entry_object,
+            first_unread: None,
+            cache: BTreeMap::new(),
+            idle_reads: 0,
+        }
+    }
+
+    pub fn cursor(&self) -> Cursor {
+        self.cursor
+    }
+
+    /// By shard: the last entry returned.
+    pub fn indexes(&self) -> &[u64] {
+        &self.indexes
+    }
+
+    /// The cut after the cursor, until its entries are read. `None` if it is not stored yet.
+    pub fn next_cut(&mut self, store: &dyn ObjectStore) -> Result<Option<&Cut>, Error> {
+        while self.cuts.is_empty() {
+            if self.has_gap {
+                let cut = self.cursor.cut;
+                return Err(Error::Gap(format!("the archive has a gap after cut {cut}")));
+            }
+            let Some(bytes) = self.poll(store)? else { break };
+            let (Head { mut cuts, catalogue }, unread) = self.decode(self.next_head, &bytes)?;
+            let ended = catalogue.ranges.last().filter(|range| range.end == End::Gap);
+            if let Some(range) = ended.filter(|_| !is_planted(Fault::ReaderSkipsGap)) {
+                cuts.retain(|cut| cut.point.number <= range.last.number);
+                self.has_gap = true;
+            }
+            self.cuts.extend(cuts.into_iter().filter(|cut| cut.point.number > self.cursor.cut));
+            self.keep(self.next_head, unread);
+            self.next_head += 1;
+        }
+        Ok(self.cuts.front())
+    }
+
+    /// One object's entries up to that cut. `None` once all are read: the cursor is then after it.
+    pub fn next_entries(&mut self, store: &dyn ObjectStore) -> Result<Option<Vec<Entry>>, Error> {
+        let (Some(cut), number) = (self.cuts.front(), self.next_body) else { return Ok(None) };
+        if number > cut.point.object {
+            let entry_object = self.first_unread.take().unwrap_or(number);
+            self.cursor =
+                Cursor { cut: cut.point.number, cut_object: cut.point.object, entry_object };
+            (self.cache, self.next_body) = (self.cache.split_off(&entry_object), entry_object);
+            self.cuts.pop_front();
+            return Ok(None);
+        }
+        let (mut bytes, mut unread) = match self.cache.remove(&number) {
+            Some(cached) => cached,
+            None => self.decode(number, &store.require(&log_name(number))?)?.1,
+        };
+        let mut entries = Vec::new();
+        for ((queue, last), through) in unread.iter_mut().zip(&mut self.indexes).zip(&cut.indexes) {
+            for entry in queue.drain(..queue.partition_point(|it| it.index <= *through)) {
+                bytes -= entry.effects.len();
+                // Spread leaders may repeat entries.
+                if entry.index > *last {
+                    *last = entry.index;
+                    entries.push(entry);
+                }
+            }
+        }
+        if unread.iter().any(|queue| !queue.is_empty()) {
+            self.first_unread.get_or_insert(number);
+        }
+        self.keep(number, (bytes, unread));
+        self.next_body += 1;
+        Ok(Some(entries))
+    }
+
+    /// Fetches the next object. An occasional listing tells a future object from a lost one.
+    fn poll(&mut self, store: &dyn ObjectStore) -> Result<Option<Vec<u8>>, Error> {
+        let name = log_name(self.next_head);
+        let bytes = store.get(&name, None)?;
+        if bytes.is_none() && self.idle_reads.is_multiple_of(IDLE_READS_PER_LISTING) {
+            let count = Catalogue::newest_number(store)?.map_or(0, |newest| newest + 1);
+            if count > self.next_head {
+                return Ok(Some(store.require(&name)?));
+            } else if count < self.next_head {
+                return Err(Error::Store("the store no longer lists objects already read".into()));
+            }
+        }
+        self.idle_reads += u64::from(bytes.is_none());
+        Ok(bytes)
+    }
+
+    fn decode(&self, number: u64, bytes: &[u8]) -> Result<(Head, (usize, Unread)), Error> {
+        let (name, count) = (log_name(number), self.indexes.len());
+        let (head, body): (Head, _) = object::open(&name, bytes)?;
+        let head = head.checked(number)?;
+        let fits = |cut: &Cut| [cut.indexes.len(), cut.keys.len()] == [count; 2];
+        if head.catalogue.cluster != self.cluster || !head.cuts.iter().all(fits) {
+            return Err(Error::Store(format!("the object {name} belongs to other data")));
+        }
+        let mut unread: Unread = (0..count).map(|_| VecDeque::new()).collect();
+        let (mut rest, mut size) = (&body[..], 0);
+        while !rest.is_empty() {
+            let Record { shard, index, bytes, .. } = Record::take(&mut rest)
+                .filter(|it| it.kind == Kind::Entry && usize::from(it.shard) < count)
+                .ok_or_else(|| format!("a record of the object {name} {DAMAGED}"))?;
+            if index > self.indexes[usize::from(shard)] {
+                size += bytes.len();
+                unread[usize::from(shard)].push_back(Entry { shard, index, effects: bytes.into() });
+            }
+        }
+        Ok((head, (size, unread)))
+    }
+
+    /// An object that exceeds the cache is fetched again.
+    fn keep(&mut self, number: u64, unread: (usize, Unread)) {
+        let earlier: usize = self.cache.range(..number).map(|(_, (bytes, _))| bytes).sum();
+        if earlier < READ_AHEAD_BYTES_MAX {
+            self.cache.insert(number, unread);
+        }
+    }
+}
+
+impl From<String> for Error {
+    fn from(text: String) -> Error {
+        let is_lost = text.contains("object") && (text.contains(MISSING) || text.contains(DAMAGED));
+        if is_lost { Error::Gap(text) } else { Error::Store(text) }
+    }
+}
+
+impl std::fmt::Display for Error {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (Error::Gap(text) | Error::Store(text)) = self;
+        f.write_str(text)
+    }
+}
+
+impl std::error::Error for Error {}
