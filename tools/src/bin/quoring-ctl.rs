@@ -54,6 +54,16 @@ enum Action {
         #[command(flatten)]
         at: At,
     },
+    /// Keep the Redis or Valkey at --at equal to an archived database, then cut over to it
+    #[command(mut_arg("at", |at| at.required(true).default_value(None).env(None)))]
+    Mirror {
+        #[command(flatten)]
+        options: tools::ctl::mirror::Options,
+        #[command(flatten)]
+        at: At,
+    },
+    /// Print an archive's committed changes as JSON lines
+    Changes(tools::ctl::changes::Options),
     /// Write a running server's or cluster's data to an RDB file
     Export {
         #[command(flatten)]
@@ -427,7 +437,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Scaling", &["grow", "leaders", "move-shard", "balance", "split"]),
     ("Backup", &["archive", "restore", "restore-shard", "undo-flush"]),
     ("Console", &["events", "console", "dev"]),
-    ("Migration", &["import", "export", "migrate"]),
+    ("Migration", &["import", "export", "migrate", "mirror", "changes"]),
     ("Security", &["rotate-token", "rotate-key", "encryption", "token", "rescue"]),
     ("Recovery", &["verify", "log", "repair", "force-quorum", "detach", "moved"]),
 ];
@@ -490,6 +500,8 @@ fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
         }),
         Action::Import { options, at } => import::import(&options, &at.server()?, out),
         Action::Migrate { options, at } => migrate::migrate(&options, &at.server()?, out),
+        Action::Mirror { options, at } => tools::ctl::mirror::run(&options, &at.server()?, out),
+        Action::Changes(options) => tools::ctl::changes::run(&options, out),
         Action::Export { options, at } => export::export(&options, &at.server()?, out),
         Action::Ready(at) => status::ready(&at.server()?, out),
         Action::Init(at) => nodes::init(&at.server()?, out),

@@ -10,7 +10,7 @@
 //! - `aof`: append-only files. `replay`: commands that must not be repeated.
 
 mod aof;
-mod commands;
+pub(super) mod commands;
 mod offline;
 pub(super) mod pipeline;
 mod progress;

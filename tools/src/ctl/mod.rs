@@ -8,7 +8,8 @@
 //! - [`shards`]: spread leaders and shard moves. [`masters`]: each slot's leader.
 //! - [`grow`]: converts a standalone server to a cluster. [`split`]: adds shards.
 //! - [`import`]: loads RDB and AOF files. [`export`]: writes an RDB file.
-//! - [`migrate`]: live migration from Redis or Valkey.
+//! - [`migrate`]: live migration from Redis or Valkey. [`mirror`]: the way back.
+//! - [`changes`]: the change feed.
 //! - [`archive`], [`restore`]: backups. [`destination`]: a new directory, built in [`parallel`].
 //! - [`undo_flush`]: reverts FLUSHALL. `unfinished`: markers of interrupted work.
 //! - [`owner`]: makes root write as the directory's owner. [`tls`]: TLS flags.
@@ -19,6 +20,7 @@
 
 pub mod archive;
 pub mod can_stop;
+pub mod changes;
 pub mod client;
 pub mod cluster;
 pub mod console;
@@ -35,6 +37,7 @@ pub mod log;
 pub mod masters;
 pub mod members;
 pub mod migrate;
+pub mod mirror;
 pub mod nodes;
 pub mod owner;
 pub mod parallel;

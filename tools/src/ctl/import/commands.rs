@@ -32,6 +32,11 @@ pub trait Outlet {
 
     /// The reply to a command such as LLEN. `None` where the server cannot have evicted the key.
     fn length(&mut self, words: &[&[u8]]) -> Result<Option<u64>>;
+
+    /// The newest format that the server reads.
+    fn format(&self) -> rdb::Format {
+        rdb::Format::Redis88
+    }
 }
 
 pub struct Key<'a> {
@@ -57,7 +62,7 @@ impl Key<'_> {
             return self.restore(&self.payload(), at_ms, outlet).map(|()| Arrival::Whole);
         }
         if self.encoding.is_stream() {
-            self.restore(&self.groups()?, None, outlet)?;
+            self.restore(&self.groups(outlet.format())?, None, outlet)?;
         } else if !self.encoding.is_string() {
             outlet.send(&[b"DEL", self.name])?;
         }
@@ -135,7 +140,7 @@ impl Key<'_> {
     }
 
     /// The payload of a stream with its groups and without its entries.
-    fn groups(&self) -> Result<Vec<u8>> {
+    fn groups(&self, format: rdb::Format) -> Result<Vec<u8>> {
         let mut stream = Box::<Stream>::default();
         self.for_items(|item| {
             if let Item::Stream(
@@ -146,7 +151,7 @@ impl Key<'_> {
             }
             Ok(())
         })?;
-        Ok(rdb::dump_as(rdb::Format::Redis88, Value::Stream(stream).view()))
+        Ok(rdb::dump_as(format, Value::Stream(stream).view()))
     }
 
     fn for_items(&self, mut visit: impl FnMut(Item<'_>) -> Result<()>) -> Result<()> {

@@ -1,0 +1,207 @@
+//! The feed's operation and arguments for each effect. A user's rules are never included.
+
+use anyhow::{Context, Result};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use engine::effect::decode::{Change, Effect};
+use engine::keyspace::ValueRef;
+use engine::number::format_double;
+use engine::system::Section;
+use engine::system::library::Library;
+use engine::types::{bloom, json as documents};
+use engine::value::limits::EncodingLimits;
+use engine::value::stream::{Delivery, Edit, Ids, Sequence};
+use serde_json::{Value as Json, json};
+use storage::archive::random_hasher;
+
+use super::document;
+
+pub const NAMES: &str = "del set append setrange expire persist put rename flushdb swapdb hset \
+    hdel hexpire hpersist lpush rpush lpop rpop lset linsert lrem sadd srem zadd zrem xadd xtrim \
+    xdel xsetid xgroup xdelgroup xclaim xdelconsumer xack xnack xcfgset xremember xforget json \
+    bloom user library index alias";
+
+type Operation = (&'static str, Json);
+
+/// `None` for internal effects. `slots` are the first and last of the effect's shard.
+pub fn of(effect: &Effect<'_>, slots: [u16; 2]) -> Result<Option<Operation>> {
+    Ok(Some(match effect.change {
+        Change::Cut { .. } => return Ok(None),
+        Change::System(record) => return Ok(of_record(effect, record)),
+        Change::Delete => ("del", json!({})),
+        Change::SetString(value) => ("set", json!({"value": text(value)})),
+        Change::SetStringExpiring { at_ms, value } => {
+            ("set", json!({"value": text(value), "expires_ms": at_ms}))
+        }
+        Change::SetStringKeep(value) => ("set", json!({"value": text(value), "keep_ttl": true})),
+        Change::Append(value) => ("append", json!({"value": text(value)})),
+        Change::Patch { offset, bytes } => {
+            ("setrange", json!({"offset": offset, "value": text(bytes)}))
+        }
+        Change::Expire { at_ms } => ("expire", json!({"expires_ms": at_ms})),
+        Change::Persist => ("persist", json!({})),
+        Change::Put { at_ms, image } => {
+            let value = engine::image::read(image, &EncodingLimits::default(), &random_hasher())?;
+            let (kind, value) = whole(value.view());
+            let expiry = (at_ms != -1).then(|| ("expires_ms", at_ms.into()));
+            ("put", [("type", kind.into()), ("value", value)].into_iter().chain(expiry).collect())
+        }
+        Change::Rename { to } => ("rename", json!({"to": text(to)})),
+        Change::FlushDatabase => ("flushdb", json!({"slots": slots})),
+        Change::SwapDatabases { other } => ("swapdb", json!({"other": other, "slots": slots})),
+        Change::HashSet { field, value } => {
+            ("hset", json!({"field": text(field), "value": text(value)}))
+        }
+        Change::HashDelete(field) => ("hdel", json!({"field": text(field)})),
+        Change::HashExpire { at_ms, field } => {
+            ("hexpire", json!({"field": text(field), "expires_ms": at_ms}))
+        }
+        Change::HashPersist(field) => ("hpersist", json!({"field": text(field)})),
+        Change::ListPushFront(value) => ("lpush", json!({"value": text(value)})),
+        Change::ListPushBack(value) => ("rpush", json!({"value": text(value)})),
+        Change::ListPopFront(count) => ("lpop", json!({"count": count})),
+        Change::ListPopBack(count) => ("rpop", json!({"count": count})),
+        Change::ListSet { index, element } => {
+            ("lset", json!({"index": index, "value": text(element)}))
+        }
+        Change::ListInsert { index, element } => {
+            ("linsert", json!({"index": index, "value": text(element)}))
+        }
+        Change::ListRemove { index, count } => ("lrem", json!({"index": index, "count": count})),
+        Change::SetAdd(member) => ("sadd", json!({"member": text(member)})),
+        Change::SetRemove(member) => ("srem", json!({"member": text(member)})),
+        Change::SortedSetAdd { score, member } => ("zadd", scored((member, score))),
+        Change::SortedSetRemove(member) => ("zrem", json!({"member": text(member)})),
+        Change::Stream(edit) => of_stream(edit.unpack()),
+        Change::Extension { id, edit } if id == documents::TYPE.id => {
+            ("json", json!({"edits": document::edits(edit).context("invalid JSON edit")?}))
+        }
+        Change::Extension { id, edit } if id == bloom::TYPE.id => {
+            ("bloom", json!({"edit": binary(edit)}))
+        }
+        Change::Extension { id, .. } => anyhow::bail!("unknown type {id}; upgrade quoring-ctl"),
+    }))
+}
+
+pub fn text(bytes: &[u8]) -> Json {
+    str::from_utf8(bytes).map_or_else(|_| binary(bytes), Json::from)
+}
+
+fn binary(bytes: &[u8]) -> Json {
+    json!({"base64": BASE64_STANDARD.encode(bytes)})
+}
+
+/// The score is a string, because JSON has no infinity.
+fn scored((member, score): (&[u8], f64)) -> Json {
+    json!({"member": text(member), "score": text(format_double(score).as_bytes())})
+}
+
+fn of_record(effect: &Effect<'_>, record: Option<&[u8]>) -> Option<Operation> {
+    Some(match (Section::from_number(effect.db)?, effect.key) {
+        (Section::Users, name) => ("user", json!({"name": text(name)})),
+        (Section::Libraries, name) => {
+            let source = record.and_then(Library::decode).map(|library| text(library.source));
+            ("library", json!({"name": text(name), "source": source}))
+        }
+        (Section::Indexes, [b'i', name @ ..]) => {
+            ("index", json!({"name": text(name), "definition": record.map(index_definition)}))
+        }
+        (Section::Indexes, [b'a', name @ ..]) => {
+            ("alias", json!({"name": text(name), "index": record.map(text)}))
+        }
+        _ => return None,
+    })
+}
+
+fn index_definition(mut record: &[u8]) -> Json {
+    let word = || {
+        let len = u32::from_le_bytes(*record.split_off(..5)?.last_chunk()?);
+        record.split_off(..len as usize).map(text)
+    };
+    std::iter::from_fn(word).collect()
+}
+
+/// The name of a value's type, and its content.
+fn whole(value: ValueRef<'_>) -> (&'static str, Json) {
+    let field = |(name, value), at_ms: Option<i64>| {
+        let expiry = at_ms.map(|at_ms| ("expires_ms", at_ms.into()));
+        Json::from_iter([("field", text(name)), ("value", text(value))].into_iter().chain(expiry))
+    };
+    match value {
+        ValueRef::Integer(integer) => ("string", integer.to_string().into()),
+        ValueRef::Embedded(bytes) => ("string", text(bytes)),
+        ValueRef::Raw(bytes) => ("string", text(bytes)),
+        ValueRef::List(list) => ("list", list.iter().map(|it| text(&it)).collect()),
+        ValueRef::Set(set) => ("set", set.iter().map(|it| text(&it)).collect()),
+        ValueRef::ZSet(zset) => ("zset", zset.iter().map(scored).collect()),
+        ValueRef::Hash(hash) => ("hash", hash.iter().map(|it| field(it, None)).collect()),
+        ValueRef::ExpiringHash(hash) => {
+            ("hash", hash.fields().iter().map(|it| field(it, hash.deadline_ms(it.0))).collect())
+        }
+        ValueRef::Stream(stream) => {
+            let mut edits = Vec::new();
+            stream.for_each_edit(|edit| {
+                let (op, args) = of_stream(edit);
+                edits.push(json!({"op": op, "args": args}));
+            });
+            ("stream", edits.into())
+        }
+        ValueRef::Extension(it) if it.is(&documents::TYPE) => {
+            ("json", document::print(documents::root(it)))
+        }
+        ValueRef::Extension(_) => ("bloom", binary(&engine::rdb::dump(value))),
+    }
+}
+
+fn of_stream(edit: Edit<'_>) -> Operation {
+    let list = |ids: Ids<'_>| Json::from_iter(ids.iter().map(|id| id.to_string()));
+    let pending = |deliveries: Sequence<'_, Delivery>| {
+        Json::from_iter(deliveries.iter().map(|Delivery { id, at_ms, count }| {
+            json!({"id": id.to_string(), "delivered_ms": at_ms, "count": count})
+        }))
+    };
+    match edit {
+        Edit::Add { id, fields, values } => {
+            let words = fields.iter().zip(values.iter()).flat_map(<[_; 2]>::from);
+            let fields: Json = words.map(|word| text(&word.to_vec())).collect();
+            ("xadd", json!({"id": id.to_string(), "fields": fields}))
+        }
+        Edit::Trim { count } => ("xtrim", json!({"count": count})),
+        Edit::Remove { ids } => ("xdel", json!({"ids": list(ids)})),
+        Edit::SetCounters { last_id, max_deleted_id, entries_added } => (
+            "xsetid",
+            json!({"last_id": last_id.to_string(), "max_deleted_id": max_deleted_id.to_string(),
+                "entries_added": entries_added}),
+        ),
+        Edit::SetGroup { group, last_id, entries_read } => (
+            "xgroup",
+            json!({"group": text(group), "last_id": last_id.to_string(),
+                "entries_read": entries_read}),
+        ),
+        Edit::RemoveGroup { group } => ("xdelgroup", json!({"group": text(group)})),
+        Edit::SetConsumer { group, consumer, seen_ms, active_ms, deliveries } => (
+            "xclaim",
+            json!({"group": text(group), "consumer": text(consumer), "seen_ms": seen_ms,
+                "active_ms": active_ms, "pending": pending(deliveries)}),
+        ),
+        Edit::RemoveConsumer { group, consumer } => {
+            ("xdelconsumer", json!({"group": text(group), "consumer": text(consumer)}))
+        }
+        Edit::Acknowledge { group, ids } => {
+            ("xack", json!({"group": text(group), "ids": list(ids)}))
+        }
+        Edit::AcknowledgeEverywhere { ids } => ("xack", json!({"group": null, "ids": list(ids)})),
+        Edit::Release { group, deliveries } => {
+            ("xnack", json!({"group": text(group), "pending": pending(deliveries)}))
+        }
+        Edit::SetIdempotence { duration_s, len_max, added, duplicates } => (
+            "xcfgset",
+            json!({"duration_s": duration_s, "max_size": len_max, "added": added,
+                "duplicates": duplicates}),
+        ),
+        Edit::Remember { producer, name, id } => (
+            "xremember",
+            json!({"producer": text(producer), "name": text(name), "id": id.to_string()}),
+        ),
+        Edit::Forget { count } => ("xforget", json!({"count": count})),
+    }
+}

@@ -1,0 +1,156 @@
+//! Reads an archive for the feed and the mirror: retries the store, observes a seal, and explains
+//! gaps.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow};
+use archive::catalogue::{Catalogue, Cut, Point};
+use archive::plan::{Plan, Target};
+use archive::reader::{Cursor, Entry, Error, Reader};
+use archive::seal::Seal;
+use archive::store::ObjectStore;
+
+use crate::ctl::archive::time::utc;
+
+/// The interval between polls for the next log object.
+pub const POLL: Duration = Duration::from_millis(200);
+pub const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
+
+#[derive(Clone)]
+pub struct Source {
+    pub store: Arc<dyn ObjectStore>,
+    /// The id of the data.
+    pub data: String,
+    /// Failed requests are repeated without limit.
+    pub retries: bool,
+    pub ignores_seal: bool,
+}
+
+pub struct Tail {
+    source: Source,
+    reader: Reader,
+    /// The last cut whose entries were all read.
+    pub point: Point,
+    seal: Option<Seal>,
+    /// The seal was last fetched after this log object.
+    checked_object: Option<u64>,
+}
+
+pub enum Next {
+    Cut(Cut),
+    Idle,
+    /// The tail is at the seal's cut, or beyond it.
+    Sealed(Seal),
+}
+
+pub fn is_gap(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(Error::Gap(_)))
+}
+
+pub fn describe_seal(seal: Seal) -> String {
+    format!(
+        "the archive is sealed: a standby took over at {} (cut {}), and lacks all later writes",
+        utc(seal.time_ms),
+        seal.cut
+    )
+}
+
+pub fn describe_ranges(catalogue: &Catalogue) -> String {
+    let ranges = catalogue.restorable().into_iter();
+    let ranges = ranges.map(|it| format!("{} .. {}", utc(it.first.time_ms), utc(it.last.time_ms)));
+    let ranges = ranges.reduce(|all, next| all + ", " + &next);
+    format!("The archive has {}", ranges.unwrap_or("no usable base backup yet".into()))
+}
+
+impl Source {
+    pub fn request<T, E: Into<Error>>(
+        &self,
+        mut call: impl FnMut(&dyn ObjectStore) -> Result<T, E>,
+    ) -> Result<T> {
+        let (mut pause, mut reported) = (POLL, String::new());
+        loop {
+            let error = match call(&*self.store).map_err(Into::into) {
+                Ok(value) => return Ok(value),
+                // An unmounted directory lacks all objects, which is no gap.
+                Err(gap @ Error::Gap(_)) => match Catalogue::newest_number(&*self.store) {
+                    Ok(Some(_)) => return Err(gap.into()),
+                    other => other.err().unwrap_or("the archive has no objects".into()),
+                },
+                Err(Error::Store(error)) => error,
+            };
+            if !self.retries {
+                return Err(anyhow!(error));
+            } else if error != reported {
+                eprintln!("warning: cannot read the archive, retrying: {error}");
+            }
+            std::thread::sleep(pause);
+            (pause, reported) = (RETRY_PAUSE_MAX.min(pause * 2), error);
+        }
+    }
+
+    pub fn catalogue(&self) -> Result<Catalogue> {
+        self.request(|store| {
+            let own = Catalogue::fetch(store)?.filter(|it| it.cluster == self.data);
+            own.ok_or(String::from("the archive is empty, or belongs to other data"))
+        })
+    }
+
+    pub fn plan(&self, catalogue: &Catalogue, target: &Target) -> Result<Plan> {
+        let plan = self.request(|store| Plan::find(store, catalogue, target))?;
+        plan.ok_or_else(|| {
+            let wanted = match target {
+                Target::Latest => "restore point".into(),
+                Target::TimeMs(at_ms) => format!("cut at {}", utc(*at_ms)),
+                Target::Mark(name) => format!("mark {name:?}"),
+                Target::Cut(number) => format!("cut {number}"),
+            };
+            anyhow!("there is no {wanted}. {}", describe_ranges(catalogue))
+        })
+    }
+
+    pub fn tail(&self, catalogue: &Catalogue, after: &Cut) -> Result<Tail> {
+        let cursor = self.request(|store| Cursor::after(store, catalogue, after));
+        let cursor = cursor.map_err(|error| self.explain(error, after.point.time_ms))?;
+        let reader = Reader::new(&self.data, cursor, after.indexes.clone());
+        let (source, point) = (self.clone(), after.point);
+        Ok(Tail { source, reader, point, seal: None, checked_object: None })
+    }
+
+    /// Adds the times to a gap.
+    pub fn explain(&self, error: anyhow::Error, after_ms: i64) -> anyhow::Error {
+        if !is_gap(&error) {
+            return error;
+        }
+        let ranges = self.catalogue().map_or_else(|it| it.to_string(), |it| describe_ranges(&it));
+        let after = utc(after_ms);
+        Error::Gap(format!("changes after {after} are lost or expired: {error}. {ranges}")).into()
+    }
+}
+
+impl Tail {
+    /// Returns the same cut until it is read.
+    pub fn peek(&mut self) -> Result<Next> {
+        let cut = self.source.request(|store| self.reader.next_cut(store).map(|it| it.cloned()));
+        let object = cut.as_ref().ok().and_then(|cut| Some(cut.as_ref()?.point.object));
+        if !self.source.ignores_seal && (object.is_none() || object != self.checked_object) {
+            (self.seal, self.checked_object) = (self.source.request(Seal::fetch)?, object);
+        }
+        if let Some(seal) = self.seal.filter(|seal| seal.cut <= self.point.number) {
+            return Ok(Next::Sealed(seal));
+        }
+        let cut = cut.map_err(|error| self.source.explain(error, self.point.time_ms))?;
+        Ok(cut.map_or(Next::Idle, Next::Cut))
+    }
+
+    /// Visits the entries of the cut that [`Tail::peek`] returned.
+    pub fn read(&mut self, cut: &Cut, mut visit: impl FnMut(&Entry) -> Result<()>) -> Result<()> {
+        while let Some(entries) = (self.source.request(|store| self.reader.next_entries(store)))
+            .map_err(|error| self.source.explain(error, self.point.time_ms))?
+        {
+            entries.iter().try_for_each(&mut visit)?;
+        }
+        self.point = cut.point;
+        Ok(())
+    }
+}

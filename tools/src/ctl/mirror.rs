@@ -1,0 +1,269 @@
+//! `quoring-ctl mirror`: keeps a Redis or Valkey equal to the archived database.
+//!
+//! The mirror holds the data in memory. Each new connection begins with a *resync*, which rewrites
+//! the keys that differ. So no command is ever repeated, and no position has to survive a crash.
+//!
+//! - `shadow`: the data in memory. `edits`: effects as commands.
+//! - `resync`: compares and repairs. `support`: what the target can store.
+//! - `target`: the connection, with transactions that a marker key fences.
+
+mod edits;
+mod resync;
+mod shadow;
+mod support;
+mod target;
+
+use std::io::Write;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, anyhow, bail, ensure};
+use archive::plan::Target as Moment;
+use archive::seal::Seal;
+use engine::effect::decode::{Change, Decoder};
+use engine::system::Section;
+use engine::value::stream::Edit;
+use shadow::Shadow;
+use storage::archive::random_hasher;
+use target::Target;
+
+use super::archive::fetcher::Fetcher;
+use super::archive::hold;
+use super::archive::location::Location;
+use super::archive::time::{now_ms, utc};
+use super::changes::source::{Next, POLL, RETRY_PAUSE_MAX, Source, Tail, describe_seal, is_gap};
+use super::client::{Refusal, Server, is_transient};
+use super::indexes;
+
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(clap::Args)]
+pub struct Options {
+    #[command(flatten)]
+    location: Location,
+    /// Finish at this mark; create it with `archive mark` once the clients have stopped
+    #[arg(long, value_name = "NAME", default_value = "mirror-cut-over")]
+    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    cut_over_mark: String,
+    /// Finish at the end of the archive, for a source that is stopped or lost
+    #[arg(long, conflicts_with = "cut_over_mark")]
+    cut_over: bool,
+    /// Do not compare all keys at the cut-over
+    #[arg(long)]
+    no_verify: bool,
+    /// Leave out the types, hash field TTLs, databases and libraries that the target cannot store
+    #[arg(long)]
+    skip_unsupported: bool,
+}
+
+struct Mirror<'a> {
+    options: &'a Options,
+    server: &'a Server,
+    source: Source,
+    target: Target,
+    /// Only a base of this cut or a later one avoids the last gap.
+    base_cut_min: u64,
+    /// The cut-over mark has been applied.
+    is_marked: bool,
+    out: &'a mut dyn Write,
+}
+
+/// Returns true after the cut-over, and false at a seal.
+pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
+    // Flattened, because a broken pipe must not end the mirror with the exit code of a cut-over.
+    mirror(options, server, out).map_err(|error| anyhow!("{error:#}"))
+}
+
+fn mirror(options: &Options, server: &Server, out: &mut dyn Write) -> Result<bool> {
+    let (store, catalogue) = options.location.open()?;
+    let target = Target::connect(server, &catalogue.cluster, options.skip_unsupported)?;
+    let retries = !options.cut_over;
+    let source = Source { store, data: catalogue.cluster, retries, ignores_seal: false };
+    let mut mirror =
+        Mirror { options, server, source, target, base_cut_min: 0, is_marked: false, out };
+    loop {
+        match mirror.load().and_then(|(shadow, tail)| mirror.serve(shadow, tail)) {
+            Ok(Some(is_finished)) => return Ok(is_finished),
+            Ok(None) => mirror.say("the archive was sealed at an earlier cut; going back to it")?,
+            Err(error) if is_gap(&error) && retries => {
+                mirror.say(&format!("gap: {error}. Copying again from a later base backup"))?;
+                std::thread::sleep(POLL);
+            }
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+impl Mirror<'_> {
+    /// Restores the newest cut in memory, or the seal's.
+    fn load(&mut self) -> Result<(Shadow, Tail)> {
+        let mut pause = POLL;
+        let (catalogue, seal) = loop {
+            let (seal, all) = (self.source.request(Seal::fetch)?, self.source.catalogue()?);
+            let has_base = all.bases.last().is_some_and(|it| it.from.number >= self.base_cut_min);
+            if has_base || seal.is_some() || self.options.cut_over {
+                break (all, seal);
+            } else if pause == POLL {
+                self.say("waiting for the next base backup")?;
+            }
+            std::thread::sleep(pause);
+            pause = RETRY_PAUSE_MAX.min(pause * 2);
+        };
+        let has_mark = catalogue.marks.iter().any(|mark| mark.0 == self.options.cut_over_mark);
+        self.is_marked = has_mark && seal.is_none() && !self.options.cut_over;
+        self.check_mark()?;
+        self.base_cut_min = catalogue.bases.last().map_or(0, |base| base.from.number + 1);
+        // No later base can serve the cut of a seal.
+        let settle = |error| if seal.is_some() { anyhow!("{error:#}") } else { error };
+        let moment = seal.map_or(Moment::Latest, |seal| Moment::Cut(seal.cut));
+        let plan = self.source.plan(&catalogue, &moment).map_err(settle)?;
+        self.say(&format!("loading the state of {}", utc(plan.cut.point.time_ms)))?;
+        let (store, hasher) = (Arc::clone(&self.source.store), random_hasher());
+        let _hold = hold(&store, &plan.base);
+        let fetcher = Fetcher { store, cache: None, megabytes_per_second: None };
+        let restore = || fetcher.restore_with(&plan, &hasher).map_err(|it| format!("{it:#}"));
+        let shards = self.source.request(|_| restore()).map_err(settle)?;
+        Ok((Shadow::new(shards, hasher), self.source.tail(&catalogue, &plan.cut).map_err(settle)?))
+    }
+
+    /// Resyncs and follows, again after each failure of the target. `None` beyond a seal.
+    fn serve(&mut self, mut shadow: Shadow, mut tail: Tail) -> Result<Option<bool>> {
+        let mut pause = POLL;
+        loop {
+            let error = match self.resync(&mut shadow, &tail) {
+                Err(error) if is_transient(&error) => error,
+                Err(error) => return Err(error),
+                Ok(()) => match self.follow(&mut shadow, &mut tail) {
+                    // Another writer may have caused a refusal. A lasting one fails the resync.
+                    Err(error) if is_transient(&error) || error.is::<Refusal>() => {
+                        pause = POLL;
+                        error
+                    }
+                    outcome => return outcome,
+                },
+            };
+            self.say(&format!("reconnecting to the target: {error:#}"))?;
+            std::thread::sleep(pause);
+            pause = RETRY_PAUSE_MAX.min(pause * 2);
+        }
+    }
+
+    fn resync(&mut self, shadow: &mut Shadow, tail: &Tail) -> Result<()> {
+        self.target.reconnect(self.server)?;
+        shadow.entries().try_for_each(|(db, it)| self.target.support.admits(db, it).map(drop))?;
+        self.target.commit(None)?;
+        self.say("comparing and copying")?;
+        let count = resync::run(shadow, &mut self.target)?;
+        self.target.commit(Some(tail.point))?;
+        let Options { location, cut_over_mark, cut_over, .. } = self.options;
+        self.say(&format!("{count} keys copied or deleted"))?;
+        if !cut_over && !self.is_marked {
+            let command = format!("quoring-ctl archive mark {} {cut_over_mark}", location.archive);
+            self.say(&format!("following; to cut over, stop the clients and run: {command}"))?;
+        }
+        Ok(())
+    }
+
+    fn follow(&mut self, shadow: &mut Shadow, tail: &mut Tail) -> Result<Option<bool>> {
+        let (mut commit_at, mut report_at) = (Instant::now(), Instant::now());
+        while !self.is_marked {
+            let next = tail.peek()?;
+            if let Next::Cut(cut) = &next {
+                tail.read(cut, |entry| shadow.apply(entry, &mut self.target))?;
+                shadow.check_counts(cut)?;
+                self.is_marked = !self.options.cut_over && cut.mark == self.options.cut_over_mark;
+                // A backlog of cuts shares its rewrites, which then take half of the time at most.
+                if cut.mark.is_empty() && Instant::now() < commit_at {
+                    continue;
+                }
+            }
+            let began = Instant::now();
+            shadow.write_dirty(&mut self.target)?;
+            self.target.commit(Some(tail.point))?;
+            commit_at = Instant::now() + began.elapsed();
+            if began >= report_at {
+                let time_ms = tail.point.time_ms;
+                let lag_s = (now_ms() - time_ms) as f64 / 1000.0;
+                let state = if matches!(next, Next::Idle) { ", the newest cut" } else { "" };
+                self.say(&format!("at {}{state}: lag {lag_s:.1} s", utc(time_ms)))?;
+                report_at = began + REPORT_INTERVAL;
+            }
+            match next {
+                Next::Cut(_) => {}
+                Next::Sealed(seal) if seal.cut < tail.point.number => return Ok(None),
+                Next::Sealed(seal) => {
+                    self.say(&format!("{}. The target has that state", describe_seal(seal)))?;
+                    if !self.options.cut_over {
+                        return Ok(Some(false));
+                    }
+                    break;
+                }
+                Next::Idle if self.options.cut_over => break,
+                Next::Idle => std::thread::sleep(POLL),
+            }
+        }
+        self.finish(shadow, tail).map(|()| Some(true))
+    }
+
+    fn finish(&mut self, shadow: &mut Shadow, tail: &Tail) -> Result<()> {
+        if !self.options.no_verify {
+            let count = resync::run(shadow, &mut self.target)?;
+            ensure!(
+                count == 0 || resync::run(shadow, &mut self.target)? == 0,
+                "the target still differs after a repair. Stop its other writers, and run this again"
+            );
+            self.say(&format!("verified all keys; {count} needed repair"))?;
+        }
+        self.check_mark()?;
+        if let Some(records) = shadow.records()
+            && let Err(error) = indexes::restore(records, self.server, &mut self.out)
+        {
+            self.say(&format!("search indexes are NOT COPIED: {error:#}"))?;
+        }
+        self.target.release()?;
+        self.say(&format!(
+            "the target has the state of {}; move the clients",
+            utc(tail.point.time_ms)
+        ))
+    }
+
+    /// Fails if the archive has writes after the cut-over mark, other than those of expiry.
+    fn check_mark(&self) -> Result<()> {
+        if !self.is_marked {
+            return Ok(());
+        }
+        let (name, catalogue) = (&self.options.cut_over_mark, self.source.catalogue()?);
+        let check = || {
+            let plan = self.source.plan(&catalogue, &Moment::Mark(name.clone()))?;
+            let mut tail = self.source.tail(&catalogue, &plan.cut)?;
+            while let Next::Cut(cut) = tail.peek()? {
+                tail.read(&cut, |entry| check_no_writes(&entry.effects))?;
+            }
+            anyhow::Ok(())
+        };
+        check().map_err(|error| {
+            anyhow!(
+                "no cut-over at the mark {name}: {error:#}. Run this again with a new \
+                 --cut-over-mark, and stop all clients before creating it"
+            )
+        })
+    }
+
+    fn say(&mut self, line: &str) -> Result<()> {
+        writeln!(self.out, "{line}")?;
+        Ok(self.out.flush()?)
+    }
+}
+
+fn check_no_writes(effects: &[u8]) -> Result<()> {
+    for effect in Decoder::new(effects) {
+        let effect = effect?;
+        match effect.change {
+            Change::Delete | Change::HashDelete(_) | Change::Cut { .. } => {}
+            Change::System(_) if effect.db != Section::Libraries as u16 => {}
+            Change::Stream(edit) if matches!(edit.unpack(), Edit::Forget { .. }) => {}
+            _ => bail!("\"{}\" was written after it", effect.key.escape_ascii()),
+        }
+    }
+    Ok(())
+}

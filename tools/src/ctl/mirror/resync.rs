@@ -1,0 +1,142 @@
+//! Compares the target with the shadow, and rewrites what differs. This is the first copy, the
+//! recovery after any failure, and the verification at the cut-over.
+
+use std::hash::{BuildHasher, RandomState};
+
+use anyhow::Result;
+use engine::keyspace::digest::digest_of_value;
+use engine::keyspace::{Entry, ValueRef};
+use engine::rdb;
+use engine::rdb::input::Input;
+use engine::rdb::walk::{Item, walk};
+use engine::value::stream::{Delivery, Edit, Sequence, pack};
+
+use super::shadow::Shadow;
+use super::target::Target;
+use crate::ctl::client::{Value, encode};
+
+/// The keys of one round trip, and their size, which the target buffers.
+const ROUND_KEYS_MAX: usize = 2000;
+const ROUND_BYTES_MAX: usize = 1 << 20;
+
+/// Returns the number of keys that differed, except those that may just have expired.
+pub fn run(shadow: &mut Shadow, target: &mut Target) -> Result<u64> {
+    let mut count = 0;
+    for db in 0..target.support.database_count {
+        count += delete_extra(shadow, target, db)?;
+    }
+    shadow.write_libraries(target);
+    let (mut round, mut bytes) = (Vec::new(), 0);
+    for (db, entry) in shadow.entries() {
+        if target.support.admits(db, entry)? {
+            round.push((db, entry));
+            bytes += entry.memory_bytes().max(entry.value().plain_bytes());
+        }
+        if round.len() == ROUND_KEYS_MAX || bytes > ROUND_BYTES_MAX {
+            count += repair(&std::mem::take(&mut round), target)?;
+            bytes = 0;
+        }
+    }
+    Ok(count + repair(&round, target)?)
+}
+
+fn delete_extra(shadow: &mut Shadow, target: &mut Target, db: u16) -> Result<u64> {
+    let (mut cursor, mut count, mut space) = ("0".to_owned(), 0, shadow.database(db));
+    loop {
+        target.link.ask(&["SELECT", &db.to_string()])?;
+        let scan = ["SCAN", &cursor, "COUNT", &ROUND_KEYS_MAX.to_string()];
+        let [next, keys] = target.link.ask(&scan)?.pair()?;
+        for key in keys.items()? {
+            let key = key.bytes()?;
+            let entry = space.peek_even_expired(&key);
+            let is_wanted = entry.map_or(Ok(false), |it| target.support.admits(db, it))?;
+            if !is_wanted && target.support.covers(db, &key) {
+                target.write(db, &key, None)?;
+                count += 1;
+            }
+        }
+        target.commit(None)?;
+        cursor = next.text()?;
+        if cursor == "0" {
+            return Ok(count);
+        }
+    }
+}
+
+fn repair(round: &[(u16, &Entry)], target: &mut Target) -> Result<u64> {
+    let mut different = Vec::new();
+    for keys in round.chunk_by(|a, b| a.0 == b.0) {
+        let mut questions = Vec::new();
+        encode(&mut questions, &["SELECT", &keys[0].0.to_string()]);
+        for (_, entry) in keys {
+            encode(&mut questions, &[b"PEXPIRETIME", entry.key()]);
+            encode(&mut questions, &[b"DUMP", entry.key()]);
+        }
+        target.link.write(&questions)?;
+        target.link.read()?.checked()?;
+        for (db, entry) in keys {
+            let (at_ms, payload) = (target.link.read()?.number()?, target.link.read()?.checked()?);
+            let own = || rdb::dump_as(target.support.format, entry.value());
+            if at_ms != entry.expires_at_ms().unwrap_or(-1)
+                || !matches!(payload, Value::Text(payload) if are_equal(&own(), &payload))
+            {
+                different.push((*db, entry));
+            }
+        }
+    }
+    let mut count = 0;
+    for (db, entry) in different {
+        let field_ms = match entry.value() {
+            ValueRef::ExpiringHash(hash) => hash.earliest().map(|(_, at_ms)| at_ms),
+            _ => None,
+        };
+        let mut deadlines = entry.expires_at_ms().into_iter().chain(field_ms);
+        count += u64::from(!deadlines.any(|at_ms| target.may_expire(at_ms)));
+        target.write(db, entry.key(), Some(entry))?;
+    }
+    target.commit(None).map(|()| count)
+}
+
+fn are_equal(own: &[u8], other: &[u8]) -> bool {
+    let hasher = RandomState::new();
+    own == other || digest(own, &hasher).is_some_and(|own| Some(own) == digest(other, &hasher))
+}
+
+/// A digest of a DUMP payload that is independent of its encoding.
+fn digest(payload: &[u8], hasher: &RandomState) -> Option<u64> {
+    let (encoding, value) = rdb::unseal(payload)?;
+    let (mut sum, mut consumer) = (0u64, 0);
+    let walked = walk(&mut Input::new(value, u64::MAX), encoding, &mut |item| {
+        let pending = |owner: u64, deliveries: Sequence<'_, Delivery>| {
+            deliveries
+                .iter()
+                .fold(0, |all, it| all ^ hasher.hash_one((owner, u128::from(it.id), it.count)))
+        };
+        sum ^= match item {
+            Item::String(text) => hasher.hash_one(("string", text)),
+            Item::ListElement(element) => hasher.hash_one(("list", sum, element)),
+            Item::SetMember(member) => hasher.hash_one(("set", member)),
+            // Some encodings drop the sign of zero.
+            Item::Scored(member, score) => {
+                hasher.hash_one(("zset", member, (score + 0.0).to_bits()))
+            }
+            Item::Field { name, value, deadline_ms } => hasher.hash_one((name, value, deadline_ms)),
+            Item::Extension(it) => {
+                hasher.hash_one(digest_of_value(ValueRef::Extension(it)).to_string())
+            }
+            // Times depend on the target's clock. The empty name may remain from released entries.
+            Item::Stream(Edit::SetConsumer { group, consumer: name, deliveries, .. }) => {
+                let owner = hasher.hash_one((group, name));
+                let is_new = std::mem::replace(&mut consumer, owner) != owner && !name.is_empty();
+                pending(owner, deliveries) ^ if is_new { owner } else { 0 }
+            }
+            Item::Stream(Edit::Release { group, deliveries }) => {
+                pending(hasher.hash_one(group), deliveries)
+            }
+            Item::Stream(Edit::SetIdempotence { .. } | Edit::Remember { .. }) => 0,
+            Item::Stream(edit) => hasher.hash_one(("stream", pack([edit]))),
+        };
+        Ok(())
+    });
+    walked.ok().map(|()| sum)
+}

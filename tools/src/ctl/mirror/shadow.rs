@@ -1,0 +1,147 @@
+//! The mirror's copy of the data.
+//!
+//! Invariant: once the queued commands have run, the target equals this copy, except for the dirty
+//! keys and for whatever has expired by the target's clock.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, ensure};
+use archive::catalogue::Cut;
+use archive::reader;
+use engine::effect::apply::apply_effects;
+use engine::effect::decode::{Change, Decoder, Effect};
+use engine::hash::Hasher64;
+use engine::keyspace::{Entry, Shard, Shards, Space};
+use engine::limits::DATABASE_COUNT;
+use engine::settings::Settings;
+use engine::system::library::Library;
+use engine::system::{Records, Section};
+
+use super::edits::Editor;
+use super::target::{MARKER, Target};
+
+/// More dirty keys are written before the end of their cut.
+const DIRTY_KEYS_MAX: usize = 100_000;
+
+/// Each removal inside a list scans it at the target. Beyond this many, a rewrite is cheaper.
+const LIST_REMOVALS_PER_ENTRY_MAX: usize = 64;
+
+pub struct Shadow {
+    shards: Shards,
+    settings: Settings,
+    /// By database: the keys that must be rewritten or deleted.
+    dirty: [BTreeSet<Vec<u8>>; DATABASE_COUNT],
+    are_libraries_dirty: bool,
+    /// A random list element, which clients cannot have stored.
+    placeholder: String,
+}
+
+impl Shadow {
+    pub fn new(restored: Vec<Box<Shard>>, hasher: Hasher64) -> Shadow {
+        let mut shards = Shards::new(restored.len(), hasher);
+        restored.into_iter().for_each(|shard| shards.put(shard));
+        let placeholder = format!("{MARKER}:{:x}{:x}", shards.hash(b"0"), shards.hash(b"1"));
+        let (settings, dirty) = Default::default();
+        Shadow { shards, settings, dirty, are_libraries_dirty: false, placeholder }
+    }
+
+    pub fn entries(&self) -> impl Iterator<Item = (u16, &Entry)> {
+        self.shards.held().flat_map(Shard::entries)
+    }
+
+    pub fn records(&self) -> Option<&Records> {
+        self.shards.get(0).map(|shard| shard.system.records())
+    }
+
+    pub fn database(&mut self, db: u16) -> Space<'_> {
+        Space::new(&mut self.shards, &self.settings, db, 0)
+    }
+
+    /// Applies an entry, and queues its commands or marks its keys as dirty.
+    pub fn apply(&mut self, entry: &reader::Entry, target: &mut Target) -> Result<()> {
+        let (shard, mut removals) = (usize::from(entry.shard), 0);
+        for effect in Decoder::new(&entry.effects) {
+            let effect @ Effect { db, key, change } = effect?;
+            match change {
+                Change::System(_) if db == Section::Indexes as u16 => {}
+                Change::System(_) if db == Section::Libraries as u16 => {
+                    self.are_libraries_dirty = true;
+                }
+                Change::System(_) | Change::Cut { .. } => continue,
+                // `apply_effects` rejects it.
+                _ if usize::from(db) >= DATABASE_COUNT => {}
+                Change::FlushDatabase => self.mark_databases(shard, &[db.into()]),
+                Change::SwapDatabases { other } => self.mark_databases(shard, &[db.into(), other]),
+                Change::ListRemove { .. } if removals >= LIST_REMOVALS_PER_ENTRY_MAX => {
+                    self.dirty[usize::from(db)].insert(key.into());
+                }
+                _ => self.forward(effect, target),
+            }
+            removals += usize::from(matches!(change, Change::ListRemove { .. }));
+            apply_effects(&mut self.shards, shard, &self.settings, &[effect])?;
+        }
+        if let Some(shard) = self.shards.get_mut(shard) {
+            while shard.unfreed() > 0 && shard.free_slice(DIRTY_KEYS_MAX) > 0 {}
+        }
+        if self.dirty.iter().map(BTreeSet::len).sum::<usize>() > DIRTY_KEYS_MAX {
+            self.write_dirty(target)?;
+        }
+        Ok(())
+    }
+
+    pub fn check_counts(&self, cut: &Cut) -> Result<()> {
+        for shard in self.shards.held() {
+            let (id, has, wanted) = (shard.id(), shard.key_count(), cut.keys[shard.id() as usize]);
+            ensure!(has == wanted, "shard {id} has {has} keys, and the leader had {wanted}");
+        }
+        Ok(())
+    }
+
+    pub fn write_dirty(&mut self, target: &mut Target) -> Result<()> {
+        for (keys, db) in std::mem::take(&mut self.dirty).into_iter().zip(0..) {
+            for key in keys {
+                target.write(db, &key, self.database(db).peek_even_expired(&key))?;
+            }
+        }
+        if self.are_libraries_dirty {
+            self.write_libraries(target);
+        }
+        Ok(())
+    }
+
+    pub fn write_libraries(&mut self, target: &mut Target) {
+        self.are_libraries_dirty = false;
+        target.queue(0, &[b"FUNCTION", b"FLUSH", b"SYNC"]);
+        let records =
+            self.records().into_iter().flat_map(|it| it.table(Section::Libraries).values());
+        for library in records.filter_map(|record| Library::decode(record)) {
+            target.queue(0, &[b"FUNCTION", b"LOAD", library.source]);
+        }
+    }
+
+    /// A flush or swap concerns one shard, so the target's own commands would do too much.
+    fn mark_databases(&mut self, shard: usize, databases: &[u64]) {
+        let Some(shard) = self.shards.get(shard) else { return };
+        let is_affected = |db: u16| databases.contains(&db.into());
+        if (0..DATABASE_COUNT as u16).any(|db| is_affected(db) && !shard.database(db).is_empty()) {
+            for (dirty, _) in self.dirty.iter_mut().zip(0..).filter(|it| is_affected(it.1)) {
+                let entries = shard.entries().filter(|it| is_affected(it.0));
+                dirty.extend(entries.map(|(_, entry)| entry.key().to_vec()));
+            }
+        }
+    }
+
+    fn forward(&mut self, Effect { db, key, change }: Effect<'_>, target: &mut Target) {
+        let dirty = &mut self.dirty[usize::from(db)];
+        let mut space = Space::new(&mut self.shards, &self.settings, db, 0);
+        let (before, placeholder) = (space.peek_even_expired(key), self.placeholder.as_bytes());
+        if dirty.contains(key)
+            || (Editor { target, db, key, before, placeholder }).send(change).is_none()
+        {
+            dirty.insert(key.into());
+            if let Change::Rename { to } = change {
+                dirty.insert(to.into());
+            }
+        }
+    }
+}

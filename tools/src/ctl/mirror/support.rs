@@ -1,0 +1,115 @@
+//! Checks that a server is a suitable target, and finds out what it can store.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, bail, ensure};
+use engine::keyspace::{Entry, ValueRef};
+use engine::limits::DATABASE_COUNT;
+use engine::rdb::Format;
+use engine::types::{bloom, json};
+
+use super::target::MARKER;
+use crate::ctl::client::{Link, Refusal, Value, WANTS_PASSWORD};
+use crate::ctl::status::Info;
+
+pub struct Support {
+    pub format: Format,
+    pub has_field_ttls: bool,
+    pub database_count: u16,
+    pub word_bytes_max: usize,
+    pub query_bytes_max: usize,
+    /// The flag `--skip-unsupported`.
+    pub skips: bool,
+    has_json: bool,
+    has_bloom: bool,
+    reported: BTreeSet<&'static str>,
+}
+
+impl Support {
+    pub fn probe(link: &mut Link, data: &str, skips: bool) -> Result<Support> {
+        let info = match link.ask(&["INFO"]) {
+            Err(error) if error.to_string().starts_with("NOAUTH") => bail!(WANTS_PASSWORD),
+            reply => Info::parse(&reply?.text()?),
+        };
+        check(&info, data)?;
+        let mut has =
+            |name| anyhow::Ok(link.ask(&["COMMAND", "INFO", name])?.items()? != [Value::Null]);
+        ensure!(has("PEXPIRETIME")?, "the target must be Redis 7.0 or newer, or Valkey");
+        // Valkey's Bloom filters have another format, and no BF.LOADCHUNK.
+        let (has_json, has_bloom) = (has("JSON.SET")?, has("BF.LOADCHUNK")?);
+        let has_field_ttls = has("HPEXPIREAT")?;
+        let format = match has_field_ttls {
+            true if info.text("valkey_version").is_ok() && !has_bloom => Format::Valkey9,
+            true if has("XNACK")? => Format::Redis88,
+            true => Format::Redis74,
+            false if has("WAITAOF")? => Format::Redis72,
+            false => Format::Redis70,
+        };
+        // A SELECT that fails in a transaction would send later commands to the wrong database.
+        let mut database_count = DATABASE_COUNT as u16;
+        while let Err(error) = link.ask(&["SELECT", &(database_count - 1).to_string()]) {
+            if database_count == 1 || !error.to_string().contains("out of range") {
+                return Err(error);
+            }
+            database_count -= 1;
+        }
+        Ok(Support {
+            format,
+            has_field_ttls,
+            database_count,
+            word_bytes_max: limit(link, "proto-max-bulk-len")?,
+            query_bytes_max: limit(link, "client-query-buffer-limit")?,
+            skips,
+            has_json,
+            has_bloom,
+            reported: BTreeSet::new(),
+        })
+    }
+
+    /// Whether the mirror may write to this name.
+    pub fn covers(&self, db: u16, key: &[u8]) -> bool {
+        db < self.database_count && (db, key) != (0, MARKER.as_bytes())
+    }
+
+    /// Whether the key is copied. Fails if data would be lost without `--skip-unsupported`.
+    pub fn admits(&mut self, db: u16, entry: &Entry) -> Result<bool> {
+        let is_covered = self.covers(db, entry.key());
+        let (feature, is_copied) = match entry.value() {
+            _ if db >= self.database_count => ("more databases", false),
+            ValueRef::Extension(it) if it.is(&json::TYPE) && !self.has_json => ("JSON", false),
+            ValueRef::Extension(it) if it.is(&bloom::TYPE) && !self.has_bloom => {
+                ("Redis's Bloom filters", false)
+            }
+            ValueRef::ExpiringHash(it) if it.earliest().is_some() && !self.has_field_ttls => {
+                ("hash field TTLs", is_covered)
+            }
+            _ => return Ok(is_covered),
+        };
+        if self.reported.insert(feature) || !self.skips {
+            let key = entry.key().escape_ascii();
+            let problem =
+                format!("the target needs {feature} for keys such as \"{key}\" in db{db}");
+            ensure!(self.skips, "{problem}. --skip-unsupported continues without them");
+            eprintln!("warning: NOT COPIED: {problem}");
+        }
+        Ok(is_copied)
+    }
+}
+
+fn check(info: &Info, data: &str) -> Result<()> {
+    let own_id = format!("{:032x}", base::directory::public_id(u128::from_str_radix(data, 16)?));
+    let says = |name, start: &str| info.text(name).is_ok_and(|it| it.starts_with(start));
+    ensure!(!says("master_replid", &own_id), "the target is the source itself. Check --at");
+    ensure!(!says("cluster_enabled", "1"), "the target is in cluster mode, which is not supported");
+    ensure!(!info.evicts(), "the target evicts keys. Set maxmemory-policy to noeviction");
+    // A running mirror waits for the end of a failover.
+    ensure!(says("role", "master"), Refusal("READONLY the target is not a primary".into()));
+    Ok(())
+}
+
+/// Unlimited where CONFIG is forbidden.
+fn limit(link: &mut Link, setting: &str) -> Result<usize> {
+    link.send(&["CONFIG", "GET", setting])?;
+    let bytes = link.read()?.pair().and_then(|[_, value]| value.number());
+    Ok(bytes.map_or(usize::MAX, |bytes| bytes as usize))
+}
