@@ -47,7 +47,7 @@ pub struct Options {
     cut_over_mark: String,
     /// Finish at the end of the archive, for a source that is stopped or lost
     #[arg(long, conflicts_with = "cut_over_mark")]
-    cut_over: bool,
+    source_is_down: bool,
     /// Do not compare all keys at the cut-over
     #[arg(long)]
     no_verify: bool,
@@ -77,7 +77,7 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
 fn mirror(options: &Options, server: &Server, out: &mut dyn Write) -> Result<bool> {
     let (store, catalogue) = options.location.open()?;
     let target = Target::connect(server, &catalogue.cluster, options.skip_unsupported)?;
-    let retries = !options.cut_over;
+    let retries = !options.source_is_down;
     let source = Source { store, data: catalogue.cluster, retries, ignores_seal: false };
     let mut mirror =
         Mirror { options, server, source, target, base_cut_min: 0, is_marked: false, out };
@@ -101,7 +101,7 @@ impl Mirror<'_> {
         let (catalogue, seal) = loop {
             let (seal, all) = (self.source.request(Seal::fetch)?, self.source.catalogue()?);
             let has_base = all.bases.last().is_some_and(|it| it.from.number >= self.base_cut_min);
-            if has_base || seal.is_some() || self.options.cut_over {
+            if has_base || seal.is_some() || self.options.source_is_down {
                 break (all, seal);
             } else if pause == POLL {
                 self.say("waiting for the next base backup")?;
@@ -110,7 +110,7 @@ impl Mirror<'_> {
             pause = RETRY_PAUSE_MAX.min(pause * 2);
         };
         let has_mark = catalogue.marks.iter().any(|mark| mark.0 == self.options.cut_over_mark);
-        self.is_marked = has_mark && seal.is_none() && !self.options.cut_over;
+        self.is_marked = has_mark && seal.is_none() && !self.options.source_is_down;
         self.check_mark()?;
         self.base_cut_min = catalogue.bases.last().map_or(0, |base| base.from.number + 1);
         // No later base can serve the cut of a seal.
@@ -155,9 +155,9 @@ impl Mirror<'_> {
         self.say("comparing and copying")?;
         let count = resync::run(shadow, &mut self.target)?;
         self.target.commit(Some(tail.point))?;
-        let Options { location, cut_over_mark, cut_over, .. } = self.options;
+        let Options { location, cut_over_mark, source_is_down, .. } = self.options;
         self.say(&format!("{count} keys copied or deleted"))?;
-        if !cut_over && !self.is_marked {
+        if !source_is_down && !self.is_marked {
             let command = format!("quoring-ctl archive mark {} {cut_over_mark}", location.archive);
             self.say(&format!("following; to cut over, stop the clients and run: {command}"))?;
         }
@@ -171,7 +171,8 @@ impl Mirror<'_> {
             if let Next::Cut(cut) = &next {
                 tail.read(cut, |entry| shadow.apply(entry, &mut self.target))?;
                 shadow.check_counts(cut)?;
-                self.is_marked = !self.options.cut_over && cut.mark == self.options.cut_over_mark;
+                self.is_marked =
+                    !self.options.source_is_down && cut.mark == self.options.cut_over_mark;
                 // A backlog of cuts shares its rewrites, which then take half of the time at most.
                 if cut.mark.is_empty() && Instant::now() < commit_at {
                     continue;
@@ -193,12 +194,12 @@ impl Mirror<'_> {
                 Next::Sealed(seal) if seal.cut < tail.point.number => return Ok(None),
                 Next::Sealed(seal) => {
                     self.say(&format!("{}. The target has that state", describe_seal(seal)))?;
-                    if !self.options.cut_over {
+                    if !self.options.source_is_down {
                         return Ok(Some(false));
                     }
                     break;
                 }
-                Next::Idle if self.options.cut_over => break,
+                Next::Idle if self.options.source_is_down => break,
                 Next::Idle => std::thread::sleep(POLL),
             }
         }
@@ -210,7 +211,7 @@ impl Mirror<'_> {
             let count = resync::run(shadow, &mut self.target)?;
             ensure!(
                 count == 0 || resync::run(shadow, &mut self.target)? == 0,
-                "the target still differs after a repair. Stop its other writers, and run this again"
+                "the target still differs after a repair. Stop its other writers, then retry"
             );
             self.say(&format!("verified all keys; {count} needed repair"))?;
         }
