@@ -131,11 +131,14 @@ fn whole(value: ValueRef<'_>) -> (&'static str, Json) {
         ValueRef::Embedded(bytes) => ("string", text(bytes)),
         ValueRef::Raw(bytes) => ("string", text(bytes)),
         ValueRef::List(list) => ("list", list.iter().map(|it| text(&it)).collect()),
-        ValueRef::Set(set) => ("set", set.iter().map(|it| text(&it)).collect()),
+        ValueRef::Set(set) => {
+            ("set", sorted(set.iter().map(|it| it.to_vec())).map(|it| text(&it)).collect())
+        }
         ValueRef::ZSet(zset) => ("zset", zset.iter().map(scored).collect()),
-        ValueRef::Hash(hash) => ("hash", hash.iter().map(|it| field(it, None)).collect()),
+        ValueRef::Hash(hash) => ("hash", sorted(hash.iter()).map(|it| field(it, None)).collect()),
         ValueRef::ExpiringHash(hash) => {
-            ("hash", hash.fields().iter().map(|it| field(it, hash.deadline_ms(it.0))).collect())
+            let fields = sorted(hash.fields().iter());
+            ("hash", fields.map(|it| field(it, hash.deadline_ms(it.0))).collect())
         }
         ValueRef::Stream(stream) => {
             let mut edits = Vec::new();
@@ -150,6 +153,11 @@ fn whole(value: ValueRef<'_>) -> (&'static str, Json) {
         }
         ValueRef::Extension(_) => ("bloom", binary(&engine::rdb::dump(value))),
     }
+}
+
+/// The order of a hash table is random, and a repeated line must be identical.
+fn sorted<T: Ord>(items: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
+    std::collections::BTreeSet::from_iter(items).into_iter()
 }
 
 fn of_stream(edit: Edit<'_>) -> Operation {
