@@ -64,6 +64,14 @@ fn marks_are_restored_with_their_causes_through_moves_and_a_kill() {
     // Missing entries would have forced another base backup.
     nodes.await_reply(1, "INFO archive", "archive_bases:1\r");
 
+    // The feed has every value of a key, in order. The writer may have repeated some.
+    let words = ["changes", &archive, "--keys", &key_of(1, "n")];
+    let (is_done, said) = ctl(&words.map(OsStr::new)).unwrap();
+    let mut values: Vec<_> = said.lines().filter_map(|line| line.rsplit('"').nth(1)).collect();
+    values.dedup();
+    assert!(is_done && values.len() as u64 + 1 >= marks[2].1, "{said}");
+    assert!(values.iter().zip(1..).all(|(value, number)| value.parse() == Ok(number)), "{said}");
+
     for (name, at_least) in marks {
         let directory = folder.path().join(&name);
         let words = format!("restore {archive} --to-mark {name} --dir {}", directory.display());

@@ -101,6 +101,7 @@ fn archive_over_tls_outlasts_faults_expires_and_restores() {
 
     site.check(KEYS, "archive list @", Err("unknown CA"));
     site.check(&keys, "archive verify @", Ok(()));
+    site.check(&keys, "changes @", Ok(()));
     site.check(&keys, "restore @ --latest --dir new", Ok(()));
     let restored = Server::start(&site.home.path().join("new"), &[]).unwrap();
     assert_eq!(restored.client().unwrap().run("GET k").unwrap().flat(), value);

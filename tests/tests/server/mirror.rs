@@ -1,0 +1,246 @@
+//! Tests `quoring-ctl mirror`. `QUORING_TEST_REDIS` overrides `redis-server`.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+use tests::differential::generate::families;
+use tests::differential::resp::{Connection, Node};
+use tests::differential::servers::Redis;
+use tests::harness::Client;
+use tests::harness::cases::converse;
+
+use crate::changes::{Source, Tool, seed};
+
+const MARKER: &str = "quoring-ctl:mirror";
+const LIBRARY: &str =
+    "FUNCTION LOAD #!lua\tname=a\nredis.register_function('f',function()return(7)end)";
+
+fn start_redis() -> (Redis, Client) {
+    let program = std::env::var("QUORING_TEST_REDIS").unwrap_or("redis-server".into());
+    let redis = Redis::start(&program).unwrap();
+    let client = Client::connect(redis.address()).unwrap();
+    (redis, client)
+}
+
+fn mirror(source: &Source, target: SocketAddr, flags: &str) -> Tool {
+    source.spawn(&format!("mirror @archive --at {target} {flags}"))
+}
+
+/// All keys, read with ordinary commands, and so independently of the mirror's comparison.
+fn contents(address: SocketAddr, has_field_ttls: bool) -> BTreeMap<String, Vec<String>> {
+    let (mut connection, mut all) = (Connection::open(address).unwrap(), BTreeMap::new());
+    let mut ask = |template: &str, mut arguments: &[&[u8]]| {
+        let words = template.split(' ').map(|word| match word {
+            "?" => arguments.split_off_first().unwrap().to_vec(),
+            _ => word.into(),
+        });
+        connection.call(&words.collect()).unwrap()
+    };
+    let show = |nodes: &[Node]| nodes.iter().map(|it| it.show() + " ").collect::<String>();
+    for db in 0..16 {
+        ask(&format!("SELECT {db}"), &[]);
+        for key in ask("KEYS *", &[]).leaves().iter().filter(|key| *key != MARKER.as_bytes()) {
+            let kind = ask("TYPE ?", &[key]);
+            let mut facts = vec![kind.show(), ask("PEXPIRETIME ?", &[key]).show()];
+            match kind.text().unwrap() {
+                b"list" => facts.push(ask("LRANGE ? 0 -1", &[key]).show()),
+                b"set" => facts.extend(ask("SMEMBERS ?", &[key]).items().iter().map(Node::show)),
+                b"zset" => {
+                    let words = ask("ZRANGE ? 0 -1 WITHSCORES", &[key]).leaves();
+                    for pair in words.as_chunks::<2>().0 {
+                        let score: f64 = str::from_utf8(&pair[1]).unwrap().parse().unwrap();
+                        facts.push(format!("{} {:e}", pair[0].escape_ascii(), score + 0.0));
+                    }
+                }
+                b"hash" => {
+                    for pair in ask("HGETALL ?", &[key]).items().chunks(2) {
+                        let ttl =
+                            || ask("HPEXPIRETIME ? FIELDS 1 ?", &[key, pair[0].text().unwrap()]);
+                        facts.push(show(pair) + &show(has_field_ttls.then(ttl).as_slice()));
+                    }
+                }
+                b"stream" => {
+                    facts.push(ask("XRANGE ? - +", &[key]).show());
+                    facts.extend(ask("XINFO STREAM ?", &[key]).items().get(6..12).map(show));
+                    for group in ask("XINFO GROUPS ?", &[key]).items().iter().map(Node::items) {
+                        let name = group[1].show();
+                        facts.push(name.clone() + &show(&group[4..10]));
+                        let pending =
+                            ask("XPENDING ? ? - + 99999", &[key, group[1].text().unwrap()]);
+                        let entries = pending.items().iter().map(Node::items);
+                        facts.extend(
+                            entries.map(|it| name.clone() + &show(&it[..2]) + &it[3].show()),
+                        );
+                    }
+                }
+                _ => facts.push(ask("GET ?", &[key]).show()),
+            }
+            facts.sort();
+            all.insert(format!("db{db} {}", key.escape_ascii()), facts);
+        }
+    }
+    all
+}
+
+#[track_caller]
+fn await_equal(source: &mut Source, redis: &Redis) {
+    source.mark();
+    let (began, has_field_ttls) = (Instant::now(), redis.version() >= (7, 4));
+    loop {
+        let [a, b] =
+            [source.server.address(), redis.address()].map(|it| contents(it, has_field_ttls));
+        let Some(key) = a.keys().chain(b.keys()).find(|it| a.get(*it) != b.get(*it)) else {
+            return;
+        };
+        assert!(began.elapsed().as_secs() < 30, "{key}:\n{:?}\n{:?}", a.get(key), b.get(key));
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn target_ends_equal_after_random_writes_and_kills() {
+    let (mut source, (redis, mut target), seed) = (Source::start(), start_redis(), seed());
+    let start = |source: &Source| mirror(source, redis.address(), "--skip-unsupported");
+    let mut tool = start(&source);
+    for (round, part) in (seed * 100..).zip(["", "streams", "lists", "hash", "sets", ""]) {
+        let only = families().into_iter().filter(|it| it.contains(part)).map(String::from);
+        let only: Vec<_> = only.collect();
+        for (kill, after) in [(20, "loading"), (40, "copying")] {
+            source.write_randomly(round + kill, 200, &only);
+            drop(tool);
+            tool = start(&source);
+            tool.await_line(after);
+        }
+        tool.await_line("following");
+        source.write_randomly(round, 1500, &only);
+        await_equal(&mut source, &redis);
+        // A resync would hide a wrong command.
+        assert!(!tool.said().contains("reconnecting"));
+    }
+    source.run(&format!("SET last 1; {LIBRARY}; ARCHIVE MARK mirror-cut-over"));
+    tool.ends(0, "; 0 needed repair");
+    converse(&mut target, &format!("FCALL f 0 => 7; GET last => 1; EXISTS {MARKER} => 0"));
+    start(&source).ends(2, "may be in use");
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn large_values_arrive_in_parts_and_their_edits_stay_small() {
+    let (mut source, (redis, mut target)) = (Source::start(), start_redis());
+    converse(&mut target, "CONFIG SET proto-max-bulk-len 1mb client-query-buffer-limit 2mb => OK");
+    for add in ["'RPUSH','l'", "'SADD','s'", "'ZADD','z',n", "'HSET','h',n", "'XADD','x',n,'f'"] {
+        source.run(&format!("EVAL for\tn=1,600\tdo\tredis.call({add},n..('.'):rep(2000))end 0"));
+    }
+    source.run(
+        "SETRANGE t 900000 a; XDEL x 9; XGROUP CREATE x g 0; XGROUP CREATE empty g $ MKSTREAM; \
+         XREADGROUP GROUP g c COUNT 3 STREAMS x >; XDEL x 2; RPUSH l a b a; EXPIRE l 1000",
+    );
+    let tool = mirror(&source, redis.address(), "");
+    await_equal(&mut source, &redis);
+    converse(&mut target, "CONFIG RESETSTAT");
+    source.run(
+        "LINSERT l BEFORE b a; LREM l -2 a; LPOP l; SPOP s; ZINCRBY z inf m; HSET h f v; \
+         APPEND t b; SETBIT t 9 1; XADD x MAXLEN 597 * f v; XDEL x 20; XACK x g 1; \
+         XREADGROUP GROUP g d COUNT 2 STREAMS x >; RENAME h {h}2; PERSIST l",
+    );
+    await_equal(&mut source, &redis);
+    let used = target.run("INFO commandstats").unwrap().flat();
+    assert!(!used.contains("_del:") && !used.contains("_restore:"), "{used}");
+    source.run(&format!("HSET big f {}", "x".repeat(1_100_000)));
+    tool.ends(2, "Raise proto-max-bulk-len");
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn keys_that_expired_at_the_target_return_with_their_renewal() {
+    let (mut source, (redis, mut target)) = (Source::start(), start_redis());
+    let tool = mirror(&source, redis.address(), "--skip-unsupported");
+    tool.await_line("following");
+    source.run(
+        "HSETEX h PX 2500 FIELDS 1 f v; EXPIRE h 1000; RPUSH l a; PEXPIRE l 2500; SET s a PX 2500",
+    );
+    await_equal(&mut source, &redis);
+    tool.signal(Signal::STOP);
+    source.run("APPEND s b; PERSIST s; EXPIRE l 1000; RPUSH l b; HPERSIST h FIELDS 1 f");
+    target.await_reply("EXISTS s l", "0").unwrap();
+    tool.signal(Signal::CONT);
+    await_equal(&mut source, &redis);
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn mirror_recovers_from_disturbances_a_rival_a_gap_and_a_seal() {
+    let (mut source, (redis, mut target)) = (Source::start(), start_redis());
+    let first = mirror(&source, redis.address(), "");
+    for disturbance in ["PING", "FLUSHALL", "CLIENT KILL TYPE normal", "MSET l 1 extra 1"] {
+        converse(&mut target, disturbance);
+        source.run("RPUSH l a; INCR n");
+        await_equal(&mut source, &redis);
+    }
+    let second = mirror(&source, redis.address(), "");
+    source.run("RPUSH l b");
+    first.ends(2, "a newer mirror");
+    second.await_line("following");
+    second.signal(Signal::STOP);
+    source.mark();
+    source.run("RPUSH l c; DEL n");
+    source.expire_history();
+    second.signal(Signal::CONT);
+    second.await_line("Copying again");
+    source.run("SET kept 1");
+    source.mark();
+    let last = source.changes("").pop().unwrap();
+    source.run("SET surplus 1");
+    await_equal(&mut source, &redis);
+    source.seal(&last);
+    second.ends(1, "is sealed");
+    converse(&mut target, "MGET kept surplus => 1 nil");
+    mirror(&source, redis.address(), "--source-is-down").ends(0, "move the clients");
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn unsuitable_targets_and_outdated_marks_are_refused() {
+    let (mut source, (redis, mut target)) = (Source::start(), start_redis());
+    source.run("ARCHIVE MARK early; JSON.SET j $ 1; SET k 1");
+    source.mark();
+    mirror(&source, source.server.address(), "").ends(2, "the source itself");
+    for (setup, flags, says) in [
+        ("SET own 1", "", "may be in use"),
+        ("DEL own; CONFIG SET maxmemory 1 maxmemory-policy allkeys-lru", "", "evicts"),
+        ("CONFIG SET maxmemory-policy noeviction", "--skip-unsupported", "OOM"),
+        ("CONFIG SET maxmemory 0", "", "needs JSON"),
+        ("DBSIZE => 0", "--cut-over-mark early", "was written after it"),
+        ("CONFIG SET requirepass p", "", "requires a password"),
+    ] {
+        converse(&mut target, setup);
+        mirror(&source, redis.address(), flags).ends(2, says);
+    }
+    let tool = mirror(&source, redis.address(), "--password p --skip-unsupported");
+    tool.await_line("following");
+    converse(&mut target, "AUTH p; MSET k 2 extra 1");
+    source.run("ARCHIVE MARK mirror-cut-over");
+    tool.ends(0, "; 2 needed repair");
+    converse(&mut target, "GET k => 1; DBSIZE => 1");
+}
+
+#[test]
+fn documents_filters_and_indexes_reach_a_restarted_target() {
+    let (mut source, port) = (Source::start(), tests::harness::ports::Port::reserve().unwrap());
+    let flags = format!("--port {}", port.number);
+    let target = source.site.start("target", &flags).unwrap();
+    let tool = mirror(&source, target.address(), "");
+    source.run("JSON.SET j $ [1.5]; BF.RESERVE f 0.01 500000; FT.CREATE i SCHEMA t TEXT");
+    target.client().unwrap().await_reply("EXISTS j f", "2").unwrap();
+    target.kill().unwrap();
+    source.run("JSON.ARRAPPEND j $ 2; BF.ADD f x; ARCHIVE MARK mirror-cut-over");
+    let target = source.site.start("target", &flags).unwrap();
+    tool.ends(0, "; 0 needed repair");
+    for question in ["DEBUG DIGEST", "FT._LIST"] {
+        let answer = target.client().unwrap().run(question).unwrap();
+        assert_eq!(answer, source.client.run(question).unwrap());
+    }
+}
