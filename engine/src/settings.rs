@@ -22,6 +22,8 @@ pub struct Settings {
     pub is_in_job: bool,
     /// The search indexes that the command sees.
     pub catalog: std::sync::Arc<crate::search::Catalog>,
+    /// The memory that backfills may take. The server renews it in each turn.
+    pub backfill_room_bytes: usize,
     /// Without a log, effects only tell that something has changed.
     pub has_log: bool,
     /// Strings from this length on are shared. The simulator lowers it.
@@ -118,6 +120,7 @@ impl Default for Settings {
             is_in_script: false,
             is_in_job: false,
             catalog: Default::default(),
+            backfill_room_bytes: usize::MAX,
             has_log: true,
             can_spare: |_| true,
             maxmemory_bytes: 0,

@@ -13,14 +13,17 @@ pub const DEFINITION_BYTES_MAX: usize = 64 << 10;
 /// As MemoryDB.
 pub const DIMENSIONS_MAX: usize = 32_768;
 
-/// A document is indexed in one step. This much text takes about 50 ms.
+/// A document is copied and validated in one step.
 pub const DOCUMENT_BYTES_MAX: usize = 2 << 20;
 
-/// A query matches one segment in one step. A simple one then takes under 0.2 ms.
+/// A document is indexed in pieces of this size. One takes under 1 ms.
+pub const PIECE_BYTES: usize = if cfg!(test) { 4 } else { 2 << 10 };
+
+/// A clause matches one segment in one step. A simple one then takes under 0.2 ms.
 pub const SEGMENT_DOCUMENTS_MAX: usize = if cfg!(test) { 128 } else { 1 << 14 };
 pub const SEGMENT_BYTES_MAX: usize = 4 << 20;
 
-/// A query that needs longer for one segment is refused.
+/// A query that needs longer for one segment, in all its slices, is refused.
 pub const SEGMENT_NS_MAX: usize = 50_000_000;
 
 /// Enough for a filter of several thousand ids.

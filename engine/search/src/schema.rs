@@ -144,7 +144,7 @@ impl Schema {
     }
 
     pub fn covers(&self, key: &[u8]) -> bool {
-        self.prefixes.iter().any(|prefix| key.starts_with(prefix))
+        self.prefixes.iter().any(|prefix| prefix.is_empty() || key.starts_with(prefix))
     }
 
     pub fn position(&self, name: &str) -> Option<usize> {

@@ -7,8 +7,8 @@ pub trait Source {
     /// Calls `visit` if the key exists and has this type, even if it has expired.
     fn read(&self, key: &[u8], key_type: KeyType, visit: &mut dyn FnMut(&dyn Document));
 
-    /// Announces keys that are about to be read.
-    fn prefetch(&self, _keys: &[&[u8]]) {}
+    /// Announces a field of up to 16 keys that is about to be read.
+    fn prefetch(&self, _keys: &[&[u8]], _identifier: &str) {}
 }
 
 /// A hash or a JSON document. An *identifier* is a field name or a path.

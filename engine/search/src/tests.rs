@@ -1,5 +1,8 @@
 //! Compares indexes with a scan of their documents.
 
+mod slices;
+mod spread;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -7,7 +10,7 @@ use crate::aggregate::{Pipeline, Value};
 use crate::index::{Cause, Index};
 use crate::request::{Command, Request};
 use crate::rows::{Partial, format_number};
-use crate::scan::{Scan, View};
+use crate::scan::{Cutoff, Scan, View};
 use crate::schema::{KeyType, Schema};
 use crate::source::{Document, Scalar, Source};
 use crate::vector::VectorField;
@@ -85,7 +88,9 @@ impl Shard {
             self.keys.insert(key.clone(), hash)
         };
         self.index.update(&self.keys, key.as_bytes(), Cause::Write, &mut Budget(0));
-        self.index.maintain(&self.keys, &mut Budget(20_000));
+        self.index.finish(&mut Budget(usize::MAX));
+        self.index.maintain(&self.keys, true, &mut Budget(20_000));
+        self.index.finish(&mut Budget(usize::MAX));
     }
 
     /// Calls `between` after each step.
@@ -100,7 +105,7 @@ impl Shard {
         for _ in 0..=u8::from(request.needs_statistics()) {
             let mut scan = Scan::new(self.view(&request), &partial.counts, 1, 0);
             partial = loop {
-                match scan.run(self.view(&request), &mut Budget(1))? {
+                match scan.run(self.view(&request), &mut Cutoff::default(), &mut Budget(1))? {
                     Some(partial) => break partial,
                     None => between(self),
                 }

@@ -6,9 +6,10 @@ use search::aggregate::OVER_BUDGET;
 use search::limits::{CURSOR_IDLE_MS_MAX, RESULT_BYTES_MAX, RESULTS_MAX, TIMEOUT_MS_DEFAULT};
 use search::request::{Command, Request};
 use search::rows::Partial;
+use search::scan::Cutoff;
 
 use super::catalog::{UNKNOWN_TO_DROP, removal};
-use super::{ShardQuery, write_result};
+use super::{NO_ROOM, ShardQuery, write_result};
 use crate::args::Args;
 use crate::command::call::Call;
 use crate::command::spec::CommandSpec;
@@ -192,18 +193,16 @@ fn scan_all(
     budget: &mut Budget,
 ) -> search::Result<Partial> {
     let (mut all, count, now_ms) = (Partial::default(), space.shards.count(), space.now_ms());
+    let (mut cutoff, mut room_bytes) = (Cutoff::default(), space.settings.backfill_room_bytes);
     for shard in space.shards.held_mut() {
-        all.merge(
-            ShardQuery::default()
-                .run(
-                    (shard, count),
-                    &space.settings.catalog,
-                    (request, statistics),
-                    now_ms,
-                    budget,
-                )?
-                .ok_or(OVER_BUDGET)?,
-        );
+        let result = ShardQuery::default().run(
+            (shard, count),
+            &space.settings.catalog,
+            (request, statistics, &mut cutoff),
+            now_ms,
+            (budget, &mut room_bytes),
+        )?;
+        all.merge(result.ok_or(if budget.is_spent() { OVER_BUDGET } else { NO_ROOM })?);
         if all.bytes() > RESULT_BYTES_MAX {
             return Err(search::scan::too_large());
         }

@@ -7,12 +7,15 @@ use search::vector::VectorField;
 use smallvec::SmallVec;
 
 use crate::keyspace::{Entry, ValueRef};
-use crate::table::{Table, prefetch_lookups};
+use crate::table::{Table, prefetch_lookups, prefetch_slice};
 use crate::types::json::{TYPE, root};
 use crate::value::expiring_hash::LiveFields;
 
 /// A path that needs more steps is an indexing failure: about 10 ms.
 const PATH_STEPS_MAX: usize = 500_000;
+
+/// The processor prefetches the rest of a value by itself.
+const PREFETCHED_BYTES_MAX: usize = 2048;
 
 pub struct Keys<'a> {
     pub table: &'a Table<Entry>,
@@ -39,8 +42,21 @@ impl Source for Keys<'_> {
         }
     }
 
-    fn prefetch(&self, keys: &[&[u8]]) {
+    /// Each stage takes all keys one pointer further, so that their cache misses overlap.
+    fn prefetch(&self, keys: &[&[u8]], field: &str) {
+        let field = field.as_bytes();
         prefetch_lookups(keys.iter().map(|key| (self.table, self.table.hash(key))));
+        let hash = |key: &&[u8]| match self.table.get(self.table.hash(key), key)?.value() {
+            ValueRef::Hash(hash) => Some(hash),
+            _ => None,
+        };
+        let hashes: SmallVec<[_; 16]> = keys.iter().filter_map(hash).collect();
+        let tables = hashes.iter().filter_map(|it| it.table());
+        tables.clone().for_each(|it| prefetch_slice(std::slice::from_ref(it)));
+        prefetch_lookups(tables.map(|it| (it, it.hash(field))));
+        for value in hashes.iter().filter_map(|it| it.get(field)) {
+            prefetch_slice(&value[..value.len().min(PREFETCHED_BYTES_MAX)]);
+        }
     }
 }
 

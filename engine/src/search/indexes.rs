@@ -3,7 +3,8 @@
 //! Every change queues its key, whatever its cause: a command, expiry, a replicated entry or an
 //! undo. Queued keys are indexed in slices. A flush or a swap starts the indexes again.
 //!
-//! Invariant: a query reads an index only while no key is queued and its backfill is done.
+//! Invariant: a query reads an index only while no key is queued or partly indexed, and
+//! its backfill is done.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use search::Budget;
 use search::index::{Cause, Index};
 use search::request::{Command, Request};
 use search::rows::Partial;
-use search::scan::{Scan, View};
+use search::scan::{Cutoff, Scan, View};
 use search::schema::Schema;
 use smallvec::SmallVec;
 
@@ -23,6 +24,10 @@ use crate::system::Table;
 
 /// With a longer queue, as at a follower that catches up, a backfill is cheaper.
 const QUEUED_KEYS_MAX: usize = 1 << 20;
+
+/// The error of a query that would wait for memory.
+pub const NO_ROOM: &str =
+    "OOM the backfill of the index is paused: raise maxmemory, or delete keys";
 
 type Key = SmallVec<[u8; 32]>;
 
@@ -104,6 +109,7 @@ impl Indexes {
     }
 
     fn index_queued(&mut self, keys: &Keys<'_>, budget: &mut Budget) {
+        self.active.iter_mut().for_each(|it| it.index.finish(budget));
         while !budget.is_spent()
             && let Some(key) = self.queue.pop_front()
         {
@@ -121,12 +127,23 @@ impl Indexes {
 }
 
 impl Active {
-    fn fill(&mut self, keys: &Keys<'_>, budget: &mut Budget) {
+    /// Calls `act`, and takes the growth of the index from `room_bytes`.
+    fn grow(&mut self, room_bytes: &mut usize, act: impl FnOnce(&mut Index)) {
+        let before = self.index.memory_bytes();
+        act(&mut self.index);
+        *room_bytes = room_bytes.saturating_sub(self.index.memory_bytes().saturating_sub(before));
+    }
+
+    fn fill(&mut self, keys: &Keys<'_>, budget: &mut Budget, room_bytes: &mut usize) {
+        self.index.finish(budget);
         while let Some(Backfill { cursor, batch, keys_read }) =
             self.backfill.as_mut().filter(|_| !budget.is_spent())
         {
-            match batch.pop() {
-                Some(key) => self.index.update(keys, &key, Cause::Backfill, budget),
+            match batch.pop_if(|_| *room_bytes > 0) {
+                Some(key) => {
+                    self.grow(room_bytes, |it| it.update(keys, &key, Cause::Backfill, budget))
+                }
+                None if !batch.is_empty() => return,
                 None if *cursor == Some(0) => self.backfill = None,
                 None => {
                     *cursor = Some(keys.table.scan(cursor.unwrap_or(0), 32, |entry| {
@@ -135,7 +152,10 @@ impl Active {
                         batch.extend(
                             self.index.schema.covers(entry.key()).then(|| entry.key().into()),
                         );
-                    }))
+                    }));
+                    for some in batch.chunks(16) {
+                        self.index.prefetch(keys, &Vec::from_iter(some.iter().map(Key::as_slice)));
+                    }
                 }
             }
         }
@@ -149,13 +169,21 @@ impl Shard {
         self.indexes.as_ref().is_some_and(|it| !it.queue.is_empty())
     }
 
-    /// Backfills, compacts and frees indexes. Work is left if the budget is spent.
-    pub fn maintain_indexes(&mut self, catalog: &Catalog, budget: &mut Budget) {
+    /// Backfills, compacts and frees indexes. Work is left if the budget or the room is spent.
+    pub fn maintain_indexes(
+        &mut self,
+        catalog: &Catalog,
+        budget: &mut Budget,
+        room_bytes: &mut usize,
+    ) {
         self.with_indexes(catalog, |indexes, keys| {
             while indexes.retired.pop_if(|index| index.drain(budget)).is_some() {}
-            indexes.active.iter_mut().for_each(|it| it.fill(keys, budget));
-            indexes.active.iter_mut().for_each(|it| it.index.maintain(keys, budget));
-            indexes.is_idle = !budget.is_spent() && indexes.queue.is_empty();
+            indexes.active.iter_mut().for_each(|it| it.fill(keys, budget, room_bytes));
+            for active in &mut indexes.active {
+                let may_grow = *room_bytes > 0;
+                active.grow(room_bytes, |it| it.maintain(keys, may_grow, budget));
+            }
+            indexes.is_idle = !budget.is_spent() && *room_bytes > 0 && indexes.queue.is_empty();
         });
         self.indexes.take_if(|it| it.active.is_empty() && it.retired.is_empty());
     }
@@ -213,27 +241,29 @@ impl Shard {
 }
 
 impl ShardQuery {
-    /// Runs one slice. `None` if the budget ends first. The catalog must have the request's index.
+    /// Runs one slice. `None` if the budget or the room for a backfill ends first. The catalog must
+    /// have the request's index.
     pub fn run(
         &mut self,
         (shard, shard_count): (&mut Shard, usize),
         catalog: &Catalog,
-        (request, statistics): (&Request, &[f64]),
+        (request, statistics, cutoff): (&Request, &[f64], &mut Cutoff),
         now_ms: i64,
-        budget: &mut Budget,
+        (budget, room_bytes): (&mut Budget, &mut usize),
     ) -> search::Result<Option<Partial>> {
         shard.with_indexes(catalog, |indexes, keys| {
             indexes.index_queued(keys, budget);
             indexes
                 .position(&request.schema)
                 .into_iter()
-                .for_each(|at| indexes.active[at].fill(keys, budget));
+                .for_each(|at| indexes.active[at].fill(keys, budget, room_bytes));
         });
         shard.observe_all();
         let indexes = shard.indexes.as_ref().ok_or(super::catalog::UNKNOWN)?;
         let Active { index, backfill } =
             &indexes.active[indexes.position(&request.schema).ok_or(super::catalog::UNKNOWN)?];
-        if !indexes.queue.is_empty() || backfill.is_some() && request.command != Command::Info {
+        let is_partial = backfill.is_some() || !index.is_finished();
+        if !indexes.queue.is_empty() || is_partial && request.command != Command::Info {
             return Ok(None);
         }
         let table = &shard.databases[0].table;
@@ -244,7 +274,7 @@ impl ShardQuery {
             let scan = self
                 .scan
                 .get_or_insert_with(|| Scan::new(view, statistics, shard_count, now_ms).into());
-            let Some(result) = scan.run(view, budget)? else { return Ok(None) };
+            let Some(result) = scan.run(view, cutoff, budget)? else { return Ok(None) };
             self.result.merge(result);
             (self.scan, self.scans_done) = (None, self.scans_done + 1);
         }

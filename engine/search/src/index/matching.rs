@@ -1,19 +1,26 @@
 //! Finds and scores the documents of one segment that match a query.
+//!
+//! A matcher returns `None` if its slice ends first. The next one repeats the same calls, and each
+//! loop resumes from [`Progress`]. Results may be wrong about documents that were added in between.
 
 use std::borrow::Cow;
 
 use smallvec::SmallVec;
 
 use super::segment::{Occurrence, Postings, Segment, Snapshot};
-use crate::limits::SEGMENT_NS_MAX;
-use crate::query::{Node, Pattern};
+use crate::limits::{SEGMENT_DOCUMENTS_MAX, SEGMENT_NS_MAX};
+use crate::query::{ANY, Node, Pattern};
 use crate::request::{Request, Scorer};
 use crate::schema::Flag;
+use crate::vector::prefetch;
 use crate::{Budget, Result};
 
 /// The usual parameters of BM25.
 const K1: f32 = 1.2;
 const B: f32 = 0.75;
+
+/// A step of a phrase covers this many documents.
+const PHRASE_DOCUMENTS: usize = SEGMENT_DOCUMENTS_MAX / 8;
 
 /// Lists of matches are in the order of the documents.
 #[derive(Clone, Copy)]
@@ -36,6 +43,19 @@ pub struct Matcher<'a> {
     scoring: &'a Scoring,
     /// Once it is spent, results are incomplete.
     allowance: Budget,
+    /// The slice ends once the allowance has fallen to this.
+    pause_ns: usize,
+    progress: &'a mut Progress,
+}
+
+/// The state of a matcher between slices. It is empty again once there is a result.
+#[derive(Default)]
+pub struct Progress {
+    spent_ns: usize,
+    /// The next step and the matches of each interrupted loop, outermost last.
+    loops: Vec<(usize, Vec<Match>)>,
+    /// The occurrences of the terms of an interrupted phrase.
+    phrase: Vec<Vec<Occurrence>>,
 }
 
 /// If given, only these documents are of interest. A result may be wrong about the others.
@@ -65,14 +85,38 @@ impl Scoring {
 }
 
 impl<'a> Matcher<'a> {
-    pub fn new(request: &'a Request, segment: &'a Segment, scoring: &'a Scoring) -> Matcher<'a> {
-        Matcher { request, segment, scoring, allowance: Budget(SEGMENT_NS_MAX) }
+    pub fn new(
+        request: &'a Request,
+        segment: &'a Segment,
+        scoring: &'a Scoring,
+        progress: &'a mut Progress,
+    ) -> Matcher<'a> {
+        let allowance = Budget(SEGMENT_NS_MAX - progress.spent_ns);
+        Matcher { request, segment, scoring, allowance, pause_ns: 0, progress }
+    }
+
+    /// Runs a slice of one of the methods below.
+    pub fn run<T>(
+        mut self,
+        budget: &mut Budget,
+        work: impl FnOnce(&mut Self) -> Option<T>,
+    ) -> Result<Option<T>> {
+        let before = self.allowance.0;
+        self.pause_ns = before.saturating_sub(budget.0);
+        let result = work(&mut self);
+        budget.spend(before - self.allowance.0);
+        self.progress.spent_ns =
+            if result.is_some() { 0 } else { SEGMENT_NS_MAX - self.allowance.0 };
+        match self.allowance.is_spent() {
+            true => Err("The query is too complex: use fewer or narrower clauses".into()),
+            false => Ok(result),
+        }
     }
 
     /// The visible matches among the first `len` documents.
-    pub fn run(mut self, len: usize, at: Snapshot, budget: &mut Budget) -> Result<Vec<Match>> {
+    pub fn matches(&mut self, len: usize, among: Among<'_>, at: Snapshot) -> Option<Vec<Match>> {
         let (segment, schema) = (self.segment, &self.request.schema);
-        let mut matches = self.evaluate(&self.request.query.root, None);
+        let mut matches = self.evaluate(&self.request.query.root, among)?;
         matches.truncate(matches.partition_point(|it| usize::from(it.doc) < len));
         if segment.removed > 0 || segment.has_expired(at.now_ms) {
             matches.retain(|it| segment.is_visible(it.doc.into(), at));
@@ -86,63 +130,118 @@ impl<'a> Matcher<'a> {
             };
             *score = if is_scored { *score * own } else { own };
         }
-        self.finish(budget).map(|()| matches)
+        Some(matches)
     }
 
     /// Adds the number of documents that have each term.
-    pub fn count_terms(
-        mut self,
-        at: Snapshot,
-        counts: &mut [f64],
-        budget: &mut Budget,
-    ) -> Result<()> {
+    pub fn count_terms(&mut self, at: Snapshot, counts: &mut [f64]) -> Option<()> {
         let (segment, at) = (self.segment, Snapshot { now_ms: i64::MIN, ..at });
-        for (term, count) in counts.iter_mut().enumerate() {
-            let (occurrences, known) = self.occurrences(term);
-            if let Some(known) = known.filter(|_| segment.removed == 0) {
-                *count += f64::from(known);
-                continue;
+        let is_visible = |doc: u16| segment.removed == 0 || segment.is_visible(doc.into(), at);
+        let step = |this: &mut Self, term: usize, _: &mut _| {
+            counts[term] += match this.is_word(term).then(|| this.occurrences(term, 0)) {
+                None => this.pattern(term)?.iter().filter(|it| is_visible(it.doc)).count(),
+                Some((all, Some(known))) if segment.removed == 0 => {
+                    // The second pass reads these.
+                    prefetch(&all[..all.len().min(64)]);
+                    known.into()
+                }
+                Some((all, _)) => by_document(&all).filter(|it| is_visible(it[0].doc)).count(),
+            } as f64;
+            Some(())
+        };
+        self.steps(self.request.query.terms.len(), step).map(drop)
+    }
+
+    /// Visits the tags of the visible documents.
+    pub fn tag_values(
+        &mut self,
+        field: usize,
+        at: Snapshot,
+        mut visit: impl FnMut(&[u8]),
+    ) -> Option<()> {
+        let (segment, all) = (self.segment, Pattern::Glob([ANY][..].into()));
+        let tags = &segment.columns[field].tags;
+        let step = |this: &mut Self, page, _: &mut _| {
+            tags.find(&all, page, &mut this.allowance, |tag, docs| {
+                if docs.iter().any(|doc| segment.is_visible((*doc).into(), at)) {
+                    visit(tag);
+                }
+            });
+            Some(())
+        };
+        self.steps(tags.page_count(&all), step).map(drop)
+    }
+
+    /// A loop that builds a list of matches, and can be interrupted between or within its steps.
+    fn steps(
+        &mut self,
+        count: usize,
+        mut step: impl FnMut(&mut Self, usize, &mut Vec<Match>) -> Option<()>,
+    ) -> Option<Vec<Match>> {
+        let (first, mut matches) = self.progress.loops.pop().unwrap_or_default();
+        for at in first..count {
+            if at > first && self.allowance.0 <= self.pause_ns
+                || step(self, at, &mut matches).is_none()
+            {
+                self.progress.loops.push((at, matches));
+                return None;
             }
-            *count += by_document(&occurrences)
-                .filter(|it| segment.removed == 0 || segment.is_visible(it[0].doc.into(), at))
-                .count() as f64;
         }
-        self.finish(budget)
+        Some(matches)
     }
 
-    fn finish(self, budget: &mut Budget) -> Result<()> {
-        budget.spend(SEGMENT_NS_MAX - self.allowance.0);
-        match self.allowance.is_spent() {
-            true => Err("The query is too complex: use fewer or narrower clauses".into()),
-            false => Ok(()),
-        }
+    /// The union of `count` lists.
+    fn any(
+        &mut self,
+        count: usize,
+        mut list: impl FnMut(&mut Self, usize) -> Option<Vec<Match>>,
+    ) -> Option<Vec<Match>> {
+        let step = |this: &mut Self, at, all: &mut Vec<Match>| {
+            let more = list(this, at)?;
+            if all.is_empty() {
+                *all = more
+            } else {
+                all.extend(more)
+            }
+            if all.len() > 2 * SEGMENT_DOCUMENTS_MAX {
+                *all = union(std::mem::take(all));
+            }
+            Some(())
+        };
+        self.steps(count, step).map(union)
     }
 
-    fn evaluate(&mut self, node: &Node, among: Among<'_>) -> Vec<Match> {
+    fn evaluate(&mut self, node: &Node, among: Among<'_>) -> Option<Vec<Match>> {
         let segment = self.segment;
         let matches = match node {
-            _ if self.allowance.is_spent() => Vec::new(),
             Node::All | Node::VectorRange => self.everything(among),
-            Node::And(all) => self.intersection(all, among),
-            Node::Or(any) => union(any.iter().flat_map(|it| self.evaluate(it, among)).collect()),
+            Node::And(all) => self.intersection(all, among)?,
+            Node::Or(any) => self.any(any.len(), |this, at| this.evaluate(&any[at], among))?,
             Node::Not(node) => {
-                combine(self.everything(among), &self.evaluate(node, among), |score| {
-                    score.is_none().then_some(0.0)
-                })
+                let other = self.evaluate(node, among)?;
+                combine(self.everything(among), &other, |score| score.is_none().then_some(0.0))
             }
             Node::Optional(node) => {
-                combine(self.everything(among), &self.evaluate(node, among), |score| {
-                    score.or(Some(0.0))
-                })
+                let other = self.evaluate(node, among)?;
+                combine(self.everything(among), &other, |score| score.or(Some(0.0)))
             }
             Node::Weight(weight, node) => self
-                .evaluate(node, among)
+                .evaluate(node, among)?
                 .into_iter()
                 .map(|it| Match { score: it.score * weight, ..it })
                 .collect(),
-            Node::Term(term) => self.term(*term, among),
-            Node::Phrase { terms, slop, in_order } => self.phrase(terms, *slop, *in_order),
-            Node::Tags { field, patterns } => self.tags(*field, patterns, among),
+            Node::Term(term) if self.is_word(*term) => self.word(*term, among),
+            Node::Term(term) => self.pattern(*term)?,
+            Node::Phrase { terms, slop, in_order } => self.phrase(terms, *slop, *in_order)?,
+            Node::Tags { field, patterns } => match &patterns[..] {
+                [tag @ Pattern::Exact(_)] => self.tags(*field, tag, 0, among),
+                _ => self.any(patterns.len(), |this, at| {
+                    let pages = segment.columns[*field].tags.page_count(&patterns[at]);
+                    this.any(pages, |this, page| {
+                        Some(this.tags(*field, &patterns[at], page, among))
+                    })
+                })?,
+            },
             Node::Numbers { field, min, max } => self.numbers(*field, *min, *max, among),
             Node::Circle { field, center, meters } => {
                 let points = &segment.columns[*field].points;
@@ -166,7 +265,7 @@ impl<'a> Matcher<'a> {
             }
         };
         self.allowance.spend(50 + 10 * matches.len());
-        matches
+        Some(matches)
     }
 
     fn everything(&self, among: Among<'_>) -> Vec<Match> {
@@ -177,7 +276,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Clauses with posting lists come first, and narrow the work of the others.
-    fn intersection(&mut self, all: &[Node], among: Among<'_>) -> Vec<Match> {
+    fn intersection(&mut self, all: &[Node], among: Among<'_>) -> Option<Vec<Match>> {
         let mut ordered: SmallVec<[&Node; 8]> = all.iter().collect();
         ordered.sort_by_key(|node| match node {
             Node::Term(_) | Node::Phrase { .. } => 0,
@@ -185,30 +284,38 @@ impl<'a> Matcher<'a> {
             Node::All | Node::Not(_) | Node::Optional(_) | Node::Circle { .. } | Node::Keys(_) => 3,
             _ => 1,
         });
-        let mut matches = self.evaluate(ordered[0], among);
-        for node in &ordered[1..] {
-            if matches.is_empty() {
-                break;
+        self.steps(ordered.len(), |this, at, matches| {
+            if at == 0 {
+                *matches = this.evaluate(ordered[0], among)?;
+            } else if !matches.is_empty() {
+                let other = this.evaluate(ordered[at], Some(matches))?;
+                *matches = combine(std::mem::take(matches), &other, |score| score);
             }
-            let other = self.evaluate(node, Some(&matches));
-            matches = combine(matches, &other, |score| score);
-        }
-        matches
+            Some(())
+        })
     }
 
-    /// The occurrences of all words that a term stands for, in its fields. Also the number of their
-    /// documents, if that is known without counting.
-    fn occurrences(&mut self, term: usize) -> (Cow<'a, [Occurrence]>, Option<u16>) {
+    fn is_word(&self, term: usize) -> bool {
+        matches!(self.request.query.terms[term].pattern, Pattern::Exact(_))
+    }
+
+    fn page_count(&self, term: usize) -> usize {
+        self.segment.terms.page_count(&self.request.query.terms[term].pattern)
+    }
+
+    /// The occurrences of a term in its fields. Also the number of their documents, if that is
+    /// known without counting. For a pattern, they are those of one page, and not sorted.
+    fn occurrences(&mut self, term: usize, page: usize) -> (Cow<'a, [Occurrence]>, Option<u16>) {
+        let is_word = self.is_word(term);
         let (terms, term) = (&self.segment.terms, &self.request.query.terms[term]);
         let mut lists = SmallVec::<[(&Postings, Relation); 4]>::new();
-        lists.extend(
-            term.stem.iter().filter_map(|stem| Some((terms.entries.get(stem)?, Relation::Stem))),
-        );
-        lists.extend(
-            term.sound.iter().filter_map(|it| Some((terms.entries.get(it)?, Relation::Sound))),
-        );
+        for (word, relation) in [(&term.stem, Relation::Stem), (&term.sound, Relation::Sound)] {
+            if let Some(list) = word.as_ref().and_then(|it| terms.get(it)) {
+                lists.push((list, relation));
+            }
+        }
         if !term.is_stem_enough {
-            terms.find(&term.pattern, &mut self.allowance, |list| {
+            terms.find(&term.pattern, page, &mut self.allowance, |_, list| {
                 lists.push((list, Relation::Word))
             });
         }
@@ -237,7 +344,7 @@ impl<'a> Matcher<'a> {
                             .filter(counts),
                     );
                 }
-                if lists.len() > 1 {
+                if is_word && lists.len() > 1 {
                     all.sort_by_key(|it: &Occurrence| (it.doc, it.place()));
                     all.dedup_by_key(|it| (it.doc, it.place()));
                 }
@@ -246,30 +353,52 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    fn term(&mut self, term: usize, among: Among<'_>) -> Vec<Match> {
-        let (occurrences, _) = self.occurrences(term);
-        let to_match =
-            |found: &[Occurrence]| Match { doc: found[0].doc, score: self.score(term, found) };
+    fn word(&mut self, term: usize, among: Among<'_>) -> Vec<Match> {
+        let (occurrences, _) = self.occurrences(term, 0);
         match among.filter(|it| it.len() * 4 < occurrences.len()) {
             Some(among) => among
                 .iter()
                 .filter_map(|it| of_document(&occurrences, it.doc))
-                .map(to_match)
+                .map(|it| Match { doc: it[0].doc, score: self.score(term, it) })
                 .collect(),
             None => {
                 let mut matches = Vec::with_capacity(occurrences.len());
-                matches.extend(by_document(&occurrences).map(to_match));
+                for found in by_document(&occurrences) {
+                    matches.push(Match { doc: found[0].doc, score: self.score(term, found) });
+                }
                 matches
             }
         }
     }
 
+    /// All words that match count as one term.
+    fn pattern(&mut self, term: usize) -> Option<Vec<Match>> {
+        let mut matches = self.any(self.page_count(term), |this, page| {
+            let (all, _) = this.occurrences(term, page);
+            Some(
+                by_document(&all)
+                    .map(|it| Match { doc: it[0].doc, score: this.frequency(it) })
+                    .collect(),
+            )
+        })?;
+        matches.iter_mut().for_each(|it| it.score = self.weigh(term, it.score, it.doc, 0));
+        Some(matches)
+    }
+
+    #[inline(always)]
+    fn frequency(&self, found: &[Occurrence]) -> f32 {
+        found.iter().map(|it| self.request.schema.fields[it.field()].weight()).sum()
+    }
+
     #[inline(always)]
     fn score(&self, term: usize, found: &[Occurrence]) -> f32 {
+        self.weigh(term, self.frequency(found), found[0].doc, found[0].length)
+    }
+
+    #[inline(always)]
+    fn weigh(&self, term: usize, frequency: f32, doc: u16, length: u16) -> f32 {
         let Some(rarity) = self.scoring.rarities.get(term) else { return 0.0 };
-        let frequency: f32 =
-            found.iter().map(|it| self.request.schema.fields[it.field()].weight()).sum();
-        let (doc, length) = (usize::from(found[0].doc), found[0].length());
+        let (doc, length) = (usize::from(doc), self.segment.length(doc, length));
         match self.request.scorer {
             Scorer::Bm25 => {
                 rarity * frequency * (K1 + 1.0)
@@ -281,41 +410,72 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    fn phrase(&mut self, terms: &[usize], slop: u32, in_order: bool) -> Vec<Match> {
-        let lists: Option<SmallVec<[_; 4]>> = terms
-            .iter()
-            .map(|term| Some(self.occurrences(*term).0).filter(|it| !it.is_empty()))
-            .collect();
-        let (lists, mut matches) = (lists.unwrap_or_default(), Vec::new());
-        for doc in lists
-            .iter()
-            .min_by_key(|it| it.len())
-            .into_iter()
-            .flat_map(|it| by_document(it))
-            .map(|it| it[0].doc)
-        {
-            let found: Option<SmallVec<[_; 4]>> =
-                lists.iter().map(|list| of_document(list, doc)).collect();
-            let Some(mut found) = found else { continue };
-            self.allowance.spend(found.iter().map(|it| 30 + it.len() * found.len()).sum());
-            if self.allowance.is_spent() {
-                break;
+    /// Takes a step to read each term, and then one for each range of documents.
+    fn phrase(&mut self, terms: &[usize], slop: u32, in_order: bool) -> Option<Vec<Match>> {
+        let mut lists: SmallVec<[_; 4]> = self.progress.phrase.drain(..).map(Cow::from).collect();
+        lists.resize(terms.len(), Cow::default());
+        let count = terms.len() + self.segment.len().div_ceil(PHRASE_DOCUMENTS);
+        let matches = self.steps(count, |this, at, matches| {
+            match terms.get(at).copied() {
+                _ if at > 0 && lists[at.min(terms.len()) - 1].is_empty() => {}
+                Some(term) if this.is_word(term) => lists[at] = this.occurrences(term, 0).0,
+                Some(term) => {
+                    this.steps(this.page_count(term), |this, page, _| {
+                        lists[at].to_mut().extend_from_slice(&this.occurrences(term, page).0);
+                        Some(())
+                    })?;
+                    lists[at].to_mut().sort_by_key(|it| (it.doc, it.place()));
+                }
+                None => {
+                    this.phrase_range((terms, slop, in_order), &lists, at - terms.len(), matches)
+                }
             }
-            let score = terms.iter().zip(&found).map(|(term, it)| self.score(*term, it)).sum();
-            if has_window(&mut found, u64::from(slop) + terms.len() as u64, in_order) {
-                matches.push(Match { doc, score });
-            }
+            Some(())
+        });
+        if matches.is_none() {
+            self.progress.phrase = lists.into_iter().map(Cow::into_owned).collect();
         }
         matches
     }
 
-    fn tags(&mut self, field: usize, patterns: &[Pattern], among: Among<'_>) -> Vec<Match> {
+    fn phrase_range(
+        &mut self,
+        (terms, slop, in_order): (&[usize], u32, bool),
+        lists: &[Cow<'_, [Occurrence]>],
+        range: usize,
+        matches: &mut Vec<Match>,
+    ) {
+        let rarest = lists.iter().min_by_key(|it| it.len()).map_or(&[][..], |it| it);
+        let start =
+            |range| rarest.partition_point(|it| usize::from(it.doc) < range * PHRASE_DOCUMENTS);
+        for doc in by_document(&rarest[start(range)..start(range + 1)]).map(|it| it[0].doc) {
+            let mut found: SmallVec<[_; 4]> =
+                lists.iter().map_while(|list| of_document(list, doc)).collect();
+            self.allowance.spend(found.iter().map(|it| 30 + it.len() * found.len()).sum());
+            if self.allowance.is_spent() {
+                break;
+            }
+            if found.len() == terms.len() {
+                let score = terms.iter().zip(&found).map(|(term, it)| self.score(*term, it)).sum();
+                if has_window(&mut found, u64::from(slop) + terms.len() as u64, in_order) {
+                    matches.push(Match { doc, score });
+                }
+            }
+        }
+    }
+
+    fn tags(
+        &mut self,
+        field: usize,
+        pattern: &Pattern,
+        page: usize,
+        among: Among<'_>,
+    ) -> Vec<Match> {
+        let tags = &self.segment.columns[field].tags;
         let mut matches = Vec::new();
-        for pattern in patterns {
-            let before = matches.len();
-            self.segment.columns[field].tags.find(pattern, &mut self.allowance, |docs| match among
-                .filter(|it| it.len() * 8 < docs.len())
-            {
+        tags.find(pattern, page, &mut self.allowance, |_, docs| {
+            prefetch(&docs[..docs.len().min(256)]);
+            match among.filter(|it| it.len() * 8 < docs.len()) {
                 Some(among) => matches.extend(
                     among
                         .iter()
@@ -323,32 +483,32 @@ impl<'a> Matcher<'a> {
                         .map(|it| Match { score: 0.0, ..*it }),
                 ),
                 None => matches.extend(docs.iter().map(|&doc| Match { doc, score: 0.0 })),
-            });
-            self.allowance.spend(10 * (matches.len() - before));
-            if self.allowance.is_spent() {
-                break;
             }
-        }
-        if let [Pattern::Exact(_)] = patterns { matches } else { union(matches) }
+        });
+        self.allowance.spend(10 * matches.len());
+        matches
     }
 
     fn numbers(&mut self, field: usize, min: f64, max: f64, among: Among<'_>) -> Vec<Match> {
         let column = &self.segment.columns[field];
-        let (numbers, value) = (&column.numbers, |at: &u32| column.numbers[*at as usize]);
-        if among.is_none() && self.segment.is_full() {
+        let value = |at: &u16| column.numbers[usize::from(*at)];
+        let passes = |at| column.numbers.get(at).is_some_and(|it| (min..=max).contains(it));
+        if among.is_none() && column.numbers.len() <= 2 * SEGMENT_DOCUMENTS_MAX {
             let sorted = column.by_value.get_or_init(|| {
-                self.allowance.spend(40 * numbers.len());
-                let mut all: Vec<u32> = (0..numbers.len() as u32).collect();
-                all.sort_unstable_by(|a, b| value(a).total_cmp(&value(b)));
+                self.allowance.spend(40 * column.numbers.len());
+                let mut all: Vec<u16> = (0..column.numbers.len() as u16).collect();
+                all.sort_by_cached_key(|at| crate::scan::sortable(value(at)));
                 all
             });
             let found = &sorted[sorted.partition_point(|it| value(it) < min)..];
             let found = &found[..found.partition_point(|it| value(it) <= max)];
             if found.len() * 8 < sorted.len() {
-                return union(unscored(found.iter().map(|at| column.docs[*at as usize])));
+                let newer = (sorted.len()..column.numbers.len()).filter(|at| passes(*at));
+                let all = found.iter().map(|at| usize::from(*at)).chain(newer);
+                return union(unscored(all.map(|at| column.docs[at])));
             }
         }
-        self.scan(field, among, |at| numbers.get(at).is_some_and(|it| (min..=max).contains(it)))
+        self.scan(field, among, passes)
     }
 
     /// The documents that have a value whose position passes a test.
@@ -377,6 +537,9 @@ fn unscored(docs: impl Iterator<Item = u16>) -> Vec<Match> {
 
 /// Sorts concatenated lists, and adds up the scores of each document.
 fn union(mut matches: Vec<Match>) -> Vec<Match> {
+    if matches.is_sorted_by(|a, b| a.doc < b.doc) {
+        return matches;
+    }
     matches.sort_by_key(|it| it.doc);
     matches.dedup_by(|next, kept| {
         if next.doc == kept.doc {

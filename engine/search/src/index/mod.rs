@@ -13,10 +13,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use extract::Extract;
-use segment::{DocId, LIVE, Segment};
+use segment::{DocId, LIVE, Place, Segment};
 
 use crate::Budget;
-use crate::limits::SEGMENT_DOCUMENTS_MAX;
+use crate::limits::{PIECE_BYTES, SEGMENT_DOCUMENTS_MAX};
 use crate::schema::{FieldKind, Schema};
 use crate::source::Source;
 use crate::vector::VectorField;
@@ -45,7 +45,10 @@ pub struct Index {
     pub(crate) tagged_keys: usize,
     pub(crate) failures: u64,
     pub(crate) last_failure: Option<(String, Vec<u8>)>,
+    /// The document that is being indexed.
     scratch: Extract,
+    /// Its slot and next piece, if a slice has ended within it.
+    unfinished: Option<(usize, Place)>,
 }
 
 /// The reason for indexing a key.
@@ -80,6 +83,7 @@ impl Index {
             failures: 0,
             last_failure: None,
             scratch: Extract::default(),
+            unfinished: None,
         }
     }
 
@@ -96,12 +100,14 @@ impl Index {
     }
 
     /// Makes the index agree with a key that the schema covers, whether or not the key exists.
+    /// A long document may be left for [`Index::finish`].
     pub fn update(&mut self, source: &dyn Source, key: &[u8], cause: Cause, budget: &mut Budget) {
+        assert!(self.is_finished(), "documents are indexed one at a time");
         let (mut new, mut outcome) = (std::mem::take(&mut self.scratch), Ok(false));
         source.read(key, self.schema.key_type, &mut |document| {
             outcome = new.fill(&self.schema, key, document)
         });
-        budget.spend(1000 + 40 * new.cells.len() + new.floats.len());
+        budget.spend(1000 + new.cells.len() + new.floats.len());
         let is_indexed = outcome.unwrap_or_else(|why| {
             self.failures += 1;
             self.last_failure = Some((why, key[..key.len().min(256)].into()));
@@ -119,13 +125,46 @@ impl Index {
                 }
             }
         }
-        self.scratch = new.recycled();
+        self.scratch = if self.is_finished() { new.recycled() } else { new };
+        self.finish(budget);
+    }
+
+    /// False within a document. The index can then be neither updated nor read.
+    pub fn is_finished(&self) -> bool {
+        self.unfinished.is_none()
+    }
+
+    /// Continues with a long document. The budget is spent if the index is still not finished.
+    pub fn finish(&mut self, budget: &mut Budget) {
+        while let Some((slot, place)) = &mut self.unfinished
+            // A short document never makes queries wait for the next slice.
+            && (!budget.is_spent() || self.scratch.cells.len() <= PIECE_BYTES)
+        {
+            let segment = &mut self.segments[*slot];
+            let before = segment.bytes;
+            let is_last = segment.fill(&self.schema, &self.scratch, place);
+            self.segment_bytes += segment.bytes - before;
+            budget.spend(80 * self.scratch.cells.len().min(PIECE_BYTES) + segment.bytes - before);
+            if is_last {
+                self.length += f64::from(segment.norms[segment.len() - 1].length);
+                self.open.take_if(|_| segment.is_full());
+                self.scratch = std::mem::take(&mut self.scratch).recycled();
+                self.unfinished = None;
+            }
+        }
+    }
+
+    /// Announces keys that are about to be updated.
+    pub fn prefetch(&self, source: &dyn Source, keys: &[&[u8]]) {
+        let field = self.schema.fields.get(self.vectors.first().map_or(0, |it| it.0));
+        field.into_iter().for_each(|it| source.prefetch(keys, &it.identifier));
     }
 
     /// Compacts segments, and improves the lists of vectors. Work is left if the budget is spent.
-    pub fn maintain(&mut self, source: &dyn Source, budget: &mut Budget) {
+    pub fn maintain(&mut self, source: &dyn Source, may_grow: bool, budget: &mut Budget) {
+        self.finish(budget);
         while self.has_waste && !budget.is_spent() && self.compact(source, budget) {}
-        for (field, vectors) in &mut self.vectors {
+        for (field, vectors) in self.vectors.iter_mut().filter(|_| may_grow) {
             vectors.maintain(&Vectors::new(&self.schema, *field, &self.segments, source), budget);
         }
     }
@@ -176,8 +215,8 @@ impl Index {
         let (id, before) = (DocId::new(slot, segment.len()), segment.bytes);
         segment.push(&self.schema, key, new);
         self.segment_bytes += segment.bytes - before;
-        self.length += f64::from(segment.norms[id.local()].length);
-        self.open.take_if(|_| segment.is_full());
+        budget.spend(segment.bytes - before);
+        self.unfinished = Some((slot, Place::default()));
         self.tagged_keys += usize::from(key.contains(&b'{'));
         self.by_key.insert((self.hash(key), id));
         for ((field, vectors), range) in self.vectors.iter_mut().zip(&new.vectors) {
@@ -267,6 +306,9 @@ impl<'a> Vectors<'a> {
     /// At most 16 documents are announced.
     pub fn prefetch(&self, ids: impl Iterator<Item = DocId>) {
         let keys = ids.take(16).map(|id| self.segments[id.slot()].key(id.local()));
-        self.source.prefetch(&keys.collect::<smallvec::SmallVec<[_; 16]>>());
+        self.source.prefetch(
+            &keys.collect::<smallvec::SmallVec<[_; 16]>>(),
+            &self.schema.fields[self.field].identifier,
+        );
     }
 }

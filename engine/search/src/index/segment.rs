@@ -8,16 +8,18 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use super::dictionary::{Dictionary, post};
+use super::dictionary::{Dictionary, head, post};
 use super::extract::Extract;
 use crate::Budget;
-use crate::limits::{SEGMENT_BYTES_MAX, SEGMENT_DOCUMENTS_MAX};
+use crate::limits::{PIECE_BYTES, SEGMENT_BYTES_MAX, SEGMENT_DOCUMENTS_MAX};
 use crate::rows::{Cell, Cells};
 use crate::schema::{Field, FieldKind, Flag, Schema};
 use crate::source::Point;
-use crate::tokens::{Token, sound, stem, words};
+use crate::tokens::{Token, is_word_byte, sound, stem, words};
 
 pub const LIVE: u64 = u64::MAX;
+
+const BLOCK_DOCUMENTS: usize = 64;
 
 /// No phrase spans two elements of a JSON array.
 const VALUE_GAP: u32 = 100;
@@ -35,7 +37,8 @@ pub struct Segment {
     key_ends: Vec<u32>,
     /// The first distinctive bytes of each key. They decide most ties.
     pub ordinals: Vec<u64>,
-    pub least_ordinal: u64,
+    /// For each block of documents.
+    least_ordinals: Vec<u64>,
     pub states: Vec<State>,
     pub norms: Vec<Norms>,
     pub terms: Dictionary<Postings>,
@@ -74,8 +77,8 @@ pub struct Postings {
 #[derive(Clone, Copy)]
 pub struct Occurrence {
     pub doc: u16,
-    /// The document's length in bfloat16, which saves scoring a cache miss.
-    length: u16,
+    /// The document's length in bfloat16, which saves scoring a cache miss. 0 if it was unknown.
+    pub length: u16,
     /// From the top: 7 bits of field, 24 of position, and whether the word is derived.
     bits: u32,
 }
@@ -88,9 +91,20 @@ pub struct Column {
     pub docs: Vec<u16>,
     pub numbers: Vec<f64>,
     pub points: Vec<Point>,
-    /// Positions in `numbers`, by value. The first query on a full segment sorts them.
-    pub by_value: OnceCell<Vec<u32>>,
+    /// Positions of the older `numbers`, by value. The first query sorts them.
+    pub by_value: OnceCell<Vec<u16>>,
     pub missing: Vec<u16>,
+}
+
+/// The start of the next piece of a document.
+#[derive(Clone, Copy, Default)]
+pub struct Place {
+    /// In bytes: the start of a cell, and the part of its text that is done.
+    cell: usize,
+    offset: usize,
+    field: usize,
+    /// In words.
+    position: u32,
 }
 
 /// The moment at which a query sees the documents.
@@ -127,10 +141,6 @@ impl Occurrence {
     pub fn is_derived(self) -> bool {
         self.bits & 1 == 1
     }
-
-    pub fn length(self) -> f32 {
-        f32::from_bits(u32::from(self.length) << 16)
-    }
 }
 
 impl Postings {
@@ -160,6 +170,11 @@ impl Segment {
             ..self.key_ends[doc] as usize]
     }
 
+    /// A lower bound on a document's ordinal.
+    pub fn least_ordinal(&self, doc: u16) -> u64 {
+        self.least_ordinals[usize::from(doc) / BLOCK_DOCUMENTS]
+    }
+
     pub fn is_visible(&self, doc: usize, at: Snapshot) -> bool {
         self.states[doc].removed_at > at.version && self.states[doc].expires_at_ms >= at.now_ms
     }
@@ -179,15 +194,16 @@ impl Segment {
         is_same
     }
 
+    /// Appends a document without its values, which [`Segment::fill`] adds.
     pub(super) fn push(&mut self, schema: &Schema, key: &[u8], new: &Extract) {
         let (doc, capacity) = (self.len(), self.keys.capacity());
         self.keys.extend_from_slice(key);
         let common = if let [prefix] = &schema.prefixes[..] { prefix.len() } else { 0 };
-        let ordinal = u64::from_be_bytes(std::array::from_fn(|at| {
-            key.get(common + at).copied().unwrap_or(0)
-        }));
-        self.least_ordinal =
-            if self.ordinals.is_empty() { ordinal } else { ordinal.min(self.least_ordinal) };
+        let ordinal = head(&key[common..]);
+        match self.least_ordinals.get_mut(doc / BLOCK_DOCUMENTS) {
+            Some(least) => *least = ordinal.min(*least),
+            None => self.bytes += push(&mut self.least_ordinals, ordinal),
+        }
         self.bytes += self.keys.capacity() - capacity
             + push(&mut self.key_ends, self.keys.len() as u32)
             + push(&mut self.ordinals, ordinal)
@@ -199,40 +215,65 @@ impl Segment {
             + size_of::<Column>() * (schema.fields.len() - self.columns.len());
         self.columns.resize_with(schema.fields.len(), Column::default);
         self.refresh(doc, new);
-        let (mut cells, mut found) = (Cells(&new.cells), Vec::new());
-        for ((number, field), column) in (0..).zip(&schema.fields).zip(&mut self.columns) {
-            let mut position = 0;
-            for cell in cells.by_ref().take_while(|cell| *cell != Cell::Missing) {
-                if let (FieldKind::Text { weight }, Cell::Text(text)) = (&field.kind, cell) {
-                    let empty = (text.is_empty() && field.has(Flag::IndexEmpty)).then(Token::new);
+    }
+
+    /// Indexes the next piece of the last document. Returns true after its last piece.
+    pub(super) fn fill(&mut self, schema: &Schema, new: &Extract, at: &mut Place) -> bool {
+        let (doc, start, mut found) = (self.len() - 1, at.cell + at.offset, Vec::new());
+        let mut cells = Cells(&new.cells[at.cell..]);
+        while at.cell + at.offset < start + PIECE_BYTES
+            && let Some(cell) = cells.next()
+        {
+            let (field, column) = (&schema.fields[at.field], &mut self.columns[at.field]);
+            let (text, rest) = split_piece(field, &cell.text()[at.offset..]);
+            match (&field.kind, cell) {
+                (FieldKind::Text { weight }, Cell::Text(all)) => {
+                    let empty = (all.is_empty() && field.has(Flag::IndexEmpty)).then(Token::new);
                     for word in
                         words(text).filter(|word| !schema.stopwords.contains(word)).chain(empty)
                     {
-                        found.push((word, number << 25 | POSITION_MAX.min(position) << 1));
+                        let position = POSITION_MAX.min(at.position);
+                        found.push((word, (at.field as u32) << 25 | position << 1));
                         self.norms[doc].length += weight;
-                        position += 1;
+                        at.position += 1;
                     }
                 }
-                self.bytes += column.add(field, doc as u16, cell);
-                position += VALUE_GAP;
+                (_, Cell::Missing) if at.position == 0 && field.has(Flag::IndexMissing) => {
+                    self.bytes += push(&mut column.missing, doc as u16)
+                }
+                (_, Cell::Text(_)) => self.bytes += column.add(field, doc as u16, Cell::Text(text)),
+                _ => self.bytes += column.add(field, doc as u16, cell),
             }
-            if position == 0 && field.has(Flag::IndexMissing) {
-                self.bytes += push(&mut column.missing, doc as u16);
-            }
+            let next = Place { cell: new.cells.len() - cells.0.len(), offset: 0, ..*at };
+            *at = match (rest, cell) {
+                (Some(rest), _) => Place { offset: cell.text().len() - rest.len(), ..*at },
+                (_, Cell::Missing) => Place { field: at.field + 1, position: 0, ..next },
+                _ => Place { position: at.position + VALUE_GAP, ..next },
+            };
         }
-        let (length, doc) = ((self.norms[doc].length.to_bits() >> 16) as u16, doc as u16);
-        found.into_iter().for_each(|(word, bits)| {
-            self.add_word(schema, new, &word, Occurrence { doc, length, bits })
-        });
+        let is_last = at.cell == new.cells.len();
+        let length = if is_last { self.short_length(doc as u16) } else { 0 };
+        for (word, bits) in found {
+            self.add_word(schema, new, &word, Occurrence { doc: doc as u16, length, bits });
+        }
+        is_last
+    }
+
+    /// A document's length for scores. `known` is that of an occurrence, or 0.
+    #[inline]
+    pub fn length(&self, doc: u16, known: u16) -> f32 {
+        f32::from_bits(u32::from(if known == 0 { self.short_length(doc) } else { known }) << 16)
+    }
+
+    fn short_length(&self, doc: u16) -> u16 {
+        (self.norms[usize::from(doc)].length.to_bits() >> 16) as u16
     }
 
     /// Frees the dictionaries. Returns true once they are empty.
     pub(super) fn drain(&mut self, budget: &mut Budget) -> bool {
         while !budget.is_spent() {
             budget.spend(100);
-            if self.terms.entries.pop().is_none()
-                && self.columns.iter_mut().all(|it| it.tags.entries.pop().is_none())
-            {
+            if !self.terms.pop() && self.columns.iter_mut().all(|it| !it.tags.pop()) {
                 budget.spend(self.len());
                 return true;
             }
@@ -243,28 +284,28 @@ impl Segment {
     fn add_word(&mut self, schema: &Schema, new: &Extract, word: &[u8], at: Occurrence) {
         let Segment { terms, norms, bytes, .. } = self;
         let (field, own) = (&schema.fields[at.field()], terms.intern(word, bytes));
-        *bytes += terms.entries[own].add(at);
+        *bytes += terms[own].add(at);
         let repeats =
-            terms.entries[own].occurrences.iter().rev().take(256).take_while(|it| it.doc == at.doc);
+            terms[own].occurrences.iter().rev().take(256).take_while(|it| it.doc == at.doc);
         let top = &mut norms[usize::from(at.doc)].top_frequency;
         *top = top.max(repeats.count() as f32 * field.weight());
         if field.is_phonetic
             && let Some(sound) = sound(word)
         {
             let sound = terms.intern(&sound, bytes);
-            *bytes += terms.entries[sound].add(Occurrence { bits: at.bits | 1, ..at });
+            *bytes += terms[sound].add(Occurrence { bits: at.bits | 1, ..at });
         }
         if field.has(Flag::NoStem) {
             return;
         }
-        if terms.entries[own].stem == 0 || schema.language_field.is_some() {
-            terms.entries[own].stem = 1 + terms
+        if terms[own].stem == 0 || schema.language_field.is_some() {
+            terms[own].stem = 1 + terms
                 .intern(&stem(word, new.language.unwrap_or(schema.language)), bytes)
                 as u32;
         }
-        let stem = terms.entries[own].stem as usize - 1;
+        let stem = terms[own].stem as usize - 1;
         if stem != own {
-            *bytes += terms.entries[stem].add(Occurrence { bits: at.bits | 1, ..at });
+            *bytes += terms[stem].add(Occurrence { bits: at.bits | 1, ..at });
         }
     }
 }
@@ -283,7 +324,10 @@ impl Column {
     fn add(&mut self, field: &Field, doc: u16, cell: Cell<'_>) -> usize {
         match (&field.kind, cell) {
             (_, Cell::Number(number)) => {
-                push(&mut self.docs, doc) + push(&mut self.numbers, number) + size_of::<u32>()
+                if (self.numbers.len() + 1).is_multiple_of(SEGMENT_DOCUMENTS_MAX / 16) {
+                    self.by_value.take();
+                }
+                push(&mut self.docs, doc) + push(&mut self.numbers, number) + size_of::<u16>()
             }
             (FieldKind::Geo, Cell::Text(text)) => Point::parse(text)
                 .map_or(0, |point| push(&mut self.docs, doc) + push(&mut self.points, point)),
@@ -294,7 +338,7 @@ impl Column {
                 let mut bytes = 0;
                 for tag in tags.filter(|tag| !tag.is_empty() || field.has(Flag::IndexEmpty)) {
                     let at = self.tags.intern(&field.normalize_tag(tag), &mut bytes);
-                    let list = &mut self.tags.entries[at];
+                    let list = &mut self.tags[at];
                     if list.last() != Some(&doc) {
                         bytes += post(list, doc);
                     }
@@ -311,4 +355,17 @@ pub fn push<T>(list: &mut Vec<T>, item: T) -> usize {
     let before = list.capacity();
     list.push(item);
     (list.capacity() - before) * size_of::<T>()
+}
+
+/// Splits a text around the first separator of words or tags after [`PIECE_BYTES`].
+fn split_piece<'a>(field: &Field, text: &'a [u8]) -> (&'a [u8], Option<&'a [u8]>) {
+    let end = (PIECE_BYTES..text.len()).find(|&at| match field.kind {
+        FieldKind::Tag { separator } => Some(text[at]) == separator,
+        FieldKind::Text { .. } => {
+            let backslashes = text[..at].iter().rev().take_while(|it| **it == b'\\');
+            !is_word_byte(text[at]) && backslashes.count() % 2 == 0
+        }
+        _ => false,
+    });
+    end.map_or((text, None), |end| (&text[..end], Some(&text[end + 1..])))
 }

@@ -98,7 +98,7 @@ pub(crate) enum Pattern {
 }
 
 /// These bytes never occur in UTF-8.
-const ANY: u8 = 0xff;
+pub(crate) const ANY: u8 = 0xff;
 const ONE: u8 = 0xfe;
 
 impl<'a> Options<'a> {

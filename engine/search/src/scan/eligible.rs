@@ -4,16 +4,20 @@ use crate::index::matching::Match;
 use crate::index::segment::DocId;
 use crate::limits::SEGMENT_DOCUMENTS_MAX;
 
+const WORDS: usize = SEGMENT_DOCUMENTS_MAX / 64;
+
 #[derive(Default)]
 pub struct Eligible {
     by_slot: Vec<Part>,
+    /// By document id.
+    bits: Vec<u64>,
     count: usize,
 }
 
 enum Part {
     /// All documents before this one.
     Before(usize),
-    Matches(Vec<Match>, Box<[u64; SEGMENT_DOCUMENTS_MAX / 64]>),
+    Matches(Vec<Match>),
 }
 
 impl Eligible {
@@ -27,6 +31,9 @@ impl Eligible {
 
     /// Slots are added in ascending order.
     pub fn add_segment(&mut self, slot: usize, len: usize, live: usize) {
+        self.bits.resize(slot * WORDS, 0);
+        self.bits.resize(slot * WORDS + len / 64, u64::MAX);
+        self.bits.push((1 << (len % 64)) - 1);
         self.add(slot, live, Part::Before(len));
     }
 
@@ -34,17 +41,15 @@ impl Eligible {
         if matches.is_empty() {
             return;
         }
-        let mut bits = Box::new([0; SEGMENT_DOCUMENTS_MAX / 64]);
+        self.bits.resize((slot + 1) * WORDS, 0);
+        let bits = &mut self.bits[slot * WORDS..];
         matches.iter().for_each(|it| bits[usize::from(it.doc / 64)] |= 1 << (it.doc % 64));
-        self.add(slot, matches.len(), Part::Matches(matches, bits));
+        self.add(slot, matches.len(), Part::Matches(matches));
     }
 
     #[inline]
     pub fn contains(&self, id: DocId) -> bool {
-        self.by_slot.get(id.slot()).is_some_and(|part| match part {
-            Part::Before(end) => id.local() < *end,
-            Part::Matches(_, bits) => bits[id.local() / 64] >> (id.local() % 64) & 1 == 1,
-        })
+        self.bits.get(id.0 as usize / 64).is_some_and(|word| word >> (id.0 % 64) & 1 == 1)
     }
 
     /// Ends the selection with these documents, and returns them with their scores.
@@ -52,7 +57,7 @@ impl Eligible {
         let parts = std::mem::take(&mut self.by_slot);
         let score = |id: DocId| match &parts[id.slot()] {
             Part::Before(_) => 1.0,
-            Part::Matches(all, _) => {
+            Part::Matches(all) => {
                 all[all.partition_point(|it| usize::from(it.doc) < id.local())].score
             }
         };
@@ -65,7 +70,7 @@ impl Eligible {
         for (slot, part) in self.by_slot.iter().enumerate() {
             match part {
                 Part::Before(end) => all.extend((0..*end).map(|doc| DocId::new(slot, doc))),
-                Part::Matches(matches, _) => {
+                Part::Matches(matches) => {
                     all.extend(matches.iter().map(|it| DocId::new(slot, it.doc.into())))
                 }
             }

@@ -2,7 +2,7 @@
 
 use super::ranking::Hit;
 use super::{Scan, View};
-use crate::index::matching::{Matcher, Scoring};
+use crate::index::matching::{Match, Matcher, Progress, Scoring};
 use crate::index::segment::{LIVE, Snapshot};
 use crate::limits::ROW_BYTES_MAX;
 use crate::request::Origin;
@@ -11,14 +11,14 @@ use crate::source::Document;
 use crate::{Budget, Result};
 
 impl Scan {
-    /// The index must be current, so that a changed document is noticed.
-    pub(super) fn load(&mut self, view: View<'_>, hit: &Hit, budget: &mut Budget) -> Result<()> {
+    /// The index must be current, so that a changed document is noticed. False if it is left out.
+    pub(super) fn load(&mut self, view: View<'_>, hit: &Hit, budget: &mut Budget) -> Result<bool> {
         let View { request, index, source } = view;
         let is_stale = index.version != self.snapshot.version
             && index.segments[hit.id.slot()].states[hit.id.local()].removed_at != LIVE;
         if is_stale && !self.still_matches(view, &hit.key, budget)? {
             self.result.counts[0] -= 1.0;
-            return Ok(());
+            return Ok(false);
         }
         let order = request
             .query
@@ -49,7 +49,7 @@ impl Scan {
         budget.spend(500 + 200 * request.columns.len() + 4 * row.len());
         self.result_bytes += row.len();
         self.result.push(row);
-        Ok(())
+        Ok(true)
     }
 
     fn still_matches(
@@ -60,12 +60,17 @@ impl Scan {
     ) -> Result<bool> {
         let Some(id) = index.find(key) else { return Ok(false) };
         let now = Snapshot { version: index.version, ..self.snapshot };
-        let matches = Matcher::new(request, &index.segments[id.slot()], &Scoring::default()).run(
-            id.local() + 1,
-            now,
-            budget,
-        )?;
-        Ok(matches.last().is_some_and(|it| usize::from(it.doc) == id.local()))
+        let (own, mut whole) = ([Match { doc: id.local() as u16, score: 0.0 }], Budget(usize::MAX));
+        // It cannot pause, since the document might change again.
+        let matches = Matcher::new(
+            request,
+            &index.segments[id.slot()],
+            &Scoring::default(),
+            &mut Progress::default(),
+        )
+        .run(&mut whole, |it| it.matches(id.local() + 1, Some(&own), now))?;
+        budget.spend(usize::MAX - whole.0);
+        Ok(matches.unwrap_or_default().last().is_some_and(|it| it.doc == own[0].doc))
     }
 }
 

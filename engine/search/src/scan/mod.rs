@@ -12,10 +12,11 @@ mod ranking;
 use std::sync::Arc;
 
 use eligible::Eligible;
+pub use ranking::Cutoff;
 pub(crate) use ranking::sortable;
 use ranking::{Best, Hit};
 
-use crate::index::matching::{Match, Matcher, Scoring};
+use crate::index::matching::{Match, Matcher, Progress, Scoring};
 use crate::index::segment::{DocId, Snapshot};
 use crate::index::{Index, Vectors};
 use crate::limits::RESULT_BYTES_MAX;
@@ -26,6 +27,9 @@ use crate::source::Source;
 use crate::vector::VectorQuery;
 use crate::vector::probe::Probe;
 use crate::{Budget, Result};
+
+/// A query for more rows has no cutoff, since its hits are sorted in one step.
+const SHARED_MAX: usize = 10_000;
 
 /// The positions of the counts that FT.INFO collects.
 #[derive(Clone, Copy)]
@@ -55,11 +59,17 @@ pub struct Scan {
     /// Slots with their lengths at the start. A pinned segment is not freed.
     segments: Vec<(usize, usize, Arc<()>)>,
     next_segment: usize,
-    /// `None` in the pass that collects statistics.
-    scoring: Option<Scoring>,
+    progress: Progress,
+    /// This pass collects statistics.
+    is_first_pass: bool,
+    scoring: Scoring,
     shard_count: usize,
     /// Matches that are yet to be ranked, with their scores.
     unranked: Vec<(DocId, f32)>,
+    /// For each of them, if they come from the probe, the least likely distance. Descending.
+    floors: Vec<f32>,
+    /// The hits of the loaded rows, for [`Cutoff`].
+    loaded: Vec<Hit>,
     eligible: Eligible,
     probe: Option<Probe>,
     best: Best,
@@ -88,9 +98,13 @@ impl Scan {
             snapshot: Snapshot { version: index.version, now_ms },
             segments: live.map(|(slot, it)| (slot, it.len(), it.pin.clone())).collect(),
             next_segment: 0,
-            scoring: (!is_first_pass).then(|| Scoring::new(request.scorer, statistics)),
+            progress: Progress::default(),
+            is_first_pass,
+            scoring: Scoring::new(request.scorer, statistics),
             shard_count,
             unranked: Vec::new(),
+            floors: Vec::new(),
+            loaded: Vec::new(),
             eligible: Eligible::default(),
             probe: None,
             best: Best::new(request.wanted()),
@@ -113,23 +127,32 @@ impl Scan {
     }
 
     /// `None` if the budget ends first.
-    pub fn run(&mut self, view: View<'_>, budget: &mut Budget) -> Result<Option<Partial>> {
+    pub fn run(
+        &mut self,
+        view: View<'_>,
+        cutoff: &mut Cutoff,
+        budget: &mut Budget,
+    ) -> Result<Option<Partial>> {
         if view.request.command == Command::Info {
             return Ok(Some(describe(view.index)));
         }
+        self.best.limit = cutoff.last(view.request).cloned();
         while !budget.is_spent() {
             if !self.unranked.is_empty() {
                 self.rank_some(view, budget)?;
             } else if let Some(&(slot, len, _)) = self.segments.get(self.next_segment) {
-                self.next_segment += 1;
-                self.read_segment(view, slot, len, budget)?;
+                self.next_segment +=
+                    usize::from(self.read_segment(view, slot, len, budget)?.is_some());
             } else if let Some(query) =
                 view.request.query.vector.as_ref().filter(|_| self.eligible.is_pending())
             {
                 self.find_candidates(view, query, budget);
             } else if let Some(hit) = self.best.pop() {
-                self.load(view, &hit, budget)?;
+                if self.load(view, &hit, budget)? && view.request.wanted() <= Some(SHARED_MAX) {
+                    self.loaded.push(hit);
+                }
             } else {
+                cutoff.add(view.request, &mut self.loaded);
                 return Ok(Some(std::mem::take(&mut self.result)));
             }
             if self.memory_bytes() > RESULT_BYTES_MAX {
@@ -139,32 +162,27 @@ impl Scan {
         Ok(None)
     }
 
+    /// `None` if the budget ends first.
     fn read_segment(
         &mut self,
         view: View<'_>,
         slot: usize,
         len: usize,
         budget: &mut Budget,
-    ) -> Result<()> {
-        let (request, segment) = (view.request, &view.index.segments[slot]);
-        let Some(scoring) = &self.scoring else {
-            return Matcher::new(request, segment, &Scoring::default()).count_terms(
-                self.snapshot,
-                &mut self.result.counts[2..],
-                budget,
-            );
-        };
+    ) -> Result<Option<()>> {
+        let (request, segment, at) = (view.request, &view.index.segments[slot], self.snapshot);
+        let matcher = Matcher::new(request, segment, &self.scoring, &mut self.progress);
+        if self.is_first_pass {
+            return matcher.run(budget, |it| it.count_terms(at, &mut self.result.counts[2..]));
+        }
         if request.command == Command::TagValues
             && let Origin::Field(field) = request.columns[0].origin
         {
-            for (tag, docs) in &segment.columns[field].tags.entries {
-                budget.spend(50);
-                if docs.iter().any(|doc| segment.is_visible((*doc).into(), self.snapshot)) {
-                    self.result_bytes += tag.len();
-                    self.result.push(tag);
-                }
-            }
-            return Ok(());
+            let add = |tag: &[u8]| {
+                self.result_bytes += tag.len();
+                self.result.push(tag);
+            };
+            return matcher.run(budget, |it| it.tag_values(field, at, add));
         }
         let vectors =
             request.query.vector.as_ref().map(|it| (it.is_exact, view.index.vectors_of(it.field)));
@@ -173,12 +191,18 @@ impl Scan {
             && !segment.has_expired(self.snapshot.now_ms)
         {
             self.eligible.add_segment(slot, len, len.saturating_sub(segment.removed));
-            return Ok(());
+            return Ok(Some(()));
         }
-        let mut matches =
-            Matcher::new(request, segment, scoring).run(len, self.snapshot, budget)?;
+        let Some(mut matches) = matcher.run(budget, |it| it.matches(len, None, at))? else {
+            return Ok(None);
+        };
         let id = |it: &Match| DocId::new(slot, it.doc.into());
         match vectors {
+            Some((false, vectors))
+                if vectors.are_all_listed(slot) && view.index.version == at.version =>
+            {
+                self.eligible.add_matches(slot, std::mem::take(&mut matches))
+            }
             Some((is_exact, vectors)) => {
                 if !is_exact {
                     self.eligible.add_matches(
@@ -194,7 +218,7 @@ impl Scan {
             }
         }
         self.unranked.extend(matches.iter().map(|it| (id(it), it.score)));
-        Ok(())
+        Ok(Some(()))
     }
 
     /// Chooses the listed vectors that are compared exactly.
@@ -205,23 +229,32 @@ impl Scan {
         budget: &mut Budget,
     ) {
         let (vectors, eligible) = (index.vectors_of(query.field), &mut self.eligible);
-        // An exact distance costs as much as a hundred codes.
-        if self.probe.is_none() && eligible.count() <= 32 + vectors.listed / 100 {
+        // An exact distance costs as much as filtering 300 codes.
+        if self.probe.is_none() && eligible.count() <= 32 + vectors.listed / 300 {
             self.unranked = eligible.take_all();
             return self
                 .unranked
                 .retain(|(id, _)| index.segments[id.slot()].is_visible(id.local(), self.snapshot));
         }
         let shards = if index.tagged_keys > 0 { 1 } else { self.shard_count };
-        let probe = self
-            .probe
-            .get_or_insert_with(|| Probe::new(vectors, query, eligible.count(), shards, budget));
+        let worst = query.neighbors.and(self.best.worst());
+        let radius = worst.map_or(query.radius, |it| it.distance() as f32);
+        let probe = self.probe.get_or_insert_with(|| {
+            Probe::new(vectors, query, (eligible.count(), shards), radius, budget)
+        });
         if let Some(found) = probe.run(vectors, query, |id| eligible.contains(id), budget) {
-            self.unranked = eligible.take(found);
+            let (floors, ids) = found.into_iter().unzip();
+            (self.floors, self.unranked) = (floors, eligible.take(ids));
         }
     }
 
     fn rank_some(&mut self, view: View<'_>, budget: &mut Budget) -> Result<()> {
+        if let Some(worst) = self.best.worst().filter(|_| view.request.query.neighbors().is_some())
+        {
+            let far = self.floors.partition_point(|it| f64::from(*it) > worst.distance());
+            self.floors.drain(..far);
+            self.unranked.drain(..far);
+        }
         let reader = view.request.query.vector.as_ref().map(|query| {
             (
                 query,
@@ -233,6 +266,7 @@ impl Scan {
             .for_each(|(_, vectors)| vectors.prefetch(self.unranked.iter().rev().map(|it| it.0)));
         for _ in 0..16 {
             let Some((id, score)) = self.unranked.pop() else { break };
+            self.floors.pop();
             let mut distance = 0.0;
             if let Some((query, vectors)) = &reader {
                 vectors.read(id, &query.kind, &mut self.floats);
@@ -278,7 +312,7 @@ pub fn too_large() -> String {
 /// The counts of [`Figure`], and a row with the last error and its key.
 fn describe(index: &Index) -> Partial {
     let backlog = index.vectors.iter().map(|(_, it)| it.backlog()).sum();
-    let terms = index.segments.iter().map(|it| it.terms.entries.len()).sum();
+    let terms = index.segments.iter().map(|it| it.terms.len()).sum();
     let counts = [
         index.documents(),
         index.failures as usize,

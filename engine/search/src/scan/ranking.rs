@@ -18,13 +18,14 @@ use crate::words::parse_number;
 const SORTED_BYTES_MAX: usize = 512;
 
 /// Smaller is better.
-#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rank {
     number: u64,
-    text: Vec<u8>,
+    /// Not an empty vector, whose dangling pointer makes `memcmp` slow.
+    text: Option<Vec<u8>>,
 }
 
-#[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Hit {
     pub rank: Rank,
     ordinal: u64,
@@ -38,19 +39,42 @@ pub struct Best {
     /// `None`: all matches are wanted, and none is kept here.
     capacity: Option<usize>,
     hits: BinaryHeap<Hit>,
+    /// From [`Cutoff`].
+    pub limit: Option<Hit>,
+}
+
+/// The best hits of a query in a core's finished shards. The next shards skip what cannot beat
+/// them. FT.HYBRID has one list for its text query, and one for its vector query.
+///
+/// Invariant: the result of each shard that has added hits is used, or the query starts again.
+#[derive(Default)]
+pub struct Cutoff([Vec<Hit>; 2]);
+
+impl Cutoff {
+    /// The worst hit that is still wanted.
+    pub(super) fn last(&self, request: &Request) -> Option<&Hit> {
+        self.0[usize::from(request.query.vector.is_some())].get(request.wanted()?.checked_sub(1)?)
+    }
+
+    pub(super) fn add(&mut self, request: &Request, hits: &mut Vec<Hit>) {
+        let all = &mut self.0[usize::from(request.query.vector.is_some())];
+        all.extend(hits.drain(..).rev());
+        all.sort();
+        all.truncate(request.wanted().unwrap_or(0));
+    }
 }
 
 impl Rank {
     const LAST: Rank = Rank::of(u64::MAX);
 
     const fn of(number: u64) -> Rank {
-        Rank { number, text: Vec::new() }
+        Rank { number, text: None }
     }
 
     /// Compares as the rank does.
     pub fn to_bytes(&self) -> SmallVec<[u8; 16]> {
         let mut bytes = SmallVec::from_slice(&self.number.to_be_bytes());
-        bytes.extend_from_slice(&self.text);
+        bytes.extend_from_slice(self.text.as_deref().unwrap_or_default());
         bytes
     }
 }
@@ -114,7 +138,7 @@ impl Hit {
 
 impl Best {
     pub fn new(capacity: Option<usize>) -> Best {
-        Best { capacity, hits: BinaryHeap::new() }
+        Best { capacity, hits: BinaryHeap::new(), limit: None }
     }
 
     pub fn memory_bytes(&self) -> usize {
@@ -137,9 +161,20 @@ impl Best {
             |it: &Match| (quick_rank(segment, by, it), segment.ordinals[usize::from(it.doc)]);
         if let Some(worst) = self.worst() {
             // Reading an ordinal is usually a cache miss.
-            let may_win_ties = segment.least_ordinal <= worst.ordinal;
+            let may_win_ties = |it: &Match| segment.least_ordinal(it.doc) <= worst.ordinal;
+            if by.is_none() {
+                // Most matches fail this cheaper test.
+                let (least, mut kept) = (worst.score() as f32, 0);
+                for at in 0..matches.len() {
+                    let it = matches[at];
+                    matches[kept] = it;
+                    let loses = (it.score < least) | (it.score == least && !may_win_ties(&it));
+                    kept += usize::from(!loses);
+                }
+                matches.truncate(kept);
+            }
             matches.retain(|it| match quick_rank(segment, by, it).cmp(&worst.rank.number) {
-                Ordering::Equal => may_win_ties && order(it).1 <= worst.ordinal,
+                Ordering::Equal => may_win_ties(it) && order(it).1 <= worst.ordinal,
                 other => other.is_lt(),
             });
         }
@@ -176,8 +211,9 @@ impl Best {
     }
 
     /// `None` while there is room.
-    fn worst(&self) -> Option<&Hit> {
-        self.hits.peek().filter(|_| Some(self.hits.len()) == self.capacity)
+    pub fn worst(&self) -> Option<&Hit> {
+        let own = self.hits.peek().filter(|_| Some(self.hits.len()) == self.capacity);
+        own.into_iter().chain(&self.limit).min()
     }
 }
 
@@ -196,11 +232,11 @@ fn directed(number: f64, descends: bool) -> u64 {
 fn text_rank(text: &[u8], descends: bool) -> Rank {
     Rank {
         number: 0,
-        text: if descends {
+        text: Some(if descends {
             text.iter().chain(&[0]).map(|byte| !byte).collect()
         } else {
             text.into()
-        },
+        }),
     }
 }
 

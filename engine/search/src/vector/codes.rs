@@ -12,6 +12,10 @@ use crate::index::segment::DocId;
 /// A rotated vector in bfloat16.
 pub type Centroid = Box<[u16]>;
 
+/// A bit for each block of codes, modulo 64.
+pub type Blocks = u64;
+pub const ALL_BLOCKS: Blocks = Blocks::MAX;
+
 /// A rotated vector, prepared for comparisons with codes.
 #[derive(Debug)]
 pub struct Target {
@@ -32,6 +36,8 @@ pub struct Codes {
     /// The offsets and slopes of each block.
     factors: Vec<[[f32; LANES]; 2]>,
     pub ids: Vec<DocId>,
+    /// No residual is longer.
+    pub radius: f32,
 }
 
 impl VectorField {
@@ -103,6 +109,7 @@ impl Codes {
         let [offsets, slopes] = &mut self.factors[block];
         (offsets[lane], slopes[lane]) = (square - slope * product, slope);
         self.ids.push(id);
+        self.radius = self.radius.max(square.sqrt());
     }
 
     /// The last code takes its place.
@@ -125,33 +132,47 @@ impl Codes {
         }
     }
 
+    /// The number of codes that pass a test, and their blocks.
+    pub fn select(&self, passes: impl Fn(DocId) -> bool) -> (usize, Blocks) {
+        self.ids.chunks(LANES).enumerate().fold((0, 0), |(total, blocks), (at, ids)| {
+            let count = ids.iter().filter(|id| passes(**id)).count();
+            (total + count, blocks | Blocks::from(count > 0) << (at % 64))
+        })
+    }
+
     /// Visits the codes whose estimated distance is below a bound, which `visit` may lower. `base`
     /// is the distance to the centroid. Estimates are reduced by `margin` times their slope.
-    /// `next` is scanned next.
+    /// `visit` gets them with and without that reduction. `next` is scanned next.
     #[inline]
     pub fn scan(
         &self,
-        next: &Codes,
+        blocks: Blocks,
+        (next, next_blocks): (&Codes, Blocks),
         target: &Target,
         (base, margin): (f32, f32),
         mut bound: f32,
-        mut visit: impl FnMut(f32, DocId) -> f32,
+        mut visit: impl FnMut([f32; 2], DocId) -> f32,
     ) {
         let (weight, mut estimates) = (if target.is_product { 0.0 } else { 1.0 }, [0.0; LANES]);
-        let blocks = self.groups.chunks_exact(target.tables.len()).zip(&self.factors);
-        let mut ahead = self
-            .groups
-            .chunks_exact(target.tables.len())
-            .skip(1)
-            .chain(next.groups.chunks_exact(target.tables.len()));
-        kernels::prefetch(&next.factors);
-        for ((groups, factors), ids) in blocks.zip(self.ids.chunks(LANES)) {
-            let ahead = ahead.next().unwrap_or(groups);
+        let (width, is_in) =
+            (target.tables.len(), |set: Blocks, at: &usize| set >> (at % 64) & 1 == 1);
+        let own = (0..self.factors.len()).filter(|at| is_in(blocks, at));
+        let later = (0..next.factors.len()).filter(|at| is_in(next_blocks, at));
+        let mut ahead = own.clone().skip(1).map(|at| (self, at)).chain(later.map(|at| (next, at)));
+        for at in own {
+            let (groups, factors) = (&self.groups[at * width..][..width], &self.factors[at]);
+            let ids = &self.ids[at * LANES..self.len().min((at + 1) * LANES)];
+            let ahead = ahead.next().map_or(groups, |(codes, at)| {
+                kernels::prefetch(&codes.factors[at]);
+                &codes.groups[at * width..][..width]
+            });
             let terms = [weight, target.scale, target.shift + margin, bound - base];
             let mut below =
                 kernels::estimate([groups, ahead], &target.tables, factors, terms, &mut estimates);
             while let Some(id) = ids.get(below.trailing_zeros() as usize) {
-                bound = visit(base + estimates[below.trailing_zeros() as usize], *id);
+                let lane = below.trailing_zeros() as usize;
+                let least = base + estimates[lane];
+                bound = visit([least, least - margin * factors[1][lane]], *id);
                 below &= below - 1;
             }
         }

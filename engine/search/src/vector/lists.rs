@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use super::codes::{Centroid, Codes, Nearest, Target};
+use super::codes::{ALL_BLOCKS, Centroid, Codes, Nearest, Target};
 use super::kernels::{dot, prefetch, rotate, squared_distance};
 use super::{VectorField, is_moderate};
 use crate::Budget;
@@ -24,6 +24,18 @@ const DIMENSIONS_MIN: usize = 8;
 /// The centroids that are compared exactly with a new vector.
 const CENTROIDS_CHECKED: usize = 12;
 
+/// Vectors get an offset if their squared lengths exceed their squared distances by this factor.
+const OFFSET_RATIO: f32 = 4.0;
+
+/// The squared lengths in a band differ from its typical one by at most this factor.
+const BAND_RATIO: f32 = 9.0;
+
+/// All shorter vectors share a band.
+const LENGTH_MIN: f32 = 1e-15;
+
+/// The assumed cosine between the best residual of a list and the direction to the query.
+const COSINE: f32 = 0.4;
+
 /// The reassignments that each change earns.
 const REFINEMENTS: usize = 2;
 
@@ -40,10 +52,9 @@ pub struct VectorIndex {
     queue: VecDeque<DocId>,
     pub(super) lists: Vec<List>,
     free_lists: Vec<u32>,
-    /// The codes of the centroids, relative to the first one. Their ids are list numbers.
-    pub(super) directory: Codes,
-    origin: Centroid,
-    /// The first vector. It is subtracted from all, since rounding grows with their length.
+    bands: Vec<Band>,
+    /// It is subtracted from vectors that lie far from zero, since rounding grows with their
+    /// length. Usually it is empty.
     pub(super) offset: Vec<f32>,
     /// The vectors in lists.
     pub listed: usize,
@@ -61,27 +72,39 @@ struct Slot {
     homes: Vec<u32>,
     /// The live documents that are searched exactly.
     unlisted: usize,
+    /// Some document has no vector.
+    has_gaps: bool,
 }
 
 #[derive(Default)]
 pub(super) struct List {
     pub centroid: Centroid,
     pub codes: Codes,
+    band: usize,
+}
+
+/// The lists of vectors of about one length. A long vector among short ones would pull their
+/// centroid away, and the errors of codes grow with their residuals.
+struct Band {
+    /// The typical squared length.
+    square: f32,
+    /// The codes of the centroids, relative to `origin`. Their ids are list numbers.
+    directory: Codes,
+    origin: Centroid,
 }
 
 type Member = (DocId, Vec<f32>);
 
 impl VectorIndex {
     pub fn new(kind: VectorField) -> VectorIndex {
-        let (slots, queue, lists, free_lists, directory, origin, unrefined) = Default::default();
+        let (slots, queue, lists, free_lists, bands, unrefined) = Default::default();
         VectorIndex {
             kind,
             slots,
             queue,
             lists,
             free_lists,
-            directory,
-            origin,
+            bands,
             offset: Vec::new(),
             listed: 0,
             debt: 0,
@@ -92,7 +115,9 @@ impl VectorIndex {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.bytes + self.directory.memory_bytes() + 4 * self.queue.capacity()
+        let directories: usize =
+            self.bands.iter().map(|it| it.directory.memory_bytes() + 2 * it.origin.len()).sum();
+        self.bytes + directories + 4 * self.queue.capacity()
     }
 
     /// The steps of maintenance that remain.
@@ -112,6 +137,10 @@ impl VectorIndex {
         self.slots[slot].unlisted > 0
     }
 
+    pub fn are_all_listed(&self, slot: usize) -> bool {
+        !self.has_unlisted(slot) && !self.slots[slot].has_gaps
+    }
+
     /// Registers the next document of a segment, with all its vectors.
     pub fn add(&mut self, id: DocId, values: &[f32]) {
         let floats = values.len();
@@ -123,6 +152,7 @@ impl VectorIndex {
         self.slots.resize_with(self.slots.len().max(id.slot() + 1), Slot::default);
         let slot = &mut self.slots[id.slot()];
         slot.unlisted += usize::from(floats > 0);
+        slot.has_gaps |= floats == 0;
         self.bytes += push(
             &mut slot.homes,
             match floats {
@@ -155,7 +185,7 @@ impl VectorIndex {
     /// Moves the newest queued vector to a list.
     pub fn list_next(&mut self, vectors: &Vectors<'_>, budget: &mut Budget) {
         let count = if self.listed == 0 { LIST_LEN_MAX / 2 } else { 1 };
-        let mut members = Vec::new();
+        let mut ids = Vec::new();
         for _ in 0..if self.can_list() { count } else { 0 } {
             budget.spend(10);
             let Some(id) = self.queue.pop_back().filter(|id| self.home(*id) == QUEUED) else {
@@ -164,25 +194,16 @@ impl VectorIndex {
             // A reused id may be queued twice.
             self.slots[id.slot()].homes[id.local()] = EXACT;
             self.slots[id.slot()].unlisted -= 1;
-            if self.listed == 0 && members.is_empty() {
-                vectors.read(id, &self.kind, &mut self.offset);
-                if !is_moderate(&self.offset) {
-                    self.offset.clear();
-                }
-                self.kind.normalize(&mut self.offset);
-            }
-            members.push(self.read(vectors, id, budget));
+            ids.push(id);
         }
-        let added = members.len() as isize;
-        match self.listed {
-            _ if members.is_empty() => {}
-            0 => {
-                self.origin = to_centroid(&mean(&members));
-                self.open(&members);
+        match ids[..] {
+            [] => {}
+            [id] if self.listed > 0 => {
+                self.assign(vectors, self.read(vectors, id, budget), None, budget)
             }
-            _ => members.into_iter().for_each(|member| self.assign(vectors, member, None, budget)),
+            _ => self.begin(vectors, &ids, budget),
         }
-        self.count(added);
+        self.count(ids.len() as isize);
         if self.queue.is_empty() {
             self.queue.shrink_to(LIST_LEN_MAX);
         }
@@ -206,36 +227,93 @@ impl VectorIndex {
         self.lists.is_empty()
     }
 
-    /// About the `count` nearest lists, with the distances to their centroids, nearest first.
+    pub(super) fn list_count(&self) -> usize {
+        self.lists.len() - self.free_lists.len()
+    }
+
+    /// About the `count` nearest lists of one band or all, nearest first. After the first
+    /// `checked`, distances are estimates.
     pub(super) fn nearest_lists(
         &self,
         target: &Target,
-        count: usize,
+        band: Option<usize>,
+        (count, checked): (usize, usize),
         budget: &mut Budget,
     ) -> Vec<(f32, DocId)> {
         let mut nearest = Nearest::new(count, f32::INFINITY);
-        self.directory.scan(
-            &Codes::default(),
-            target,
-            (0.0, 0.0),
-            nearest.bound,
-            |distance, list| nearest.offer(distance, list),
+        let list = |id: DocId| &self.lists[id.0 as usize];
+        // A wide list may hold a neighbor far from its centroid.
+        let (bands, length) = (
+            band.map_or(&self.bands[..], |it| &self.bands[it..=it]),
+            square(&target.values).sqrt(),
         );
-        let (mut found, centroid) =
-            (nearest.take(), |list: DocId| &self.lists[list.0 as usize].centroid);
-        for at in 0..found.len() {
-            found.get(at + 2).into_iter().for_each(|next| prefetch(centroid(next.1)));
-            found[at].0 = target.distance_to(centroid(found[at].1));
+        let is_plain = bands.len() == 1 && !target.is_product;
+        let hope = |distance: f32, id| match () {
+            () if is_plain => distance,
+            () if target.is_product => distance - 2.0 * COSINE * length * list(id).codes.radius,
+            () => {
+                let along = COSINE * distance.max(0.0).sqrt();
+                let residual = along.min(list(id).codes.radius);
+                distance - residual * (2.0 * along - residual)
+            }
+        };
+        for Band { origin, directory, .. } in bands {
+            let (base, none) = ((target.distance_to(origin), 0.0), (&Codes::default(), 0));
+            directory.scan(ALL_BLOCKS, none, target, base, f32::INFINITY, |[distance, _], id| {
+                let bound = nearest.offer(hope(distance, id), id);
+                if target.is_product {
+                    f32::INFINITY
+                } else {
+                    bound.max(bound / (1.0 - COSINE * COSINE))
+                }
+            });
         }
-        found.sort_unstable_by(|a, b| a.0.total_cmp(&b.0));
-        budget.spend(target.values.len() * (self.directory.len() / 100 + found.len() / 3 + 1));
+        let (mut found, order) = (nearest.take(), |a: &(f32, _), b: &(f32, _)| a.0.total_cmp(&b.0));
+        let checked = checked.min(found.len());
+        if checked < found.len() {
+            found.select_nth_unstable_by(checked, order);
+        }
+        found[..checked].iter().for_each(|it| prefetch(std::slice::from_ref(list(it.1))));
+        for at in 0..checked {
+            found.get(at + 2).into_iter().for_each(|next| prefetch(&list(next.1).centroid));
+            found[at].0 = hope(target.distance_to(&list(found[at].1).centroid), found[at].1);
+        }
+        found.sort_unstable_by(order);
+        budget.spend(
+            target.values.len() * (self.list_count() / 100 + checked / 3 + 1) + 30 * found.len(),
+        );
         found
+    }
+
+    /// A lower bound on the squared distances between a list and a shorter vector of this length.
+    pub(super) fn gap(&self, list: &List, length: f32) -> f32 {
+        ((self.bands[list.band].square / BAND_RATIO).sqrt() - LENGTH_MIN - length).max(0.0).powi(2)
     }
 
     /// Moves a normalized vector into the space of the codes.
     pub(super) fn transform(&self, values: &mut [f32]) {
         values.iter_mut().zip(&self.offset).for_each(|(value, offset)| *value -= offset);
         rotate(values);
+    }
+
+    /// Chooses the offset, and opens the first list.
+    fn begin(&mut self, vectors: &Vectors<'_>, ids: &[DocId], budget: &mut Budget) {
+        let mut members =
+            Vec::from_iter(ids.iter().map(|id| self.read_plain(vectors, *id, budget)));
+        let is_close = |a: &[f32], b: &[f32]| OFFSET_RATIO * squared_distance(a, b) < dot(a, a);
+        let typical = members.iter().take(8).find(|(_, own)| {
+            2 * members.iter().filter(|it| is_close(own, &it.1)).count() > members.len()
+        });
+        self.offset = typical.map(|it| it.1.clone()).unwrap_or_default();
+        members.iter_mut().for_each(|it| self.transform(&mut it.1));
+        members.sort_by_cached_key(|it| square(&it.1).to_bits());
+        let mut band = Band::around(&members[members.len() / 2].1);
+        let (usual, others): (Vec<_>, _) =
+            members.into_iter().partition(|it| band.covers(square(&it.1)));
+        band.origin = to_centroid(&mean(&usual));
+        self.bands = vec![band];
+        self.open(0, &usual);
+        others.into_iter().for_each(|member| self.assign(vectors, member, None, budget));
     }
 
     fn can_list(&self) -> bool {
@@ -252,15 +330,20 @@ impl VectorIndex {
             (self.debt + REFINEMENTS * change.unsigned_abs()).min(REFINEMENTS * self.listed);
     }
 
-    /// A key that has changed may have any value. It is indexed again soon.
     fn read(&self, vectors: &Vectors<'_>, id: DocId, budget: &mut Budget) -> Member {
+        let mut member = self.read_plain(vectors, id, budget);
+        self.transform(&mut member.1);
+        member
+    }
+
+    /// A key that has changed may have any value. It is indexed again soon.
+    fn read_plain(&self, vectors: &Vectors<'_>, id: DocId, budget: &mut Budget) -> Member {
         let mut values = Vec::with_capacity(self.kind.coded_dimensions());
         vectors.read(id, &self.kind, &mut values);
         if !is_moderate(&values) {
             values.clear();
         }
         self.kind.normalize(&mut values);
-        self.transform(&mut values);
         budget.spend(700 + 6 * values.len());
         (id, values)
     }
@@ -273,14 +356,24 @@ impl VectorIndex {
         from: Option<u32>,
         budget: &mut Budget,
     ) {
+        let own = square(&values);
+        let band = from.map(|it| self.lists[it as usize].band);
+        let band =
+            band.or_else(|| self.bands.iter().position(|it| it.covers(own))).unwrap_or_else(|| {
+                self.bands.push(Band::around(&values));
+                self.bands.len() - 1
+            });
+        let Some(&any) = self.bands[band].directory.ids.first() else {
+            return self.open(band, &[(id, values)]);
+        };
         let target = Target::new(values, false);
         let nearest = self
-            .nearest_lists(&target, CENTROIDS_CHECKED, budget)
+            .nearest_lists(&target, Some(band), (CENTROIDS_CHECKED, CENTROIDS_CHECKED), budget)
             .into_iter()
             .find(|it| Some(it.1.0) != from);
-        let (distance, DocId(to)) = nearest.unwrap_or((f32::INFINITY, self.directory.ids[0]));
+        let (distance, DocId(to)) = nearest.unwrap_or((f32::INFINITY, any));
         if let Some(from) = from {
-            let List { centroid, codes } = &self.lists[from as usize];
+            let List { centroid, codes, .. } = &self.lists[from as usize];
             if to == from || codes.len() >= LIST_LEN_MIN && target.distance_to(centroid) <= distance
             {
                 return;
@@ -295,8 +388,8 @@ impl VectorIndex {
         if self.lists[to as usize].codes.len() > LIST_LEN_MAX {
             let mut members = self.dissolve(vectors, to, budget);
             let at = bisect(&mut members);
-            self.open(&members[..at]);
-            self.open(&members[at..]);
+            self.open(band, &members[..at]);
+            self.open(band, &members[at..]);
         }
     }
 
@@ -306,8 +399,9 @@ impl VectorIndex {
         budget.spend(50);
         let Some(id) = self.unrefined.pop() else {
             if self.lists[self.refined].codes.len() > 0 {
+                let band = self.lists[self.refined].band;
                 let members = self.dissolve(vectors, list, budget);
-                self.open(&members);
+                self.open(band, &members);
             }
             self.refined = (self.refined + 1) % self.lists.len();
             return self.unrefined.clone_from(&self.lists[self.refined].codes.ids);
@@ -328,14 +422,16 @@ impl VectorIndex {
         members
     }
 
-    fn open(&mut self, members: &[Member]) {
+    fn open(&mut self, band: usize, members: &[Member]) {
         let list = self.free_lists.pop().unwrap_or_else(|| {
             self.bytes += push(&mut self.lists, List::default());
             self.lists.len() as u32 - 1
         });
         let center = mean(members);
-        self.directory.push(DocId(list), &center, &self.origin);
+        let Band { directory, origin, .. } = &mut self.bands[band];
+        directory.push(DocId(list), &center, origin);
         self.change(list, |it| {
+            it.band = band;
             it.centroid = to_centroid(&center);
             members.iter().for_each(|(id, values)| it.codes.push(*id, values, &it.centroid));
         });
@@ -343,8 +439,8 @@ impl VectorIndex {
     }
 
     fn close(&mut self, list: u32) {
+        self.bands[self.lists[list as usize].band].directory.remove(DocId(list));
         self.change(list, |it| *it = List::default());
-        self.directory.remove(DocId(list));
         self.free_lists.push(list);
     }
 
@@ -356,6 +452,24 @@ impl VectorIndex {
         change(list);
         self.bytes += bytes(list);
     }
+}
+
+impl Band {
+    fn around(values: &[f32]) -> Band {
+        Band {
+            square: square(values),
+            directory: Codes::default(),
+            origin: vec![0; values.len()].into(),
+        }
+    }
+
+    fn covers(&self, square: f32) -> bool {
+        square.max(self.square) <= BAND_RATIO * square.min(self.square)
+    }
+}
+
+fn square(values: &[f32]) -> f32 {
+    dot(values, values).max(LENGTH_MIN * LENGTH_MIN)
 }
 
 fn mean(members: &[Member]) -> Vec<f32> {

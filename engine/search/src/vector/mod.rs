@@ -9,6 +9,9 @@ mod kernels;
 pub(crate) mod lists;
 pub(crate) mod probe;
 
+use std::sync::{Arc, OnceLock};
+
+pub(crate) use kernels::prefetch;
 use kernels::{dot, squared_distance};
 
 use crate::Result;
@@ -64,6 +67,8 @@ pub(crate) struct VectorQuery {
     pub kind: VectorField,
     values: Vec<f32>,
     squared_norm: f64,
+    /// It serves all shards whose index has no offset.
+    target: OnceLock<Arc<codes::Target>>,
     pub neighbors: Option<usize>,
     pub radius: f32,
     pub alias: Option<String>,
@@ -187,7 +192,7 @@ impl VectorQuery {
             squared_norm: product(&values, &values),
             is_exact: !kind.is_approximate || !is_moderate(&values),
             values,
-
+            target: OnceLock::new(),
             neighbors: None,
             radius: f32::INFINITY,
             alias: None,

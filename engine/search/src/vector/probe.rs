@@ -1,7 +1,9 @@
 //! Finds the candidates of an approximate query, by scanning the nearest lists.
 
-use super::codes::{Nearest, Target};
-use super::kernels::{dot, rotate};
+use std::sync::Arc;
+
+use super::codes::{ALL_BLOCKS, Codes, Nearest, Target};
+use super::kernels::{dot, prefetch, rotate};
 use super::lists::VectorIndex;
 use super::{Metric, VectorQuery};
 use crate::Budget;
@@ -19,7 +21,12 @@ const DENSE_RATIO: f32 = 100.0;
 const DENSE_LISTS_MAX: usize = 4;
 
 pub struct Probe {
-    target: Target,
+    target: Arc<Target>,
+    /// The codes estimate `scale * (distance + shift)`.
+    scale: f32,
+    shift: f32,
+    /// A candidate's distance is taken to be at most so many deviations below its estimate.
+    deviations: f32,
     /// The members of dense lists.
     certain: Vec<DocId>,
     /// The lists that remain, nearest last.
@@ -35,12 +42,12 @@ pub struct Probe {
 
 impl Probe {
     /// `eligible` is the number of listed vectors that pass the filter. `shards` is the number of
-    /// shards over which the neighbors are spread at random.
+    /// shards over which the neighbors are spread at random. None is farther than `radius`.
     pub fn new(
         index: &VectorIndex,
         query: &VectorQuery,
-        eligible: usize,
-        shards: usize,
+        (eligible, shards): (usize, usize),
+        radius: f32,
         budget: &mut Budget,
     ) -> Probe {
         let (effort, k) =
@@ -50,32 +57,40 @@ impl Probe {
             count.min(count / shards as f64 + 2.5 * (count / shards as f64).sqrt()).ceil() as usize
         };
         let total = k + (2.0 * k + 40.0) * effort.sqrt();
-        let quota = (effort * 30.0 * (eligible as f64).sqrt()) as usize + share(total);
-        let is_filtered = eligible < index.listed;
-        let count = match is_filtered || query.neighbors.is_none() {
-            true => usize::MAX,
-            false => 4 * (quota + 20 * share(k)) * index.directory.len() / index.listed.max(1) + 4,
+        // A filter makes the lists a finer partition, so fewer codes give the same recall.
+        let thinning = (eligible as f64 / index.listed.max(1) as f64).sqrt().sqrt().sqrt();
+        let quota = (effort * 33.0 * thinning * (eligible as f64).sqrt()) as usize + share(total);
+        let (is_filtered, is_range) = (eligible < index.listed, query.neighbors.is_none());
+        let expected = (quota + 20 * share(k)) * index.list_count() / index.listed.max(1) + 1;
+        let count = if is_filtered || is_range { usize::MAX } else { 4 * expected };
+        let checked = if is_range { count } else { 2 * expected + 4 };
+        let is_product = query.kind.metric == Metric::InnerProduct;
+        let prepare = || {
+            let mut values = query.values.clone();
+            query.kind.normalize(&mut values);
+            if is_product {
+                rotate(&mut values)
+            } else {
+                index.transform(&mut values)
+            }
+            Arc::new(Target::new(values, is_product))
         };
-        let (mut values, is_product) =
-            (query.values.clone(), query.kind.metric == Metric::InnerProduct);
-        query.kind.normalize(&mut values);
-        let shift = dot(&values, &index.offset);
-        if is_product {
-            rotate(&mut values)
+        let target = if index.offset.is_empty() {
+            query.target.get_or_init(prepare).clone()
         } else {
-            index.transform(&mut values)
-        }
-        let target = Target::new(values, is_product);
-        let mut lists = index.nearest_lists(&target, count, budget);
+            prepare()
+        };
+        let mut lists = index.nearest_lists(&target, None, (count, checked), budget);
         lists.reverse();
-        let nearest = match (query.neighbors, query.kind.metric) {
-            (Some(_), _) => Nearest::new(share(total), f32::INFINITY),
-            (None, Metric::L2) => Nearest::new(usize::MAX, query.radius),
-            (None, Metric::Cosine) => Nearest::new(usize::MAX, 2.0 * query.radius),
-            (None, Metric::InnerProduct) => {
-                Nearest::new(usize::MAX, 2.0 * (query.radius - 1.0 + shift))
+        let (scale, shift) = match query.kind.metric {
+            Metric::L2 => (1.0, 0.0),
+            Metric::Cosine => (2.0, 0.0),
+            Metric::InnerProduct => {
+                let offset = index.offset.get(..query.values.len());
+                (2.0, offset.map_or(0.0, |it| dot(&query.values, it)) - 1.0)
             }
         };
+        let bound = scale * (radius + shift);
         let limit =
             if is_product { f32::MIN } else { dot(&target.values, &target.values) / DENSE_RATIO };
         let dense = lists.iter().rev().take(DENSE_LISTS_MAX).take_while(|it| it.0 < limit);
@@ -88,47 +103,64 @@ impl Probe {
             quota,
             left: quota,
             is_filtered,
-            nearest,
-            leaders: Nearest::new((k / shards as f64).ceil() as usize, f32::INFINITY),
+            scale,
+            shift,
+            deviations: if is_range { 4.0 } else { 2.0 * effort.sqrt().sqrt() as f32 },
+            nearest: Nearest::new(if is_range { usize::MAX } else { share(3.0 * total) }, bound),
+            leaders: Nearest::new((k / shards as f64).ceil() as usize, bound),
         }
     }
 
-    /// Returns the candidates once it is done.
+    /// Returns the candidates once it is done, with their least likely distances, nearest last.
     pub fn run(
         &mut self,
         index: &VectorIndex,
         query: &VectorQuery,
         is_eligible: impl Fn(DocId) -> bool,
         budget: &mut Budget,
-    ) -> Option<Vec<DocId>> {
+    ) -> Option<Vec<(f32, DocId)>> {
         let (target, is_range, nearest) =
-            (&self.target, query.neighbors.is_none(), &mut self.nearest);
+            (&*self.target, query.neighbors.is_none(), &mut self.nearest);
+        let length = dot(&target.values, &target.values).sqrt();
+        let select = |codes: &Codes| match self.is_filtered {
+            true => codes.select(&is_eligible),
+            false => (codes.len(), ALL_BLOCKS),
+        };
+        // Lists may have changed since the last slice.
+        let mut selected = None;
         while self.left > 0
-            && let Some((_, DocId(list))) = self.lists.pop()
+            && let Some((_, id)) = self.lists.pop()
         {
-            let next = &index.lists[self.lists.last().map_or(list, |it| it.1.0) as usize].codes;
-            // The list may have changed since the last slice.
-            let list = &index.lists[list as usize];
-            let eligible = if self.is_filtered {
-                list.codes.ids.iter().filter(|id| is_eligible(**id)).count()
-            } else {
-                list.codes.len()
-            };
-            let base = target.distance_to(&list.centroid);
+            let mut coming = self.lists.iter().rev().map(|it| &index.lists[it.1.0 as usize]);
+            let list = &index.lists[id.0 as usize];
+            let next = coming.next().unwrap_or(list);
+            prefetch(&next.centroid);
+            coming
+                .next()
+                .filter(|_| self.is_filtered)
+                .into_iter()
+                .for_each(|it| prefetch(&it.codes.ids));
+            coming.next().into_iter().for_each(|it| prefetch(std::slice::from_ref(it)));
+            let (eligible, blocks) = selected.unwrap_or_else(|| select(&list.codes));
+            let next = (&next.codes, selected.insert(select(&next.codes)).1);
             self.left = self.left.saturating_sub(eligible);
-            let reach = if target.is_product { query.squared_norm as f32 } else { base };
-            let margin =
-                if is_range { 4.0 * DEVIATION * reach.sqrt() + target.rounding() } else { 0.0 };
             if eligible > 0 {
-                list.codes.scan(next, target, (base, margin), nearest.bound, |distance, id| {
+                let base = target.distance_to(&list.centroid);
+                let reach = if target.is_product { query.squared_norm as f32 } else { base };
+                let margin = self.deviations * DEVIATION * reach.sqrt() + target.rounding();
+                let gap =
+                    Some(index.gap(list, length)).filter(|it| *it > 0.0 && !target.is_product);
+                let bound = nearest.bound;
+                list.codes.scan(blocks, next, target, (base, margin), bound, |estimates, id| {
                     if !is_eligible(id) {
                         return nearest.bound;
                     }
-                    if is_range || distance < self.leaders.bound {
+                    let [least, likely] = estimates.map(|it| it.max(gap.unwrap_or(it)));
+                    if is_range || likely < self.leaders.bound {
                         self.left = self.quota;
-                        self.leaders.offer(distance, id);
+                        self.leaders.offer(likely, id);
                     }
-                    nearest.offer(distance, id)
+                    nearest.offer(least, id)
                 });
             }
             budget.spend(100 + list.codes.len() * target.values.len() / 64);
@@ -136,10 +168,12 @@ impl Probe {
                 return None;
             }
         }
-        let mut found: Vec<_> = nearest.take().into_iter().map(|(_, id)| id).collect();
-        found.extend(self.certain.iter().filter(|id| is_eligible(**id)));
-        found.sort_unstable();
-        found.dedup();
+        let mut found = nearest.take();
+        found.iter_mut().for_each(|it| it.0 = it.0 / self.scale - self.shift);
+        found.extend(self.certain.iter().filter(|id| is_eligible(**id)).map(|id| (f32::MIN, *id)));
+        found.sort_unstable_by(|a, b| a.1.cmp(&b.1).then(a.0.total_cmp(&b.0)));
+        found.dedup_by_key(|it| it.1);
+        found.sort_unstable_by(|a, b| b.0.total_cmp(&a.0));
         Some(found)
     }
 }

@@ -2,6 +2,7 @@
 
 use super::small::Pairs;
 use super::{Hash, Large, Pair, Repr};
+use crate::table::Table;
 use crate::value::compact::Form;
 use crate::value::thin::{HEADER_BYTES, ThinBytes};
 use crate::value::{alloc_size, pick};
@@ -85,6 +86,11 @@ impl<'a> HashRef<'a> {
         if let Fields::Table(large) = self.fields() {
             large.table.prefetch(members);
         }
+    }
+
+    /// The table of the large form.
+    pub(crate) fn table(self) -> Option<&'a Table<Pair>> {
+        if let Fields::Table(large) = self.fields() { Some(&large.table) } else { None }
     }
 
     /// Memory used outside the key's entry.

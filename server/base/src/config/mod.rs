@@ -447,6 +447,7 @@ impl Config {
             is_in_script: false,
             is_in_job: false,
             catalog: Default::default(),
+            backfill_room_bytes: usize::MAX,
             can_spare: self.can_spare.unwrap_or(|_| true),
             maxmemory_bytes: self.maxmemory_bytes,
             has_log: self.durability != Durability::None,

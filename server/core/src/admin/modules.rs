@@ -31,6 +31,7 @@ pub fn info_search(context: &Context, sum: &Snapshot) -> String {
     let status = if sum.is_backfilling { "IN_PROGRESS" } else { "NO_ACTIVITY" };
     format!(
         "# Search\r\nsearch_number_of_indexes:{count}\r\nsearch_used_memory_bytes:{bytes}\r\n\
-         search_background_indexing_status:{status}\r\n"
+         search_background_indexing_status:{status}\r\nsearch_shard_queries:{}\r\n",
+        sum.search_tasks
     )
 }

@@ -119,7 +119,7 @@ impl WaitingRoom {
             | Waiting::Publishing(_)
             | Waiting::Tunnel { until: Until::Local, .. } => self.poll(connection),
             // The job identifies the client to wake.
-            Waiting::Script | Waiting::Search => {}
+            Waiting::Script | Waiting::Search(_) => {}
             // The awaited replies identify the client to wake.
             Waiting::Tunnel { .. }
             | Waiting::Scatter { .. }

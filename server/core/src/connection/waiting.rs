@@ -41,8 +41,8 @@ pub enum Waiting {
     Tunnel { command: Option<OwnedArgs>, until: Until },
     /// Its script or large command goes on over several turns.
     Script,
-    /// Its search query runs on all shards.
-    Search,
+    /// Its search query, which has this id, runs on all shards.
+    Search(u64),
     /// An answer of another core must arrive before anything else may run.
     Answer,
 }

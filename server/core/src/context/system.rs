@@ -35,7 +35,11 @@ impl super::Context {
     /// Call after the configuration has changed.
     pub(crate) fn reload_settings(&mut self) {
         let catalog = self.settings.catalog.clone();
-        self.settings = engine::settings::Settings { catalog, ..self.config.engine_settings() };
+        self.settings = engine::settings::Settings {
+            catalog,
+            backfill_room_bytes: self.settings.backfill_room_bytes,
+            ..self.config.engine_settings()
+        };
     }
 
     /// Call after the records that commands see have changed.

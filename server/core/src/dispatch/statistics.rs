@@ -21,13 +21,12 @@ impl Core {
         let mut shards = ShardStats::default();
         let (mut databases, mut table_bytes) = ([(0, 0); DATABASE_COUNT], [0; DATABASE_COUNT]);
         for shard in store.figures(context) {
-            let stats = shard.stats;
-            shards.hits += stats.hits;
-            shards.misses += stats.misses;
-            shards.expired += stats.expired;
-            shards.evicted += stats.evicted;
-            shards.changes += stats.changes;
-            shards.changes_saved += stats.changes_saved;
+            shards.hits += shard.stats.hits;
+            shards.misses += shard.stats.misses;
+            shards.expired += shard.stats.expired;
+            shards.evicted += shard.stats.evicted;
+            shards.changes += shard.stats.changes;
+            shards.changes_saved += shard.stats.changes_saved;
             effect_bytes += shard.effect_bytes;
             unfreed += shard.unfreed;
             index_bytes += shard.index_bytes;
@@ -76,6 +75,7 @@ impl Core {
             unfreed,
             index_bytes,
             is_backfilling,
+            search_tasks: self.searches.tasks.len(),
             ttls: TtlSums::of(&store.shards, context.now.unix_ms),
             defrag: memory.defrag.figures(context.now.mono_ns),
             archive: (context.is_coordinator() && context.config.archive.is_on())

@@ -164,7 +164,7 @@ impl Core {
             | Waiting::Scatter { .. }
             | Waiting::Delegation
             | Waiting::Script
-            | Waiting::Search
+            | Waiting::Search(_)
             | Waiting::Answer
             | Waiting::Nothing => return None,
         })

@@ -5,9 +5,13 @@ use std::sync::Arc;
 use engine::args::OwnedArgs;
 use engine::reply::Protocol;
 use search::request::Request;
-use search::rows::Partial;
+use search::rows::{Cell, Partial};
 
+use super::kinds::SEARCH_RESULT;
 use super::lead::LeaderEpoch;
+
+/// The error with which a node asks another to send its request again.
+pub const REFUSAL: &str = "TRYAGAIN the node does not run this query";
 
 pub enum SearchMessage {
     /// Each shard of the receiver answers with a `Result`.
@@ -19,6 +23,11 @@ pub enum SearchMessage {
     Result {
         id: u64,
         result: Result<Partial, Failure>,
+    },
+    /// The query has ended without the receiver's results.
+    Cancel {
+        origin: u16,
+        id: u64,
     },
     /// The receiver answers with a `Reply`.
     Cursor {
@@ -64,4 +73,13 @@ impl<T: Into<String>> From<T> for Failure {
     fn from(text: T) -> Failure {
         Failure::Error(text.into())
     }
+}
+
+/// The message that answers another node's request with an error.
+pub fn error_message(id: [u8; 8], text: &str) -> Vec<u8> {
+    let mut message = id.to_vec();
+    Cell::Null.put(&mut message);
+    Cell::Text(text.as_bytes()).put(&mut message);
+    message.push(SEARCH_RESULT);
+    message
 }

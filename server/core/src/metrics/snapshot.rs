@@ -59,6 +59,7 @@ pub struct Snapshot {
     pub unfreed: usize,
     pub index_bytes: usize,
     pub is_backfilling: bool,
+    pub search_tasks: usize,
     pub ttls: TtlSums,
     pub defrag: super::defrag::DefragFigures,
     pub groups: GroupsSeen,
@@ -133,6 +134,7 @@ impl Snapshot {
         self.unfreed += other.unfreed;
         self.index_bytes += other.index_bytes;
         self.is_backfilling |= other.is_backfilling;
+        self.search_tasks += other.search_tasks;
         self.groups.add(&other.groups);
         self.archive = self.archive.take().or_else(|| other.archive.clone());
         self.scripts.add(&other.scripts);

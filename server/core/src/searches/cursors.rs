@@ -13,7 +13,7 @@ use crate::mesh::search::{CursorOrder, Failure};
 /// For each core. Redis has this limit for each index.
 const CURSORS_MAX: usize = 128;
 
-/// No cursor opens while the others hold more than one of these parts.
+/// The cursors of all cores together hold at most one of these parts.
 const MAXMEMORY_PARTS: usize = 10;
 
 #[derive(Default)]
@@ -38,13 +38,7 @@ impl Cursors {
         request: &Request,
         records: Cursor,
     ) -> Result<Vec<u8>, Failure> {
-        let bytes: usize = self.0.values().map(|it| it.records.memory_bytes()).sum();
-        let share =
-            Some(context.config.maxmemory_bytes as usize / MAXMEMORY_PARTS).filter(|it| *it > 0);
-        let options = request.cursor.filter(|_| {
-            self.0.len() < CURSORS_MAX
-                && bytes <= share.unwrap_or(usize::MAX).min(RESULT_BYTES_MAX) / context.config.cores
-        });
+        let options = request.cursor.filter(|_| self.0.len() < CURSORS_MAX);
         let options =
             options.ok_or("Too many cursors allocated: read them to the end, or delete them")?;
         // JavaScript clients need ids below 2^53.
@@ -58,7 +52,20 @@ impl Cursors {
             is_deletion: false,
         };
         self.0.insert(cursor, Open { records, index: order.index, options, expires_ns: 0 });
-        self.obey(&order, context.now.mono_ns)
+        let reply = self.obey(&order, context.now.mono_ns)?;
+        let bytes: usize = self.0.values().map(|it| it.records.memory_bytes()).sum();
+        let share =
+            Some(context.config.maxmemory_bytes as usize / MAXMEMORY_PARTS).filter(|it| *it > 0);
+        let limit = share.unwrap_or(usize::MAX).min(RESULT_BYTES_MAX) / context.config.cores;
+        // A cursor that has ended with its first reply holds nothing.
+        if bytes > limit && self.0.remove(&cursor).is_some() {
+            let advice = "use LIMIT, or delete other cursors";
+            return Err(format!(
+                "Cursors would hold {bytes} bytes, and a core allows {limit}: {advice}"
+            )
+            .into());
+        }
+        Ok(reply)
     }
 
     pub fn obey(&mut self, order: &CursorOrder, now_ns: u64) -> Result<Vec<u8>, Failure> {

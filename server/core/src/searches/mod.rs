@@ -2,7 +2,9 @@
 
 pub mod cursors;
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use base::machine::io::ConnId;
@@ -11,6 +13,7 @@ use engine::reply::Protocol;
 use engine::search::ShardQuery;
 use replication::group::NodeId;
 use search::rows::Partial;
+use search::scan::Cutoff;
 
 use crate::context::Context;
 use crate::mesh::message::Message;
@@ -23,6 +26,13 @@ pub const SLICE_NS: usize = 1_000_000;
 /// The period of timeouts and retries.
 pub const TICK_NS: u64 = 10_000_000;
 
+/// The queries of a core's clients that run at once. Each has a task in every shard.
+pub const QUERIES_MAX: usize = 1024;
+
+/// A backfill pauses this part above `maxmemory`. Writes may overshoot as far, and a full server
+/// must be able to rebuild its indexes after a restart.
+pub const OVERSHOOT_PARTS: u64 = 64;
+
 #[derive(Default)]
 pub(crate) struct Searches {
     /// An index has existed. Until then, turns skip all of this.
@@ -31,6 +41,8 @@ pub(crate) struct Searches {
     pub is_behind: bool,
     /// The last turn's budget was not enough.
     pub has_more: bool,
+    /// A backfill waits for memory.
+    pub lacks_room: bool,
     pub pending: BTreeMap<u64, Pending>,
     pub tasks: VecDeque<Task>,
     pub cursors: cursors::Cursors,
@@ -65,6 +77,8 @@ pub struct Task {
     /// The replica's state for which `scan` and `held` are valid.
     pub standing: Option<Standing>,
     pub scan: ShardQuery,
+    /// Shared by the query's tasks on this core.
+    pub cutoff: Rc<RefCell<Cutoff>>,
     /// A result, and the entry that it waits for.
     pub held: Option<(Partial, u64)>,
 }
@@ -82,6 +96,8 @@ pub struct Call {
     pub node: NodeId,
     pub sent_ns: u64,
     pub pause_ns: u64,
+    /// The request was sent, and not refused since.
+    pub is_open: bool,
 }
 
 impl Searches {
@@ -90,7 +106,9 @@ impl Searches {
         match () {
             () if !self.is_active => u64::MAX,
             () if self.has_more || !self.own.is_empty() => 0,
-            () if !self.pending.is_empty() || !self.tasks.is_empty() => self.next_tick_ns,
+            () if self.lacks_room || !self.pending.is_empty() || !self.tasks.is_empty() => {
+                self.next_tick_ns
+            }
             () => self.cursors.next_expiry_ns().unwrap_or(u64::MAX),
         }
     }
@@ -102,4 +120,10 @@ impl Searches {
             false => context.outbox.send(to, Message::Search(Box::new(message))),
         }
     }
+}
+
+pub fn too_many() -> String {
+    format!(
+        "TRYAGAIN too many search queries are running: the limit is {QUERIES_MAX} for each core"
+    )
 }

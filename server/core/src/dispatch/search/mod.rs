@@ -9,6 +9,8 @@ mod origin;
 mod remote;
 mod tasks;
 
+use std::rc::Rc;
+
 use engine::args::Args;
 use engine::command::spec::{CommandSpec, flag};
 use engine::search::definition_edits;
@@ -22,7 +24,7 @@ pub(crate) use origin::{on_merged, start};
 use crate::connection::Connection;
 use crate::core::{Core, system};
 use crate::mesh::search::SearchMessage;
-use crate::searches::{Requester, SLICE_NS, TICK_NS, Task};
+use crate::searches::{OVERSHOOT_PARTS, Requester, SLICE_NS, TICK_NS, Task};
 
 impl Core {
     #[inline(never)]
@@ -32,7 +34,11 @@ impl Core {
         let [mut changes, mut queries, mut upkeep] = [slice_ns, slice_ns, slice_ns / 4].map(Budget);
         let Core { context, store, searches, memory, .. } = self;
         let (own, catalog) = (context.own_shards(), &context.settings.catalog);
-        searches.is_behind = false;
+        let account = &memory.account;
+        let free_bytes =
+            account.free_bytes().saturating_add(account.limit_bytes() / OVERSHOOT_PARTS);
+        let mut room_bytes = free_bytes.saturating_sub(account.excess_bytes()) as usize;
+        (searches.is_behind, searches.lacks_room) = (false, false);
         searches.first_shard = (searches.first_shard + 1) % own.len().max(1);
         for shard in own.clone().cycle().skip(searches.first_shard).take(own.len()) {
             let Some(held) = store.shards.get_mut(shard.into()) else { continue };
@@ -41,11 +47,13 @@ impl Core {
                 held.forget_index_changes();
             }
             searches.is_behind |= held.index_changes(catalog, &mut changes);
-            held.maintain_indexes(catalog, &mut upkeep);
+            held.maintain_indexes(catalog, &mut upkeep, &mut room_bytes);
+            searches.lacks_room |= room_bytes == 0 && held.is_backfilling();
             if held.data_bytes() != before {
                 memory.note_memory(context, store, &[shard]);
             }
         }
+        context.settings.backfill_room_bytes = room_bytes;
         remote::receive(self);
         // A query on this core's shards alone ends in the turn in which it began.
         for _ in 0..2 {
@@ -66,11 +74,21 @@ impl Core {
         self.searches.is_active = true;
         match message {
             SearchMessage::Run { origin, id, query } => {
-                let task = |shard| Task::new(Requester::Core(origin), id, shard, query.clone());
+                let cutoff = Rc::default();
+                let task = |shard| {
+                    Task::new(Requester::Core(origin), id, shard, query.clone(), Rc::clone(&cutoff))
+                };
                 self.searches.tasks.extend(self.context.own_shards().map(task));
                 self.searches.has_more = true;
             }
             SearchMessage::Result { id, result } => origin::on_result(self, id, result),
+            SearchMessage::Cancel { origin, id } => self.searches.tasks.retain(|task| {
+                let is_other = (task.requester, task.id) != (Requester::Core(origin), id);
+                if !is_other {
+                    remote::cancel(&mut self.replication, task);
+                }
+                is_other
+            }),
             SearchMessage::Cursor { origin, id, order } => {
                 let result = self.searches.cursors.obey(&order, self.context.now.mono_ns);
                 self.searches.send(&mut self.context, origin, SearchMessage::Reply { id, result });

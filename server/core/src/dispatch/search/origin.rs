@@ -7,6 +7,7 @@ use std::sync::Arc;
 use base::machine::large::{LargeMerge, LargeWork};
 use engine::args::{Args, OwnedArgs};
 use engine::command::spec::CommandSpec;
+use engine::error::CommandError;
 use engine::number::parse_i64;
 use replication::fault::{Fault, is_planted};
 use search::aggregate::OVER_BUDGET;
@@ -20,10 +21,17 @@ use crate::connection::waiting::Waiting;
 use crate::core::Core;
 use crate::mesh::search::{CursorOrder, Failure, Query, SearchMessage};
 use crate::metrics::measure::Timing;
-use crate::searches::{Pending, SLICE_NS, cursors};
+use crate::searches::{Pending, QUERIES_MAX, SLICE_NS, cursors, too_many};
 
 /// Larger results are merged on a thread.
 const MERGED_HERE_BYTES_MAX: usize = 512 << 10;
+
+/// Each cancellation passes over all tasks of every core.
+const ENDED_PER_TICK_MAX: usize = 16;
+
+/// A client that has closed its side may still read, so its query may run for this long.
+const HALF_CLOSED_NS: u64 = 1_000_000_000;
+const CANCELLED: &str = "The query was cancelled: its client has closed the connection";
 
 #[inline(never)]
 pub(crate) fn start(
@@ -36,7 +44,11 @@ pub(crate) fn start(
     if connection.has_unreleased(&core.store.released) {
         return core.waiting.enter(connection, Waiting::for_release(args));
     }
-    let request = match core.context.settings.catalog.request(command, connection.db, args) {
+    let request = match core.searches.pending.len() < QUERIES_MAX {
+        true => core.context.settings.catalog.request(command, connection.db, args),
+        false => Err(CommandError::from_text(too_many())),
+    };
+    let request = match request {
         Ok(request) => Arc::new(request),
         Err(error) => {
             return core.execute_on_server(connection, spec, args, |_, client| {
@@ -103,7 +115,7 @@ fn suspend(core: &mut Core, connection: &mut Connection, spec: &'static CommandS
         partial: Partial::default(),
     };
     core.searches.pending.insert(id, pending);
-    core.waiting.enter(connection, Waiting::Search);
+    core.waiting.enter(connection, Waiting::Search(id));
     id
 }
 
@@ -177,23 +189,40 @@ pub(crate) fn on_merged(
     finish(core, id, result);
 }
 
+/// Ends the queries whose time is over, or whose clients have left.
 pub fn end_overdue(core: &mut Core) {
-    let is_overdue = |it: &Pending| {
-        it.query.as_ref().is_some_and(|it| core.context.now.mono_ns >= it.deadline_ns)
+    let now_ns = core.context.now.mono_ns;
+    let error = |(id, it): (&u64, &Pending)| {
+        let has_left = core.clients.connections.get(it.conn).is_none_or(|client| {
+            !awaits(client, *id)
+                || client.unheard
+                || client.ended && now_ns >= it.began_ns + HALF_CLOSED_NS
+        });
+        let is_late = now_ns >= it.query.as_ref()?.deadline_ns;
+        (is_late || has_left).then_some((*id, if is_late { OVER_BUDGET } else { CANCELLED }))
     };
-    let overdue: Vec<u64> =
-        core.searches.pending.iter().filter(|it| is_overdue(it.1)).map(|it| *it.0).collect();
-    overdue.into_iter().for_each(|id| finish(core, id, Err(OVER_BUDGET.into())));
+    let overdue: Vec<_> =
+        core.searches.pending.iter().filter_map(error).take(ENDED_PER_TICK_MAX).collect();
+    overdue.into_iter().for_each(|(id, error)| finish(core, id, Err(error.into())));
+}
+
+/// A change of leader may have dismissed the client.
+fn awaits(connection: &Connection, id: u64) -> bool {
+    matches!(connection.waiting, Waiting::Search(own) if own == id)
 }
 
 pub fn finish(core: &mut Core, id: u64, result: Result<Vec<u8>, Failure>) {
-    let Some(Pending { conn, spec, began_ns, query, .. }) = core.searches.pending.remove(&id)
+    let Some(Pending { conn, spec, began_ns, query, missing, .. }) =
+        core.searches.pending.remove(&id)
     else {
         return;
     };
+    let origin = core.context.id;
+    for to in core.context.cores_with_shards().into_iter().filter(|_| missing > 0) {
+        core.searches.send(&mut core.context, to, SearchMessage::Cancel { origin, id });
+    }
     let Some(mut connection) = core.clients.connections.take(conn) else { return };
-    // A change of leader may have dismissed the client.
-    if !matches!(connection.waiting, Waiting::Search) {
+    if !awaits(&connection, id) {
         return core.clients.connections.put_back(connection);
     }
     core.waiting.leave(&mut connection);

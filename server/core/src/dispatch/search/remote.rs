@@ -1,12 +1,16 @@
 //! With spread leaders, a shard's core asks the shard's leader. Links may drop messages, so it
-//! repeats the request until it has an answer, or the shard has another leader.
+//! polls until it has an answer, or the shard has another leader. A node refuses a poll for a query
+//! that it does not run, and only then is the request repeated. A refusal cannot overtake a result
+//! on its link, so a result in transit is not computed again.
 //!
 //! ```text
 //! message := id:u64  cells  kind:u8
 //! request := index id:text  timeout in ms:number  statistics:number…  the command's words:text…
+//!          | null (a poll)  |  nothing (a cancellation)
 //! result  := counts:number…  rows:text…  |  null  error:text
 //! ```
 
+use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -21,86 +25,119 @@ use crate::context::Context;
 use crate::core::Core;
 use crate::mesh::kinds::{SEARCH_REQUEST, SEARCH_RESULT};
 use crate::mesh::lead::LeaderEpoch;
-use crate::mesh::search::{Failure, Query};
+use crate::mesh::search::{Failure, Query, REFUSAL, error_message};
 use crate::replica::Replication;
-use crate::searches::{Call, Requester, Task};
+use crate::searches::{Call, QUERIES_MAX, Requester, TICK_NS, Task, too_many};
 
-/// The pause before a repetition doubles from the first to the second.
+/// The pause before a poll doubles from the first to the second.
 const RETRY_NS: (u64, u64) = (50_000_000, 1_600_000_000);
 
 pub fn ask(Core { context, replication, .. }: &mut Core, node: NodeId, task: &mut Task) {
     let (now_ns, query) = (context.now.mono_ns, &task.query);
-    task.call.take_if(|call| call.node != node);
+    if task.call.as_ref().is_some_and(|call| call.node != node) {
+        cancel(replication, task);
+        task.call = None;
+    }
     let call = task.call.get_or_insert_with(|| Call {
         id: context.rng.next_u64(),
         node,
         sent_ns: 0,
         pause_ns: 0,
+        is_open: false,
     });
     if now_ns < call.sent_ns + call.pause_ns {
         return;
     }
     (call.sent_ns, call.pause_ns) = (now_ns, (2 * call.pause_ns).clamp(RETRY_NS.0, RETRY_NS.1));
     let mut message = call.id.to_le_bytes().to_vec();
-    Cell::Text(&query.request.schema.id.to_le_bytes()).put(&mut message);
-    Cell::Number((query.deadline_ns - now_ns).div_ceil(1_000_000) as f64).put(&mut message);
-    query.statistics.iter().for_each(|it| Cell::Number(*it).put(&mut message));
-    query.command.as_args().iter_from(0).for_each(|it| Cell::Text(it).put(&mut message));
+    if std::mem::replace(&mut call.is_open, true) {
+        Cell::Null.put(&mut message);
+    } else {
+        Cell::Text(&query.request.schema.id.to_le_bytes()).put(&mut message);
+        Cell::Number((query.deadline_ns - now_ns).div_ceil(1_000_000) as f64).put(&mut message);
+        query.statistics.iter().for_each(|it| Cell::Number(*it).put(&mut message));
+        query.command.as_args().iter_from(0).for_each(|it| Cell::Text(it).put(&mut message));
+    }
     send(replication, (node, task.shard), vec![message], SEARCH_REQUEST);
 }
 
-pub fn answer(core: &mut Core, node: NodeId, task: &Task, result: Result<Partial, Failure>) {
-    let mut pieces = vec![task.id.to_le_bytes().to_vec()];
-    match result {
+/// If the message is lost, the other node stops at the query's deadline.
+pub fn cancel(replication: &mut Replication, task: &Task) {
+    if let Some(Call { id, node, .. }) = &task.call {
+        send(replication, (*node, task.shard), vec![id.to_le_bytes().into()], SEARCH_REQUEST);
+    }
+}
+
+pub fn answer(
+    core: &mut Core,
+    (node, shard): (NodeId, u16),
+    id: u64,
+    result: Result<Partial, Failure>,
+) {
+    let error = match result {
         Ok(Partial { counts, chunks }) => {
+            let mut pieces = vec![id.to_le_bytes().to_vec()];
             counts.into_iter().for_each(|it| Cell::Number(it).put(&mut pieces[0]));
             pieces.extend(chunks);
+            return send(&mut core.replication, (node, shard), pieces, SEARCH_RESULT);
         }
-        Err(Failure::Error(text)) => [Cell::Null, Cell::Text(text.as_bytes())]
-            .into_iter()
-            .for_each(|it| it.put(&mut pieces[0])),
-        Err(Failure::Retry) => return,
-    }
-    send(&mut core.replication, (node, task.shard), pieces, SEARCH_RESULT);
+        Err(Failure::Error(text)) => text,
+        Err(Failure::Retry) => REFUSAL.into(),
+    };
+    core.replication.links.send(node, ShardId(shard), &error_message(id.to_le_bytes(), &error));
 }
 
 pub fn receive(core: &mut Core) {
-    for (node, shard, kind, mut body) in core.replication.spread.take_searches() {
-        let Some((id, cells)) =
-            body.split_first_chunk().map(|(id, rest)| (u64::from_le_bytes(*id), Cells(rest)))
-        else {
-            continue;
-        };
-        let tasks = &mut core.searches.tasks;
-        if kind == SEARCH_REQUEST {
-            if !tasks.iter().any(|it| (it.requester, it.id) == (Requester::Node(node), id)) {
-                tasks.extend(
-                    decode_query(&core.context, cells)
-                        .map(|query| Task::new(Requester::Node(node), id, shard, query.into())),
-                );
-            }
-        } else if let Some(task) = tasks
-            .iter()
-            .position(|it| it.call.as_ref().is_some_and(|it| it.id == id))
-            .and_then(|at| tasks.remove(at))
-        {
-            let (counts, mut rest) = split_numbers(cells);
-            let rows_at = body.len() - rest.0.len();
-            let result = match (rest.next(), rest.next()) {
-                (Some(Cell::Null), Some(error)) => {
-                    Err(String::from_utf8_lossy(error.text()).into())
-                }
-                _ => {
-                    body.drain(..rows_at);
-                    Ok(Partial { counts, chunks: vec![body] })
-                }
-            };
-            task.answer(core, result);
+    for (node, shard, kind, body) in core.replication.spread.take_searches() {
+        let Some((id, rest)) = body.split_first_chunk() else { continue };
+        match (kind, u64::from_le_bytes(*id)) {
+            (SEARCH_REQUEST, id) => on_request(core, (node, shard), id, Cells(rest)),
+            (_, id) => on_result(core, id, body),
         }
     }
 }
 
-/// `None` also if this node has another definition of the index, for the moment.
+fn on_request(core: &mut Core, (node, shard): (NodeId, u16), id: u64, cells: Cells<'_>) {
+    let (tasks, from) = (&mut core.searches.tasks, Requester::Node(node));
+    let is_named = |it: &Task| (it.requester, it.id) == (from, id);
+    if cells.0.is_empty() {
+        return tasks.retain(|it| !is_named(it));
+    } else if tasks.iter().any(is_named) {
+        return;
+    }
+    // This node's own clients cause at most about half as many.
+    let is_full = tasks.len() >= 2 * QUERIES_MAX * core.context.shard_count();
+    match decode_query(&core.context, cells) {
+        None => answer(core, (node, shard), id, Err(Failure::Retry)),
+        Some(_) if is_full => answer(core, (node, shard), id, Err(too_many().into())),
+        Some(query) => tasks.push_back(Task::new(from, id, shard, query.into(), Rc::default())),
+    }
+}
+
+fn on_result(core: &mut Core, id: u64, mut body: Vec<u8>) {
+    let tasks = &mut core.searches.tasks;
+    let mut calls =
+        tasks.iter_mut().enumerate().filter_map(|(at, it)| Some((at, it.call.as_mut()?)));
+    let Some((at, call)) = calls.find(|it| it.1.id == id) else { return };
+    let (counts, mut rest) = split_numbers(Cells(&body[size_of_val(&id)..]));
+    let rows_at = body.len() - rest.0.len();
+    let result = match (rest.next(), rest.next()) {
+        (Some(Cell::Null), Some(error)) if error.text() == REFUSAL.as_bytes() => {
+            (call.is_open, call.pause_ns) = (false, TICK_NS);
+            return;
+        }
+        (Some(Cell::Null), Some(error)) => Err(String::from_utf8_lossy(error.text()).into()),
+        _ => {
+            body.drain(..rows_at);
+            Ok(Partial { counts, chunks: vec![body] })
+        }
+    };
+    if let Some(task) = tasks.remove(at) {
+        Task { call: None, ..task }.answer(core, result);
+    }
+}
+
+/// `None` also for a poll, or if this node has another definition of the index, for the moment.
 fn decode_query(context: &Context, mut cells: Cells<'_>) -> Option<Query> {
     let (index, timeout_ms) = (cells.next()?.text(), cells.next()?.number()? as u32);
     let (statistics, words) = split_numbers(cells);

@@ -3,12 +3,15 @@
 //! Invariant: a result leaves only after the entries that it has seen are released, under the
 //! leadership that they were written in.
 
+use std::cell::RefCell;
+use std::rc::Rc;
 use std::sync::Arc;
 
-use engine::search::ShardQuery;
+use engine::search::{NO_ROOM, ShardQuery};
 use replication::fault::{Fault, is_planted};
 use search::Budget;
 use search::rows::Partial;
+use search::scan::Cutoff;
 
 use super::remote;
 use crate::core::Core;
@@ -37,7 +40,13 @@ pub fn run(core: &mut Core, budget: &mut Budget) {
 }
 
 impl Task {
-    pub fn new(requester: Requester, id: u64, shard: u16, query: Arc<Query>) -> Task {
+    pub fn new(
+        requester: Requester,
+        id: u64,
+        shard: u16,
+        query: Arc<Query>,
+        cutoff: Rc<RefCell<Cutoff>>,
+    ) -> Task {
         Task {
             requester,
             id,
@@ -46,18 +55,20 @@ impl Task {
             call: None,
             standing: None,
             scan: ShardQuery::default(),
+            cutoff,
             held: None,
         }
     }
 
     pub fn answer(self, core: &mut Core, result: Result<Partial, Failure>) {
+        remote::cancel(&mut core.replication, &self);
         match self.requester {
             Requester::Core(origin) => core.searches.send(
                 &mut core.context,
                 origin,
                 SearchMessage::Result { id: self.id, result },
             ),
-            Requester::Node(node) => remote::answer(core, node, &self, result),
+            Requester::Node(node) => remote::answer(core, (node, self.shard), self.id, result),
         }
     }
 
@@ -67,10 +78,17 @@ impl Task {
         budget: &mut Budget,
     ) -> Result<Option<Partial>, Failure> {
         let standing = core.replication.replicas.get(self.shard).map(|it| it.standing);
-        if std::mem::replace(&mut self.standing, standing) != standing {
-            (self.scan, self.held) = Default::default();
+        let verdict = self.verdict(core).ok_or(Failure::Retry)?;
+        if std::mem::replace(&mut self.standing, standing) != standing
+            || matches!(verdict, Verdict::Moved(_))
+        {
+            // Other shards may have left out rows in favor of the held ones.
+            if self.held.is_some() {
+                return Err(Failure::Retry);
+            }
+            self.scan = ShardQuery::default();
         }
-        match (self.verdict(core).ok_or(Failure::Retry)?, self.requester) {
+        match (verdict, self.requester) {
             (Verdict::Run, _) if self.held.is_none() => self.read(core, budget)?,
             (Verdict::Run | Verdict::Wait, _) => {}
             (_, Requester::Node(_)) => return Err(Failure::Retry),
@@ -102,19 +120,24 @@ impl Task {
 
     fn read(
         &mut self,
-        Core { context, store, .. }: &mut Core,
+        Core { context, store, memory, .. }: &mut Core,
         budget: &mut Budget,
     ) -> Result<(), Failure> {
         let (is_free, count, settings) =
-            (store.is_free(self.shard), store.shards.count(), &context.settings);
+            (store.is_free(self.shard), store.shards.count(), &mut context.settings);
         let Some(shard) = store.shards.get_mut(self.shard.into()).filter(|_| is_free) else {
             return Ok(());
         };
-        let (before, query) =
-            (self.scan.memory_bytes(), (&*self.query.request, &self.query.statistics[..]));
+        let (before, mut cutoff) = (self.scan.memory_bytes(), self.cutoff.borrow_mut());
+        let query = (&*self.query.request, &self.query.statistics[..], &mut *cutoff);
+        let limits = (&mut *budget, &mut settings.backfill_room_bytes);
         shard.begin_observing();
         let result =
-            self.scan.run((shard, count), &settings.catalog, query, context.now.unix_ms, budget)?;
+            self.scan.run((shard, count), &settings.catalog, query, context.now.unix_ms, limits)?;
+        if result.is_none() && !budget.is_spent() {
+            // The backfill has no room. Waiting for eviction costs no budget.
+            return if memory.account.any_can_evict() { Ok(()) } else { Err(NO_ROOM.into()) };
+        }
         self.held = result.map(|partial| (partial, shard.observed()));
         budget.spend(2000);
         settings

@@ -16,6 +16,7 @@ use crate::links::Links;
 use crate::mesh::cuts::CutMessage;
 use crate::mesh::fitness::Unfit;
 use crate::mesh::kinds::{CUT, GOAL, PUBLISHED, READY, SEARCH_REQUEST, SEARCH_RESULT};
+use crate::mesh::search::{REFUSAL, error_message};
 use crate::mesh::spread::{Claim, Goal, Report, SpreadNews, Status};
 use crate::replica::Replication;
 use crate::replica::lead::Handover;
@@ -107,6 +108,9 @@ impl Replication {
                 .map(|message| context.send_news(context.id, SpreadNews::Cut(from, message))),
             // Without an index nobody would take these.
             SEARCH_REQUEST | SEARCH_RESULT if context.settings.catalog.schemas().len() == 0 => {
+                if let Some(id) = body.first_chunk().filter(|_| kind == SEARCH_REQUEST) {
+                    self.links.send(from, shard, &error_message(*id, REFUSAL));
+                }
                 Some(())
             }
             SEARCH_REQUEST | SEARCH_RESULT => context

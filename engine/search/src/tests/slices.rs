@@ -1,0 +1,49 @@
+//! Long documents and heavy queries take many slices, with the results of a single one.
+
+use super::*;
+
+#[test]
+fn a_long_document_is_indexed_in_pieces_that_split_no_word_or_tag() {
+    let mut shard = Shard::new("t TEXT g TAG INDEXEMPTY u TEXT INDEXMISSING n NUMERIC");
+    let text: String = (0..500).map(|n| format!("word\\-{n} long\\\\ ")).collect();
+    let tags: Vec<_> = (0..500).map(|n| format!("some tag{n}")).collect();
+    shard.keys.insert("1".into(), hash(&format!("t={text};g={};n=7", tags.join(","))));
+    shard.index.update(&shard.keys, b"1", Cause::Write, &mut Budget(1));
+    let mut slices = 0;
+    while !shard.index.is_finished() {
+        shard.index.finish(&mut Budget(1));
+        slices += 1;
+    }
+    assert!(slices >= 1500 && shard.index.length == 1000.0, "{slices}");
+    for n in 0..499 {
+        let phrase = format!("\"word\\-{n} long\\\\ word\\-{}\"", n + 1);
+        let query = format!("{phrase} @g:{{some\\ tag{n}}} -@g:{{\"\"}} ismissing(@u) @n==7");
+        assert_eq!(shard.search(&query, "", &[]).unwrap().0, 1, "{query}");
+    }
+}
+
+#[test]
+fn heavy_queries_pause_within_a_segment_while_it_grows() {
+    let all = Vec::from_iter((0..100).map(|n| format!("aa{n}"))).join("|");
+    for (query, wanted) in [
+        (all.clone(), 100),
+        (format!("@g:{{{all}}}"), 100),
+        ("aa1*".into(), 11),
+        ("*a7".into(), 1),
+        ("-(bb1*|@g:{*9})".into(), 80),
+        ("%ccx55%".into(), 1),
+        ("(aa2*)(cc*) SLOP 1 INORDER".into(), 11),
+        ("(aa2*)(cc*) SLOP 0".into(), 0),
+    ] {
+        let (mut shard, mut pauses) = (Shard::new("t TEXT g TAG"), 0);
+        let document = |n| hash(&format!("t=aa{n} bb{n} cc{n};g=aa{n}"));
+        (0..100).for_each(|n| shard.set(n, document(n)));
+        let grow = |shard: &mut Shard| {
+            shard.set(100 + pauses, document(100 + pauses));
+            pauses += 1;
+        };
+        let query = format!("{query} LIMIT 0 0 DIALECT 2");
+        let (_, partial) = shard.run(Command::Search, &words(&query), grow).unwrap();
+        assert_eq!((partial.count(0) as usize, pauses >= 9), (wanted, true), "{query}");
+    }
+}
