@@ -8,11 +8,22 @@ use engine::rng::Rng;
 use crate::sim::client::Reply;
 
 const KEYS: usize = 6;
-const DEFINITIONS: &str = "FT.CREATE counters PREFIX 1 counter SCHEMA n NUMERIC;\
-    FT.CREATE items PREFIX 1 item SCHEMA n NUMERIC n AS t TEXT n AS g TAG \
+const DEFINITIONS: &str = "FT.CREATE counters PREFIX 1 counter SCHEMA n NUMERIC \
+    v VECTOR FLAT 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2;\
+    FT.CREATE items PREFIX 1 item SCHEMA n NUMERIC n AS t TEXT n AS g TAG p TEXT PHONETIC dm:en \
     n AS v VECTOR FLAT 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2;";
+/// For each value of an item, the name in its field `p`, and another that sounds alike.
+const NAMES: [[&str; 2]; KEYS] = [
+    ["john", "jon"],
+    ["smith", "smyth"],
+    ["carl", "karl"],
+    ["philip", "filip"],
+    ["mary", "marie"],
+    ["reid", "reed"],
+];
+const HYBRID_END: &str = "LOAD 2 @__key @n PARAMS 2 q";
 /// It needs a shard that it has not named, so its first attempt is undone.
-const STRAY: &str = "redis.call('HSET',KEYS[1],'n',ARGV[2])redis.call('DEL',ARGV[1])";
+const STRAY: &str = "redis.call('HSET',KEYS[1],'p',ARGV[3],'n',ARGV[2])redis.call('DEL',ARGV[1])";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
@@ -37,7 +48,11 @@ impl Searches {
             Role::Increments => (a as i64, format!("HINCRBY counter{a} n 1")),
             Role::Queries => {
                 let (least, setup) = (self.floors[a], if is_new { DEFINITIONS } else { "" });
-                (least, format!("{setup}FT.SEARCH counters @n>={least}"))
+                let query = match b {
+                    0 => format!("FT.HYBRID counters SEARCH @n>={least} VSIM @v $q {HYBRID_END} 0"),
+                    _ => format!("FT.SEARCH counters @n>={least}"),
+                };
+                (least, format!("{setup}{query}"))
             }
             Role::Changes => (
                 0,
@@ -45,8 +60,8 @@ impl Searches {
                     0 => format!("DEL item{a}"),
                     1 => format!("RENAME item{a} item{b}"),
                     2 => format!("PEXPIRE item{a} {}", rng.below(300)),
-                    3 => format!("EVAL {STRAY} 1 item{a} item{b} {b}"),
-                    _ => format!("HSET item{a} n {b}"),
+                    3 => format!("EVAL {STRAY} 1 item{a} item{b} {b} {}", NAMES[b][0]),
+                    _ => format!("HSET item{a} p {} n {b}", NAMES[b][0]),
                 },
             ),
             Role::Compares => {
@@ -55,9 +70,17 @@ impl Searches {
                     format!("@t:{a}"),
                     format!("@g:{{{a}}}"),
                     format!("@v:[VECTOR_RANGE\t0\t$q] PARAMS 2 q {a}"),
+                    format!("@p:{}", NAMES[a][1]),
                 ];
+                // One half of a hybrid query finds the items, or the other, or both.
+                let (text, near) = [(a, 9), (9, a), (a, a)][self.steps.len() % 3];
+                let similar = format!("VSIM @v $q RANGE 2 RADIUS 0 {HYBRID_END} {near}");
+                let query = match queries.get(b) {
+                    Some(query) => format!("FT.SEARCH items {query}"),
+                    None => format!("FT.HYBRID items SEARCH @t:{text} {similar}"),
+                };
                 let reads: String = (0..KEYS).map(|key| format!("HGET item{key} n;")).collect();
-                (a as i64, format!("READONLY;MULTI;FT.SEARCH items {};{reads}EXEC", queries[b % 4]))
+                (a as i64, format!("READONLY;MULTI;{query};{reads}EXEC"))
             }
         };
         self.steps.push((parameter, self.floors));
@@ -106,12 +129,24 @@ impl Searches {
 /// The field of each key in a result. `None` if the total is wrong, or a key is repeated.
 fn documents(reply: &Reply) -> Option<[Option<i64>; KEYS]> {
     let (Reply::Many(parts), mut found) = (reply, [None; KEYS]) else { return None };
-    for pair in parts[1..].chunks(2) {
-        let [Reply::Bulk(key), Reply::Many(fields)] = pair else { return None };
-        found[usize::from(key.last()? - b'0')] = number(fields.last()?);
+    let (total, rows): (_, Vec<_>) = match &parts[..] {
+        [Reply::Simple(_), total, _, Reply::Many(rows), ..] => {
+            (total, rows.iter().map(|row| (field(row, "__key"), Some(row))).collect())
+        }
+        [total, rows @ ..] => (total, rows.chunks(2).map(|it| (it.first(), it.get(1))).collect()),
+        [] => return None,
+    };
+    for row in &rows {
+        let (Some(Reply::Bulk(key)), Some(fields)) = row else { return None };
+        found[usize::from(key.last()? - b'0')] = number(field(fields, "n")?);
     }
     let count = found.iter().flatten().count();
-    (count == parts.len() / 2 && parts[0] == Reply::Integer(count as i64)).then_some(found)
+    (count == rows.len() && *total == Reply::Integer(count as i64)).then_some(found)
+}
+
+fn field<'a>(fields: &'a Reply, name: &str) -> Option<&'a Reply> {
+    let Reply::Many(fields) = fields else { return None };
+    fields.chunks(2).find(|it| it[0] == Reply::Bulk(name.into()))?.get(1)
 }
 
 fn number(reply: &Reply) -> Option<i64> {
