@@ -1,7 +1,12 @@
-//! Tests search through followers, failovers, restarts and spread leaders.
+//! Tests search through followers, failovers, restarts and spread leaders, and at its limits.
 
-use tests::harness::Cluster;
+use std::net::SocketAddr;
 
+use tempfile::TempDir;
+use tests::harness::{Client, Cluster, Server};
+
+/// As the manual states.
+const QUERIES_MAX: usize = 1024;
 const QUERY: &str = "FT.SEARCH i run SORTBY n DESC LIMIT 0 2 NOCONTENT";
 
 #[test]
@@ -58,4 +63,88 @@ fn every_node_answers_for_all_shards_and_only_to_users_of_the_prefix() {
             "2 n 1 0"
         );
     }
+}
+
+/// A server with 5,000 documents of 40 words that no other has.
+fn filled(directory: &TempDir, cores: &str) -> (Server, Client) {
+    let server = Server::start(directory.path(), &["--cores", cores, "--shards", "16"]).unwrap();
+    let mut client = server.client().unwrap();
+    fill(&mut client);
+    (server, client)
+}
+
+fn fill(client: &mut Client) {
+    for key in 0..5000 {
+        let text: String = (0..40).map(|word| format!("w{key}x{word} ")).collect();
+        client.send(&["HSET", &format!("k{key}"), "t", &text]).unwrap();
+    }
+    (0..5000).for_each(|_| assert_eq!(client.read().unwrap().flat(), "1"));
+}
+
+fn figure(client: &mut Client, name: &str) -> usize {
+    let info = client.run("INFO everything").unwrap().flat();
+    let mut words = info.split_whitespace();
+    words.find_map(|it| it.strip_prefix(name)?.strip_prefix(':')).unwrap().parse().unwrap()
+}
+
+#[test]
+fn backfills_and_cursors_stay_within_maxmemory() {
+    let directory = tempfile::tempdir().unwrap();
+    let (_server, mut client) = filled(&directory, "2");
+    for (command, reply) in [
+        ("CONFIG SET maxmemory 10000000", "OK"),
+        ("FT.CREATE i SCHEMA t TEXT", "OK"),
+        ("FT.SEARCH i *", "OOM the backfill"),
+        ("EVAL return(redis.call('FT.SEARCH','i','*')) 0", "OOM the backfill"),
+    ] {
+        client.await_reply(command, reply).unwrap();
+    }
+    assert!(figure(&mut client, "search_used_memory_bytes") < 10_000_000);
+    client.run("CONFIG SET maxmemory 30000000").unwrap();
+    for (command, reply) in [
+        ("INFO search", "NO_ACTIVITY"),
+        ("FT.SEARCH i w7x7 NOCONTENT", "1 k7"),
+        ("FT.AGGREGATE i * LOAD 1 t WITHCURSOR COUNT 1", "a core allows 1500000"),
+        ("FT.AGGREGATE i * LOAD 1 t LIMIT 0 9 WITHCURSOR COUNT 1", "t w0x0"),
+    ] {
+        client.await_reply(command, reply).unwrap();
+    }
+}
+
+/// Sends a query that compares every word with 20 patterns.
+fn start_slow_query(address: SocketAddr) -> Client {
+    let (mut client, query) = (Client::connect(address).unwrap(), ["%%%abcdefgh%%%"; 20].join("|"));
+    client.send(&["FT.SEARCH", "i", &query, "TIMEOUT", "600000"]).unwrap();
+    client
+}
+
+#[test]
+fn queries_past_the_limit_are_refused_and_those_of_departed_clients_end() {
+    let directory = tempfile::tempdir().unwrap();
+    let (server, mut client) = filled(&directory, "1");
+    client.run("FT.CREATE i SCHEMA t TEXT").unwrap();
+    let clients = Vec::from_iter((0..QUERIES_MAX).map(|_| start_slow_query(server.address())));
+    client.await_reply("INFO search", &format!("shard_queries:{}", 16 * QUERIES_MAX)).unwrap();
+    client.await_reply("FT.SEARCH i w7x7", "TRYAGAIN too many search queries").unwrap();
+    drop(clients);
+    client.await_reply("INFO search", "shard_queries:0").unwrap();
+    client.await_reply("FT.SEARCH i w7x7 NOCONTENT", "1 k7").unwrap();
+}
+
+#[test]
+fn queries_of_departed_clients_end_on_other_nodes() {
+    let flags = ["--election-timeout-ms", "2000", "--cluster-enabled", "yes"];
+    let cluster = Cluster::start_with(3, &flags).unwrap();
+    let leader = cluster.leader().unwrap();
+    let (address, other) = (cluster.addresses()[leader], (leader + 1) % 3);
+    cluster.await_reply(leader, "FT.CREATE i SCHEMA t TEXT", "OK").unwrap();
+    fill(&mut Client::connect(address).unwrap());
+    cluster.await_reply(leader, "NODES SPREAD", "OK").unwrap();
+    let leads = |info: &str| info.contains("leaders:spread") && !info.contains("shards_led:0");
+    cluster.await_info(other, leads).unwrap();
+    let clients = Vec::from_iter((0..200).map(|_| start_slow_query(address)));
+    let is_busy = |info: &str| !info.contains("shard_queries:0");
+    cluster.ask_until(other, "INFO search", is_busy).unwrap();
+    drop(clients);
+    (0..3).for_each(|place| cluster.await_reply(place, "INFO search", "shard_queries:0").unwrap());
 }
