@@ -78,7 +78,8 @@ def of_quoring(data: Data, program: str, shards: int, directory: Path) -> Curve:
         print(f"{data.name}, {shards} shards: {rate:.0f} durable inserts a second")
         settle(own)
         print(f"  CPU an insert, with refinement: {own.cpu_seconds() * each:.0f} us")
-        print(f"  memory over raw vectors: {info(own, 'used_memory') / data.base.nbytes:.2f}")
+        for name in ("used_memory", "search_used_memory_bytes", "used_memory_overhead"):
+            print(f"  {name} over raw vectors: {info(own, name) / data.base.nbytes:.2f}")
         own.ask("SAVE")
         points = curve(data, EFFORTS, partial(nearest, own, data), own.cpu_seconds)
         for zeros in range(4):
