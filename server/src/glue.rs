@@ -108,6 +108,10 @@ impl Drives for DrivenCore {
                 crate::storage::archive::run(&mut step);
                 Box::new(LogDone::Archived(step))
             })),
+            StorageOperation::Standby(mut step) => Operation::Job(Box::new(move || {
+                crate::storage::archive::source::run(&mut step);
+                Box::new(LogDone::Followed(step))
+            })),
             StorageOperation::Rehearse(least, archive) => Operation::Job(Box::new(move || {
                 let result = crate::storage::archive::rehearsal::spawn(&least, &archive);
                 Box::new(LogDone::Rehearsed(result))

@@ -101,6 +101,23 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has a certificate that expires within a week."
+      - alert: QuoringStandbyBehind
+        expr: quoring_standby_behind == 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} is a standby without recent data. quoring-ctl status says why."
+      - alert: QuoringStandbyStalled
+        expr: quoring_standby_status{state=~"failing|promoting"} == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot follow its source, or has an unfinished promotion."
+      - alert: QuoringSealed
+        expr: quoring_standby_role{state="sealed"} == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} refuses writes, because its standby was promoted."
       - alert: QuoringArchiveFails
         expr: quoring_archive_status{state="ok"} == 0
         for: 15m

@@ -53,3 +53,17 @@ tests:
           - { labels: '{alertname="QuoringSettingsDrift",job="a"}', value: 1 }
           - { labels: '{alertname="QuoringSettingsUnmet",job="a"}', value: 1 }
           - { labels: '{alertname="QuoringTokenChangeUnfinished",job="a"}', value: 1 }
+  - name: a standby lags or fails, and its primary is sealed
+    interval: 5m
+    input_series:
+      - { series: 'quoring_standby_behind{job="a"}', values: 1x3 }
+      - { series: 'quoring_standby_status{job="a",state="failing"}', values: 1x3 }
+      - { series: 'quoring_standby_role{job="b",state="sealed"}', values: 1x3 }
+      - { series: 'quoring_standby_status{job="well",state="following"}', values: 1x3 }
+    promql_expr_test:
+      - expr: count without (alertstate, severity, state) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="QuoringStandbyBehind",job="a"}', value: 1 }
+          - { labels: '{alertname="QuoringStandbyStalled",job="a"}', value: 1 }
+          - { labels: '{alertname="QuoringSealed",job="b"}', value: 1 }

@@ -244,7 +244,7 @@ impl Driver {
                 (0, LogDone::SegmentRemoved { number, result })
             }
             // The upload runs on another thread, and cuts do not wait for it.
-            StorageOperation::Archive(_) => return Ok(()),
+            StorageOperation::Archive(_) | StorageOperation::Standby(_) => return Ok(()),
             other => bail!("the model does not support {other:?}"),
         };
         self.charge(world.costs.log_write_ns);

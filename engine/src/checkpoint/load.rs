@@ -138,6 +138,7 @@ impl Loader {
                     added.map_err(|error| self.wrong_parts(offset, error))?;
                 }
                 Record::End { id } => self.end(id, offset)?,
+                Record::Upstream(position) => self.shard.upstream = Some(position.into()),
                 Record::System { .. } | Record::Revision(_) => {
                     let loaded = self.shard.system.records.load(record);
                     loaded.ok_or(self.wrong(offset, "a system record is out of place"))?;

@@ -46,8 +46,11 @@ impl Shard {
     pub fn begin_checkpoint(&mut self) -> (u64, Contents) {
         assert!(self.walker.is_none(), "one checkpoint of a shard is under way at a time");
         assert!(self.effects.is_empty(), "a checkpoint begins between two entries");
-        let walker =
+        let mut walker =
             Walker::begin(self.open_index() - 1, &mut self.databases, &self.system.records);
+        if let Some(position) = &self.upstream {
+            walker.output().put(|out| record::put_upstream(out, position));
+        }
         let begun = (walker.index(), walker.contents().clone());
         self.walker = Some(Box::new(walker));
         begun

@@ -106,7 +106,7 @@ impl Packer {
                 *open.entry(id).or_insert((self.count(head), self.last_id))
             }
             Record::Piece { id, .. } | Record::End { id } => open[&id],
-            Record::System { .. } | Record::Revision(_) => (0, 0),
+            Record::System { .. } | Record::Revision(_) | Record::Upstream(_) => (0, 0),
         };
         if !self.wanted.contains(&place) {
             return;
@@ -123,6 +123,8 @@ impl Packer {
             Record::System { section, name, value } => {
                 record::put_system(out, section, name, value)
             }
+            // A position is valid only for the shard that has logged it.
+            Record::Upstream(_) => {}
             Record::Revision(revision) => record::put_revision(out, revision),
         });
     }

@@ -2,6 +2,7 @@
 
 use crate::effect::decode::{DecodeError, Reader};
 use crate::effect::log::{put_bytes, put_varint};
+use crate::effect::relay::UPSTREAM;
 use crate::system::Section;
 use crate::value::walk::Piece;
 
@@ -28,6 +29,7 @@ pub enum Record<'a> {
     End { id: u64 },
     System { section: Section, name: &'a [u8], value: &'a [u8] },
     Revision(u64),
+    Upstream(&'a [u8]),
 }
 
 fn put_head(out: &mut Vec<u8>, kind: u8, head: Head<'_>) {
@@ -68,6 +70,10 @@ pub fn put_system(out: &mut Vec<u8>, section: Section, name: &[u8], value: &[u8]
     put_whole(out, SYSTEM, Head { db: section as u16, expires_at_ms: None, key: name }, value);
 }
 
+pub fn put_upstream(out: &mut Vec<u8>, position: &[u8]) {
+    put_whole(out, SYSTEM, Head { db: UPSTREAM, expires_at_ms: None, key: b"" }, position);
+}
+
 pub fn put_revision(out: &mut Vec<u8>, revision: u64) {
     out.push(REVISION);
     put_varint(out, revision);
@@ -96,6 +102,9 @@ pub(crate) fn read<'a>(reader: &mut Reader<'a>) -> Result<Record<'a>, DecodeErro
         END if !expires => Ok(Record::End { id: reader.varint()? }),
         SYSTEM if !expires => {
             let Head { db, key: name, .. } = read_head(reader, false)?;
+            if db == UPSTREAM {
+                return Ok(Record::Upstream(reader.bytes()?));
+            }
             let section = Section::from_number(db).ok_or(DecodeError::Malformed { offset })?;
             Ok(Record::System { section, name, value: reader.bytes()? })
         }

@@ -54,6 +54,7 @@ impl Values {
                 record @ (Record::System { .. } | Record::Revision(_)) => {
                     self.system.load(record)?
                 }
+                Record::Upstream(_) => {}
                 Record::End { id } => {
                     let Unfinished { db, key, expires_at_ms, parts } =
                         self.unfinished.remove(&id)?;

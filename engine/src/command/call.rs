@@ -66,6 +66,7 @@ pub enum ServerCommand {
     Script,
     Function,
     Archive,
+    Standby,
     Encryption,
     NodeToken,
     /// FT.CURSOR, and the commands that change index definitions.

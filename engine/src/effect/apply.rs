@@ -179,6 +179,10 @@ fn apply_to_database(shard: &mut Shard, effect: &Effect<'_>) -> Option<()> {
             let other = u16::try_from(other).ok().filter(|o| usize::from(*o) < DATABASE_COUNT)?;
             swap(shard, effect.db, other);
         }
+        Change::System(position) if effect.db == super::relay::UPSTREAM => {
+            shard.upstream = position.map(Into::into);
+            shard.stats.changes += 1;
+        }
         Change::System(value) => {
             let section = Section::from_number(effect.db).filter(|_| shard.id() == SYSTEM_SHARD)?;
             shard.system.records.edit(section, effect.key.into(), value.map(Into::into));

@@ -158,6 +158,11 @@ impl<'a> Decoder<'a> {
         Decoder { started: true, ..Decoder::new(effects) }
     }
 
+    /// The end of the last effect in the payload.
+    pub fn offset(&self) -> usize {
+        self.reader.offset()
+    }
+
     fn next_effect(&mut self) -> Result<Option<Effect<'a>>, DecodeError> {
         if self.reader.is_empty() {
             return Ok(None);

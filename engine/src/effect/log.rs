@@ -106,6 +106,14 @@ impl EffectLog {
         Arguments(&mut self.bytes)
     }
 
+    /// Appends encoded effects.
+    pub fn append(&mut self, effects: &[u8]) {
+        if self.bytes.buffer.is_empty() {
+            self.bytes.buffer.push(FORMAT_VERSION);
+        }
+        self.bytes.buffer.extend_from_slice(effects);
+    }
+
     /// Appends a `Put`.
     pub(crate) fn put(&mut self, db: u16, key: &[u8], at_ms: Option<i64>, value: ValueRef<'_>) {
         let len_before = self.len();
@@ -162,7 +170,7 @@ impl Arguments<'_> {
         self
     }
 
-    fn image(self, value: ValueRef<'_>) {
+    pub(super) fn image(self, value: ValueRef<'_>) {
         let out = &mut self.0.buffer;
         if let ValueRef::Raw(text) = value {
             put_varint(out, 1 + text.len() as u64);

@@ -4,11 +4,13 @@
 //! - [`decode`]: reads them back.
 //! - [`apply`]: replays them on a shard.
 //! - [`cut`]: the one effect that concerns all shards.
+//! - [`relay`]: the effects that a standby takes over.
 
 pub mod apply;
 pub mod cut;
 pub mod decode;
 pub mod log;
+pub mod relay;
 
 pub use log::EffectLog;
 

@@ -121,6 +121,8 @@ pub struct Shard {
     pub(crate) databases: Vec<Database>,
     pub effects: EffectLog,
     pub system: System,
+    /// At a standby: the position in the archive that it follows.
+    pub upstream: Option<Box<[u8]>>,
     pub notices: Notices,
     pub waiters: Waiters,
     pub watched: Watched,
@@ -170,6 +172,7 @@ impl Shard {
             databases,
             effects: EffectLog::default(),
             system: System::default(),
+            upstream: None,
             notices: Notices::default(),
             waiters: Waiters::default(),
             watched: Watched::default(),

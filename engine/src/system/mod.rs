@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 pub use map::SharedMap;
 pub use records::{Bytes, Records, Section, Table};
 
-use crate::effect::{EFFECT_BYTES, Kind};
+use crate::effect::EFFECT_BYTES;
 use crate::error::{CommandError, CommandResult};
 use crate::keyspace::Shard;
 use crate::limits::{SYSTEM_BYTES_MAX, SYSTEM_RECORD_BYTES_MAX, SYSTEM_RECORDS_MAX};
@@ -82,20 +82,20 @@ impl Shard {
 
         self.save_system();
         for (name, value) in &edits {
-            match value {
-                Some(value) => {
-                    self.effects.begin(Kind::SystemPut, section as u16, name).bytes(value)
-                }
-                None => self.effects.begin(Kind::SystemDelete, section as u16, name),
-            };
+            self.effects.edit_system(section, name, value.as_deref());
         }
-        let (index, before) =
-            (self.open_index(), std::mem::replace(&mut self.system.records, records));
+        let before = std::mem::replace(&mut self.system.records, records);
+        self.keep_unedited(before);
+        self.stats.changes += 1;
+        Ok(())
+    }
+
+    /// Keeps the records from before the open entry until it is released.
+    pub(crate) fn keep_unedited(&mut self, before: Records) {
+        let index = self.open_index();
         if self.system.earlier.back().is_none_or(|(last, _)| *last != index) {
             self.system.earlier.push_back((index, before));
         }
-        self.stats.changes += 1;
-        Ok(())
     }
 }
 

@@ -30,6 +30,8 @@ pub struct Archiver {
     pub wants_base: bool,
     pub cuts: WaitingCuts,
     pub inspection: Inspection,
+    /// A standby has taken over. Archiving goes on, so that the surplus can be read.
+    pub is_sealed: bool,
     /// `stored` was fetched since the last leadership change.
     pub(crate) is_current: bool,
     pub(crate) draft: Option<Draft>,
@@ -66,6 +68,7 @@ impl Archiver {
             stored: self.stored.take(),
             written: self.written,
             taken: self.taken,
+            is_sealed: self.is_sealed,
             wants_base: self.wants_base,
             cuts: std::mem::take(&mut self.cuts),
             ..Archiver::default()

@@ -12,6 +12,7 @@
 //! - [`node`]: the writer's view of its node. `tail`, `decided`: entries from a core's log.
 //! - [`plan`], [`replay`]: restore. [`expiry`]: retention. [`limits`]: bounds.
 //! - [`reader`]: follows the log objects. [`seal`]: the mark of a forced promotion.
+//! - [`standby`]: a database that follows an archive, and its promotion.
 //! - [`inspection`]: finds missing objects. [`flushes`], [`undo`]: FLUSHALL and FLUSHDB.
 
 pub mod archiver;
@@ -32,6 +33,7 @@ pub mod reader;
 pub mod replay;
 pub mod seal;
 pub mod spread;
+pub mod standby;
 pub mod store;
 mod tail;
 pub mod undo;

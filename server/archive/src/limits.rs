@@ -76,3 +76,18 @@ pub const READ_AHEAD_BYTES_MAX: usize = 256 << 20;
 
 /// A listing costs as much as twelve reads at S3, so a waiting reader makes few.
 pub const IDLE_READS_PER_LISTING: u64 = 16;
+
+/// Effects that a standby applies in one turn: about a millisecond. A larger entry is not split.
+pub const BATCH_BYTES: usize = 32 << 10;
+
+/// Cuts of one standby step, so that its position advances while it reads many small objects.
+pub const STEP_CUTS_MAX: u64 = 60;
+
+/// A waiting standby makes this many steps per cut interval, each one read of the store.
+pub const STEPS_PER_CUT: u64 = 5;
+
+/// Standby steps between two looks for a seal.
+pub const STEPS_PER_SEAL_CHECK: u64 = 8;
+
+/// Steps in which a demoted primary archives at once, whatever `archive-every` is.
+pub const HURRIED_STEPS_MAX: u64 = 30;

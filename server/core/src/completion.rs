@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use base::directory::orders::{
-    ArchiveStep, LogPieceOrder, Piece, PieceOrder, Rebuilt, VerifyOrder,
+    ArchiveStep, LogPieceOrder, Piece, PieceOrder, Rebuilt, StandbyStep, VerifyOrder,
 };
 use base::machine::exchange::Exchange;
 use base::machine::founding::Prepared;
@@ -55,6 +55,7 @@ pub enum LogDone {
     Exchanged(Box<Exchange>),
     RanLarge(LargeWork),
     Archived(Box<ArchiveStep>),
+    Followed(Box<StandbyStep>),
     Rehearsed(Result<(), String>),
     GrowthPrepared(Box<Result<Prepared, String>>),
     KeysInspected {

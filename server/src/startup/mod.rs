@@ -23,6 +23,7 @@ pub mod peer_sessions;
 pub mod reception;
 pub mod space;
 mod split;
+mod standby;
 pub mod starts;
 mod startup_auth;
 mod tls;
@@ -85,6 +86,7 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
     check_sentinel_port(&config)?;
     let mut tls = TlsStart::load(&config)?;
     check_archive(&config)?;
+    standby::prepare(&mut config)?;
     let mut access = AccessStart::load(&config)?;
     let io = settle_io(&mut config)?;
     let endpoint = Endpoint::open(&config)?;
@@ -174,6 +176,7 @@ fn open_directory(
     tracing::info!(address = %reception.address()?, "listening; loading data");
     let hearing = reception.hear_meanwhile();
     let mut prepared = Prepared::from_directory(config)?;
+    standby::check_data(config, &prepared.recovered.shards)?;
     if lock.is_copy() && !config.is_member() {
         copies::mark(&config.dir)?;
     }

@@ -53,6 +53,9 @@ struct Options {
     /// A node of a cluster is lost for good, and is replaced without an operator.
     #[arg(long, conflicts_with_all = ["upgrades", "grows", "splits"])]
     loses_node: bool,
+    /// A second cluster follows the first as its standby, and is promoted.
+    #[arg(long, requires = "nodes", conflicts_with_all = ["splits", "loses_node"])]
+    standby: bool,
     /// The one kind of troubles of a cluster, by its name in the code; all kinds if left out.
     #[arg(long, value_parser = trouble_named)]
     only: Option<Trouble>,
@@ -175,7 +178,7 @@ fn main() -> Result<ExitCode> {
                 let plan = if options.loses_node { plan.with_loss() } else { plan };
                 if options.spreads { plan.spread() } else { plan }
             },
-            cluster_sim::world::run,
+            if options.standby { cluster_sim::standby::run } else { cluster_sim::world::run },
             cluster_sim::outcome::Outcome::add,
             flags_of_cluster,
         )?,
@@ -252,10 +255,11 @@ where
         let seed = first.wrapping_add(seeds);
         let plan = plan_of(seed);
         let command = format!(
-            "--seed {seed} --clients {} --operations {} {}{}",
+            "--seed {seed} --clients {} --operations {} {}{}{}",
             options.clients,
             options.operations,
             flags(&plan),
+            if options.standby { " --standby" } else { "" },
             if options.encrypts { " --encrypts" } else { "" }
         );
         let report = move |violation: &str| {

@@ -27,6 +27,7 @@ mod search;
 mod sessions;
 mod settings;
 mod spread;
+mod standby;
 mod streams;
 mod tasks;
 mod timeouts;

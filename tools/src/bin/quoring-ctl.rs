@@ -12,8 +12,8 @@ use tools::ctl::client::Server;
 use tools::ctl::encryption::KeyFlags;
 use tools::ctl::shards::{self, Change, Patience};
 use tools::ctl::{
-    archive, console, dev, encryption, events, export, grow, import, log, migrate, nodes, rescue,
-    restore, rotate, status, tls, token, undo_flush, unfinished, verify,
+    archive, console, dev, encryption, events, export, grow, import, log, migrate, nodes, promote,
+    rescue, restore, rotate, status, tls, token, undo_flush, unfinished, verify,
 };
 
 #[global_allocator]
@@ -82,6 +82,20 @@ enum Action {
     UndoFlush {
         #[command(flatten)]
         options: undo_flush::Options,
+        #[command(flatten)]
+        at: At,
+    },
+    /// Make a standby the primary
+    Promote {
+        #[command(flatten)]
+        options: promote::Options,
+        #[command(flatten)]
+        at: At,
+    },
+    /// Point a standby at another archive, whose data replaces its own
+    Follow {
+        #[command(flatten)]
+        options: promote::FollowOptions,
         #[command(flatten)]
         at: At,
     },
@@ -428,7 +442,7 @@ impl At {
 const SHOWN_BYTES_MAX: usize = 64;
 
 /// The sections of `--help`. `tools/package/manual` finds them by the word "commands".
-const GROUPS: [(&str, &[&str]); 8] = [
+const GROUPS: [(&str, &[&str]); 9] = [
     ("Status", &["status", "ready", "nodes", "shards"]),
     (
         "Cluster",
@@ -438,6 +452,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Backup", &["archive", "restore", "restore-shard", "undo-flush"]),
     ("Console", &["events", "console", "dev"]),
     ("Migration", &["import", "export", "migrate", "mirror", "changes"]),
+    ("Standby", &["promote", "follow"]),
     ("Security", &["rotate-token", "rotate-key", "encryption", "token", "rescue"]),
     ("Recovery", &["verify", "log", "repair", "force-quorum", "detach", "moved"]),
 ];
@@ -478,6 +493,8 @@ fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
         Action::Restore { options, at } => restore::restore(&options, &at.server()?, out),
         Action::UndoFlush { options, at } => undo_flush::run(&options, &at.server()?, out),
         Action::RestoreShard { options, at } => shards::restore::run(&options, &at.server()?, out),
+        Action::Promote { options, at } => promote::promote(&options, &at.server()?, out),
+        Action::Follow { options, at } => promote::follow(&options, &at.server()?, out),
         Action::Events { options, at } => events::print(&options, &at.server()?, out),
         Action::Console { options, at } => console::run(&options, at.server()?, out),
         Action::Dev(options) => dev::run(&options, out),

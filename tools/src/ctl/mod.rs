@@ -41,6 +41,7 @@ pub mod mirror;
 pub mod nodes;
 pub mod owner;
 pub mod parallel;
+pub mod promote;
 pub mod rescue;
 pub mod restore;
 pub mod rotate;

@@ -15,6 +15,7 @@ use delivery::Delivery;
 use engine::checkpoint::packer::Packer;
 use engine::command::glob::matches;
 use engine::keyspace::Shard;
+use engine::system::Section;
 use storage::archive::Directory;
 use storage::new_directory::NewDirectory;
 
@@ -116,7 +117,7 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
         let cache: Arc<dyn ObjectStore> = Arc::new(cache);
         fetcher.cache = Some(keys.as_ref().map_or(Arc::clone(&cache), |keys| keys.around(cache)));
     }
-    let shards = retime(fetcher.restore(&plan)?, options.ttl, plan.cut.point.time_ms, out)?;
+    let mut shards = retime(fetcher.restore(&plan)?, options.ttl, plan.cut.point.time_ms, out)?;
     let Some((directory, path)) = directory.zip(path) else {
         if is_unformed {
             cluster::form(server, out)?;
@@ -135,6 +136,10 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
             out,
         );
     };
+    // The restored database is a primary, whatever the original was.
+    let role = vec![(archive::standby::role::RECORD.into(), None)];
+    let removed = shards[0].edit_system(&Default::default(), Section::Settings, role);
+    removed.map_err(|error| anyhow!("{}", error.0.escape_ascii()))?;
     let count = options.destination.shards.map_or(shards.len(), usize::from);
     let packers = parallel::map(shards.into_iter(), parallel::processors(), |mut shard| {
         let mut packer = Packer::new(count, shard.id());

@@ -38,7 +38,7 @@ pub fn report(address: &str, info: &str, out: &mut impl Write) -> Result<bool> {
     for (name, value) in lines(&info)?.into_iter().chain(of_cluster).chain(not_ready.clone()) {
         writeln!(out, "{name:<17} {value}")?;
     }
-    let archives_well = print_archive(&info, out)?;
+    let archives_well = print_archive(&info, out)? & print_standby(&info, out)?;
     let tokens = info.number("quoring_cluster_tokens").unwrap_or(1);
     if tokens > 1 {
         let remedy = "repeat quoring-ctl rotate-token, or quoring-ctl token at each node";
@@ -73,6 +73,33 @@ fn print_archive(info: &Info, out: &mut impl Write) -> Result<bool> {
     Ok(status == "ok" && !is_behind && rehearsal != "failed")
 }
 
+fn print_standby(info: &Info, out: &mut impl Write) -> Result<bool> {
+    let Some((line, is_well)) = standby(info) else { return Ok(true) };
+    writeln!(out, "{:<17} {line}", "standby")?;
+    Ok(is_well)
+}
+
+/// The state of a database that is not a primary, and whether it is healthy.
+pub(super) fn standby(info: &Info) -> Option<(String, bool)> {
+    let text = |name| info.text(name).unwrap_or_default();
+    let lag_s = text("standby_lag_seconds").parse().ok().filter(|lag_s: &f64| *lag_s >= 0.0);
+    let lag = lag_s.map_or("no cut applied".into(), |it| format!("data of {it:.1} s ago"));
+    let state = match (text("standby_role"), text("standby_status")) {
+        ("" | "primary", _) => return None,
+        ("sealed", _) => {
+            return Some(("SEALED: a standby was promoted; move the clients there".into(), false));
+        }
+        (_, "failing") => format!("; FAILS: {}", text("standby_last_error")),
+        (_, "loading") => "; LOADING".into(),
+        (_, "promoting") => "; PROMOTION UNFINISHED: run quoring-ctl promote or follow".into(),
+        _ if text("standby_behind") == "1" => "; BEHIND".into(),
+        _ => String::new(),
+    };
+    let delay = info.number("standby_delay_seconds").ok().filter(|seconds| *seconds > 0);
+    let delay = delay.map_or(String::new(), |seconds| format!(", delay {}", duration(seconds)));
+    Some((format!("follows {}: {lag}{delay}{state}", text("standby_source")), state.is_empty()))
+}
+
 /// Reports whether the node serves clients, for container probes.
 pub fn ready(server: &Server, out: &mut impl Write) -> Result<bool> {
     let info = Info::parse(&command(server, &["INFO", "server"])?);
@@ -93,6 +120,7 @@ fn lines(info: &Info) -> Result<Vec<(&'static str, String)>> {
         info.number("turn_usec_p99.9")? as f64 / 1e3,
         info.number("turns_over_5ms")?,
     );
+    let writes = if standby(info).is_some() { "refused: read-only" } else { "taken" };
     let scope = if info.is_spread() { " in the shards that this node leads" } else { "" };
     Ok(vec![
         ("version", info.text("quoring_version")?.to_owned()),
@@ -103,7 +131,7 @@ fn lines(info: &Info) -> Result<Vec<(&'static str, String)>> {
         ("clients", clients(info)?),
         ("memory", memory(info)?),
         ("keys", format!("{}{scope}", info.keys()?)),
-        ("writes", refusal(info).unwrap_or("taken").to_owned()),
+        ("writes", refusal(info).unwrap_or(writes).to_owned()),
         ("log on disk", bytes(info.number("log_segment_bytes_on_disk")?)),
         ("checkpoint", checkpoint(info)?),
         ("last checkpoint", last_checkpoint(info)?),

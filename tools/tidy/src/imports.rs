@@ -43,6 +43,7 @@ const CORE: Layers = &[
     ("pubsub", "clients connection context crossing::inquiries mesh metrics::redact store"),
     ("jobs", "connection context mesh metrics"),
     ("script", "connection context crossing jobs mesh metrics"),
+    ("standby", "context mesh metrics"),
     ("searches", "context mesh replica::shard"),
     ("tunnel", "clients connection context replica"),
     (
@@ -52,12 +53,12 @@ const CORE: Layers = &[
     (
         "core",
         "admin checkpoint clients completion connection context crossing eviction jobs links \
-         mesh pubsub replica script searches store tunnel",
+         mesh pubsub replica script searches standby store tunnel",
     ),
     (
         "dispatch",
         "admin clients connection context core crossing eviction jobs mesh metrics pubsub replica \
-         script searches store tunnel",
+         script searches standby store tunnel",
     ),
 ];
 

@@ -2,7 +2,7 @@
 
 use super::row::commands;
 use crate::command::call::ServerCommand::Migrate;
-use crate::command::call::ServerCommand::{Archive, Encryption, Help, NodeToken};
+use crate::command::call::ServerCommand::{Archive, Encryption, Help, NodeToken, Standby};
 use crate::command::export;
 
 commands! {
@@ -124,5 +124,33 @@ commands! {
         arity: -6, flags: [WRITE NOSCRIPT NO_MULTI], acl: [KEYSPACE DANGEROUS],
         keys: [one(3) [RW ACCESS DELETE], behind("KEYS", -2) [RW ACCESS DELETE INCOMPLETE]],
         run: Server(Migrate), place: Primary, frees: Something, tips: ["nondeterministic_output"],
+    }
+    "standby" "" {
+        summary: "Shows and changes whether the database is a standby.",
+        group: "server", since: "7.2.4", cost: "",
+        arity: -2, flags: [], acl: [], keys: [],
+        run: Container, place: Primary,
+        subcommands: {
+            "help" "" {
+                summary: "Shows the forms of STANDBY.",
+                group: "server", since: "7.2.4", cost: "",
+                arity: 2, flags: [LOADING STALE], acl: [], keys: [],
+                run: Server(Help), place: Session,
+            }
+            "set" "role" {
+                summary: "Takes one step of a promotion.",
+                group: "server", since: "7.2.4", cost: "O(1)",
+                arity: 3, flags: [ADMIN NOSCRIPT NO_MULTI SYSTEM], acl: [], keys: [],
+                run: Server(Standby), place: Primary,
+                help: ["SET <role>", "    Internal to quoring-ctl promote and follow."],
+            }
+            "status" "" {
+                summary: "Shows the role, and the position of each shard.",
+                group: "server", since: "7.2.4", cost: "O(N), N the number of shards",
+                arity: 2, flags: [ADMIN NOSCRIPT NO_MULTI], acl: [], keys: [],
+                run: Server(Standby), place: Primary,
+                help: ["STATUS", "    Shows the role and the shards' positions as JSON."],
+            }
+        },
     }
 }

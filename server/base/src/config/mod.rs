@@ -32,6 +32,7 @@ mod redis_flags;
 pub mod rewrite;
 pub mod settings;
 pub mod shared;
+pub mod standby;
 pub mod tls;
 
 use std::net::IpAddr;
@@ -205,6 +206,7 @@ pub struct Config {
     pub large: Large,
     pub serves_stale_data: bool,
     pub archive: archive::Archive,
+    pub standby: standby::Standby,
     pub encryption: encryption::Encryption,
     /// 40 digits, unique per run.
     pub run_id: String,
@@ -350,6 +352,7 @@ impl Default for Config {
             large: Large::default(),
             serves_stale_data: true,
             archive: archive::Archive::default(),
+            standby: Default::default(),
             encryption: encryption::Encryption::default(),
             lone_address: None,
             run_id: "0".repeat(40),

@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use archive::archiver::{Archiver, Need, check_access};
 use archive::node::{NodeFiles, Owner, StepInput};
+use archive::seal::SEAL;
+use archive::standby::follower::{self, Follower};
 use archive::store::ObjectStore;
 use engine::hash::Hasher64;
 use engine::keyspace::Shard;
@@ -46,6 +48,8 @@ pub enum StorageOperation {
     Exchange(Box<Exchange>),
     /// One at a time.
     Archive(Box<ArchiveStep>),
+    /// One at a time.
+    Standby(Box<StandbyStep>),
     /// Compare the archive with checkpoints that reach these indexes.
     Rehearse(Vec<u64>, Box<Archive>),
     PrepareGrowth(Box<Preparation>),
@@ -202,11 +206,31 @@ impl ArchiveStep {
     pub fn run(&mut self, store: &dyn ObjectStore, files: &mut dyn NodeFiles) {
         self.result = self.archiver.step(store, files, &self.situation);
         self.has_access = self.result.is_ok() || check_access(store, &self.situation).is_ok();
+        if self.has_access && !self.archiver.is_sealed {
+            self.archiver.is_sealed = store.get(SEAL, None).is_ok_and(|seal| seal.is_some());
+        }
     }
 }
 
 impl std::fmt::Debug for ArchiveStep {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.situation.fmt(f)
+    }
+}
+
+/// A standby's reader, moved to a background thread for one step.
+pub struct StandbyStep {
+    pub follower: Follower,
+    /// The source, opened by the first step.
+    pub store: Option<Arc<dyn ObjectStore>>,
+    pub settings: Archive,
+    pub encryption: Encryption,
+    pub input: follower::Input,
+    pub output: follower::Output,
+}
+
+impl std::fmt::Debug for StandbyStep {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.input.shards.fmt(f)
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! Invariant: the work owns its shards meanwhile, and touches nothing else.
 
+use archive::standby::Batch;
 use bytes::Bytes;
 use engine::args::{Args, OwnedArgs};
 use engine::classes::Classes;
@@ -25,6 +26,7 @@ use crate::limits::{LARGE_WORDS_FACTOR, LARGE_WORDS_MIN};
 pub enum LargeWork {
     Command(Box<LargeCommand>),
     Entry(Box<LargeEntry>),
+    Batch(Box<LargeBatch>),
     Undo(Box<LargeUndo>),
     Merge(Box<LargeMerge>),
     Rdb(Box<super::rdb_transfer::RdbTransfer>),
@@ -35,6 +37,7 @@ impl LargeWork {
         match self {
             LargeWork::Command(command) => command.run(),
             LargeWork::Entry(entry) => entry.run(),
+            LargeWork::Batch(it) => it.result = it.batch.apply(&mut it.shards, &it.settings),
             LargeWork::Undo(undo) => undo.run(),
             LargeWork::Merge(merge) => {
                 _ = merge.run_within(merge.request.timeout_ms as usize * 1_000_000)
@@ -93,6 +96,21 @@ impl LargeEntry {
 impl std::fmt::Debug for LargeEntry {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "entry {} of shard {}", self.index.0, self.shard)
+    }
+}
+
+/// A batch that the leader of a standby applies.
+pub struct LargeBatch {
+    pub batch: Batch,
+    /// Holds only its shard.
+    pub shards: Shards,
+    pub settings: Settings,
+    pub result: archive::Result<()>,
+}
+
+impl std::fmt::Debug for LargeBatch {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.batch.fmt(f)
     }
 }
 

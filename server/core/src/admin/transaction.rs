@@ -2,7 +2,7 @@
 
 use engine::args::Args;
 use engine::command::spec::CommandSpec;
-use engine::keyspace::Space;
+use engine::keyspace::{Shards, Space};
 
 use crate::clients::waiting_room::{Parked, WaitingRoom};
 use crate::connection::watched::{Watched, WatchedKey};
@@ -41,9 +41,7 @@ pub(crate) fn watch(
         if connection.watched.has(db, key) {
             continue;
         }
-        // Delete an expired key before watching it.
-        let unix_ms = context.now.unix_ms;
-        Space::new(&mut store.shards, &context.settings, db, unix_ms).contains(key);
+        expire_watched(context, &mut store.shards, db, key);
         let shard = store.shards.shard_of(key);
         store.touch_changed(context, &[shard as u16]);
         if let Some(held) = store.shards.get_mut(shard) {
@@ -105,6 +103,14 @@ pub(crate) fn on_unwatch(store: &mut Store, waiting: &mut WaitingRoom, keys: Vec
     }
 }
 
+/// Deletes the key if it has expired, so that this counts as a change only while it is watched.
+#[inline]
+pub(crate) fn expire_watched(context: &Context, shards: &mut Shards, db: u16, key: &[u8]) {
+    let mut space = Space::new(shards, &context.settings, db, context.now.unix_ms);
+    space.keeps_expired = context.pause.is_read_only();
+    space.contains(key);
+}
+
 /// Removes the watches, and returns whether no watched key changed. This core holds their shards.
 pub(crate) fn watched_keys_hold(
     context: &Context,
@@ -113,9 +119,7 @@ pub(crate) fn watched_keys_hold(
 ) -> bool {
     let mut hold = !std::mem::take(&mut connection.watch_lost);
     for watched in connection.watched.take() {
-        let unix_ms = context.now.unix_ms;
-        Space::new(&mut store.shards, &context.settings, watched.db, unix_ms)
-            .contains(&watched.key);
+        expire_watched(context, &mut store.shards, watched.db, &watched.key);
         let shard = store.shards.shard_of(&watched.key);
         let same = store
             .shards

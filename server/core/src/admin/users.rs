@@ -23,6 +23,7 @@ pub(crate) fn store_configured(
     replication: &Replication,
 ) {
     if context.auth.users.has_stored_configured
+        || context.pause.is_read_only()
         || !replication.may_edit_system(context, store)
         || replication.membership.lack_of_log(store).is_some()
     {

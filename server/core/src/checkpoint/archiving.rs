@@ -414,6 +414,7 @@ impl Archiving {
         log_expiry(&figures.catalogue, &new);
         figures.errors += u64::from(error.is_some());
         (figures.catalogue, figures.written, figures.error) = (new, step.archiver.written, error);
+        figures.is_sealed |= step.archiver.is_sealed;
         figures.makes_base = self.need != Need::Nothing;
     }
 }

@@ -1,7 +1,10 @@
 //! A core's read-only copy of the system keyspace: users, function libraries and cluster settings.
 
+use archive::standby::progress::Progress;
+use archive::standby::role::Role;
 use base::config::shared::node::NodeSettings;
 use base::machine::io::ConnId;
+use engine::keyspace::Shard;
 use engine::system::Records;
 
 use crate::mesh::system::Freshness;
@@ -13,6 +16,7 @@ pub struct SystemCopy {
     /// The first shard's own records, during an operation that may change them.
     pub draft: Option<Records>,
     pub settings: NodeSettings,
+    pub role: Role,
     pub currency: Freshness,
     pub unconfirmed: Vec<Unconfirmed>,
 }
@@ -25,6 +29,15 @@ pub struct Unconfirmed {
 }
 
 impl SystemCopy {
+    /// Whether this is a standby, and the shard has only part of the source's data.
+    pub(crate) fn is_loading(&self, shard: &Shard) -> bool {
+        self.role.standby().is_some_and(|standby| match &shard.upstream {
+            _ if self.role.is_loading => true,
+            Some(position) => Progress::encodes_loading(position),
+            None => standby.handover.is_none() && shard.key_count() == 0,
+        })
+    }
+
     /// The records that the running command sees.
     pub fn records(&self) -> &Records {
         self.draft.as_ref().unwrap_or(&self.released)

@@ -129,6 +129,7 @@ pub(super) fn on_step(core: &mut Core, step: Box<ArchiveStep>) {
     if let Need::Checkpoint(shard) = core.checkpoints.archiving.on_step(&core.context, step) {
         tell(core, core.context.home_of(shard), ArchiveNews::CheckpointWanted(shard));
     }
+    super::role::follow_seal(core);
     // Keep the last cut in the log, so the next archiver can verify that it has the same history.
     let own = &core.checkpoints.archiving;
     if let Some(cut) =

@@ -307,6 +307,7 @@ impl Core {
             || !store.reserved.shards.is_empty()
             || !jobs.is_idle()
             || self.replication.replicas.is_applying_large_entry()
+            || self.standby.on_threads > 0
             || !waiting.for_script.is_empty()
             || !waiting.for_trip.is_empty()
             || !waiting.unrouted.is_empty()

@@ -9,6 +9,7 @@
 //! - [`archive`]: backups. `cuts`: consistent points with per-shard leaders. `final_cut`: archiving
 //!   the last writes at shutdown.
 //! - `spread`: a leader for each shard. `notices`: notifies clients that such a leader has moved.
+//! - `standby`: follows another database's archive. `role`: primary or standby.
 //! - `growth`: a standalone server becomes a cluster node. [`seen`]: inspection for simulators.
 
 pub mod archive;
@@ -17,9 +18,11 @@ pub(crate) mod final_cut;
 mod growth;
 pub mod lead;
 mod notices;
+pub(crate) mod role;
 pub mod seen;
 pub(crate) mod settings;
 mod spread;
+pub(crate) mod standby;
 pub mod storage;
 pub mod system;
 pub mod turn;
@@ -78,6 +81,7 @@ pub struct Core {
     pub(crate) scripts: Scripts,
     pub(crate) jobs: LongJobs,
     pub(crate) searches: Searches,
+    pub(crate) standby: crate::standby::Standby,
     pub(crate) inquiries: Inquiries,
 }
 
@@ -140,6 +144,7 @@ impl Core {
             scripts: Scripts::default(),
             jobs: LongJobs::default(),
             searches: Default::default(),
+            standby: Default::default(),
             inquiries: Inquiries::default(),
         }
         .begun(start.system)
@@ -153,6 +158,14 @@ impl Core {
     /// As NODES with a change, without a client.
     pub fn order_members(&mut self, order: MembersOrder) -> Result<NodeId, String> {
         self.replication.obey_members(&self.context, &mut self.store, order)
+    }
+
+    /// As STANDBY SET, without a client.
+    pub fn order_role(&mut self, order: &::archive::standby::role::Role) {
+        let role = self.context.system.role.next(order.mode.clone());
+        if role.revision == order.revision {
+            role::store_role(self, &role);
+        }
     }
 
     /// As NODES GROW, without a client.

@@ -1,5 +1,6 @@
 //! A simulation's view of a core, to compare it with others. Nothing else reads it.
 
+use archive::standby::progress::Progress;
 use base::config::cluster::Cluster;
 use engine::keyspace::digest::{Digest, digest_of_database};
 use replication::group::roster::Roster;
@@ -190,6 +191,18 @@ impl<'a> Inspection<'a> {
     pub fn events(self) -> Option<String> {
         let context = &self.0.context;
         history::is_kept(context).then(|| history::describe(&context.system.released))
+    }
+
+    pub fn serves(self) -> bool {
+        self.0.replication.may_edit_system(&self.0.context, &self.0.store)
+    }
+
+    pub fn upstream(self, shard: u16) -> Option<Progress> {
+        Progress::decode(self.0.store.shards.get(shard.into())?.upstream.as_deref()?)
+    }
+
+    pub fn standby(self) -> crate::metrics::standby::StandbyFigures {
+        self.0.standby.figures(&self.0.context, &self.0.checkpoints.archiving.figures)
     }
 
     pub fn archive(self) -> String {

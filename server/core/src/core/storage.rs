@@ -206,6 +206,7 @@ impl Core {
                 return replication.on_log_read(context, store, &order, bytes);
             }
             LogDone::Archived(_)
+            | LogDone::Followed(_)
             | LogDone::Rehearsed(_)
             | LogDone::Probed(_)
             | LogDone::Keys { .. }
@@ -380,7 +381,7 @@ impl Core {
             || self.pubsub.holds_clients
             || self.store.log.as_ref().is_some_and(|log| log.queued_bytes() > LOG_QUEUED_BYTES_MAX);
         let decides = self.replication.decides(&self.context) || is_planted(Fault::FollowerExpires);
-        decides && self.context.settings.active_expire && !self.context.pause.is_on() && !pressed
+        decides && self.context.settings.active_expire && !self.context.pause.freezes() && !pressed
     }
 
     /// Expires keys in one shard held by this core. Returns the remaining budget.

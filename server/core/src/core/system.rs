@@ -194,6 +194,7 @@ pub(super) fn on_records(core: &mut Core, is_late: bool) {
     tracing::debug!(core = core.context.id, revision, is_late, "system records updated");
     let before = is_late.then(|| core.context.auth.users.clone());
     settings::on_records(core);
+    super::role::refresh(core);
     core.context.follow_catalog();
     core.searches.is_active |= core.context.settings.catalog.schemas().len() > 0;
     for conn in users::renew(&mut core.context, &mut core.clients, before) {

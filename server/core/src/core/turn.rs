@@ -9,7 +9,7 @@ use engine::system::Records;
 use replication::buggify::{Point, is_taken};
 use replication::link::channel::Channel;
 
-use super::{Core, archive, spread, system};
+use super::{Core, archive, spread, standby, system};
 use crate::admin::client::continue_listing;
 use crate::admin::login::log_in_by_certificate;
 use crate::admin::migrate::on_exchanged;
@@ -129,6 +129,7 @@ impl Machine for Core {
             Input::Log(LogDone::GrowthPrepared(done)) => super::growth::on_prepared(self, *done),
             Input::Log(LogDone::RanLarge(work)) => self.on_large_run(work),
             Input::Log(LogDone::Archived(step)) => archive::on_step(self, step),
+            Input::Log(LogDone::Followed(step)) => self.standby.on_step(&self.context, step),
             Input::Log(LogDone::Rehearsed(result)) => {
                 let outcome = if result.is_ok() { "passed" } else { "failed" };
                 let action = format!("{outcome} a restore rehearsal");
@@ -231,6 +232,9 @@ impl Core {
         }
         if self.scripts.is_active || self.jobs.is_active {
             self.drive_jobs();
+        }
+        if self.context.now.mono_ns >= self.standby.due_ns {
+            standby::drive(self);
         }
         if self.checkpoints.archiving.is_due(&self.context) {
             archive::drive(self);
@@ -365,6 +369,7 @@ impl Core {
             Message::System(news) => system::on_news(self, *news),
             Message::Event(event) => replication.events.enqueue(*event),
             Message::Archive(news) => archive::on_news(self, *news),
+            Message::Standby(news) => standby::on_news(self, *news),
             Message::Spread(news) => spread::on_news(self, *news),
             Message::WaitEnded(asker) => replication.holders.forget(asker),
         }
@@ -401,6 +406,7 @@ impl Core {
             .due_ns
             .min(archiving.cutting.wake_ns())
             .min(self.memory.defrag.wake_ns())
+            .min(self.standby.due_ns)
             .min(self.searches.wake_ns())
             .max(self.context.now.mono_ns);
         Some(

@@ -188,7 +188,7 @@ impl Core {
     }
 
     /// Lends out an own shard without a claim. One that waits is granted when the shard returns.
-    pub(super) fn send_away(&mut self, shard: u16) -> Option<Box<Shard>> {
+    pub(crate) fn send_away(&mut self, shard: u16) -> Option<Box<Shard>> {
         debug_assert!(!self.store.is_reserved(shard));
         if self.waiting.claims.iter().any(|(of, _)| *of == shard)
             && !matches!(self.waiting.line(shard).front(), Some(Parked::OverdueClaim))

@@ -29,7 +29,7 @@ use crate::admin::rights::{Way, check_rights};
 use crate::admin::transaction::{DISCARDED_BECAUSE, unwatch_keys, watched_keys_hold};
 use crate::connection::replies::{Hold, Part};
 use crate::connection::{Connection, Extent, Transaction};
-use crate::core::{Core, system};
+use crate::core::{Core, role, system};
 use crate::eviction::OUT_OF_MEMORY;
 use crate::mesh::message::{AnswerRef, ForwardedHead, Message};
 use crate::replica::lead::serving::READ_ONLY;
@@ -259,15 +259,19 @@ impl Core {
             _ => usize::MAX,
         };
         if args.len() > LARGE_WORDS_MIN && has_many_words(spec, args, elements_max) {
-            return Outcome::Large;
+            let is_refused = role::refuses_read(self, spec, args, &mut reply);
+            return if is_refused { Outcome::Answered } else { Outcome::Large };
         }
         if writes {
             self.context.measures.stages.note_write(spec, args);
         }
         let keeps_expired = !writes
             && (who.reads_replica
-                || self.context.pause.is_on()
+                || self.context.pause.freezes()
                 || !self.replication.decides(&self.context));
+        if keeps_expired && role::refuses_read(self, spec, args, &mut reply) {
+            return Outcome::Answered;
+        }
         let mut space = Space::new(
             &mut self.store.shards,
             &self.context.settings,
@@ -434,6 +438,9 @@ impl Core {
         let Core { context, store, checkpoints, replication, .. } = self;
         if !spec.has(WRITE | SYSTEM) {
             return None;
+        }
+        if context.pause.is_read_only() {
+            return role::refuse_write(self, spec);
         }
         checkpoints.look_for_log(context, store, true);
         replication.membership.lack_of_log(store)?;

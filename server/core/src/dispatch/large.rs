@@ -217,7 +217,9 @@ fn new_job(
 pub(super) fn start(core: &mut Core, mut long: LongJob) {
     let (spec, args) = (long.spec, long.command.as_args());
     // The disk may have filled up meanwhile. MIGRATE finds that out when it deletes.
-    let is_refused = matches!(spec.run, Run::Engine(_)) && core.refuse_logging(spec).is_some();
+    let is_refused = (matches!(spec.run, Run::Engine(_)) || core.context.pause.is_read_only())
+        && core.refuse_logging(spec).is_some()
+        || long.shards.iter().any(|held| core.context.system.is_loading(held));
     let Core { context, scripts, clients, .. } = core;
     let command = match long.work {
         Work::Forwarded { from, head } => {
@@ -253,8 +255,9 @@ pub(super) fn run_beside(core: &mut Core, long: &mut LongJob, command: Invocatio
         shard.notices.is_on |= core.pubsub.observes_keys;
         shards.put(shard);
     }
-    let is_frozen =
-        who.reads_replica || core.context.pause.is_on() || !core.replication.decides(&core.context);
+    let is_frozen = who.reads_replica
+        || core.context.pause.freezes()
+        || !core.replication.decides(&core.context);
     let command = LargeCommand {
         trip,
         spec,

@@ -78,6 +78,7 @@ impl Core {
             LargeWork::Command(command) => large::on_run(self, *command),
             LargeWork::Rdb(transfer) => super::sync::on_converted(self, transfer),
             LargeWork::Merge(merge) => super::search::on_merged(self, *merge),
+            LargeWork::Batch(batch) => crate::core::standby::on_applied(self, *batch),
             LargeWork::Undo(undo) => large::on_undone(self, *undo),
             LargeWork::Entry(entry) => large::on_applied(self, *entry),
         }

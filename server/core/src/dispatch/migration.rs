@@ -8,9 +8,11 @@ use engine::error::CommandError;
 
 use super::caller::{Caller, Recipient};
 use crate::admin::migrate::{Step, step};
+use crate::admin::transaction::unwatch_keys;
 use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
 use crate::jobs::job::LongJob;
+use crate::replica::lead::serving::READ_ONLY;
 
 pub(super) fn migrate(
     core: &mut Core,
@@ -19,6 +21,11 @@ pub(super) fn migrate(
     args: Args<'_>,
     packed: Option<Result<Packed, CommandError>>,
 ) {
+    if core.context.pause.is_read_only() {
+        let watched = core.clients.migrations.forget(connection.id);
+        unwatch_keys(&mut core.context, &mut core.store, &mut core.waiting, watched);
+        return connection.reply(|reply| reply.error(READ_ONLY));
+    }
     let needed = core.store.shards_needed(spec, args);
     core.begin_operation(&needed);
     let Core { context, store, replication, clients, waiting, .. } = core;

@@ -83,7 +83,7 @@ fn send(core: &mut Core, mut open: OpenRound) {
 /// Takes the scatters of a round from the queue. Rejects those that were refused a shard, or whose
 /// admission may no longer hold.
 fn select(core: &mut Core, open: &OpenRound) -> Vec<Arc<Scatter>> {
-    let takes_writes = !core.context.pause.is_on()
+    let takes_writes = !core.context.pause.freezes()
         && (!core.replication.decides(&core.context) || core.make_room());
     let Core { context, scatters, replication, memory, .. } = core;
     let mut is_reserved = vec![false; context.shard_count()];

@@ -152,6 +152,8 @@ fn may_leave(core: &Core, connection: &Connection, spec: &CommandSpec, needed: &
 
 fn may_scatter(core: &Core, connection: &Connection) -> bool {
     !core.replication.leadership.routes_by_slot()
+        // A standby may refuse a single part.
+        && !core.context.pause.is_read_only()
         && core.context.now.mono_ns >= connection.scatters_from_ns
         && core.scatters.sent.len() < SCATTERS_SENT_MAX
         // A repeated read would announce its misses twice.

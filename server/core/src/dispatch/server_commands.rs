@@ -116,6 +116,7 @@ impl Core {
             Command::Wait | Command::Waitaof => self.wait(connection, spec, args),
             Command::Shutdown => shutdown(context, inquiries, connection, args),
             Command::Nodes => nodes_command(context, inquiries, connection, args),
+            Command::Standby => crate::core::role::command(self, connection, args),
             Command::Archive => archive_command(context, inquiries, connection, args),
             Command::Encryption => encryption_command(context, inquiries, connection, args),
             Command::NodeToken => token_command(context, inquiries, connection, args),
@@ -347,6 +348,7 @@ impl Core {
             Question::Pause { until_ns, all } => super::large::pause(self, asker, *until_ns, *all),
             Question::KillScripts => Answer::Count(self.jobs.kill(context)),
             Question::RunningFunction => self.jobs.running_function(context),
+            Question::Standby => crate::core::role::answer_status(self),
             Question::Archive(order) => crate::core::archive::on_order(self, order, asker),
             Question::Encryption { rotates } => {
                 let has_leader = self.replication.leadership.leader(context).is_some();

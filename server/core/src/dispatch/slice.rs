@@ -12,7 +12,6 @@ use engine::command::spec::flag::{ALLOW_BUSY, DENYOOM, MAY_REPLICATE, NOSCRIPT, 
 use engine::command::table::{self, find_command};
 use engine::effect::bytes_of_words;
 use engine::error::{CommandError, CommandResult};
-use engine::keyspace::Space;
 use engine::limits::{REPLY_BYTES_MAX, UNDO_WHOLE_BYTES_MAX};
 use engine::reply::{Protocol, Reply};
 use engine::settings::{NO_MEMORY, TOO_MUCH};
@@ -151,7 +150,7 @@ impl Slice<'_> {
         self.touch(&needed, true)?;
         let (context, shards) = (&self.core.context, &mut self.core.store.shards);
         let hold = self.connection.watched.iter().all(|(db, key, version)| {
-            Space::new(shards, &context.settings, db, context.now.unix_ms).contains(key);
+            crate::admin::transaction::expire_watched(context, shards, db, key);
             shards
                 .get(shards.shard_of(key))
                 .is_some_and(|held| held.watched.is_unchanged(db, key, version))

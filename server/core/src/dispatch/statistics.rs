@@ -78,6 +78,9 @@ impl Core {
             search_tasks: self.searches.tasks.len(),
             ttls: TtlSums::of(&store.shards, context.now.unix_ms),
             defrag: memory.defrag.figures(context.now.mono_ns),
+            standby: context
+                .is_coordinator()
+                .then(|| self.standby.figures(context, &self.checkpoints.archiving.figures).into()),
             archive: (context.is_coordinator() && context.config.archive.is_on())
                 .then(|| self.checkpoints.archiving.figures.clone()),
             scripts: self.scripts.figures(context, &self.jobs),

@@ -20,7 +20,6 @@ use crate::connection::Connection;
 use crate::connection::timeout::with_rest;
 use crate::connection::tunnel::Until;
 use crate::connection::waiting::Waiting;
-use crate::context::pause::Pause;
 use crate::core::Core;
 use crate::mesh::message::{Gather, Loan, Message};
 
@@ -516,7 +515,7 @@ impl Core {
 
     /// The pause is over: its clients go on in the order in which they came.
     pub(crate) fn end_pause(&mut self) {
-        self.context.pause = Pause::default();
+        self.context.pause.end();
         self.waiting.wake_paused();
     }
 }

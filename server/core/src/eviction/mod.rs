@@ -254,7 +254,7 @@ impl Memory {
 
 /// Eviction is suspended while writes are paused or the log has no room for deletions.
 fn may_evict(context: &Context, store: &Store) -> bool {
-    !context.pause.is_on() && store.refuse_entries().is_none()
+    !context.pause.freezes() && store.refuse_entries().is_none()
 }
 
 /// Own shards with keys that the policy may evict. A lent-out shard is assumed to have some.

@@ -166,6 +166,7 @@ pub enum Message {
     /// For the coordinator.
     Event(Box<super::events::ClusterEvent>),
     Archive(Box<ArchiveNews>),
+    Standby(Box<super::standby::StandbyNews>),
     Spread(Box<SpreadNews>),
 }
 

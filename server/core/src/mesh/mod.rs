@@ -24,4 +24,5 @@ pub mod scatter;
 pub mod scripts;
 pub mod search;
 pub mod spread;
+pub mod standby;
 pub mod system;

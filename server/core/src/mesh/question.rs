@@ -108,6 +108,8 @@ pub enum Question {
     KillScripts,
     RunningFunction,
     Archive(ArchiveOrder),
+    /// STANDBY STATUS.
+    Standby,
     /// ENCRYPTION ROTATE or REWRAP; the coordinator answers.
     Encryption {
         rotates: bool,

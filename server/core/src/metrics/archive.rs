@@ -8,6 +8,7 @@ pub struct ArchiveFigures {
     pub catalogue: Catalogue,
     pub written: Written,
     pub is_leader: bool,
+    pub is_sealed: bool,
     pub makes_base: bool,
     pub rehearses: bool,
     /// The end time and result of the last restore rehearsal.

@@ -29,5 +29,6 @@ pub mod slowlog;
 pub mod snapshot;
 pub mod stage_times;
 pub mod stages;
+pub mod standby;
 pub mod stats;
 pub mod turns;

@@ -64,6 +64,7 @@ pub struct Snapshot {
     pub defrag: super::defrag::DefragFigures,
     pub groups: GroupsSeen,
     pub scripts: ScriptFigures,
+    pub standby: Option<Box<super::standby::StandbyFigures>>,
     pub archive: Option<ArchiveFigures>,
 }
 
@@ -136,6 +137,7 @@ impl Snapshot {
         self.is_backfilling |= other.is_backfilling;
         self.search_tasks += other.search_tasks;
         self.groups.add(&other.groups);
+        self.standby = self.standby.take().or_else(|| other.standby.clone());
         self.archive = self.archive.take().or_else(|| other.archive.clone());
         self.scripts.add(&other.scripts);
         for (sum, more) in self.table_bytes.iter_mut().zip(&other.table_bytes) {

@@ -160,7 +160,7 @@ impl Replication {
         }
     }
 
-    fn has_current_users(&self, context: &Context) -> bool {
+    pub(crate) fn has_current_users(&self, context: &Context) -> bool {
         self.leadership.serving() == Serving::Everything || !self.lacks_lease(context)
     }
 }

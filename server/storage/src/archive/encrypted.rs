@@ -221,6 +221,9 @@ struct Encrypted {
 impl ObjectStore for Encrypted {
     /// Empty objects stay empty: only their names matter.
     fn create(&self, name: &str, bytes: &[u8]) -> Result<bool> {
+        if name == archive::seal::SEAL {
+            return self.store.create(name, bytes);
+        }
         let mut stored = Vec::new();
         if !bytes.is_empty() {
             let cipher = self.keys.begin(name)?;
@@ -236,7 +239,7 @@ impl ObjectStore for Encrypted {
         // One byte more tells whether the last of these chunks is the object's last.
         let wanted = part_bytes.map(|bytes| bytes.saturating_add(HEAD_BYTES as u64 + 1));
         let stored = match self.store.get(name, wanted)? {
-            Some(stored) if !stored.is_empty() => stored,
+            Some(stored) if !stored.is_empty() && name != archive::seal::SEAL => stored,
             other => return Ok(other),
         };
         if stored.starts_with(archive::object::MAGIC) {

@@ -4,6 +4,7 @@
 //! - [`encrypted`]: the layer around the store of an encrypted archive.
 //! - [`copies`]: the mark that keeps a copied data directory out of its original's archive.
 //! - `hold`: protects a base backup during a restore. [`rehearsal`]: a test restore.
+//! - [`source`]: the archive that a standby follows.
 
 pub mod copies;
 mod directory;
@@ -12,6 +13,7 @@ mod files;
 mod hold;
 pub mod rehearsal;
 pub mod s3;
+pub mod source;
 
 use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
@@ -76,12 +78,18 @@ pub fn check(settings: &Archive) -> Result<()> {
 
 /// Reads the newest catalogue, and writes nothing.
 pub fn try_read(settings: &Archive, encryption: &Encryption) -> Result<()> {
+    let newest = Catalogue::fetch(&*open_readable(settings, encryption)?)?;
+    newest.map(drop).ok_or("it is empty here".into())
+}
+
+/// Decrypts the archive if it is encrypted.
+fn open_readable(settings: &Archive, encryption: &Encryption) -> Result<Arc<dyn ObjectStore>> {
     let mut store = open(settings, false)?;
     if let Some(needed) = ArchiveKeys::needed_by(&*store)? {
         let wrapper = Wrapper::of(encryption).ok_or(format!("it needs the key {needed}"))?;
         store = ArchiveKeys::new(Arc::clone(&store), wrapper, None)?.around(store);
     }
-    Catalogue::fetch(&*store)?.map(drop).ok_or("it is empty here".into())
+    Ok(store)
 }
 
 /// Whether the location holds no archive. Reads only object names, so it needs no key.

@@ -97,7 +97,7 @@ impl World {
         }))
     }
 
-    fn restore_cut(&self, plan: &Plan) -> Result<Shards, String> {
+    pub fn restore_cut(&self, plan: &Plan) -> Result<Shards, String> {
         let (settings, hasher) = (Settings::default(), Hasher64::new([1, 2, 3, 4]));
         let mut shards = Shards::new(plan.images.len(), hasher.clone());
         for (id, index) in self.shards().zip(&plan.cut.indexes) {

@@ -128,7 +128,7 @@ impl Machine {
         let (count, shards) = (plan.nodes, usize::from(plan.shards));
         let nodes = (1..=count).map(|n| (NodeId(n), address_of(n, 0))).collect();
         let node = NodeId(number as u64 + 1);
-        let mut cluster = Cluster::of(0x51, node, nodes);
+        let mut cluster = Cluster::of(0x51 + u128::from(hosts.begins_as_standby), node, nodes);
         if plan.named {
             let named = cluster.nodes.iter().map(|(id, at)| (*id, name_of(*at)));
             cluster.names = named.collect();
@@ -176,6 +176,7 @@ impl Machine {
         let mut config = if plan.forgetful { forgetful(config, &mut catch_up) } else { config };
         config.serves_stale_data = !plan.rights || plan.probes_leaders_only();
         super::probes::configure(&mut config, plan, number);
+        config.standby.location = "primary".repeat(hosts.begins_as_standby.into());
         config.access.omits_events = !plan.events;
         if matches!(plan.seed % 7, 2 | 3) && !plan.retimed {
             config.large.command_elements = 1;

@@ -13,6 +13,7 @@
 //! - [`client`]: client state; [`talk`]: client behaviour; [`operation`] and [`transaction`]:
 //!   requests. [`caches`]: client-side caching. [`rights`]: users and libraries.
 //! - [`archives`]: restores. [`archive_slips`]: operator mistakes with the archive.
+//! - [`standby`]: two clusters, and the switches between them.
 //! - [`holders`]: checks WAIT's replies against the disks. [`events`]: checks the event history.
 //! - [`history`]: requests and replies, checked by [`register`], [`growth`] and [`graph`].
 //! - The tests `transfers`, `takeovers`, `full_disks` and `stops` script scenarios that random
@@ -51,6 +52,7 @@ mod searches;
 pub mod split;
 pub mod spoiling;
 pub mod spread;
+pub mod standby;
 pub mod talk;
 pub mod timeouts;
 pub mod transaction;

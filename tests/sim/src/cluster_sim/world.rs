@@ -197,11 +197,14 @@ pub fn run(plan: Plan) -> Result<Outcome, String> {
 
 impl World {
     pub fn new(plan: Plan) -> Result<World, String> {
+        World::with_hosts(plan, Hosts::default())
+    }
+
+    pub fn with_hosts(plan: Plan, hosts: Hosts) -> Result<World, String> {
         let mut rng = Rng::new(plan.seed);
         let count = if plan.grows { 1 } else { plan.nodes as usize };
         // Without `roomy`, a lagging node may need entries that the logs have dropped.
         let roomy = rng.below(3) > 0;
-        let hosts = Hosts::default();
         let machines =
             (0..count).map(|number| Machine::new(number, &plan, roomy, &hosts, &mut rng));
         let machines = machines.collect();
@@ -390,6 +393,15 @@ impl World {
         while self.now_ns < until_ns {
             self.step()?;
         }
+        Ok(())
+    }
+
+    /// Ends exactly at this time.
+    pub fn run_to(&mut self, at_ns: u64) -> Result<(), String> {
+        while self.events.first_key_value().is_some_and(|((next_ns, _), _)| *next_ns <= at_ns) {
+            self.step()?;
+        }
+        self.now_ns = at_ns;
         Ok(())
     }
 

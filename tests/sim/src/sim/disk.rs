@@ -90,6 +90,7 @@ pub enum UnderWay {
     /// The mutex lets threads share an idle `Disk`.
     Large(Mutex<LargeWork>),
     Archive(Box<ArchiveStep>),
+    Standby(Mutex<Box<server::storage::orders::StandbyStep>>),
     PrepareGrowth(Box<Preparation>),
 }
 
@@ -222,6 +223,7 @@ impl Disk {
             StorageOperation::ReadLog(order) => UnderWay::ReadLog(order),
             StorageOperation::Exchange(_) => unreachable!("no workload sends MIGRATE"),
             StorageOperation::Archive(step) => UnderWay::Archive(step),
+            StorageOperation::Standby(step) => UnderWay::Standby(step.into()),
             StorageOperation::Rehearse(..) => unreachable!("no workload rehearses"),
             StorageOperation::Keys(_) | StorageOperation::InspectKeys(..) => {
                 unreachable!("keys rotate without a command")
@@ -260,6 +262,7 @@ impl Disk {
             | UnderWay::ReadLog(_)
             | UnderWay::PrepareGrowth(_)
             | UnderWay::Archive(_)
+            | UnderWay::Standby(_)
             | UnderWay::Large(_)
             | UnderWay::LookUp(_) => {}
         }
@@ -403,7 +406,10 @@ impl Disk {
     }
 
     pub fn is_archiving(&self, core: u16, operation: u64) -> bool {
-        matches!(self.under_way.get(&(core, operation)), Some(UnderWay::Archive(_)))
+        matches!(
+            self.under_way.get(&(core, operation)),
+            Some(UnderWay::Archive(_) | UnderWay::Standby(_))
+        )
     }
 
     pub fn is_log_write(&self, core: u16, operation: u64) -> bool {
@@ -479,6 +485,7 @@ impl Disk {
                 | UnderWay::ReadLog(_)
                 | UnderWay::PrepareGrowth(_)
                 | UnderWay::Archive(_)
+                | UnderWay::Standby(_)
                 | UnderWay::Large(_)
                 | UnderWay::LookUp(_) => {}
                 UnderWay::Checkpoint(operation) => {

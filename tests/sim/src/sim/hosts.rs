@@ -9,20 +9,33 @@ use server::storage::orders::{LogDone, LookUpOrder};
 use super::object_store::FaultyStore;
 
 #[derive(Clone, Default)]
-pub struct Hosts(Arc<Mutex<BTreeMap<String, SocketAddr>>>, Arc<FaultyStore>);
+pub struct Hosts {
+    names: Arc<Mutex<BTreeMap<String, SocketAddr>>>,
+    store: Arc<FaultyStore>,
+    /// The store of the other region.
+    pub source: Arc<FaultyStore>,
+    pub begins_as_standby: bool,
+}
 
 impl Hosts {
+    /// Those of a primary and of its standby.
+    pub fn of_regions() -> [Hosts; 2] {
+        let first = Hosts::default();
+        let (store, source) = (Arc::clone(&first.source), Arc::clone(&first.store));
+        [first, Hosts { store, source, begins_as_standby: true, ..Hosts::default() }]
+    }
+
     /// The shared object store.
     pub fn store(&self) -> &FaultyStore {
-        &self.1
+        &self.store
     }
 
     pub fn set(&self, name: String, address: SocketAddr) {
-        self.0.lock().expect("no thread but this one").insert(name, address);
+        self.names.lock().expect("no thread but this one").insert(name, address);
     }
 
     pub fn look_up(&self, order: &LookUpOrder) -> LogDone {
-        let hosts = self.0.lock().expect("no thread but this one");
+        let hosts = self.names.lock().expect("no thread but this one");
         let found = order.names.iter().filter_map(|name| hosts.get(name).copied());
         let found =
             found.filter(|at| order.own.iter().all(|own| own.port() != at.port())).collect();

@@ -129,6 +129,7 @@ pub enum Waiting {
     Log(LogDone),
     Shutdown,
     Failover,
+    Role(archive::standby::role::Role),
     /// For the event history.
     Event(String),
     /// An operator's membership command to the leader.
@@ -386,6 +387,11 @@ fn log_done(
             step.run(hosts.store(), disk);
             LogDone::Archived(step)
         }
+        UnderWay::Standby(step) => {
+            let mut step = step.into_inner().expect("nobody locks it");
+            step.output = step.follower.step(Ok(&*hosts.source), &step.input);
+            LogDone::Followed(step)
+        }
         UnderWay::Large(work) => {
             let mut work = work.into_inner().expect("nobody locks it");
             work.run();
@@ -473,6 +479,7 @@ fn deliver(core: &mut Core, input: Waiting) {
         Waiting::Shutdown => Input::Shutdown,
         Waiting::Event(action) => return core.note_event(action),
         Waiting::Grow(order) => return core.order_growth(order),
+        Waiting::Role(role) => return core.order_role(role),
         Waiting::Sent(..) | Waiting::Log(_) | Waiting::Failover | Waiting::Members(_) => {
             return core.on_input(match input {
                 Waiting::Sent(conn, buffer) => Input::Sent { conn, buffer },

@@ -12,6 +12,8 @@ use server::storage::checkpoints::CheckpointDirectory;
 
 use super::disk::{Disk, LogSource};
 
+const SILENT: &str = "the store does not answer";
+
 #[derive(Default)]
 pub struct FaultyStore {
     pub inner: MemoryStore,
@@ -51,7 +53,7 @@ impl FaultyStore {
             7..10 => return act().and_then(|_| act()),
             _ => return act(),
         }
-        Err("the store does not answer".into())
+        Err(SILENT.into())
     }
 }
 
@@ -61,6 +63,11 @@ impl ObjectStore for FaultyStore {
     }
 
     fn get(&self, name: &str, first_bytes: Option<u64>) -> Result<Option<Vec<u8>>> {
+        // This read fails only in an outage, so that it draws no number in the kept seeds.
+        if name == archive::seal::SEAL {
+            let is_out = self.faults().as_ref().is_some_and(|faults| faults.refusals_left > 0);
+            return if is_out { Err(SILENT.into()) } else { self.inner.get(name, first_bytes) };
+        }
         self.request(None, || self.inner.get(name, first_bytes))
     }
 

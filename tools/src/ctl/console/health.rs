@@ -77,6 +77,10 @@ impl Health {
             }
         }
         health.check_archive(nodes, is_led, &source);
+        if let Some((state, is_well)) = nodes.source_info().and_then(crate::ctl::status::standby) {
+            let level = if is_well { Note } else { Warn };
+            health.add(level, "This database is read-only", &state, "status", &source);
+        }
         health.check_procedures(nodes, &source);
         health.findings.sort_by_key(|finding| finding.level);
         (health.level, health.title) = match health.findings.first().map(|it| it.level) {

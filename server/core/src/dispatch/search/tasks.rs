@@ -128,6 +128,9 @@ impl Task {
         let Some(shard) = store.shards.get_mut(self.shard.into()).filter(|_| is_free) else {
             return Ok(());
         };
+        if context.system.is_loading(shard) {
+            return Err(crate::core::role::LOADING.into());
+        }
         let (before, mut cutoff) = (self.scan.memory_bytes(), self.cutoff.borrow_mut());
         let query = (&*self.query.request, &self.query.statistics[..], &mut *cutoff);
         let limits = (&mut *budget, &mut settings.backfill_room_bytes);

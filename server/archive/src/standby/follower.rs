@@ -1,0 +1,332 @@
+//! Reads the source's archive for the shards that one node leads.
+//!
+//! Invariant: a step starts from the shards' committed positions. What it remembers of earlier
+//! steps is only a cache, so any node can continue after a failover.
+
+use engine::settings::EntryLimits;
+use engine::system::Records;
+use replication::fault::{Fault, is_planted};
+
+use super::lane::{Batch, Lane};
+use super::load::Load;
+use super::progress::{Progress, Stage};
+use super::role::{Standby, history};
+use crate::Result;
+use crate::catalogue::{Catalogue, Point};
+use crate::limits::{BATCH_BYTES, OBJECT_BYTES, STEP_CUTS_MAX, STEPS_PER_SEAL_CHECK};
+use crate::plan::{Plan, Target};
+use crate::reader::{Cursor, Error, Reader};
+use crate::seal::Seal;
+use crate::store::ObjectStore;
+
+pub const HAS_OWN_DATA: &str = "--standby-of needs an empty data directory, and this one has keys \
+    of its own. Remove the setting, or choose another --dir";
+const OTHER_DATA: &str = "the source now holds another database. To replace the standby's data \
+    with it, run quoring-ctl follow with its location";
+const SEALED: &str = "the source is sealed, because a standby was promoted. Give the new \
+    primary's archive to quoring-ctl follow";
+const NO_BASE: &str = "waiting for a base backup; ARCHIVE BASE at the primary starts one";
+
+pub struct Input {
+    pub role: Standby,
+    /// The shards to advance, in ascending order. Without any, the step only checks the source.
+    pub shards: Vec<ShardState>,
+    pub shard_count: usize,
+    /// The first shard's records.
+    pub system: Records,
+    /// Later cuts wait.
+    pub until_ms: i64,
+    pub entry: EntryLimits,
+    pub own_history: u64,
+    pub nonce: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct ShardState {
+    pub shard: u16,
+    /// The default value if the shard has none.
+    pub progress: Progress,
+    pub has_keys: bool,
+}
+
+/// The batches are valid also after an error.
+#[derive(Default)]
+pub struct Output {
+    pub batches: Vec<Batch>,
+    /// The store has no further cut that may be applied.
+    pub is_caught_up: bool,
+    /// The step stopped at one of its bounds.
+    pub has_more: bool,
+    /// The shard whose image these batches complete.
+    pub loaded: Option<u16>,
+    pub error: Option<String>,
+}
+
+#[derive(Default)]
+pub struct Follower {
+    pub seal: Option<Seal>,
+    /// The shards and their stamps after the last step's batches.
+    expected: Vec<(u16, u64)>,
+    reader: Option<Reader>,
+    load: Option<Load>,
+    /// Shards up to this cursor need a later base, for this reason.
+    gap: Option<(Cursor, String)>,
+    steps: u64,
+}
+
+impl Follower {
+    pub fn step(&mut self, store: Result<&dyn ObjectStore>, input: &Input) -> Output {
+        let new_lane = |it: &ShardState| Lane::new(it.shard, it.progress, input.nonce);
+        let mut lanes: Vec<Lane> = input.shards.iter().map(new_lane).collect();
+        let stamps = |lanes: &[Lane]| lanes.iter().map(|it| (it.shard, it.closed.stamp)).collect();
+        let found: Vec<_> = stamps(&lanes);
+        self.reader.take_if(|_| found != self.expected);
+        self.load.take_if(|load| {
+            !found.iter().any(|it| it.0 == load.shard && self.expected.contains(it))
+        });
+        let mut output = Output::default();
+        if !hand_over(&mut lanes, input) {
+            output.error =
+                store.and_then(|it| self.advance(it, &mut lanes, input, &mut output)).err();
+        }
+        self.expected = stamps(&lanes);
+        output.batches = lanes.into_iter().flat_map(|lane| lane.batches).collect();
+        if let Some(long) =
+            output.batches.iter().find(|it| it.payload.len() > input.entry.bytes_max())
+        {
+            return Output { error: Some(too_long(long.payload.len())), ..Output::default() };
+        }
+        output
+    }
+
+    fn advance(
+        &mut self,
+        store: &dyn ObjectStore,
+        lanes: &mut [Lane],
+        input: &Input,
+        output: &mut Output,
+    ) -> Result<()> {
+        self.check_seal(store, lanes, input)?;
+        if self.reader.is_none() && self.load.is_none() {
+            self.begin(store, lanes, input, output)?;
+        }
+        if let Some(mut load) = self.load.take() {
+            let lane = lanes.iter_mut().find(|it| it.shard == load.shard).expect("it was checked");
+            let part = store.require(load.parts.front().ok_or("an image has no parts")?);
+            let part = match part.map_err(Error::from) {
+                Err(Error::Store(error)) if lane.open.is_empty() => {
+                    self.load = Some(load);
+                    return Err(error);
+                }
+                other => other.map_err(|error| error.to_string())?,
+            };
+            load.take_part(lane, &part, input)?;
+            output.loaded = load.parts.is_empty().then_some(load.shard);
+            (self.load, output.has_more) = (Some(load).filter(|it| !it.parts.is_empty()), true);
+        }
+        let Some(mut reader) = self.reader.take() else { return Ok(()) };
+        match self.read(store, &mut reader, lanes, input, output)? {
+            Some(Error::Gap(why)) => {
+                (self.gap, output.has_more) = (Some((reader.cursor(), why)), true)
+            }
+            Some(Error::Store(error)) => {
+                self.reader = Some(reader);
+                return Err(error);
+            }
+            None => self.reader = Some(reader),
+        }
+        let is_superseded =
+            self.seal.is_some_and(|it| it.by != input.own_history || !input.role.is_promoting());
+        if output.is_caught_up && is_superseded { Err(SEALED.into()) } else { Ok(()) }
+    }
+
+    fn check_seal(&mut self, store: &dyn ObjectStore, lanes: &[Lane], input: &Input) -> Result<()> {
+        let first = lanes.first().filter(|lane| lane.shard == 0 && input.role.seals);
+        match first.map(|lane| lane.progress) {
+            _ if self.seal.is_some() => {}
+            Some(Progress { cursor, time_ms, history, .. }) => {
+                if fetch_source(store, input)?.1 != history {
+                    return Err(OTHER_DATA.into());
+                }
+                self.seal =
+                    Seal { cut: cursor.cut, time_ms, by: input.own_history }.create(store)?;
+            }
+            None if self.steps.is_multiple_of(STEPS_PER_SEAL_CHECK) => {
+                self.seal = Seal::fetch(store)?
+            }
+            None => {}
+        }
+        self.steps += 1;
+        Ok(())
+    }
+
+    /// Starts the load of the first shard that needs a base, or else the reader.
+    fn begin(
+        &mut self,
+        store: &dyn ObjectStore,
+        lanes: &mut [Lane],
+        input: &Input,
+        output: &mut Output,
+    ) -> Result<()> {
+        let ((catalogue, history), role) = (fetch_source(store, input)?, &input.role);
+        let is_any_loading = lanes.iter().any(|lane| lane.progress.is_loading());
+        for (lane, state) in lanes.iter_mut().zip(&input.shards) {
+            let own = lane.progress;
+            let gap = self.gap.as_ref().filter(|(at, _)| place(own.cursor) <= place(*at));
+            match own.token.filter(|token| token.history == history) {
+                _ if own.epoch < role.since && state.has_keys && role.epoch == role.since => {
+                    return Err(HAS_OWN_DATA.into());
+                }
+                _ if own.epoch == role.epoch && own.history != history => {
+                    return Err(OTHER_DATA.into());
+                }
+                _ if own.epoch < role.since || own.stage == Stage::Image => {}
+                _ if own.history == history && gap.is_none() => {
+                    lane.progress.epoch = role.epoch;
+                    continue;
+                }
+                Some(token) if own.history != history => {
+                    let newest = catalogue.last_cut.as_ref().map_or(0, |cut| cut.point.number);
+                    lane.seek(token, role.epoch, newest);
+                    continue;
+                }
+                _ => {}
+            }
+            let is_later = |plan: &Plan| {
+                gap.is_none_or(|(at, _)| place(Cursor::of_base(&plan.base)) > place(*at))
+            };
+            let Some(plan) = self.plan(store, &catalogue, input)?.filter(is_later) else {
+                output.is_caught_up = gap.is_some() && !is_any_loading;
+                // The next step reads again, since a missing object may come back.
+                return Err(self
+                    .gap
+                    .take()
+                    .map_or(NO_BASE.into(), |(_, why)| format!("{why}: {NO_BASE}")));
+            };
+            self.load = Some(Load::begin(lane, &plan, history, input));
+            return Ok(());
+        }
+        (self.reader, self.gap) = (new_reader(&catalogue, lanes), None);
+        Ok(())
+    }
+
+    /// The newest cut within the limits. If all are too new for the delay, the oldest.
+    fn plan(
+        &self,
+        store: &dyn ObjectStore,
+        all: &Catalogue,
+        input: &Input,
+    ) -> Result<Option<Plan>> {
+        let (ranges, last_cut) = (all.restorable(), self.last_cut(input));
+        let target = match ranges.iter().rfind(|range| self.allows(range.first, input)) {
+            Some(range) if range.last.time_ms > input.until_ms => Target::TimeMs(input.until_ms),
+            Some(range) => Target::Cut(range.last.number),
+            None if self.gap.is_some() || input.role.is_promoting() => return Ok(None),
+            None => Target::Cut(ranges.first().map_or(0, |range| range.first.number)),
+        };
+        match Plan::find(store, all, &target)? {
+            Some(plan) if plan.cut.point.number > last_cut => {
+                Plan::find(store, all, &Target::Cut(last_cut))
+            }
+            plan => Ok(plan),
+        }
+    }
+
+    fn last_cut(&self, input: &Input) -> u64 {
+        input.role.until_cut.or(self.seal.map(|seal| seal.cut)).unwrap_or(u64::MAX)
+    }
+
+    fn allows(&self, cut: Point, input: &Input) -> bool {
+        cut.number <= self.last_cut(input) && cut.time_ms <= input.until_ms
+    }
+
+    /// Returns the reader's error, if any. After `Err` the reader is ahead of the batches.
+    fn read(
+        &self,
+        store: &dyn ObjectStore,
+        reader: &mut Reader,
+        lanes: &mut [Lane],
+        input: &Input,
+        output: &mut Output,
+    ) -> Result<Option<Error>> {
+        let (reach, first) = (lanes.iter().map(|it| it.progress.reach).max(), reader.cursor().cut);
+        let is_due = |cut: Point| self.allows(cut, input) || Some(cut.number) <= reach;
+        while lanes.iter().map(|lane| lane.bytes).sum::<usize>() < OBJECT_BYTES
+            && reader.cursor().cut < first + STEP_CUTS_MAX
+        {
+            let cut = match reader.next_cut(store) {
+                Ok(Some(cut)) if is_due(cut.point) => cut.clone(),
+                Ok(_) => {
+                    output.is_caught_up = lanes.iter().all(|lane| lane.batches.is_empty());
+                    return Ok(None);
+                }
+                Err(error) => return Ok(Some(error)),
+            };
+            let entries = match reader.next_entries(store) {
+                Ok(Some(entries)) => entries,
+                Ok(None) => {
+                    let behind =
+                        lanes.iter_mut().filter(|it| it.progress.cursor.cut < cut.point.number);
+                    behind.for_each(|lane| lane.end_cut(&cut, reader.cursor()));
+                    continue;
+                }
+                Err(error) => return Ok(Some(error)),
+            };
+            let longest = entries.iter().map(|entry| entry.effects.len()).max().unwrap_or(0);
+            if longest + BATCH_BYTES > input.entry.bytes_max() {
+                return Ok(Some(Error::Gap(too_long(longest))));
+            }
+            for entry in entries {
+                let at = lanes.partition_point(|lane| lane.shard < entry.shard);
+                lanes[at].add_entry(entry.index, &entry.effects, cut.point.number)?;
+            }
+            lanes.iter_mut().for_each(|lane| lane.close(None));
+        }
+        output.has_more = true;
+        Ok(None)
+    }
+}
+
+/// The source's newest catalogue, and its data set.
+fn fetch_source(store: &dyn ObjectStore, input: &Input) -> Result<(Catalogue, u64)> {
+    let catalogue = Catalogue::fetch(store)?.ok_or("there is no archive at the source")?;
+    let (count, own_count) = (catalogue.shards.len(), input.shard_count);
+    match history(&catalogue.cluster, count) {
+        own if own == input.own_history => Err("the source is this database's own archive".into()),
+        _ if count != own_count => Err(format!(
+            "the source has {count} shards, and the standby {own_count}. Split the one with fewer"
+        )),
+        history => Ok((catalogue, history)),
+    }
+}
+
+/// Logs the token in the shards of a demoted primary. Returns whether any lacked it.
+fn hand_over(lanes: &mut [Lane], Input { role, shard_count, .. }: &Input) -> bool {
+    let Some(token) = role.handover.filter(|it| it.shard_count == *shard_count as u64) else {
+        return false;
+    };
+    for lane in lanes.iter_mut().filter(|lane| lane.progress.epoch < role.since) {
+        lane.progress.time_ms = 0;
+        lane.seek(token, role.since, 0);
+    }
+    lanes.iter().any(|lane| !lane.batches.is_empty())
+}
+
+fn new_reader(catalogue: &Catalogue, lanes: &[Lane]) -> Option<Reader> {
+    let cursors = lanes.iter().map(|lane| lane.progress.cursor);
+    let entry_object = cursors.clone().map(|it| it.entry_object).min()?;
+    let mut indexes = vec![u64::MAX; catalogue.shards.len()];
+    let repeated = u64::from(is_planted(Fault::StandbyRepeats));
+    for lane in lanes {
+        indexes[usize::from(lane.shard)] = lane.progress.index.saturating_sub(repeated);
+    }
+    Some(Reader::new(&catalogue.cluster, Cursor { entry_object, ..cursors.min()? }, indexes))
+}
+
+fn place(cursor: Cursor) -> (u64, u64) {
+    (cursor.cut, cursor.cut_object)
+}
+
+fn too_long(bytes: usize) -> String {
+    format!("a change of {bytes} bytes exceeds the log entry limit of the standby")
+}

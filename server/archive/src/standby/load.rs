@@ -1,0 +1,99 @@
+//! Loads one shard from a base, a part at a time. The keys become effects, so that the standby's
+//! log carries them to its followers.
+
+use std::collections::VecDeque;
+
+use engine::checkpoint::values::Values;
+use engine::effect::EffectLog;
+use engine::hash::Hasher64;
+
+use super::follower::Input;
+use super::lane::{COPIED_SECTIONS, Lane};
+use super::progress::{Progress, Stage};
+use crate::Result;
+use crate::limits::BATCH_BYTES;
+use crate::object::{self, DAMAGED, Kind, Record};
+use crate::plan::Plan;
+use crate::reader::Cursor;
+
+pub struct Load {
+    pub shard: u16,
+    pub parts: VecDeque<String>,
+    /// Until the checkpoint ends.
+    values: Option<Values>,
+}
+
+impl Load {
+    /// Empties the shard.
+    pub fn begin(lane: &mut Lane, plan: &Plan, history: u64, input: &Input) -> Load {
+        lane.open.flush_all();
+        lane.progress = Progress {
+            epoch: input.role.epoch,
+            history,
+            cursor: Cursor::of_base(&plan.base),
+            time_ms: plan.base.from.time_ms,
+            joined: plan.cut.point.number,
+            reach: plan.cut.point.number,
+            ..Progress::default()
+        };
+        let hasher = Hasher64::new([0, 16, 32, 48].map(|bits| input.nonce.rotate_left(bits)));
+        let parts = plan.images[usize::from(lane.shard)].parts.clone().into();
+        Load { shard: lane.shard, parts, values: Some(Values::new(hasher)) }
+    }
+
+    /// Takes the first of `parts`. After an error the load must start again.
+    pub fn take_part(&mut self, lane: &mut Lane, bytes: &[u8], input: &Input) -> Result<()> {
+        let name = self.parts.pop_front().unwrap_or_default();
+        let damage = || format!("the object {name} {DAMAGED}, or of a newer format");
+        let body = object::body(&name, bytes)?;
+        let mut rest = &body[..];
+        while !rest.is_empty() {
+            let Record { kind, index, bytes, .. } = Record::take(&mut rest).ok_or_else(damage)?;
+            match kind {
+                Kind::Contents => lane.progress.index = index,
+                Kind::Block => self.take_block(lane, bytes, input).ok_or_else(damage)?,
+                Kind::Entry if index <= lane.progress.index => {}
+                Kind::Entry => {
+                    self.end_checkpoint(lane, input);
+                    lane.add_entry(index, bytes, 0)?;
+                }
+            }
+        }
+        if self.parts.is_empty() {
+            self.end_checkpoint(lane, input);
+            lane.progress.stage = Stage::Replay;
+        }
+        lane.close(None);
+        Ok(())
+    }
+
+    fn take_block(&mut self, lane: &mut Lane, block: &[u8], input: &Input) -> Option<()> {
+        let mut open = std::mem::take(&mut lane.open);
+        let mut close_if_full = |open: &mut EffectLog| {
+            if open.len() >= BATCH_BYTES {
+                lane.open = std::mem::take(open);
+                lane.close(None);
+            }
+        };
+        self.values.as_mut()?.read(block, |head, value| {
+            open.create(head, value, input.entry.closed_bytes, &mut close_if_full)
+        })?;
+        lane.open = open;
+        Some(())
+    }
+
+    /// Replaces the users, libraries and indexes in one batch.
+    fn end_checkpoint(&mut self, lane: &mut Lane, input: &Input) {
+        let Some(Values { system, .. }) = self.values.take().filter(|_| self.shard == 0) else {
+            return;
+        };
+        for section in COPIED_SECTIONS {
+            let own = input.system.table(section).iter();
+            let removed = own.filter(|(name, _)| system.get(section, name).is_none());
+            removed.for_each(|(name, _)| lane.open.edit_system(section, name, None));
+            for (name, value) in system.table(section).iter() {
+                lane.open.edit_system(section, name, Some(value));
+            }
+        }
+    }
+}

@@ -1,0 +1,16 @@
+//! A standby is a database that follows another's archive (ADR 84).
+//!
+//! - [`role`]: the replicated record that makes a database a primary or a standby.
+//! - [`progress`]: one shard's position, which is logged with the effects that lead to it.
+//! - [`follower`]: turns the archive into batches for the shards, with `lane` for one shard's
+//!   batches and `load` for a base.
+//! - [`promotion`]: the steps of a planned or forced switch.
+
+pub mod follower;
+mod lane;
+mod load;
+pub mod progress;
+pub mod promotion;
+pub mod role;
+
+pub use lane::Batch;

@@ -1,0 +1,191 @@
+//! Decides the next step of a promotion from the state of both databases.
+//!
+//! It keeps no state, so an interrupted promotion continues when it is started again. An order
+//! names the revision that it is based on, so outdated and concurrent orders are refused.
+
+use replication::fault::{Fault, is_planted};
+use serde::{Deserialize, Serialize};
+
+use super::progress::Progress;
+use super::role::{Mode, Role, Source, Standby, Switch, Token};
+use crate::Result;
+use crate::seal::Seal;
+
+const OWN_SEALED: &str = "its own archive is sealed. Restart it with a new --archive prefix first";
+
+/// The reply to STANDBY STATUS.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Status {
+    pub role: Role,
+    pub history: u64,
+    pub shard_count: usize,
+    pub delay_ms: u64,
+    /// The committed positions of the shards that the node leads, read under this role.
+    pub shards: Vec<(u16, Progress)>,
+    /// Under this role, a step has found no further cut for them.
+    pub is_caught_up: bool,
+    pub error: Option<String>,
+    pub source_seal: Option<Seal>,
+    /// The database's own archive, and its newest log object while it is restorable.
+    pub archive: Source,
+    pub archive_object: Option<u64>,
+    pub is_sealed: bool,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Step {
+    Done,
+    Wait(String),
+    AtStandby(Role),
+    AtPrimary(Role),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Force {
+    /// The time of the last cut to apply. A standby with a delay needs it.
+    pub until_ms: Option<i64>,
+    /// The source is lost: take over with what has been applied, and leave no seal.
+    pub is_offline: bool,
+}
+
+impl Status {
+    /// Adds the status of another leader to that of the first shard's.
+    pub fn merge(mut self, other: Status) -> Status {
+        if other.role == self.role {
+            self.shards.extend(other.shards);
+            self.shards.sort_by_key(|(shard, _)| *shard);
+            self.shards.dedup();
+            self.is_caught_up &= other.is_caught_up;
+            self.error = self.error.or(other.error);
+        }
+        self
+    }
+
+    /// `None` until each shard has one report.
+    fn positions(&self) -> Option<impl Iterator<Item = &Progress> + Clone> {
+        let is_whole = self.shards.iter().map(|it| usize::from(it.0)).eq(0..self.shard_count);
+        (is_whole && self.role.is_confirmed).then(|| self.shards.iter().map(|it| &it.1))
+    }
+
+    fn wait(&self, what: &str) -> Step {
+        Step::Wait(self.error.as_ref().map_or(what.into(), |error| format!("{what}: {error}")))
+    }
+
+    fn order(&self, mode: impl Into<Mode>) -> Step {
+        Step::AtStandby(self.role.next(mode.into()))
+    }
+
+    /// The id of this primary's next switch, or of the one that has demoted it.
+    fn switch_id(&self) -> Option<u64> {
+        match &self.role.mode {
+            Mode::Primary => Some(self.history ^ self.role.revision),
+            Mode::Sealed => None,
+            Mode::Standby(standby) => standby.handover.map(|token| token.id),
+        }
+    }
+}
+
+/// The standby catches up, the primary is demoted, and the standby receives its token.
+pub fn planned(own: &Status, primary: &Status) -> Result<Step> {
+    let Some(standby) = own.role.standby() else {
+        let token = primary.role.standby().and_then(|it| it.handover);
+        let is_done =
+            own.role.mode == Mode::Primary && token.is_some_and(|it| it.history == own.history);
+        return is_done.then_some(Step::Done).ok_or("the server at --at is not a standby".into());
+    };
+    let switch = standby.switch.filter(|switch| Some(switch.id) == primary.switch_id());
+    let is_demoted = primary.role.mode != Mode::Primary;
+    match switch {
+        Some(Switch { is_cancelled: true, .. }) => return Ok(cancel(own, primary)),
+        None if is_demoted => return Err("the server at --primary is not a primary".into()),
+        _ if own.is_sealed => return Err(OWN_SEALED.into()),
+        _ if own.archive.location.is_empty() => {
+            return Err(
+                "the standby needs an --archive of its own for the old primary to follow".into()
+            );
+        }
+        _ => {}
+    }
+    let Some(mut positions) = own.positions() else { return Ok(own.wait("the standby's leaders")) };
+    if positions.clone().any(|it| it.is_loading() || it.epoch < standby.since) {
+        return Ok(own.wait("the standby to load its data"));
+    } else if positions.clone().any(|it| it.history != primary.history) {
+        return Err("the standby does not follow the server at --primary".into());
+    } else if own.source_seal.is_some() || standby.until_cut.is_some() {
+        return Err("a forced promotion has begun. Finish it, or run quoring-ctl follow".into());
+    }
+    let Some(Switch { id, .. }) = switch else {
+        let switch = primary.switch_id().map(|id| Switch { id, is_cancelled: false });
+        return Ok(own.order(Standby { switch, until_ms: Some(i64::MAX), ..standby.clone() }));
+    };
+    let has_token = |it: &Progress| it.token.is_some_and(|token| token.id == id);
+    Ok(match own.archive_object {
+        _ if is_demoted && (positions.all(has_token) || is_planted(Fault::PromotesEarly)) => {
+            own.order(Mode::Primary)
+        }
+        _ if is_demoted => own.wait("the primary's last writes"),
+        _ if !own.is_caught_up || own.error.is_some() => own.wait("the standby to catch up"),
+        _ if primary.archive_object.is_none() => own.wait("the primary's archive to work"),
+        None => own.wait("the standby's own archive to work"),
+        Some(object) => {
+            let (history, shard_count) = (own.history, own.shard_count as u64);
+            let handover = Some(Token { id, history, object, shard_count });
+            let demoted = Standby::new(own.archive.clone(), primary.role.revision + 1);
+            Step::AtPrimary(primary.role.next(Standby { handover, ..demoted }.into()))
+        }
+    })
+}
+
+/// Undoes an unfinished planned switch. The primary resumes only once the standby has given up.
+pub fn cancel(own: &Status, primary: &Status) -> Step {
+    match own.role.standby().and_then(|standby| Some((standby, standby.switch?))) {
+        Some((_, switch)) if Some(switch.id) != primary.switch_id() => Step::Done,
+        Some((_, switch)) if switch.is_cancelled => {
+            Step::AtPrimary(primary.role.next(Mode::Primary))
+        }
+        Some((standby, _)) => own.order(standby.resumed()),
+        None => Step::Done,
+    }
+}
+
+/// The standby catches up, stops all shards at one cut, and seals the source there.
+pub fn forced(own: &Status, force: Force) -> Result<Step> {
+    let standby = match &own.role.mode {
+        _ if own.is_sealed => return Err(OWN_SEALED.into()),
+        Mode::Primary => return Ok(Step::Done),
+        Mode::Sealed if force.is_offline => return Ok(own.order(Mode::Primary)),
+        Mode::Sealed => {
+            return Err("it was replaced by its standby. --offline overrides that".into());
+        }
+        Mode::Standby(standby) => &**standby,
+    };
+    if own.source_seal.is_some_and(|seal| seal.by != own.history) && !force.is_offline {
+        return Err("another standby has been promoted, and has sealed the source".into());
+    } else if own.delay_ms > 0 && force.until_ms.is_none() && !force.is_offline {
+        return Err("the standby has a delay. Choose the moment with --to or --latest".into());
+    }
+    let Some(positions) = own.positions() else { return Ok(own.wait("the standby's leaders")) };
+    let (until_ms, first) = (force.until_ms.unwrap_or(i64::MAX), own.shards.first().map(|it| it.1));
+    let is_valid =
+        |it: &Progress| it.epoch >= standby.since && Some(it.history) == first.map(|it| it.history);
+    let reach = positions.clone().map(|it| it.reach).max().unwrap_or(0);
+    let is_aligned =
+        positions.clone().all(|it| it.is_at(reach)) || is_planted(Fault::PromotesUnaligned);
+    if positions.clone().any(|it| it.time_ms > until_ms) {
+        return Err("the standby is past that time. quoring-ctl restore can go back".into());
+    }
+    Ok(match standby.until_cut {
+        _ if !force.is_offline && standby.until_ms != Some(until_ms) => {
+            own.order(Standby { until_ms: Some(until_ms), ..standby.resumed() })
+        }
+        _ if !positions.clone().all(is_valid) => own.wait("the standby to load its data"),
+        None if !force.is_offline && !own.is_caught_up => own.wait("the standby to catch up"),
+        cut if cut != Some(reach) => {
+            own.order(Standby { until_cut: Some(reach), ..standby.clone() })
+        }
+        _ if !is_aligned => own.wait("all shards to reach one cut"),
+        _ if force.is_offline || own.source_seal.is_some() => own.order(Mode::Primary),
+        _ if !standby.seals => own.order(Standby { seals: true, ..standby.clone() }),
+        _ => own.wait("the seal"),
+    })
+}

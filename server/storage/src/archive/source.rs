@@ -1,0 +1,35 @@
+//! The archive that a standby follows.
+
+use archive::Result;
+use archive::catalogue::Catalogue;
+use archive::standby::follower::HAS_OWN_DATA;
+use archive::standby::role::{Role, Source};
+use base::config::Config;
+use base::directory::orders::StandbyStep;
+use engine::keyspace::Shards;
+
+use super::open_readable;
+
+pub fn run(step: &mut StandbyStep) {
+    // On failure, this thread shares the first core's CPU.
+    let _ = runtime::processors::unpin_thread();
+    let open = || open_readable(&step.settings, &step.encryption);
+    let store = step.store.take().map_or_else(open, Ok);
+    step.output = step.follower.step(store.as_deref().map_err(String::clone), &step.input);
+    // An archive that was empty may have become an encrypted one.
+    step.store = store.ok().filter(|_| step.output.error.is_none());
+}
+
+pub fn shard_count(config: &Config) -> Result<usize> {
+    let source = Source { location: config.standby.location.clone(), ..Source::default() };
+    let settings = config.standby.source_settings(&source, &config.archive);
+    let newest = Catalogue::fetch(&*open_readable(&settings, &config.encryption)?)?;
+    Ok(newest.ok_or("there is no archive")?.shards.len())
+}
+
+/// Fails for the data of a primary that was never a standby.
+pub fn check_empty(shards: &Shards) -> Result<()> {
+    let has_role = shards.get(0).is_some_and(|first| Role::of(first.system.records()).is_some());
+    let has_own = shards.held().any(|shard| shard.upstream.is_none() && shard.key_count() > 0);
+    if has_own && !has_role { Err(HAS_OWN_DATA.into()) } else { Ok(()) }
+}

@@ -1,0 +1,207 @@
+//! A primary and its standby, each a cluster with faults of its own, on one clock.
+//!
+//! An operator switches between them, and sometimes cancels or abandons a switch. The clients move
+//! along, so one history must be linearizable across the switches. A forced promotion ends the run.
+
+use std::mem::swap;
+
+use archive::catalogue::Catalogue;
+use archive::plan::{Plan as Restore, Target};
+use archive::seal::Seal;
+use archive::standby::progress::Stage;
+use archive::standby::promotion::{self, Force, Status, Step};
+use archive::standby::role::Mode;
+use engine::keyspace::digest::{Digest, digest_of_database};
+use engine::rng::Rng;
+use replication::buggify;
+
+use super::outcome::Outcome;
+use super::plan::{Plan, Trouble};
+use super::world::World;
+use crate::sim::hosts::Hosts;
+use crate::sim::node::Waiting;
+
+const TICK_NS: u64 = 10_000_000;
+/// A promotion gets this long under faults. Then the faults cease, and it must finish.
+const FAULTY_TICKS: u64 = 600;
+const CALM_TICKS: u64 = 9_000;
+const SWITCHES: usize = 2;
+
+type Next<'a> = &'a dyn Fn(&Status, &Status) -> archive::Result<Step>;
+
+struct Pair {
+    primary: World,
+    standby: World,
+    now_ns: u64,
+    rng: Rng,
+}
+
+/// Runs one seed, without the workloads whose checks know only one cluster.
+pub fn run(plan: Plan) -> Result<Outcome, String> {
+    let plan = Plan { archives: true, kinds: plan.kinds.min(Trouble::IN_ONE_ROW), ..plan };
+    let plan = Plan { waits: false, tells: false, caches: false, rights: false, ..plan };
+    let plan = Plan { probes: false, searches: false, upgrades: false, grows: false, ..plan };
+    let plan = Plan { splits: false, loses_node: false, operations: 0, ..plan };
+    buggify::end();
+    if plan.buggify {
+        buggify::begin(plan.seed);
+    }
+    let [first, second] = Hosts::of_regions();
+    let primary = World::with_hosts(plan, first)?;
+    let standby = World::with_hosts(Plan { seed: plan.seed ^ 0x57A4_DB00, ..plan }, second)?;
+    let mut pair = Pair { primary, standby, now_ns: 0, rng: Rng::new(!plan.seed) };
+    for _ in 0..SWITCHES {
+        pair.switch()?;
+    }
+    pair.force()?;
+    let Pair { mut primary, standby, .. } = pair;
+    primary.outcome.add(&standby.outcome);
+    primary.history.disks_were_full = primary.outcome.disks_full > 0;
+    primary.history.check().map(|()| primary.outcome)
+}
+
+impl Pair {
+    fn switch(&mut self) -> Result<(), String> {
+        (0..self.rng.below(300)).try_for_each(|_| self.tick())?;
+        let (ticks, cancels) = (self.rng.below(60), self.rng.below(2) == 0);
+        let cancel = |own: &Status, primary: &Status| Ok(promotion::cancel(own, primary));
+        if self.drive(&promotion::planned, ticks)?.is_some() && cancels {
+            self.drive(&cancel, ticks)?;
+        }
+        // As with `quoring-ctl`, a switch that stalls is cancelled and repeated.
+        if self.drive(&promotion::planned, FAULTY_TICKS)?.is_some() {
+            self.finish(&cancel)?;
+            self.finish(&promotion::planned)?;
+        }
+        let Pair { primary, standby, .. } = self;
+        primary.left = 0;
+        (0..primary.clients.len()).for_each(|client| primary.drop_client(client));
+        primary.left = 0;
+        swap(&mut primary.history, &mut standby.history);
+        swap(&mut primary.transactions, &mut standby.transactions);
+        (standby.last_value, standby.last_connection) =
+            (primary.last_value, primary.last_connection);
+        swap(primary, standby);
+        Ok(())
+    }
+
+    fn force(&mut self) -> Result<(), String> {
+        (0..self.rng.below(300)).try_for_each(|_| self.tick())?;
+        self.finish(&|own, _| promotion::forced(own, Force { until_ms: None, is_offline: false }))?;
+        let store = &self.primary.hosts.store().inner;
+        let seal = Seal::fetch(store)?.ok_or("the archive is not sealed")?;
+        let catalogue = Catalogue::fetch(store)?.unwrap_or_default();
+        // A short window may have dropped the cut.
+        let restore = Restore::find(store, &catalogue, &Target::Cut(seal.cut))?;
+        let restored = restore.map(|plan| self.primary.restore_cut(&plan)).transpose()?;
+        self.calm_down()?;
+        self.finish(&|_, primary| match primary.role.mode {
+            Mode::Sealed if primary.role.is_confirmed => Ok(Step::Done),
+            _ => Ok(Step::Wait("the seal".into())),
+        })?;
+        for shard in restored.iter().flat_map(|shards| shards.held()) {
+            // Keys expire once it is promoted.
+            let id = shard.id();
+            if !self.standby.plan.ending_keys
+                && newest(&self.standby, id) != Some(digest_of_database(shard, 0))
+            {
+                return Err(format!("promoted shard {id} differs from cut {}", seal.cut));
+            }
+        }
+        (0..100).try_for_each(|_| self.tick())?;
+        (self.primary.written_ns, self.primary.calm_since_ns) = (None, self.primary.now_ns);
+        (0..50).try_for_each(|_| self.tick())?;
+        self.primary.written_ns.map_or(Ok(()), |_| Err("a sealed primary takes a write".into()))
+    }
+
+    fn finish(&mut self, next: Next<'_>) -> Result<(), String> {
+        if self.drive(next, FAULTY_TICKS)?.is_none() {
+            return Ok(());
+        }
+        self.calm_down()?;
+        let Some(awaited) = self.drive(next, CALM_TICKS)? else { return Ok(()) };
+        let statuses = [&self.standby, &self.primary].map(status);
+        Err(format!("waited in vain for {awaited}: {statuses:?}"))
+    }
+
+    fn calm_down(&mut self) -> Result<(), String> {
+        for world in [&mut self.primary, &mut self.standby].into_iter().filter(|it| !it.calm) {
+            world.calm_down()?;
+            world.hosts.store().end_faults();
+        }
+        Ok(())
+    }
+
+    /// Acts as `quoring-ctl promote`. Returns what it still awaits.
+    fn drive(&mut self, next: Next<'_>, ticks: u64) -> Result<Option<String>, String> {
+        let mut awaited = "a leader".to_owned();
+        for _ in 0..ticks {
+            let seen = status(&self.standby).zip(status(&self.primary));
+            // The state changes while an order is under way.
+            self.tick()?;
+            let Some(((at_standby, own), (at_primary, primary))) = seen else { continue };
+            let (world, machine, role) = match next(&own, &primary) {
+                Ok(Step::Done) => return Ok(None),
+                Ok(Step::AtStandby(role)) => (&mut self.standby, at_standby, role),
+                Ok(Step::AtPrimary(role)) => (&mut self.primary, at_primary, role),
+                Ok(Step::Wait(what)) | Err(what) => {
+                    awaited = what;
+                    continue;
+                }
+            };
+            world.history.note(world.now_ns, || format!("order: {role:?}"));
+            world.add_to_all(machine, || Waiting::Role(role.clone()));
+        }
+        Ok(Some(awaited))
+    }
+
+    fn tick(&mut self) -> Result<(), String> {
+        self.now_ns += TICK_NS;
+        if self.primary.left == 0 && self.rng.below(8) == 0 {
+            self.primary.left = 6;
+            self.primary.wake_clients();
+        }
+        self.primary.run_to(self.now_ns).map_err(|error| format!("primary: {error}"))?;
+        self.standby.run_to(self.now_ns).map_err(|error| format!("standby: {error}"))?;
+        self.compare()
+    }
+
+    /// A shard of the standby has what the primary had at its position.
+    fn compare(&mut self) -> Result<(), String> {
+        let machine = self.rng.below(self.standby.machines.len() as u64) as usize;
+        let Some(figures) = self.standby.see(machine, 0).map(|it| it.standby()) else {
+            return Ok(());
+        };
+        if figures.mismatches > 0 {
+            return Err("the standby reports that it differs from its source".into());
+        }
+        // The other shards of a follower may be ahead of its role.
+        let Some(role) = figures.status.role.standby().filter(|it| !it.is_promoting()) else {
+            return Ok(());
+        };
+        let Some(seen) = self.standby.see(machine, 0) else { return Ok(()) };
+        let follows =
+            seen.upstream(0).filter(|it| it.stage == Stage::Follow && it.epoch >= role.since);
+        if let Some((progress, (_, digest))) = follows.zip(seen.memory(0))
+            && let Some(had) = self.primary.digests.get(&(0, progress.index))
+            && *had != digest
+        {
+            return Err(format!("the standby differs from the primary at {progress:?}"));
+        }
+        Ok(())
+    }
+}
+
+/// The first shard's leader, and the merged status of all leaders. Any of them may be deposed.
+fn status(world: &World) -> Option<(usize, Status)> {
+    let leader =
+        |shard| world.leaders.range((shard, 0)..(shard + 1, 0)).next_back().map(|it| *it.1);
+    let of = |shard| Some(world.see(leader(shard)?, 0)?.standby().status);
+    let first = of(0)
+        .filter(|_| leader(0).and_then(|at| world.see(at, 0)).is_some_and(|it| it.serves()))?;
+    Some((leader(0)?, world.shards().skip(1).filter_map(of).fold(first, Status::merge)))
+}
+
+fn newest(world: &World, shard: u16) -> Option<Digest> {
+    world.digests.range((shard, 0)..(shard + 1, 0)).next_back().map(|(_, digest)| *digest)
+}

@@ -1,0 +1,187 @@
+//! Tests standbys and their promotion, with standalone servers and clusters.
+
+use tests::harness::site::Site;
+use tests::harness::{Cluster, Server, Value};
+
+const KEY: &str = "--encryption-key file:@key";
+
+const FILL: &[&str] = &[
+    "MSET k 1 x 2",
+    "SET brief 1 EX 1000",
+    "HSETEX doc:1 EX 1000 FIELDS 1 t red",
+    "XADD stream * f v",
+    "JSON.SET json $ [1,{\"a\":2}]",
+    "BF.ADD filter a",
+    "SETRANGE long 9000000 end",
+    "EVAL for\tn=1,9000\tdo\tredis.call('RPUSH','list',n..'-element')end 0",
+    "COPY list copy DB 3 REPLACE",
+    "ACL SETUSER reader on >secret",
+    "FUNCTION LOAD REPLACE #!lua\tname=a\nredis.register_function('f',function()return(7)end)",
+];
+
+fn ask(server: &Server, command: &str) -> String {
+    server.client().unwrap().run(command).unwrap().flat()
+}
+
+#[track_caller]
+fn wait(server: &Server, command: &str, part: &str) {
+    server.client().unwrap().await_reply(command, part).unwrap();
+}
+
+#[track_caller]
+fn await_equal(standby: &Server, primary: &Server) {
+    wait(standby, "DEBUG DIGEST", &ask(primary, "DEBUG DIGEST"));
+}
+
+fn fill(server: &Server) {
+    let mut client = server.client().unwrap();
+    for command in FILL {
+        client.send(&command.split(' ').collect::<Vec<_>>()).unwrap();
+        assert!(!matches!(client.read().unwrap(), Value::Error(_)), "{command}");
+    }
+}
+
+fn archived(site: &Site, name: &str, flags: &str) -> Server {
+    let server = site.start(name, flags).unwrap();
+    wait(&server, "INFO archive", "archive_status:ok");
+    server
+}
+
+fn pair() -> (Site, Server, Server) {
+    let site = Site::new().unwrap();
+    let primary = archived(&site, "east", "--archive @a --shards 3");
+    ask(&primary, "MSET k 1 x 2");
+    let standby = archived(&site, "west", "--archive @b --standby-of @a");
+    await_equal(&standby, &primary);
+    (site, primary, standby)
+}
+
+fn switch(site: &Site, standby: &Server, primary: &Server) {
+    site.run(standby, &format!("promote --primary {}", primary.address()), true);
+}
+
+#[test]
+fn encrypted_cluster_follows_through_a_failover_and_switches_without_a_copy() {
+    let site = Site::new().unwrap();
+    std::fs::write(site.path("key"), "1".repeat(64)).unwrap();
+    let first = site.start("east", &format!("--shards 4 {KEY}")).unwrap();
+    fill(&first);
+    ask(&first, "FT.CREATE i PREFIX 1 doc: SCHEMA t TAG");
+    first.stop().unwrap();
+    let primary = archived(&site, "east", &format!("--archive @a {KEY}"));
+    let flags = "--standby-of @a --archive @b --archive-every 200ms --election-timeout-ms 3000";
+    let flags = site.expand(&format!("{flags} {KEY}"));
+    let mut cluster = Cluster::start_with(3, &flags.split(' ').collect::<Vec<_>>()).unwrap();
+    cluster.await_reply(0, "GET k", "1").unwrap();
+    fill(&primary);
+    cluster.kill(cluster.leader().unwrap()).unwrap();
+    fill(&primary);
+    let leader = cluster.leader().unwrap();
+    let follower = (0..3).filter(|it| *it != leader).find_map(|it| cluster.servers[it].as_ref());
+    let standby = follower.unwrap();
+    await_equal(standby, &primary);
+    wait(standby, "FT.SEARCH i @t:{red} NOCONTENT", "doc:1");
+    assert_eq!(ask(standby, "AUTH reader secret"), "OK");
+
+    switch(&site, standby, &primary);
+    assert_eq!(["INCR k", "FCALL f 0"].map(|it| ask(standby, it)), ["2", "7"]);
+    assert!(ask(&primary, "INCR k").contains("READONLY"));
+    wait(&primary, "GET k", "2");
+    assert!(ask(&primary, "INFO standby").contains("standby_shard_loads:0"));
+    switch(&site, &primary, standby);
+    assert_eq!(ask(&primary, "INCR k"), "3");
+    await_equal(standby, &primary);
+}
+
+#[test]
+fn standby_changes_nothing_by_itself() {
+    let (_site, primary, standby) = pair();
+    for command in ["DEBUG SET-ACTIVE-EXPIRE 0", "SET brief 1 PX 1"] {
+        ask(&primary, command);
+    }
+    wait(&standby, "DBSIZE", "3");
+    let mut client = standby.client().unwrap();
+    let writes = "SET k 2;MSET k 2 x 3;FLUSHALL;ACL SETUSER a;FUNCTION FLUSH;BLPOP l 0;DEBUG RELOAD;\
+        FT.CREATE i SCHEMA t TAG;EVAL return(redis.call('DEL','k')) 0;MIGRATE 127.0.0.1 0 k 0 1";
+    for command in writes.split(';') {
+        assert!(client.run(command).unwrap().flat().contains("READONLY"), "{command}");
+    }
+    let reads = "WATCH brief;MULTI;GET brief;EXEC;MGET brief k x;KEYS *;SCAN 0;RANDOMKEY;TOUCH brief;\
+        CONFIG SET maxmemory-policy allkeys-lru maxmemory 1;SET k 2;CONFIG SET maxmemory 0";
+    reads.split(';').for_each(|command| drop(client.run(command).unwrap()));
+    assert_eq!(["EXISTS brief", "DBSIZE"].map(|it| ask(&standby, it)), ["0", "3"]);
+    ask(&primary, "GET brief");
+    wait(&standby, "DBSIZE", "2");
+    assert!(ask(&standby, "INFO standby").contains("standby_mismatches:0"));
+}
+
+#[test]
+fn forced_promotion_leaves_out_a_delayed_mistake_and_seals_the_primary() {
+    let (site, primary, standby) = pair();
+    let other = site.start("north", "--standby-of @a --standby-delay 1h").unwrap();
+    ask(&standby, "CONFIG SET standby-delay 1h");
+    ask(&primary, "SET k good");
+    site.run(&primary, "archive mark @a good", true);
+    let good = jiff::Timestamp::now();
+    ask(&primary, "FLUSHALL");
+    site.run(&primary, "archive mark @a bad", true);
+    assert!(site.run(&standby, "promote --force", false).contains("--to or --latest"));
+    site.run(&standby, &format!("promote --force --to {good}"), true);
+    assert_eq!(ask(&standby, "GETSET k new"), "good");
+    assert!(site.ctl("changes @a --surplus", true).contains("flush"));
+    assert!(site.run(&other, "promote --force --latest", false).contains("another standby"));
+
+    wait(&primary, "STANDBY STATUS", "\"mode\":\"sealed\"");
+    [primary, standby].into_iter().for_each(|server| server.kill().unwrap());
+    assert!(ask(&site.start("east", "").unwrap(), "SET k old").contains("READONLY"));
+    let standby = site.start("west", "--archive @b --standby-of @a").unwrap();
+    assert_eq!(ask(&standby, "GETSET k newer"), "new");
+    ask(&other, "CONFIG SET standby-delay no");
+    site.run(&other, "follow @b", true);
+    await_equal(&other, &standby);
+}
+
+#[test]
+fn further_standby_moves_to_the_new_primary_without_a_copy() {
+    let (site, primary, standby) = pair();
+    let other = site.start("north", "--standby-of @a").unwrap();
+    await_equal(&other, &primary);
+    let words = format!("promote --primary {}", primary.address());
+    assert!(site.run(&other, &words, false).contains("--archive of its own"));
+    site.run(&primary, &format!("promote --primary {}", standby.address()), false);
+    switch(&site, &standby, &primary);
+    ask(&standby, "SET k new");
+    wait(&other, "INFO standby", "the source has become a standby");
+    site.run(&other, "follow @b", true);
+    wait(&other, "GET k", "new");
+    assert!(ask(&other, "INFO standby").contains("standby_shard_loads:3"));
+    site.ctl("restore @a --latest --dir @restored", true);
+    assert_eq!(ask(&site.start("restored", "").unwrap(), "SET k 1"), "OK");
+}
+
+#[test]
+fn standby_outlives_a_split_and_the_loss_of_the_store() {
+    let (site, primary, standby) = pair();
+    primary.stop().unwrap();
+    for (name, flags, cause) in [
+        ("east", "--standby-of @b", "keys of its own"),
+        ("new", "--standby-of @typo", "cannot read"),
+        ("new", "--standby-of @a --shards 2", "has 3 shards"),
+        ("new", "--standby-of @a --archive @a", "must differ"),
+    ] {
+        assert!(site.refuses(name, flags).unwrap().contains(cause), "{flags}");
+    }
+    let primary = archived(&site, "east", "--archive @c --shards 5");
+    ask(&primary, "SET k split");
+    assert!(site.run(&standby, "follow @c", false).contains("has 5 shards"));
+    assert_eq!(ask(&standby, "GET k"), "1");
+    standby.stop().unwrap();
+    let standby = site.start("west", "--shards 5").unwrap();
+    await_equal(&standby, &primary);
+
+    primary.kill().unwrap();
+    std::fs::remove_dir_all(site.path("c")).unwrap();
+    site.run(&standby, "promote --force --timeout 1s", false);
+    site.run(&standby, "promote --force --offline", true);
+    assert_eq!(ask(&standby, "GETSET k 1"), "split");
+}

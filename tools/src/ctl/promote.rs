@@ -1,0 +1,249 @@
+//! `quoring-ctl promote` and `follow`. `archive::standby::promotion` decides the steps.
+
+use std::io::Write;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Error, Result, bail, ensure};
+use archive::standby::promotion::{self, Force, Status, Step};
+use archive::standby::role::{Mode, Role, Source, Standby};
+use base::config::archive::parse_duration;
+
+use super::archive::time;
+use super::client::{Link, Server, command, is_transient};
+use super::masters::Masters;
+use super::status::Info;
+
+const POLL: Duration = Duration::from_millis(20);
+/// Shorter waits are not printed.
+const QUIET: Duration = Duration::from_secs(1);
+
+#[derive(clap::Args)]
+#[group(skip)]
+#[command(group(clap::ArgGroup::new("kind").required(true)))]
+pub struct Options {
+    /// Switch without losing a write. This primary becomes the standby
+    #[arg(long, value_name = "HOST:PORT", group = "kind")]
+    primary: Option<String>,
+    /// Take over without the primary, at the last cut in its archive, and seal that archive
+    #[arg(long, group = "kind")]
+    force: bool,
+    /// With --force: apply no writes after this time
+    #[arg(long, value_name = "TIME", value_parser = time::parse, conflicts_with = "primary")]
+    to: Option<i64>,
+    /// With --force: apply all writes, despite standby-delay
+    #[arg(long, conflicts_with_all = ["primary", "to"])]
+    latest: bool,
+    /// With --force: the archive is lost too, so keep what is applied and leave no seal
+    #[arg(long, conflicts_with_all = ["primary", "to", "latest"])]
+    offline: bool,
+    /// Give up after this time without progress. A planned switch is then undone
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "30s")]
+    timeout: u64,
+}
+
+#[derive(clap::Args)]
+pub struct FollowOptions {
+    /// The primary's --archive. Without it, an unfinished promotion is cancelled
+    archive: Option<String>,
+    /// The address of its S3 server
+    #[arg(long, value_name = "URL", requires = "archive")]
+    archive_endpoint: Option<String>,
+    /// The region of its bucket
+    #[arg(long, value_name = "NAME", requires = "archive")]
+    archive_region: Option<String>,
+}
+
+struct Promotion<'a, W> {
+    standby: Database,
+    primary: Option<Database>,
+    timeout: Duration,
+    /// The time of the standby's cut before its last order.
+    cut_ms: Option<i64>,
+    out: &'a mut W,
+}
+
+pub fn promote(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
+    let at = |address: &String| {
+        Database::open(&server.at(address).context("--primary needs HOST:PORT")?)
+    };
+    let primary = options.primary.as_ref().map(at).transpose();
+    let primary = primary.context("a planned switch needs the primary; see --force")?;
+    let (standby, timeout) = (Database::open(server)?, Duration::from_millis(options.timeout));
+    let mut run = Promotion { standby, primary, timeout, cut_ms: None, out };
+    if !options.force {
+        return switch(&mut run);
+    }
+    let until_ms = options.to.or(options.latest.then_some(i64::MAX));
+    let force = Force { until_ms, is_offline: options.offline };
+    run.drive(|own, _| promotion::forced(own, force)).context("the server was not promoted")?;
+    let Some(cut_ms) = run.cut_ms else {
+        writeln!(out, "{} is a primary", server.address())?;
+        return Ok(true);
+    };
+    writeln!(out, "{} is the primary, with the data of {}", server.address(), time::both(cut_ms))?;
+    let fence = match options.offline {
+        true => "The old archive is NOT sealed: stop the old primary, or it keeps taking writes.",
+        false => {
+            "The old primary takes writes until it sees the seal of its archive. Move the clients \
+             now.\nquoring-ctl changes ARCHIVE --surplus lists its later writes."
+        }
+    };
+    writeln!(out, "{fence}")?;
+    Ok(true)
+}
+
+fn switch(run: &mut Promotion<'_, impl Write>) -> Result<bool> {
+    if let Err(error) = run.drive(promotion::planned) {
+        run.drive(|own, primary| Ok(promotion::cancel(own, primary))).with_context(|| {
+            format!(
+                "{error:#}. The switch is UNFINISHED, and both may refuse writes. Repeat this \
+                 command, or run promote --force at the one that is left"
+            )
+        })?;
+        // An order whose reply was lost may have completed the switch.
+        let primary = run.primary.as_mut().map(Database::status).transpose()?.unwrap_or_default();
+        if promotion::planned(&run.standby.status()?, &primary) != Ok(Step::Done) {
+            return Err(error.context("the roles are unchanged"));
+        }
+    }
+    let address = run.standby.server.address();
+    writeln!(
+        run.out,
+        "{address} is the primary, and the old primary is its standby. Move the clients now."
+    )?;
+    Ok(true)
+}
+
+impl<W: Write> Promotion<'_, W> {
+    fn drive(&mut self, next: impl Fn(&Status, &Status) -> archive::Result<Step>) -> Result<()> {
+        let (mut since, mut stamps, mut shown) = (Instant::now(), Vec::new(), String::new());
+        let began = since;
+        loop {
+            let awaited = match self.step(&next) {
+                Ok((Step::Done, _)) => return Ok(()),
+                Ok((Step::Wait(awaited), own)) => {
+                    let new: Vec<_> = own.shards.iter().map(|(_, it)| it.stamp).collect();
+                    if !own.is_caught_up && new != std::mem::replace(&mut stamps, new.clone()) {
+                        since = Instant::now();
+                    }
+                    awaited
+                }
+                Ok(_) => {
+                    since = Instant::now();
+                    continue;
+                }
+                Err(error) if is_transient(&error) => format!("a leader: {error:#}"),
+                Err(error) => return Err(error),
+            };
+            ensure!(since.elapsed() < self.timeout, "timed out waiting for {awaited}");
+            if began.elapsed() > QUIET && awaited != shown {
+                writeln!(self.out, "waiting for {awaited}")?;
+                self.out.flush()?;
+                shown = awaited;
+            }
+            std::thread::sleep(POLL);
+        }
+    }
+
+    fn step(
+        &mut self,
+        next: impl Fn(&Status, &Status) -> archive::Result<Step>,
+    ) -> Result<(Step, Status)> {
+        let primary = self.primary.as_mut().map(Database::status).transpose()?;
+        let own = self.standby.status()?;
+        let step = next(&own, &primary.unwrap_or_default()).map_err(Error::msg)?;
+        match (&step, &mut self.primary) {
+            (Step::AtStandby(role), _) => {
+                self.cut_ms = own.shards.first().map(|(_, it)| it.time_ms).filter(|ms| *ms > 0);
+                self.standby.set(role)?;
+            }
+            (Step::AtPrimary(role), Some(primary)) => primary.set(role)?,
+            _ => {}
+        }
+        Ok((step, own))
+    }
+}
+
+pub fn follow(options: &FollowOptions, server: &Server, out: &mut impl Write) -> Result<bool> {
+    let mut database = Database::open(server)?;
+    let role = database.status()?.role;
+    let Mode::Standby(before) = &role.mode else {
+        bail!("the server is not a standby. Start one in an empty directory with --standby-of");
+    };
+    ensure!(role.revision > 0, "the standby has not begun. Correct --standby-of, and restart it");
+    let mut standby = before.resumed();
+    if let Some(location) = options.archive.clone() {
+        let [endpoint, region] = [&options.archive_endpoint, &options.archive_region]
+            .map(|it| it.clone().unwrap_or_default());
+        standby = Standby {
+            source: Source { location, endpoint, region },
+            epoch: role.revision + 1,
+            ..standby
+        };
+    }
+    let location = standby.source.location.clone();
+    database.set(&role.next(standby.into()))?;
+    let timeout = Duration::from_secs(30);
+    let mut run = Promotion { standby: database, primary: None, timeout, cut_ms: None, out };
+    run.drive(|own, _| match &own.error {
+        Some(error) => Err(format!("the standby keeps trying {location}: {error}")),
+        None if own.is_caught_up => Ok(Step::Done),
+        None => Ok(Step::Wait("the standby to catch up".into())),
+    })?;
+    writeln!(out, "{} follows {location}", server.address())?;
+    Ok(true)
+}
+
+/// Connections stay open, since a round trip between regions adds to the pause of a switch.
+struct Database {
+    server: Server,
+    is_spread: bool,
+    /// The first shard's leader comes first.
+    links: Vec<Link>,
+}
+
+impl Database {
+    fn open(server: &Server) -> Result<Database> {
+        let info = Info::parse(&command(server, &["INFO", "replication", "standby"])?);
+        let address = server.address();
+        ensure!(
+            info.text("standby_role").is_ok(),
+            "{address} is starting, or lacks standbys: upgrade it"
+        );
+        Ok(Database { server: server.clone(), is_spread: info.is_spread(), links: Vec::new() })
+    }
+
+    fn status(&mut self) -> Result<Status> {
+        let mut links = std::mem::take(&mut self.links);
+        if links.is_empty() {
+            let mut leaders = match self.is_spread {
+                true => Masters::ask(&self.server).map_err(std::io::Error::other)?,
+                false => Masters::alone(&self.server),
+            };
+            let first = leaders.place_of_slot(0);
+            leaders.servers.swap(0, first);
+            links = leaders.servers.iter().map(Link::open).collect::<Result<_>>()?;
+        }
+        links.iter_mut().try_for_each(|link| link.send(&["STANDBY", "STATUS"]))?;
+        let read = |link: &mut Link| Ok(serde_json::from_slice(&link.read()?.checked()?.bytes()?)?);
+        let all: Vec<Status> = links.iter_mut().map(read).collect::<Result<_>>()?;
+        let status = all.into_iter().reduce(Status::merge).unwrap_or_default();
+        // A shard may have moved to another node.
+        if !self.is_spread
+            || status.shards.len() == status.shard_count
+            || status.role.standby().is_none()
+        {
+            self.links = links;
+        }
+        Ok(status)
+    }
+
+    fn set(&mut self, role: &Role) -> Result<()> {
+        let words = ["STANDBY", "SET", &serde_json::to_string(role)?];
+        let reply = match self.links.first_mut() {
+            Some(link) => link.ask(&words),
+            None => Link::open(&self.server)?.ask(&words),
+        };
+        reply.and_then(|it| it.checked()).map(drop).inspect_err(|_| self.links.clear())
+    }
+}
