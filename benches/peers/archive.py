@@ -86,14 +86,16 @@ def wait(what: str, is_reached: Callable[[], object]) -> None:
 class Site:
     """A folder with a store and processes. They get none of the caller's AWS variables."""
 
-    def __init__(self, options: argparse.Namespace, stack: ExitStack) -> None:
+    def __init__(
+        self, options: argparse.Namespace, stack: ExitStack, host: str = "127.0.0.1"
+    ) -> None:
         self.options, self.stack = options, stack
         folder = tempfile.TemporaryDirectory(prefix="quoring-archive-", dir=options.dir)
         self.folder = Path(stack.enter_context(folder)).resolve()
         self.variables = {"HOME": str(self.folder), "QUORING_CLUSTER_TOKEN": os.urandom(16).hex()}
         (self.folder / "store").mkdir()
         self.archive = "s3://bench/archive" if options.weed else "mount/archive"
-        self.weed = self.start_weed() if options.weed else None
+        self.weed = self.start_weed(host) if options.weed else None
         self.set_store(is_there=True)
 
     def spawn(self, program: Path, flags: str) -> subprocess.Popen[bytes]:
@@ -104,12 +106,12 @@ class Site:
         self.stack.callback(child.kill)
         return child
 
-    def start_weed(self) -> subprocess.Popen[bytes]:
+    def start_weed(self, host: str) -> subprocess.Popen[bytes]:
         port, secret = free_port(), os.urandom(16).hex()
-        url = f"http://127.0.0.1:{port}"
+        url = f"http://{host}:{port}"
         self.variables |= {"AWS_ACCESS_KEY_ID": "bench", "AWS_SECRET_ACCESS_KEY": secret}
         self.variables["AWS_ENDPOINT_URL"] = url
-        flags = "-logtostderr server -dir=store -ip=127.0.0.1 -ip.bind=127.0.0.1 -volume.max=99"
+        flags = f"-logtostderr server -dir=store -ip={host} -ip.bind={host} -volume.max=99"
         flags += " -master.telemetry=false -master.volumeSizeLimitMB=512"
         flags += f" -s3 -s3.port={port} -s3.port.grpc={free_port()} -s3.port.iceberg=0"
         for part in ("master", "volume", "filer"):
@@ -120,7 +122,7 @@ class Site:
         weed = self.spawn(self.options.weed, flags)
         create = f"curl -sfm 9 --noproxy * --aws-sigv4 aws:amz:us-east-1:s3 -u bench:{secret}"
         create += f" -H x-amz-content-sha256:UNSIGNED-PAYLOAD -X PUT {url}/bench"
-        wait("SeaweedFS", lambda: Client(port) and subprocess.call(create.split()) == 0)
+        wait("SeaweedFS", lambda: subprocess.call(create.split()) == 0)
         return weed
 
     def set_store(self, is_there: bool) -> None:

@@ -18,7 +18,7 @@ use engine::system::Records;
 use crate::context::Context;
 use crate::mesh::standby::Report;
 use crate::metrics::archive::ArchiveFigures;
-use crate::metrics::standby::StandbyFigures;
+pub use crate::metrics::standby::StandbyFigures;
 
 #[derive(Default)]
 pub struct Standby {
@@ -122,10 +122,10 @@ impl Standby {
             return self.note_error(Some(HAS_OWN_DATA.into()));
         }
         let config = &context.config;
-        let settings = config.standby.source_settings(&role.source, &config.archive);
+        let settings = config.archive.of_source(&role.source);
         let last = self.idle.take().filter(|it| it.input.role.epoch == role.epoch);
         let (follower, store) = last.map(|it| (it.follower, it.store)).unwrap_or_default();
-        let delayed_ms = config.standby.delay_ms.map(|ms| context.now.unix_ms - ms as i64);
+        let delayed_ms = config.archive.standby.delay_ms.map(|ms| context.now.unix_ms - ms as i64);
         let until_ms = role.until_ms.or(delayed_ms).filter(|_| role.until_cut.is_none());
         let input = Input {
             until_ms: until_ms.unwrap_or(i64::MAX),
@@ -192,7 +192,7 @@ impl Standby {
             role,
             history: own_history(context),
             shard_count: context.shard_count(),
-            delay_ms: config.standby.delay_ms.unwrap_or(0),
+            delay_ms: config.archive.standby.delay_ms.unwrap_or(0),
             archive: Source { location, endpoint: s3.endpoint, region: s3.region },
             archive_object: is_well.then_some(archive.catalogue.object),
             is_sealed: archive.is_sealed,

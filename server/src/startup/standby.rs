@@ -9,7 +9,7 @@ use crate::storage::identity;
 
 /// A new standby takes the shard count of its source. Later starts do not need the store.
 pub fn prepare(config: &mut Config) -> Result<(), StartError> {
-    let location = &config.standby.location;
+    let location = &config.archive.standby.location;
     if location.is_empty() {
         return Ok(());
     } else if config.durability == Durability::None {
@@ -41,7 +41,7 @@ pub fn prepare(config: &mut Config) -> Result<(), StartError> {
 }
 
 pub fn check_data(config: &Config, shards: &Shards) -> Result<(), StartError> {
-    match config.standby.location.is_empty() {
+    match config.archive.standby.location.is_empty() {
         true => Ok(()),
         false => Ok(source::check_empty(shards)?),
     }

@@ -136,10 +136,7 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
             out,
         );
     };
-    // The restored database is a primary, whatever the original was.
-    let role = vec![(archive::standby::role::RECORD.into(), None)];
-    let removed = shards[0].edit_system(&Default::default(), Section::Settings, role);
-    removed.map_err(|error| anyhow!("{}", error.0.escape_ascii()))?;
+    forget_role(&mut shards[0])?;
     let count = options.destination.shards.map_or(shards.len(), usize::from);
     let packers = parallel::map(shards.into_iter(), parallel::processors(), |mut shard| {
         let mut packer = Packer::new(count, shard.id());
@@ -152,6 +149,13 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
     destination::finish(directory, path, packers.collect(), &parent, out)?;
     writeln!(out, "These are new data: their --archive needs a new prefix.")?;
     Ok(true)
+}
+
+/// A restored database is a primary, whatever the original was.
+fn forget_role(first: &mut Shard) -> Result<()> {
+    let removal = vec![(archive::standby::role::RECORD.into(), None)];
+    let result = first.edit_system(&Default::default(), Section::Settings, removal);
+    result.map_err(|error| anyhow!("{}", error.0.escape_ascii()))
 }
 
 impl Options {

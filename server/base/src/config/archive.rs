@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use archive::limits::OBJECT_BYTES;
 use archive::node::Policy;
+use archive::standby::role::Source;
 use serde::{Deserialize, Serialize};
 
 /// Parallel requests for one object, which then has 256 MiB.
@@ -28,6 +29,17 @@ pub struct Archive {
     pub log_bytes: u64,
     /// A second, except in simulations.
     pub cut_ms: u64,
+    pub standby: Standby,
+}
+
+/// Another database's archive, which this one follows.
+#[derive(Clone, Debug, Default)]
+pub struct Standby {
+    /// Sets up a new standby. Later the stored role counts.
+    pub location: String,
+    pub endpoint: String,
+    pub region: String,
+    pub delay_ms: Option<u64>,
 }
 
 impl Default for Archive {
@@ -47,11 +59,21 @@ impl Default for Archive {
             rehearse_every_ms: None,
             log_bytes: 8 << 30,
             cut_ms: 1000,
+            standby: Standby::default(),
         }
     }
 }
 
 impl Archive {
+    /// How a standby reaches its source. What is not named is the same as for its own archive.
+    pub fn of_source(&self, source: &Source) -> Archive {
+        let first = |all: [&String; 3]| all.into_iter().find(|it| !it.is_empty()).cloned();
+        let (mut s3, own) = (self.s3.clone(), &self.standby);
+        s3.endpoint = first([&source.endpoint, &own.endpoint, &s3.endpoint]).unwrap_or_default();
+        s3.region = first([&source.region, &own.region, &s3.region]).unwrap_or_default();
+        Archive { location: source.location.clone(), s3, ..Archive::default() }
+    }
+
     pub fn is_on(&self) -> bool {
         !self.location.is_empty()
     }

@@ -32,7 +32,6 @@ mod redis_flags;
 pub mod rewrite;
 pub mod settings;
 pub mod shared;
-pub mod standby;
 pub mod tls;
 
 use std::net::IpAddr;
@@ -206,7 +205,6 @@ pub struct Config {
     pub large: Large,
     pub serves_stale_data: bool,
     pub archive: archive::Archive,
-    pub standby: standby::Standby,
     pub encryption: encryption::Encryption,
     /// 40 digits, unique per run.
     pub run_id: String,
@@ -352,7 +350,6 @@ impl Default for Config {
             large: Large::default(),
             serves_stale_data: true,
             archive: archive::Archive::default(),
-            standby: Default::default(),
             encryption: encryption::Encryption::default(),
             lone_address: None,
             run_id: "0".repeat(40),

@@ -15,6 +15,7 @@ use crate::checkpoint::archiving::Poll;
 use crate::context::COORDINATOR;
 use crate::mesh::archive::{ArchiveNews, ArchiveOrder, Polled};
 use crate::mesh::cuts::{CutMessage, Step};
+use crate::mesh::events::EventKind;
 use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::message::{Gather, Message};
 use crate::mesh::question::{Answer, Asker};
@@ -141,6 +142,13 @@ pub(super) fn on_step(core: &mut Core, step: Box<ArchiveStep>) {
     if is_on && core.checkpoints.archiving.is_rehearsal_due(&core.context) {
         rehearse(core);
     }
+}
+
+pub(super) fn on_rehearsed(core: &mut Core, result: Result<(), String>) {
+    let outcome = if result.is_ok() { "passed" } else { "failed" };
+    let action = format!("{outcome} a restore rehearsal");
+    core.replication.events.note(&mut core.context, EventKind::Archive, &action);
+    core.checkpoints.archiving.on_rehearsed(&core.context, result)
 }
 
 fn rehearse(core: &mut Core) {

@@ -160,14 +160,6 @@ impl Core {
         self.replication.obey_members(&self.context, &mut self.store, order)
     }
 
-    /// As STANDBY SET, without a client.
-    pub fn order_role(&mut self, order: &::archive::standby::role::Role) {
-        let role = self.context.system.role.next(order.mode.clone());
-        if role.revision == order.revision {
-            role::store_role(self, &role);
-        }
-    }
-
     /// As NODES GROW, without a client.
     pub fn order_growth(&mut self, order: &GrowthOrder) {
         let asker = Asker { core: self.context.id, ticket: self.context.next_ticket() };

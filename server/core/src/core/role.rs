@@ -22,10 +22,20 @@ use crate::replica::lead::serving::READ_ONLY;
 
 pub(crate) const LOADING: &str = "LOADING Redis is loading the dataset in memory";
 
+impl Core {
+    /// As STANDBY SET, without a client.
+    pub fn order_role(&mut self, order: &Role) {
+        let role = self.context.system.role.next(order.mode.clone());
+        if role.revision == order.revision {
+            store_role(self, &role);
+        }
+    }
+}
+
 /// Applies the released record and the seal to this core.
 pub(super) fn refresh(core: &mut Core) {
     let Core { context, standby, .. } = core;
-    let flag = &context.config.standby.location;
+    let flag = &context.config.archive.standby.location;
     let initial = || (!flag.is_empty()).then(|| Role::initial(flag));
     let role = Role::of(&context.system.released).or_else(initial).unwrap_or_default();
     context.pause.set_read_only(role.mode != Mode::Primary || standby.is_sealed);
@@ -86,7 +96,7 @@ pub(super) fn maintain(core: &mut Core) -> bool {
 }
 
 /// Replaces the released record, if this core may edit it and no other change is under way.
-pub(super) fn store_role(core: &mut Core, role: &Role) {
+fn store_role(core: &mut Core, role: &Role) {
     let Core { context, store, replication, .. } = core;
     if replication.may_edit_system(context, store)
         && store.refuse_entries().is_none()

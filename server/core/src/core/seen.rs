@@ -201,7 +201,7 @@ impl<'a> Inspection<'a> {
         Progress::decode(self.0.store.shards.get(shard.into())?.upstream.as_deref()?)
     }
 
-    pub fn standby(self) -> crate::metrics::standby::StandbyFigures {
+    pub fn standby(self) -> crate::standby::StandbyFigures {
         self.0.standby.figures(&self.0.context, &self.0.checkpoints.archiving.figures)
     }
 

@@ -130,12 +130,7 @@ impl Machine for Core {
             Input::Log(LogDone::RanLarge(work)) => self.on_large_run(work),
             Input::Log(LogDone::Archived(step)) => archive::on_step(self, step),
             Input::Log(LogDone::Followed(step)) => self.standby.on_step(&self.context, step),
-            Input::Log(LogDone::Rehearsed(result)) => {
-                let outcome = if result.is_ok() { "passed" } else { "failed" };
-                let action = format!("{outcome} a restore rehearsal");
-                self.replication.events.note(&mut self.context, EventKind::Archive, &action);
-                self.checkpoints.archiving.on_rehearsed(&self.context, result)
-            }
+            Input::Log(LogDone::Rehearsed(result)) => archive::on_rehearsed(self, result),
             Input::Log(LogDone::Probed(probe)) => self.on_probe(*probe),
             Input::Log(LogDone::Keys { asker: (core, ticket), result }) => {
                 if result.is_ok() {

@@ -265,19 +265,12 @@ impl Core {
         if writes {
             self.context.measures.stages.note_write(spec, args);
         }
-        let keeps_expired = !writes
-            && (who.reads_replica
-                || self.context.pause.freezes()
-                || !self.replication.decides(&self.context));
+        let keeps_expired = !writes && self.keeps_expired(who);
         if keeps_expired && role::refuses_read(self, spec, args, &mut reply) {
             return Outcome::Answered;
         }
-        let mut space = Space::new(
-            &mut self.store.shards,
-            &self.context.settings,
-            who.db,
-            self.context.now.unix_ms,
-        );
+        let now_ms = self.context.now.unix_ms;
+        let mut space = Space::new(&mut self.store.shards, &self.context.settings, who.db, now_ms);
         space.notes_access = !who.no_touch || spec.has(TOUCHES);
         space.keeps_expired = keeps_expired;
         if let Some((first, end)) = who.scope.filter(|_| spec.is_per_endpoint()) {
@@ -301,6 +294,14 @@ impl Core {
             (Some(block), _) => Outcome::Blocked(block),
             (None, Some(bytes)) => Outcome::Shared(bytes),
         }
+    }
+
+    /// Whether a read must leave expired keys in place.
+    #[inline(always)]
+    pub(super) fn keeps_expired(&self, who: Caller) -> bool {
+        who.reads_replica
+            || self.context.pause.freezes()
+            || !self.replication.decides(&self.context)
     }
 
     /// Evicts what is over `maxmemory`, within bounds. False if nothing more can go.

@@ -255,9 +255,6 @@ pub(super) fn run_beside(core: &mut Core, long: &mut LongJob, command: Invocatio
         shard.notices.is_on |= core.pubsub.observes_keys;
         shards.put(shard);
     }
-    let is_frozen = who.reads_replica
-        || core.context.pause.freezes()
-        || !core.replication.decides(&core.context);
     let command = LargeCommand {
         trip,
         spec,
@@ -272,7 +269,7 @@ pub(super) fn run_beside(core: &mut Core, long: &mut LongJob, command: Invocatio
         scope: scope.filter(|_| spec.is_per_endpoint()).map(|(first, end)| first..end),
         protocol,
         now_ms: long.job.unix_ms,
-        keeps_expired: is_frozen && !spec.has(WRITE),
+        keeps_expired: core.keeps_expired(who) && !spec.has(WRITE),
         no_touch: no_touch && !spec.has(TOUCHES),
         elements_max: core.context.config.large.command_elements.wrapping_sub(1),
         observer: (core.pubsub.observes_keys)

@@ -112,8 +112,7 @@ impl Core {
             Command::Save => save(store, inquiries, connection),
             Command::Role => inquiries.ask(Question::Snapshot, Purpose::Role),
             Command::Asking => read_mode(context, replication, connection, spec),
-            Command::Wait | Command::Waitaof if in_exec => self.wait_in_exec(connection, args),
-            Command::Wait | Command::Waitaof => self.wait(connection, spec, args),
+            Command::Wait | Command::Waitaof => self.wait(connection, spec, args, in_exec),
             Command::Shutdown => shutdown(context, inquiries, connection, args),
             Command::Nodes => nodes_command(context, inquiries, connection, args),
             Command::Standby => crate::core::role::command(self, connection, args),
@@ -483,7 +482,11 @@ impl Core {
         connection: &mut Connection,
         spec: &'static CommandSpec,
         args: Args<'_>,
+        in_exec: bool,
     ) {
+        if in_exec {
+            return self.wait_in_exec(connection, args);
+        }
         let Core { context, store, replication, waiting, .. } = self;
         let wanted = match check_wait(context, store, args) {
             Ok(wanted) => wanted,

@@ -21,12 +21,7 @@ impl Core {
         let mut shards = ShardStats::default();
         let (mut databases, mut table_bytes) = ([(0, 0); DATABASE_COUNT], [0; DATABASE_COUNT]);
         for shard in store.figures(context) {
-            shards.hits += shard.stats.hits;
-            shards.misses += shard.stats.misses;
-            shards.expired += shard.stats.expired;
-            shards.evicted += shard.stats.evicted;
-            shards.changes += shard.stats.changes;
-            shards.changes_saved += shard.stats.changes_saved;
+            add_stats(&mut shards, shard.stats);
             effect_bytes += shard.effect_bytes;
             unfreed += shard.unfreed;
             index_bytes += shard.index_bytes;
@@ -114,4 +109,13 @@ impl Core {
         });
         vec![Answer::Snapshot(Box::new(sum))]
     }
+}
+
+fn add_stats(sum: &mut ShardStats, stats: ShardStats) {
+    sum.hits += stats.hits;
+    sum.misses += stats.misses;
+    sum.expired += stats.expired;
+    sum.evicted += stats.evicted;
+    sum.changes += stats.changes;
+    sum.changes_saved += stats.changes_saved;
 }

@@ -21,8 +21,8 @@ pub fn run(step: &mut StandbyStep) {
 }
 
 pub fn shard_count(config: &Config) -> Result<usize> {
-    let source = Source { location: config.standby.location.clone(), ..Source::default() };
-    let settings = config.standby.source_settings(&source, &config.archive);
+    let source = Source { location: config.archive.standby.location.clone(), ..Source::default() };
+    let settings = config.archive.of_source(&source);
     let newest = Catalogue::fetch(&*open_readable(&settings, &config.encryption)?)?;
     Ok(newest.ok_or("there is no archive")?.shards.len())
 }

@@ -176,7 +176,6 @@ impl Machine {
         let mut config = if plan.forgetful { forgetful(config, &mut catch_up) } else { config };
         config.serves_stale_data = !plan.rights || plan.probes_leaders_only();
         super::probes::configure(&mut config, plan, number);
-        config.standby.location = "primary".repeat(hosts.begins_as_standby.into());
         config.access.omits_events = !plan.events;
         if matches!(plan.seed % 7, 2 | 3) && !plan.retimed {
             config.large.command_elements = 1;
@@ -189,6 +188,7 @@ impl Machine {
         }
         if plan.archives {
             config.archive = super::archives::settings(plan);
+            config.archive.standby.location = "primary".repeat(hosts.begins_as_standby.into());
         }
         if all_encrypt || plan.encrypts && !(plan.seed ^ number as u64).is_multiple_of(4) {
             crate::sim::encryption::configure(&mut config, plan.seed ^ (number as u64) << 32);

@@ -139,34 +139,34 @@ pub static ARCHIVE: &[Setting] = &[
         "standby-of",
         "DIRECTORY|s3://BUCKET/PREFIX",
         "Make a new database a read-only standby that follows this archive",
-        |c| c.standby.location.clone(),
-        Text(|c, v| put(&mut c.standby.location, Ok(without_final_slashes(v).into()))),
+        |c| c.archive.standby.location.clone(),
+        Text(|c, v| put(&mut c.archive.standby.location, Ok(without_final_slashes(v).into()))),
     )
     .usually("none"),
     Setting::new(
         "standby-endpoint",
         "URL",
         "The address of the S3 server with the followed archive",
-        |c| c.standby.endpoint.clone(),
-        Text(|c, v| put(&mut c.standby.endpoint, Ok(v.into()))),
+        |c| c.archive.standby.endpoint.clone(),
+        Text(|c, v| put(&mut c.archive.standby.endpoint, Ok(v.into()))),
     )
     .usually("as archive-endpoint"),
     Setting::new(
         "standby-region",
         "NAME",
         "The region of the bucket with the followed archive",
-        |c| c.standby.region.clone(),
-        Text(|c, v| put(&mut c.standby.region, Ok(v.into()))),
+        |c| c.archive.standby.region.clone(),
+        Text(|c, v| put(&mut c.archive.standby.region, Ok(v.into()))),
     )
     .usually("as archive-region"),
     Setting::new(
         "standby-delay",
         "TIME|no",
         "Age that a write must have before a standby applies it",
-        |c| c.standby.delay_ms.map_or("no".into(), duration_text),
+        |c| c.archive.standby.delay_ms.map_or("no".into(), duration_text),
         Text(|c, v| {
             let is_off = matches!(v, "no" | "0" | "0s");
-            put(&mut c.standby.delay_ms, (!is_off).then(|| parse_duration(v)).transpose())
+            put(&mut c.archive.standby.delay_ms, (!is_off).then(|| parse_duration(v)).transpose())
         }),
     )
     .changes_everywhere(),
