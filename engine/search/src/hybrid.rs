@@ -114,7 +114,7 @@ impl Hybrid {
 
 impl Fusion {
     fn parse(request: &mut Request, words: &mut Words<'_>, window: &mut usize) -> Result<Fusion> {
-        let (mut constant, mut weights, mut is_linear) = (60.0, [0.3, 0.7], false);
+        let (mut constant, mut weights, mut is_linear) = (60.0, [None; 2], false);
         if words.accept("COMBINE") {
             is_linear = words.choice("COMBINE", &[("RRF", false), ("LINEAR", true)])?;
             let has_list = words.clone().number::<usize>("").is_ok();
@@ -123,14 +123,20 @@ impl Fusion {
                 match (option.as_str(), is_linear) {
                     ("WINDOW", _) => *window = list.number_in(&option, 1, RESULTS_MAX)?,
                     ("CONSTANT", false) => constant = list.number_in(&option, 0.0, 1e9)?,
-                    ("ALPHA", true) => weights[TEXT] = list.number_in(&option, -1e9, 1e9)?,
-                    ("BETA", true) => weights[VECTOR] = list.number_in(&option, -1e9, 1e9)?,
+                    ("ALPHA", true) => weights[TEXT] = Some(list.number_in(&option, -1e9, 1e9)?),
+                    ("BETA", true) => weights[VECTOR] = Some(list.number_in(&option, -1e9, 1e9)?),
                     ("YIELD_SCORE_AS", _) => add_alias(request, &mut list, COMBINED)?,
                     _ => return Err(format!("Unknown argument `{given}` in COMBINE")),
                 }
             }
             accept_alias(request, words, COMBINED)?;
         }
+        let weights = match weights {
+            [Some(alpha), Some(beta)] => [alpha, beta],
+            [None, None] => [0.3, 0.7],
+            [None, _] => return Err("Missing value for ALPHA".into()),
+            [_, None] => return Err("Missing value for BETA".into()),
+        };
         Ok(if is_linear { Fusion::Linear { weights } } else { Fusion::ReciprocalRank { constant } })
     }
 }
@@ -231,7 +237,11 @@ fn subquery(
 }
 
 fn clause<'w, 'a>(words: &'w mut Words<'a>, name: &str) -> Result<&'w mut Words<'a>> {
-    if words.accept(name) { Ok(words) } else { Err(format!("{name} argument is required")) }
+    match words.keyword() {
+        Some((word, _)) if word == name => Ok(words),
+        Some((_, given)) => Err(format!("{name} argument is required, but got `{given}`")),
+        None => Err(format!("{name} argument is required")),
+    }
 }
 
 fn accept_alias(request: &mut Request, words: &mut Words<'_>, score: usize) -> Result<()> {

@@ -98,6 +98,7 @@ fn hybrid_queries_fuse_the_rankings_of_all_shards() {
         ("KNN 2 K 1 COMBINE RRF 2 CONSTANT 0", "__key c __score 1 __key b __score 0.5 +warnings"),
         ("FILTER green COMBINE RRF 2 WINDOW 1 LOAD 1 @v", ":2 +results v 9 v 2 +warnings"),
         ("RANGE 2 RADIUS 1 YIELD_SCORE_AS s LOAD 1 @v", "+results s 0.5 v 1 v 9 s 1 v 0 +warnings"),
+        ("COMBINE LINEAR 2 ALPHA 1", "Missing value for BETA"),
         ("COMBINE LINEAR 4 ALPHA 0 BETA 2 LIMIT 2 1", "+results __key d __score 0.4 +warnings"),
         ("GROUPBY 0 REDUCE SUM 1 @v AS sum", "+results sum 12 +warnings"),
         ("RANGE 2 K 1", "-Unknown argument `K` in RANGE"),
