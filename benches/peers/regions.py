@@ -88,7 +88,8 @@ def launch(site: Site, flags: str) -> Server:
 
 class Cluster:
     def __init__(self, site: Site, network: Network, primary: "Cluster | None") -> None:
-        self.network, self.region = network, 1 - primary.region if primary else 0
+        self.network = network
+        self.region: int = 1 - primary.region if primary else 0
         self.archive = f"{site.archive}-{time.time_ns()}"
         members = ",".join(f"{node}=127.0.0.1:{free_port()}" for node in (1, 2, 3))
         flags = f"--nodes {members} --archive {self.archive} --archive-every 1s"

@@ -56,6 +56,13 @@ fn pair() -> (Site, Server, Server) {
     (site, primary, standby)
 }
 
+/// `Cluster::leader` needs a write.
+fn leader_of(cluster: &Cluster) -> usize {
+    let mut running = (0..3).filter(|place| cluster.servers[*place].is_some());
+    running.clone().for_each(|place| cluster.await_reply(place, "GET x", "2").unwrap());
+    running.find(|place| cluster.ask_at(*place, "ROLE").unwrap().flat().contains("master")).unwrap()
+}
+
 fn switch(site: &Site, standby: &Server, primary: &Server) {
     site.run(standby, &format!("promote --primary {}", primary.address()), true);
 }
@@ -72,11 +79,11 @@ fn encrypted_cluster_follows_through_a_failover_and_switches_without_a_copy() {
     let flags = "--standby-of @a --archive @b --archive-every 200ms --election-timeout-ms 3000";
     let flags = site.expand(&format!("{flags} {KEY}"));
     let mut cluster = Cluster::start_with(3, &flags.split(' ').collect::<Vec<_>>()).unwrap();
-    cluster.await_reply(0, "GET k", "1").unwrap();
+    leader_of(&cluster);
     fill(&primary);
-    cluster.kill(cluster.leader().unwrap()).unwrap();
+    cluster.kill(leader_of(&cluster)).unwrap();
     fill(&primary);
-    let leader = cluster.leader().unwrap();
+    let leader = leader_of(&cluster);
     let follower = (0..3).filter(|it| *it != leader).find_map(|it| cluster.servers[it].as_ref());
     let standby = follower.unwrap();
     await_equal(standby, &primary);

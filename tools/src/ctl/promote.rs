@@ -4,6 +4,7 @@ use std::io::Write;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Error, Result, bail, ensure};
+use archive::standby::progress::Stage;
 use archive::standby::promotion::{self, Force, Status, Step};
 use archive::standby::role::{Mode, Role, Source, Standby};
 use base::config::archive::parse_duration;
@@ -57,8 +58,8 @@ struct Promotion<'a, W> {
     standby: Database,
     primary: Option<Database>,
     timeout: Duration,
-    /// The time of the standby's cut before its last order.
-    cut_ms: Option<i64>,
+    /// The moment of the standby's data before its last order.
+    moment: Option<String>,
     out: &'a mut W,
 }
 
@@ -69,18 +70,18 @@ pub fn promote(options: &Options, server: &Server, out: &mut impl Write) -> Resu
     let primary = options.primary.as_ref().map(at).transpose();
     let primary = primary.context("a planned switch needs the primary; see --force")?;
     let (standby, timeout) = (Database::open(server)?, Duration::from_millis(options.timeout));
-    let mut run = Promotion { standby, primary, timeout, cut_ms: None, out };
+    let mut run = Promotion { standby, primary, timeout, moment: None, out };
     if !options.force {
         return switch(&mut run);
     }
     let until_ms = options.to.or(options.latest.then_some(i64::MAX));
     let force = Force { until_ms, is_offline: options.offline };
     run.drive(|own, _| promotion::forced(own, force)).context("the server was not promoted")?;
-    let Some(cut_ms) = run.cut_ms else {
+    let Some(moment) = run.moment else {
         writeln!(out, "{} is a primary", server.address())?;
         return Ok(true);
     };
-    writeln!(out, "{} is the primary, with the data of {}", server.address(), time::both(cut_ms))?;
+    writeln!(out, "{} is the primary, with the data of {moment}", server.address())?;
     let fence = match options.offline {
         true => "The old archive is NOT sealed: stop the old primary, or it keeps taking writes.",
         false => {
@@ -154,7 +155,10 @@ impl<W: Write> Promotion<'_, W> {
         let step = next(&own, &primary.unwrap_or_default()).map_err(Error::msg)?;
         match (&step, &mut self.primary) {
             (Step::AtStandby(role), _) => {
-                self.cut_ms = own.shards.first().map(|(_, it)| it.time_ms).filter(|ms| *ms > 0);
+                self.moment = match own.shards.iter().any(|(_, it)| it.stage == Stage::Seek) {
+                    true => Some("the last planned switch".into()),
+                    false => own.shards.first().map(|(_, it)| time::both(it.time_ms)),
+                };
                 self.standby.set(role)?;
             }
             (Step::AtPrimary(role), Some(primary)) => primary.set(role)?,
@@ -184,7 +188,7 @@ pub fn follow(options: &FollowOptions, server: &Server, out: &mut impl Write) ->
     let location = standby.source.location.clone();
     database.set(&role.next(standby.into()))?;
     let timeout = Duration::from_secs(30);
-    let mut run = Promotion { standby: database, primary: None, timeout, cut_ms: None, out };
+    let mut run = Promotion { standby: database, primary: None, timeout, moment: None, out };
     run.drive(|own, _| match &own.error {
         Some(error) => Err(format!("the standby keeps trying {location}: {error}")),
         None if own.is_caught_up => Ok(Step::Done),

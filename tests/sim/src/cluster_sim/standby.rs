@@ -34,6 +34,8 @@ struct Pair {
     standby: World,
     now_ns: u64,
     rng: Rng,
+    /// The standby's shards when its promotion was ordered.
+    promoted: Vec<(Stage, Option<Digest>)>,
 }
 
 /// Runs one seed, without the workloads whose checks know only one cluster.
@@ -49,7 +51,8 @@ pub fn run(plan: Plan) -> Result<Outcome, String> {
     let [first, second] = Hosts::of_regions();
     let primary = World::with_hosts(plan, first)?;
     let standby = World::with_hosts(Plan { seed: plan.seed ^ 0x57A4_DB00, ..plan }, second)?;
-    let mut pair = Pair { primary, standby, now_ns: 0, rng: Rng::new(!plan.seed) };
+    let mut pair =
+        Pair { primary, standby, now_ns: 0, promoted: Vec::new(), rng: Rng::new(!plan.seed) };
     for _ in 0..SWITCHES {
         pair.switch()?;
     }
@@ -86,6 +89,7 @@ impl Pair {
     }
 
     fn force(&mut self) -> Result<(), String> {
+        let handed_over = self.promoted.clone();
         (0..self.rng.below(300)).try_for_each(|_| self.tick())?;
         self.finish(&|own, _| promotion::forced(own, Force { until_ms: None, is_offline: false }))?;
         let store = &self.primary.hosts.store().inner;
@@ -94,20 +98,22 @@ impl Pair {
         // A short window may have dropped the cut.
         let restore = Restore::find(store, &catalogue, &Target::Cut(seal.cut))?;
         let restored = restore.map(|plan| self.primary.restore_cut(&plan)).transpose()?;
+        for (shard, (stage, digest)) in restored.iter().flat_map(|it| it.held()).zip(&self.promoted)
+        {
+            // Just after a switch, the archive may still lack what the old primary has.
+            let wanted = match stage {
+                Stage::Seek => handed_over[usize::from(shard.id())].1,
+                _ => Some(digest_of_database(shard, 0)),
+            };
+            if *digest != wanted {
+                return Err(format!("promoted shard {} differs from cut {}", shard.id(), seal.cut));
+            }
+        }
         self.calm_down()?;
         self.finish(&|_, primary| match primary.role.mode {
             Mode::Sealed if primary.role.is_confirmed => Ok(Step::Done),
             _ => Ok(Step::Wait("the seal".into())),
         })?;
-        for shard in restored.iter().flat_map(|shards| shards.held()) {
-            // Keys expire once it is promoted.
-            let id = shard.id();
-            if !self.standby.plan.ending_keys
-                && newest(&self.standby, id) != Some(digest_of_database(shard, 0))
-            {
-                return Err(format!("promoted shard {id} differs from cut {}", seal.cut));
-            }
-        }
         (0..100).try_for_each(|_| self.tick())?;
         (self.primary.written_ns, self.primary.calm_since_ns) = (None, self.primary.now_ns);
         (0..50).try_for_each(|_| self.tick())?;
@@ -134,15 +140,23 @@ impl Pair {
 
     /// Acts as `quoring-ctl promote`. Returns what it still awaits.
     fn drive(&mut self, next: Next<'_>, ticks: u64) -> Result<Option<String>, String> {
-        let mut awaited = "a leader".to_owned();
+        let (mut awaited, mut ordered) = ("a leader".to_owned(), None);
         for _ in 0..ticks {
             let seen = status(&self.standby).zip(status(&self.primary));
+            let digests = Vec::from_iter(self.standby.shards().map(|it| newest(&self.standby, it)));
             // The state changes while an order is under way.
             self.tick()?;
             let Some(((at_standby, own), (at_primary, primary))) = seen else { continue };
             let (world, machine, role) = match next(&own, &primary) {
                 Ok(Step::Done) => return Ok(None),
-                Ok(Step::AtStandby(role)) => (&mut self.standby, at_standby, role),
+                Ok(Step::AtStandby(role)) => {
+                    // A repeated order may follow the promotion, after which keys expire.
+                    if role.mode == Mode::Primary && ordered.replace(role.revision) != ordered {
+                        self.promoted =
+                            own.shards.iter().map(|it| it.1.stage).zip(digests).collect();
+                    }
+                    (&mut self.standby, at_standby, role)
+                }
                 Ok(Step::AtPrimary(role)) => (&mut self.primary, at_primary, role),
                 Ok(Step::Wait(what)) | Err(what) => {
                     awaited = what;
@@ -204,4 +218,38 @@ fn status(world: &World) -> Option<(usize, Status)> {
 
 fn newest(world: &World, shard: u16) -> Option<Digest> {
     world.digests.range((shard, 0)..(shard + 1, 0)).next_back().map(|(_, digest)| *digest)
+}
+
+#[cfg(test)]
+mod tests {
+    use replication::fault::{Fault, plant};
+
+    use super::*;
+
+    #[test]
+    #[ignore = "a long search"]
+    fn planted_faults_of_standbys_are_found() {
+        use Fault::{
+            PromotesEarly, PromotesUnaligned, ReaderSkipsGap, SealIgnored, StandbyRepeats,
+        };
+        for (fault, first) in [
+            (StandbyRepeats, 0),
+            (PromotesEarly, 0),
+            (SealIgnored, 0),
+            (PromotesUnaligned, 0),
+            (ReaderSkipsGap, 0),
+        ] {
+            let plan = |seed| {
+                let plan = Plan { nodes: 3, shards: 3, ..super::super::tests::plan(seed) };
+                let plan = Plan { forgetful: fault == ReaderSkipsGap, ..plan };
+                if fault == PromotesUnaligned { plan.spread() } else { plan }
+            };
+            plant(Some(fault));
+            let found = (first..first + 40).find_map(|seed| Some((seed, run(plan(seed)).err()?)));
+            plant(None);
+            let (seed, finding) = found.unwrap_or_else(|| panic!("{fault:?} is not found"));
+            println!("{fault:?} with seed {seed}: {finding:.200}");
+            run(plan(seed)).unwrap();
+        }
+    }
 }
