@@ -185,7 +185,8 @@ def switches(options: argparse.Namespace, stack: ExitStack) -> None:
     old = Cluster(site, network, None)
     new, lags, pauses, losses = Cluster(site, network, old), [], [], []
     with transfers(old):
-        wait("the first transfer", lambda: new.read()[0])
+        # Until then a node may still show the last cut of the idle primary.
+        wait("some cuts with transfers", lambda: new.read()[0] > 400)
         for _ in range(150):
             lags.append(max(map(float, new.info("standby_lag_seconds"))))
             time.sleep(0.1)

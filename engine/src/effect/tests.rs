@@ -116,8 +116,8 @@ fn relayed_values_are_equal_whole_and_in_steps() {
     let mut source = Fixture::new(1);
     let commands = "SET i 7 EX 9;SETRANGE s 300 x;SET e \"\";RPUSH l a b a;SADD t 1 b;ZADD z 1 a 2 b;\
         HSET h f v g w;HSET d f v g w;HEXPIRE d 9 FIELDS 1 f;XADD x 1 f v;XADD x 2 f v;\
-        XADD x 3 f v;XGROUP CREATE x g 0;XREADGROUP GROUP g c STREAMS x >;XDEL x 3;XADD n MAXLEN 0 5 f v;\
-        JSON.SET j $ [1,{\"a\":2}];BF.ADD b a;EXPIRE l 9";
+        XADD x 3 f v;XGROUP CREATE x g 0;XREADGROUP GROUP g c STREAMS x >;XDEL x 3;\
+        XADD n MAXLEN 0 5 f v;JSON.SET j $ [1,{\"a\":2}];BF.ADD b a;EXPIRE l 9";
     commands.split(';').for_each(|line| assert!(!source.run(line).starts_with('-'), "{line}"));
     let shard = source.shards().get(0).unwrap();
     for whole_bytes_max in [1, 1 << 20] {
