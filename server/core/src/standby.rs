@@ -24,6 +24,8 @@ pub use crate::metrics::standby::StandbyFigures;
 pub struct Standby {
     pub due_ns: u64,
     pub is_sealed: bool,
+    /// As of the last turn that has looked.
+    pub was_read_only: bool,
     /// In a round: the shards that have yet to report, with their batches.
     pub queues: Vec<(u16, VecDeque<Batch>)>,
     pub report: Option<Report>,

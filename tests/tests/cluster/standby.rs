@@ -156,7 +156,11 @@ fn further_standby_moves_to_the_new_primary_without_a_copy() {
     let words = format!("promote --primary {}", primary.address());
     assert!(site.run(&other, &words, false).contains("--archive of its own"));
     site.run(&primary, &format!("promote --primary {}", standby.address()), false);
+    let mut worker = primary.client().unwrap();
+    worker.send(&["BLPOP", "jobs", "0"]).unwrap();
+    wait(&primary, "INFO clients", "blocked_clients:1");
     switch(&site, &standby, &primary);
+    assert!(worker.read().unwrap().flat().contains("UNBLOCKED"));
     ask(&standby, "SET k new");
     wait(&other, "INFO standby", "the source has become a standby");
     site.run(&other, "follow @b", true);

@@ -210,6 +210,16 @@ impl Core {
         watching.into_iter().for_each(|conn| self.close_connection(conn));
     }
 
+    /// The database has become read-only, so its workers must go to the new primary.
+    pub(super) fn unblock_all(&mut self) {
+        let blocked =
+            self.clients.connections.iter().filter(|it| matches!(it.waiting, Waiting::Key(_)));
+        for conn in Vec::from_iter(blocked.map(|connection| connection.id)) {
+            self.end_waiting(conn, Some(UNBLOCKED));
+            self.clients.mark_dirty(conn);
+        }
+    }
+
     /// Ends the turn of a hand-over, once the turn's replies are out.
     pub(crate) fn end_turn_of_handover(&mut self) {
         self.replication.handover.on_turn();

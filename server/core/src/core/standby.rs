@@ -29,6 +29,10 @@ pub(super) fn drive(core: &mut Core) {
     if core.context.lifecycle.is_draining() {
         return;
     }
+    let is_read_only = core.context.pause.is_read_only();
+    if !std::mem::replace(&mut core.standby.was_read_only, is_read_only) && is_read_only {
+        core.unblock_all();
+    }
     if core.context.is_coordinator() {
         coordinate(core);
     }
