@@ -221,6 +221,11 @@ impl Core {
     pub(super) fn take_out(&mut self, shard: u16) -> Option<Box<Shard>> {
         let place = usize::from(shard);
         let mut taken = self.store.shards.take(place)?;
+        debug_assert!(
+            self.replication.replicas.is_grouped()
+                || taken.released() >= self.store.released[place],
+            "a shard has missed a release"
+        );
         self.collect_notices(&mut taken);
         if taken.system.records().revision() > self.context.system.released.revision() {
             self.replication.system.offer(taken.released_records());

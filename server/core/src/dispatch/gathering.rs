@@ -142,7 +142,11 @@ impl Core {
 
     /// Puts the gathered shards into this core's store, until [`Core::send_home`].
     pub(crate) fn take_in_hand(&mut self, shards: Vec<Box<Shard>>) {
-        for shard in shards {
+        for mut shard in shards {
+            // An own shard stays here afterwards, and has missed the releases during the trip.
+            if self.context.is_home(shard.id().into()) {
+                shard.release_up_to(self.store.released[usize::from(shard.id())]);
+            }
             self.replication.replicas.note_out(shard.id(), false);
             self.store.shards.put(shard);
         }

@@ -181,10 +181,6 @@ impl Core {
     /// Turns a long job's shards into a running trip. Returns the trip's ID and the shards.
     pub(super) fn begin_end_of(&mut self, long: &mut LongJob) -> (u64, ShardSet) {
         let held = long.held();
-        for shard in long.shards.iter_mut().filter(|shard| self.context.is_home(shard.id().into()))
-        {
-            shard.release_up_to(self.store.released[usize::from(shard.id())]);
-        }
         self.take_in_hand(std::mem::take(&mut long.shards));
         for (shard, replica) in self.replication.replicas.iter() {
             follow_version(&self.context, &mut self.store, shard, replica);
