@@ -78,8 +78,7 @@ fn find_cut(
         }
     };
     let Some((first, last)) = bounds else { return Ok(None) };
-    let fits = |cut: &Cut| {
-        let Point { number, time_ms, .. } = cut.point;
+    let fits = |&Point { number, time_ms, .. }: &Point| {
         (first.number..=last.number).contains(&number)
             && match *target {
                 Target::TimeMs(at_ms) => time_ms <= at_ms,
@@ -87,11 +86,13 @@ fn find_cut(
                 Target::Latest | Target::Mark(_) => true,
             }
     };
-    let (mut objects, mut best) = (first.object..last.object.saturating_add(1), None);
+    // Objects before the target's base are not needed, and may be missing or corrupt.
+    let start = catalogue.bases.iter().map(|base| base.from).rfind(fits).unwrap_or(first);
+    let (mut objects, mut best) = (start.object..last.object.saturating_add(1), None);
     while !objects.is_empty() {
         let middle = objects.start.midpoint(objects.end);
         let Head { cuts, catalogue } = Head::fetch(store, middle)?;
-        match cuts.into_iter().chain(catalogue.last_cut).rfind(fits) {
+        match cuts.into_iter().chain(catalogue.last_cut).rfind(|cut| fits(&cut.point)) {
             Some(cut) => (best, objects.start) = (Some(cut), middle + 1),
             None => objects.end = middle,
         }
