@@ -105,6 +105,7 @@ impl Standby {
         let status = &mut figures.status;
         let is_same = status.shards.iter().map(|it| it.0).eq(all.led.iter().map(|it| it.shard));
         status.is_caught_up &= is_same && status.role == role;
+        status.error.take_if(|_| status.role.revision != role.revision);
         status.shards = all.led.iter().map(|state| (state.shard, state.progress)).collect();
         status.role = role;
     }

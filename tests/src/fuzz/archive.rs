@@ -11,6 +11,9 @@ use archive::expiry::{Swept, hold, sweep};
 use archive::object::{Kind, Record, seal};
 use archive::plan::{Plan, Target};
 use archive::replay::Replay;
+use archive::standby::follower::{Follower, Input, ShardState};
+use archive::standby::progress::Progress;
+use archive::standby::role::{Source, Standby};
 use archive::store::MemoryStore;
 use engine::checkpoint::packer::Packer;
 use engine::command::testing::Fixture;
@@ -67,6 +70,9 @@ pub fn case(seed: u64) {
             hold(&store, &plan.base, 0, seed).expect("memory takes all");
         }
     }
+    if let (Some(digests), false) = (follow(&store, &mut random), is_resealed) {
+        assert!(SAMPLE.1.contains(&digests), "a standby has the data of no cut");
+    }
     let newest = || store.objects().keys().find(|name| name.starts_with("log/")).cloned();
     let (before, now_ms) = (newest(), random.between(0, 1 << 23));
     catalogue.expire(random.below(4000) as u64);
@@ -81,6 +87,44 @@ fn restore(store: &MemoryStore, plan: &Plan) -> archive::Result<Vec<Digest>> {
     let settings = Settings::default();
     let one = |shard| Replay::new(plan, shard, &settings, Hasher64::new([1; 4])).run(store);
     (0..plan.images.len() as u16).map(|shard| one(shard).map(|shard| digest(&shard))).collect()
+}
+
+/// Runs a standby from an early cut on. Returns its data, if it catches up.
+fn follow(store: &MemoryStore, random: &mut Random) -> Option<Vec<Digest>> {
+    let (mut shards, mut follower) = (new_shards(), Follower::default());
+    for nonce in (1..=8).map(|step| step << 32) {
+        let state = |it: &Shard| ShardState {
+            shard: it.id(),
+            progress: it.upstream.as_deref().and_then(Progress::decode).unwrap_or_default(),
+            has_keys: it.key_count() > 0,
+        };
+        let states: Vec<_> = shards.held().map(state).collect();
+        let is_loading = states.iter().any(|it| it.progress.is_loading());
+        let input = Input {
+            role: Standby::new(Source::default(), 1),
+            shards: states,
+            shard_count: SHARDS.into(),
+            system: Default::default(),
+            until_ms: if is_loading { random.between(1000, 3000) } else { i64::MAX },
+            entry: Default::default(),
+            own_history: u64::MAX,
+            nonce,
+        };
+        let output = follower.step(Ok(store), &input);
+        let settings = Settings::default();
+        output.batches.iter().try_for_each(|it| it.apply(&mut shards, &settings)).ok()?;
+        if output.is_caught_up && !is_loading {
+            return Some(shards.held().map(digest).collect());
+        }
+    }
+    None
+}
+
+fn new_shards() -> Shards {
+    let hasher = Hasher64::new([2; 4]);
+    let mut shards = Shards::new(SHARDS.into(), hasher.clone());
+    (0..SHARDS).for_each(|id| shards.put(Box::new(Shard::new(id, hasher.clone()))));
+    shards
 }
 
 fn digest(shard: &Shard) -> Digest {
@@ -158,9 +202,7 @@ fn damage(bytes: &mut Vec<u8>, random: &mut Random) {
 
 /// Each log object has one cut. The first and the last have a base.
 fn sample() -> (Objects, Vec<Vec<Digest>>) {
-    let (mut fixture, hasher) = (Fixture::new(SHARDS.into()), Hasher64::new([2; 4]));
-    let mut shards = Shards::new(SHARDS.into(), hasher.clone());
-    (0..SHARDS).for_each(|id| shards.put(Box::new(Shard::new(id, hasher.clone()))));
+    let (mut fixture, mut shards) = (Fixture::new(SHARDS.into()), new_shards());
     let (mut objects, mut digests, mut index) = (Objects::new(), Vec::new(), 0);
     let mut catalogue =
         Catalogue { shards: vec![Default::default(); SHARDS.into()], ..Catalogue::default() };
@@ -198,6 +240,7 @@ fn sample() -> (Objects, Vec<Vec<Digest>>) {
         let plan = Plan::find(&store, &catalogue, &Target::Cut(number)).expect("it is sound");
         assert_eq!(plan.map(|plan| restore(&store, &plan)), Some(Ok(expected.clone())));
     }
+    assert_eq!(follow(&store, &mut Random::new(0)).as_ref(), digests.last());
     (objects, digests)
 }
 

@@ -1,5 +1,6 @@
 //! Tests standbys and their promotion, with standalone servers and clusters.
 
+use archive::catalogue::log_name;
 use tests::harness::site::Site;
 use tests::harness::{Cluster, Server, Value};
 
@@ -187,7 +188,8 @@ fn standby_outlives_a_split_and_the_loss_of_the_store() {
     assert!(site.run(&standby, "follow @c", false).contains("has 5 shards"));
     assert_eq!(ask(&standby, "GET k"), "1");
     standby.stop().unwrap();
-    let standby = site.start("west", "--shards 5").unwrap();
+    let standby = site.start("west", "--shards 5 --standby-of @a").unwrap();
+    site.run(&standby, "follow @c", true);
     await_equal(&standby, &primary);
 
     primary.kill().unwrap();
@@ -195,4 +197,55 @@ fn standby_outlives_a_split_and_the_loss_of_the_store() {
     site.run(&standby, "promote --force --timeout 1s", false);
     site.run(&standby, "promote --force --offline", true);
     assert_eq!(ask(&standby, "GETSET k 1"), "split");
+}
+
+#[test]
+fn standby_of_a_standby_is_not_ready_until_that_is_promoted() {
+    let (site, primary, standby) = pair();
+    let other = site.start("north", "--standby-of @b").unwrap();
+    ask(&primary, "SET k new");
+    wait(&other, "INFO standby", "the source is a standby");
+    wait(&other, "INFO server", "quoring_ready:0");
+    assert!(ask(&other, "GET k").contains("LOADING"));
+    assert!(ask(&standby, "REPLICAOF NO ONE").contains("quoring-ctl promote"));
+    switch(&site, &standby, &primary);
+    wait(&other, "GET k", "new");
+    site.run(&other, "ready", true);
+}
+
+#[test]
+fn wrong_source_is_undone() {
+    let (site, primary, standby) = pair();
+    for source in ["@typo", "@b"] {
+        assert!(site.run(&standby, &format!("follow {source}"), false).contains("source stays"));
+        wait(&standby, "GET k", &ask(&primary, "INCR k"));
+    }
+    assert!(ask(&standby, "INFO standby").contains("standby_shard_loads:3"));
+}
+
+#[test]
+fn lost_objects_need_a_base_or_a_forced_promotion() {
+    let (site, primary, mut standby) = pair();
+    let object = |number| site.path("a").join(log_name(number));
+    let count = || std::fs::read_dir(site.path("a/log")).unwrap().count() as u64;
+    let mut removed = 0;
+    for takes_base in [true, false] {
+        standby.stop().unwrap();
+        let first = count() + removed;
+        for _ in 0..8 {
+            site.run(&primary, &format!("archive mark @a m{}", ask(&primary, "INCR k")), true);
+        }
+        (first + 1..first + 6).for_each(|number| std::fs::remove_file(object(number)).unwrap());
+        removed += 5;
+        standby = site.start("west", "").unwrap();
+        wait(&standby, "INFO standby", "ARCHIVE BASE");
+        if takes_base {
+            ask(&primary, "ARCHIVE BASE");
+            await_equal(&standby, &primary);
+        }
+    }
+    primary.kill().unwrap();
+    let last = ask(&standby, "GET k");
+    site.run(&standby, "promote --force", true);
+    assert_eq!(ask(&standby, "GETSET k 0"), last);
 }

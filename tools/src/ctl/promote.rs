@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Error, Result, bail, ensure};
 use archive::standby::progress::Stage;
 use archive::standby::promotion::{self, Force, Status, Step};
-use archive::standby::role::{Mode, Role, Source, Standby};
+use archive::standby::role::{Mode, Role, Source};
 use base::config::archive::parse_duration;
 
 use super::archive::time;
@@ -17,6 +17,7 @@ use super::status::Info;
 const POLL: Duration = Duration::from_millis(20);
 /// Shorter waits are not printed.
 const QUIET: Duration = Duration::from_secs(1);
+const FOLLOW_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(clap::Args)]
 #[group(skip)]
@@ -52,6 +53,9 @@ pub struct FollowOptions {
     /// The region of its bucket
     #[arg(long, value_name = "NAME", requires = "archive")]
     archive_region: Option<String>,
+    /// Undo an unfinished planned switch from this primary
+    #[arg(long, value_name = "HOST:PORT", conflicts_with = "archive")]
+    primary: Option<String>,
 }
 
 struct Promotion<'a, W> {
@@ -64,10 +68,7 @@ struct Promotion<'a, W> {
 }
 
 pub fn promote(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
-    let at = |address: &String| {
-        Database::open(&server.at(address).context("--primary needs HOST:PORT")?)
-    };
-    let primary = options.primary.as_ref().map(at).transpose();
+    let primary = Database::open_primary(server, options.primary.as_deref());
     let primary = primary.context("a planned switch needs the primary; see --force")?;
     let (standby, timeout) = (Database::open(server)?, Duration::from_millis(options.timeout));
     let mut run = Promotion { standby, primary, timeout, moment: None, out };
@@ -169,8 +170,13 @@ impl<W: Write> Promotion<'_, W> {
 }
 
 pub fn follow(options: &FollowOptions, server: &Server, out: &mut impl Write) -> Result<bool> {
-    let mut database = Database::open(server)?;
-    let role = database.status()?.role;
+    let primary = Database::open_primary(server, options.primary.as_deref())?;
+    let (standby, timeout) = (Database::open(server)?, FOLLOW_TIMEOUT);
+    let mut run = Promotion { standby, primary, timeout, moment: None, out };
+    if run.primary.is_some() {
+        run.drive(|own, primary| Ok(promotion::cancel(own, primary)))?;
+    }
+    let role = run.standby.status()?.role;
     let Mode::Standby(before) = &role.mode else {
         bail!("the server is not a standby. Start one in an empty directory with --standby-of");
     };
@@ -179,21 +185,27 @@ pub fn follow(options: &FollowOptions, server: &Server, out: &mut impl Write) ->
     if let Some(location) = options.archive.clone() {
         let [endpoint, region] = [&options.archive_endpoint, &options.archive_region]
             .map(|it| it.clone().unwrap_or_default());
-        standby = Standby {
-            source: Source { location, endpoint, region },
-            epoch: role.revision + 1,
-            ..standby
-        };
+        (standby.source, standby.epoch) =
+            (Source { location, endpoint, region }, role.revision + 1);
+    } else if run.primary.is_none() && standby.switch != before.switch {
+        bail!("a planned switch is unfinished. To undo it at both, add --primary HOST:PORT");
     }
-    let location = standby.source.location.clone();
-    database.set(&role.next(standby.into()))?;
-    let timeout = Duration::from_secs(30);
-    let mut run = Promotion { standby: database, primary: None, timeout, moment: None, out };
-    run.drive(|own, _| match &own.error {
-        Some(error) => Err(format!("the standby keeps trying {location}: {error}")),
+    let (location, epoch) = (standby.source.location.clone(), standby.epoch);
+    let role = role.next(standby.into());
+    run.standby.set(&role)?;
+    let is_adopted = |own: &Status| own.shards.iter().any(|(_, it)| it.epoch == epoch);
+    let result = run.drive(|own, _| match &own.error {
+        Some(error) if !is_adopted(own) => Err(error.clone()),
         None if own.is_caught_up => Ok(Step::Done),
-        None => Ok(Step::Wait("the standby to catch up".into())),
-    })?;
+        _ => Ok(own.wait("the standby to catch up")),
+    });
+    let mut outcome = format!("the standby keeps trying {location}");
+    if result.is_err() && epoch != before.epoch && !is_adopted(&run.standby.status()?) {
+        run.standby.set(&role.next(before.resumed().into()))?;
+        outcome =
+            format!("cannot follow {location}, so the source stays {}", before.source.location);
+    }
+    result.context(outcome)?;
     writeln!(out, "{} follows {location}", server.address())?;
     Ok(true)
 }
@@ -215,6 +227,11 @@ impl Database {
             "{address} is starting, or lacks standbys: upgrade it"
         );
         Ok(Database { server: server.clone(), is_spread: info.is_spread(), links: Vec::new() })
+    }
+
+    fn open_primary(standby: &Server, address: Option<&str>) -> Result<Option<Database>> {
+        let open = |it| Database::open(&standby.at(it).context("--primary needs HOST:PORT")?);
+        address.map(open).transpose()
     }
 
     fn status(&mut self) -> Result<Status> {

@@ -9,10 +9,10 @@ use replication::fault::{Fault, is_planted};
 
 use super::lane::{Batch, Lane};
 use super::load::Load;
-use super::progress::{Progress, Stage};
+use super::progress::{NOT_JOINED, Progress, Stage};
 use super::role::{Standby, history};
 use crate::Result;
-use crate::catalogue::{Catalogue, Point};
+use crate::catalogue::{Base, Catalogue, Point};
 use crate::limits::{BATCH_BYTES, OBJECT_BYTES, STEP_CUTS_MAX, STEPS_PER_SEAL_CHECK};
 use crate::plan::{Plan, Target};
 use crate::reader::{Cursor, Error, Reader};
@@ -25,6 +25,8 @@ const OTHER_DATA: &str = "the source now holds another database. To replace the 
     with it, run quoring-ctl follow with its location";
 const SEALED: &str = "the source is sealed, because a standby was promoted. Give the new \
     primary's archive to quoring-ctl follow";
+const NOT_PROMOTED: &str = "the source is a standby. Promote it, or give its primary's archive to \
+    quoring-ctl follow";
 const NO_BASE: &str = "waiting for a base backup; ARCHIVE BASE at the primary starts one";
 
 pub struct Input {
@@ -137,7 +139,13 @@ impl Follower {
         }
         let is_superseded =
             self.seal.is_some_and(|it| it.by != input.own_history || !input.role.is_promoting());
-        if output.is_caught_up && is_superseded { Err(SEALED.into()) } else { Ok(()) }
+        match output.is_caught_up {
+            true if is_superseded => Err(SEALED.into()),
+            true if lanes.iter().any(|lane| lane.progress.joined == NOT_JOINED) => {
+                Err(NOT_PROMOTED.into())
+            }
+            _ => Ok(()),
+        }
     }
 
     fn check_seal(&mut self, store: &dyn ObjectStore, lanes: &[Lane], input: &Input) -> Result<()> {
@@ -169,6 +177,7 @@ impl Follower {
         output: &mut Output,
     ) -> Result<()> {
         let ((catalogue, history), role) = (fetch_source(store, input)?, &input.role);
+        let newest = catalogue.last_cut.as_ref().map_or(0, |cut| cut.point.number);
         let is_any_loading = lanes.iter().any(|lane| lane.progress.is_loading());
         for (lane, state) in lanes.iter_mut().zip(&input.shards) {
             let own = lane.progress;
@@ -182,20 +191,27 @@ impl Follower {
                 }
                 _ if own.epoch < role.since || own.stage == Stage::Image => {}
                 _ if own.history == history && gap.is_none() => {
+                    if own.epoch != role.epoch && !own.is_loading() {
+                        lane.progress.joined = newest;
+                    }
                     lane.progress.epoch = role.epoch;
                     continue;
                 }
                 Some(token) if own.history != history => {
-                    let newest = catalogue.last_cut.as_ref().map_or(0, |cut| cut.point.number);
                     lane.seek(token, role.epoch, newest);
                     continue;
                 }
                 _ => {}
             }
-            let is_later = |plan: &Plan| {
-                gap.is_none_or(|(at, _)| place(Cursor::of_base(&plan.base)) > place(*at))
+            let is_later =
+                |base: &Base| gap.is_none_or(|(at, _)| place(Cursor::of_base(base)) > place(*at));
+            // Without such a base, the search for a cut could fail at the gap.
+            let helps = |base: &Base| is_later(base) && self.allows(base.from, input);
+            let plan = match gap.is_none() || catalogue.bases.iter().any(helps) {
+                true => self.plan(store, &catalogue, input)?,
+                false => None,
             };
-            let Some(plan) = self.plan(store, &catalogue, input)?.filter(is_later) else {
+            let Some(plan) = plan.filter(|plan| is_later(&plan.base)) else {
                 output.is_caught_up = gap.is_some() && !is_any_loading;
                 // The next step reads again, since a missing object may come back.
                 return Err(self

@@ -5,10 +5,10 @@ use engine::effect::decode::{Change, Decoder};
 use engine::effect::relay::{UPSTREAM, relay};
 use engine::keyspace::Shards;
 use engine::settings::Settings;
-use engine::system::Section;
+use engine::system::{SYSTEM_SHARD, Section};
 
-use super::progress::{Progress, Stage};
-use super::role::Token;
+use super::progress::{NOT_JOINED, Progress, Stage};
+use super::role::{Mode, RECORD, Role, Token};
 use crate::Result;
 use crate::catalogue::Cut;
 use crate::limits::BATCH_BYTES;
@@ -88,7 +88,9 @@ impl Lane {
             self.close(None);
         }
         let (mut effects, mut start, own) = (Decoder::new(payload), 1, &mut self.progress);
+        let mut had_token = false;
         while let Some(effect) = effects.next() {
+            had_token |= own.token.is_some();
             let effect = effect.map_err(|error| format!("{error}. {UPGRADE}"))?;
             let bytes = &payload[std::mem::replace(&mut start, effects.offset())..effects.offset()];
             match (effect.change, Section::from_number(effect.db)) {
@@ -96,10 +98,23 @@ impl Lane {
                     match (own.stage, value.and_then(Progress::decode).and_then(|it| it.token)) {
                         (Stage::Seek, token) if token == own.token => own.stage = Stage::Follow,
                         (Stage::Seek, _) => {}
+                        // From the token, it can move to the new primary without a copy.
+                        (_, None) if had_token && cut > own.joined => {
+                            return Err(SOURCE_IS_STANDBY.into());
+                        }
                         // The cuts of a standby split the transactions of its primary.
-                        (_, None) if cut > own.joined => return Err(SOURCE_IS_STANDBY.into()),
+                        (Stage::Replay | Stage::Follow, None) if self.shard == SYSTEM_SHARD => {
+                            (own.stage, own.joined, own.token) = (Stage::Replay, NOT_JOINED, None);
+                        }
                         (_, token) => own.token = token,
                     }
+                }
+                (Change::System(Some(value)), Some(Section::Settings))
+                    if own.joined == NOT_JOINED
+                        && effect.key == RECORD
+                        && Role::decode(value).mode == Mode::Primary =>
+                {
+                    own.joined = own.reach.max(cut);
                 }
                 (Change::System(_), None) => return Err(format!("unknown record. {UPGRADE}")),
                 (Change::System(_), Some(section)) if !COPIED_SECTIONS.contains(&section) => {}

@@ -5,6 +5,9 @@ use serde::{Deserialize, Serialize};
 use super::role::Token;
 use crate::reader::Cursor;
 
+/// As `joined`: the source is itself a standby, so the shard stays loading.
+pub const NOT_JOINED: u64 = u64::MAX;
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
     pub stage: Stage,

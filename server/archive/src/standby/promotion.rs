@@ -67,7 +67,7 @@ impl Status {
         (is_whole && self.role.is_confirmed).then(|| self.shards.iter().map(|it| &it.1))
     }
 
-    fn wait(&self, what: &str) -> Step {
+    pub fn wait(&self, what: &str) -> Step {
         Step::Wait(self.error.as_ref().map_or(what.into(), |error| format!("{what}: {error}")))
     }
 

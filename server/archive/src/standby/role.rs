@@ -76,10 +76,14 @@ pub fn history(cluster: &str, shard_count: usize) -> u64 {
 }
 
 impl Role {
-    /// A record of a newer format makes the database read-only.
     pub fn of(records: &Records) -> Option<Role> {
-        let role = serde_json::from_slice(records.get(Section::Settings, RECORD)?);
-        Some(role.unwrap_or(Role { mode: Mode::Sealed, is_confirmed: true, ..Role::default() }))
+        Some(Role::decode(records.get(Section::Settings, RECORD)?))
+    }
+
+    /// A record of a newer format makes the database read-only.
+    pub fn decode(record: &[u8]) -> Role {
+        let unknown = Role { mode: Mode::Sealed, is_confirmed: true, ..Role::default() };
+        serde_json::from_slice(record).unwrap_or(unknown)
     }
 
     /// The role of an empty database with `--standby-of`. It is stored once the source is readable.

@@ -179,7 +179,16 @@ fn info_history(context: &Context) -> String {
 }
 
 /// REPLICAOF host port | NO ONE. Only NO ONE on a leader succeeds, as a no-op.
-pub(crate) fn replicaof(replication: &Replication, connection: &mut Connection, args: Args<'_>) {
+pub(crate) fn replicaof(
+    context: &Context,
+    replication: &Replication,
+    connection: &mut Connection,
+    args: Args<'_>,
+) {
+    if context.pause.is_read_only() {
+        let text = "ERR REPLICAOF is not supported: use quoring-ctl promote or follow";
+        return connection.reply(|reply| reply.error(text));
+    }
     let leads = !replication.replicas.is_grouped() || replication.leadership.leads();
     if leads && args.is(1, "no") && args.is(2, "one") {
         return connection.reply_ok();

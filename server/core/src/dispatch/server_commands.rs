@@ -107,7 +107,7 @@ impl Core {
             Command::Cluster => cluster_command(context, replication, connection, name, args),
             Command::Migrate => super::migration::migrate(self, connection, spec, args, None),
             Command::Module => module_command(connection, args),
-            Command::Replicaof => replicaof(replication, connection, args),
+            Command::Replicaof => replicaof(context, replication, connection, args),
             Command::Sync => super::sync::command(self, connection, name, args),
             Command::Save => save(store, inquiries, connection),
             Command::Role => inquiries.ask(Question::Snapshot, Purpose::Role),

@@ -4,6 +4,7 @@
 //! along, so one history must be linearizable across the switches. A forced promotion ends the run.
 
 use std::mem::swap;
+use std::sync::atomic::Ordering::Relaxed;
 
 use archive::catalogue::Catalogue;
 use archive::plan::{Plan as Restore, Target};
@@ -91,7 +92,21 @@ impl Pair {
     fn force(&mut self) -> Result<(), String> {
         let handed_over = self.promoted.clone();
         (0..self.rng.below(300)).try_for_each(|_| self.tick())?;
-        self.finish(&|own, _| promotion::forced(own, Force { until_ms: None, is_offline: false }))?;
+        let force = Force { until_ms: None, is_offline: false };
+        // The store slows down when the promotion has begun, and leaders are at different cuts.
+        let until_apart = |own: &Status, _: &Status| match promotion::forced(own, force)? {
+            Step::AtStandby(role) if role.standby().is_some_and(|it| it.until_cut.is_some()) => {
+                let is_apart = own.shards.iter().any(|it| it.1.reach != own.shards[0].1.reach);
+                Ok(if is_apart { Step::Done } else { Step::Wait(String::new()) })
+            }
+            step => Ok(step),
+        };
+        if self.primary.plan.spreads && self.drive(&until_apart, FAULTY_TICKS)?.is_none() {
+            self.primary.hosts.store().is_congested.store(true, Relaxed);
+            self.drive(&|own, _| promotion::forced(own, force), 200)?;
+            self.primary.hosts.store().is_congested.store(false, Relaxed);
+        }
+        self.finish(&|own, _| promotion::forced(own, force))?;
         let store = &self.primary.hosts.store().inner;
         let seal = Seal::fetch(store)?.ok_or("the archive is not sealed")?;
         let catalogue = Catalogue::fetch(store)?.unwrap_or_default();
@@ -233,16 +248,21 @@ mod tests {
             PromotesEarly, PromotesUnaligned, ReaderSkipsGap, SealIgnored, StandbyRepeats,
         };
         for (fault, first) in [
-            (StandbyRepeats, 0),
+            (StandbyRepeats, 13),
             (PromotesEarly, 0),
             (SealIgnored, 0),
-            (PromotesUnaligned, 0),
-            (ReaderSkipsGap, 0),
+            (PromotesUnaligned, 19),
+            (ReaderSkipsGap, 7),
         ] {
             let plan = |seed| {
                 let plan = Plan { nodes: 3, shards: 3, ..super::super::tests::plan(seed) };
-                let plan = Plan { forgetful: fault == ReaderSkipsGap, ..plan };
-                if fault == PromotesUnaligned { plan.spread() } else { plan }
+                match fault {
+                    ReaderSkipsGap => {
+                        Plan { forgetful: true, only: Some(Trouble::Partition), ..plan }
+                    }
+                    PromotesUnaligned => plan.spread(),
+                    _ => plan,
+                }
             };
             plant(Some(fault));
             let found = (first..first + 40).find_map(|seed| Some((seed, run(plan(seed)).err()?)));

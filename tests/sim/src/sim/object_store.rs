@@ -1,5 +1,6 @@
 //! A simulated object store with errors, outages, lost replies, and late or duplicate requests.
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard};
 
 use archive::Result;
@@ -17,6 +18,8 @@ const SILENT: &str = "the store does not answer";
 #[derive(Default)]
 pub struct FaultyStore {
     pub inner: MemoryStore,
+    /// Downloads of whole objects time out, while small requests pass.
+    pub is_congested: AtomicBool,
     faults: Mutex<Option<Faults>>,
 }
 
@@ -67,6 +70,9 @@ impl ObjectStore for FaultyStore {
         if name == archive::seal::SEAL {
             let is_out = self.faults().as_ref().is_some_and(|faults| faults.refusals_left > 0);
             return if is_out { Err(SILENT.into()) } else { self.inner.get(name, first_bytes) };
+        }
+        if first_bytes.is_none() && self.is_congested.load(Relaxed) {
+            return Err(SILENT.into());
         }
         self.request(None, || self.inner.get(name, first_bytes))
     }

@@ -81,6 +81,9 @@ impl Replication {
         if self.membership.removed {
             return Some("this node was removed from the cluster");
         }
+        if context.system.role.standby().is_some() && context.system.role.is_loading {
+            return Some("this standby is loading its data; see INFO standby");
+        }
         match self.leadership.serving() {
             // Without the first shard the others are still served.
             _ if self.is_any_led() => None,
