@@ -116,10 +116,11 @@ fn a_second_signal_ends_at_once_unless_it_follows_the_first_closely() {
     let directory = tempfile::tempdir().unwrap();
     let server = Server::start(directory.path(), &["--cores", "1"]).unwrap();
     let mut client = server.client().unwrap();
-    check(&mut client, &format!("SET part {}", "y".repeat(1 << 20)), Value::ok());
-    // A client that does not read delays shutdown by a few seconds.
+    check(&mut client, "SETRANGE large 67108863 y", Value::Integer(64 << 20));
+    // An unread reply delays shutdown by a few seconds, if it exceeds the socket buffers. Many
+    // small replies would not do: shutdown skips the commands that have not run yet.
     let mut greedy = server.client().unwrap();
-    (0..40).for_each(|_| greedy.send(&["GET", "part"]).unwrap());
+    greedy.send(&["GET", "large"]).unwrap();
     let is_unread = |client: &mut Client| {
         let Value::Bulk(list) = client.run("CLIENT LIST").unwrap() else { panic!() };
         let list = String::from_utf8(list).unwrap();
