@@ -22,7 +22,7 @@ impl Classes {
     pub const STREAM: Classes = Classes(1 << 8);
     pub const MODULE: Classes = Classes(1 << 9);
     /// `A`: all classes above.
-    const USUAL: Classes = Classes((1 << 10) - 1);
+    const ALIAS_ALL: Classes = Classes((1 << 10) - 1);
     pub const NEW: Classes = Classes(1 << 10);
     pub const OVERWRITTEN: Classes = Classes(1 << 11);
     pub const TYPE_CHANGED: Classes = Classes(1 << 12);
@@ -34,7 +34,7 @@ impl Classes {
     /// `None` if a letter names no class.
     pub fn parse(letters: &[u8]) -> Option<Classes> {
         letters.iter().try_fold(Classes::default(), |all, letter| match letter {
-            b'A' => Some(all | Classes::USUAL),
+            b'A' => Some(all | Classes::ALIAS_ALL),
             _ => Some(all | Classes(1 << LETTERS.iter().position(|known| known == letter)?)),
         })
     }
@@ -61,8 +61,8 @@ impl BitOr for Classes {
 impl fmt::Display for Classes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut bits = self.0;
-        if *self | Classes::USUAL == *self {
-            bits &= !Classes::USUAL.0;
+        if *self | Classes::ALIAS_ALL == *self {
+            bits &= !Classes::ALIAS_ALL.0;
             f.write_char('A')?;
         }
         let mut named = LETTERS.iter().zip(0..).filter(|(_, bit)| bits >> bit & 1 == 1);

@@ -1,4 +1,7 @@
 //! The engine's bounds, each with its reason.
+//!
+//! A turn is one iteration of a core's event loop, and an effect is a logged change. A large
+//! command processes so many elements that it runs on a separate thread.
 
 /// Databases a client can SELECT; Redis's default.
 pub const DATABASE_COUNT: usize = 16;
@@ -22,14 +25,17 @@ pub const EMBSTR_BYTES_MAX: usize = 44;
 /// build a longer one is refused.
 pub const STRING_BYTES_MAX: usize = 512 * 1024 * 1024;
 
+/// The highest value of `proto-max-bulk-len`.
+pub const STRING_BYTES_CEILING: usize = u32::MAX as usize / 4;
+
 /// Longest reply, including earlier replies of the same transaction: the largest value that a
 /// client can send by default (1 GiB), plus 64 MiB. A read can request elements repeatedly, so the
 /// data size is no bound. Longer reads are refused.
-pub const REPLY_BYTES_MAX: usize = in_tests_a_64th((1 << 30) + (64 << 20));
+pub const REPLY_BYTES_MAX: usize = scaled_for_tests((1 << 30) + (64 << 20));
 
 /// A read reply longer than this is measured before it is built. The extra pass costs about 5 % of
 /// copying that much.
-pub const REPLY_UNMEASURED_BYTES_MAX: usize = in_tests_a_64th(64 << 20);
+pub const REPLY_UNMEASURED_BYTES_MAX: usize = scaled_for_tests(64 << 20);
 
 /// A script, transaction or reply may grow by this much between checks of the free memory. A check
 /// takes about 0.1 ms, a small part of the time needed to fill these bytes.
@@ -96,13 +102,13 @@ pub const SAMPLED_SEGMENTS_MAX: usize = 512;
 pub const PREFETCHED_KEYS_MAX: usize = 32;
 
 /// Scales sizes down in this crate's tests, so that a few commands reach every boundary.
-const fn in_tests_a_64th(bytes: usize) -> usize {
+const fn scaled_for_tests(bytes: usize) -> usize {
     if cfg!(test) { bytes / 64 } else { bytes }
 }
 
 /// A checkpoint's block, before compression: what a device writes in a fraction of a millisecond.
 /// One record may make a block longer.
-pub const CHECKPOINT_BLOCK_BYTES: usize = in_tests_a_64th(256 * 1024);
+pub const CHECKPOINT_BLOCK_BYTES: usize = scaled_for_tests(256 * 1024);
 
 /// Buffered checkpoint output at which the walker pauses. Writes continue, and each may still force
 /// out a few keys.
@@ -110,10 +116,10 @@ pub const CHECKPOINT_WAITING_BYTES_MAX: usize = 4 * CHECKPOINT_BLOCK_BYTES;
 
 /// A larger value is written in pieces. Up to fourteen values are written at once because a change
 /// is about to touch one of them: 448 KiB, some 50 µs.
-pub const CHECKPOINT_WHOLE_BYTES_MAX: usize = in_tests_a_64th(32 * 1024);
+pub const CHECKPOINT_WHOLE_BYTES_MAX: usize = scaled_for_tests(32 * 1024);
 
 /// Target size of a piece, about 10 µs of work. Elements are never split.
-pub const CHECKPOINT_PIECE_BYTES: usize = in_tests_a_64th(32 * 1024);
+pub const CHECKPOINT_PIECE_BYTES: usize = scaled_for_tests(32 * 1024);
 
 /// The work of one read of an export, about half a millisecond, and the most that it returns.
 pub const EXPORT_SLICE_BYTES: usize = CHECKPOINT_BLOCK_BYTES / 2;
@@ -177,10 +183,10 @@ pub const BLOOM_HASHES_MAX: u64 = 1100;
 
 /// The unit in which a filter is allocated and copied. With its reference counts it fills a class
 /// of the allocator. The pointers to pages add 1 %.
-pub const BLOOM_PAGE_BYTES: usize = in_tests_a_64th(4096) - 16;
+pub const BLOOM_PAGE_BYTES: usize = scaled_for_tests(4096) - 16;
 
 /// A reply of BF.SCANDUMP, which takes about 0.2 ms to copy.
-pub const BLOOM_CHUNK_BYTES: usize = in_tests_a_64th(512 * 1024);
+pub const BLOOM_CHUNK_BYTES: usize = scaled_for_tests(512 * 1024);
 
 /// Assumed log bytes per element when estimating counts: a short member and its length.
 pub const ELEMENT_BYTES_USUAL: usize = 16;

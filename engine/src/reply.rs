@@ -23,18 +23,18 @@ pub struct Reply<'a> {
     out: &'a mut Vec<u8>,
     protocol: Protocol,
     /// Strings that would make `out` longer are left out.
-    copied_to: usize,
+    copy_limit: usize,
     left_out_bytes: usize,
 }
 
 impl<'a> Reply<'a> {
     pub fn new(out: &'a mut Vec<u8>, protocol: Protocol) -> Reply<'a> {
-        Reply { out, protocol, copied_to: usize::MAX, left_out_bytes: 0 }
+        Reply { out, protocol, copy_limit: usize::MAX, left_out_bytes: 0 }
     }
 
     /// From now on, strings that would grow the buffer past `length` are counted, not copied.
     pub fn copy_up_to(&mut self, length: usize) {
-        self.copied_to = length;
+        self.copy_limit = length;
         self.left_out_bytes = 0;
     }
 
@@ -118,12 +118,12 @@ impl<'a> Reply<'a> {
     }
 
     pub fn bulk(&mut self, bytes: &[u8]) {
-        let whole = bytes.len() + BULK_FRAME_BYTES_MAX;
-        if self.out.len() + whole > self.copied_to {
-            return self.leave_out(whole);
+        let framed_len = bytes.len() + BULK_FRAME_BYTES_MAX;
+        if self.out.len() + framed_len > self.copy_limit {
+            return self.leave_out(framed_len);
         }
         // Reserve once, or the trailing CRLF could reallocate a large string.
-        self.out.reserve(whole);
+        self.out.reserve(framed_len);
         self.head(b'$', bytes.len() as i64);
         self.raw(bytes);
         self.raw(b"\r\n");

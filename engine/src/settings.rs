@@ -23,7 +23,7 @@ pub struct Settings {
     /// The search indexes that the command sees.
     pub catalog: std::sync::Arc<crate::search::Catalog>,
     /// The memory that backfills may take. The server renews it in each turn.
-    pub backfill_room_bytes: usize,
+    pub backfill_spare_bytes: usize,
     /// Without a log, effects only tell that something has changed.
     pub has_log: bool,
     /// Strings from this length on are shared. The simulator lowers it.
@@ -59,13 +59,16 @@ impl Settings {
 }
 
 /// The beginning of the errors of [`EntryLimits`].
-pub const TOO_MUCH: &str = "ERR too much to change at once";
+pub const ENTRY_TOO_LARGE: &str = "ERR too much to change at once";
 
 /// How large a shard's entry in the log may become; see `limits.rs`. Tests lower it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryLimits {
+    /// The size at which an entry is closed early, and a new one begins.
     pub closed_bytes: usize,
+    /// The limit on log bytes that come from the arguments of one command or transaction.
     pub words_bytes_max: usize,
+    /// The limit on an entry's size when it takes data from stored values, as for COPY.
     pub copied_bytes_max: usize,
 }
 
@@ -90,20 +93,20 @@ impl EntryLimits {
         if effect_bytes <= self.words_bytes_max {
             return Ok(());
         }
-        let most = self.words_bytes_max;
+        let limit = self.words_bytes_max;
         Err(CommandError::from_text(format!(
-            "{TOO_MUCH}: {effect_bytes} bytes of the log, which takes {most}"
+            "{ENTRY_TOO_LARGE}: {effect_bytes} bytes of the log, which takes {limit}"
         )))
     }
 
     /// Fails if a log entry of `len` bytes has no room for `effect_bytes` more.
     pub fn check_copied(&self, len: usize, effect_bytes: usize) -> CommandResult {
-        let (wanted, most) = (len.saturating_add(effect_bytes), self.copied_bytes_max);
-        if wanted <= most {
+        let (wanted, limit) = (len.saturating_add(effect_bytes), self.copied_bytes_max);
+        if wanted <= limit {
             return Ok(());
         }
         Err(CommandError::from_text(format!(
-            "{TOO_MUCH}: {wanted} bytes of the log, which takes {most}"
+            "{ENTRY_TOO_LARGE}: {wanted} bytes of the log, which takes {limit}"
         )))
     }
 }
@@ -120,7 +123,7 @@ impl Default for Settings {
             is_in_script: false,
             is_in_job: false,
             catalog: Default::default(),
-            backfill_room_bytes: usize::MAX,
+            backfill_spare_bytes: usize::MAX,
             has_log: true,
             can_spare: |_| true,
             maxmemory_bytes: 0,

@@ -59,8 +59,8 @@ impl SharedBytes {
     pub fn write_at(&mut self, offset: usize, bytes: &[u8]) {
         let (old_len, len) = (self.len(), self.len().max(offset + bytes.len()));
         if self.must_move(len) {
-            let room = if len > old_len { len + len / 4 } else { len };
-            let mut block = Vec::with_capacity(alloc_size(room));
+            let capacity = if len > old_len { len + len / 4 } else { len };
+            let mut block = Vec::with_capacity(alloc_size(capacity));
             block.extend_from_slice(self);
             *self = block.into();
         }
@@ -68,9 +68,9 @@ impl SharedBytes {
         let block = Arc::get_mut(&mut self.block).expect("nobody else holds it");
         block.resize(end.max(start + offset), 0);
         block[end..].fill(0);
-        let (inside, behind) = bytes.split_at(bytes.len().min(block.len() - start - offset));
-        block[start + offset..][..inside.len()].copy_from_slice(inside);
-        block.extend_from_slice(behind);
+        let (overwritten, appended) = bytes.split_at(bytes.len().min(block.len() - start - offset));
+        block[start + offset..][..overwritten.len()].copy_from_slice(overwritten);
+        block.extend_from_slice(appended);
         self.range.end = start + len;
     }
 }
@@ -155,12 +155,12 @@ impl Spliced {
 
     /// As [`Spliced::parts`], for a range of its bytes.
     pub fn parts_in(&self, range: Range<usize>) -> impl Iterator<Item = &[u8]> {
-        let cut = self.parts().scan(0, move |at, part| {
+        let clipped = self.parts().scan(0, move |at, part| {
             let start = std::mem::replace(at, *at + part.len());
-            let inside = |position: usize| position.saturating_sub(start).min(part.len());
-            (start < range.end).then(|| &part[inside(range.start)..inside(range.end)])
+            let to_offset = |position: usize| position.saturating_sub(start).min(part.len());
+            (start < range.end).then(|| &part[to_offset(range.start)..to_offset(range.end)])
         });
-        cut.filter(|part| !part.is_empty())
+        clipped.filter(|part| !part.is_empty())
     }
 
     /// As [`Spliced::parts`], owned.

@@ -50,7 +50,7 @@ pub enum Point {
     AppliesLittle,
     /// Clients wait as if too much was not committed.
     UncommittedFull,
-    /// The marker for an idle shard's last transaction is delayed.
+    /// The log entry that records the outcome of an idle shard's last transaction is delayed.
     MarkerLate,
     /// Core 0 delays a step that all cores wait for.
     CoordinatorLate,
@@ -107,9 +107,9 @@ pub enum Point {
     ScriptAnnouncedSoon,
     /// The undo log saves parts of small values too.
     UndoInParts,
-    /// An owner refuses a scattered read, which then joins a round.
+    /// A core refuses its part of a multi-key read, which is then retried with its shards reserved.
     ScatterRefused,
-    /// An operation takes a trip although it could run at its owners.
+    /// An operation borrows its shards although it could run on the cores that own them.
     TripPreferred,
     /// Operations are routed as if many clients were waiting.
     NodeCrowded,
@@ -189,18 +189,21 @@ impl Point {
 /// Returns `rare` if the point fires, otherwise `usual`.
 #[inline(always)]
 pub fn limit<T>(point: Point, usual: T, rare: T) -> T {
-    if is_taken(point) { rare } else { usual }
+    if takes_rare_path(point) { rare } else { usual }
 }
 
 /// Without the feature, no point fires.
 #[cfg(not(any(test, feature = "planted-faults")))]
 #[inline(always)]
-pub const fn is_taken(_point: Point) -> bool {
+pub const fn takes_rare_path(_point: Point) -> bool {
     false
 }
 
 #[cfg(any(test, feature = "planted-faults"))]
-pub use run::{begin, end, is_taken};
+pub use run::{begin, end, takes_rare_path};
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::takes_rare_path as is_taken;
 
 #[cfg(any(test, feature = "planted-faults"))]
 mod run {
@@ -210,7 +213,7 @@ mod run {
 
     const COUNT: usize = Point::ALL.len();
     /// A run enables one in this many points.
-    const IN_USE: u64 = 3;
+    const ENABLED_ONE_IN: u64 = 3;
     /// An enabled point fires once in this many visits.
     const RATES: [u64; 4] = [3, 20, 100, 500];
 
@@ -237,18 +240,18 @@ mod run {
     }
 
     /// Whether to take the rare path now.
-    pub fn is_taken(point: Point) -> bool {
+    pub fn takes_rare_path(point: Point) -> bool {
         RUN.with_borrow_mut(|run| {
             let Some(run) = run else { return false };
-            let place = point as usize;
-            let own = mix(run.seed ^ mix(place as u64 + 1));
-            if !own.is_multiple_of(IN_USE) {
+            let index = point as usize;
+            let point_seed = mix(run.seed ^ mix(index as u64 + 1));
+            if !point_seed.is_multiple_of(ENABLED_ONE_IN) {
                 return false;
             }
-            run.reached[place] += 1;
-            let rate = RATES[(own / IN_USE) as usize % RATES.len()] * point.rarity();
-            let taken = mix(own ^ run.reached[place]).is_multiple_of(rate);
-            run.taken[place] += u64::from(taken);
+            run.reached[index] += 1;
+            let rate = RATES[(point_seed / ENABLED_ONE_IN) as usize % RATES.len()] * point.rarity();
+            let taken = mix(point_seed ^ run.reached[index]).is_multiple_of(rate);
+            run.taken[index] += u64::from(taken);
             taken
         })
     }
@@ -269,7 +272,7 @@ mod run {
             begin(seed);
             for point in Point::ALL {
                 for _ in 0..times {
-                    is_taken(point);
+                    takes_rare_path(point);
                 }
             }
             end()
@@ -277,19 +280,22 @@ mod run {
 
         #[test]
         fn points_are_named_in_their_order() {
-            for (place, point) in Point::ALL.into_iter().enumerate() {
-                assert_eq!(point as usize, place, "{point:?}");
+            for (index, point) in Point::ALL.into_iter().enumerate() {
+                assert_eq!(point as usize, index, "{point:?}");
             }
         }
 
         #[test]
         fn every_point_is_taken_in_some_runs_and_not_in_others() {
             let runs: Vec<_> = (0..100).map(|seed| taken_with(seed, 2_000)).collect();
-            for place in 0..COUNT {
-                let used = runs.iter().filter(|run| run[place].1 > 0).count();
-                assert!((15..60).contains(&used), "{:?}: in {used} of 100", Point::ALL[place]);
+            for index in 0..COUNT {
+                let used = runs.iter().filter(|run| run[index].1 > 0).count();
+                assert!((15..60).contains(&used), "{:?}: in {used} of 100", Point::ALL[index]);
             }
-            assert!(Point::ALL.iter().all(|point| !is_taken(*point)), "not outside of a run");
+            assert!(
+                Point::ALL.iter().all(|point| !takes_rare_path(*point)),
+                "not outside of a run"
+            );
         }
 
         #[test]
@@ -298,7 +304,7 @@ mod run {
             begin(7);
             for point in Point::ALL.into_iter().rev() {
                 for _ in 0..50 {
-                    is_taken(point);
+                    takes_rare_path(point);
                 }
             }
             assert_eq!(end(), alone);

@@ -1,6 +1,11 @@
 //! Deliberate bugs, which show that the tests detect such bugs. Compiled in with the feature
 //! `planted-faults`, which only tests and simulators enable, and in this crate's own tests;
 //! otherwise every check is a constant.
+//!
+//! A cross-shard transaction has one entry (part) in each shard, and is decided once its outcome is
+//! known. An entry is released (visible to clients) once it is committed and decided. A void aborts
+//! earlier entries. Effects are logged changes. A gathering or trip borrows shards for one
+//! operation.
 
 /// A deliberate bug. Each variant describes the wrong behaviour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,9 +52,9 @@ pub enum Fault {
     MarkerForgotten,
     /// Recovery applies incomplete transactions.
     HalvesTaken,
-    /// Recovery does not propagate cuts to dependent transactions.
+    /// Recovery does not propagate aborts to dependent transactions.
     CutOnce,
-    /// Entries cut by recovery are not voided.
+    /// Recovery logs no void for the entries that it aborts.
     VoidForgotten,
     /// A missing newest segment goes unnoticed.
     SegmentsUnmissed,
@@ -75,7 +80,7 @@ pub enum Fault {
     BlocksUnchecked,
     /// Log records are not verified.
     RecordsUnchecked,
-    /// A start reuses the previous incarnation.
+    /// A start reuses the previous start's number (incarnation).
     IncarnationKept,
     /// After ENOSPC, zero-filling a segment waits for writes that wait for the segment.
     ZerosAwaitWrites,
@@ -99,7 +104,7 @@ pub enum Fault {
     FullKeepsLead,
     /// A founder with an empty log votes before all other founders have accepted its directory.
     VotesUnmet,
-    /// A namesake replaces a node that is still heard.
+    /// A new node with the same name replaces one that is still reachable.
     LivingNodeReplaced,
     /// A dead node is removed before its successor has the data.
     ReplacedTooEarly,
@@ -111,7 +116,7 @@ pub enum Fault {
     HeartbeatAwaitsDisk,
     /// A gathering takes a shard ahead of the work queued for it.
     LineJumped,
-    /// A gathering's changes are not logged by the home that gets them back.
+    /// Changes to a borrowed shard are not logged by its owner when it returns.
     HomeForgets,
     /// A replica confirms entries and votes before they are on stable storage.
     GroupAnswersBeforeSync,
@@ -149,7 +154,7 @@ pub enum Fault {
     NotifiedUnreleased,
     /// A key leaves a full tracking table without an invalidation.
     UntrackedSilently,
-    /// A shard comes home without the reads and changes of its gathering.
+    /// A borrowed shard returns to its owner without the tracked reads and changes made meanwhile.
     NoticesLeftAbroad,
     /// A follower keeps a tracking client whose leader is gone.
     CacheOutlivesLeader,
@@ -477,13 +482,16 @@ pub fn plant(fault: Option<Fault>) {
 
 /// Whether this bug is enabled on this thread.
 #[cfg(any(test, feature = "planted-faults"))]
-pub fn is_planted(fault: Fault) -> bool {
+pub fn is_injected(fault: Fault) -> bool {
     PLANTED.get() == Some(fault)
 }
 
 /// Without the feature, no bug is enabled.
 #[cfg(not(any(test, feature = "planted-faults")))]
 #[inline(always)]
-pub const fn is_planted(_fault: Fault) -> bool {
+pub const fn is_injected(_fault: Fault) -> bool {
     false
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::is_injected as is_planted;

@@ -102,34 +102,38 @@ impl fmt::Display for Versions {
 
 /// A binary does not support a required version. The caller adds the context.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NotApplied {
+pub struct UnsupportedVersion {
     pub version: Version,
     pub applied: Versions,
 }
 
-impl NotApplied {
-    pub fn check(applied: Versions, version: Version) -> Result<(), NotApplied> {
-        if applied.contains(version) { Ok(()) } else { Err(NotApplied { version, applied }) }
-    }
-}
-
-impl NotApplied {
-    /// Advice for the operator. `place` names the node with that binary.
-    pub fn remedy(&self, place: &str) -> String {
-        let version = self.version;
-        match version < self.applied.least {
-            true => format!(
-                "Start the previous release {place}, raise the version (quoring-ctl \
-                 raise-version), and only then this one"
-            ),
-            false => format!("Start a binary that supports {version} {place}"),
+impl UnsupportedVersion {
+    pub fn check(applied: Versions, version: Version) -> Result<(), UnsupportedVersion> {
+        if applied.contains(version) {
+            Ok(())
+        } else {
+            Err(UnsupportedVersion { version, applied })
         }
     }
 }
 
-impl fmt::Display for NotApplied {
+impl UnsupportedVersion {
+    /// Advice for the operator. `location` names the node with that binary.
+    pub fn remedy(&self, location: &str) -> String {
+        let version = self.version;
+        match version < self.applied.least {
+            true => format!(
+                "Start the previous release {location}, raise the version (quoring-ctl \
+                 raise-version), and only then this one"
+            ),
+            false => format!("Start a binary that supports {version} {location}"),
+        }
+    }
+}
+
+impl fmt::Display for UnsupportedVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let NotApplied { version, applied } = self;
+        let UnsupportedVersion { version, applied } = self;
         write!(
             f,
             "version {version} of the cluster, and this binary supports {applied}. {}",
@@ -138,7 +142,10 @@ impl fmt::Display for NotApplied {
     }
 }
 
-impl std::error::Error for NotApplied {}
+impl std::error::Error for UnsupportedVersion {}
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::UnsupportedVersion as NotApplied;
 
 #[cfg(test)]
 mod tests {
@@ -152,7 +159,8 @@ mod tests {
         assert_eq!(Versions::decode([0; 4]), Versions::UNSAID);
         assert!(range.contains(Version(2)) && range.contains(Version(0x0103)));
         assert!(!range.contains(Version(1)) && !range.contains(Version(0x0104)));
-        let say = |version| NotApplied::check(range, Version(version)).unwrap_err().to_string();
+        let say =
+            |version| UnsupportedVersion::check(range, Version(version)).unwrap_err().to_string();
         assert!(say(1).contains("the previous release") && say(300).contains("supports 300"));
     }
 }

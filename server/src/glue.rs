@@ -1,4 +1,4 @@
-//! Connects a core to the runtime: translates its storage requests (orders) and their results.
+//! Connects a core to the runtime: translates its storage requests and their results.
 
 use replication::checkpoint::FileOperation;
 use replication::link::channel::Channel;
@@ -75,23 +75,23 @@ impl Drives for DrivenCore {
         match operation {
             StorageOperation::Log(operation) => log_operation(operation),
             StorageOperation::Checkpoint(operation) => Operation::Side(side_operation(operation)),
-            StorageOperation::Rebuild(order) => Operation::Job(Box::new(move || {
-                let result = rebuild_shard(&order).map_err(|error| error.to_string());
-                let shard = order.shard.0;
-                let through = order.through;
+            StorageOperation::Rebuild(request) => Operation::Job(Box::new(move || {
+                let result = rebuild_shard(&request).map_err(|error| error.to_string());
+                let shard = request.shard.0;
+                let through = request.through;
                 Box::new(LogDone::Rebuilt { shard, through, result })
             })),
-            StorageOperation::ReadPiece(order) => Operation::Job(Box::new(move || {
-                let piece = read_piece(&order).map_err(|error| error.to_string());
-                Box::new(LogDone::Piece { order, piece })
+            StorageOperation::ReadPiece(request) => Operation::Job(Box::new(move || {
+                let piece = read_piece(&request).map_err(|error| error.to_string());
+                Box::new(LogDone::Piece { order: request, piece })
             })),
-            StorageOperation::VerifyCheckpoint(order) => Operation::Job(Box::new(move || {
-                let result = verify_checkpoint(&order).map_err(|error| error.to_string());
-                Box::new(LogDone::Verified { order, result })
+            StorageOperation::VerifyCheckpoint(request) => Operation::Job(Box::new(move || {
+                let result = verify_checkpoint(&request).map_err(|error| error.to_string());
+                Box::new(LogDone::Verified { order: request, result })
             })),
-            StorageOperation::ReadLog(order) => Operation::Job(Box::new(move || {
-                let bytes = read_log_piece(&order).map_err(|error| error.to_string());
-                Box::new(LogDone::LogPiece { order, bytes })
+            StorageOperation::ReadLog(request) => Operation::Job(Box::new(move || {
+                let bytes = read_log_piece(&request).map_err(|error| error.to_string());
+                Box::new(LogDone::LogPiece { order: request, bytes })
             })),
             StorageOperation::Exchange(mut exchange) => Operation::Job(Box::new(move || {
                 carry_out(&mut exchange);
@@ -101,8 +101,8 @@ impl Drives for DrivenCore {
                 work.run();
                 Box::new(LogDone::RanLarge(work))
             })),
-            StorageOperation::PrepareGrowth(order) => Operation::Job(Box::new(move || {
-                Box::new(LogDone::GrowthPrepared(Box::new(prepare_growth(&order))))
+            StorageOperation::PrepareGrowth(request) => Operation::Job(Box::new(move || {
+                Box::new(LogDone::GrowthPrepared(Box::new(prepare_growth(&request))))
             })),
             StorageOperation::Archive(mut step) => Operation::Job(Box::new(move || {
                 crate::storage::archive::run(&mut step);
@@ -110,24 +110,28 @@ impl Drives for DrivenCore {
             })),
             StorageOperation::Standby(mut step) => Operation::Job(Box::new(move || {
                 crate::storage::archive::source::run(&mut step);
-                Box::new(LogDone::Followed(step))
+                Box::new(LogDone::StandbyStepDone(step))
             })),
-            StorageOperation::Rehearse(least, archive) => Operation::Job(Box::new(move || {
-                let result = crate::storage::archive::rehearsal::spawn(&least, &archive);
-                Box::new(LogDone::Rehearsed(result))
+            StorageOperation::Rehearse(min_indexes, archive) => {
+                Operation::Job(Box::new(move || {
+                    let result = crate::storage::archive::rehearsal::spawn(&min_indexes, &archive);
+                    Box::new(LogDone::Rehearsed(result))
+                }))
+            }
+            StorageOperation::Keys(request) => Operation::Job(Box::new(move || {
+                let result = crate::storage::keys::obey(&request);
+                Box::new(LogDone::Keys { asker: request.asker, result })
             })),
-            StorageOperation::Keys(order) => Operation::Job(Box::new(move || {
-                let result = crate::storage::keys::obey(&order);
-                Box::new(LogDone::Keys { asker: order.asker, result })
-            })),
-            StorageOperation::InspectKeys(settings, asker) => Operation::Job(Box::new(move || {
-                Box::new(LogDone::KeysInspected {
-                    asker,
-                    result: crate::storage::keys::inspect(&settings),
-                })
-            })),
-            StorageOperation::LookUp(order) => Operation::Job(Box::new(move || {
-                let (found, unknown) = look_up(&order.names, &order.own);
+            StorageOperation::InspectKeys(settings, requester) => {
+                Operation::Job(Box::new(move || {
+                    Box::new(LogDone::KeysInspected {
+                        asker: requester,
+                        result: crate::storage::keys::inspect(&settings),
+                    })
+                }))
+            }
+            StorageOperation::LookUp(request) => Operation::Job(Box::new(move || {
+                let (found, unknown) = look_up(&request.names, &request.own);
                 Box::new(LogDone::LookedUp { found, unknown })
             })),
         }
@@ -143,7 +147,7 @@ impl Drives for DrivenCore {
             Done::Side { result } => LogDone::Checkpoint { result },
             Done::Job(done) => match done.downcast::<LogDone>() {
                 Ok(done) => *done,
-                Err(_) => unreachable!("jobs give what the core is told"),
+                Err(_) => unreachable!("every job returns a LogDone"),
             },
             Done::Synced { .. } => unreachable!("the log never asks for a separate sync"),
         }
@@ -159,8 +163,8 @@ fn log_operation(operation: LogOperation) -> Operation<BlockBuffer> {
         }
         LogOperation::PrepareSegment { number, header, size_bytes, recycle, within_bytes } => {
             let header = header.bytes().to_vec();
-            let asked = PrepareSegment { number, header, size_bytes, recycle, within_bytes };
-            Operation::PrepareSegment(asked)
+            let request = PrepareSegment { number, header, size_bytes, recycle, within_bytes };
+            Operation::PrepareSegment(request)
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The `quoring` program.
 
-#![deny(clippy::print_stderr, clippy::print_stdout)] // These panic where nobody reads.
+#![deny(clippy::print_stderr, clippy::print_stdout)] // These panic if the stream is closed.
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -21,7 +21,7 @@ static ALLOCATOR: allocator::MiMalloc = allocator::MiMalloc;
 
 fn main() -> ExitCode {
     runtime::process::save_address_space();
-    match begin_log().and_then(|()| start(Flags::from_command_line())) {
+    match init_logging().and_then(|()| start(Flags::from_command_line())) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // stderr may be closed.
@@ -31,7 +31,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn begin_log() -> Result<(), StartError> {
+fn init_logging() -> Result<(), StartError> {
     let value = std::env::var_os("QUORING_LOG").map(|value| value.to_string_lossy().into_owned());
     let filter: Targets = log_targets(log_filter(value.as_deref())?)
         .parse()
@@ -47,8 +47,8 @@ fn start(flags: Flags) -> Result<(), StartError> {
     // Respect a container's CPU quota: more threads would exhaust it early and all be throttled
     // together.
     let processors = server::runtime::processors::allowed()?.len();
-    let share = std::thread::available_parallelism().map_or(processors, usize::from);
-    let mut config = flags.into_config(processors.min(share))?;
+    let cpu_quota = std::thread::available_parallelism().map_or(processors, usize::from);
+    let mut config = flags.into_config(processors.min(cpu_quota))?;
     restart::keep_name();
     for (name, value) in restart::carried_settings() {
         config.set_bytes(&name, &value).map_err(|why| format!("{name}: {}", &*why))?;
@@ -62,15 +62,16 @@ fn start(flags: Flags) -> Result<(), StartError> {
     {
         tracing::warn!("cannot disable transparent huge pages, which may add latency: {error}");
     }
-    if let Ok(least) = std::env::var(rehearsal::VARIABLE) {
-        return Ok(rehearsal::run(&config, &least)?);
+    if let Ok(min_indexes) = std::env::var(rehearsal::VARIABLE) {
+        return Ok(rehearsal::run(&config, &min_indexes)?);
     }
-    let keeps = config.durability != Durability::None;
+    let is_durable = config.durability != Durability::None;
     startup::run(config, |_| {
         purger::start();
         supervisor::tell_ready();
     })?;
-    let stopped = if keeps { "stopped; everything acknowledged is durable" } else { "stopped" };
+    let stopped =
+        if is_durable { "stopped; everything acknowledged is durable" } else { "stopped" };
     tracing::info!("{stopped}");
     Ok(())
 }

@@ -2,6 +2,8 @@
 #![allow(clippy::unwrap_used)] // A test stops at the first thing that is not as it should be.
 
 use std::collections::BTreeMap;
+use std::io::{Read, Write};
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -402,4 +404,28 @@ fn a_token_is_read_from_a_file_and_one_that_older_programs_lack_is_given_on_purp
     assert!(!text.contains("a secret"), "{text}");
     let keys = Identity::load(folder.path()).unwrap().keys.unwrap();
     assert_eq!(keys.newest, Key::of_token(b"a secret of theirs"));
+}
+
+#[test]
+fn drain_and_removal_fail_unless_they_finish_in_time() {
+    const NODES: &str = "node=1 duty=drained leads=yes \nnode=2 name=b duty=drained leads=no ";
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    // A server whose members never change.
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            while stream.read(&mut [0; 1024]).is_ok_and(|count| count > 0) {
+                write!(stream, "${}\r\n{NODES}\r\n", NODES.len()).unwrap();
+            }
+        }
+    });
+    for (command, node, expected) in [("drain", "1", 1), ("remove-node", "2", 1), ("drain", "b", 0)]
+    {
+        let (code, output) = ctl(&[command, node, "--at", &address, "--wait", "0"]);
+        assert_eq!(
+            (code, output.contains("still in progress")),
+            (expected, expected == 1),
+            "{output}"
+        );
+    }
 }

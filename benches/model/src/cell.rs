@@ -98,14 +98,14 @@ impl<'a> Cell<'a> {
     }
 
     /// Runs until a command is answered. Its reply must fit one send.
-    fn call(&mut self, socket: usize, words: &[&str]) -> Result<Value> {
-        self.world.send(self.world.now_ns, socket, command(words));
+    fn call(&mut self, socket: usize, args: &[&str]) -> Result<Value> {
+        self.world.send(self.world.now_ns, socket, command(args));
         let until_ns = clock::used_ns() + STALL_NS_MAX;
         self.run_until(|it| !it.world.sockets[socket].unread.is_empty() || it.used_ns > until_ns)?;
         let reply = std::mem::take(&mut self.world.sockets[socket].unread);
-        ensure!(!reply.is_empty(), "{} is not answered", words[0]);
+        ensure!(!reply.is_empty(), "{} is not answered", args[0]);
         match Value::read(&mut &reply[..], 1)? {
-            Value::Error(error) => bail!("error reply to {}: {error}", words[0]),
+            Value::Error(error) => bail!("error reply to {}: {error}", args[0]),
             value => Ok(value),
         }
     }

@@ -42,7 +42,7 @@ struct Client {
     socket: usize,
     scanner: Scanner,
     /// The requests in flight, each with the number of replies that it lacks.
-    awaited: VecDeque<(Request, usize)>,
+    in_flight: VecDeque<(Request, usize)>,
 }
 
 pub struct Clients<'a> {
@@ -56,7 +56,7 @@ pub struct Clients<'a> {
     backlog: VecDeque<Request>,
     random: Random,
     pool: Vec<u8>,
-    word: Vec<u8>,
+    arg_buffer: Vec<u8>,
     out: Vec<u8>,
 }
 
@@ -72,7 +72,7 @@ impl<'a> Clients<'a> {
             backlog: VecDeque::new(),
             random: Random(1),
             pool: workload.value_pool(1),
-            word: Vec::new(),
+            arg_buffer: Vec::new(),
             out: Vec::new(),
         }
     }
@@ -82,7 +82,7 @@ impl<'a> Clients<'a> {
         scanner.reports_nested_errors = true;
         let socket = world.connect(Owner::Client(self.all.len()), core);
         self.idle.push(self.all.len());
-        self.all.push(Client { socket, scanner, awaited: VecDeque::new() });
+        self.all.push(Client { socket, scanner, in_flight: VecDeque::new() });
     }
 
     pub fn are_idle(&self) -> bool {
@@ -121,12 +121,12 @@ impl<'a> Clients<'a> {
     ) -> Result<()> {
         ensure!(!bytes.is_empty(), "the server has disconnected a client");
         loop {
-            let Client { scanner, awaited, .. } = &mut self.all[client];
+            let Client { scanner, in_flight, .. } = &mut self.all[client];
             let Some(kind) = scanner.next(&mut bytes).map_err(anyhow::Error::msg)? else { break };
             ensure!(kind != Kind::Error, "error reply: {}", String::from_utf8_lossy(&scanner.text));
-            let (request, replies) = awaited.pop_front().context("a reply without a request")?;
+            let (request, replies) = in_flight.pop_front().context("a reply without a request")?;
             if replies > 1 {
-                awaited.push_front((request, replies - 1));
+                in_flight.push_front((request, replies - 1));
                 continue;
             }
             self.answered += 1;
@@ -144,7 +144,7 @@ impl<'a> Clients<'a> {
     fn send(&mut self, world: &mut World, client: usize) {
         let due_ns = world.now_ns;
         match self.source {
-            _ if !self.all[client].awaited.is_empty() => {}
+            _ if !self.all[client].in_flight.is_empty() => {}
             Source::Load { next_key } => {
                 let (operation, end) = (self.workload.loader(), next_key + LOAD_BATCH);
                 self.source = Source::Load { next_key: end };
@@ -167,7 +167,7 @@ impl<'a> Clients<'a> {
         if !self.out.is_empty() {
             world.send(due_ns, self.all[client].socket, self.out.clone());
             self.out.clear();
-        } else if self.all[client].awaited.is_empty() {
+        } else if self.all[client].in_flight.is_empty() {
             self.idle.push(client);
         }
     }
@@ -183,7 +183,8 @@ impl<'a> Clients<'a> {
         let operation = &workload.operations[request.operation];
         let (seed, size) = (self.random.next(), operation.value_size);
         let filling = Filling { workload, pool, key, length: 1, seed, size };
-        let replies = operation.write(request.step, &filling, None, &mut self.word, &mut self.out);
-        self.all[client].awaited.push_back((request, replies));
+        let replies =
+            operation.write(request.step, &filling, None, &mut self.arg_buffer, &mut self.out);
+        self.all[client].in_flight.push_back((request, replies));
     }
 }

@@ -200,17 +200,17 @@ impl Driver {
 
     /// Messages are visible at once. The kernel then takes log writes, wake-ups and sends.
     fn submit(&mut self, world: &mut World) -> Result<()> {
-        let own = self.id % world.cores_per_node;
+        let local_core = self.id % world.cores_per_node;
         let (mut outputs, mut sleepers) = (std::mem::take(&mut self.outputs), Vec::new());
         for output in
             outputs.extract_if(.., |it| matches!(it, Output::Mesh { .. } | Output::Log(_)))
         {
             if let Output::Mesh { to, message } = output {
-                let to = self.id - own + usize::from(to);
+                let to = self.id - local_core + usize::from(to);
                 if world.is_asleep[to] && world.mesh[to].is_empty() {
                     sleepers.push(to);
                 }
-                world.mesh[to].push((own as u16, message));
+                world.mesh[to].push((local_core as u16, message));
                 self.counters.messages += 1;
                 self.charge(world.costs.message_ns / 2);
             } else if let Output::Log(operation) = output {
@@ -258,22 +258,22 @@ impl Driver {
         world: &mut World,
         output: Output<Message, StorageOperation>,
     ) -> Result<()> {
-        let own = self.id % world.cores_per_node;
+        let local_core = self.id % world.cores_per_node;
         match output {
             Output::Send { conn, bytes, await_sent } => self.send(world, conn, bytes, await_sent),
             Output::SendSpliced { conn, bytes, await_sent } => {
                 self.send(world, conn, bytes.to_vec(), await_sent)
             }
             Output::Connect { attempt, address } => {
-                let socket =
-                    world.connect(Owner::Nobody, node_at(address) * world.cores_per_node + own);
+                let socket = world
+                    .connect(Owner::Nobody, node_at(address) * world.cores_per_node + local_core);
                 let result = Ok(self.open(world, socket));
                 self.complete(Input::Connected { attempt, result });
             }
             Output::HandOver { conn, to, bytes } => {
                 let Some(socket) = self.release(world, conn) else { return Ok(()) };
                 world.sockets[socket].unread.splice(..0, bytes);
-                let to = self.id - own + usize::from(to);
+                let to = self.id - local_core + usize::from(to);
                 world.schedule(self.now_ns, Event::Core(to, CoreEvent::Accept(socket)));
             }
             Output::Close { conn } => {
@@ -290,8 +290,8 @@ impl Driver {
                 self.on_readable(world, conn);
             }
             Output::Keepalive { .. } | Output::ListenToNodes { .. } => {}
-            Output::Stop => bail!("core {own} has stopped"),
-            Output::Fail(message) => bail!("core {own} has failed: {message}"),
+            Output::Stop => bail!("core {local_core} has stopped"),
+            Output::Fail(message) => bail!("core {local_core} has failed: {message}"),
             Output::Mesh { .. } | Output::Log(_) => unreachable!("submitted before the sends"),
         }
         Ok(())
@@ -316,7 +316,7 @@ impl Driver {
     fn release(&mut self, world: &mut World, conn: ConnId) -> Option<usize> {
         let socket = self.sockets[conn.index as usize].take()?;
         (world.sockets[socket].owner, world.sockets[socket].is_paused) = (Owner::Nobody, false);
-        self.sent.retain(|(of, _)| *of != conn);
+        self.sent.retain(|(other, _)| *other != conn);
         Some(socket)
     }
 

@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use engine::hash::Hasher64;
 use replication::group::restart::Restart;
-use replication::group::{Base, NodeId};
+use replication::group::{NodeId, SnapshotMeta};
 use replication::link::hello::DirectoryId;
 use replication::log::LogIdentity;
 use server::config::cluster::Cluster;
 use server::config::{Config, Durability};
 use server::core::Core;
 use server::machine::host::Host;
-use server::machine::known_peers::{KnownPeers, Remembered};
+use server::machine::known_peers::{InMemoryPeers, KnownPeers};
 use server::startup::starts::deal_out;
 use server::storage::recovery::Recovered;
 use server::storage::replay::{Replayed, empty_shards};
@@ -54,19 +54,19 @@ pub fn start(options: &Options, node: usize, cores: usize) -> Vec<Core> {
     }
     let mut replayed = Replayed::default();
     if let Some(cluster) = &config.cluster {
-        let base = Base { members: cluster.members(), ..Base::default() };
+        let base = SnapshotMeta { members: cluster.members(), ..SnapshotMeta::default() };
         replayed.groups = Restart::<Vec<u8>>::new(vec![base; cores], config.applied).finish();
     }
     let shards = empty_shards(cores, Hasher64::new(Cluster::hash_seeds(CLUSTER_ID)));
     let files = vec![Default::default(); cores];
     let recovered = Recovered { shards, tails: Vec::new(), replayed, files };
     let log = has_log.then_some(LogIdentity { cluster: CLUSTER_ID, node: id, core: 0 });
-    let peers = Arc::new(Remembered::new(DirectoryId([id as u8; 16])).begin(0));
+    let peers = Arc::new(InMemoryPeers::new(DirectoryId([id as u8; 16])).begin(0));
     let starts = deal_out(&config, recovered, log, id << 32, || Box::new(ModelHost(peers.clone())));
     starts.into_iter().map(Core::new).collect()
 }
 
-struct ModelHost(Arc<Remembered>);
+struct ModelHost(Arc<InMemoryPeers>);
 
 impl Host for ModelHost {
     fn monotonic_ns(&self) -> u64 {

@@ -86,8 +86,9 @@ impl Row {
 
     /// Sets the ratios to earlier rows.
     pub fn compare(&mut self, earlier: &[Row]) {
-        let one = earlier.iter().chain([&*self]).find(|it| it.cores == 1 && it.load == self.load);
-        self.ratio = one.map(|one| self.per_second / one.per_second);
+        let single_core =
+            earlier.iter().chain([&*self]).find(|it| it.cores == 1 && it.load == self.load);
+        self.ratio = single_core.map(|single_core| self.per_second / single_core.per_second);
         let first =
             earlier.iter().find(|it| it.cores == self.cores && it.offered_per_second.is_some());
         self.p99_ratio = first.map(|it| self.operations_p99_us[0].1 / it.operations_p99_us[0].1);

@@ -26,7 +26,7 @@ static ALLOCATOR: allocator::MiMalloc = allocator::MiMalloc;
 /// Bytes walked per event loop iteration.
 const SLICE_BYTES: usize = 64 * 1024;
 /// SETs between two slices: fifty clients with pipelines of sixteen.
-const SETS_A_TURN: u64 = 800;
+const SETS_PER_TURN: u64 = 800;
 
 struct InMemory(Vec<u8>);
 
@@ -44,7 +44,7 @@ impl CheckpointSource for InMemory {
 
 fn main() -> anyhow::Result<()> {
     let mut arguments = std::env::args().skip(1);
-    let what = arguments.next().context("keys, changing, zset or hash")?;
+    let workload = arguments.next().context("keys, changing, zset or hash")?;
     let mut number = |default: u64| -> anyhow::Result<u64> {
         arguments.next().map_or(Ok(default), |text| text.parse().context("a number, please"))
     };
@@ -53,11 +53,11 @@ fn main() -> anyhow::Result<()> {
     let mut shards = Shards::new(1, hasher.clone());
     shards.put(Box::new(Shard::new(0, hasher)));
     let settings = Settings::default();
-    fill(&mut shards, &settings, &what, count, value_bytes)?;
+    fill(&mut shards, &settings, &workload, count, value_bytes)?;
     let filled = resident_bytes()?;
-    println!("{what}: {count} of {value_bytes} bytes, {} MiB resident", filled >> 20);
-    let changing = what == "changing";
-    let (file, contents) = walk(&mut shards, &settings, changing.then_some(count))?;
+    println!("{workload}: {count} of {value_bytes} bytes, {} MiB resident", filled >> 20);
+    let changing = workload == "changing";
+    let (file, contents) = write_checkpoint(&mut shards, &settings, changing.then_some(count))?;
     println!("file {} MiB", file.len() >> 20);
     drop(shards);
     load(file, contents, &settings)
@@ -66,7 +66,7 @@ fn main() -> anyhow::Result<()> {
 fn fill(
     shards: &mut Shards,
     settings: &Settings,
-    what: &str,
+    workload: &str,
     count: u64,
     value_bytes: usize,
 ) -> anyhow::Result<()> {
@@ -74,7 +74,7 @@ fn fill(
     for from in (0..count).step_by(1000) {
         let mut space = Space::new(shards, settings, 0, 1);
         for n in from..count.min(from + 1000) {
-            put(&mut space, what, n, value.as_bytes())?;
+            put(&mut space, workload, n, value.as_bytes())?;
         }
         // Close the entry, so that logged effects are not retained.
         shards.get_mut(0).context("it was put in")?.close_entry();
@@ -82,8 +82,8 @@ fn fill(
     Ok(())
 }
 
-fn put(space: &mut Space<'_>, what: &str, n: u64, value: &[u8]) -> anyhow::Result<()> {
-    let added = match what {
+fn put(space: &mut Space<'_>, workload: &str, n: u64, value: &[u8]) -> anyhow::Result<()> {
+    let added = match workload {
         "keys" | "changing" => {
             space.set_string(format!("key:{n:012}").as_bytes(), value, Expiry::Clear);
             return Ok(());
@@ -118,23 +118,23 @@ impl Times {
     }
 
     /// The maximum reflects the machine more than the work.
-    fn print(&mut self, what: &str) {
+    fn print(&mut self, label: &str) {
         self.0.sort_unstable();
         let Some(last) = self.0.len().checked_sub(1) else { return };
-        let part = |thousandth: usize| self.0[last * thousandth / 1000].as_micros();
+        let quantile_us = |thousandth: usize| self.0[last * thousandth / 1000].as_micros();
         println!(
-            "{what}: {:.2} s in {} parts; us: median {}, 99 % {}, 99.9 % {}, longest {}",
+            "{label}: {:.2} s in {} parts; us: median {}, 99 % {}, 99.9 % {}, longest {}",
             self.0.iter().sum::<Duration>().as_secs_f64(),
             last + 1,
-            part(500),
-            part(990),
-            part(999),
-            part(1000)
+            quantile_us(500),
+            quantile_us(990),
+            quantile_us(999),
+            quantile_us(1000)
         );
     }
 }
 
-fn walk(
+fn write_checkpoint(
     shards: &mut Shards,
     settings: &Settings,
     changing: Option<u64>,
@@ -142,10 +142,10 @@ fn walk(
     let before = resident_bytes()?;
     let (mut begin, mut slices, mut encode) =
         (Times::default(), Times::default(), Times::default());
-    let (mut quiet, mut busy) = (Times::default(), Times::default());
-    let mut sets = Sets { next: 1 };
+    let (mut sets_baseline, mut sets_during) = (Times::default(), Times::default());
+    let mut sets = SetLoad { next: 1 };
     if let Some(count) = changing {
-        (0..500).for_each(|_| quiet.measure(|| sets.turn(shards, settings, count)));
+        (0..500).for_each(|_| sets_baseline.measure(|| sets.turn(shards, settings, count)));
     }
     let shard = shards.get_mut(0).context("it was put in")?;
     let (index, contents) = begin.measure(|| shard.begin_checkpoint());
@@ -162,7 +162,7 @@ fn walk(
     let mut waiting_max = 0;
     loop {
         if let Some(count) = changing {
-            busy.measure(|| sets.turn(shards, settings, count));
+            sets_during.measure(|| sets.turn(shards, settings, count));
         }
         let shard = shards.get_mut(0).context("it was put in")?;
         let progress = slices.measure(|| shard.walk_checkpoint(&settings.encoding, SLICE_BYTES));
@@ -181,22 +181,22 @@ fn walk(
     slices.print("walk");
     encode.print("compress and check");
     if changing.is_some() {
-        quiet.print("800 SETs a turn, without a checkpoint");
-        busy.print("800 SETs a turn, beside the walk");
+        sets_baseline.print("800 SETs a turn, without a checkpoint");
+        sets_during.print("800 SETs a turn, beside the walk");
     }
     let added = resident_bytes()?.saturating_sub(before + file.len());
     println!("blocks waiting at most {} KiB, memory added {} MiB", waiting_max >> 10, added >> 20);
     Ok((file, contents))
 }
 
-struct Sets {
+struct SetLoad {
     next: u64,
 }
 
-impl Sets {
+impl SetLoad {
     fn turn(&mut self, shards: &mut Shards, settings: &Settings, count: u64) {
         let mut space = Space::new(shards, settings, 0, 1);
-        for _ in 0..SETS_A_TURN {
+        for _ in 0..SETS_PER_TURN {
             self.next = self.next.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             let n = (self.next >> 33) % count;
             space.set_string(format!("key:{n:012}").as_bytes(), b"changed", Expiry::Clear);

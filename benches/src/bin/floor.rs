@@ -61,7 +61,7 @@ fn processor_us() -> anyhow::Result<f64> {
 }
 
 struct Floor {
-    head: Finder<'static>,
+    request_start: Finder<'static>,
     clients: Vec<Client>,
     /// Clients that were active in this turn.
     touched: Vec<ConnId>,
@@ -81,7 +81,7 @@ struct Client {
 impl Floor {
     fn new() -> Self {
         Self {
-            head: Finder::new(b"*3\r\n"),
+            request_start: Finder::new(b"*3\r\n"),
             clients: Vec::new(),
             touched: Vec::new(),
             closes: Vec::new(),
@@ -115,7 +115,7 @@ impl Machine for Floor {
                 *self.client(conn) = Client::default();
             }
             Input::Received { conn, bytes } => {
-                let mut count = self.head.find_iter(bytes).count();
+                let mut count = self.request_start.find_iter(bytes).count();
                 if count == 0 && !bytes.is_empty() {
                     // CONFIG GET of redis-benchmark, or a value's tail: answer it all the same.
                     count = usize::from(bytes.starts_with(b"*"));

@@ -21,17 +21,17 @@ const THREADS: usize = 16;
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
 fn main() -> Result<()> {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    let [port, group, per_second, seconds] = &words[..] else {
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let [port, group, per_second, seconds] = &args[..] else {
         bail!("usage: handshakes PORT GROUP PER_SECOND SECONDS");
     };
     let (port, settings) =
         (port.parse()?, TlsSettings { groups: group.clone(), ..Default::default() });
-    let (pause, began) = (Duration::from_secs(1) / per_second.parse()?, Instant::now());
+    let (interval, began) = (Duration::from_secs(1) / per_second.parse()?, Instant::now());
     let (end, next) = (began + Duration::from_secs_f64(seconds.parse()?), AtomicU32::new(0));
     let work = || -> Result<u32> {
         for count in 0.. {
-            let due = began + pause * next.fetch_add(1, Ordering::Relaxed);
+            let due = began + interval * next.fetch_add(1, Ordering::Relaxed);
             if due.max(Instant::now()) >= end {
                 return Ok(count);
             }

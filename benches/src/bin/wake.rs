@@ -13,7 +13,7 @@ use anyhow::Context;
 use io_uring::{IoUring, opcode, squeue, types};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Way {
+enum Mechanism {
     MessageRing,
     /// A write by system call, a read in the other's ring.
     Eventfd,
@@ -21,12 +21,12 @@ enum Way {
 
 fn main() -> anyhow::Result<()> {
     let rounds: u32 = std::env::args().nth(1).map_or(Ok(100_000), |text| text.parse())?;
-    for way in [Way::MessageRing, Way::Eventfd] {
+    for mechanism in [Mechanism::MessageRing, Mechanism::Eventfd] {
         for busy in [false, true] {
-            let elapsed = bounce(way, busy, rounds)?;
+            let elapsed = bounce(mechanism, busy, rounds)?;
             let one_way_us = elapsed.as_secs_f64() * 1e6 / f64::from(rounds) / 2.0;
             println!(
-                "{way:?} {}: {one_way_us:.2} us one way",
+                "{mechanism:?} {}: {one_way_us:.2} us one way",
                 if busy { "busy" } else { "parked" }
             );
         }
@@ -34,15 +34,15 @@ fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-fn bounce(way: Way, busy: bool, rounds: u32) -> anyhow::Result<Duration> {
+fn bounce(mechanism: Mechanism, busy: bool, rounds: u32) -> anyhow::Result<Duration> {
     let rings = Arc::new([AtomicI32::new(-1), AtomicI32::new(-1)]);
     let events = [event()?, event()?];
     let barrier = Arc::new(Barrier::new(2));
     let threads: Vec<_> = (0..2)
-        .map(|me| {
+        .map(|index| {
             let (rings, barrier) = (rings.clone(), barrier.clone());
             std::thread::spawn(move || {
-                let side = Side { me, way, busy, events };
+                let side = Side { index, mechanism, busy, events };
                 side.run(rounds, &rings, &barrier)
             })
         })
@@ -63,8 +63,8 @@ fn event() -> anyhow::Result<RawFd> {
 }
 
 struct Side {
-    me: usize,
-    way: Way,
+    index: usize,
+    mechanism: Mechanism,
     busy: bool,
     events: [RawFd; 2],
 }
@@ -76,7 +76,8 @@ impl Side {
         rings: &[AtomicI32; 2],
         barrier: &Barrier,
     ) -> anyhow::Result<Duration> {
-        pin(self.me)?;
+        pin(self.index)?;
+        let mut counter = 0u64;
         let mut ring: IoUring = IoUring::builder()
             .setup_single_issuer()
             .setup_defer_taskrun()
@@ -84,16 +85,15 @@ impl Side {
             .setup_taskrun_flag()
             .setup_submit_all()
             .build(64)?;
-        rings[self.me].store(ring.as_raw_fd(), Ordering::Release);
-        let mut counter = 0u64;
-        if self.way != Way::MessageRing {
+        rings[self.index].store(ring.as_raw_fd(), Ordering::Release);
+        if self.mechanism != Mechanism::MessageRing {
             self.arm(&mut ring, &mut counter)?;
         }
         barrier.wait();
-        let other = rings[1 - self.me].load(Ordering::Acquire);
+        let other = rings[1 - self.index].load(Ordering::Acquire);
         let begin = Instant::now();
         for _ in 0..rounds {
-            if self.me == 0 {
+            if self.index == 0 {
                 self.wake(&mut ring, other)?;
                 self.await_wake(&mut ring, &mut counter)?;
             } else {
@@ -107,14 +107,16 @@ impl Side {
     }
 
     fn wake(&self, ring: &mut IoUring, other: RawFd) -> anyhow::Result<()> {
-        let event = self.events[1 - self.me];
-        let entry = match self.way {
-            Way::Eventfd => {
+        let event = self.events[1 - self.index];
+        let entry = match self.mechanism {
+            Mechanism::Eventfd => {
                 // SAFETY: eight bytes that live for ever.
                 unsafe { libc::write(event, (&raw const ONE).cast(), 8) };
                 return Ok(());
             }
-            Way::MessageRing => opcode::MsgRingData::new(types::Fd(other), 0, 1, None).build(),
+            Mechanism::MessageRing => {
+                opcode::MsgRingData::new(types::Fd(other), 0, 1, None).build()
+            }
         };
         let entry = entry.flags(squeue::Flags::SKIP_SUCCESS);
         // SAFETY: the eight bytes live for ever.
@@ -138,16 +140,16 @@ impl Side {
                 break;
             }
         }
-        if self.way != Way::MessageRing {
+        if self.mechanism != Mechanism::MessageRing {
             self.arm(ring, counter)?;
         }
         Ok(())
     }
 
     fn arm(&self, ring: &mut IoUring, counter: &mut u64) -> anyhow::Result<()> {
-        let fd = types::Fd(self.events[self.me]);
+        let fd = types::Fd(self.events[self.index]);
         let entry = opcode::Read::new(fd, std::ptr::from_mut(counter).cast(), 8).build();
-        // SAFETY: the counter outlives the ring: it is declared after it, in a frame that only ends
+        // SAFETY: the counter outlives the ring: it is declared first, in a frame that only ends
         // once all wake-ups have come, and nothing else touches it.
         unsafe { ring.submission().push(&entry) }?;
         Ok(())

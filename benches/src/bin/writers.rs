@@ -17,7 +17,7 @@ use rustix::event::epoll;
 const VALUE_BYTES: usize = 64;
 const KEY_DIGITS: usize = 12;
 /// Reply timeout.
-const REPLY_MAX: Duration = Duration::from_secs(20);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 const READ_BYTES: usize = 64 * 1024;
 const EVENTS_PER_WAIT: usize = 256;
 
@@ -28,7 +28,7 @@ struct Options {
     seconds: f64,
     keys: u64,
     /// The wait command. Each count in its reply must reach the requested one.
-    after: Vec<String>,
+    wait_command: Vec<String>,
 }
 
 fn main() -> ExitCode {
@@ -42,16 +42,16 @@ fn main() -> ExitCode {
 }
 
 fn options() -> Result<Options> {
-    let words: Vec<String> = std::env::args().skip(1).collect();
+    let args: Vec<String> = std::env::args().skip(1).collect();
     let usage = "usage: writers PORT CLIENTS PIPELINE SECONDS KEYS [WORDS OF A COMMAND…]";
-    ensure!(words.len() >= 5, usage);
+    ensure!(args.len() >= 5, usage);
     Ok(Options {
-        port: words[0].parse().context(usage)?,
-        clients: words[1].parse().context(usage)?,
-        pipeline: words[2].parse().context(usage)?,
-        seconds: words[3].parse().context(usage)?,
-        keys: words[4].parse().context(usage)?,
-        after: words[5..].to_vec(),
+        port: args[0].parse().context(usage)?,
+        clients: args[1].parse().context(usage)?,
+        pipeline: args[2].parse().context(usage)?,
+        seconds: args[3].parse().context(usage)?,
+        keys: args[4].parse().context(usage)?,
+        wait_command: args[5..].to_vec(),
     })
 }
 
@@ -65,41 +65,43 @@ fn run(options: &Options) -> Result<()> {
         epoll::add(&poll, &client.stream, data, epoll::EventFlags::IN)?;
     }
     let began = Instant::now();
-    clients.iter_mut().try_for_each(|client| client.ask(options))?;
+    clients.iter_mut().try_for_each(|client| client.send_pipeline(options))?;
     let mut events = [MaybeUninit::uninit(); EVENTS_PER_WAIT];
     let mut input = vec![0; READ_BYTES];
-    let mut took = Vec::new();
+    let mut latencies_us = Vec::new();
     let mut open = clients.len();
     while open > 0 {
-        let timeout = REPLY_MAX.try_into()?;
+        let timeout = REPLY_TIMEOUT.try_into()?;
         let (ready, _) = epoll::wait(&poll, &mut events, Some(&timeout))?;
-        ensure!(!ready.is_empty(), "no reply within {} s", REPLY_MAX.as_secs());
+        ensure!(!ready.is_empty(), "no reply within {} s", REPLY_TIMEOUT.as_secs());
         for event in ready {
             let client = &mut clients[event.data.u64() as usize];
             if !client.read(options, &mut input)? {
                 continue;
             }
-            took.push(client.asked.elapsed().as_micros() as u64);
+            latencies_us.push(client.sent_at.elapsed().as_micros() as u64);
             if began.elapsed().as_secs_f64() < options.seconds {
-                client.ask(options)?;
+                client.send_pipeline(options)?;
             } else {
                 open -= 1;
             }
         }
     }
-    report(options, took, began.elapsed());
+    report(options, latencies_us, began.elapsed());
     Ok(())
 }
 
-fn report(options: &Options, mut took: Vec<u64>, elapsed: Duration) {
-    took.sort_unstable();
-    let at = |share: f64| took.get((took.len() as f64 * share) as usize).copied().unwrap_or(0);
+fn report(options: &Options, mut latencies_us: Vec<u64>, elapsed: Duration) {
+    latencies_us.sort_unstable();
+    let quantile = |share: f64| {
+        latencies_us.get((latencies_us.len() as f64 * share) as usize).copied().unwrap_or(0)
+    };
     println!(
         "{{\"writes\": {}, \"seconds\": {:.3}, \"p50_us\": {}, \"p99_us\": {}}}",
-        took.len() * options.pipeline,
+        latencies_us.len() * options.pipeline,
         elapsed.as_secs_f64(),
-        at(0.5),
-        at(0.99)
+        quantile(0.5),
+        quantile(0.99)
     );
 }
 
@@ -108,9 +110,9 @@ struct Client {
     /// An encoded pipeline, whose keys are rewritten before each send.
     request: Vec<u8>,
     /// Offsets of each key's digits.
-    keys: Vec<usize>,
+    key_offsets: Vec<usize>,
     replies: Vec<u8>,
-    asked: Instant,
+    sent_at: Instant,
     random: u64,
 }
 
@@ -121,22 +123,29 @@ impl Client {
         stream.set_nonblocking(true)?;
         let value = "v".repeat(VALUE_BYTES);
         let key = format!("key:{:0KEY_DIGITS$}", 0);
-        let (mut request, mut keys) = (Vec::new(), Vec::new());
+        let (mut request, mut key_offsets) = (Vec::new(), Vec::new());
         for _ in 0..options.pipeline {
             encode(&["SET", &key], 3, &mut request);
-            keys.push(request.len() - "\r\n".len() - KEY_DIGITS);
-            encode_word(&value, &mut request);
+            key_offsets.push(request.len() - "\r\n".len() - KEY_DIGITS);
+            encode_arg(&value, &mut request);
         }
-        if !options.after.is_empty() {
-            let words: Vec<&str> = options.after.iter().map(String::as_str).collect();
-            encode(&words, words.len(), &mut request);
+        if !options.wait_command.is_empty() {
+            let args: Vec<&str> = options.wait_command.iter().map(String::as_str).collect();
+            encode(&args, args.len(), &mut request);
         }
         let random = (number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        Ok(Client { stream, request, keys, replies: Vec::new(), asked: Instant::now(), random })
+        Ok(Client {
+            stream,
+            request,
+            key_offsets,
+            replies: Vec::new(),
+            sent_at: Instant::now(),
+            random,
+        })
     }
 
-    fn ask(&mut self, options: &Options) -> Result<()> {
-        for at in &self.keys {
+    fn send_pipeline(&mut self, options: &Options) -> Result<()> {
+        for at in &self.key_offsets {
             self.random ^= self.random << 13;
             self.random ^= self.random >> 7;
             self.random ^= self.random << 17;
@@ -146,7 +155,7 @@ impl Client {
                 number /= 10;
             }
         }
-        self.asked = Instant::now();
+        self.sent_at = Instant::now();
         // No earlier pipeline is in flight, so this one fits in the socket buffer.
         let sent = self.stream.write(&self.request)?;
         ensure!(sent == self.request.len(), "the socket took {sent} bytes of a pipeline");
@@ -166,7 +175,7 @@ impl Client {
             let Some(reply) = take_line(&mut rest) else { return Ok(false) };
             ensure!(reply == b"+OK", "SET was answered {}", String::from_utf8_lossy(reply));
         }
-        if !options.after.is_empty() && !counts_suffice(&mut rest, &options.after)? {
+        if !options.wait_command.is_empty() && !counts_suffice(&mut rest, &options.wait_command)? {
             return Ok(false);
         }
         ensure!(rest.is_empty(), "more replies than commands");
@@ -177,7 +186,7 @@ impl Client {
 
 /// Checks WAIT's count, or WAITAOF's two, against the command's first arguments. Returns whether
 /// the reply is complete.
-fn counts_suffice(rest: &mut &[u8], asked: &[String]) -> Result<bool> {
+fn counts_suffice(rest: &mut &[u8], wait_command: &[String]) -> Result<bool> {
     let Some(first) = take_line(rest) else { return Ok(false) };
     let mut counts = Vec::new();
     match first.split_first() {
@@ -188,11 +197,15 @@ fn counts_suffice(rest: &mut &[u8], asked: &[String]) -> Result<bool> {
                 counts.push(line.get(1..).unwrap_or_default());
             }
         }
-        _ => bail!("{} was answered {}", asked[0], String::from_utf8_lossy(first)),
+        _ => bail!("{} was answered {}", wait_command[0], String::from_utf8_lossy(first)),
     }
-    for (count, wanted) in counts.iter().zip(&asked[1..]) {
+    for (count, wanted) in counts.iter().zip(&wait_command[1..]) {
         let count: u64 = String::from_utf8_lossy(count).parse()?;
-        ensure!(count >= wanted.parse::<u64>()?, "{} gave up: {count} of {wanted}", asked[0]);
+        ensure!(
+            count >= wanted.parse::<u64>()?,
+            "{} gave up: {count} of {wanted}",
+            wait_command[0]
+        );
     }
     Ok(true)
 }
@@ -206,11 +219,11 @@ fn take_line<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
 }
 
 /// Encodes the first words of a command that has `count` in total.
-fn encode(words: &[&str], count: usize, out: &mut Vec<u8>) {
+fn encode(args: &[&str], count: usize, out: &mut Vec<u8>) {
     out.extend_from_slice(format!("*{count}\r\n").as_bytes());
-    words.iter().for_each(|word| encode_word(word, out));
+    args.iter().for_each(|arg| encode_arg(arg, out));
 }
 
-fn encode_word(word: &str, out: &mut Vec<u8>) {
-    out.extend_from_slice(format!("${}\r\n{word}\r\n", word.len()).as_bytes());
+fn encode_arg(arg: &str, out: &mut Vec<u8>) {
+    out.extend_from_slice(format!("${}\r\n{arg}\r\n", arg.len()).as_bytes());
 }

@@ -1,4 +1,8 @@
-//! The image of a document: its leaves in order, written and read in pieces (`FORMAT.md`).
+//! Serializes a JSON document in bounded pieces, and loads it back (`FORMAT.md`).
+//!
+//! The serialized form, or image, lists the leaves of the document's tree in order. A run is a leaf
+//! of small values packed together. A label is the name and insertion rank of an object member that
+//! has a leaf to itself.
 
 use std::sync::Arc;
 
@@ -41,7 +45,7 @@ impl Pieces {
             && let Some(pending) = self.0.pop()
         {
             match pending {
-                Pending::Value(Document(Form::Packed(value))) => put(out, VALUE, &value),
+                Pending::Value(Document(Form::Packed(value))) => put_token(out, VALUE, &value),
                 Pending::Value(Document(Form::Text(text))) => {
                     out.push(BEGIN_STRING);
                     self.0.push(Pending::Text(text, 0));
@@ -53,10 +57,10 @@ impl Pieces {
                 Pending::Part(Part::Branch(children)) => {
                     self.0.extend(children.iter().rev().map(|it| Pending::Part(it.part.clone())));
                 }
-                Pending::Part(Part::Run(run)) => put(out, RUN, &run),
+                Pending::Part(Part::Run(run)) => put_token(out, RUN, &run),
                 Pending::Part(Part::Large(large)) => {
                     if let Some((name, rank)) = &large.label {
-                        put(out, LABEL, name);
+                        put_token(out, LABEL, name);
                         packed::put_count(out, *rank);
                     }
                     self.0.push(Pending::Value(large.value.clone()));
@@ -76,18 +80,18 @@ impl Pieces {
     }
 }
 
-fn put(out: &mut Vec<u8>, token: u8, bytes: &[u8]) {
+fn put_token(out: &mut Vec<u8>, token: u8, bytes: &[u8]) {
     out.push(token);
     out.extend_from_slice(bytes);
 }
 
 /// Checks the pieces of an image and builds their document.
 #[derive(Clone, Debug, Default)]
-pub struct Loader(Vec<Open>);
+pub struct Loader(Vec<OpenValue>);
 
 /// A value between its first token and its `END`.
 #[derive(Clone, Debug, Default)]
-struct Open {
+struct OpenValue {
     token: u8,
     leaves: Vec<Node>,
     text: Vec<u8>,
@@ -127,24 +131,24 @@ impl Loader {
             }
             (BEGIN_ARRAY..=BEGIN_STRING, _) if may_begin => {
                 require(depth_left > 0 || token == BEGIN_STRING)?;
-                self.0.push(Open { token, ..Open::default() });
+                self.0.push(OpenValue { token, ..OpenValue::default() });
             }
             (RUN, Some(open)) => open.load_run(rest, depth_left + 1)?,
             (LABEL, Some(open)) if open.token == BEGIN_OBJECT => {
                 packed::check(rest, 0)?;
                 let (name, rank) = (packed::take(rest), packed::take_count(rest)?);
                 require(packed::is_string(name))?;
-                open.note_member(packed::body(name), rank)?;
+                open.record_member(packed::body(name), rank)?;
                 open.label = Some((name.into(), rank));
             }
-            (END, Some(_)) => return self.0.pop().map(Open::finish).transpose(),
+            (END, Some(_)) => return self.0.pop().map(OpenValue::finish).transpose(),
             _ => return Err(Error::Damaged),
         }
         Ok(None)
     }
 }
 
-impl Open {
+impl OpenValue {
     fn load_run(&mut self, rest: &mut &[u8], depth: usize) -> Result {
         let run = *rest;
         packed::check(run, depth)?;
@@ -156,7 +160,7 @@ impl Open {
             (BEGIN_ARRAY, Value::Array(array)) => array.len(),
             (BEGIN_OBJECT, Value::Object(object)) => {
                 for (name, _) in packed::members(packed::body(run)) {
-                    self.note_member(packed::body(name), packed::take_count(rest)?)?;
+                    self.record_member(packed::body(name), packed::take_count(rest)?)?;
                 }
                 object.len()
             }
@@ -167,7 +171,7 @@ impl Open {
         Ok(())
     }
 
-    fn note_member(&mut self, name: &[u8], rank: usize) -> Result {
+    fn record_member(&mut self, name: &[u8], rank: usize) -> Result {
         let key = key_of(name);
         require(self.last_key.as_ref().is_none_or(|(hash, last)| (*hash, &last[..]) < key))?;
         let last = self.last_key.get_or_insert_default();

@@ -45,17 +45,17 @@ struct Similarity<'a> {
 }
 
 impl Hybrid {
-    pub(crate) fn parse(request: &mut Request, mut words: Words<'_>) -> Result<Hybrid> {
-        let text = clause(&mut words, "SEARCH")?.value("SEARCH")?;
-        accept_alias(request, &mut words, TEXT)?;
-        if words.accept("SCORER") {
-            request.scorer = words.choice("SCORER", SCORERS)?;
+    pub(crate) fn parse(request: &mut Request, mut args: Words<'_>) -> Result<Hybrid> {
+        let text = expect_clause(&mut args, "SEARCH")?.value("SEARCH")?;
+        accept_alias(request, &mut args, TEXT)?;
+        if args.accept("SCORER") {
+            request.scorer = args.choice("SCORER", SCORERS)?;
         }
-        accept_alias(request, &mut words, TEXT)?;
-        let similarity = Similarity::parse(request, clause(&mut words, "VSIM")?)?;
+        accept_alias(request, &mut args, TEXT)?;
+        let similarity = Similarity::parse(request, expect_clause(&mut args, "VSIM")?)?;
         let mut window = similarity.neighbors.unwrap_or(0).max(20);
-        let fusion = Fusion::parse(request, &mut words, &mut window)?;
-        let (options, mut steps) = request.parse_options(words)?;
+        let fusion = Fusion::parse(request, &mut args, &mut window)?;
+        let (options, mut steps) = request.parse_options(args)?;
         if !steps.iter().any(|(name, _)| name == "LOAD") {
             request.add_column("__key", Origin::Key)?;
             if !request.columns.iter().any(|it| it.origin == Origin::Fused(COMBINED)) {
@@ -67,10 +67,11 @@ impl Hybrid {
         }
         Pipeline::parse(request, steps, &options.parameters)?;
         let text = subquery(request, text, &options, window)?;
-        let mut near = subquery(request, similarity.filter.unwrap_or(b"*"), &options, window)?;
-        near.query.vector = Some(similarity.resolve(request, &options, window)?);
-        near.columns[0].origin = Origin::Distance;
-        Ok(Hybrid { queries: [text, near], fusion })
+        let mut vector_query =
+            subquery(request, similarity.filter.unwrap_or(b"*"), &options, window)?;
+        vector_query.query.vector = Some(similarity.resolve(request, &options, window)?);
+        vector_query.columns[0].origin = Origin::Distance;
+        Ok(Hybrid { queries: [text, vector_query], fusion })
     }
 
     /// The documents that either query has found, best first.
@@ -113,12 +114,12 @@ impl Hybrid {
 }
 
 impl Fusion {
-    fn parse(request: &mut Request, words: &mut Words<'_>, window: &mut usize) -> Result<Fusion> {
+    fn parse(request: &mut Request, args: &mut Words<'_>, window: &mut usize) -> Result<Fusion> {
         let (mut constant, mut weights, mut is_linear) = (60.0, [None; 2], false);
-        if words.accept("COMBINE") {
-            is_linear = words.choice("COMBINE", &[("RRF", false), ("LINEAR", true)])?;
-            let has_list = words.clone().number::<usize>("").is_ok();
-            let mut list = if has_list { words.list("COMBINE")? } else { Words(&[]) };
+        if args.accept("COMBINE") {
+            is_linear = args.choice("COMBINE", &[("RRF", false), ("LINEAR", true)])?;
+            let has_list = args.clone().number::<usize>("").is_ok();
+            let mut list = if has_list { args.list("COMBINE")? } else { Words(&[]) };
             while let Some((option, given)) = list.keyword() {
                 match (option.as_str(), is_linear) {
                     ("WINDOW", _) => *window = list.number_in(&option, 1, RESULTS_MAX)?,
@@ -129,7 +130,7 @@ impl Fusion {
                     _ => return Err(format!("Unknown argument `{given}` in COMBINE")),
                 }
             }
-            accept_alias(request, words, COMBINED)?;
+            accept_alias(request, args, COMBINED)?;
         }
         let weights = match weights {
             [Some(alpha), Some(beta)] => [alpha, beta],
@@ -142,37 +143,37 @@ impl Fusion {
 }
 
 impl<'a> Similarity<'a> {
-    fn parse(request: &mut Request, words: &mut Words<'a>) -> Result<Similarity<'a>> {
-        let (field, vector) = (words.text("VSIM")?.trim_start_matches('@'), words.value("VSIM")?);
-        let mut own = Similarity { field, vector, ..Similarity::default() };
-        if let Some(method) = ["KNN", "RANGE"].into_iter().find(|it| words.accept(it)) {
-            own.parse_options(request, method, words.list(method)?)?;
-            if own.neighbors.is_none() && own.radius.is_none() {
+    fn parse(request: &mut Request, args: &mut Words<'a>) -> Result<Similarity<'a>> {
+        let (field, vector) = (args.text("VSIM")?.trim_start_matches('@'), args.value("VSIM")?);
+        let mut similarity = Similarity { field, vector, ..Similarity::default() };
+        if let Some(method) = ["KNN", "RANGE"].into_iter().find(|it| args.accept(it)) {
+            similarity.parse_options(request, method, args.list(method)?)?;
+            if similarity.neighbors.is_none() && similarity.radius.is_none() {
                 return Err(bad(method, "KNN needs K, and RANGE needs RADIUS"));
             }
         }
-        accept_alias(request, words, VECTOR)?;
-        if words.accept("FILTER") {
-            if words.clone().number::<usize>("").is_ok() {
-                let mut list = words.list("FILTER")?;
-                own.filter = Some(list.value("FILTER")?);
-                own.parse_options(request, "FILTER", list)?;
+        accept_alias(request, args, VECTOR)?;
+        if args.accept("FILTER") {
+            if args.clone().number::<usize>("").is_ok() {
+                let mut list = args.list("FILTER")?;
+                similarity.filter = Some(list.value("FILTER")?);
+                similarity.parse_options(request, "FILTER", list)?;
             } else {
-                own.filter = Some(words.value("FILTER")?);
+                similarity.filter = Some(args.value("FILTER")?);
             }
         }
-        accept_alias(request, words, VECTOR)?;
-        Ok(own)
+        accept_alias(request, args, VECTOR)?;
+        Ok(similarity)
     }
 
     fn parse_options(
         &mut self,
         request: &mut Request,
-        of: &str,
+        clause_name: &str,
         mut list: Words<'_>,
     ) -> Result<()> {
         while let Some((name, given)) = list.keyword() {
-            match (of, name.as_str()) {
+            match (clause_name, name.as_str()) {
                 ("KNN", "K") => self.neighbors = Some(list.number_in(&name, 1, RESULTS_MAX)?),
                 ("RANGE", "RADIUS") => self.radius = Some(list.number_in(&name, 0.0, f32::MAX)?),
                 (_, "EF_RUNTIME") => self.effort = Some(list.number_in(&name, 1, RESULTS_MAX)?),
@@ -183,7 +184,7 @@ impl<'a> Similarity<'a> {
                     self.is_exact = list.choice(&name, &[("ADHOC", true), ("BATCHES", false)])?
                 }
                 (_, "YIELD_SCORE_AS") => add_alias(request, &mut list, VECTOR)?,
-                _ => return Err(format!("Unknown argument `{given}` in {of}")),
+                _ => return Err(format!("Unknown argument `{given}` in {clause_name}")),
             }
         }
         Ok(())
@@ -236,20 +237,20 @@ fn subquery(
     })
 }
 
-fn clause<'w, 'a>(words: &'w mut Words<'a>, name: &str) -> Result<&'w mut Words<'a>> {
-    match words.keyword() {
-        Some((word, _)) if word == name => Ok(words),
+fn expect_clause<'w, 'a>(args: &'w mut Words<'a>, name: &str) -> Result<&'w mut Words<'a>> {
+    match args.keyword() {
+        Some((word, _)) if word == name => Ok(args),
         Some((_, given)) => Err(format!("{name} argument is required, but got `{given}`")),
         None => Err(format!("{name} argument is required")),
     }
 }
 
-fn accept_alias(request: &mut Request, words: &mut Words<'_>, score: usize) -> Result<()> {
-    if words.accept("YIELD_SCORE_AS") { add_alias(request, words, score) } else { Ok(()) }
+fn accept_alias(request: &mut Request, args: &mut Words<'_>, score: usize) -> Result<()> {
+    if args.accept("YIELD_SCORE_AS") { add_alias(request, args, score) } else { Ok(()) }
 }
 
-fn add_alias(request: &mut Request, words: &mut Words<'_>, score: usize) -> Result<()> {
-    let name = words.text("YIELD_SCORE_AS")?;
+fn add_alias(request: &mut Request, args: &mut Words<'_>, score: usize) -> Result<()> {
+    let name = args.text("YIELD_SCORE_AS")?;
     if request.schema.field(name).is_some() || request.columns.iter().any(|it| it.name == name) {
         return Err(format!("Property `{}` already exists", quote(name.as_bytes())));
     }

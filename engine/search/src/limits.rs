@@ -23,6 +23,17 @@ pub const PIECE_BYTES: usize = if cfg!(test) { 4 } else { 2 << 10 };
 pub const SEGMENT_DOCUMENTS_MAX: usize = if cfg!(test) { 128 } else { 1 << 14 };
 pub const SEGMENT_BYTES_MAX: usize = 4 << 20;
 
+/// Even at `maxmemory`, a query may keep this much of a shard's index from being freed, so that
+/// routine compaction does not fail short queries.
+pub const RETAINED_BYTES_MIN: usize = 2 * SEGMENT_BYTES_MAX;
+
+/// With less waste a segment is not compacted, since it is likely to take more documents.
+pub const WASTE_BYTES_MIN: usize = if cfg!(test) { 1 << 10 } else { 32 << 10 };
+
+/// An index keeps this many live bytes for each removed one, so compaction moves at most as many
+/// to free one.
+pub const LIVE_PER_REMOVED: usize = 3;
+
 /// A query that needs longer for one segment, in all its slices, is refused.
 pub const SEGMENT_NS_MAX: usize = 50_000_000;
 

@@ -328,7 +328,7 @@ impl Request {
     fn parse_search_option(&mut self, option: &str, mut words: Words<'_>) -> Result<()> {
         match option {
             "LIMIT" => {
-                (self.offset, self.limit) = (words.number(option)?, words.number(option)?);
+                (self.offset, self.limit) = words.limit()?;
                 if self.offset.max(self.limit) > RESULTS_MAX {
                     return Err(format!("LIMIT exceeds maximum of {RESULTS_MAX}"));
                 }

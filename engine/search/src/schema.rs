@@ -26,7 +26,7 @@ pub struct Schema {
     pub score_field: Option<String>,
     pub payload_field: Option<String>,
     pub stopwords: BTreeSet<Token>,
-    pub has_own_stopwords: bool,
+    pub has_custom_stopwords: bool,
     /// Options that only save memory in Redis. They have no effect.
     pub options: Vec<String>,
     pub fields: Vec<Field>,
@@ -110,19 +110,19 @@ impl Schema {
             score_field: None,
             payload_field: None,
             stopwords: STOPWORDS.split(' ').map(|it| it.as_bytes().into()).collect(),
-            has_own_stopwords: false,
+            has_custom_stopwords: false,
             options: Vec::new(),
             fields: Vec::new(),
         };
-        let mut words = Words(arguments);
-        while !words.accept("SCHEMA") {
-            schema.parse_option(&mut words)?;
+        let mut args = Words(arguments);
+        while !args.accept("SCHEMA") {
+            schema.parse_option(&mut args)?;
         }
         if schema.prefixes.is_empty() {
             schema.prefixes.push(Vec::new());
         }
-        while !words.0.is_empty() {
-            let field = Field::parse(&mut words, schema.key_type)?;
+        while !args.0.is_empty() {
+            let field = Field::parse(&mut args, schema.key_type)?;
             if schema.position(&field.name).is_some() {
                 return Err(format!("Duplicate field in schema - {}", field.name));
             }
@@ -168,35 +168,35 @@ impl Schema {
         self.fields.iter().rev().fold(0, |mask, field| mask << 1 | u128::from(test(field)))
     }
 
-    fn parse_option(&mut self, words: &mut Words<'_>) -> Result<()> {
-        let (option, given) = words.keyword().ok_or("No schema found")?;
+    fn parse_option(&mut self, args: &mut Words<'_>) -> Result<()> {
+        let (option, given) = args.keyword().ok_or("No schema found")?;
         match option.as_str() {
             "ON" => {
                 self.key_type =
-                    words.choice("ON", &[("HASH", KeyType::Hash), ("JSON", KeyType::Json)])?
+                    args.choice("ON", &[("HASH", KeyType::Hash), ("JSON", KeyType::Json)])?
             }
-            "PREFIX" => match words.list(&option)? {
+            "PREFIX" => match args.list(&option)? {
                 list if list.0.len() <= PREFIXES_MAX => {
                     self.prefixes = list.map(Vec::from).collect()
                 }
                 _ => return Err(format!("An index is limited to {PREFIXES_MAX} prefixes")),
             },
             "FILTER" => {
-                let (text, mut properties) = (words.text(&option)?, Vec::new());
+                let (text, mut properties) = (args.text(&option)?, Vec::new());
                 let expression = Expression::parse(text, &[], &mut |name| {
                     properties.push(name.into());
                     Ok(properties.len() - 1)
                 })?;
                 self.filter = Some(Filter { text: text.into(), expression, properties });
             }
-            "LANGUAGE" => self.language = words.choice(&option, LANGUAGES)?,
-            "LANGUAGE_FIELD" => self.language_field = Some(words.text(&option)?.into()),
-            "SCORE" => self.score = words.number_in(&option, 0.0, 1.0)?,
-            "SCORE_FIELD" => self.score_field = Some(words.text(&option)?.into()),
-            "PAYLOAD_FIELD" => self.payload_field = Some(words.text(&option)?.into()),
+            "LANGUAGE" => self.language = args.choice(&option, LANGUAGES)?,
+            "LANGUAGE_FIELD" => self.language_field = Some(args.text(&option)?.into()),
+            "SCORE" => self.score = args.number_in(&option, 0.0, 1.0)?,
+            "SCORE_FIELD" => self.score_field = Some(args.text(&option)?.into()),
+            "PAYLOAD_FIELD" => self.payload_field = Some(args.text(&option)?.into()),
             "STOPWORDS" => {
-                self.stopwords = words.list(&option)?.map(lowercase).collect();
-                self.has_own_stopwords = true;
+                self.stopwords = args.list(&option)?.map(lowercase).collect();
+                self.has_custom_stopwords = true;
             }
             "MAXTEXTFIELDS" | "NOOFFSETS" | "NOHL" | "NOFIELDS" | "NOFREQS" => {
                 self.options.push(option)
@@ -235,39 +235,39 @@ impl Field {
         if self.has(Flag::CaseSensitive) { tag.into() } else { lowercase(tag) }
     }
 
-    fn parse(words: &mut Words<'_>, key_type: KeyType) -> Result<Field> {
-        let identifier = words.text("SCHEMA")?;
-        let name = if words.accept("AS") { words.text("AS")? } else { identifier };
+    fn parse(args: &mut Words<'_>, key_type: KeyType) -> Result<Field> {
+        let identifier = args.text("SCHEMA")?;
+        let name = if args.accept("AS") { args.text("AS")? } else { identifier };
         let (kind, _) =
-            words.keyword().ok_or_else(|| format!("Field `{name}` does not have a type"))?;
+            args.keyword().ok_or_else(|| format!("Field `{name}` does not have a type"))?;
         let mut kind = match kind.as_str() {
             "TEXT" => FieldKind::Text { weight: 1.0 },
             "TAG" => FieldKind::Tag { separator: (key_type == KeyType::Hash).then_some(b',') },
             "NUMERIC" => FieldKind::Numeric,
             "GEO" => FieldKind::Geo,
-            "VECTOR" => FieldKind::Vector(VectorField::parse(words)?),
+            "VECTOR" => FieldKind::Vector(VectorField::parse(args)?),
             "GEOSHAPE" => return Err(unsupported(&kind)),
             _ => return Err(format!("Invalid field type for field `{}`", quote(name.as_bytes()))),
         };
         let (mut flags, mut is_phonetic) = (0, false);
         // The next field may be called `weight`.
-        while !Field::begins(words) {
+        while !Field::next_is_named_weight(args) {
             match &mut kind {
-                FieldKind::Text { weight } if words.accept("WEIGHT") => {
-                    *weight = words.number_in("WEIGHT", 0.0, 1e9)?
+                FieldKind::Text { weight } if args.accept("WEIGHT") => {
+                    *weight = args.number_in("WEIGHT", 0.0, 1e9)?
                 }
-                FieldKind::Text { .. } if words.accept("PHONETIC") => {
+                FieldKind::Text { .. } if args.accept("PHONETIC") => {
                     // As in Redis, all languages use the same rules.
                     let matchers = ["dm:en", "dm:fr", "dm:pt", "dm:es"].map(|it| (it, true));
-                    is_phonetic = words.choice("PHONETIC", &matchers)?;
+                    is_phonetic = args.choice("PHONETIC", &matchers)?;
                 }
-                FieldKind::Tag { separator } if words.accept("SEPARATOR") => match words
+                FieldKind::Tag { separator } if args.accept("SEPARATOR") => match args
                     .value("SEPARATOR")?
                 {
                     [byte] => *separator = Some(*byte),
                     _ => return Err(bad("SEPARATOR", "Tag separator must be a single character")),
                 },
-                _ => match FLAGS.iter().position(|flag| words.accept(flag)) {
+                _ => match FLAGS.iter().position(|flag| args.accept(flag)) {
                     Some(bit) => flags |= 1 << bit,
                     None => break,
                 },
@@ -279,8 +279,8 @@ impl Field {
         Ok(Field { identifier: identifier.into(), name: name.into(), kind, is_phonetic, flags })
     }
 
-    fn begins(words: &Words<'_>) -> bool {
-        let mut ahead = words.clone();
+    fn next_is_named_weight(args: &Words<'_>) -> bool {
+        let mut ahead = args.clone();
         ahead.accept("WEIGHT") && ["AS", "NUMERIC", "TAG", "TEXT"].iter().any(|it| ahead.accept(it))
     }
 }

@@ -88,9 +88,9 @@ impl Shard {
             self.keys.insert(key.clone(), hash)
         };
         self.index.update(&self.keys, key.as_bytes(), Cause::Write, &mut Budget(0));
-        self.index.finish(&mut Budget(usize::MAX));
+        self.index.finish(&self.keys, &mut Budget(usize::MAX));
         self.index.maintain(&self.keys, true, &mut Budget(20_000));
-        self.index.finish(&mut Budget(usize::MAX));
+        self.index.finish(&self.keys, &mut Budget(usize::MAX));
     }
 
     /// Calls `between` after each step.
@@ -382,6 +382,6 @@ fn approximate_search_keeps_its_recall_with_filters_and_after_the_data_has_moved
 fn every_short_word_has_a_bounded_sound() {
     for number in 0..27_u32.pow(4) {
         let word = [0, 1, 2, 3].map(|at| b'a' + (number / 27_u32.pow(at) % 27) as u8);
-        assert!(crate::tokens::sound(&word).is_none_or(|it| (2..=5).contains(&it.len())));
+        assert!(crate::tokens::phonetic_code(&word).is_none_or(|it| (2..=5).contains(&it.len())));
     }
 }

@@ -70,7 +70,7 @@ pub fn lowercase(text: &[u8]) -> Token {
 }
 
 /// The Double Metaphone code of a word's ASCII letters, after a capital that no word contains.
-pub fn sound(word: &[u8]) -> Option<Token> {
+pub fn phonetic_code(word: &[u8]) -> Option<Token> {
     let letters: String =
         word.iter().take(64).map(|it| char::from(*it)).filter(char::is_ascii_alphabetic).collect();
     let code = (letters.len() >= 3).then(|| DoubleMetaphone::default().encode(&letters))?;

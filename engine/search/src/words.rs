@@ -41,6 +41,14 @@ impl<'a> Words<'a> {
             .map_err(|_| bad(option, "Could not convert argument to expected type"))
     }
 
+    /// The offset and count after LIMIT.
+    pub fn limit(&mut self) -> Result<(usize, usize)> {
+        match (self.number("LIMIT")?, self.number("LIMIT")?) {
+            (1.., 0) => Err("The `offset` of the LIMIT must be 0 when `num` is 0".into()),
+            limit => Ok(limit),
+        }
+    }
+
     pub fn number_in<T: FromStr + PartialOrd + std::fmt::Display>(
         &mut self,
         option: &str,

@@ -33,7 +33,7 @@ impl Contents {
         for database in 0..databases {
             let keys = reader.varint()?;
             match contents.keys.get_mut(usize::try_from(database).unwrap_or(usize::MAX)) {
-                Some(place) => *place = keys,
+                Some(count) => *count = keys,
                 None if keys == 0 => {}
                 None => return Err(DecodeError::Malformed { offset }),
             }

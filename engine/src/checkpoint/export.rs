@@ -38,7 +38,8 @@ impl Shard {
         self.export_id().is_some()
     }
 
-    /// Briefly blocks new checkpoints, until no shard has one in progress.
+    /// Briefly blocks new checkpoints, so that the export can begin once those in progress on any
+    /// shard have finished.
     pub(crate) fn reserve_export(&mut self, now_ms: i64) {
         self.export = Some(Box::new(Export { used_at_ms: now_ms, ..Export::default() }));
     }

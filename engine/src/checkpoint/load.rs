@@ -53,7 +53,7 @@ pub(super) struct Unfinished {
 }
 
 /// A decoded record waiting for batched insertion.
-struct Arrived<'a> {
+struct PendingKey<'a> {
     offset: usize,
     hash: u64,
     head: Head<'a>,
@@ -72,7 +72,7 @@ pub struct Loader {
     unfinished: BTreeMap<u64, Unfinished>,
     /// Elements that may still be preallocated. Bounded by the checkpoint's size, so that corrupt
     /// counts cannot exhaust memory.
-    room_left: usize,
+    prealloc_budget: usize,
     /// Total size of the blocks loaded so far.
     offset: u64,
 }
@@ -90,11 +90,11 @@ impl Loader {
         contents: Contents,
         bytes: u64,
     ) -> Loader {
-        let room_max = usize::try_from(bytes / RECORD_BYTES_MIN).unwrap_or(usize::MAX);
+        let capacity_max = usize::try_from(bytes / RECORD_BYTES_MIN).unwrap_or(usize::MAX);
         let mut shard = Box::new(Shard::new(id, hasher.clone()));
         for (database, keys) in shard.databases.iter_mut().zip(contents.keys) {
-            let room = usize::try_from(keys).unwrap_or(usize::MAX).min(room_max);
-            database.table = Table::with_room(hasher.clone(), room);
+            let capacity = usize::try_from(keys).unwrap_or(usize::MAX).min(capacity_max);
+            database.table = Table::with_room(hasher.clone(), capacity);
         }
         Loader {
             shard,
@@ -103,31 +103,31 @@ impl Loader {
             limits,
             contents,
             unfinished: BTreeMap::new(),
-            room_left: room_max,
+            prealloc_budget: capacity_max,
             offset: 0,
         }
     }
 
     pub fn load(&mut self, block: &[u8]) -> Result<(), LoadError> {
         let mut reader = Reader::new(block);
-        let mut arrived: SmallVec<[Arrived<'_>; PREFETCHED_KEYS_MAX]> = SmallVec::new();
+        let mut batch: SmallVec<[PendingKey<'_>; PREFETCHED_KEYS_MAX]> = SmallVec::new();
         while !reader.is_empty() {
             let offset = reader.offset();
             let record = record::read(&mut reader)
                 .map_err(|error| LoadError::Decode { block_offset: self.offset, error })?;
             match record {
                 Record::Whole { head, kind, content } => {
-                    self.check(&head, offset)?;
+                    self.validate_head(&head, offset)?;
                     let hash = self.hasher.hash(head.key);
                     self.shard.databases[usize::from(head.db)].table.prefetch_segment(hash);
-                    arrived.push(Arrived { offset, hash, head, kind, content });
-                    if arrived.len() == PREFETCHED_KEYS_MAX {
-                        self.put_arrived(&mut arrived)?;
+                    batch.push(PendingKey { offset, hash, head, kind, content });
+                    if batch.len() == PREFETCHED_KEYS_MAX {
+                        self.insert_batch(&mut batch)?;
                     }
                 }
                 Record::Begin { head, id, kind, total } => {
-                    self.check(&head, offset)?;
-                    self.begin(head, id, kind, total, offset)?;
+                    self.validate_head(&head, offset)?;
+                    self.begin_large_value(head, id, kind, total, offset)?;
                 }
                 Record::Piece { id, ordinal, elements, content } => {
                     let (limits, hasher) = (&self.limits, &self.hasher);
@@ -135,17 +135,17 @@ impl Loader {
                         Some(value) => value.parts.add(ordinal, elements, content, limits, hasher),
                         None => Err(PartsError::Wrong(NO_BEGIN)),
                     };
-                    added.map_err(|error| self.wrong_parts(offset, error))?;
+                    added.map_err(|error| self.invalid_parts(offset, error))?;
                 }
-                Record::End { id } => self.end(id, offset)?,
+                Record::End { id } => self.finish_large_value(id, offset)?,
                 Record::Upstream(position) => self.shard.upstream = Some(position.into()),
                 Record::System { .. } | Record::Revision(_) => {
                     let loaded = self.shard.system.records.load(record);
-                    loaded.ok_or(self.wrong(offset, "a system record is out of place"))?;
+                    loaded.ok_or(self.invalid_record(offset, "a system record is out of place"))?;
                 }
             }
         }
-        self.put_arrived(&mut arrived)?;
+        self.insert_batch(&mut batch)?;
         self.offset += block.len() as u64;
         Ok(())
     }
@@ -163,63 +163,70 @@ impl Loader {
         if self.shard.system.records.revision() < self.shard.system.records.count() as u64 {
             return Err(LoadError::Incomplete { what: "the system records lack their revision" });
         }
-        self.shard.count_data();
+        self.shard.recount_data_bytes();
         self.shard.resume_after(index);
         Ok(self.shard)
     }
 
-    fn wrong(&self, offset: usize, what: &'static str) -> LoadError {
+    fn invalid_record(&self, offset: usize, what: &'static str) -> LoadError {
         LoadError::Wrong { offset: self.offset + offset as u64, what }
     }
 
-    fn wrong_parts(&self, offset: usize, error: PartsError) -> LoadError {
+    fn invalid_parts(&self, offset: usize, error: PartsError) -> LoadError {
         match error {
-            PartsError::Wrong(what) => self.wrong(offset, what),
-            PartsError::Malformed(_) => self.wrong(offset, "the elements cannot be read"),
+            PartsError::Wrong(what) => self.invalid_record(offset, what),
+            PartsError::Malformed(_) => self.invalid_record(offset, "the elements cannot be read"),
         }
     }
 
-    fn check(&self, head: &Head<'_>, offset: usize) -> Result<(), LoadError> {
+    fn validate_head(&self, head: &Head<'_>, offset: usize) -> Result<(), LoadError> {
         if usize::from(head.db) >= DATABASE_COUNT {
-            return Err(self.wrong(offset, "there is no such database"));
+            return Err(self.invalid_record(offset, "there is no such database"));
         }
         let count = self.shard_count;
         if count > 1 && shard_of_slot(slot_of(head.key), count) != usize::from(self.shard.id()) {
-            return Err(self.wrong(offset, "the key belongs to another shard"));
+            return Err(self.invalid_record(offset, "the key belongs to another shard"));
         }
         Ok(())
     }
 
     /// Inserts the batch with prefetching, so that cache misses overlap.
-    fn put_arrived(
+    fn insert_batch(
         &mut self,
-        arrived: &mut SmallVec<[Arrived<'_>; PREFETCHED_KEYS_MAX]>,
+        batch: &mut SmallVec<[PendingKey<'_>; PREFETCHED_KEYS_MAX]>,
     ) -> Result<(), LoadError> {
-        for Arrived { hash, head, .. } in arrived.iter() {
+        for PendingKey { hash, head, .. } in batch.iter() {
             self.shard.databases[usize::from(head.db)].table.prefetch_chunk(*hash);
         }
-        for Arrived { offset, hash, head, kind, content } in arrived.drain(..) {
+        for PendingKey { offset, hash, head, kind, content } in batch.drain(..) {
             let Head { key, expires_at_ms, .. } = head;
             let entry = if kind == STRING {
                 Entry::string(key, content, expires_at_ms)
             } else {
                 let reader = Reader::new(content);
                 let value = image::read_content(kind, reader, &self.limits, &self.hasher);
-                let value = value.map_err(|_| self.wrong(offset, "the value cannot be read"))?;
+                let value =
+                    value.map_err(|_| self.invalid_record(offset, "the value cannot be read"))?;
                 Entry::new(key, value, expires_at_ms)
             };
-            self.put(head.db, hash, entry, offset)?;
+            self.insert_entry(head.db, hash, entry, offset)?;
         }
         Ok(())
     }
 
-    fn put(&mut self, db: u16, hash: u64, entry: Entry, offset: usize) -> Result<(), LoadError> {
+    fn insert_entry(
+        &mut self,
+        db: u16,
+        hash: u64,
+        entry: Entry,
+        offset: usize,
+    ) -> Result<(), LoadError> {
         self.shard.start_timer(db, entry.key(), entry.value().part_deadline_ms());
         let database = &mut self.shard.databases[usize::from(db)];
         let (bytes, expires_at_ms) = (entry.memory_bytes(), entry.expires_at_ms());
         match database.table.probe(hash, entry.key()) {
             Probe::Vacant(vacant) => vacant.insert(entry),
-            Probe::Occupied(_) => return Err(self.wrong(offset, "duplicate key")),
+            Probe::Occupied(_) => return Err(self.invalid_record(offset, "duplicate key")),
         };
         database.entry_bytes += bytes;
         if let Some(at_ms) = expires_at_ms {
@@ -229,7 +236,7 @@ impl Loader {
         Ok(())
     }
 
-    fn begin(
+    fn begin_large_value(
         &mut self,
         head: Head<'_>,
         id: u64,
@@ -237,29 +244,29 @@ impl Loader {
         total: u64,
         offset: usize,
     ) -> Result<(), LoadError> {
-        let room = usize::try_from(total).unwrap_or(usize::MAX).min(self.room_left);
-        self.room_left -= room;
-        let parts = Parts::begin(kind, total, room, &self.limits, &self.hasher);
-        let parts = parts.map_err(|error| self.wrong_parts(offset, error))?;
+        let capacity = usize::try_from(total).unwrap_or(usize::MAX).min(self.prealloc_budget);
+        self.prealloc_budget -= capacity;
+        let parts = Parts::begin(kind, total, capacity, &self.limits, &self.hasher);
+        let parts = parts.map_err(|error| self.invalid_parts(offset, error))?;
         let Head { db, key, expires_at_ms } = head;
         let value = Unfinished { db, key: key.into(), expires_at_ms, parts };
         match self.unfinished.insert(id, value) {
             None => Ok(()),
-            Some(_) => Err(self.wrong(offset, "an id is used twice")),
+            Some(_) => Err(self.invalid_record(offset, "an id is used twice")),
         }
     }
 
-    fn end(&mut self, id: u64, offset: usize) -> Result<(), LoadError> {
-        let value = self.unfinished.remove(&id).ok_or(self.wrong(offset, NO_BEGIN))?;
+    fn finish_large_value(&mut self, id: u64, offset: usize) -> Result<(), LoadError> {
+        let value = self.unfinished.remove(&id).ok_or(self.invalid_record(offset, NO_BEGIN))?;
         let Unfinished { db, key, expires_at_ms, parts } = value;
         let value = parts.finish(&self.limits, &self.hasher);
-        let entry = match value.map_err(|error| self.wrong_parts(offset, error))? {
+        let entry = match value.map_err(|error| self.invalid_parts(offset, error))? {
             Value::Raw(text) if text.len() <= EMBEDDED_STRING_BYTES_MAX => {
                 Entry::string(&key, &text, expires_at_ms)
             }
             value => Entry::new(&key, value, expires_at_ms),
         };
-        self.put(db, self.hasher.hash(&key), entry, offset)
+        self.insert_entry(db, self.hasher.hash(&key), entry, offset)
     }
 }
 

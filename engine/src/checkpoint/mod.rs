@@ -38,7 +38,7 @@ impl Shard {
     /// Begins a checkpoint as of the last closed log entry. Returns its index and the key counts.
     ///
     /// The output may be used only once that index is released (durable and final): until then the
-    /// entry, or an earlier one, may still be voided.
+    /// entry, or an earlier one, may still be aborted.
     ///
     /// # Panics
     ///
@@ -69,10 +69,10 @@ impl Shard {
     /// Advances the checkpoint by about `budget_bytes` of work.
     pub fn walk_checkpoint(&mut self, limits: &EncodingLimits, budget_bytes: usize) -> Progress {
         let Some(mut walker) = self.walker.take() else { return Progress::Done };
-        let mut left = Vec::new();
-        let progress = walker.slice(&mut self.databases, limits, budget_bytes, &mut left);
+        let mut garbage = Vec::new();
+        let progress = walker.slice(&mut self.databases, limits, budget_bytes, &mut garbage);
         self.walker = Some(walker);
-        self.discard_left(left);
+        self.discard_leftovers(garbage);
         progress
     }
 
@@ -97,10 +97,10 @@ impl Shard {
         if self.is_exporting() {
             self.export = None;
         }
-        let whole = walker.is_sound() && walker.output().waiting_bytes() == 0;
-        let left = walker.end(&mut self.databases, limits);
-        self.discard_left(left);
-        whole
+        let is_complete = walker.is_sound() && walker.output().waiting_bytes() == 0;
+        let garbage = walker.end(&mut self.databases, limits);
+        self.discard_leftovers(garbage);
+        is_complete
     }
 
     // Hooks for the mutators.
@@ -116,14 +116,14 @@ impl Shard {
     }
 
     /// Call before reinserting a removed key under a new name.
-    pub(crate) fn renamed(&mut self, db: u16, from: &[u8], to: &[u8]) {
+    pub(crate) fn before_rename(&mut self, db: u16, from: &[u8], to: &[u8]) {
         if let Some(walker) = &mut self.walker {
             walker.rename(&self.databases[usize::from(db)], from, to);
         }
     }
 
     /// Call before a removed value moves to another database or shard.
-    pub(crate) fn settle(
+    pub(crate) fn before_move(
         &mut self,
         db: u16,
         key: &[u8],

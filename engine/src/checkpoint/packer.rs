@@ -20,30 +20,31 @@ use crate::value::walk::Piece;
 pub struct Packer {
     pub shards: Vec<(Contents, Output)>,
     /// Keys of other shards are left out.
-    wanted: Range<usize>,
+    target_shards: Range<usize>,
     /// The id of the last multi-piece value.
     last_id: u64,
     scratch: Vec<u8>,
 }
 
 impl Packer {
-    /// The blocks of packers with different numbers may go into one checkpoint.
+    /// `number` selects a distinct range of value ids, so that the blocks of several packers can go
+    /// into one checkpoint.
     pub fn new(shard_count: usize, number: u16) -> Packer {
         let shards = (0..shard_count).map(|_| Default::default()).collect();
         let last_id = u64::from(number) << 40;
-        Packer { shards, wanted: 0..shard_count, last_id, scratch: Vec::new() }
+        Packer { shards, target_shards: 0..shard_count, last_id, scratch: Vec::new() }
     }
 
     /// A packer for [`Packer::stream_shard`] that fills only these shards.
-    pub fn of_range(shard_count: usize, wanted: Range<usize>) -> Packer {
-        Packer { wanted, ..Packer::new(shard_count, 0) }
+    pub fn of_range(shard_count: usize, target_shards: Range<usize>) -> Packer {
+        Packer { target_shards, ..Packer::new(shard_count, 0) }
     }
 
     /// The key counts that each target shard would get from the shards in `from`.
     pub fn foresee<'s>(shard_count: usize, from: impl Iterator<Item = &'s Shard>) -> Vec<Contents> {
         let mut packer = Packer::new(shard_count, 0);
         for (db, entry) in from.flat_map(Shard::entries) {
-            packer.count(Head { db, expires_at_ms: None, key: entry.key() });
+            packer.count_key(Head { db, expires_at_ms: None, key: entry.key() });
         }
         packer.shards.into_iter().map(|(contents, _)| contents).collect()
     }
@@ -60,8 +61,8 @@ impl Packer {
         }
         self.scratch.clear();
         image::write_content(value.view(), &mut self.scratch);
-        let (place, kind) = (self.count(head), image::kind_of(value.view()));
-        self.shards[place].1.put(|out| record::put_whole(out, kind, head, &self.scratch));
+        let (shard_index, kind) = (self.count_key(head), image::kind_of(value.view()));
+        self.shards[shard_index].1.put(|out| record::put_whole(out, kind, head, &self.scratch));
     }
 
     /// Adds all keys and system records of `shard`.
@@ -76,7 +77,7 @@ impl Packer {
         shard: &mut Shard,
         mut drain: impl FnMut(&mut Packer) -> Result<(), E>,
     ) -> Result<(), E> {
-        let (limits, mut open, mut progress) =
+        let (limits, mut id_map, mut progress) =
             (EncodingLimits::default(), BTreeMap::new(), Progress::More);
         shard.effects.clear();
         shard.begin_checkpoint();
@@ -87,31 +88,31 @@ impl Packer {
                 while !reader.is_empty() {
                     self.add_record(
                         record::read(&mut reader).expect("the walk wrote it"),
-                        &mut open,
+                        &mut id_map,
                     );
                 }
                 drain(self)?;
             }
         }
-        assert!(shard.finish_checkpoint(&limits), "a walk of a shard at rest is whole");
+        assert!(shard.finish_checkpoint(&limits), "the checkpoint of an idle shard is complete");
         Ok(())
     }
 
-    /// `open` maps the old id of each multi-piece value to its new shard and id.
-    fn add_record(&mut self, record: Record<'_>, open: &mut BTreeMap<u64, (usize, u64)>) {
-        let (place, id) = match record {
-            Record::Whole { head, .. } => (self.count(head), 0),
+    /// `id_map` maps the old id of each multi-piece value to its new shard and id.
+    fn add_record(&mut self, record: Record<'_>, id_map: &mut BTreeMap<u64, (usize, u64)>) {
+        let (shard_index, id) = match record {
+            Record::Whole { head, .. } => (self.count_key(head), 0),
             Record::Begin { head, id, .. } => {
                 self.last_id += 1;
-                *open.entry(id).or_insert((self.count(head), self.last_id))
+                *id_map.entry(id).or_insert((self.count_key(head), self.last_id))
             }
-            Record::Piece { id, .. } | Record::End { id } => open[&id],
+            Record::Piece { id, .. } | Record::End { id } => id_map[&id],
             Record::System { .. } | Record::Revision(_) | Record::Upstream(_) => (0, 0),
         };
-        if !self.wanted.contains(&place) {
+        if !self.target_shards.contains(&shard_index) {
             return;
         }
-        self.shards[place].1.put(|out| match record {
+        self.shards[shard_index].1.put(|out| match record {
             Record::Whole { head, kind, content } => record::put_whole(out, kind, head, content),
             Record::Begin { head, kind, total, .. } => {
                 record::put_begin(out, head, id, kind, total)
@@ -123,16 +124,16 @@ impl Packer {
             Record::System { section, name, value } => {
                 record::put_system(out, section, name, value)
             }
-            // A position is valid only for the shard that has logged it.
+            // Dropped: a standby's archive position is valid only for the shard that logged it.
             Record::Upstream(_) => {}
             Record::Revision(revision) => record::put_revision(out, revision),
         });
     }
 
     /// Returns the key's shard.
-    fn count(&mut self, head: Head<'_>) -> usize {
-        let place = shard_of_slot(slot_of(head.key), self.shards.len());
-        self.shards[place].0.keys[usize::from(head.db)] += 1;
-        place
+    fn count_key(&mut self, head: Head<'_>) -> usize {
+        let shard_index = shard_of_slot(slot_of(head.key), self.shards.len());
+        self.shards[shard_index].0.keys[usize::from(head.db)] += 1;
+        shard_index
     }
 }

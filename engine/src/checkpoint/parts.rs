@@ -18,7 +18,7 @@ use crate::value::{ExpiringHash, Hash, List, Set, Stream};
 /// A partially loaded value.
 pub struct Parts {
     /// Elements still to come.
-    left: u64,
+    remaining: u64,
     value: Partial,
 }
 
@@ -27,11 +27,12 @@ enum Partial {
     Text {
         bytes: Text,
         pieces: BTreeMap<u64, u64>,
+        total: u64,
     },
     List {
         list: List,
         next: u64,
-        waiting: BTreeMap<u64, (u64, Vec<u8>)>,
+        out_of_order: BTreeMap<u64, (u64, Vec<u8>)>,
     },
     Set(Set),
     Hash(Hash),
@@ -60,11 +61,11 @@ impl From<DecodeError> for PartsError {
 }
 
 impl Parts {
-    /// `total` counts elements, or bytes for a string. `room` is the capacity to preallocate.
+    /// `total` counts elements, or bytes for a string. `capacity` is the capacity to preallocate.
     pub fn begin(
         kind: u8,
         total: u64,
-        room: usize,
+        capacity: usize,
         limits: &EncodingLimits,
         hasher: &Hasher64,
     ) -> Result<Parts, PartsError> {
@@ -72,20 +73,24 @@ impl Parts {
             return Err(PartsError::Wrong("a value in pieces is not empty"));
         }
         let value = match kind {
-            STRING => Partial::Text { bytes: Text::with_capacity(0), pieces: BTreeMap::new() },
-            LIST => Partial::List { list: List::new(), next: 1, waiting: BTreeMap::new() },
-            SET => Partial::Set(Set::with_room(room, limits, hasher)),
-            HASH => Partial::Hash(Hash::with_room(room, limits, hasher)),
-            // At least half of its elements are fields.
-            EXPIRING_HASH => {
-                Partial::ExpiringHash(ExpiringHash::new(Hash::with_room(room / 2, limits, hasher)))
+            STRING => {
+                Partial::Text { bytes: Text::with_capacity(0), pieces: BTreeMap::new(), total }
             }
-            SORTED_SET => Partial::ZSet(Gathered::with_room(room, hasher)),
+            LIST => Partial::List { list: List::new(), next: 1, out_of_order: BTreeMap::new() },
+            SET => Partial::Set(Set::with_room(capacity, limits, hasher)),
+            HASH => Partial::Hash(Hash::with_room(capacity, limits, hasher)),
+            // At least half of its elements are fields.
+            EXPIRING_HASH => Partial::ExpiringHash(ExpiringHash::new(Hash::with_room(
+                capacity / 2,
+                limits,
+                hasher,
+            ))),
+            SORTED_SET => Partial::ZSet(Gathered::with_room(capacity, hasher)),
             EXTENSION => Partial::Extension { value: Extension::default(), next: 1 },
             STREAM => Partial::Stream { stream: Box::default(), next: 1 },
             _ => return Err(PartsError::Wrong("there is no such type of value")),
         };
-        Ok(Parts { left: total, value })
+        Ok(Parts { remaining: total, value })
     }
 
     pub fn add(
@@ -96,18 +101,27 @@ impl Parts {
         limits: &EncodingLimits,
         hasher: &Hasher64,
     ) -> Result<(), PartsError> {
-        self.left = self.left.checked_sub(elements).ok_or(TOO_MANY)?;
+        self.remaining = self.remaining.checked_sub(elements).ok_or(TOO_MANY)?;
         let mut reader = Reader::new(content);
         match &mut self.value {
-            Partial::Text { bytes, pieces } => add_text(bytes, pieces, ordinal, elements, content),
-            Partial::List { list, next, waiting } => {
+            Partial::Text { total, .. } if ordinal.saturating_add(elements) > *total => {
+                Err(TOO_MANY)
+            }
+            Partial::Text { bytes, pieces, .. } => {
+                add_text(bytes, pieces, ordinal, elements, content)
+            }
+            Partial::List { list, next, out_of_order } => {
                 if ordinal != *next {
-                    let before = waiting.insert(ordinal, (elements, content.to_vec()));
-                    return if before.is_some() || ordinal < *next { Err(TWICE) } else { Ok(()) };
+                    let before = out_of_order.insert(ordinal, (elements, content.to_vec()));
+                    return if before.is_some() || ordinal < *next {
+                        Err(DUPLICATE)
+                    } else {
+                        Ok(())
+                    };
                 }
                 push_all(list, elements, &mut reader, limits)?;
                 *next += 1;
-                while let Some((elements, content)) = waiting.remove(next) {
+                while let Some((elements, content)) = out_of_order.remove(next) {
                     push_all(list, elements, &mut Reader::new(&content), limits)?;
                     *next += 1;
                 }
@@ -139,12 +153,12 @@ impl Parts {
     /// The value, if all pieces are there.
     pub fn finish(self, limits: &EncodingLimits, hasher: &Hasher64) -> Result<Value, PartsError> {
         const MISSING: PartsError = PartsError::Wrong("a value ends before all its pieces came");
-        if self.left != 0 {
+        if self.remaining != 0 {
             return Err(MISSING);
         }
         Ok(match self.value {
             Partial::Text { bytes, .. } => Value::Raw(bytes),
-            Partial::List { waiting, .. } if !waiting.is_empty() => return Err(MISSING),
+            Partial::List { out_of_order, .. } if !out_of_order.is_empty() => return Err(MISSING),
             Partial::List { list, .. } => Value::List(list),
             Partial::Set(set) => Value::Set(set),
             Partial::Hash(hash) => Value::Hash(hash),
@@ -157,7 +171,7 @@ impl Parts {
 }
 
 const TOO_MANY: PartsError = PartsError::Wrong("a value has more elements than declared");
-const TWICE: PartsError = PartsError::Wrong("duplicate element or fragment");
+const DUPLICATE: PartsError = PartsError::Wrong("duplicate element or fragment");
 const TRAILING: PartsError = PartsError::Wrong("a piece has more bytes than elements");
 
 /// A collection that accepts elements in any order.
@@ -227,26 +241,26 @@ impl Elements for Gathered {
 
 /// Adds elements in batches, so that cache misses overlap.
 fn add_all(
-    to: &mut impl Elements,
+    collection: &mut impl Elements,
     elements: u64,
     mut reader: Reader<'_>,
     limits: &EncodingLimits,
     hasher: &Hasher64,
 ) -> Result<(), PartsError> {
-    const TOGETHER: u64 = PREFETCHED_KEYS_MAX as u64;
-    let mut left = elements;
-    while left > 0 {
-        let count = left.min(TOGETHER);
+    const BATCH_LEN: u64 = PREFETCHED_KEYS_MAX as u64;
+    let mut remaining = elements;
+    while remaining > 0 {
+        let count = remaining.min(BATCH_LEN);
         let mut ahead = reader.clone();
         for _ in 0..count {
-            to.prefetch(&mut ahead)?;
+            collection.prefetch(&mut ahead)?;
         }
         for _ in 0..count {
-            if !to.add(&mut reader, limits, hasher)? {
-                return Err(TWICE);
+            if !collection.add(&mut reader, limits, hasher)? {
+                return Err(DUPLICATE);
             }
         }
-        left -= count;
+        remaining -= count;
     }
     if reader.is_empty() { Ok(()) } else { Err(TRAILING) }
 }
@@ -277,7 +291,7 @@ fn add_text(
     let end = offset.checked_add(len).filter(|end| *end < u64::from(u32::MAX)).ok_or(TOO_MANY)?;
     let before = pieces.range(..end).next_back();
     if before.is_some_and(|(_, before_end)| *before_end > offset) {
-        return Err(TWICE);
+        return Err(DUPLICATE);
     }
     pieces.insert(offset, end);
     bytes.write_at(offset as usize, content);

@@ -1,6 +1,6 @@
 //! A long string written in pieces while it is patched and appended to.
 //!
-//! The pieces cover the bytes that were there when the walk began. Appending changes none of them;
+//! The pieces cover the bytes that were there when the checkpoint began. Appending changes none;
 //! a patch copies out the pieces it touches first.
 
 use crate::limits::CHECKPOINT_PIECE_BYTES as PIECE_BYTES;
@@ -29,7 +29,7 @@ impl TextWalk {
             return;
         }
         for piece in offset / PIECE_BYTES..=(end - 1) / PIECE_BYTES {
-            let copied = self.give(text, piece);
+            let copied = self.copy_piece(text, piece);
             self.copied.extend(copied);
         }
     }
@@ -40,7 +40,7 @@ impl TextWalk {
         }
         while self.next * PIECE_BYTES < self.len {
             self.next += 1;
-            if let Some(piece) = self.give(text, self.next - 1) {
+            if let Some(piece) = self.copy_piece(text, self.next - 1) {
                 return Some(piece);
             }
         }
@@ -48,7 +48,7 @@ impl TextWalk {
     }
 
     /// Copies a piece and marks it done. `None` if it already was.
-    fn give(&mut self, text: &[u8], piece: usize) -> Option<Piece> {
+    fn copy_piece(&mut self, text: &[u8], piece: usize) -> Option<Piece> {
         let (word, bit) = (&mut self.done[piece / 64], 1 << (piece % 64));
         if *word & bit != 0 {
             return None;

@@ -1,4 +1,5 @@
-//! Blocks read as single keys, without a shard. Only unfinished large values stay in memory.
+//! Decodes checkpoint blocks key by key, without building a shard. Only unfinished large values
+//! stay in memory.
 
 use std::collections::BTreeMap;
 
@@ -42,8 +43,9 @@ impl Values {
                     visit(head, value.ok()?.view());
                 }
                 Record::Begin { head: Head { db, expires_at_ms, key }, id, kind, total } => {
-                    let room = usize::try_from(total).ok()?;
-                    let parts = Parts::begin(kind, total, room, limits, hasher).ok()?;
+                    // `total` may be corrupt, so bound the preallocation.
+                    let capacity = usize::try_from(total).ok()?.min(block.len());
+                    let parts = Parts::begin(kind, total, capacity, limits, hasher).ok()?;
                     let value = Unfinished { db, key: key.into(), expires_at_ms, parts };
                     self.unfinished.insert(id, value);
                 }

@@ -92,7 +92,7 @@ impl Walker {
         let mut contents = Contents::default();
         for (db, database) in databases.iter_mut().enumerate() {
             contents.keys[db] = database.len() as u64;
-            database.origin = Some(db as u16);
+            database.checkpoint_db = Some(db as u16);
             database.table.begin_walk();
         }
         Walker {
@@ -275,7 +275,7 @@ impl Walker {
                 if let Some(database) = find(origin, databases, &mut []) {
                     database.table.end_walk();
                 }
-                let done = self.flushed.iter().position(|d| d.origin == Some(origin));
+                let done = self.flushed.iter().position(|d| d.checkpoint_db == Some(origin));
                 left.extend(done.map(|at| Left::Database(self.flushed.swap_remove(at))));
             }
         }
@@ -285,7 +285,7 @@ impl Walker {
     /// Call before changing a key.
     #[cold]
     pub fn before_change(&mut self, database: &mut Database, hash: u64, key: &[u8]) {
-        let Some(origin) = database.origin else { return };
+        let Some(origin) = database.checkpoint_db else { return };
         database.table.visit_before(hash, key, |entry| self.take(origin, entry));
     }
 
@@ -381,7 +381,7 @@ impl Walker {
         text: &[u8],
         range: std::ops::Range<usize>,
     ) {
-        let Some(origin) = database.origin else { return };
+        let Some(origin) = database.checkpoint_db else { return };
         if let Some(walk) = self.walks[usize::from(origin)].get_mut(key)
             && let Some(walk) = &mut walk.text
         {
@@ -391,7 +391,7 @@ impl Walker {
 
     /// Retains a deleted value that is not fully written, or else returns it.
     pub fn keep(&mut self, database: &Database, key: &[u8], value: Value) -> Option<Value> {
-        let origin = database.origin?;
+        let Some(origin) = database.checkpoint_db else { return Some(value) };
         match self.walks[usize::from(origin)].remove(key) {
             Some(walk) => {
                 self.orphan_bytes += value.memory_bytes();
@@ -403,7 +403,7 @@ impl Walker {
     }
 
     pub fn rename(&mut self, database: &Database, from: &[u8], to: &[u8]) {
-        let Some(origin) = database.origin else { return };
+        let Some(origin) = database.checkpoint_db else { return };
         let walks = &mut self.walks[usize::from(origin)];
         if let Some(walk) = walks.remove(from) {
             walks.insert(to.into(), walk);
@@ -419,7 +419,7 @@ impl Walker {
         value: &mut Value,
         limits: &EncodingLimits,
     ) {
-        let Some(origin) = database.origin else { return };
+        let Some(origin) = database.checkpoint_db else { return };
         if let Some(mut walk) = self.walks[usize::from(origin)].remove(key) {
             while self.write_piece(&mut walk, value.as_mut(), limits) {}
         }
@@ -427,7 +427,7 @@ impl Walker {
 
     /// Retains a flushed database that is not fully written, or else returns it.
     pub fn keep_database(&mut self, database: Database) -> Option<Database> {
-        if database.origin.is_some_and(|origin| origin >= self.database) {
+        if database.checkpoint_db.is_some_and(|origin| origin >= self.database) {
             self.flushed.push(database);
             return None;
         }
@@ -449,7 +449,7 @@ impl Walker {
             }
         }
         for database in databases {
-            database.origin = None;
+            database.checkpoint_db = None;
             database.table.end_walk();
         }
         let values = self.orphans.into_iter().map(|(_, value)| Left::Value(value));
@@ -464,7 +464,7 @@ fn find<'a>(
     databases: &'a mut [Database],
     flushed: &'a mut [Database],
 ) -> Option<&'a mut Database> {
-    databases.iter_mut().chain(flushed).find(|database| database.origin == Some(origin))
+    databases.iter_mut().chain(flushed).find(|database| database.checkpoint_db == Some(origin))
 }
 
 fn next_piece(walk: &mut ValueWalk, value: &mut ValueMut<'_>) -> Option<Piece> {

@@ -66,19 +66,19 @@ pub fn key_flags(args: Args<'_>) -> KeyFlags {
 
 fn parse_steps(call: &Call<'_, '_>) -> Result<SmallVec<[Step; 4]>, CommandError> {
     let (mut steps, mut overflow) = (SmallVec::new(), Overflow::Wrap);
-    let mut words = call.args.tail(2);
-    while !words.is_empty() {
-        let is = |name, len| words.is(0, name) && words.len() >= len;
-        let field = || Field::parse(call, words.at(1), words.at(2));
-        words = words.tail(if is("get", 3) {
+    let mut args = call.args.tail(2);
+    while !args.is_empty() {
+        let is = |name, len| args.is(0, name) && args.len() >= len;
+        let field = || Field::parse(call, args.at(1), args.at(2));
+        args = args.tail(if is("get", 3) {
             steps.push((field()?, Action::Get, overflow));
             3
         } else if is("set", 4) || is("incrby", 4) {
             let action = if is("set", 4) { Action::Set } else { Action::Increment };
-            steps.push((field()?, action(integer(words.at(3))?), overflow));
+            steps.push((field()?, action(integer(args.at(3))?), overflow));
             4
         } else if is("overflow", 2) {
-            overflow = match words.at(1).to_ascii_lowercase().as_slice() {
+            overflow = match args.at(1).to_ascii_lowercase().as_slice() {
                 b"wrap" => Overflow::Wrap,
                 b"sat" => Overflow::Saturate,
                 b"fail" => Overflow::Fail,
@@ -108,7 +108,7 @@ fn run(call: &mut Call<'_, '_>, steps: &[Step]) -> CommandResult {
             Action::Set(value) => i128::from(value as u64),
             Action::Increment(by) => old + i128::from(by),
         };
-        let new = field.fit(wanted, overflow);
+        let new = field.apply_overflow(wanted, overflow);
         // A write that fails still makes the string long enough for the field.
         field.write(&mut text, new.unwrap_or(old));
         match (new, action) {
@@ -147,19 +147,21 @@ impl Field {
         }
     }
 
-    fn fit(self, value: i128, overflow: Overflow) -> Option<i128> {
+    fn apply_overflow(self, value: i128, overflow: Overflow) -> Option<i128> {
         match overflow {
             Overflow::Wrap => Some(self.wrap(value)),
-            Overflow::Saturate => Some(value.clamp(self.least(), self.least() + self.mask())),
+            Overflow::Saturate => {
+                Some(value.clamp(self.min_value(), self.min_value() + self.mask()))
+            }
             Overflow::Fail => (self.wrap(value) == value).then_some(value),
         }
     }
 
     fn wrap(self, value: i128) -> i128 {
-        ((value - self.least()) & self.mask()) + self.least()
+        ((value - self.min_value()) & self.mask()) + self.min_value()
     }
 
-    fn least(self) -> i128 {
+    fn min_value(self) -> i128 {
         if self.signed { -1 << (self.width - 1) } else { 0 }
     }
 

@@ -70,17 +70,17 @@ struct Span {
 }
 
 impl Span {
-    fn parse(words: Args<'_>) -> Result<Span, CommandError> {
-        if words.len() > 3 {
+    fn parse(args: Args<'_>) -> Result<Span, CommandError> {
+        if args.len() > 3 {
             return Err(SYNTAX);
         }
-        let start = words.get(0).map_or(Ok(0), integer)?;
-        let unit_bits = match words.len() {
-            3 if words.is(2, "bit") => 1,
-            3 if !words.is(2, "byte") => return Err(SYNTAX),
+        let start = args.get(0).map_or(Ok(0), integer)?;
+        let unit_bits = match args.len() {
+            3 if args.is(2, "bit") => 1,
+            3 if !args.is(2, "byte") => return Err(SYNTAX),
             _ => 8,
         };
-        Ok(Span { start, end: words.get(1).map_or(Ok(-1), integer)?, unit_bits })
+        Ok(Span { start, end: args.get(1).map_or(Ok(-1), integer)?, unit_bits })
     }
 
     /// The bit range within a string of `len_bytes`. `None` if empty.
@@ -104,9 +104,9 @@ pub fn bitcount(call: &mut Call<'_, '_>) -> CommandResult {
     let text = call.space.string(call.args.at(1))?.unwrap_or(StringRef::Bytes(b"")).bytes();
     let reversed = span.end < span.start && span.start < 0;
     let bits = span.bits(text.len()).filter(|_| !reversed).unwrap_or_default();
-    let [head, whole, tail] = split_at_bytes(bits);
+    let [head, full_bytes, tail] = split_at_bytes(bits);
     let at_edges = head.chain(tail).filter(|at| text[at / 8] & mask_of(*at) != 0).count();
-    call.reply.count(at_edges + count_ones(&text[whole]));
+    call.reply.count(at_edges + count_ones(&text[full_bytes]));
     Ok(())
 }
 
@@ -141,10 +141,10 @@ pub fn bitpos(call: &mut Call<'_, '_>) -> CommandResult {
 
 fn find_bit(text: &[u8], bits: Range<usize>, wanted: bool) -> Option<usize> {
     let is_wanted = |at: &usize| (text[at / 8] & mask_of(*at) != 0) == wanted;
-    let [mut head, whole, _] = split_at_bytes(bits.clone());
+    let [mut head, full_bytes, _] = split_at_bytes(bits.clone());
     head.find(is_wanted).or_else(|| {
         let other = [if wanted { 0 } else { 0xff }; SKIPPED_BYTES];
-        let bytes = &text[whole];
+        let bytes = &text[full_bytes];
         let blocks = bytes.as_chunks().0.iter().take_while(|block| **block == other);
         let mut skipped = blocks.count() * SKIPPED_BYTES;
         skipped += bytes[skipped..].iter().take_while(|byte| **byte == other[0]).count();

@@ -98,7 +98,7 @@ pub struct Block {
     /// The reply inside a transaction, where commands never block. A timeout always replies with a
     /// null array.
     pub in_transaction: NothingReply,
-    /// One for each key, if they are streams.
+    /// What the command waits to read from each key, if the keys are streams.
     pub readings: Vec<Reading>,
     /// Replacement arguments for the retry, with `$` resolved to a stream id.
     pub resolved: Option<OwnedArgs>,
@@ -161,18 +161,37 @@ impl WorkBound {
     pub const NONE: WorkBound =
         WorkBound { elements_max: usize::MAX, is_exceeded: false, shared_bytes_min: usize::MAX };
 
-    /// Checks the limit by counting `elements`, unless their upper bound `most` already fits.
+    /// Checks the limit by counting `elements`, unless `upper_bound` already fits.
     pub fn admit_counted<I: Iterator>(
         &mut self,
-        most: usize,
+        upper_bound: usize,
         elements: impl FnOnce() -> I,
     ) -> CommandResult {
-        match most > self.elements_max {
+        match upper_bound > self.elements_max {
             true => self.admit(elements().take(self.elements_max + 1).count()),
             false => Ok(()),
         }
     }
 
+    /// Counts the matches among `len` candidates, and stops at `limit` of them unless that is 0.
+    /// Only the candidates that are examined count as work.
+    pub(crate) fn count_matches(
+        &mut self,
+        len: usize,
+        limit: usize,
+        candidates: impl Iterator<Item = bool>,
+    ) -> Result<usize, CommandError> {
+        let limit = if limit == 0 { len } else { limit.min(len) };
+        self.admit(limit)?;
+        let count =
+            candidates.take(self.elements_max).filter(|matches| *matches).take(limit).count();
+        if count < limit {
+            self.admit(len)?;
+        }
+        Ok(count)
+    }
+
+    /// Fails and sets `is_exceeded` if `elements` is over the limit.
     pub fn admit(&mut self, elements: usize) -> CommandResult {
         self.is_exceeded = elements > self.elements_max;
         if self.is_exceeded { Err(CommandError::new("ERR the command is large")) } else { Ok(()) }
@@ -182,6 +201,7 @@ impl WorkBound {
 /// `'a` outlives the call: arguments and the keyspace; `'r` is the reply being written.
 pub struct Call<'a, 'r> {
     pub args: Args<'a>,
+    /// The keyspace of the selected database.
     pub space: Space<'a>,
     pub reply: Reply<'r>,
     pub rng: &'a mut Rng,

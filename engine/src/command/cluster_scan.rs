@@ -17,23 +17,24 @@ pub fn clusterscan(call: &mut Call<'_, '_>) -> CommandResult {
     let (cursor, count) = (call.args.at(1), call.space.shards.count());
     let options = parse_options(call.args, 2, Scanned::Cluster)?;
     if cursor == b"0" {
-        return write(call, &first_cursor(options.slot.unwrap_or(0)), &[]);
+        return write_reply(call, &first_cursor(options.slot.unwrap_or(0)), &[]);
     }
-    let (shards, tag, position) = split(cursor).ok_or(INVALID)?;
-    let first = slot_of(cursor);
-    if options.slot.is_some_and(|slot| slot != first) {
+    let (shards, tag, position) = parse_cursor(cursor).ok_or(INVALID)?;
+    let first_slot = slot_of(cursor);
+    if options.slot.is_some_and(|slot| slot != first_slot) {
         return Err(CommandError::new("ERR Cursor slot mismatch with SLOT argument"));
     }
-    let (db, shard) = (call.space.db(), shard_of_slot(first, count));
-    let is_whole = options.slot.is_none() && first == first_slot_of(shard, count);
-    let is_left =
-        |key: &[u8]| is_whole || (first..=options.slot.unwrap_or(u16::MAX)).contains(&slot_of(key));
-    let (held, _) = call.space.shards.of_key(cursor);
-    held.observe_all();
+    let (db, shard) = (call.space.db(), shard_of_slot(first_slot, count));
+    let covers_shard = options.slot.is_none() && first_slot == first_slot_of(shard, count);
+    let is_in_slot_range = |key: &[u8]| {
+        covers_shard || (first_slot..=options.slot.unwrap_or(u16::MAX)).contains(&slot_of(key))
+    };
+    let (shard_data, _) = call.space.shards.of_key(cursor);
+    shard_data.observe_all();
     let position = if parse_u64(shards) == Some(count as u64) { position } else { 0 };
     let mut keys: Vec<Box<[u8]>> = Vec::new();
-    let position = held.table(db).scan(position, options.count, |entry| {
-        if options.wants(entry) && is_left(entry.key()) {
+    let position = shard_data.table(db).scan(position, options.count, |entry| {
+        if options.matches_entry(entry) && is_in_slot_range(entry.key()) {
             keys.push(entry.key().into());
         }
     });
@@ -43,11 +44,11 @@ pub fn clusterscan(call: &mut Call<'_, '_>) -> CommandResult {
         0 => first_cursor(first_slot_of(shard + 1, count)),
         _ => [format!("{count}-").as_bytes(), tag, format!("-{position}").as_bytes()].concat(),
     };
-    write(call, &next, &keys)
+    write_reply(call, &next, &keys)
 }
 
 /// The number of shards, the tag with its braces, and the position.
-fn split(cursor: &[u8]) -> Option<(&[u8], &[u8], u64)> {
+fn parse_cursor(cursor: &[u8]) -> Option<(&[u8], &[u8], u64)> {
     let (open, close) = (memchr::memchr(b'{', cursor)?, memchr::memchr(b'}', cursor)?);
     let position = parse_u64(cursor[close + 1..].strip_prefix(b"-")?)?;
     let shards = cursor[..open].strip_suffix(b"-")?;
@@ -61,7 +62,7 @@ fn first_cursor(slot: u16) -> Vec<u8> {
     format!("0-{{{number}}}-0").into_bytes()
 }
 
-fn write(call: &mut Call<'_, '_>, cursor: &[u8], keys: &[Box<[u8]>]) -> CommandResult {
+fn write_reply(call: &mut Call<'_, '_>, cursor: &[u8], keys: &[Box<[u8]>]) -> CommandResult {
     call.reply.array(2);
     call.reply.bulk(cursor);
     call.reply.array(keys.len());

@@ -48,26 +48,26 @@ pub fn restore(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-fn parse_options(mut words: Args<'_>) -> Result<Options, CommandError> {
+fn parse_options(mut args: Args<'_>) -> Result<Options, CommandError> {
     const IDLE_RANGE: CommandError = CommandError::new("ERR Invalid IDLETIME value, must be >= 0");
     const FREQ_RANGE: CommandError =
         CommandError::new("ERR Invalid FREQ value, must be >= 0 and <= 255");
     let mut options = Options::default();
-    while !words.is_empty() {
-        match (words.get(1), options.usage) {
-            _ if words.is(0, "replace") => options.replace = true,
-            _ if words.is(0, "absttl") => options.absolute = true,
-            (Some(word), None | Some(Usage::IdleSeconds(_))) if words.is(0, "idletime") => {
+    while !args.is_empty() {
+        match (args.get(1), options.usage) {
+            _ if args.is(0, "replace") => options.replace = true,
+            _ if args.is(0, "absttl") => options.absolute = true,
+            (Some(word), None | Some(Usage::IdleSeconds(_))) if args.is(0, "idletime") => {
                 let seconds = integer(word)?.try_into().map_err(|_| IDLE_RANGE)?;
-                (options.usage, words) = (Some(Usage::IdleSeconds(seconds)), words.tail(1));
+                (options.usage, args) = (Some(Usage::IdleSeconds(seconds)), args.tail(1));
             }
-            (Some(word), None | Some(Usage::Frequency(_))) if words.is(0, "freq") => {
+            (Some(word), None | Some(Usage::Frequency(_))) if args.is(0, "freq") => {
                 let counter = integer(word)?.try_into().map_err(|_| FREQ_RANGE)?;
-                (options.usage, words) = (Some(Usage::Frequency(counter)), words.tail(1));
+                (options.usage, args) = (Some(Usage::Frequency(counter)), args.tail(1));
             }
             _ => return Err(SYNTAX),
         }
-        words = words.tail(1);
+        args = args.tail(1);
     }
     Ok(options)
 }

@@ -7,7 +7,7 @@ use crate::args::Args;
 use crate::checkpoint::export::Fetched;
 use crate::error::{CommandError, CommandResult};
 
-const GONE: CommandError = CommandError::new(
+const EXPORT_ENDED: CommandError = CommandError::new(
     "ERR the export has ended: the leader changed, the disk is nearly full, or its client was too \
      slow",
 );
@@ -27,9 +27,9 @@ pub fn begin(call: &mut Call<'_, '_>) -> CommandResult {
     call.reply.array(2 + shards.count());
     call.reply.bulk_integer(id);
     call.reply.bulk_integer(now_ms);
-    for place in 0..shards.count() {
-        let is_shown = !shards.is_hidden(place);
-        match shards.get_mut(place).filter(|_| is_shown) {
+    for shard_index in 0..shards.count() {
+        let is_visible = !shards.is_hidden(shard_index);
+        match shards.get_mut(shard_index).filter(|_| is_visible) {
             Some(shard) => call.reply.bulk(&shard.begin_export(id, now_ms).encode()),
             None => call.reply.bulk(b""),
         }
@@ -41,9 +41,9 @@ pub fn read(call: &mut Call<'_, '_>) -> CommandResult {
     let [shard, id, read_count] = [1, 2, 3].map(|at| integer(call.args.at(at)));
     let (shard, id, read_count) = (shard?, id?, read_count?);
     let (now_ms, limits) = (call.space.now_ms(), &call.space.settings.encoding);
-    let held = call.space.shards.shown_mut().find(|held| i64::from(held.id()) == shard);
-    let fetched = held.and_then(|held| held.read_export(id, read_count, now_ms, limits));
-    let (state, bytes) = match fetched.ok_or(GONE)? {
+    let target = call.space.shards.shown_mut().find(|target| i64::from(target.id()) == shard);
+    let fetched = target.and_then(|target| target.read_export(id, read_count, now_ms, limits));
+    let (state, bytes) = match fetched.ok_or(EXPORT_ENDED)? {
         Fetched::Part(bytes) => ("part", bytes),
         Fetched::Block(bytes) => ("block", bytes),
         Fetched::End => ("end", &[][..]),

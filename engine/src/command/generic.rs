@@ -64,6 +64,7 @@ pub fn rename(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
+/// Fails if the rename exceeds the work bound, so that it is rerun off the event loop.
 fn admit_rename(call: &mut Call<'_, '_>, from: &[u8], to: &[u8]) -> CommandResult {
     if call.space.shards.shard_of(from) != call.space.shards.shard_of(to) {
         // The whole value is written to the target shard's log.
@@ -77,12 +78,12 @@ pub fn renamenx(call: &mut Call<'_, '_>) -> CommandResult {
     if !call.space.contains(from) {
         return Err(NO_SUCH_KEY);
     }
-    let free = from != to && !call.space.contains(to);
-    if free {
+    let may_write = from != to && !call.space.contains(to);
+    if may_write {
         admit_rename(call, from, to)?;
         call.space.rename(from, to)?;
     }
-    call.reply.flag(free);
+    call.reply.flag(may_write);
     Ok(())
 }
 
@@ -111,12 +112,12 @@ pub fn copy(call: &mut Call<'_, '_>) -> CommandResult {
     call.bound.admit(entry.value().elements())?;
     let (value, at_ms) = (entry.value().to_value(), entry.expires_at_ms());
     let mut target = call.space.in_database(db);
-    let free = replace || !target.contains(to);
-    if free {
+    let may_write = replace || !target.contains(to);
+    if may_write {
         target.check_room_for(to, value.view())?;
         target.put(to, value, at_ms);
     }
-    call.reply.flag(free);
+    call.reply.flag(may_write);
     Ok(())
 }
 
@@ -229,7 +230,7 @@ pub fn flushdb(call: &mut Call<'_, '_>) -> CommandResult {
         crate::search::drop_all(&mut call.space)?;
     }
     call.space.flush_database();
-    call.space.shards.note_flush();
+    call.space.shards.record_flush();
     call.reply.ok();
     Ok(())
 }
@@ -240,7 +241,7 @@ pub fn flushall(call: &mut Call<'_, '_>) -> CommandResult {
     for db in 0..DATABASE_COUNT as u16 {
         call.space.in_database(db).flush_database();
     }
-    call.space.shards.note_flush();
+    call.space.shards.record_flush();
     call.reply.ok();
     Ok(())
 }
@@ -260,7 +261,7 @@ pub fn swapdb(call: &mut Call<'_, '_>) -> CommandResult {
         return Err(CommandError::new("ERR DB index is out of range"));
     }
     call.space.swap_databases(a as u16, b as u16);
-    call.space.shards.note_flush();
+    call.space.shards.record_flush();
     call.reply.ok();
     Ok(())
 }

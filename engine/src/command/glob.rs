@@ -13,10 +13,10 @@ const COMPARED_PER_BYTE_MAX: usize = 64;
 
 /// Elements in the bit-parallel search: 256 bits each, 2 MiB in all. Further elements are compared
 /// at each candidate position.
-const SOUGHT_ELEMENTS_MAX: usize = 1 << 16;
+const BITAP_ELEMENTS_MAX: usize = 1 << 16;
 
 /// Bit set of the bytes that an element matches.
-type Bytes = [u64; 4];
+type ByteSet = [u64; 4];
 
 /// Whether all of `text` matches the pattern. Avoids quadratic backtracking. As in Redis, the empty
 /// text matches only the empty pattern and `*` (which Redis treats as no filter), not `**`.
@@ -42,14 +42,14 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
             t += 1;
             continue;
         }
-        let Some((after, swallowed)) = star else { return false };
+        let Some((after, consumed)) = star else { return false };
         // An upper bound on the bytes compared since the star.
         compared_left = compared_left.saturating_sub(pattern.len() - after);
         if compared_left == 0 {
-            return matches_behind_star(&pattern[after..], &text[swallowed + 1..]);
+            return matches_after_star(&pattern[after..], &text[consumed + 1..]);
         }
         p = after;
-        t = swallowed + 1;
+        t = consumed + 1;
         star = Some((after, t));
     }
 }
@@ -102,14 +102,16 @@ fn match_class(pattern: &[u8], mut is_in: impl FnMut(u8, u8) -> bool) -> (bool, 
 /// Matches `pattern` as if preceded by a star. The first match of each part between stars is best,
 /// since it leaves the most text for the rest.
 #[cold]
-#[inline(never)] // It would make every call of the plain search dearer.
-fn matches_behind_star(mut pattern: &[u8], mut text: &[u8]) -> bool {
+#[inline(never)] // It would make every call of the plain search slower.
+fn matches_after_star(mut pattern: &[u8], mut text: &[u8]) -> bool {
     loop {
         let (count, len) = measure(elements_of(pattern));
         let (part, rest) = pattern.split_at(len);
         let Some(before_end) = text.len().checked_sub(count) else { return false };
         // Skip the star.
-        let Some((_, rest)) = rest.split_first() else { return fits(part, &text[before_end..]) };
+        let Some((_, rest)) = rest.split_first() else {
+            return matches_prefix(part, &text[before_end..]);
+        };
         let Some(at) = find(part, text) else { return false };
         text = &text[at + count..];
         pattern = rest;
@@ -138,7 +140,7 @@ fn measure<'a>(elements: impl Iterator<Item = &'a [u8]>) -> (usize, usize) {
 }
 
 /// Whether `part` matches a prefix of `text`, which must be long enough.
-fn fits(part: &[u8], text: &[u8]) -> bool {
+fn matches_prefix(part: &[u8], text: &[u8]) -> bool {
     elements_of(part).zip(text).all(|(element, byte)| match_one(element, *byte).is_some())
 }
 
@@ -149,21 +151,21 @@ fn find(part: &[u8], text: &[u8]) -> Option<usize> {
             elements_of(part).filter_map(|element| element.last().copied()).collect();
         return memmem::find(text, &word);
     }
-    let (sought, sought_len) = measure(elements_of(part).take(SOUGHT_ELEMENTS_MAX));
-    let others = &part[sought_len..];
+    let (bitap_count, bitap_len) = measure(elements_of(part).take(BITAP_ELEMENTS_MAX));
+    let others = &part[bitap_len..];
     let others_count = elements_of(others).count();
     // Baeza-Yates and Gonnet, "A new approach to text searching" (1992): bit `n` of the state says
     // that the first `n + 1` elements match the bytes read last.
-    let words = sought.div_ceil(64);
+    let words = bitap_count.div_ceil(64);
     let mut masks = vec![0u64; 256 * words];
-    for (place, element) in elements_of(part).take(sought).enumerate() {
-        let taken = bytes_of(element);
-        for byte in (0..256).filter(|byte| taken[byte / 64] >> (byte % 64) & 1 == 1) {
-            masks[byte * words + place / 64] |= 1 << (place % 64);
+    for (index, element) in elements_of(part).take(bitap_count).enumerate() {
+        let accepted = bytes_of(element);
+        for byte in (0..256).filter(|byte| accepted[byte / 64] >> (byte % 64) & 1 == 1) {
+            masks[byte * words + index / 64] |= 1 << (index % 64);
         }
     }
     let mut state = vec![0u64; words];
-    let last = sought - 1;
+    let last = bitap_count - 1;
     (0..text.len()).find_map(|at| {
         let mask = &masks[usize::from(text[at]) * words..][..words];
         let mut carry = 1;
@@ -174,12 +176,12 @@ fn find(part: &[u8], text: &[u8]) -> Option<usize> {
         }
         let found = state[last / 64] >> (last % 64) & 1 == 1;
         let rest = &text[at + 1..];
-        (found && rest.len() >= others_count && fits(others, rest)).then(|| at - last)
+        (found && rest.len() >= others_count && matches_prefix(others, rest)).then(|| at - last)
     })
 }
 
-fn bytes_of(element: &[u8]) -> Bytes {
-    let mut bytes = Bytes::default();
+fn bytes_of(element: &[u8]) -> ByteSet {
+    let mut bytes = ByteSet::default();
     let mut add = |low: u8, high: u8| {
         (low..=high).for_each(|byte| bytes[usize::from(byte) / 64] |= 1 << (byte % 64));
         false
@@ -200,7 +202,7 @@ fn bytes_of(element: &[u8]) -> Bytes {
 
 #[cfg(test)]
 mod tests {
-    use super::{matches, matches_behind_star};
+    use super::{matches, matches_after_star};
 
     #[test]
     fn patterns() {
@@ -252,7 +254,7 @@ mod tests {
             let behind_star = format!("*{pattern}");
             for text in texts.iter().filter(|text| !text.is_empty()) {
                 let plain = matches(behind_star.as_bytes(), text.as_bytes());
-                let prepared = matches_behind_star(pattern.as_bytes(), text.as_bytes());
+                let prepared = matches_after_star(pattern.as_bytes(), text.as_bytes());
                 assert_eq!(plain, prepared, "{behind_star} {text}");
             }
         }

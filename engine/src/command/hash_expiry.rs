@@ -55,11 +55,11 @@ pub fn hpexpireat(call: &mut Call<'_, '_>) -> CommandResult {
 
 fn expire(call: &mut Call<'_, '_>, form: TimeForm) -> CommandResult {
     let (args, now_ms) = (call.args, call.space.now_ms());
-    let at_ms = type_first(call, parse_time(args, 2, form, now_ms))?;
+    let at_ms = prefer_type_error(call, parse_time(args, 2, form, now_ms))?;
     let condition = ["nx", "xx", "gt", "lt"].into_iter().find(|name| args.is(3, name));
     let at = 3 + usize::from(condition.is_some());
     let fields = parse_fields(call, at, "ERR Parameter `numFields` should be greater than 0")?;
-    let action = Action::at(at_ms, now_ms);
+    let action = Action::for_deadline(at_ms, now_ms);
     for_fields(call, fields, action, |reply, field| {
         let is_met = field.is_some_and(|(_, old_ms)| match condition {
             Some("nx") => old_ms.is_none(),
@@ -79,22 +79,22 @@ fn expire(call: &mut Call<'_, '_>, form: TimeForm) -> CommandResult {
 }
 
 pub fn httl(call: &mut Call<'_, '_>) -> CommandResult {
-    deadlines(call, TimeForm::EX)
+    reply_ttls(call, TimeForm::EX)
 }
 
 pub fn hpttl(call: &mut Call<'_, '_>) -> CommandResult {
-    deadlines(call, TimeForm::PX)
+    reply_ttls(call, TimeForm::PX)
 }
 
 pub fn hexpiretime(call: &mut Call<'_, '_>) -> CommandResult {
-    deadlines(call, TimeForm::EXAT)
+    reply_ttls(call, TimeForm::EXAT)
 }
 
 pub fn hpexpiretime(call: &mut Call<'_, '_>) -> CommandResult {
-    deadlines(call, TimeForm::PXAT)
+    reply_ttls(call, TimeForm::PXAT)
 }
 
-fn deadlines(call: &mut Call<'_, '_>, form: TimeForm) -> CommandResult {
+fn reply_ttls(call: &mut Call<'_, '_>, form: TimeForm) -> CommandResult {
     let fields = parse_fields(call, 2, COUNT_NOT_POSITIVE)?;
     let base_ms = if form.absolute { 0 } else { call.space.now_ms() };
     for_fields(call, fields, Action::Keep, |reply, field| {
@@ -124,7 +124,13 @@ pub fn hgetdel(call: &mut Call<'_, '_>) -> CommandResult {
 pub fn hgetex(call: &mut Call<'_, '_>) -> CommandResult {
     let (args, now_ms) = (call.args, call.space.now_ms());
     let (action, at) = match TimeForm::from_option(args.at(2)) {
-        Some(form) => (Action::at(type_first(call, parse_time(args, 3, form, now_ms))?, now_ms), 4),
+        Some(form) => (
+            Action::for_deadline(
+                prefer_type_error(call, parse_time(args, 3, form, now_ms))?,
+                now_ms,
+            ),
+            4,
+        ),
         None if args.is(2, "persist") => (Action::Persist, 3),
         None => (Action::Keep, 2),
     };
@@ -163,7 +169,7 @@ fn for_fields(
 }
 
 impl Action {
-    fn at(at_ms: i64, now_ms: i64) -> Action {
+    fn for_deadline(at_ms: i64, now_ms: i64) -> Action {
         if at_ms <= now_ms { Action::Delete } else { Action::Expire(at_ms) }
     }
 
@@ -252,7 +258,8 @@ impl<'a> SetOptions<'a> {
                 only_one(action.is_some(), "EX, PX, EXAT, PXAT or KEEPTTL")?;
                 at += usize::from(form.is_some());
                 let at_ms = form.map(|form| parse_time(args, at, form, now_ms)).transpose()?;
-                action = Some(at_ms.map_or(Action::Keep, |at_ms| Action::at(at_ms, now_ms)));
+                action =
+                    Some(at_ms.map_or(Action::Keep, |at_ms| Action::for_deadline(at_ms, now_ms)));
             } else if args.is(at, "fxx") || args.is(at, "fnx") {
                 only_one(fields_exist.replace(args.is(at, "fxx")).is_some(), "FXX or FNX")?;
             } else if args.is(at, "xx") || args.is(at, "nx") {
@@ -296,11 +303,11 @@ fn parse_fields<'a>(
         Some(count) if count as usize == fields.len() => return Ok(fields),
         Some(_) => "ERR The `numfields` parameter must match the number of arguments",
     };
-    type_first(call, Err(CommandError::new(error)))
+    prefer_type_error(call, Err(CommandError::new(error)))
 }
 
 /// Redis reports a wrong type before a wrong argument.
-fn type_first<T>(
+fn prefer_type_error<T>(
     call: &mut Call<'_, '_>,
     parsed: Result<T, CommandError>,
 ) -> Result<T, CommandError> {

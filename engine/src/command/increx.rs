@@ -33,20 +33,20 @@ pub fn increx(call: &mut Call<'_, '_>) -> CommandResult {
 fn parse_options(args: Args<'_>) -> Result<Options<'_>, CommandError> {
     let (mut options, mut words) = (Options::default(), args.iter_from(2));
     while let Some(word) = words.next() {
-        let lacks_increment = options.by_integer.is_none() && options.by_float.is_none();
-        let lacks_expiry = options.expiry.is_none() && !options.persists;
+        let no_increment = options.by_integer.is_none() && options.by_float.is_none();
+        let no_expiry = options.expiry.is_none() && !options.persists;
         let mut value = || words.next().ok_or(SYNTAX);
         match &word.to_ascii_lowercase()[..] {
-            b"byint" if lacks_increment => options.by_integer = Some(parse("Increment", value()?)?),
-            b"byfloat" if lacks_increment => {
+            b"byint" if no_increment => options.by_integer = Some(parse("Increment", value()?)?),
+            b"byfloat" if no_increment => {
                 options.by_float = Some(finite(parse("Increment", value()?)?, "BYFLOAT increment")?)
             }
             b"lbound" if options.lower.is_none() => options.lower = Some(value()?),
             b"ubound" if options.upper.is_none() => options.upper = Some(value()?),
             b"saturate" if !options.saturates => options.saturates = true,
             b"enx" if !options.keeps_expiry && !options.persists => options.keeps_expiry = true,
-            b"persist" if lacks_expiry && !options.keeps_expiry => options.persists = true,
-            _ if lacks_expiry => {
+            b"persist" if no_expiry && !options.keeps_expiry => options.persists = true,
+            _ if no_expiry => {
                 options.expiry = Some((TimeForm::from_option(word).ok_or(SYNTAX)?, value()?))
             }
             _ => return Err(SYNTAX),
@@ -56,9 +56,9 @@ fn parse_options(args: Args<'_>) -> Result<Options<'_>, CommandError> {
 }
 
 fn increment<N: Number>(call: &mut Call<'_, '_>, by: N, options: &Options<'_>) -> CommandResult {
-    let (key, now_ms, [least, zero, most]) = (call.args.at(1), call.space.now_ms(), N::range());
-    let lower = options.lower.map_or(Ok(least), |text| parse("LBOUND", text))?;
-    let upper = options.upper.map_or(Ok(most), |text| parse("UBOUND", text))?;
+    let (key, now_ms, [min, zero, max]) = (call.args.at(1), call.space.now_ms(), N::range());
+    let lower = options.lower.map_or(Ok(min), |text| parse("LBOUND", text))?;
+    let upper = options.upper.map_or(Ok(max), |text| parse("UBOUND", text))?;
     if lower.order() > upper.order() {
         return Err(CommandError::new("ERR LBOUND can't be greater than UBOUND"));
     }
@@ -103,8 +103,8 @@ fn parse<N: Number>(name: &str, text: &[u8]) -> Result<N, CommandError> {
 }
 
 fn finite<N: Number>(number: N, name: &str) -> Result<N, CommandError> {
-    let [least, _, most] = N::range().map(N::order);
-    match (least..=most).contains(&number.order()) {
+    let [min, _, max] = N::range().map(N::order);
+    match (min..=max).contains(&number.order()) {
         true => Ok(number),
         false => Err(CommandError::from_text(format!("ERR {name} cannot be Infinity"))),
     }
@@ -167,7 +167,7 @@ impl Number for Extended {
     }
 
     fn order(self) -> i128 {
-        self.rank()
+        self.sort_key()
     }
 
     fn sum(self, other: Extended) -> Option<Extended> {

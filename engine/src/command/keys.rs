@@ -32,14 +32,14 @@ pub fn key_positions(spec: &CommandSpec, args: Args<'_>) -> Option<KeyPositions>
 pub fn keys_with_flags(spec: &CommandSpec, args: Args<'_>) -> SmallVec<[(usize, KeyFlags); 4]> {
     let mut keys = SmallVec::new();
     for key_spec in spec.keys.iter().filter(|_| spec.names_keys()) {
-        let mut own = KeyPositions::new();
-        add_positions(key_spec, args, &mut own);
-        if matches!(key_spec.begin, Begin::Keyword("KEYS", _)) && !own.is_empty() {
+        let mut positions = KeyPositions::new();
+        add_positions(key_spec, args, &mut positions);
+        if matches!(key_spec.begin, Begin::Keyword("KEYS", _)) && !positions.is_empty() {
             // KEYS replaces MIGRATE's single key.
             keys.clear();
         }
         let flags = key_spec.flags_for(args);
-        keys.extend(own.into_iter().map(|at| (at as usize, flags)));
+        keys.extend(positions.into_iter().map(|at| (at as usize, flags)));
     }
     keys
 }

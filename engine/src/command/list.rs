@@ -75,7 +75,7 @@ fn pop(call: &mut Call<'_, '_>, end: End, command: &str) -> CommandResult {
     if let Some(count) = count {
         call.bound.admit(count.min(list.len()))?;
     }
-    let taken = ends(list, end, count.unwrap_or(1));
+    let taken = peek_end(list, end, count.unwrap_or(1));
     if count.is_some() {
         call.reply.array(taken.len());
     }
@@ -89,7 +89,7 @@ fn parse_count(text: &[u8]) -> Result<usize, CommandError> {
 }
 
 /// Copies of up to `count` elements, in the order in which popping gives them.
-pub(super) fn ends(list: &List, end: End, count: usize) -> Vec<Vec<u8>> {
+pub(super) fn peek_end(list: &List, end: End, count: usize) -> Vec<Vec<u8>> {
     let len = list.len();
     let count = count.min(len);
     match end {
@@ -165,7 +165,7 @@ pub fn lset(call: &mut Call<'_, '_>) -> CommandResult {
 
 pub fn linsert(call: &mut Call<'_, '_>) -> CommandResult {
     let (key, pivot, element) = (call.args.at(1), call.args.at(3), call.args.at(4));
-    let behind = if call.args.is(2, "after") {
+    let pivot_offset = if call.args.is(2, "after") {
         1
     } else if call.args.is(2, "before") {
         0
@@ -179,7 +179,7 @@ pub fn linsert(call: &mut Call<'_, '_>) -> CommandResult {
         Some(None) => -1,
         Some(Some(at)) => {
             let len = call.space.update(key, Missing::Skip, |list: &mut ListUpdate<'_>| {
-                list.insert(at + behind, element);
+                list.insert(at + pivot_offset, element);
                 list.len() as i64
             })?;
             len.unwrap_or(0)
@@ -195,19 +195,20 @@ pub fn lrem(call: &mut Call<'_, '_>) -> CommandResult {
     let max = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
     let list = call.space.list(key)?;
     admit_search(&mut call.bound, list, element, max, count < 0)?;
-    let places: Vec<usize> = match list {
+    let indexes: Vec<usize> = match list {
         None => Vec::new(),
-        Some(list) if count >= 0 => equal_places(list.iter().enumerate(), element, max),
+        Some(list) if count >= 0 => matching_indexes(list.iter().enumerate(), element, max),
         Some(list) => {
             let len = list.len();
             let backwards = list.iter().rev().enumerate().map(|(i, e)| (len - 1 - i, e));
-            equal_places(backwards, element, max)
+            matching_indexes(backwards, element, max)
         }
     };
-    remove_places(call, key, places)
+    remove_indexes(call, key, indexes)
 }
 
-/// A search in a very long list is a large command, unless its matches lie near its start.
+/// Checks a search against the work bound. A search in a very long list must run off the event
+/// loop, unless its matches lie near its start.
 fn admit_search(
     bound: &mut WorkBound,
     list: Option<&List>,
@@ -215,16 +216,18 @@ fn admit_search(
     matches: usize,
     is_reverse: bool,
 ) -> CommandResult {
-    let near = LIST_SEARCH_ELEMENTS_MAX.max(bound.elements_max);
-    let Some(list) = list.filter(|list| list.len() > near) else { return Ok(()) };
+    let searched_max = LIST_SEARCH_ELEMENTS_MAX.max(bound.elements_max);
+    let Some(list) = list.filter(|list| list.len() > searched_max) else { return Ok(()) };
     let found = match is_reverse {
-        true => equal_places(list.iter().rev().take(near).enumerate(), element, matches),
-        false => equal_places(list.iter().take(near).enumerate(), element, matches),
+        true => {
+            matching_indexes(list.iter().rev().take(searched_max).enumerate(), element, matches)
+        }
+        false => matching_indexes(list.iter().take(searched_max).enumerate(), element, matches),
     };
     if found.len() < matches { bound.admit(list.len()) } else { Ok(()) }
 }
 
-fn equal_places<'l>(
+fn matching_indexes<'l>(
     elements: impl Iterator<Item = (usize, Cow<'l, [u8]>)>,
     wanted: &[u8],
     max: usize,
@@ -233,13 +236,13 @@ fn equal_places<'l>(
 }
 
 /// Removes elements by index, from the back so that the remaining indexes stay valid.
-fn remove_places(call: &mut Call<'_, '_>, key: &[u8], mut places: Vec<usize>) -> CommandResult {
-    places.sort_unstable();
-    let removed = places.len();
+fn remove_indexes(call: &mut Call<'_, '_>, key: &[u8], mut indexes: Vec<usize>) -> CommandResult {
+    indexes.sort_unstable();
+    let removed = indexes.len();
     call.bound.admit(removed)?;
     call.space.check_room(key, removed * EFFECT_BYTES)?;
     call.space.update(key, Missing::Skip, |list: &mut ListUpdate<'_>| {
-        places.iter().rev().for_each(|at| {
+        indexes.iter().rev().for_each(|at| {
             list.remove_range(*at, 1);
         });
     })?;
@@ -270,7 +273,7 @@ struct PositionOptions {
 
 impl PositionOptions {
     /// The number of matches to skip, and the most to return.
-    fn matches(&self) -> (usize, usize) {
+    fn skip_and_limit(&self) -> (usize, usize) {
         let max = match self.count {
             None => 1,
             Some(0) => usize::MAX,
@@ -285,7 +288,7 @@ pub fn lpos(call: &mut Call<'_, '_>) -> CommandResult {
     let element = call.args.at(2);
     let list = call.space.list(call.args.at(1))?;
     if !(1..=LIST_SEARCH_ELEMENTS_MAX).contains(&options.len_max) {
-        let (skipped, max) = options.matches();
+        let (skipped, max) = options.skip_and_limit();
         admit_search(
             &mut call.bound,
             list,
@@ -309,7 +312,7 @@ pub fn lpos(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 fn positions(list: &List, element: &[u8], options: &PositionOptions) -> Vec<usize> {
-    let (skipped, max) = options.matches();
+    let (skipped, max) = options.skip_and_limit();
     let len_max = if options.len_max == 0 { usize::MAX } else { options.len_max };
     let len = list.len();
     let elements: Box<dyn Iterator<Item = (usize, Cow<'_, [u8]>)>> = if options.rank > 0 {

@@ -1,7 +1,7 @@
 //! Moving elements between lists, popping from the first of several, and waiting for either.
 
 use super::call::{Block, Call, NothingReply, ServedBy};
-use super::list::{drop_from, ends, push_one};
+use super::list::{drop_from, peek_end, push_one};
 use crate::error::{CommandError, CommandResult, SYNTAX, TIMEOUT_NEGATIVE, TIMEOUT_NOT_A_FLOAT};
 use crate::keyspace::{Missing, Update};
 use crate::number::extended::Extended;
@@ -81,7 +81,7 @@ fn wait_for_source(timeout_ms: u64) -> Block {
 fn move_element(call: &mut Call<'_, '_>, from: End, to: End) -> Result<bool, CommandError> {
     let (source, target) = (call.args.at(1), call.args.at(2));
     let Some(list) = call.space.list(source)? else { return Ok(false) };
-    let taken = ends(list, from, 1);
+    let taken = peek_end(list, from, 1);
     let Some(element) = taken.first() else { return Ok(false) };
     call.space.list(target)?;
     call.space.check_room(target, element.len())?;
@@ -120,7 +120,7 @@ fn pop_first(call: &mut Call<'_, '_>, end: End) -> CommandResult {
     for at in 1..last {
         let key = call.args.at(at);
         let Some(list) = call.space.list(key)? else { continue };
-        let taken = ends(list, end, 1);
+        let taken = peek_end(list, end, 1);
         call.reply.array(2);
         call.reply.bulk(key);
         taken.iter().for_each(|element| call.reply.bulk(element));
@@ -186,7 +186,7 @@ fn pop_many(
         if count > 1 {
             call.bound.admit(count.min(list.len()))?;
         }
-        let taken = ends(list, end, count);
+        let taken = peek_end(list, end, count);
         call.reply.array(2);
         call.reply.bulk(key);
         call.reply.array(taken.len());

@@ -1,4 +1,5 @@
-//! The place where a command runs when its client is connected to a follower.
+//! Decides where a command runs when its client is connected to a follower: locally, or on the Raft
+//! leader (`Primary`).
 
 use super::call::Run;
 use super::spec::CommandSpec;
@@ -44,7 +45,7 @@ pub struct ClientState {
 
 impl CommandSpec {
     pub fn place(&self, client: ClientState) -> Place {
-        let or_session = |holds, place| if holds { place } else { Place::Session };
+        let or_session = |condition, place| if condition { place } else { Place::Session };
         match self.placement {
             Placement::Read if client.reads_here => Place::Node,
             Placement::Primary | Placement::Read => Place::Primary,

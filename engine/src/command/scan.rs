@@ -15,7 +15,7 @@ pub struct ScanOptions<'a> {
     pub pattern: Option<&'a [u8]>,
     pub count: usize,
     pub type_name: Option<&'a [u8]>,
-    /// NOVALUES or NOSCORES.
+    /// NOVALUES or NOSCORES: the reply has only the fields or members.
     pub alone: bool,
     pub slot: Option<u16>,
 }
@@ -35,7 +35,7 @@ pub enum Scanned {
 }
 
 impl Scanned {
-    fn word_alone(self) -> Option<&'static [u8]> {
+    fn names_only_option(self) -> Option<&'static [u8]> {
         match self {
             Scanned::Hash => Some(b"novalues"),
             Scanned::ZSet => Some(b"noscores"),
@@ -50,7 +50,7 @@ impl ScanOptions<'_> {
     }
 
     /// Checked before expiry, so keys of other types are not lazily expired.
-    pub(super) fn wants(&self, entry: &Entry) -> bool {
+    pub(super) fn matches_entry(&self, entry: &Entry) -> bool {
         let of_type = |name: &[u8]| type_of(Some(entry)).as_bytes().eq_ignore_ascii_case(name);
         self.matches(entry.key()) && self.type_name.is_none_or(of_type)
     }
@@ -91,7 +91,7 @@ pub fn parse_options<'a>(
                 options.slot =
                     Some(slot.ok_or(CommandError::new("ERR Invalid or out of range slot"))?);
             }
-            (_, word) if scanned.word_alone() == Some(word) => {
+            (_, word) if scanned.names_only_option() == Some(word) => {
                 options.alone = true;
                 at += 1;
                 continue;
@@ -115,16 +115,17 @@ pub fn further_shards(shards: &Shards, first: usize, args: Args<'_>) -> std::ops
     if shards.are_spread() {
         return 0..0;
     }
-    let behind = first + 1..shards.count();
+    let later_shards = first + 1..shards.count();
     let keys = shards.held().map(|shard| shard.databases.iter().map(Database::len).sum::<usize>());
-    let (held, keys) = keys.fold((0, 0), |(held, all), keys| (held + 1, all + keys));
+    let (held_count, keys) =
+        keys.fold((0, 0), |(held_count, all), keys| (held_count + 1, all + keys));
     let count = parse_options(args, 2, Scanned::Keys).map_or(0, |options| options.count);
-    if held > 0 && keys < count {
-        return behind;
+    if held_count > 0 && keys < count {
+        return later_shards;
     }
     let is_held = |shard: &usize| shards.holds(first) && shards.holds(*shard);
-    let held = behind.clone().take_while(is_held).count();
-    behind.start..behind.start + held
+    let held_count = later_shards.clone().take_while(is_held).count();
+    later_shards.start..later_shards.start + held_count
 }
 
 pub fn scan(call: &mut Call<'_, '_>) -> CommandResult {
@@ -140,25 +141,25 @@ pub fn scan(call: &mut Call<'_, '_>) -> CommandResult {
     let mut visited = 0;
     let scope = call.space.scope.clone().unwrap_or(0..count as u16);
     let (first, end) = (usize::from(scope.start), usize::from(scope.end));
-    let began = shard;
+    let start_shard = shard;
     let next = loop {
         // Only the cursor's shard is sure to be held, so enter the scope on the next call.
         if !(first..end).contains(&shard) {
             break if shard < first && first < end { first as u64 } else { 0 };
         }
-        // Where leaders are spread a call reads one shard.
+        // With spread leaders (a leader per shard), a call reads only one shard.
         let shards = &call.space.shards;
-        if shards.are_spread() && (shard != began || shards.is_hidden(shard)) {
+        if shards.are_spread() && (shard != start_shard || shards.is_hidden(shard)) {
             break (shard..end).find(|next| !shards.is_hidden(*next)).unwrap_or(0) as u64;
         }
-        let Some(held) = call.space.shards.get_mut(shard) else {
+        let Some(shard_data) = call.space.shards.get_mut(shard) else {
             break position * count + shard as u64;
         };
-        held.observe_all();
+        shard_data.observe_all();
         let wanted = options.count - visited;
-        position = held.table(db).scan(position, wanted, |entry| {
+        position = shard_data.table(db).scan(position, wanted, |entry| {
             visited += 1;
-            if options.wants(entry) {
+            if options.matches_entry(entry) {
                 keys.push(entry.key().into());
             }
         });

@@ -60,13 +60,11 @@ pub fn sintercard(call: &mut Call<'_, '_>) -> CommandResult {
     }
     let keys: Vec<&[u8]> = args.iter_from(2).take(key_count).collect();
     check_sets(&mut call.space, &keys)?;
-    let (sets, mut count) = (borrow_sets(&call.space, &keys), 0);
-    // With LIMIT the intersection may stop early.
-    call.bound.admit(if limit == 0 { work_of(&sets, Operation::Intersection) } else { 0 })?;
-    intersect(&sets, |_| {
-        count += 1;
-        count != limit
-    });
+    let sets = borrow_sets(&call.space, &keys);
+    let (smallest, others) = split_smallest(&sets);
+    let candidates =
+        smallest.into_iter().flat_map(Set::iter).map(|member| is_in_all(&others, &member));
+    let count = call.bound.count_matches(smallest.map_or(0, Set::len), limit, candidates)?;
     call.reply.count(count);
     Ok(())
 }
@@ -103,10 +101,11 @@ fn combine(
         result.add(member, limits, &hasher);
     };
     match operation {
-        Operation::Intersection => intersect(&sets, |member| {
-            add(member);
-            true
-        }),
+        Operation::Intersection => {
+            let (smallest, others) = split_smallest(&sets);
+            let members = smallest.into_iter().flat_map(Set::iter);
+            members.filter(|member| is_in_all(&others, member)).for_each(|member| add(&member));
+        }
         Operation::Union => {
             let members = sets.iter().flatten().flat_map(|set| set.iter());
             members.for_each(|member| add(&member));
@@ -148,16 +147,15 @@ fn removes_others(sets: &[Option<&Set>]) -> bool {
     !with_itself && first.len() * present.len() / 2 > present.iter().sum()
 }
 
-/// Visits the intersection until `visit` returns false. A missing set is empty.
-fn intersect(sets: &[Option<&Set>], mut visit: impl FnMut(&[u8]) -> bool) {
-    let Some(mut sets) = sets.iter().copied().collect::<Option<Vec<&Set>>>() else { return };
-    sets.sort_by_key(|set| set.len());
-    let (smallest, others) = sets.split_first().expect("the arity asks for a key");
-    for member in smallest.iter() {
-        if others.iter().all(|set| set.contains(&member)) && !visit(&member) {
-            return;
-        }
-    }
+/// Returns the smallest set, and the others in order of size. A missing set is empty.
+fn split_smallest<'s>(sets: &[Option<&'s Set>]) -> (Option<&'s Set>, Vec<Option<&'s Set>>) {
+    let mut sets = sets.to_vec();
+    sets.sort_by_key(|set| set.map_or(0, Set::len));
+    (sets.remove(0), sets)
+}
+
+fn is_in_all(sets: &[Option<&Set>], member: &[u8]) -> bool {
+    sets.iter().all(|set| set.is_some_and(|set| set.contains(member)))
 }
 
 /// Looks up each key for reading and checks its type.

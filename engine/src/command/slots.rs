@@ -23,19 +23,19 @@ pub const LAST_SLOT: u16 = SLOT_COUNT as u16 - 1;
 pub fn count_keys(call: &mut Call<'_, '_>) -> CommandResult {
     check_enabled(call)?;
     let slot = as_slot(integer(call.args.at(2))?).ok_or(CommandError::new("ERR Invalid slot"))?;
-    admit(call)?;
+    check_work_bound(call)?;
     call.reply.count(keys_in(&mut call.space, slot..=slot).count());
     Ok(())
 }
 
 pub fn get_keys(call: &mut Call<'_, '_>) -> CommandResult {
     check_enabled(call)?;
-    let (slot, most) = (integer(call.args.at(2))?, integer(call.args.at(3))?);
-    let (Some(slot), Ok(most)) = (as_slot(slot), usize::try_from(most)) else {
+    let (slot, count_max) = (integer(call.args.at(2))?, integer(call.args.at(3))?);
+    let (Some(slot), Ok(count_max)) = (as_slot(slot), usize::try_from(count_max)) else {
         return Err(CommandError::new("ERR Invalid slot or number of keys"));
     };
-    admit(call)?;
-    let keys: Vec<_> = keys_in(&mut call.space, slot..=slot).take(most).collect();
+    check_work_bound(call)?;
+    let keys: Vec<_> = keys_in(&mut call.space, slot..=slot).take(count_max).collect();
     call.reply.array(keys.len());
     keys.iter().for_each(|(_, key)| call.reply.bulk(key));
     Ok(())
@@ -51,7 +51,7 @@ pub fn slot_stats(call: &mut Call<'_, '_>) -> CommandResult {
     } else {
         return Err(unknown_or_arity(args));
     };
-    admit(call)?;
+    check_work_bound(call)?;
     let mut counts: Vec<(u16, usize)> = slots.clone().map(|slot| (slot, 0)).collect();
     for (slot, _) in keys_in(&mut call.space, slots.clone()) {
         counts[usize::from(slot - slots.start())].1 += 1;
@@ -74,7 +74,7 @@ pub fn slot_stats(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-fn admit(call: &mut Call<'_, '_>) -> CommandResult {
+fn check_work_bound(call: &mut Call<'_, '_>) -> CommandResult {
     let db = call.space.db();
     call.bound.admit(call.space.shards.shown_mut().map(|shard| shard.database(db).len()).sum())
 }
@@ -130,8 +130,8 @@ fn parse_order(args: Args<'_>) -> Result<Order, CommandError> {
     while at < args.len() {
         let is_repeated = if args.is(at, "limit") && at + 1 < args.len() {
             at += 1;
-            let asked = parse_i64(args.at(at)).filter(|n| (1..=SLOT_COUNT.into()).contains(n));
-            limit.replace(asked.ok_or(BAD_LIMIT)? as usize).is_some()
+            let requested = parse_i64(args.at(at)).filter(|n| (1..=SLOT_COUNT.into()).contains(n));
+            limit.replace(requested.ok_or(BAD_LIMIT)? as usize).is_some()
         } else if args.is(at, "asc") || args.is(at, "desc") {
             ascends.replace(args.is(at, "asc")).is_some()
         } else {

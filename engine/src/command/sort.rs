@@ -36,7 +36,7 @@ fn run(call: &mut Call<'_, '_>, may_store: bool) -> CommandResult {
     let mut options = Options::parse(call.args, may_store)?;
     let (mut elements, window) = load(call, &mut options)?;
     if !options.unsorted {
-        order(&mut call.space, &options, &mut elements)?;
+        sort_elements(&mut call.space, &options, &mut elements)?;
     }
     let elements = &elements[window];
     match options.store {
@@ -209,7 +209,7 @@ fn in_direction(
     }
 }
 
-fn order(
+fn sort_elements(
     space: &mut Space<'_>,
     options: &Options<'_>,
     elements: &mut Vec<Element>,

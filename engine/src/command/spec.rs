@@ -1,4 +1,5 @@
-//! The columns of the command table.
+//! The static metadata of a command: flags, ACL categories and key specifications. Each entry of
+//! the command table is one [`CommandSpec`].
 
 use super::call::{Run, ServerCommand};
 use super::place::Placement;
@@ -28,7 +29,7 @@ pub mod flag {
     pub const ALLOW_BUSY: u32 = 1 << 19;
 
     // The following flags are not Redis's, and clients do not see them.
-    /// Names a search index, and needs the rights to all its keys.
+    /// Names a search index, and needs ACL permission for all its keys.
     pub const INDEX: u32 = 1 << 21;
     /// Edits the system keyspace, so it must hold shard 0.
     pub const SYSTEM: u32 = 1 << 22;
@@ -277,9 +278,9 @@ impl CommandSpec {
         self.flags & flags != 0
     }
 
-    pub fn arity_fits(&self, words: usize) -> bool {
+    pub fn arity_fits(&self, arg_count: usize) -> bool {
         let arity = self.arity.unsigned_abs() as usize;
-        if self.arity >= 0 { words == arity } else { words >= arity }
+        if self.arity >= 0 { arg_count == arity } else { arg_count >= arity }
     }
 
     /// Whether the command only reads keys.
@@ -322,6 +323,7 @@ impl CommandSpec {
         matches!(self.run, Run::Server(ClientCommand | Multi | Tracking))
     }
 
+    /// Whether this is WAIT or WAITAOF.
     pub fn waits_for_nodes(&self) -> bool {
         matches!(self.run, Run::Server(ServerCommand::Wait | ServerCommand::Waitaof))
     }

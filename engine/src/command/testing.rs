@@ -13,7 +13,7 @@ use crate::keyspace::{Shard, Shards, Space, ValueRef};
 use crate::limits::DATABASE_COUNT;
 use crate::reply::{Protocol, Reply};
 use crate::rng::Rng;
-use crate::settings::Settings;
+use crate::settings::{EntryLimits, Settings};
 
 /// 2026-01-01. Any time far from 0 would do.
 const START_MS: i64 = 1_767_225_600_000;
@@ -96,8 +96,9 @@ impl Fixture {
     /// Runs a command and returns its reply as bytes.
     pub fn run_words(&mut self, words: &[&[u8]]) -> Vec<u8> {
         let name = String::from_utf8_lossy(words[0]).into_owned();
-        let ran = self.try_words(words).unwrap_or_else(|error| panic!("{name}: {error}"));
-        ran.unwrap_or_else(|| panic!("the engine does not run {name} of {} words", words.len()))
+        let outcome = self.try_words(words).unwrap_or_else(|error| panic!("{name}: {error}"));
+        outcome
+            .unwrap_or_else(|| panic!("the engine does not run {name} of {} words", words.len()))
             .reply
     }
 
@@ -116,7 +117,8 @@ impl Fixture {
     ) -> Result<(), String> {
         self.shards.held_mut().for_each(|shard| shard.begin_undo_log(whole_bytes_max));
         commands.iter().for_each(|words| drop(self.call(words)));
-        (0..self.shards.count()).for_each(|place| self.shards.undo(place, &self.settings));
+        (0..self.shards.count())
+            .for_each(|shard_index| self.shards.undo(shard_index, &self.settings));
         if self.check_effects()? { Err("effects are left".into()) } else { Ok(()) }
     }
 
@@ -192,20 +194,20 @@ impl Fixture {
     /// Verifies replay. Returns whether there were effects.
     fn check_effects(&mut self) -> Result<bool, String> {
         self.entries.clear();
-        for place in 0..self.shards.count() {
-            let shard = self.shards.get_mut(place).expect("the fixture holds all shards");
+        for shard_index in 0..self.shards.count() {
+            let shard = self.shards.get_mut(shard_index).expect("the fixture holds all shards");
             shard.check_memory();
             let payload = shard.effects.payload().to_vec();
             shard.close_entry();
             if !payload.is_empty() {
-                apply(&mut self.followers, place, &self.settings, &payload)
+                apply(&mut self.followers, shard_index, &strictest(&self.settings), &payload)
                     .map_err(|error| format!("its effects cannot be applied: {error}"))?;
-                self.entries.push((place, payload));
+                self.entries.push((shard_index, payload));
             }
         }
-        let (contents, followed) = (contents(&self.shards), contents(&self.followers));
-        if contents != followed {
-            return Err(format!("made {contents:?}\nits effects {followed:?}"));
+        let (contents, replayed) = (contents(&self.shards), contents(&self.followers));
+        if contents != replayed {
+            return Err(format!("made {contents:?}\nits effects {replayed:?}"));
         }
         Ok(!self.entries.is_empty())
     }
@@ -259,4 +261,17 @@ fn define_index(call: &mut Call<'_, '_>) -> crate::error::CommandResult {
     first
         .edit_system(call.space.settings, crate::system::Section::Indexes, edits)
         .map(|()| call.reply.ok())
+}
+
+/// Settings that refuse all they can. Replay must succeed under any limits, since they may be
+/// lower at a follower or after a restart.
+fn strictest(settings: &Settings) -> Settings {
+    let entry = EntryLimits { closed_bytes: 0, words_bytes_max: 0, copied_bytes_max: 0 };
+    Settings {
+        string_bytes_max: 0,
+        maxmemory_bytes: 1,
+        can_spare: |_| false,
+        entry,
+        ..settings.clone()
+    }
 }

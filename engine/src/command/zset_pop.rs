@@ -16,10 +16,10 @@ type Popped = Vec<(Vec<u8>, f64)>;
 fn peek(zset: &ZSet, side: Side, count: usize) -> Popped {
     let len = zset.len();
     let count = count.min(len);
-    let own = |(member, score): (&[u8], f64)| (member.to_vec(), score);
+    let to_owned = |(member, score): (&[u8], f64)| (member.to_vec(), score);
     match side {
-        Side::Min => zset.range(0..count).map(own).collect(),
-        Side::Max => zset.range(len - count..len).rev().map(own).collect(),
+        Side::Min => zset.range(0..count).map(to_owned).collect(),
+        Side::Max => zset.range(len - count..len).rev().map(to_owned).collect(),
     }
 }
 
@@ -83,14 +83,14 @@ fn pop_one_key(call: &mut Call<'_, '_>, side: Side) -> CommandResult {
 }
 
 pub fn bzpopmin(call: &mut Call<'_, '_>) -> CommandResult {
-    pop_first_key(call, Side::Min)
+    blocking_pop(call, Side::Min)
 }
 
 pub fn bzpopmax(call: &mut Call<'_, '_>) -> CommandResult {
-    pop_first_key(call, Side::Max)
+    blocking_pop(call, Side::Max)
 }
 
-fn pop_first_key(call: &mut Call<'_, '_>, side: Side) -> CommandResult {
+fn blocking_pop(call: &mut Call<'_, '_>, side: Side) -> CommandResult {
     let last = call.args.len() - 1;
     let timeout_ms = parse_timeout(call.args.at(last), call.space.now_ms())?;
     for at in 1..last {
@@ -110,17 +110,17 @@ fn pop_first_key(call: &mut Call<'_, '_>, side: Side) -> CommandResult {
 }
 
 pub fn zmpop(call: &mut Call<'_, '_>) -> CommandResult {
-    let many = parse_many(call, 1)?;
-    if pop_many(call, 1, many)?.is_some() {
+    let options = parse_mpop(call, 1)?;
+    if pop_many(call, 1, options)?.is_some() {
         call.reply.null_array();
     }
     Ok(())
 }
 
 pub fn bzmpop(call: &mut Call<'_, '_>) -> CommandResult {
-    let many = parse_many(call, 2)?;
+    let options = parse_mpop(call, 2)?;
     let timeout_ms = parse_timeout(call.args.at(1), call.space.now_ms())?;
-    if let Some(keys) = pop_many(call, 2, many)? {
+    if let Some(keys) = pop_many(call, 2, options)? {
         call.block = Some(Box::new(Block::for_any(keys, Some(2), timeout_ms)));
     }
     Ok(())
@@ -149,7 +149,7 @@ fn pop_many(
 }
 
 /// Returns the position after the keys, MIN or MAX, and COUNT.
-fn parse_many(call: &Call<'_, '_>, count_at: usize) -> Result<(usize, Side, usize), CommandError> {
+fn parse_mpop(call: &Call<'_, '_>, count_at: usize) -> Result<(usize, Side, usize), CommandError> {
     let args = call.args;
     let positive = |text: &[u8], error: &'static str| {
         parse_i64(text)

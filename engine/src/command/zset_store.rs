@@ -104,7 +104,7 @@ fn parse_options<'a>(
     count_at: usize,
     operation: Operation,
     name: &str,
-    replies: bool,
+    allows_withscores: bool,
 ) -> Result<Options<'a>, CommandError> {
     let args = call.args;
     let keys = parse_keys(call, count_at, name)?;
@@ -119,8 +119,8 @@ fn parse_options<'a>(
     let mut at = count_at + 1 + key_count;
     while at < args.len() {
         if weighted && args.is(at, "weights") && args.len() - at > key_count {
-            for (place, weight) in options.weights.iter_mut().enumerate() {
-                *weight = parse_f64(args.at(at + 1 + place))
+            for (index, weight) in options.weights.iter_mut().enumerate() {
+                *weight = parse_f64(args.at(at + 1 + index))
                     .ok_or(CommandError::new("ERR weight value is not a float"))?;
             }
             at += key_count;
@@ -133,7 +133,7 @@ fn parse_options<'a>(
                 b"count" => Aggregate::Count,
                 _ => return Err(SYNTAX),
             };
-        } else if replies && args.is(at, "withscores") {
+        } else if allows_withscores && args.is(at, "withscores") {
             options.with_scores = true;
         } else {
             return Err(SYNTAX);
@@ -228,11 +228,11 @@ fn combine<'s>(
     let (mut result, aggregate) = (Scores::new(), options.aggregate);
     if operation == Operation::Union {
         bound.admit(inputs.iter().map(|input| input.len()).sum())?;
-        let mut places = HashMap::with_capacity(others.last().unwrap_or(first).len());
+        let mut index_by_member = HashMap::with_capacity(others.last().unwrap_or(first).len());
         for input in &inputs {
             input.for_each(|member, score| {
-                let place = *places.entry(member).or_insert(result.len());
-                match result.get_mut(place) {
+                let index = *index_by_member.entry(member).or_insert(result.len());
+                match result.get_mut(index) {
                     Some((_, sum)) => *sum = aggregate.join(*sum, score),
                     None => result.push((member, score)),
                 }
@@ -274,14 +274,20 @@ pub fn zintercard(call: &mut Call<'_, '_>) -> CommandResult {
             .ok_or(CommandError::new("ERR LIMIT can't be negative"))?;
         at += 2;
     }
-    let options = Options {
-        keys,
-        weights: vec![1.0; key_count],
-        aggregate: Aggregate::default(),
-        with_scores: false,
+    let input = |key| Input { value: call.space.value_of(key), weight: 1.0, ignores_scores: true };
+    let mut inputs: Vec<Input<'_>> = keys.into_iter().map(input).collect();
+    inputs.sort_by_key(|input| input.len());
+    let is_common = |member: &[u8]| inputs[1..].iter().all(|other| other.score(member).is_some());
+    let count = match inputs[0].value {
+        Some(ValueRef::ZSet(zset)) => {
+            call.bound.count_matches(zset.len(), limit, zset.iter().map(|(it, _)| is_common(it)))?
+        }
+        Some(ValueRef::Set(set)) => {
+            call.bound.count_matches(set.len(), limit, set.iter().map(|it| is_common(&it)))?
+        }
+        _ => 0,
     };
-    let len = combine(&call.space, &mut call.bound, Operation::Intersection, &options)?.len();
-    call.reply.count(if limit == 0 { len } else { len.min(limit) });
+    call.reply.count(count);
     Ok(())
 }
 

@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 use super::decode::{Change, DecodeError, Decoder, Effect};
 use crate::image;
 use crate::keyspace::key::{flush, swap};
-use crate::keyspace::{Expiry, KeyPlace, Missing, Shard, Shards, Space, Update};
+use crate::keyspace::{Expiry, KeyPlace, Missing, Shard, Shards, Space, Update, ValueRef};
 use crate::limits::{DATABASE_COUNT, ELEMENT_BYTES_USUAL, PREFETCHED_KEYS_MAX};
 use crate::settings::Settings;
 use crate::system::{SYSTEM_SHARD, Section};
@@ -43,14 +43,14 @@ impl From<DecodeError> for ApplyError {
     }
 }
 
-/// Applies all effects of a payload to shard number `place`, which `shards` must hold.
+/// Applies all effects of a payload to shard number `shard_index`, which `shards` must hold.
 pub fn apply(
     shards: &mut Shards,
-    place: usize,
+    shard_index: usize,
     settings: &Settings,
     payload: &[u8],
 ) -> Result<(), ApplyError> {
-    apply_batch(shards, settings, &[(place, payload)]).map_err(|(_, error)| error)
+    apply_batch(shards, settings, &[(shard_index, payload)]).map_err(|(_, error)| error)
 }
 
 /// Applies `(shard, payload)` pairs in order. `shards` must hold those shards. Stops at the first
@@ -60,32 +60,32 @@ pub fn apply_batch(
     settings: &Settings,
     payloads: &[(usize, &[u8])],
 ) -> Result<(), (usize, ApplyError)> {
-    payloads.iter().for_each(|(place, _)| set_muted(shards, *place, true));
-    let effects = payloads.iter().enumerate().flat_map(|(number, (place, payload))| {
-        Decoder::new(payload).map(move |effect| (number, *place, effect))
+    payloads.iter().for_each(|(shard_index, _)| set_muted(shards, *shard_index, true));
+    let effects = payloads.iter().enumerate().flat_map(|(batch_index, (shard_index, payload))| {
+        Decoder::new(payload).map(move |effect| (batch_index, *shard_index, effect))
     });
     let result = apply_all(shards, settings, effects);
-    payloads.iter().for_each(|(place, _)| set_muted(shards, *place, false));
+    payloads.iter().for_each(|(shard_index, _)| set_muted(shards, *shard_index, false));
     result
 }
 
 /// As [`apply`], for effects that the caller has decoded and selected.
 pub fn apply_effects(
     shards: &mut Shards,
-    place: usize,
+    shard_index: usize,
     settings: &Settings,
     effects: &[Effect<'_>],
 ) -> Result<(), ApplyError> {
-    set_muted(shards, place, true);
-    let result = effects.iter().try_for_each(|it| apply_effect(shards, place, settings, it));
-    set_muted(shards, place, false);
+    set_muted(shards, shard_index, true);
+    let result = effects.iter().try_for_each(|it| apply_effect(shards, shard_index, settings, it));
+    set_muted(shards, shard_index, false);
     result
 }
 
-/// Whether applying a payload processes at least about `least` elements. A string is one element,
-/// however long. A short payload is not read.
-pub fn has_elements(payload: &[u8], least: usize) -> bool {
-    if payload.len() / ELEMENT_BYTES_USUAL < least {
+/// Whether applying a payload processes at least about `min_count` elements. A string is one
+/// element, however long. A short payload is not read.
+pub fn has_elements(payload: &[u8], min_count: usize) -> bool {
+    if payload.len() / ELEMENT_BYTES_USUAL < min_count {
         return false;
     }
     let mut count = 0;
@@ -98,47 +98,67 @@ pub fn has_elements(payload: &[u8], least: usize) -> bool {
             Change::Extension { edit, .. } => edit.len().div_ceil(ELEMENT_BYTES_USUAL),
             _ => 1,
         };
-        count >= least
+        count >= min_count
     })
 }
 
 /// The payload's position in the batch, the shard number, and the effect.
-type Numbered<'a> = (usize, usize, Result<Effect<'a>, DecodeError>);
+type BatchedEffect<'a> = (usize, usize, Result<Effect<'a>, DecodeError>);
 
 /// Applies effects in groups, also across payloads, so that cache misses overlap.
 fn apply_all<'a>(
     shards: &mut Shards,
     settings: &Settings,
-    mut effects: impl Iterator<Item = Numbered<'a>>,
+    mut effects: impl Iterator<Item = BatchedEffect<'a>>,
 ) -> Result<(), (usize, ApplyError)> {
-    let mut group: SmallVec<[(Numbered<'a>, KeyPlace); PREFETCHED_KEYS_MAX]> = SmallVec::new();
+    let mut group: SmallVec<[(BatchedEffect<'a>, KeyPlace); PREFETCHED_KEYS_MAX]> = SmallVec::new();
     loop {
-        for (number, place, effect) in effects.by_ref().take(PREFETCHED_KEYS_MAX) {
+        for (batch_index, shard_index, effect) in effects.by_ref().take(PREFETCHED_KEYS_MAX) {
             let key = effect.as_ref().map_or(&b""[..], |effect| effect.key);
-            let known = shards.locate(key);
-            group.push(((number, place, effect), known));
+            let location = shards.locate(key);
+            group.push(((batch_index, shard_index, effect), location));
         }
         if group.is_empty() {
             return Ok(());
         }
-        let keys = group.iter().filter_map(|((.., effect), known)| {
-            let db = effect.as_ref().ok()?.db;
-            (usize::from(db) < DATABASE_COUNT).then_some((db, *known))
-        });
-        shards.prefetch_each(keys);
-        let result = group.drain(..).try_for_each(|((number, place, effect), known)| {
-            let effect = effect.map_err(|error| (number, error.into()))?;
-            shards.know(effect.key, known);
-            let result = apply_effect(shards, place, settings, &effect);
-            result.map_err(|error| (number, error))
-        });
+        prefetch(shards, &group);
+        let result =
+            group.drain(..).try_for_each(|((batch_index, shard_index, effect), location)| {
+                let effect = effect.map_err(|error| (batch_index, error.into()))?;
+                shards.know(effect.key, location);
+                let result = apply_effect(shards, shard_index, settings, &effect);
+                result.map_err(|error| (batch_index, error))
+            });
         shards.forget_known();
         result?;
     }
 }
 
-fn set_muted(shards: &mut Shards, place: usize, muted: bool) {
-    if let Some(shard) = shards.get_mut(place) {
+fn prefetch(shards: &Shards, group: &[(BatchedEffect<'_>, KeyPlace)]) {
+    let effects = (group.iter())
+        .filter_map(|((.., effect), location)| Some((effect.as_ref().ok()?, *location)))
+        .filter(|(effect, _)| usize::from(effect.db) < DATABASE_COUNT);
+    if !matches!(group, [first, .., last] if first.1 == last.1) {
+        return shards.prefetch_each(effects.map(|(effect, location)| (effect.db, location)));
+    }
+    // For effects on one key, the cache misses are on the collection's members.
+    let value = effects.clone().next().and_then(|(it, at)| shards.value_at(it.db, it.key, at));
+    let members = effects.filter_map(|(effect, _)| match effect.change {
+        Change::HashSet { field, .. } | Change::HashDelete(field) => Some(field),
+        Change::SetAdd(member) | Change::SetRemove(member) => Some(member),
+        Change::SortedSetAdd { member, .. } | Change::SortedSetRemove(member) => Some(member),
+        _ => None,
+    });
+    match value {
+        Some(ValueRef::Hash(hash)) => hash.prefetch_all(members),
+        Some(ValueRef::Set(set)) => set.prefetch_all(members),
+        Some(ValueRef::ZSet(zset)) => zset.prefetch_all(members),
+        _ => {}
+    }
+}
+
+fn set_muted(shards: &mut Shards, shard_index: usize, muted: bool) {
+    if let Some(shard) = shards.get_mut(shard_index) {
         shard.effects.set_muted(muted);
     }
 }
@@ -146,7 +166,7 @@ fn set_muted(shards: &mut Shards, place: usize, muted: bool) {
 #[inline(always)]
 fn apply_effect(
     shards: &mut Shards,
-    place: usize,
+    shard_index: usize,
     settings: &Settings,
     effect: &Effect<'_>,
 ) -> Result<(), ApplyError> {
@@ -162,11 +182,11 @@ fn apply_effect(
             | Change::System(_)
             | Change::Cut { .. }
     );
-    if !whole_database && shards.shard_of(key) != place {
+    if !whole_database && shards.shard_of(key) != shard_index {
         return Err(mismatch("the key belongs to another shard"));
     }
     if whole_database {
-        let shard = shards.get_mut(place).ok_or_else(|| mismatch("the shard is not here"))?;
+        let shard = shards.get_mut(shard_index).ok_or_else(|| mismatch("the shard is not here"))?;
         return apply_to_database(shard, effect).ok_or_else(|| mismatch("no such database"));
     }
     let mut space = Space::for_replay(shards, settings, effect.db);
@@ -227,29 +247,31 @@ fn apply_to_key(space: &mut Space<'_>, key: &[u8], change: &Change<'_>) -> Optio
             && space.rename(key, to) == Ok(true))
         .then_some(()),
         Change::HashSet { field, value } => {
-            create(space, key, |hash: &mut Update<'_, Hash>| hash.set(field, value)).or_else(|| {
+            upsert(space, key, |hash: &mut Update<'_, Hash>| hash.set(field, value)).or_else(|| {
                 let set =
                     space.update_expiring(key, |hash| hash.set_keeping_deadline(field, value));
                 set.ok()?.map(drop)
             })
         }
         Change::HashDelete(field) => {
-            skip(space, key, |hash: &mut Update<'_, Hash>| hash.delete(field))
-                .or_else(|| skip::<ExpiringHash>(space, key, |hash| hash.delete(field)))
+            update_existing(space, key, |hash: &mut Update<'_, Hash>| hash.delete(field))
+                .or_else(|| update_existing::<ExpiringHash>(space, key, |hash| hash.delete(field)))
         }
         Change::HashExpire { at_ms, field } => {
             space.expire_fields(key, &[field], at_ms).then_some(())
         }
-        Change::HashPersist(field) => skip::<ExpiringHash>(space, key, |hash| hash.persist(field)),
-        Change::SetAdd(member) => create(space, key, |set: &mut Update<'_, Set>| set.add(member)),
+        Change::HashPersist(field) => {
+            update_existing::<ExpiringHash>(space, key, |hash| hash.persist(field))
+        }
+        Change::SetAdd(member) => upsert(space, key, |set: &mut Update<'_, Set>| set.add(member)),
         Change::SetRemove(member) => {
-            skip(space, key, |set: &mut Update<'_, Set>| set.remove(member))
+            update_existing(space, key, |set: &mut Update<'_, Set>| set.remove(member))
         }
         Change::SortedSetAdd { score, member } => {
-            create(space, key, |zset: &mut Update<'_, ZSet>| zset.put(member, score))
+            upsert(space, key, |zset: &mut Update<'_, ZSet>| zset.put(member, score))
         }
         Change::SortedSetRemove(member) => {
-            skip(space, key, |zset: &mut Update<'_, ZSet>| zset.remove(member))
+            update_existing(space, key, |zset: &mut Update<'_, ZSet>| zset.remove(member))
         }
         Change::Stream(edit) => apply_to_stream(space, key, edit.unpack()),
         Change::Extension { id, edit } => space.replay_extension(key, id, edit),
@@ -270,36 +292,36 @@ fn apply_to_list(space: &mut Space<'_>, key: &[u8], change: &Change<'_>) -> Opti
     let at = |index: u64| usize::try_from(index).ok();
     match *change {
         Change::ListPushFront(element) => {
-            create(space, key, |list: &mut ListUpdate<'_>| list.push_front(element))
+            upsert(space, key, |list: &mut ListUpdate<'_>| list.push_front(element))
         }
         Change::ListPushBack(element) => {
-            create(space, key, |list: &mut ListUpdate<'_>| list.push_back(element))
+            upsert(space, key, |list: &mut ListUpdate<'_>| list.push_back(element))
         }
         Change::ListPopFront(count) => {
             let count = at(count)?;
-            skip(space, key, |list: &mut ListUpdate<'_>| list.drop_front(count))
+            update_existing(space, key, |list: &mut ListUpdate<'_>| list.drop_front(count))
         }
         Change::ListPopBack(count) => {
             let count = at(count)?;
-            skip(space, key, |list: &mut ListUpdate<'_>| list.drop_back(count))
+            update_existing(space, key, |list: &mut ListUpdate<'_>| list.drop_back(count))
         }
         Change::ListSet { index, element } => {
             let index = at(index)?;
-            skip(space, key, |list: &mut ListUpdate<'_>| list.set(index, element))
+            update_existing(space, key, |list: &mut ListUpdate<'_>| list.set(index, element))
         }
         Change::ListInsert { index, element } => {
             let index = at(index)?;
-            skip(space, key, |list: &mut ListUpdate<'_>| list.insert(index, element))
+            update_existing(space, key, |list: &mut ListUpdate<'_>| list.insert(index, element))
         }
         Change::ListRemove { index, count } => {
             let (index, count) = (at(index)?, at(count)?);
-            skip(space, key, |list: &mut ListUpdate<'_>| list.remove_range(index, count))
+            update_existing(space, key, |list: &mut ListUpdate<'_>| list.remove_range(index, count))
         }
         _ => None,
     }
 }
 
-fn create<V: crate::keyspace::update::Collection, R>(
+fn upsert<V: crate::keyspace::update::Collection, R>(
     space: &mut Space<'_>,
     key: &[u8],
     change: impl FnOnce(&mut Update<'_, V>) -> R,
@@ -308,7 +330,7 @@ fn create<V: crate::keyspace::update::Collection, R>(
 }
 
 /// Updates an existing collection. `change` returns whether its target existed.
-fn skip<V: crate::keyspace::update::Collection>(
+fn update_existing<V: crate::keyspace::update::Collection>(
     space: &mut Space<'_>,
     key: &[u8],
     change: impl FnOnce(&mut Update<'_, V>) -> bool,

@@ -7,10 +7,12 @@ use crate::keyspace::{Shard, Shards};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CutEffect {
+    /// The name of the restore point.
     pub mark: String,
     pub time_ms: i64,
     /// By shard.
     pub indexes: Vec<u64>,
+    /// The key count of each shard.
     pub keys: Vec<u64>,
 }
 
@@ -34,8 +36,8 @@ impl Shards {
     /// Starts shard 0's next log entry with a cut. Requires all shards, with no pending effects.
     pub fn log_cut(&mut self, mark: &str, time_ms: i64) {
         let mut shards = Vec::new();
-        for place in 0..self.count() {
-            let shard = self.get(place).expect("all shards are in hand");
+        for shard_index in 0..self.count() {
+            let shard = self.get(shard_index).expect("this core holds all shards");
             assert!(shard.effects.is_empty(), "a cut lies between two entries");
             put_varint(&mut shards, shard.open_index() - 1);
             put_varint(&mut shards, shard.key_count());

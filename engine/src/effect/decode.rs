@@ -1,4 +1,5 @@
-//! Decodes effects. Every length is checked, since the input comes from disk or another node.
+//! Decodes effects, the data changes in a log entry. Every length is checked, since the input comes
+//! from disk or another node.
 
 use super::{FORMAT_VERSION, Kind, SAME_KEY};
 use crate::value::stream::{Edit, Element};
@@ -123,7 +124,8 @@ pub enum Change<'a> {
     },
 }
 
-/// The checked bytes of an edit. The edit itself would make every [`Change`] twice as large.
+/// A stream edit, validated but still encoded. Decoded, it would make every [`Change`] twice as
+/// large.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct PackedEdit<'a>(&'a [u8]);
 

@@ -34,7 +34,8 @@ impl EffectLog {
         self.bytes.buffer.is_empty()
     }
 
-    /// The payload size. A command may reduce it, by replacing a value of the same entry.
+    /// The payload size. It can shrink: overwriting a value stored earlier in this entry may remove
+    /// that effect.
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
@@ -228,7 +229,7 @@ mod tests {
     use crate::limits::EFFECT_BUFFER_KEPT_BYTES_MAX;
 
     #[test]
-    fn a_usual_turns_buffer_is_kept_and_a_large_one_given_back() {
+    fn clear_frees_only_an_oversized_buffer() {
         let mut log = EffectLog::default();
         for (len, kept) in [(1_000, true), (EFFECT_BUFFER_KEPT_BYTES_MAX, false)] {
             log.begin(Kind::SetString, 0, b"key").bytes(&vec![b'x'; len]);

@@ -3,8 +3,8 @@
 //! - [`log`]: collects the effects of a turn.
 //! - [`decode`]: reads them back.
 //! - [`apply`]: replays them on a shard.
-//! - [`cut`]: the one effect that concerns all shards.
-//! - [`relay`]: the effects that a standby takes over.
+//! - [`cut`]: a restore point that is consistent across all shards.
+//! - [`relay`]: the effects that a standby copies from its upstream database.
 
 pub mod apply;
 pub mod cut;

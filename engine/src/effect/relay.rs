@@ -1,4 +1,5 @@
-//! Effects of another database, which a standby applies and logs as its own (ADR 84).
+//! Effects (logged changes) of an upstream database, which a standby applies and appends to its own
+//! log (ADR 84).
 
 use super::apply::{ApplyError, apply};
 use super::decode::{Change, Decoder};
@@ -12,26 +13,27 @@ use crate::system::Section;
 use crate::value::Stream;
 use crate::{image, types};
 
-/// The section of a shard's position in the followed archive. Any shard may have this record.
+/// The system keyspace section for a shard's position in the followed archive. Unlike other system
+/// records, any shard may have this one.
 pub const UPSTREAM: u16 = 15;
 
 /// Applies a payload, and adds it to the open entry. After an error the shard's keys differ from
 /// its log, so the caller must relay [`EffectLog::flush_all`].
 pub fn relay(
     shards: &mut Shards,
-    place: usize,
+    shard_index: usize,
     settings: &Settings,
     payload: &[u8],
 ) -> Result<(), ApplyError> {
-    let before = shards.get(place).expect("the shard is held").system.records.clone();
-    let result = apply(shards, place, settings, payload);
-    let shard = shards.get_mut(place).expect("the shard is held");
+    let before = shards.get(shard_index).expect("the shard is held").system.records.clone();
+    let result = apply(shards, shard_index, settings, payload);
+    let shard = shards.get_mut(shard_index).expect("the shard is held");
     if result.is_err() {
         shard.system.records = before;
         return result;
     }
     if before.revision() != shard.system.records.revision() {
-        shard.keep_unedited(before);
+        shard.save_prior_records(before);
     }
     if shard.notices.is_on {
         invalidate(shard, payload);
@@ -40,13 +42,13 @@ pub fn relay(
     Ok(())
 }
 
-/// Leaves the notices for client-side caches.
+/// Queues invalidations for client-side caches.
 fn invalidate(shard: &mut Shard, payload: &[u8]) {
     for effect in Decoder::new(payload).flatten() {
         let mut changed = |key| shard.notices.push(Notice::Changed(None), effect.db, key);
         match effect.change {
             Change::System(_) => {}
-            Change::FlushDatabase | Change::SwapDatabases { .. } => shard.notices.flush(),
+            Change::FlushDatabase | Change::SwapDatabases { .. } => shard.notices.record_flush(),
             Change::Rename { to } => [effect.key, to].into_iter().for_each(changed),
             _ => changed(effect.key),
         }
@@ -70,60 +72,60 @@ impl EffectLog {
     }
 
     /// Creates a key that is absent. A value above `whole_bytes_max` is built in small steps.
-    /// `between` runs after each effect, and may take the payload.
+    /// `after_effect` runs after each effect, and may take the payload.
     pub fn create(
         &mut self,
         Head { db, key, expires_at_ms }: Head<'_>,
         value: ValueRef<'_>,
         whole_bytes_max: usize,
-        mut between: impl FnMut(&mut EffectLog),
+        mut after_effect: impl FnMut(&mut EffectLog),
     ) {
-        let is_whole = image::bytes_max(value, whole_bytes_max) <= whole_bytes_max;
-        let mut step = |kind, write: &dyn Fn(super::log::Arguments<'_>)| {
+        let fits_one_effect = image::bytes_max(value, whole_bytes_max) <= whole_bytes_max;
+        let mut emit = |kind, write: &dyn Fn(super::log::Arguments<'_>)| {
             write(self.begin(kind, db, key));
-            between(self);
+            after_effect(self);
         };
         let mut text = |text: &[u8]| {
             let mut pieces = text.chunks(whole_bytes_max);
             let first = pieces.next().unwrap_or_default();
-            step(Kind::SetString, &|it| _ = it.bytes(first));
-            pieces.for_each(|piece| step(Kind::Append, &|it| _ = it.bytes(piece)));
+            emit(Kind::SetString, &|it| _ = it.bytes(first));
+            pieces.for_each(|piece| emit(Kind::Append, &|it| _ = it.bytes(piece)));
         };
         match value {
             ValueRef::Integer(integer) => text(itoa::Buffer::new().format(integer).as_bytes()),
             ValueRef::Embedded(bytes) => text(bytes),
             ValueRef::Raw(bytes) => text(bytes),
-            _ if is_whole => step(Kind::Put, &|it| it.i64(-1).image(value)),
+            _ if fits_one_effect => emit(Kind::Put, &|it| it.i64(-1).image(value)),
             ValueRef::List(list) => {
-                list.iter().for_each(|item| step(Kind::ListPushBack, &|it| _ = it.bytes(&item)))
+                list.iter().for_each(|item| emit(Kind::ListPushBack, &|it| _ = it.bytes(&item)))
             }
             ValueRef::Set(set) => {
-                set.iter().for_each(|member| step(Kind::SetAdd, &|it| _ = it.bytes(&member)))
+                set.iter().for_each(|member| emit(Kind::SetAdd, &|it| _ = it.bytes(&member)))
             }
             ValueRef::ZSet(zset) => zset.iter().for_each(|(member, score)| {
-                step(Kind::SortedSetAdd, &|it| _ = it.f64(score).bytes(member))
+                emit(Kind::SortedSetAdd, &|it| _ = it.f64(score).bytes(member))
             }),
             ValueRef::Hash(hash) => hash.iter().for_each(|(field, value)| {
-                step(Kind::HashSet, &|it| _ = it.bytes(field).bytes(value))
+                emit(Kind::HashSet, &|it| _ = it.bytes(field).bytes(value))
             }),
             ValueRef::ExpiringHash(hash) => {
                 for (field, value) in hash.fields().view().iter() {
-                    step(Kind::HashSet, &|it| _ = it.bytes(field).bytes(value));
+                    emit(Kind::HashSet, &|it| _ = it.bytes(field).bytes(value));
                 }
                 for (field, at_ms) in hash.deadlines().iter() {
-                    step(Kind::HashExpire, &|it| _ = it.i64(at_ms as i64).bytes(field));
+                    emit(Kind::HashExpire, &|it| _ = it.i64(at_ms as i64).bytes(field));
                 }
             }
             ValueRef::Stream(stream) => {
-                step(Kind::Put, &|it| it.i64(-1).image(ValueRef::Stream(&Stream::default())));
-                stream.for_each_edit(|edit| step(Kind::Stream, &|it| _ = it.edit(edit)));
+                emit(Kind::Put, &|it| it.i64(-1).image(ValueRef::Stream(&Stream::default())));
+                stream.for_each_edit(|edit| emit(Kind::Stream, &|it| _ = it.edit(edit)));
             }
             ValueRef::Extension(value) => types::image::edits(value).for_each(|edit| {
-                step(Kind::Extension, &|it| _ = it.byte(value.kind().id).bytes(&edit))
+                emit(Kind::Extension, &|it| _ = it.byte(value.kind().id).bytes(&edit))
             }),
         }
         if let Some(at_ms) = expires_at_ms {
-            step(Kind::Expire, &|it| _ = it.i64(at_ms));
+            emit(Kind::Expire, &|it| _ = it.i64(at_ms));
         }
     }
 }

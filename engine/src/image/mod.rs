@@ -162,8 +162,10 @@ pub(crate) fn read_content(
     }
     if kind == STREAM {
         let mut stream = Box::<Stream>::default();
-        let is_whole = stream.apply_all(reader.rest(), limits) == Some(stream.len() as u64 + 1);
-        return is_whole.then_some(Value::Stream(stream)).ok_or(DecodeError::Malformed { offset });
+        let is_complete = stream.apply_all(reader.rest(), limits) == Some(stream.len() as u64 + 1);
+        return is_complete
+            .then_some(Value::Stream(stream))
+            .ok_or(DecodeError::Malformed { offset });
     }
     let count = reader.varint()?;
     if count == 0 {

@@ -110,8 +110,8 @@ impl AccessClock {
     }
 }
 
-/// Ticks of a wrapping clock. An operation of several cores may run slightly before the last
-/// access.
+/// Elapsed ticks of a wrapping clock. A cross-core operation may run with a time slightly before
+/// the last access; that yields 0 rather than a full wraparound.
 fn elapsed(from: u32, to: u32, mask: u32) -> u32 {
     const AHEAD_MAX: u32 = 60;
     ((to + AHEAD_MAX).wrapping_sub(from) & mask).saturating_sub(AHEAD_MAX)
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn idle_seconds_survive_the_end_of_the_clock() {
+    fn idle_time_survives_clock_wraparound() {
         let at = |s: i64| AccessClock::new(s * 1000, &Eviction::default());
         assert_eq!(at(1_700_000_100).idle_s(at(1_700_000_000).fresh()), 100);
         let before_the_end = at((1 << 24) - 3).fresh();
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn counters_start_grow_decay_and_end_as_redis_s() {
+    fn lfu_counters_match_redis() {
         let rng = &mut Rng::new(1);
         // With a factor of 0 every use counts.
         let sure = lfu_at(10, 0, 1);
@@ -180,7 +180,7 @@ mod tests {
 
     /// The table in Redis's redis.conf: hits needed for a counter, by factor.
     #[test]
-    fn counters_grow_as_fast_as_redis_says() {
+    fn lfu_growth_rate_matches_redis() {
         for (factor, hits, low, high) in
             [(0, 250, 255, 255), (1, 100_000, 250, 255), (10, 100_000, 132, 152), (10, 100, 8, 12)]
         {

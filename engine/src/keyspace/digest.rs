@@ -74,7 +74,8 @@ pub fn digest_of_value(value: ValueRef<'_>) -> Digest {
     sum
 }
 
-/// Independent of how deliveries are divided among edits.
+/// Hashes the edits that recreate the stream, however its pending entries (deliveries) are divided
+/// among them.
 fn digest_of_stream(stream: &Stream) -> Digest {
     let of = |edit: Edit<'_>| Digest::of(&[b"stream", &pack([edit])]);
     let (mut sum, mut last) = (Digest::default(), None);
@@ -85,7 +86,8 @@ fn digest_of_stream(stream: &Stream) -> Digest {
         let bare = of(with_deliveries(edit, &[]));
         let counts = match edit {
             Edit::Release { .. } => false,
-            // An image repeats these.
+            // A serialized stream may repeat these edits. Count each once, or the XOR would cancel
+            // them.
             Edit::SetConsumer { .. } | Edit::SetIdempotence { .. } => {
                 last.replace(bare) != Some(bare)
             }

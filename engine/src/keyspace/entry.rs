@@ -131,9 +131,9 @@ impl Entry {
     }
 
     pub fn expires_at_ms(&self) -> Option<i64> {
-        let at = self.header().key_len & EXPIRES != 0;
+        let has_expiry = self.header().key_len & EXPIRES != 0;
         // SAFETY: the bit says that an i64 follows the header.
-        at.then(|| unsafe { self.start().add(1).cast::<i64>().read() })
+        has_expiry.then(|| unsafe { self.start().add(1).cast::<i64>().read() })
     }
 
     /// Sets or clears the expiry. The entry moves in memory when it gains or loses one. Returns the
@@ -250,7 +250,10 @@ impl Entry {
         let before = self.memory_bytes() as isize;
         let old = has_payload(self.kind()).then(|| self.take_value());
         self.move_to(fresh);
-        Replaced { old: old.and_then(large), grown: self.memory_bytes() as isize - before }
+        Replaced {
+            old: old.and_then(if_heap_allocated),
+            grown: self.memory_bytes() as isize - before,
+        }
     }
 
     /// Replaces the value; an embedded one moves out of the entry first.
@@ -491,7 +494,7 @@ impl Drop for Entry {
     }
 }
 
-fn large(value: Value) -> Option<Value> {
+fn if_heap_allocated(value: Value) -> Option<Value> {
     (!matches!(value, Value::Integer(_))).then_some(value)
 }
 

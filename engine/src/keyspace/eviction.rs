@@ -19,13 +19,13 @@ use crate::settings::{Eviction, Policy};
 use crate::table::NO_DEADLINE;
 
 /// Evictions between refreshes of the key counts.
-const PLACES_FRESH_FOR: usize = 64;
+const RECOUNT_INTERVAL: usize = 64;
 
 /// Keys with a TTL are sampled directly if at least one key in this many has a TTL.
 const DENSE_ONE_IN: usize = 8;
 
-/// Candidates whose idle times or TTLs differ by less than this part are equally good.
-const TOLERATED_PART: u64 = 8;
+/// Candidates whose idle times or TTLs differ by less than one part in this many are equally good.
+const TOLERANCE_DIVISOR: u64 = 8;
 
 /// An eviction candidate. The highest score is evicted first.
 struct Candidate {
@@ -37,11 +37,11 @@ struct Candidate {
 }
 
 /// A database of one shard that has evictable keys.
-struct Place {
+struct EvictableDb {
     shard: u16,
     db: u16,
     /// Cumulative count of evictable keys, including this database.
-    keys_up_to: usize,
+    cumulative_keys: usize,
 }
 
 /// Per-core eviction state, kept between evictions.
@@ -49,18 +49,19 @@ struct Place {
 pub struct Evictor {
     /// Ascending by score, at most `EVICTION_POOL_LEN`.
     pool: Vec<Candidate>,
-    places: Vec<Place>,
-    /// Evictions left until `places` is refreshed.
-    fresh_for: usize,
+    databases: Vec<EvictableDb>,
+    /// Evictions left until `databases` is refreshed.
+    until_recount: usize,
+    /// This core's best candidate, in the form that cores compare to decide which one evicts next.
     rank: Rank,
     /// The highest rank among the other cores.
-    rival: Rank,
+    best_peer: Rank,
     has_yielded: bool,
 }
 
 /// The settings and clock for one eviction.
 #[derive(Clone, Copy)]
-struct Moment<'a> {
+struct Scorer<'a> {
     eviction: &'a Eviction,
     clock: AccessClock,
     now_ms: i64,
@@ -70,7 +71,7 @@ impl Evictor {
     /// Clears cached state after the shards, their keys or the policy have changed.
     pub fn reset(&mut self) {
         self.pool.clear();
-        self.fresh_for = 0;
+        self.until_recount = 0;
     }
 
     pub fn rank(&self) -> Rank {
@@ -82,13 +83,13 @@ impl Evictor {
         self.has_yielded
     }
 
-    pub fn set_rivals(&mut self, policy: Policy, ranks: impl Iterator<Item = Rank>) {
+    pub fn set_peer_ranks(&mut self, policy: Policy, ranks: impl Iterator<Item = Rank>) {
         let comparable = ranks.filter(|rank| rank.policy == Some(policy));
-        self.rival = comparable.max_by_key(Rank::order).unwrap_or_default();
+        self.best_peer = comparable.max_by_key(Rank::sort_key).unwrap_or_default();
     }
 
     /// Evicts one key from a held shard that satisfies `owns`, and returns that shard. `None` if a
-    /// rival has a better key or none was found; under a volatile policy a retry may still succeed.
+    /// peer has a better key or none was found; under a volatile policy a retry may still succeed.
     pub fn evict_one(
         &mut self,
         shards: &mut Shards,
@@ -98,17 +99,17 @@ impl Evictor {
         rng: &mut Rng,
     ) -> Option<u16> {
         self.has_yielded = false;
-        let tolerance = self.survey(shards, owns, eviction, now_ms, rng)?;
-        self.has_yielded = self.rank.yields_to(&self.rival, tolerance);
+        let tolerance = self.find_candidate(shards, owns, eviction, now_ms, rng)?;
+        self.has_yielded = self.rank.yields_to(&self.best_peer, tolerance);
         let best = self.pool.pop_if(|_| !self.has_yielded)?;
         shards.get_mut(best.shard.into())?.evict(best.db, best.hash, &best.key);
         self.rank.on_evicted(self.key_count());
         Some(best.shard)
     }
 
-    /// Finds the next candidate and updates the rank. Returns by how much a rival's score must be
-    /// higher to go first; `None` without a candidate.
-    pub fn survey(
+    /// Finds the next candidate and updates the rank. Returns by how much another core's score must
+    /// be higher to go first; `None` without a candidate.
+    pub fn find_candidate(
         &mut self,
         shards: &mut Shards,
         owns: impl Fn(u16) -> bool,
@@ -121,13 +122,13 @@ impl Evictor {
             self.rank.policy = Some(eviction.policy);
             self.reset();
         }
-        if self.fresh_for == 0 {
-            self.count_places(shards, &owns, eviction.policy);
+        if self.until_recount == 0 {
+            self.recount_keys(shards, &owns, eviction.policy);
         }
-        self.fresh_for -= 1;
-        let moment = Moment { eviction, clock: AccessClock::new(now_ms, eviction), now_ms };
+        self.until_recount -= 1;
+        let scorer = Scorer { eviction, clock: AccessClock::new(now_ms, eviction), now_ms };
         for _ in 0..EVICTION_TRIES {
-            let Some((shard, db)) = self.choose_place(rng) else { break };
+            let Some((shard, db)) = self.choose_database(rng) else { break };
             let Some(held) = shards.get_mut(usize::from(shard)) else { break };
             if eviction.policy.is_random() {
                 let key = random_key(held, db, eviction.policy.is_volatile(), rng);
@@ -136,67 +137,71 @@ impl Evictor {
                 self.pool.clear();
                 self.pool.push(Candidate { score: 0, shard, db, hash, key });
             } else {
-                self.sample(held, db, moment, rng);
+                self.sample(held, db, scorer, rng);
             }
             while self
                 .pool
-                .pop_if(|best| !owns(best.shard) || !moment.is_valid(best, shards))
+                .pop_if(|best| !owns(best.shard) || !scorer.is_valid(best, shards))
                 .is_some()
             {}
             if let Some(best) = self.pool.last() {
-                self.rank.update(best.score, self.key_count(), &self.rival);
-                return Some(moment.tolerance(best.score));
+                self.rank.update(best.score, self.key_count(), &self.best_peer);
+                return Some(scorer.tolerance(best.score));
             }
         }
         // The cached key counts may be stale, or a shard has left this core.
-        self.fresh_for = 0;
+        self.until_recount = 0;
         None
     }
 
     fn key_count(&self) -> usize {
-        self.places.last().map_or(0, |place| place.keys_up_to)
+        self.databases.last().map_or(0, |it| it.cumulative_keys)
     }
 
-    fn count_places(&mut self, shards: &Shards, owns: impl Fn(u16) -> bool, policy: Policy) {
-        self.fresh_for = PLACES_FRESH_FOR;
-        self.places.clear();
-        let mut keys_up_to = 0;
+    fn recount_keys(&mut self, shards: &Shards, owns: impl Fn(u16) -> bool, policy: Policy) {
+        self.until_recount = RECOUNT_INTERVAL;
+        self.databases.clear();
+        let mut cumulative_keys = 0;
         for held in shards.held().filter(|shard| owns(shard.id())) {
             for (db, database) in held.databases.iter().enumerate() {
                 let keys = evictable(database, policy);
                 if keys > 0 {
-                    keys_up_to += keys;
-                    self.places.push(Place { shard: held.id(), db: db as u16, keys_up_to });
+                    cumulative_keys += keys;
+                    self.databases.push(EvictableDb {
+                        shard: held.id(),
+                        db: db as u16,
+                        cumulative_keys,
+                    });
                 }
             }
         }
     }
 
     /// Picks a random database, weighted by its evictable keys.
-    fn choose_place(&self, rng: &mut Rng) -> Option<(u16, u16)> {
-        let keys = self.places.last()?.keys_up_to;
+    fn choose_database(&self, rng: &mut Rng) -> Option<(u16, u16)> {
+        let keys = self.databases.last()?.cumulative_keys;
         let wanted = rng.below(keys as u64) as usize;
-        let place = self.places.partition_point(|place| place.keys_up_to <= wanted);
-        self.places.get(place).map(|place| (place.shard, place.db))
+        let choice = self.databases.partition_point(|choice| choice.cumulative_keys <= wanted);
+        self.databases.get(choice).map(|choice| (choice.shard, choice.db))
     }
 
     /// Samples keys of a database into the pool.
-    fn sample(&mut self, shard: &mut Shard, db: u16, moment: Moment<'_>, rng: &mut Rng) {
-        let wanted = moment.eviction.samples;
-        let volatile = moment.eviction.policy.is_volatile();
+    fn sample(&mut self, shard: &mut Shard, db: u16, scorer: Scorer<'_>, rng: &mut Rng) {
+        let wanted = scorer.eviction.samples;
+        let volatile = scorer.eviction.policy.is_volatile();
         let (pool, id) = (&mut self.pool, shard.id());
-        let since_ms = shard.observed_since_ms(moment.now_ms);
+        let since_ms = shard.observed_since_ms(scorer.now_ms);
         let database = &mut shard.databases[usize::from(db)];
         let mut found = 0;
-        visit_some(database, volatile, rng, |table_hash, entry| {
-            offer(pool, (id, db), moment.score(entry, since_ms), entry, table_hash);
+        sample_keys(database, volatile, rng, |table_hash, entry| {
+            offer(pool, (id, db), scorer.score(entry, since_ms), entry, table_hash);
             found += 1;
             found >= wanted
         });
     }
 }
 
-impl Moment<'_> {
+impl Scorer<'_> {
     /// Scores of times are absolute, so that those from different moments can be compared.
     fn score(self, entry: &Entry, since_ms: i64) -> u64 {
         let access = self.clock.or_since(entry.access(), since_ms);
@@ -213,7 +218,7 @@ impl Moment<'_> {
             Policy::VolatileTtl => self.now_ms,
             _ => self.now_ms / 1000,
         };
-        score.abs_diff(score_of_time(now)) / TOLERATED_PART
+        score.abs_diff(score_of_time(now)) / TOLERANCE_DIVISOR
     }
 
     /// Whether a candidate is still here, and has not been used since it was sampled.
@@ -235,7 +240,7 @@ impl Shard {
     fn evict(&mut self, db: u16, hash: u64, key: &[u8]) {
         if self.delete(db, hash, key) {
             self.stats.evicted += 1;
-            self.notices.lapse(Classes::EVICTED, "evicted", db, key);
+            self.notices.record_removal(Classes::EVICTED, "evicted", db, key);
         }
     }
 
@@ -278,25 +283,25 @@ fn offer(
 
 /// Visits a bounded number of keys from a random position, until `visit` returns true. `visit`
 /// receives a function that computes the key's hash, and the entry.
-fn visit_some(
+fn sample_keys(
     database: &mut Database,
     volatile: bool,
     rng: &mut Rng,
     mut visit: impl FnMut(&dyn Fn() -> u64, &Entry) -> bool,
 ) {
     let hasher = database.table.hasher().clone();
-    let mut look = |entry: &Entry| {
+    let mut check = |entry: &Entry| {
         if volatile && entry.expires_at_ms().is_none() {
             return false;
         }
         visit(&|| hasher.hash(entry.key()), entry)
     };
     if !volatile || database.volatile() * DENSE_ONE_IN >= database.len() {
-        return database.table.sample(rng.next_u64(), SAMPLED_KEYS_MAX, look);
+        return database.table.sample(rng.next_u64(), SAMPLED_KEYS_MAX, check);
     }
     let segment = database.next_volatile_segment(rng);
     if let Some(hash) = segment {
-        database.table.sample_segment(hash, rng.next_u64(), &mut look);
+        database.table.sample_segment(hash, rng.next_u64(), &mut check);
     }
 }
 
@@ -307,7 +312,7 @@ fn random_key(shard: &mut Shard, db: u16, volatile: bool, rng: &mut Rng) -> Opti
         let entry = database.table.random(rng.next_u64());
         return entry.map(|entry| entry.key().to_vec());
     }
-    visit_some(database, true, rng, |_, entry| {
+    sample_keys(database, true, rng, |_, entry| {
         found = Some(entry.key().to_vec());
         true
     });

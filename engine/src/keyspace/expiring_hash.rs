@@ -54,7 +54,7 @@ impl Space<'_> {
             !hash.fields().is_empty()
         })?;
         if has_deleted {
-            self.shards.of_key(key).0.notices.lapse_fields(db, key, is_left != Some(true));
+            self.shards.of_key(key).0.notices.record_field_expiry(db, key, is_left != Some(true));
         }
         Ok(is_left == Some(true))
     }
@@ -93,7 +93,7 @@ impl Space<'_> {
         };
         entry.replace_value(Value::ExpiringHash(Box::new(ExpiringHash::new(fields))));
         let grown = entry.memory_bytes() as isize - before;
-        shard.entry_grew(db, grown);
+        shard.adjust_entry_bytes(db, grown);
     }
 }
 

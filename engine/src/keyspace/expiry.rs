@@ -1,4 +1,4 @@
-//! Deletes a shard's expired keys, on access and in slices.
+//! Deletes a shard's expired keys: lazily on access, and actively in bounded slices of work.
 
 use super::entry::Entry;
 use super::shard::{Database, Shard};
@@ -32,7 +32,7 @@ impl Shard {
         self.last_expired_ms = self.last_expired_ms.max(at_ms);
         self.stats.expired += 1;
         self.delete(db, hash, key);
-        self.notices.lapse(Classes::EXPIRED, "expired", db, key);
+        self.notices.record_removal(Classes::EXPIRED, "expired", db, key);
     }
 
     /// Deletes expired keys and parts of values. Returns the work done in keys, parts and table
@@ -43,14 +43,14 @@ impl Shard {
     }
 
     fn expire_keys(&mut self, db: u16, now_ms: i64, max: usize) -> usize {
-        let place = usize::from(db);
-        if self.databases[place].volatile == 0 {
+        let db_index = usize::from(db);
+        if self.databases[db_index].volatile == 0 {
             return 0;
         }
         let mut work = 0;
         // Keys may be long, so also stop when the log entry is full.
         while work < max && self.effects.len() < ENTRY_CLOSED_BYTES {
-            let database = &mut self.databases[place];
+            let database = &mut self.databases[db_index];
             let (found, next) =
                 database.table.find_due(now_ms - 1, database.expiry_cursor, max - work);
             database.expiry_cursor = next;
@@ -59,9 +59,9 @@ impl Shard {
             let mut due: Vec<Box<[u8]>> = Vec::new();
             let mut due_bytes = 0;
             for entry in view.iter() {
-                let room = due.len() < max - work && due_bytes < ENTRY_CLOSED_BYTES;
+                let has_capacity = due.len() < max - work && due_bytes < ENTRY_CLOSED_BYTES;
                 match entry.expires_at_ms() {
-                    Some(at_ms) if now_ms > at_ms && room => {
+                    Some(at_ms) if now_ms > at_ms && has_capacity => {
                         due_bytes += entry.key().len();
                         due.push(entry.key().into());
                     }
@@ -72,7 +72,7 @@ impl Shard {
             database.table.set_deadline(hash, next_ms);
             work += 1 + due.len();
             for key in due {
-                let hash = self.databases[place].table.hash(&key);
+                let hash = self.databases[db_index].table.hash(&key);
                 self.delete_expired(db, hash, &key);
             }
         }

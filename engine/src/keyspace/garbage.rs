@@ -12,14 +12,14 @@ use crate::types::Extension;
 
 #[derive(Default)]
 pub struct Garbage {
-    waiting: Vec<Discarded>,
+    queue: Vec<Discarded>,
     bytes: usize,
 }
 
 enum Discarded {
     Value(Value),
     Database(Box<Database>),
-    /// Not counted.
+    /// Search indexes. Not counted in `Garbage::bytes`.
     Indexes(Box<Indexes>),
     /// Only the `Vec` itself is counted.
     Parts(Vec<Part>),
@@ -30,21 +30,21 @@ enum Discarded {
 impl Garbage {
     /// Memory waiting to be freed, including the queue.
     pub fn bytes(&self) -> usize {
-        self.bytes + alloc_size(self.waiting.capacity() * size_of::<Discarded>())
+        self.bytes + alloc_size(self.queue.capacity() * size_of::<Discarded>())
     }
 
     pub fn len(&self) -> usize {
-        self.waiting.len()
+        self.queue.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
+        self.queue.is_empty()
     }
 
     /// Frees an entry now if that is quick, else its value in slices later.
     pub(super) fn add_entry(&mut self, entry: Entry) {
         if elements(entry.value()) > FREED_AT_ONCE_MAX {
-            self.keep(entry.into_value());
+            self.enqueue(entry.into_value());
         }
     }
 
@@ -64,38 +64,38 @@ impl Garbage {
     /// Frees the parts that only this value owns. They are not counted: their size is unknown.
     pub(super) fn add_snapshot(&mut self, mut snapshot: Extension) {
         if !snapshot.drain_slice(FREED_AT_ONCE_MAX) {
-            self.waiting.push(Discarded::Extension(snapshot, 0));
+            self.queue.push(Discarded::Extension(snapshot, 0));
         }
     }
 
     /// As [`Garbage::add_entry`] for a value without a key.
     pub(super) fn add_value(&mut self, value: Value) {
         if elements(value.view()) > FREED_AT_ONCE_MAX {
-            self.keep(value);
+            self.enqueue(value);
         }
     }
 
     pub(super) fn add_database(&mut self, database: Database) {
         self.bytes += database.memory_bytes();
-        self.waiting.push(Discarded::Database(Box::new(database)));
+        self.queue.push(Discarded::Database(Box::new(database)));
     }
 
     /// As [`Garbage::add_value`] for collection parts from an undo log.
     pub(super) fn add_parts(&mut self, parts: Vec<Part>) {
         if parts.len() > FREED_AT_ONCE_MAX {
             self.bytes += list_bytes(parts.capacity());
-            self.waiting.push(Discarded::Parts(parts));
+            self.queue.push(Discarded::Parts(parts));
         }
     }
 
     pub(super) fn add_indexes(&mut self, indexes: Box<Indexes>) {
-        self.waiting.push(Discarded::Indexes(indexes));
+        self.queue.push(Discarded::Indexes(indexes));
     }
 
-    fn keep(&mut self, value: Value) {
+    fn enqueue(&mut self, value: Value) {
         let bytes = value.memory_bytes();
         self.bytes += bytes;
-        self.waiting.push(match value {
+        self.queue.push(match value {
             Value::Extension(value) => Discarded::Extension(value, bytes),
             value => Discarded::Value(value),
         });
@@ -106,12 +106,12 @@ impl Garbage {
     pub(super) fn free_slice(&mut self, max: usize) -> usize {
         let mut work = 0;
         while work < max {
-            let Some(mut last) = self.waiting.pop() else { break };
-            let room = max - work;
+            let Some(mut last) = self.queue.pop() else { break };
+            let budget = max - work;
             let done = match &mut last {
                 Discarded::Value(value) => {
                     let (bytes, before) = (value.memory_bytes(), undrained(value));
-                    let done = drain(value, room);
+                    let done = drain(value, budget);
                     work += before.saturating_sub(undrained(value)) + 1;
                     self.bytes -= bytes - if done { 0 } else { value.memory_bytes() };
                     done
@@ -119,29 +119,32 @@ impl Garbage {
                 Discarded::Database(database) => {
                     let (bytes, len) = (database.memory_bytes(), database.len());
                     let mut large = Vec::new();
-                    let done = database.drain_slice(room, |entry| {
+                    let done = database.drain_slice(budget, |entry| {
                         if elements(entry.value()) > FREED_WITH_TABLE_MAX {
                             large.push(entry.into_value());
                         }
                     });
                     work += len - database.len() + 1;
                     self.bytes -= bytes - if done { 0 } else { database.memory_bytes() };
-                    large.into_iter().for_each(|value| self.keep(value));
+                    large.into_iter().for_each(|value| self.enqueue(value));
                     done
                 }
                 Discarded::Extension(value, bytes) => {
-                    let done = value.drain_slice(room);
-                    work +=
-                        if done { room.min(1 + *bytes / EXTENSION_ELEMENT_BYTES) } else { room };
+                    let done = value.drain_slice(budget);
+                    work += if done {
+                        budget.min(1 + *bytes / EXTENSION_ELEMENT_BYTES)
+                    } else {
+                        budget
+                    };
                     self.bytes -= if done { *bytes } else { 0 };
                     done
                 }
                 Discarded::Indexes(indexes) => {
-                    work += room.min(1000);
+                    work += budget.min(1000);
                     indexes.drain(&mut search::Budget(100_000))
                 }
                 Discarded::Parts(parts) => {
-                    let kept = parts.len().saturating_sub(room);
+                    let kept = parts.len().saturating_sub(budget);
                     work += parts.len() - kept;
                     parts.truncate(kept);
                     self.bytes -= if kept == 0 { list_bytes(parts.capacity()) } else { 0 };
@@ -149,11 +152,11 @@ impl Garbage {
                 }
             };
             if !done {
-                self.waiting.push(last);
+                self.queue.push(last);
             }
         }
-        if self.waiting.is_empty() {
-            self.waiting = Vec::new();
+        if self.queue.is_empty() {
+            self.queue = Vec::new();
         }
         work
     }
@@ -222,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_small_goes_at_once_and_the_rest_in_slices() {
+    fn only_large_values_are_freed_lazily() {
         let mut garbage = Garbage::default();
         garbage.add_value(set(FREED_AT_ONCE_MAX));
         garbage.add_entry(Entry::new(b"key", set(FREED_AT_ONCE_MAX), None));
@@ -241,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn many_parts_of_an_undo_log_go_in_slices() {
+    fn large_undo_log_is_freed_lazily() {
         let parts = |len| (0..len).map(|_| Part::Member(b"member"[..].into(), true)).collect();
         let mut garbage = Garbage::default();
         garbage.add_parts(parts(FREED_AT_ONCE_MAX));
@@ -252,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slice_of_any_type_is_a_slice() {
+    fn work_per_slice_is_bounded_for_every_type() {
         let (limits, hasher) = (EncodingLimits::default(), Hasher64::new([1, 2, 3, 4]));
         let (mut hash, mut list, mut zset) = (Hash::new(), List::new(), ZSet::new());
         let (slice, slices_least) = (FREED_AT_ONCE_MAX, 20);
@@ -277,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_flushed_database_only_small_collections_go_with_the_table() {
+    fn flush_frees_large_collections_separately() {
         for (len, waiting) in [(FREED_WITH_TABLE_MAX, 0), (FREED_WITH_TABLE_MAX + 1, 1)] {
             let mut shard = Shard::new(0, Hasher64::new([1, 2, 3, 4]));
             let hash = shard.table(0).hash(b"key");
@@ -286,7 +289,7 @@ mod tests {
             garbage.add_database(shard.take_database(0));
             // One step drains the table, which has one key.
             garbage.free_slice(1);
-            let values = garbage.waiting.iter().filter(|w| matches!(w, Discarded::Value(_)));
+            let values = garbage.queue.iter().filter(|w| matches!(w, Discarded::Value(_)));
             assert_eq!(values.count(), waiting, "a set of {len}");
         }
     }

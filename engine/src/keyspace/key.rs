@@ -4,7 +4,7 @@ use super::access::AccessClock;
 use super::entry::{Entry, Value, ValueRef};
 use super::shard::Shard;
 use super::space::Space;
-use super::undo_log::Was;
+use super::undo_log::PriorState;
 use super::value::STREAMS_VERSION;
 use crate::effect::{EFFECT_BYTES, Kind};
 use crate::error::{CommandError, CommandResult, version_not_raised};
@@ -145,18 +145,18 @@ impl Space<'_> {
         let to_hash = self.shards.hash(to);
         let (shard, hash) = self.shard_of(from);
         let is_large = shard.must_save_part(db, hash, from);
-        let Some(entry) = shard.unsaved(|shard| shard.remove_entry(db, hash, from)) else {
+        let Some(entry) = shard.without_undo(|shard| shard.remove_entry(db, hash, from)) else {
             return Ok(false);
         };
         shard.drop_entry(db, to_hash, to);
         let (at_ms, access) = (entry.expires_at_ms(), clock.used(entry.access(), &mut shard.rng));
         let mut moved = with_key(entry, to, at_ms);
         moved.set_access(access);
-        shard.renamed(db, from, to);
+        shard.before_rename(db, from, to);
         shard.start_timer(db, to, moved.value().part_deadline_ms());
         shard.insert_entry(db, to_hash, moved);
         if is_large {
-            shard.undo.push(db, to_hash, to, Was::Named(from.into()));
+            shard.undo.push(db, to_hash, to, PriorState::RenamedFrom(from.into()));
         }
         if !shard.effects.muted() {
             shard.effects.begin(Kind::Rename, db, from).bytes(to);
@@ -176,7 +176,7 @@ impl Space<'_> {
         }
         shard.key_changed(db, hash, from);
         let at_ms = entry.expires_at_ms();
-        let value = self.leave(from, entry);
+        let value = self.detach_value(from, entry);
         self.put(to, value, at_ms);
         true
     }
@@ -191,16 +191,16 @@ impl Space<'_> {
         }
         shard.key_changed(db, hash, key);
         let at_ms = entry.expires_at_ms();
-        let value = self.leave(key, entry);
+        let value = self.detach_value(key, entry);
         self.in_database(to).put(key, value, at_ms);
     }
 
     /// Extracts a value for a move, after a running checkpoint has finished writing it.
-    fn leave(&mut self, key: &[u8], entry: Entry) -> Value {
+    fn detach_value(&mut self, key: &[u8], entry: Entry) -> Value {
         let (db, limits) = (self.db(), &self.settings.encoding);
         let mut value = entry.into_value();
         let (shard, _) = self.shards.of_key(key);
-        shard.settle(db, key, &mut value, limits);
+        shard.before_move(db, key, &mut value, limits);
         value
     }
 
@@ -223,8 +223,9 @@ impl Space<'_> {
 }
 
 impl Shard {
-    /// Call before logging that a key is deleted or replaced. An entry is atomic, so the log needs
-    /// no value that lived only within it. Returns whether such a value was removed.
+    /// Call before logging that a key is deleted or replaced. If the open log entry has just stored
+    /// a whole value under the key, drops that record and returns true. Entries apply atomically,
+    /// so no one could see that value.
     pub(super) fn retract_put(&mut self, db: u16, key: &[u8]) -> bool {
         let kept_len = if self.undo.is_on { self.undo.effects_len } else { 0 };
         let is_retracted = self.effects.retract_put(db, key, kept_len);
@@ -243,7 +244,7 @@ pub(crate) fn flush(shard: &mut Shard, db: u16) {
     let hasher = old.table.hasher();
     shard.watched.changed_where(db, |key| old.table.get(hasher.hash(key), key).is_some());
     match shard.undo.is_on {
-        true => shard.undo.push(db, 0, b"", Was::Database(Box::new(old))),
+        true => shard.undo.push(db, 0, b"", PriorState::Database(Box::new(old))),
         false => shard.discard_database(old),
     }
     shard.waiters.signal_database(db);
@@ -260,10 +261,10 @@ fn expire_watched(shard: &mut Shard, (a, b): (u16, u16), now_ms: i64) {
         return;
     }
     let hasher = shard.database(a).table.hasher().clone();
-    for (watched, coming) in [(a, b), (b, a)] {
+    for (watched, source_db) in [(a, b), (b, a)] {
         let keys: Vec<Box<[u8]>> = shard.watched.keys_of(watched).map(Box::from).collect();
         for key in keys {
-            shard.expire_if_due(coming, hasher.hash(&key), &key, now_ms);
+            shard.expire_if_due(source_db, hasher.hash(&key), &key, now_ms);
         }
     }
 }
@@ -303,8 +304,8 @@ fn set_expiry(
     clock: AccessClock,
 ) -> bool {
     if shard.must_save_part(db, hash, key) {
-        let was = shard.table(db).get(hash, key).and_then(Entry::expires_at_ms);
-        shard.undo.push(db, hash, key, Was::Expiry(was));
+        let old_expiry = shard.table(db).get(hash, key).and_then(Entry::expires_at_ms);
+        shard.undo.push(db, hash, key, PriorState::Expiry(old_expiry));
     }
     shard.before_change(db, hash, key);
     let Shard { databases, rng, .. } = &mut *shard;
@@ -312,13 +313,13 @@ fn set_expiry(
     let Some(entry) = database.table.get_mut(hash, key) else { return false };
     entry.note_use(clock, rng);
     let was_volatile = entry.expires_at_ms().is_some();
-    let grown = entry.set_expires_at_ms(at_ms);
+    let delta_bytes = entry.set_expires_at_ms(at_ms);
     database.volatile += usize::from(at_ms.is_some());
     database.volatile -= usize::from(was_volatile);
     if let Some(at_ms) = at_ms {
-        shard.note_deadline(db, hash, at_ms);
+        shard.record_deadline(db, hash, at_ms);
     }
-    shard.entry_grew(db, grown);
+    shard.adjust_entry_bytes(db, delta_bytes);
     true
 }
 

@@ -66,14 +66,14 @@ impl Update<'_, List> {
 
     /// Replaces an element. Returns whether there is one at `index`.
     pub fn set(&mut self, index: usize, element: &[u8]) -> bool {
-        let there = index < self.value.len();
-        if there {
+        let exists = index < self.value.len();
+        if exists {
             self.save_range(index..index + 1);
             self.save(|_| Part::Inserted(index));
             self.value.set(index as i64, element, self.limits);
             self.emit(Kind::ListSet, |a| a.varint(index as u64).bytes(element));
         }
-        there
+        exists
     }
 
     /// Inserts an element at `index`. False if `index` exceeds the length.

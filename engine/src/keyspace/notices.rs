@@ -1,6 +1,6 @@
 //! Notices: a shard's ordered changes and reads, for keyspace notifications and client tracking.
 //!
-//! They move between cores with the shard. The owning (home) core consumes them at the end of a
+//! They move between cores with the shard. The owning core consumes them at the end of a
 //! turn. Until then they have no consequences, so they can be rolled back.
 
 use crate::classes::Classes;
@@ -38,7 +38,7 @@ struct Item {
 
 #[derive(Debug, Default)]
 pub struct Notices {
-    /// Whether mutators record changes. Any core may set this; only the home core clears it.
+    /// Whether mutators record changes. Any core may set this; only the owning core clears it.
     pub is_on: bool,
     items: Vec<Item>,
     keys: Vec<u8>,
@@ -97,22 +97,28 @@ impl Notices {
     }
 
     /// Marks the last change as an expiry or eviction, and adds its keyspace event.
-    pub(crate) fn lapse(&mut self, class: Classes, name: &'static str, db: u16, key: &[u8]) {
+    pub(crate) fn record_removal(
+        &mut self,
+        class: Classes,
+        name: &'static str,
+        db: u16,
+        key: &[u8],
+    ) {
         if let Some(last) = self.items.last_mut().filter(|_| self.is_on) {
             last.notice = Notice::Lapsed;
             self.push(Notice::Event(class, name), db, key);
         }
     }
 
-    /// As `lapse`, for expired fields. `is_gone` means that the key was deleted too.
-    pub(crate) fn lapse_fields(&mut self, db: u16, key: &[u8], is_gone: bool) {
-        self.lapse(Classes::HASH, "hexpired", db, key);
-        if self.is_on && is_gone {
+    /// As `record_removal`, for expired fields. `key_deleted` means that the key was deleted too.
+    pub(crate) fn record_field_expiry(&mut self, db: u16, key: &[u8], key_deleted: bool) {
+        self.record_removal(Classes::HASH, "hexpired", db, key);
+        if self.is_on && key_deleted {
             self.push(Notice::Event(Classes::GENERIC, "del"), db, key);
         }
     }
 
-    pub(crate) fn flush(&mut self) {
+    pub(crate) fn record_flush(&mut self) {
         if self.items.last().is_none_or(|last| last.notice != Notice::Flushed) {
             self.push(Notice::Flushed, 0, b"");
         }

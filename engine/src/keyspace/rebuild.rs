@@ -39,7 +39,7 @@ impl Shard {
             };
             fresh.set_access(entry.access());
             self.start_timer(db, key, fresh.value().part_deadline_ms());
-            self.unsaved(|shard| shard.insert_entry(db, hasher.hash(key), fresh));
+            self.without_undo(|shard| shard.insert_entry(db, hasher.hash(key), fresh));
         }
         self.discard_database(old);
         Ok(())

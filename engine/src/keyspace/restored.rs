@@ -25,14 +25,14 @@ impl Shard {
         for (db, entry) in self.entries() {
             keys.extend(entry.expires_at_ms().map(|at_ms| (db, entry.key().to_vec(), at_ms)));
             if let ValueRef::ExpiringHash(hash) = entry.value() {
-                let own = hash.deadlines().iter();
-                fields.extend(own.map(|(field, at_ms)| {
+                let deadlines = hash.deadlines().iter();
+                fields.extend(deadlines.map(|(field, at_ms)| {
                     (db, entry.key().to_vec(), field.to_vec(), at_ms as i64)
                 }));
             }
         }
         self.effects.set_muted(true);
-        let (place, settings) = (usize::from(self.id()), Settings::default());
+        let (shard_index, settings) = (usize::from(self.id()), Settings::default());
         let mut shards = Shards::new(shard_count, self.databases[0].table.hasher().clone());
         shards.put(self);
         for (db, key, field, at_ms) in fields.into_iter().filter(|field| field.3 > now_ms) {
@@ -51,6 +51,6 @@ impl Shard {
                 None => space.persist(&key),
             };
         }
-        shards.take(place).expect("it was put there")
+        shards.take(shard_index).expect("it was put there")
     }
 }

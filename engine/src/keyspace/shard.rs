@@ -9,7 +9,7 @@ use super::entry::{Entry, Value, ValueRef};
 use super::garbage::Garbage;
 use super::notices::{Notice, Notices};
 use super::touched::Touched;
-use super::undo_log::{UndoLog, Was};
+use super::undo_log::{PriorState, UndoLog};
 use super::waiters::Waiters;
 use super::watched::Watched;
 use crate::checkpoint::export::Export;
@@ -36,7 +36,7 @@ pub struct Database {
     /// The table cursor for active expiry.
     pub(super) expiry_cursor: u64,
     /// The database's number when the current checkpoint began, if it existed then.
-    pub(crate) origin: Option<u16>,
+    pub(crate) checkpoint_db: Option<u16>,
     /// The table cursor for evicting keys with a TTL.
     pub(super) eviction_cursor: u64,
     /// Keys whose values have parts that expire, by time.
@@ -50,7 +50,7 @@ impl Database {
             volatile: 0,
             entry_bytes: 0,
             expiry_cursor: 0,
-            origin: None,
+            checkpoint_db: None,
             eviction_cursor: 0,
             timers: None,
         }
@@ -116,6 +116,14 @@ pub struct ShardStats {
     pub changes_saved: u64,
 }
 
+impl ShardStats {
+    /// Keeps the counts of changes, on which the archive and checkpoints depend.
+    pub fn reset(&mut self) {
+        let ShardStats { changes, changes_saved, .. } = *self;
+        *self = ShardStats { changes, changes_saved, ..ShardStats::default() };
+    }
+}
+
 pub struct Shard {
     id: u16,
     pub(crate) databases: Vec<Database>,
@@ -127,22 +135,27 @@ pub struct Shard {
     pub waiters: Waiters,
     pub watched: Watched,
     pub stats: ShardStats,
+    /// The number of the last [`super::Shards::reset_stats`] that reached this shard.
+    pub(super) stats_epoch: u64,
     /// Types that need a higher version are refused, since some nodes could not read them.
     pub cluster_version: u16,
     /// Acts as a `cluster_version` of 1. It remains for users of the released API.
     pub awaits_version: bool,
     /// Randomness for LFU counters.
     pub(super) rng: Rng,
+    /// The last log entry that changed each bucket of keys.
     touched: Touched,
-    /// The first and the last time at which this copy could not see the uses of its keys.
+    /// The first and the last time at which this replica could not see key accesses, as a follower
+    /// or at startup. For LRU.
     pub(super) unobserved_ms: Option<(i64, i64)>,
     /// The latest deadline of a key that has expired.
     pub(super) last_expired_ms: Option<i64>,
+    /// Cached results of PFCOUNT.
     pub(crate) counts: Counts,
     /// The index of the open log entry.
     open_index: u64,
     /// The open index at which nothing had a TTL. Cached, since every turn checks.
-    without_volatile_at: Cell<Option<u64>>,
+    no_ttl_at_index: Cell<Option<u64>>,
     /// The highest index whose replies may be sent.
     released: u64,
     /// Highest unreleased index whose data was read since [`Shard::begin_observing`].
@@ -167,7 +180,7 @@ impl Shard {
             (0..DATABASE_COUNT).map(|_| Database::new(hasher.clone())).collect();
         Shard {
             id,
-            without_volatile_at: Cell::new(None),
+            no_ttl_at_index: Cell::new(None),
             data_bytes: databases.iter().map(Database::memory_bytes).sum(),
             databases,
             effects: EffectLog::default(),
@@ -177,6 +190,7 @@ impl Shard {
             waiters: Waiters::default(),
             watched: Watched::default(),
             stats: ShardStats::default(),
+            stats_epoch: 0,
             cluster_version: u16::MAX,
             awaits_version: false,
             rng: Rng::new(hasher.hash(&id.to_le_bytes())),
@@ -207,10 +221,10 @@ impl Shard {
 
     /// Total memory, including unfreed garbage and bookkeeping. Effects count towards the log.
     pub fn memory_bytes(&self) -> usize {
-        let beside =
+        let overhead =
             self.waiters.memory_bytes() + self.watched.memory_bytes() + self.counts.memory_bytes();
         let fixed = size_of::<Shard>() + DATABASE_COUNT * size_of::<Database>();
-        self.data_bytes + self.garbage_bytes() + beside + fixed + Touched::MEMORY_BYTES
+        self.data_bytes + self.garbage_bytes() + overhead + fixed + Touched::MEMORY_BYTES
     }
 
     /// Memory used by entries and tables.
@@ -225,7 +239,9 @@ impl Shard {
 
     /// Memory waiting to be freed, plus deleted data that the current checkpoint still needs.
     pub fn garbage_bytes(&self) -> usize {
-        self.garbage.bytes() + self.walker.as_ref().map_or(0, |walker| walker.kept_bytes())
+        self.garbage.bytes()
+            + self.indexes.as_ref().map_or(0, |indexes| indexes.garbage_bytes)
+            + self.walker.as_ref().map_or(0, |walker| walker.kept_bytes())
     }
 
     // Methods for the commit gate, which holds replies until their entries are released.
@@ -259,7 +275,7 @@ impl Shard {
     }
 
     /// Truncates the open entry's effects to `len` bytes.
-    pub(super) fn cut_effects(&mut self, len: usize) {
+    pub(super) fn truncate_effects(&mut self, len: usize) {
         self.effects.truncate(len);
         if len == 0 {
             // Otherwise reads would wait for an entry that is never written.
@@ -296,6 +312,7 @@ impl Shard {
         }
     }
 
+    /// Makes the reply wait for the last unreleased entry that may have changed the key.
     pub(crate) fn observe(&mut self, hash: u64) {
         if self.released + 1 == self.open_index && self.effects.is_empty() {
             return;
@@ -316,12 +333,12 @@ impl Shard {
     /// Whether any key has an expiry, or a part that has one.
     pub fn has_volatile(&self) -> bool {
         let search = || self.timed_databases > 0 || self.databases.iter().any(|db| db.volatile > 0);
-        if self.without_volatile_at.get() == Some(self.open_index) && self.effects.is_empty() {
+        if self.no_ttl_at_index.get() == Some(self.open_index) && self.effects.is_empty() {
             debug_assert!(!search(), "data changes only with an entry");
             return false;
         }
         let found = search();
-        self.without_volatile_at.set((!found).then_some(self.open_index));
+        self.no_ttl_at_index.set((!found).then_some(self.open_index));
         found
     }
 
@@ -341,13 +358,13 @@ impl Shard {
         self.touched.mark(hash, self.open_index);
         self.counts.forget(hash);
         if self.notices.is_on || self.indexes.is_some() {
-            self.note_change(db, key);
+            self.notify_and_reindex(db, key);
         }
     }
 
     #[cold]
     #[inline(never)]
-    fn note_change(&mut self, db: u16, key: &[u8]) {
+    fn notify_and_reindex(&mut self, db: u16, key: &[u8]) {
         if self.notices.is_on && !self.effects.muted() {
             self.notices.push(Notice::Changed(None), db, key);
         }
@@ -392,15 +409,15 @@ impl Shard {
 
     /// Accounts for a change in an entry's memory use.
     #[inline]
-    pub(crate) fn entry_grew(&mut self, db: u16, grown: isize) {
-        if grown != 0 {
+    pub(crate) fn adjust_entry_bytes(&mut self, db: u16, delta_bytes: isize) {
+        if delta_bytes != 0 {
             let database = &mut self.databases[usize::from(db)];
-            database.entry_bytes = database.entry_bytes.wrapping_add_signed(grown);
-            self.data_bytes = self.data_bytes.wrapping_add_signed(grown);
+            database.entry_bytes = database.entry_bytes.wrapping_add_signed(delta_bytes);
+            self.data_bytes = self.data_bytes.wrapping_add_signed(delta_bytes);
         }
     }
 
-    pub(crate) fn note_deadline(&mut self, db: u16, hash: u64, at_ms: i64) {
+    pub(crate) fn record_deadline(&mut self, db: u16, hash: u64, at_ms: i64) {
         self.databases[usize::from(db)].table.lower_deadline(hash, at_ms);
     }
 
@@ -429,7 +446,7 @@ impl Shard {
     }
 
     /// Changes the timers of a database, and counts them and their memory.
-    pub(super) fn change_database(&mut self, db: u16, change: impl FnOnce(&mut Database)) {
+    pub(super) fn update_database(&mut self, db: u16, change: impl FnOnce(&mut Database)) {
         let database = &mut self.databases[usize::from(db)];
         let before = database.memory_bytes();
         self.timed_databases -= usize::from(database.timers.is_some());
@@ -445,7 +462,8 @@ impl Shard {
         }
         if !self.effects.muted() {
             if self.retract_put(db, key) {
-                // A replayed deletion must find its key.
+                // The retracted effect may have created the key. Log a placeholder, since replay
+                // rejects deleting a missing key.
                 self.effects.begin(EffectKind::SetString, db, key).bytes(b"");
             }
             self.effects.begin(EffectKind::Delete, db, key);
@@ -456,7 +474,7 @@ impl Shard {
 
     pub(crate) fn swap_databases(&mut self, a: u16, b: u16) {
         if self.undo.is_on {
-            self.undo.push(a, 0, b"", Was::SwappedWith(b));
+            self.undo.push(a, 0, b"", PriorState::SwappedWith(b));
         }
         self.databases.swap(usize::from(a), usize::from(b));
         self.reindex_all(a.min(b));
@@ -488,11 +506,11 @@ impl Shard {
             _ if value.view().has_dependents() => self.on_removed(db, key),
             _ => {}
         }
-        let kept = match &mut self.walker {
+        let unneeded = match &mut self.walker {
             Some(walker) => walker.keep(&self.databases[usize::from(db)], key, value),
             None => Some(value),
         };
-        kept.into_iter().for_each(|value| self.garbage.add_value(value));
+        unneeded.into_iter().for_each(|value| self.garbage.add_value(value));
     }
 
     /// Frees a value that may share parts with others, lazily if it owns many.
@@ -501,15 +519,15 @@ impl Shard {
     }
 
     pub(crate) fn discard_database(&mut self, database: Database) {
-        let kept = match &mut self.walker {
+        let unneeded = match &mut self.walker {
             Some(walker) => walker.keep_database(database),
             None => Some(database),
         };
-        kept.into_iter().for_each(|database| self.garbage.add_database(database));
+        unneeded.into_iter().for_each(|database| self.garbage.add_database(database));
     }
 
     /// Lazily frees data that a checkpoint no longer needs, and recounts memory.
-    pub(crate) fn discard_left(&mut self, left: impl IntoIterator<Item = Left>) {
+    pub(crate) fn discard_leftovers(&mut self, left: impl IntoIterator<Item = Left>) {
         for left in left {
             match left {
                 Left::Value(value) => self.garbage.add_value(value),
@@ -517,11 +535,11 @@ impl Shard {
                 Left::Database(database) => self.garbage.add_database(database),
             }
         }
-        self.count_data();
+        self.recount_data_bytes();
     }
 
     /// Recomputes `data_bytes`.
-    pub(crate) fn count_data(&mut self) {
+    pub(crate) fn recount_data_bytes(&mut self) {
         self.data_bytes =
             self.databases.iter().map(Database::memory_bytes).sum::<usize>() + self.index_bytes();
     }

@@ -59,7 +59,7 @@ mod tests {
     use crate::rng::Rng;
 
     #[test]
-    fn it_has_what_a_set_has() {
+    fn matches_reference_set() {
         let mut rng = Rng::new(1);
         for count in [1, 63, 64, 65, 4096] {
             assert!(ShardBits::full(count).iter().eq(0..count as u16));

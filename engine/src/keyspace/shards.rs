@@ -19,12 +19,13 @@ pub struct KeyPlace {
 
 /// One slot per shard of the node, empty if another core holds the shard.
 pub struct Shards {
-    places: Vec<Option<Box<Shard>>>,
+    by_id: Vec<Option<Box<Shard>>>,
     /// The held shards, except empty ones that belong to other nodes.
     in_use: ShardBits,
     hasher: Hasher64,
-    known: Known,
-    /// All held shards must record notices.
+    cached: CachedLocation,
+    /// All held shards must record notices: the changes and reads that feed keyspace notifications
+    /// and client tracking.
     wants_notices: bool,
     /// Some held shard may have notices, or may be recording them.
     pub has_notices: bool,
@@ -33,21 +34,24 @@ pub struct Shards {
     /// By shard: another node leads it, so commands on the whole keyspace leave it out. Empty
     /// while one node leads all.
     pub hidden: Vec<bool>,
+    /// Counts the calls of [`Shards::reset_stats`].
+    stats_epoch: u64,
 }
 
 /// A cached [`KeyPlace`], identified by the key's address and length.
 #[derive(Clone, Copy)]
-struct Known {
+struct CachedLocation {
     address: usize,
     len: usize,
-    place: KeyPlace,
+    location: KeyPlace,
 }
 
-impl Known {
-    const NOTHING: Known = Known { address: 0, len: 0, place: KeyPlace { shard: 0, hash: 0 } };
+impl CachedLocation {
+    const EMPTY: CachedLocation =
+        CachedLocation { address: 0, len: 0, location: KeyPlace { shard: 0, hash: 0 } };
 
     #[inline]
-    fn is(&self, key: &[u8]) -> bool {
+    fn matches(&self, key: &[u8]) -> bool {
         self.address == key.as_ptr().addr() && self.len == key.len()
     }
 }
@@ -55,48 +59,49 @@ impl Known {
 impl Shards {
     pub fn new(shard_count: usize, hasher: Hasher64) -> Shards {
         assert!(shard_count > 0);
-        let places = (0..shard_count).map(|_| None).collect();
-        let (known, received) = (Known::NOTHING, None);
+        let by_id = (0..shard_count).map(|_| None).collect();
+        let (cached, received) = (CachedLocation::EMPTY, None);
         let (hidden, in_use) = (Vec::new(), ShardBits::new(shard_count));
         Shards {
-            places,
+            by_id,
             in_use,
             hasher,
-            known,
+            cached,
             wants_notices: false,
             has_notices: false,
             received,
             hidden,
+            stats_epoch: 0,
         }
     }
 
     /// Number of shards of the node, held here or not.
     pub fn count(&self) -> usize {
-        self.places.len()
+        self.by_id.len()
     }
 
     #[inline]
     pub fn shard_of(&self, key: &[u8]) -> usize {
-        match self.places.len() {
+        match self.by_id.len() {
             1 => 0,
-            _ if self.known.is(key) => usize::from(self.known.place.shard),
+            _ if self.cached.matches(key) => usize::from(self.cached.location.shard),
             count => shard_of_slot(slot_of(key), count),
         }
     }
 
     #[inline]
     pub fn hash(&self, key: &[u8]) -> u64 {
-        if self.known.is(key) { self.known.place.hash } else { self.hasher.hash(key) }
+        if self.cached.matches(key) { self.cached.location.hash } else { self.hasher.hash(key) }
     }
 
     #[inline(always)]
     pub fn locate(&self, key: &[u8]) -> KeyPlace {
-        if self.known.is(key) { self.known.place } else { self.locate_anew(key) }
+        if self.cached.matches(key) { self.cached.location } else { self.locate_anew(key) }
     }
 
     /// Locates a key, bypassing the cache of [`Shards::know`].
     pub fn locate_anew(&self, key: &[u8]) -> KeyPlace {
-        let shard = match self.places.len() {
+        let shard = match self.by_id.len() {
             1 => 0,
             count => shard_of_slot(slot_of(key), count) as u16,
         };
@@ -106,14 +111,14 @@ impl Shards {
     /// Caches the location of a key of the next command. The key's bytes must not move or change
     /// until `forget_known`.
     #[inline]
-    pub fn know(&mut self, key: &[u8], place: KeyPlace) {
-        debug_assert_eq!(self.hasher.hash(key), place.hash);
-        self.known = Known { address: key.as_ptr().addr(), len: key.len(), place };
+    pub fn know(&mut self, key: &[u8], location: KeyPlace) {
+        debug_assert_eq!(self.hasher.hash(key), location.hash);
+        self.cached = CachedLocation { address: key.as_ptr().addr(), len: key.len(), location };
     }
 
     #[inline]
     pub fn forget_known(&mut self) {
-        self.known = Known::NOTHING;
+        self.cached = CachedLocation::EMPTY;
     }
 
     pub fn hasher(&self) -> Hasher64 {
@@ -121,7 +126,7 @@ impl Shards {
     }
 
     pub fn holds(&self, shard: usize) -> bool {
-        self.places[shard].is_some()
+        self.by_id[shard].is_some()
     }
 
     /// Whether each shard has a leader of its own.
@@ -136,7 +141,7 @@ impl Shards {
 
     /// The shards held here that are not hidden.
     pub fn shown_mut(&mut self) -> impl Iterator<Item = &mut Shard> {
-        let held = self.places.iter_mut().flatten().map(Box::as_mut);
+        let held = self.by_id.iter_mut().flatten().map(Box::as_mut);
         held.filter(|shard| self.hidden.get(usize::from(shard.id())) != Some(&true))
     }
 
@@ -146,23 +151,36 @@ impl Shards {
         self.held_mut().for_each(|shard| shard.notices.is_on |= wanted);
     }
 
-    pub(crate) fn note_flush(&mut self) {
+    pub(crate) fn record_flush(&mut self) {
         self.has_notices = true;
-        self.shown_mut().for_each(|shard| shard.notices.flush());
+        self.shown_mut().for_each(|shard| shard.notices.record_flush());
     }
 
     pub fn put(&mut self, mut shard: Box<Shard>) {
+        if shard.stats_epoch < self.stats_epoch {
+            shard.stats.reset();
+            shard.stats_epoch = self.stats_epoch;
+        }
         shard.notices.is_on |= self.wants_notices;
         self.has_notices |= shard.notices.is_on || !shard.notices.is_empty();
         self.in_use.set(shard.id(), true);
-        let place = &mut self.places[usize::from(shard.id())];
-        assert!(place.is_none(), "a shard exists once");
-        *place = Some(shard);
+        let cell = &mut self.by_id[usize::from(shard.id())];
+        assert!(cell.is_none(), "a shard exists once");
+        *cell = Some(shard);
+    }
+
+    /// CONFIG RESETSTAT. A shard that is absent now is reset when it is put back.
+    pub fn reset_stats(&mut self) {
+        self.stats_epoch += 1;
+        for shard in self.by_id.iter_mut().flatten() {
+            shard.stats.reset();
+            shard.stats_epoch = shard.stats_epoch.max(self.stats_epoch);
+        }
     }
 
     pub fn take(&mut self, shard: usize) -> Option<Box<Shard>> {
         self.in_use.set(shard as u16, false);
-        self.places[shard].take()
+        self.by_id[shard].take()
     }
 
     /// An unused shard stays empty, so housekeeping skips it.
@@ -178,54 +196,66 @@ impl Shards {
         self.in_use.iter().filter_map(|shard| self.get(shard.into()))
     }
 
-    pub fn for_each_in_use(&mut self, mut act: impl FnMut(&mut Shard)) {
+    pub fn for_each_in_use(&mut self, mut visit: impl FnMut(&mut Shard)) {
         for shard in self.in_use.iter() {
-            self.places[usize::from(shard)].iter_mut().for_each(|held| act(held));
+            self.by_id[usize::from(shard)].iter_mut().for_each(|held| visit(held));
         }
     }
 
     pub fn get(&self, shard: usize) -> Option<&Shard> {
-        self.places[shard].as_deref()
+        self.by_id[shard].as_deref()
     }
 
     pub fn get_mut(&mut self, shard: usize) -> Option<&mut Shard> {
-        self.places[shard].as_deref_mut()
+        self.by_id[shard].as_deref_mut()
     }
 
     /// The shards held here, in ascending order.
     pub fn held(&self) -> impl Iterator<Item = &Shard> {
-        self.places.iter().flatten().map(|shard| &**shard)
+        self.by_id.iter().flatten().map(|shard| &**shard)
     }
 
     pub fn held_mut(&mut self) -> impl Iterator<Item = &mut Shard> {
-        self.places.iter_mut().flatten().map(|shard| &mut **shard)
+        self.by_id.iter_mut().flatten().map(|shard| &mut **shard)
     }
 
     /// Prefetches for key lookups, so that their cache misses overlap. Skips shards that are not
     /// held, and keys beyond `PREFETCHED_KEYS_MAX`.
     pub fn prefetch(&self, db: u16, keys: impl Iterator<Item = KeyPlace>) {
-        self.prefetch_each(keys.map(|place| (db, place)));
+        self.prefetch_each(keys.map(|location| (db, location)));
     }
 
     /// As [`Shards::prefetch`], for keys of several databases.
     pub fn prefetch_each(&self, keys: impl Iterator<Item = (u16, KeyPlace)>) {
-        prefetch_lookups(keys.take(PREFETCHED_KEYS_MAX).filter_map(|(db, place)| {
-            let table = &self.get(usize::from(place.shard))?.database(db).table;
+        prefetch_lookups(keys.take(PREFETCHED_KEYS_MAX).filter_map(|(db, location)| {
+            let table = &self.get(usize::from(location.shard))?.database(db).table;
             // Estimate the total from this shard. A small keyspace is in the CPU cache anyway.
-            (table.len() * self.count() >= PREFETCHED_TABLE_LEN_MIN).then_some((table, place.hash))
+            (table.len() * self.count() >= PREFETCHED_TABLE_LEN_MIN)
+                .then_some((table, location.hash))
         }));
     }
 
-    /// For commands that follow each other on one key: see [`ValueRef::prefetch_members`].
+    /// Prefetches the collection members that consecutive commands on one key will look up.
     pub fn prefetch_members<'w>(
         &self,
-        (db, key, place): (u16, &[u8], KeyPlace),
+        (db, key, location): (u16, &[u8], KeyPlace),
         commands: impl Iterator<Item = Args<'w>>,
     ) {
-        let shard = self.get(usize::from(place.shard));
-        if let Some(entry) = shard.and_then(|shard| shard.database(db).table.get(place.hash, key)) {
-            ValueRef::prefetch_members(entry.value(), commands);
+        if let Some(value) = self.value_at(db, key, location) {
+            value.prefetch_members(commands);
         }
+    }
+
+    /// For prefetching: it ignores expiry, and counts as no access.
+    #[inline]
+    pub(crate) fn value_at(&self, db: u16, key: &[u8], location: KeyPlace) -> Option<ValueRef<'_>> {
+        Some(
+            self.get(usize::from(location.shard))?
+                .database(db)
+                .table
+                .get(location.hash, key)?
+                .value(),
+        )
     }
 
     /// The shard of a key. Dispatch runs a command only where its shards are held.
@@ -236,7 +266,7 @@ impl Shards {
 
     #[inline]
     pub(super) fn at(&mut self, KeyPlace { shard, hash }: KeyPlace) -> (&mut Shard, u64) {
-        let held = self.places[usize::from(shard)].as_deref_mut();
+        let held = self.by_id[usize::from(shard)].as_deref_mut();
         (held.expect("a command runs where its shards are held"), hash)
     }
 }

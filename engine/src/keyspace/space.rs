@@ -128,9 +128,9 @@ impl<'a> Space<'a> {
     }
 
     #[inline(always)]
-    fn shard_at(&mut self, key: &[u8], place: KeyPlace) -> (&mut Shard, u64) {
+    fn shard_at(&mut self, key: &[u8], location: KeyPlace) -> (&mut Shard, u64) {
         let (db, now_ms, keeps_expired) = (self.db, self.now_ms, self.keeps_expired);
-        let (shard, hash) = self.shards.at(place);
+        let (shard, hash) = self.shards.at(location);
         if !keeps_expired {
             shard.expire_if_due(db, hash, key, now_ms);
         }
@@ -138,24 +138,28 @@ impl<'a> Space<'a> {
     }
 
     /// While writes are paused, keys that expired before this time are hidden.
-    fn hidden_ms(&self) -> Option<i64> {
+    fn hidden_before_ms(&self) -> Option<i64> {
         self.keeps_expired.then_some(self.now_ms)
     }
 
     /// Looks up a key without recording an access, hit or miss, as for OBJECT, TTL and TYPE.
     pub fn peek(&mut self, key: &[u8]) -> Option<&Entry> {
-        let (db, hidden_ms) = (self.db, self.hidden_ms());
+        let (db, hidden_before_ms) = (self.db, self.hidden_before_ms());
         let (shard, hash) = self.shard_of(key);
         shard.observe(hash);
-        shard.table(db).get(hash, key).filter(|entry| !is_hidden(entry, hidden_ms))
+        shard.table(db).get(hash, key).filter(|entry| !is_hidden(entry, hidden_before_ms))
     }
 
     /// Borrows the value of a key already read. Several values can be borrowed at once.
     pub fn value_of(&self, key: &[u8]) -> Option<ValueRef<'_>> {
-        let place = self.shards.locate(key);
-        let entry =
-            self.shards.get(place.shard.into())?.database(self.db).table.get(place.hash, key)?;
-        (!is_hidden(entry, self.hidden_ms())).then(|| entry.value())
+        let location = self.shards.locate(key);
+        let entry = self
+            .shards
+            .get(location.shard.into())?
+            .database(self.db)
+            .table
+            .get(location.hash, key)?;
+        (!is_hidden(entry, self.hidden_before_ms())).then(|| entry.value())
     }
 
     /// For DEBUG OBJECT, which shows what is still in memory.
@@ -189,8 +193,8 @@ impl<'a> Space<'a> {
         loop {
             let next = keys.by_ref().take(PREFETCHED_KEYS_MAX);
             group.extend(next.map(|key| (key, self.shards.locate(key))));
-            self.shards.prefetch(self.db, group.iter().map(|(_, place)| *place));
-            group.iter().for_each(|(key, place)| visit(self.read_at(key, *place)));
+            self.shards.prefetch(self.db, group.iter().map(|(_, location)| *location));
+            group.iter().for_each(|(key, location)| visit(self.read_at(key, *location)));
             if group.len() < PREFETCHED_KEYS_MAX {
                 return;
             }
@@ -199,14 +203,14 @@ impl<'a> Space<'a> {
     }
 
     #[inline(always)]
-    fn read_at(&mut self, key: &[u8], place: KeyPlace) -> Option<&Entry> {
+    fn read_at(&mut self, key: &[u8], location: KeyPlace) -> Option<&Entry> {
         let (db, clock, notes_access) = (self.db, self.access_clock, self.notes_access);
-        let hidden_ms = self.hidden_ms();
-        let (shard, hash) = self.shard_at(key, place);
+        let hidden_before_ms = self.hidden_before_ms();
+        let (shard, hash) = self.shard_at(key, location);
         shard.observe(hash);
         let Shard { databases, stats, rng, .. } = shard;
         let entry = databases[usize::from(db)].table.get_mut(hash, key);
-        match entry.filter(|entry| !is_hidden(entry, hidden_ms)) {
+        match entry.filter(|entry| !is_hidden(entry, hidden_before_ms)) {
             Some(entry) => {
                 stats.hits += 1;
                 if notes_access {
@@ -289,8 +293,8 @@ impl<'a> Space<'a> {
     }
 }
 
-fn is_hidden(entry: &Entry, hidden_ms: Option<i64>) -> bool {
-    hidden_ms.is_some_and(|now_ms| entry.expires_at_ms().is_some_and(|at_ms| now_ms > at_ms))
+fn is_hidden(entry: &Entry, hidden_before_ms: Option<i64>) -> bool {
+    hidden_before_ms.is_some_and(|now_ms| entry.expires_at_ms().is_some_and(|at_ms| now_ms > at_ms))
 }
 
 /// The value as a string, or WRONGTYPE.

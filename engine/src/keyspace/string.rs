@@ -5,7 +5,7 @@ use super::shard::Shard;
 use super::space::{Space, StringBytes, StringRef, string_of};
 use crate::effect::Kind;
 use crate::error::{CommandError, CommandResult, STRING_TOO_LONG, WRONG_TYPE};
-use crate::limits::UNLOGGED_STRING_BYTES_MIN;
+use crate::limits::{STRING_BYTES_CEILING, UNLOGGED_STRING_BYTES_MIN};
 use crate::number::parse_i64;
 use crate::shared::SharedBytes;
 
@@ -62,7 +62,7 @@ impl Space<'_> {
         create: impl FnOnce(&[u8], &[u8], Option<i64>) -> Entry,
     ) {
         let (db, now_ms, clock) = (self.db(), self.now_ms(), self.access_clock());
-        let is_left_out = value.len() >= UNLOGGED_STRING_BYTES_MIN && !self.settings.has_log;
+        let omits_value = value.len() >= UNLOGGED_STRING_BYTES_MIN && !self.settings.has_log;
         let (shard, hash) = self.shard_of(key);
         if let Expiry::At(at_ms) = expiry
             && at_ms <= now_ms
@@ -84,17 +84,17 @@ impl Space<'_> {
         match database.table.get_mut(hash, key) {
             Some(entry) => {
                 let was_volatile = entry.expires_at_ms().is_some();
-                let mut grown = 0;
+                let mut delta_bytes = 0;
                 if expiry != Expiry::Keep {
-                    grown = entry.set_expires_at_ms(at_ms);
+                    delta_bytes = entry.set_expires_at_ms(at_ms);
                     database.volatile += usize::from(at_ms.is_some());
                     database.volatile -= usize::from(was_volatile);
                 }
                 entry.note_use(clock, rng);
-                let Replaced { old, grown: more } = replace(entry, value);
-                shard.entry_grew(db, grown + more);
+                let Replaced { old, grown: value_delta } = replace(entry, value);
+                shard.adjust_entry_bytes(db, delta_bytes + value_delta);
                 if let Some(at_ms) = at_ms {
-                    shard.note_deadline(db, hash, at_ms);
+                    shard.record_deadline(db, hash, at_ms);
                 }
                 if let Some(old) = old {
                     shard.discard(db, key, old);
@@ -115,7 +115,7 @@ impl Space<'_> {
                 }
             };
             match shared {
-                _ if is_left_out => effect.bytes(b""),
+                _ if omits_value => effect.bytes(b""),
                 Some(shared) => effect.shared(shared),
                 None => effect.bytes(value),
             };
@@ -168,6 +168,7 @@ impl Space<'_> {
         let (db, max) = (self.db(), self.settings.string_bytes_max);
         let clock = self.access_clock();
         let (shard, hash) = self.shard_of(key);
+        let max = length_limit(shard, max);
         shard.save_text(db, hash, key, 0..0);
         shard.before_change(db, hash, key);
         let Shard { databases, rng, .. } = &mut *shard;
@@ -182,7 +183,7 @@ impl Space<'_> {
         let string = entry.raw_string_mut().ok_or(WRONG_TYPE)?;
         string.extend_from_slice(tail);
         let (len, after) = (string.len(), entry.memory_bytes() as isize);
-        shard.entry_grew(db, after - before);
+        shard.adjust_entry_bytes(db, after - before);
         if !shard.effects.muted() {
             shard.effects.begin(Kind::Append, db, key).bytes(tail);
         }
@@ -282,10 +283,11 @@ impl Space<'_> {
         let (db, max) = (self.db(), self.settings.string_bytes_max);
         let clock = self.access_clock();
         let parts = || parts.iter().map(|(offset, bytes)| (*offset, bytes.as_ref()));
-        parts().try_for_each(|(offset, bytes)| check_length(offset, bytes.len(), max))?;
         let (shard, hash) = self.shard_of(key);
-        let known = shard.table(db).get(hash, key).is_some();
-        if !known {
+        let max = length_limit(shard, max);
+        parts().try_for_each(|(offset, bytes)| check_length(offset, bytes.len(), max))?;
+        let existed = shard.table(db).get(hash, key).is_some();
+        if !existed {
             let mut entry = Entry::text(key, b"", None);
             entry.set_access(clock.fresh());
             shard.insert_entry(db, hash, entry);
@@ -298,7 +300,7 @@ impl Space<'_> {
         let Some(entry) = databases[usize::from(db)].table.get_mut(hash, key) else {
             return Ok(0);
         };
-        if known {
+        if existed {
             entry.note_use(clock, rng);
         }
         let before = entry.memory_bytes() as isize;
@@ -307,7 +309,7 @@ impl Space<'_> {
             string.write_at(offset, bytes);
         }
         let (len, after) = (string.len(), entry.memory_bytes() as isize);
-        shard.entry_grew(db, after - before);
+        shard.adjust_entry_bytes(db, after - before);
         if !shard.effects.muted() {
             for (number, (offset, bytes)) in parts().enumerate() {
                 let effect = match number {
@@ -320,6 +322,11 @@ impl Space<'_> {
         shard.key_changed(db, hash, key);
         Ok(len)
     }
+}
+
+/// Replay, during which nothing is logged, must accept what any earlier setting allowed.
+fn length_limit(shard: &Shard, configured: usize) -> usize {
+    if shard.effects.muted() { STRING_BYTES_CEILING } else { configured }
 }
 
 fn check_length(start: usize, more: usize, max: usize) -> Result<(), CommandError> {

@@ -29,7 +29,7 @@ impl Shard {
         let Some(at_ms) = at_ms else { return };
         let limits =
             EncodingLimits { zset_max_listpack_entries: TIMERS_PACKED_MAX, ..Default::default() };
-        self.change_database(db, |Database { timers, table, .. }| {
+        self.update_database(db, |Database { timers, table, .. }| {
             let timers = timers.get_or_insert_with(ZSet::new);
             if timers.score(key).is_none_or(|listed_ms| listed_ms > at_ms as f64) {
                 timers.set(key, at_ms as f64, &limits, table.hasher());
@@ -38,7 +38,7 @@ impl Shard {
     }
 
     pub(super) fn stop_timer(&mut self, db: u16, key: &[u8]) {
-        self.change_database(db, |database| {
+        self.update_database(db, |database| {
             database.timers.take_if(|timers| timers.remove(key).is_some() && timers.is_empty());
         });
     }
@@ -64,14 +64,14 @@ impl Shard {
         let before = entry.memory_bytes() as isize;
         let slice = Slice { effects, db, key, now_ms, max };
         let (count, is_watched, is_empty) = match entry.value_mut() {
-            ValueMut::Stream(stream) => (slice.expire_marks(stream), false, false),
+            ValueMut::Stream(stream) => (slice.expire_idempotency_ids(stream), false, false),
             ValueMut::ExpiringHash(hash) => (slice.expire_fields(hash), true, hash.is_empty()),
             ValueMut::Integer(_) | ValueMut::Embedded(_) | ValueMut::Raw(_) => return 0,
             ValueMut::List(_) | ValueMut::Set(_) | ValueMut::ZSet(_) => return 0,
             ValueMut::Hash(_) | ValueMut::EmbeddedHash | ValueMut::Extension(_) => return 0,
         };
         let (after, next_ms) = (entry.memory_bytes() as isize, entry.value().part_deadline_ms());
-        self.entry_grew(db, after - before);
+        self.adjust_entry_bytes(db, after - before);
         self.start_timer(db, key, next_ms);
         if is_empty && let Some(entry) = self.remove_entry(db, hash, key) {
             self.discard_entry(db, entry);
@@ -80,7 +80,7 @@ impl Shard {
             0 => {}
             _ if is_watched => {
                 self.key_changed(db, hash, key);
-                self.notices.lapse_fields(db, key, is_empty);
+                self.notices.record_field_expiry(db, key, is_empty);
             }
             _ => self.key_changed_unwatched(db, hash, key),
         }
@@ -98,7 +98,7 @@ struct Slice<'a> {
 }
 
 impl Slice<'_> {
-    fn expire_marks(self, stream: &mut Stream) -> usize {
+    fn expire_idempotency_ids(self, stream: &mut Stream) -> usize {
         let deadlines = stream.idempotence().into_iter().flat_map(|marks| marks.deadlines_ms());
         let count = deadlines.take(self.max).take_while(|at_ms| *at_ms < self.now_ms).count();
         let edit = Edit::Forget { count: count as u64 };

@@ -7,7 +7,7 @@ use super::shard::Shard;
 use super::shards::Shards;
 use super::space::Space;
 use super::strings;
-use super::undo_log::{Part, Step, UndoLog, Was};
+use super::undo_log::{Part, PriorState, UndoLog, UndoStep};
 use super::update::{Collection, Missing, Update};
 use crate::limits::EFFECT_BUFFER_KEPT_BYTES_MAX;
 use crate::settings::Settings;
@@ -32,36 +32,38 @@ impl Shard {
             self.data_bytes + self.garbage_bytes() + self.effects.len() + self.notices.bytes();
         let UndoLog { steps, measured: (count, saved), data_bytes, effects_len, .. } =
             &mut self.undo;
-        *saved += steps[*count..].iter().map(Step::memory_bytes).sum::<usize>();
+        *saved += steps[*count..].iter().map(UndoStep::memory_bytes).sum::<usize>();
         *count = steps.len();
         (now + *saved).saturating_sub(*data_bytes + *effects_len)
     }
 
-    /// The elements that undoing would restore. The count of each step ends at about `most`.
-    pub fn undo_elements(&self, most: usize) -> usize {
-        let of_part = |part: &Part| if let Part::Removed(_, all) = part { all.len() } else { 1 };
-        let of_step = |step: &Step| match &step.was {
-            Was::Parts(parts) => parts.iter().take(most).map(of_part).sum(),
+    /// The elements that undoing would restore. The count of each step ends at about `limit`.
+    pub fn undo_elements(&self, limit: usize) -> usize {
+        let part_elements =
+            |part: &Part| if let Part::Removed(_, all) = part { all.len() } else { 1 };
+        let step_elements = |step: &UndoStep| match &step.prior {
+            PriorState::Parts(parts) => parts.iter().take(limit).map(part_elements).sum(),
             _ => 1,
         };
-        self.undo.steps.iter().take(most).map(of_step).sum()
+        self.undo.steps.iter().take(limit).map(step_elements).sum()
     }
 
     /// Commits the changes.
     pub fn drop_undo_log(&mut self) {
         self.undo.is_on = false;
         while let Some(step) = self.undo.steps.pop() {
-            match step.was {
-                Was::Whole(Some(entry)) => self.garbage.add_saved_entry(entry),
-                Was::Database(database) => self.discard_database(*database),
-                Was::Parts(parts) => self.garbage.add_parts(parts),
+            match step.prior {
+                PriorState::Whole(Some(entry)) => self.garbage.add_saved_entry(entry),
+                PriorState::Database(database) => self.discard_database(*database),
+                PriorState::Parts(parts) => self.garbage.add_parts(parts),
                 _ => {}
             }
         }
-        let UndoLog { steps, keys, whole, .. } = &mut self.undo;
+        let UndoLog { steps, keys, whole_key_steps: whole, .. } = &mut self.undo;
         keys.clear();
         whole.clear();
-        if keys.capacity() + steps.capacity() * size_of::<Step>() > EFFECT_BUFFER_KEPT_BYTES_MAX {
+        if keys.capacity() + steps.capacity() * size_of::<UndoStep>() > EFFECT_BUFFER_KEPT_BYTES_MAX
+        {
             self.undo = UndoLog::default();
         }
     }
@@ -69,16 +71,18 @@ impl Shard {
 
 impl Shards {
     /// Rolls a held shard back to the start of its undo log.
-    pub fn undo(&mut self, place: usize, settings: &Settings) {
-        let Some(shard) = self.get_mut(place).filter(|shard| shard.undo.is_on) else { return };
+    pub fn undo(&mut self, shard_index: usize, settings: &Settings) {
+        let Some(shard) = self.get_mut(shard_index).filter(|shard| shard.undo.is_on) else {
+            return;
+        };
         let log = std::mem::take(&mut shard.undo);
         shard.effects.set_muted(true);
-        for Step { db, key, was } in log.steps.into_iter().rev() {
-            restore(&mut Space::for_replay(self, settings, db), place, &log.keys[key], was);
+        for UndoStep { db, key, prior } in log.steps.into_iter().rev() {
+            restore(&mut Space::for_replay(self, settings, db), shard_index, &log.keys[key], prior);
         }
-        let Some(shard) = self.get_mut(place) else { return };
+        let Some(shard) = self.get_mut(shard_index) else { return };
         shard.effects.set_muted(false);
-        shard.cut_effects(log.effects_len);
+        shard.truncate_effects(log.effects_len);
         shard.notices.truncate(log.notices_len);
         shard.stats = log.stats;
         shard.watched.undo();
@@ -86,11 +90,11 @@ impl Shards {
     }
 }
 
-fn restore(space: &mut Space<'_>, place: usize, key: &[u8], was: Was) {
+fn restore(space: &mut Space<'_>, shard_index: usize, key: &[u8], prior: PriorState) {
     let (db, hash) = (space.db(), space.shards.hash(key));
-    let Some(shard) = space.shards.get_mut(place) else { return };
-    match was {
-        Was::Whole(entry) => {
+    let Some(shard) = space.shards.get_mut(shard_index) else { return };
+    match prior {
+        PriorState::Whole(entry) => {
             shard.delete(db, hash, key);
             if let Some(entry) = entry {
                 shard.start_timer(db, key, entry.value().part_deadline_ms());
@@ -98,38 +102,40 @@ fn restore(space: &mut Space<'_>, place: usize, key: &[u8], was: Was) {
                 shard.reindex(db, key);
             }
         }
-        Was::Expiry(Some(at_ms)) => assert!(space.expire(key, at_ms)),
-        Was::Expiry(None) => _ = space.persist(key),
-        Was::Text { len, offset, bytes } => {
+        PriorState::Expiry(Some(at_ms)) => assert!(space.expire(key, at_ms)),
+        PriorState::Expiry(None) => _ = space.persist(key),
+        PriorState::Text { len, offset, bytes } => {
             let entry = shard.table(db).get_mut(hash, key);
             let text = entry.and_then(Entry::raw_string_mut).expect("later steps are undone");
             let before = text.memory_bytes() as isize;
             text.truncate(len);
             text.write_at(offset, &bytes);
-            let grown = text.memory_bytes() as isize - before;
-            shard.entry_grew(db, grown);
+            let delta_bytes = text.memory_bytes() as isize - before;
+            shard.adjust_entry_bytes(db, delta_bytes);
         }
-        Was::Parts(parts) => restore_parts(space, key, parts),
-        Was::Named(name) => assert!(space.rename(key, &name) == Ok(true)),
-        Was::Database(database) => {
+        PriorState::Parts(parts) => restore_parts(space, key, parts),
+        PriorState::RenamedFrom(name) => assert!(space.rename(key, &name) == Ok(true)),
+        PriorState::Database(database) => {
             let newer = shard.take_database(db);
             shard.discard_database(newer);
-            shard.change_database(db, |empty| *empty = *database);
+            shard.update_database(db, |empty| *empty = *database);
         }
-        Was::SwappedWith(other) => shard.swap_databases(db, other),
-        Was::System(system) => shard.system = *system,
+        PriorState::SwappedWith(other) => shard.swap_databases(db, other),
+        PriorState::System(system) => shard.system = *system,
     }
 }
 
 fn restore_parts(space: &mut Space<'_>, key: &[u8], parts: Vec<Part>) {
     match space.peek(key).map(Entry::value) {
-        Some(ValueRef::Hash(_)) => each::<Hash>(space, key, parts, |hash, part| match part {
-            Part::Field(field, Some(value)) => _ = hash.set(&field, &value),
-            Part::Field(field, None) => _ = hash.delete(&field),
-            _ => unreachable!("no part of a hash"),
-        }),
+        Some(ValueRef::Hash(_)) => {
+            restore_each::<Hash>(space, key, parts, |hash, part| match part {
+                Part::Field(field, Some(value)) => _ = hash.set(&field, &value),
+                Part::Field(field, None) => _ = hash.delete(&field),
+                _ => unreachable!("no part of a hash"),
+            })
+        }
         Some(ValueRef::ExpiringHash(_)) => {
-            each::<ExpiringHash>(space, key, parts, |hash, part| match part {
+            restore_each::<ExpiringHash>(space, key, parts, |hash, part| match part {
                 Part::Field(field, Some(value)) => _ = hash.set_keeping_deadline(&field, &value),
                 Part::Field(field, None) => _ = hash.delete(&field),
                 Part::Deadline(field, Some(at_ms)) => _ = hash.expire(&field, at_ms),
@@ -137,30 +143,36 @@ fn restore_parts(space: &mut Space<'_>, key: &[u8], parts: Vec<Part>) {
                 _ => unreachable!("no part of a hash"),
             })
         }
-        Some(ValueRef::Set(_)) => each::<Set>(space, key, parts, |set, part| match part {
+        Some(ValueRef::Set(_)) => restore_each::<Set>(space, key, parts, |set, part| match part {
             Part::Member(member, true) => _ = set.add(&member),
             Part::Member(member, false) => _ = set.remove(&member),
             _ => unreachable!("no part of a set"),
         }),
-        Some(ValueRef::ZSet(_)) => each::<ZSet>(space, key, parts, |zset, part| match part {
-            Part::Score(member, Some(score)) => zset.put(&member, score),
-            Part::Score(member, None) => _ = zset.remove(&member),
-            _ => unreachable!("no part of a sorted set"),
-        }),
-        Some(ValueRef::List(_)) => each::<List>(space, key, parts, |list, part| match part {
-            Part::Inserted(at) => assert!(list.remove_range(at, 1)),
-            Part::Removed(at, elements) => {
-                assert!(elements.iter().zip(at..).all(|(element, at)| list.insert(at, element)));
-            }
-            _ => unreachable!("no part of a list"),
-        }),
+        Some(ValueRef::ZSet(_)) => {
+            restore_each::<ZSet>(space, key, parts, |zset, part| match part {
+                Part::Score(member, Some(score)) => zset.put(&member, score),
+                Part::Score(member, None) => _ = zset.remove(&member),
+                _ => unreachable!("no part of a sorted set"),
+            })
+        }
+        Some(ValueRef::List(_)) => {
+            restore_each::<List>(space, key, parts, |list, part| match part {
+                Part::Inserted(at) => assert!(list.remove_range(at, 1)),
+                Part::Removed(at, elements) => {
+                    assert!(
+                        elements.iter().zip(at..).all(|(element, at)| list.insert(at, element))
+                    );
+                }
+                _ => unreachable!("no part of a list"),
+            })
+        }
         None | Some(strings!() | ValueRef::Stream(_) | ValueRef::Extension(_)) => {
             unreachable!("only collections are saved in parts")
         }
     }
 }
 
-fn each<V: Collection>(
+fn restore_each<V: Collection>(
     space: &mut Space<'_>,
     key: &[u8],
     parts: Vec<Part>,

@@ -18,10 +18,11 @@ pub(crate) struct UndoLog {
     pub is_on: bool,
     /// A larger value is saved in parts.
     pub(super) whole_bytes_max: usize,
-    pub(super) steps: Vec<Step>,
+    pub(super) steps: Vec<UndoStep>,
     pub(super) keys: Vec<u8>,
-    /// Steps that restore a whole key, by its hash. The first few are searched instead.
-    pub(super) whole: HashMap<u64, usize>,
+    /// Steps that restore a whole key, by its hash. The first few steps are not indexed, but
+    /// searched linearly.
+    pub(super) whole_key_steps: HashMap<u64, usize>,
     /// Steps before this index predate a key move, so they cannot make a later save redundant.
     pub(super) first_valid: usize,
     pub(super) effects_len: usize,
@@ -33,19 +34,19 @@ pub(crate) struct UndoLog {
     pub(super) measured: (usize, usize),
 }
 
-pub(super) struct Step {
+pub(super) struct UndoStep {
     pub db: u16,
     pub key: Range<usize>,
-    pub was: Was,
+    pub prior: PriorState,
 }
 
 /// The state before a step.
-pub(super) enum Was {
+pub(super) enum PriorState {
     Whole(Option<Entry>),
     Expiry(Option<i64>),
     Text { len: usize, offset: usize, bytes: Box<[u8]> },
     Parts(Vec<Part>),
-    Named(Box<[u8]>),
+    RenamedFrom(Box<[u8]>),
     Database(Box<Database>),
     SwappedWith(u16),
     System(Box<System>),
@@ -62,9 +63,9 @@ pub(super) enum Part {
     Removed(usize, Vec<Box<[u8]>>),
 }
 
-impl Step {
+impl UndoStep {
     pub(super) fn memory_bytes(&self) -> usize {
-        let of_part = |part: &Part| {
+        let part_bytes = |part: &Part| {
             size_of::<Part>()
                 + match part {
                     Part::Field(name, value) => {
@@ -77,45 +78,56 @@ impl Step {
                     Part::Removed(_, all) => all.iter().map(|it| size_of_val(it) + it.len()).sum(),
                 }
         };
-        let saved = match &self.was {
-            Was::Whole(Some(entry)) if matches!(entry.value(), ValueRef::Extension(_)) => {
+        let saved = match &self.prior {
+            PriorState::Whole(Some(entry)) if matches!(entry.value(), ValueRef::Extension(_)) => {
                 entry.memory_bytes().min(SNAPSHOT_BYTES_USUAL)
             }
-            Was::Whole(Some(entry)) => entry.memory_bytes(),
-            Was::Text { bytes, .. } | Was::Named(bytes) => bytes.len(),
-            Was::Parts(parts) => parts.iter().map(of_part).sum(),
-            Was::Database(database) => size_of::<Database>() + database.memory_bytes(),
-            Was::Whole(None) | Was::Expiry(_) | Was::SwappedWith(_) | Was::System(_) => 0,
+            PriorState::Whole(Some(entry)) => entry.memory_bytes(),
+            PriorState::Text { bytes, .. } | PriorState::RenamedFrom(bytes) => bytes.len(),
+            PriorState::Parts(parts) => parts.iter().map(part_bytes).sum(),
+            PriorState::Database(database) => size_of::<Database>() + database.memory_bytes(),
+            PriorState::Whole(None)
+            | PriorState::Expiry(_)
+            | PriorState::SwappedWith(_)
+            | PriorState::System(_) => 0,
         };
-        size_of::<Step>() + self.key.len() + saved
+        size_of::<UndoStep>() + self.key.len() + saved
     }
 }
 
 impl UndoLog {
-    pub(super) fn push(&mut self, db: u16, hash: u64, key: &[u8], was: Was) {
+    pub(super) fn push(&mut self, db: u16, hash: u64, key: &[u8], prior: PriorState) {
         let (at, start) = (self.steps.len(), self.keys.len());
-        match was {
-            Was::Whole(_) if at >= UNDO_STEPS_SEARCHED_MAX => drop(self.whole.insert(hash, at)),
-            Was::Named(_) | Was::Database(_) | Was::SwappedWith(_) => self.first_valid = at,
+        match prior {
+            PriorState::Whole(_) if at >= UNDO_STEPS_SEARCHED_MAX => {
+                self.whole_key_steps.insert(hash, at);
+            }
+            PriorState::RenamedFrom(_) | PriorState::Database(_) | PriorState::SwappedWith(_) => {
+                self.first_valid = at
+            }
             _ => {}
         }
         self.keys.extend_from_slice(key);
-        self.steps.push(Step { db, key: start..self.keys.len(), was });
+        self.steps.push(UndoStep { db, key: start..self.keys.len(), prior });
     }
 
     /// Starts a step that collects the parts of one update.
     #[cold]
     pub(super) fn begin_parts(&mut self, db: u16, key: &[u8]) -> Option<&mut Vec<Part>> {
-        self.push(db, 0, key, Was::Parts(Vec::new()));
-        if let Was::Parts(parts) = &mut self.steps.last_mut()?.was { Some(parts) } else { None }
+        self.push(db, 0, key, PriorState::Parts(Vec::new()));
+        if let PriorState::Parts(parts) = &mut self.steps.last_mut()?.prior {
+            Some(parts)
+        } else {
+            None
+        }
     }
 
     fn has_whole(&self, db: u16, hash: u64, key: &[u8]) -> bool {
         let first = 0..self.steps.len().min(UNDO_STEPS_SEARCHED_MAX);
-        first.chain(self.whole.get(&hash).copied()).any(|at| {
+        first.chain(self.whole_key_steps.get(&hash).copied()).any(|at| {
             let step = &self.steps[at];
             at >= self.first_valid
-                && matches!(step.was, Was::Whole(_))
+                && matches!(step.prior, PriorState::Whole(_))
                 && step.db == db
                 && self.keys[step.key.clone()] == *key
         })
@@ -128,7 +140,7 @@ impl UndoLog {
                 ValueRef::Hash(hash) => hash.encoding() == "hashtable",
                 ValueRef::ExpiringHash(hash) => hash.encoding() == "hashtable",
                 ValueRef::Set(set) => set.encoding() == "hashtable",
-                // A snapshot shares its chunks.
+                // Saving these whole is cheap: the copy shares its chunks with the original.
                 ValueRef::Stream(_) | ValueRef::Extension(_) => false,
                 strings!() | ValueRef::List(_) | ValueRef::ZSet(_) => true,
             }
@@ -158,7 +170,7 @@ impl Shard {
         {
             let (len, offset) = (text.len(), part.start.min(text.len()));
             let bytes = text[offset..part.end.min(len)].into();
-            self.undo.push(db, hash, key, Was::Text { len, offset, bytes });
+            self.undo.push(db, hash, key, PriorState::Text { len, offset, bytes });
         }
     }
 
@@ -185,19 +197,19 @@ impl Shard {
         if self.walker.is_some() || !self.must_save_part(db, hash, key) {
             return false;
         }
-        let entry = self.unsaved(|shard| shard.remove_entry(db, hash, key));
-        self.undo.push(db, hash, key, Was::Whole(entry));
+        let entry = self.without_undo(|shard| shard.remove_entry(db, hash, key));
+        self.undo.push(db, hash, key, PriorState::Whole(entry));
         true
     }
 
     pub(crate) fn save_system(&mut self) {
         if self.undo.is_on {
-            self.undo.push(0, 0, b"", Was::System(Box::new(self.system.clone())));
+            self.undo.push(0, 0, b"", PriorState::System(Box::new(self.system.clone())));
         }
     }
 
     /// Runs `change` without recording undo steps.
-    pub(crate) fn unsaved<R>(&mut self, change: impl FnOnce(&mut Shard) -> R) -> R {
+    pub(crate) fn without_undo<R>(&mut self, change: impl FnOnce(&mut Shard) -> R) -> R {
         let was_on = std::mem::take(&mut self.undo.is_on);
         let result = change(self);
         self.undo.is_on = was_on;
@@ -214,7 +226,7 @@ impl Shard {
         if !even_large && entry.is_some_and(|entry| self.undo.is_large(entry.value())) {
             return false;
         }
-        self.undo.push(db, hash, key, Was::Whole(entry.map(copy_of)));
+        self.undo.push(db, hash, key, PriorState::Whole(entry.map(copy_of)));
         true
     }
 }

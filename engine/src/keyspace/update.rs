@@ -51,14 +51,14 @@ pub struct Update<'a, V> {
     effects: &'a mut EffectLog,
     /// The parts as they were, if an undo log needs them.
     saved: Option<&'a mut Vec<Part>>,
-    entry: EntryLimits,
+    entry_limits: EntryLimits,
     db: u16,
     key: &'a [u8],
     changes: u64,
     /// Triggers WATCH even if nothing changed.
     touched: bool,
     /// The change may serve clients that wait for the key.
-    may_serve: bool,
+    may_unblock: bool,
 }
 
 impl<V> std::ops::Deref for Update<'_, V> {
@@ -77,13 +77,14 @@ impl<V> Update<'_, V> {
 
     /// Declares that this change cannot unblock a client, so waiters are not checked.
     pub fn serve_nobody(&mut self) {
-        self.may_serve = false;
+        self.may_unblock = false;
     }
 
     /// Fails if the log entry has no room for `bytes` of data that does not come from the command's
     /// arguments. Call before changing anything. See `limits.rs`.
     pub fn check_room(&self, bytes: usize) -> CommandResult {
-        self.entry.check_copied(self.effects.len(), self.key.len() + bytes + 2 * EFFECT_BYTES)
+        self.entry_limits
+            .check_copied(self.effects.len(), self.key.len() + bytes + 2 * EFFECT_BYTES)
     }
 
     /// Whether one more effect with `bytes` of data fits in the log entry.
@@ -103,7 +104,7 @@ impl<V> Update<'_, V> {
         }
     }
 
-    /// Appends an effect on this key; called once for each change made.
+    /// Appends an effect (the log record of a change) for this key. Call once per change.
     pub(crate) fn emit(
         &mut self,
         kind: Kind,
@@ -136,26 +137,26 @@ impl Space<'_> {
         shard.expire_if_due(db, hash, key, now_ms);
         shard.observe(hash);
         // One lookup suffices, unless a checkpoint or undo log must save the key first.
-        let keeps_before = shard.walker.is_some() || shard.undo.is_on;
+        let needs_old_state = shard.walker.is_some() || shard.undo.is_on;
         let table = &mut shard.databases[db_index].table;
-        let at_once = if keeps_before { None } else { table.get_mut(hash, key) };
-        let (found, known, saves_parts) = match at_once {
+        let fast_hit = if needs_old_state { None } else { table.get_mut(hash, key) };
+        let (found, existed, saves_parts) = match fast_hit {
             Some(found) => (Some(found), true, false),
             None => {
-                let known = keeps_before && shard.table(db).get(hash, key).is_some();
-                if !known && missing == Missing::Skip {
+                let existed = needs_old_state && shard.table(db).get(hash, key).is_some();
+                if !existed && missing == Missing::Skip {
                     return Ok(None);
                 }
-                let saves = prepare::<V>(shard, db, hash, key, (!known).then(|| clock.fresh()));
-                (shard.databases[db_index].table.get_mut(hash, key), known, saves)
+                let saves = prepare::<V>(shard, db, hash, key, (!existed).then(|| clock.fresh()));
+                (shard.databases[db_index].table.get_mut(hash, key), existed, saves)
             }
         };
         let Some(found) = found else { return Ok(None) };
-        if known && V::NOTES_ACCESS {
+        if existed && V::NOTES_ACCESS {
             found.note_use(clock, &mut shard.rng);
         }
         let mut copy = if V::MAY_BE_EMBEDDED { found.copy_embedded_hash() } else { None };
-        let (value, before) = open::<V>(found, &mut copy).ok_or(WRONG_TYPE)?;
+        let (value, before) = borrow_collection::<V>(found, &mut copy).ok_or(WRONG_TYPE)?;
         let saved = if saves_parts { shard.undo.begin_parts(db, key) } else { None };
         let mut update = Update {
             value,
@@ -163,15 +164,15 @@ impl Space<'_> {
             hasher: &hasher,
             effects: &mut shard.effects,
             saved,
-            entry,
+            entry_limits: entry,
             db,
             key,
             changes: 0,
             touched: false,
-            may_serve: true,
+            may_unblock: true,
         };
         let result = change(&mut update);
-        let Update { changes, touched, may_serve, .. } = update;
+        let Update { changes, touched, may_unblock, .. } = update;
         let (empty, after) = (update.value.is_empty(), update.value.memory_bytes() as isize);
         let at_ms = update.value.part_deadline_ms();
         let moved = if V::MAY_BE_EMBEDDED { found.store_hash(copy) } else { 0 };
@@ -182,11 +183,11 @@ impl Space<'_> {
         if changes == 0 && touched {
             shard.watched.changed(db, key);
         } else if changes > 0 {
-            match V::WATCHED_WHOLE || touched || !known {
+            match V::WATCHED_WHOLE || touched || !existed {
                 true => shard.key_changed(db, hash, key),
                 false => shard.key_changed_unwatched(db, hash, key),
             }
-            if !empty && may_serve {
+            if !empty && may_unblock {
                 shard.waiters.signal(db, key);
             }
         }
@@ -214,7 +215,7 @@ fn prepare<V: Collection>(
 
 /// The collection to change, and its accounted memory outside the entry (0 for a copy).
 #[inline(always)]
-fn open<'v, V: Collection>(
+fn borrow_collection<'v, V: Collection>(
     entry: &'v mut Entry,
     copy: &'v mut Option<Value>,
 ) -> Option<(&'v mut V, isize)> {
@@ -228,9 +229,9 @@ fn open<'v, V: Collection>(
 
 /// Notes the growth of a collection, and the earliest deadline of its parts.
 #[inline(always)]
-fn account(shard: &mut Shard, db: u16, key: &[u8], grown: isize, at_ms: Option<i64>) {
+fn account(shard: &mut Shard, db: u16, key: &[u8], delta_bytes: isize, at_ms: Option<i64>) {
     if at_ms.is_some() {
         shard.start_timer(db, key, at_ms);
     }
-    shard.entry_grew(db, grown);
+    shard.adjust_entry_bytes(db, delta_bytes);
 }

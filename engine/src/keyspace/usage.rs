@@ -5,14 +5,15 @@ use super::shard::Shard;
 use super::space::Space;
 
 impl Shard {
-    /// Call periodically. `leads` says whether this node runs the shard's commands.
-    pub fn note_role(&mut self, leads: bool, now_ms: i64) {
+    /// Call periodically. `is_leader` says whether this node runs the shard's commands.
+    pub fn record_role(&mut self, is_leader: bool, now_ms: i64) {
         let (_, last_ms) = self.unobserved_ms.get_or_insert((now_ms, now_ms));
-        if !leads {
+        if !is_leader {
             *last_ms = now_ms;
         }
     }
 
+    /// The time since which this replica has seen all key accesses.
     pub(super) fn observed_since_ms(&self, now_ms: i64) -> i64 {
         self.unobserved_ms.map_or(now_ms, |(_, last_ms)| last_ms)
     }
@@ -26,7 +27,8 @@ impl Space<'_> {
         let (first_ms, last_ms) = shard.unobserved_ms.unwrap_or((now_ms, now_ms));
         let access = clock.or_since(shard.database(db).table.get(hash, key)?.access(), last_ms);
         let (now_s, last_s) = (now_ms / 1000, last_ms / 1000);
-        // A time before the first comes from RESTORE.
+        // An access time from when this node was not the leader is stale. One before `first_ms` was
+        // set by RESTORE IDLETIME, and is kept.
         let is_stale = clock.frequency(access).is_none()
             && (first_ms / 1000..last_s).contains(&(now_s - i64::from(clock.idle_s(access))));
         let since_last = Usage::IdleSeconds((now_s - last_s).max(0).unsigned_abs());

@@ -1,4 +1,4 @@
-//! A shard's blocked clients (BLPOP, XREAD …), in one FIFO queue (a *line*) per key.
+//! A shard's blocked clients (BLPOP, XREAD …), in one FIFO queue per key.
 //!
 //! Waiters with the same condition are all ready or all not, so a search checks only the first
 //! waiter of each condition. No operation scans a whole queue.
@@ -64,13 +64,14 @@ pub type Place = u64;
 type DatabaseKey = (u16, Box<[u8]>);
 type Condition = (Awaited, Option<Reading>);
 /// The sequence number of the waiter that created the queue.
-type LineId = Place;
+type QueueId = Place;
 
 /// How a key came to change: by a command, or by the BLMOVEs that it woke one after another.
 #[derive(Clone, Copy, Debug)]
 pub struct Cause {
     /// Identifies the command, by a shard and a number within it.
     root: (u16, u64),
+    /// The length of the chain of BLMOVEs between that command and this change.
     moves: u32,
 }
 
@@ -82,135 +83,137 @@ impl Cause {
     }
 
     /// Whether another cause may precede this one.
-    pub fn is_late(self) -> bool {
+    pub fn may_be_preceded(self) -> bool {
         self.moves >= 2
     }
 }
 
 /// The waiters of one key.
 #[derive(Debug)]
-struct Line {
-    id: LineId,
+struct WaitQueue {
+    id: QueueId,
     count: usize,
     group_reader_count: usize,
     /// Conditions whose first waiter precedes this are unmet. Valid until the next signal.
     unmet_before: Place,
     /// The key's position in `ready`. It is kept while serving is interrupted.
-    order: u64,
+    ready_seq: u64,
     /// The key has changed, and may serve more waiters.
     is_pending: bool,
-    /// Set if a woken move made the last change.
+    /// Set if an unblocked BLMOVE made the last change.
     cause: Option<Cause>,
 }
 
 #[derive(Debug, Default)]
 pub struct Waiters {
-    lines: HashMap<DatabaseKey, Line>,
+    queues: HashMap<DatabaseKey, WaitQueue>,
     /// Two indexes of all waiters.
-    by_condition: BTreeMap<(LineId, Condition, Place), Waiter>,
-    by_waiter: BTreeMap<(LineId, Waiter, Place), Condition>,
+    by_condition: BTreeMap<(QueueId, Condition, Place), Waiter>,
+    by_waiter: BTreeMap<(QueueId, Waiter, Place), Condition>,
     /// The first waiter of each condition.
-    heads: BTreeMap<(LineId, Place), Condition>,
-    last_place: Place,
+    heads: BTreeMap<(QueueId, Place), Condition>,
+    last_seq: Place,
     /// Keys with waiters that received a value since they were last looked at.
     ready: BTreeMap<u64, DatabaseKey>,
-    last_order: u64,
+    last_ready_seq: u64,
     /// Memory used by the keys and waiters.
     bytes: usize,
     /// Keys that a reader of a group waits for.
     group_key_count: usize,
     /// Keys that have had a CLAIM reader, which can become ready through time alone.
-    claimed: BTreeSet<DatabaseKey>,
+    claim_keys: BTreeSet<DatabaseKey>,
 }
 
-/// The size of a `lines` slot, including the control byte.
-const LINE_BYTES: usize = size_of::<(DatabaseKey, Line)>() + 1;
+/// The size of a `queues` slot, including the control byte.
+const QUEUE_BYTES: usize = size_of::<(DatabaseKey, WaitQueue)>() + 1;
 
 /// The size of a waiter in both trees, whose nodes are half full after ordered insertion.
-const WAITER_BYTES: usize = 4 * size_of::<(LineId, Condition, Place, Waiter)>();
+const WAITER_BYTES: usize = 4 * size_of::<(QueueId, Condition, Place, Waiter)>();
 
 impl Waiters {
     pub fn memory_bytes(&self) -> usize {
-        self.lines.capacity() * LINE_BYTES + self.bytes
+        self.queues.capacity() * QUEUE_BYTES + self.bytes
     }
 
     /// Appends a waiter to the key's queue, unless it is already queued.
     pub fn register(&mut self, db: u16, key: &[u8], waiter: Waiter, reading: Option<Reading>) {
-        self.last_place += 1;
-        let place = self.last_place;
-        let line = self.lines.entry((db, key.into())).or_insert_with(|| {
+        self.last_seq += 1;
+        let seq = self.last_seq;
+        let queue = self.queues.entry((db, key.into())).or_insert_with(|| {
             self.bytes += alloc_size(key.len());
-            self.last_order += 1;
-            Line {
-                id: place,
+            self.last_ready_seq += 1;
+            WaitQueue {
+                id: seq,
                 count: 0,
                 group_reader_count: 0,
                 unmet_before: 0,
-                order: self.last_order,
+                ready_seq: self.last_ready_seq,
                 is_pending: false,
                 cause: None,
             }
         });
-        let mut own = self.by_waiter.range((line.id, waiter, 0)..(line.id, waiter, place));
+        let mut registrations =
+            self.by_waiter.range((queue.id, waiter, 0)..(queue.id, waiter, seq));
         // A reader may name a key twice, with different ids.
-        if reading.is_none() && own.next().is_some() {
+        if reading.is_none() && registrations.next().is_some() {
             return;
         }
         if let Some(Reading::Group(_, claim_ms)) = &reading {
-            self.group_key_count += usize::from(line.group_reader_count == 0);
-            line.group_reader_count += 1;
-            self.claimed.extend(claim_ms.map(|_| (db, key.into())));
+            self.group_key_count += usize::from(queue.group_reader_count == 0);
+            queue.group_reader_count += 1;
+            self.claim_keys.extend(claim_ms.map(|_| (db, key.into())));
         }
-        line.count += 1;
-        let (id, condition) = (line.id, (waiter.awaited, reading));
-        if self.next_of(id, &condition, 0).is_none() {
-            self.heads.insert((id, place), condition.clone());
+        queue.count += 1;
+        let (id, condition) = (queue.id, (waiter.awaited, reading));
+        if self.next_waiter(id, &condition, 0).is_none() {
+            self.heads.insert((id, seq), condition.clone());
         }
-        self.by_waiter.insert((id, waiter, place), condition.clone());
-        self.by_condition.insert((id, condition, place), waiter);
+        self.by_waiter.insert((id, waiter, seq), condition.clone());
+        self.by_condition.insert((id, condition, seq), waiter);
         self.bytes += WAITER_BYTES;
     }
 
     pub fn unregister(&mut self, db: u16, key: &[u8], waiter: Waiter) {
         let name = (db, Box::from(key));
-        let Some(id) = self.lines.get(&name).map(|line| line.id) else { return };
+        let Some(id) = self.queues.get(&name).map(|queue| queue.id) else { return };
         let (mut count, mut group_reader_count) = (0, 0);
         while let Some(condition) = self.remove_one(id, waiter) {
             count += 1;
             group_reader_count += usize::from(matches!(condition.1, Some(Reading::Group(..))));
         }
-        let Some(line) = self.lines.get_mut(&name) else { return };
-        line.count -= count;
-        line.group_reader_count -= group_reader_count;
-        self.group_key_count -= usize::from(group_reader_count > 0 && line.group_reader_count == 0);
-        if line.count == 0 {
-            self.lines.remove(&name);
-            self.claimed.remove(&name);
+        let Some(queue) = self.queues.get_mut(&name) else { return };
+        queue.count -= count;
+        queue.group_reader_count -= group_reader_count;
+        self.group_key_count -=
+            usize::from(group_reader_count > 0 && queue.group_reader_count == 0);
+        if queue.count == 0 {
+            self.queues.remove(&name);
+            self.claim_keys.remove(&name);
             self.bytes -= alloc_size(key.len());
         }
     }
 
     /// The number of keys with waiters, and of those whose deletion unblocks a client.
     pub fn key_counts(&self) -> [usize; 2] {
-        [self.lines.len(), self.group_key_count]
+        [self.queues.len(), self.group_key_count]
     }
 
     pub fn is_empty(&self) -> bool {
-        self.lines.is_empty()
+        self.queues.is_empty()
     }
 
     /// Notes that the key has changed: it may serve any of its waiters.
     #[inline]
     pub fn signal(&mut self, db: u16, key: &[u8]) {
-        if !self.lines.is_empty() {
+        if !self.queues.is_empty() {
             self.make_ready(db, key, true);
         }
     }
 
-    /// Notes that a move, which `source` woke, has just created the key.
-    pub fn note_move(&mut self, db: u16, key: &[u8], source: Cause) {
-        if let Some(line) = self.lines.get_mut(&(db, key.into())) {
-            line.cause = Some(Cause { moves: source.moves + 1, ..source });
+    /// Records that a BLMOVE, unblocked by the change `source`, has just created the key.
+    pub fn record_move(&mut self, db: u16, key: &[u8], source: Cause) {
+        if let Some(queue) = self.queues.get_mut(&(db, key.into())) {
+            queue.cause = Some(Cause { moves: source.moves + 1, ..source });
         }
     }
 
@@ -221,7 +224,7 @@ impl Waiters {
 
     /// Every key of the database may have changed: SWAPDB.
     pub fn signal_database(&mut self, db: u16) {
-        let mut keys: Vec<_> = self.lines.keys().filter(|(d, _)| *d == db).cloned().collect();
+        let mut keys: Vec<_> = self.queues.keys().filter(|(d, _)| *d == db).cloned().collect();
         keys.sort_unstable();
         for (db, key) in keys {
             self.signal(db, &key);
@@ -229,7 +232,7 @@ impl Waiters {
     }
 
     pub fn has_claims(&self) -> bool {
-        !self.claimed.is_empty()
+        !self.claim_keys.is_empty()
     }
 
     pub fn has_ready(&self) -> bool {
@@ -241,37 +244,37 @@ impl Waiters {
         self.ready.pop_first().map(|(_, name)| name)
     }
 
-    /// Takes a key out of turn. False if it is not ready.
+    /// Takes a ready key out of order. False if it is not ready.
     pub fn take_ready(&mut self, db: u16, key: &[u8]) -> bool {
         self.has_ready()
             && self
-                .lines
+                .queues
                 .get(&(db, key.into()))
-                .is_some_and(|line| self.ready.remove(&line.order).is_some())
+                .is_some_and(|queue| self.ready.remove(&queue.ready_seq).is_some())
     }
 
     #[inline(never)]
     fn make_ready(&mut self, db: u16, key: &[u8], has_changed: bool) {
         let name = (db, Box::from(key));
-        let Some(line) = self.lines.get_mut(&name) else { return };
+        let Some(queue) = self.queues.get_mut(&name) else { return };
         if has_changed {
-            (line.unmet_before, line.cause) = (0, None);
-            if !std::mem::replace(&mut line.is_pending, true) {
-                self.last_order += 1;
-                self.ready.remove(&std::mem::replace(&mut line.order, self.last_order));
+            (queue.unmet_before, queue.cause) = (0, None);
+            if !std::mem::replace(&mut queue.is_pending, true) {
+                self.last_ready_seq += 1;
+                self.ready.remove(&std::mem::replace(&mut queue.ready_seq, self.last_ready_seq));
             }
         }
-        self.ready.insert(line.order, name);
+        self.ready.insert(queue.ready_seq, name);
     }
 
     /// Removes one of a waiter's registrations from a queue.
-    fn remove_one(&mut self, id: LineId, waiter: Waiter) -> Option<Condition> {
-        let mut own = self.by_waiter.range((id, waiter, 0)..(id, waiter, Place::MAX));
-        let (&(.., place), _) = own.next()?;
-        let condition = self.by_waiter.remove(&(id, waiter, place))?;
-        self.by_condition.remove(&(id, condition.clone(), place));
-        if self.heads.remove(&(id, place)).is_some()
-            && let Some((next, _)) = self.next_of(id, &condition, place)
+    fn remove_one(&mut self, id: QueueId, waiter: Waiter) -> Option<Condition> {
+        let mut registrations = self.by_waiter.range((id, waiter, 0)..(id, waiter, Place::MAX));
+        let (&(.., seq), _) = registrations.next()?;
+        let condition = self.by_waiter.remove(&(id, waiter, seq))?;
+        self.by_condition.remove(&(id, condition.clone(), seq));
+        if self.heads.remove(&(id, seq)).is_some()
+            && let Some((next, _)) = self.next_waiter(id, &condition, seq)
         {
             self.heads.insert((id, next), condition.clone());
         }
@@ -280,42 +283,47 @@ impl Waiters {
     }
 
     /// The next waiter with this condition, following `after`.
-    fn next_of(&self, id: LineId, condition: &Condition, after: Place) -> Option<(Place, Waiter)> {
-        let behind = (id, condition.clone(), after + 1)..(id, condition.clone(), Place::MAX);
-        self.by_condition.range(behind).next().map(|((.., place), waiter)| (*place, *waiter))
+    fn next_waiter(
+        &self,
+        id: QueueId,
+        condition: &Condition,
+        after: Place,
+    ) -> Option<(Place, Waiter)> {
+        let later = (id, condition.clone(), after + 1)..(id, condition.clone(), Place::MAX);
+        self.by_condition.range(later).next().map(|((.., seq), waiter)| (*seq, *waiter))
     }
 
-    /// The first waiter following `after` whose condition is met, and the line's new
+    /// The first waiter following `after` whose condition is met, and the queue's new
     /// `unmet_before`.
     fn search(
         &self,
-        line: &Line,
+        queue: &WaitQueue,
         after: Place,
         mut is_met: impl FnMut(&Condition) -> bool,
     ) -> (Option<(Place, Waiter)>, Place) {
         let (mut found, mut first_met) = (None, None);
-        let heads = self.heads.range((line.id, line.unmet_before)..(line.id, Place::MAX));
+        let heads = self.heads.range((queue.id, queue.unmet_before)..(queue.id, Place::MAX));
         for (&(_, head), condition) in heads {
-            if found.is_some_and(|(place, _)| place < head) {
+            if found.is_some_and(|(seq, _)| seq < head) {
                 break;
             }
             if is_met(condition) {
                 first_met.get_or_insert(head);
-                found = found.into_iter().chain(self.next_of(line.id, condition, after)).min();
+                found = found.into_iter().chain(self.next_waiter(queue.id, condition, after)).min();
                 if head > after {
                     break;
                 }
             }
         }
-        (found, first_met.unwrap_or(self.last_place + 1))
+        (found, first_met.unwrap_or(self.last_seq + 1))
     }
 }
 
 impl Shard {
     /// The cause of the last change of a key that has waiters.
     pub fn cause_of(&self, db: u16, key: &[u8]) -> Option<Cause> {
-        let line = self.waiters.lines.get(&(db, key.into()))?;
-        Some(line.cause.unwrap_or(Cause { root: (self.id(), line.order), moves: 0 }))
+        let queue = self.waiters.queues.get(&(db, key.into()))?;
+        Some(queue.cause.unwrap_or(Cause { root: (self.id(), queue.ready_seq), moves: 0 }))
     }
 
     /// The first waiter following `after` that the key can serve now. Pass 0 to start.
@@ -327,27 +335,32 @@ impl Shard {
         now_ms: i64,
     ) -> Option<(Place, Waiter)> {
         let name = (db, Box::from(key));
-        let line = self.waiters.lines.get(&name)?;
-        let (found, unmet_before) = self.waiters.search(line, after, self.judge(&name, now_ms));
-        let line = self.waiters.lines.get_mut(&name)?;
-        (line.unmet_before, line.is_pending) = (unmet_before, found.is_some());
+        let queue = self.waiters.queues.get(&name)?;
+        let (found, unmet_before) =
+            self.waiters.search(queue, after, self.condition_checker(&name, now_ms));
+        let queue = self.waiters.queues.get_mut(&name)?;
+        (queue.unmet_before, queue.is_pending) = (unmet_before, found.is_some());
         found
     }
 
     /// Signals the streams whose pending entries have become idle enough for a blocked reader.
     pub fn signal_claims(&mut self, now_ms: i64) {
-        let Waiters { lines, heads, claimed, .. } = &self.waiters;
+        let Waiters { queues, heads, claim_keys, .. } = &self.waiters;
         let is_due = |name: &&DatabaseKey| {
-            let Some(line) = lines.get(*name) else { return false };
-            let own = heads.range((line.id, 0)..(line.id, Place::MAX));
-            own.map(|(_, condition)| condition).any(self.judge(name, now_ms))
+            let Some(queue) = queues.get(*name) else { return false };
+            let queue_heads = heads.range((queue.id, 0)..(queue.id, Place::MAX));
+            queue_heads.map(|(_, condition)| condition).any(self.condition_checker(name, now_ms))
         };
-        let due: Vec<_> = claimed.iter().filter(is_due).cloned().collect();
+        let due: Vec<_> = claim_keys.iter().filter(is_due).cloned().collect();
         due.iter().for_each(|(db, key)| self.waiters.signal(*db, key));
     }
 
     /// Returns a predicate that tests conditions against the key's value.
-    fn judge(&self, (db, key): &DatabaseKey, now_ms: i64) -> impl Fn(&Condition) -> bool {
+    fn condition_checker(
+        &self,
+        (db, key): &DatabaseKey,
+        now_ms: i64,
+    ) -> impl Fn(&Condition) -> bool {
         let value = self.live_value(*db, self.database(*db).table.hash(key), key, now_ms);
         move |(awaited, reading): &Condition| awaited.is_served(reading.as_ref(), value, now_ms)
     }

@@ -34,7 +34,7 @@ pub struct Watched {
 }
 
 /// The size of a tree slot, assuming half-full nodes.
-const PLACE_BYTES: usize = size_of::<(Box<[u8]>, WatchedKey)>() * 2;
+const TREE_SLOT_BYTES: usize = size_of::<(Box<[u8]>, WatchedKey)>() * 2;
 
 impl Watched {
     pub fn memory_bytes(&self) -> usize {
@@ -52,7 +52,7 @@ impl Watched {
         let watched = self.keys.entry(db).or_default().entry(key.into()).or_insert(fresh);
         watched.watchers += 1;
         if watched.watchers == 1 {
-            self.key_bytes += alloc_size(key.len()) + PLACE_BYTES;
+            self.key_bytes += alloc_size(key.len()) + TREE_SLOT_BYTES;
         }
         watched.version
     }
@@ -66,7 +66,7 @@ impl Watched {
         if watched.watchers == 0 {
             keys.remove(key);
             self.keys.retain(|_, keys| !keys.is_empty());
-            self.key_bytes -= alloc_size(key.len()) + PLACE_BYTES;
+            self.key_bytes -= alloc_size(key.len()) + TREE_SLOT_BYTES;
         }
         same
     }

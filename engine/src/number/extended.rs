@@ -50,7 +50,7 @@ impl Extended {
     }
 
     /// An integer that orders as the number does.
-    pub fn rank(self) -> i128 {
+    pub fn sort_key(self) -> i128 {
         let (negative, magnitude) = match self {
             Finite { negative, mantissa, exponent } => {
                 (negative, i128::from(exponent - EXPONENT_MIN) << 64 | i128::from(mantissa))
@@ -153,8 +153,8 @@ fn round(negative: bool, value: u128, exponent: i32) -> Extended {
     let bits = 128 - value.leading_zeros() as i32;
     let mut exponent_out = (exponent + bits - 64).max(EXPONENT_MIN);
     let mut mantissa = match exponent_out - exponent {
-        cut @ 1.. => shift_right_rounding(value, cut.unsigned_abs()),
-        cut => value << cut.unsigned_abs(),
+        shift @ 1.. => shift_right_rounding(value, shift.unsigned_abs()),
+        shift => value << shift.unsigned_abs(),
     };
     if mantissa >> 64 != 0 {
         mantissa >>= 1;
@@ -198,8 +198,9 @@ fn parse_exponent(text: &[u8]) -> Option<i64> {
     if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
         return None;
     }
-    const FAR: i64 = 1_000_000;
-    let value = digits.iter().fold(0, |value, d| (value * 10 + i64::from(d - b'0')).min(FAR));
+    const EXPONENT_CLAMP: i64 = 1_000_000;
+    let value =
+        digits.iter().fold(0, |value, d| (value * 10 + i64::from(d - b'0')).min(EXPONENT_CLAMP));
     Some(if negative { -value } else { value })
 }
 
@@ -220,8 +221,8 @@ fn split_number(text: &[u8], mark: u8, is_digit: fn(&u8) -> bool) -> Option<(Vec
 
 /// The nearest number. `None` for invalid text or underflow to 0.
 fn parse_decimal(negative: bool, text: &[u8]) -> Option<Extended> {
-    let (digits, behind, exponent) = split_number(text, b'e', u8::is_ascii_digit)?;
-    let mut exponent = exponent - behind;
+    let (digits, fraction_len, exponent) = split_number(text, b'e', u8::is_ascii_digit)?;
+    let mut exponent = exponent - fraction_len;
     let Some(first) = digits.iter().position(|d| *d != b'0') else {
         return Some(Finite { negative, mantissa: 0, exponent: EXPONENT_MIN });
     };
@@ -240,11 +241,11 @@ fn parse_decimal(negative: bool, text: &[u8]) -> Option<Extended> {
     let scaled = if exponent >= 0 { &mut numerator } else { &mut denominator };
     scaled.multiply_by_power_of_ten(exponent.unsigned_abs());
     let number = divide(negative, numerator, denominator);
-    (number.compare_nothing() != Ordering::Equal).then_some(number)
+    (number.compare_abs_to_zero() != Ordering::Equal).then_some(number)
 }
 
 impl Extended {
-    fn compare_nothing(self) -> Ordering {
+    fn compare_abs_to_zero(self) -> Ordering {
         match self {
             Finite { mantissa, .. } => mantissa.cmp(&0),
             Infinite { .. } => Ordering::Greater,
@@ -276,8 +277,8 @@ fn divide(negative: bool, mut numerator: Natural, mut denominator: Natural) -> E
 }
 
 fn parse_hexadecimal(negative: bool, text: &[u8]) -> Option<Extended> {
-    let (digits, behind, exponent) = split_number(text, b'p', u8::is_ascii_hexdigit)?;
-    let mut exponent = exponent - 4 * behind;
+    let (digits, fraction_len, exponent) = split_number(text, b'p', u8::is_ascii_hexdigit)?;
+    let mut exponent = exponent - 4 * fraction_len;
     let (mut value, mut sticky) = (0u128, false);
     for digit in digits {
         let digit = (digit as char).to_digit(16)?;
@@ -294,7 +295,7 @@ fn parse_hexadecimal(negative: bool, text: &[u8]) -> Option<Extended> {
     // Beyond this range, any mantissa overflows or underflows.
     let exponent = exponent.clamp(-40_000, 40_000) as i32;
     let number = round(negative, value | u128::from(sticky), exponent);
-    (number.compare_nothing() != Ordering::Equal).then_some(number)
+    (number.compare_abs_to_zero() != Ordering::Equal).then_some(number)
 }
 
 /// An arbitrary-precision natural number: little-endian limbs, with no leading zero limb.
@@ -400,8 +401,8 @@ impl Natural {
     fn subtract(&mut self, other: &Natural) {
         let mut borrow = 0i64;
         for at in 0..self.0.len() {
-            let take = i64::from(other.0.get(at).copied().unwrap_or(0));
-            let value = i64::from(self.0[at]) - take - borrow;
+            let subtrahend = i64::from(other.0.get(at).copied().unwrap_or(0));
+            let value = i64::from(self.0[at]) - subtrahend - borrow;
             borrow = i64::from(value < 0);
             self.0[at] = value as u32;
         }

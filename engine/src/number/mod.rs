@@ -85,7 +85,7 @@ fn parse_magnitude(text: &[u8]) -> Option<(f64, Fit)> {
         _ => return None,
     };
     let is_number = matches!(magnitude[0], b'0'..=b'9' | b'.');
-    let vanished = || {
+    let has_nonzero_digit = || {
         let (digits, mark): (_, [u8; 2]) = match magnitude {
             [b'0', b'x' | b'X', hex @ ..] => (hex, *b"pP"),
             _ => (magnitude, *b"eE"),
@@ -95,7 +95,7 @@ fn parse_magnitude(text: &[u8]) -> Option<(f64, Fit)> {
     };
     let fit = match value {
         _ if value.is_infinite() && is_number => Fit::OutOfRange,
-        _ if value == 0.0 && vanished() => Fit::OutOfRange,
+        _ if value == 0.0 && has_nonzero_digit() => Fit::OutOfRange,
         _ if value.is_subnormal() => Fit::Subnormal,
         _ => Fit::Normal,
     };
@@ -107,18 +107,28 @@ fn parse_hex_f64(text: &[u8]) -> Option<f64> {
         Some(at) => (&text[..at], std::str::from_utf8(&text[at + 1..]).ok()?.parse::<i32>().ok()?),
         None => (text, 0),
     };
-    let (mut value, mut scale, mut seen, mut point) = (0f64, 0i32, false, false);
+    let (mut mantissa, mut exponent) = (0u64, i64::from(exponent));
+    let (mut has_digit, mut is_fraction) = (false, false);
     for &b in digits {
-        if b == b'.' && !point {
-            point = true;
+        if b == b'.' && !is_fraction {
+            is_fraction = true;
             continue;
         }
-        let digit = (b as char).to_digit(16)?;
-        value = value * 16.0 + f64::from(digit);
-        seen = true;
-        scale -= if point { 4 } else { 0 };
+        let digit = u64::from((b as char).to_digit(16)?);
+        if mantissa >> 60 == 0 {
+            mantissa = mantissa << 4 | digit;
+        } else {
+            // Further digits only break ties in rounding.
+            mantissa |= digit.min(1);
+            exponent += 4;
+        }
+        has_digit = true;
+        exponent -= if is_fraction { 4 } else { 0 };
     }
-    seen.then(|| value * 2f64.powi(scale.saturating_add(exponent)))
+    // All factors are finite, and the powers are not 0, so the product cannot be NaN.
+    let exponent = exponent.clamp(-2000, 2000) as i32;
+    has_digit
+        .then(|| mantissa as f64 * 2f64.powi(exponent / 2) * 2f64.powi(exponent - exponent / 2))
 }
 
 /// Prints a double as Redis 7 does in replies: integers without a point, else the shortest text
@@ -221,6 +231,11 @@ mod tests {
             ("0x1p-1080", None),
             ("0xap-1090", None),
             ("0x1p1080", None),
+            ("0x0p2000", Some(0.0)),
+            ("0x1p-1074", Some(5e-324)),
+            ("0x.8p1024", Some(2f64.powi(1023))),
+            (&format!("0x1{}p-2000", "0".repeat(500)), Some(1.0)),
+            ("0x1.00000000000008000001", Some(1.0 + f64::EPSILON)),
             (" 1", None),
             ("1\0", None),
             ("", None),

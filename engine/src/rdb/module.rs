@@ -18,24 +18,24 @@ const STRING: u64 = 5;
 const ALPHABET: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 const VERSION_BITS: u32 = 10;
 
-const PART: &str = "data of a module";
+const ERROR_CONTEXT: &str = "data of a module";
 
 pub struct ModuleReader<'i, 'a>(&'i mut Input<'a>);
 
 impl<'a> ModuleReader<'_, 'a> {
     /// Redis stores signed integers the same way, in two's complement.
     pub fn unsigned(&mut self) -> Result<u64> {
-        require(matches!(self.0.length()?, SIGNED | UNSIGNED), PART)?;
+        require(matches!(self.0.length()?, SIGNED | UNSIGNED), ERROR_CONTEXT)?;
         self.0.length()
     }
 
     pub fn double(&mut self) -> Result<f64> {
-        require(self.0.length()? == DOUBLE, PART)?;
+        require(self.0.length()? == DOUBLE, ERROR_CONTEXT)?;
         self.0.unsigned(8).map(f64::from_bits)
     }
 
     pub fn string(&mut self) -> Result<Cow<'a, [u8]>> {
-        require(self.0.length()? == STRING, PART)?;
+        require(self.0.length()? == STRING, ERROR_CONTEXT)?;
         self.0.string()
     }
 }
@@ -84,7 +84,7 @@ pub(super) fn read(input: &mut Input<'_>) -> Result<Extension> {
     skip(&mut input.clone())?;
     let (kind, version) = find(input.length()?).ok_or(RdbError::UnknownType(kind::MODULE))?;
     let value = (kind.read_rdb)(&mut ModuleReader(input), version)?;
-    require(input.length()? == END, PART).map(|()| value)
+    require(input.length()? == END, ERROR_CONTEXT).map(|()| value)
 }
 
 /// The type and encoding version of an id, if they are supported.
@@ -103,7 +103,7 @@ pub(super) fn skip(input: &mut Input<'_>) -> Result<()> {
             FLOAT => input.take(4).map(drop)?,
             DOUBLE => input.take(8).map(drop)?,
             STRING => input.skip_string().map(drop)?,
-            _ => return Err(RdbError::Malformed(PART)),
+            _ => return Err(RdbError::Malformed(ERROR_CONTEXT)),
         }
     }
 }

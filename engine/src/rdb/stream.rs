@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use super::input::Input;
 use super::packed::{Container, Packed};
-use super::walk::{Item, Visit, counted};
+use super::walk::{Item, Visit, read_counted};
 use super::{RdbError, Result, kind, require};
 use crate::value::stream::{Delivery, Edit, Element, Id, Idempotence, Sequence, UNKNOWN, Words};
 
@@ -24,13 +24,13 @@ type Unclaimed = BTreeMap<Id, Delivery>;
 
 pub fn walk(input: &mut Input<'_>, kind: u8, visit: Visit<'_>) -> Result<()> {
     let (mut len, mut first_id) = (0, Id::MAX);
-    counted(input, |input| node(input, &mut first_id, visit).map(|live| len += live))?;
+    read_counted(input, |input| read_node(input, &mut first_id, visit).map(|live| len += live))?;
     // Early writers stored a wrong length, and Redis 7.0 and Valkey load their files.
     require(input.length()? == len || kind == kind::STREAM_1, "length of a stream")?;
-    let (last_id, mut max_deleted_id, mut entries_added) = (id(input)?, Id::ZERO, len);
+    let (last_id, mut max_deleted_id, mut entries_added) = (read_id(input)?, Id::ZERO, len);
     if kind >= kind::STREAM_2 {
         // The first id follows from the entries.
-        (_, max_deleted_id, entries_added) = (id(input)?, id(input)?, input.length()?);
+        (_, max_deleted_id, entries_added) = (read_id(input)?, read_id(input)?, input.length()?);
     }
     require((len..=i64::MAX as u64).contains(&entries_added), "counter of a stream")?;
     visit(Item::Stream(Edit::SetCounters { last_id, max_deleted_id, entries_added }))?;
@@ -40,17 +40,17 @@ pub fn walk(input: &mut Input<'_>, kind: u8, visit: Visit<'_>) -> Result<()> {
         _ if id <= first_id => i64::from(id == first_id),
         _ => UNKNOWN,
     };
-    counted(input, |input| group(input, kind, estimate, visit))?;
-    if kind >= kind::STREAM_4 { idempotence(input, visit) } else { Ok(()) }
+    read_counted(input, |input| read_group(input, kind, estimate, visit))?;
+    if kind >= kind::STREAM_4 { read_idempotence(input, visit) } else { Ok(()) }
 }
 
 /// Returns the number of entries that are not deleted.
-fn node(input: &mut Input<'_>, first_id: &mut Id, visit: Visit<'_>) -> Result<u64> {
+fn read_node(input: &mut Input<'_>, first_id: &mut Id, visit: Visit<'_>) -> Result<u64> {
     let base = <[u8; 16]>::try_from(&*input.string()?).map_err(|_| RdbError::Malformed(NODE))?;
     let (base, bytes) = (Id::from(u128::from_be_bytes(base)), input.string()?);
     let mut node = Packed::open(Container::Listpack, &bytes)?;
     let (announced, shared_count) = ([node.integer()?, node.integer()?], node.integer()?);
-    let (mut shared, mut own, mut values) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut shared, mut entry_fields, mut values) = (Vec::new(), Vec::new(), Vec::new());
     (0..shared_count).try_for_each(|_| node.word().map(|field| field.put(&mut shared)))?;
     require(node.integer()? == 0, NODE)?;
     let (mut live, mut deleted) = (0, 0);
@@ -58,18 +58,18 @@ fn node(input: &mut Input<'_>, first_id: &mut Id, visit: Visit<'_>) -> Result<u6
         let flags = node.integer()?;
         let ms = base.ms.wrapping_add_signed(node.integer()?);
         let id = Id { ms, seq: base.seq.wrapping_add_signed(node.integer()?) };
-        let shares = flags & SHARED_FIELDS != 0;
-        let count = if shares { shared_count } else { node.integer()? };
-        own.clear();
+        let shares_fields = flags & SHARED_FIELDS != 0;
+        let count = if shares_fields { shared_count } else { node.integer()? };
+        entry_fields.clear();
         values.clear();
         for _ in 0..count {
-            if !shares {
-                node.word()?.put(&mut own);
+            if !shares_fields {
+                node.word()?.put(&mut entry_fields);
             }
             node.word()?.put(&mut values);
         }
         require(
-            count > 0 && node.integer()? == if shares { 3 + count } else { 4 + 2 * count },
+            count > 0 && node.integer()? == if shares_fields { 3 + count } else { 4 + 2 * count },
             NODE,
         )?;
         if flags & DELETED != 0 {
@@ -78,41 +78,45 @@ fn node(input: &mut Input<'_>, first_id: &mut Id, visit: Visit<'_>) -> Result<u6
         }
         live += 1;
         *first_id = id.min(*first_id);
-        input.expand(if shares { shared.len() as u64 } else { 0 })?;
-        let fields = Words::new(if shares { &shared } else { &own });
+        input.expand(if shares_fields { shared.len() as u64 } else { 0 })?;
+        let fields = Words::new(if shares_fields { &shared } else { &entry_fields });
         visit(Item::Stream(Edit::Add { id, fields, values: Words::new(&values) }))?;
     }
     require([live, deleted] == announced, NODE).map(|()| live as u64)
 }
 
-fn group(
+fn read_group(
     input: &mut Input<'_>,
     kind: u8,
     estimate: impl Fn(Id) -> i64,
     visit: Visit<'_>,
 ) -> Result<()> {
-    let (group, last_id) = (&*input.string()?, id(input)?);
+    let (group, last_id) = (&*input.string()?, read_id(input)?);
     let entries_read =
         if kind >= kind::STREAM_2 { input.length()? as i64 } else { estimate(last_id) };
     require(entries_read >= UNKNOWN, "counter of a group")?;
     visit(Item::Stream(Edit::SetGroup { group, last_id, entries_read }))?;
     let mut unclaimed = Unclaimed::new();
-    counted(input, |input| {
-        let delivery =
-            Delivery { id: raw_id(input)?, at_ms: time_ms(input)?, count: input.length()? };
+    read_counted(input, |input| {
+        let delivery = Delivery {
+            id: read_raw_id(input)?,
+            at_ms: read_time_ms(input)?,
+            count: input.length()?,
+        };
         require(unclaimed.insert(delivery.id, delivery).is_none(), PENDING)
     })?;
     let mut set_consumer = |consumer: &[u8], seen_ms, active_ms, claimed: &[u8]| {
         let deliveries = Sequence::new(claimed);
         visit(Item::Stream(Edit::SetConsumer { group, consumer, seen_ms, active_ms, deliveries }))
     };
-    counted(input, |input| {
-        let (name, seen_ms) = (input.string()?, time_ms(input)?);
-        let active_ms = if kind >= kind::STREAM_3 { time_ms(input)? } else { seen_ms };
-        set_consumer(&name, seen_ms, active_ms, &claim(input, &mut unclaimed)?)
+    read_counted(input, |input| {
+        let (name, seen_ms) = (input.string()?, read_time_ms(input)?);
+        let active_ms = if kind >= kind::STREAM_3 { read_time_ms(input)? } else { seen_ms };
+        set_consumer(&name, seen_ms, active_ms, &read_claimed(input, &mut unclaimed)?)
     })?;
     // XNACK leaves entries without an owner.
-    let ownerless = if kind >= kind::STREAM_5 { claim(input, &mut unclaimed)? } else { Vec::new() };
+    let ownerless =
+        if kind >= kind::STREAM_5 { read_claimed(input, &mut unclaimed)? } else { Vec::new() };
     if !ownerless.is_empty() {
         visit(Item::Stream(Edit::Release { group, deliveries: Sequence::new(&ownerless) }))?;
     }
@@ -120,27 +124,31 @@ fn group(
 }
 
 /// Reads a list of ids and packs their deliveries.
-fn claim(input: &mut Input<'_>, unclaimed: &mut Unclaimed) -> Result<Vec<u8>> {
+fn read_claimed(input: &mut Input<'_>, unclaimed: &mut Unclaimed) -> Result<Vec<u8>> {
     let mut claimed = Vec::new();
-    counted(input, |input| {
-        let delivery = unclaimed.remove(&raw_id(input)?).ok_or(RdbError::Malformed(PENDING));
+    read_counted(input, |input| {
+        let delivery = unclaimed.remove(&read_raw_id(input)?).ok_or(RdbError::Malformed(PENDING));
         delivery.map(|delivery| delivery.put(&mut claimed))
     })?;
     Ok(claimed)
 }
 
-fn idempotence(input: &mut Input<'_>, visit: Visit<'_>) -> Result<()> {
+fn read_idempotence(input: &mut Input<'_>, visit: Visit<'_>) -> Result<()> {
     let (duration_s, len_max, default) = (input.length()?, input.length()?, Idempotence::default());
     let in_range = |bound| (1..=u64::from(u32::MAX)).contains(&bound);
     require(in_range(duration_s) && in_range(len_max), "bound of idempotent ids")?;
     let counters = |added, duplicates| {
         Item::Stream(Edit::SetIdempotence { duration_s, len_max, added, duplicates })
     };
-    counted(input, |input| {
+    read_counted(input, |input| {
         visit(counters(0, 0))?;
         let producer = &*input.string()?;
-        counted(input, |input| {
-            visit(Item::Stream(Edit::Remember { producer, name: &input.string()?, id: id(input)? }))
+        read_counted(input, |input| {
+            visit(Item::Stream(Edit::Remember {
+                producer,
+                name: &input.string()?,
+                id: read_id(input)?,
+            }))
         })
     })?;
     let (added, duplicates) = (input.length()?, input.length()?);
@@ -149,15 +157,15 @@ fn idempotence(input: &mut Input<'_>, visit: Visit<'_>) -> Result<()> {
     if unused { Ok(()) } else { visit(counters(added, duplicates)) }
 }
 
-fn time_ms(input: &mut Input<'_>) -> Result<i64> {
+fn read_time_ms(input: &mut Input<'_>) -> Result<i64> {
     let at_ms = input.signed(8)?;
     require(at_ms >= UNKNOWN, "time in a group").map(|()| at_ms)
 }
 
-fn id(input: &mut Input<'_>) -> Result<Id> {
+fn read_id(input: &mut Input<'_>) -> Result<Id> {
     Ok(Id { ms: input.length()?, seq: input.length()? })
 }
 
-fn raw_id(input: &mut Input<'_>) -> Result<Id> {
+fn read_raw_id(input: &mut Input<'_>) -> Result<Id> {
     Ok(Id { ms: input.big_endian(8)?, seq: input.big_endian(8)? })
 }

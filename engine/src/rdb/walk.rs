@@ -1,4 +1,4 @@
-//! A value in any encoding, read as a sequence of items.
+//! Decodes an RDB value of any encoding, and passes its items to a visitor.
 
 use super::input::Input;
 use super::packed::Container::{self, Intset, Listpack, Ziplist, Zipmap};
@@ -45,28 +45,32 @@ pub fn walk(input: &mut Input<'_>, encoding: Encoding, visit: Visit<'_>) -> Resu
         }
         kind::STRING => visit(Item::String(&input.string()?)),
         kind::MODULE => visit(Item::Extension(&module::read(input)?)),
-        kind::LIST => counted(input, |input| visit(Item::ListElement(&input.string()?))),
-        kind::LIST_ZIPLIST => packed(input, Ziplist, list_element, visit),
-        kind::LIST_ZIPLISTS => counted(input, |input| packed(input, Ziplist, list_element, visit)),
-        kind::LIST_NODES => counted(input, |input| match input.length()? {
+        kind::LIST => read_counted(input, |input| visit(Item::ListElement(&input.string()?))),
+        kind::LIST_ZIPLIST => read_packed(input, Ziplist, list_element, visit),
+        kind::LIST_ZIPLISTS => {
+            read_counted(input, |input| read_packed(input, Ziplist, list_element, visit))
+        }
+        kind::LIST_NODES => read_counted(input, |input| match input.length()? {
             PLAIN_NODE => visit(Item::ListElement(&input.string()?)),
-            PACKED_NODE => packed(input, Listpack, list_element, visit),
+            PACKED_NODE => read_packed(input, Listpack, list_element, visit),
             _ => Err(RdbError::Malformed("node of a list")),
         }),
-        kind::SET => counted(input, |input| visit(Item::SetMember(&input.string()?))),
-        kind::SET_INTSET => packed(input, Intset, set_member, visit),
-        kind::SET_LISTPACK => packed(input, Listpack, set_member, visit),
-        kind::ZSET | kind::ZSET_TEXT => {
-            counted(input, |input| visit(Item::Scored(&input.string()?, score(input, encoding)?)))
-        }
-        kind::ZSET_ZIPLIST => packed(input, Ziplist, scored_member, visit),
-        kind::ZSET_LISTPACK => packed(input, Listpack, scored_member, visit),
+        kind::SET => read_counted(input, |input| visit(Item::SetMember(&input.string()?))),
+        kind::SET_INTSET => read_packed(input, Intset, set_member, visit),
+        kind::SET_LISTPACK => read_packed(input, Listpack, set_member, visit),
+        kind::ZSET | kind::ZSET_TEXT => read_counted(input, |input| {
+            visit(Item::Scored(&input.string()?, score(input, encoding)?))
+        }),
+        kind::ZSET_ZIPLIST => read_packed(input, Ziplist, scored_member, visit),
+        kind::ZSET_LISTPACK => read_packed(input, Listpack, scored_member, visit),
         kind::HASH | kind::HASH_DEADLINES | kind::HASH_DELAYS => hash_table(input, encoding, visit),
-        kind::HASH_ZIPMAP => packed(input, Zipmap, pair, visit),
-        kind::HASH_ZIPLIST => packed(input, Ziplist, pair, visit),
-        kind::HASH_LISTPACK => packed(input, Listpack, pair, visit),
-        kind::HASH_TRIPLES_1 => packed(input, Listpack, triple, visit),
-        kind::HASH_TRIPLES_2 => input.take(8).and_then(|_| packed(input, Listpack, triple, visit)),
+        kind::HASH_ZIPMAP => read_packed(input, Zipmap, pair, visit),
+        kind::HASH_ZIPLIST => read_packed(input, Ziplist, pair, visit),
+        kind::HASH_LISTPACK => read_packed(input, Listpack, pair, visit),
+        kind::HASH_TRIPLES_1 => read_packed(input, Listpack, triple, visit),
+        kind::HASH_TRIPLES_2 => {
+            input.take(8).and_then(|_| read_packed(input, Listpack, triple, visit))
+        }
         kind if encoding.is_stream() => stream::walk(input, kind, visit),
         kind => Err(RdbError::UnknownType(kind)),
     }
@@ -76,25 +80,27 @@ pub fn walk(input: &mut Input<'_>, encoding: Encoding, visit: Visit<'_>) -> Resu
 /// Otherwise it returns false and reads nothing.
 pub fn skip_packed(input: &mut Input<'_>, encoding: Encoding) -> bool {
     use kind::{HASH_LISTPACK, SET_INTSET, SET_LISTPACK, STRING, ZSET_LISTPACK};
-    let mut behind = input.clone();
+    let mut lookahead = input.clone();
     let is_skipped =
         matches!(encoding.kind, STRING | SET_INTSET | SET_LISTPACK | ZSET_LISTPACK | HASH_LISTPACK)
-            && behind.skip_string().is_ok_and(|len| len > EMPTY_BYTES_MAX || encoding.is_string());
+            && lookahead
+                .skip_string()
+                .is_ok_and(|len| len > EMPTY_BYTES_MAX || encoding.is_string());
     if is_skipped {
-        *input = behind;
+        *input = lookahead;
     }
     is_skipped
 }
 
 /// Reads a count and that many parts. Each part consumes input, which bounds the loop.
-pub(super) fn counted(
+pub(super) fn read_counted(
     input: &mut Input<'_>,
     mut part: impl FnMut(&mut Input<'_>) -> Result<()>,
 ) -> Result<()> {
     (0..input.length()?).try_for_each(|_| part(input))
 }
 
-fn packed(
+fn read_packed(
     input: &mut Input<'_>,
     container: Container,
     item: fn(&mut Packed<'_>, Visit<'_>) -> Result<()>,
@@ -133,7 +139,7 @@ fn hash_table(input: &mut Input<'_>, encoding: Encoding, visit: Visit<'_>) -> Re
     let expires = encoding.kind != kind::HASH;
     let time_follows = expires && encoding.version >= VALKEY_9;
     let earliest_ms = if encoding.kind == kind::HASH_DELAYS { input.signed(8)? } else { 1 };
-    counted(input, |input| {
+    read_counted(input, |input| {
         let delay = if expires && !time_follows { input.length()? } else { 0 };
         let (name, value) = (&input.string()?, &input.string()?);
         let at_ms = match delay {
@@ -146,9 +152,9 @@ fn hash_table(input: &mut Input<'_>, encoding: Encoding, visit: Visit<'_>) -> Re
 }
 
 /// Valkey allows expiry times after the year 10889. They are clamped.
-fn deadline(at_ms: i64, none: i64) -> Result<Option<i64>> {
-    require(at_ms >= none, "deadline of a field")?;
-    Ok((at_ms != none).then_some(at_ms.min(DEADLINE_MS_MAX)))
+fn deadline(at_ms: i64, sentinel: i64) -> Result<Option<i64>> {
+    require(at_ms >= sentinel, "deadline of a field")?;
+    Ok((at_ms != sentinel).then_some(at_ms.min(DEADLINE_MS_MAX)))
 }
 
 fn score(input: &mut Input<'_>, encoding: Encoding) -> Result<f64> {

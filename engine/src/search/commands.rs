@@ -9,7 +9,7 @@ use search::rows::Partial;
 use search::scan::Cutoff;
 
 use super::catalog::{UNKNOWN_TO_DROP, removal};
-use super::{NO_ROOM, ShardQuery, write_result};
+use super::{BACKFILL_OOM, ShardQuery, write_result};
 use crate::args::Args;
 use crate::command::call::Call;
 use crate::command::spec::CommandSpec;
@@ -79,12 +79,12 @@ pub fn drop_with_documents(call: &mut Call<'_, '_>) -> CommandResult {
     })?;
     let (_, rows) = partial.best(&request);
     settings.entry.check_words(rows.iter().map(|row| row.key.len() + EFFECT_BYTES).sum())?;
-    let first =
+    let system_shard =
         call.space.shards.get_mut(SYSTEM_SHARD.into()).expect("the command holds all shards");
-    first.edit_system(
+    system_shard.edit_system(
         settings,
         Section::Indexes,
-        removal(first.system.records().table(Section::Indexes), &schema.name),
+        removal(system_shard.system.records().table(Section::Indexes), &schema.name),
     )?;
     rows.iter().for_each(|row| _ = call.space.delete(row.key));
     call.reply.ok();
@@ -94,17 +94,17 @@ pub fn drop_with_documents(call: &mut Call<'_, '_>) -> CommandResult {
 /// As in Redis, a flush of database 0 drops the indexes.
 pub fn drop_all(space: &mut Space<'_>) -> CommandResult {
     let settings = space.settings;
-    let Some(first) = space.scoped_shards().find(|shard| shard.id() == SYSTEM_SHARD) else {
+    let Some(system_shard) = space.scoped_shards().find(|shard| shard.id() == SYSTEM_SHARD) else {
         return Ok(());
     };
-    let edits = first
+    let edits = system_shard
         .system
         .records()
         .table(Section::Indexes)
         .keys()
         .map(|name| (name.clone(), None))
         .collect();
-    first.edit_system(settings, Section::Indexes, edits)
+    system_shard.edit_system(settings, Section::Indexes, edits)
 }
 
 pub fn list(call: &mut Call<'_, '_>) -> CommandResult {
@@ -193,16 +193,16 @@ fn scan_all(
     budget: &mut Budget,
 ) -> search::Result<Partial> {
     let (mut all, count, now_ms) = (Partial::default(), space.shards.count(), space.now_ms());
-    let (mut cutoff, mut room_bytes) = (Cutoff::default(), space.settings.backfill_room_bytes);
+    let (mut cutoff, mut spare_bytes) = (Cutoff::default(), space.settings.backfill_spare_bytes);
     for shard in space.shards.held_mut() {
         let result = ShardQuery::default().run(
             (shard, count),
             &space.settings.catalog,
             (request, statistics, &mut cutoff),
             now_ms,
-            (budget, &mut room_bytes),
+            (budget, &mut spare_bytes),
         )?;
-        all.merge(result.ok_or(if budget.is_spent() { OVER_BUDGET } else { NO_ROOM })?);
+        all.merge(result.ok_or(if budget.is_spent() { OVER_BUDGET } else { BACKFILL_OOM })?);
         if all.bytes() > RESULT_BYTES_MAX {
             return Err(search::scan::too_large());
         }

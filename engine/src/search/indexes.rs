@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use search::Budget;
 use search::index::{Cause, Index};
+use search::limits::RETAINED_BYTES_MIN;
 use search::request::{Command, Request};
 use search::rows::Partial;
 use search::scan::{Cutoff, Scan, View};
@@ -22,12 +23,15 @@ use super::documents::Keys;
 use crate::keyspace::Shard;
 use crate::system::Table;
 
-/// With a longer queue, as at a follower that catches up, a backfill is cheaper.
+/// With a longer queue, as at a follower that catches up, a backfill (reindexing all keys) is
+/// cheaper.
 const QUEUED_KEYS_MAX: usize = 1 << 20;
 
 /// The error of a query that would wait for memory.
-pub const NO_ROOM: &str =
+pub const BACKFILL_OOM: &str =
     "OOM the backfill of the index is paused: raise maxmemory, or delete keys";
+const SNAPSHOT_TOO_LARGE: &str =
+    "OOM too many documents changed while the query ran: retry it, or raise maxmemory";
 
 type Key = SmallVec<[u8; 32]>;
 
@@ -36,7 +40,7 @@ pub struct Indexes {
     /// The definitions that `active` follows.
     table: Table,
     /// By name.
-    active: Vec<Active>,
+    active: Vec<ActiveIndex>,
     queue: VecDeque<Key>,
     /// The database was replaced, so all indexes are outdated.
     is_reset: bool,
@@ -44,11 +48,12 @@ pub struct Indexes {
     retired: Vec<Index>,
     /// Maintenance has found nothing to do since the last change.
     is_idle: bool,
-    /// The part of the shard's `data_bytes`.
+    /// The memory counted in the shard's `data_bytes`, and the memory waiting to be freed.
     bytes: usize,
+    pub(crate) garbage_bytes: usize,
 }
 
-struct Active {
+struct ActiveIndex {
     index: Index,
     backfill: Option<Backfill>,
 }
@@ -71,9 +76,9 @@ pub struct ShardQuery {
 
 impl Indexes {
     #[inline(never)]
-    fn note_change(&mut self, db: u16, key: &[u8]) {
-        let is_known = self.is_reset || self.queue.back().is_some_and(|last| **last == *key);
-        if db == 0 && !is_known && self.active.iter().any(|it| it.index.schema.covers(key)) {
+    fn queue_change(&mut self, db: u16, key: &[u8]) {
+        let is_queued = self.is_reset || self.queue.back().is_some_and(|last| **last == *key);
+        if db == 0 && !is_queued && self.active.iter().any(|it| it.index.schema.covers(key)) {
             self.queue.push_back(key.into());
             (self.is_reset, self.is_idle) = (self.queue.len() >= QUEUED_KEYS_MAX, false);
         }
@@ -91,7 +96,7 @@ impl Indexes {
         (self.active[at].index.schema.id == schema.id).then_some(at)
     }
 
-    fn follow(&mut self, catalog: &Catalog, keys: &Keys<'_>) {
+    fn sync_with_catalog(&mut self, catalog: &Catalog, keys: &Keys<'_>) {
         let is_reset = std::mem::take(&mut self.is_reset);
         let outdated =
             self.active.extract_if(.., |it| is_reset || !catalog.contains(&it.index.schema));
@@ -102,19 +107,19 @@ impl Indexes {
         for (at, schema) in catalog.schemas().enumerate() {
             if self.position(schema).is_none() {
                 let index = Index::new(schema.clone(), keys.table.hash(&schema.record));
-                self.active.insert(at, Active { index, backfill: Some(Backfill::default()) });
+                self.active.insert(at, ActiveIndex { index, backfill: Some(Backfill::default()) });
             }
         }
         (self.table, self.is_idle) = (catalog.table.clone(), false);
     }
 
     fn index_queued(&mut self, keys: &Keys<'_>, budget: &mut Budget) {
-        self.active.iter_mut().for_each(|it| it.index.finish(budget));
+        self.active.iter_mut().for_each(|it| it.index.finish(keys, budget));
         while !budget.is_spent()
             && let Some(key) = self.queue.pop_front()
         {
             budget.spend(5 * self.active.len());
-            for Active { index, .. } in
+            for ActiveIndex { index, .. } in
                 self.active.iter_mut().filter(|it| it.index.schema.covers(&key))
             {
                 index.update(keys, &key, Cause::Write, budget);
@@ -126,23 +131,23 @@ impl Indexes {
     }
 }
 
-impl Active {
-    /// Calls `act`, and takes the growth of the index from `room_bytes`.
-    fn grow(&mut self, room_bytes: &mut usize, act: impl FnOnce(&mut Index)) {
+impl ActiveIndex {
+    /// Calls `update`, and takes the growth of the index from `spare_bytes`.
+    fn charge_growth(&mut self, spare_bytes: &mut usize, update: impl FnOnce(&mut Index)) {
         let before = self.index.memory_bytes();
-        act(&mut self.index);
-        *room_bytes = room_bytes.saturating_sub(self.index.memory_bytes().saturating_sub(before));
+        update(&mut self.index);
+        *spare_bytes = spare_bytes.saturating_sub(self.index.memory_bytes().saturating_sub(before));
     }
 
-    fn fill(&mut self, keys: &Keys<'_>, budget: &mut Budget, room_bytes: &mut usize) {
-        self.index.finish(budget);
+    fn run_backfill(&mut self, keys: &Keys<'_>, budget: &mut Budget, spare_bytes: &mut usize) {
+        self.index.finish(keys, budget);
         while let Some(Backfill { cursor, batch, keys_read }) =
             self.backfill.as_mut().filter(|_| !budget.is_spent())
         {
-            match batch.pop_if(|_| *room_bytes > 0) {
-                Some(key) => {
-                    self.grow(room_bytes, |it| it.update(keys, &key, Cause::Backfill, budget))
-                }
+            match batch.pop_if(|_| *spare_bytes > 0) {
+                Some(key) => self.charge_growth(spare_bytes, |it| {
+                    it.update(keys, &key, Cause::Backfill, budget)
+                }),
                 None if !batch.is_empty() => return,
                 None if *cursor == Some(0) => self.backfill = None,
                 None => {
@@ -153,8 +158,8 @@ impl Active {
                             self.index.schema.covers(entry.key()).then(|| entry.key().into()),
                         );
                     }));
-                    for some in batch.chunks(16) {
-                        self.index.prefetch(keys, &Vec::from_iter(some.iter().map(Key::as_slice)));
+                    for chunk in batch.chunks(16) {
+                        self.index.prefetch(keys, &Vec::from_iter(chunk.iter().map(Key::as_slice)));
                     }
                 }
             }
@@ -169,35 +174,35 @@ impl Shard {
         self.indexes.as_ref().is_some_and(|it| !it.queue.is_empty())
     }
 
-    /// Backfills, compacts and frees indexes. Work is left if the budget or the room is spent.
+    /// Backfills, compacts and frees indexes. Work is left if the time or memory budget is spent.
     pub fn maintain_indexes(
         &mut self,
         catalog: &Catalog,
         budget: &mut Budget,
-        room_bytes: &mut usize,
+        spare_bytes: &mut usize,
     ) {
         self.with_indexes(catalog, |indexes, keys| {
             while indexes.retired.pop_if(|index| index.drain(budget)).is_some() {}
-            indexes.active.iter_mut().for_each(|it| it.fill(keys, budget, room_bytes));
+            indexes.active.iter_mut().for_each(|it| it.run_backfill(keys, budget, spare_bytes));
             for active in &mut indexes.active {
-                let may_grow = *room_bytes > 0;
-                active.grow(room_bytes, |it| it.maintain(keys, may_grow, budget));
+                let may_grow = *spare_bytes > 0;
+                active.charge_growth(spare_bytes, |it| it.maintain(keys, may_grow, budget));
             }
-            indexes.is_idle = !budget.is_spent() && *room_bytes > 0 && indexes.queue.is_empty();
+            indexes.is_idle = !budget.is_spent() && *spare_bytes > 0 && indexes.queue.is_empty();
         });
         self.indexes.take_if(|it| it.active.is_empty() && it.retired.is_empty());
     }
 
-    /// A planted fault of the simulator.
+    /// Fault injection, for the simulator.
     #[doc(hidden)]
-    pub fn forget_index_changes(&mut self) {
+    pub fn drop_index_changes(&mut self) {
         self.indexes.iter_mut().for_each(|it| it.queue.clear());
     }
 
     #[inline]
     pub(crate) fn reindex(&mut self, db: u16, key: &[u8]) {
         if let Some(indexes) = &mut self.indexes {
-            indexes.note_change(db, key);
+            indexes.queue_change(db, key);
         }
     }
 
@@ -211,27 +216,26 @@ impl Shard {
         self.indexes.as_ref().map_or(0, |it| it.bytes)
     }
 
-    /// Calls `act` unless the indexes are idle, and accounts for their memory.
-    fn with_indexes(&mut self, catalog: &Catalog, act: impl FnOnce(&mut Indexes, &Keys<'_>)) {
+    /// Calls `update` unless the indexes are idle, and accounts for their memory.
+    fn with_indexes(&mut self, catalog: &Catalog, update: impl FnOnce(&mut Indexes, &Keys<'_>)) {
         if self.indexes.is_none() && catalog.table.is_empty() {
             return;
         }
-        // An index has a field until its expiry is logged.
+        // Hide no expired hash fields: they stay indexed until their deletion is logged.
         let (indexes, keys) = (
             self.indexes.get_or_insert_default(),
             Keys { table: &self.databases[0].table, now_ms: i64::MIN },
         );
         if indexes.is_reset || !Arc::ptr_eq(&indexes.table, &catalog.table) {
-            indexes.follow(catalog, &keys);
+            indexes.sync_with_catalog(catalog, &keys);
         }
         if indexes.is_idle {
             return;
         }
-        act(indexes, &keys);
-        let before = std::mem::replace(
-            &mut indexes.bytes,
-            indexes.active.iter().map(|it| it.index.memory_bytes()).sum(),
-        );
+        update(indexes, &keys);
+        let bytes: usize = indexes.active.iter().map(|it| it.index.memory_bytes()).sum();
+        indexes.garbage_bytes = indexes.active.iter().map(|it| it.index.garbage_bytes()).sum();
+        let before = std::mem::replace(&mut indexes.bytes, bytes - indexes.garbage_bytes);
         self.data_bytes = self.data_bytes + indexes.bytes - before;
     }
 
@@ -241,7 +245,7 @@ impl Shard {
 }
 
 impl ShardQuery {
-    /// Runs one slice. `None` if the budget or the room for a backfill ends first. The catalog must
+    /// Runs one slice. `None` if time or the memory for a backfill ends first. The catalog must
     /// have the request's index.
     pub fn run(
         &mut self,
@@ -249,18 +253,18 @@ impl ShardQuery {
         catalog: &Catalog,
         (request, statistics, cutoff): (&Request, &[f64], &mut Cutoff),
         now_ms: i64,
-        (budget, room_bytes): (&mut Budget, &mut usize),
+        (budget, spare_bytes): (&mut Budget, &mut usize),
     ) -> search::Result<Option<Partial>> {
         shard.with_indexes(catalog, |indexes, keys| {
             indexes.index_queued(keys, budget);
             indexes
                 .position(&request.schema)
                 .into_iter()
-                .for_each(|at| indexes.active[at].fill(keys, budget, room_bytes));
+                .for_each(|at| indexes.active[at].run_backfill(keys, budget, spare_bytes));
         });
         shard.observe_all();
         let indexes = shard.indexes.as_ref().ok_or(super::catalog::UNKNOWN)?;
-        let Active { index, backfill } =
+        let ActiveIndex { index, backfill } =
             &indexes.active[indexes.position(&request.schema).ok_or(super::catalog::UNKNOWN)?];
         let is_partial = backfill.is_some() || !index.is_finished();
         if !indexes.queue.is_empty() || is_partial && request.command != Command::Info {
@@ -270,7 +274,13 @@ impl ShardQuery {
         while let Some(request) = request.scans(statistics).get(self.scans_done) {
             let view = View { request, index, source: &Keys { table, now_ms } };
             let statistics = if self.scans_done == 0 { statistics } else { &[] };
-            self.scan.take_if(|scan| !scan.is_of(index));
+            self.scan.take_if(|scan| !scan.is_valid_for(index));
+            // The scan's snapshot pins old index data. Eviction cannot free that, so the query
+            // fails if it pins too much.
+            let retained_max = RETAINED_BYTES_MIN.max(*spare_bytes / shard_count);
+            if self.scan.as_ref().is_some_and(|scan| scan.retained_bytes(index) > retained_max) {
+                return Err(SNAPSHOT_TOO_LARGE.into());
+            }
             let scan = self
                 .scan
                 .get_or_insert_with(|| Scan::new(view, statistics, shard_count, now_ms).into());

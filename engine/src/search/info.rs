@@ -1,7 +1,7 @@
 //! The reply of FT.INFO. Clients read some parts by position, so they have Redis's order.
 
 use search::rows::{Cell, Cells, Partial};
-use search::scan::Figure;
+use search::scan::IndexStat;
 use search::schema::{Field, FieldKind, KeyType, Schema};
 
 use crate::reply::Reply;
@@ -17,12 +17,12 @@ enum Item<'a> {
 use Item::{Count, Double, List, Map, Text};
 
 pub fn write(reply: &mut Reply<'_>, schema: &Schema, partial: &Partial) {
-    let figure = |it: Figure| partial.count(it as usize);
+    let stat = |it: IndexStat| partial.count(it as usize);
     let (count, megabytes) =
-        (|it| Count(figure(it) as usize), |it| Double(figure(it) / f64::from(1 << 20)));
+        (|it| Count(stat(it) as usize), |it| Double(stat(it) / f64::from(1 << 20)));
     let mut failure = Cells(partial.items().min().unwrap_or_default()).map(Cell::text);
     let [error, key] = [(); 2].map(|()| Text(failure.next().unwrap_or(b"N/A")));
-    let unread = figure(Figure::UnreadKeys);
+    let unread = stat(IndexStat::UnreadKeys);
     let mut all = vec![
         ("index_name", Text(&schema.name)),
         ("index_options", texts(&schema.options)),
@@ -31,30 +31,30 @@ pub fn write(reply: &mut Reply<'_>, schema: &Schema, partial: &Partial) {
             "attributes",
             List(schema.fields.iter().map(|it| attribute(it, reply.is_resp3())).collect()),
         ),
-        ("num_docs", count(Figure::Documents)),
-        ("max_doc_id", count(Figure::Documents)),
-        ("num_terms", count(Figure::Terms)),
-        ("num_records", count(Figure::Records)),
+        ("num_docs", count(IndexStat::Documents)),
+        ("max_doc_id", count(IndexStat::Documents)),
+        ("num_terms", count(IndexStat::Terms)),
+        ("num_records", count(IndexStat::Records)),
         (
             "inverted_sz_mb",
-            Double((figure(Figure::Bytes) - figure(Figure::VectorBytes)) / f64::from(1 << 20)),
+            Double((stat(IndexStat::Bytes) - stat(IndexStat::VectorBytes)) / f64::from(1 << 20)),
         ),
-        ("vector_index_sz_mb", megabytes(Figure::VectorBytes)),
-        ("total_index_memory_sz_mb", megabytes(Figure::Bytes)),
-        ("hash_indexing_failures", count(Figure::Failures)),
+        ("vector_index_sz_mb", megabytes(IndexStat::VectorBytes)),
+        ("total_index_memory_sz_mb", megabytes(IndexStat::Bytes)),
+        ("hash_indexing_failures", count(IndexStat::Failures)),
         ("indexing", Count((unread > 0.0).into())),
-        ("percent_indexed", Double(1.0 - unread / figure(Figure::Keys).max(unread).max(1.0))),
-        ("vector_backlog", count(Figure::VectorBacklog)),
+        ("percent_indexed", Double(1.0 - unread / stat(IndexStat::Keys).max(unread).max(1.0))),
+        ("vector_backlog", count(IndexStat::VectorBacklog)),
         (
             "Index Errors",
             Map(vec![
-                ("indexing failures", count(Figure::Failures)),
+                ("indexing failures", count(IndexStat::Failures)),
                 ("last indexing error", error),
                 ("last indexing error key", key),
             ]),
         ),
     ];
-    all.extend(schema.has_own_stopwords.then(|| ("stopwords_list", texts(&schema.stopwords))));
+    all.extend(schema.has_custom_stopwords.then(|| ("stopwords_list", texts(&schema.stopwords))));
     Map(all).write(reply);
 }
 
@@ -116,7 +116,7 @@ fn texts<'a, T: AsRef<[u8]> + 'a>(all: impl IntoIterator<Item = &'a T>) -> Item<
     List(all.into_iter().map(|it| Text(it.as_ref())).collect())
 }
 
-/// Shows 0.1 as the user gave it.
+/// Widens via decimal text, so that 0.1 does not become 0.10000000149.
 fn decimal(number: f32) -> Item<'static> {
     Double(number.to_string().parse().unwrap_or_default())
 }

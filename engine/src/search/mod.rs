@@ -18,7 +18,7 @@ pub use catalog::{Catalog, definition_edits};
 pub(crate) use commands::drop_all;
 pub use commands::{command_of, deletes_documents};
 pub(crate) use indexes::Indexes;
-pub use indexes::{NO_ROOM, ShardQuery};
+pub use indexes::{BACKFILL_OOM, ShardQuery};
 pub use replies::{Cursor, write_result};
 pub(crate) use rows::COMMANDS;
 

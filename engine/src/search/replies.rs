@@ -19,7 +19,8 @@ pub struct Cursor {
     next: usize,
 }
 
-/// With WITHCURSOR, returns the records and writes nothing.
+/// Writes the reply from the shards' combined results. With WITHCURSOR, returns the records instead
+/// and writes nothing.
 pub fn write_result(
     reply: &mut Reply<'_>,
     request: &Request,
@@ -111,7 +112,7 @@ fn write_results(
     reply.raw(b"+warning\r\n*0\r\n");
 }
 
-/// One result is a map in RESP3, and has no frame in RESP2.
+/// Writes one result: a map of its named parts in RESP3, and only their values in RESP2.
 fn write_parts(reply: &mut Reply<'_>, names: &[&str], mut write: impl FnMut(&mut Reply<'_>, &str)) {
     if !reply.is_resp3() {
         return names.iter().for_each(|name| write(reply, name));

@@ -1,4 +1,4 @@
-//! The rows of the FT commands. The manual lists further options.
+//! The command table entries of the FT commands. The manual lists further options.
 
 use search::request::Command;
 

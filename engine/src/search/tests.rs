@@ -1,3 +1,8 @@
+use search::Budget;
+use search::request::{Command, Request};
+use search::scan::Cutoff;
+
+use super::ShardQuery;
 use crate::command::testing::Fixture;
 use crate::reply::Protocol;
 
@@ -86,6 +91,32 @@ fn json_fields_are_indexed_by_path_and_count_as_memory() {
 }
 
 #[test]
+fn a_query_fails_if_its_snapshot_retains_more_than_the_free_memory() {
+    let mut fixture = Fixture::new(1);
+    fixture.run("FT.CREATE i SCHEMA t TEXT");
+    for key in 0..40 {
+        let text: String = (0..8_000).map(|word| format!("w{key}x{word},")).collect();
+        fixture.run(&format!("HSET {key} t {text}"));
+    }
+    fixture.run("FT.INFO i");
+    let catalog = fixture.settings.catalog.clone();
+    let schema = catalog.schemas().next().unwrap().clone();
+    let request = Request::parse(schema, Command::Search, &[b"*"]).unwrap();
+    let mut query = ShardQuery::default();
+    let mut step = |fixture: &mut Fixture, mut free_bytes: usize| {
+        let shard = (fixture.shards_mut().get_mut(0).unwrap(), 1);
+        let request = (&request, &[][..], &mut Cutoff::default());
+        let result = query.run(shard, &catalog, request, 0, (&mut Budget(1), &mut free_bytes));
+        result.map(|partial| partial.is_some())
+    };
+    assert_eq!([0, 0].map(|free_bytes| step(&mut fixture, free_bytes)), [Ok(false), Ok(false)]);
+    (0..40).for_each(|key| drop(fixture.run(&format!("HSET {key} t new"))));
+    fixture.run("FT.INFO i");
+    assert_eq!(step(&mut fixture, 1 << 30), Ok(false));
+    assert!(step(&mut fixture, 0).unwrap_err().starts_with("OOM too many documents changed"));
+}
+
+#[test]
 fn hybrid_queries_fuse_the_rankings_of_all_shards() {
     let mut fixture = Fixture::new(3);
     fixture.run("FT.CREATE i SCHEMA t TEXT v VECTOR FLAT 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2");
@@ -101,6 +132,7 @@ fn hybrid_queries_fuse_the_rankings_of_all_shards() {
         ("COMBINE LINEAR 2 ALPHA 1", "Missing value for BETA"),
         ("COMBINE LINEAR 4 ALPHA 0 BETA 2 LIMIT 2 1", "+results __key d __score 0.4 +warnings"),
         ("GROUPBY 0 REDUCE SUM 1 @v AS sum", "+results sum 12 +warnings"),
+        ("LIMIT 5 0", "-The `offset` of the LIMIT must be 0"),
         ("RANGE 2 K 1", "-Unknown argument `K` in RANGE"),
         ("YIELD_SCORE_AS t", "-Property `t` already exists"),
     ] {

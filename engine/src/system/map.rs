@@ -51,40 +51,41 @@ impl SharedMap {
         &'a self,
         other: &'a SharedMap,
     ) -> impl Iterator<Item = (&'a Bytes, &'a Bytes)> {
-        let is_shared = |(own, others): &(&Chunk, &Chunk)| Arc::ptr_eq(own, others);
+        let is_shared = |(ours, theirs): &(&Chunk, &Chunk)| Arc::ptr_eq(ours, theirs);
         let first = self.chunks.iter().zip(&other.chunks).take_while(is_shared).count();
-        let (own, others) = (&self.chunks[first..], &other.chunks[first..]);
-        let tail = own.iter().rev().zip(others.iter().rev()).take_while(is_shared).count();
-        let mut others = others.iter().flat_map(pairs).peekable();
-        own[..own.len() - tail].iter().flat_map(pairs).filter(move |(name, value)| {
-            while others.next_if(|it| !Arc::ptr_eq(it.0, name) && it.0 < *name).is_some() {}
+        let (ours, theirs) = (&self.chunks[first..], &other.chunks[first..]);
+        let tail = ours.iter().rev().zip(theirs.iter().rev()).take_while(is_shared).count();
+        let mut theirs = theirs.iter().flat_map(pairs).peekable();
+        ours[..ours.len() - tail].iter().flat_map(pairs).filter(move |(name, value)| {
+            while theirs.next_if(|it| !Arc::ptr_eq(it.0, name) && it.0 < *name).is_some() {}
             let same = |one: &Bytes, other: &Bytes| Arc::ptr_eq(one, other) || one == other;
-            others.next_if(|it| same(it.0, name) && same(it.1, value)).is_none()
+            theirs.next_if(|it| same(it.0, name) && same(it.1, value)).is_none()
         })
     }
 
     /// Sets or removes a record.
     pub(super) fn set(&mut self, name: Bytes, value: Option<Bytes>) {
-        let (place, at) = self.find(&name);
+        let (chunk_index, at) = self.find(&name);
         if self.chunks.is_empty() {
             self.chunks.push(Chunk::default());
         }
         self.len = self.len + usize::from(value.is_some()) - usize::from(at.is_ok());
-        let chunk = Arc::make_mut(&mut self.chunks[place]);
+        let chunk = Arc::make_mut(&mut self.chunks[chunk_index]);
         chunk
             .splice(at.map_or_else(|at| at..at, |at| at..at + 1), value.map(|value| (name, value)));
         if chunk.len() > CHUNK_LEN_MAX {
             let upper = chunk.split_off(CHUNK_LEN_MAX / 2);
-            self.chunks.insert(place + 1, Arc::new(upper));
+            self.chunks.insert(chunk_index + 1, Arc::new(upper));
         } else if chunk.is_empty() {
-            self.chunks.remove(place);
+            self.chunks.remove(chunk_index);
         }
     }
 
     fn find(&self, name: &[u8]) -> (usize, Result<usize, usize>) {
-        let place = self.chunks.partition_point(|chunk| *chunk[0].0 <= *name).saturating_sub(1);
-        let search = |chunk: &Chunk| chunk.binary_search_by(|(known, _)| known[..].cmp(name));
-        (place, self.chunks.get(place).map_or(Err(0), search))
+        let chunk_index =
+            self.chunks.partition_point(|chunk| *chunk[0].0 <= *name).saturating_sub(1);
+        let search = |chunk: &Chunk| chunk.binary_search_by(|(key, _)| key[..].cmp(name));
+        (chunk_index, self.chunks.get(chunk_index).map_or(Err(0), search))
     }
 }
 

@@ -33,7 +33,7 @@ const AWAITS_VERSION: CommandError = CommandError::new(
 pub struct System {
     pub(crate) records: Records,
     /// For each unreleased (not yet final) log entry with edits, its index and the prior records.
-    earlier: VecDeque<(u64, Records)>,
+    unreleased: VecDeque<(u64, Records)>,
     /// Set by the server while older versions may have to read this shard.
     pub awaits_version: bool,
     /// The same for users with a rule `login=`.
@@ -51,9 +51,9 @@ impl Shard {
     /// The records as of the last released entry.
     pub fn released_records(&mut self) -> &Records {
         let released = self.released();
-        let System { records, earlier, .. } = &mut self.system;
-        earlier.retain(|(index, _)| *index > released);
-        earlier.front().map_or(records, |(_, before)| before)
+        let System { records, unreleased, .. } = &mut self.system;
+        unreleased.retain(|(index, _)| *index > released);
+        unreleased.front().map_or(records, |(_, before)| before)
     }
 
     /// Applies the edits atomically. No-op edits are not logged.
@@ -85,25 +85,25 @@ impl Shard {
             self.effects.edit_system(section, name, value.as_deref());
         }
         let before = std::mem::replace(&mut self.system.records, records);
-        self.keep_unedited(before);
+        self.save_prior_records(before);
         self.stats.changes += 1;
         Ok(())
     }
 
     /// Keeps the records from before the open entry until it is released.
-    pub(crate) fn keep_unedited(&mut self, before: Records) {
+    pub(crate) fn save_prior_records(&mut self, before: Records) {
         let index = self.open_index();
-        if self.system.earlier.back().is_none_or(|(last, _)| *last != index) {
-            self.system.earlier.push_back((index, before));
+        if self.system.unreleased.back().is_none_or(|(last, _)| *last != index) {
+            self.system.unreleased.push_back((index, before));
         }
     }
 }
 
-fn check_bound(unit: &str, wanted: usize, most: usize) -> CommandResult {
-    match wanted <= most {
+fn check_bound(unit: &str, wanted: usize, limit: usize) -> CommandResult {
+    match wanted <= limit {
         true => Ok(()),
         false => Err(CommandError::from_text(format!(
-            "ERR Users and libraries are limited to {most} {unit}, and this needs {wanted}"
+            "ERR Users and libraries are limited to {limit} {unit}, and this needs {wanted}"
         ))),
     }
 }

@@ -1,6 +1,6 @@
 //! The entry API: one probe finds either an entry or a vacancy for inserting it.
 
-use super::segment::Place;
+use super::segment::SlotPosition;
 use super::{Entry, Table};
 
 pub enum Probe<'a, E> {
@@ -11,8 +11,8 @@ pub enum Probe<'a, E> {
 pub struct Occupied<'a, E> {
     table: &'a mut Table<E>,
     hash: u64,
-    index: usize,
-    place: Place,
+    segment_index: usize,
+    position: SlotPosition,
 }
 
 pub struct Vacant<'a, E> {
@@ -23,9 +23,11 @@ pub struct Vacant<'a, E> {
 impl<E: Entry> Table<E> {
     #[inline]
     pub fn probe(&mut self, hash: u64, key: &[u8]) -> Probe<'_, E> {
-        let index = self.index(hash);
-        match self.segments[index].find(hash, key) {
-            Some(place) => Probe::Occupied(Occupied { table: self, hash, index, place }),
+        let segment_index = self.index(hash);
+        match self.segments[segment_index].find(hash, key) {
+            Some(position) => {
+                Probe::Occupied(Occupied { table: self, hash, segment_index, position })
+            }
             None => Probe::Vacant(Vacant { table: self, hash }),
         }
     }
@@ -33,15 +35,15 @@ impl<E: Entry> Table<E> {
 
 impl<'a, E: Entry> Occupied<'a, E> {
     pub fn get(&self) -> &E {
-        self.table.segments[self.index].at(self.place)
+        self.table.segments[self.segment_index].at(self.position)
     }
 
     pub fn get_mut(&mut self) -> &mut E {
-        self.table.segments[self.index].at_mut(self.place)
+        self.table.segments[self.segment_index].at_mut(self.position)
     }
 
     pub fn into_mut(self) -> &'a mut E {
-        self.table.segments[self.index].at_mut(self.place)
+        self.table.segments[self.segment_index].at_mut(self.position)
     }
 
     /// Replaces the entry by one with the same key, and returns the old one.
@@ -51,8 +53,8 @@ impl<'a, E: Entry> Occupied<'a, E> {
     }
 
     pub fn remove(self) -> E {
-        let entry = self.table.segments[self.index].take(self.hash, self.place);
-        self.table.on_taken(self.hash);
+        let entry = self.table.segments[self.segment_index].take(self.hash, self.position);
+        self.table.on_removed(self.hash);
         entry
     }
 }
@@ -61,10 +63,10 @@ impl<'a, E: Entry> Vacant<'a, E> {
     /// Adds the entry of the key that was looked for.
     pub fn insert(self, entry: E) -> &'a mut E {
         debug_assert_eq!(self.hash, self.table.hash(entry.key()));
-        self.table.make_room(self.hash);
+        self.table.reserve_one(self.hash);
         self.table.len += 1;
         let segment = self.table.segment_mut(self.hash);
-        let place = segment.place(self.hash, entry);
-        segment.at_mut(place)
+        let position = segment.insert(self.hash, entry);
+        segment.at_mut(position)
     }
 }

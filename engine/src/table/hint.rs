@@ -1,6 +1,9 @@
 //! Hints: hash bits cached in an entry's pointer tag. A growing segment places most entries from
 //! their hints, since rehashing a key costs a cache miss and a page table walk.
 //!
+//! The table uses extendible hashing: the entries of a segment share the top `depth` bits of their
+//! hashes, which are its prefix.
+//!
 //! ```text
 //! hint = window:u2 bits:u14    the bits of the hash from bit 5 × window on, counted from the top
 //! ```
@@ -44,7 +47,7 @@ mod tests {
     use crate::rng::Rng;
 
     #[test]
-    fn hint_of_any_depth_tells_true_bits_at_any_other() {
+    fn hint_stays_correct_at_any_depth() {
         let mut rng = Rng::new(1);
         for (made, read) in (0..=28).flat_map(|made| (0..=28).map(move |read| (made, read))) {
             for hash in (0..50).map(|_| rng.next_u64()) {

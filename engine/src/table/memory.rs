@@ -21,7 +21,7 @@ mod tests {
     use super::alloc_size;
 
     #[test]
-    fn follows_the_classes() {
+    fn matches_allocator_size_classes() {
         let classes = [
             8, 16, 24, 32, 40, 48, 56, 64, 80, 96, 112, 128, 160, 192, 224, 256, 320, 384, 448, 512,
         ];

@@ -18,30 +18,30 @@
 //! # Layout
 //! `chunk` one cache line · `segment` chunks of one prefix · `slab` where segments are kept ·
 //! `entry` find-or-vacant · `scan` cursors, views, random choice · `walk` snapshot iteration ·
-//! `hint` hash bits that avoid rehashing the key · `noted` tagged pointers that carry them ·
-//! `prefetch` · `memory`
+//! `hint` hash bits that avoid rehashing the key · `tagged_pointer` tagged pointers that carry them
+//! · `prefetch` · `memory`
 
 mod chunk;
 mod entry;
 mod hint;
 mod memory;
-mod noted;
 mod prefetch;
 mod scan;
 mod segment;
 mod slab;
+mod tagged_pointer;
 #[cfg(test)]
 mod tests;
 mod walk;
 
 pub use entry::{Occupied, Probe, Vacant};
 pub use memory::alloc_size;
-pub(crate) use noted::Noted;
 pub(crate) use prefetch::prefetch_slice;
 pub use scan::SegmentView;
 use segment::{SPLIT_CHUNKS, Segment};
 use slab::Slab;
 use smallvec::SmallVec;
+pub(crate) use tagged_pointer::Noted;
 
 use crate::defrag::{Defrag, Relocate};
 use crate::hash::Hasher64;
@@ -76,7 +76,7 @@ const ENTRIES_PER_INDEX_MIN: usize = 64;
 
 /// Target segment length when presizing. The standard deviation is about 26, so nearly all segments
 /// fill without splitting.
-const SEGMENT_LEN_WANTED: usize = 700;
+const SEGMENT_LEN_TARGET: usize = 700;
 
 /// An extendible hash table of owned thin pointers. See the module docs.
 pub struct Table<E> {
@@ -90,7 +90,7 @@ pub struct Table<E> {
     /// The table's own memory use, updated on every structural change.
     memory_bytes: usize,
     /// Segments whose own depth is `depth`.
-    deepest: usize,
+    deepest_count: usize,
     depth: u8,
     /// A snapshot iteration is in progress (`walk.rs`).
     walking: bool,
@@ -106,7 +106,7 @@ impl<E: Entry> Table<E> {
             len: 0,
             chunk_bytes: 0,
             memory_bytes: 0,
-            deepest: 1,
+            deepest_count: 1,
             depth: 0,
             walking: false,
         };
@@ -118,7 +118,7 @@ impl<E: Entry> Table<E> {
     pub fn with_room(hasher: Hasher64, len: usize) -> Self {
         let mut table = Self::new(hasher);
         let mut depth = 0;
-        while len >> depth > SEGMENT_LEN_WANTED && depth < DEPTH_MAX {
+        while len >> depth > SEGMENT_LEN_TARGET && depth < DEPTH_MAX {
             depth += 1;
         }
         if len >> depth == 0 {
@@ -127,12 +127,12 @@ impl<E: Entry> Table<E> {
         table.directory = (0..1 << depth).collect();
         table.segments.pop();
         for index in 0..1_u64 << depth {
-            let segment = Segment::with_room(index, depth, len >> depth);
+            let segment = Segment::with_capacity(index, depth, len >> depth);
             table.chunk_bytes += segment.memory_bytes();
             table.segments.push(segment);
         }
         table.depth = depth;
-        table.deepest = 1 << depth;
+        table.deepest_count = 1 << depth;
         table.count_memory();
         table
     }
@@ -158,23 +158,23 @@ impl<E: Entry> Table<E> {
     #[inline]
     pub fn get(&self, hash: u64, key: &[u8]) -> Option<&E> {
         let segment = self.segment(hash);
-        segment.find(hash, key).map(|place| segment.at(place))
+        segment.find(hash, key).map(|position| segment.at(position))
     }
 
     /// The caller must not change the entry's key.
     #[inline]
     pub fn get_mut(&mut self, hash: u64, key: &[u8]) -> Option<&mut E> {
         let segment = self.segment_mut(hash);
-        let place = segment.find(hash, key)?;
-        Some(segment.at_mut(place))
+        let position = segment.find(hash, key)?;
+        Some(segment.at_mut(position))
     }
 
     /// Adds an entry whose key the caller knows to be absent.
     pub fn insert(&mut self, hash: u64, entry: E) {
         debug_assert_eq!(hash, self.hash(entry.key()));
         debug_assert!(self.get(hash, entry.key()).is_none());
-        self.make_room(hash);
-        self.segment_mut(hash).place(hash, entry);
+        self.reserve_one(hash);
+        self.segment_mut(hash).insert(hash, entry);
         self.len += 1;
     }
 
@@ -191,9 +191,9 @@ impl<E: Entry> Table<E> {
 
     pub fn remove(&mut self, hash: u64, key: &[u8]) -> Option<E> {
         let segment = self.segment_mut(hash);
-        let place = segment.find(hash, key)?;
-        let entry = segment.take(hash, place);
-        self.on_taken(hash);
+        let position = segment.find(hash, key)?;
+        let entry = segment.take(hash, position);
+        self.on_removed(hash);
         Some(entry)
     }
 
@@ -293,8 +293,8 @@ impl<E: Entry> Table<E> {
     }
 
     #[inline]
-    fn make_room(&mut self, hash: u64) {
-        if !self.segment(hash).has_room() {
+    fn reserve_one(&mut self, hash: u64) {
+        if !self.segment(hash).has_capacity() {
             self.grow(hash);
         }
     }
@@ -304,10 +304,10 @@ impl<E: Entry> Table<E> {
     fn grow(&mut self, hash: u64) {
         let index = self.index(hash);
         let segment = &self.segments[index];
-        assert!(!self.walking || segment.walked, "what a walk has not visited is not moved");
+        assert!(!self.walking || segment.walked, "a snapshot must visit a segment before it grows");
         let deepens = segment.depth == self.depth;
-        let spreads = (ENTRIES_PER_INDEX_MIN << (self.depth + 1)) <= self.len;
-        let may_split = segment.depth < DEPTH_MAX && (!deepens || spreads);
+        let may_double = (ENTRIES_PER_INDEX_MIN << (self.depth + 1)) <= self.len;
+        let may_split = segment.depth < DEPTH_MAX && (!deepens || may_double);
         self.chunk_bytes -= segment.memory_bytes();
         if segment.chunk_count() < SPLIT_CHUNKS || !may_split {
             self.segments[index].grow(&self.hasher);
@@ -320,18 +320,18 @@ impl<E: Entry> Table<E> {
         let upper = self.segments[index].split(&self.hasher);
         self.chunk_bytes += self.segments[index].memory_bytes() + upper.memory_bytes();
         if upper.depth == self.depth {
-            self.deepest += 2;
+            self.deepest_count += 2;
         }
         self.segments.push(upper);
         self.point_to(self.segments.len() - 1);
         self.count_memory();
-        assert!(self.segment(hash).has_room());
+        assert!(self.segment(hash).has_capacity());
     }
 
     fn double_directory(&mut self) {
         self.directory = self.directory.iter().flat_map(|&index| [index, index]).collect();
         self.depth += 1;
-        self.deepest = 0;
+        self.deepest_count = 0;
     }
 
     /// Points all directory slots with the segment's prefix at it.
@@ -344,7 +344,7 @@ impl<E: Entry> Table<E> {
 
     /// Shrinks the segment if a removal has left it sparse.
     #[inline]
-    fn on_taken(&mut self, hash: u64) {
+    fn on_removed(&mut self, hash: u64) {
         self.len -= 1;
         if self.segment(hash).is_sparse() {
             self.shrink(hash);
@@ -379,7 +379,7 @@ impl<E: Entry> Table<E> {
 
     fn merge(&mut self, index: usize, buddy: usize) {
         if self.segments[index].depth == self.depth {
-            self.deepest -= 2;
+            self.deepest_count -= 2;
         }
         let taken = self.segments.swap_remove(buddy);
         // The last segment may have moved to the buddy's place, and may be this very one.
@@ -388,13 +388,13 @@ impl<E: Entry> Table<E> {
         self.segments[index].merge(taken, &self.hasher);
         self.chunk_bytes += self.segments[index].memory_bytes();
         if self.segments[index].depth == self.depth {
-            self.deepest += 1;
+            self.deepest_count += 1;
         }
         self.point_to(index);
         if buddy < self.segments.len() {
             self.point_to(buddy);
         }
-        while self.deepest == 0 && self.depth > 0 {
+        while self.deepest_count == 0 && self.depth > 0 {
             self.halve_directory();
         }
     }
@@ -402,7 +402,8 @@ impl<E: Entry> Table<E> {
     fn halve_directory(&mut self) {
         self.directory = self.directory.iter().copied().step_by(2).collect();
         self.depth -= 1;
-        self.deepest = self.segments.iter().filter(|segment| segment.depth == self.depth).count();
+        self.deepest_count =
+            self.segments.iter().filter(|segment| segment.depth == self.depth).count();
     }
 }
 
@@ -410,21 +411,21 @@ impl<E: Entry> Table<E> {
 /// memory that the previous round prefetched.
 #[inline]
 pub fn prefetch_lookups<'t, E: Entry + 't>(lookups: impl Iterator<Item = (&'t Table<E>, u64)>) {
-    let mut open: SmallVec<[(&Segment<E>, u64); PREFETCHED_KEYS_MAX]> = SmallVec::new();
-    open.extend(lookups.map(|(table, hash)| (table.segment(hash), hash)).inspect(
-        |(segment, _)| {
-            prefetch::prefetch_ends(*segment);
-        },
-    ));
-    let open = open.as_mut_slice();
-    open.iter().for_each(|(segment, hash)| segment.prefetch_chunk(*hash));
+    let mut pending: SmallVec<[(&Segment<E>, u64); PREFETCHED_KEYS_MAX]> = SmallVec::new();
+    for (table, hash) in lookups {
+        let segment = table.segment(hash);
+        prefetch::prefetch_ends(segment);
+        pending.push((segment, hash));
+    }
+    let pending = pending.as_mut_slice();
+    pending.iter().for_each(|(segment, hash)| segment.prefetch_chunk(*hash));
     let mut displaced = 0;
-    for at in 0..open.len() {
-        let (segment, hash) = open[at];
-        open[displaced] = (segment, hash);
+    for at in 0..pending.len() {
+        let (segment, hash) = pending[at];
+        pending[displaced] = (segment, hash);
         displaced += usize::from(segment.prefetch_entry(hash));
     }
-    open[..displaced].iter().for_each(|(segment, hash)| segment.prefetch_displaced(*hash));
+    pending[..displaced].iter().for_each(|(segment, hash)| segment.prefetch_displaced(*hash));
 }
 
 impl<E: Relocate> Relocate for Table<E> {

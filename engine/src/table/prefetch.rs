@@ -3,7 +3,7 @@
 //! A prefetch never faults and never changes what a program computes.
 #![allow(unsafe_code)]
 
-use super::noted::ADDRESS_MASK;
+use super::tagged_pointer::ADDRESS_MASK;
 
 /// Prefetches the cache line of `target` into L1.
 #[inline]

@@ -14,12 +14,12 @@ const SCAN_STEP: u64 = 1 << 16;
 
 /// The short form of a cursor is odd and below 2^33, which leaves room for the number of a shard.
 /// Older releases take it for an earlier position, so they repeat entries and miss none.
-fn shorten(cursor: u64) -> u64 {
+fn shorten_cursor(cursor: u64) -> u64 {
     if cursor == CURSOR_END { 0 } else { cursor / SCAN_STEP * 2 + 1 }
 }
 
 /// Also accepts the full cursors of older releases, which are even or large.
-pub(super) fn expand(cursor: u64) -> u64 {
+pub(super) fn expand_cursor(cursor: u64) -> u64 {
     let is_short = cursor % 2 == 1 && cursor / 2 < CURSOR_END / SCAN_STEP;
     if is_short { cursor / 2 * SCAN_STEP } else { cursor % CURSOR_END }
 }
@@ -71,11 +71,11 @@ impl<E: Entry> Table<E> {
     /// An entry that is in the table from the call with cursor 0 to the one that returns 0 is
     /// visited exactly once, regardless of other changes between the calls.
     pub fn scan(&self, cursor: u64, at_least: usize, mut visit: impl FnMut(&E)) -> u64 {
-        let (mut from, mut end, mut visited) = (expand(cursor), CURSOR_END, 0);
+        let (mut from, mut end, mut visited) = (expand_cursor(cursor), CURSOR_END, 0);
         let mut chunks_left = at_least.saturating_add(1).saturating_mul(CHUNKS_PER_WANTED);
         while from < end {
             let segment = self.segment(from << CURSOR_SHIFT);
-            let home = segment.home(from << CURSOR_SHIFT);
+            let home = segment.home_chunk(from << CURSOR_SHIFT);
             segment.visit_home(home, &self.hasher, |hash, entry| {
                 if (from..end).contains(&(hash >> CURSOR_SHIFT)) {
                     visited += 1;
@@ -87,7 +87,7 @@ impl<E: Entry> Table<E> {
                 end = end.min(from.next_multiple_of(SCAN_STEP));
             }
         }
-        shorten(end)
+        shorten_cursor(end)
     }
 
     /// The segment where a cursor falls.
@@ -129,10 +129,10 @@ impl<E: Entry> Table<E> {
                 continue;
             }
             let start = scale(next_random(&mut state), segment.chunk_count());
-            let mut left = max;
+            let mut remaining = max;
             segment.visit_from(start, |entry| {
-                left = left.saturating_sub(1);
-                visit(entry) || left == 0
+                remaining = remaining.saturating_sub(1);
+                visit(entry) || remaining == 0
             });
             return;
         }
@@ -159,12 +159,12 @@ impl<E: Entry> Table<E> {
             }
             let position = scale(next_random(&mut state), segment.slot_count());
             // Retry within this segment, since picking another would favour fuller segments.
-            let mut found = segment.at_position(position);
+            let mut found = segment.at_slot_index(position);
             for _ in 0..RANDOM_TRIES {
                 if found.is_some() {
                     return found;
                 }
-                found = segment.at_position(scale(next_random(&mut state), segment.slot_count()));
+                found = segment.at_slot_index(scale(next_random(&mut state), segment.slot_count()));
             }
         }
         let count = self.segments.len();
@@ -197,8 +197,10 @@ mod tests {
     #[test]
     fn cursors_have_14_digits_and_skip_nothing_across_releases() {
         for full in [SCAN_STEP, 3 * SCAN_STEP, 1 << 33, CURSOR_END - SCAN_STEP] {
-            assert_eq!((expand(shorten(full)), expand(full)), (full, full));
-            assert!(shorten(full) <= full && (shorten(full) + 1) * 4096 < 10_u64.pow(14));
+            assert_eq!((expand_cursor(shorten_cursor(full)), expand_cursor(full)), (full, full));
+            assert!(
+                shorten_cursor(full) <= full && (shorten_cursor(full) + 1) * 4096 < 10_u64.pow(14)
+            );
         }
     }
 }

@@ -35,7 +35,8 @@ pub(super) struct Segment<E> {
     /// The lowest hash that belongs here.
     pub(super) prefix: u64,
     pub(super) deadline_ms: i64,
-    /// Slots already visited by the current walk (`walk.rs`). Allocated on demand.
+    /// Slots already visited by the current walk (snapshot iteration, `walk.rs`). Allocated on
+    /// demand.
     pub(super) marks: Option<Box<Marks>>,
     len: u32,
     /// Bits of the prefix.
@@ -46,7 +47,7 @@ pub(super) struct Segment<E> {
 
 /// An entry's position in a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct SlotPosition {
     pub(super) chunk: usize,
     pub(super) slot: usize,
 }
@@ -86,15 +87,15 @@ impl<E: Entry> Segment<E> {
     }
 
     #[cfg(test)]
-    pub(super) fn with_room_for(len: usize) -> Self {
+    pub(super) fn with_capacity_for(len: usize) -> Self {
         Self { chunks: new_chunks(chunks_for(len)), ..Self::new() }
     }
 
     /// Segment `number` of 2^depth, presized for about `len` entries.
-    pub(super) fn with_room(number: u64, depth: u8, len: usize) -> Self {
-        let room = len + 2 * len.isqrt();
+    pub(super) fn with_capacity(number: u64, depth: u8, len: usize) -> Self {
+        let padded_len = len + 2 * len.isqrt();
         let prefix = if depth == 0 { 0 } else { number << (64 - u32::from(depth)) };
-        let chunks = new_chunks(chunks_for(room).min(SPLIT_CHUNKS));
+        let chunks = new_chunks(chunks_for(padded_len).min(SPLIT_CHUNKS));
         Self { chunks, prefix, depth, ..Self::new() }
     }
 
@@ -108,7 +109,7 @@ impl<E: Entry> Segment<E> {
     }
 
     #[inline]
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         self.len() < capacity(self.chunks.len())
     }
 
@@ -118,9 +119,9 @@ impl<E: Entry> Segment<E> {
 
     /// The home chunk of a hash. Depends only on the bits that a cursor has.
     #[inline]
-    pub(super) fn home(&self, hash: u64) -> usize {
-        let seen = hash & (u64::MAX << (64 - CURSOR_BITS));
-        let fraction = (seen << self.depth) >> 32;
+    pub(super) fn home_chunk(&self, hash: u64) -> usize {
+        let cursor_bits = hash & (u64::MAX << (64 - CURSOR_BITS));
+        let fraction = (cursor_bits << self.depth) >> 32;
         ((fraction * self.chunks.len() as u64) >> 32) as usize
     }
 
@@ -133,82 +134,82 @@ impl<E: Entry> Segment<E> {
         }
         let fraction = ((chunk as u64 + 1) << 32).div_ceil(self.chunks.len() as u64);
         let offset = match width_bits.checked_sub(32) {
-            Some(left) => fraction << left,
+            Some(shift) => fraction << shift,
             None => fraction.div_ceil(1 << (32 - width_bits)),
         };
         start + offset
     }
 
     #[inline]
-    pub(super) fn find(&self, hash: u64, key: &[u8]) -> Option<Place> {
+    pub(super) fn find(&self, hash: u64, key: &[u8]) -> Option<SlotPosition> {
         let tag = tag_of(hash);
-        let mut chunk = self.home(hash);
+        let mut chunk = self.home_chunk(hash);
         for _ in 0..self.chunks.len() {
             let line = &self.chunks[chunk];
             for slot in line.matches(tag) {
                 if line.get(slot).is_some_and(|entry| entry.key() == key) {
-                    return Some(Place { chunk, slot });
+                    return Some(SlotPosition { chunk, slot });
                 }
             }
             if !line.overflowed() {
                 return None;
             }
-            chunk = self.after(chunk);
+            chunk = self.next_chunk(chunk);
         }
         None
     }
 
     #[inline]
-    pub(super) fn at(&self, place: Place) -> &E {
-        self.chunks[place.chunk].get(place.slot).expect("a place is of a full slot")
+    pub(super) fn at(&self, position: SlotPosition) -> &E {
+        self.chunks[position.chunk].get(position.slot).expect("the slot is occupied")
     }
 
     #[inline]
-    pub(super) fn at_mut(&mut self, place: Place) -> &mut E {
-        self.chunks[place.chunk].get_mut(place.slot).expect("a place is of a full slot")
+    pub(super) fn at_mut(&mut self, position: SlotPosition) -> &mut E {
+        self.chunks[position.chunk].get_mut(position.slot).expect("the slot is occupied")
     }
 
     /// Adds an entry. The caller must ensure that there is room.
     #[inline]
-    pub(super) fn place(&mut self, hash: u64, mut entry: E) -> Place {
+    pub(super) fn insert(&mut self, hash: u64, mut entry: E) -> SlotPosition {
         entry.set_hint(hint::of(hash, self.depth));
         self.put(hash, entry)
     }
 
     /// Only the hash's tag and the bits that select its home chunk need be correct.
     #[inline]
-    fn put(&mut self, hash: u64, entry: E) -> Place {
-        let mut chunk = self.home(hash);
+    fn put(&mut self, hash: u64, entry: E) -> SlotPosition {
+        let mut chunk = self.home_chunk(hash);
         loop {
             if let Some(slot) = self.chunks[chunk].empty_slot() {
                 self.chunks[chunk].put(slot, tag_of(hash), entry);
                 self.len += 1;
-                return Place { chunk, slot };
+                return SlotPosition { chunk, slot };
             }
             self.chunks[chunk].overflow_up();
-            chunk = self.after(chunk);
+            chunk = self.next_chunk(chunk);
         }
     }
 
-    /// Where `place` would put an entry of this hash; there is room.
-    pub(super) fn vacant_place(&self, hash: u64) -> Place {
-        let mut chunk = self.home(hash);
+    /// Where `insert` would put an entry of this hash; there is room.
+    pub(super) fn vacant_position(&self, hash: u64) -> SlotPosition {
+        let mut chunk = self.home_chunk(hash);
         loop {
             if let Some(slot) = self.chunks[chunk].empty_slot() {
-                return Place { chunk, slot };
+                return SlotPosition { chunk, slot };
             }
-            chunk = self.after(chunk);
+            chunk = self.next_chunk(chunk);
         }
     }
 
-    pub(super) fn take(&mut self, hash: u64, place: Place) -> E {
-        let mut passed = self.home(hash);
-        while passed != place.chunk {
+    pub(super) fn take(&mut self, hash: u64, position: SlotPosition) -> E {
+        let mut passed = self.home_chunk(hash);
+        while passed != position.chunk {
             self.chunks[passed].overflow_down();
-            passed = self.after(passed);
+            passed = self.next_chunk(passed);
         }
         self.len -= 1;
-        self.chunks[place.chunk].take(place.slot).expect("a place is of a full slot")
+        self.chunks[position.chunk].take(position.slot).expect("the slot is occupied")
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &E> {
@@ -232,7 +233,7 @@ impl<E: Entry> Segment<E> {
     }
 
     /// The entry at a segment-wide slot index.
-    pub(super) fn at_position(&self, position: usize) -> Option<&E> {
+    pub(super) fn at_slot_index(&self, position: usize) -> Option<&E> {
         self.chunks[position / SLOTS].get(position % SLOTS)
     }
 
@@ -251,20 +252,20 @@ impl<E: Entry> Segment<E> {
         for _ in 0..self.chunks.len() {
             for entry in self.chunks[chunk].iter() {
                 let hash = hasher.hash(entry.key());
-                if self.home(hash) == home {
+                if self.home_chunk(hash) == home {
                     visit(hash, entry);
                 }
             }
             if !self.chunks[chunk].overflowed() {
                 return;
             }
-            chunk = self.after(chunk);
+            chunk = self.next_chunk(chunk);
         }
     }
 
     #[inline]
     pub(super) fn prefetch_chunk(&self, hash: u64) {
-        let home = self.home(hash);
+        let home = self.home_chunk(hash);
         if let Some(chunk) = self.chunks.get(home) {
             prefetch_line(chunk);
         }
@@ -277,13 +278,13 @@ impl<E: Entry> Segment<E> {
     /// the next chunks instead and returns true.
     #[inline]
     pub(super) fn prefetch_entry(&self, hash: u64) -> bool {
-        let mut at = self.home(hash);
+        let mut at = self.home_chunk(hash);
         let Some(chunk) = self.chunks.get(at) else { return false };
         if prefetch_match(chunk, hash) || !chunk.is_passed() {
             return false;
         }
         for _ in 0..OVERFLOW_AHEAD {
-            at = self.after(at);
+            at = self.next_chunk(at);
             prefetch_line(&self.chunks[at]);
         }
         true
@@ -292,9 +293,9 @@ impl<E: Entry> Segment<E> {
     /// Prefetches an entry that overflowed its home chunk.
     #[inline]
     pub(super) fn prefetch_displaced(&self, hash: u64) {
-        let mut at = self.home(hash);
+        let mut at = self.home_chunk(hash);
         for _ in 1..self.chunks.len() {
-            at = self.after(at);
+            at = self.next_chunk(at);
             if prefetch_match(&self.chunks[at], hash) || !self.chunks[at].is_passed() {
                 return;
             }
@@ -353,7 +354,8 @@ impl<E: Entry> Segment<E> {
             walked: self.walked,
         };
         self.chunks = new_chunks(chunks_for(lower_len + 1));
-        let home = |hash| if hash & bit != 0 { upper.home(hash) } else { self.home(hash) };
+        let home =
+            |hash| if hash & bit != 0 { upper.home_chunk(hash) } else { self.home_chunk(hash) };
         complete_hashes(&mut entries, self.depth, hasher, home);
         for (hash, entry) in entries {
             let half = if hash & bit != 0 { &mut upper } else { &mut *self };
@@ -367,8 +369,8 @@ impl<E: Entry> Segment<E> {
         self.fill(chunks, entries, hasher);
     }
 
-    /// Removes all entries and returns them with their hashes. If the hint extends the prefix by at
-    /// least one bit, the hash is partial: only those top bits and the tag.
+    /// Removes all entries and returns them with their hashes. If an entry's hint (hash bits cached
+    /// in its pointer) extends the prefix, the hash is partial: only those top bits and the tag.
     fn take_hashed(&mut self, hasher: &Hasher64) -> Vec<(u64, E)> {
         let (prefix, depth) = (self.prefix, self.depth);
         let top_bits = |entry: &E| hint::top_bits(entry.hint(), prefix, depth);
@@ -383,7 +385,7 @@ impl<E: Entry> Segment<E> {
             for (tag, mut entry) in self.chunks[index].drain() {
                 let hash = match top_bits(&entry) {
                     Some(top) => top | u64::from(tag),
-                    None => hash_anew(&mut entry, depth, hasher),
+                    None => rehash(&mut entry, depth, hasher),
                 };
                 entries.push((hash, entry));
             }
@@ -395,14 +397,14 @@ impl<E: Entry> Segment<E> {
     /// Inserts the result of `take_hashed` into `chunks` new chunks.
     fn fill(&mut self, chunks: usize, mut entries: Vec<(u64, E)>, hasher: &Hasher64) {
         self.chunks = new_chunks(chunks);
-        complete_hashes(&mut entries, self.depth, hasher, |hash| self.home(hash));
+        complete_hashes(&mut entries, self.depth, hasher, |hash| self.home_chunk(hash));
         for (hash, entry) in entries {
             self.put(hash, entry);
         }
     }
 
     #[inline]
-    fn after(&self, chunk: usize) -> usize {
+    fn next_chunk(&self, chunk: usize) -> usize {
         if chunk + 1 == self.chunks.len() { 0 } else { chunk + 1 }
     }
 }
@@ -433,12 +435,12 @@ fn complete_hashes<E: Entry>(
         }
     }
     for (hash, entry) in undecided {
-        *hash = hash_anew(entry, depth, hasher);
+        *hash = rehash(entry, depth, hasher);
     }
 }
 
 #[inline]
-fn hash_anew<E: Entry>(entry: &mut E, depth: u8, hasher: &Hasher64) -> u64 {
+fn rehash<E: Entry>(entry: &mut E, depth: u8, hasher: &Hasher64) -> u64 {
     let hash = hasher.hash(entry.key());
     entry.set_hint(hint::of(hash, depth));
     hash

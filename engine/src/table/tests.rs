@@ -67,7 +67,7 @@ fn check(table: &Table<impl Entry>) {
     let directory = alloc_size(table.directory.capacity() * size_of::<u32>());
     let in_all = chunk_bytes + table.segments.memory_bytes() + directory;
     assert_eq!(in_all, table.memory_bytes());
-    assert_eq!(deepest, table.deepest);
+    assert_eq!(deepest, table.deepest_count);
 }
 
 #[derive(Clone, Debug)]
@@ -254,7 +254,7 @@ fn a_scan_without_changes_visits_each_once_in_hash_order() {
         if cursor == 0 {
             break;
         }
-        last = scan::expand(cursor);
+        last = scan::expand_cursor(cursor);
         assert!(high < last);
     }
     assert_eq!(seen.len(), 50_000);
@@ -269,10 +269,10 @@ fn a_scan_without_changes_visits_each_once_in_hash_order() {
 #[test]
 fn equal_hashes_stay_correct_and_bounded() {
     for hash in [0, u64::MAX, 0x1234_5678_9abc_def0] {
-        let mut segment = segment::Segment::with_room_for(5000);
+        let mut segment = segment::Segment::with_capacity_for(5000);
         for n in 0..5000_u64 {
-            assert!(segment.has_room());
-            segment.place(hash, short(n));
+            assert!(segment.has_capacity());
+            segment.insert(hash, short(n));
         }
         assert!(segment.memory_bytes() < 5000 * 16);
         for n in (0..5000_u64).rev() {
@@ -446,7 +446,7 @@ fn a_change_forces_out_no_entry_but_its_own() {
         take(&mut table, n);
         // The new key may land in an unused slot or a vacated one.
         let new = n + 10_000;
-        if table.segment(table.hash(&new.to_le_bytes())).has_room() {
+        if table.segment(table.hash(&new.to_le_bytes())).has_capacity() {
             assert_eq!(forced(&mut table, new), [0; 0]);
             add(&mut table, new);
             assert_eq!(forced(&mut table, new), [0; 0]);

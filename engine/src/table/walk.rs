@@ -13,7 +13,7 @@
 
 use super::chunk::SLOTS;
 use super::prefetch::prefetch_entry_whole;
-use super::segment::{Place, SPLIT_CHUNKS, Segment};
+use super::segment::{SPLIT_CHUNKS, Segment, SlotPosition};
 use super::{CURSOR_BITS, Entry, Table};
 
 const CURSOR_END: u64 = 1 << CURSOR_BITS;
@@ -60,9 +60,9 @@ impl<E: Entry> Table<E> {
         if segment.walked {
             return;
         }
-        let place = match segment.find(hash, key) {
-            Some(place) => place,
-            None if segment.has_room() => segment.vacant_place(hash),
+        let position = match segment.find(hash, key) {
+            Some(position) => position,
+            None if segment.has_capacity() => segment.vacant_position(hash),
             // The segment is about to grow.
             None => {
                 segment.visit_unmarked(&mut |entry| {
@@ -72,7 +72,7 @@ impl<E: Entry> Table<E> {
                 return segment.set_walked();
             }
         };
-        segment.visit_slot(place, visit);
+        segment.visit_slot(position, visit);
     }
 
     /// Visits the rest of the segment at `cursor`, chunk by chunk, until `visit` returns false.
@@ -112,24 +112,24 @@ impl<E: Entry> Segment<E> {
     /// The slots of a chunk that are not marked.
     fn unmarked(&self, chunk: usize) -> impl Iterator<Item = usize> + use<E> {
         let marked = self.marks.as_ref().map_or(0, |marks| marks[chunk]);
-        let mut left = ALL_SLOTS & !marked;
+        let mut remaining = ALL_SLOTS & !marked;
         std::iter::from_fn(move || {
-            let slot = left.trailing_zeros() as usize;
-            left &= left.wrapping_sub(1);
+            let slot = remaining.trailing_zeros() as usize;
+            remaining &= remaining.wrapping_sub(1);
             (slot < SLOTS).then_some(slot)
         })
     }
 
     /// Visits and marks an unmarked slot, together with any slots that share its mark.
-    fn visit_slot(&mut self, place: Place, visit: impl FnMut(&mut E)) {
-        let (chunk, bit) = (place.chunk % SPLIT_CHUNKS, 1 << place.slot);
+    fn visit_slot(&mut self, position: SlotPosition, visit: impl FnMut(&mut E)) {
+        let (chunk, bit) = (position.chunk % SPLIT_CHUNKS, 1 << position.slot);
         let marks = &mut self.marks_mut()[chunk];
         if *marks & bit != 0 {
             return;
         }
         *marks |= bit;
-        let together = self.chunks.iter_mut().skip(chunk).step_by(SPLIT_CHUNKS);
-        together.filter_map(|chunk| chunk.get_mut(place.slot)).for_each(visit);
+        let aliased_chunks = self.chunks.iter_mut().skip(chunk).step_by(SPLIT_CHUNKS);
+        aliased_chunks.filter_map(|chunk| chunk.get_mut(position.slot)).for_each(visit);
     }
 
     fn prefetch_unmarked(&self, chunk: usize) {
@@ -148,14 +148,14 @@ impl<E: Entry> Segment<E> {
         self.prefetch_unmarked(0);
         for chunk in 0..self.chunks.len().min(SPLIT_CHUNKS) {
             self.prefetch_unmarked(chunk + 1);
-            let mut go_on = true;
+            let mut should_continue = true;
             for slot in self.unmarked(chunk) {
-                let together = self.chunks.iter_mut().skip(chunk).step_by(SPLIT_CHUNKS);
-                for entry in together.filter_map(|line| line.get_mut(slot)) {
-                    go_on &= visit(entry);
+                let aliased_chunks = self.chunks.iter_mut().skip(chunk).step_by(SPLIT_CHUNKS);
+                for entry in aliased_chunks.filter_map(|line| line.get_mut(slot)) {
+                    should_continue &= visit(entry);
                 }
             }
-            if !go_on {
+            if !should_continue {
                 self.marks_mut()[..=chunk].fill(ALL_SLOTS);
                 return false;
             }

@@ -1,4 +1,5 @@
-//! Reads and changes of extension values in the keyspace.
+//! Reads and changes extension values (JSON documents, Bloom filters) in the keyspace. An edit is a
+//! change as bytes, which is both applied and logged.
 
 use super::{Extension, ValueType};
 use crate::effect::Kind;
@@ -57,7 +58,7 @@ impl Editor<'_, '_> {
         });
     }
 
-    /// See [`Update::check_room`].
+    /// Fails if the log entry has no room for an edit of `bytes`. Call before editing.
     pub fn check_room(&self, bytes: usize) -> CommandResult {
         self.update.check_room(bytes)
     }

@@ -111,7 +111,7 @@ impl Extension {
         self.memory_bytes().div_ceil(EXTENSION_ELEMENT_BYTES)
     }
 
-    /// See [`Object::drain_slice`].
+    /// Frees about `max` allocations of a discarded value. True once dropping the rest is cheap.
     pub(crate) fn drain_slice(&mut self, max: usize) -> bool {
         let Form::B(mut boxed) = self.0.get_mut() else { return true };
         boxed.object.drain_slice(max)

@@ -1,5 +1,5 @@
-//! The image of an extension value: the type's id, then edits with their lengths. Each piece of a
-//! checkpoint has the same layout.
+//! The image (serialized form) of an extension value, such as JSON: the type's id, then the edits
+//! that rebuild it, with their lengths. Each piece of a checkpoint has the same layout.
 
 use super::{Edits, Extension, ValueType};
 use crate::effect::decode::Reader;
@@ -39,7 +39,8 @@ impl Pieces {
         Pieces { edits: edits(value), snapshot: value.snapshot(), ordinal: 0 }
     }
 
-    /// The last piece counts one element, and the others none.
+    /// Returns the next piece. The whole value counts as one element, so `elements` is 1 in the
+    /// last piece and 0 in the others.
     pub fn next_piece(&mut self) -> Piece {
         let mut bytes = vec![self.snapshot.kind().id];
         let is_full = self.edits.any(|edit| {

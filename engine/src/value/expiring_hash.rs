@@ -26,13 +26,13 @@ pub(crate) const DEADLINES_ORDINAL: u64 = 1;
 pub struct ExpiringHash {
     fields: Hash,
     deadlines: ZSet,
-    /// The deadlines as they were when the walk began, if they were packed then.
-    unwalked: Option<Box<Piece>>,
+    /// The deadlines as they were when the snapshot began, if they were packed then.
+    snapshot_deadlines: Option<Box<Piece>>,
 }
 
 impl ExpiringHash {
     pub fn new(fields: Hash) -> ExpiringHash {
-        ExpiringHash { fields, deadlines: ZSet::new(), unwalked: None }
+        ExpiringHash { fields, deadlines: ZSet::new(), snapshot_deadlines: None }
     }
 
     /// All fields, including expired ones.
@@ -56,8 +56,8 @@ impl ExpiringHash {
 
     /// The unexpired fields.
     pub fn live(&self, now_ms: i64) -> LiveFields<'_> {
-        let hides = self.earliest().is_some_and(|(_, at_ms)| at_ms < now_ms);
-        let hidden_before_ms = hides.then_some(now_ms);
+        let has_expired = self.earliest().is_some_and(|(_, at_ms)| at_ms < now_ms);
+        let hidden_before_ms = has_expired.then_some(now_ms);
         LiveFields { fields: self.fields.view(), expiring: Some(self), hidden_before_ms }
     }
 
@@ -143,7 +143,7 @@ impl ExpiringHash {
     pub fn begin_walk(&mut self) -> bool {
         let has_begun = self.fields.begin_walk();
         if has_begun && !self.deadlines.begin_walk() {
-            let piece = self.unwalked.insert(Box::default());
+            let piece = self.snapshot_deadlines.insert(Box::default());
             for (field, at_ms) in self.deadlines.iter() {
                 piece.elements += 1;
                 piece.bytes.extend_from_slice(&at_ms.to_le_bytes());
@@ -156,8 +156,8 @@ impl ExpiringHash {
     /// Yields all fields, then all deadlines. A walk that began on the plain hash has no deadlines.
     pub fn next_piece(&mut self) -> Option<Piece> {
         self.fields.next_piece().or_else(|| {
-            let unwalked = self.unwalked.take().map(|piece| *piece);
-            let piece = unwalked.or_else(|| self.deadlines.next_piece())?;
+            let snapshot = self.snapshot_deadlines.take().map(|piece| *piece);
+            let piece = snapshot.or_else(|| self.deadlines.next_piece())?;
             Some(Piece { ordinal: DEADLINES_ORDINAL, ..piece })
         })
     }
@@ -165,7 +165,7 @@ impl ExpiringHash {
     pub fn end_walk(&mut self) {
         self.fields.end_walk();
         self.deadlines.end_walk();
-        self.unwalked = None;
+        self.snapshot_deadlines = None;
     }
 }
 
@@ -174,7 +174,7 @@ impl Clone for ExpiringHash {
         ExpiringHash {
             fields: self.fields.clone(),
             deadlines: self.deadlines.clone(),
-            unwalked: None,
+            snapshot_deadlines: None,
         }
     }
 }
@@ -210,7 +210,7 @@ impl<'a> LiveFields<'a> {
 
     #[inline]
     pub fn get(self, field: &[u8]) -> Option<&'a [u8]> {
-        self.fields.get(field).filter(|_| self.shows(field))
+        self.fields.get(field).filter(|_| self.is_live(field))
     }
 
     pub fn deadline_ms(self, field: &[u8]) -> Option<i64> {
@@ -218,13 +218,13 @@ impl<'a> LiveFields<'a> {
     }
 
     pub fn iter(self) -> impl Iterator<Item = Pair<'a>> {
-        self.fields.iter().filter(move |(field, _)| self.shows(field))
+        self.fields.iter().filter(move |(field, _)| self.is_live(field))
     }
 
     /// As [`HashRef::scan`].
     pub fn scan(self, cursor: u64, at_least: usize, mut visit: impl FnMut(&[u8], &[u8])) -> u64 {
         self.fields.scan(cursor, at_least, |field, value| {
-            if self.shows(field) {
+            if self.is_live(field) {
                 visit(field, value);
             }
         })
@@ -233,20 +233,20 @@ impl<'a> LiveFields<'a> {
     /// A function that chooses a pair by random bits.
     pub fn chooser(self) -> impl Fn(u64) -> Option<Pair<'a>> {
         // Rejection sampling would be slow if nearly all fields have expired.
-        let few: Option<Vec<_>> =
+        let live_pairs: Option<Vec<_>> =
             (self.len() * 16 < self.fields.len()).then(|| self.iter().collect());
-        move |bits| match &few {
+        move |bits| match &live_pairs {
             Some(pairs) => pairs.get(pick(bits, pairs.len())).copied(),
             None => {
                 let mut rng = Rng::new(bits);
                 let draws = std::iter::once(bits).chain(std::iter::repeat_with(|| rng.next_u64()));
-                draws.map_while(|bits| self.fields.random(bits)).find(|pair| self.shows(pair.0))
+                draws.map_while(|bits| self.fields.random(bits)).find(|pair| self.is_live(pair.0))
             }
         }
     }
 
     #[inline]
-    fn shows(self, field: &[u8]) -> bool {
+    fn is_live(self, field: &[u8]) -> bool {
         let Some(now_ms) = self.hidden_before_ms else { return true };
         self.deadline_ms(field).is_none_or(|at_ms| at_ms >= now_ms)
     }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the packed form keeps its pairs in the order in which their fields were first set.
 
-use small::{Pairs, length_of};
+use small::{Pairs, encode_length};
 pub use view::HashRef;
 
 use super::compact::{Compact, Form, Never};
@@ -42,7 +42,7 @@ const LONG: u8 = 255;
 
 impl Pair {
     fn new(field: &[u8], value: &[u8]) -> Self {
-        Self { bytes: ThinBytes::from_parts(&[length_of(field, &mut [0; 5]), field, value]) }
+        Self { bytes: ThinBytes::from_parts(&[encode_length(field, &mut [0; 5]), field, value]) }
     }
 
     pub fn field(&self) -> &[u8] {

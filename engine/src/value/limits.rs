@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn node_sizes_are_redis_s() {
+    fn node_sizes_match_redis() {
         let node = |size| {
             EncodingLimits { list_max_listpack_size: size, ..Default::default() }.list_node()
         };

@@ -3,7 +3,7 @@
 //! They live on the core that owns the shard. No I/O, no clock, no randomness of their own: random
 //! operations take random bits as an argument. Encodings follow Redis 7.2 by name and threshold.
 //!
-//! # Layout `limits` thresholds · `thin` owned pointers · `compact` a tagged pointer enum ·
+//! Modules: `limits` thresholds · `thin` owned pointers · `compact` a tagged pointer enum ·
 //! `packed` small arrays of byte strings · `intset` sorted integers · `hash` · `set` · `list` ·
 //! `zset` sorted sets · `expiring_hash` · `stream` · `walk` snapshot iteration
 

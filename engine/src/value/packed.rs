@@ -37,7 +37,7 @@ pub struct Iter<'a> {
     front: usize,
     /// The end of the last entry not yet given out.
     back: usize,
-    left: usize,
+    remaining: usize,
 }
 
 impl<'a> PackedRef<'a> {
@@ -129,7 +129,7 @@ impl<'a> PackedRef<'a> {
 
     pub fn iter(self) -> Iter<'a> {
         let end = self.bytes.len();
-        Iter { array: self, front: COUNT_BYTES.min(end), back: end, left: self.len() }
+        Iter { array: self, front: COUNT_BYTES.min(end), back: end, remaining: self.len() }
     }
 
     /// Entries of a range of indices.
@@ -137,10 +137,10 @@ impl<'a> PackedRef<'a> {
         let len = self.len();
         let end = range.end.min(len);
         let Some(front) = self.seek(range.start).filter(|_| range.start < end) else {
-            return Iter { array: self, front: 0, back: 0, left: 0 };
+            return Iter { array: self, front: 0, back: 0, remaining: 0 };
         };
         let back = self.seek(end).unwrap_or(self.bytes.len());
-        Iter { array: self, front, back, left: end - range.start }
+        Iter { array: self, front, back, remaining: end - range.start }
     }
 
     pub(super) fn bytes(self) -> &'a [u8] {
@@ -185,20 +185,20 @@ impl<'a> Iterator for Iter<'a> {
 
     #[inline]
     fn next(&mut self) -> Option<&'a [u8]> {
-        self.left = self.left.checked_sub(1)?;
+        self.remaining = self.remaining.checked_sub(1)?;
         let item = self.array.at(self.front);
         self.front = self.array.end(self.front);
         Some(item)
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.left, Some(self.left))
+        (self.remaining, Some(self.remaining))
     }
 }
 
 impl DoubleEndedIterator for Iter<'_> {
     fn next_back(&mut self) -> Option<Self::Item> {
-        self.left = self.left.checked_sub(1)?;
+        self.remaining = self.remaining.checked_sub(1)?;
         self.back = self.array.prev(self.back)?;
         Some(self.array.at(self.back))
     }
@@ -254,10 +254,10 @@ impl Packed {
     /// Reserves room for one more entry by doubling, up to `block_bytes_max`. Use for arrays likely
     /// to keep growing: each intermediate size costs a copy and an allocator page of that class.
     pub fn make_room(&mut self, item_len: usize, block_bytes_max: usize) {
-        self.make_room_for_bytes(packed_bytes(item_len), block_bytes_max);
+        self.reserve_bytes(packed_bytes(item_len), block_bytes_max);
     }
 
-    fn make_room_for_bytes(&mut self, bytes: usize, block_bytes_max: usize) {
+    fn reserve_bytes(&mut self, bytes: usize, block_bytes_max: usize) {
         let needed = self.bytes.len() + bytes;
         let capacity = self.bytes.capacity();
         if needed > capacity {
@@ -306,13 +306,13 @@ impl Packed {
             end = self.view().end(end);
             deleted += 1;
         }
-        let left = self.len() - deleted;
-        if left == 0 {
+        let remaining = self.len() - deleted;
+        if remaining == 0 {
             *self = Self::new();
             return deleted;
         }
         self.splice(position, end, None);
-        self.set_len(left);
+        self.set_len(remaining);
         self.bytes.shrink_if_sparse();
         deleted
     }
@@ -350,7 +350,7 @@ impl Packed {
     /// Moves all entries of `other` to the front. Neither may be empty. `other` keeps its capacity.
     pub fn take_in_front(&mut self, other: &mut Self, block_bytes_max: usize) {
         let (len, entries) = (self.len() + other.len(), &other.bytes[COUNT_BYTES..]);
-        self.make_room_for_bytes(entries.len(), block_bytes_max);
+        self.reserve_bytes(entries.len(), block_bytes_max);
         self.bytes.insert(COUNT_BYTES, entries);
         self.set_len(len);
         other.bytes.truncate(0);

@@ -212,46 +212,48 @@ impl Set {
 
     /// Adds a member; true if it was not there. `hasher` is for the table, once there is one.
     pub fn add(&mut self, member: &[u8], limits: &EncodingLimits, hasher: &Hasher64) -> bool {
-        match self.add_in_form(member, limits) {
-            Adding::Present => return false,
-            Adding::Added => {}
-            Adding::AddedTooMany => self.convert_to_table(hasher),
-            Adding::NeedsPacked => {
+        match self.try_add(member, limits) {
+            AddOutcome::Present => return false,
+            AddOutcome::Added => {}
+            AddOutcome::AddedTooMany => self.convert_to_table(hasher),
+            AddOutcome::NeedsPacked => {
                 self.convert_to_packed();
-                self.add_in_form(member, limits);
+                self.try_add(member, limits);
             }
-            Adding::NeedsTable => {
+            AddOutcome::NeedsTable => {
                 self.convert_to_table(hasher);
-                self.add_in_form(member, limits);
+                self.try_add(member, limits);
             }
         }
         true
     }
 
     /// Adds a member if the current encoding can hold it.
-    fn add_in_form(&mut self, member: &[u8], limits: &EncodingLimits) -> Adding {
-        let added = |is_new| if is_new { Adding::Added } else { Adding::Present };
-        let packs = |len| {
+    fn try_add(&mut self, member: &[u8], limits: &EncodingLimits) -> AddOutcome {
+        let added = |is_new| if is_new { AddOutcome::Added } else { AddOutcome::Present };
+        let fits_packed = |len| {
             len < limits.set_max_listpack_entries && member.len() <= limits.set_max_listpack_value
         };
         match self.repr.get_mut() {
             Form::A(mut integers) => match parse_integer(member) {
-                Some(number) if !integers.add(number) => Adding::Present,
-                Some(_) if integers.len() > limits.set_max_intset_entries => Adding::AddedTooMany,
-                Some(_) => Adding::Added,
-                None if packs(integers.len())
-                    && longest(integers.view()) <= limits.set_max_listpack_value =>
-                {
-                    Adding::NeedsPacked
+                Some(number) if !integers.add(number) => AddOutcome::Present,
+                Some(_) if integers.len() > limits.set_max_intset_entries => {
+                    AddOutcome::AddedTooMany
                 }
-                None => Adding::NeedsTable,
+                Some(_) => AddOutcome::Added,
+                None if fits_packed(integers.len())
+                    && max_text_len(integers.view()) <= limits.set_max_listpack_value =>
+                {
+                    AddOutcome::NeedsPacked
+                }
+                None => AddOutcome::NeedsTable,
             },
-            Form::B(packed) if packed.view().find(member, 1).is_some() => Adding::Present,
-            Form::B(mut packed) if packs(packed.len()) => {
+            Form::B(packed) if packed.view().find(member, 1).is_some() => AddOutcome::Present,
+            Form::B(mut packed) if fits_packed(packed.len()) => {
                 packed.push_back(member);
-                Adding::Added
+                AddOutcome::Added
             }
-            Form::B(_) => Adding::NeedsTable,
+            Form::B(_) => AddOutcome::NeedsTable,
             Form::C(mut large) => added(large.add(member)),
         }
     }
@@ -375,8 +377,8 @@ impl Set {
     }
 }
 
-/// The result of `add_in_form`.
-enum Adding {
+/// The result of `try_add`.
+enum AddOutcome {
     Present,
     Added,
     /// Added, but the set now exceeds its encoding's limit.
@@ -386,7 +388,7 @@ enum Adding {
 }
 
 /// Length of the longest text among integers.
-fn longest(integers: IntSetRef<'_>) -> usize {
+fn max_text_len(integers: IntSetRef<'_>) -> usize {
     let ends = [integers.get(0), integers.len().checked_sub(1).and_then(|n| integers.get(n))];
     ends.into_iter().flatten().map(|number| Member::integer(number).len()).max().unwrap_or(0)
 }

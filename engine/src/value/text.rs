@@ -39,16 +39,16 @@ impl Text {
             *self = SharedBytes::from(self.to_vec()).into();
         }
         match self.0.get_mut() {
-            Form::A(mut own) => {
-                if own.len() < offset {
-                    own.reserve(offset + bytes.len());
-                    own.resize(offset);
+            Form::A(mut owned) => {
+                if owned.len() < offset {
+                    owned.reserve(offset + bytes.len());
+                    owned.resize(offset);
                 }
-                match own.get_mut(offset..offset + bytes.len()) {
+                match owned.get_mut(offset..offset + bytes.len()) {
                     Some(inside) => inside.copy_from_slice(bytes),
                     None => {
-                        let len = own.len();
-                        own.splice(offset..len, &[bytes]);
+                        let len = owned.len();
+                        owned.splice(offset..len, &[bytes]);
                     }
                 }
             }
@@ -59,7 +59,7 @@ impl Text {
 
     pub fn truncate(&mut self, len: usize) {
         match self.0.get_mut() {
-            Form::A(mut own) => own.truncate(len),
+            Form::A(mut owned) => owned.truncate(len),
             Form::B(mut shared) => **shared = shared.slice(0..len.min(shared.len())),
             Form::C(_) => unreachable!("a text has two forms"),
         }
@@ -72,7 +72,7 @@ impl Deref for Text {
     #[inline]
     fn deref(&self) -> &[u8] {
         match self.0.get() {
-            Form::A(own) => own,
+            Form::A(owned) => owned,
             Form::B(shared) => shared,
             Form::C(never) => match never {},
         }
@@ -118,7 +118,7 @@ mod tests {
     use crate::rng::Rng;
 
     #[test]
-    fn it_agrees_with_a_vector_on_both_sides_of_the_bound() {
+    fn matches_a_vec_in_owned_and_shared_form() {
         let mut rng = Rng::new(5);
         for _ in 0..50 {
             let (mut text, mut model) = (Text::with_capacity(0), Vec::new());

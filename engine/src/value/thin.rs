@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_takes_all_that_was_given() {
+    fn capacity_fills_the_size_class() {
         let mut bytes = ThinBytes::new();
         for len in 1..5000 {
             bytes.resize(len);
@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_one_needs_no_block() {
+    fn empty_bytes_do_not_allocate() {
         let mut bytes = ThinBytes::new();
         bytes.extend_from_slice(b"");
         bytes.truncate(0);
@@ -434,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn a_box_gives_back_what_it_took() {
+    fn thin_box_returns_its_value() {
         let mut boxed = ThinBox::new(vec![1_u64, 2]);
         boxed.push(3);
         assert_eq!(boxed.len(), 3);

@@ -4,7 +4,7 @@
 use super::file::{CheckpointIdentity, FileError};
 use crate::cipher::CipherError;
 use crate::ids::{Index, ShardId};
-use crate::version::NotApplied;
+use crate::version::UnsupportedVersion;
 
 const SUFFIX: &str = ".ckpt";
 const TEMPORARY_SUFFIX: &str = ".ckpt.new";
@@ -39,9 +39,9 @@ pub fn check_identity(
     cluster: u128,
     node: u64,
 ) -> Result<(), FileError> {
-    let ours = found.cluster == cluster && found.node == node;
-    let named = parse_name(name) == Some((found.shard, found.index));
-    if ours && named { Ok(()) } else { Err(FileError::Foreign { found: *found }) }
+    let is_local = found.cluster == cluster && found.node == node;
+    let matches_name = parse_name(name) == Some((found.shard, found.index));
+    if is_local && matches_name { Ok(()) } else { Err(FileError::Foreign { found: *found }) }
 }
 
 /// A checkpoint file, and the result of verifying all of it or only its header and trailer.
@@ -71,7 +71,7 @@ pub enum Unusable {
     /// A newer binary wrote the file, and the readable checkpoints may be long out of date.
     Newer { name: String, version: u32 },
     /// The file needs an unsupported cluster version.
-    Version { name: String, error: NotApplied },
+    Version { name: String, error: UnsupportedVersion },
     /// A file is encrypted with a key that is not here.
     Key { name: String, error: CipherError },
     /// Entries are in no checkpoint that can be used, nor in the log.
@@ -118,8 +118,8 @@ impl std::error::Error for Unusable {}
 /// they have none.
 pub fn decide(shard: ShardId, files: &[Found], log_first: Index) -> Result<Decision, Unusable> {
     let mut decision = Decision { log_from: Index(1), ..Decision::default() };
-    let mut good: Vec<Index> = Vec::new();
-    let mut others: Vec<(Index, String)> = Vec::new();
+    let mut valid: Vec<Index> = Vec::new();
+    let mut invalid: Vec<(Index, String)> = Vec::new();
     for Found { name, verdict } in files {
         if is_temporary(name) {
             decision.remove.push(name.clone());
@@ -129,7 +129,7 @@ pub fn decide(shard: ShardId, files: &[Found], log_first: Index) -> Result<Decis
             continue;
         };
         match verdict {
-            Ok(()) => good.push(index),
+            Ok(()) => valid.push(index),
             Err(FileError::Newer { version }) => {
                 return Err(Unusable::Newer { name: name.clone(), version: *version });
             }
@@ -140,25 +140,25 @@ pub fn decide(shard: ShardId, files: &[Found], log_first: Index) -> Result<Decis
                 return Err(Unusable::Key { name: name.clone(), error: *error });
             }
             Err(error) => {
-                others.push((index, name.clone()));
+                invalid.push((index, name.clone()));
                 decision.damaged.push((name.clone(), error.clone()));
             }
         }
     }
-    good.sort_unstable_by(|a, b| b.cmp(a));
-    decision.newest = good.first().copied();
+    valid.sort_unstable_by(|a, b| b.cmp(a));
+    decision.newest = valid.first().copied();
     decision.log_from = Index(decision.newest.map_or(1, |index| index.0 + 1));
     if log_first > decision.log_from {
         let damaged = decision.damaged;
         return Err(Unusable::Missing { index: decision.log_from, log_first, damaged });
     }
     // The previous checkpoint is a useful fallback only while the log reaches back to it.
-    let spare = good.get(1).copied().filter(|index| log_first.0 <= index.0 + 1);
-    let kept = if spare.is_some() { 2 } else { 1 };
-    let outdated = good.iter().skip(kept).map(|index| file_name(shard, *index));
+    let fallback = valid.get(1).copied().filter(|index| log_first.0 <= index.0 + 1);
+    let kept = if fallback.is_some() { 2 } else { 1 };
+    let outdated = valid.iter().skip(kept).map(|index| file_name(shard, *index));
     decision.remove.extend(outdated);
-    if let Some(spare) = good.get(1) {
-        let outdated = others.into_iter().filter(|(index, _)| index < spare);
+    if let Some(fallback) = valid.get(1) {
+        let outdated = invalid.into_iter().filter(|(index, _)| index < fallback);
         decision.remove.extend(outdated.map(|(_, name)| name));
     }
     Ok(decision)

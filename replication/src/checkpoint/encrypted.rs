@@ -1,5 +1,6 @@
-//! An encrypted checkpoint is a plain one in chunks, after a label page. Nodes send each other the
-//! plain file, so each has keys of its own.
+//! Checkpoint encryption. An encrypted file is a label page, which identifies the key, followed by
+//! the plain file in encrypted chunks. Nodes send each other the plain file, so each has its own
+//! keys.
 
 use super::file::{FileError, PAGE_BYTES, decode_label, encode_label};
 use super::reader::CheckpointSource;
@@ -13,13 +14,17 @@ const PURPOSE: &[&[u8]] = &[b"checkpoint"];
 pub struct FileEncryptor {
     cipher: Option<Cipher>,
     /// Less than a chunk, which waits for more.
-    rest: Vec<u8>,
+    partial_chunk: Vec<u8>,
     written_bytes: u64,
 }
 
 impl FileEncryptor {
     pub fn new(keyring: &Keyring) -> FileEncryptor {
-        FileEncryptor { cipher: keyring.begin(PURPOSE), rest: Vec::new(), written_bytes: 0 }
+        FileEncryptor {
+            cipher: keyring.begin(PURPOSE),
+            partial_chunk: Vec::new(),
+            written_bytes: 0,
+        }
     }
 
     /// The length of the file so far.
@@ -28,21 +33,28 @@ impl FileEncryptor {
     }
 
     /// Offset and bytes of the write for the next `pages`, which are whole and at least one.
-    pub fn write(&mut self, pages: &[u8], ends: bool) -> (u64, BlockBuffer) {
+    pub fn write(&mut self, pages: &[u8], is_last: bool) -> (u64, BlockBuffer) {
         assert!(!pages.is_empty() && pages.len().is_multiple_of(PAGE_BYTES));
         let (offset, mut encrypted) = (self.written_bytes, Vec::new());
         if let Some(cipher) = &self.cipher {
             if offset == 0 {
                 encrypted.extend(encode_label(cipher.label()));
             }
-            self.rest.extend_from_slice(pages);
-            if ends {
-                self.rest.resize(self.rest.len().next_multiple_of(PLAIN_BYTES), 0);
+            self.partial_chunk.extend_from_slice(pages);
+            if is_last {
+                self.partial_chunk
+                    .resize(self.partial_chunk.len().next_multiple_of(PLAIN_BYTES), 0);
             }
             let first = offset.saturating_sub(PAGE_BYTES as u64) / STORED_BYTES as u64;
-            let whole = self.rest.len() / PLAIN_BYTES * PLAIN_BYTES;
-            chunks::encrypt(cipher, first, &self.rest[..whole], ends, &mut encrypted);
-            self.rest.drain(..whole);
+            let full_chunk_bytes = self.partial_chunk.len() / PLAIN_BYTES * PLAIN_BYTES;
+            chunks::encrypt(
+                cipher,
+                first,
+                &self.partial_chunk[..full_chunk_bytes],
+                is_last,
+                &mut encrypted,
+            );
+            self.partial_chunk.drain(..full_chunk_bytes);
         }
         let stored = if self.cipher.is_some() { &encrypted } else { pages };
         let mut buffer = BlockBuffer::with_capacity(stored.len());
@@ -82,7 +94,7 @@ impl<S: CheckpointSource> PlainFile<S> {
         self.cipher.is_some()
     }
 
-    /// Whole pages. The last chunk is filled up by less than one.
+    /// The plain file's size. It is whole pages, so rounding down removes the last chunk's padding.
     pub fn size_bytes(&self) -> u64 {
         match self.cipher {
             Some(_) => {
@@ -102,15 +114,15 @@ impl<S: CheckpointSource> PlainFile<S> {
         if end > self.size_bytes() {
             return Err(FileError::Damaged { offset: self.stored_bytes, what: "the file was cut" });
         }
-        let (first, behind) = (offset / PLAIN_BYTES as u64, end.div_ceil(PLAIN_BYTES as u64));
-        let place = |chunk: u64| PAGE_BYTES as u64 + chunk * STORED_BYTES as u64;
-        self.stored.resize((behind - first) as usize * STORED_BYTES, 0);
-        let read = self.source.read(place(first), &mut self.stored);
-        read.map_err(|message| read_error(place(first), message))?;
+        let (first, end_chunk) = (offset / PLAIN_BYTES as u64, end.div_ceil(PLAIN_BYTES as u64));
+        let chunk_offset = |chunk: u64| PAGE_BYTES as u64 + chunk * STORED_BYTES as u64;
+        self.stored.resize((end_chunk - first) as usize * STORED_BYTES, 0);
+        let read = self.source.read(chunk_offset(first), &mut self.stored);
+        read.map_err(|message| read_error(chunk_offset(first), message))?;
         self.plain.clear();
-        let ends = first < behind && behind == self.chunk_count();
-        chunks::decrypt(cipher, first, &self.stored, ends, &mut self.plain)
-            .map_err(|(chunk, error)| FileError::Cipher { offset: place(chunk), error })?;
+        let is_last = first < end_chunk && end_chunk == self.chunk_count();
+        chunks::decrypt(cipher, first, &self.stored, is_last, &mut self.plain)
+            .map_err(|(chunk, error)| FileError::Cipher { offset: chunk_offset(chunk), error })?;
         into.copy_from_slice(&self.plain[(offset % PLAIN_BYTES as u64) as usize..][..into.len()]);
         Ok(())
     }

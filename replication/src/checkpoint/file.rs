@@ -1,9 +1,10 @@
-//! Header, blocks and trailer of `FORMAT.md`, written and read.
+//! Encodes and decodes the header, blocks and trailer of a checkpoint file, as `FORMAT.md`
+//! specifies.
 
 use crate::cipher::{CipherError, LABEL_BYTES, Label};
 use crate::group::Members;
 use crate::ids::{Index, ShardId, Term};
-use crate::version::NotApplied;
+use crate::version::UnsupportedVersion;
 
 /// Version 1 had no group metadata.
 pub const FORMAT_VERSION: u32 = 2;
@@ -42,24 +43,25 @@ pub struct CheckpointIdentity {
 
 /// The Raft group's metadata as of the checkpoint's index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct OfGroup {
+pub struct GroupMetadata {
     pub members: Members,
-    /// See [`crate::release::Release::note_ended`].
+    /// The index from which the log has no valid parts of cross-shard transactions, because of a
+    /// leader change. `None` once a leader serves. See [`crate::release::takeover`].
     pub ended: Option<Index>,
 }
 
-impl OfGroup {
+impl GroupMetadata {
     fn encode(&self, out: &mut Vec<u8>) {
         let ended = self.ended.map_or(0, |index| index.0);
         out.extend_from_slice(&ended.to_le_bytes());
         self.members.encode(out);
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Option<OfGroup> {
+    pub(super) fn decode(bytes: &[u8]) -> Option<GroupMetadata> {
         let (ended, members) = bytes.split_first_chunk()?;
         let ended = u64::from_le_bytes(*ended);
         let ended = (ended > 0).then_some(Index(ended));
-        Some(OfGroup { members: Members::decode(members)?, ended })
+        Some(GroupMetadata { members: Members::decode(members)?, ended })
     }
 }
 
@@ -68,7 +70,8 @@ impl OfGroup {
 pub struct Summary {
     pub identity: CheckpointIdentity,
     /// Without members where the node has no peers.
-    pub group: OfGroup,
+    pub group: GroupMetadata,
+    /// The caller's description of the shard, stored in the header.
     pub contents: Vec<u8>,
     pub blocks: u64,
     /// Bytes of all payloads.
@@ -88,7 +91,7 @@ pub enum FileError {
         version: u32,
     },
     /// This binary does not support the cluster's version.
-    Version(NotApplied),
+    Version(UnsupportedVersion),
     Damaged {
         offset: u64,
         what: &'static str,
@@ -164,14 +167,14 @@ impl Encoder {
     /// When the contents are longer than [`CONTENTS_BYTES_MAX`].
     pub fn begin(
         identity: &CheckpointIdentity,
-        group: Option<&OfGroup>,
+        group: Option<&GroupMetadata>,
         contents: &[u8],
         out: &mut Vec<u8>,
     ) -> Encoder {
-        let mut listed = Vec::new();
-        group.iter().for_each(|group| group.encode(&mut listed));
-        let fits = contents.len() + listed.len() <= CONTENTS_BYTES_MAX;
-        let page = encode_header(identity, fits.then_some(&listed), contents);
+        let mut group_bytes = Vec::new();
+        group.iter().for_each(|group| group.encode(&mut group_bytes));
+        let fits = contents.len() + group_bytes.len() <= CONTENTS_BYTES_MAX;
+        let page = encode_header(identity, fits.then_some(&group_bytes), contents);
         out.extend_from_slice(&page);
         let mut encoder = Encoder {
             start_crc: crc32c::crc32c(&page[12..64]),
@@ -183,7 +186,7 @@ impl Encoder {
             scratch: Vec::new(),
         };
         if !fits {
-            encoder.block(&listed, out);
+            encoder.block(&group_bytes, out);
         }
         encoder
     }
@@ -195,8 +198,8 @@ impl Encoder {
     pub fn block(&mut self, payload: &[u8], out: &mut Vec<u8>) {
         assert!(payload.len() <= PAYLOAD_BYTES_MAX, "a payload stays below its bound");
         self.scratch.resize(lz4_flex::block::get_maximum_output_size(payload.len()), 0);
-        let packed = lz4_flex::block::compress_into(payload, &mut self.scratch);
-        let stored = match packed {
+        let compressed = lz4_flex::block::compress_into(payload, &mut self.scratch);
+        let stored = match compressed {
             Ok(len) if len < payload.len() => &self.scratch[..len],
             _ => payload,
         };
@@ -238,15 +241,15 @@ impl Encoder {
     }
 }
 
-/// `listed` is the encoded group, or `None` if a block has that.
+/// `group_bytes` is the encoded group, or `None` if a block has that.
 fn encode_header(
     identity: &CheckpointIdentity,
-    listed: Option<&[u8]>,
+    group_bytes: Option<&[u8]>,
     contents: &[u8],
 ) -> [u8; PAGE_BYTES] {
-    let version = if listed.is_some() { FORMAT_VERSION } else { VERSION_LONG_GROUP };
-    let listed = listed.unwrap_or_default();
-    assert!(contents.len() + listed.len() <= CONTENTS_BYTES_MAX, "they fit into the header");
+    let version = if group_bytes.is_some() { FORMAT_VERSION } else { VERSION_LONG_GROUP };
+    let group_bytes = group_bytes.unwrap_or_default();
+    assert!(contents.len() + group_bytes.len() <= CONTENTS_BYTES_MAX, "they fit into the header");
     let mut page = [0; PAGE_BYTES];
     page[..8].copy_from_slice(MAGIC);
     page[8..12].copy_from_slice(&version.to_le_bytes());
@@ -258,8 +261,8 @@ fn encode_header(
     page[48..56].copy_from_slice(&identity.term.0.to_le_bytes());
     page[56..64].copy_from_slice(&identity.stamp.to_le_bytes());
     page[64..64 + contents.len()].copy_from_slice(contents);
-    page[GROUP_LEN_AT - listed.len()..GROUP_LEN_AT].copy_from_slice(listed);
-    page[GROUP_LEN_AT..GROUP_LEN_AT + 2].copy_from_slice(&(listed.len() as u16).to_le_bytes());
+    page[GROUP_LEN_AT - group_bytes.len()..GROUP_LEN_AT].copy_from_slice(group_bytes);
+    page[GROUP_LEN_AT..GROUP_LEN_AT + 2].copy_from_slice(&(group_bytes.len() as u16).to_le_bytes());
     let crc = crc32c::crc32c(&page[..CHECKSUM_AT]);
     page[CHECKSUM_AT..].copy_from_slice(&crc.to_le_bytes());
     page
@@ -315,9 +318,9 @@ pub fn decode_summary(
         return damaged(trailer_at, "this is not the file's trailer");
     }
     check_version(u32_at(trailer, 8))?;
-    let (end, said_bytes) = (u64_at(trailer, 32), u64_at(trailer, 40));
+    let (end, declared_bytes) = (u64_at(trailer, 32), u64_at(trailer, 40));
     let fits = end.checked_next_multiple_of(PAGE_BYTES as u64) == Some(trailer_at);
-    if said_bytes != file_bytes || !fits {
+    if declared_bytes != file_bytes || !fits {
         return damaged(trailer_at, "the file is not as long as its trailer says");
     }
     Ok(Summary {
@@ -342,12 +345,12 @@ pub fn decode_summary(
     })
 }
 
-fn decode_group(header: &[u8; PAGE_BYTES], contents_len: usize) -> Option<OfGroup> {
+fn decode_group(header: &[u8; PAGE_BYTES], contents_len: usize) -> Option<GroupMetadata> {
     let len = u16::from_le_bytes([header[GROUP_LEN_AT], header[GROUP_LEN_AT + 1]]);
     match usize::from(len) {
-        0 => Some(OfGroup::default()),
+        0 => Some(GroupMetadata::default()),
         len if contents_len + len > CONTENTS_BYTES_MAX => None,
-        len => OfGroup::decode(&header[GROUP_LEN_AT - len..GROUP_LEN_AT]),
+        len => GroupMetadata::decode(&header[GROUP_LEN_AT - len..GROUP_LEN_AT]),
     }
 }
 
@@ -405,3 +408,6 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
 fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(array_at(bytes, at))
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::GroupMetadata as OfGroup;

@@ -18,6 +18,9 @@ mod tests;
 pub mod writer;
 
 pub use catalogue::{Decision, Found, decide};
-pub use file::{CheckpointIdentity, FileError, OfGroup, Summary};
+pub use file::{CheckpointIdentity, FileError, GroupMetadata, Summary};
 pub use reader::{CheckpointReader, CheckpointSource};
 pub use writer::{Abandoned, CheckpointWriter, FileOperation, Outcome};
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::GroupMetadata as OfGroup;

@@ -3,11 +3,11 @@
 
 use super::encrypted::PlainFile;
 use super::file::{
-    BLOCK_HEADER_BYTES, BlockHeader, FileError, OfGroup, PAGE_BYTES, Summary, block_crc,
+    BLOCK_HEADER_BYTES, BlockHeader, FileError, GroupMetadata, PAGE_BYTES, Summary, block_crc,
     decode_summary, start_crc,
 };
 use crate::cipher::Keyring;
-use crate::fault::{Fault, is_planted};
+use crate::fault::{Fault, is_injected};
 
 /// Bytes asked for at once: what a disk gives in about a millisecond.
 const READ_BYTES: usize = 1 << 20;
@@ -78,7 +78,7 @@ impl<S: CheckpointSource> CheckpointReader<S> {
         };
         if reader.summary.has_group_block {
             let (offset, what) = (PAGE_BYTES as u64, "malformed Raft group metadata");
-            let group = reader.next_payload()?.and_then(OfGroup::decode);
+            let group = reader.next_payload()?.and_then(GroupMetadata::decode);
             reader.summary.group = group.ok_or(FileError::Damaged { offset, what })?;
         }
         Ok(reader)
@@ -103,8 +103,8 @@ impl<S: CheckpointSource> CheckpointReader<S> {
         let (fixed, rest) = self.window[self.used..].split_at(BLOCK_HEADER_BYTES);
         let stored = &rest[..header.stored_bytes];
         let damaged = |what| Err(FileError::Damaged { offset: self.offset, what });
-        let checks = !is_planted(Fault::BlocksUnchecked);
-        if checks && block_crc(self.start_crc, fixed, stored) != header.crc {
+        let verifies_crc = !is_injected(Fault::BlocksUnchecked);
+        if verifies_crc && block_crc(self.start_crc, fixed, stored) != header.crc {
             return damaged("block checksum mismatch");
         }
         if header.previous_crc != self.previous_crc || u64::from(header.number) != self.blocks + 1 {
@@ -135,17 +135,17 @@ impl<S: CheckpointSource> CheckpointReader<S> {
         let fixed = self.window[self.used..].first_chunk::<BLOCK_HEADER_BYTES>();
         let header = fixed.and_then(BlockHeader::decode);
         // Check the claimed length against the file before allocating.
-        let left = self.summary.end - self.offset;
+        let remaining = self.summary.end - self.offset;
         header
-            .filter(|header| (BLOCK_HEADER_BYTES + header.stored_bytes) as u64 <= left)
+            .filter(|header| (BLOCK_HEADER_BYTES + header.stored_bytes) as u64 <= remaining)
             .ok_or(FileError::Damaged { offset: self.offset, what: "invalid block header" })
     }
 
     fn check_end(&mut self) -> Result<(), FileError> {
         let Summary { blocks, payload_bytes, digest, last_crc, end, .. } = self.summary;
-        let counted = (self.blocks, self.payload_bytes) == (blocks, payload_bytes);
-        let digests = self.digest == digest || is_planted(Fault::BlocksUnchecked);
-        if !counted || self.previous_crc != last_crc || !digests {
+        let counts_match = (self.blocks, self.payload_bytes) == (blocks, payload_bytes);
+        let digest_matches = self.digest == digest || is_injected(Fault::BlocksUnchecked);
+        if !counts_match || self.previous_crc != last_crc || !digest_matches {
             return Err(FileError::Damaged {
                 offset: end,
                 what: "the blocks are not those that the trailer counts",
@@ -165,19 +165,21 @@ impl<S: CheckpointSource> CheckpointReader<S> {
 
     /// Buffers at least `bytes` bytes from `offset` on.
     fn fill(&mut self, bytes: usize) -> Result<(), FileError> {
-        let have = self.window.len() - self.used;
-        if have >= bytes {
+        let buffered = self.window.len() - self.used;
+        if buffered >= bytes {
             return Ok(());
         }
-        let from = self.offset + have as u64;
-        let left = self.summary.end.saturating_sub(from);
-        let more = (bytes - have).max(READ_BYTES).min(usize::try_from(left).unwrap_or(usize::MAX));
-        if have + more < bytes {
+        let from = self.offset + buffered as u64;
+        let remaining = self.summary.end.saturating_sub(from);
+        let read_len = (bytes - buffered)
+            .max(READ_BYTES)
+            .min(usize::try_from(remaining).unwrap_or(usize::MAX));
+        if buffered + read_len < bytes {
             return Err(FileError::Damaged { offset: self.offset, what: "the blocks end early" });
         }
         self.window.drain(..self.used);
         self.used = 0;
-        self.window.resize(have + more, 0);
-        self.source.read(from, &mut self.window[have..])
+        self.window.resize(buffered + read_len, 0);
+        self.source.read(from, &mut self.window[buffered..])
     }
 }

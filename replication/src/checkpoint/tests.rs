@@ -67,13 +67,13 @@ fn noise(len: usize) -> Vec<u8> {
 fn what_is_said_of_the_group_is_read_back() {
     let members = Members::of_voters([NodeId(3), NodeId(1)]);
     let mut file = Vec::new();
-    let group = OfGroup { members, ended: Some(Index(7)) };
+    let group = GroupMetadata { members, ended: Some(Index(7)) };
     let mut encoder = Encoder::begin(&IDENTITY, Some(&group), b"contents", &mut file);
     encoder.end(&mut file);
     let (summary, _) = decode(&file).unwrap();
     assert_eq!((summary.group, &summary.contents[..]), (group, &b"contents"[..]));
     let alone = encode(&IDENTITY, b"contents", &[]);
-    assert_eq!(decode(&alone).unwrap().0.group, OfGroup::default());
+    assert_eq!(decode(&alone).unwrap().0.group, GroupMetadata::default());
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn a_group_that_is_too_long_for_the_header_is_in_the_first_block() {
     for (nodes, version) in [(32, 2), (128, 4)] {
         let mut members = Members::of_voters((1..=nodes).map(NodeId));
         (0..nodes).for_each(|_| _ = members.roster.add(([1; 8], 9).into(), Default::default()));
-        let (group, mut file) = (OfGroup { members, ended: None }, Vec::new());
+        let (group, mut file) = (GroupMetadata { members, ended: None }, Vec::new());
         let mut encoder = Encoder::begin(&IDENTITY, Some(&group), b"contents", &mut file);
         encoder.block(b"keys", &mut file);
         encoder.end(&mut file);

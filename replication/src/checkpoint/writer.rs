@@ -10,12 +10,13 @@
 
 use super::catalogue::{file_name, temporary_name};
 use super::encrypted::FileEncryptor;
-use super::file::{CheckpointIdentity, Encoder, OfGroup};
+use super::file::{CheckpointIdentity, Encoder, GroupMetadata};
 use crate::cipher::Keyring;
-use crate::fault::{Fault, is_planted};
-use crate::log::{BlockBuffer, Lack};
+use crate::fault::{Fault, is_injected};
+use crate::log::{BlockBuffer, Shortage};
 
-/// Bytes of a write, a multiple of 4096: long enough for the device, short beside the log's.
+/// The size of one write, a multiple of 4096: efficient for the device, yet short enough not to
+/// delay the log's writes.
 pub const WRITE_BYTES: usize = 256 * 1024;
 
 /// Encoded bytes that may wait for a write before no more blocks are wanted.
@@ -71,7 +72,7 @@ impl std::error::Error for Abandoned {}
 impl Abandoned {
     /// The disk, or a quota, was full.
     pub fn lacks_space(&self) -> bool {
-        self.errno.is_some_and(|errno| Lack::of(Err(errno)) == Some(Lack::Space))
+        self.errno.is_some_and(|errno| Shortage::from_result(Err(errno)) == Some(Shortage::Space))
     }
 }
 
@@ -90,12 +91,12 @@ enum Step {
     Create,
     Write,
     Sync,
-    /// Synced; waits for the index to be released.
-    Hold,
+    /// Synced; waits until the index is released, so that no crash or failover can undo it.
+    AwaitRelease,
     Rename,
     SyncDirectory,
     Remove,
-    Over,
+    Done,
 }
 
 pub struct CheckpointWriter {
@@ -118,7 +119,7 @@ impl CheckpointWriter {
     /// `group` is `None` if the shard has no Raft group.
     pub fn new(
         identity: CheckpointIdentity,
-        group: Option<&OfGroup>,
+        group: Option<&GroupMetadata>,
         contents: &[u8],
         keyring: &Keyring,
     ) -> CheckpointWriter {
@@ -192,15 +193,15 @@ impl CheckpointWriter {
             Step::Create => FileOperation::Create { name: temporary() },
             Step::Write => self.next_write()?,
             Step::Sync => FileOperation::Sync,
-            Step::Hold if !self.released => return None,
-            Step::Hold | Step::Rename => {
+            Step::AwaitRelease if !self.released => return None,
+            Step::AwaitRelease | Step::Rename => {
                 self.step = Step::Rename;
                 let to = file_name(self.identity.shard, self.identity.index);
                 FileOperation::Rename { from: temporary(), to }
             }
             Step::SyncDirectory => FileOperation::SyncDirectory,
             Step::Remove => FileOperation::Remove { name: temporary() },
-            Step::Over => return None,
+            Step::Done => return None,
         };
         self.busy = true;
         Some(operation)
@@ -212,51 +213,53 @@ impl CheckpointWriter {
         if len == 0 || len < WRITE_BYTES && !self.ended {
             return None;
         }
-        let ends = self.ended && len == self.encoded.len();
-        let (offset, buffer) = self.encryptor.write(&self.encoded[..len], ends);
+        let is_last = self.ended && len == self.encoded.len();
+        let (offset, buffer) = self.encryptor.write(&self.encoded[..len], is_last);
         self.encoded.drain(..len);
         Some(FileOperation::Write { offset, buffer })
     }
 
     /// The operation polled last is done, or failed with this errno.
     pub fn on_done(&mut self, result: Result<(), i32>) {
-        assert!(self.busy, "only what was asked for is done");
+        assert!(self.busy, "an operation is in flight");
         self.busy = false;
         let Err(errno) = result else { return self.advance() };
         let what = match self.step {
             Step::Create => "cannot create the checkpoint file",
             Step::Write => "cannot write the checkpoint",
-            Step::Sync | Step::Hold => "cannot sync the checkpoint",
+            Step::Sync | Step::AwaitRelease => "cannot sync the checkpoint",
             Step::Rename => "cannot rename the checkpoint",
             Step::SyncDirectory => "cannot sync the checkpoint directory",
             // The next start removes any leftover file.
-            Step::Remove | Step::Over => return self.end_abandoned(),
+            Step::Remove | Step::Done => return self.end_abandoned(),
         };
         // The disk's error overrides an abort during the operation.
         self.failure = Some(Abandoned { what, errno: Some(errno) });
-        self.leave_step();
+        self.start_cleanup();
     }
 
     fn advance(&mut self) {
         self.step = match self.step {
             _ if self.failure.is_some() => match self.step {
-                Step::Remove | Step::Over => return self.end_abandoned(),
+                Step::Remove | Step::Done => return self.end_abandoned(),
                 // The rename completed despite the abort, so the file is valid.
                 Step::Rename => Step::SyncDirectory,
-                Step::SyncDirectory => Step::Over,
+                Step::SyncDirectory => Step::Done,
                 _ => Step::Remove,
             },
             Step::Create => Step::Write,
             Step::Write if self.ended && self.encoded.is_empty() => {
-                if is_planted(Fault::CheckpointUnsynced) { Step::Hold } else { Step::Sync }
+                if is_injected(Fault::CheckpointUnsynced) { Step::AwaitRelease } else { Step::Sync }
             }
             Step::Write => Step::Write,
-            Step::Sync => Step::Hold,
+            Step::Sync => Step::AwaitRelease,
             Step::Rename => Step::SyncDirectory,
-            Step::SyncDirectory => Step::Over,
-            Step::Hold | Step::Remove | Step::Over => unreachable!("nothing was under way"),
+            Step::SyncDirectory => Step::Done,
+            Step::AwaitRelease | Step::Remove | Step::Done => {
+                unreachable!("no operation was in flight")
+            }
         };
-        if self.step == Step::Over {
+        if self.step == Step::Done {
             let name = file_name(self.identity.shard, self.identity.index);
             self.outcome = Some(Outcome::Catalogued { name, file_bytes: self.written_bytes() });
         }
@@ -269,11 +272,11 @@ impl CheckpointWriter {
         self.failure = Some(failure);
         // An operation in flight must complete first.
         if !self.busy {
-            self.leave_step();
+            self.start_cleanup();
         }
     }
 
-    fn leave_step(&mut self) {
+    fn start_cleanup(&mut self) {
         self.encoded = Vec::new();
         match self.step {
             Step::Create => self.end_abandoned(),
@@ -284,7 +287,7 @@ impl CheckpointWriter {
     }
 
     fn end_abandoned(&mut self) {
-        self.step = Step::Over;
+        self.step = Step::Done;
         let failure = self.failure.clone();
         self.outcome = failure.map(Outcome::Abandoned);
     }

@@ -12,10 +12,10 @@ pub fn encrypt(cipher: &Cipher, first: u64, plain: &[u8], ends: bool, out: &mut 
     assert!(ends || plain.len().is_multiple_of(PLAIN_BYTES), "only the last chunk is short");
     let count = plain.len().div_ceil(PLAIN_BYTES);
     out.reserve(plain.len() + count * TAG_BYTES);
-    for (place, chunk) in plain.chunks(PLAIN_BYTES).enumerate() {
-        let (start, is_last) = (out.len(), ends && place + 1 == count);
+    for (index, chunk) in plain.chunks(PLAIN_BYTES).enumerate() {
+        let (start, is_last) = (out.len(), ends && index + 1 == count);
         out.extend_from_slice(chunk);
-        let tag = cipher.encrypt(first + place as u64, &[is_last.into()], &mut out[start..]);
+        let tag = cipher.encrypt(first + index as u64, &[is_last.into()], &mut out[start..]);
         out.extend_from_slice(&tag);
     }
 }
@@ -33,8 +33,8 @@ pub fn decrypt(
         return Err((first, CipherError::Changed));
     }
     out.reserve(stored.len());
-    stored.chunks(STORED_BYTES).enumerate().try_for_each(|(place, chunk)| {
-        let (number, is_last) = (first + place as u64, ends && place + 1 == count);
+    stored.chunks(STORED_BYTES).enumerate().try_for_each(|(index, chunk)| {
+        let (number, is_last) = (first + index as u64, ends && index + 1 == count);
         cipher.decrypt(number, &[is_last.into()], chunk, out).map_err(|error| (number, error))
     })
 }

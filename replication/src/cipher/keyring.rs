@@ -8,7 +8,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use sha2::{Digest, Sha256};
 
 use super::{Cipher, CipherError, Label};
-use crate::fault::{Fault, is_planted};
+use crate::fault::{Fault, is_injected};
 
 /// The random name of a data key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -20,7 +20,7 @@ impl fmt::Display for KeyId {
     }
 }
 
-/// Without `Debug`, so that no log can have it.
+/// A secret key for data at rest. It does not implement `Debug`, so it cannot be logged.
 #[derive(Clone)]
 pub struct DataKey {
     pub id: KeyId,
@@ -33,7 +33,7 @@ pub struct DataKey {
 #[derive(Clone, Default)]
 pub struct Keyring {
     shared: Option<Arc<Shared>>,
-    takes_plain: bool,
+    accepts_plaintext: bool,
 }
 
 struct Shared {
@@ -45,14 +45,14 @@ struct Shared {
 }
 
 impl Keyring {
-    pub const NONE: Keyring = Keyring { shared: None, takes_plain: false };
+    pub const NONE: Keyring = Keyring { shared: None, accepts_plaintext: false };
 
     /// `seed` is random, and no other keyring ever has it. The last key encrypts.
     pub fn new(seed: [u8; 32], keys: impl IntoIterator<Item = DataKey>) -> Keyring {
-        let seed = if is_planted(Fault::SaltsRepeated) { [0; 32] } else { seed };
+        let seed = if is_injected(Fault::SaltsRepeated) { [0; 32] } else { seed };
         let (salt_count, newest, none) = Default::default();
         let shared = Shared { seed, salt_count, newest, keys: none };
-        let keyring = Keyring { shared: Some(Arc::new(shared)), takes_plain: false };
+        let keyring = Keyring { shared: Some(Arc::new(shared)), accepts_plaintext: false };
         keys.into_iter().for_each(|key| keyring.add(key));
         keyring
     }
@@ -61,12 +61,13 @@ impl Keyring {
         self.shared.is_some()
     }
 
-    /// The same keys for a reader of a directory that is being encrypted.
+    /// A handle that also accepts plaintext, for reading a directory that is only partly encrypted.
     pub fn taking_plain(&self) -> Keyring {
-        Keyring { takes_plain: true, ..self.clone() }
+        Keyring { accepts_plaintext: true, ..self.clone() }
     }
 
-    /// A key that is new here encrypts from now on. It must be on stable storage.
+    /// Adds a key, unless it is known, and encrypts with it from now on. It must already be
+    /// durable.
     pub fn add(&self, key: DataKey) {
         let Some(shared) = &self.shared else { return };
         let mut keys = shared.keys.write().unwrap_or_else(PoisonError::into_inner);
@@ -114,7 +115,7 @@ impl Keyring {
 
     /// Rejects plaintext, so that an attacker with disk access cannot add it to encrypted data.
     pub fn check_plain(&self) -> Result<(), CipherError> {
-        if self.is_on() && !self.takes_plain { Err(CipherError::Plain) } else { Ok(()) }
+        if self.is_on() && !self.accepts_plaintext { Err(CipherError::Plain) } else { Ok(()) }
     }
 }
 

@@ -8,13 +8,15 @@
 use raft::eraftpb::{Message, MessageType};
 
 use super::{Group, GroupError, NodeId, Role};
-use crate::fault::{Fault, is_planted};
+use crate::fault::{Fault, is_injected};
 use crate::ids::Index;
 
 /// This replica has lost entries that it had acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Loss {
+pub struct LogLoss {
+    /// The index that it had acknowledged.
     pub confirmed: Index,
+    /// Its last index now.
     pub has: Index,
     /// The leader that received the acknowledgement.
     pub leader: NodeId,
@@ -22,15 +24,15 @@ pub struct Loss {
 
 impl Group {
     /// The detected loss, if any. The replica then ignores all messages.
-    pub fn loss(&self) -> Option<Loss> {
+    pub fn loss(&self) -> Option<LogLoss> {
         self.loss
     }
 
     /// Stamps an outgoing heartbeat with its receiver's acknowledged index.
-    pub(super) fn note_confirmed(&self, message: &mut Message) {
+    pub(super) fn stamp_heartbeat(&self, message: &mut Message) {
         let raft = &self.raft.raft;
-        let is_own = self.role() == Role::Leader && message.term == raft.term;
-        if message.get_msg_type() == MessageType::MsgHeartbeat && is_own {
+        let is_current_leader = self.role() == Role::Leader && message.term == raft.term;
+        if message.get_msg_type() == MessageType::MsgHeartbeat && is_current_leader {
             message.index = raft.prs().get(message.to).map_or(0, |progress| progress.matched);
             if self.announces_commit {
                 message.log_term = raft.raft_log.committed;
@@ -51,13 +53,15 @@ impl Group {
         if message.term < raft.term {
             return Ok(true);
         }
-        self.note_leader_commit(message);
-        let why = match message.get_msg_type() {
+        self.record_leader_commit(message);
+        let error = match message.get_msg_type() {
             MessageType::MsgHeartbeat => return Ok(self.admit_heartbeat(message)),
-            MessageType::MsgAppend => self.contradiction_of_entries(message),
-            MessageType::MsgAppendResponse if self.denies_confirmed(message) => return Ok(false),
-            MessageType::MsgAppendResponse => self.contradiction_of_answer(message),
-            MessageType::MsgSnapshot => contradiction_of_members(message),
+            MessageType::MsgAppend => self.append_error(message),
+            MessageType::MsgAppendResponse if self.rejects_acked_entries(message) => {
+                return Ok(false);
+            }
+            MessageType::MsgAppendResponse => self.append_response_error(message),
+            MessageType::MsgSnapshot => snapshot_members_error(message),
             MessageType::MsgRequestVote
             | MessageType::MsgRequestVoteResponse
             | MessageType::MsgRequestPreVote
@@ -66,13 +70,13 @@ impl Group {
             | MessageType::MsgTimeoutNow => None,
             other => Some(format!("unexpected message type {other:?}")),
         };
-        match why {
+        match error {
             None => Ok(true),
             // Report once per term and sender, not at every heartbeat.
-            Some(_) if self.contradicted == (message.term, message.from) => Ok(false),
-            Some(why) => {
-                self.contradicted = (message.term, message.from);
-                Err(GroupError(why))
+            Some(_) if self.last_reported_conflict == (message.term, message.from) => Ok(false),
+            Some(error) => {
+                self.last_reported_conflict = (message.term, message.from);
+                Err(GroupError(error))
             }
         }
     }
@@ -88,7 +92,7 @@ impl Group {
         self.leader_commit
     }
 
-    fn note_leader_commit(&mut self, message: &Message) {
+    fn record_leader_commit(&mut self, message: &Message) {
         let index = match message.get_msg_type() {
             MessageType::MsgHeartbeat => message.commit.max(message.log_term),
             MessageType::MsgAppend => message.commit,
@@ -102,45 +106,47 @@ impl Group {
     fn admit_heartbeat(&mut self, message: &Message) -> bool {
         let raft = &self.raft.raft;
         let last = raft.raft_log.last_index();
-        let confirmed = message.index.max(message.commit);
+        let acked = message.index.max(message.commit);
         // A follower persists a term before it acknowledges entries in that term.
         let forgot_term = message.index > 0 && message.term > raft.term;
-        if confirmed <= last && !forgot_term || is_planted(Fault::LossUnnoticed) {
+        if acked <= last && !forgot_term || is_injected(Fault::LossUnnoticed) {
             return true;
         }
-        let (confirmed, has) = (Index(confirmed), Index(last));
-        self.loss = Some(Loss { confirmed, has, leader: NodeId(message.from) });
+        let (acked, last_index) = (Index(acked), Index(last));
+        self.loss =
+            Some(LogLoss { confirmed: acked, has: last_index, leader: NodeId(message.from) });
         false
     }
 
-    /// Whether a node asks for entries that it has confirmed. Its answer is late, or it has lost
-    /// them. The crate would send them again, and the next heartbeat would find nothing missing.
-    fn denies_confirmed(&self, message: &Message) -> bool {
+    /// Whether a follower requests entries that it has acknowledged. Its response is late, or it
+    /// has lost them. The crate would resend them, and the next heartbeat would find nothing
+    /// missing.
+    fn rejects_acked_entries(&self, message: &Message) -> bool {
         let raft = &self.raft.raft;
-        let confirmed = raft.prs().get(message.from).map_or(0, |progress| progress.matched);
-        let is_own = self.role() == Role::Leader && message.term == raft.term;
-        is_own && message.reject && message.reject_hint < confirmed && message.index >= confirmed
+        let acked = raft.prs().get(message.from).map_or(0, |progress| progress.matched);
+        let is_current_leader = self.role() == Role::Leader && message.term == raft.term;
+        is_current_leader && message.reject && message.reject_hint < acked && message.index >= acked
     }
 
-    fn contradiction_of_entries(&self, message: &Message) -> Option<String> {
+    fn append_error(&self, message: &Message) -> Option<String> {
         let log = &self.raft.raft.raft_log;
-        let follows = |(place, entry): (usize, &raft::eraftpb::Entry)| {
-            message.index.checked_add(place as u64 + 1) == Some(entry.index)
+        let is_consecutive = |(offset, entry): (usize, &raft::eraftpb::Entry)| {
+            message.index.checked_add(offset as u64 + 1) == Some(entry.index)
         };
-        if !message.entries.iter().enumerate().all(follows) {
+        if !message.entries.iter().enumerate().all(is_consecutive) {
             return Some(format!("its entries do not follow entry {}", message.index));
         }
-        let (index, own) = (message.index, log.term(message.index).unwrap_or(0));
-        (index == log.committed && own != message.log_term).then(|| {
+        let (index, local_term) = (message.index, log.term(message.index).unwrap_or(0));
+        (index == log.committed && local_term != message.log_term).then(|| {
             format!(
-                "entry {index} is committed here in term {own}, and leader {} has it in term {}: \
-                 one of the two has a stale data directory",
+                "entry {index} is committed here in term {local_term}, and leader {} has it in \
+                 term {}: one of the two has a stale data directory",
                 message.from, message.log_term
             )
         })
     }
 
-    fn contradiction_of_answer(&self, message: &Message) -> Option<String> {
+    fn append_response_error(&self, message: &Message) -> Option<String> {
         let last = self.raft.raft.raft_log.last_index();
         (self.role() == Role::Leader && !message.reject && message.index > last).then(|| {
             format!(
@@ -153,10 +159,10 @@ impl Group {
 }
 
 /// The crate panics on an invalid membership.
-fn contradiction_of_members(message: &Message) -> Option<String> {
+fn snapshot_members_error(message: &Message) -> Option<String> {
     let state = message.get_snapshot().get_metadata().get_conf_state();
     let voters = || state.voters.iter().chain(&state.voters_outgoing);
-    let twice = state.learners.iter().any(|learner| voters().any(|voter| voter == learner));
-    (state.voters.is_empty() || twice)
+    let has_overlap = state.learners.iter().any(|learner| voters().any(|voter| voter == learner));
+    (state.voters.is_empty() || has_overlap)
         .then(|| format!("invalid membership in a checkpoint: {state:?}"))
 }

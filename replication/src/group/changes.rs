@@ -1,5 +1,5 @@
 //! Proposes and applies membership changes. The `context` of each Raft configuration change carries
-//! the new roster.
+//! the new roster: the members' addresses and other metadata. "The crate" is `raft` (raft-rs).
 
 use protobuf::Message as _;
 use raft::ProgressState;
@@ -19,7 +19,7 @@ impl Group {
         voters: &[NodeId],
         learners: &[NodeId],
     ) -> Result<Index, Refusal> {
-        self.propose_change(changes(&self.members, voters, learners), Vec::new())
+        self.propose_change(diff_members(&self.members, voters, learners), Vec::new())
     }
 
     /// Proposes one step towards this membership: adding, removing or promoting a node. Also sets
@@ -30,14 +30,14 @@ impl Group {
         learners: &[NodeId],
         roster: &Roster,
     ) -> Result<Index, Refusal> {
-        let mut steps = changes(&self.members, voters, learners);
+        let mut steps = diff_members(&self.members, voters, learners);
         // Adding an existing voter is a no-op that can carry the roster.
-        let own = self.members.voters.first().ok_or(Refusal::Busy)?;
-        steps.push(single(ConfChangeType::AddNode, own));
+        let first_voter = self.members.voters.first().ok_or(Refusal::Busy)?;
+        steps.push(single_change(ConfChangeType::AddNode, first_voter));
         steps.truncate(1);
-        let mut said = Vec::new();
-        roster.encode(&mut said);
-        self.propose_change(steps, said)
+        let mut encoded_roster = Vec::new();
+        roster.encode(&mut encoded_roster);
+        self.propose_change(steps, encoded_roster)
     }
 
     /// Whether a change would be accepted. While one is pending, the crate turns another into an
@@ -52,12 +52,12 @@ impl Group {
     fn propose_change(
         &mut self,
         steps: Vec<ConfChangeSingle>,
-        said: Vec<u8>,
+        encoded_roster: Vec<u8>,
     ) -> Result<Index, Refusal> {
         let mut change = ConfChangeV2::default();
         change.set_transition(ConfChangeTransition::Auto);
         change.set_changes(steps.into());
-        change.context = said.into();
+        change.context = encoded_roster.into();
         let mut entry = raft::eraftpb::Entry::default();
         entry.set_entry_type(EntryType::EntryConfChangeV2);
         entry.data = change.write_to_bytes().map_err(|_| Refusal::Busy)?.into();
@@ -66,31 +66,31 @@ impl Group {
 
     /// Applies a committed change.
     pub(super) fn apply_change(&mut self, mut change: ConfChangeV2) {
-        let all = change.changes.len();
-        change.mut_changes().retain(|step| !self.lost.contains(&NodeId(step.node_id)));
+        let original_count = change.changes.len();
+        change.mut_changes().retain(|step| !self.excluded_nodes.contains(&NodeId(step.node_id)));
         // The crate would read an emptied change as leaving joint consensus.
-        let any = all == 0 || !change.changes.is_empty();
+        let should_apply = original_count == 0 || !change.changes.is_empty();
         // A version is never lowered, whatever was proposed.
         let version = self.version();
         let roster = Roster::decode(&change.context)
             .map(|roster| Roster { version: roster.version.max(version), ..roster });
-        if any && let Ok(state) = self.raft.apply_conf_change(&change) {
+        if should_apply && let Ok(state) = self.raft.apply_conf_change(&change) {
             let roster = std::mem::take(&mut self.members.roster);
             self.members = Members { roster, ..state.into() };
         }
         if let Some(roster) = roster {
             let members = std::mem::take(&mut self.members);
-            self.members = Members { roster, ..members }.without(&self.lost);
+            self.members = Members { roster, ..members }.without(&self.excluded_nodes);
         }
         self.step_down_if_removed();
     }
 
     /// Steps down a leader that is no longer a voter. The crate would keep it leading, and fail.
     fn step_down_if_removed(&mut self) {
-        let own = NodeId(self.raft.raft.id);
-        let votes =
-            self.members.voters.contains(&own) || self.members.voters_outgoing.contains(&own);
-        if !votes && self.role() == Role::Leader {
+        let local_node = NodeId(self.raft.raft.id);
+        let is_voter = self.members.voters.contains(&local_node)
+            || self.members.voters_outgoing.contains(&local_node);
+        if !is_voter && self.role() == Role::Leader {
             let term = self.raft.raft.term;
             self.raft.raft.become_follower(term, 0);
         }
@@ -101,24 +101,24 @@ impl Group {
         if self.role() == Role::Leader {
             let term = self.raft.raft.term;
             self.raft.raft.become_follower(term, 0);
-            self.settle();
+            self.sync_after_step();
         }
     }
 
     /// A reluctant node campaigns only if no other node does. It still votes, and still accepts a
     /// leadership transfer.
     pub fn set_reluctant(&mut self, reluctant: bool) {
-        if std::mem::replace(&mut self.reluctant, reluctant) != reluctant {
-            self.draw_election_timeout();
-            self.settle();
+        if std::mem::replace(&mut self.is_reluctant, reluctant) != reluctant {
+            self.randomize_election_timeout();
+            self.sync_after_step();
         }
     }
 
     /// Sets the extra election delay. `ticks` must not exceed the initial value.
     pub fn set_patience(&mut self, ticks: usize) {
         if std::mem::replace(&mut self.config.patience_ticks, ticks) != ticks {
-            self.draw_election_timeout();
-            self.settle();
+            self.randomize_election_timeout();
+            self.sync_after_step();
         }
     }
 
@@ -144,45 +144,46 @@ impl Group {
             return u64::MAX;
         }
         let progress = self.raft.raft.prs();
-        let has = |node: &NodeId| progress.get(node.0).map_or(0, |of_node| of_node.matched);
-        let mut voters: Vec<u64> = self.members.voters.iter().map(has).collect();
+        let matched_of = |node: &NodeId| progress.get(node.0).map_or(0, |it| it.matched);
+        let mut voters: Vec<u64> = self.members.voters.iter().map(matched_of).collect();
         voters.sort_unstable_by(|a, b| b.cmp(a));
         let majority = voters.get(voters.len() / 2).copied().unwrap_or(u64::MAX);
         if !self.raft.raft.has_pending_conf() {
             return majority;
         }
-        let behind = self.memory_behind().0;
-        let matched = progress.iter().map(|(_, one)| one.matched);
-        matched.filter(|matched| *matched == 0 || *matched >= behind).fold(majority, u64::min)
+        let last_evicted = self.memory_behind().0;
+        let matched = progress.iter().map(|(_, peer)| peer.matched);
+        matched.filter(|matched| *matched == 0 || *matched >= last_evicted).fold(majority, u64::min)
     }
 
     /// Whether a member is replicating, and lags by at most `entries_max`.
     pub fn is_close(&self, node: NodeId, entries_max: u64) -> bool {
-        self.has_what_lacks(node) && self.lag_of_member(node).is_some_and(|lag| lag <= entries_max)
+        self.can_catch_up_from_memory(node)
+            && self.lag_of_member(node).is_some_and(|lag| lag <= entries_max)
     }
 
     /// Whether a member is replicating, and all entries that it lacks are in memory (those on disk
     /// may be released). An up-to-date member is sent nothing and may stay in probe state, so
     /// recent activity suffices for it.
-    fn has_what_lacks(&self, node: NodeId) -> bool {
-        let (behind, last) = (self.memory_behind().0, self.last().0);
+    fn can_catch_up_from_memory(&self, node: NodeId) -> bool {
+        let (last_evicted, last) = (self.memory_behind().0, self.last().0);
         let progress = self.raft.raft.prs().get(node.0);
         progress.is_some_and(|progress| {
-            let follows = progress.state == ProgressState::Replicate
+            let is_replicating = progress.state == ProgressState::Replicate
                 || progress.recent_active && progress.matched == last;
-            follows && progress.matched >= behind
+            is_replicating && progress.matched >= last_evicted
         })
     }
 
     /// Planted bug: counts a learner's acknowledgement for a voter too.
-    pub(super) fn count_for_voter(&mut self, message: &Message) {
-        let confirms = matches!(
+    pub(super) fn count_learner_as_voter(&mut self, message: &Message) {
+        let is_ack = matches!(
             message.get_msg_type(),
             MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse
         );
-        let own = self.raft.raft.id;
-        let other = self.members.voters.iter().find(|voter| voter.0 != own);
-        if confirms && self.members.learners.contains(&NodeId(message.from)) {
+        let local_node = self.raft.raft.id;
+        let other = self.members.voters.iter().find(|voter| voter.0 != local_node);
+        if is_ack && self.members.learners.contains(&NodeId(message.from)) {
             let from = other.map_or(message.from, |voter| voter.0);
             // Tests detect the effect.
             let _ = self.raft.step(Message { from, ..message.clone() });
@@ -191,12 +192,13 @@ impl Group {
 
     /// Whether a majority of `voters` could commit new entries without a checkpoint.
     pub fn would_commit(&self, voters: &[NodeId]) -> bool {
-        let ready = |node: &&NodeId| node.0 == self.raft.raft.id || self.has_what_lacks(**node);
+        let ready =
+            |node: &&NodeId| node.0 == self.raft.raft.id || self.can_catch_up_from_memory(**node);
         voters.iter().filter(ready).count() * 2 > voters.len()
     }
 }
 
-fn single(kind: ConfChangeType, node: &NodeId) -> ConfChangeSingle {
+fn single_change(kind: ConfChangeType, node: &NodeId) -> ConfChangeSingle {
     let mut change = ConfChangeSingle::default();
     change.set_change_type(kind);
     change.node_id = node.0;
@@ -204,18 +206,21 @@ fn single(kind: ConfChangeType, node: &NodeId) -> ConfChangeSingle {
 }
 
 /// The steps from one membership to another.
-pub(super) fn changes(
-    now: &Members,
+pub(super) fn diff_members(
+    current: &Members,
     voters: &[NodeId],
     learners: &[NodeId],
 ) -> Vec<ConfChangeSingle> {
     let added = |new: &[NodeId], old: &[NodeId], kind| -> Vec<_> {
-        new.iter().filter(|node| !old.contains(node)).map(|node| single(kind, node)).collect()
+        new.iter()
+            .filter(|node| !old.contains(node))
+            .map(|node| single_change(kind, node))
+            .collect()
     };
-    let gone = now.voters.iter().chain(&now.learners);
-    let gone = gone.filter(|node| !voters.contains(node) && !learners.contains(node));
-    let mut changes = added(voters, &now.voters, ConfChangeType::AddNode);
-    changes.extend(added(learners, &now.learners, ConfChangeType::AddLearnerNode));
-    changes.extend(gone.map(|node| single(ConfChangeType::RemoveNode, node)));
+    let removed = current.voters.iter().chain(&current.learners);
+    let removed = removed.filter(|node| !voters.contains(node) && !learners.contains(node));
+    let mut changes = added(voters, &current.voters, ConfChangeType::AddNode);
+    changes.extend(added(learners, &current.learners, ConfChangeType::AddLearnerNode));
+    changes.extend(removed.map(|node| single_change(ConfChangeType::RemoveNode, node)));
     changes
 }

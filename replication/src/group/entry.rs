@@ -1,4 +1,5 @@
-//! The durable state of a group: entries, votes, members.
+//! The durable state of a Raft group: log entries, vote, membership and snapshot metadata, with
+//! conversions to and from the types of the `raft` crate.
 
 use bytes::Bytes;
 use raft::eraftpb::{self, ConfState, EntryType, Snapshot};
@@ -19,7 +20,7 @@ pub struct Entry {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntryKind {
-    /// The host's bytes.
+    /// Application data.
     Data,
     /// A change of the members.
     Members,
@@ -83,9 +84,9 @@ impl Members {
     pub fn decode(bytes: &[u8]) -> Option<Members> {
         let mut rest = bytes;
         let mut list = || {
-            let (count, behind) = rest.split_first()?;
-            let (list, behind) = behind.split_at_checked(usize::from(*count) * 8)?;
-            rest = behind;
+            let (count, tail) = rest.split_first()?;
+            let (list, tail) = tail.split_at_checked(usize::from(*count) * 8)?;
+            rest = tail;
             let (ids, _) = list.as_chunks::<8>();
             Some(ids.iter().map(|id| NodeId(u64::from_le_bytes(*id))).collect())
         };
@@ -109,15 +110,15 @@ impl Members {
     }
 
     /// Removes the nodes excluded by a forced quorum. If no voter remains, the survivor joined
-    /// after this membership, and becomes the voter: it has the lowest ID not in `lost`.
-    pub fn without(mut self, lost: &[NodeId]) -> Members {
+    /// after this membership, and becomes the voter: it has the lowest ID not in `excluded`.
+    pub fn without(mut self, excluded: &[NodeId]) -> Members {
         let sets = [&mut self.voters, &mut self.learners, &mut self.voters_outgoing];
         for set in sets.into_iter().chain([&mut self.learners_next]) {
-            set.retain(|node| !lost.contains(node));
+            set.retain(|node| !excluded.contains(node));
         }
-        self.roster.nodes.retain(|known| !lost.contains(&known.node));
-        if self.voters.is_empty() && !lost.is_empty() {
-            let survivor = (1..).map(NodeId).find(|node| !lost.contains(node));
+        self.roster.nodes.retain(|member| !excluded.contains(&member.node));
+        if self.voters.is_empty() && !excluded.is_empty() {
+            let survivor = (1..).map(NodeId).find(|node| !excluded.contains(node));
             self.learners.retain(|node| Some(*node) != survivor);
             self.voters.extend(survivor);
             (self.voters_outgoing, self.learners_next) = (Vec::new(), Vec::new());
@@ -126,15 +127,15 @@ impl Members {
         self
     }
 
-    /// Whether voters, learners and roster equal `goal`'s, outside joint consensus.
-    pub fn is_as(&self, goal: &Members) -> bool {
-        let same = |some: &[NodeId], others: &[NodeId]| {
-            some.len() == others.len() && some.iter().all(|node| others.contains(node))
+    /// Whether voters, learners and roster equal `target`'s, outside joint consensus.
+    pub fn is_as(&self, target: &Members) -> bool {
+        let is_same_set = |left: &[NodeId], right: &[NodeId]| {
+            left.len() == right.len() && left.iter().all(|node| right.contains(node))
         };
         self.voters_outgoing.is_empty()
-            && same(&self.voters, &goal.voters)
-            && same(&self.learners, &goal.learners)
-            && self.roster == goal.roster
+            && is_same_set(&self.voters, &target.voters)
+            && is_same_set(&self.learners, &target.learners)
+            && self.roster == target.roster
     }
 
     pub fn contains(&self, node: NodeId) -> bool {
@@ -144,11 +145,12 @@ impl Members {
 
 /// Snapshot metadata: a log index, its term, and the membership at that index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Base {
+pub struct SnapshotMeta {
     pub index: u64,
     pub term: u64,
     pub members: Members,
-    /// See [`crate::release::Release::note_ended`]. Sent in the checkpoint, not in Raft messages.
+    /// The index from which the log has no valid parts of cross-shard transactions
+    /// ([`crate::release::takeover`]). Sent in the checkpoint, not in Raft messages.
     pub ended: Option<Index>,
 }
 
@@ -188,20 +190,20 @@ impl From<ConfState> for Members {
     }
 }
 
-impl Base {
-    pub(super) fn without(self, lost: &[NodeId]) -> Base {
-        Base { members: self.members.without(lost), ..self }
+impl SnapshotMeta {
+    pub(super) fn without(self, excluded: &[NodeId]) -> SnapshotMeta {
+        SnapshotMeta { members: self.members.without(excluded), ..self }
     }
 
     /// Decodes a snapshot message, whose data field carries the roster.
-    pub(super) fn of_message(snapshot: &Snapshot) -> Base {
+    pub(super) fn from_snapshot(snapshot: &Snapshot) -> SnapshotMeta {
         let metadata = snapshot.get_metadata();
         let mut members = Members::from(metadata.get_conf_state().clone());
         members.roster = Roster::decode(&snapshot.data).unwrap_or_default();
-        Base { index: metadata.index, term: metadata.term, members, ended: None }
+        SnapshotMeta { index: metadata.index, term: metadata.term, members, ended: None }
     }
 
-    pub(super) fn to_message(&self) -> Snapshot {
+    pub(super) fn to_snapshot(&self) -> Snapshot {
         let mut snapshot = Snapshot::default();
         let metadata = snapshot.mut_metadata();
         metadata.set_conf_state(ConfState::from(&self.members));
@@ -239,6 +241,9 @@ impl From<&Entry> for eraftpb::Entry {
     }
 }
 
+#[doc(hidden)] // Names of version 0.2.
+pub use self::SnapshotMeta as Base;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -263,20 +268,20 @@ mod tests {
         assert_eq!(Members::decode(&bytes[..bytes.len() - 1]), None);
         assert_eq!(Members::decode(&[&bytes[..], &[0]].concat()), None);
         assert_eq!(Members::decode(&[]), None);
-        let mut known = members;
-        known.roster.add(([127, 0, 0, 1], 7).into(), Default::default());
+        let mut member = members;
+        member.roster.add(([127, 0, 0, 1], 7).into(), Default::default());
         let mut longer = Vec::new();
-        known.encode(&mut longer);
+        member.encode(&mut longer);
         assert_eq!(longer[..bytes.len()], bytes);
-        assert_eq!(Members::decode(&longer), Some(known));
+        assert_eq!(Members::decode(&longer), Some(member));
     }
 
     #[test]
-    fn a_survivor_votes_alone_in_what_was_before_it_came() {
+    fn a_survivor_is_sole_voter_of_memberships_before_it_joined() {
         let founders = Members::of_voters([1, 2, 3].map(NodeId));
-        let voters = |lost: &[u64]| {
-            let lost: Vec<NodeId> = lost.iter().copied().map(NodeId).collect();
-            founders.clone().without(&lost).voters
+        let voters = |excluded: &[u64]| {
+            let excluded: Vec<NodeId> = excluded.iter().copied().map(NodeId).collect();
+            founders.clone().without(&excluded).voters
         };
         assert_eq!(voters(&[]), [1, 2, 3].map(NodeId));
         assert_eq!(voters(&[1, 3, 4]), [NodeId(2)]);

@@ -1,5 +1,6 @@
-//! Catch-up from disk. The host reads entries that are no longer in memory from the core's log, in
-//! batches, and the group sends them. If the log has dropped them, the member gets a checkpoint.
+//! Catch-up from disk. The host (the core that drives the group) reads entries that are no longer
+//! in memory from its log, in batches, and the group sends them. If the log has dropped them, the
+//! member gets a checkpoint (a Raft snapshot).
 
 use raft::ProgressState;
 use raft::eraftpb;
@@ -12,7 +13,7 @@ const MESSAGES_PER_READ_MAX: usize = 8;
 
 /// The source from which a member catches up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum CatchUpWay {
+pub enum CatchUpSource {
     /// The member has all committed entries, or they are in flight.
     #[default]
     None,
@@ -24,25 +25,26 @@ pub enum CatchUpWay {
 impl Group {
     /// Takes the pending log reads: each member with the first index that it needs.
     pub fn wanting_entries(&mut self) -> Vec<(NodeId, Index)> {
-        let wanted = self.raft.mut_store().take_wanted();
+        let requested = self.raft.mut_store().take_pending_reads();
         if self.role() != Role::Leader {
-            self.raft.mut_store().keep_fetched(|_| false);
+            self.raft.mut_store().retain_fetched(|_| false);
             return Vec::new();
         }
-        let behind = self.raft.store().behind();
+        let last_evicted = self.raft.store().last_evicted();
         let progress: Vec<(NodeId, u64)> = self
             .raft
             .raft
             .prs()
             .iter()
-            .filter(|(_, one)| one.state != ProgressState::Snapshot)
-            .map(|(node, one)| (NodeId(*node), one.next_idx))
+            .filter(|(_, peer)| peer.state != ProgressState::Snapshot)
+            .map(|(node, peer)| (NodeId(*node), peer.next_idx))
             .collect();
-        let needs =
-            |node: NodeId| progress.iter().any(|(one, next)| *one == node && *next <= behind);
-        self.raft.mut_store().keep_fetched(needs);
-        let wanting = progress.into_iter().filter(|(_, next)| wanted.contains(next));
-        wanting.map(|(node, next)| (node, Index(next))).collect()
+        let needs_disk_read = |node: NodeId| {
+            progress.iter().any(|(peer, next)| *peer == node && *next <= last_evicted)
+        };
+        self.raft.mut_store().retain_fetched(needs_disk_read);
+        let waiting = progress.into_iter().filter(|(_, next)| requested.contains(next));
+        waiting.map(|(node, next)| (node, Index(next))).collect()
     }
 
     /// Sends entries read from the log, as far as flow control allows. They must be consecutive,
@@ -53,46 +55,46 @@ impl Group {
             return;
         }
         let raw: Vec<eraftpb::Entry> = entries.iter().map(Into::into).collect();
-        self.raft.mut_store().give(to, raw);
+        self.raft.mut_store().set_fetched(to, raw);
         for _ in 0..MESSAGES_PER_READ_MAX {
-            let next = self.next_of(to);
+            let next = self.next_index_of(to);
             if next > last {
                 break;
             }
             self.raft.raft.send_append(to.0);
-            if self.next_of(to) == next {
+            if self.next_index_of(to) == next {
                 break;
             }
         }
         // Request the next read while these entries are in flight.
-        if self.next_of(to) > last {
+        if self.next_index_of(to) > last {
             self.raft.raft.send_append(to.0);
         }
-        self.settle();
+        self.sync_after_step();
     }
 
     /// Marks entries up to `through` as missing or unreadable on disk. Members that lack them get a
     /// checkpoint.
     pub fn lose(&mut self, through: Index) {
-        self.raft.mut_store().lose(through.0);
+        self.raft.mut_store().mark_unavailable(through.0);
     }
 
     /// Retries a member's catch-up after one source has failed.
     pub fn try_again(&mut self, to: NodeId) {
         if self.role() == Role::Leader && self.raft.raft.prs().get(to.0).is_some() {
             self.raft.raft.send_append(to.0);
-            self.settle();
+            self.sync_after_step();
         }
     }
 
-    /// The entry before those in memory.
+    /// The last index evicted from memory.
     pub fn memory_behind(&self) -> Index {
-        Index(self.raft.store().behind())
+        Index(self.raft.store().last_evicted())
     }
 
     /// Whether a member's next entry is on disk only.
     pub fn reads_for(&self, member: NodeId) -> bool {
-        self.role() == Role::Leader && self.catch_up_way(member) == CatchUpWay::Log
+        self.role() == Role::Leader && self.catch_up_way(member) == CatchUpSource::Log
     }
 
     /// The index after which the log must be kept: the lowest among members that can catch up from
@@ -102,25 +104,28 @@ impl Group {
             return Index(u64::MAX);
         }
         let progress = self.raft.raft.prs().iter();
-        let has = progress.map(|(_, one)| one.matched.max(one.pending_snapshot));
+        let matched = progress.map(|(_, peer)| peer.matched.max(peer.pending_snapshot));
         let first = self.first().0;
-        Index(has.filter(|has| has + 1 >= first).min().unwrap_or(u64::MAX))
+        Index(matched.filter(|matched| matched + 1 >= first).min().unwrap_or(u64::MAX))
     }
 
-    pub fn catch_up_way(&self, member: NodeId) -> CatchUpWay {
-        let Some(progress) = self.raft.raft.prs().get(member.0) else { return CatchUpWay::None };
+    pub fn catch_up_way(&self, member: NodeId) -> CatchUpSource {
+        let Some(progress) = self.raft.raft.prs().get(member.0) else { return CatchUpSource::None };
         if progress.state == ProgressState::Snapshot {
-            CatchUpWay::Checkpoint
-        } else if progress.next_idx <= self.raft.store().behind() {
-            CatchUpWay::Log
+            CatchUpSource::Checkpoint
+        } else if progress.next_idx <= self.raft.store().last_evicted() {
+            CatchUpSource::Log
         } else if progress.matched < self.committed().0 {
-            CatchUpWay::Memory
+            CatchUpSource::Memory
         } else {
-            CatchUpWay::None
+            CatchUpSource::None
         }
     }
 
-    fn next_of(&self, member: NodeId) -> u64 {
+    fn next_index_of(&self, member: NodeId) -> u64 {
         self.raft.raft.prs().get(member.0).map_or(u64::MAX, |progress| progress.next_idx)
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::CatchUpSource as CatchUpWay;

@@ -1,12 +1,13 @@
 //! Leadership transfer, and recovery from a failed transfer.
 //!
-//! After `MsgTimeoutNow`, voters ignore their lease promises. So the leader gives up its lease for
-//! the rest of the term before that message can be sent.
+//! A lease rests on the voters' promise not to vote for a while, which does not apply to an
+//! election started by `MsgTimeoutNow`. So the leader gives up its lease for the rest of the term
+//! before that message can be sent.
 
 use raft::eraftpb::{Message, MessageType};
 
 use super::{Group, NodeId, Role};
-use crate::fault::{Fault, is_planted};
+use crate::fault::{Fault, is_injected};
 
 impl Group {
     /// How many entries a voter lacks; `None` for a non-voter or an inactive node.
@@ -21,11 +22,11 @@ impl Group {
         if self.role() != Role::Leader || to.0 == self.raft.raft.id {
             return;
         }
-        if !is_planted(Fault::LeaseKept) {
+        if !is_injected(Fault::LeaseKept) {
             self.lease.give_up();
         }
         self.raft.transfer_leader(to.0);
-        self.settle();
+        self.sync_after_step();
     }
 
     /// After a failed transfer, the leader campaigns itself, overriding lease promises. The new
@@ -34,45 +35,46 @@ impl Group {
     /// tick retries.
     pub fn take_back(&mut self) {
         let log = &self.raft.raft.raft_log;
-        let is_stable = log.persisted == log.last_index();
-        if self.role() != Role::Leader || !self.lease.is_given_up() || !is_stable {
+        let is_persisted = log.persisted == log.last_index();
+        if self.role() != Role::Leader || !self.lease.is_given_up() || !is_persisted {
             return;
         }
         let (id, term) = (self.raft.raft.id, self.raft.raft.term);
         self.raft.raft.become_follower(term, 0);
-        let mut word = Message::default();
-        word.set_msg_type(MessageType::MsgTimeoutNow);
-        (word.from, word.to, word.term) = (id, id, term);
+        let mut timeout_now = Message::default();
+        timeout_now.set_msg_type(MessageType::MsgTimeoutNow);
+        (timeout_now.from, timeout_now.to, timeout_now.term) = (id, id, term);
         // Refused only during a membership change; a normal election then follows.
-        let _ = self.raft.raft.step(word);
-        self.settle();
+        let _ = self.raft.raft.step(timeout_now);
+        self.sync_after_step();
     }
 
-    /// Saves a `MsgTimeoutNow` that the crate drops while a committed membership change is
-    /// unapplied. A drain is such a change, and its commit arrives with that message.
-    pub(super) fn keep_early_word(&mut self, word: Message) {
+    /// Saves a `MsgTimeoutNow` that raft-rs drops while a committed membership change is unapplied.
+    /// That is usual when the leader is drained: the transfer directly follows that change's
+    /// commit.
+    pub(super) fn defer_timeout_now(&mut self, timeout_now: Message) {
         let raft = &self.raft.raft;
-        let is_dropped = self.role() == Role::Follower && word.term == raft.term;
+        let is_dropped = self.role() == Role::Follower && timeout_now.term == raft.term;
         if is_dropped && raft.raft_log.applied < raft.raft_log.committed {
-            self.early_word = Some(Box::new(word));
+            self.deferred_timeout_now = Some(Box::new(timeout_now));
         }
     }
 
     /// Replays the saved `MsgTimeoutNow`, as if the network had delayed it.
-    pub(super) fn obey_early_word(&mut self) {
+    pub(super) fn replay_timeout_now(&mut self) {
         let log = &self.raft.raft.raft_log;
         let is_applied = log.applied >= log.committed && self.installing.is_none();
-        if let Some(word) = self.early_word.take_if(|_| is_applied) {
-            let _ = self.raft.step(*word);
-            self.settle();
+        if let Some(timeout_now) = self.deferred_timeout_now.take_if(|_| is_applied) {
+            let _ = self.raft.step(*timeout_now);
+            self.sync_after_step();
         }
     }
 
     /// Requests a lease now, not at the next tick. Returns whether a round began.
     pub fn seek_lease(&mut self, now_ns: u64) -> bool {
-        let asked = self.renew_lease(now_ns);
-        self.settle();
-        asked
+        let started = self.renew_lease(now_ns);
+        self.sync_after_step();
+        started
     }
 
     /// Whether proposals are accepted: this node leads, and no transfer is pending.

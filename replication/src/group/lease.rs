@@ -16,31 +16,31 @@ pub const DRIFT_PER_MILLE: u64 = 50;
 const FULL_ROUNDS: u32 = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Length {
+pub enum LeaseLength {
     Full,
     Short,
 }
 
-impl Length {
+impl LeaseLength {
     /// For how many ticks a follower that confirms such a lease must not vote.
     pub fn ticks(self, election_ticks: usize) -> usize {
         match self {
-            Length::Full => election_ticks,
-            Length::Short => election_ticks * 3 / 4,
+            LeaseLength::Full => election_ticks,
+            LeaseLength::Short => election_ticks * 3 / 4,
         }
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Round {
+pub struct LeaseRound {
     pub number: u64,
-    pub length: Length,
+    pub length: LeaseLength,
 }
 
 #[derive(Debug, Default)]
 pub struct Lease {
     /// The round in flight, and its start time.
-    asked: Option<(Round, u64)>,
+    in_flight: Option<(LeaseRound, u64)>,
     last_round: u64,
     /// The lease expires at this time.
     until_ns: u64,
@@ -53,31 +53,32 @@ pub struct Lease {
 
 impl Lease {
     /// Begins a round, unless one has been in flight for less than `retry_ns`.
-    pub fn begin_round(&mut self, now_ns: u64, retry_ns: u64) -> Option<Round> {
-        let waits = self.asked.is_some_and(|(_, since_ns)| now_ns < since_ns + retry_ns);
-        if waits || self.given_up {
+    pub fn begin_round(&mut self, now_ns: u64, retry_ns: u64) -> Option<LeaseRound> {
+        let is_pending = self.in_flight.is_some_and(|(_, since_ns)| now_ns < since_ns + retry_ns);
+        if is_pending || self.given_up {
             return None;
         }
         let is_late = self.until_ns > 0 && now_ns > self.renewal_ns + retry_ns;
-        self.full_rounds_left = match is_late || self.asked.is_some() {
+        self.full_rounds_left = match is_late || self.in_flight.is_some() {
             true => FULL_ROUNDS,
             false => self.full_rounds_left.saturating_sub(1),
         };
         self.last_round += 1;
-        let length = if self.full_rounds_left > 0 { Length::Full } else { Length::Short };
-        let round = Round { number: self.last_round, length };
-        self.asked = Some((round, now_ns));
+        let length = if self.full_rounds_left > 0 { LeaseLength::Full } else { LeaseLength::Short };
+        let round = LeaseRound { number: self.last_round, length };
+        self.in_flight = Some((round, now_ns));
         Some(round)
     }
 
     /// A majority has confirmed this round, and does not vote within `timeout_ns`.
-    pub fn on_confirmed(&mut self, round: Round, timeout_ns: u64) {
-        if let Some((_, since_ns)) = self.asked.take_if(|(asked, _)| *asked == round) {
+    pub fn on_confirmed(&mut self, round: LeaseRound, timeout_ns: u64) {
+        if let Some((_, since_ns)) = self.in_flight.take_if(|(pending, _)| *pending == round) {
             let lease_ns = lease_ns(timeout_ns);
             self.until_ns = self.until_ns.max(since_ns + lease_ns);
-            // Both are about as long as the time between heartbeats.
-            let fresh_ns = if round.length == Length::Full { lease_ns / 3 } else { lease_ns / 2 };
-            self.renewal_ns = since_ns + fresh_ns;
+            // For either length, this is about one heartbeat interval.
+            let renew_after_ns =
+                if round.length == LeaseLength::Full { lease_ns / 3 } else { lease_ns / 2 };
+            self.renewal_ns = since_ns + renew_after_ns;
         }
     }
 
@@ -92,7 +93,7 @@ impl Lease {
 
     /// Whether a round is in flight, and so may need a retry.
     pub fn is_asking(&self) -> bool {
-        self.asked.is_some()
+        self.in_flight.is_some()
     }
 
     pub fn until_ns(&self) -> u64 {
@@ -103,7 +104,7 @@ impl Lease {
     pub fn give_up(&mut self) {
         (self.until_ns, self.renewal_ns) = (0, 0);
         self.given_up = true;
-        self.asked = None;
+        self.in_flight = None;
     }
 
     pub fn is_given_up(&self) -> bool {
@@ -121,12 +122,15 @@ pub fn lease_ns(timeout_ns: u64) -> u64 {
     timeout_ns - timeout_ns * 2 * DRIFT_PER_MILLE / 1000
 }
 
+#[doc(hidden)] // Names of version 0.2.
+pub use self::{LeaseLength as Length, LeaseRound as Round};
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn it_counts_from_the_asking_not_from_the_answer() {
+    fn lease_runs_from_the_request_not_the_response() {
         let mut lease = Lease::default();
         let round = lease.begin_round(1_000, 100).unwrap();
         lease.on_confirmed(round, 10_000);
@@ -147,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_short_unless_a_round_was_late_or_slow_lately() {
+    fn lease_is_short_unless_a_recent_round_was_late_or_slow() {
         let (mut lease, mut now_ns) = (Lease::default(), 0);
         let mut ask = |after_ns, is_confirmed| {
             now_ns += after_ns;
@@ -157,17 +161,17 @@ mod tests {
             }
             round.length
         };
-        assert_eq!([ask(0, true), ask(300, false)], [Length::Short; 2]);
+        assert_eq!([ask(0, true), ask(300, false)], [LeaseLength::Short; 2]);
         // First a retried round, then a late one.
         for after_ns in [100, 600] {
-            assert_eq!(ask(after_ns, true), Length::Full);
-            (1..FULL_ROUNDS).for_each(|_| assert_eq!(ask(300, true), Length::Full));
-            assert_eq!(ask(300, true), Length::Short);
+            assert_eq!(ask(after_ns, true), LeaseLength::Full);
+            (1..FULL_ROUNDS).for_each(|_| assert_eq!(ask(300, true), LeaseLength::Full));
+            assert_eq!(ask(300, true), LeaseLength::Short);
         }
     }
 
     #[test]
-    fn it_is_given_up_before_a_hand_over_and_comes_back_with_a_reset() {
+    fn lease_given_up_for_a_transfer_returns_after_reset() {
         let mut lease = Lease::default();
         let round = lease.begin_round(0, 100).unwrap();
         lease.give_up();

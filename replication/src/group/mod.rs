@@ -11,30 +11,30 @@
 //! - [`entry`]: entries, votes, members.
 //! - [`lease`]: the leader lease for local reads. `promise`: the followers' side of it.
 //! - [`payload`]: entry encoding, and conversion to log records.
-//! - [`restart`]: recovery from the logs. `lone`: groups that continue a standalone server.
+//! - [`restart`]: recovery from the logs. `standalone`: groups that continue a standalone server.
 //! - `ticks`: timers. `handover`: leadership transfer.
-//! - `chance`: random timeouts. `changes`: membership changes. [`roster`]: node metadata.
+//! - `rng`: random timeouts. `changes`: membership changes. [`roster`]: node metadata.
 //! - `admission`: message validation. `vacancy`: a removed replica drops its data.
 //! - `storage`: the crate's view of the log. [`fetch`]: reading entries from disk; [`terms`]: their
 //!   terms. `outgoing`: encoding and filtering of messages.
-//! - `telling`: propagation of the commit index.
+//! - `commit_propagation`: propagation of the commit index.
 //! - [`work`]: a group's inputs and outputs. `view`: read-only state.
 
 mod admission;
-mod chance;
 mod changes;
+mod commit_propagation;
 pub mod entry;
 pub mod fetch;
 mod handover;
 pub mod lease;
-mod lone;
 mod outgoing;
 pub mod payload;
 mod promise;
 pub mod restart;
+mod rng;
 pub mod roster;
+mod standalone;
 mod storage;
-mod telling;
 pub mod terms;
 #[cfg(test)]
 mod tests;
@@ -45,22 +45,22 @@ pub mod work;
 
 use std::collections::VecDeque;
 
-pub use admission::Loss;
+pub use admission::LogLoss;
 use bytes::Bytes;
-use chance::Chance;
-pub use entry::{Base, Entry, EntryKind, Members, Vote};
+pub use entry::{Entry, EntryKind, Members, SnapshotMeta, Vote};
 pub use lease::DRIFT_PER_MILLE;
-use lease::{Lease, Length, Round};
+use lease::{Lease, LeaseLength, LeaseRound};
 use outgoing::{into_envelope, without_superseded};
 use promise::Promise;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeV2, EntryType, HardState, Message, MessageType};
 use raft::{RawNode, Ready, SnapshotStatus};
+use rng::SplitMix64;
 use storage::EntryStore;
 pub use work::{Envelope, GroupConfig, GroupError, GroupStart, Refusal, Role, Work};
 
-use crate::buggify::{self, Point, is_taken};
-use crate::fault::{Fault, is_planted};
+use crate::buggify::{self, Point, takes_rare_path};
+use crate::fault::{Fault, is_injected};
 use crate::ids::{Index, Term};
 use crate::version::Version;
 
@@ -77,9 +77,9 @@ const SHORT_LEASE_ROUND: u8 = 3;
 /// may be the only node with all committed entries.
 const RELUCTANT_TIMEOUTS: usize = 6;
 
-/// Heartbeats that a follower answers ahead of one write: some seconds. A disk that takes longer
-/// hangs, and a leader without a working majority should step down.
-const EARLY_ANSWERS_MAX: usize = 48;
+/// How many heartbeats (some seconds' worth) a follower answers while no log write completes.
+/// Beyond that its disk counts as hung, and a leader without a working majority should step down.
+const EARLY_HEARTBEAT_ACKS_MAX: usize = 48;
 
 pub struct Group {
     raft: RawNode<EntryStore>,
@@ -88,45 +88,46 @@ pub struct Group {
     vote: Vote,
     lease: Lease,
     /// Messages that wait for a write, by its number.
-    waiting: VecDeque<(u64, Vec<Message>)>,
+    messages_awaiting_sync: VecDeque<(u64, Vec<Message>)>,
     outbox: Vec<Message>,
     /// Writes that are not durable yet.
-    unwritten: VecDeque<u64>,
+    unsynced_writes: VecDeque<u64>,
     /// The last write with a term or a vote.
-    vote_write: u64,
+    last_vote_write: u64,
     /// Heartbeats that were answered since a write ended.
-    early_answers: usize,
+    early_heartbeat_acks: usize,
     /// Write number and index of a checkpoint being installed. The crate's applied state has a gap
     /// meanwhile, so the replica ignores messages and ticks.
     installing: Option<(u64, u64)>,
+    /// This node's promise not to vote for a while, on which the leader's lease rests.
     promise: Promise,
-    chance: Chance,
+    rng: SplitMix64,
     election_timeout: usize,
     /// Ticks since this leader asked all others to confirm that it leads.
-    round_ticks: usize,
+    heartbeat_elapsed: usize,
     /// Ticks for which an election is hurried, since the link with the leader has ended.
-    hurried_ticks: usize,
+    fast_election_ticks: usize,
     /// Ticks of silence excused since the leader's last message.
-    excuses: usize,
+    grace_ticks_used: usize,
     /// The initial `patience_ticks`.
-    patience_ticks_max: usize,
+    max_campaign_delay_ticks: usize,
     /// A `MsgTimeoutNow` that arrived before a membership change was applied.
-    early_word: Option<Box<Message>>,
+    deferred_timeout_now: Option<Box<Message>>,
     /// This node campaigns only if no other does.
-    reluctant: bool,
+    is_reluctant: bool,
     /// The commit index last broadcast.
-    told: u64,
+    last_sent_commit: u64,
     /// Nodes excluded by a forced quorum.
-    lost: Vec<NodeId>,
+    excluded_nodes: Vec<NodeId>,
     /// The highest cluster version in this replica's state, committed or not.
-    said_version: Version,
-    loss: Option<Loss>,
+    declared_version: Version,
+    loss: Option<LogLoss>,
     /// Term and sender of the last contradictory message reported.
-    contradicted: (u64, u64),
+    last_reported_conflict: (u64, u64),
     /// Whether heartbeats carry the commit index, and the highest one received from a leader.
     announces_commit: bool,
     leader_commit: Option<Index>,
-    seen: (Term, Role),
+    last_term_and_role: (Term, Role),
 }
 
 impl Group {
@@ -140,16 +141,16 @@ impl Group {
         let mut hard_state = HardState {
             term: start.vote.term.0,
             vote: start.vote.voted_for.map_or(0, |node| node.0),
-            commit: committed_at_least(&start),
+            commit: min_commit_index(&start),
             ..HardState::default()
         };
-        let settings = settings_of(node, &config, start.applied);
+        let settings = raft_config(node, &config, start.applied);
         let base = start.base.without(&start.lost);
         let members = base.members.clone();
-        let said = start.entries.iter().map(payload::said_version);
-        let said_version = said.fold(members.roster.version, Version::max);
-        let alone = members.voters == [node] && members.voters_outgoing.is_empty();
-        if alone && base.term > hard_state.term {
+        let versions = start.entries.iter().map(payload::said_version);
+        let declared_version = versions.fold(members.roster.version, Version::max);
+        let is_sole_voter = members.voters == [node] && members.voters_outgoing.is_empty();
+        if is_sole_voter && base.term > hard_state.term {
             // A restored checkpoint is durable before its term is.
             (hard_state.term, hard_state.vote) = (base.term, 0);
         }
@@ -163,33 +164,33 @@ impl Group {
             members,
             vote: start.vote,
             lease: Lease::default(),
-            waiting: VecDeque::new(),
+            messages_awaiting_sync: VecDeque::new(),
             outbox: Vec::new(),
-            unwritten: VecDeque::new(),
-            vote_write: 0,
-            early_answers: 0,
+            unsynced_writes: VecDeque::new(),
+            last_vote_write: 0,
+            early_heartbeat_acks: 0,
             installing: None,
-            promise: Promise::unknown(config.election_ticks, alone),
-            chance: Chance(seed),
+            promise: Promise::at_startup(config.election_ticks, is_sole_voter),
+            rng: SplitMix64(seed),
             election_timeout: 0,
-            round_ticks: 0,
-            hurried_ticks: 0,
-            excuses: 0,
-            patience_ticks_max: config.patience_ticks,
-            early_word: None,
-            reluctant: false,
-            told: 0,
-            lost: start.lost,
-            said_version,
+            heartbeat_elapsed: 0,
+            fast_election_ticks: 0,
+            grace_ticks_used: 0,
+            max_campaign_delay_ticks: config.patience_ticks,
+            deferred_timeout_now: None,
+            is_reluctant: false,
+            last_sent_commit: 0,
+            excluded_nodes: start.lost,
+            declared_version,
             loss: None,
-            contradicted: (0, 0),
+            last_reported_conflict: (0, 0),
             announces_commit: false,
             leader_commit: None,
-            seen: (Term(0), Role::Follower),
+            last_term_and_role: (Term(0), Role::Follower),
         };
         group.await_checkpoint_if_vacant();
-        group.draw_election_timeout();
-        group.settle();
+        group.randomize_election_timeout();
+        group.sync_after_step();
         Ok(group)
     }
 
@@ -201,17 +202,17 @@ impl Group {
         if self.installing.is_some() {
             return Err(GroupError("a checkpoint is being installed".into()));
         }
-        if self.promise.holds() {
+        if self.promise.is_active() {
             return Err(GroupError("the leader's lease has not expired".into()));
         }
         let result = self.raft.campaign();
-        self.settle();
+        self.sync_after_step();
         Ok(result?)
     }
 
     /// Appends an entry if this node leads, and returns its index.
     pub fn propose(&mut self, payload: Bytes) -> Result<Index, Refusal> {
-        if is_taken(Point::ProposalRefused) {
+        if takes_rare_path(Point::ProposalRefused) {
             return Err(Refusal::Busy);
         }
         self.append(raft::eraftpb::Entry { data: payload, ..Default::default() })
@@ -226,10 +227,10 @@ impl Group {
         proposal.from = self.raft.raft.id;
         proposal.set_entries(vec![entry].into());
         let result = self.raft.raft.step(proposal);
-        self.settle();
+        self.sync_after_step();
         match result {
             Ok(()) => {
-                self.note_told();
+                self.record_commit_sent();
                 Ok(Index(self.raft.raft.raft_log.last_index()))
             }
             Err(_) => Err(Refusal::Busy),
@@ -242,60 +243,61 @@ impl Group {
     /// in between.
     pub fn read(&mut self, ticket: u64) {
         if self.role() == Role::Leader {
-            self.raft.read_index(context(HOST_READ, ticket));
-            self.settle();
+            self.raft.read_index(read_index_context(HOST_READ, ticket));
+            self.sync_after_step();
         }
     }
 
-    /// Handles a peer's message. A checkpoint is installed only if `is_here` finds it for that
-    /// index: a crash may have lost a file that was reported as received.
+    /// Handles a message from a peer. A checkpoint is installed only if `has_checkpoint` finds it
+    /// for that index: a crash may have lost a file that was reported as received.
     pub fn receive(
         &mut self,
         bytes: &[u8],
-        is_here: impl FnOnce(Index) -> bool,
+        has_checkpoint: impl FnOnce(Index) -> bool,
     ) -> Result<(), GroupError> {
-        self.take_message(Message::parse_from_bytes(bytes), is_here)
+        self.step_message(Message::parse_from_bytes(bytes), has_checkpoint)
     }
 
     /// Like [`Group::receive`], without copying the entries.
     pub fn receive_shared(
         &mut self,
         bytes: &Bytes,
-        is_here: impl FnOnce(Index) -> bool,
+        has_checkpoint: impl FnOnce(Index) -> bool,
     ) -> Result<(), GroupError> {
-        self.take_message(Message::parse_from_carllerche_bytes(bytes), is_here)
+        self.step_message(Message::parse_from_carllerche_bytes(bytes), has_checkpoint)
     }
 
-    fn take_message(
+    fn step_message(
         &mut self,
         parsed: protobuf::ProtobufResult<Message>,
-        is_here: impl FnOnce(Index) -> bool,
+        has_checkpoint: impl FnOnce(Index) -> bool,
     ) -> Result<(), GroupError> {
         let message = parsed.map_err(|error| GroupError(error.to_string()))?;
-        let asks_read = message.get_msg_type() == MessageType::MsgReadIndex;
-        let installs = message.get_msg_type() == MessageType::MsgSnapshot;
-        if installs && !is_here(Index(message.get_snapshot().get_metadata().index)) {
+        let is_read_index = message.get_msg_type() == MessageType::MsgReadIndex;
+        let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
+        if is_snapshot && !has_checkpoint(Index(message.get_snapshot().get_metadata().index)) {
             return Ok(());
         }
-        if self.installing.is_some() || self.promise.forbids(&message) || asks_read {
+        if self.installing.is_some() || self.promise.forbids(&message) || is_read_index {
             return Ok(());
         }
         if !self.admit(&message)? {
             return Ok(());
         }
-        let (leads, from) = (promise::is_of_leader(&message), message.from);
-        let lease = promise::asked_lease(&message);
-        if is_planted(Fault::LearnerCounted) {
-            self.count_for_voter(&message);
+        let (is_from_leader, from) = (promise::is_leader_message(&message), message.from);
+        let lease = promise::requested_lease(&message);
+        if is_injected(Fault::LearnerCounted) {
+            self.count_learner_as_voter(&message);
         }
-        let word = (message.get_msg_type() == MessageType::MsgTimeoutNow).then(|| message.clone());
+        let timeout_now =
+            (message.get_msg_type() == MessageType::MsgTimeoutNow).then(|| message.clone());
         let result = self.raft.step(message);
-        word.into_iter().for_each(|word| self.keep_early_word(word));
-        if leads && self.raft.raft.leader_id == from {
+        timeout_now.into_iter().for_each(|timeout_now| self.defer_timeout_now(timeout_now));
+        if is_from_leader && self.raft.raft.leader_id == from {
             self.promise.renew(lease);
-            self.excuses = 0;
+            self.grace_ticks_used = 0;
         }
-        self.settle();
+        self.sync_after_step();
         match result {
             // The sender is not a current member.
             Ok(()) | Err(raft::Error::StepPeerNotFound | raft::Error::ProposalDropped) => Ok(()),
@@ -305,8 +307,8 @@ impl Group {
 
     /// The host's next work, if any.
     pub fn poll(&mut self) -> Option<Work> {
-        if self.early_word.is_some() {
-            self.obey_early_word();
+        if self.deferred_timeout_now.is_some() {
+            self.replay_timeout_now();
         }
         if self.outbox.is_empty() && !self.raft.has_ready() {
             return None;
@@ -314,16 +316,16 @@ impl Group {
         let mut work = Work::default();
         if self.raft.has_ready() {
             let ready = self.raft.ready();
-            self.take_ready(ready, &mut work);
+            self.handle_ready(ready, &mut work);
         }
         let mut messages = without_superseded(std::mem::take(&mut self.outbox));
-        messages.iter_mut().for_each(|message| self.note_confirmed(message));
+        messages.iter_mut().for_each(|message| self.stamp_heartbeat(message));
         work.messages.extend(messages.into_iter().filter_map(into_envelope));
-        self.settle();
+        self.sync_after_step();
         Some(work)
     }
 
-    fn take_ready(&mut self, mut ready: Ready, work: &mut Work) {
+    fn handle_ready(&mut self, mut ready: Ready, work: &mut Work) {
         work.number = ready.number();
         if let Some(state) = ready.hs() {
             let voted_for = (state.vote != 0).then_some(NodeId(state.vote));
@@ -332,56 +334,56 @@ impl Group {
             self.vote = vote;
         }
         if !ready.snapshot().is_empty() {
-            let base = Base::of_message(ready.snapshot()).without(&self.lost);
+            let base = SnapshotMeta::from_snapshot(ready.snapshot()).without(&self.excluded_nodes);
             self.members = base.members.clone();
-            self.said_version = self.said_version.max(self.members.roster.version);
+            self.declared_version = self.declared_version.max(self.members.roster.version);
             self.raft.mut_store().reset(base.clone());
             self.installing = Some((work.number, base.index));
             work.install = Some(base);
         }
         work.entries = ready.entries().iter().map(Into::into).collect();
-        let said = work.entries.iter().map(payload::said_version);
-        self.said_version = said.fold(self.said_version, Version::max);
+        let versions = work.entries.iter().map(payload::said_version);
+        self.declared_version = versions.fold(self.declared_version, Version::max);
         self.raft.mut_store().append(ready.entries());
         for read in ready.take_read_states() {
-            self.on_confirmed(&read.request_ctx, read.index, work);
+            self.on_read_state(&read.request_ctx, read.index, work);
         }
         let committed = ready.take_committed_entries();
         self.outbox.append(&mut ready.take_messages());
-        let mut held = ready.take_persisted_messages();
+        let mut after_sync = ready.take_persisted_messages();
         if work.vote.is_some() {
-            self.vote_write = work.number;
+            self.last_vote_write = work.number;
         }
-        self.answer_heartbeats(&mut held, work.number);
+        self.release_heartbeat_acks(&mut after_sync, work.number);
         self.raft.advance_append_async(ready);
-        self.take_committed(&committed, work);
-        if is_planted(Fault::GroupAnswersBeforeSync) {
-            self.outbox.extend(held);
+        self.handle_committed(&committed, work);
+        if is_injected(Fault::GroupAnswersBeforeSync) {
+            self.outbox.extend(after_sync);
         } else {
-            self.waiting.push_back((work.number, held));
+            self.messages_awaiting_sync.push_back((work.number, after_sync));
         }
         if work.must_write() {
-            self.unwritten.push_back(work.number);
-        } else if self.unwritten.is_empty() {
+            self.unsynced_writes.push_back(work.number);
+        } else if self.unsynced_writes.is_empty() {
             self.on_durable(work.number);
         }
     }
 
     /// The answer to a heartbeat confirms no entry, so it waits only until the term is durable.
     /// Otherwise a large write would end the lease, and hold up all clients of the leader.
-    fn answer_heartbeats(&mut self, held: &mut Vec<Message>, number: u64) {
-        let is_answer = |it: &Message| it.get_msg_type() == MessageType::MsgHeartbeatResponse;
-        if held.iter().any(is_answer)
-            && self.vote_write < self.unwritten.front().copied().unwrap_or(number)
-            && self.early_answers < EARLY_ANSWERS_MAX
-            && !is_planted(Fault::HeartbeatAwaitsDisk)
+    fn release_heartbeat_acks(&mut self, after_sync: &mut Vec<Message>, number: u64) {
+        let is_ack = |it: &Message| it.get_msg_type() == MessageType::MsgHeartbeatResponse;
+        if after_sync.iter().any(is_ack)
+            && self.last_vote_write < self.unsynced_writes.front().copied().unwrap_or(number)
+            && self.early_heartbeat_acks < EARLY_HEARTBEAT_ACKS_MAX
+            && !is_injected(Fault::HeartbeatAwaitsDisk)
         {
-            self.early_answers += 1;
-            self.outbox.extend(held.extract_if(.., |it| is_answer(it)));
+            self.early_heartbeat_acks += 1;
+            self.outbox.extend(after_sync.extract_if(.., |it| is_ack(it)));
         }
     }
 
-    fn take_committed(&mut self, committed: &[raft::eraftpb::Entry], work: &mut Work) {
+    fn handle_committed(&mut self, committed: &[raft::eraftpb::Entry], work: &mut Work) {
         for entry in committed {
             if entry.get_entry_type() == EntryType::EntryConfChangeV2
                 && let Ok(change) = ConfChangeV2::parse_from_bytes(&entry.data)
@@ -397,81 +399,81 @@ impl Group {
         }
     }
 
-    fn on_confirmed(&mut self, context: &[u8], index: u64, work: &mut Work) {
+    fn on_read_state(&mut self, context: &[u8], index: u64, work: &mut Work) {
         let Some((kind, number)) = context.split_first() else { return };
         let Ok(number) = number.try_into().map(u64::from_le_bytes) else { return };
         let length = match *kind {
-            LEASE_ROUND => Length::Full,
-            SHORT_LEASE_ROUND => Length::Short,
+            LEASE_ROUND => LeaseLength::Full,
+            SHORT_LEASE_ROUND => LeaseLength::Short,
             _ => return work.reads.push((number, Index(index))),
         };
-        self.lease.on_confirmed(Round { number, length }, self.lease_timeout_ns(length));
+        self.lease.on_confirmed(LeaseRound { number, length }, self.lease_timeout_ns(length));
     }
 
     /// Reports that the writes of all [`Work`] up to `number` are durable.
     pub fn on_durable(&mut self, number: u64) {
-        self.early_answers = 0;
-        while self.unwritten.front().is_some_and(|own| *own <= number) {
-            self.unwritten.pop_front();
+        self.early_heartbeat_acks = 0;
+        while self.unsynced_writes.front().is_some_and(|write| *write <= number) {
+            self.unsynced_writes.pop_front();
         }
         // Later work without writes becomes durable too.
-        let until = self.unwritten.front().map_or(u64::MAX, |next| next - 1);
+        let until = self.unsynced_writes.front().map_or(u64::MAX, |next| next - 1);
         let mut durable = number;
-        while let Some((own, _)) = self.waiting.front()
-            && *own <= until
+        while let Some((write, _)) = self.messages_awaiting_sync.front()
+            && *write <= until
         {
-            durable = durable.max(*own);
-            let (_, mut messages) = self.waiting.pop_front().unwrap_or_default();
+            durable = durable.max(*write);
+            let (_, mut messages) = self.messages_awaiting_sync.pop_front().unwrap_or_default();
             self.outbox.append(&mut messages);
         }
         self.raft.on_persist_ready(durable);
-        if let Some((own, index)) = self.installing
-            && own <= durable
+        if let Some((write, index)) = self.installing
+            && write <= durable
         {
             self.installing = None;
             self.raft.advance_apply_to(index);
         }
-        self.settle();
+        self.sync_after_step();
     }
 
     /// This node leads, has committed an entry of its term, and no other can lead at this time: no
     /// client can have seen more than its committed entries.
     pub fn holds_lease(&self, now_ns: u64) -> bool {
-        let held = self.lease.holds(now_ns) || is_planted(Fault::LeaseForEver);
-        held && self.role() == Role::Leader && self.raft.raft.commit_to_current_term()
+        let is_valid = self.lease.holds(now_ns) || is_injected(Fault::LeaseForEver);
+        is_valid && self.role() == Role::Leader && self.raft.raft.commit_to_current_term()
     }
 
     /// The lease's current expiry, or 0 without a lease.
     pub fn leased_until_ns(&self) -> u64 {
         match self.role() == Role::Leader && self.raft.raft.commit_to_current_term() {
-            true if is_planted(Fault::LeaseForEver) => u64::MAX,
+            true if is_injected(Fault::LeaseForEver) => u64::MAX,
             true => self.lease.until_ns(),
             false => 0,
         }
     }
 
     /// Runs after each call into the crate: a new term or role resets the lease and the timeout.
-    fn settle(&mut self) {
-        let now = (self.term(), self.role());
-        if now != self.seen {
-            self.seen = now;
+    fn sync_after_step(&mut self) {
+        let current = (self.term(), self.role());
+        if current != self.last_term_and_role {
+            self.last_term_and_role = current;
             self.lease.reset();
-            self.draw_election_timeout();
+            self.randomize_election_timeout();
         }
         // Override the crate's own random timeout, for determinism.
         self.raft.raft.set_randomized_election_timeout(self.election_timeout);
     }
 
-    fn draw_election_timeout(&mut self) {
-        let drawn = self.chance.below(self.config.election_ticks as u64) as usize;
-        self.set_election_timeout(buggify::limit(Point::ElectionSoon, drawn, 0));
+    fn randomize_election_timeout(&mut self) {
+        let jitter = self.rng.below(self.config.election_ticks as u64) as usize;
+        self.set_election_timeout(buggify::limit(Point::ElectionSoon, jitter, 0));
     }
 
-    /// `more_ticks` is the jitter, below one election timeout.
-    fn set_election_timeout(&mut self, more_ticks: usize) {
+    /// `jitter_ticks` is the jitter, below one election timeout.
+    fn set_election_timeout(&mut self, jitter_ticks: usize) {
         let ticks = self.config.election_ticks;
-        let reluctance = if self.reluctant { RELUCTANT_TIMEOUTS * ticks } else { 0 };
-        self.election_timeout = self.config.patience_ticks + reluctance + ticks + more_ticks;
+        let reluctance = if self.is_reluctant { RELUCTANT_TIMEOUTS * ticks } else { 0 };
+        self.election_timeout = self.config.patience_ticks + reluctance + ticks + jitter_ticks;
     }
 
     /// Evicts the oldest entries from memory, down to `bytes_max`. Keeps entries after `applied`,
@@ -480,9 +482,9 @@ impl Group {
         let bytes_max = buggify::limit(Point::EntriesForgotten, bytes_max, 0);
         if self.raft.store().bytes() > bytes_max {
             let log = &self.raft.raft.raft_log;
-            let there = log.applied.min(log.persisted).min(applied.0);
+            let evictable = log.applied.min(log.persisted).min(applied.0);
             let needed = self.needed_by_majority();
-            self.raft.mut_store().forget_beyond(bytes_max, there.min(needed));
+            self.raft.mut_store().evict(bytes_max, evictable.min(needed));
         }
     }
 
@@ -490,11 +492,11 @@ impl Group {
     /// a checkpoint.
     pub fn forget(&mut self, index: Index) {
         let applied = self.raft.raft.raft_log.applied;
-        self.raft.mut_store().forget(index.0.min(applied));
+        self.raft.mut_store().compact(index.0.min(applied));
     }
 
     /// Offers a checkpoint for lagging or new members. Its membership must include the receiver.
-    pub fn offer(&mut self, checkpoint: Base) {
+    pub fn offer(&mut self, checkpoint: SnapshotMeta) {
         self.raft.mut_store().offer(checkpoint);
     }
 
@@ -505,18 +507,18 @@ impl Group {
 
     /// Nodes that need a checkpoint newer than the one offered, since this was asked last.
     pub fn wanting_checkpoint(&mut self) -> impl Iterator<Item = NodeId> {
-        self.raft.mut_store().take_wanting().into_iter()
+        self.raft.mut_store().take_checkpoint_requests().into_iter()
     }
 
     /// Reports whether the checkpoint transfer requested by an [`Envelope`] succeeded.
     pub fn on_checkpoint_sent(&mut self, to: NodeId, arrived: bool) {
         let status = if arrived { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
         self.raft.report_snapshot(to.0, status);
-        self.settle();
+        self.sync_after_step();
     }
 }
 
-fn settings_of(node: NodeId, config: &GroupConfig, applied: Index) -> raft::Config {
+fn raft_config(node: NodeId, config: &GroupConfig, applied: Index) -> raft::Config {
     raft::Config {
         id: node.0,
         election_tick: config.election_ticks,
@@ -530,8 +532,8 @@ fn settings_of(node: NodeId, config: &GroupConfig, applied: Index) -> raft::Conf
         check_quorum: true,
         pre_vote: true,
         // See `outgoing`.
-        batch_append: is_planted(Fault::MessagesJoined),
-        // See `telling`.
+        batch_append: is_injected(Fault::MessagesJoined),
+        // See `commit_propagation`.
         skip_bcast_commit: true,
         ..raft::Config::default()
     }
@@ -540,15 +542,18 @@ fn settings_of(node: NodeId, config: &GroupConfig, applied: Index) -> raft::Conf
 /// A lower bound of the commit index. A membership change is proposed only after the previous one
 /// is applied, so all but the last in a log are committed. With a lower index, the node could
 /// campaign in an old membership whose majority does not overlap the current one.
-fn committed_at_least(start: &GroupStart) -> u64 {
-    let open = start.entries.iter().rev().filter(|entry| entry.index > start.applied);
-    let mut changes = open.filter(|entry| entry.kind == EntryKind::Members);
-    let settled = changes.nth(1).map_or(0, |entry| entry.index.0);
-    start.applied.0.max(start.committed.0).max(settled)
+fn min_commit_index(start: &GroupStart) -> u64 {
+    let unapplied = start.entries.iter().rev().filter(|entry| entry.index > start.applied);
+    let mut changes = unapplied.filter(|entry| entry.kind == EntryKind::Members);
+    let last_committed_change = changes.nth(1).map_or(0, |entry| entry.index.0);
+    start.applied.0.max(start.committed.0).max(last_committed_change)
 }
 
-fn context(kind: u8, number: u64) -> Vec<u8> {
+fn read_index_context(kind: u8, number: u64) -> Vec<u8> {
     let mut context = vec![kind];
     context.extend_from_slice(&number.to_le_bytes());
     context
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::{LogLoss as Loss, SnapshotMeta as Base};

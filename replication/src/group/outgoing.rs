@@ -1,4 +1,4 @@
-//! A group's outgoing messages, before they are sent.
+//! Encodes a Raft group's outgoing messages, and drops those that a later one supersedes.
 
 use bytes::Bytes;
 use protobuf::wire_format::WireType::WireTypeLengthDelimited;
@@ -6,13 +6,13 @@ use protobuf::{CodedOutputStream, Message as _};
 use raft::eraftpb::{Message, MessageType};
 
 use super::{Envelope, NodeId};
-use crate::buggify::{Point, is_taken};
+use crate::buggify::{Point, takes_rare_path};
 use crate::ids::Index;
 use crate::link::PART_BYTES;
 
 /// Numbers of fields in `eraftpb.proto`.
-const ENTRIES_OF_MESSAGE: u32 = 7;
-const DATA_OF_ENTRY: u32 = 4;
+const MESSAGE_ENTRIES_FIELD: u32 = 7;
+const ENTRY_DATA_FIELD: u32 = 4;
 
 pub fn into_envelope(mut message: Message) -> Option<Envelope> {
     let checkpoint = (message.get_msg_type() == MessageType::MsgSnapshot)
@@ -30,17 +30,17 @@ pub fn into_envelope(mut message: Message) -> Option<Envelope> {
     Some(Envelope { to: NodeId(message.to), bytes, long_entry, is_heartbeat, checkpoint })
 }
 
-/// Fields may stand in any order. So the data of the last entry come last, and are not copied.
+/// Protobuf fields may come in any order, so the last entry's data goes last, and is not copied.
 #[cold]
 fn encode_up_to_data(message: &mut Message) -> Option<(Vec<u8>, Bytes)> {
     let mut entry = message.entries.pop()?;
     let (entry_bytes, data) = (entry.compute_size(), entry.take_data());
     let mut bytes = encode(message)?;
     let mut stream = CodedOutputStream::vec(&mut bytes);
-    stream.write_tag(ENTRIES_OF_MESSAGE, WireTypeLengthDelimited).ok()?;
+    stream.write_tag(MESSAGE_ENTRIES_FIELD, WireTypeLengthDelimited).ok()?;
     stream.write_raw_varint32(entry_bytes).ok()?;
     entry.write_to(&mut stream).ok()?;
-    stream.write_tag(DATA_OF_ENTRY, WireTypeLengthDelimited).ok()?;
+    stream.write_tag(ENTRY_DATA_FIELD, WireTypeLengthDelimited).ok()?;
     stream.write_raw_varint64(data.len() as u64).and_then(|()| stream.flush()).ok()?;
     drop(stream);
     Some((bytes, data))
@@ -62,34 +62,34 @@ fn encode(message: &Message) -> Option<Vec<u8>> {
 /// after that index, and acknowledge more than it has.
 pub fn without_superseded(messages: Vec<Message>) -> Vec<Message> {
     if messages.len() < 2 {
-        return on_rare_ways(messages);
+        return inject_message_faults(messages);
     }
     let is_append = |message: &Message| message.get_msg_type() == MessageType::MsgAppend;
     let superseded: Vec<bool> = (0..messages.len())
-        .map(|place| {
-            let (own, later) = (&messages[place], &messages[place + 1..]);
-            let again = |other: &Message| {
+        .map(|index| {
+            let (current, later) = (&messages[index], &messages[index + 1..]);
+            let supersedes = |other: &Message| {
                 is_append(other)
-                    && (other.to, other.term) == (own.to, own.term)
-                    && other.commit >= own.commit
+                    && (other.to, other.term) == (current.to, current.term)
+                    && other.commit >= current.commit
             };
-            is_append(own) && own.entries.is_empty() && later.iter().any(again)
+            is_append(current) && current.entries.is_empty() && later.iter().any(supersedes)
         })
         .collect();
     let kept = messages.into_iter().zip(superseded).filter(|(_, superseded)| !superseded);
-    on_rare_ways(kept.map(|(message, _)| message).collect())
+    inject_message_faults(kept.map(|(message, _)| message).collect())
 }
 
 /// Buggify: drops, duplicates or reorders messages. Snapshot messages are never dropped or
 /// duplicated, since the leader waits for their outcome.
-fn on_rare_ways(mut messages: Vec<Message>) -> Vec<Message> {
+fn inject_message_faults(mut messages: Vec<Message>) -> Vec<Message> {
     let is_checkpoint = |message: &Message| message.get_msg_type() == MessageType::MsgSnapshot;
-    messages.retain(|message| is_checkpoint(message) || !is_taken(Point::MessageLost));
-    if is_taken(Point::MessageTwice) {
-        let again = messages.iter().find(|message| !is_checkpoint(message)).cloned();
-        messages.extend(again);
+    messages.retain(|message| is_checkpoint(message) || !takes_rare_path(Point::MessageLost));
+    if takes_rare_path(Point::MessageTwice) {
+        let duplicate = messages.iter().find(|message| !is_checkpoint(message)).cloned();
+        messages.extend(duplicate);
     }
-    if is_taken(Point::MessagesTurned) {
+    if takes_rare_path(Point::MessagesTurned) {
         messages.reverse();
     }
     messages
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_said_again_is_left_out() {
+    fn only_superseded_messages_are_dropped() {
         let mut vote = append(2, 5, 0, 4);
         vote.set_msg_type(MessageType::MsgRequestVote);
         let all = vec![

@@ -6,7 +6,7 @@
 //! | 0 | 1 | kind, as in a record: 1 entry, 3 void, 9 marker |
 //! | 1 | 1 | 0 |
 //! | 2 | 2 | participants of the entry's transaction, little-endian |
-//! | 4 | 8 | up to which entry the shard's were decided when this was made, little-endian |
+//! | 4 | 8 | the shard's decided index when this entry was created, little-endian |
 //! | 12 | | payload, as in a record |
 //!
 //! From cluster version 2, an entry of effects has a short header, usually 3 bytes: the kind plus
@@ -16,6 +16,9 @@
 //! The first entry of a leader's term is empty, as is its record's payload. Entries with the same
 //! index and term may differ between nodes in header form and decided index, which reflects each
 //! node's knowledge. Entries rebuilt at startup use long headers, which all versions can read.
+//!
+//! Effects are logged changes to keys. An entry is decided once it is committed and the outcome of
+//! its cross-shard transaction, if any, is known. A void aborts earlier entries.
 
 use std::ops::Deref;
 
@@ -29,14 +32,14 @@ use crate::ids::{Index, ShardId};
 use crate::log::GroupEntryRef;
 use crate::log::record::RecordKind;
 use crate::release::Transaction;
-use crate::release::resolve::{Content, Placed};
+use crate::release::resolve::{Content, PositionedRecord};
 use crate::version::Version;
 
-const HEAD_BYTES: usize = 12;
+const LONG_HEADER_BYTES: usize = 12;
 /// The kind, and two maximal varints.
-const SHORT_HEAD_BYTES_MAX: usize = 1 + 3 + 10;
+const SHORT_HEADER_BYTES_MAX: usize = 1 + 3 + 10;
 /// Added to the kind where the head is short.
-const SHORT: u8 = 64;
+const SHORT_HEADER_FLAG: u8 = 64;
 
 /// Encodes an entry for `index`, with the shard's `decided` index, in the format of `version`.
 pub fn encode_entry(
@@ -57,15 +60,15 @@ pub fn encode_parts<'a>(
 ) -> Bytes {
     let effect_bytes: usize = effects.clone().map(<[u8]>::len).sum();
     let participants = transaction.map_or(0, |transaction| transaction.participants.len());
-    let named = Transaction::encoded_bytes(participants);
-    let mut bytes = Vec::with_capacity(SHORT_HEAD_BYTES_MAX + named + effect_bytes);
+    let transaction_bytes = Transaction::encoded_bytes(participants);
+    let mut bytes = Vec::with_capacity(SHORT_HEADER_BYTES_MAX + transaction_bytes + effect_bytes);
     match index.0.checked_sub(decided.0).filter(|_| version >= Version::SHORT_HEADS) {
-        Some(behind) => {
-            bytes.push(RecordKind::Entry as u8 + SHORT);
+        Some(distance) => {
+            bytes.push(RecordKind::Entry as u8 + SHORT_HEADER_FLAG);
             put_varint(participants as u64, &mut bytes);
-            put_varint(behind, &mut bytes);
+            put_varint(distance, &mut bytes);
         }
-        None => put_head(RecordKind::Entry, participants, decided, &mut bytes),
+        None => put_long_header(RecordKind::Entry, participants, decided, &mut bytes),
     }
     if let Some(transaction) = transaction {
         transaction.encode(&mut bytes);
@@ -74,38 +77,38 @@ pub fn encode_parts<'a>(
     bytes.into()
 }
 
-/// As [`encode_entry`] in the buffer of the effects. To move them there takes a fraction of the
-/// time of a copy to pages that were never used.
+/// As [`encode_entry`], reusing the buffer of `effects`. Shifting them within it is much faster
+/// than copying them to freshly allocated pages.
 pub fn encode_in_place(
     transaction: Option<&Transaction>,
-    at: (Index, Index),
+    indexes: (Index, Index),
     mut effects: Vec<u8>,
     version: Version,
 ) -> Bytes {
-    let (head, effect_bytes) = (encode_entry(transaction, at, &[], version), effects.len());
-    effects.resize(effect_bytes + head.len(), 0);
-    effects.copy_within(..effect_bytes, head.len());
-    effects[..head.len()].copy_from_slice(&head);
+    let (header, effect_bytes) = (encode_entry(transaction, indexes, &[], version), effects.len());
+    effects.resize(effect_bytes + header.len(), 0);
+    effects.copy_within(..effect_bytes, header.len());
+    effects[..header.len()].copy_from_slice(&header);
     effects.into()
 }
 
 /// The bytes of an entry that voids those of its shard from `from` on, up to itself.
 pub fn encode_void(from: Index) -> Bytes {
-    let mut bytes = Vec::with_capacity(HEAD_BYTES + 8);
-    put_head(RecordKind::Void, 0, Index(from.0.saturating_sub(1)), &mut bytes);
+    let mut bytes = Vec::with_capacity(LONG_HEADER_BYTES + 8);
+    put_long_header(RecordKind::Void, 0, Index(from.0.saturating_sub(1)), &mut bytes);
     bytes.extend_from_slice(&from.0.to_le_bytes());
     bytes.into()
 }
 
 /// Encodes a marker, which carries only the decided index.
 pub fn encode_marker(decided: Index) -> Bytes {
-    let mut bytes = Vec::with_capacity(HEAD_BYTES);
-    put_head(RecordKind::Marker, 0, decided, &mut bytes);
+    let mut bytes = Vec::with_capacity(LONG_HEADER_BYTES);
+    put_long_header(RecordKind::Marker, 0, decided, &mut bytes);
     bytes.into()
 }
 
-fn put_head(kind: RecordKind, participants: usize, decided: Index, bytes: &mut Vec<u8>) {
-    let participants = u16::try_from(participants).expect("there are fewer shards");
+fn put_long_header(kind: RecordKind, participants: usize, decided: Index, bytes: &mut Vec<u8>) {
+    let participants = u16::try_from(participants).expect("the participant count fits in u16");
     bytes.extend_from_slice(&[kind as u8, 0]);
     bytes.extend_from_slice(&participants.to_le_bytes());
     bytes.extend_from_slice(&decided.0.to_le_bytes());
@@ -123,56 +126,62 @@ fn put_varint(mut number: u64, bytes: &mut Vec<u8>) {
 fn take_varint(rest: &mut &[u8]) -> Option<u64> {
     let mut number = 0u64;
     for shift in (0..64).step_by(7) {
-        let (byte, behind) = rest.split_first()?;
-        *rest = behind;
+        let (byte, tail) = rest.split_first()?;
+        *rest = tail;
         let part = u64::from(byte & 0x7f);
         number |= part << shift;
         if *byte < 0x80 {
-            let whole = part << shift >> shift == part && (*byte > 0 || shift == 0);
-            return whole.then_some(number);
+            let is_canonical = part << shift >> shift == part && (*byte > 0 || shift == 0);
+            return is_canonical.then_some(number);
         }
     }
     None
 }
 
-/// Converts an entry to a log record, with the higher of its own decided index and `known`. `None`
-/// if malformed.
-pub fn to_record<'a>(entry: &'a Entry, shard: ShardId, known: Index) -> Option<GroupEntryRef<'a>> {
+/// Converts an entry to a log record, whose decided index is at least `min_decided`. `None` if
+/// malformed.
+pub fn to_record<'a>(
+    entry: &'a Entry,
+    shard: ShardId,
+    min_decided: Index,
+) -> Option<GroupEntryRef<'a>> {
     let Entry { index, term, .. } = *entry;
-    let Parts { kind, participants, decided, payload } = split(entry)?;
-    let decided = decided.max(known);
+    let ParsedEntry { kind, participants, decided, payload } = parse(entry)?;
+    let decided = decided.max(min_decided);
     Some(GroupEntryRef { shard, term, index, decided, kind, participants, payload })
 }
 
 /// A parsed entry.
-struct Parts<'a> {
+struct ParsedEntry<'a> {
     kind: RecordKind,
     participants: u16,
     decided: Index,
     payload: &'a [u8],
 }
 
-fn split(entry: &Entry) -> Option<Parts<'_>> {
+fn parse(entry: &Entry) -> Option<ParsedEntry<'_>> {
     let bytes = &entry.payload[..];
-    let plain = |kind, payload| Parts { kind, participants: 0, decided: Index(0), payload };
+    let plain = |kind, payload| ParsedEntry { kind, participants: 0, decided: Index(0), payload };
     match bytes.first() {
         _ if entry.kind == EntryKind::Members => Some(plain(RecordKind::Change, bytes)),
         None => Some(plain(RecordKind::Entry, bytes)),
-        Some(first) if *first == RecordKind::Entry as u8 + SHORT => split_short(entry, bytes),
-        Some(_) => split_long(bytes),
+        Some(first) if *first == RecordKind::Entry as u8 + SHORT_HEADER_FLAG => {
+            parse_short(entry, bytes)
+        }
+        Some(_) => parse_long(bytes),
     }
 }
 
-fn split_short<'a>(entry: &Entry, bytes: &'a [u8]) -> Option<Parts<'a>> {
+fn parse_short<'a>(entry: &Entry, bytes: &'a [u8]) -> Option<ParsedEntry<'a>> {
     let mut rest = &bytes[1..];
     let participants = u16::try_from(take_varint(&mut rest)?).ok()?;
     let decided = Index(entry.index.0.checked_sub(take_varint(&mut rest)?)?);
-    Some(Parts { kind: RecordKind::Entry, participants, decided, payload: rest })
+    Some(ParsedEntry { kind: RecordKind::Entry, participants, decided, payload: rest })
 }
 
-fn split_long(bytes: &[u8]) -> Option<Parts<'_>> {
-    let (head, payload) = bytes.split_first_chunk::<HEAD_BYTES>()?;
-    let [kind, zero, participants @ .., _, _, _, _, _, _, _, _] = *head;
+fn parse_long(bytes: &[u8]) -> Option<ParsedEntry<'_>> {
+    let (header, payload) = bytes.split_first_chunk::<LONG_HEADER_BYTES>()?;
+    let [kind, zero, participants @ .., _, _, _, _, _, _, _, _] = *header;
     let participants = u16::from_le_bytes(participants);
     let kind = match kind {
         kind if kind == RecordKind::Entry as u8 => RecordKind::Entry,
@@ -180,8 +189,8 @@ fn split_long(bytes: &[u8]) -> Option<Parts<'_>> {
         kind if kind == RecordKind::Marker as u8 && participants == 0 => RecordKind::Marker,
         _ => return None,
     };
-    let decided = Index(u64::from_le_bytes(*head.last_chunk()?));
-    (zero == 0).then_some(Parts { kind, participants, decided, payload })
+    let decided = Index(u64::from_le_bytes(*header.last_chunk()?));
+    (zero == 0).then_some(ParsedEntry { kind, participants, decided, payload })
 }
 
 /// Decodes an entry's content. `None` if malformed.
@@ -192,14 +201,16 @@ pub fn content(entry: &Entry, shard: ShardId) -> Option<Content<&[u8]>> {
 
 /// The shard's decided index when the entry was created; 0 if not recorded.
 pub fn decided(entry: &Entry) -> Index {
-    split(entry).map_or(Index(0), |parts| parts.decided)
+    parse(entry).map_or(Index(0), |parts| parts.decided)
 }
 
 /// The version that a receiver of this entry must support.
 pub fn needed_version(entry: &Entry) -> Version {
     match entry.payload.first() {
         _ if entry.kind == EntryKind::Members => said_version(entry),
-        Some(first) if *first == RecordKind::Entry as u8 + SHORT => Version::SHORT_HEADS,
+        Some(first) if *first == RecordKind::Entry as u8 + SHORT_HEADER_FLAG => {
+            Version::SHORT_HEADS
+        }
         _ => Version(1),
     }
 }
@@ -220,16 +231,16 @@ pub fn version_of_change(bytes: &[u8]) -> Version {
 }
 
 /// Converts a log record to a Raft entry. `None` if the record is not an entry.
-pub fn from_record<P: Deref<Target = [u8]>>(record: &Placed<P>) -> Option<Entry> {
-    let Placed { index, term, decided, .. } = *record;
+pub fn from_record<P: Deref<Target = [u8]>>(record: &PositionedRecord<P>) -> Option<Entry> {
+    let PositionedRecord { index, term, decided, .. } = *record;
     let (kind, payload) = match &record.content {
         Content::Change { payload } => (EntryKind::Members, Bytes::copy_from_slice(payload)),
         Content::Entry { transaction: None, payload } if payload.is_empty() => {
             (EntryKind::Data, Bytes::new())
         }
         Content::Entry { transaction, payload } => {
-            let at = (index, decided);
-            (EntryKind::Data, encode_entry(transaction.as_ref(), at, payload, Version(1)))
+            let indexes = (index, decided);
+            (EntryKind::Data, encode_entry(transaction.as_ref(), indexes, payload, Version(1)))
         }
         Content::Marker => (EntryKind::Data, encode_marker(decided)),
         Content::Void { from } => (EntryKind::Data, encode_void(*from)),
@@ -271,7 +282,8 @@ mod tests {
             let entry = Entry { index, term, kind, payload };
             let content = content(&entry, shard).unwrap();
             let incarnation = Incarnation(1);
-            let record = Placed { incarnation, shard, index, term, decided: DECIDED, content };
+            let record =
+                PositionedRecord { incarnation, shard, index, term, decided: DECIDED, content };
             assert_eq!(from_record(&record), Some(entry));
         }
     }
@@ -292,7 +304,7 @@ mod tests {
         void.pop();
         let heads =
             [&b"\x01"[..], b"\x02\0\0\0", b"\x01\x01\0\0", b"\x03\0\x02\0", b"\x09\0\x01\0"];
-        for payload in heads.map(|head| [head, &[0; 8]].concat()).iter().chain([&void]) {
+        for payload in heads.map(|header| [header, &[0; 8]].concat()).iter().chain([&void]) {
             let payload = Bytes::copy_from_slice(payload);
             let entry = Entry { index: Index(9), term: Term(2), kind: EntryKind::Data, payload };
             assert_eq!(content(&entry, ShardId(5)), None, "{entry:?}");
@@ -310,10 +322,10 @@ mod tests {
 
     /// By the table above, and LEB128.
     #[test]
-    fn a_short_head_says_the_same_and_only_where_the_version_allows() {
-        let (at, newer) = ((Index(300), Index(0)), Version::SHORT_HEADS);
-        assert_eq!(encode_entry(None, at, b"xy", newer), &b"\x41\x00\xac\x02xy"[..]);
-        assert_eq!(encode_entry(None, at, b"", Version(1))[0], 1);
+    fn short_header_is_equivalent_and_needs_its_version() {
+        let (indexes, newer) = ((Index(300), Index(0)), Version::SHORT_HEADS);
+        assert_eq!(encode_entry(None, indexes, b"xy", newer), &b"\x41\x00\xac\x02xy"[..]);
+        assert_eq!(encode_entry(None, indexes, b"", Version(1))[0], 1);
         let tx = transaction();
         for (transaction, effects) in [(None, &b"effects"[..]), (Some(&tx), b""), (Some(&tx), b"e")]
         {
@@ -328,8 +340,8 @@ mod tests {
         let beyond = [&b"\x41\0"[..], &[0xff; 9], &[2]].concat();
         let heads = [&b"\x41"[..], b"\x41\0", b"\x41\0\x0a", b"\x41\xff\xff\x7f\x01"];
         let heads = heads.into_iter().chain([&b"\x41\0\x81\0"[..], &beyond]);
-        for head in heads {
-            assert_eq!(content(&of(9, head), ShardId(5)), None, "{head:?}");
+        for header in heads {
+            assert_eq!(content(&of(9, header), ShardId(5)), None, "{header:?}");
         }
         assert_eq!(decided(&of(9, b"\x41\0\x09")), Index(0));
     }

@@ -1,7 +1,7 @@
 //! A follower's side of the lease: it grants no vote for an election timeout after the leader's
 //! last message.
 //!
-//! The crate has the same rule, but drops it on seeing a higher term. That can happen without an
+//! `raft` has the same rule, but drops it on seeing a higher term. That can happen without an
 //! election, through a candidate's reply to an old request, while the leader still holds its lease.
 //! So the promise is enforced here, regardless of term. Promises are not persisted, so a starting
 //! node assumes that it has just made one.
@@ -12,8 +12,8 @@
 use raft::eraftpb::{Message, MessageType};
 
 use super::SHORT_LEASE_ROUND;
-use super::lease::Length;
-use crate::fault::{Fault, is_planted};
+use super::lease::LeaseLength;
+use crate::fault::{Fault, is_injected};
 
 #[derive(Clone, Copy, Debug)]
 pub struct Promise {
@@ -25,32 +25,32 @@ pub struct Promise {
 }
 
 impl Promise {
-    /// The promise assumed at startup. A node that is `alone` cannot have made one.
-    pub fn unknown(election_ticks: usize, alone: bool) -> Promise {
-        let forgets = alone || is_planted(Fault::VoteAtOnce);
-        let ticks_left = if forgets { 0 } else { election_ticks };
+    /// The promise assumed at startup. A sole voter cannot have made one.
+    pub fn at_startup(election_ticks: usize, is_sole_voter: bool) -> Promise {
+        let has_no_promise = is_sole_voter || is_injected(Fault::VoteAtOnce);
+        let ticks_left = if has_no_promise { 0 } else { election_ticks };
         Promise { ticks_left, leased_ticks: ticks_left, election_ticks }
     }
 
     /// The first tick after a promise may be partial, so a lease is one tick shorter.
     pub fn tick(&mut self) {
-        self.pass(1);
+        self.advance(1);
     }
 
     /// Applies several ticks at once.
-    pub fn pass(&mut self, ticks: usize) {
+    pub fn advance(&mut self, ticks: usize) {
         self.ticks_left = self.ticks_left.saturating_sub(ticks);
         self.leased_ticks = self.leased_ticks.saturating_sub(ticks);
     }
 
     /// Ticks that can pass without ending the promise.
-    pub fn counting_ticks(self) -> usize {
+    pub fn skippable_ticks(self) -> usize {
         self.ticks_left.saturating_sub(1)
     }
 
     /// Renews the promise on a leader's message, whose reply may confirm `lease`.
-    pub fn renew(&mut self, lease: Option<Length>) {
-        if !is_planted(Fault::PromiseForgotten) {
+    pub fn renew(&mut self, lease: Option<LeaseLength>) {
+        if !is_injected(Fault::PromiseForgotten) {
             self.ticks_left = self.election_ticks;
             let ticks = lease.map_or(0, |length| length.ticks(self.election_ticks));
             self.leased_ticks = self.leased_ticks.max(ticks);
@@ -64,7 +64,7 @@ impl Promise {
         dropped
     }
 
-    pub fn holds(self) -> bool {
+    pub fn is_active(self) -> bool {
         self.ticks_left > 0
     }
 
@@ -72,14 +72,14 @@ impl Promise {
     /// given up its lease for the term, and older leases expired before its election.
     pub fn forbids(self, message: &Message) -> bool {
         let kind = message.get_msg_type();
-        self.holds()
+        self.is_active()
             && matches!(kind, MessageType::MsgRequestVote | MessageType::MsgRequestPreVote)
             && message.context != raft::CAMPAIGN_TRANSFER
     }
 }
 
 /// Whether only a leader sends this type of message.
-pub fn is_of_leader(message: &Message) -> bool {
+pub fn is_leader_message(message: &Message) -> bool {
     matches!(
         message.get_msg_type(),
         MessageType::MsgHeartbeat | MessageType::MsgAppend | MessageType::MsgSnapshot
@@ -88,9 +88,9 @@ pub fn is_of_leader(message: &Message) -> bool {
 
 /// The longest lease that a reply to `message` may confirm. A reply also confirms earlier requests,
 /// and older binaries know only full leases.
-pub fn asked_lease(message: &Message) -> Option<Length> {
+pub fn requested_lease(message: &Message) -> Option<LeaseLength> {
     let kind = message.context.first()?;
-    let is_short = *kind == SHORT_LEASE_ROUND || is_planted(Fault::FullLeaseCutShort);
-    let length = if is_short { Length::Short } else { Length::Full };
+    let is_short = *kind == SHORT_LEASE_ROUND || is_injected(Fault::FullLeaseCutShort);
+    let length = if is_short { LeaseLength::Short } else { LeaseLength::Full };
     (message.get_msg_type() == MessageType::MsgHeartbeat).then_some(length)
 }

@@ -4,16 +4,19 @@
 //! Entries stream through in write order, and leave once decided, so little of a log is in memory.
 //! An entry with an existing index comes from a later leader, and replaces that entry and all after
 //! it.
+//!
+//! An entry is decided once it is committed and the outcome of its cross-shard transaction, if any,
+//! is known. A void is an entry that aborts a range of earlier ones.
 
 use std::collections::VecDeque;
 use std::ops::Deref;
 
 use super::payload::{from_record, version_of_change};
-use super::{Base, Entry, GroupStart, Members};
-use crate::fault::{Fault, is_planted};
+use super::{Entry, GroupStart, Members, SnapshotMeta};
+use crate::fault::{Fault, is_injected};
 use crate::ids::{Index, ShardId, Term};
-use crate::release::resolve::{Content, Placed};
-use crate::version::{NotApplied, Version, Versions};
+use crate::release::resolve::{Content, PositionedRecord};
+use crate::version::{UnsupportedVersion, Version, Versions};
 
 /// Bytes of decided entries kept in memory, so that lagging followers need no disk reads after a
 /// restart. Equal to a running leader's limit.
@@ -29,7 +32,7 @@ pub enum Contradiction {
     /// The log refers to an installed checkpoint that is missing.
     LacksBase { shard: ShardId, index: Index },
     /// This binary does not support the cluster's version.
-    Version { shard: ShardId, index: Index, error: NotApplied },
+    Version { shard: ShardId, index: Index, error: UnsupportedVersion },
 }
 
 impl std::fmt::Display for Contradiction {
@@ -66,81 +69,86 @@ impl std::fmt::Display for Contradiction {
 
 impl std::error::Error for Contradiction {}
 
-struct Replica<P> {
+struct ShardRecovery<P> {
     /// The position of the shard's checkpoint.
-    base: Base,
+    base: SnapshotMeta,
     /// Everything up to here took effect, or was voided.
-    settled: (Index, Term),
+    applied: (Index, Term),
     decided: Index,
-    /// Entries after `settled`.
-    held: VecDeque<Placed<P>>,
-    /// The latest settled entries, for lagging followers; the entry before them; their size.
-    kept: VecDeque<Entry>,
-    kept_behind: (Index, Term),
-    kept_bytes: usize,
-    /// Members as of indexes at or after the base, ascending.
+    /// Entries after `applied`.
+    pending: VecDeque<PositionedRecord<P>>,
+    /// The latest applied entries, for lagging followers; the entry before them; their size.
+    cached: VecDeque<Entry>,
+    before_cached: (Index, Term),
+    cached_bytes: usize,
+    /// Logged memberships from the checkpoint's index on, ascending.
     members: Vec<(Index, Members)>,
-    /// See [`crate::release::Release::note_ended`].
+    /// The index from which the log has no valid parts of cross-shard transactions. A void or a new
+    /// leader's first entry sets it; a marker, which shows that a leader serves, clears it.
     ended: Option<Index>,
     /// Only the data is being rebuilt, so membership is ignored.
-    for_memory: bool,
+    is_data_only: bool,
 }
 
 /// Takes the records of all groups of a node, each group's in the order in which they were written.
 pub struct Restart<P> {
-    replicas: Vec<Replica<P>>,
-    applied: Versions,
+    replicas: Vec<ShardRecovery<P>>,
+    supported_versions: Versions,
 }
 
 impl<P: Deref<Target = [u8]>> Restart<P> {
-    /// `bases`: each shard's checkpoint position. `applied`: the versions this binary supports.
-    pub fn new(bases: Vec<Base>, applied: Versions) -> Restart<P> {
-        let replica = |base: Base| {
-            let (settled, ended) = ((Index(base.index), Term(base.term)), base.ended);
-            Replica {
+    /// `bases`: each shard's checkpoint position. `supported`: the versions this binary supports.
+    pub fn new(bases: Vec<SnapshotMeta>, supported: Versions) -> Restart<P> {
+        let replica = |base: SnapshotMeta| {
+            let (position, ended) = ((Index(base.index), Term(base.term)), base.ended);
+            ShardRecovery {
                 base,
-                settled,
-                decided: settled.0,
-                held: VecDeque::new(),
-                kept: VecDeque::new(),
-                kept_behind: settled,
-                kept_bytes: 0,
+                applied: position,
+                decided: position.0,
+                pending: VecDeque::new(),
+                cached: VecDeque::new(),
+                before_cached: position,
+                cached_bytes: 0,
                 members: Vec::new(),
                 ended,
-                for_memory: false,
+                is_data_only: false,
             }
         };
-        Restart { replicas: bases.into_iter().map(replica).collect(), applied }
+        Restart {
+            replicas: bases.into_iter().map(replica).collect(),
+            supported_versions: supported,
+        }
     }
 
     /// Consumes a shard's next record, and passes newly decided entries to `apply`.
     pub fn take<E: From<Contradiction>>(
         &mut self,
-        placed: Placed<P>,
+        record: PositionedRecord<P>,
         apply: &mut impl FnMut(ShardId, Index, P) -> Result<(), E>,
     ) -> Result<(), E> {
-        let (shard, index) = (placed.shard, placed.index);
-        NotApplied::check(self.applied, said_version(&placed.content))
+        let (shard, index) = (record.shard, record.index);
+        UnsupportedVersion::check(self.supported_versions, declared_version(&record.content))
             .map_err(|error| Contradiction::Version { shard, index, error })?;
         let replica = &mut self.replicas[usize::from(shard.0)];
-        replica.decided = replica.decided.max(placed.decided);
-        match placed.content {
+        replica.decided = replica.decided.max(record.decided);
+        match record.content {
             Content::Members { installed: true, .. } if index.0 > replica.base.index => {
                 return Err(Contradiction::LacksBase { shard, index }.into());
             }
             Content::Members { installed: true, .. } => {
-                replica.held.clear();
-                replica.kept.clear();
-                (replica.kept_behind, replica.kept_bytes) = (replica.settled, 0);
+                replica.pending.clear();
+                replica.cached.clear();
+                (replica.before_cached, replica.cached_bytes) = (replica.applied, 0);
             }
-            Content::Members { members, .. } => replica.note_members(index, members),
-            // The checkpoint covers this entry, which replaced all held entries.
-            _ if index.0 <= replica.base.index => replica.held.clear(),
+            Content::Members { members, .. } => replica.record_members(index, members),
+            // The checkpoint covers this entry. Writing it overwrote all entries with a higher
+            // index, so the pending ones are obsolete.
+            _ if index.0 <= replica.base.index => replica.pending.clear(),
             // Terms never decrease, so this entry was replaced before the checkpoint.
-            _ if placed.term.0 < replica.base.term => {}
-            _ => replica.hold(placed)?,
+            _ if record.term.0 < replica.base.term => {}
+            _ => replica.push_pending(record)?,
         }
-        replica.settle(shard, apply)
+        replica.apply_decided(shard, apply)
     }
 
     /// Treats a shard as decided up to `through`, regardless of the log. Returns the applied index.
@@ -152,24 +160,25 @@ impl<P: Deref<Target = [u8]>> Restart<P> {
     ) -> Result<Index, E> {
         let replica = &mut self.replicas[usize::from(shard.0)];
         replica.decided = replica.decided.max(through);
-        replica.for_memory = true;
-        replica.settle(shard, apply)?;
-        Ok(replica.settled.0)
+        replica.is_data_only = true;
+        replica.apply_decided(shard, apply)?;
+        Ok(replica.applied.0)
     }
 
-    /// See [`crate::release::Release::note_ended`]: as of the applied index.
+    /// The index from which a shard's applied entries have no valid parts of cross-shard
+    /// transactions, if no leader has served since. See [`crate::release::takeover`].
     pub fn ended(&self, shard: ShardId) -> Option<Index> {
         self.replicas[usize::from(shard.0)].ended
     }
 
     /// Call after all logs are read. Returns each group's initial state, except its vote.
     pub fn finish(self) -> Vec<GroupStart> {
-        self.replicas.into_iter().map(Replica::finish).collect()
+        self.replicas.into_iter().map(ShardRecovery::finish).collect()
     }
 }
 
 /// The cluster version that a record sets, committed or not.
-fn said_version<P: Deref<Target = [u8]>>(content: &Content<P>) -> Version {
+fn declared_version<P: Deref<Target = [u8]>>(content: &Content<P>) -> Version {
     match content {
         Content::Members { members, .. } => members.roster.version,
         Content::Change { payload } => version_of_change(payload),
@@ -177,15 +186,15 @@ fn said_version<P: Deref<Target = [u8]>>(content: &Content<P>) -> Version {
     }
 }
 
-impl<P: Deref<Target = [u8]>> Replica<P> {
-    fn hold(&mut self, placed: Placed<P>) -> Result<(), Contradiction> {
-        let (shard, index, term) = (placed.shard, placed.index, placed.term);
+impl<P: Deref<Target = [u8]>> ShardRecovery<P> {
+    fn push_pending(&mut self, record: PositionedRecord<P>) -> Result<(), Contradiction> {
+        let (shard, index, term) = (record.shard, record.index, record.term);
         // Regardless of term: a leader may overwrite an interim leader's entries with older ones.
-        while self.held.back().is_some_and(|last| last.index >= index) {
-            self.held.pop_back();
+        while self.pending.back().is_some_and(|last| last.index >= index) {
+            self.pending.pop_back();
         }
         let (last, last_term) =
-            self.held.back().map_or(self.settled, |last| (last.index, last.term));
+            self.pending.back().map_or(self.applied, |last| (last.index, last.term));
         if index.0 > last.0 + 1 {
             let expected = Index(last.0 + 1);
             return Err(Contradiction::Gap { shard, expected, found: index });
@@ -193,48 +202,48 @@ impl<P: Deref<Target = [u8]>> Replica<P> {
         if index <= last || term < last_term {
             return Err(Contradiction::Replaces { shard, index, term });
         }
-        self.held.push_back(placed);
+        self.pending.push_back(record);
         Ok(())
     }
 
     /// Applies the decided entries.
-    fn settle<E>(
+    fn apply_decided<E>(
         &mut self,
         shard: ShardId,
         apply: &mut impl FnMut(ShardId, Index, P) -> Result<(), E>,
     ) -> Result<(), E> {
         let decided = self.decided;
         let voids: Vec<(Index, Index)> = self
-            .held
+            .pending
             .iter()
-            .take_while(|held| held.index <= decided)
-            .filter_map(|held| match held.content {
-                Content::Void { from } => Some((from, held.index)),
+            .take_while(|pending| pending.index <= decided)
+            .filter_map(|pending| match pending.content {
+                Content::Void { from } => Some((from, pending.index)),
                 _ => None,
             })
             .collect();
-        while let Some(front) = self.held.front().filter(|front| front.index <= decided) {
+        while let Some(front) = self.pending.front().filter(|front| front.index <= decided) {
             // A change may be marked decided before this node logged the resulting membership. The
             // group must then apply it again.
             let is_change = matches!(front.content, Content::Change { .. });
-            let noted = self.members.iter().any(|(as_of, _)| *as_of >= front.index);
-            if is_change && !noted && !self.for_memory {
+            let is_logged = self.members.iter().any(|(as_of, _)| *as_of >= front.index);
+            if is_change && !is_logged && !self.is_data_only {
                 break;
             }
-            let Some(front) = self.held.pop_front() else { break };
-            self.settled = (front.index, front.term);
-            self.keep(&front);
-            let voided = voids.iter().any(|(from, to)| (*from..*to).contains(&front.index));
+            let Some(front) = self.pending.pop_front() else { break };
+            self.applied = (front.index, front.term);
+            self.cache_entry(&front);
+            let is_aborted = voids.iter().any(|(from, to)| (*from..*to).contains(&front.index));
             match front.content {
-                Content::Void { from } => self.note_ended(from),
+                Content::Void { from } => self.record_ended(from),
                 Content::Marker => self.ended = None,
-                _ if front.content.begins_term() && !is_planted(Fault::FirstEntryIgnored) => {
-                    self.note_ended(front.index);
+                _ if front.content.begins_term() && !is_injected(Fault::FirstEntryIgnored) => {
+                    self.record_ended(front.index);
                 }
                 _ => {}
             }
             if let Content::Entry { payload, .. } = front.content
-                && !voided
+                && !is_aborted
             {
                 apply(shard, front.index, payload)?;
             }
@@ -242,39 +251,40 @@ impl<P: Deref<Target = [u8]>> Replica<P> {
         Ok(())
     }
 
-    fn note_ended(&mut self, index: Index) {
+    fn record_ended(&mut self, index: Index) {
         self.ended = Some(self.ended.map_or(index, |ended| ended.min(index)));
     }
 
-    /// Keeps a settled entry, and no more of them than [`KEPT_BYTES`].
-    fn keep(&mut self, settled: &Placed<P>) {
-        let Some(entry) = from_record(settled) else { return };
-        self.kept_bytes += entry.payload.len() + size_of::<Entry>();
-        self.kept.push_back(entry);
-        while self.kept_bytes > KEPT_BYTES
-            && let Some(first) = self.kept.pop_front()
+    /// Caches an applied entry, and no more of them than [`KEPT_BYTES`].
+    fn cache_entry(&mut self, record: &PositionedRecord<P>) {
+        let Some(entry) = from_record(record) else { return };
+        self.cached_bytes += entry.payload.len() + size_of::<Entry>();
+        self.cached.push_back(entry);
+        while self.cached_bytes > KEPT_BYTES
+            && let Some(first) = self.cached.pop_front()
         {
-            self.kept_bytes -= first.payload.len() + size_of::<Entry>();
-            self.kept_behind = (first.index, first.term);
+            self.cached_bytes -= first.payload.len() + size_of::<Entry>();
+            self.before_cached = (first.index, first.term);
         }
     }
 
-    fn note_members(&mut self, index: Index, members: Members) {
-        // A record of the same entry is from before the data were dropped.
+    fn record_members(&mut self, index: Index, members: Members) {
+        // Ignore memberships older than the checkpoint. If that was written when this replica left
+        // the group and dropped its data (is vacant), a record at the same index is older too.
         if index.0 >= self.base.index + u64::from(self.base.members.is_vacant) {
-            self.members.retain(|(known, _)| *known < index);
+            self.members.retain(|(as_of, _)| *as_of < index);
             self.members.push((index, members));
         }
     }
 
     fn finish(self) -> GroupStart {
-        let (index, _) = self.settled;
-        let known = self.members.into_iter().rev().find(|(as_of, _)| *as_of <= index);
-        let members = known.map_or(self.base.members, |(_, members)| members);
-        let held = self.held.iter().filter_map(from_record);
-        let entries: Vec<Entry> = self.kept.into_iter().chain(held).collect();
-        let (behind, term) = self.kept_behind;
-        let base = Base { index: behind.0, term: term.0, members, ended: self.ended };
+        let (index, _) = self.applied;
+        let latest = self.members.into_iter().rev().find(|(as_of, _)| *as_of <= index);
+        let members = latest.map_or(self.base.members, |(_, members)| members);
+        let pending = self.pending.iter().filter_map(from_record);
+        let entries: Vec<Entry> = self.cached.into_iter().chain(pending).collect();
+        let (base_index, term) = self.before_cached;
+        let base = SnapshotMeta { index: base_index.0, term: term.0, members, ended: self.ended };
         let (vote, checkpoint) = (Default::default(), None);
         let (committed, applied) = (index, index);
         GroupStart { base, applied, checkpoint, vote, committed, entries, ..GroupStart::default() }
@@ -289,17 +299,29 @@ mod tests {
 
     const SHARD: ShardId = ShardId(0);
 
-    fn record(index: u64, term: u64, decided: u64, content: Content<Vec<u8>>) -> Placed<Vec<u8>> {
+    fn record(
+        index: u64,
+        term: u64,
+        decided: u64,
+        content: Content<Vec<u8>>,
+    ) -> PositionedRecord<Vec<u8>> {
         let (index, decided, term) = (Index(index), Index(decided), Term(term));
-        Placed { incarnation: Incarnation(1), shard: SHARD, index, term, decided, content }
+        PositionedRecord {
+            incarnation: Incarnation(1),
+            shard: SHARD,
+            index,
+            term,
+            decided,
+            content,
+        }
     }
 
-    fn entry(index: u64, term: u64, decided: u64) -> Placed<Vec<u8>> {
+    fn entry(index: u64, term: u64, decided: u64) -> PositionedRecord<Vec<u8>> {
         let payload = vec![index as u8, term as u8];
         record(index, term, decided, Content::Entry { transaction: None, payload })
     }
 
-    fn members(index: u64, node: u64, installed: bool) -> Placed<Vec<u8>> {
+    fn members(index: u64, node: u64, installed: bool) -> PositionedRecord<Vec<u8>> {
         let members = Members::of_voters([NodeId(node)]);
         record(index, 1, 0, Content::Members { members, installed })
     }
@@ -307,19 +329,20 @@ mod tests {
     /// The applied entries (index and term), and the group's initial state.
     type Ended = (Vec<(u64, u64)>, GroupStart);
 
-    fn restart(base: u64, records: Vec<Placed<Vec<u8>>>) -> Result<Ended, Contradiction> {
+    fn restart(base: u64, records: Vec<PositionedRecord<Vec<u8>>>) -> Result<Ended, Contradiction> {
         restart_behind((base, u64::from(base > 0)), records)
     }
 
     fn restart_behind(
         (index, term): (u64, u64),
-        records: Vec<Placed<Vec<u8>>>,
+        records: Vec<PositionedRecord<Vec<u8>>>,
     ) -> Result<Ended, Contradiction> {
-        let base = Base { index, term, members: Members::of_voters([NodeId(9)]), ended: None };
+        let base =
+            SnapshotMeta { index, term, members: Members::of_voters([NodeId(9)]), ended: None };
         let mut restart = Restart::new(vec![base], Versions::OWN);
         let mut applied = Vec::new();
-        for placed in records {
-            restart.take(placed, &mut |_, index, payload: Vec<u8>| {
+        for record in records {
+            restart.take(record, &mut |_, index, payload: Vec<u8>| {
                 applied.push((index.0, payload.get(1).map_or(0, |term| u64::from(*term))));
                 Ok::<(), Contradiction>(())
             })?;
@@ -362,7 +385,7 @@ mod tests {
 
     /// Entries 3 and 4 of the first leader were replaced; the checkpoint is as of the second one's.
     #[test]
-    fn what_was_replaced_before_the_checkpoint_is_not_looked_at() {
+    fn entries_overwritten_before_the_checkpoint_are_ignored() {
         let records = vec![
             entry(1, 1, 0),
             entry(2, 1, 1),
@@ -380,14 +403,14 @@ mod tests {
     /// Leader 3 restores leader 1's entry 2, which removes leader 2's entries 2 and 3. The
     /// checkpoint is at the restored entry.
     #[test]
-    fn what_stood_behind_an_entry_of_the_checkpoint_went_with_what_it_replaced() {
+    fn an_entry_covered_by_the_checkpoint_drops_pending_entries() {
         let records = vec![entry(1, 1, 0), entry(2, 2, 1), entry(3, 2, 1), entry(2, 1, 1)];
         let (_, start) = restart_behind((2, 1), records).unwrap();
         assert_eq!((start.applied, start.entries.len()), (Index(2), 0));
     }
 
     #[test]
-    fn a_decided_void_cuts_and_an_open_one_does_not() {
+    fn only_a_decided_void_aborts_entries() {
         let void = |decided| record(4, 2, decided, Content::Void { from: Index(2) });
         let front = || vec![entry(1, 1, 0), entry(2, 1, 1), entry(3, 1, 1)];
         let mut records = front();
@@ -404,7 +427,7 @@ mod tests {
     /// `ended` is the first voided entry, or the first of a term that never served. A marker clears
     /// it.
     #[test]
-    fn a_start_knows_where_a_shard_has_ended() {
+    fn recovery_restores_the_ended_index() {
         let none = || Content::Entry { transaction: None, payload: Vec::new() };
         let first = |index, term| record(index, term, index - 1, none());
         let ended = |records| restart(0, records).unwrap().1.base.ended;
@@ -436,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checkpoint_that_came_drops_what_was_before() {
+    fn an_installed_checkpoint_drops_earlier_records() {
         let records = || vec![entry(1, 1, 0), entry(2, 1, 0), entry(9, 1, 0), members(5, 3, true)];
         assert!(matches!(restart(0, records()), Err(Contradiction::Gap { .. })));
         let lacking = vec![entry(1, 1, 0), members(5, 3, true)];

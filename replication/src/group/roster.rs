@@ -23,21 +23,22 @@ pub enum Duty {
 
 /// A node's entry in the roster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Known {
+pub struct RosterEntry {
     pub node: NodeId,
     /// The peer address.
     pub address: SocketAddr,
     /// Zeros if unknown.
     pub directory: DirectoryId,
     pub duty: Duty,
-    /// The pin of its key (`docs/adr/0048`). None before [`Version::CLOSED`].
+    /// The fingerprint that the node's TLS key must have: its pin (`docs/adr/0048`). `None` before
+    /// [`Version::CLOSED`].
     pub key: Option<Fingerprint>,
 }
 
 /// All nodes, ascending by number.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Roster {
-    pub nodes: Vec<Known>,
+    pub nodes: Vec<RosterEntry>,
     /// The highest node ID ever assigned. IDs are never reused.
     pub last_node: u64,
     /// The cluster version, which limits the formats that may be written.
@@ -48,6 +49,7 @@ pub struct Roster {
 /// Whether one node leads all shards (`docs/adr/0056`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Leaders {
+    /// One node leads all shards.
     #[default]
     Together,
     /// Together until all transactions are settled.
@@ -67,20 +69,21 @@ pub enum Split {
     Decided(u16),
 }
 
-/// How shards are dealt over the nodes. The default, until leaders are spread or shards are split.
+/// How shards are placed on the nodes. The default, until leaders are spread or shards are split.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Layout {
     pub leaders: Leaders,
     /// Copies of each shard except the first.
     pub replicas: u8,
-    /// The balancer evens out the nodes. It repairs in any case.
+    /// The balancer evens out load and size. It repairs placements even if this is off.
     pub is_balanced: bool,
     /// Rises with each change of the first shard's roster.
     pub revision: u64,
     pub split: Split,
 }
 
-/// A layout is shorter than a pin, so the two are told apart.
+/// The longest encoded layout. A key pin is longer, so the decoder tells them apart by the
+/// remaining length.
 const LAYOUT_BYTES_MAX: usize = 14;
 
 impl Layout {
@@ -99,9 +102,9 @@ impl Layout {
 
     fn decode(rest: &mut &[u8], version: Version) -> Option<Layout> {
         let [leaders, replicas, is_balanced @ (0 | 1)] = take(rest)? else { return None };
-        let all = [Leaders::Together, Leaders::Spreading, Leaders::Spread];
+        let modes = [Leaders::Together, Leaders::Spreading, Leaders::Spread];
         let (leaders, revision) =
-            (*all.get(usize::from(leaders))?, u64::from_le_bytes(take(rest)?));
+            (*modes.get(usize::from(leaders))?, u64::from_le_bytes(take(rest)?));
         let split = match (version >= Version::WIDE).then(|| take(rest)).flatten() {
             None => Split::None,
             Some([0, low, high]) => Split::Asked(u16::from_le_bytes([low, high])),
@@ -114,12 +117,12 @@ impl Layout {
 }
 
 impl Roster {
-    pub fn get(&self, node: NodeId) -> Option<&Known> {
-        self.nodes.iter().find(|known| known.node == node)
+    pub fn get(&self, node: NodeId) -> Option<&RosterEntry> {
+        self.nodes.iter().find(|entry| entry.node == node)
     }
 
-    pub fn get_mut(&mut self, node: NodeId) -> Option<&mut Known> {
-        self.nodes.iter_mut().find(|known| known.node == node)
+    pub fn get_mut(&mut self, node: NodeId) -> Option<&mut RosterEntry> {
+        self.nodes.iter_mut().find(|entry| entry.node == node)
     }
 
     /// Whether `node` is a former member.
@@ -131,12 +134,12 @@ impl Roster {
     pub fn add(&mut self, address: SocketAddr, directory: DirectoryId) -> NodeId {
         self.last_node += 1;
         let node = NodeId(self.last_node);
-        self.nodes.push(Known { node, address, directory, duty: Duty::Full, key: None });
+        self.nodes.push(RosterEntry { node, address, directory, duty: Duty::Full, key: None });
         node
     }
 
     pub fn remove(&mut self, node: NodeId) {
-        self.nodes.retain(|known| known.node != node);
+        self.nodes.retain(|entry| entry.node != node);
     }
 
     /// `last-node:u64 count:u8`, then of each node `number:u64 directory:16 duty:u8 address`, where
@@ -147,8 +150,8 @@ impl Roster {
     /// address.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.last_node.to_le_bytes());
-        out.push(u8::try_from(self.nodes.len()).expect("a cluster has few nodes"));
-        for Known { node, address, directory, duty, .. } in &self.nodes {
+        out.push(u8::try_from(self.nodes.len()).expect("the node count fits in u8"));
+        for RosterEntry { node, address, directory, duty, .. } in &self.nodes {
             out.extend_from_slice(&node.0.to_le_bytes());
             out.extend_from_slice(&directory.0);
             out.push(match duty {
@@ -161,7 +164,7 @@ impl Roster {
         if self.version > Version(1) {
             out.extend_from_slice(&self.version.0.to_le_bytes());
         }
-        for Known { node, key, .. } in &self.nodes {
+        for RosterEntry { node, key, .. } in &self.nodes {
             if let Some(key) = key.filter(|_| self.version >= Version::CLOSED) {
                 out.extend_from_slice(&node.0.to_le_bytes());
                 out.extend_from_slice(&key.0);
@@ -187,28 +190,34 @@ impl Roster {
                 [2] => Duty::Leaving,
                 [_] => return None,
             };
-            nodes.push(Known { node, address: decode_address(rest)?, directory, duty, key: None });
+            nodes.push(RosterEntry {
+                node,
+                address: decode_address(rest)?,
+                directory,
+                duty,
+                key: None,
+            });
         }
         let bytes_left = rest.len();
         let version = match bytes_left {
             0 => Version(1),
             _ => Version(u16::from_le_bytes(take(rest)?)),
         };
-        for known in nodes.iter_mut().filter(|_| version >= Version::CLOSED) {
-            if let Some(pin) = rest.strip_prefix(&known.node.0.to_le_bytes())
+        for entry in nodes.iter_mut().filter(|_| version >= Version::CLOSED) {
+            if let Some(pin) = rest.strip_prefix(&entry.node.0.to_le_bytes())
                 && rest.len() > LAYOUT_BYTES_MAX
             {
                 *rest = pin;
-                known.key = Some(Fingerprint(take(rest)?));
+                entry.key = Some(Fingerprint(take(rest)?));
             }
         }
         let layout = match version >= Version::SPREAD && !rest.is_empty() {
             true => Layout::decode(rest, version)?,
             false => Layout::default(),
         };
-        let ascending = nodes.is_sorted_by(|a, b| a.node < b.node);
-        let said = bytes_left == 0 || version > Version(1);
-        (ascending && said && rest.is_empty()).then_some(Roster {
+        let is_sorted = nodes.is_sorted_by(|a, b| a.node < b.node);
+        let is_canonical = bytes_left == 0 || version > Version(1);
+        (is_sorted && is_canonical && rest.is_empty()).then_some(Roster {
             nodes,
             last_node,
             version,
@@ -240,11 +249,15 @@ pub fn decode_address(rest: &mut &[u8]) -> Option<SocketAddr> {
     Some(SocketAddr::new(ip, u16::from_le_bytes(take(rest)?)))
 }
 
+/// Reads `N` bytes from the front of `rest`.
 pub fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
-    let (first, behind) = rest.split_first_chunk()?;
-    *rest = behind;
+    let (first, tail) = rest.split_first_chunk()?;
+    *rest = tail;
     Some(*first)
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::RosterEntry as Known;
 
 #[cfg(test)]
 mod tests {

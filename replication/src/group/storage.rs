@@ -1,11 +1,11 @@
 //! The `raft` crate's view of a group's log: entries in memory, older entries only on disk, and the
-//! base before them.
+//! base (snapshot position) before them.
 //!
 //! Disk reads are asynchronous (`fetch`); meanwhile the crate sees the entries as temporarily
 //! unavailable. Their terms are always in memory.
 //!
-//! Invariant: indexes are consecutive; `on_disk` covers `base.index + 1` to `behind`, and `entries`
-//! starts at `behind + 1`.
+//! Invariant: indexes are consecutive; `on_disk` covers `base.index + 1` to `last_evicted`, and
+//! `entries` starts at `last_evicted + 1`.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -14,44 +14,44 @@ use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
 use super::NodeId;
-use super::entry::Base;
+use super::entry::SnapshotMeta;
 use super::terms::TermRuns;
 use crate::ids::{Index, Term};
 
 pub(super) struct EntryStore {
-    base: Base,
+    base: SnapshotMeta,
     on_disk: TermRuns,
     /// The entry before those in memory.
-    behind: u64,
+    last_evicted: u64,
     entries: VecDeque<Entry>,
     /// Memory used by `entries`.
     bytes: usize,
     /// By node: the consecutive entries last read from disk.
     fetched: BTreeMap<NodeId, Vec<Entry>>,
     /// Start indexes of pending disk reads. The crate requests them through `&self`.
-    wanted: RefCell<BTreeSet<u64>>,
+    pending_reads: RefCell<BTreeSet<u64>>,
     /// Read by the crate only at startup.
     hard_state: HardState,
     /// The checkpoint available to lagging members.
-    offered: Option<Base>,
+    offered: Option<SnapshotMeta>,
     /// Nodes that need a checkpoint.
-    wanting: RefCell<BTreeSet<NodeId>>,
+    needs_checkpoint: RefCell<BTreeSet<NodeId>>,
 }
 
 impl EntryStore {
     /// `base`: the entry before those in memory. `on_disk`: the terms of any logged entries up to
     /// it.
     pub(super) fn new(
-        mut base: Base,
+        mut base: SnapshotMeta,
         mut on_disk: TermRuns,
         entries: VecDeque<Entry>,
         hard_state: HardState,
-        offered: Option<Base>,
+        offered: Option<SnapshotMeta>,
     ) -> EntryStore {
-        let behind = base.index;
+        let last_evicted = base.index;
         // The first entry becomes the base: its term is needed, but it is never sent.
-        let usable = on_disk.last() == Some(Index(behind))
-            && on_disk.get(Index(behind)) == Some(Term(base.term));
+        let usable = on_disk.last() == Some(Index(last_evicted))
+            && on_disk.get(Index(last_evicted)) == Some(Term(base.term));
         match on_disk.first().filter(|_| usable) {
             Some(first) => {
                 (base.index, base.term) = (first.0, on_disk.get(first).map_or(0, |term| term.0));
@@ -59,30 +59,30 @@ impl EntryStore {
             }
             None => on_disk.clear(),
         }
-        let bytes = entries.iter().map(bytes_of).sum();
+        let bytes = entries.iter().map(entry_bytes).sum();
         EntryStore {
             base,
             on_disk,
-            behind,
+            last_evicted,
             entries,
             bytes,
             fetched: BTreeMap::new(),
-            wanted: RefCell::default(),
+            pending_reads: RefCell::default(),
             hard_state,
             offered,
-            wanting: RefCell::default(),
+            needs_checkpoint: RefCell::default(),
         }
     }
 
     /// An entry with an existing index replaces that entry and all later ones.
     pub(super) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
-        assert!(first.index > self.behind, "entry {} is on disk, and decided", first.index);
-        let keep = first.index - (self.behind + 1);
+        assert!(first.index > self.last_evicted, "entry {} is on disk, and decided", first.index);
+        let keep = first.index - (self.last_evicted + 1);
         assert!(keep <= self.entries.len() as u64, "a gap before entry {}", first.index);
         let replaced = self.entries.drain(keep as usize..);
-        self.bytes -= replaced.map(|entry| bytes_of(&entry)).sum::<usize>();
-        self.bytes += entries.iter().map(bytes_of).sum::<usize>();
+        self.bytes -= replaced.map(|entry| entry_bytes(&entry)).sum::<usize>();
+        self.bytes += entries.iter().map(entry_bytes).sum::<usize>();
         self.entries.extend(entries.iter().cloned());
     }
 
@@ -91,43 +91,43 @@ impl EntryStore {
     }
 
     /// The entry before those in memory.
-    pub(super) fn behind(&self) -> u64 {
-        self.behind
+    pub(super) fn last_evicted(&self) -> u64 {
+        self.last_evicted
     }
 
     /// Drops entries up to `index`, both in memory and on disk.
-    pub(super) fn forget(&mut self, index: u64) {
-        self.forget_beyond(0, index);
-        self.lose(index);
+    pub(super) fn compact(&mut self, index: u64) {
+        self.evict(0, index);
+        self.mark_unavailable(index);
     }
 
     /// Evicts the oldest entries from memory, down to `bytes_max`, but none after `index`.
-    pub(super) fn forget_beyond(&mut self, bytes_max: usize, index: u64) {
+    pub(super) fn evict(&mut self, bytes_max: usize, index: u64) {
         while self.bytes > bytes_max
             && let Some(first) = self.entries.front().filter(|first| first.index <= index)
         {
-            self.behind = first.index;
+            self.last_evicted = first.index;
             self.on_disk.note(Index(first.index), Term(first.term));
-            self.bytes -= bytes_of(first);
+            self.bytes -= entry_bytes(first);
             self.entries.pop_front();
         }
     }
 
     /// Marks evicted entries up to `index` as unavailable on disk too.
-    pub(super) fn lose(&mut self, index: u64) {
-        let index = index.min(self.behind);
+    pub(super) fn mark_unavailable(&mut self, index: u64) {
+        let index = index.min(self.last_evicted);
         if index > self.base.index {
             let term = self.on_disk.get(Index(index));
-            self.base.term = term.expect("all entries behind the base have a term").0;
+            self.base.term = term.expect("all entries after the base have a term").0;
             self.base.index = index;
             self.on_disk.cut_before(Index(index + 1));
         }
     }
 
     /// Replaces the log with an installed checkpoint.
-    pub(super) fn reset(&mut self, base: Base) {
+    pub(super) fn reset(&mut self, base: SnapshotMeta) {
         self.offered = Some(base.clone());
-        self.behind = base.index;
+        self.last_evicted = base.index;
         self.base = base;
         self.on_disk.clear();
         self.entries.clear();
@@ -136,25 +136,25 @@ impl EntryStore {
     }
 
     /// Takes the start indexes of the pending disk reads.
-    pub(super) fn take_wanted(&mut self) -> BTreeSet<u64> {
-        std::mem::take(self.wanted.get_mut())
+    pub(super) fn take_pending_reads(&mut self) -> BTreeSet<u64> {
+        std::mem::take(self.pending_reads.get_mut())
     }
 
     /// Stores entries read for a node, replacing its previous batch.
-    pub(super) fn give(&mut self, to: NodeId, entries: Vec<Entry>) {
+    pub(super) fn set_fetched(&mut self, to: NodeId, entries: Vec<Entry>) {
         assert!(
             entries.windows(2).all(|pair| pair[0].index + 1 == pair[1].index),
-            "entries from the disk follow each other"
+            "fetched entries must be consecutive"
         );
         self.fetched.insert(to, entries);
     }
 
     /// Drops the fetched entries of nodes that no longer need them.
-    pub(super) fn keep_fetched(&mut self, needs: impl Fn(NodeId) -> bool) {
-        self.fetched.retain(|node, _| needs(*node));
+    pub(super) fn retain_fetched(&mut self, is_needed: impl Fn(NodeId) -> bool) {
+        self.fetched.retain(|node, _| is_needed(*node));
     }
 
-    pub(super) fn offer(&mut self, checkpoint: Base) {
+    pub(super) fn offer(&mut self, checkpoint: SnapshotMeta) {
         self.offered = Some(checkpoint);
     }
 
@@ -162,8 +162,8 @@ impl EntryStore {
         self.offered.take_if(|base| base.index == index.0);
     }
 
-    pub(super) fn take_wanting(&mut self) -> BTreeSet<NodeId> {
-        std::mem::take(self.wanting.get_mut())
+    pub(super) fn take_checkpoint_requests(&mut self) -> BTreeSet<NodeId> {
+        std::mem::take(self.needs_checkpoint.get_mut())
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -171,33 +171,33 @@ impl EntryStore {
     }
 
     fn last(&self) -> u64 {
-        self.behind + self.entries.len() as u64
+        self.last_evicted + self.entries.len() as u64
     }
 
     /// Entries from the disk, if they are here by now.
     fn fetched(&self, low: u64, high: u64, bytes_max: u64) -> Option<Vec<Entry>> {
-        let pieces = self.fetched.values();
-        let mut found = pieces.filter_map(|piece| {
-            let from = low.checked_sub(piece.first()?.index)? as usize;
-            piece.get(from..).filter(|rest| !rest.is_empty())
+        let batches = self.fetched.values();
+        let mut found = batches.filter_map(|batch| {
+            let from = low.checked_sub(batch.first()?.index)? as usize;
+            batch.get(from..).filter(|rest| !rest.is_empty())
         });
         // Entries still in memory may yet be overwritten, so ignore their disk copies.
-        let until = high.min(self.behind + 1);
+        let until = high.min(self.last_evicted + 1);
         let rest = found.next()?.iter().take_while(|entry| entry.index < until);
-        Some(limited(rest, bytes_max))
+        Some(limit_size(rest, bytes_max))
     }
 }
 
-fn bytes_of(entry: &Entry) -> usize {
+fn entry_bytes(entry: &Entry) -> usize {
     entry.data.len() + size_of::<Entry>()
 }
 
 /// The first of these entries, and as many more as fit.
-fn limited<'e>(entries: impl Iterator<Item = &'e Entry>, bytes_max: u64) -> Vec<Entry> {
+fn limit_size<'e>(entries: impl Iterator<Item = &'e Entry>, bytes_max: u64) -> Vec<Entry> {
     let mut bytes = 0;
     let fits = |entry: &&Entry| {
         let first = bytes == 0;
-        bytes += bytes_of(entry) as u64;
+        bytes += entry_bytes(entry) as u64;
         first || bytes <= bytes_max
     };
     entries.take_while(fits).cloned().collect()
@@ -220,14 +220,15 @@ impl Storage for EntryStore {
         }
         assert!(high <= self.last() + 1, "entries to {high} of {}", self.last());
         let bytes_max = max_size.into().unwrap_or(u64::MAX);
-        if low > self.behind {
-            let range = (low - self.behind - 1) as usize..(high - self.behind - 1) as usize;
-            return Ok(limited(self.entries.range(range), bytes_max));
+        if low > self.last_evicted {
+            let range =
+                (low - self.last_evicted - 1) as usize..(high - self.last_evicted - 1) as usize;
+            return Ok(limit_size(self.entries.range(range), bytes_max));
         }
         // The crate reads synchronously only unapplied entries, which are in memory.
-        assert!(context.can_async(), "entry {low} is wanted at once, and is on disk only");
+        assert!(context.can_async(), "synchronous read of evicted entry {low}");
         self.fetched(low, high, bytes_max).ok_or_else(|| {
-            self.wanted.borrow_mut().insert(low);
+            self.pending_reads.borrow_mut().insert(low);
             StorageError::LogTemporarilyUnavailable.into()
         })
     }
@@ -239,8 +240,8 @@ impl Storage for EntryStore {
         if index < self.base.index {
             return Err(StorageError::Compacted.into());
         }
-        let term = match index.checked_sub(self.behind + 1) {
-            Some(place) => self.entries.get(place as usize).map(|entry| entry.term),
+        let term = match index.checked_sub(self.last_evicted + 1) {
+            Some(offset) => self.entries.get(offset as usize).map(|entry| entry.term),
             None => self.on_disk.get(Index(index)).map(|term| term.0),
         };
         term.ok_or_else(|| StorageError::Unavailable.into())
@@ -258,12 +259,13 @@ impl Storage for EntryStore {
     /// retries later.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let offered = self.offered.as_ref().filter(|base| base.index >= request_index);
-        let fits =
-            |base: &&Base| base.index >= self.base.index && base.members.contains(NodeId(to));
+        let fits = |base: &&SnapshotMeta| {
+            base.index >= self.base.index && base.members.contains(NodeId(to))
+        };
         let Some(base) = offered.filter(fits) else {
-            self.wanting.borrow_mut().insert(NodeId(to));
+            self.needs_checkpoint.borrow_mut().insert(NodeId(to));
             return Err(StorageError::SnapshotTemporarilyUnavailable.into());
         };
-        Ok(base.to_message())
+        Ok(base.to_snapshot())
     }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use crate::fault::{Fault, is_planted};
+use crate::fault::{Fault, is_injected};
 use crate::ids::{Index, Term};
 
 /// Invariant: the runs' first indexes ascend, neighbours differ in their terms, and `last` is at or
@@ -19,18 +19,19 @@ pub struct TermRuns {
 impl TermRuns {
     /// Records an entry, replacing any at or after its index. A gap clears all earlier runs.
     pub fn note(&mut self, index: Index, term: Term) {
-        let follows = self.first().is_some_and(|first| index > first && index.0 <= self.last.0 + 1);
-        if !follows {
+        let is_contiguous =
+            self.first().is_some_and(|first| index > first && index.0 <= self.last.0 + 1);
+        if !is_contiguous {
             self.runs.clear();
         }
-        if !is_planted(Fault::ReplacedTermsKept) {
+        if !is_injected(Fault::ReplacedTermsKept) {
             self.cut_behind(Index(index.0.saturating_sub(1)));
         }
         if self.runs.back().is_none_or(|(_, last)| *last != term) {
             self.runs.push_back((index, term));
         }
         self.last = self.last.max(index);
-        if !is_planted(Fault::ReplacedTermsKept) {
+        if !is_injected(Fault::ReplacedTermsKept) {
             self.last = index;
         }
     }
@@ -49,18 +50,18 @@ impl TermRuns {
 
     /// The first entry of a later term.
     pub fn first_above(&self, term: Term) -> Option<Index> {
-        self.runs.iter().find(|(_, own)| *own > term).map(|(first, _)| *first)
+        self.runs.iter().find(|(_, run_term)| *run_term > term).map(|(first, _)| *first)
     }
 
     pub fn get(&self, index: Index) -> Option<Term> {
         if self.last().is_none_or(|last| index > last) {
             return None;
         }
-        let behind = self.runs.partition_point(|(first, _)| *first <= index);
-        Some(self.runs[behind.checked_sub(1)?].1)
+        let next_run = self.runs.partition_point(|(first, _)| *first <= index);
+        Some(self.runs[next_run.checked_sub(1)?].1)
     }
 
-    /// Forgets the entries before this one.
+    /// Drops the entries before this one.
     pub fn cut_before(&mut self, index: Index) {
         if self.last().is_none_or(|last| index > last) {
             return self.runs.clear();
@@ -73,7 +74,7 @@ impl TermRuns {
         }
     }
 
-    /// Forgets the entries after this one.
+    /// Drops the entries after this one.
     pub fn cut_behind(&mut self, index: Index) {
         while self.runs.back().is_some_and(|(first, _)| *first > index) {
             self.runs.pop_back();
@@ -97,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_replaces_what_is_behind_it_and_a_gap_begins_anew() {
+    fn an_entry_replaces_later_ones_and_a_gap_clears_all() {
         let mut kept = runs(&[(3, 1), (4, 1), (5, 2), (6, 2)]);
         assert_eq!(all(&kept), [(3, 1), (4, 1), (5, 2), (6, 2)]);
         assert_eq!((kept.first(), kept.last()), (Some(Index(3)), Some(Index(6))));

@@ -202,7 +202,9 @@ fn planted_faults_are_found() {
         let found = match fault {
             // Random runs miss this bug: three messages have to cross.
             Fault::PromiseForgotten => promise::leads_beside_a_lease().then_some(0),
-            Fault::FullLeaseCutShort => promise::lose_links(Length::Full).is_none().then_some(0),
+            Fault::FullLeaseCutShort => {
+                promise::lose_links(LeaseLength::Full).is_none().then_some(0)
+            }
             _ => violation(scenario),
         };
         plant(None);
@@ -213,7 +215,8 @@ fn planted_faults_are_found() {
 
 #[test]
 fn a_single_node_commits_what_is_durable() {
-    let base = Base { index: 1, term: 1, members: Members::of_voters([NodeId(1)]), ended: None };
+    let base =
+        SnapshotMeta { index: 1, term: 1, members: Members::of_voters([NodeId(1)]), ended: None };
     let applied = Index(base.index);
     let start = GroupStart { base, applied, ..GroupStart::default() };
     let mut group = Group::new(NodeId(1), CONFIG, start, 7).unwrap();
@@ -235,7 +238,7 @@ fn a_single_node_commits_what_is_durable() {
 fn who_votes_alone_is_heard_by_learners() {
     let voters = Members::of_voters([NodeId(1)]);
     let members = Members { learners: vec![NodeId(2)], ..voters };
-    let base = Base { index: 1, term: 1, members, ended: None };
+    let base = SnapshotMeta { index: 1, term: 1, members, ended: None };
     let applied = Index(base.index);
     let start = GroupStart { base, applied, ..GroupStart::default() };
     let mut group = Group::new(NodeId(1), CONFIG, start, 7).unwrap();
@@ -259,7 +262,7 @@ fn who_has_no_vote_stands_for_no_election() {
     let own = NodeId(4);
     let voters = Members::of_voters([NodeId(1), NodeId(2), NodeId(3)]);
     let members = Members { learners: vec![own], ..voters };
-    let base = Base { index: 1, term: 1, members, ended: None };
+    let base = SnapshotMeta { index: 1, term: 1, members, ended: None };
     let applied = Index(base.index);
     let start = GroupStart { base, applied, ..GroupStart::default() };
     let mut group = Group::new(own, CONFIG, start, 7).unwrap();

@@ -1,4 +1,4 @@
-//! A read-only view of a group's state.
+//! Read-only accessors for a Raft group's state.
 
 use raft::StateRole;
 
@@ -29,7 +29,8 @@ impl Group {
         Index(self.raft.raft.raft_log.committed)
     }
 
-    /// Everything up to here was handed out as committed.
+    /// The last committed index that [`Group::poll`] has returned: the `raft` crate's applied
+    /// index.
     pub fn handed_out(&self) -> Index {
         Index(self.raft.raft.raft_log.applied)
     }
@@ -70,7 +71,7 @@ impl Group {
     /// The highest cluster version in this replica's state, committed or not. A peer that does not
     /// support it must be sent none of that state.
     pub fn said_version(&self) -> Version {
-        self.said_version
+        self.declared_version
     }
 
     pub fn members(&self) -> &Members {
@@ -84,10 +85,10 @@ impl Group {
 
     /// The entries in memory after `index` that were already handed out as committed.
     pub fn committed_behind(&self, index: Index) -> Vec<Entry> {
-        let handed_out = self.raft.raft.raft_log.applied;
+        let delivered = self.raft.raft.raft_log.applied;
         let entries = self.raft.store().entries().iter();
-        let wanted = entries.filter(|entry| entry.index > index.0 && entry.index <= handed_out);
-        wanted.map(Into::into).collect()
+        let in_range = entries.filter(|entry| entry.index > index.0 && entry.index <= delivered);
+        in_range.map(Into::into).collect()
     }
 
     /// This replica has no data, and is no member.

@@ -1,9 +1,10 @@
-//! A group's configuration, its requests to the host, and its refusals.
+//! A Raft group's inputs and outputs: its configuration and initial state, its errors, and [`Work`]
+//! (like raft-rs's `Ready`) for the host, the core that drives the group.
 
 use bytes::Bytes;
 
 use super::terms::TermRuns;
-use super::{Base, Entry, Members, NodeId, Vote};
+use super::{Entry, Members, NodeId, SnapshotMeta, Vote};
 use crate::ids::{Index, Term};
 
 /// A group's timers and flow control.
@@ -29,11 +30,11 @@ pub struct GroupConfig {
 #[derive(Clone, Debug, Default)]
 pub struct GroupStart {
     /// The entry before those in `entries`, and the members as of `applied`.
-    pub base: Base,
+    pub base: SnapshotMeta,
     /// The host's applied index, at or after the base.
     pub applied: Index,
     /// A checkpoint that may be offered to others.
-    pub checkpoint: Option<Base>,
+    pub checkpoint: Option<SnapshotMeta>,
     pub vote: Vote,
     /// A lower bound of the commit index, from the log.
     pub committed: Index,
@@ -76,12 +77,12 @@ pub struct Work {
     /// An entry with an existing index replaces that entry and all later ones.
     pub entries: Vec<Entry>,
     /// Install the checkpoint at this position; the log continues after it.
-    pub install: Option<Base>,
+    pub install: Option<SnapshotMeta>,
     pub messages: Vec<Envelope>,
     /// To be applied, in order.
     pub committed: Vec<Entry>,
-    /// The membership after each committed change. All must be logged, since a restart may find a
-    /// lower decided index.
+    /// The membership after each committed change. All must be logged, since recovery may stop
+    /// applying at any earlier index and needs the membership there.
     pub members: Vec<(Term, Index, Members)>,
     /// Results of [`Group::read`]: the ticket, and the index that must be applied first.
     pub reads: Vec<(u64, Index)>,

@@ -3,7 +3,7 @@
 
 use sha2::{Digest, Sha256};
 
-use crate::fault::{Fault, is_planted};
+use crate::fault::{Fault, is_injected};
 
 /// The SHA-256 of a node's public key, in the form of a SubjectPublicKeyInfo.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,14 +12,14 @@ pub struct Fingerprint(pub [u8; 32]);
 /// The identity that a node presented in its handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Credential {
-    /// A self-generated key. Only a pin in the roster ties it to a node.
+    /// A self-generated key. Only a pin in the replicated member list ties it to a node.
     Key(Fingerprint),
     /// A certificate of a trusted CA.
     Certificate,
 }
 
-/// A secret that the two ends of one session export from it. Someone in the middle has two
-/// sessions, and so two secrets.
+/// The TLS channel binding: a secret that both ends export from their session. A man in the middle
+/// has two sessions, and so two secrets.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Binding(pub [u8; 32]);
 
@@ -47,7 +47,7 @@ impl Credential {
     /// Whether a node with this pin has shown another key. Certificates are not pinned.
     pub fn contradicts(self, pin: Option<Fingerprint>) -> bool {
         self.key().zip(pin).is_some_and(|(key, pin)| key != pin)
-            && !is_planted(Fault::PinsUnchecked)
+            && !is_injected(Fault::PinsUnchecked)
     }
 
     /// The protection of a link, as INFO and NODES name it.

@@ -3,30 +3,30 @@
 //! | offset | size | what |
 //! | --- | --- | --- |
 //! | 0 | 8 | `QUORLINK`; `QUORTUNL` where a client's commands follow, and replies |
-//! | 8 | 2 | least version spoken |
-//! | 10 | 2 | most |
-//! | 12 | 2 | core that speaks |
-//! | 14 | 2 | core that is spoken to |
-//! | 16 | 16 | cluster id; zeros to one who has another: it comes of the secret that nodes share |
-//! | 32 | 8 | node that speaks |
-//! | 40 | 8 | node that is spoken to |
-//! | 48 | 8 | number of this connection: never the same for two of a core of a node |
-//! | 56 | 2 | cores of the node that speaks: 1 to [`CORES_MAX`] |
+//! | 8 | 2 | lowest supported protocol version |
+//! | 10 | 2 | highest supported protocol version |
+//! | 12 | 2 | sending core |
+//! | 14 | 2 | receiving core |
+//! | 16 | 16 | cluster id; zeros to a peer of another cluster, since it may derive from the token |
+//! | 32 | 8 | sending node |
+//! | 40 | 8 | receiving node |
+//! | 48 | 8 | number of this connection: unique for the sending core |
+//! | 56 | 2 | cores of the sending node: 1 to [`CORES_MAX`] |
 //! | 58 | 2 | which link between the two nodes it is |
-//! | 60 | 16 | data directory of the node that speaks |
-//! | 76 | 16 | data directory of the node that is spoken to; zeros: they have not met |
-//! | 92 | 2 | shards of the node that speaks |
-//! | 94 | 1 | how often a survivor of the cluster has gone on alone |
+//! | 60 | 16 | data directory of the sending node |
+//! | 76 | 16 | data directory of the receiving node; zeros: they have not met |
+//! | 92 | 2 | shards of the sending node |
+//! | 94 | 1 | number of forced quorums |
 //! | 95 | 1 | a [`Notice`], by its number |
 //! | 96 | 4 | CRC32C of bytes 0..96 |
 //! | 100 | 2 | election timeout in ms |
 //! | 102 | 2 | version of the cluster when it began, less 1 |
-//! | 104 | 4 | least and most version of the cluster that this program applies, less 1 each |
-//! | 108 | 2 | version of the cluster, as far as this node has heard, less 1 |
-//! | 110 | 4 | starts of the directory of the node that speaks; 0: it does not say |
-//! | 114 | 4 | chance, drawn at that start |
-//! | 118 | 4 | the last start known here of the node that is spoken to; 0: none |
-//! | 122 | 2 | the lower half of that start's chance |
+//! | 104 | 4 | lowest and highest cluster version that this binary supports, less 1 each |
+//! | 108 | 2 | version of the cluster, as far as the sender knows, less 1 |
+//! | 110 | 4 | start count of the sender's data directory; 0: not reported |
+//! | 114 | 4 | random number, drawn at that start |
+//! | 118 | 4 | the last start known here of the receiving node; 0: none |
+//! | 122 | 2 | the lower half of that start's random number |
 //! | 124 | 4 | CRC32C of bytes 100..124 |
 //!
 //! Protocol version 2 sends only the first 100 bytes, and reads only those of a newer hello.
@@ -34,18 +34,18 @@
 use std::ops::Range;
 
 use super::channel::Fingerprint;
-use super::start::{KnownStart, Start};
+use super::start::{KnownStart, StartId};
 use super::{CORES_MAX, LinkError, VERSIONS};
-use crate::fault::{Fault, is_planted};
-use crate::version::{NotApplied, Version, Versions};
+use crate::fault::{Fault, is_injected};
+use crate::version::{UnsupportedVersion, Version, Versions};
 
 pub const HELLO_BYTES: usize = 128;
 /// The prefix common to all versions, so that any two can report a mismatch.
 pub const FIRST_BYTES: usize = 100;
 /// Each range is followed by its checksum.
-const CHECKED: [Range<usize>; 2] = [0..96, FIRST_BYTES..HELLO_BYTES - 4];
+const CHECKSUMMED_RANGES: [Range<usize>; 2] = [0..96, FIRST_BYTES..HELLO_BYTES - 4];
 /// The first protocol version with the full hello.
-const WHOLE_SINCE: u16 = 3;
+const FULL_HELLO_VERSION: u16 = 3;
 
 /// What follows the hellos.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -65,7 +65,7 @@ impl Purpose {
         }
     }
 
-    fn of(bytes: &[u8; FIRST_BYTES]) -> Option<Purpose> {
+    fn from_magic(bytes: &[u8; FIRST_BYTES]) -> Option<Purpose> {
         let all = [Purpose::Link, Purpose::Client];
         all.into_iter().find(|purpose| bytes.starts_with(purpose.magic()))
     }
@@ -121,7 +121,7 @@ pub enum Notice {
 }
 
 impl Notice {
-    fn of(byte: u8) -> Notice {
+    fn from_byte(byte: u8) -> Notice {
         let all = [Notice::Removed, Notice::OtherProcess, Notice::Outdated, Notice::OtherKey];
         all.into_iter().find(|notice| *notice as u8 == byte).unwrap_or_default()
     }
@@ -159,14 +159,15 @@ pub struct Hello {
     /// The sender's supported versions, and its cluster version: see [`crate::version`].
     pub applied: Versions,
     pub version: Version,
-    /// The sender's current start, and the receiver's last start known to the sender.
-    pub start: Start,
+    /// The ID of the sender's process start, and the last such ID that it knows of the receiver.
+    /// They expose a stale or copied data directory.
+    pub start: StartId,
     pub known_start: KnownStart,
 }
 
 /// The negotiated parameters of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Agreed {
+pub struct LinkParameters {
     pub version: u16,
     /// Checksum seeds for each direction, so that frames of another link are rejected.
     pub send_seed: u32,
@@ -204,14 +205,14 @@ impl Hello {
             founded: Version(1),
             applied: Versions::UNSAID,
             version: Version(1),
-            start: Start::UNSAID,
+            start: StartId::UNSAID,
             known_start: KnownStart::default(),
         }
     }
 
     /// The reply to a peer with a wrong token: names this node, but reveals nothing exploitable.
     pub fn to_stranger(&self) -> Hello {
-        let (directory, start) = (NO_DIRECTORY, Start::UNSAID);
+        let (directory, start) = (NO_DIRECTORY, StartId::UNSAID);
         let known_start = KnownStart::default();
         Hello { cluster: [0; 16], directory, known_by: None, start, known_start, ..*self }
     }
@@ -231,7 +232,8 @@ impl Hello {
 
     pub fn encode(&self) -> [u8; HELLO_BYTES] {
         let mut out = [0; HELLO_BYTES];
-        let mut put = |at: usize, bytes: &[u8]| out[at..at + bytes.len()].copy_from_slice(bytes);
+        let mut put =
+            |offset: usize, bytes: &[u8]| out[offset..offset + bytes.len()].copy_from_slice(bytes);
         put(0, self.purpose.magic());
         put(8, &self.versions.0.to_le_bytes());
         put(10, &self.versions.1.to_le_bytes());
@@ -253,9 +255,9 @@ impl Hello {
         put(108, &self.version.encode());
         put(110, &self.start.encode());
         put(118, &self.known_start.encode());
-        for checked in CHECKED {
-            let checksum = crc32c::crc32c(&out[checked.clone()]);
-            out[checked.end..checked.end + 4].copy_from_slice(&checksum.to_le_bytes());
+        for range in CHECKSUMMED_RANGES {
+            let checksum = crc32c::crc32c(&out[range.clone()]);
+            out[range.end..range.end + 4].copy_from_slice(&checksum.to_le_bytes());
         }
         out
     }
@@ -264,15 +266,15 @@ impl Hello {
     pub fn read(bytes: &[u8]) -> Result<Option<Hello>, LinkError> {
         let Some(first) = bytes.first_chunk() else { return Ok(None) };
         let hello = Hello::decode_first(first)?;
-        let (least, most) = hello.versions;
-        if most < WHOLE_SINCE {
-            return Err(LinkError::NoCommonVersion { least, most });
+        let (min, max) = hello.versions;
+        if max < FULL_HELLO_VERSION {
+            return Err(LinkError::NoCommonVersion { least: min, most: max });
         }
         bytes.first_chunk().map(Hello::decode).transpose()
     }
 
     pub fn decode(bytes: &[u8; HELLO_BYTES]) -> Result<Hello, LinkError> {
-        if !is_sound(bytes, 1) {
+        if !has_valid_checksum(bytes, 1) {
             return Err(LinkError::NoHello);
         }
         let first = bytes.first_chunk().ok_or(LinkError::NoHello)?;
@@ -283,7 +285,7 @@ impl Hello {
             founded: Version::decode(bytes_at(bytes, 102)),
             applied: Versions::decode(bytes_at(bytes, 104)),
             version: Version::decode(bytes_at(bytes, 108)),
-            start: Start::decode(bytes_at(bytes, 110)),
+            start: StartId::decode(bytes_at(bytes, 110)),
             known_start: KnownStart::decode(bytes_at(bytes, 118)),
             ..Hello::decode_first(first)?
         })
@@ -291,9 +293,9 @@ impl Hello {
 
     /// Decodes the prefix common to all versions.
     pub fn decode_first(bytes: &[u8; FIRST_BYTES]) -> Result<Hello, LinkError> {
-        let sound = is_sound(bytes, 0);
-        let purpose = Purpose::of(bytes).filter(|_| sound).ok_or(LinkError::NoHello)?;
-        let u16_at = |at: usize| u16::from_le_bytes([bytes[at], bytes[at + 1]]);
+        let is_valid = has_valid_checksum(bytes, 0);
+        let purpose = Purpose::from_magic(bytes).filter(|_| is_valid).ok_or(LinkError::NoHello)?;
+        let u16_at = |offset: usize| u16::from_le_bytes([bytes[offset], bytes[offset + 1]]);
         let cores = u16_at(56);
         let directory = DirectoryId(bytes_at(bytes, 60));
         if !(1..=CORES_MAX).contains(&cores) || directory == DirectoryId::default() {
@@ -315,78 +317,84 @@ impl Hello {
             known_by: Some(DirectoryId(bytes_at(bytes, 76)))
                 .filter(|known| *known != DirectoryId::default()),
             epoch: bytes[94],
-            notice: Notice::of(bytes[95]),
+            notice: Notice::from_byte(bytes[95]),
             election_timeout_ms: 0,
             founded: Version(1),
             applied: Versions::UNSAID,
             version: Version(1),
-            start: Start::UNSAID,
+            start: StartId::UNSAID,
             known_start: KnownStart::default(),
         })
     }
 
     /// Validates the peer's hello against this node's, and picks the newest common protocol
     /// version.
-    pub fn agree(&self, other: &Hello) -> Result<Agreed, LinkError> {
-        if other.purpose != self.purpose {
+    pub fn agree(&self, peer: &Hello) -> Result<LinkParameters, LinkError> {
+        if peer.purpose != self.purpose {
             return Err(LinkError::NoHello);
         }
-        if other.cluster != self.cluster {
-            return Err(LinkError::OtherCluster { node: Some(other.node) });
+        if peer.cluster != self.cluster {
+            return Err(LinkError::OtherCluster { node: Some(peer.node) });
         }
-        if other.node == self.node {
+        if peer.node == self.node {
             return Err(LinkError::SameNode { node: self.node });
         }
-        if other.to_node != self.node {
-            return Err(LinkError::NotForMe { wanted: other.to_node });
+        if peer.to_node != self.node {
+            return Err(LinkError::NotForMe { wanted: peer.to_node });
         }
-        if other.node != self.to_node {
-            return Err(LinkError::OtherNode { node: other.node });
+        if peer.node != self.to_node {
+            return Err(LinkError::OtherNode { node: peer.node });
         }
-        self.check_notice(other)?;
-        if other.epoch != self.epoch {
-            let (node, epoch, own) = (other.node, other.epoch, self.epoch);
-            return Err(LinkError::OtherEpoch { node, epoch, own });
+        self.check_notice(peer)?;
+        if peer.epoch != self.epoch {
+            let (node, epoch, local) = (peer.node, peer.epoch, self.epoch);
+            return Err(LinkError::OtherEpoch { node, epoch, own: local });
         }
-        if other.known_by.is_some_and(|known| known != self.directory)
-            && !is_planted(Fault::DirectoriesUnchecked)
+        if peer.known_by.is_some_and(|known| known != self.directory)
+            && !is_injected(Fault::DirectoriesUnchecked)
         {
-            return Err(LinkError::KnownByOther { node: other.node });
+            return Err(LinkError::KnownByOther { node: peer.node });
         }
         // `known_start` is meaningless if it refers to another directory.
-        let knows_this = other.known_by.is_none_or(|known| known == self.directory);
-        if knows_this && other.known_start.passes(self.start) && !is_planted(Fault::StartsUnchecked)
+        let knows_local_directory = peer.known_by.is_none_or(|known| known == self.directory);
+        if knows_local_directory
+            && peer.known_start.passes(self.start)
+            && !is_injected(Fault::StartsUnchecked)
         {
-            return Err(LinkError::StartedSince { node: other.node });
+            return Err(LinkError::StartedSince { node: peer.node });
         }
         // There is one link per core of the larger node.
-        if other.link != self.link || other.link >= self.cores.max(other.cores) {
-            return Err(LinkError::OtherLink { link: other.link });
+        if peer.link != self.link || peer.link >= self.cores.max(peer.cores) {
+            return Err(LinkError::OtherLink { link: peer.link });
         }
-        if other.shards != self.shards {
-            let (node, shards, own) = (other.node, other.shards, self.shards);
-            return Err(LinkError::OtherShards { node, shards, own });
+        if peer.shards != self.shards {
+            let (node, shards, local) = (peer.node, peer.shards, self.shards);
+            return Err(LinkError::OtherShards { node, shards, own: local });
         }
-        let version = self.versions.1.min(other.versions.1);
-        if version < self.versions.0.max(other.versions.0) {
-            let (least, most) = other.versions;
-            return Err(LinkError::NoCommonVersion { least, most });
+        let version = self.versions.1.min(peer.versions.1);
+        if version < self.versions.0.max(peer.versions.0) {
+            let (min, max) = peer.versions;
+            return Err(LinkError::NoCommonVersion { least: min, most: max });
         }
-        if other.election_timeout_ms != self.election_timeout_ms {
-            let (node, own_ms) = (other.node, self.election_timeout_ms);
-            let timeout_ms = other.election_timeout_ms;
-            return Err(LinkError::OtherTimeout { node, timeout_ms, own_ms });
+        if peer.election_timeout_ms != self.election_timeout_ms {
+            let (node, local_ms) = (peer.node, self.election_timeout_ms);
+            let timeout_ms = peer.election_timeout_ms;
+            return Err(LinkError::OtherTimeout { node, timeout_ms, own_ms: local_ms });
         }
-        self.check_versions(other)?;
-        let (own, others) = (self.encode(), other.encode());
-        Ok(Agreed { version, send_seed: seed(&own, &others), receive_seed: seed(&others, &own) })
+        self.check_versions(peer)?;
+        let (local, remote) = (self.encode(), peer.encode());
+        Ok(LinkParameters {
+            version,
+            send_seed: checksum_seed(&local, &remote),
+            receive_seed: checksum_seed(&remote, &local),
+        })
     }
 }
 
 impl Hello {
-    fn check_notice(&self, other: &Hello) -> Result<(), LinkError> {
-        let node = other.node;
-        match other.notice {
+    fn check_notice(&self, peer: &Hello) -> Result<(), LinkError> {
+        let node = peer.node;
+        match peer.notice {
             Notice::None => Ok(()),
             Notice::Removed => Err(LinkError::Removed { node }),
             Notice::OtherProcess => Err(LinkError::TwinLinked { node }),
@@ -397,34 +405,38 @@ impl Hello {
 
     /// Checks that each binary supports the other node's cluster version, and that the initial
     /// versions match, so that both can read each other's entries.
-    pub fn check_versions(&self, other: &Hello) -> Result<(), LinkError> {
-        let node = other.node;
-        if is_planted(Fault::VersionsUnchecked) {
+    pub fn check_versions(&self, peer: &Hello) -> Result<(), LinkError> {
+        let node = peer.node;
+        if is_injected(Fault::VersionsUnchecked) {
             return Ok(());
         }
-        NotApplied::check(other.applied, self.version)
+        UnsupportedVersion::check(peer.applied, self.version)
             .map_err(|error| LinkError::CannotApply { node, error })?;
-        NotApplied::check(self.applied, other.version)
+        UnsupportedVersion::check(self.applied, peer.version)
             .map_err(|error| LinkError::MustApply { node, error })?;
-        match (other.founded, self.founded) {
-            (founded, own) if founded == own => Ok(()),
-            (founded, own) => Err(LinkError::OtherBeginning { node, founded, own }),
+        match (peer.founded, self.founded) {
+            (founded, local) if founded == local => Ok(()),
+            (founded, local) => Err(LinkError::OtherBeginning { node, founded, own: local }),
         }
     }
 }
 
-fn bytes_at<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
-    std::array::from_fn(|place| bytes[at + place])
+fn bytes_at<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
+    std::array::from_fn(|index| bytes[offset + index])
 }
 
-fn is_sound(bytes: &[u8], part: usize) -> bool {
-    let checked = CHECKED[part].clone();
-    crc32c::crc32c(&bytes[checked.clone()]).to_le_bytes() == bytes_at(bytes, checked.end)
+fn has_valid_checksum(bytes: &[u8], part: usize) -> bool {
+    let range = CHECKSUMMED_RANGES[part].clone();
+    crc32c::crc32c(&bytes[range.clone()]).to_le_bytes() == bytes_at(bytes, range.end)
 }
 
 /// The CRC of both hellos, sender's first. Their own checksums are excluded, since the CRC of data
 /// followed by its CRC is constant.
-fn seed(from: &[u8; HELLO_BYTES], to: &[u8; HELLO_BYTES]) -> u32 {
-    let parts = [from, to].into_iter().flat_map(|hello| CHECKED.map(|part| &hello[part]));
+fn checksum_seed(from: &[u8; HELLO_BYTES], to: &[u8; HELLO_BYTES]) -> u32 {
+    let parts =
+        [from, to].into_iter().flat_map(|hello| CHECKSUMMED_RANGES.map(|part| &hello[part]));
     parts.fold(0, crc32c::crc32c_append)
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::LinkParameters as Agreed;

@@ -1,12 +1,12 @@
 //! A link between a core of this node and one of another: one connection that carries the messages
-//! of every group the two share. Sans-IO: bytes in, frames out, and the reverse.
+//! of every Raft group the two share. Sans-IO: bytes in, frames out, and the reverse.
 //!
 //! - [`channel`]: the peer's TLS identity.
 //! - [`proof`]: mutual authentication without sending the cluster token.
 //! - [`hello`]: the handshake, which checks identities and versions.
 //! - [`start`]: detection of stale or copied directories.
 //! - [`frame`]: message framing.
-//! - [`meeting`]: the join protocol.
+//! - [`join_protocol`]: the join protocol.
 //! - [`outbox`]: the bounded send queue.
 //! - [`backoff`]: when a broken link is tried again.
 //!
@@ -17,14 +17,17 @@ pub mod backoff;
 pub mod channel;
 pub mod frame;
 pub mod hello;
-pub mod meeting;
+pub mod join_protocol;
 pub mod outbox;
 pub mod proof;
 pub mod start;
+#[doc(hidden)] // Names of version 0.2.
+pub use self::join_protocol as meeting;
+
 #[cfg(test)]
 mod tests;
 
-use crate::version::{NotApplied, Version};
+use crate::version::{UnsupportedVersion, Version};
 
 /// Versions of the protocol that this program speaks.
 pub const VERSIONS: std::ops::RangeInclusive<u16> = 3..=4;
@@ -36,7 +39,8 @@ pub const VERSION_OF_PASSING: u16 = 4;
 /// where possible, and a longer entry is sent in parts.
 pub const FRAME_BYTES_MAX: usize = 16 << 20;
 
-/// A long message leaves in sends of this length: to copy and seal one takes about a millisecond.
+/// A long message is sent in parts of this size. Copying and encrypting one takes about a
+/// millisecond.
 pub const PART_BYTES: usize = 1 << 20;
 
 /// The longest log entry plus message overhead.
@@ -46,8 +50,8 @@ pub const MESSAGE_BYTES_MAX: usize = crate::log::limits::PAYLOAD_BYTES_MAX + FRA
 /// as a missing reply. An empty link accepts one message of any length.
 pub const LINK_BYTES_MAX: usize = 32 << 20;
 
-/// Most cores of a node: a hello with more is invalid. Between two nodes there are as many links as
-/// the larger has cores, link k between core k modulo its number of cores of each.
+/// The maximum core count of a node; a hello with more is invalid. Two nodes have as many links as
+/// the larger has cores, and link `k` ends at core `k % cores` on each.
 pub const CORES_MAX: u16 = 1024;
 
 /// Why a link was refused or closed.
@@ -81,7 +85,7 @@ pub enum LinkError {
     WrongWay { node: u64 },
     /// The versions that the other side speaks.
     NoCommonVersion { least: u16, most: u16 },
-    /// Two nodes go by one id, or one talks to itself.
+    /// Two nodes have the same ID, or a node has dialled itself.
     SameNode { node: u64 },
     /// The peer has another shard count.
     OtherShards { node: u64, shards: u16, own: u16 },
@@ -92,9 +96,9 @@ pub enum LinkError {
     /// The peer was removed from the cluster.
     RemovedNode { node: u64 },
     /// The peer's binary does not support this node's cluster version.
-    CannotApply { node: u64, error: NotApplied },
+    CannotApply { node: u64, error: UnsupportedVersion },
     /// This binary does not support the peer's cluster version.
-    MustApply { node: u64, error: NotApplied },
+    MustApply { node: u64, error: UnsupportedVersion },
     /// The peer's directory has another initial cluster version.
     OtherBeginning { node: u64, founded: Version, own: Version },
     /// One of the two nodes was excluded by a forced quorum.
@@ -199,14 +203,14 @@ impl std::fmt::Display for LinkError {
             ),
             LinkError::TooLong { bytes } => write!(f, "a frame claims {bytes} bytes"),
             LinkError::Damaged => f.write_str("a frame is corrupt"),
-            _ => self.say_what_to_do(f),
+            _ => self.format_with_remedy(f),
         }
     }
 }
 
 impl LinkError {
     /// Formats the errors that need an operator.
-    fn say_what_to_do(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+    fn format_with_remedy(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             LinkError::OtherFoundation { node } => write!(
                 f,
@@ -268,13 +272,13 @@ impl LinkError {
                 "this node was excluded by force-quorum, according to node {node}. Restart it \
                  with an empty directory and --join"
             ),
-            _ => self.fmt_of_directory(f),
+            _ => self.fmt_directory_error(f),
         }
     }
 }
 
 impl LinkError {
-    fn fmt_of_directory(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+    fn fmt_directory_error(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             LinkError::OtherDirectory { node } => write!(
                 f,
@@ -294,29 +298,28 @@ impl LinkError {
                 "cannot record the directory id of node {node} in node.toml; check that the data \
                  directory is writable"
             ),
-            _ => self.fmt_of_starts(f),
+            _ => self.fmt_stale_copy_error(f),
         }
     }
 }
 
 /// The remedies for a stale or copied directory.
-const OLD_DIRECTORY: &str = "Restart it with its latest data directory. If that is lost, remove \
-                             the node (quoring-ctl remove-node) and start it with an empty \
-                             directory and --join. To inspect the old one: quoring-ctl detach \
-                             DIR";
+const STALE_DIRECTORY_REMEDY: &str = "Restart it with its latest data directory. If that is lost, \
+                             remove the node (quoring-ctl remove-node) and start it with an empty \
+                             directory and --join. To inspect the old one: quoring-ctl detach DIR";
 
 impl LinkError {
-    fn fmt_of_starts(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+    fn fmt_stale_copy_error(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             LinkError::EarlierStart { node } => write!(
                 f,
                 "node {node} is rejected: its data directory is stale (a copy), and \
-                 may lack votes and acknowledged writes. {OLD_DIRECTORY}"
+                 may lack votes and acknowledged writes. {STALE_DIRECTORY_REMEDY}"
             ),
             LinkError::StartedSince { node } => write!(
                 f,
                 "this node is rejected: its data directory is a stale copy, and node {node} has \
-                 seen a later start. {OLD_DIRECTORY}"
+                 seen a later start. {STALE_DIRECTORY_REMEDY}"
             ),
             LinkError::Twin { node } => write!(
                 f,
@@ -336,13 +339,13 @@ impl LinkError {
                  writes. Stop it, remove the node (quoring-ctl remove-node {node}), and start it \
                  with an empty directory and --join"
             ),
-            _ => self.fmt_of_versions(f),
+            _ => self.fmt_version_error(f),
         }
     }
 }
 
 impl LinkError {
-    fn fmt_of_versions(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+    fn fmt_version_error(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             LinkError::CannotApply { node, error } => write!(
                 f,
@@ -367,11 +370,11 @@ impl LinkError {
                  binaries. Stop the misconfigured node, and start it with an empty directory and \
                  the same binary as its peers, if it never joined"
             ),
-            _ => self.fmt_of_encryption(f),
+            _ => self.fmt_encryption_error(f),
         }
     }
 
-    fn fmt_of_encryption(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+    fn fmt_encryption_error(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             LinkError::Plain { node } => {
                 match node {

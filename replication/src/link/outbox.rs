@@ -1,6 +1,7 @@
-//! The send queue of a link: the frames of a turn go out as one send, and while one is in flight
-//! the next ones collect. A long message is framed a part at a time, as the socket takes it.
-//! Heartbeats and the messages of other shards overtake it, so no lease expires meanwhile.
+//! The send queue of a link (a connection between nodes). The frames of one event loop iteration go
+//! out as one send, and while one is in flight the next ones collect. A long message is framed a
+//! part at a time, as the socket accepts it. Heartbeats and the messages of other shards overtake
+//! it, so no lease expires meanwhile.
 
 use std::collections::VecDeque;
 
@@ -8,22 +9,22 @@ use bytes::Bytes;
 
 use super::frame::{FRAME_HEAD_BYTES, Frame, FrameWriter};
 use super::{LINK_BYTES_MAX, MESSAGE_BYTES_MAX, PART_BYTES, VERSION_OF_PASSING};
-use crate::buggify::{Point, is_taken};
+use crate::buggify::{Point, takes_rare_path};
 use crate::ids::ShardId;
 
 #[derive(Debug)]
 pub struct Outbox {
     writer: FrameWriter,
-    waiting: Vec<u8>,
+    framed: Vec<u8>,
     /// The other side understands a message between the parts of another one.
-    allows_passing: bool,
-    /// Sent after `waiting`: a long message, and the messages that must not overtake it.
+    allows_interleaving: bool,
+    /// Sent after `framed`: a long message, and the messages that must not overtake it.
     unframed: VecDeque<Piece>,
     unframed_bytes: usize,
     /// Bytes of `unframed` per send. The simulators make it small.
     pub part_bytes: usize,
     in_flight_bytes: usize,
-    /// Messages that found no room.
+    /// Messages dropped because the queue was full.
     pub dropped: u64,
 }
 
@@ -39,8 +40,8 @@ impl Outbox {
     pub fn new(send_seed: u32, version: u16) -> Outbox {
         Outbox {
             writer: FrameWriter::new(send_seed),
-            waiting: Vec::new(),
-            allows_passing: version >= VERSION_OF_PASSING,
+            framed: Vec::new(),
+            allows_interleaving: version >= VERSION_OF_PASSING,
             unframed: VecDeque::new(),
             unframed_bytes: 0,
             part_bytes: PART_BYTES,
@@ -53,40 +54,45 @@ impl Outbox {
     /// was added.
     pub fn push(&mut self, frame: Frame<'_>) -> bool {
         if !self.unframed.is_empty() {
-            let is_in_line = self.unframed.iter().any(|piece| piece.shard == frame.shard);
-            return self.push_beside_long(frame, is_in_line);
+            let must_keep_order = self.unframed.iter().any(|piece| piece.shard == frame.shard);
+            return self.push_during_long_message(frame, must_keep_order);
         }
-        let has_room = self.admit(self.bytes(), frame.payload.len());
-        if has_room {
-            self.writer.write(frame, &mut self.waiting);
+        let has_capacity = self.check_capacity(self.bytes(), frame.payload.len());
+        if has_capacity {
+            self.writer.write(frame, &mut self.framed);
         }
-        has_room
+        has_capacity
     }
 
     /// As [`Outbox::push`] for a message whose order does not matter.
     pub fn push_unordered(&mut self, frame: Frame<'_>) -> bool {
-        if self.has_unframed() { self.push_beside_long(frame, false) } else { self.push(frame) }
+        if self.has_unframed() {
+            self.push_during_long_message(frame, false)
+        } else {
+            self.push(frame)
+        }
     }
 
     #[cold]
-    fn push_beside_long(&mut self, frame: Frame<'_>, is_in_line: bool) -> bool {
-        if is_in_line || !self.allows_passing || frame.payload.len() >= PART_BYTES {
+    fn push_during_long_message(&mut self, frame: Frame<'_>, must_keep_order: bool) -> bool {
+        if must_keep_order || !self.allows_interleaving || frame.payload.len() >= PART_BYTES {
             return self.push_pieces(frame.shard, &[Bytes::copy_from_slice(frame.payload)]);
         }
-        // A long message alone may fill the link.
-        let has_room = self.admit(self.waiting.len() + self.in_flight_bytes, frame.payload.len());
-        if has_room {
-            self.writer.write_passing(frame, &mut self.waiting);
+        // Do not count the long message, which alone may exceed the limit and block heartbeats.
+        let has_capacity =
+            self.check_capacity(self.framed.len() + self.in_flight_bytes, frame.payload.len());
+        if has_capacity {
+            self.writer.write_passing(frame, &mut self.framed);
         }
-        has_room
+        has_capacity
     }
 
     /// As [`Outbox::push`] for a message in pieces, which are not copied before they are sent.
     pub fn push_pieces(&mut self, shard: ShardId, pieces: &[Bytes]) -> bool {
         let message_bytes = pieces.iter().map(Bytes::len).sum();
         assert!(message_bytes <= MESSAGE_BYTES_MAX, "{message_bytes} bytes");
-        let has_room = self.admit(self.bytes(), message_bytes);
-        if has_room {
+        let has_capacity = self.check_capacity(self.bytes(), message_bytes);
+        if has_capacity {
             self.unframed_bytes += message_bytes + pieces.len() * FRAME_HEAD_BYTES;
             self.unframed.extend(pieces.iter().zip(1..).map(|(bytes, number)| Piece {
                 shard,
@@ -95,12 +101,13 @@ impl Outbox {
                 ends_message: number == pieces.len(),
             }));
         }
-        has_room
+        has_capacity
     }
 
-    fn admit(&mut self, ahead_bytes: usize, message_bytes: usize) -> bool {
-        let bytes = ahead_bytes + FRAME_HEAD_BYTES + message_bytes;
-        let is_full = bytes > LINK_BYTES_MAX && ahead_bytes > 0 || is_taken(Point::LinkFull);
+    fn check_capacity(&mut self, queued_bytes: usize, message_bytes: usize) -> bool {
+        let bytes = queued_bytes + FRAME_HEAD_BYTES + message_bytes;
+        let is_full =
+            bytes > LINK_BYTES_MAX && queued_bytes > 0 || takes_rare_path(Point::LinkFull);
         self.dropped += u64::from(is_full);
         !is_full
     }
@@ -111,8 +118,8 @@ impl Outbox {
             return None;
         }
         self.frame_pieces();
-        self.in_flight_bytes = self.waiting.len();
-        (self.in_flight_bytes > 0).then(|| std::mem::take(&mut self.waiting))
+        self.in_flight_bytes = self.framed.len();
+        (self.in_flight_bytes > 0).then(|| std::mem::take(&mut self.framed))
     }
 
     /// Whether another send has to follow the one that [`Outbox::take`] gave.
@@ -121,15 +128,15 @@ impl Outbox {
     }
 
     fn frame_pieces(&mut self) {
-        let end = self.waiting.len() + self.part_bytes;
+        let end = self.framed.len() + self.part_bytes;
         while let Some(piece) = self.unframed.front_mut()
-            && self.waiting.len() < end
+            && self.framed.len() < end
         {
-            let part = piece.bytes.split_to(piece.bytes.len().min(end - self.waiting.len()));
+            let part = piece.bytes.split_to(piece.bytes.len().min(end - self.framed.len()));
             let frame = Frame { shard: piece.shard, payload: &part };
             match piece.ends_message && piece.bytes.is_empty() {
-                true => self.writer.write(frame, &mut self.waiting),
-                false => self.writer.write_part(frame, piece.message_bytes, &mut self.waiting),
+                true => self.writer.write(frame, &mut self.framed),
+                false => self.writer.write_part(frame, piece.message_bytes, &mut self.framed),
             }
             self.unframed_bytes -= part.len();
             if piece.bytes.is_empty() {
@@ -142,9 +149,9 @@ impl Outbox {
     /// Completes the send from [`Outbox::take`], and reuses its buffer.
     pub fn on_sent(&mut self, mut buffer: Vec<u8>) {
         self.in_flight_bytes = 0;
-        if self.waiting.is_empty() {
+        if self.framed.is_empty() {
             buffer.clear();
-            self.waiting = buffer;
+            self.framed = buffer;
         }
     }
 
@@ -154,6 +161,6 @@ impl Outbox {
 
     /// Bytes that wait or are being sent.
     pub fn bytes(&self) -> usize {
-        self.waiting.len() + self.unframed_bytes + self.in_flight_bytes
+        self.framed.len() + self.unframed_bytes + self.in_flight_bytes
     }
 }

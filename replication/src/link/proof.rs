@@ -3,19 +3,19 @@
 //! testing guesses, at [`ROUNDS`] rounds each.
 //!
 //! ```text
-//! who calls      greeting                proofs, what it has to say
-//! who is called            greeting                                  proof, its answer
+//! caller         greeting                proofs, first message
+//! called node              greeting                                  proof, its answer
 //! ```
 //!
 //! | offset | size | greeting |
 //! | --- | --- | --- |
-//! | 0 | 8 | `QUORCALL`; `QUORHEAR` from who is called |
+//! | 0 | 8 | `QUORCALL`; `QUORHEAR` from the called node |
 //! | 8 | 2 | version: 1 |
 //! | 10 | 1 | [`Kind`] of the cluster, by its number |
 //! | 11 | 1 | 1: the program can encrypt; older ones leave 0 |
-//! | 16 | 8 | node that speaks; 0: it is none yet |
-//! | 24 | 8 | node that is spoken to; 0: whichever is there |
-//! | 32 | 32 | nonce: never said before, and not to be foreseen |
+//! | 16 | 8 | sending node; 0: it has no ID yet |
+//! | 24 | 8 | receiving node; 0: any |
+//! | 32 | 32 | nonce: unique and unpredictable |
 //! | 96 | 4 | CRC32C of all before |
 //!
 //! A proof is the HMAC-SHA-256, under a cluster [`Key`], of a direction label and both greetings,
@@ -34,7 +34,7 @@ use super::hello::{DirectoryId, FIRST_BYTES};
 
 /// As long as a hello's common prefix, so that every version reads it whole and sees the mismatch.
 pub const GREETING_BYTES: usize = FIRST_BYTES;
-const CHECKED_BYTES: usize = GREETING_BYTES - 4;
+const CHECKSUMMED_BYTES: usize = GREETING_BYTES - 4;
 pub const PROOF_BYTES: usize = 32;
 /// The caller sends one proof per key, newest first, padded with repeats of the newest.
 pub const PROOFS_BYTES: usize = KEYS_MAX * PROOF_BYTES;
@@ -67,7 +67,8 @@ pub struct Key(pub [u8; 32]);
 /// Compares in constant time.
 impl PartialEq for Key {
     fn eq(&self, other: &Key) -> bool {
-        self.0.iter().zip(other.0).fold(0, |all, (own, other)| all | (own ^ other)) == 0
+        self.0.iter().zip(other.0).fold(0, |difference, (byte, other)| difference | (byte ^ other))
+            == 0
     }
 }
 
@@ -121,7 +122,7 @@ impl Keys {
         first: &[u8; FIRST_BYTES],
         proof: &[u8; PROOF_BYTES],
     ) -> Option<Key> {
-        self.all().find(|key| key.mac(SEAL, &[first, proof]).verify_slice(seal).is_ok())
+        self.all().find(|key| key.mac(SEAL_LABEL, &[first, proof]).verify_slice(seal).is_ok())
     }
 }
 
@@ -152,25 +153,25 @@ impl Key {
         Key(key)
     }
 
-    /// The label must determine the parts' lengths.
+    /// The parts are concatenated without delimiters, so `label` must determine their lengths.
     fn mac(&self, label: &[u8; 16], parts: &[&[u8]]) -> Hmac<Sha256> {
         let mac = Hmac::<Sha256>::new_from_slice(&self.0).expect("HMAC takes keys of any length");
         parts.iter().fold(mac.chain_update(label), |mac, part| mac.chain_update(part))
     }
 
-    fn number(&self, label: &[u8; 16], parts: &[&[u8]]) -> [u8; 32] {
+    fn mac_bytes(&self, label: &[u8; 16], parts: &[&[u8]]) -> [u8; 32] {
         self.mac(label, parts).finalize().into_bytes().into()
     }
 
-    /// A nonce that is unpredictable without the key. `occasion` must never repeat.
-    pub fn nonce(&self, occasion: &[u8]) -> [u8; 32] {
-        self.number(b"quoring nonce   ", &[occasion])
+    /// A nonce that is unpredictable without the key. `unique_input` must never repeat.
+    pub fn nonce(&self, unique_input: &[u8]) -> [u8; 32] {
+        self.mac_bytes(b"quoring nonce   ", &[unique_input])
     }
 
     /// An unforgeable tag that vouches for an authenticated connection when it moves to another
     /// core. It never leaves the process.
     pub fn seal(&self, first: &[u8; FIRST_BYTES], proof: &[u8; PROOF_BYTES]) -> [u8; 32] {
-        self.number(SEAL, &[first, proof])
+        self.mac_bytes(SEAL_LABEL, &[first, proof])
     }
 }
 
@@ -181,7 +182,7 @@ pub fn id_of_founders(directories: impl Iterator<Item = DirectoryId>) -> [u8; 16
     bytes_at(&hash.finalize(), 0)
 }
 
-const SEAL: &[u8; 16] = b"quoring handover";
+const SEAL_LABEL: &[u8; 16] = b"quoring handover";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
@@ -217,28 +218,29 @@ pub struct Greeting {
 impl Greeting {
     pub fn encode(&self, side: Side) -> [u8; GREETING_BYTES] {
         let mut out = [0; GREETING_BYTES];
-        let mut put = |at: usize, bytes: &[u8]| out[at..at + bytes.len()].copy_from_slice(bytes);
+        let mut put =
+            |offset: usize, bytes: &[u8]| out[offset..offset + bytes.len()].copy_from_slice(bytes);
         put(0, side.magic());
         put(8, &VERSION.to_le_bytes());
         put(10, &[self.kind as u8, u8::from(self.encrypts)]);
         put(16, &self.node.to_le_bytes());
         put(24, &self.to_node.to_le_bytes());
         put(32, &self.nonce);
-        let checksum = crc32c::crc32c(&out[..CHECKED_BYTES]);
-        out[CHECKED_BYTES..].copy_from_slice(&checksum.to_le_bytes());
+        let checksum = crc32c::crc32c(&out[..CHECKSUMMED_BYTES]);
+        out[CHECKSUMMED_BYTES..].copy_from_slice(&checksum.to_le_bytes());
         out
     }
 
     /// `None` if the bytes are not a greeting.
     pub fn decode(side: Side, bytes: &[u8; GREETING_BYTES]) -> Option<Greeting> {
-        let (checked, checksum) = bytes.split_at(CHECKED_BYTES);
-        let sound = crc32c::crc32c(checked).to_le_bytes() == *checksum;
+        let (checked, checksum) = bytes.split_at(CHECKSUMMED_BYTES);
+        let is_valid = crc32c::crc32c(checked).to_le_bytes() == *checksum;
         let kind = match bytes[10] {
             0 => Kind::Token,
             1 => Kind::HashedId,
             _ => return None,
         };
-        (sound && bytes.starts_with(side.magic())).then(|| Greeting {
+        (is_valid && bytes.starts_with(side.magic())).then(|| Greeting {
             kind,
             encrypts: bytes[11] != 0,
             node: u64::from_le_bytes(bytes_at(bytes, 16)),
@@ -248,8 +250,8 @@ impl Greeting {
     }
 }
 
-fn bytes_at<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
-    std::array::from_fn(|place| bytes[at + place])
+fn bytes_at<const N: usize>(bytes: &[u8], offset: usize) -> [u8; N] {
+    std::array::from_fn(|index| bytes[offset + index])
 }
 
 /// Removes the first `N` bytes, once all have arrived.
@@ -274,16 +276,18 @@ impl Exchange {
     pub fn proofs(&self) -> [u8; PROOFS_BYTES] {
         let keys = self.keys.all().chain(std::iter::repeat(self.keys.newest));
         let mut out = [0; PROOFS_BYTES];
-        for (place, key) in out.chunks_exact_mut(PROOF_BYTES).zip(keys) {
-            place.copy_from_slice(&self.proof(key, Side::Caller));
+        for (slot, key) in out.chunks_exact_mut(PROOF_BYTES).zip(keys) {
+            slot.copy_from_slice(&self.proof(key, Side::Caller));
         }
         out
     }
 
     /// The newest key of this side that the caller has too. Compares in constant time.
-    pub fn key_of_caller(&self, said: &[u8; PROOFS_BYTES]) -> Option<Key> {
-        let (proofs, _) = said.as_chunks();
-        self.keys.all().find(|key| proofs.iter().any(|proof| self.holds(*key, Side::Caller, proof)))
+    pub fn key_of_caller(&self, received: &[u8; PROOFS_BYTES]) -> Option<Key> {
+        let (proofs, _) = received.as_chunks();
+        self.keys
+            .all()
+            .find(|key| proofs.iter().any(|proof| self.verifies(*key, Side::Caller, proof)))
     }
 
     /// The called node's proof, under a shared key.
@@ -292,19 +296,19 @@ impl Exchange {
     }
 
     /// The key that verifies the called node's proof. Compares in constant time.
-    pub fn key_of_called(&self, said: &[u8; PROOF_BYTES]) -> Option<Key> {
-        self.keys.all().find(|key| self.holds(*key, Side::Called, said))
+    pub fn key_of_called(&self, received: &[u8; PROOF_BYTES]) -> Option<Key> {
+        self.keys.all().find(|key| self.verifies(*key, Side::Called, received))
     }
 
     fn proof(&self, key: Key, side: Side) -> [u8; PROOF_BYTES] {
-        key.number(side.label(), &self.parts())
+        key.mac_bytes(side.label(), &self.transcript())
     }
 
-    fn holds(&self, key: Key, side: Side, said: &[u8; PROOF_BYTES]) -> bool {
-        key.mac(side.label(), &self.parts()).verify_slice(said).is_ok()
+    fn verifies(&self, key: Key, side: Side, received: &[u8; PROOF_BYTES]) -> bool {
+        key.mac(side.label(), &self.transcript()).verify_slice(received).is_ok()
     }
 
-    fn parts(&self) -> [&[u8]; 3] {
+    fn transcript(&self) -> [&[u8]; 3] {
         [&self.caller, &self.called, self.binding.as_ref().map_or(&[], |binding| &binding.0)]
     }
 }
@@ -313,7 +317,7 @@ impl Exchange {
 #[derive(Clone, Debug)]
 pub struct Caller {
     keys: Keys,
-    own: Greeting,
+    greeting: Greeting,
     /// Sent with the proofs, after the peer's greeting.
     message: Vec<u8>,
     exchange: Option<Exchange>,
@@ -325,14 +329,15 @@ pub struct Caller {
 pub enum Step {
     /// More input is needed.
     Wait,
+    /// Send these bytes.
     Say(Vec<u8>),
     /// The peer has proved this key. The remaining input is its answer.
     Trusted(Key),
 }
 
 impl Caller {
-    pub fn new(keys: Keys, own: Greeting, message: Vec<u8>) -> Caller {
-        Caller { keys, own, message, exchange: None, binding: None }
+    pub fn new(keys: Keys, greeting: Greeting, message: Vec<u8>) -> Caller {
+        Caller { keys, greeting, message, exchange: None, binding: None }
     }
 
     /// Binds the proofs to a TLS session. Call before `read`.
@@ -342,27 +347,28 @@ impl Caller {
 
     /// The greeting that opens the connection.
     pub fn call(&self) -> Vec<u8> {
-        self.own.encode(Side::Caller).to_vec()
+        self.greeting.encode(Side::Caller).to_vec()
     }
 
     /// Advances the exchange, consuming bytes from `received`.
     pub fn read(&mut self, received: &mut Vec<u8>) -> Result<Step, LinkError> {
-        let node = self.own.to_node;
+        let node = self.greeting.to_node;
         let Some(exchange) = &self.exchange else {
             let Some(called) = take(received) else { return Ok(Step::Wait) };
-            let other = Greeting::decode(Side::Called, &called).ok_or(LinkError::NoHello)?;
-            if other.node != node {
-                return Err(LinkError::OtherNode { node: other.node });
+            let peer_greeting =
+                Greeting::decode(Side::Called, &called).ok_or(LinkError::NoHello)?;
+            if peer_greeting.node != node {
+                return Err(LinkError::OtherNode { node: peer_greeting.node });
             }
-            if self.binding.is_none() && self.own.encrypts && other.encrypts {
+            if self.binding.is_none() && self.greeting.encrypts && peer_greeting.encrypts {
                 return Err(LinkError::Plain { node: Some(node) });
             }
-            let caller = self.own.encode(Side::Caller);
+            let caller = self.greeting.encode(Side::Caller);
             let exchange = Exchange { keys: self.keys, caller, called, binding: self.binding };
-            let mut said = exchange.proofs().to_vec();
-            said.append(&mut self.message);
+            let mut outgoing = exchange.proofs().to_vec();
+            outgoing.append(&mut self.message);
             self.exchange = Some(exchange);
-            return Ok(Step::Say(said));
+            return Ok(Step::Say(outgoing));
         };
         let Some(proof) = take(received) else { return Ok(Step::Wait) };
         let key = exchange.key_of_called(&proof);
@@ -375,13 +381,13 @@ mod tests {
     use super::*;
 
     fn hex(text: &str) -> Vec<u8> {
-        let digits = |at: usize| u8::from_str_radix(&text[at..at + 2], 16).unwrap();
+        let digits = |offset: usize| u8::from_str_radix(&text[offset..offset + 2], 16).unwrap();
         (0..text.len()).step_by(2).map(digits).collect()
     }
 
     /// Test case 2 of RFC 4231; and RFC 7914, section 11, with one round and 80,000.
     #[test]
-    fn the_functions_are_those_of_the_standards() {
+    fn primitives_match_standard_test_vectors() {
         let mac = Hmac::<Sha256>::new_from_slice(b"Jefe").unwrap();
         let mac = mac.chain_update(b"what do ya want for nothing?").finalize().into_bytes();
         let said = "5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843";
@@ -408,10 +414,10 @@ mod tests {
         let bytes = own.encode(Side::Caller);
         assert_eq!(Greeting::decode(Side::Caller, &bytes), Some(own));
         assert_eq!(Greeting::decode(Side::Called, &bytes), None);
-        for at in 0..GREETING_BYTES {
+        for offset in 0..GREETING_BYTES {
             let mut damaged = bytes;
-            damaged[at] ^= 1;
-            assert_eq!(Greeting::decode(Side::Caller, &damaged), None, "byte {at}");
+            damaged[offset] ^= 1;
+            assert_eq!(Greeting::decode(Side::Caller, &damaged), None, "byte {offset}");
         }
     }
 
@@ -463,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_says_its_message_with_its_proof_and_trusts_one_with_the_token() {
+    fn caller_sends_its_proof_and_trusts_a_peer_with_the_token() {
         let (own, other) = (Keys::from(KEY), greeting(2, 1, 4));
         assert_eq!(talk(own, own, other), Ok((Step::Trusted(KEY), b"answer".to_vec())));
         let wrong = LinkError::OtherToken { node: Some(2) };
@@ -499,7 +505,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_as_many_as_may_be_and_each_is_there_once() {
+    fn keys_are_bounded_and_unique() {
         let keys = [1, 2, 3, 4].map(|byte| Key([byte; 32]));
         let all = Keys::of(keys).unwrap();
         assert_eq!(all.all().collect::<Vec<_>>(), keys);

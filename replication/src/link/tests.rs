@@ -7,7 +7,7 @@ use super::backoff::Backoff;
 use super::frame::{Frame, FrameReader, FrameWriter};
 use super::hello::{DirectoryId, FIRST_BYTES, Hello};
 use super::outbox::Outbox;
-use super::start::Start;
+use super::start::StartId;
 use super::*;
 use crate::ids::ShardId;
 use crate::version::Versions;
@@ -28,8 +28,8 @@ fn range(least: u16, most: u16) -> Versions {
     Versions { least: Version(least), most: Version(most) }
 }
 
-fn not_applied(version: u16, (least, most): (u16, u16)) -> NotApplied {
-    NotApplied { version: Version(version), applied: range(least, most) }
+fn not_applied(version: u16, (least, most): (u16, u16)) -> UnsupportedVersion {
+    UnsupportedVersion { version: Version(version), applied: range(least, most) }
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn hellos_of_other_versions_are_understood_as_far_as_needed() {
     let refusal = Err(LinkError::NoCommonVersion { least: 1, most: 2 });
     assert_eq!(Hello::read(&older[..FIRST_BYTES]), refusal);
     assert_eq!(Hello::read(&[0; FIRST_BYTES]), Err(LinkError::NoHello));
-    let start = Start { count: 0x0901_0203, chance: 0x0405_0607 };
+    let start = StartId { count: 0x0901_0203, chance: 0x0405_0607 };
     let later = Hello { start, known_start: start.into(), versions: (3, 4), ..two };
     assert_eq!(Hello::decode(&later.encode()), Ok(later));
     let (left, right) = (one.agree(&later).unwrap(), later.agree(&one).unwrap());

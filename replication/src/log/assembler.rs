@@ -11,11 +11,12 @@ use crate::release::resolve::Content;
 /// Consumes records in log order, and emits each entry at its last fragment.
 pub struct Assembler {
     payload_bytes_max: usize,
-    /// Payloads whose last fragment has not come yet, by shard.
+    /// By shard: a payload that lacks its last fragment, and the process start (incarnation) that
+    /// wrote it. All its fragments must come from that start.
     partial: HashMap<u16, (Incarnation, Vec<u8>)>,
     /// The log's first segments were released, so a shard's first payload may lack its start.
-    begins_late: bool,
-    begun: HashSet<u16>,
+    starts_mid_log: bool,
+    started_shards: HashSet<u16>,
 }
 
 impl Default for Assembler {
@@ -23,8 +24,8 @@ impl Default for Assembler {
         Assembler {
             payload_bytes_max: PAYLOAD_BYTES_MAX,
             partial: HashMap::new(),
-            begins_late: false,
-            begun: HashSet::new(),
+            starts_mid_log: false,
+            started_shards: HashSet::new(),
         }
     }
 }
@@ -32,11 +33,11 @@ impl Default for Assembler {
 impl Assembler {
     /// For a log whose first segments are gone.
     pub fn late() -> Assembler {
-        Assembler { begins_late: true, ..Assembler::default() }
+        Assembler { starts_mid_log: true, ..Assembler::default() }
     }
 
     pub fn is_late(&self) -> bool {
-        self.begins_late
+        self.starts_mid_log
     }
 
     /// Consumes the next record. Fails if `visit` does, or if the fragments are inconsistent.
@@ -51,37 +52,38 @@ impl Assembler {
         }
         let (incarnation, shard) = (header.incarnation, header.shard);
         if header.fragment.first {
-            if self.begins_late {
-                self.begun.insert(shard.0);
+            if self.starts_mid_log {
+                self.started_shards.insert(shard.0);
             }
             self.partial.remove(&shard.0);
             if header.fragment.last {
-                return visit(entry_of(header, payload)?);
+                return visit(decode_entry(header, payload)?);
             }
             self.partial.insert(shard.0, (incarnation, payload.to_vec()));
             return Ok(());
         }
-        let Some((began, parts)) = self.partial.get_mut(&shard.0) else {
-            if self.begins_late && !self.begun.contains(&shard.0) {
+        let Some((first_incarnation, parts)) = self.partial.get_mut(&shard.0) else {
+            if self.starts_mid_log && !self.started_shards.contains(&shard.0) {
                 return Ok(());
             }
             return Err("a payload's first part is missing".into());
         };
-        if *began != incarnation || parts.len() + payload.len() > self.payload_bytes_max {
+        if *first_incarnation != incarnation || parts.len() + payload.len() > self.payload_bytes_max
+        {
             return Err("the parts of a payload do not fit together".into());
         }
         parts.extend_from_slice(payload);
         if header.fragment.last
-            && let Some((_, whole)) = self.partial.remove(&shard.0)
+            && let Some((_, assembled)) = self.partial.remove(&shard.0)
         {
-            return visit(entry_of(header, &whole)?);
+            return visit(decode_entry(header, &assembled)?);
         }
         Ok(())
     }
 }
 
 /// Decodes an entry from its last record's header and its whole payload.
-fn entry_of<'a>(header: &RecordHeader, payload: &'a [u8]) -> Result<Entry<'a>, String> {
+fn decode_entry<'a>(header: &RecordHeader, payload: &'a [u8]) -> Result<Entry<'a>, String> {
     let RecordHeader { kind, incarnation, shard, term, index, decided, participants, .. } = *header;
     let content = Content::decode(kind, participants, (shard, index), payload)?;
     Ok(Entry { incarnation, shard, term, index, decided, content })

@@ -1,4 +1,5 @@
-//! Entries to append to a log, in the form that the caller gives them.
+//! Entries to append to a log, in the form that the caller gives them. An entry is decided once the
+//! outcome of its multi-shard transaction, if any, is known.
 
 use super::record::RecordKind;
 use crate::ids::{Index, ShardId, Term};
@@ -34,7 +35,7 @@ pub struct GroupEntryRef<'a> {
 
 /// The header fields of a record that do not depend on its position in the log.
 #[derive(Clone, Copy)]
-pub(super) struct Subject {
+pub(super) struct RecordMeta {
     pub kind: RecordKind,
     pub shard: ShardId,
     pub term: Term,
@@ -43,27 +44,27 @@ pub(super) struct Subject {
     pub participants: u16,
 }
 
-impl Subject {
+impl RecordMeta {
     /// For a record that concerns no shard.
-    pub(super) fn of_log(kind: RecordKind) -> Subject {
+    pub(super) fn without_shard(kind: RecordKind) -> RecordMeta {
         let (shard, term) = (ShardId(0), Term(0));
         let (index, decided) = (Index(0), Index(0));
-        Subject { kind, shard, term, index, decided, participants: 0 }
+        RecordMeta { kind, shard, term, index, decided, participants: 0 }
     }
 }
 
 impl EntryRef<'_> {
-    pub(super) fn subject(&self) -> Subject {
+    pub(super) fn meta(&self) -> RecordMeta {
         let EntryRef { shard, term, index, decided, transaction, .. } = *self;
         let participants = transaction.map_or(0, |transaction| transaction.participants.len());
         let participants = u16::try_from(participants).expect("there are fewer shards");
-        Subject { kind: RecordKind::Entry, shard, term, index, decided, participants }
+        RecordMeta { kind: RecordKind::Entry, shard, term, index, decided, participants }
     }
 }
 
 impl GroupEntryRef<'_> {
-    pub(super) fn subject(&self) -> Subject {
+    pub(super) fn meta(&self) -> RecordMeta {
         let GroupEntryRef { shard, term, index, decided, kind, participants, .. } = *self;
-        Subject { kind, shard, term, index, decided, participants }
+        RecordMeta { kind, shard, term, index, decided, participants }
     }
 }

@@ -1,5 +1,6 @@
-//! The payloads of encrypted records. Header and checksum stay plain, so the end of a log is found
-//! by the same rules as ever. The tag covers the header.
+//! Encrypts and decrypts the payloads of log records. Header and checksum stay plain, so recovery
+//! finds the end of the log as it does without encryption. The authentication tag covers the
+//! header.
 
 use super::buffer::BlockBuffer;
 use super::record::RecordHeader;

@@ -1,8 +1,9 @@
 //! Recovers the terms of each shard's contiguous entries in one core's log.
 //!
-//! A shard may have lived on another core in between, whose log may have replaced some of these
-//! entries. Each start has a new incarnation number, and rewrites a shard's vote only in its home
-//! core's log. So a gap in a shard's incarnations invalidates all its earlier records here.
+//! A shard may have belonged to another core in between, whose log may have replaced some of these
+//! entries. Each process start has the next incarnation number, and rewrites a shard's vote only in
+//! its owning core's log. So a gap in a shard's incarnations means that it was elsewhere, and
+//! invalidates all its earlier records here.
 
 use std::collections::BTreeMap;
 
@@ -11,53 +12,56 @@ use crate::group::terms::TermRuns;
 use crate::ids::{Incarnation, Index, ShardId, Term};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct OfShard {
+struct ShardTerms {
     terms: TermRuns,
     /// The incarnation of the shard's last record.
     incarnation: Incarnation,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Kept {
-    by_shard: BTreeMap<ShardId, OfShard>,
+pub struct RetainedTerms {
+    by_shard: BTreeMap<ShardId, ShardTerms>,
 }
 
-impl Kept {
+impl RetainedTerms {
     /// The next record of the log.
     pub fn note(&mut self, header: &RecordHeader) {
         let RecordHeader { kind, shard, index, term, incarnation, fragment, .. } = *header;
         if !kind.has_index() && kind != RecordKind::Vote {
             return;
         }
-        let of_shard = self.by_shard.entry(shard).or_default();
-        if incarnation.0 > of_shard.incarnation.0 + 1 {
-            of_shard.terms.clear();
+        let state = self.by_shard.entry(shard).or_default();
+        if incarnation.0 > state.incarnation.0 + 1 {
+            state.terms.clear();
         }
-        of_shard.incarnation = incarnation;
+        state.incarnation = incarnation;
         if kind == RecordKind::Base {
-            of_shard.terms.clear();
+            state.terms.clear();
         } else if kind.is_entry() && fragment.last {
-            of_shard.terms.note(index, term);
+            state.terms.note(index, term);
         }
     }
 
-    /// A shard's terms up to a decided entry, for incarnation `start`. Empty unless this log has
-    /// that entry and was the shard's home in the previous incarnation.
+    /// A shard's terms up to an applied entry, for incarnation `start`. Empty unless this log has
+    /// that entry and its core owned the shard in the previous incarnation.
     pub fn terms_until(
         &self,
         shard: ShardId,
         (index, term): (Index, Term),
         start: Incarnation,
     ) -> TermRuns {
-        let Some(of_shard) = self.by_shard.get(&shard) else { return TermRuns::default() };
-        let mut terms = of_shard.terms.clone();
+        let Some(state) = self.by_shard.get(&shard) else { return TermRuns::default() };
+        let mut terms = state.terms.clone();
         terms.cut_behind(index);
-        let whole = of_shard.incarnation.0 + 1 == start.0
+        let is_complete = state.incarnation.0 + 1 == start.0
             && terms.last() == Some(index)
             && terms.get(index) == Some(term);
-        if whole { terms } else { TermRuns::default() }
+        if is_complete { terms } else { TermRuns::default() }
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::RetainedTerms as Kept;
 
 #[cfg(test)]
 mod tests {
@@ -67,7 +71,12 @@ mod tests {
 
     const SHARD: ShardId = ShardId(3);
 
-    fn note(kept: &mut Kept, kind: RecordKind, incarnation: u64, (index, term): (u64, u64)) {
+    fn note(
+        kept: &mut RetainedTerms,
+        kind: RecordKind,
+        incarnation: u64,
+        (index, term): (u64, u64),
+    ) {
         kept.note(&RecordHeader {
             is_encrypted: false,
             kind,
@@ -85,13 +94,13 @@ mod tests {
         });
     }
 
-    fn entries(incarnation: u64, entries: &[(u64, u64)]) -> Kept {
-        let mut kept = Kept::default();
+    fn entries(incarnation: u64, entries: &[(u64, u64)]) -> RetainedTerms {
+        let mut kept = RetainedTerms::default();
         entries.iter().for_each(|entry| note(&mut kept, RecordKind::Entry, incarnation, *entry));
         kept
     }
 
-    fn known(kept: &Kept, last: (u64, u64), start: u64) -> Vec<(u64, u64)> {
+    fn known(kept: &RetainedTerms, last: (u64, u64), start: u64) -> Vec<(u64, u64)> {
         let terms = kept.terms_until(SHARD, (Index(last.0), Term(last.1)), Incarnation(start));
         (0..20).filter_map(|n| Some((n, terms.get(Index(n))?.0))).collect()
     }
@@ -104,11 +113,11 @@ mod tests {
         // These entries were written to another log.
         assert_eq!(known(&kept, (5, 3), 2), []);
         assert_eq!(known(&kept, (7, 3), 2), []);
-        assert_eq!(known(&Kept::default(), (5, 2), 2), []);
+        assert_eq!(known(&RetainedTerms::default(), (5, 2), 2), []);
     }
 
     #[test]
-    fn what_is_before_a_start_elsewhere_does_not_count() {
+    fn terms_before_a_start_on_another_core_are_dropped() {
         let mut kept = entries(1, &[(4, 1), (5, 1)]);
         // The shard stays on this core, so its vote is rewritten.
         note(&mut kept, RecordKind::Vote, 2, (0, 1));
@@ -121,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_before_a_checkpoint_of_another_node_does_not_count() {
+    fn terms_before_an_installed_checkpoint_are_dropped() {
         let mut kept = entries(1, &[(4, 1), (5, 1)]);
         note(&mut kept, RecordKind::Base, 1, (9, 2));
         note(&mut kept, RecordKind::Entry, 1, (10, 2));

@@ -34,5 +34,9 @@ pub use recovery::{RecoveryError, SegmentSource, Tail, recover};
 pub use segment::LogIdentity;
 pub use uses::SegmentUse;
 pub use writer::{
-    EntryRef, GroupEntryRef, KeptFor, Lack, LogFailed, LogOperation, LogWriter, Readable,
+    EntryRef, FollowerRetention, GroupEntryRef, LogFailed, LogOperation, LogWriter, Readable,
+    Shortage,
 };
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::{FollowerRetention as KeptFor, Shortage as Lack};

@@ -7,14 +7,14 @@
 use super::envelope::Decryptor;
 use super::limits::BLOCK_BYTES;
 use super::record::{HEADER_BYTES, NoRecord, RecordHeader};
-use super::runs::Place;
+use super::runs::LogPosition;
 use super::segment::{LogIdentity, file_name};
 use crate::cipher::Keyring;
-use crate::fault::{Fault, is_planted};
+use crate::fault::{Fault, is_injected};
 use crate::group::Entry;
 use crate::group::payload::from_record;
 use crate::ids::{Index, Lsn, ShardId, Term};
-use crate::release::resolve::{Content, Placed};
+use crate::release::resolve::{Content, PositionedRecord};
 
 /// Why the log cannot be read. The follower gets a checkpoint instead.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub struct LogReader {
     next: Index,
     segment: u64,
     /// Where the next record may be: `buffer` begins there.
-    at: u64,
+    offset: u64,
     /// Unparsed bytes of an incomplete record.
     buffer: Vec<u8>,
     /// The LSN and previous checksum that the next record must have.
@@ -56,15 +56,15 @@ pub struct LogReader {
 }
 
 impl LogReader {
-    /// Searches for entry `next` from `place` on.
+    /// Searches for entry `next` from `position` on.
     pub fn new(
         identity: LogIdentity,
         keyring: &Keyring,
         shard: ShardId,
         next: Index,
-        place: Place,
+        position: LogPosition,
     ) -> LogReader {
-        let Place { segment, offset, lsn } = place;
+        let LogPosition { segment, offset, lsn } = position;
         let (buffer, checksum_start) = (Vec::new(), identity.checksum_start());
         let (previous_crc, partial) = (None, None);
         LogReader {
@@ -73,7 +73,7 @@ impl LogReader {
             shard,
             next,
             segment,
-            at: offset,
+            offset,
             buffer,
             lsn,
             previous_crc,
@@ -88,17 +88,17 @@ impl LogReader {
 
     /// Segment and offset of the next bytes to read.
     pub fn wants(&self) -> (u64, u64) {
-        (self.segment, self.at + self.buffer.len() as u64)
+        (self.segment, self.offset + self.buffer.len() as u64)
     }
 
     /// Moves to `segment` at the end of the current one.
     pub fn enter(&mut self, segment: u64) -> Result<(), Unreadable> {
         let (_, read) = self.wants();
-        if self.at.next_multiple_of(BLOCK_BYTES as u64) != read {
-            return Err(self.fail("the segment ends within a record"));
+        if self.offset.next_multiple_of(BLOCK_BYTES as u64) != read {
+            return Err(self.error("the segment ends within a record"));
         }
         self.buffer.clear();
-        (self.segment, self.at) = (segment, BLOCK_BYTES as u64);
+        (self.segment, self.offset) = (segment, BLOCK_BYTES as u64);
         Ok(())
     }
 
@@ -115,21 +115,21 @@ impl LogReader {
         let (mut used, mut entries) = (0, Vec::new());
         while used < buffer.len() {
             match RecordHeader::read(&buffer[used..], self.checksum_start) {
-                Ok((header, payload, crc)) if self.continues(&header) => {
-                    self.take_record(&header, payload, &term_of, &mut entries)?;
+                Ok((header, payload, crc)) if self.continues_chain(&header) => {
+                    self.handle_record(&header, payload, &term_of, &mut entries)?;
                     (self.lsn.0, self.previous_crc) = (header.lsn.0 + 1, Some(crc));
                     used += HEADER_BYTES + payload.len();
-                    self.at += (HEADER_BYTES + payload.len()) as u64;
+                    self.offset += (HEADER_BYTES + payload.len()) as u64;
                 }
-                Err(NoRecord::NeedsBytes(needed)) if self.at + needed as u64 <= end => break,
+                Err(NoRecord::NeedsBytes(needed)) if self.offset + needed as u64 <= end => break,
                 // After a write's last record there are zeros up to the next block.
                 _ => {
-                    let block = self.at.next_multiple_of(BLOCK_BYTES as u64);
-                    if block == self.at {
-                        return Err(self.fail("no log record found"));
+                    let block = self.offset.next_multiple_of(BLOCK_BYTES as u64);
+                    if block == self.offset {
+                        return Err(self.error("no log record found"));
                     }
-                    used += (block - self.at) as usize;
-                    self.at = block;
+                    used += (block - self.offset) as usize;
+                    self.offset = block;
                 }
             }
         }
@@ -137,11 +137,11 @@ impl LogReader {
         Ok(entries)
     }
 
-    fn continues(&self, header: &RecordHeader) -> bool {
+    fn continues_chain(&self, header: &RecordHeader) -> bool {
         header.lsn == self.lsn && self.previous_crc.is_none_or(|crc| header.previous_crc == crc)
     }
 
-    fn take_record(
+    fn handle_record(
         &mut self,
         header: &RecordHeader,
         payload: &[u8],
@@ -153,45 +153,46 @@ impl LogReader {
             return Ok(());
         }
         if fragment.first {
-            let counts = term_of(index) == Some(term) || is_planted(Fault::ReplacedEntriesRead);
+            let is_current =
+                term_of(index) == Some(term) || is_injected(Fault::ReplacedEntriesRead);
             self.partial =
-                (index == self.next && counts).then(|| Partial { term, payload: Vec::new() });
+                (index == self.next && is_current).then(|| Partial { term, payload: Vec::new() });
         }
         let Some(mut partial) = self.partial.take() else { return Ok(()) };
         if partial.term != term {
-            return Err(self.fail("the parts of an entry do not fit together"));
+            return Err(self.error("the parts of an entry do not fit together"));
         }
         let Ok(payload) = self.decryptor.payload(header, payload) else {
-            return Err(self.fail("a record fails authentication"));
+            return Err(self.error("a record fails authentication"));
         };
         if !fragment.last {
             partial.payload.extend_from_slice(payload);
             self.partial = Some(partial);
             return Ok(());
         }
-        let whole: &[u8] = match partial.payload.is_empty() {
+        let assembled: &[u8] = match partial.payload.is_empty() {
             true => payload,
             false => {
                 partial.payload.extend_from_slice(payload);
                 &partial.payload
             }
         };
-        entries.push(entry_of(header, whole).map_err(|why| self.fail(why))?);
+        entries.push(decode_entry(header, assembled).map_err(|why| self.error(why))?);
         self.next = Index(index.0 + 1);
         Ok(())
     }
 
-    fn fail(&self, why: &'static str) -> Unreadable {
-        Unreadable { file: file_name(self.segment), offset: self.at, why }
+    fn error(&self, why: &'static str) -> Unreadable {
+        Unreadable { file: file_name(self.segment), offset: self.offset, why }
     }
 }
 
-fn entry_of(header: &RecordHeader, payload: &[u8]) -> Result<Entry, &'static str> {
+fn decode_entry(header: &RecordHeader, payload: &[u8]) -> Result<Entry, &'static str> {
     let RecordHeader { kind, incarnation, shard, index, term, decided, participants, .. } = *header;
     let content = Content::decode(kind, participants, (shard, index), payload);
     let content = content.map_err(|_| "an entry is malformed")?;
-    let placed = Placed { incarnation, shard, index, term, decided, content };
-    from_record(&placed).ok_or("a record is not an entry")
+    let record = PositionedRecord { incarnation, shard, index, term, decided, content };
+    from_record(&record).ok_or("a record is not an entry")
 }
 
 #[cfg(test)]

@@ -1,9 +1,13 @@
-//! Records: their 72 byte header, checksum and chain.
+//! The encoding of a log record: a 72-byte header and a payload. Each header has the previous
+//! record's checksum, so records form a chain.
+//!
+//! An entry is decided once it is committed and the outcome of its cross-shard transaction, if any,
+//! is known.
 
 use super::buffer::BlockBuffer;
 use super::limits::RECORD_BYTES_MAX;
 use super::segment::field;
-use crate::fault::{Fault, is_planted};
+use crate::fault::{Fault, is_injected};
 use crate::ids::{Incarnation, Index, Lsn, ShardId, Term};
 
 pub const HEADER_BYTES: usize = 72;
@@ -16,7 +20,7 @@ const VERSION_ENCRYPTED: u8 = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum RecordKind {
-    /// Effects of one shard.
+    /// Changes to one shard's data (effects).
     Entry = 1,
     /// An orderly stop: everything before is durable.
     Seal = 2,
@@ -86,7 +90,9 @@ pub struct RecordHeader {
     pub kind: RecordKind,
     pub fragment: Fragment,
     pub lsn: Lsn,
+    /// The number of the process start that wrote the record.
     pub incarnation: Incarnation,
+    /// The highest LSN that was on stable storage when this record was built.
     pub durable: Lsn,
     pub term: Term,
     pub index: Index,
@@ -114,15 +120,15 @@ pub enum NoRecord {
 
 impl RecordHeader {
     /// Appends header and payload, given in two parts; `out` must have room. Returns the record's
-    /// checksum, seeded with `start`
+    /// checksum, seeded with `crc_seed`
     /// ([`LogIdentity::checksum_start`](super::LogIdentity::checksum_start)).
-    pub fn write(&self, payload: [&[u8]; 2], start: u32, out: &mut BlockBuffer) -> u32 {
+    pub fn write(&self, payload: [&[u8]; 2], crc_seed: u32, out: &mut BlockBuffer) -> u32 {
         let payload_bytes = payload[0].len() + payload[1].len();
         assert_eq!(self.payload_len as usize, payload_bytes);
         assert!(HEADER_BYTES + payload_bytes <= RECORD_BYTES_MAX);
         let fields = self.encode();
         let parts = [&fields[..], payload[0], payload[1]];
-        let crc = parts.iter().fold(start, |crc, part| crc32c::crc32c_append(crc, part));
+        let crc = parts.iter().fold(crc_seed, |crc, part| crc32c::crc32c_append(crc, part));
         out.extend(&fields);
         out.extend(&crc.to_le_bytes());
         out.extend(payload[0]);
@@ -158,7 +164,7 @@ impl RecordHeader {
     }
 
     /// Reads the record at the start of `bytes`: header, payload, checksum.
-    pub fn read(bytes: &[u8], start: u32) -> Result<(RecordHeader, &[u8], u32), NoRecord> {
+    pub fn read(bytes: &[u8], crc_seed: u32) -> Result<(RecordHeader, &[u8], u32), NoRecord> {
         let Some(header) = bytes.first_chunk::<HEADER_BYTES>() else {
             return Err(NoRecord::NeedsBytes(HEADER_BYTES));
         };
@@ -174,8 +180,9 @@ impl RecordHeader {
             return Err(NoRecord::NeedsBytes(end));
         };
         let crc = u32::from_le_bytes(field(header, 68));
-        let found = crc32c::crc32c_append(crc32c::crc32c_append(start, &header[..68]), payload);
-        if found != crc && !is_planted(Fault::RecordsUnchecked) {
+        let computed =
+            crc32c::crc32c_append(crc32c::crc32c_append(crc_seed, &header[..68]), payload);
+        if computed != crc && !is_injected(Fault::RecordsUnchecked) {
             return Err(NoRecord::Invalid);
         }
         if !FORMAT_VERSIONS.contains(&header[4]) {
@@ -229,8 +236,8 @@ mod tests {
     fn test_vector() {
         let mut buffer = BlockBuffer::with_capacity(4096);
         let identity = LogIdentity { cluster: 0x0102, node: 3, core: 4 };
-        let start = identity.checksum_start();
-        let crc = sample().write([b"hel", b"lo"], start, &mut buffer);
+        let crc_seed = identity.checksum_start();
+        let crc = sample().write([b"hel", b"lo"], crc_seed, &mut buffer);
         let mut expected = b"QREC\x03\x01\x03\x00\x08\x07\x06\x05\x04\x03\x02\x01".to_vec();
         expected.extend(9u64.to_le_bytes());
         expected.extend(0x11u64.to_le_bytes());
@@ -248,7 +255,10 @@ mod tests {
         expected.extend(crc.to_le_bytes());
         expected.extend(b"hello");
         assert_eq!(buffer.bytes(), expected);
-        assert_eq!(RecordHeader::read(buffer.bytes(), start), Ok((sample(), &b"hello"[..], crc)));
+        assert_eq!(
+            RecordHeader::read(buffer.bytes(), crc_seed),
+            Ok((sample(), &b"hello"[..], crc))
+        );
         let other = LogIdentity { core: 5, ..identity }.checksum_start();
         assert_eq!(RecordHeader::read(buffer.bytes(), other), Err(NoRecord::Invalid));
     }

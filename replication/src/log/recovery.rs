@@ -1,20 +1,21 @@
-//! Reads a core's log after a start: hands out its entries in order and decides where it ends.
-//! `FORMAT.md` has the rules; [`decide`] is the table.
+//! Reads a core's log at startup: yields its entries in order and decides where it ends. Records
+//! form a chain, each with the checksum of the one before. [`decide`] classifies the end of the
+//! chain as clean, torn or corrupt; `FORMAT.md` has the rules.
 
 use std::collections::BTreeMap;
 
 use super::assembler::Assembler;
 use super::envelope::Decryptor;
-use super::kept::Kept;
+use super::kept::RetainedTerms;
 use super::limits::{BLOCK_BYTES, READ_BYTES};
 use super::record::{HEADER_BYTES, RecordHeader, RecordKind};
-use super::runs::{Place, Runs};
+use super::runs::{LogPosition, SparseIndex};
 use super::segment::{HeaderError, LogIdentity, SegmentHeader, file_name};
 use super::uses::{self, SegmentUse};
 use super::walk::walk_segment;
 use super::window::Window;
 use crate::cipher::{CipherError, Keyring};
-use crate::fault::{Fault, is_planted};
+use crate::fault::{Fault, is_injected};
 use crate::group::{NodeId, Vote};
 use crate::ids::{Incarnation, Index, Lsn, ShardId, Term};
 use crate::release::resolve::Content;
@@ -47,24 +48,24 @@ pub struct Tail {
     pub last_crc: u32,
     /// The last record is the seal of an orderly stop.
     pub sealed: bool,
-    /// The highest incarnation found, even in an abandoned tail.
+    /// The highest incarnation (number of a process start) found, even in an abandoned tail.
     pub incarnation: Incarnation,
-    /// Records beyond the end that are cut: none of them was acknowledged.
+    /// Records beyond the end that are truncated: none of them was acknowledged.
     pub cut_records: u64,
     /// Offset of an incomplete next record in the last segment. It is a torn write or a corrupt
     /// final record; the two are indistinguishable.
     pub torn_at: Option<u64>,
     /// The segments up to `segment`, ascending.
     pub uses: Vec<SegmentUse>,
-    /// Released segments that have yet to be removed.
+    /// Segments that were released (declared obsolete by a log record) but not yet removed.
     pub leftovers: Vec<u64>,
     /// By shard: the last index in released segments, which checkpoints must cover.
     pub released: Vec<(ShardId, Index)>,
     /// Each group's latest vote in this log.
     pub votes: BTreeMap<ShardId, Vote>,
     /// The entries' positions, and their terms.
-    pub runs: Runs,
-    pub kept: Kept,
+    pub runs: SparseIndex,
+    pub kept: RetainedTerms,
 }
 
 impl Tail {
@@ -74,14 +75,15 @@ impl Tail {
     }
 }
 
-/// An entry or a void read back.
+/// A shard's record, reassembled from its fragments.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry<'a> {
     pub incarnation: Incarnation,
     pub shard: ShardId,
     pub term: Term,
     pub index: Index,
-    /// Up to here the shard's entries were decided when this one was written.
+    /// When this record was written, the shard's entries up to here were committed, and the outcome
+    /// of their cross-shard transactions was known.
     pub decided: Index,
     pub content: Content<&'a [u8]>,
 }
@@ -151,12 +153,12 @@ impl std::fmt::Display for RecoveryError {
                  Restore the file from a backup; on a standalone server, `quoring-ctl repair \
                  DIR` reports what a repair would lose"
             ),
-            RecoveryError::WrongSize { file, size, whole } => write!(
+            RecoveryError::WrongSize { file, size, whole: expected } => write!(
                 f,
                 "{file} is corrupt at offset {}: it has {size} bytes, but its header says \
-                 {whole}. Nothing was changed. `quoring-ctl repair DIR` restores its length, or \
+                 {expected}. Nothing was changed. `quoring-ctl repair DIR` restores its length, or \
                  reports what would be lost",
-                size.min(whole)
+                size.min(expected)
             ),
             RecoveryError::Missing { file } => {
                 write!(
@@ -191,7 +193,7 @@ impl std::error::Error for RecoveryError {}
 
 /// Summarizes the records found after the end of the checksum chain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Beyond {
+pub struct RecordsPastEnd {
     /// Valid records with an LSN above the chain's last.
     pub records: u64,
     /// The highest durable LSN in those records.
@@ -211,11 +213,11 @@ pub enum Verdict {
 }
 
 /// Classifies the end of the chain. `next` is the first missing LSN.
-pub fn decide(next: Lsn, beyond: Beyond) -> Verdict {
-    match beyond.records {
+pub fn decide(next: Lsn, past_end: RecordsPastEnd) -> Verdict {
+    match past_end.records {
         0 => Verdict::CleanEnd,
-        _ if is_planted(Fault::CorruptionCut) => Verdict::TornTail,
-        _ if beyond.durable >= next || beyond.contradicts => Verdict::Corrupt,
+        _ if is_injected(Fault::CorruptionCut) => Verdict::TornTail,
+        _ if past_end.durable >= next || past_end.contradicts => Verdict::Corrupt,
         _ => Verdict::TornTail,
     }
 }
@@ -231,28 +233,28 @@ pub fn recover<S: SegmentSource>(
     let first = scan.segments[0].0;
     scan.run(keyring, visit)?;
     let next = Lsn(scan.tail.last_lsn.0 + 1);
-    let beyond = scan.look_beyond()?;
-    let damaged_at = beyond.first.map(|first| scan.damaged_at(first)).transpose()?;
+    let past_end = scan.scan_past_end()?;
+    let damaged_at = past_end.first.map(|first| scan.damaged_at(first)).transpose()?;
     let (first_needed, torn_at) = (scan.first_needed, scan.torn_at(next)?);
     let mut tail = scan.tail;
-    match decide(next, beyond) {
-        Verdict::Corrupt if beyond.durable < next => Err(RecoveryError::Corrupt {
-            file: file_name(scan.last.0),
-            offset: scan.last.1,
+    match decide(next, past_end) {
+        Verdict::Corrupt if past_end.durable < next => Err(RecoveryError::Corrupt {
+            file: file_name(scan.last_record_at.0),
+            offset: scan.last_record_at.1,
             lsn: tail.last_lsn.0,
-            durable: beyond.durable.0,
+            durable: past_end.durable.0,
         }),
         Verdict::Corrupt => {
             let (segment, offset) = damaged_at.unwrap_or((tail.segment, tail.offset));
-            let (file, lsn, durable) = (file_name(segment), next.0, beyond.durable.0);
+            let (file, lsn, durable) = (file_name(segment), next.0, past_end.durable.0);
             Err(RecoveryError::Corrupt { file, offset, lsn, durable })
         }
         Verdict::CleanEnd | Verdict::TornTail if first > first_needed => {
             Err(RecoveryError::Missing { file: file_name(first - 1) })
         }
         Verdict::CleanEnd | Verdict::TornTail => {
-            tail.incarnation = tail.incarnation.max(beyond.incarnation);
-            (tail.cut_records, tail.torn_at) = (beyond.records, torn_at);
+            tail.incarnation = tail.incarnation.max(past_end.incarnation);
+            (tail.cut_records, tail.torn_at) = (past_end.records, torn_at);
             Ok(tail)
         }
     }
@@ -351,9 +353,9 @@ struct Scan<'s, S> {
     segments: Segments,
     tail: Tail,
     /// Where the chain left each segment.
-    ends: Vec<u64>,
+    chain_ends: Vec<u64>,
     /// Segment and offset of the last record.
-    last: (u64, u64),
+    last_record_at: (u64, u64),
     /// The first segment still needed, according to release records.
     first_needed: u64,
     assembler: Assembler,
@@ -378,8 +380,8 @@ impl<'s, S: SegmentSource> Scan<'s, S> {
                 leftovers,
                 ..Tail::default()
             },
-            ends: Vec::new(),
-            last: (first, 0),
+            chain_ends: Vec::new(),
+            last_record_at: (first, 0),
             first_needed: 1,
             assembler: if first > 1 { Assembler::late() } else { Assembler::default() },
         }))
@@ -392,11 +394,11 @@ impl<'s, S: SegmentSource> Scan<'s, S> {
         visit: &mut dyn FnMut(Entry<'_>) -> Result<(), String>,
     ) -> Result<(), RecoveryError> {
         let mut decryptor = Decryptor::new(self.identity, keyring);
-        for place in 0..self.segments.len() {
-            let (number, size) = self.segments[place];
+        for index in 0..self.segments.len() {
+            let (number, size) = self.segments[index];
             let mut window = Window::new(number, size, &self.identity);
             let mut offset = BLOCK_BYTES as u64;
-            let mut found = SegmentUse::new(number, size);
+            let mut usage = SegmentUse::new(number, size);
             while let Some((header, end, crc)) = self.advance(&mut window, &mut offset)? {
                 let start = offset;
                 let payload_at = start + HEADER_BYTES as u64;
@@ -420,10 +422,10 @@ impl<'s, S: SegmentSource> Scan<'s, S> {
                     self.tail.votes.insert(header.shard, vote);
                 }
                 if header.kind.has_index() {
-                    uses::note(&mut found.lasts, header.shard, header.index);
+                    uses::note(&mut usage.lasts, header.shard, header.index);
                 }
-                self.note_place(number, &header, (start, end));
-                self.last = (number, start);
+                self.index_record(number, &header, (start, end));
+                self.last_record_at = (number, start);
                 (offset, self.tail.last_end) = (end, end);
                 self.tail.last_lsn = header.lsn;
                 self.tail.last_crc = crc;
@@ -434,23 +436,23 @@ impl<'s, S: SegmentSource> Scan<'s, S> {
                 self.tail.offset = offset.next_multiple_of(BLOCK_BYTES as u64);
             }
             // A segment may be empty, if the next batch was too large for it.
-            self.ends.push(offset);
-            self.tail.uses.push(found);
+            self.chain_ends.push(offset);
+            self.tail.uses.push(usage);
         }
         // Segments after the last record were preallocated, and will be prepared again.
         let end = self.tail.segment;
-        self.tail.uses.retain(|found| found.number <= end);
+        self.tail.uses.retain(|usage| usage.number <= end);
         Ok(())
     }
 
     /// Indexes a record for readers of the live log.
-    fn note_place(&mut self, segment: u64, header: &RecordHeader, (start, end): (u64, u64)) {
+    fn index_record(&mut self, segment: u64, header: &RecordHeader, (start, end): (u64, u64)) {
         self.tail.kept.note(header);
-        let begins = header.fragment.first && header.kind.is_entry();
-        let least = [(header.shard, header.index)];
-        let place = Place { segment, offset: start, lsn: header.lsn };
+        let starts_entry = header.fragment.first && header.kind.is_entry();
+        let min_indexes = [(header.shard, header.index)];
+        let position = LogPosition { segment, offset: start, lsn: header.lsn };
         let end = end.next_multiple_of(BLOCK_BYTES as u64);
-        self.tail.runs.note(place, end, if begins { &least[..] } else { &[] });
+        self.tail.runs.note(position, end, if starts_entry { &min_indexes[..] } else { &[] });
     }
 
     /// Finds the chain's next record at `offset` (same write) or at the next block boundary (next
@@ -478,10 +480,11 @@ impl<'s, S: SegmentSource> Scan<'s, S> {
         let Some((header, crc)) = window.record(self.source, offset)? else { return Ok(None) };
         // If earlier segments were released, any first record starts the chain. Missing entries are
         // detected against the checkpoints.
-        let begins = self.tail.last_lsn.0 == 0 && self.assembler.is_late() && self.ends.is_empty();
-        let chained = begins
+        let starts_chain =
+            self.tail.last_lsn.0 == 0 && self.assembler.is_late() && self.chain_ends.is_empty();
+        let chained = starts_chain
             || header.lsn.0 == self.tail.last_lsn.0 + 1
-                && (is_planted(Fault::ChainUnchecked)
+                && (is_injected(Fault::ChainUnchecked)
                     || header.previous_crc == self.tail.last_crc
                         && header.incarnation >= self.tail.incarnation);
         let end = offset + (HEADER_BYTES + header.payload_len as usize) as u64;
@@ -507,25 +510,25 @@ impl<'s, S: SegmentSource> Scan<'s, S> {
 
     /// Searches for valid records after the chain's end in every segment: a misdirected write may
     /// have led the chain into the next segment too early.
-    fn look_beyond(&mut self) -> Result<Beyond, RecoveryError> {
-        let mut beyond = Beyond::default();
+    fn scan_past_end(&mut self) -> Result<RecordsPastEnd, RecoveryError> {
+        let mut past_end = RecordsPastEnd::default();
         let (last, last_crc) = (self.tail.last_lsn, self.tail.last_crc);
-        for (place, &segment) in self.segments.iter().enumerate() {
-            let start = self.ends.get(place).copied().unwrap_or(BLOCK_BYTES as u64);
+        for (index, &segment) in self.segments.iter().enumerate() {
+            let start = self.chain_ends.get(index).copied().unwrap_or(BLOCK_BYTES as u64);
             walk_segment(self.source, &self.identity, segment, start, &mut |stored| {
                 let header = stored.header;
                 if header.lsn > last {
-                    beyond.records += 1;
-                    beyond.first.get_or_insert((segment.0, stored.offset));
-                    beyond.durable = beyond.durable.max(header.durable);
+                    past_end.records += 1;
+                    past_end.first.get_or_insert((segment.0, stored.offset));
+                    past_end.durable = past_end.durable.max(header.durable);
                     let next = header.lsn.0 == last.0 + 1;
-                    beyond.contradicts |=
+                    past_end.contradicts |=
                         next && header.durable == last && header.previous_crc != last_crc;
                 }
-                beyond.incarnation = beyond.incarnation.max(header.incarnation);
+                past_end.incarnation = past_end.incarnation.max(header.incarnation);
             })?;
         }
-        Ok(beyond)
+        Ok(past_end)
     }
 
     /// Locates the corrupt record for the operator, assuming that there is only one. `first` is the
@@ -537,13 +540,16 @@ impl<'s, S: SegmentSource> Scan<'s, S> {
             return Ok((self.tail.segment + 1, block));
         }
         // Records within a write are adjacent, and zeros follow the last.
-        let (segment, ended) = (self.tail.segment, self.tail.last_end);
-        let mut rest = vec![0; (self.tail.offset - ended) as usize];
-        self.source.read(segment, ended, &mut rest).map_err(|e| read_error(segment, &e))?;
-        let follows = rest.iter().any(|byte| *byte != 0);
-        Ok((segment, if follows { ended } else { self.tail.offset }))
+        let (segment, last_end) = (self.tail.segment, self.tail.last_end);
+        let mut rest = vec![0; (self.tail.offset - last_end) as usize];
+        self.source.read(segment, last_end, &mut rest).map_err(|e| read_error(segment, &e))?;
+        let has_data_after = rest.iter().any(|byte| *byte != 0);
+        Ok((segment, if has_data_after { last_end } else { self.tail.offset }))
     }
 }
 
 #[cfg(test)]
 mod tests;
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::RecordsPastEnd as Beyond;

@@ -1,4 +1,4 @@
-//! A sparse index of a log. Each stretch (byte range) records the lowest index of every shard in
+//! A sparse index of a log. Each extent (byte range) records the lowest index of every shard in
 //! it, so an entry is found without a full scan and with little memory.
 
 use std::collections::VecDeque;
@@ -6,65 +6,65 @@ use std::collections::VecDeque;
 use super::limits::BLOCK_BYTES;
 use crate::ids::{Index, Lsn, ShardId};
 
-/// Length of a stretch, which bounds the wasted reading per lookup.
+/// Length of an extent, which bounds the wasted reading per lookup.
 pub const STRETCH_BYTES: u64 = 1 << 20;
 
 /// A place at which a record begins, at a block's boundary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct LogPosition {
     pub segment: u64,
     pub offset: u64,
     pub lsn: Lsn,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Stretch {
-    place: Place,
+struct Extent {
+    start: LogPosition,
     /// End offset, in the same segment.
     end: u64,
-    /// Total bytes of all earlier stretches, including released ones.
+    /// Total bytes of all earlier extents, including released ones.
     before_bytes: u64,
-    /// By shard: the lowest index that starts in this stretch.
-    leasts: Vec<(ShardId, Index)>,
+    /// By shard: the lowest index that starts in this extent.
+    min_indexes: Vec<(ShardId, Index)>,
 }
 
-/// The stretches of unreleased segments, in log order.
+/// The extents of unreleased segments, in log order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Runs {
-    stretches: VecDeque<Stretch>,
+pub struct SparseIndex {
+    extents: VecDeque<Extent>,
     bytes: u64,
 }
 
-/// Notes that an entry begins.
-pub fn note_least(leasts: &mut Vec<(ShardId, Index)>, shard: ShardId, index: Index) {
-    match leasts.iter_mut().find(|(known, _)| *known == shard) {
-        Some((_, least)) => *least = index.min(*least),
-        None => leasts.push((shard, index)),
+/// Lowers a shard's minimum to `index`, or adds the shard.
+pub fn note_least(min_indexes: &mut Vec<(ShardId, Index)>, shard: ShardId, index: Index) {
+    match min_indexes.iter_mut().find(|(id, _)| *id == shard) {
+        Some((_, min_index)) => *min_index = index.min(*min_index),
+        None => min_indexes.push((shard, index)),
     }
 }
 
-impl Runs {
-    /// Indexes a write from `place` to `end` in one segment. Like writes, stretches start at block
+impl SparseIndex {
+    /// Indexes a write from `start` to `end` in one segment. Like writes, extents start at block
     /// boundaries.
-    pub fn note(&mut self, place: Place, end: u64, leasts: &[(ShardId, Index)]) {
-        assert!(end > place.offset, "a write has bytes");
-        let fits = |last: &&mut Stretch| {
-            let within = !place.offset.is_multiple_of(BLOCK_BYTES as u64);
-            let is_short = || end - last.place.offset <= STRETCH_BYTES;
-            last.place.segment == place.segment && (within || is_short())
+    pub fn note(&mut self, start: LogPosition, end: u64, min_indexes: &[(ShardId, Index)]) {
+        assert!(end > start.offset, "a write has bytes");
+        let fits = |last: &&mut Extent| {
+            let is_mid_block = !start.offset.is_multiple_of(BLOCK_BYTES as u64);
+            let is_short = || end - last.start.offset <= STRETCH_BYTES;
+            last.start.segment == start.segment && (is_mid_block || is_short())
         };
-        let added_bytes = match self.stretches.back_mut().filter(fits) {
+        let added_bytes = match self.extents.back_mut().filter(fits) {
             Some(last) => {
                 let before = std::mem::replace(&mut last.end, end);
-                leasts.iter().for_each(|(shard, least)| {
-                    note_least(&mut last.leasts, *shard, *least);
+                min_indexes.iter().for_each(|(shard, min_index)| {
+                    note_least(&mut last.min_indexes, *shard, *min_index);
                 });
                 end.saturating_sub(before)
             }
             None => {
-                let (before_bytes, leasts) = (self.bytes, leasts.to_vec());
-                self.stretches.push_back(Stretch { place, end, before_bytes, leasts });
-                end - place.offset
+                let (before_bytes, min_indexes) = (self.bytes, min_indexes.to_vec());
+                self.extents.push_back(Extent { start, end, before_bytes, min_indexes });
+                end - start.offset
             }
         };
         self.bytes += added_bytes;
@@ -72,42 +72,46 @@ impl Runs {
 
     /// Segments before this one are gone.
     pub fn release_before(&mut self, segment: u64) {
-        while self.stretches.front().is_some_and(|first| first.place.segment < segment) {
-            self.stretches.pop_front();
+        while self.extents.front().is_some_and(|first| first.start.segment < segment) {
+            self.extents.pop_front();
         }
     }
 
-    /// Where to start reading for the latest version of an entry: the last stretch with this index
-    /// or a lower one. Replacements come later in the log, and all later stretches have only higher
+    /// Where to start reading for the latest version of an entry: the last extent with this index
+    /// or a lower one. Replacements come later in the log, and all later extents have only higher
     /// indexes.
-    pub fn place_of(&self, shard: ShardId, index: Index) -> Option<Place> {
-        let reaches = |stretch: &&Stretch| {
-            stretch.leasts.iter().any(|(known, least)| *known == shard && *least <= index)
+    pub fn place_of(&self, shard: ShardId, index: Index) -> Option<LogPosition> {
+        let reaches = |extent: &&Extent| {
+            extent.min_indexes.iter().any(|(id, min_index)| *id == shard && *min_index <= index)
         };
-        self.stretches.iter().rev().find(reaches).map(|stretch| stretch.place)
+        self.extents.iter().rev().find(reaches).map(|extent| extent.start)
     }
 
     /// A shard's lowest index within the last `bytes_max` bytes.
     pub fn reach(&self, shard: ShardId, bytes_max: u64) -> Option<Index> {
-        let last_ones = self.stretches.iter().rev();
-        let within = last_ones.take_while(|stretch| self.bytes - stretch.before_bytes <= bytes_max);
-        let of_shard = within.flat_map(|stretch| &stretch.leasts);
-        of_shard.filter(|(known, _)| *known == shard).map(|(_, least)| *least).min()
+        let newest_first = self.extents.iter().rev();
+        let within =
+            newest_first.take_while(|extent| self.bytes - extent.before_bytes <= bytes_max);
+        let indexes = within.flat_map(|extent| &extent.min_indexes);
+        indexes.filter(|(id, _)| *id == shard).map(|(_, min_index)| *min_index).min()
     }
 
     /// The first segment at or after this one that has records.
     pub fn segment_from(&self, segment: u64) -> Option<u64> {
-        let place = self.stretches.partition_point(|stretch| stretch.place.segment < segment);
-        self.stretches.get(place).map(|stretch| stretch.place.segment)
+        let index = self.extents.partition_point(|extent| extent.start.segment < segment);
+        self.extents.get(index).map(|extent| extent.start.segment)
     }
 
     /// Where the records of a segment end.
     pub fn end_of(&self, segment: u64) -> Option<u64> {
-        let behind = self.stretches.partition_point(|stretch| stretch.place.segment <= segment);
-        let last = self.stretches.get(behind.checked_sub(1)?)?;
-        (last.place.segment == segment).then_some(last.end)
+        let after = self.extents.partition_point(|extent| extent.start.segment <= segment);
+        let last = self.extents.get(after.checked_sub(1)?)?;
+        (last.start.segment == segment).then_some(last.end)
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::{LogPosition as Place, SparseIndex as Runs};
 
 #[cfg(test)]
 mod tests {
@@ -116,13 +120,13 @@ mod tests {
     const A: ShardId = ShardId(1);
     const B: ShardId = ShardId(2);
 
-    fn place(segment: u64, offset: u64) -> Place {
-        Place { segment, offset, lsn: Lsn(segment * 100 + offset / 4096) }
+    fn place(segment: u64, offset: u64) -> LogPosition {
+        LogPosition { segment, offset, lsn: Lsn(segment * 100 + offset / 4096) }
     }
 
     /// Each write half a stretch.
-    fn runs() -> Runs {
-        let (mut runs, half) = (Runs::default(), STRETCH_BYTES / 2);
+    fn runs() -> SparseIndex {
+        let (mut runs, half) = (SparseIndex::default(), STRETCH_BYTES / 2);
         runs.note(place(1, 4096), 4096 + half, &[(A, Index(1)), (B, Index(10))]);
         runs.note(place(1, 4096 + half), 4096 + 2 * half, &[(A, Index(4))]);
         runs.note(place(1, 4096 + 2 * half), 4096 + 3 * half, &[(A, Index(7))]);
@@ -132,9 +136,9 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_is_found_where_it_stands_last() {
+    fn lookup_finds_the_latest_version_of_an_entry() {
         let runs = runs();
-        assert_eq!(runs.stretches.len(), 3);
+        assert_eq!(runs.extents.len(), 3);
         for (index, at) in [(1, place(1, 4096)), (4, place(1, 4096)), (5, place(2, 4096))] {
             assert_eq!(runs.place_of(A, Index(index)), Some(at), "{index}");
         }
@@ -145,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_let_go_or_is_too_far_back_is_not_reached() {
+    fn released_or_too_old_extents_are_out_of_reach() {
         let (mut runs, half) = (runs(), STRETCH_BYTES / 2);
         assert_eq!(runs.reach(A, 4 * half), Some(Index(1)));
         assert_eq!(runs.reach(A, 4 * half - 1), Some(Index(5)));

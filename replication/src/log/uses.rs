@@ -22,11 +22,11 @@ impl SegmentUse {
     }
 }
 
-/// Notes an entry, or a part of one.
-pub fn note(lasts: &mut Vec<(ShardId, Index)>, shard: ShardId, index: Index) {
-    match lasts.iter_mut().find(|(known, _)| *known == shard) {
+/// Raises a shard's maximum to `index`, or adds the shard.
+pub fn note(max_indexes: &mut Vec<(ShardId, Index)>, shard: ShardId, index: Index) {
+    match max_indexes.iter_mut().find(|(id, _)| *id == shard) {
         Some((_, last)) => *last = index.max(*last),
-        None => lasts.push((shard, index)),
+        None => max_indexes.push((shard, index)),
     }
 }
 
@@ -44,13 +44,13 @@ pub fn encode_release(first: u64, released: &[(ShardId, Index)]) -> Vec<u8> {
 /// Reads what [`encode_release`] wrote.
 pub fn decode_release(payload: &[u8]) -> Option<(u64, Vec<(ShardId, Index)>)> {
     let (first, released) = payload.split_at_checked(8)?;
-    let one = |bytes: &[u8]| {
+    let decode_pair = |bytes: &[u8]| {
         let shard = ShardId(u16::from_le_bytes(field(bytes, 0)));
         (shard, Index(u64::from_le_bytes(field(bytes, 2))))
     };
-    let whole = released.len().is_multiple_of(10);
-    whole.then(|| {
-        (u64::from_le_bytes(field(first, 0)), released.chunks_exact(10).map(one).collect())
+    let is_valid = released.len().is_multiple_of(10);
+    is_valid.then(|| {
+        (u64::from_le_bytes(field(first, 0)), released.chunks_exact(10).map(decode_pair).collect())
     })
 }
 

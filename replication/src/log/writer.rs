@@ -1,22 +1,22 @@
 //! The writer of a core's log: the next writes, and the durable position. Lives on the core; no I/O
 //! of its own.
 //!
-//! Each turn appends its entries and then polls for operations. A buffer waits while the allowed
+//! Each event loop turn appends entries, then polls for I/O. A buffer waits while the allowed
 //! number of writes is in flight, and takes more entries meanwhile: group commit.
 //!
 //! - `batches`: records enter buffers.
-//! - `lacking`: a disk without space. `letting_go`: releasing segments. `reading`: reads of the
+//! - `shortage`: a disk without space. `retention`: releasing segments. `reading`: reads of the
 //!   live log. `operation`: I/O requests. `planned`: long entries.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use lacking::Lacking;
-pub use operation::{Lack, LogFailed, LogOperation};
+pub use operation::{LogFailed, LogOperation, Shortage};
 use planned::Planned;
-pub use reading::{KeptFor, Readable};
+pub use reading::{FollowerRetention, Readable};
+use shortage::ShortageState;
 
 use super::buffer::BlockBuffer;
-use super::entries::Subject;
+use super::entries::RecordMeta;
 pub use super::entries::{EntryRef, GroupEntryRef};
 use super::envelope::Encryptor;
 use super::limits::{
@@ -25,21 +25,21 @@ use super::limits::{
 };
 use super::record::RecordKind;
 use super::recovery::Tail;
-use super::runs::{Place, Runs};
+use super::runs::{LogPosition, SparseIndex};
 use super::segment::{LogIdentity, SegmentHeader};
 use super::uses::{self, SegmentUse};
-use crate::buggify::{Point, is_taken};
+use crate::buggify::{Point, takes_rare_path};
 use crate::cipher::Keyring;
-use crate::fault::{Fault, is_planted};
+use crate::fault::{Fault, is_injected};
 use crate::group::{Members, Vote};
 use crate::ids::{Incarnation, Index, Lsn, ShardId, Term};
 
 mod batches;
-mod lacking;
-mod letting_go;
 mod operation;
 mod planned;
 mod reading;
+mod retention;
+mod shortage;
 
 struct InFlight {
     id: u64,
@@ -50,7 +50,7 @@ struct InFlight {
     last_lsn: Lsn,
     done: bool,
     /// The write failed for lack of space, and has not succeeded since.
-    lacked: bool,
+    is_out_of_space: bool,
 }
 
 /// One index per shard.
@@ -61,20 +61,20 @@ struct Batch {
     first_lsn: Lsn,
     last_lsn: Lsn,
     /// By shard: the highest index in this batch.
-    lasts: Indexes,
+    max_indexes: Indexes,
     /// By shard: the lowest index that starts in this batch.
-    leasts: Indexes,
+    min_indexes: Indexes,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum NextSegment {
-    NotAsked,
-    Asked,
+    NotRequested,
+    Requested,
     Ready,
     /// Preparation lacked a resource, and waits for `retry`.
-    Lacking,
+    AwaitingRetry,
     /// Deferred to save space, until `retry` or until deletions need the segment.
-    Held,
+    Deferred,
 }
 
 pub struct LogWriter {
@@ -83,7 +83,7 @@ pub struct LogWriter {
     /// Size of segments to be made.
     segment_bytes: u64,
     /// Size of the segment being written, which another start may have made.
-    current_bytes: u64,
+    current_segment_bytes: u64,
     incarnation: Incarnation,
     appended: Lsn,
     durable: Lsn,
@@ -92,17 +92,17 @@ pub struct LogWriter {
     /// Where the next write goes; 0 while there is no segment yet.
     offset: u64,
     next_segment: NextSegment,
-    lacking: Lacking,
+    shortage: ShortageState,
     /// Segments with records that may still be needed, ascending; the last one is being written.
-    uses: VecDeque<SegmentUse>,
+    segments: VecDeque<SegmentUse>,
     /// Index of the entries in those segments.
-    runs: Runs,
+    sparse_index: SparseIndex,
     /// The first segment that is being read.
-    held: Option<u64>,
+    pinned_segment: Option<u64>,
     /// Released segments (number and size, ascending), and the release record that must be durable
     /// before they are removed or recycled.
-    unneeded: VecDeque<(u64, u64)>,
-    unneeded_since: Lsn,
+    obsolete: VecDeque<(u64, u64)>,
+    release_lsn: Lsn,
     /// By shard: the last index in released segments.
     released: Vec<(ShardId, Index)>,
     /// Each group's vote, rewritten before segments are released.
@@ -116,24 +116,25 @@ pub struct LogWriter {
     /// Bytes in `waiting` and `planned`.
     waiting_bytes: usize,
     /// Bytes of the long entry at the front of `planned`, exempt from backpressure.
-    excused_bytes: usize,
+    exempt_bytes: usize,
     in_flight: VecDeque<InFlight>,
     writes_in_flight_max: usize,
     holds_small_writes: bool,
     payload_bytes_max: usize,
-    last_write: u64,
+    last_write_id: u64,
     written_bytes: u64,
     payload_bytes: u64,
-    spare: Vec<BlockBuffer>,
+    spare_buffers: Vec<BlockBuffer>,
     /// Scratch buffer for encoding a transaction.
-    named: Vec<u8>,
-    spare_lasts: Vec<(Indexes, Indexes)>,
+    transaction_buffer: Vec<u8>,
+    spare_indexes: Vec<(Indexes, Indexes)>,
     failed: Option<LogFailed>,
     sealed: Option<Lsn>,
 }
 
 impl LogWriter {
-    /// Continues after the recovered `tail`. `incarnation` must exceed all in the directory.
+    /// Continues after the recovered `tail`. `incarnation`, the number of this process start, must
+    /// exceed all in the directory.
     pub fn new(
         identity: LogIdentity,
         keyring: &Keyring,
@@ -147,37 +148,37 @@ impl LogWriter {
             identity,
             encryptor: Encryptor::new(identity, keyring),
             segment_bytes,
-            current_bytes: tail.segment_bytes,
+            current_segment_bytes: tail.segment_bytes,
             incarnation,
             appended: tail.last_lsn,
             durable: tail.last_lsn,
             previous_crc: tail.last_crc,
             segment: tail.segment,
             offset: tail.offset,
-            next_segment: NextSegment::NotAsked,
-            lacking: Lacking::default(),
-            uses: tail.uses.into(),
-            runs: tail.runs,
-            held: None,
-            unneeded: VecDeque::new(),
-            unneeded_since: Lsn(0),
+            next_segment: NextSegment::NotRequested,
+            shortage: ShortageState::default(),
+            segments: tail.uses.into(),
+            sparse_index: tail.runs,
+            pinned_segment: None,
+            obsolete: VecDeque::new(),
+            release_lsn: Lsn(0),
             released: tail.released,
             votes: tail.votes,
             removing: false,
             waiting: VecDeque::new(),
             planned: VecDeque::new(),
             waiting_bytes: 0,
-            excused_bytes: 0,
+            exempt_bytes: 0,
             in_flight: VecDeque::new(),
             writes_in_flight_max: WRITES_IN_FLIGHT_DEFAULT,
             holds_small_writes: false,
             payload_bytes_max: PAYLOAD_BYTES_MAX,
-            last_write: 0,
+            last_write_id: 0,
             written_bytes: 0,
             payload_bytes: 0,
-            spare: Vec::new(),
-            named: Vec::new(),
-            spare_lasts: Vec::new(),
+            spare_buffers: Vec::new(),
+            transaction_buffer: Vec::new(),
+            spare_indexes: Vec::new(),
             failed: None,
             sealed: None,
         }
@@ -193,9 +194,9 @@ impl LogWriter {
         self.holds_small_writes = holds;
     }
 
-    /// Stops rewriting the votes of shards whose home is now another core.
-    pub fn keep_votes_of(&mut self, is_home: impl Fn(ShardId) -> bool) {
-        self.votes.retain(|shard, _| is_home(*shard));
+    /// Stops rewriting the votes of shards that another core now owns.
+    pub fn keep_votes_of(&mut self, is_owned: impl Fn(ShardId) -> bool) {
+        self.votes.retain(|shard, _| is_owned(*shard));
     }
 
     /// Lowers the payload limit below that of recovery.
@@ -217,12 +218,12 @@ impl LogWriter {
     /// Bytes appended but not yet submitted. One long entry is exempt, so that it does not block
     /// clients that need no log.
     pub fn queued_bytes(&self) -> usize {
-        self.waiting_bytes - self.excused_bytes
+        self.waiting_bytes - self.exempt_bytes
     }
 
     /// The number of writes completed without a gap.
     pub fn ended_writes(&self) -> u64 {
-        self.last_write - self.in_flight.len() as u64
+        self.last_write_id - self.in_flight.len() as u64
     }
 
     /// Bytes submitted so far, including headers and padding.
@@ -243,41 +244,46 @@ impl LogWriter {
     /// Appends an entry; it is durable once [`LogWriter::durable`] has reached the result.
     ///
     /// # Panics
-    /// If recovery would not take it: better no acknowledgement than one that a start refuses.
+    /// If the entry is too long for recovery to read back, so that it is never acknowledged.
     pub fn append(&mut self, entry: EntryRef<'_>) -> Lsn {
-        let mut named = std::mem::take(&mut self.named);
-        named.clear();
-        let subject = self.begin_entry(&entry, 0, &mut named);
-        let lsn = self.append_record(subject, [&named, entry.payload]);
-        self.named = named;
+        let mut prefix = std::mem::take(&mut self.transaction_buffer);
+        prefix.clear();
+        let meta = self.begin_entry(&entry, 0, &mut prefix);
+        let lsn = self.append_record(meta, [&prefix, entry.payload]);
+        self.transaction_buffer = prefix;
         lsn
     }
 
-    /// Checks and counts an entry with `more` bytes after its payload. Encodes its transaction.
+    /// Checks and counts an entry with `extra` bytes after its payload. Encodes its transaction.
     #[inline]
-    fn begin_entry(&mut self, entry: &EntryRef<'_>, more: usize, named: &mut Vec<u8>) -> Subject {
+    fn begin_entry(
+        &mut self,
+        entry: &EntryRef<'_>,
+        extra: usize,
+        prefix: &mut Vec<u8>,
+    ) -> RecordMeta {
         if let Some(transaction) = entry.transaction {
-            transaction.encode(named);
+            transaction.encode(prefix);
         }
-        let (len, most) = (named.len() + entry.payload.len() + more, self.payload_bytes_max);
-        assert!(len <= most, "an entry of {len} bytes, of which the log takes {most}");
-        self.payload_bytes += (entry.payload.len() + more) as u64;
-        entry.subject()
+        let (len, max) = (prefix.len() + entry.payload.len() + extra, self.payload_bytes_max);
+        assert!(len <= max, "an entry of {len} bytes, of which the log takes {max}");
+        self.payload_bytes += (entry.payload.len() + extra) as u64;
+        entry.meta()
     }
 
     /// Appends this node's term and vote in a shard's group.
     pub fn append_vote(&mut self, shard: ShardId, vote: Vote) -> Lsn {
         self.votes.insert(shard, vote);
         let (kind, term) = (RecordKind::Vote, vote.term);
-        let subject = Subject { shard, term, ..Subject::of_log(kind) };
+        let meta = RecordMeta { shard, term, ..RecordMeta::without_shard(kind) };
         let voted_for = vote.voted_for.map_or(0, |node| node.0);
-        self.append_record(subject, [&[], &voted_for.to_le_bytes()])
+        self.append_record(meta, [&[], &voted_for.to_le_bytes()])
     }
 
     /// Appends a Raft entry. An existing index replaces that entry and all later ones.
     pub fn append_group_entry(&mut self, entry: GroupEntryRef<'_>) -> Lsn {
         self.payload_bytes += entry.payload.len() as u64;
-        self.append_record(entry.subject(), [&[], entry.payload])
+        self.append_record(entry.meta(), [&[], entry.payload])
     }
 
     /// Appends a group's membership as of an index. If `installed`, a checkpoint at that index
@@ -290,10 +296,10 @@ impl LogWriter {
         installed: bool,
     ) -> Lsn {
         let kind = if installed { RecordKind::Base } else { RecordKind::Members };
-        let subject = Subject { shard, term, index, ..Subject::of_log(kind) };
+        let meta = RecordMeta { shard, term, index, ..RecordMeta::without_shard(kind) };
         let mut payload = Vec::new();
         members.encode(&mut payload);
-        self.append_record(subject, [&[], &payload])
+        self.append_record(meta, [&[], &payload])
     }
 
     /// Appends a void, which permanently cancels a shard's entries from `from` on. `index` is the
@@ -302,8 +308,8 @@ impl LogWriter {
         assert!(from.0 > 0 && from < index);
         let decided = Index(from.0 - 1);
         let kind = RecordKind::Void;
-        let subject = Subject { kind, shard, term, index, decided, participants: 0 };
-        self.append_record(subject, [&[], &from.0.to_le_bytes()])
+        let meta = RecordMeta { kind, shard, term, index, decided, participants: 0 };
+        self.append_record(meta, [&[], &from.0.to_le_bytes()])
     }
 
     /// Appends the record of an orderly stop once everything else is durable. True when the seal
@@ -313,8 +319,8 @@ impl LogWriter {
             Some(lsn) => self.durable >= lsn,
             None if self.durable < self.appended => false,
             None => {
-                let subject = Subject::of_log(RecordKind::Seal);
-                self.sealed = Some(self.append_record(subject, [&[], &[]]));
+                let meta = RecordMeta::without_shard(RecordKind::Seal);
+                self.sealed = Some(self.append_record(meta, [&[], &[]]));
                 false
             }
         }
@@ -338,39 +344,44 @@ impl LogWriter {
             return None;
         }
         let bytes = self.waiting.front()?.buffer.len();
-        let worth = self.in_flight.back().is_none_or(|last| bytes >= last.bytes / NEXT_WRITE_PART);
-        let worth = worth && !(self.holds_small_writes && self.waiting_bytes < SMALL_WRITE_BYTES);
+        let is_worthwhile =
+            self.in_flight.back().is_none_or(|last| bytes >= last.bytes / NEXT_WRITE_PART);
+        let is_worthwhile =
+            is_worthwhile && !(self.holds_small_writes && self.waiting_bytes < SMALL_WRITE_BYTES);
         // While records are planned, the first batch cannot grow.
-        let worth = worth || !self.planned.is_empty();
+        let is_worthwhile = is_worthwhile || !self.planned.is_empty();
         let len = bytes.next_multiple_of(BLOCK_BYTES) as u64;
-        let waits = !self.in_flight.is_empty() && is_taken(Point::LogWriteWaits);
-        if len == 0 || !worth || waits {
+        let waits = !self.in_flight.is_empty() && takes_rare_path(Point::LogWriteWaits);
+        if len == 0 || !is_worthwhile || waits {
             return None;
         }
         let ready = self.next_segment == NextSegment::Ready;
-        if self.offset + len > self.current_bytes || ready && is_taken(Point::LogSegmentShort) {
+        if self.offset + len > self.current_segment_bytes
+            || ready && takes_rare_path(Point::LogSegmentShort)
+        {
             if self.next_segment != NextSegment::Ready {
                 return None;
             }
             self.segment += 1;
-            self.current_bytes = self.segment_bytes;
+            self.current_segment_bytes = self.segment_bytes;
             self.offset = BLOCK_BYTES as u64;
-            self.next_segment = NextSegment::NotAsked;
+            self.next_segment = NextSegment::NotRequested;
         }
-        let Batch { mut buffer, first_lsn, last_lsn, lasts, leasts } = self.waiting.pop_front()?;
+        let Batch { mut buffer, first_lsn, last_lsn, max_indexes, min_indexes } =
+            self.waiting.pop_front()?;
         let (segment, offset) = (self.segment, self.offset);
-        let place = Place { segment, offset, lsn: first_lsn };
-        self.runs.note(place, offset + len, &leasts);
-        self.note_uses(&lasts);
-        if self.spare_lasts.len() < SPARE_BUFFERS_MAX {
-            self.spare_lasts.push((lasts, leasts));
+        let position = LogPosition { segment, offset, lsn: first_lsn };
+        self.sparse_index.note(position, offset + len, &min_indexes);
+        self.record_segment_use(&max_indexes);
+        if self.spare_indexes.len() < SPARE_BUFFERS_MAX {
+            self.spare_indexes.push((max_indexes, min_indexes));
         }
         self.waiting_bytes -= bytes;
         buffer.pad();
         self.offset += len;
         self.written_bytes += len;
-        self.last_write += 1;
-        let id = self.last_write;
+        self.last_write_id += 1;
+        let id = self.last_write_id;
         self.in_flight.push_back(InFlight {
             id,
             segment,
@@ -378,7 +389,7 @@ impl LogWriter {
             bytes,
             last_lsn,
             done: false,
-            lacked: false,
+            is_out_of_space: false,
         });
         Some(LogOperation::Write { id, segment, offset, buffer })
     }
@@ -388,49 +399,52 @@ impl LogWriter {
     fn poll_segment(&mut self) -> Option<LogOperation> {
         let next_len = self.waiting.front().map_or(0, |batch| batch.buffer.capacity() as u64);
         let due = self.offset == 0
-            || self.offset >= self.current_bytes / 2
-            || self.offset + next_len > self.current_bytes
-            || is_taken(Point::LogSegmentEarly)
-            || self.lacking.awaits_segment();
-        let asks = due && self.next_segment == NextSegment::NotAsked || self.needs_reserve();
-        if !asks {
+            || self.offset >= self.current_segment_bytes / 2
+            || self.offset + next_len > self.current_segment_bytes
+            || takes_rare_path(Point::LogSegmentEarly)
+            || self.shortage.awaits_segment();
+        let should_request =
+            due && self.next_segment == NextSegment::NotRequested || self.needs_reserve();
+        if !should_request {
             return None;
         }
         let (number, size_bytes) = (self.segment + 1, self.segment_bytes);
         // Recycle only the oldest segment, so that the numbers have no gap.
-        let free = !self.removing && self.durable >= self.unneeded_since;
-        let oldest = self.unneeded.front().filter(|(_, size)| *size == size_bytes);
-        let recycle = oldest.map(|(number, _)| *number).filter(|_| free);
+        let can_recycle = !self.removing && self.durable >= self.release_lsn;
+        let oldest = self.obsolete.front().filter(|(_, size)| *size == size_bytes);
+        let recycle = oldest.map(|(number, _)| *number).filter(|_| can_recycle);
         if recycle.is_some() {
-            self.unneeded.pop_front();
+            self.obsolete.pop_front();
             self.end_reserve();
-        } else if oldest.is_some() && self.awaits_release() || self.holds_segment() {
+        } else if oldest.is_some() && self.awaits_release() || self.defer_segment() {
             return None;
         }
         let header = SegmentHeader { identity: self.identity, number, size_bytes }.encode();
-        self.next_segment = NextSegment::Asked;
-        let within_bytes = self.zeros_within_bytes();
+        self.next_segment = NextSegment::Requested;
+        let within_bytes = self.zero_fill_window_bytes();
         Some(LogOperation::PrepareSegment { number, header, size_bytes, recycle, within_bytes })
     }
 
     /// Pacing for zero-filling: three quarters of the bytes that surely fit in this segment. 0 (no
     /// pacing) after a shortage, since writes may be refused until the next segment is ready.
-    fn zeros_within_bytes(&self) -> u64 {
-        let left = self.current_bytes.saturating_sub(self.offset);
+    fn zero_fill_window_bytes(&self) -> u64 {
+        let remaining = self.current_segment_bytes.saturating_sub(self.offset);
         match self.offset {
             0 => 0,
-            _ if self.lacking.is_urgent() => 0,
-            _ => left.saturating_sub(WRITE_BUFFER_BYTES as u64) / 4 * 3,
+            _ if self.shortage.is_urgent() => 0,
+            _ => remaining.saturating_sub(WRITE_BUFFER_BYTES as u64) / 4 * 3,
         }
     }
 
     /// A batch goes to the current segment.
-    fn note_uses(&mut self, lasts: &[(ShardId, Index)]) {
-        if self.uses.back().is_none_or(|last| last.number != self.segment) {
-            self.uses.push_back(SegmentUse::new(self.segment, self.current_bytes));
+    fn record_segment_use(&mut self, max_indexes: &[(ShardId, Index)]) {
+        if self.segments.back().is_none_or(|last| last.number != self.segment) {
+            self.segments.push_back(SegmentUse::new(self.segment, self.current_segment_bytes));
         }
-        if let Some(segment) = self.uses.back_mut() {
-            lasts.iter().for_each(|(shard, last)| uses::note(&mut segment.lasts, *shard, *last));
+        if let Some(segment) = self.segments.back_mut() {
+            max_indexes
+                .iter()
+                .for_each(|(shard, last)| uses::note(&mut segment.lasts, *shard, *last));
         }
     }
 
@@ -443,29 +457,30 @@ impl LogWriter {
         result: Result<(), i32>,
     ) -> Result<Lsn, LogFailed> {
         let write = self.in_flight.iter_mut().find(|write| write.id == id);
-        let write = write.expect("a write ends once");
-        let lacks = Lack::of(result) == Some(Lack::Space);
-        let result = if lacks && is_planted(Fault::UnwrittenForgotten) { Ok(()) } else { result };
-        self.lacking.note_write(&mut write.lacked, result);
-        if write.lacked && self.failed.is_none() {
-            self.lacking.keep_unwritten(id, buffer);
+        let write = write.expect("a write completes once");
+        let is_out_of_space = Shortage::from_result(result) == Some(Shortage::Space);
+        let result =
+            if is_out_of_space && is_injected(Fault::UnwrittenForgotten) { Ok(()) } else { result };
+        self.shortage.on_write_result(&mut write.is_out_of_space, result);
+        if write.is_out_of_space && self.failed.is_none() {
+            self.shortage.queue_retry(id, buffer);
             return Ok(self.durable);
         }
         write.done = true;
         if let Err(errno) = result
-            && !is_planted(Fault::FailedWriteTaken)
+            && !is_injected(Fault::FailedWriteTaken)
         {
             let (segment, offset) = (write.segment, write.offset);
             self.failed.get_or_insert(LogFailed::Write { segment, offset, errno });
         }
         buffer.clear();
-        if self.spare.len() < SPARE_BUFFERS_MAX {
-            self.spare.push(buffer);
+        if self.spare_buffers.len() < SPARE_BUFFERS_MAX {
+            self.spare_buffers.push(buffer);
         }
         if let Some(failed) = &self.failed {
             return Err(failed.clone());
         }
-        if is_planted(Fault::DurableOutOfOrder) {
+        if is_injected(Fault::DurableOutOfOrder) {
             let ended = self.in_flight.iter().filter(|write| write.done);
             self.durable = ended.map(|write| write.last_lsn).max().unwrap_or(self.durable);
         }
@@ -477,23 +492,23 @@ impl LogWriter {
     }
 
     /// A segment is ready, or could not be made. A full disk is no failure, nor is a lack of
-    /// descriptors: see `lacking`.
+    /// descriptors: see `shortage`.
     pub fn on_segment_ready(
         &mut self,
         number: u64,
         result: Result<(), i32>,
     ) -> Result<Lsn, LogFailed> {
         debug_assert_eq!(number, self.segment + 1);
-        let lack = self.lacking.note_segment(result);
+        let shortage = self.shortage.on_segment_result(result);
         match result {
             Ok(()) if self.offset == 0 => {
                 self.segment = number;
-                self.current_bytes = self.segment_bytes;
+                self.current_segment_bytes = self.segment_bytes;
                 self.offset = BLOCK_BYTES as u64;
-                self.next_segment = NextSegment::NotAsked;
+                self.next_segment = NextSegment::NotRequested;
             }
             Ok(()) => self.next_segment = NextSegment::Ready,
-            Err(_) if lack.is_some() => self.next_segment = NextSegment::Lacking,
+            Err(_) if shortage.is_some() => self.next_segment = NextSegment::AwaitingRetry,
             Err(errno) => {
                 self.failed.get_or_insert(LogFailed::PrepareSegment { number, errno });
             }
@@ -507,3 +522,6 @@ impl LogWriter {
 
 #[cfg(test)]
 mod tests;
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::{FollowerRetention as KeptFor, Shortage as Lack};

@@ -13,6 +13,9 @@
 //!
 //! In a cluster, each node decides this way from its own replicas. A node that has the other parts
 //! only in checkpoints waits until the leader's entries mark the transaction decided.
+//!
+//! To void entries is to abort them by a later log entry. A marker is an entry that only records
+//! the decided index.
 
 pub mod resolve;
 pub mod takeover;
@@ -25,12 +28,12 @@ use std::sync::Arc;
 
 pub use transaction::{Participant, Transaction};
 
-use crate::fault::{Fault, is_planted};
+use crate::fault::{Fault, is_injected};
 use crate::ids::{Index, ShardId, TransactionId};
 
 /// Notifies another shard that the sender's part, and all entries before it, are committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Report {
+pub struct CommitReport {
     pub transaction: TransactionId,
     pub from: ShardId,
     /// The receiver and its entry.
@@ -43,52 +46,53 @@ struct Undecided {
     index: Index,
     transaction: Arc<Transaction>,
     /// Participants that have not reported.
-    missing: Vec<ShardId>,
+    awaited: Vec<ShardId>,
     /// Participants to which this part has not been reported yet.
-    untold: Vec<ShardId>,
+    unreported: Vec<ShardId>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct Shard {
+struct ShardState {
     committed: Index,
     /// Everything up to here is committed and decided.
-    point: Index,
+    released: Index,
     undecided: VecDeque<Undecided>,
-    advanced: bool,
+    has_advanced: bool,
     /// The last entry that was part of a transaction.
     last_part: Index,
     /// The highest decided index recorded in the log.
-    marked: Index,
-    /// See [`Release::note_ended`]. Other shards may not know of it yet.
+    logged_decided: Index,
+    /// The index from which this log has no valid transaction parts, until a leader serves
+    /// ([`ReleaseTracker::note_ended`]). Other shards may still expect a part there.
     ended: Option<Index>,
 }
 
 /// The release points of a core's shards. A model of a cluster explores its states
 /// (`tests/tests/models/takeover`).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Release {
-    shards: Vec<Shard>,
+pub struct ReleaseTracker {
+    shards: Vec<ShardState>,
     /// Reports that came before the entry they are for, by receiver.
-    early: BTreeMap<(ShardId, Index), Vec<Report>>,
+    early_reports: BTreeMap<(ShardId, Index), Vec<CommitReport>>,
     early_count: usize,
     /// Further early reports are dropped; a lagging shard learns the decision from the leader.
     early_max: usize,
     /// To be sent.
-    reports: VecDeque<Report>,
+    outgoing_reports: VecDeque<CommitReport>,
     /// Shards whose point moved since they were last asked for.
-    advanced: Vec<ShardId>,
+    advanced_shards: Vec<ShardId>,
 }
 
-impl Release {
+impl ReleaseTracker {
     /// `shards` counts all of the node's shards, not just this core's.
-    pub fn new(shards: usize) -> Release {
-        Release {
-            shards: (0..shards).map(|_| Shard::default()).collect(),
-            early: BTreeMap::new(),
+    pub fn new(shards: usize) -> ReleaseTracker {
+        ReleaseTracker {
+            shards: (0..shards).map(|_| ShardState::default()).collect(),
+            early_reports: BTreeMap::new(),
             early_count: 0,
             early_max: usize::MAX,
-            reports: VecDeque::new(),
-            advanced: Vec::new(),
+            outgoing_reports: VecDeque::new(),
+            advanced_shards: Vec::new(),
         }
     }
 
@@ -101,24 +105,24 @@ impl Release {
     /// Drops the early reports, whose transactions must all be decided, and lifts their limit: from
     /// now on no report may be lost.
     pub fn begin_deciding(&mut self) {
-        self.early.clear();
+        self.early_reports.clear();
         (self.early_count, self.early_max) = (0, usize::MAX);
     }
 
-    /// Drops a shard's early reports whose index satisfies `holds`.
-    fn drop_early(&mut self, shard: ShardId, holds: impl Fn(Index) -> bool) {
-        self.early.retain(|(of, index), _| *of != shard || !holds(*index));
-        self.early_count = self.early.values().map(Vec::len).sum();
+    /// Drops a shard's early reports whose index satisfies `predicate`.
+    fn drop_early(&mut self, shard: ShardId, predicate: impl Fn(Index) -> bool) {
+        self.early_reports.retain(|(receiver, index), _| *receiver != shard || !predicate(*index));
+        self.early_count = self.early_reports.values().map(Vec::len).sum();
     }
 
     /// Resumes a shard whose log is decided up to `index`.
     pub fn resume(&mut self, shard: ShardId, index: Index) {
         let state = &mut self.shards[usize::from(shard.0)];
         assert!(state.undecided.is_empty(), "a shard resumes before it has entries");
-        (state.committed, state.point) = (index, index);
+        (state.committed, state.released) = (index, index);
     }
 
-    /// Restores the recovered value of [`Release::note_ended`].
+    /// Restores the recovered value of [`ReleaseTracker::note_ended`].
     pub fn resume_ended(&mut self, shard: ShardId, ended: Option<Index>) {
         if self.shards.len() > 1 {
             self.shards[usize::from(shard.0)].ended = ended;
@@ -129,15 +133,15 @@ impl Release {
     pub fn reset(&mut self, shard: ShardId, index: Index) {
         self.drop_early(shard, |_| true);
         let state = &mut self.shards[usize::from(shard.0)];
-        assert!(index >= state.point, "what is released stays");
+        assert!(index >= state.released, "released entries cannot be dropped");
         state.undecided.clear();
-        (state.committed, state.point) = (index, index);
+        (state.committed, state.released) = (index, index);
     }
 
     /// Everything of the shard up to here is committed and decided.
     #[inline]
     pub fn point(&self, shard: ShardId) -> Index {
-        self.shards[usize::from(shard.0)].point
+        self.shards[usize::from(shard.0)].released
     }
 
     /// Whether no shard has an undecided transaction.
@@ -148,21 +152,21 @@ impl Release {
     /// Registers a transaction part that was appended to its shard's log. Other entries need no
     /// call.
     pub fn begin(&mut self, shard: ShardId, index: Index, transaction: Arc<Transaction>) {
-        assert_eq!(transaction.index_in(shard), Some(index), "an entry names itself");
-        let others = || transaction.participants.iter().map(|part| part.shard);
-        let mut missing: Vec<ShardId> = others().filter(|other| *other != shard).collect();
-        let untold = missing.clone();
-        let early = self.early.remove(&(shard, index)).unwrap_or_default();
+        assert_eq!(transaction.index_in(shard), Some(index), "entry is not in its transaction");
+        let participants = || transaction.participants.iter().map(|part| part.shard);
+        let mut awaited: Vec<ShardId> = participants().filter(|other| *other != shard).collect();
+        let unreported = awaited.clone();
+        let early = self.early_reports.remove(&(shard, index)).unwrap_or_default();
         self.early_count -= early.len();
         for report in early {
             if report.transaction == transaction.id {
-                missing.retain(|other| *other != report.from);
+                awaited.retain(|other| *other != report.from);
             }
         }
         let state = &mut self.shards[usize::from(shard.0)];
         state.last_part = index;
-        assert!(index > state.committed, "begun before it is committed");
-        state.undecided.push_back(Undecided { index, transaction, missing, untold });
+        assert!(index > state.committed, "a part must be registered before it commits");
+        state.undecided.push_back(Undecided { index, transaction, awaited, unreported });
     }
 
     /// Everything of the shard up to this entry is committed.
@@ -179,10 +183,10 @@ impl Release {
     pub fn decide_through(&mut self, shard: ShardId, index: Index) {
         let state = &mut self.shards[usize::from(shard.0)];
         let through = index.min(state.committed);
-        while let Some(open) = state.undecided.front_mut()
-            && open.index <= through
+        while let Some(pending) = state.undecided.front_mut()
+            && pending.index <= through
         {
-            open.tell(shard, None, &mut self.reports);
+            pending.send_reports(shard, None, &mut self.outgoing_reports);
             state.undecided.pop_front();
         }
         if !state.undecided.is_empty() {
@@ -195,8 +199,8 @@ impl Release {
     pub fn void(&mut self, shard: ShardId, from: Index, at: Index) {
         self.drop_early(shard, |index| index <= at);
         let state = &mut self.shards[usize::from(shard.0)];
-        assert!(from > state.point, "what is released stays");
-        while state.undecided.back().is_some_and(|open| open.index >= from) {
+        assert!(from > state.released, "released entries cannot be dropped");
+        while state.undecided.back().is_some_and(|pending| pending.index >= from) {
             state.undecided.pop_back();
         }
     }
@@ -215,7 +219,8 @@ impl Release {
         self.shards[usize::from(shard.0)].ended = None;
     }
 
-    /// See [`Release::note_ended`]. A checkpoint must store it.
+    /// The index from which the shard's log has no valid transaction parts, if no leader has served
+    /// since. A checkpoint must store it, for [`takeover`].
     pub fn ended(&self, shard: ShardId) -> Option<Index> {
         self.shards[usize::from(shard.0)].ended
     }
@@ -223,38 +228,39 @@ impl Release {
     /// An entry that records this decided index was appended.
     pub fn note_marked(&mut self, shard: ShardId, decided: Index) {
         let state = &mut self.shards[usize::from(shard.0)];
-        state.marked = state.marked.max(decided);
+        state.logged_decided = state.logged_decided.max(decided);
     }
 
     /// Whether the shard's last transaction is decided, but the log does not record that.
     pub fn lacks_marker(&self, shard: ShardId) -> bool {
         let state = &self.shards[usize::from(shard.0)];
-        state.marked < state.last_part && state.last_part <= state.point
+        state.logged_decided < state.last_part && state.last_part <= state.released
     }
 
-    /// Whether [`Release::lacks_marker`] is so, or may be once more is decided.
+    /// Whether [`ReleaseTracker::lacks_marker`] is so, or may be once more is decided.
     pub fn may_lack_marker(&self, shard: ShardId) -> bool {
         let state = &self.shards[usize::from(shard.0)];
-        state.marked < state.last_part
+        state.logged_decided < state.last_part
     }
 
     /// Another participant has committed its part.
-    pub fn on_report(&mut self, report: Report) {
+    pub fn on_report(&mut self, report: CommitReport) {
         let state = &mut self.shards[usize::from(report.to.0)];
-        let place = state.undecided.binary_search_by_key(&report.to_index, |open| open.index);
-        match place {
-            Ok(place) => {
-                let open = &mut state.undecided[place];
-                if open.transaction.id == report.transaction {
-                    open.missing.retain(|shard| *shard != report.from);
+        let position =
+            state.undecided.binary_search_by_key(&report.to_index, |pending| pending.index);
+        match position {
+            Ok(position) => {
+                let pending = &mut state.undecided[position];
+                if pending.transaction.id == report.transaction {
+                    pending.awaited.retain(|shard| *shard != report.from);
                 }
             }
             // Decided already: a report that came twice.
-            Err(_) if report.to_index <= state.point => return,
+            Err(_) if report.to_index <= state.released => return,
             Err(_) if self.early_count >= self.early_max => return,
             Err(_) => {
                 self.early_count += 1;
-                let early = self.early.entry((report.to, report.to_index)).or_default();
+                let early = self.early_reports.entry((report.to, report.to_index)).or_default();
                 return early.push(report);
             }
         }
@@ -262,28 +268,28 @@ impl Release {
     }
 
     /// The next report to be sent to its receiver's owner.
-    pub fn poll_report(&mut self) -> Option<Report> {
-        self.reports.pop_front()
+    pub fn poll_report(&mut self) -> Option<CommitReport> {
+        self.outgoing_reports.pop_front()
     }
 
-    /// A shard whose point moved; each once.
+    /// Takes a shard whose release point has advanced, with the new point.
     pub fn poll_advanced(&mut self) -> Option<(ShardId, Index)> {
-        let shard = self.advanced.pop()?;
+        let shard = self.advanced_shards.pop()?;
         let state = &mut self.shards[usize::from(shard.0)];
-        state.advanced = false;
-        Some((shard, state.point))
+        state.has_advanced = false;
+        Some((shard, state.released))
     }
 
     /// Sends the reports of committed parts that are allowed now.
     fn report_committed(&mut self, shard: ShardId) {
         let state = &mut self.shards[usize::from(shard.0)];
-        let mut before: Option<&Transaction> = None;
-        for open in &mut state.undecided {
-            if open.index > state.committed {
+        let mut predecessor: Option<&Transaction> = None;
+        for pending in &mut state.undecided {
+            if pending.index > state.committed {
                 break;
             }
-            open.tell(shard, before, &mut self.reports);
-            before = Some(&open.transaction);
+            pending.send_reports(shard, predecessor, &mut self.outgoing_reports);
+            predecessor = Some(&pending.transaction);
         }
     }
 
@@ -291,51 +297,55 @@ impl Release {
     fn decide(&mut self, shard: ShardId) {
         let state = &mut self.shards[usize::from(shard.0)];
         let mut decided = false;
-        while let Some(open) = state.undecided.front_mut() {
-            if open.index > state.committed {
+        while let Some(pending) = state.undecided.front_mut() {
+            if pending.index > state.committed {
                 break;
             }
             if decided {
                 // The predecessor is decided now, so all remaining reports may be sent.
-                open.tell(shard, None, &mut self.reports);
+                pending.send_reports(shard, None, &mut self.outgoing_reports);
             }
-            if !open.missing.is_empty() && !is_planted(Fault::DecidedEarly) {
+            if !pending.awaited.is_empty() && !is_injected(Fault::DecidedEarly) {
                 break;
             }
             state.undecided.pop_front();
             decided = true;
         }
         let point = match state.undecided.front() {
-            Some(open) => Index(state.committed.0.min(open.index.0 - 1)),
+            Some(pending) => Index(state.committed.0.min(pending.index.0 - 1)),
             None => state.committed,
         };
-        if point > state.point {
-            state.point = point;
-            if !std::mem::replace(&mut state.advanced, true) {
-                self.advanced.push(shard);
+        if point > state.released {
+            state.released = point;
+            if !std::mem::replace(&mut state.has_advanced, true) {
+                self.advanced_shards.push(shard);
             }
         }
     }
 }
 
 impl Undecided {
-    /// Reports this part as committed. With an undecided predecessor `before`, reports only to that
-    /// transaction's participants.
-    fn tell(
+    /// Reports this part as committed. With an undecided `predecessor`, reports only to the
+    /// participants of that transaction.
+    fn send_reports(
         &mut self,
         shard: ShardId,
-        before: Option<&Transaction>,
-        reports: &mut VecDeque<Report>,
+        predecessor: Option<&Transaction>,
+        reports: &mut VecDeque<CommitReport>,
     ) {
-        let Undecided { transaction, untold, .. } = self;
-        untold.retain(|to| {
-            let waits = before.is_some_and(|before| before.index_in(*to).is_none())
-                && !is_planted(Fault::PredecessorIgnored);
-            if !waits && let Some(to_index) = transaction.index_in(*to) {
+        let Undecided { transaction, unreported, .. } = self;
+        unreported.retain(|to| {
+            let must_wait = predecessor
+                .is_some_and(|predecessor| predecessor.index_in(*to).is_none())
+                && !is_injected(Fault::PredecessorIgnored);
+            if !must_wait && let Some(to_index) = transaction.index_in(*to) {
                 let transaction = transaction.id;
-                reports.push_back(Report { transaction, from: shard, to: *to, to_index });
+                reports.push_back(CommitReport { transaction, from: shard, to: *to, to_index });
             }
-            waits
+            must_wait
         });
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::{CommitReport as Report, ReleaseTracker as Release};

@@ -1,19 +1,22 @@
-//! Recovers cross-shard transactions after a crash, from all logs of the node. Each shard is cut at
-//! the first transaction whose part another participant lacks or has cut, repeatedly until nothing
-//! changes. Cut entries were never acknowledged.
+//! Recovers cross-shard transactions after a crash, from all logs of the node. A transaction has
+//! one entry (part) in each participating shard. Each shard's entries are aborted from the first
+//! transaction whose part another participant lacks or has aborted, repeatedly until nothing
+//! changes. Aborted entries were never acknowledged; a void record cancels them in the log.
 //!
-//! Entries stream through and leave once decided, so little of a log is in memory.
+//! An entry is decided once the outcome of its transaction, and of all earlier ones in its shard,
+//! is known. Entries are applied as soon as a later record marks them decided, so little of a log
+//! is in memory.
 
 use std::collections::{HashMap, VecDeque};
 
 use super::Transaction;
-use crate::fault::{Fault, is_planted};
+use crate::fault::{Fault, is_injected};
 use crate::group::Members;
 use crate::ids::{Incarnation, Index, ShardId, Term, TransactionId};
 use crate::log::record::RecordKind;
 
 /// A recovered record with its position in its shard's log.
-pub struct Placed<P> {
+pub struct PositionedRecord<P> {
     pub incarnation: Incarnation,
     pub shard: ShardId,
     pub index: Index,
@@ -50,13 +53,13 @@ pub enum Content<P> {
 
 impl<P> Content<P> {
     /// Converts the payload.
-    pub fn map<Q>(self, keep: impl FnOnce(P) -> Q) -> Content<Q> {
+    pub fn map<Q>(self, convert: impl FnOnce(P) -> Q) -> Content<Q> {
         match self {
             Content::Entry { transaction, payload } => {
-                Content::Entry { transaction, payload: keep(payload) }
+                Content::Entry { transaction, payload: convert(payload) }
             }
             Content::Void { from } => Content::Void { from },
-            Content::Change { payload } => Content::Change { payload: keep(payload) },
+            Content::Change { payload } => Content::Change { payload: convert(payload) },
             Content::Marker => Content::Marker,
             Content::Members { members, installed } => Content::Members { members, installed },
         }
@@ -121,12 +124,12 @@ impl<'a> Content<&'a [u8]> {
 
 /// The end of a shard's log after recovery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Ending {
+pub struct ShardLogEnd {
     /// The last entry that took effect.
     pub last: Index,
-    /// The highest index used, including cut entries.
+    /// The highest index used, including aborted entries.
     pub used: Index,
-    /// Entries from here on are cut: a void must be the next thing in the shard's log.
+    /// Entries from here on are aborted: a void must be the next thing in the shard's log.
     pub void_from: Option<Index>,
 }
 
@@ -179,44 +182,44 @@ impl std::fmt::Display for Contradiction {
 
 impl std::error::Error for Contradiction {}
 
-struct Shard<P> {
+struct ShardRecovery<P> {
     /// Everything up to here took effect or was voided.
     settled: Index,
     last: Index,
     used: Index,
     decided: Index,
     /// Entries from the first transaction not known to be decided.
-    held: VecDeque<Placed<P>>,
+    pending: VecDeque<PositionedRecord<P>>,
     /// The checkpoint's index. Parts up to here count as present.
     base: Index,
 }
 
 /// A transaction with at least one applied part.
-struct Known {
+struct PartlyApplied {
     transaction: Transaction,
     /// Participants whose part took effect.
-    taken: Vec<ShardId>,
+    applied_in: Vec<ShardId>,
 }
 
 /// Takes the entries of all shards of a node, each shard's in order, shards in any order.
 pub struct Resolver<P> {
-    shards: Vec<Shard<P>>,
+    shards: Vec<ShardRecovery<P>>,
     /// Transactions that took effect in some shards, until they did in all.
-    known: HashMap<TransactionId, Known>,
+    partly_applied: HashMap<TransactionId, PartlyApplied>,
 }
 
 impl<P> Resolver<P> {
     /// `bases`: the index up to which a checkpoint has each shard; 0 for none.
     pub fn new(bases: &[Index]) -> Resolver<P> {
-        let shard = |base: &Index| Shard {
+        let shard = |base: &Index| ShardRecovery {
             settled: *base,
             last: *base,
             used: *base,
             decided: *base,
-            held: VecDeque::new(),
+            pending: VecDeque::new(),
             base: *base,
         };
-        Resolver { shards: bases.iter().map(shard).collect(), known: HashMap::new() }
+        Resolver { shards: bases.iter().map(shard).collect(), partly_applied: HashMap::new() }
     }
 
     /// The index that the shard's next entry must have.
@@ -227,47 +230,48 @@ impl<P> Resolver<P> {
     /// Consumes a shard's next entry, and passes newly decided entries to `apply`.
     pub fn take<E: From<Contradiction>>(
         &mut self,
-        placed: Placed<P>,
+        record: PositionedRecord<P>,
         apply: &mut impl FnMut(ShardId, Index, P) -> Result<(), E>,
     ) -> Result<(), E> {
-        let id = placed.shard;
+        let id = record.shard;
         let shard = &mut self.shards[usize::from(id.0)];
         if matches!(
-            placed.content,
+            record.content,
             Content::Change { .. } | Content::Members { .. } | Content::Marker
         ) {
             return Err(Contradiction::OfGroup { shard: id }.into());
         }
-        let (index, expected) = (placed.index, Index(shard.used.0 + 1));
+        let (index, expected) = (record.index, Index(shard.used.0 + 1));
         if index != expected {
             return Err(Contradiction::OutOfOrder { shard: id, index, expected }.into());
         }
-        shard.used = placed.index;
-        if let Content::Void { from } = placed.content {
-            if from <= shard.decided || from > placed.index {
-                let index = placed.index;
+        shard.used = record.index;
+        if let Content::Void { from } = record.content {
+            if from <= shard.decided || from > record.index {
+                let index = record.index;
                 return Err(Contradiction::VoidsDecided { shard: id, index, from }.into());
             }
-            while shard.held.back().is_some_and(|held| held.index >= from) {
-                shard.held.pop_back();
+            while shard.pending.back().is_some_and(|pending| pending.index >= from) {
+                shard.pending.pop_back();
             }
         }
-        shard.decided = shard.decided.max(placed.decided);
-        shard.held.push_back(placed);
-        self.settle(id, apply)
+        shard.decided = shard.decided.max(record.decided);
+        shard.pending.push_back(record);
+        self.apply_decided(id, apply)
     }
 
     /// Applies entries up to the first undecided transaction.
-    fn settle<E>(
+    fn apply_decided<E>(
         &mut self,
         id: ShardId,
         apply: &mut impl FnMut(ShardId, Index, P) -> Result<(), E>,
     ) -> Result<(), E> {
         loop {
             let shard = &mut self.shards[usize::from(id.0)];
-            let Some(front) = shard.held.front() else { return Ok(()) };
-            let open = matches!(&front.content, Content::Entry { transaction: Some(_), .. });
-            if open && front.index > shard.decided && !is_planted(Fault::HalvesTaken) {
+            let Some(front) = shard.pending.front() else { return Ok(()) };
+            let is_transaction =
+                matches!(&front.content, Content::Entry { transaction: Some(_), .. });
+            if is_transaction && front.index > shard.decided && !is_injected(Fault::HalvesTaken) {
                 return Ok(());
             }
             self.apply_front(id, apply)?;
@@ -280,29 +284,32 @@ impl<P> Resolver<P> {
         apply: &mut impl FnMut(ShardId, Index, P) -> Result<(), E>,
     ) -> Result<(), E> {
         let shard = &mut self.shards[usize::from(id.0)];
-        let Some(placed) = shard.held.pop_front() else { return Ok(()) };
-        shard.settled = placed.index;
-        shard.last = placed.index;
-        if let Content::Entry { transaction, payload } = placed.content {
-            apply(id, placed.index, payload)?;
+        let Some(record) = shard.pending.pop_front() else { return Ok(()) };
+        shard.settled = record.index;
+        shard.last = record.index;
+        if let Content::Entry { transaction, payload } = record.content {
+            apply(id, record.index, payload)?;
             if let Some(transaction) = transaction {
-                self.note_taken(id, transaction);
+                self.record_applied_part(id, transaction);
             }
         }
         Ok(())
     }
 
-    fn note_taken(&mut self, id: ShardId, transaction: Transaction) {
+    fn record_applied_part(&mut self, id: ShardId, transaction: Transaction) {
         let key = transaction.id;
-        let known = self.known.entry(key).or_insert(Known { transaction, taken: Vec::new() });
-        known.taken.push(id);
-        let (shards, taken) = (&self.shards, &known.taken);
-        let whole = known.transaction.participants.iter().all(|part| {
-            taken.contains(&part.shard)
+        let partial = self
+            .partly_applied
+            .entry(key)
+            .or_insert(PartlyApplied { transaction, applied_in: Vec::new() });
+        partial.applied_in.push(id);
+        let (shards, applied_in) = (&self.shards, &partial.applied_in);
+        let is_complete = partial.transaction.participants.iter().all(|part| {
+            applied_in.contains(&part.shard)
                 || shards.get(usize::from(part.shard.0)).is_some_and(|s| s.base >= part.index)
         });
-        if whole {
-            self.known.remove(&key);
+        if is_complete {
+            self.partly_applied.remove(&key);
         }
     }
 
@@ -311,79 +318,101 @@ impl<P> Resolver<P> {
     pub fn finish<E: From<Contradiction>>(
         mut self,
         apply: &mut impl FnMut(ShardId, Index, P) -> Result<(), E>,
-    ) -> Result<Vec<Ending>, E> {
-        let cuts = self.find_cuts();
+    ) -> Result<Vec<ShardLogEnd>, E> {
+        let abort_points = self.find_abort_points();
         let mut endings = Vec::new();
-        for (place, cut) in cuts.into_iter().enumerate() {
-            let id = ShardId(place as u16);
-            let stays = |held: &Placed<P>| cut.is_none_or(|cut| held.index < cut);
-            while self.shards[place].held.front().is_some_and(stays) {
+        for (shard_index, abort_from) in abort_points.into_iter().enumerate() {
+            let id = ShardId(shard_index as u16);
+            let survives = |pending: &PositionedRecord<P>| {
+                abort_from.is_none_or(|abort_from| pending.index < abort_from)
+            };
+            while self.shards[shard_index].pending.front().is_some_and(survives) {
                 self.apply_front(id, apply)?;
             }
-            let Shard { last, used, .. } = self.shards[place];
-            endings.push(Ending { last, used, void_from: cut });
+            let ShardRecovery { last, used, .. } = self.shards[shard_index];
+            endings.push(ShardLogEnd { last, used, void_from: abort_from });
         }
-        match self.known.values().next() {
+        match self.partly_applied.values().next() {
             None => Ok(endings),
-            Some(_) if is_planted(Fault::HalvesTaken) => Ok(endings),
-            Some(known) => Err(self.half(known).into()),
+            Some(_) if is_injected(Fault::HalvesTaken) => Ok(endings),
+            Some(partial) => Err(self.partial_transaction_error(partial).into()),
         }
     }
 
-    /// Each shard's first cut index, iterated to a fixed point.
-    fn find_cuts(&self) -> Vec<Option<Index>> {
-        let mut cuts: Vec<Option<Index>> = vec![None; self.shards.len()];
+    /// Each shard's first aborted index, iterated to a fixed point.
+    fn find_abort_points(&self) -> Vec<Option<Index>> {
+        let mut abort_points: Vec<Option<Index>> = vec![None; self.shards.len()];
         loop {
             let mut changed = false;
-            for place in 0..self.shards.len() {
-                let cut = self.first_cut(place, &cuts);
-                changed |= cut != cuts[place];
-                cuts[place] = cut;
+            for shard_index in 0..self.shards.len() {
+                let abort_from = self.first_aborted_index(shard_index, &abort_points);
+                changed |= abort_from != abort_points[shard_index];
+                abort_points[shard_index] = abort_from;
             }
-            if !changed || is_planted(Fault::CutOnce) {
-                return cuts;
+            if !changed || is_injected(Fault::CutOnce) {
+                return abort_points;
             }
         }
     }
 
-    fn first_cut(&self, place: usize, cuts: &[Option<Index>]) -> Option<Index> {
-        let id = ShardId(place as u16);
-        let held = self.shards[place].held.iter();
-        let mut held = held.take_while(|held| cuts[place].is_none_or(|cut| held.index < cut));
-        let lacks = held.find(|held| match &held.content {
+    fn first_aborted_index(
+        &self,
+        shard_index: usize,
+        abort_points: &[Option<Index>],
+    ) -> Option<Index> {
+        let id = ShardId(shard_index as u16);
+        let pending = self.shards[shard_index].pending.iter();
+        let mut pending = pending.take_while(|pending| {
+            abort_points[shard_index].is_none_or(|abort_from| pending.index < abort_from)
+        });
+        let incomplete = pending.find(|pending| match &pending.content {
             Content::Entry { transaction: Some(transaction), .. } => !transaction
                 .participants
                 .iter()
-                .all(|part| part.shard == id || self.has(part, transaction.id, cuts)),
+                .all(|part| part.shard == id || self.has_part(part, transaction.id, abort_points)),
             _ => false,
         });
-        lacks.map(|held| held.index).or(cuts[place])
+        incomplete.map(|pending| pending.index).or(abort_points[shard_index])
     }
 
-    /// Whether a participant has its part of a transaction, and has not cut it.
-    fn has(&self, part: &super::Participant, id: TransactionId, cuts: &[Option<Index>]) -> bool {
-        let place = usize::from(part.shard.0);
-        let Some(shard) = self.shards.get(place) else { return false };
+    /// Whether a participant has its part of a transaction, and has not aborted it.
+    fn has_part(
+        &self,
+        part: &super::Participant,
+        id: TransactionId,
+        abort_points: &[Option<Index>],
+    ) -> bool {
+        let shard_index = usize::from(part.shard.0);
+        let Some(shard) = self.shards.get(shard_index) else { return false };
         if part.index <= shard.base {
             return true;
         }
         if part.index <= shard.settled {
-            return self.known.get(&id).is_some_and(|known| known.taken.contains(&part.shard));
+            return self
+                .partly_applied
+                .get(&id)
+                .is_some_and(|partial| partial.applied_in.contains(&part.shard));
         }
-        let found = shard.held.binary_search_by_key(&part.index, |held| held.index);
-        let Ok(at) = found else { return false };
-        cuts[place].is_none_or(|cut| part.index < cut)
-            && matches!(&shard.held[at].content,
+        let found = shard.pending.binary_search_by_key(&part.index, |pending| pending.index);
+        let Ok(position) = found else { return false };
+        abort_points[shard_index].is_none_or(|abort_from| part.index < abort_from)
+            && matches!(&shard.pending[position].content,
                 Content::Entry { transaction: Some(found), .. } if found.id == id)
     }
 
     /// The error for a partly applied transaction.
-    fn half(&self, known: &Known) -> Contradiction {
-        let parts = &known.transaction.participants;
-        let lacking = parts.iter().find(|part| !known.taken.contains(&part.shard));
-        let missing = lacking.unwrap_or(&parts[0]);
-        let shard = known.taken[0];
-        let index = known.transaction.index_in(shard).unwrap_or_default();
+    fn partial_transaction_error(&self, partial: &PartlyApplied) -> Contradiction {
+        let parts = &partial.transaction.participants;
+        let absent = parts.iter().find(|part| {
+            let state = self.shards.get(usize::from(part.shard.0));
+            !partial.applied_in.contains(&part.shard) && state.is_none_or(|it| it.base < part.index)
+        });
+        let missing = absent.unwrap_or(&parts[0]);
+        let shard = partial.applied_in[0];
+        let index = partial.transaction.index_in(shard).unwrap_or_default();
         Contradiction::Half { shard, index, missing: missing.shard, missing_index: missing.index }
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::{PositionedRecord as Placed, ShardLogEnd as Ending};

@@ -11,82 +11,99 @@
 //! served, or it would have resolved the transaction. So `ended` records, in checkpoints too, where
 //! the first such leader began or voided. It is cleared when a leader serves, which happens only
 //! after its voids are committed in every shard.
+//!
+//! A part is a transaction's entry in one shard. To void entries is to abort them by a later entry.
+//! The release point is the index up to which entries are visible to clients.
 
 use std::sync::Arc;
 
-use super::{Participant, Release, Transaction};
-use crate::fault::{Fault, is_planted};
+use super::{Participant, ReleaseTracker, Transaction};
+use crate::fault::{Fault, is_injected};
 use crate::ids::{Index, ShardId, TransactionId};
 
 /// A shard's log as its new leader has it, all of it committed.
 #[derive(Clone, Debug, Default)]
-pub struct Log {
+pub struct TakeoverLog {
     pub last: Index,
     /// Everything up to here is decided.
     pub point: Index,
-    /// See [`Release::note_ended`].
+    /// The first index that was voided, or written by a leader that has not served. A part expected
+    /// at or after it did not take effect.
     pub ended: Option<Index>,
     /// Undecided transactions after `point`, ascending.
     pub open: Vec<(Index, Arc<Transaction>)>,
 }
 
-impl Release {
+impl ReleaseTracker {
     /// A shard's log, which ends with this entry.
-    pub fn log(&self, shard: ShardId, last: Index) -> Log {
+    pub fn log(&self, shard: ShardId, last: Index) -> TakeoverLog {
         let state = &self.shards[usize::from(shard.0)];
         let open = state.undecided.iter();
         let open = open.map(|open| (open.index, Arc::clone(&open.transaction))).collect();
-        Log { last, point: state.point, ended: state.ended, open }
+        TakeoverLog { last, point: state.released, ended: state.ended, open }
     }
 }
 
 /// The first index to void in each shard; earlier open transactions take effect. `logs` must cover
 /// all shards.
-pub fn find_cuts(logs: &[Log]) -> Vec<Option<Index>> {
-    let mut cuts: Vec<Option<Index>> = vec![None; logs.len()];
-    while !is_planted(Fault::OpenTaken) {
+pub fn find_cuts(logs: &[TakeoverLog]) -> Vec<Option<Index>> {
+    let mut abort_points: Vec<Option<Index>> = vec![None; logs.len()];
+    while !is_injected(Fault::OpenTaken) {
         let mut changed = false;
-        for place in 0..logs.len() {
-            let cut = first_cut(logs, place, &cuts);
-            changed |= cut != cuts[place];
-            cuts[place] = cut;
+        for shard_index in 0..logs.len() {
+            let abort_from = first_aborted_index(logs, shard_index, &abort_points);
+            changed |= abort_from != abort_points[shard_index];
+            abort_points[shard_index] = abort_from;
         }
         if !changed {
             break;
         }
     }
-    cuts
+    abort_points
 }
 
-fn first_cut(logs: &[Log], place: usize, cuts: &[Option<Index>]) -> Option<Index> {
-    let own = ShardId(place as u16);
-    let mut open = logs[place].open.iter();
-    let lacking = open.find(|(_, transaction)| {
-        let mut others = transaction.participants.iter().filter(|part| part.shard != own);
-        !others.all(|part| has(logs, part, transaction.id, cuts))
+fn first_aborted_index(
+    logs: &[TakeoverLog],
+    shard_index: usize,
+    abort_points: &[Option<Index>],
+) -> Option<Index> {
+    let shard = ShardId(shard_index as u16);
+    let mut open = logs[shard_index].open.iter();
+    let incomplete = open.find(|(_, transaction)| {
+        let mut others = transaction.participants.iter().filter(|part| part.shard != shard);
+        !others.all(|part| has_part(logs, part, transaction.id, abort_points))
     });
-    match (lacking.map(|(index, _)| *index), cuts[place]) {
-        (Some(index), Some(cut)) => Some(index.min(cut)),
-        (index, cut) => index.or(cut),
+    match (incomplete.map(|(index, _)| *index), abort_points[shard_index]) {
+        (Some(index), Some(abort_from)) => Some(index.min(abort_from)),
+        (index, abort_from) => index.or(abort_from),
     }
 }
 
 /// Whether a part of a transaction is there, and has or will have effect.
-fn has(logs: &[Log], part: &Participant, id: TransactionId, cuts: &[Option<Index>]) -> bool {
-    let place = usize::from(part.shard.0);
-    let Some(log) = logs.get(place) else { return false };
-    if is_planted(Fault::PartAssumed) {
+fn has_part(
+    logs: &[TakeoverLog],
+    part: &Participant,
+    id: TransactionId,
+    abort_points: &[Option<Index>],
+) -> bool {
+    let shard_index = usize::from(part.shard.0);
+    let Some(log) = logs.get(shard_index) else { return false };
+    if is_injected(Fault::PartAssumed) {
         return part.index <= log.last;
     }
     if part.index <= log.point {
-        let ended = log.ended.filter(|_| !is_planted(Fault::EndForgotten));
+        let ended = log.ended.filter(|_| !is_injected(Fault::EndForgotten));
         return ended.is_none_or(|ended| part.index < ended);
     }
-    let Ok(found) = log.open.binary_search_by_key(&part.index, |(index, _)| *index) else {
+    let Ok(position) = log.open.binary_search_by_key(&part.index, |(index, _)| *index) else {
         return false;
     };
-    log.open[found].1.id == id && cuts[place].is_none_or(|cut| part.index < cut)
+    log.open[position].1.id == id
+        && abort_points[shard_index].is_none_or(|abort_from| part.index < abort_from)
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::TakeoverLog as Log;
 
 #[cfg(test)]
 mod tests {
@@ -103,14 +120,14 @@ mod tests {
         Arc::new(Transaction { id, participants })
     }
 
-    fn log(last: u64, point: u64, shard: u16, open: &[&Arc<Transaction>]) -> Log {
+    fn log(last: u64, point: u64, shard: u16, open: &[&Arc<Transaction>]) -> TakeoverLog {
         let part = |tx: &&Arc<Transaction>| (tx.index_in(ShardId(shard)).unwrap(), Arc::clone(tx));
         let open = open.iter().map(part).collect();
-        Log { last: Index(last), point: Index(point), ended: None, open }
+        TakeoverLog { last: Index(last), point: Index(point), ended: None, open }
     }
 
     #[test]
-    fn what_is_whole_takes_effect() {
+    fn complete_transactions_take_effect() {
         let (a, b) = (transaction(1, &[(0, 5), (1, 7)]), transaction(2, &[(1, 9), (2, 3)]));
         let logs = [log(6, 4, 0, &[&a]), log(10, 6, 1, &[&a, &b]), log(4, 2, 2, &[&b])];
         assert_eq!(find_cuts(&logs), [None, None, None]);
@@ -120,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn what_rests_on_a_missing_part_goes_with_it() {
+    fn a_missing_part_aborts_dependent_transactions() {
         let (a, b) = (transaction(1, &[(0, 5), (1, 7)]), transaction(2, &[(1, 9), (2, 3)]));
         let c = transaction(3, &[(2, 4), (3, 1)]);
         let logs = [
@@ -133,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn another_entry_in_its_place_is_not_it() {
+    fn another_entry_at_the_same_index_is_not_the_part() {
         let (a, other) = (transaction(1, &[(0, 5), (1, 7)]), transaction(2, &[(0, 5), (2, 2)]));
         let logs = [log(9, 4, 0, &[&other]), log(8, 6, 1, &[&a]), log(2, 1, 2, &[&other])];
         assert_eq!(find_cuts(&logs), [None, Some(Index(7)), None]);
@@ -144,13 +161,13 @@ mod tests {
 
     /// `ended` marks a void, or the first entry of a leader that never served.
     #[test]
-    fn a_part_that_is_decided_was_there_only_if_the_shard_had_not_ended() {
+    fn a_decided_part_counts_only_before_the_ended_index() {
         let a = transaction(1, &[(0, 5), (1, 7)]);
-        for (ended, cut) in [(5, Some(Index(7))), (6, None)] {
+        for (ended, abort_from) in [(5, Some(Index(7))), (6, None)] {
             let mut decided = log(9, 9, 0, &[]);
             decided.ended = Some(Index(ended));
             let logs = [decided, log(8, 6, 1, &[&a])];
-            assert_eq!(find_cuts(&logs), [None, cut]);
+            assert_eq!(find_cuts(&logs), [None, abort_from]);
         }
     }
 }

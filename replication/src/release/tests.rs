@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use proptest::prelude::*;
 
-use super::resolve::{Content, Contradiction, Ending, Placed, Resolver};
+use super::resolve::{Content, Contradiction, PositionedRecord, Resolver, ShardLogEnd};
 use super::*;
 use crate::ids::{CoreId, Incarnation, Term};
 
@@ -43,10 +43,10 @@ impl Choices<'_> {
 
 struct Node {
     logs: Vec<Log>,
-    releases: Vec<Release>,
+    releases: Vec<ReleaseTracker>,
     /// Entries that their shard's owner has not appended yet: the shard is on its way home.
     going_home: Vec<Record>,
-    wire: Vec<Report>,
+    wire: Vec<CommitReport>,
     next_index: Vec<u64>,
     /// Moves the shards to other owners after each start.
     start: u16,
@@ -63,7 +63,7 @@ impl Node {
     fn new() -> Node {
         Node {
             logs: (0..CORES).map(|_| Log::default()).collect(),
-            releases: (0..CORES).map(|_| Release::new(usize::from(SHARDS))).collect(),
+            releases: (0..CORES).map(|_| ReleaseTracker::new(usize::from(SHARDS))).collect(),
             going_home: Vec::new(),
             wire: Vec::new(),
             next_index: vec![1; usize::from(SHARDS)],
@@ -192,7 +192,7 @@ impl Node {
         self.start += 1;
         self.wire.clear();
         self.going_home.clear();
-        self.releases = (0..CORES).map(|_| Release::new(usize::from(SHARDS))).collect();
+        self.releases = (0..CORES).map(|_| ReleaseTracker::new(usize::from(SHARDS))).collect();
         let mut found = BTreeMap::new();
         let endings =
             recover(&self.logs, &mut found).map_err(|e| TestCaseError::fail(e.to_string()))?;
@@ -239,8 +239,8 @@ impl Node {
             let last = Index(self.next_index[usize::from(shard.0)] - 1);
             prop_assert_eq!(self.releases[self.owner(shard)].point(shard), last);
         }
-        prop_assert!(self.releases.iter().all(Release::is_idle));
-        prop_assert!(self.releases.iter().all(|release| release.early.is_empty()));
+        prop_assert!(self.releases.iter().all(ReleaseTracker::is_idle));
+        prop_assert!(self.releases.iter().all(|release| release.early_reports.is_empty()));
         Ok(())
     }
 }
@@ -249,7 +249,7 @@ impl Node {
 fn recover(
     logs: &[Log],
     found: &mut BTreeMap<(u16, u64), u64>,
-) -> Result<Vec<Ending>, Contradiction> {
+) -> Result<Vec<ShardLogEnd>, Contradiction> {
     let mut resolver = Resolver::new(&[Index(0); SHARDS as usize]);
     let mut heads: Vec<VecDeque<Record>> =
         logs.iter().map(|log| log.records.clone().into()).collect();
@@ -268,7 +268,14 @@ fn recover(
         };
         let Record { shard, index, decided, .. } = record;
         resolver.take(
-            Placed { incarnation: Incarnation(1), shard, index, term: Term(1), decided, content },
+            PositionedRecord {
+                incarnation: Incarnation(1),
+                shard,
+                index,
+                term: Term(1),
+                decided,
+                content,
+            },
             &mut apply,
         )?;
     }
@@ -315,17 +322,17 @@ fn transaction(counter: u64, parts: &[(u16, u64)]) -> Arc<Transaction> {
     Arc::new(Transaction { id, participants: parts.iter().map(part).collect() })
 }
 
-fn report(transaction: &Transaction, from: u16, to: u16) -> Report {
+fn report(transaction: &Transaction, from: u16, to: u16) -> CommitReport {
     let to = ShardId(to);
     let to_index = transaction.index_in(to).unwrap();
-    Report { transaction: transaction.id, from: ShardId(from), to, to_index }
+    CommitReport { transaction: transaction.id, from: ShardId(from), to, to_index }
 }
 
 /// A release point stops at an undecided transaction, even if later entries are durable.
 /// Independent transactions in other shards proceed.
 #[test]
 fn a_release_point_passes_no_undecided_transaction() {
-    let mut release = Release::new(4);
+    let mut release = ReleaseTracker::new(4);
     let (first, second) = (transaction(1, &[(0, 2), (3, 1)]), transaction(2, &[(1, 1), (2, 1)]));
     release.begin(ShardId(0), Index(2), Arc::clone(&first));
     release.begin(ShardId(1), Index(1), Arc::clone(&second));
@@ -350,7 +357,7 @@ fn a_release_point_passes_no_undecided_transaction() {
 /// A shard outside the undecided predecessor gets its report only after that is decided.
 #[test]
 fn a_report_waits_for_what_stands_before_it() {
-    let mut release = Release::new(3);
+    let mut release = ReleaseTracker::new(3);
     let (before, after) = (transaction(1, &[(0, 1), (1, 1)]), transaction(2, &[(0, 2), (2, 1)]));
     release.begin(ShardId(0), Index(1), Arc::clone(&before));
     release.begin(ShardId(0), Index(2), Arc::clone(&after));
@@ -366,15 +373,16 @@ fn a_report_waits_for_what_stands_before_it() {
 #[test]
 fn what_a_leader_calls_decided_is_released_and_reported() {
     let (a, b) = (transaction(1, &[(0, 5), (1, 3)]), transaction(2, &[(1, 5), (2, 2)]));
-    let mut release = Release::new(3);
+    let mut release = ReleaseTracker::new(3);
     release.resume(ShardId(0), Index(6));
     release.begin(ShardId(1), Index(3), Arc::clone(&a));
     release.begin(ShardId(1), Index(5), Arc::clone(&b));
     release.commit(ShardId(1), Index(6));
     assert_eq!(release.point(ShardId(1)), Index(2));
     assert!(!release.lacks_marker(ShardId(1)), "it is not decided");
-    let reports =
-        |release: &mut Release| std::iter::from_fn(|| release.poll_report()).collect::<Vec<_>>();
+    let reports = |release: &mut ReleaseTracker| {
+        std::iter::from_fn(|| release.poll_report()).collect::<Vec<_>>()
+    };
     assert_eq!(reports(&mut release), [report(&a, 1, 0)]);
     release.decide_through(ShardId(1), Index(4));
     assert_eq!(release.point(ShardId(1)), Index(4));
@@ -391,7 +399,7 @@ fn what_a_leader_calls_decided_is_released_and_reported() {
 #[test]
 fn reports_that_come_early_are_bounded() {
     let transactions: Vec<_> = (0..5).map(|n| transaction(n, &[(0, 5 + n), (1, 5 + n)])).collect();
-    let mut release = Release::new(2);
+    let mut release = ReleaseTracker::new(2);
     (0..2).for_each(|shard| release.resume(ShardId(shard), Index(4)));
     release.limit_early(3);
     transactions.iter().for_each(|tx| release.on_report(report(tx, 1, 0)));
@@ -414,7 +422,7 @@ fn reports_that_come_early_are_bounded() {
 #[test]
 fn what_is_voided_is_decided_and_ends_the_shard() {
     let a = transaction(1, &[(0, 5), (1, 3)]);
-    let mut release = Release::new(2);
+    let mut release = ReleaseTracker::new(2);
     release.resume(ShardId(1), Index(2));
     release.begin(ShardId(1), Index(3), Arc::clone(&a));
     release.commit(ShardId(1), Index(4));
@@ -433,15 +441,15 @@ fn what_is_voided_is_decided_and_ends_the_shard() {
     release.note_served(ShardId(1));
     assert_eq!(release.ended(ShardId(1)), None);
     // A shard alone is part of no transaction.
-    let mut alone = Release::new(1);
+    let mut alone = ReleaseTracker::new(1);
     alone.note_ended(ShardId(0), Index(1));
     assert_eq!(alone.ended(ShardId(0)), None);
 }
 
-fn entry(shard: u16, index: u64, decided: u64, tx: Option<&Transaction>) -> Placed<u64> {
+fn entry(shard: u16, index: u64, decided: u64, tx: Option<&Transaction>) -> PositionedRecord<u64> {
     let content = Content::Entry { transaction: tx.cloned(), payload: index };
     let (shard, index) = (ShardId(shard), Index(index));
-    Placed {
+    PositionedRecord {
         incarnation: Incarnation(1),
         shard,
         index,
@@ -452,9 +460,9 @@ fn entry(shard: u16, index: u64, decided: u64, tx: Option<&Transaction>) -> Plac
 }
 
 /// How the shards end, and what took effect: shard and index.
-type Finished = (Vec<Ending>, Vec<(u16, u64)>);
+type Finished = (Vec<ShardLogEnd>, Vec<(u16, u64)>);
 
-fn finish(entries: Vec<Placed<u64>>) -> Result<Finished, Contradiction> {
+fn finish(entries: Vec<PositionedRecord<u64>>) -> Result<Finished, Contradiction> {
     let mut resolver = Resolver::new(&[Index(0); 3]);
     let mut applied = Vec::new();
     let mut apply = |shard: ShardId, index: Index, _| {
@@ -483,12 +491,12 @@ fn cuts_spread_until_nothing_is_half() {
     ];
     let (endings, applied) = finish(entries).unwrap();
     assert_eq!(applied, [(0, 1), (2, 1)]);
-    let cut = |last, used, from| Ending {
+    let cut = |last, used, from| ShardLogEnd {
         last: Index(last),
         used: Index(used),
         void_from: Some(Index(from)),
     };
-    let whole = Ending { last: Index(1), used: Index(1), void_from: None };
+    let whole = ShardLogEnd { last: Index(1), used: Index(1), void_from: None };
     assert_eq!(endings, [whole, cut(0, 2, 1), cut(1, 3, 2)]);
 }
 
@@ -504,7 +512,7 @@ fn what_was_decided_is_never_cut_in_silence() {
         missing_index: Index(1),
     };
     assert_eq!(finish(entries), Err(half));
-    let void = Placed {
+    let void = PositionedRecord {
         incarnation: Incarnation(1),
         shard: ShardId(0),
         index: Index(3),

@@ -1,5 +1,5 @@
-//! A transaction over several shards, as each of its entries names it. `log/FORMAT.md` has the
-//! bytes.
+//! A cross-shard transaction: its ID, and its log entry in each participating shard. Each of those
+//! entries stores the whole list. `log/FORMAT.md` has the encoding.
 
 use crate::ids::{CoreId, Incarnation, Index, ShardId, TransactionId};
 use crate::log::segment::field;
@@ -16,7 +16,7 @@ pub struct Participant {
 }
 
 /// A transaction takes effect if and only if every participant's entry is committed and none is
-/// voided.
+/// voided (aborted by a later entry).
 ///
 /// Invariant: at least two participants, ascending by shard, each shard once.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -28,8 +28,8 @@ pub struct Transaction {
 impl Transaction {
     /// The entry of a shard, if it takes part.
     pub fn index_in(&self, shard: ShardId) -> Option<Index> {
-        let place = self.participants.binary_search_by_key(&shard, |part| part.shard).ok()?;
-        Some(self.participants[place].index)
+        let position = self.participants.binary_search_by_key(&shard, |part| part.shard).ok()?;
+        Some(self.participants[position].index)
     }
 
     pub fn encoded_bytes(participants: usize) -> usize {
@@ -56,14 +56,14 @@ impl Transaction {
             index: Index(u64::from_le_bytes(field(part, 2))),
         });
         let participants: Box<[Participant]> = parts.collect();
-        let ascending = participants.windows(2).all(|pair| pair[0].shard < pair[1].shard);
+        let is_sorted = participants.windows(2).all(|pair| pair[0].shard < pair[1].shard);
         let id = TransactionId {
             node: u64::from_le_bytes(field(id, 0)),
             incarnation: Incarnation(u64::from_le_bytes(field(id, 8))),
             core: CoreId(u16::from_le_bytes(field(id, 16))),
             counter: u64::from_le_bytes(field(id, 18)),
         };
-        (ascending && participants.len() > 1).then_some(Transaction { id, participants })
+        (is_sorted && participants.len() > 1).then_some(Transaction { id, participants })
     }
 }
 

@@ -2,8 +2,11 @@
 //!
 //! Only final entries are archived, so a deposed leader that keeps writing is harmless. A writer
 //! that finds the next name taken fetches the newest catalogue and continues from there.
+//!
+//! The catalogue, in each log object's header, lists the bases and the restorable ranges. The draft
+//! is the next log object. A sweep deletes expired objects.
 
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 
 pub use crate::base::Need;
 use crate::catalogue::{Catalogue, log_name};
@@ -19,7 +22,7 @@ use crate::{Result, expiry, object};
 pub const PROBE: &str = "probe";
 
 /// An object's first bytes, through the checksum of its head.
-const STAMP_BYTES: usize = 20;
+const FINGERPRINT_BYTES: usize = 20;
 
 #[derive(Default)]
 pub struct Archiver {
@@ -28,21 +31,24 @@ pub struct Archiver {
     pub written: Written,
     /// The operator has asked for a whole base.
     pub wants_base: bool,
+    /// With spread leaders, the restore points that are not yet archived.
     pub cuts: WaitingCuts,
     pub inspection: Inspection,
-    /// A standby has taken over. Archiving goes on, so that the surplus can be read.
+    /// A standby has taken over. Archiving continues, so that later writes can still be read.
     pub is_sealed: bool,
     /// `stored` was fetched since the last leadership change.
     pub(crate) is_current: bool,
     pub(crate) draft: Option<Draft>,
+    /// State used only with spread leaders (a leader per shard).
     pub(crate) spread: Spread,
     /// The encoded draft. A retry sends the same bytes.
     unsent: Option<Vec<u8>>,
     /// Name and first bytes of the last object written.
-    stamp: Option<(String, Vec<u8>)>,
+    last_written: Option<(String, Vec<u8>)>,
+    /// All objects that `stored` no longer needs have been deleted.
     pub(crate) is_swept: bool,
     /// The last log object whose name was found taken.
-    taken: Option<u64>,
+    last_conflict: Option<u64>,
 }
 
 /// Totals over the log objects that this process wrote.
@@ -54,7 +60,7 @@ pub struct Written {
 }
 
 impl Written {
-    pub(crate) fn count(&mut self, body: &[u8], object: &[u8]) {
+    pub(crate) fn record(&mut self, body: &[u8], object: &[u8]) {
         self.objects += 1;
         self.entry_bytes += body.len() as u64;
         self.stored_bytes += object.len() as u64;
@@ -67,7 +73,7 @@ impl Archiver {
         *self = Archiver {
             stored: self.stored.take(),
             written: self.written,
-            taken: self.taken,
+            last_conflict: self.last_conflict,
             is_sealed: self.is_sealed,
             wants_base: self.wants_base,
             cuts: std::mem::take(&mut self.cuts),
@@ -80,48 +86,49 @@ impl Archiver {
         &mut self,
         store: &dyn ObjectStore,
         files: &mut dyn NodeFiles,
-        now: &StepInput,
+        input: &StepInput,
     ) -> Result<(Need, bool)> {
-        if let Some(share) = now.share {
-            return self.step_spread(store, files, now, share);
+        if let Some(share) = input.share {
+            return self.step_multi_leader(store, files, input, share);
         }
         self.cuts = WaitingCuts::default();
-        if now.cores.is_empty() || !self.is_current || self.is_other_store(store)? {
-            self.fetch(store, now)?;
-            // A follower's history is its leader's. A standalone node must compare first.
-            if now.cores.is_empty() && now.is_confirmed && self.stored.is_some() {
+        if input.cores.is_empty() || !self.is_current || self.is_store_replaced(store)? {
+            self.fetch(store, input)?;
+            // A follower may maintain the store once its leader has compared its log with the
+            // archive. A standalone node must first do that comparison itself.
+            if input.cores.is_empty() && input.is_confirmed && self.stored.is_some() {
                 store.maintain(true)?;
             }
             return Ok((Need::Nothing, self.is_current));
         }
-        let draft = self.draft.get_or_insert_with(|| Draft::new(self.stored.as_ref(), now));
+        let draft = self.draft.get_or_insert_with(|| Draft::new(self.stored.as_ref(), input));
         let name = log_name(draft.head.catalogue.object);
         let mut has_more = self.unsent.is_some();
         if !has_more {
-            if self.inspection.enter(&mut draft.head.catalogue) {
-                draft.has_news = true;
+            if self.inspection.record_findings(&mut draft.head.catalogue) {
+                draft.is_catalogue_dirty = true;
                 self.wants_base |= !draft.head.catalogue.is_whole();
             }
-            draft.fill(files, now)?;
-            has_more = draft.is_full(now);
-            draft.head.catalogue.window_ms = now.policy.window_ms;
-            draft.has_news |= draft.head.catalogue.expire(now.policy.window_ms) > 0;
-            let is_due = draft.has_news || !draft.body.is_empty();
+            draft.fill(files, input)?;
+            has_more = draft.is_full(input);
+            draft.head.catalogue.window_ms = input.policy.window_ms;
+            draft.is_catalogue_dirty |= draft.head.catalogue.expire(input.policy.window_ms) > 0;
+            let is_due = draft.is_catalogue_dirty || !draft.body.is_empty();
             self.unsent = is_due.then(|| object::seal(&name, &draft.head, &draft.body));
         }
         if let Some(bytes) = &self.unsent {
             if !object::create(store, &name, bytes)? {
                 let number = draft.head.catalogue.object;
-                self.on_taken(store, number)?;
+                self.on_name_conflict(store, number)?;
                 self.reset();
                 return Ok((Need::Nothing, true));
             }
-            self.stamp = Some((name, bytes[..STAMP_BYTES].to_vec()));
-            self.written.count(&std::mem::take(&mut draft.body), bytes);
+            self.last_written = Some((name, bytes[..FINGERPRINT_BYTES].to_vec()));
+            self.written.record(&std::mem::take(&mut draft.body), bytes);
             let before = self.stored.replace(draft.head.catalogue.clone());
             self.is_swept &=
                 before.is_some_and(|before| before.bases == draft.head.catalogue.bases);
-            (self.unsent, draft.has_news) = (None, false);
+            (self.unsent, draft.is_catalogue_dirty) = (None, false);
             draft.head.cuts.clear();
             draft.head.catalogue.object += 1;
             store.maintain(false)?;
@@ -129,17 +136,18 @@ impl Archiver {
         if std::mem::take(&mut self.wants_base) {
             draft.bases.begin_whole();
         }
-        let need = draft.bases.step(store, files, &draft.head.catalogue, now)?;
+        let need = draft.bases.step(store, files, &draft.head.catalogue, input)?;
         has_more |= need == Need::Step;
-        if self.stamp.is_some() && !has_more && need == Need::Nothing {
-            has_more = self.maintain(store, now)?;
+        if self.last_written.is_some() && !has_more && need == Need::Nothing {
+            has_more = self.maintain(store, input)?;
         }
         Ok((need, has_more))
     }
 
     /// Fails if the listing hides a taken name, which the writer would try again without end.
-    pub(crate) fn on_taken(&mut self, store: &dyn ObjectStore, number: u64) -> Result<()> {
-        if self.taken.replace(number) == self.taken && Catalogue::newest_number(store)? < self.taken
+    pub(crate) fn on_name_conflict(&mut self, store: &dyn ObjectStore, number: u64) -> Result<()> {
+        if self.last_conflict.replace(number) == self.last_conflict
+            && Catalogue::newest_number(store)? < self.last_conflict
         {
             let name = log_name(number);
             return Err(format!("the store has {name} but does not list it: check its listings"));
@@ -148,44 +156,46 @@ impl Archiver {
     }
 
     /// Inspects and sweeps. Returns whether the catalogue needs a change.
-    pub(crate) fn maintain(&mut self, store: &dyn ObjectStore, now: &StepInput) -> Result<bool> {
+    pub(crate) fn maintain(&mut self, store: &dyn ObjectStore, input: &StepInput) -> Result<bool> {
         let Some(stored) = &self.stored else { return Ok(false) };
         store.maintain(self.inspection.is_due)?;
-        let inspects = self.inspection.is_due && !is_planted(Fault::ArchiveUninspected);
+        let inspects = self.inspection.is_due && !is_injected(Fault::ArchiveUninspected);
         if inspects && self.inspection.run(store, stored)? {
             return Ok(true);
         }
         if !self.is_swept {
-            self.is_swept = expiry::sweep(store, stored, now.unix_ms)? == expiry::Swept::All;
+            self.is_swept = expiry::sweep(store, stored, input.unix_ms)? == expiry::Swept::All;
         }
         Ok(false)
     }
 
-    pub(crate) fn keep(&mut self, newest: Catalogue) {
+    pub(crate) fn set_stored(&mut self, newest: Catalogue) {
         self.is_swept &= self.stored.as_ref().is_some_and(|before| before.bases == newest.bases);
         self.stored = Some(newest);
     }
 
     /// Detects a replaced store, such as an emptied or remounted directory.
-    fn is_other_store(&self, store: &dyn ObjectStore) -> Result<bool> {
-        let Some((name, stamp)) = &self.stamp else { return Ok(false) };
-        Ok(!store.get(name, Some(STAMP_BYTES as u64))?.is_some_and(|it| it.starts_with(stamp)))
+    fn is_store_replaced(&self, store: &dyn ObjectStore) -> Result<bool> {
+        let Some((name, prefix)) = &self.last_written else { return Ok(false) };
+        Ok(!store
+            .get(name, Some(FINGERPRINT_BYTES as u64))?
+            .is_some_and(|it| it.starts_with(prefix)))
     }
 
-    pub(crate) fn fetch(&mut self, store: &dyn ObjectStore, now: &StepInput) -> Result<()> {
+    pub(crate) fn fetch(&mut self, store: &dyn ObjectStore, input: &StepInput) -> Result<()> {
         self.reset();
-        self.stored = check_access(store, now)?;
-        self.is_current = !now.cores.is_empty();
+        self.stored = check_access(store, input)?;
+        self.is_current = !input.cores.is_empty();
         Ok(())
     }
 }
 
 /// Whether this node can read the archive, owns it, and can write to it. Returns its catalogue.
-pub fn check_access(store: &dyn ObjectStore, now: &StepInput) -> Result<Option<Catalogue>> {
+pub fn check_access(store: &dyn ObjectStore, input: &StepInput) -> Result<Option<Catalogue>> {
     let newest = Catalogue::fetch(store)?;
-    newest.iter().try_for_each(|newest| newest.check_owner(&now.owner()))?;
+    newest.iter().try_for_each(|newest| newest.check_owner(&input.owner()))?;
     // A follower probes too, so that it knows whether it could write as the leader.
-    let probes = !now.cores.is_empty() || newest.is_some();
+    let probes = !input.cores.is_empty() || newest.is_some();
     if probes && store.create(PROBE, b"")? && store.create(PROBE, b"")? {
         return Err("the store ignores If-None-Match, so it cannot keep two writers apart".into());
     }

@@ -2,8 +2,10 @@
 //! the last base's parts plus the entries since. Other shards upload a checkpoint.
 //!
 //! Invariant: each entry after a shard's image is in the base's first log object or a later one.
+//!
+//! An image is one shard's snapshot in a base. A cut is a restore point: one log index per shard.
 
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 
 use crate::Result;
 use crate::catalogue::{Base, Catalogue, Cut, Image, Point, base_name};
@@ -16,9 +18,9 @@ use crate::store::ObjectStore;
 #[derive(Default)]
 pub struct Bases {
     upload: Option<Upload>,
-    is_wanted: bool,
+    is_requested: bool,
     /// The images of the last base of this archiver.
-    last: Vec<Image>,
+    last_images: Vec<Image>,
     /// Per shard, the entries since the last upload began. `None` if over the size limit.
     increments: Vec<Option<Vec<u8>>>,
 }
@@ -30,13 +32,14 @@ pub enum Need {
     Nothing,
     Step,
     Checkpoint(u16),
+    /// The upload is complete, and awaits a cut (restore point) that covers it.
     Cut,
 }
 
 struct Upload {
     base: Base,
     /// By shard: the index that its image must reach, and its entries since the last base.
-    wanted: Vec<(u64, Option<Vec<u8>>)>,
+    targets: Vec<(u64, Option<Vec<u8>>)>,
     images: Vec<Image>,
     /// The checkpoint being uploaded.
     reader: Option<ImageReader>,
@@ -48,13 +51,14 @@ struct Upload {
 impl Bases {
     /// Requests a full base that reuses no earlier parts.
     pub fn begin_whole(&mut self) {
-        *self = Bases { is_wanted: true, ..Bases::default() };
+        *self = Bases { is_requested: true, ..Bases::default() };
     }
 
-    pub fn note_entry(&mut self, record: Record<'_>) {
-        let most = INCREMENTS_BYTES_MAX / self.increments.len().max(1);
+    /// Keeps an archived entry for the next incremental base.
+    pub fn record_entry(&mut self, record: Record<'_>) {
+        let bytes_max = INCREMENTS_BYTES_MAX / self.increments.len().max(1);
         let Some(increment) = self.increments.get_mut(usize::from(record.shard)) else { return };
-        increment.take_if(|body| body.len() + record.bytes.len() > most);
+        increment.take_if(|body| body.len() + record.bytes.len() > bytes_max);
         increment.iter_mut().for_each(|body| record.put(body));
     }
 
@@ -64,9 +68,9 @@ impl Bases {
             let reached =
                 upload.images.iter().zip(&cut.indexes).all(|(image, index)| image.index <= *index);
             upload.has_manifest && upload.unsent.is_none() && reached
-                || is_planted(Fault::BaseTooEarly)
+                || is_injected(Fault::BaseTooEarly)
         })?;
-        self.last = upload.images;
+        self.last_images = upload.images;
         Some(upload.base)
     }
 
@@ -76,18 +80,18 @@ impl Bases {
         store: &dyn ObjectStore,
         files: &mut dyn NodeFiles,
         next: &Catalogue,
-        now: &StepInput,
+        input: &StepInput,
     ) -> Result<Need> {
-        let is_due = next.is_base_due(now.policy.base_every_ms);
-        if std::mem::take(&mut self.is_wanted) || self.upload.is_none() && is_due {
-            let new = vec![Some(Vec::new()); now.shard_count];
+        let is_due = next.is_base_due(input.policy.base_every_ms);
+        if std::mem::take(&mut self.is_requested) || self.upload.is_none() && is_due {
+            let new = vec![Some(Vec::new()); input.shard_count];
             self.upload =
-                Some(Upload::new(next, now.nonce, std::mem::replace(&mut self.increments, new)));
+                Some(Upload::new(next, input.nonce, std::mem::replace(&mut self.increments, new)));
         }
         let Some(upload) = &mut self.upload else { return Ok(Need::Nothing) };
         if upload.unsent.is_none()
             && !upload.has_manifest
-            && let Some(shard) = upload.prepare(files, &self.last, now)?
+            && let Some(shard) = upload.prepare(files, &self.last_images, input)?
         {
             return Ok(Need::Checkpoint(shard));
         }
@@ -110,7 +114,7 @@ impl Upload {
         increments.resize(next.shards.len(), None);
         Upload {
             base: Base { name, first_object: next.object, bytes: 0, from: Point::default() },
-            wanted: next.shards.iter().map(|position| position.index).zip(increments).collect(),
+            targets: next.shards.iter().map(|position| position.index).zip(increments).collect(),
             images: Vec::new(),
             reader: None,
             part_count: 0,
@@ -123,25 +127,27 @@ impl Upload {
     fn prepare(
         &mut self,
         files: &mut dyn NodeFiles,
-        last: &[Image],
-        now: &StepInput,
+        last_images: &[Image],
+        input: &StepInput,
     ) -> Result<Option<u16>> {
         let (shard, mut body) =
             (self.images.len() - usize::from(self.reader.is_some()), Vec::new());
-        let Some((least, increment)) = self.wanted.get_mut(shard) else {
+        let Some((min_index, increment)) = self.targets.get_mut(shard) else {
             let name = self.base.manifest_name();
             let bytes = object::seal(&name, &self.images, &[]);
             (self.unsent, self.has_manifest) = (Some((name, bytes)), true);
             return Ok(None);
         };
-        if let Some((image, entries)) =
-            last.get(shard).zip(increment.take()).filter(|(image, entries)| pays(image, entries))
+        if let Some((image, entries)) = last_images
+            .get(shard)
+            .zip(increment.take())
+            .filter(|(image, entries)| is_increment_worthwhile(image, entries))
         {
             let increment_bytes = image.increment_bytes + entries.len() as u64;
-            self.images.push(Image { index: *least, increment_bytes, ..image.clone() });
+            self.images.push(Image { index: *min_index, increment_bytes, ..image.clone() });
             body = entries;
         } else if !self
-            .read_checkpoint(files, shard as u16, &mut body, now)
+            .read_checkpoint(files, shard as u16, &mut body, input)
             .inspect_err(|_| self.images.truncate(shard))?
         {
             return Ok(Some(shard as u16));
@@ -161,26 +167,26 @@ impl Upload {
         files: &mut dyn NodeFiles,
         shard: u16,
         body: &mut Vec<u8>,
-        now: &StepInput,
+        input: &StepInput,
     ) -> Result<bool> {
         let reader = match self.reader.take() {
             Some(reader) => reader,
             None => {
-                let wanted = (shard, &mut self.wanted[usize::from(shard)].0);
-                let Some((reader, image)) = ImageReader::open(files, wanted, body, now)? else {
+                let wanted = (shard, &mut self.targets[usize::from(shard)].0);
+                let Some((reader, image)) = ImageReader::open(files, wanted, body, input)? else {
                     return Ok(false);
                 };
                 self.images.push(image);
                 reader
             }
         };
-        self.reader = reader.read(body, now)?;
+        self.reader = reader.read(body, input)?;
         Ok(true)
     }
 }
 
 /// Entries are slower to restore than a checkpoint, so they may add half of its size.
-fn pays(image: &Image, entries: &[u8]) -> bool {
+fn is_increment_worthwhile(image: &Image, entries: &[u8]) -> bool {
     image.increment_bytes + entries.len() as u64 <= image.payload_bytes / 2
         && image.parts.len() <= image.payload_bytes as usize / OBJECT_BYTES + INCREMENTS_MAX
 }

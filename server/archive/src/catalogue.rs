@@ -1,7 +1,10 @@
-//! Headers of log objects, and manifests. See the crate docs for terms, `FORMAT.md` for fields.
+//! Headers of log objects, and manifests. `FORMAT.md` describes the fields.
+//!
+//! Each header holds the catalogue: the archive's list of bases (snapshots) and restorable ranges.
+//! A cut is a consistent restore point across all shards, and a mark is a named cut.
 
 use engine::effect::cut::CutEffect;
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use serde::{Deserialize, Serialize};
 
 use crate::Result;
@@ -51,6 +54,7 @@ pub struct Request {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position {
     pub index: u64,
+    /// Index and checksum of the last entry with changes, to detect a diverged log.
     pub last: (u64, u32),
 }
 
@@ -70,6 +74,7 @@ pub struct Point {
     pub number: u64,
     pub object: u64,
     pub time_ms: i64,
+    /// The archive's age at this cut. Unlike `time_ms` it never goes back, so retention uses it.
     pub age_ms: u64,
 }
 
@@ -107,6 +112,7 @@ pub struct Image {
 
 pub const LOG_PREFIX: &str = "log/";
 
+/// The number is inverted, so that an ascending listing begins with the newest object.
 pub fn log_name(number: u64) -> String {
     format!("{LOG_PREFIX}{:016x}", !number)
 }
@@ -122,30 +128,32 @@ impl Head {
     }
 
     pub(crate) fn checked(self, number: u64) -> Result<Head> {
-        match self.catalogue.object == number && self.is_sound() {
+        match self.catalogue.object == number && self.is_valid() {
             true => Ok(self),
             false => Err(format!("invalid numbers in the header of {}", log_name(number))),
         }
     }
 
     /// Validates the numbers, which drive readers' loops, the writer's arithmetic and deletions.
-    fn is_sound(&self) -> bool {
+    fn is_valid(&self) -> bool {
         let Catalogue { object, shards, last_cut, ranges, bases, marks, request, .. } =
             &self.catalogue;
-        let fits = |point: Point| {
+        let is_in_bounds = |point: Point| {
             let largest = point.number.max(point.age_ms).max(point.time_ms.unsigned_abs());
             point.object <= *object && largest <= NUMBER_MAX
         };
         *object <= NUMBER_MAX
             && shards.iter().all(|shard| shard.index <= NUMBER_MAX)
-            && self.cuts.iter().chain(last_cut).all(|cut| fits(cut.point))
-            && ranges.iter().all(|range| fits(range.first) && fits(range.last))
+            && self.cuts.iter().chain(last_cut).all(|cut| is_in_bounds(cut.point))
+            && ranges.iter().all(|range| is_in_bounds(range.first) && is_in_bounds(range.last))
             && request
                 .iter()
                 .all(|it| it.first_object <= *object && it.indexes.len() == shards.len())
-            && marks.iter().all(|(_, point)| fits(*point))
+            && marks.iter().all(|(_, point)| is_in_bounds(*point))
             && bases.is_sorted_by_key(|base| base.from.number)
-            && bases.iter().all(|base| fits(base.from) && base.first_object <= base.from.object)
+            && bases
+                .iter()
+                .all(|base| is_in_bounds(base.from) && base.first_object <= base.from.object)
     }
 }
 
@@ -212,7 +220,8 @@ impl Catalogue {
     pub fn restorable(&self) -> Vec<Range> {
         let mut ranges = self.ranges.clone();
         for (from, until) in self.damaged_spans() {
-            // The cut before a base is not in the catalogue, but it serves up to the base's time.
+            // The catalogue does not list the last cut before a base. That cut serves all times up
+            // to the base's, so the range ends 1 ms before the base.
             let last = Point { time_ms: from.time_ms - 1, ..from };
             let split = |range: Range| {
                 let before = match range.last.number < from.number {
@@ -246,12 +255,12 @@ impl Catalogue {
     }
 
     pub fn check_owner(&self, owner: &Owner) -> Result<()> {
-        let own = (&format!("{:032x}", owner.cluster), owner.shard_count);
-        if (&self.cluster, self.shards.len()) != own {
+        let expected = (&format!("{:032x}", owner.cluster), owner.shard_count);
+        if (&self.cluster, self.shards.len()) != expected {
             return Err("the archive belongs to other data. Give --archive a new prefix".into());
         }
         let is_of_original = !owner.copy_id.is_empty() && owner.copy_id != self.copy_id;
-        if is_of_original && !is_planted(Fault::CopyContinuesArchive) {
+        if is_of_original && !is_injected(Fault::CopyContinuesArchive) {
             return Err("the data directory is a copy, and the archive belongs to its original. \
                         Give --archive a new prefix. If the original is gone for good, stop this \
                         server and run quoring-ctl moved"
@@ -267,9 +276,9 @@ impl Catalogue {
 
     /// Advances each shard's position to `other`'s, if that is ahead.
     pub(crate) fn advance_to(&mut self, other: &Catalogue) {
-        for (own, other) in self.shards.iter_mut().zip(&other.shards) {
-            if other.index > own.index {
-                *own = *other;
+        for (position, other) in self.shards.iter_mut().zip(&other.shards) {
+            if other.index > position.index {
+                *position = *other;
             }
         }
     }
@@ -285,19 +294,20 @@ impl Catalogue {
     pub(crate) fn add_cut(&mut self, cut: &Cut, base: Option<Base>) {
         let point = cut.point;
         self.last_cut = Some(cut.clone());
-        let is_whole = self.is_whole();
+        let is_restorable = self.is_whole();
         self.flushes.on_cut(
             (point.number, point.time_ms),
             (&cut.indexes, &cut.keys),
             cut.is_spread,
-            is_whole,
+            is_restorable,
         );
-        if !is_whole && base.is_none() {
+        if !is_restorable && base.is_none() {
             return;
         }
         self.bases.extend(base.map(|base| Base { from: point, ..base }));
-        let goes_back = self.ranges.last().is_some_and(|range| point.time_ms < range.last.time_ms);
-        if goes_back && !is_planted(Fault::TimeGoesBack) {
+        let clock_went_back =
+            self.ranges.last().is_some_and(|range| point.time_ms < range.last.time_ms);
+        if clock_went_back && !is_injected(Fault::TimeGoesBack) {
             self.end_range(End::Clock);
         }
         match self.ranges.last_mut().filter(|range| range.end == End::Open) {

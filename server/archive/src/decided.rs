@@ -2,10 +2,13 @@
 //!
 //! Invariant: if records may be missing, all undecided entries are dropped. That can cause a gap,
 //! but never a wrong entry.
+//!
+//! A committed entry can still be cancelled by a later void record, if its cross-shard transaction
+//! aborts. A decided entry cannot.
 
 use std::collections::VecDeque;
 
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use replication::log::record::{RecordHeader, RecordKind};
 use replication::release::resolve::Content;
 
@@ -15,29 +18,37 @@ use crate::Result;
 pub struct Entries {
     /// Index and effects. An index that is skipped is not in this log.
     pub decided: VecDeque<(u64, Vec<u8>)>,
-    open: VecDeque<Open>,
+    undecided: VecDeque<UndecidedEntry>,
     fragments: Option<Vec<u8>>,
     incarnation: u64,
 }
 
-struct Open {
+struct UndecidedEntry {
     index: u64,
     effects: Vec<u8>,
     voids_from: Option<u64>,
 }
 
 impl Entries {
-    pub fn forget_open(&mut self) {
-        self.open.clear();
+    /// Drops the undecided entries, and any partly read one.
+    pub fn drop_undecided(&mut self) {
+        self.undecided.clear();
         self.fragments = None;
     }
 
-    pub fn take(&mut self, header: &RecordHeader, payload: &[u8], is_grouped: bool) -> Result<()> {
+    /// Adds the shard's next log record. `is_grouped`: the node belongs to a cluster.
+    pub fn add_record(
+        &mut self,
+        header: &RecordHeader,
+        payload: &[u8],
+        is_grouped: bool,
+    ) -> Result<()> {
         let RecordHeader { kind, shard, index, fragment, participants, .. } = *header;
-        // In a cluster every start logs the shard's vote, so a skipped incarnation is a hole.
+        // The incarnation counts the node's starts. In a cluster every start logs the shard's vote,
+        // so a skipped incarnation means that records are missing.
         let before = std::mem::replace(&mut self.incarnation, header.incarnation.0);
         if kind == RecordKind::Base || is_grouped && self.incarnation > before + 1 {
-            self.forget_open();
+            self.drop_undecided();
         }
         if !kind.is_entry() {
             return Ok(());
@@ -45,7 +56,7 @@ impl Entries {
         if fragment.first {
             self.fragments = Some(Vec::new());
         }
-        self.fragments.iter_mut().for_each(|whole| whole.extend_from_slice(payload));
+        self.fragments.iter_mut().for_each(|buffer| buffer.extend_from_slice(payload));
         let Some(mut effects) = self.fragments.take_if(|_| fragment.last) else { return Ok(()) };
         let (len, voids_from) = match Content::decode(kind, participants, (shard, index), &effects)?
         {
@@ -54,27 +65,28 @@ impl Entries {
             _ => (0, None),
         };
         effects.drain(..effects.len() - len);
-        while self.open.back().is_some_and(|last| last.index + 1 != index.0) {
-            self.open.pop_back();
+        while self.undecided.back().is_some_and(|last| last.index + 1 != index.0) {
+            self.undecided.pop_back();
         }
-        self.open.push_back(Open { index: index.0, effects, voids_from });
-        self.decide(if is_planted(Fault::ArchivesUndecided) { index.0 } else { header.decided.0 });
+        self.undecided.push_back(UndecidedEntry { index: index.0, effects, voids_from });
+        self.decide(if is_injected(Fault::ArchivesUndecided) { index.0 } else { header.decided.0 });
         Ok(())
     }
 
     /// A void record cancels earlier entries only once it is decided itself.
     pub fn decide(&mut self, through: u64) {
-        if self.open.back().is_none_or(|last| last.index < through) {
+        if self.undecided.back().is_none_or(|last| last.index < through) {
             return;
         }
-        let count = self.open.partition_point(|open| open.index <= through);
+        let count = self.undecided.partition_point(|entry| entry.index <= through);
         let mut voided_from = u64::MAX;
-        for open in self.open.range_mut(..count).rev() {
-            voided_from = voided_from.min(open.voids_from.unwrap_or(u64::MAX));
-            if open.index >= voided_from {
-                open.effects.clear();
+        for entry in self.undecided.range_mut(..count).rev() {
+            voided_from = voided_from.min(entry.voids_from.unwrap_or(u64::MAX));
+            if entry.index >= voided_from {
+                entry.effects.clear();
             }
         }
-        self.decided.extend(self.open.drain(..count).map(|open| (open.index, open.effects)));
+        self.decided
+            .extend(self.undecided.drain(..count).map(|entry| (entry.index, entry.effects)));
     }
 }

@@ -1,10 +1,13 @@
 //! The next log object, filled from the logs of all cores.
 //!
 //! Invariant: a cut (restore point) is added only after all entries that it covers.
+//!
+//! Only decided entries are added: those that no failover or aborted transaction can undo. With a
+//! single leader, a cut is an entry of shard 0 that names one log index per shard.
 
 use crc32c::crc32c;
 use engine::effect::cut::CutEffect;
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use replication::log::record::RecordKind;
 
 use crate::Result;
@@ -24,53 +27,53 @@ pub struct Draft {
     pub head: Head,
     pub body: Vec<u8>,
     /// The catalogue changed, so write the object even without entries.
-    pub has_news: bool,
+    pub is_catalogue_dirty: bool,
     /// Entries were skipped. With spread leaders, the next header must record the gap.
     pub has_gap: bool,
     pub bases: Bases,
     tails: Vec<Tail>,
     entries: Vec<Entries>,
     /// The next cut in shard 0, waiting for the other shards' entries up to it.
-    awaited: Option<CutEffect>,
-    has_other_history: bool,
+    pending_cut: Option<CutEffect>,
+    has_diverged: bool,
 }
 
 impl Draft {
-    pub fn new(stored: Option<&Catalogue>, now: &StepInput) -> Draft {
+    pub fn new(stored: Option<&Catalogue>, input: &StepInput) -> Draft {
         let catalogue = match stored {
             Some(stored) => {
                 Catalogue { object: stored.object + 1, request: None, ..stored.clone() }
             }
             None => Catalogue {
-                cluster: format!("{:032x}", now.cluster),
-                parent: now.policy.parent.clone(),
-                copy_id: now.policy.copy_id.clone(),
-                shards: vec![Position::default(); now.shard_count],
+                cluster: format!("{:032x}", input.cluster),
+                parent: input.policy.parent.clone(),
+                copy_id: input.policy.copy_id.clone(),
+                shards: vec![Position::default(); input.shard_count],
                 ..Catalogue::default()
             },
         };
         let mut draft = Draft {
             // A leader's log is never behind its own archive.
-            has_other_history: now
-                .points()
-                .any(|(shard, point)| point < catalogue.shards[shard].index),
+            has_diverged: input
+                .decided_indexes()
+                .any(|(shard, decided_index)| decided_index < catalogue.shards[shard].index),
             head: Head { cuts: Vec::new(), catalogue },
             body: Vec::new(),
-            has_news: false,
+            is_catalogue_dirty: false,
             has_gap: false,
             bases: Bases::default(),
-            tails: now.cores.iter().map(|view| Tail::new(view, &now.keyring)).collect(),
-            entries: (0..now.shard_count).map(|_| Entries::default()).collect(),
-            awaited: None,
+            tails: input.cores.iter().map(|view| Tail::new(view, &input.keyring)).collect(),
+            entries: (0..input.shard_count).map(|_| Entries::default()).collect(),
+            pending_cut: None,
         };
         if stored.is_none() {
-            draft.skip_to_present(now);
+            draft.skip_to_present(input);
         }
         draft
     }
 
-    pub fn is_full(&self, now: &StepInput) -> bool {
-        self.body.len() >= now.policy.object_bytes || self.head.cuts.len() >= OBJECT_CUTS_MAX
+    pub fn is_full(&self, input: &StepInput) -> bool {
+        self.body.len() >= input.policy.object_bytes || self.head.cuts.len() >= OBJECT_CUTS_MAX
     }
 
     /// Entries that other nodes have stored are left out.
@@ -79,31 +82,31 @@ impl Draft {
     }
 
     /// Reads until the object is full or the logs end. Logs that the next cut needs come first.
-    pub fn fill(&mut self, files: &mut dyn NodeFiles, now: &StepInput) -> Result<()> {
-        for (tail, view) in self.tails.iter_mut().zip(&now.cores) {
+    pub fn fill(&mut self, files: &mut dyn NodeFiles, input: &StepInput) -> Result<()> {
+        for (tail, view) in self.tails.iter_mut().zip(&input.cores) {
             tail.refresh(files, view)?;
         }
         let mut unread: Vec<&CoreView> =
-            now.cores.iter().filter(|it| !it.points.is_empty()).collect();
-        while !self.is_full(now) && !self.has_other_history {
+            input.cores.iter().filter(|it| !it.points.is_empty()).collect();
+        while !self.is_full(input) && !self.has_diverged {
             let is_wanted = |view: &&CoreView| {
-                let lags = |&(shard, _): &(u16, u64)| self.lags(shard.into());
-                self.awaited.is_none() || view.points.iter().any(lags)
+                let lags = |&(shard, _): &(u16, u64)| self.is_behind_cut(shard.into());
+                self.pending_cut.is_none() || view.points.iter().any(lags)
             };
             let Some(at) = unread.iter().position(is_wanted) else { break };
-            if !self.read_record(files, unread[at], now)? {
+            if !self.read_record(files, unread[at], input)? {
                 unread.remove(at);
             }
-            if !(1..now.shard_count).any(|shard| self.lags(shard)) {
-                self.awaited = None;
-                self.add_decided(0, now);
+            if !(1..input.shard_count).any(|shard| self.is_behind_cut(shard)) {
+                self.pending_cut = None;
+                self.add_decided(0, input);
             }
         }
-        if self.has_other_history { Err(OTHER_HISTORY.into()) } else { Ok(()) }
+        if self.has_diverged { Err(OTHER_HISTORY.into()) } else { Ok(()) }
     }
 
-    fn lags(&self, shard: usize) -> bool {
-        let wanted = self.awaited.as_ref().and_then(|cut| cut.indexes.get(shard));
+    fn is_behind_cut(&self, shard: usize) -> bool {
+        let wanted = self.pending_cut.as_ref().and_then(|cut| cut.indexes.get(shard));
         wanted.is_some_and(|index| self.head.catalogue.shards[shard].index < *index)
     }
 
@@ -112,65 +115,66 @@ impl Draft {
         &mut self,
         files: &mut dyn NodeFiles,
         view: &CoreView,
-        now: &StepInput,
+        input: &StepInput,
     ) -> Result<bool> {
-        let own = view.points.iter().map(|&(shard, point)| (usize::from(shard), point));
+        let led_shards =
+            view.points.iter().map(|&(shard, decided_index)| (usize::from(shard), decided_index));
         let tail = &mut self.tails[usize::from(view.log.core)];
         let Some(Found { header, payload, follows_hole }) = tail.next(files, view)? else {
             let has_all = tail.lsn() >= view.appended;
-            for (shard, point) in own.filter(|_| has_all) {
-                self.entries[shard].decide(point);
-                self.add_decided(shard, now);
+            for (shard, decided_index) in led_shards.filter(|_| has_all) {
+                self.entries[shard].decide(decided_index);
+                self.add_decided(shard, input);
                 if self.entries[shard].decided.is_empty()
-                    && self.head.catalogue.shards[shard].index < point
+                    && self.head.catalogue.shards[shard].index < decided_index
                 {
-                    self.skip_to_present(now);
+                    self.skip_to_present(input);
                 }
             }
             return Ok(false);
         };
         if follows_hole {
-            own.clone().for_each(|(shard, _)| self.entries[shard].forget_open());
+            led_shards.clone().for_each(|(shard, _)| self.entries[shard].drop_undecided());
         }
         let shard = usize::from(header.shard.0);
-        let is_of_shard = header.kind.has_index() || header.kind == RecordKind::Vote;
-        if is_of_shard && own.into_iter().any(|(one, _)| one == shard) {
-            self.entries[shard].take(&header, payload, now.is_grouped)?;
-            self.add_decided(shard, now);
+        let is_shard_record = header.kind.has_index() || header.kind == RecordKind::Vote;
+        if is_shard_record && led_shards.into_iter().any(|(led, _)| led == shard) {
+            self.entries[shard].add_record(&header, payload, input.is_grouped)?;
+            self.add_decided(shard, input);
         }
         Ok(true)
     }
 
-    fn add_decided(&mut self, shard: usize, now: &StepInput) {
-        while (shard > 0 || self.awaited.is_none())
+    fn add_decided(&mut self, shard: usize, input: &StepInput) {
+        while (shard > 0 || self.pending_cut.is_none())
             && let Some((index, effects)) = self.entries[shard].decided.pop_front()
         {
             if index > self.head.catalogue.shards[shard].index + 1 {
-                self.skip_to_present(now);
+                self.skip_to_present(input);
             }
             if index <= self.head.catalogue.shards[shard].index {
-                self.has_other_history |= self.contradicts(shard, index, &effects);
+                self.has_diverged |= self.contradicts(shard, index, &effects);
                 continue;
             }
-            let mut changes = !effects.is_empty();
+            let mut has_changes = !effects.is_empty();
             // With spread leaders, ignore cuts logged before the switch.
             if let Some((cut, has_more)) =
-                CutEffect::of_entry(&effects).filter(|_| now.share.is_none())
+                CutEffect::of_entry(&effects).filter(|_| input.share.is_none())
             {
-                (self.awaited, changes) = (Some(cut.clone()), has_more);
-                if (1..now.shard_count).any(|other| self.lags(other)) {
+                (self.pending_cut, has_changes) = (Some(cut.clone()), has_more);
+                if (1..input.shard_count).any(|other| self.is_behind_cut(other)) {
                     return self.entries[shard].decided.push_front((index, effects));
                 }
                 self.add_cut(cut);
             }
             let position = &mut self.head.catalogue.shards[shard];
             position.index = index;
-            if changes {
+            if has_changes {
                 position.last = (index, crc32c(&effects));
                 let record =
                     Record { kind: Kind::Entry, shard: shard as u16, index, bytes: &effects };
                 record.put(&mut self.body);
-                self.bases.note_entry(record);
+                self.bases.record_entry(record);
                 self.head.catalogue.flushes.on_entry(record.shard, index, &effects);
             }
         }
@@ -183,9 +187,9 @@ impl Draft {
         let cut = last_cut.as_ref().filter(|cut| {
             shard == 0 && !cut.is_spread && cut.indexes.first() == Some(&(index - 1))
         });
-        let own_time_ms = || CutEffect::of_entry(effects).map(|(own, _)| own.time_ms);
+        let logged_time_ms = || CutEffect::of_entry(effects).map(|(logged, _)| logged.time_ms);
         index == last_index && crc32c(effects) != checksum
-            || cut.is_some_and(|cut| own_time_ms() != Some(cut.point.time_ms))
+            || cut.is_some_and(|cut| logged_time_ms() != Some(cut.point.time_ms))
     }
 
     fn add_cut(&mut self, effect: CutEffect) {
@@ -193,19 +197,19 @@ impl Draft {
         let cut = catalogue.next_cut(effect);
         catalogue.add_cut(&cut, self.bases.take_finished(&cut));
         self.head.cuts.push(cut);
-        (self.awaited, self.has_news) = (None, true);
+        (self.pending_cut, self.is_catalogue_dirty) = (None, true);
     }
 
     /// Skips entries that no local log has. Later cuts are restorable only with a new base.
-    fn skip_to_present(&mut self, now: &StepInput) {
-        for (shard, point) in now.points() {
+    fn skip_to_present(&mut self, input: &StepInput) {
+        for (shard, decided_index) in input.decided_indexes() {
             let position = &mut self.head.catalogue.shards[shard];
-            position.index = position.index.max(point);
+            position.index = position.index.max(decided_index);
         }
-        if !is_planted(Fault::GapUnrecorded) {
+        if !is_injected(Fault::GapUnrecorded) {
             self.head.catalogue.end_range(End::Gap);
             self.has_gap = true;
         }
-        (self.bases, self.awaited, self.has_news) = (Bases::default(), None, true);
+        (self.bases, self.pending_cut, self.is_catalogue_dirty) = (Bases::default(), None, true);
     }
 }

@@ -52,10 +52,10 @@ pub fn sweep(store: &dyn ObjectStore, stored: &Catalogue, unix_ms: i64) -> Resul
     let (Some(oldest), Some(newest)) = (stored.bases.first(), stored.bases.last()) else {
         return Ok(Swept::All);
     };
-    let mut needless = Vec::new();
+    let mut obsolete = Vec::new();
     for name in store.list(HOLDS, "", usize::MAX)? {
         match parse_hold(&name) {
-            Some((end_ms, _)) if end_ms < unix_ms => needless.push(name),
+            Some((end_ms, _)) if end_ms < unix_ms => obsolete.push(name),
             Some((_, first_object)) if first_object < oldest.first_object => {
                 return Ok(Swept::Held);
             }
@@ -65,24 +65,24 @@ pub fn sweep(store: &dyn ObjectStore, stored: &Catalogue, unix_ms: i64) -> Resul
     let older = store.list(LOG_PREFIX, &log_name(oldest.first_object), DELETIONS_PER_STEP_MAX)?;
     let is_older =
         |name: &String| log_number(name).is_some_and(|number| number < oldest.first_object);
-    needless.extend(older.into_iter().filter(is_older));
-    if needless.is_empty() {
+    obsolete.extend(older.into_iter().filter(is_older));
+    if obsolete.is_empty() {
         let mut needed: BTreeSet<String> = stored.bases.iter().map(Base::manifest_name).collect();
-        needless = store.list("base/", "", usize::MAX)?;
+        obsolete = store.list("base/", "", usize::MAX)?;
         for base in &stored.bases {
             match fetch_images(store, base)? {
                 Ok(images) => needed.extend(images.into_iter().flat_map(|image| image.parts)),
                 // The manifest may be recovered, and may name parts of any earlier base.
-                Err(_) => needless.retain(|name| first_object_of(name) > Some(base.first_object)),
+                Err(_) => obsolete.retain(|name| first_object_of(name) > Some(base.first_object)),
             }
         }
         // Keep uploads in progress, which began after the newest base.
-        let is_over =
+        let is_upload_finished =
             |name: &str| first_object_of(name).is_some_and(|first| first <= newest.first_object);
-        needless.retain(|name| is_over(name) && !needed.contains(name));
+        obsolete.retain(|name| is_upload_finished(name) && !needed.contains(name));
     }
-    needless.iter().take(DELETIONS_PER_STEP_MAX).try_for_each(|name| store.delete(name))?;
-    Ok(if needless.is_empty() { Swept::All } else { Swept::Some })
+    obsolete.iter().take(DELETIONS_PER_STEP_MAX).try_for_each(|name| store.delete(name))?;
+    Ok(if obsolete.is_empty() { Swept::All } else { Swept::Some })
 }
 
 fn parse_hold(name: &str) -> Option<(i64, u64)> {

@@ -1,4 +1,7 @@
 //! The catalogue's record of FLUSHALL and FLUSHDB, so that they can be found and undone.
+//!
+//! A cut is a restore point. With spread leaders (a leader per shard), one flush may span several
+//! cuts.
 
 use engine::effect::decode::{Change, Decoder};
 use serde::{Deserialize, Serialize};
@@ -81,7 +84,8 @@ impl Flushes {
             (flush.before, flush.databases) = (first.before, first.databases | databases);
             shards.append(&mut self.last_shards);
         }
-        // A flush leaves no trace in an empty shard.
+        // Flushing an empty shard logs nothing, so empty shards count as covered. With a single
+        // leader, one flush covers all shards.
         let covered = (0..=u16::MAX).zip(keys).filter(|(_, keys)| **keys == 0 || !is_spread);
         shards.extend(covered.map(|(shard, _)| shard));
         shards.sort_unstable();

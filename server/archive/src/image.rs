@@ -1,4 +1,4 @@
-//! Verifies a shard's checkpoint and converts it to the records of a base.
+//! Verifies a shard's checkpoint and converts it to the records of a base backup.
 
 use replication::checkpoint::CheckpointReader;
 use replication::ids::{Index, ShardId};
@@ -14,22 +14,24 @@ pub struct ImageReader {
 }
 
 impl ImageReader {
-    /// Writes the first record to `body`. `None` if no checkpoint reaches index `least`. Raises
-    /// `least` past the opened checkpoint, so that a corrupt file is not retried.
+    /// Writes the first record to `body`. `None` if no checkpoint reaches `min_index`. Raises
+    /// `min_index` past the opened checkpoint, so that a corrupt file is not retried.
     pub fn open(
         files: &mut dyn NodeFiles,
-        (shard, least): (u16, &mut u64),
+        (shard, min_index): (u16, &mut u64),
         body: &mut Vec<u8>,
-        now: &StepInput,
+        input: &StepInput,
     ) -> Result<Option<(ImageReader, Image)>> {
-        let Some((Index(index), file)) = files.open_checkpoint(ShardId(shard), Index(*least))?
+        let Some((Index(index), file)) =
+            files.open_checkpoint(ShardId(shard), Index(*min_index))?
         else {
             return Ok(None);
         };
-        *least = index + 1;
-        let reader = CheckpointReader::open(file, &now.keyring).map_err(|it| damage(shard, it))?;
+        *min_index = index + 1;
+        let reader =
+            CheckpointReader::open(file, &input.keyring).map_err(|it| damage(shard, it))?;
         let summary = reader.summary();
-        // The shard has moved away since the cores were asked.
+        // Vacant: the shard has moved to other nodes since the step began, so the file has no data.
         if summary.group.members.is_vacant {
             return Ok(None);
         }
@@ -39,9 +41,9 @@ impl ImageReader {
     }
 
     /// Fills the body of a part. `None` at the checkpoint's end.
-    pub fn read(mut self, body: &mut Vec<u8>, now: &StepInput) -> Result<Option<ImageReader>> {
+    pub fn read(mut self, body: &mut Vec<u8>, input: &StepInput) -> Result<Option<ImageReader>> {
         let (shard, Index(index)) = (self.shard, self.reader.summary().identity.index);
-        while body.len() < now.policy.object_bytes {
+        while body.len() < input.policy.object_bytes {
             match self.reader.next_payload().map_err(|it| damage(shard, it))? {
                 Some(bytes) => Record { kind: Kind::Block, shard, index, bytes }.put(body),
                 None => return Ok(None),

@@ -1,4 +1,5 @@
-//! The check that a base and its log objects are still in the store. It reads only the manifest.
+//! Checks that a base (full backup) and its log objects are still in the store. It reads only the
+//! base's manifest, and finds the other objects by listing.
 
 use std::collections::BTreeSet;
 
@@ -23,8 +24,9 @@ impl Inspection {
     pub(crate) fn run(&mut self, store: &dyn ObjectStore, stored: &Catalogue) -> Result<bool> {
         let Some(newest) = stored.bases.len().checked_sub(1) else { return Ok(false) };
         self.findings.clear();
-        for place in self.round.checked_rem(newest).into_iter().chain([newest]) {
-            let (name, fault) = (&stored.bases[place].name, find_missing(store, stored, place)?);
+        for base_index in self.round.checked_rem(newest).into_iter().chain([newest]) {
+            let (name, fault) =
+                (&stored.bases[base_index].name, find_missing(store, stored, base_index)?);
             if fault.is_some() != stored.damaged.contains(name) {
                 self.findings.push((name.clone(), fault.is_some()));
                 self.last_fault = fault.or(self.last_fault.take());
@@ -35,7 +37,7 @@ impl Inspection {
     }
 
     /// Records the findings. Returns whether they change the catalogue.
-    pub(crate) fn enter(&self, catalogue: &mut Catalogue) -> bool {
+    pub(crate) fn record_findings(&self, catalogue: &mut Catalogue) -> bool {
         let is_damaged = |name: &String| {
             let found = self.findings.iter().find(|(base, _)| base == name);
             found.map_or(catalogue.damaged.contains(name), |(_, is_damaged)| *is_damaged)
@@ -46,19 +48,20 @@ impl Inspection {
     }
 }
 
-/// Describes the first missing object needed to restore from base number `place`.
+/// Describes the first missing object needed to restore from the base at `base_index`.
 pub fn find_missing(
     store: &dyn ObjectStore,
     catalogue: &Catalogue,
-    place: usize,
+    base_index: usize,
 ) -> Result<Option<String>> {
-    let base = &catalogue.bases[place];
+    let base = &catalogue.bases[base_index];
     let parts: Vec<String> = match fetch_images(store, base)? {
         Ok(images) => images.into_iter().flat_map(|image| image.parts).collect(),
         Err(fault) => return Ok(Some(fault)),
     };
     let stored = BTreeSet::from_iter(store.list("base/", "", usize::MAX)?);
-    let last = catalogue.bases.get(place + 1).map_or(catalogue.object, |next| next.from.object);
+    let last =
+        catalogue.bases.get(base_index + 1).map_or(catalogue.object, |next| next.from.object);
     let missing = match parts.into_iter().find(|part| !stored.contains(part)) {
         None => find_missing_log(store, base.first_object, last)?,
         part => part,

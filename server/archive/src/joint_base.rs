@@ -17,7 +17,7 @@ use crate::store::ObjectStore;
 pub struct JointBase {
     pub request: Request,
     /// By shard: the index that its checkpoint must reach.
-    least: Vec<u64>,
+    min_indexes: Vec<u64>,
     upload: Option<(ImageReader, Upload)>,
     unsent: VecDeque<(String, Vec<u8>)>,
     /// The base and its image indexes, once the manifest is stored.
@@ -33,8 +33,8 @@ struct Upload {
 
 impl JointBase {
     pub fn new(request: &Request) -> JointBase {
-        let (request, least) = (request.clone(), request.indexes.clone());
-        JointBase { request, least, upload: None, unsent: VecDeque::new(), finished: None }
+        let (request, min_indexes) = (request.clone(), request.indexes.clone());
+        JointBase { request, min_indexes, upload: None, unsent: VecDeque::new(), finished: None }
     }
 
     /// The base, if it is fully stored and no image is newer than `cut`.
@@ -48,29 +48,33 @@ impl JointBase {
         &mut self,
         store: &dyn ObjectStore,
         files: &mut dyn NodeFiles,
-        now: &StepInput,
-        is_first: bool,
+        input: &StepInput,
+        leads_first_shard: bool,
     ) -> Result<Need> {
         if self.unsent.is_empty() {
             let mut body = Vec::new();
             let (reader, upload) = match self.upload.take() {
-                Some(under_way) => under_way,
+                Some(in_progress) => in_progress,
                 None => {
-                    let stored = self.stored_shards(store, now)?;
-                    let mut own = now.points().map(|(shard, _)| shard);
-                    let Some(place) = own.find(|shard| !stored.contains(shard)) else {
-                        let joins = is_first && stored.len() == now.shard_count;
-                        return if joins { self.join(store, now) } else { Ok(Need::Nothing) };
+                    let stored = self.stored_shards(store, input)?;
+                    let mut led_shards = input.decided_indexes().map(|(shard, _)| shard);
+                    let Some(next_shard) = led_shards.find(|shard| !stored.contains(shard)) else {
+                        let can_finish = leads_first_shard && stored.len() == input.shard_count;
+                        return if can_finish {
+                            self.write_manifest(store, input)
+                        } else {
+                            Ok(Need::Nothing)
+                        };
                     };
-                    let wanted = (place as u16, &mut self.least[place]);
-                    let Some((reader, image)) = ImageReader::open(files, wanted, &mut body, now)?
+                    let wanted = (next_shard as u16, &mut self.min_indexes[next_shard]);
+                    let Some((reader, image)) = ImageReader::open(files, wanted, &mut body, input)?
                     else {
-                        return Ok(Need::Checkpoint(place as u16));
+                        return Ok(Need::Checkpoint(next_shard as u16));
                     };
-                    (reader, Upload { image, stored_bytes: 0, nonce: now.nonce })
+                    (reader, Upload { image, stored_bytes: 0, nonce: input.nonce })
                 }
             };
-            self.prepare_part(reader, upload, body, now)?;
+            self.prepare_part(reader, upload, body, input)?;
         }
         while let Some((name, bytes)) = self.unsent.front() {
             // If two leaders upload a shard, the first image wins.
@@ -85,10 +89,10 @@ impl JointBase {
         reader: ImageReader,
         mut upload: Upload,
         mut body: Vec<u8>,
-        now: &StepInput,
+        input: &StepInput,
     ) -> Result<()> {
         let shard = reader.shard;
-        let rest = reader.read(&mut body, now)?;
+        let rest = reader.read(&mut body, input)?;
         if !body.is_empty() {
             let (base, number) = (self.request.base_name(), upload.image.parts.len());
             let name = format!("{base}/{shard:05}-{:016x}-{number:06}", upload.nonce);
@@ -110,17 +114,18 @@ impl JointBase {
         format!("{}/image-", self.request.base_name())
     }
 
-    fn stored_shards(&self, store: &dyn ObjectStore, now: &StepInput) -> Result<BTreeSet<usize>> {
+    fn stored_shards(&self, store: &dyn ObjectStore, input: &StepInput) -> Result<BTreeSet<usize>> {
         let (folder, prefix) = (self.request.base_name() + "/", self.image_prefix());
         let names = store.list(&folder, &prefix, usize::MAX)?;
         let shards = names.iter().filter_map(|name| name.strip_prefix(&prefix)?.parse().ok());
-        Ok(shards.filter(|shard| *shard < now.shard_count).collect())
+        Ok(shards.filter(|shard| *shard < input.shard_count).collect())
     }
 
-    fn join(&mut self, store: &dyn ObjectStore, now: &StepInput) -> Result<Need> {
+    fn write_manifest(&mut self, store: &dyn ObjectStore, input: &StepInput) -> Result<Need> {
         if self.finished.is_none() {
             let fetch = |shard| fetch_head(store, &format!("{}{shard}", self.image_prefix()));
-            let all: Vec<(Image, u64)> = (0..now.shard_count).map(fetch).collect::<Result<_>>()?;
+            let all: Vec<(Image, u64)> =
+                (0..input.shard_count).map(fetch).collect::<Result<_>>()?;
             let bytes = all.iter().fold(0, |sum, (_, bytes)| bytes.saturating_add(sum));
             let images: Vec<Image> = all.into_iter().map(|(image, _)| image).collect();
             let (name, first_object) = (self.request.base_name(), self.request.first_object);

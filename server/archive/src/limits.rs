@@ -1,4 +1,7 @@
 //! The archive's bounds, each with its reason.
+//!
+//! A cut is a restore point, a mark is a named cut, and a base is a full backup. A step is one
+//! bounded run of the archiver or the standby.
 
 /// Target object size: one request that is cheap to retry. A larger entry is not split.
 pub const OBJECT_BYTES: usize = 16 << 20;
@@ -86,7 +89,7 @@ pub const STEP_CUTS_MAX: u64 = 60;
 /// A waiting standby makes this many steps per cut interval, each one read of the store.
 pub const STEPS_PER_CUT: u64 = 5;
 
-/// Standby steps between two looks for a seal.
+/// Standby steps between two checks for a seal, which a forced promotion leaves in the source.
 pub const STEPS_PER_SEAL_CHECK: u64 = 8;
 
 /// Steps in which a demoted primary archives at once, whatever `archive-every` is.

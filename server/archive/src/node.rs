@@ -35,7 +35,7 @@ pub struct CoreView {
     pub segment: u64,
     pub durable: Lsn,
     pub appended: Lsn,
-    /// For each shard that the core leads, the last decided index as of `appended`.
+    /// For each shard that the core leads, its last decided (irrevocable) index as of `appended`.
     pub points: Vec<(u16, u64)>,
 }
 
@@ -71,6 +71,7 @@ pub struct Owner {
 pub struct StepInput {
     pub cluster: u128,
     pub shard_count: usize,
+    /// The node belongs to a cluster.
     pub is_grouped: bool,
     /// A leader has had time to compare its log with the archive, and has not objected.
     pub is_confirmed: bool,
@@ -91,21 +92,21 @@ impl StepInput {
         Owner { cluster: self.cluster, shard_count: self.shard_count, copy_id }
     }
 
-    pub(crate) fn points(&self) -> impl Iterator<Item = (usize, u64)> {
-        self.cores.iter().flat_map(|core| &core.points).map(|&(shard, point)| (shard.into(), point))
+    pub(crate) fn decided_indexes(&self) -> impl Iterator<Item = (usize, u64)> {
+        self.cores.iter().flat_map(|core| &core.points).map(|&(shard, index)| (shard.into(), index))
     }
 }
 
-/// Index and name of a shard's newest checkpoint among these files, if it reaches `least`.
+/// Index and name of a shard's newest checkpoint among these files, if it reaches `min_index`.
 pub fn newest_checkpoint(
     files: Vec<(String, u64)>,
     shard: ShardId,
-    least: Index,
+    min_index: Index,
 ) -> Option<(Index, String)> {
-    let of_shard = |(name, _): (String, u64)| {
-        Some((parse_name(&name).filter(|(of, _)| *of == shard)?.1, name))
+    let parse_for_shard = |(name, _): (String, u64)| {
+        Some((parse_name(&name).filter(|(id, _)| *id == shard)?.1, name))
     };
-    files.into_iter().filter_map(of_shard).max().filter(|(index, _)| *index >= least)
+    files.into_iter().filter_map(parse_for_shard).max().filter(|(index, _)| *index >= min_index)
 }
 
 // Released under this name.

@@ -5,7 +5,7 @@ use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
 use crate::Result;
-use crate::limits::{FRAME_BYTES_MAX, HEAD_BYTES};
+use crate::limits::{FRAME_BYTES_MAX, HEAD_BYTES, OBJECT_BYTES};
 use crate::store::ObjectStore;
 
 pub const MAGIC: &[u8] = b"QUORARC1";
@@ -50,6 +50,7 @@ impl<'a> Record<'a> {
     }
 }
 
+/// Encodes an object: a JSON head and a body, in compressed and checksummed frames.
 pub fn seal(name: &str, head: &impl Serialize, body: &[u8]) -> Vec<u8> {
     let head = serde_json::to_vec(head).expect("heads are plain data");
     let (mut out, mut checksum) = (MAGIC.to_vec(), crc32c(name.as_bytes()));
@@ -74,7 +75,7 @@ pub fn body(name: &str, bytes: &[u8]) -> Result<Vec<u8>> {
 pub fn open<H: DeserializeOwned>(name: &str, bytes: &[u8]) -> Result<(H, Vec<u8>)> {
     let (head, mut reader) = Reader::begin(name, bytes)?;
     let body = reader.section()?;
-    if reader.rest.is_empty() { Ok((head, body)) } else { Err(reader.damage()) }
+    if reader.rest.is_empty() { Ok((head, body)) } else { Err(reader.corruption_error()) }
 }
 
 pub fn fetch_head<H: DeserializeOwned>(store: &dyn ObjectStore, name: &str) -> Result<H> {
@@ -109,19 +110,19 @@ impl<'a> Reader<'a> {
     }
 
     fn section(&mut self) -> Result<Vec<u8>> {
-        let mut out = Vec::new();
-        while self.frame(&mut out).ok_or_else(|| self.damage())? > 0 {}
+        let mut out = Vec::with_capacity(section_len(self.rest).min(2 * OBJECT_BYTES));
+        while self.frame(&mut out).ok_or_else(|| self.corruption_error())? > 0 {}
         Ok(out)
     }
 
     fn frame(&mut self, out: &mut Vec<u8>) -> Option<usize> {
         let mut rest = self.rest;
-        let [len, stored_len, said] =
+        let [len, stored_len, stored_checksum] =
             [take(&mut rest)?, take(&mut rest)?, take(&mut rest)?].map(u32::from_le_bytes);
         let (len, stored, start) =
             (len as usize, rest.split_off(..stored_len as usize)?, out.len());
         self.checksum = crc32c_append(crc32c_append(self.checksum, &self.rest[..8]), stored);
-        if self.checksum != said || len > FRAME_BYTES_MAX {
+        if self.checksum != stored_checksum || len > FRAME_BYTES_MAX {
             return None;
         }
         if stored.len() == len {
@@ -136,9 +137,19 @@ impl<'a> Reader<'a> {
         Some(len)
     }
 
-    fn damage(&self) -> String {
+    fn corruption_error(&self) -> String {
         format!("the object {} {DAMAGED} at offset {}", self.name, self.len - self.rest.len())
     }
+}
+
+/// What the frames of a section claim, before they are checked. LZ4 expands at most 255 times.
+fn section_len(mut rest: &[u8]) -> usize {
+    let next = || {
+        let [len, stored_len, _] =
+            [take(&mut rest)?, take(&mut rest)?, take(&mut rest)?].map(u32::from_le_bytes);
+        Some((len as usize).min(255 * rest.split_off(..stored_len as usize)?.len()))
+    };
+    std::iter::from_fn(next).take_while(|len| *len > 0).sum()
 }
 
 fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {

@@ -2,10 +2,13 @@
 //!
 //! Invariant: an entry is returned only once a cut that covers it is in the store. Each shard's
 //! entries are returned once, in order, and none is skipped without an [`Error::Gap`].
+//!
+//! A cut is a consistent restore point: one log index per shard. A base is a full backup.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use replication::fault::{Fault, is_planted};
+use bytes::Bytes;
+use replication::fault::{Fault, is_injected};
 use serde::{Deserialize, Serialize};
 
 use crate::catalogue::{Base, Catalogue, Cut, End, Head, log_name};
@@ -13,7 +16,7 @@ use crate::limits::{IDLE_READS_PER_LISTING, READ_AHEAD_BYTES_MAX};
 use crate::object::{self, DAMAGED, Kind, Record};
 use crate::store::{MISSING, ObjectStore};
 
-/// A place between two cuts. With an index for each shard, a reader can resume from it.
+/// A position between two cuts. With an index for each shard, a reader can resume from it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Cursor {
     /// The number of the last cut that was read.
@@ -34,7 +37,8 @@ pub enum Error {
 pub struct Entry {
     pub shard: u16,
     pub index: u64,
-    pub effects: Vec<u8>,
+    /// Shares the memory of its log object.
+    pub effects: Bytes,
 }
 
 /// The unread entries of a log object, by shard.
@@ -56,9 +60,13 @@ pub struct Reader {
 }
 
 impl Cursor {
-    /// Goes with the cut's indexes.
-    pub fn after(store: &dyn ObjectStore, all: &Catalogue, cut: &Cut) -> Result<Cursor, Error> {
-        let base = all.bases.iter().rfind(|base| base.from.number <= cut.point.number);
+    /// The position after `cut`. Use it with the cut's indexes.
+    pub fn after(
+        store: &dyn ObjectStore,
+        catalogue: &Catalogue,
+        cut: &Cut,
+    ) -> Result<Cursor, Error> {
+        let base = catalogue.bases.iter().rfind(|base| base.from.number <= cut.point.number);
         let mut objects = base.map_or(0, |base| base.first_object)..cut.point.object;
         while !objects.is_empty() {
             let middle = objects.start.midpoint(objects.end);
@@ -72,8 +80,8 @@ impl Cursor {
         Ok(Cursor { cut, cut_object, entry_object: objects.end })
     }
 
-    /// Goes with the indexes of the base's images. The next cut is the first that the base serves.
-    pub fn of_base(base: &Base) -> Cursor {
+    /// For use with the base's image indexes. The next cut is the first that the base serves.
+    pub fn from_base(base: &Base) -> Cursor {
         let cut = base.from.number.saturating_sub(1);
         Cursor { cut, cut_object: base.from.object, entry_object: base.first_object }
     }
@@ -115,18 +123,19 @@ impl Reader {
             let Some(bytes) = self.poll(store)? else { break };
             let (Head { mut cuts, catalogue }, unread) = self.decode(self.next_head, &bytes)?;
             let ended = catalogue.ranges.last().filter(|range| range.end == End::Gap);
-            if let Some(range) = ended.filter(|_| !is_planted(Fault::ReaderSkipsGap)) {
+            if let Some(range) = ended.filter(|_| !is_injected(Fault::ReaderSkipsGap)) {
                 cuts.retain(|cut| cut.point.number <= range.last.number);
                 self.has_gap = true;
             }
             self.cuts.extend(cuts.into_iter().filter(|cut| cut.point.number > self.cursor.cut));
-            self.keep(self.next_head, unread);
+            self.cache_object(self.next_head, unread);
             self.next_head += 1;
         }
         Ok(self.cuts.front())
     }
 
-    /// One object's entries up to that cut. `None` once all are read: the cursor is then after it.
+    /// One object's entries up to the cut that `next_cut` returned. `None` once all are read: the
+    /// cursor is then after that cut.
     pub fn next_entries(&mut self, store: &dyn ObjectStore) -> Result<Option<Vec<Entry>>, Error> {
         let (Some(cut), number) = (self.cuts.front(), self.next_body) else { return Ok(None) };
         if number > cut.point.object {
@@ -137,14 +146,13 @@ impl Reader {
             self.cuts.pop_front();
             return Ok(None);
         }
-        let (mut bytes, mut unread) = match self.cache.remove(&number) {
+        let (bytes, mut unread) = match self.cache.remove(&number) {
             Some(cached) => cached,
             None => self.decode(number, &store.require(&log_name(number))?)?.1,
         };
         let mut entries = Vec::new();
         for ((queue, last), through) in unread.iter_mut().zip(&mut self.indexes).zip(&cut.indexes) {
             for entry in queue.drain(..queue.partition_point(|it| it.index <= *through)) {
-                bytes -= entry.effects.len();
                 // Spread leaders may repeat entries.
                 if entry.index > *last {
                     *last = entry.index;
@@ -155,7 +163,7 @@ impl Reader {
         if unread.iter().any(|queue| !queue.is_empty()) {
             self.first_unread.get_or_insert(number);
         }
-        self.keep(number, (bytes, unread));
+        self.cache_object(number, (bytes, unread));
         self.next_body += 1;
         Ok(Some(entries))
     }
@@ -180,29 +188,31 @@ impl Reader {
         let (name, count) = (log_name(number), self.indexes.len());
         let (head, body): (Head, _) = object::open(&name, bytes)?;
         let head = head.checked(number)?;
-        let fits = |cut: &Cut| [cut.indexes.len(), cut.keys.len()] == [count; 2];
-        if head.catalogue.cluster != self.cluster || !head.cuts.iter().all(fits) {
+        let has_all_shards = |cut: &Cut| [cut.indexes.len(), cut.keys.len()] == [count; 2];
+        if head.catalogue.cluster != self.cluster || !head.cuts.iter().all(has_all_shards) {
             return Err(Error::Store(format!("the object {name} belongs to other data")));
         }
         let mut unread: Unread = (0..count).map(|_| VecDeque::new()).collect();
-        let (mut rest, mut size) = (&body[..], 0);
+        let body = Bytes::from(body);
+        let mut rest = &body[..];
         while !rest.is_empty() {
             let Record { shard, index, bytes, .. } = Record::take(&mut rest)
                 .filter(|it| it.kind == Kind::Entry && usize::from(it.shard) < count)
                 .ok_or_else(|| format!("a record of the object {name} {DAMAGED}"))?;
             if index > self.indexes[usize::from(shard)] {
-                size += bytes.len();
-                unread[usize::from(shard)].push_back(Entry { shard, index, effects: bytes.into() });
+                let effects = body.slice_ref(bytes);
+                unread[usize::from(shard)].push_back(Entry { shard, index, effects });
             }
         }
-        Ok((head, (size, unread)))
+        Ok((head, (body.len(), unread)))
     }
 
     /// An object that exceeds the cache is fetched again.
-    fn keep(&mut self, number: u64, unread: (usize, Unread)) {
+    fn cache_object(&mut self, number: u64, (bytes, unread): (usize, Unread)) {
+        let bytes = if unread.iter().all(VecDeque::is_empty) { 0 } else { bytes };
         let earlier: usize = self.cache.range(..number).map(|(_, (bytes, _))| bytes).sum();
         if earlier < READ_AHEAD_BYTES_MAX {
-            self.cache.insert(number, unread);
+            self.cache.insert(number, (bytes, unread));
         }
     }
 }

@@ -1,4 +1,6 @@
 //! Restores one shard from the objects of a plan. Shards are independent.
+//!
+//! It loads the shard's image (snapshot), then applies log entries up to the cut (restore point).
 
 use engine::checkpoint::{Contents, Loader};
 use engine::effect::apply::apply_batch;
@@ -41,7 +43,7 @@ impl<'a> Replay<'a> {
 
     /// Applies the body of the next object: the shard's parts, then the log objects.
     pub fn take(&mut self, mut body: &[u8]) -> Result<()> {
-        let (place, mut entries) = (usize::from(self.shard), Vec::new());
+        let (shard_id, mut entries) = (usize::from(self.shard), Vec::new());
         while !body.is_empty() {
             let Record { kind, shard, index, bytes } =
                 Record::take(&mut body).ok_or("a record is malformed")?;
@@ -51,15 +53,15 @@ impl<'a> Replay<'a> {
                 (Kind::Entry, _) => {
                     self.end_checkpoint()?;
                     self.index = index;
-                    entries.push((place, bytes));
+                    entries.push((shard_id, bytes));
                 }
                 (Kind::Block, Some(loader)) => {
                     loader.load(bytes).map_err(|error| error.to_string())?
                 }
-                (Kind::Contents, None) if index <= self.through && !self.shards.holds(place) => {
+                (Kind::Contents, None) if index <= self.through && !self.shards.holds(shard_id) => {
                     let contents = Contents::decode(bytes).map_err(|error| error.to_string())?;
                     let (hasher, limits) = (self.shards.hasher(), self.settings.encoding);
-                    let (count, image) = (self.shards.count(), &self.plan.images[place]);
+                    let (count, image) = (self.shards.count(), &self.plan.images[shard_id]);
                     // Tables are presized from this value, so bound it by the parts' size.
                     let bytes = image.payload_bytes.min((body.len() * image.parts.len()) as u64);
                     self.loader = Some(Loader::new(shard, count, hasher, limits, contents, bytes));
@@ -75,12 +77,14 @@ impl<'a> Replay<'a> {
     /// At the cut, the shard must have as many keys as the leader counted.
     pub fn finish(mut self) -> Result<Box<Shard>> {
         self.end_checkpoint()?;
-        let (place, cut) = (usize::from(self.shard), &self.plan.cut);
-        let shard = self.shards.take(place).expect("its checkpoint is loaded");
-        let (has, wanted) = (shard.key_count(), cut.keys[place]);
-        match has == wanted || self.through != cut.indexes[place] {
+        let (shard_id, cut) = (usize::from(self.shard), &self.plan.cut);
+        let shard = self.shards.take(shard_id).expect("its checkpoint is loaded");
+        let (actual, expected) = (shard.key_count(), cut.keys[shard_id]);
+        match actual == expected || self.through != cut.indexes[shard_id] {
             true => Ok(shard),
-            false => Err(format!("shard {place} has {has} keys, and the leader had {wanted}")),
+            false => {
+                Err(format!("shard {shard_id} has {actual} keys, and the leader had {expected}"))
+            }
         }
     }
 

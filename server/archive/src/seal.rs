@@ -10,7 +10,7 @@ pub const SEAL: &str = "seal";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seal {
-    /// The cut at which the standby took over. Later entries are the old primary's surplus.
+    /// The cut at which the standby took over. Only the old primary has later entries.
     pub cut: u64,
     pub time_ms: i64,
     /// Identifies that standby.

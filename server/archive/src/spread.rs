@@ -3,6 +3,11 @@
 //!
 //! Invariant: an object's catalogue is the previous catalogue plus this object's additions. So a
 //! writer that finds its name taken keeps its entries, and rebuilds only the header.
+//!
+//! Spread leaders means a leader per shard. A cut is a consistent restore point across all shards.
+//!
+//! A mark is a named cut, and a base is a full backup. The draft holds this node's unwritten
+//! entries.
 
 use std::collections::VecDeque;
 
@@ -30,7 +35,8 @@ pub struct Spread {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MadeCut {
     pub effect: CutEffect,
-    /// The time of the cut before it, if that is known. After a time without cuts, its own.
+    /// The time of the previous cut, if known. After an interruption in cuts it is this cut's own
+    /// time, which marks a gap.
     pub since_ms: Option<i64>,
 }
 
@@ -51,9 +57,9 @@ impl WaitingCuts {
         let mut all = std::mem::take(&mut self.0);
         while let Some(cut) = all.pop_front() {
             let follows = |next: &mut MadeCut| next.since_ms == Some(cut.effect.time_ms);
-            let may_go = cut.effect.mark.is_empty() && cut.since_ms != Some(cut.effect.time_ms);
+            let can_drop = cut.effect.mark.is_empty() && cut.since_ms != Some(cut.effect.time_ms);
             match all.front_mut().is_some_and(follows).then(|| all.pop_front()).flatten() {
-                Some(next) if may_go => {
+                Some(next) if can_drop => {
                     self.0.push_back(MadeCut { since_ms: cut.since_ms, ..next })
                 }
                 next => self.0.extend([cut].into_iter().chain(next)),
@@ -76,61 +82,63 @@ impl WaitingCuts {
 }
 
 impl Archiver {
-    pub(crate) fn step_spread(
+    pub(crate) fn step_multi_leader(
         &mut self,
         store: &dyn ObjectStore,
         files: &mut dyn NodeFiles,
-        now: &StepInput,
+        input: &StepInput,
         share: Share,
     ) -> Result<(Need, bool)> {
         if !self.is_current {
-            self.fetch(store, now)?;
+            self.fetch(store, input)?;
             self.spread.is_due = true;
             return Ok((Need::Nothing, true));
         }
         self.spread.is_due |= share.is_due;
-        let shards: Vec<usize> = now.points().map(|(shard, _)| shard).collect();
-        let is_known = shards.iter().all(|shard| self.spread.shards.binary_search(shard).is_ok());
+        let shards: Vec<usize> = input.decided_indexes().map(|(shard, _)| shard).collect();
+        let has_no_new_shards =
+            shards.iter().all(|shard| self.spread.shards.binary_search(shard).is_ok());
         self.spread.shards = shards;
-        // Use a catalogue older than the core views, so that it cannot be ahead of them.
-        let draft = self.draft.take().filter(|_| is_known);
-        self.draft = Some(draft.unwrap_or_else(|| Draft::new(self.stored.as_ref(), now)));
-        self.refresh(store, now)?;
+        // Create the draft before the refresh. A newer catalogue could be ahead of the log
+        // positions in `input`, which would look like a diverged log.
+        let draft = self.draft.take().filter(|_| has_no_new_shards);
+        self.draft = Some(draft.unwrap_or_else(|| Draft::new(self.stored.as_ref(), input)));
+        self.refresh(store, input)?;
         let Some(draft) = &mut self.draft else { return Ok((Need::Nothing, true)) };
         self.stored.iter().for_each(|stored| draft.skip_stored(stored));
-        draft.fill(files, now)?;
-        let is_full = draft.is_full(now);
+        draft.fill(files, input)?;
+        let is_full = draft.is_full(input);
         self.spread.is_due |= is_full || draft.has_gap || self.wants_base;
         if self.spread.is_due {
-            self.spread.is_due = !self.append(store, now, share.is_first)?;
+            self.spread.is_due = !self.append(store, input, share.is_first)?;
         }
-        let need = self.step_base(store, files, now, share.is_first)?;
+        let need = self.step_base(store, files, input, share.is_first)?;
         let has_more = is_full || self.spread.is_due || need == Need::Step;
         if !share.is_first {
             // Only the first shard's leader inspects, so earlier findings are out of date.
             let is_due = std::mem::take(&mut self.inspection).is_due;
-            if now.is_confirmed {
+            if input.is_confirmed {
                 store.maintain(is_due)?;
             }
         } else if !has_more {
-            self.spread.is_due = self.maintain(store, now)?;
+            self.spread.is_due = self.maintain(store, input)?;
         }
         Ok((need, has_more || self.spread.is_due))
     }
 
     /// Fetches the newest catalogue. Drops the draft if the store has lost objects.
-    fn refresh(&mut self, store: &dyn ObjectStore, now: &StepInput) -> Result<()> {
-        let known = self.stored.as_ref().map(|stored| stored.object);
+    fn refresh(&mut self, store: &dyn ObjectStore, input: &StepInput) -> Result<()> {
+        let stored_number = self.stored.as_ref().map(|stored| stored.object);
         match Catalogue::newest_number(store)? {
-            newest if newest == known => {}
-            Some(number) if Some(number) > known => {
+            newest if newest == stored_number => {}
+            Some(number) if Some(number) > stored_number => {
                 let newest = Catalogue::fetch_newest(store, number)?;
-                newest.check_owner(&now.owner())?;
+                newest.check_owner(&input.owner())?;
                 // A replaced (remounted) store may lack entries that the draft has skipped.
                 let mut before = self.stored.iter().flat_map(|it| &it.shards).zip(&newest.shards);
-                match before.any(|(before, now)| now.index < before.index) {
+                match before.any(|(before, new)| new.index < before.index) {
                     true => self.reset(),
-                    false => self.keep(newest),
+                    false => self.set_stored(newest),
                 }
             }
             _ => self.reset(),
@@ -139,39 +147,46 @@ impl Archiver {
     }
 
     /// Writes the next log object. Returns false if another node took its name.
-    fn append(&mut self, store: &dyn ObjectStore, now: &StepInput, is_first: bool) -> Result<bool> {
+    fn append(
+        &mut self,
+        store: &dyn ObjectStore,
+        input: &StepInput,
+        leads_first_shard: bool,
+    ) -> Result<bool> {
         let Some(mut head) = self.next_head() else { return Ok(true) };
-        self.inspection.enter(&mut head.catalogue);
-        let cut_count = if is_first { self.add_cuts(&mut head) } else { 0 };
+        self.inspection.record_findings(&mut head.catalogue);
+        let cut_count = if leads_first_shard { self.add_cuts(&mut head) } else { 0 };
         let next = &mut head.catalogue;
-        let lacks_base = next.request.is_none() && next.is_base_due(now.policy.base_every_ms);
-        if self.wants_base || is_first && lacks_base {
+        let needs_base = next.request.is_none() && next.is_base_due(input.policy.base_every_ms);
+        if self.wants_base || leads_first_shard && needs_base {
             let indexes = next.shards.iter().map(|position| position.index).collect();
-            next.request = Some(Request { first_object: next.object, nonce: now.nonce, indexes });
+            next.request = Some(Request { first_object: next.object, nonce: input.nonce, indexes });
         }
-        if is_first {
-            next.window_ms = now.policy.window_ms;
-            next.expire(now.policy.window_ms);
+        if leads_first_shard {
+            next.window_ms = input.policy.window_ms;
+            next.expire(input.policy.window_ms);
         }
         let is_same =
             |stored: &Catalogue| Catalogue { object: next.object, ..stored.clone() } == *next;
-        let draft = self.draft.as_mut().expect("the head is of it");
-        let is_news = !self.stored.as_ref().is_some_and(is_same);
-        if is_news {
+        let draft = self.draft.as_mut().expect("the head was built from the draft");
+        let has_changed = !self.stored.as_ref().is_some_and(is_same);
+        if has_changed {
             let name = log_name(next.object);
             let bytes = object::seal(&name, &head, &draft.body);
             if !store.create(&name, &bytes)? {
-                return self.on_taken(store, head.catalogue.object).map(|()| false);
+                return self.on_name_conflict(store, head.catalogue.object).map(|()| false);
             }
-            self.written.count(&draft.body, &bytes);
+            self.written.record(&draft.body, &bytes);
         }
         (draft.body, draft.has_gap) = (Vec::new(), false);
         draft.head.catalogue.flushes.pending.clear();
-        if is_news {
-            self.keep(head.catalogue);
+        if has_changed {
+            self.set_stored(head.catalogue);
         }
         self.cuts.0.drain(..cut_count);
-        if let Some(last) = self.stored.iter().flat_map(|it| &it.last_cut).find(|_| !is_first) {
+        if let Some(last) =
+            self.stored.iter().flat_map(|it| &it.last_cut).find(|_| !leads_first_shard)
+        {
             self.cuts.drop_through(last);
         }
         self.wants_base = false;
@@ -206,15 +221,16 @@ impl Archiver {
         for MadeCut { effect, since_ms } in covered.take(OBJECT_CUTS_MAX) {
             count += 1;
             let cut = Cut { is_spread: true, ..catalogue.next_cut(effect.clone()) };
-            let is_asked = |base: &&JointBase| catalogue.request.as_ref() == Some(&base.request);
-            let base = self.spread.base.as_ref().filter(is_asked);
+            let is_requested =
+                |base: &&JointBase| catalogue.request.as_ref() == Some(&base.request);
+            let base = self.spread.base.as_ref().filter(is_requested);
             let base = base.and_then(|base| base.finished_before(&cut));
-            if is_news(catalogue, &cut, base.is_some()) {
+            if is_new_cut(catalogue, &cut, base.is_some()) {
                 catalogue.request.take_if(|_| base.is_some());
-                let lacks_cuts = |last: &Cut| {
+                let has_missing_cuts = |last: &Cut| {
                     last.indexes != cut.indexes && *since_ms > Some(last.point.time_ms)
                 };
-                if catalogue.last_cut.as_ref().is_some_and(lacks_cuts) {
+                if catalogue.last_cut.as_ref().is_some_and(has_missing_cuts) {
                     catalogue.resume_at(cut.point);
                 }
                 catalogue.add_cut(&cut, base);
@@ -228,14 +244,14 @@ impl Archiver {
         &mut self,
         store: &dyn ObjectStore,
         files: &mut dyn NodeFiles,
-        now: &StepInput,
-        is_first: bool,
+        input: &StepInput,
+        leads_first_shard: bool,
     ) -> Result<Need> {
         let request = self.stored.as_ref().and_then(|stored| stored.request.as_ref());
         self.spread.base.take_if(|base| request != Some(&base.request));
         let Some(request) = request else { return Ok(Need::Nothing) };
         let base = self.spread.base.get_or_insert_with(|| JointBase::new(request));
-        base.step(store, files, now, is_first)
+        base.step(store, files, input, leads_first_shard)
     }
 }
 
@@ -244,7 +260,7 @@ fn reaches(indexes: &[u64], wanted: &[u64]) -> bool {
 }
 
 /// False for a cut superseded by another leader, or stored by a write whose reply was lost.
-fn is_news(catalogue: &Catalogue, cut: &Cut, has_base: bool) -> bool {
+fn is_new_cut(catalogue: &Catalogue, cut: &Cut, has_base: bool) -> bool {
     let Some(last) = &catalogue.last_cut else { return true };
     let is_stored =
         |(name, point): &(String, Point)| (name, point.time_ms) == (&cut.mark, cut.point.time_ms);

@@ -16,8 +16,8 @@ pub trait ObjectStore: Send + Sync {
     /// Reads an object, or at least its first `first_bytes`.
     fn get(&self, name: &str, first_bytes: Option<u64>) -> Result<Option<Vec<u8>>>;
 
-    /// The first `most` names greater than `after`, ascending. The prefix ends in `/`.
-    fn list(&self, prefix: &str, after: &str, most: usize) -> Result<Vec<String>>;
+    /// The first `limit` names greater than `after`, ascending. The prefix ends in `/`.
+    fn list(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<String>>;
 
     /// An absent object is no error.
     fn delete(&self, name: &str) -> Result<()>;
@@ -61,13 +61,13 @@ impl ObjectStore for MemoryStore {
     }
 
     fn get(&self, name: &str, first_bytes: Option<u64>) -> Result<Option<Vec<u8>>> {
-        let most = first_bytes.map_or(usize::MAX, |bytes| bytes as usize);
-        Ok(self.objects().get(name).map(|bytes| bytes[..most.min(bytes.len())].to_vec()))
+        let limit = first_bytes.map_or(usize::MAX, |bytes| bytes as usize);
+        Ok(self.objects().get(name).map(|bytes| bytes[..limit.min(bytes.len())].to_vec()))
     }
 
-    fn list(&self, prefix: &str, after: &str, most: usize) -> Result<Vec<String>> {
+    fn list(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<String>> {
         let fits = |name: &&String| name.starts_with(prefix) && name.as_str() > after;
-        Ok(self.objects().keys().filter(fits).take(most).cloned().collect())
+        Ok(self.objects().keys().filter(fits).take(limit).cloned().collect())
     }
 
     fn delete(&self, name: &str) -> Result<()> {

@@ -64,12 +64,12 @@ impl Tail {
             return Ok(None);
         }
         let (before, (segment, offset)) = ((self.last, self.end), self.end);
-        let mut found = self.take(files, view, self.end, false)?
-            || self.take(files, view, (segment, offset.next_multiple_of(BLOCK)), false)?
-            || self.take_later(files, view, false)?;
+        let mut found = self.try_read_at(files, view, self.end, false)?
+            || self.try_read_at(files, view, (segment, offset.next_multiple_of(BLOCK)), false)?
+            || self.try_later_segments(files, view, false)?;
         let follows_hole = !found && self.lsn() < view.durable;
         if follows_hole {
-            found = self.take_later(files, view, true)?;
+            found = self.try_later_segments(files, view, true)?;
             if !found {
                 let core = view.log.core;
                 return Err(format!(
@@ -90,27 +90,27 @@ impl Tail {
         }
     }
 
-    fn take_later(
+    fn try_later_segments(
         &mut self,
         files: &mut dyn NodeFiles,
         view: &CoreView,
-        takes_any: bool,
+        allow_gap: bool,
     ) -> Result<bool> {
         for (number, _) in self.segments.clone() {
-            if number > self.end.0 && self.take(files, view, (number, BLOCK), takes_any)? {
+            if number > self.end.0 && self.try_read_at(files, view, (number, BLOCK), allow_gap)? {
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
-    /// Takes the record at this place, if there is one that continues the chain.
-    fn take(
+    /// Reads the record at this position, if there is one that continues the chain.
+    fn try_read_at(
         &mut self,
         files: &mut dyn NodeFiles,
         view: &CoreView,
         (segment, offset): (u64, u64),
-        takes_any: bool,
+        allow_gap: bool,
     ) -> Result<bool> {
         let (header, checksum) = loop {
             let at =
@@ -134,10 +134,10 @@ impl Tail {
             (header.lsn.0, header.previous_crc) == (last.lsn.0 + 1, last_checksum)
                 && header.incarnation >= last.incarnation
         });
-        if continues || takes_any {
+        if continues || allow_gap {
             self.last = Some((header, checksum));
             self.end = (segment, offset + HEADER_BYTES as u64 + u64::from(header.payload_len));
         }
-        Ok(continues || takes_any)
+        Ok(continues || allow_gap)
     }
 }

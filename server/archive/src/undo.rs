@@ -1,7 +1,7 @@
 //! The keys that a flush has removed from one shard, and which of them were written since.
 //!
-//! The entries after the last cut before the flush are replayed without the flush itself. A key
-//! that is written afterwards starts from nothing, as it did on the server.
+//! The entries after the last cut (restore point) before the flush are replayed without the flush
+//! itself. A key that is written afterwards starts from nothing, as it did on the server.
 
 use std::collections::BTreeSet;
 
@@ -20,11 +20,11 @@ pub struct Undo {
     index: u64,
     /// Flushes up to this index are undone.
     through: u64,
-    databases: [Database; DATABASE_COUNT],
+    databases: [DatabaseState; DATABASE_COUNT],
 }
 
 #[derive(Default)]
-struct Database {
+struct DatabaseState {
     is_flushed: bool,
     /// Keys written since its last flush that is undone.
     written: BTreeSet<Box<[u8]>>,
@@ -33,7 +33,7 @@ struct Database {
 }
 
 impl Undo {
-    /// `shard` is as of the first index. `shards` is empty, and has the shard's hasher.
+    /// `shard` has the data as of `index`. `shards` is empty, and has the shard's hasher.
     pub fn new(mut shards: Shards, shard: Box<Shard>, (index, through): (u64, u64)) -> Undo {
         let id = shard.id();
         shards.put(shard);
@@ -41,7 +41,7 @@ impl Undo {
     }
 
     /// Applies the body of the next log object.
-    pub fn take(&mut self, mut body: &[u8]) -> Result<()> {
+    pub fn apply_object(&mut self, mut body: &[u8]) -> Result<()> {
         let settings = Settings::default();
         while !body.is_empty() {
             let Record { kind, shard, index, bytes } =
@@ -57,7 +57,7 @@ impl Undo {
     }
 
     /// The removed keys that nobody has written since, with their databases.
-    pub fn lost(&self) -> impl Iterator<Item = (u16, &Entry)> {
+    pub fn lost_entries(&self) -> impl Iterator<Item = (u16, &Entry)> {
         self.shards.held().flat_map(Shard::entries).filter(|(db, entry)| {
             let database = &self.databases[usize::from(*db)];
             database.is_flushed && !database.written.contains(entry.key())
@@ -77,7 +77,7 @@ impl Undo {
             Change::System(_) | Change::Cut { .. } => return Ok(()),
             Change::FlushDatabase => {
                 if applies {
-                    *database = Database { is_flushed: true, ..Database::default() };
+                    *database = DatabaseState { is_flushed: true, ..DatabaseState::default() };
                 }
                 return Ok(());
             }
@@ -100,7 +100,7 @@ impl Undo {
         if self.index <= self.through {
             database.written.insert(key.into());
         }
-        let shard = self.shards.get(self.shard.into()).expect("it was put there");
+        let shard = self.shards.get(self.shard.into()).expect("the shard was inserted in new()");
         if shard.live_value(db, self.shards.hash(key), key, i64::MIN).is_none() {
             return Ok(());
         }

@@ -3,7 +3,7 @@
 //! # Layout
 //! - [`machine`]: the interface between a core and the runtime. Read first.
 //! - [`config`]: flags, files and settings. [`limits`]: bounds, with their reasons.
-//! - [`resp`]: the parser of client requests. [`acl`]: users and their rights.
+//! - [`resp`]: the parser of client requests. [`acl`]: users and permissions.
 //! - [`placement`]: the core of each shard. [`directory`]: the description of a data directory.
 
 #![deny(clippy::print_stderr, clippy::print_stdout)] // These panic if the stream is closed.

@@ -3,6 +3,9 @@
 //! in `tests/sim/src/sim/bounds.rs` and `log_bounds.rs`, and limits between nodes in
 //! `tests/sim/src/cluster_sim/bounds.rs`.
 
+mod cross_core;
+
+pub use cross_core::*;
 use engine::settings::EntryLimits;
 
 /// Arguments per command, as in Redis (a signed 32-bit count); more are a protocol error.
@@ -278,7 +281,8 @@ pub const MESH_WAITING_MAX: u32 = 1024;
 /// that pile up for a client that never reads. Further commands wait.
 pub const EXPECTED_ANSWERS_MAX: usize = 64;
 
-/// Each such reply allows this many more commands in flight: 1,024 commands take three round trips.
+/// Each reply from another core lets its client have this many more commands in flight: 1,024
+/// commands take three round trips.
 pub const PIPELINE_GROWTH: usize = 4;
 
 /// Replies pending on a core at which pipelines stop growing past `EXPECTED_ANSWERS_MAX`. Deep
@@ -473,7 +477,8 @@ pub const TRANSFER_YIELD_NS: u64 = 3 * TRANSFER_RETRY_NS;
 /// Scripts of EVAL that a core keeps, as Redis 7.4 does. Those of SCRIPT LOAD do not count.
 pub const SCRIPTS_UNPINNED_MAX: usize = 500;
 
-/// The longest slice of a script: a fifth of a long turn, and some 2,000 commands.
+/// The longest time slice that a script runs before it yields: a fifth of `TURN_LONG_NS`, and some
+/// 2,000 commands.
 pub const SCRIPT_SLICE_NS_MAX: u64 = 1_000_000;
 
 /// The shortest slice: a fraction of a round trip, and several times what an empty turn costs.
@@ -559,41 +564,9 @@ pub const EXEC_COMMANDS_PER_READING: usize = 64;
 /// Sends per turn for new replies, plus as many for the backlog. A send takes 3 to 12 µs.
 pub const SENDS_PER_TURN_MAX: usize = 256;
 
-/// Keys and argument bytes of one scatter. An owner with all of them needs under a millisecond.
-pub const SCATTER_PARTS_MAX: usize = 4096;
-pub const SCATTER_BYTES_MAX: usize = 512 * 1024;
-
-/// The same for a round, which an owner runs in one turn.
-pub const ROUND_PARTS_MAX: usize = 4 * SCATTER_PARTS_MAX;
-pub const ROUND_BYTES_MAX: usize = 8 * SCATTER_BYTES_MAX;
-
-/// Commands of one client's pipeline in a scatter.
-pub const SCATTER_COMMANDS_MAX: usize = 256;
-
-/// One owner's replies to scattered reads. Beyond it a trip is cheaper, which copies them once.
-pub const SCATTER_REPLY_BYTES_MAX: usize = 1024 * 1024;
-
-/// How long a client takes trips after its scatter was rejected.
-pub const SCATTER_BACKOFF_NS: u64 = 10_000_000;
-
-/// A core's scatters that wait for a round, unless they are full. Every owner looks at each.
-pub const SCATTERS_QUEUED_MAX: usize = 2;
-
-/// A core's unanswered scatters. Further operations take trips, of which there is one at a time.
-pub const SCATTERS_SENT_MAX: usize = 256;
-
-/// Further operations of a pipeline for which one trip beats a round trip each.
-pub const TRIP_SHARERS_MIN: usize = 2;
-
-/// With so many waiting clients in the node, round trips overlap and beat trips, which do not.
-pub const CONCURRENT_CLIENTS_MIN: usize = 16;
-
 /// A log write that takes so many times its shortest latency has waited in the device's queue. Up
 /// to twice as long is normal where a flush waits for the one before it.
 pub const LOG_QUEUEING_FACTOR: u64 = 3;
 
 /// The longest pause between log writes: well below the shortest election timeout.
 pub const LOG_PAUSE_NS_MAX: u64 = 10_000_000;
-
-/// How long a core then pools its trips. Its own clients show the node's load only now and then.
-pub const POOLING_NS: u64 = 50_000_000;

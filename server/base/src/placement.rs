@@ -9,8 +9,8 @@ pub type ShardSet = SmallVec<[u16; 4]>;
 
 /// Adds a shard to a set, keeping it sorted and without repetition.
 pub fn add_shard(set: &mut ShardSet, shard: u16) {
-    if let Err(place) = set.binary_search(&shard) {
-        set.insert(place, shard);
+    if let Err(index) = set.binary_search(&shard) {
+        set.insert(index, shard);
     }
 }
 
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_shards_of_a_core_are_those_at_home_there() {
+    fn shards_of_is_inverse_of_home_of() {
         for (count, cores) in (1..20).flat_map(|count| (1..20).map(move |cores| (count, cores))) {
             for core in 0..cores as u16 {
                 let own =

@@ -52,16 +52,21 @@ pub enum LogDone {
     },
     /// A request from the metrics thread, rather than the result of an operation.
     Probed(Box<Probe>),
+    /// MIGRATE has finished its exchange with the target.
     Exchanged(Box<Exchange>),
+    /// A worker thread has finished a large command or similar work.
     RanLarge(LargeWork),
     Archived(Box<ArchiveStep>),
-    Followed(Box<StandbyStep>),
+    StandbyStepDone(Box<StandbyStep>),
+    /// A test restore from the archive has finished.
     Rehearsed(Result<(), String>),
+    /// The preparation to turn a standalone server into a cluster node has finished.
     GrowthPrepared(Box<Result<Prepared, String>>),
     KeysInspected {
         asker: (u16, u64),
         result: Result<String, String>,
     },
+    /// A change of the encryption keys has finished.
     Keys {
         asker: (u16, u64),
         result: Result<(), String>,

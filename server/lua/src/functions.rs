@@ -13,11 +13,11 @@ use crate::{Bytecode, Host, Pace, Registered, Sandbox};
 const TIMEOUT: &str = "ERR Error registering functions: ERR FUNCTION LOAD timeout";
 
 /// About a second of plain Lua.
-const QUESTIONS_MAX: u32 = 1_000_000;
+const POLLS_MAX: u32 = 1_000_000;
 
 /// The stored form of a library, built without a server.
 pub fn record_of(source: &[u8]) -> Result<Edit, CommandError> {
-    let registered = run_top_level(&mut Sandbox::default(), source, &mut Counting(0))?;
+    let registered = run_top_level(&mut Sandbox::default(), source, &mut StepLimitedHost(0))?;
     let functions = registered.into_iter().map(|(declared, _)| declared).collect();
     Ok((split_head(source)?.0, Some(Library { source, functions }.encode().into())))
 }
@@ -28,19 +28,19 @@ pub fn run_top_level(
     host: &mut dyn Host,
 ) -> Result<Registered, CommandError> {
     let code = Bytecode::compile(split_head(source)?.1)
-        .map_err(|why| refusal("Error compiling function: user_function", &why))?;
+        .map_err(|why| error_with_detail("Error compiling function: user_function", &why))?;
     check(host.pace(false) == Pace::Go, TIMEOUT)?;
-    let ended = sandbox.open_library(&code, host).ok_or(CommandError::new(TIMEOUT))?;
-    ended.map_err(|why| refusal("Error registering functions: ", &why))
+    let result = sandbox.open_library(&code, host).ok_or(CommandError::new(TIMEOUT))?;
+    result.map_err(|why| error_with_detail("Error registering functions: ", &why))
 }
 
 /// The library's name, and its body from the end of the first line on.
 pub fn split_head(source: &[u8]) -> Result<(Bytes, &[u8]), CommandError> {
     const INVALID: &str = "ERR Invalid library metadata";
-    let has_mark = [&b"\xef\xbb\xbf"[..], b"\xff\xfe", b"\xfe\xff"]
+    let has_bom = [&b"\xef\xbb\xbf"[..], b"\xff\xfe", b"\xfe\xff"]
         .iter()
         .any(|mark| source.starts_with(mark));
-    check(!has_mark, "ERR Missing library metadata: save the file as UTF-8 without a BOM")?;
+    check(!has_bom, "ERR Missing library metadata: save the file as UTF-8 without a BOM")?;
     check(source.starts_with(b"#!"), "ERR Missing library metadata")?;
     let end = memchr::memchr(b'\n', source).ok_or(CommandError::new(INVALID))?;
     let (mut bytes, mut ranges, mut name) = (Vec::new(), Vec::new(), None);
@@ -48,7 +48,8 @@ pub fn split_head(source: &[u8]) -> Result<(Bytes, &[u8]), CommandError> {
     let words = Args::new(&bytes, &ranges);
     for word in words.iter_from(1) {
         let named = word.split_at_checked(5).filter(|(key, _)| key.eq_ignore_ascii_case(b"name="));
-        let (_, value) = named.ok_or_else(|| refusal("Invalid metadata value given: ", word))?;
+        let (_, value) =
+            named.ok_or_else(|| error_with_detail("Invalid metadata value given: ", word))?;
         check(
             name.replace(value).is_none(),
             "ERR Invalid metadata value, name argument was given multiple times",
@@ -62,29 +63,29 @@ pub fn split_head(source: &[u8]) -> Result<(Bytes, &[u8]), CommandError> {
     )?;
     match words.is(0, "#!lua") {
         true => Ok((name.into(), &source[end..])),
-        false => Err(refusal("Engine '", &[&words.at(0)[2..], b"' not found"].concat())),
+        false => Err(error_with_detail("Engine '", &[&words.at(0)[2..], b"' not found"].concat())),
     }
 }
 
-pub fn check(holds: bool, error: &'static str) -> CommandResult {
-    if holds { Ok(()) } else { Err(CommandError::new(error)) }
+pub fn check(condition: bool, error: &'static str) -> CommandResult {
+    if condition { Ok(()) } else { Err(CommandError::new(error)) }
 }
 
-pub fn refusal(text: &str, detail: &[u8]) -> CommandError {
+pub fn error_with_detail(text: &str, detail: &[u8]) -> CommandError {
     CommandError([b"ERR ", text.as_bytes(), detail].concat().into())
 }
 
 /// A host that limits the steps of a run, since it has no clock.
-pub(crate) struct Counting(pub u32);
+pub(crate) struct StepLimitedHost(pub u32);
 
-impl Host for Counting {
+impl Host for StepLimitedHost {
     fn call(&mut self, _: Args<'_>, _: Protocol, _: &mut Vec<u8>, _: bool) -> Pace {
         Pace::Stop
     }
 
     fn pace(&mut self, _: bool) -> Pace {
         self.0 += 1;
-        if self.0 < QUESTIONS_MAX { Pace::Go } else { Pace::Stop }
+        if self.0 < POLLS_MAX { Pace::Go } else { Pace::Stop }
     }
 
     fn clock_s(&mut self) -> f64 {

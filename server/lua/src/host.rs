@@ -83,14 +83,14 @@ pub(crate) struct Session {
     pub protocol: Protocol,
     pub random: Option<u64>,
     pub json: JsonSettings,
-    pub words: OwnedArgs,
+    pub args: OwnedArgs,
     pub reply: Vec<u8>,
     /// Set if paused while converting a reply: elements converted, and bytes left.
-    pub unread: Option<(usize, usize)>,
+    pub paused_reply: Option<(usize, usize)>,
     /// The offset of the script's result in the reply.
     pub result_start: usize,
     /// Set if paused while writing the result: the elements left.
-    pub unwritten: Option<std::ops::RangeInclusive<usize>>,
+    pub paused_result: Option<std::ops::RangeInclusive<usize>>,
 }
 
 #[derive(Clone, Copy)]

@@ -1,4 +1,7 @@
 //! The sandbox's bounds, each with its reason.
+//!
+//! A tick is a unit of script work. After enough ticks the sandbox polls the host (the server),
+//! which may pause or stop the script.
 
 /// Memory of all scripts of a core: room for the largest default string (512 MiB). Luau's own
 /// bounds for a string and for an array lie at this size too.
@@ -29,7 +32,7 @@ pub const IDLE_GARBAGE_BYTES_MAX: usize = 8 << 20;
 pub const BUFFER_KEPT_BYTES_MAX: usize = 64 << 10;
 
 /// Elements of a reply that are converted between polls of the host: about 0.3 ms.
-pub const ELEMENTS_PER_QUESTION: usize = 2048;
+pub const ELEMENTS_PER_POLL: usize = 2048;
 
 /// The native stack of a long script, as large as a core's. Only the used pages take memory.
 pub const FIBER_STACK_BYTES: usize = 8 << 20;

@@ -8,7 +8,7 @@ use engine::number::{parse_f64, parse_i64};
 use engine::reply::{Protocol, Reply};
 
 use crate::host::Pace;
-use crate::limits::{BYTES_PER_TICK, DEPTH_MAX, ELEMENTS_PER_QUESTION};
+use crate::limits::{BYTES_PER_TICK, DEPTH_MAX, ELEMENTS_PER_POLL};
 use crate::stack::{At, Stack, Value};
 use crate::state::{Exit, Frame};
 
@@ -26,8 +26,8 @@ pub fn push_reply(frame: &mut Frame<'_>, rest: &mut &[u8], can_pause: bool) -> R
         b'-' => push_wrapped(stack, c"err", Value::Bytes(line)),
         b'$' | b'*' if line == b"-1" => stack.push(Value::Boolean(false)),
         b'$' | b'=' => {
-            let (bytes, behind) = rest.split_at(count() as usize);
-            *rest = &behind[2..];
+            let (bytes, after) = rest.split_at(count() as usize);
+            *rest = &after[2..];
             frame.check_room(bytes.len())?;
             match kind {
                 b'$' => frame.stack.push(Value::Bytes(bytes)),
@@ -56,7 +56,7 @@ fn push_aggregate(
     can_pause: bool,
 ) -> Result<At, Exit> {
     let is_array = matches!(kind, b'*' | b'>');
-    let (table, done) = match frame.session.unread.take() {
+    let (table, done) = match frame.session.paused_reply.take() {
         Some((done, left_bytes)) => {
             *rest = &rest[rest.len() - left_bytes..];
             (frame.stack.top(), done)
@@ -77,7 +77,7 @@ fn push_aggregate(
             frame.stack.set_pair(table)?;
         }
         if can_pause && is_pause_due(frame, nth) {
-            frame.session.unread = Some((nth, rest.len()));
+            frame.session.paused_reply = Some((nth, rest.len()));
             return Err(Exit::Pause);
         }
     }
@@ -88,7 +88,7 @@ fn push_aggregate(
 }
 
 fn is_pause_due(frame: &mut Frame<'_>, nth: usize) -> bool {
-    nth.is_multiple_of(ELEMENTS_PER_QUESTION) && frame.host.pace(true) == Pace::Pause
+    nth.is_multiple_of(ELEMENTS_PER_POLL) && frame.host.pace(true) == Pace::Pause
 }
 
 /// Pushes a table of one field.
@@ -129,11 +129,11 @@ pub fn write_value(
         Value::Table if depth >= DEPTH_MAX => reply.error("ERR reached lua stack limit"),
         Value::Table => {
             frame.tick()?;
-            let free = frame.stack.top() + 1;
+            let first_free = frame.stack.top() + 1;
             if !write_scalar(&mut frame.stack, at, reply) {
                 write_aggregate(frame, at, depth + 1, reply)?;
             }
-            frame.stack.drop_from(free);
+            frame.stack.drop_from(first_free);
         }
         _ => reply.null(),
     }
@@ -198,35 +198,37 @@ fn write_aggregate(
         }
         return Ok(());
     }
-    let is_there = |nth: &usize| {
+    let exists = |nth: &usize| {
         let element = frame.stack.push_element(table, *nth);
-        let is_there = frame.stack.get(element) != Value::Nil;
+        let exists = frame.stack.get(element) != Value::Nil;
         frame.stack.drop_from(element);
-        is_there
+        exists
     };
-    let len = (1..).take_while(is_there).count();
+    let len = (1..).take_while(exists).count();
     frame.spend(len as i32);
     reply.array(len);
     write_elements(frame, (table, 1..=len), depth, reply)
 }
 
-/// The outermost array of a result may pause.
+/// Writes the remaining elements of an array. Only a result's outermost array can pause midway.
 pub fn write_elements(
     frame: &mut Frame<'_>,
-    (table, mut left): (At, std::ops::RangeInclusive<usize>),
+    (table, mut remaining): (At, std::ops::RangeInclusive<usize>),
     depth: usize,
     reply: &mut Reply<'_>,
 ) -> Result<(), Exit> {
-    while let Some(nth) = left.next() {
+    while let Some(nth) = remaining.next() {
         let element = frame.stack.push_element(table, nth);
         let start = reply.position();
         write_value(frame, element, depth, reply)?;
         frame.stack.drop_from(element);
-        let is_much = start / UNCHECKED_BYTES_MAX != reply.position() / UNCHECKED_BYTES_MAX;
+        let crossed_size_step =
+            start / UNCHECKED_BYTES_MAX != reply.position() / UNCHECKED_BYTES_MAX;
         if depth == 1
-            && (is_pause_due(frame, nth) || is_much && frame.host.pace(true) == Pace::Pause)
+            && (is_pause_due(frame, nth)
+                || crossed_size_step && frame.host.pace(true) == Pace::Pause)
         {
-            frame.session.unwritten = Some(left);
+            frame.session.paused_result = Some(remaining);
             return Err(Exit::Pause);
         }
     }

@@ -20,7 +20,7 @@ pub struct Sandbox {
     spare: Option<Box<Run>>,
     /// Memory after the last collection that [`Sandbox::collect_slice`] made.
     collected_bytes: usize,
-    cycles_left: u8,
+    gc_cycles_left: u8,
     version: [u8; 3],
 }
 
@@ -47,7 +47,7 @@ impl Default for Sandbox {
             state: State::new(LIBRARIES, &CODE),
             spare: None,
             collected_bytes: 0,
-            cycles_left: 0,
+            gc_cycles_left: 0,
             version: [0; 3],
         }
     }
@@ -90,11 +90,11 @@ impl Sandbox {
         &mut self,
         function: &Function,
         callee: &Callee,
-        words: Args<'_>,
+        args: Args<'_>,
         key_count: usize,
     ) -> Option<Box<Run>> {
         const SLOT_BYTES: usize = 64;
-        if self.used_bytes() + words.span_bytes() + words.len() * SLOT_BYTES > MEMORY_BYTES_MAX {
+        if self.used_bytes() + args.span_bytes() + args.len() * SLOT_BYTES > MEMORY_BYTES_MAX {
             return None;
         }
         let mut run = self.spare.take().unwrap_or_else(|| {
@@ -107,10 +107,10 @@ impl Sandbox {
         });
         (run.callee, run.uses_fiber) = (callee.clone(), false);
         self.state.prepare(&mut run.thread, function, callee.is_function(), |stack| {
-            for range in [0..key_count, key_count..words.len()] {
+            for range in [0..key_count, key_count..args.len()] {
                 let table = stack.push_table(range.len(), 0);
                 for (nth, at) in range.enumerate() {
-                    stack.push(Value::Bytes(words.at(at)));
+                    stack.push(Value::Bytes(args.at(at)));
                     stack.set_element(table, nth + 1);
                 }
             }
@@ -119,14 +119,14 @@ impl Sandbox {
     }
 
     /// Continues a run. [`Pace::Go`] means that it finished and wrote its reply. The run stays in
-    /// `place` only after [`Pace::Pause`].
+    /// `slot` only after [`Pace::Pause`].
     pub fn resume(
         &mut self,
-        place: &mut Option<Box<Run>>,
+        slot: &mut Option<Box<Run>>,
         host: &mut dyn Host,
         reply: &mut Reply<'_>,
     ) -> Pace {
-        let Some(mut run) = place.take() else { return Pace::Stop };
+        let Some(mut run) = slot.take() else { return Pace::Stop };
         let Run { thread, session, callee, uses_fiber } = &mut *run;
         match self.state.resume(thread, session, host, *uses_fiber, |frame, ending| match ending {
             Ending::Returned => Ok(write_result(frame, reply)),
@@ -134,7 +134,7 @@ impl Sandbox {
         }) {
             Resumed::Ended(result) => {
                 let pace = result.unwrap_or_else(|(text, line)| {
-                    if self.state.is_exhausted() {
+                    if self.state.is_out_of_memory() {
                         host.on_exhausted();
                     }
                     reply.error(match line {
@@ -143,15 +143,15 @@ impl Sandbox {
                     });
                     Pace::Go
                 });
-                self.keep(run);
+                self.recycle(run);
                 pace
             }
             Resumed::Paused => {
-                *place = Some(run);
+                *slot = Some(run);
                 Pace::Pause
             }
             Resumed::Stopped => {
-                if self.state.is_exhausted() {
+                if self.state.is_out_of_memory() {
                     host.on_exhausted();
                 }
                 self.abandon(*run);
@@ -188,21 +188,21 @@ impl Sandbox {
 
     /// Whether scripts may have left much garbage. Luau collects only while they allocate.
     pub fn has_garbage(&self) -> bool {
-        self.cycles_left > 0
+        self.gc_cycles_left > 0
             || self.used_bytes() > 2 * self.collected_bytes + IDLE_GARBAGE_BYTES_MAX
     }
 
     pub fn collect_slice(&mut self) {
-        if self.cycles_left == 0 {
+        if self.gc_cycles_left == 0 {
             // The current cycle may have marked objects that have since become garbage.
-            self.cycles_left = 2;
+            self.gc_cycles_left = 2;
         }
-        self.cycles_left -= u8::from(self.state.collect_step());
+        self.gc_cycles_left -= u8::from(self.state.collect_step());
         self.collected_bytes = self.used_bytes();
     }
 
-    fn keep(&mut self, mut run: Box<Run>) {
-        let Session { protocol, random, json, words, reply, .. } = &mut run.session;
+    fn recycle(&mut self, mut run: Box<Run>) {
+        let Session { protocol, random, json, args: words, reply, .. } = &mut run.session;
         (*protocol, *random, *json) = Default::default();
         if words.memory_bytes() + reply.capacity() > BUFFER_KEPT_BYTES_MAX {
             (*words, *reply) = Default::default();
@@ -218,8 +218,8 @@ fn write_result(frame: &mut Frame<'_>, reply: &mut Reply<'_>) -> Pace {
         reply.null();
         return Pace::Go;
     }
-    let written = match frame.session.unwritten.take() {
-        Some(left) => write_elements(frame, (1, left), 1, reply),
+    let written = match frame.session.paused_result.take() {
+        Some(remaining) => write_elements(frame, (1, remaining), 1, reply),
         None => {
             frame.session.result_start = reply.position();
             write_value(frame, 1, 0, reply)
@@ -242,8 +242,8 @@ fn write_result(frame: &mut Frame<'_>, reply: &mut Reply<'_>) -> Pace {
 fn locate_error(text: Vec<u8>, line: usize, callee: &Callee, host: &dyn Host) -> Vec<u8> {
     let named = host.source(callee).and_then(|source| name_called_field(&text, source, line));
     let chunk = if callee.is_function() { "user_function" } else { "user_script" };
-    let place = format!(" script: {}, on @{chunk}:{line}.", callee.name().escape_ascii());
-    [named.unwrap_or(text), place.into_bytes()].concat()
+    let location = format!(" script: {}, on @{chunk}:{line}.", callee.name().escape_ascii());
+    [named.unwrap_or(text), location.into_bytes()].concat()
 }
 
 fn error_text(Frame { stack, .. }: &mut Frame<'_>) -> Vec<u8> {

@@ -45,26 +45,27 @@ impl Bytecode {
         }
         // The rewrite does not know Luau's own syntax, such as type annotations.
         match dialect::rewrite(source) {
-            Some(rewritten) => Bytecode::of_luau(&rewritten)
-                .or_else(|error| Bytecode::of_luau(source).map_err(|_| error)),
-            None => Bytecode::of_luau(source),
+            Some(rewritten) => Bytecode::compile_luau(&rewritten)
+                .or_else(|error| Bytecode::compile_luau(source).map_err(|_| error)),
+            None => Bytecode::compile_luau(source),
         }
     }
 
-    fn of_luau(source: &[u8]) -> Result<Bytecode, Vec<u8>> {
+    fn compile_luau(source: &[u8]) -> Result<Bytecode, Vec<u8>> {
         // KEYS and ARGV change per run. The others are absent, but would be inlined.
-        let unknown = [c"KEYS", c"ARGV", c"bit32", c"buffer", c"vector", c"integer", c"typeof"];
+        let mutable_globals =
+            [c"KEYS", c"ARGV", c"bit32", c"buffer", c"vector", c"integer", c"typeof"];
         // The version is a setting, so it must not be bound when the script is loaded.
         let reads_version = memchr::memmem::find(source, b"REDIS_VERSION").is_some();
         let libraries = [c"redis", c"server"].into_iter().filter(|_| reads_version);
-        let unknown: Vec<_> = unknown
+        let mutable_globals: Vec<_> = mutable_globals
             .into_iter()
             .chain(libraries)
             .map(|name| name.as_ptr())
             .chain([ptr::null()])
             .collect();
         let mut options = ffi::lua_CompileOptions::default();
-        options.mutableGlobals = unknown.as_ptr();
+        options.mutableGlobals = mutable_globals.as_ptr();
         // SAFETY: the list ends with a null pointer and outlives the call.
         let bytes = unsafe { ffi::luau_compile(source, options) };
         match bytes.split_first() {
@@ -84,7 +85,7 @@ pub struct Stack<'a> {
     arguments: At,
     top: At,
     /// Reserved stack capacity.
-    room: At,
+    capacity: At,
     frame: PhantomData<&'a ()>,
 }
 
@@ -94,7 +95,7 @@ impl<'a> Stack<'a> {
     pub unsafe fn new(lua: *mut ffi::lua_State) -> Stack<'a> {
         // SAFETY: the thread is alive.
         let top = unsafe { ffi::lua_gettop(lua) } as At;
-        Stack { lua, arguments: top, top, room: top, frame: PhantomData }
+        Stack { lua, arguments: top, top, capacity: top, frame: PhantomData }
     }
 
     pub fn arguments(&self) -> At {
@@ -316,11 +317,11 @@ impl<'a> Stack<'a> {
         at as c_int
     }
 
-    /// Checks that the table is writable, and accounts for `taken` values about to be popped.
+    /// Checks that the table is writable, and accounts for `popped` values about to be popped.
     #[inline]
-    fn writable(&mut self, at: At, taken: At) -> c_int {
-        assert!(self.top >= self.arguments + taken);
-        self.top -= taken;
+    fn writable(&mut self, at: At, popped: At) -> c_int {
+        assert!(self.top >= self.arguments + popped);
+        self.top -= popped;
         // SAFETY: it is a table.
         assert!(unsafe { ffi::lua_getreadonly(self.lua, self.table(at)) } == 0);
         at as c_int
@@ -330,10 +331,10 @@ impl<'a> Stack<'a> {
     #[inline]
     fn grow(&mut self, count: At) -> At {
         const STEP: At = 16;
-        if self.top + count > self.room {
+        if self.top + count > self.capacity {
             // SAFETY: the thread is alive. A frame of ours stays far below the bound of a stack.
             unsafe { ffi::lua_rawcheckstack(self.lua, STEP as c_int) };
-            self.room = self.top + STEP;
+            self.capacity = self.top + STEP;
         }
         self.top += count;
         self.top

@@ -11,13 +11,13 @@ use std::cell::Cell;
 use std::ffi::{CStr, c_int};
 use std::ptr::{self, NonNull};
 
-use callbacks::{allocate, enter, enter_again, interrupt};
+use callbacks::{allocate, call_native, interrupt, resume_native};
 use corosensei::stack::DefaultStack;
 use engine::limits::{REPLY_BYTES_MAX, UNCHECKED_BYTES_MAX};
 use fiber::{Fiber, Suspender};
 use mlua_sys as ffi;
 
-use crate::functions::Counting;
+use crate::functions::StepLimitedHost;
 use crate::host::{Host, Pace, Session};
 use crate::limits::{MEMORY_BYTES_MAX, TICKS_PER_QUESTION};
 use crate::stack::{At, Bytecode, Stack, Value};
@@ -74,19 +74,20 @@ impl Frame<'_> {
         {
             return Ok(());
         }
-        self.shared.is_exhausted.set(true);
+        self.shared.is_out_of_memory.set(true);
         Err("not enough memory".into())
     }
 
+    /// Charges work to the script, which brings the next poll of the host closer.
     pub fn spend(&self, ticks: i32) {
         self.shared.spend(ticks);
     }
 
     /// Pauses or stops if due, and checks memory. Call in every loop that a script can make long.
     pub fn tick(&mut self) -> Result<(), Exit> {
-        if self.shared.is_due() {
+        if self.shared.is_poll_due() {
             let can_pause = self.shared.is_on_fiber();
-            match self.shared.ask(self.host, can_pause) {
+            match self.shared.poll_host(self.host, can_pause) {
                 Pace::Stop => return Err(Exit::Stop),
                 Pace::Pause if can_pause => self.suspend()?,
                 Pace::Go | Pace::Pause => {}
@@ -103,15 +104,16 @@ struct Shared {
     /// The heap may grow to this size before the host is asked again.
     granted_bytes: Cell<usize>,
     /// Memory was refused in this time slice.
-    is_exhausted: Cell<bool>,
+    is_out_of_memory: Cell<bool>,
     suspender: Cell<Option<Suspender>>,
     spare_stack: Cell<Option<DefaultStack>>,
     /// Lua code is running, not a native function, so allocations may fail.
     in_lua: Cell<bool>,
+    /// Units of script work left until the host is next asked whether to pause or stop.
     ticks: Cell<i32>,
     is_stopped: Cell<bool>,
     /// The script pauses as soon as it can.
-    owes_pause: Cell<bool>,
+    is_pause_pending: Cell<bool>,
     running: Cell<Option<NonNull<Running<'static>>>>,
 }
 
@@ -123,7 +125,7 @@ impl Shared {
         if fits {
             self.granted_bytes.set(granted)
         } else {
-            self.is_exhausted.set(true)
+            self.is_out_of_memory.set(true)
         }
         fits
     }
@@ -132,15 +134,15 @@ impl Shared {
         self.ticks.set(self.ticks.get().saturating_sub(ticks));
     }
 
-    fn ask(&self, host: &mut dyn Host, can_pause: bool) -> Pace {
+    fn poll_host(&self, host: &mut dyn Host, can_pause: bool) -> Pace {
         let pace = if self.is_stopped.get() { Pace::Stop } else { host.pace(can_pause) };
-        self.owes_pause.set(pace == Pace::Pause);
+        self.is_pause_pending.set(pace == Pace::Pause);
         pace
     }
 
     /// Counts a tick. True when the host is to be asked.
     #[inline]
-    fn is_due(&self) -> bool {
+    fn is_poll_due(&self) -> bool {
         let is_due = self.ticks.get() <= 0;
         self.ticks.set(if is_due { TICKS_PER_QUESTION } else { self.ticks.get() - 1 });
         is_due
@@ -157,7 +159,7 @@ struct Running<'a> {
 pub struct Function(c_int);
 
 impl Function {
-    pub(crate) fn of_top(stack: &mut Stack<'_>) -> Function {
+    pub(crate) fn from_top(stack: &mut Stack<'_>) -> Function {
         Function(stack.refer_to_top())
     }
 }
@@ -166,10 +168,10 @@ impl Function {
 pub struct Thread {
     coroutine: c_int,
     /// KEYS and ARGV, saved while paused.
-    words: Option<[c_int; 2]>,
+    saved_args: Option<[c_int; 2]>,
     /// The argument count for the first resume.
     arguments: c_int,
-    /// Set while the script is paused where Luau cannot yield.
+    /// The suspended native stack, while the script is paused where Luau cannot yield.
     fiber: Option<Fiber>,
 }
 
@@ -185,7 +187,7 @@ pub enum Ending {
     Failed { line: Option<u32> },
 }
 
-const WORDS: [&CStr; 2] = [c"KEYS", c"ARGV"];
+const ARG_GLOBALS: [&CStr; 2] = [c"KEYS", c"ARGV"];
 const SCRIPT_NAME: &CStr = c"@user_script";
 const LIBRARY_NAME: &CStr = c"@user_function";
 
@@ -207,7 +209,7 @@ impl State {
     pub fn new(libraries: &[(&CStr, &'static [(&CStr, Native)])], prelude: &Bytecode) -> State {
         let shared = NonNull::from(Box::leak(Box::<Shared>::default()));
         // SAFETY: `shared` lives until the state is closed. A new state has room for these few
-        // values. Each upvalue points to a static row, as `enter` expects.
+        // values. Each upvalue points to a static row, as `call_native` expects.
         unsafe {
             let lua = ffi::lua_newstate(allocate, shared.as_ptr().cast());
             (*ffi::lua_callbacks(lua)).userdata = shared.as_ptr().cast();
@@ -220,7 +222,13 @@ impl State {
                 ffi::lua_newtable(lua);
                 for row in *functions {
                     ffi::lua_pushlightuserdata(lua, ptr::from_ref(row).cast_mut().cast());
-                    ffi::lua_pushcclosurek(lua, enter, row.0.as_ptr(), 1, Some(enter_again));
+                    ffi::lua_pushcclosurek(
+                        lua,
+                        call_native,
+                        row.0.as_ptr(),
+                        1,
+                        Some(resume_native),
+                    );
                     ffi::lua_rawsetfield(lua, -2, row.0.as_ptr());
                 }
                 ffi::lua_rawsetfield(lua, -2, library.as_ptr());
@@ -228,7 +236,7 @@ impl State {
             Stack::new(lua).push(Value::Null);
             assert!(ffi::lua_pcall(lua, 2, 1, 0) == 0, "{:?}", Stack::new(lua).argument(1));
             ffi::lua_setsafeenv(lua, ffi::LUA_GLOBALSINDEX, 1);
-            let opener = Function::of_top(&mut Stack::new(lua));
+            let opener = Function::from_top(&mut Stack::new(lua));
             ffi::lua_settop(lua, 0);
             State { lua, shared, opener }
         }
@@ -249,8 +257,8 @@ impl State {
     }
 
     /// Whether the last [`State::resume`] was refused memory.
-    pub fn is_exhausted(&self) -> bool {
-        self.shared().is_exhausted.get()
+    pub fn is_out_of_memory(&self) -> bool {
+        self.shared().is_out_of_memory.get()
     }
 
     /// Sets a field of the `redis` library.
@@ -277,11 +285,12 @@ impl State {
     pub fn load(&mut self, code: &Bytecode) -> Function {
         // SAFETY: no script runs, and the value is taken from the stack again.
         unsafe {
-            // The loader binds the globals that it finds.
+            // Set KEYS and ARGV to nil first: the loader binds the current values of globals into
+            // the code.
             ffi::lua_settop(self.lua, 2);
-            self.set_words();
+            self.set_arg_globals();
             Stack::new(self.lua).push_function(SCRIPT_NAME, code);
-            Function(self.keep_top())
+            Function(self.pop_to_registry())
         }
     }
 
@@ -293,7 +302,12 @@ impl State {
         // SAFETY: as in `load`.
         unsafe {
             ffi::lua_newthread(self.lua);
-            Thread { coroutine: self.keep_top(), words: None, arguments: 0, fiber: None }
+            Thread {
+                coroutine: self.pop_to_registry(),
+                saved_args: None,
+                arguments: 0,
+                fiber: None,
+            }
         }
     }
 
@@ -301,36 +315,46 @@ impl State {
         if thread.fiber.is_some() {
             // A stopped script unwinds its native frames without calling the host.
             self.shared().is_stopped.set(true);
-            self.resume(&mut thread, &mut Session::default(), &mut Counting(0), true, |_, _| ());
+            self.resume(
+                &mut thread,
+                &mut Session::default(),
+                &mut StepLimitedHost(0),
+                true,
+                |_, _| (),
+            );
         }
-        let Thread { coroutine, words, .. } = thread;
-        words.into_iter().flatten().chain([coroutine]).for_each(|kept| self.release(kept));
+        let Thread { coroutine, saved_args, .. } = thread;
+        saved_args
+            .into_iter()
+            .flatten()
+            .chain([coroutine])
+            .for_each(|reference| self.release(reference));
     }
 
-    /// Makes a thread ready for a function. `words` pushes KEYS and ARGV, for globals or as
+    /// Makes a thread ready for a function. `push_args` pushes KEYS and ARGV, for globals or as
     /// arguments. No other thread may run before this one is resumed.
     pub fn prepare(
         &mut self,
         thread: &mut Thread,
         function: &Function,
         as_arguments: bool,
-        words: impl FnOnce(&mut Stack<'_>),
+        push_args: impl FnOnce(&mut Stack<'_>),
     ) {
         let coroutine = self.coroutine(thread);
-        assert!(thread.words.is_none());
+        assert!(thread.saved_args.is_none());
         // SAFETY: no script runs, and the thread's stack is empty since its last end.
         unsafe {
             ffi::lua_setmemcat(coroutine, if as_arguments { FUNCTIONS_CATEGORY } else { 0 });
             ffi::lua_rawgeti_(coroutine, ffi::LUA_REGISTRYINDEX, function.0);
             let mut stack = Stack::new(self.lua);
-            words(&mut stack);
+            push_args(&mut stack);
             assert!(stack.top() == 2);
             if as_arguments {
                 ffi::lua_xmove(self.lua, coroutine, 2);
                 ffi::lua_settop(self.lua, 2);
                 thread.arguments = 2;
             }
-            self.set_words();
+            self.set_arg_globals();
         }
     }
 
@@ -341,7 +365,7 @@ impl State {
         // SAFETY: no script runs, and a new thread has room for two values.
         unsafe {
             ffi::lua_settop(self.lua, 2);
-            self.set_words();
+            self.set_arg_globals();
             ffi::lua_rawgeti_(coroutine, ffi::LUA_REGISTRYINDEX, self.opener.0);
             ffi::lua_setmemcat(coroutine, FUNCTIONS_CATEGORY);
             Stack::new(coroutine).push_function(LIBRARY_NAME, code);
@@ -359,15 +383,15 @@ impl State {
         on_end: impl FnOnce(&mut Frame<'_>, Ending) -> R,
     ) -> Resumed<R> {
         let (lua, coroutine) = (self.lua, self.coroutine(thread));
-        if let Some(words) = thread.words.take() {
-            self.restore_words(words);
+        if let Some(saved_args) = thread.saved_args.take() {
+            self.restore_arg_globals(saved_args);
         }
-        let has_returned = session.unwritten.is_some();
+        let has_returned = session.paused_result.is_some();
         let (shared, mut running) = (self.shared(), Running { thread: coroutine, session, host });
         shared.running.set(Some(NonNull::from(&mut running).cast()));
         shared.ticks.set(TICKS_PER_QUESTION);
-        shared.owes_pause.set(false);
-        shared.is_exhausted.set(false);
+        shared.is_pause_pending.set(false);
+        shared.is_out_of_memory.set(false);
         shared.in_lua.set(true);
         let arguments = std::mem::take(&mut thread.arguments);
         let status = match has_returned {
@@ -385,9 +409,9 @@ impl State {
         // SAFETY: no script runs. A failed thread keeps its frames and its error until it is reset.
         unsafe {
             if status == ffi::LUA_BREAK {
-                thread.words = Some(WORDS.map(|name| {
+                thread.saved_args = Some(ARG_GLOBALS.map(|name| {
                     ffi::lua_rawgetfield(lua, ffi::LUA_GLOBALSINDEX, name.as_ptr());
-                    self.keep_top()
+                    self.pop_to_registry()
                 }));
                 return Resumed::Paused;
             }
@@ -401,7 +425,7 @@ impl State {
             }
             let mut frame = Frame { stack, session, host, name: c"", can_pause: false, shared };
             let ended = on_end(&mut frame, ending);
-            if frame.session.unwritten.is_some() {
+            if frame.session.paused_result.is_some() {
                 return Resumed::Paused;
             }
             match status {
@@ -412,14 +436,14 @@ impl State {
         }
     }
 
-    fn restore_words(&self, words: [c_int; 2]) {
-        for kept in words {
+    fn restore_arg_globals(&self, saved_args: [c_int; 2]) {
+        for reference in saved_args {
             // SAFETY: the main stack has room for two values.
-            unsafe { ffi::lua_rawgeti_(self.lua, ffi::LUA_REGISTRYINDEX, kept) };
-            self.release(kept);
+            unsafe { ffi::lua_rawgeti_(self.lua, ffi::LUA_REGISTRYINDEX, reference) };
+            self.release(reference);
         }
         // SAFETY: both values were just pushed.
-        unsafe { self.set_words() };
+        unsafe { self.set_arg_globals() };
     }
 
     fn coroutine(&self, thread: &Thread) -> *mut ffi::lua_State {
@@ -440,7 +464,7 @@ impl State {
 
     /// # Safety
     /// The main stack has a value.
-    unsafe fn keep_top(&self) -> c_int {
+    unsafe fn pop_to_registry(&self) -> c_int {
         // SAFETY: by the caller.
         unsafe {
             let reference = ffi::lua_ref(self.lua, -1);
@@ -451,11 +475,11 @@ impl State {
 
     /// # Safety
     /// The main stack has two values.
-    unsafe fn set_words(&self) {
+    unsafe fn set_arg_globals(&self) {
         // SAFETY: by the caller; the globals may be written meanwhile.
         unsafe {
             ffi::lua_setreadonly(self.lua, ffi::LUA_GLOBALSINDEX, 0);
-            for name in WORDS.iter().rev() {
+            for name in ARG_GLOBALS.iter().rev() {
                 ffi::lua_rawsetfield(self.lua, ffi::LUA_GLOBALSINDEX, name.as_ptr());
             }
             ffi::lua_setreadonly(self.lua, ffi::LUA_GLOBALSINDEX, 1);

@@ -1,25 +1,25 @@
 //! Numbers and errors as Lua 5.1 prints them.
 
-/// Gives `take` a number as C's `%.{digits}g` prints it. `digits` is from 1 to 14.
-pub fn with_number<R>(number: f64, digits: usize, take: impl FnOnce(&str) -> R) -> R {
-    let whole = number as i64;
-    if (whole as f64).to_bits() == number.to_bits()
-        && whole.unsigned_abs() < 10u64.pow(digits as u32)
+/// Gives `consume` a number as C's `%.{digits}g` prints it. `digits` is from 1 to 14.
+pub fn with_number<R>(number: f64, digits: usize, consume: impl FnOnce(&str) -> R) -> R {
+    let integer = number as i64;
+    if (integer as f64).to_bits() == number.to_bits()
+        && integer.unsigned_abs() < 10u64.pow(digits as u32)
     {
-        return take(itoa::Buffer::new().format(whole));
+        return consume(itoa::Buffer::new().format(integer));
     }
     if !number.is_finite() {
         let text = if number.is_nan() { "-nan" } else { "-inf" };
-        return take(&text[usize::from(number.is_sign_positive())..]);
+        return consume(&text[usize::from(number.is_sign_positive())..]);
     }
     let scientific = format!("{number:.*e}", digits - 1);
     let (mantissa, exponent) = scientific.split_once('e').unwrap_or_default();
     let exponent: i32 = exponent.parse().unwrap_or(0);
     if (-4..digits as i32).contains(&exponent) {
         let decimals = (digits as i32 - 1 - exponent) as usize;
-        return take(without_zeros(&format!("{number:.decimals$}")));
+        return consume(without_zeros(&format!("{number:.decimals$}")));
     }
-    take(&format!("{}e{exponent:+03}", without_zeros(mantissa)))
+    consume(&format!("{}e{exponent:+03}", without_zeros(mantissa)))
 }
 
 fn without_zeros(text: &str) -> &str {
@@ -65,7 +65,7 @@ fn reword_text(text: &str) -> Option<String> {
         });
     }
     let words: Vec<&str> = text.strip_prefix("attempt to ")?.split(' ').collect();
-    let on_value = |act: &str, kind: &str| format!("attempt to {act} a {kind} value");
+    let on_value = |action: &str, kind: &str| format!("attempt to {action} a {kind} value");
     Some(match words[..] {
         ["modify", "a", "readonly", "table"] => "Attempt to modify a readonly table".into(),
         ["index", kind, "with", ..] => on_value("index", kind),

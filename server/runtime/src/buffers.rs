@@ -1,6 +1,6 @@
-//! Memory for receives: a ring of buffers the kernel picks from, or `epoll` where there is no
-//! io_uring. One per core. A buffer belongs to the kernel from `give_back` until a completion names
-//! it, and to the turn that delivers its bytes until it is given back.
+//! A core's ring of receive buffers, from which io_uring or the epoll backend picks. A buffer
+//! belongs to the kernel from `give_back` until a completion names it. The event loop then owns it
+//! until it has delivered the bytes and given it back.
 //!
 //! JUSTIFICATION: the kernel reads the ring of entries and writes the buffers by address; there is
 //! no safe interface for shared memory of that kind.

@@ -11,13 +11,13 @@ use super::timer::Wait;
 
 /// Chooses the I/O backend: the requested one, or else io_uring if it works for all cores. Lets
 /// startup fail before it changes anything.
-pub fn settle_io(asked: Option<Io>, cores: usize) -> Result<Io, RuntimeError> {
-    if asked == Some(Io::Epoll) {
+pub fn settle_io(requested: Option<Io>, cores: usize) -> Result<Io, RuntimeError> {
+    if requested == Some(Io::Epoll) {
         return Ok(Io::Epoll);
     }
     match try_rings(cores) {
         Ok(()) => Ok(Io::Uring),
-        Err(error) if asked.is_none() && error.is_lack_of_io_uring() => {
+        Err(error) if requested.is_none() && error.is_lack_of_io_uring() => {
             tracing::warn!(
                 "falling back to epoll: same guarantees, about 25% more CPU per write. {error}"
             );

@@ -2,7 +2,7 @@
 //! flight on each socket. Must be dropped after the core's ring.
 //!
 //! Slot states: free → open (receive armed or paused, at most one send) → closing (operations are
-//! cancelled) or leaving (the same, but received bytes move to another core) → free, after the last
+//! cancelled) or moving (the same, but received bytes move to another core) → free, after the last
 //! completion.
 //!
 //! JUSTIFICATION: operations lend buffers to the ring; there is no safe way to do that.
@@ -29,13 +29,13 @@ pub struct Connections {
     slots: Vec<Slot>,
     free: Vec<u32>,
     /// Sends queued in this turn, submitted at its end after inter-core wakeups.
-    ready: Vec<u32>,
+    queued_sends: Vec<u32>,
     /// Submitted quick (non-blocking) sends whose outcome is not yet known.
-    quick: Vec<u32>,
+    quick_sends: Vec<u32>,
     /// Connections being moved to other cores.
-    handed: Vec<(u16, Handover)>,
+    handovers: Vec<(u16, Handover)>,
     /// Disconnects to report to the machine before other events.
-    ends: Vec<Token>,
+    disconnects: Vec<Token>,
 }
 
 #[derive(Default)]
@@ -45,16 +45,16 @@ struct Slot {
     generation: u32,
     receive: Receive,
     /// The machine's buffer, while the kernel receives into it.
-    filling: Option<Vec<u8>>,
+    direct_buffer: Option<Vec<u8>>,
     /// Single-buffer receives left before returning to multishot.
-    singles: u8,
+    single_receives_left: u8,
     paused: bool,
     /// Receiving ended with EOF or an error.
-    ended: bool,
+    receive_ended: bool,
     closing: bool,
     /// The target core of a handover, and the bytes to forward.
-    leaving: Option<(u16, Vec<u8>)>,
-    send: Send,
+    handover: Option<(u16, Vec<u8>)>,
+    send: SendState,
     /// Owned by the kernel while a send is in flight.
     outgoing: Vec<u8>,
     /// Replaces `outgoing` for replies with large strings.
@@ -62,7 +62,7 @@ struct Slot {
     sent_bytes: usize,
     await_sent: bool,
     /// Shut down the write side after the send in flight.
-    ends_send: bool,
+    shutdown_after_send: bool,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -75,7 +75,7 @@ enum Receive {
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum Send {
+enum SendState {
     #[default]
     Idle,
     /// Not yet submitted.
@@ -84,7 +84,7 @@ enum Send {
     /// did not take all bytes.
     Quick,
     /// In flight until the socket has accepted all bytes.
-    UnderWay,
+    InFlight,
 }
 
 impl Connections {
@@ -103,7 +103,7 @@ impl Connections {
             }
         };
         let slot = &mut self.slots[index as usize];
-        assert!(slot.fd.is_none() && slot.send == Send::Idle && slot.receive == Receive::Idle);
+        assert!(slot.fd.is_none() && slot.send == SendState::Idle && slot.receive == Receive::Idle);
         slot.fd = Some(fd);
         slot.port = port;
         slot.arm_receive(ring, index)?;
@@ -123,7 +123,7 @@ impl Connections {
         }
     }
 
-    /// As [`Connections::queue_send`].
+    /// Like [`Connections::queue_send`], for a reply that references large strings without copying.
     pub fn queue_spliced(&mut self, conn: ConnId, bytes: Spliced, await_sent: bool) {
         if let Some(slot) = self.queue(conn, await_sent) {
             slot.scattered = Some(Scattered::new(bytes));
@@ -133,29 +133,29 @@ impl Connections {
     #[inline]
     fn queue(&mut self, conn: ConnId, await_sent: bool) -> Option<&mut Slot> {
         self.get(conn)?;
-        self.ready.push(conn.index);
+        self.queued_sends.push(conn.index);
         let slot = &mut self.slots[conn.index as usize];
-        assert!(slot.send == Send::Idle, "one send a connection at a time: the machine sees to it");
-        (slot.send, slot.sent_bytes, slot.await_sent) = (Send::Queued, 0, await_sent);
+        assert!(slot.send == SendState::Idle, "a send is already in flight on this connection");
+        (slot.send, slot.sent_bytes, slot.await_sent) = (SendState::Queued, 0, await_sent);
         Some(slot)
     }
 
     /// Submits the queued sends.
     pub fn submit_sends(&mut self, ring: &mut Ring) -> Result<(), RuntimeError> {
-        for index in self.ready.drain(..) {
+        for index in self.queued_sends.drain(..) {
             let slot = &mut self.slots[index as usize];
             // Skip connections closed later in the same turn.
-            if slot.send != Send::Queued {
+            if slot.send != SendState::Queued {
                 continue;
             }
             // A multi-part send needs a completion for each part.
-            let is_whole = |it: &Scattered| ring.uring().is_some() && it.fits_a_message();
+            let fits_one_sendmsg = |it: &Scattered| ring.uring().is_some() && it.fits_a_message();
             let quick = !slot.await_sent
                 && slot.outgoing_bytes() <= slot.part_bytes()
-                && slot.scattered.as_deref().is_none_or(is_whole);
-            slot.send = if quick { Send::Quick } else { Send::UnderWay };
-            if slot.send == Send::Quick {
-                self.quick.push(index);
+                && slot.scattered.as_deref().is_none_or(fits_one_sendmsg);
+            slot.send = if quick { SendState::Quick } else { SendState::InFlight };
+            if slot.send == SendState::Quick {
+                self.quick_sends.push(index);
             }
             slot.submit_send(ring, index)?;
         }
@@ -164,28 +164,28 @@ impl Connections {
 
     /// Turns an incomplete quick send into an ordinary one. Call for each send completion before
     /// `confirm_sends`.
-    pub fn note_send_completion(&mut self, token: Token) {
+    pub fn record_send_completion(&mut self, token: Token) {
         let slot = &mut self.slots[token.index as usize];
-        slot.check(token);
-        if slot.send == Send::Quick {
-            slot.send = Send::UnderWay;
+        slot.assert_generation(token);
+        if slot.send == SendState::Quick {
+            slot.send = SendState::InFlight;
         }
     }
 
     /// Called for each completion of a receive, when it is collected.
-    pub fn note_receive_completion(&mut self, token: Token, result: i32) {
-        if is_end(result) {
-            self.ends.push(token);
+    pub fn record_receive_completion(&mut self, token: Token, result: i32) {
+        if is_disconnect(result) {
+            self.disconnects.push(token);
         }
     }
 
     /// Notifies the machine of disconnects among the collected completions. Call before delivering
     /// any of them, while the slots still belong to those connections.
-    pub fn tell_ends<M: Machine>(&mut self, machine: &mut M) {
-        for token in self.ends.drain(..) {
+    pub fn report_disconnects<M: Machine>(&mut self, machine: &mut M) {
+        for token in self.disconnects.drain(..) {
             let slot = &self.slots[token.index as usize];
-            slot.check(token);
-            if !slot.is_ending() {
+            slot.assert_generation(token);
+            if !slot.is_closing_or_moving() {
                 let conn = ConnId { index: token.index, generation: slot.generation };
                 machine.on_end_ahead(conn);
             }
@@ -200,10 +200,10 @@ impl Connections {
         machine: &mut M,
         mut on_freed: impl FnMut(),
     ) {
-        let mut quick = std::mem::take(&mut self.quick);
+        let mut quick = std::mem::take(&mut self.quick_sends);
         for index in quick.drain(..) {
             let slot = &mut self.slots[index as usize];
-            if slot.send != Send::Quick {
+            if slot.send != SendState::Quick {
                 continue;
             }
             let conn = ConnId { index, generation: slot.generation };
@@ -214,7 +214,7 @@ impl Connections {
                 on_freed();
             }
         }
-        self.quick = quick;
+        self.quick_sends = quick;
     }
 
     pub fn pause(&mut self, ring: &mut Ring, conn: ConnId) -> Result<(), RuntimeError> {
@@ -240,23 +240,23 @@ impl Connections {
         bytes: Vec<u8>,
     ) -> Result<bool, RuntimeError> {
         let Some(slot) = self.get(conn) else { return Ok(false) };
-        assert!(slot.send == Send::Idle, "no send is under way: the machine sees to it");
-        slot.leaving = Some((to, bytes));
+        assert!(slot.send == SendState::Idle, "hand-over with a send in flight");
+        slot.handover = Some((to, bytes));
         slot.cancel_receive(ring, conn.index)?;
         Ok(self.free_if_done(ring, conn.index))
     }
 
     /// Drains the connections that are ready to move to another core.
     pub fn take_handed(&mut self) -> std::vec::Drain<'_, (u16, Handover)> {
-        self.handed.drain(..)
+        self.handovers.drain(..)
     }
 
     /// Shuts down the write side after the send in flight.
     pub fn end_send(&mut self, conn: ConnId) {
         let Some(slot) = self.get(conn) else { return };
-        slot.ends_send = true;
-        if slot.send == Send::Idle {
-            slot.shut_send();
+        slot.shutdown_after_send = true;
+        if slot.send == SendState::Idle {
+            slot.shutdown_write();
         }
     }
 
@@ -264,11 +264,11 @@ impl Connections {
     pub fn close(&mut self, ring: &mut Ring, conn: ConnId) -> Result<bool, RuntimeError> {
         let Some(slot) = self.get(conn) else { return Ok(false) };
         slot.closing = true;
-        if slot.send == Send::Queued {
+        if slot.send == SendState::Queued {
             slot.take_outgoing();
         }
         slot.cancel_receive(ring, conn.index)?;
-        if slot.send == Send::UnderWay {
+        if slot.send == SendState::InFlight {
             slot.cancel(ring, Kind::Send, conn.index)?;
         }
         Ok(self.free_if_done(ring, conn.index))
@@ -279,7 +279,7 @@ impl Connections {
         for index in 0..self.slots.len() as u32 {
             let slot = &mut self.slots[index as usize];
             if slot.fd.is_some() && !slot.closing {
-                slot.leaving = None;
+                slot.handover = None;
                 let conn = ConnId { index, generation: slot.generation };
                 self.close(ring, conn)?;
             }
@@ -298,12 +298,12 @@ impl Connections {
         completion: Completion,
     ) -> Result<bool, RuntimeError> {
         let slot = &mut self.slots[token.index as usize];
-        slot.check(token);
+        slot.assert_generation(token);
         let conn = ConnId { index: token.index, generation: slot.generation };
         if !completion.more() {
             slot.receive = Receive::Idle;
         }
-        if let Some(mut buffer) = slot.filling.take() {
+        if let Some(mut buffer) = slot.direct_buffer.take() {
             let count = completion.result.max(0) as usize;
             // SAFETY: the kernel has written `count` bytes into the spare capacity.
             unsafe { buffer.set_len(buffer.len() + count) };
@@ -315,8 +315,8 @@ impl Connections {
                 unreachable!("a receive with bytes names its buffer");
             };
             let bytes = buffers.bytes(id, completion.result as usize);
-            match &mut slot.leaving {
-                Some((_, ahead)) => ahead.extend_from_slice(bytes),
+            match &mut slot.handover {
+                Some((_, forwarded)) => forwarded.extend_from_slice(bytes),
                 None if slot.closing => {}
                 None => machine.on_input(Input::Received { conn, bytes }),
             }
@@ -324,15 +324,15 @@ impl Connections {
         } else if let Some(id) = completion.buffer() {
             buffers.give_back(id);
         }
-        if slot.is_ending() {
+        if slot.is_closing_or_moving() {
             return Ok(self.free_if_done(ring, token.index));
         }
-        if is_end(completion.result) {
+        if is_disconnect(completion.result) {
             let errno = -completion.result;
             slot.end_receive(machine, conn, (errno != 0).then_some(OsError(errno)));
         }
-        if slot.singles > 0 || completion.result >= LONG_RECEIVE_BYTES_MIN as i32 {
-            slot.fill_long_word(ring, machine, conn)?;
+        if slot.single_receives_left > 0 || completion.result >= LONG_RECEIVE_BYTES_MIN as i32 {
+            slot.receive_long_arg(ring, machine, conn)?;
         }
         slot.arm_receive(ring, token.index)?;
         Ok(false)
@@ -348,8 +348,8 @@ impl Connections {
         completion: Completion,
     ) -> Result<bool, RuntimeError> {
         let slot = &mut self.slots[token.index as usize];
-        slot.check(token);
-        assert!(slot.send == Send::UnderWay, "a send completes once");
+        slot.assert_generation(token);
+        assert!(slot.send == SendState::InFlight, "a send completes once");
         let conn = ConnId { index: token.index, generation: slot.generation };
         if slot.closing {
             slot.take_outgoing();
@@ -383,19 +383,19 @@ impl Connections {
     /// The slot of a connection that is open and not ending.
     fn get(&mut self, conn: ConnId) -> Option<&mut Slot> {
         self.slots.get_mut(conn.index as usize).filter(|slot| {
-            slot.generation == conn.generation && slot.fd.is_some() && !slot.is_ending()
+            slot.generation == conn.generation && slot.fd.is_some() && !slot.is_closing_or_moving()
         })
     }
 
     /// Returns whether a client's slot was freed; peers are not counted.
     fn free_if_done(&mut self, ring: &mut Ring, index: u32) -> bool {
         let slot = &mut self.slots[index as usize];
-        assert!(slot.is_ending());
+        assert!(slot.is_closing_or_moving());
         if slot.in_flight() {
             return false;
         }
         let next = Slot { generation: slot.generation.wrapping_add(1), ..Slot::default() };
-        let Slot { fd, port, leaving, .. } = std::mem::replace(slot, next);
+        let Slot { fd, port, handover: leaving, .. } = std::mem::replace(slot, next);
         if let Some(fd) = &fd {
             ring.forget(fd.as_fd());
         }
@@ -403,7 +403,7 @@ impl Connections {
         if let (Some((to, bytes)), Some(fd)) = (leaving, fd)
             && let Ok((peer, local)) = socket::ends(&fd)
         {
-            self.handed.push((to, Handover { fd, port, peer, local, bytes }));
+            self.handovers.push((to, Handover { fd, port, peer, local, bytes }));
         }
         self.free.push(index);
         port == Port::Client
@@ -411,7 +411,7 @@ impl Connections {
 }
 
 /// Whether a receive that completes like this is the last one of its connection.
-fn is_end(result: i32) -> bool {
+fn is_disconnect(result: i32) -> bool {
     match -result {
         // Data, a cancellation by a pause, or a transient error. Buffers are recycled before the
         // next submission.
@@ -421,16 +421,16 @@ fn is_end(result: i32) -> bool {
 }
 
 impl Slot {
-    fn is_ending(&self) -> bool {
-        self.closing || self.leaving.is_some()
+    fn is_closing_or_moving(&self) -> bool {
+        self.closing || self.handover.is_some()
     }
 
     fn in_flight(&self) -> bool {
-        matches!(self.send, Send::Quick | Send::UnderWay) || self.receive != Receive::Idle
+        matches!(self.send, SendState::Quick | SendState::InFlight) || self.receive != Receive::Idle
     }
 
     /// Checks the token's generation: a slot is freed only after its last completion.
-    fn check(&self, token: Token) {
+    fn assert_generation(&self, token: Token) {
         assert!(
             self.fd.is_some() && self.generation & GENERATION_MASK == token.generation,
             "a completion outlived its connection"
@@ -438,16 +438,20 @@ impl Slot {
     }
 
     fn arm_receive(&mut self, ring: &mut Ring, index: u32) -> Result<(), RuntimeError> {
-        if self.receive != Receive::Idle || self.paused || self.ended || self.is_ending() {
+        if self.receive != Receive::Idle
+            || self.paused
+            || self.receive_ended
+            || self.is_closing_or_moving()
+        {
             return Ok(());
         }
         let Some(fd) = &self.fd else { return Ok(()) };
         self.receive = Receive::Armed;
         // The descriptor stays open until the operation has ended.
         let token = Token::new(Kind::Receive, self.generation, index);
-        match ring.uring().filter(|_| self.singles > 0) {
+        match ring.uring().filter(|_| self.single_receives_left > 0) {
             Some(ring) => {
-                self.singles -= 1;
+                self.single_receives_left -= 1;
                 ring.push_single_receive(fd.as_fd(), token)
             }
             None => ring.push_receive(fd.as_fd(), token),
@@ -457,31 +461,32 @@ impl Slot {
     /// Receives the rest of a long argument directly into the machine's buffer, once no other
     /// receive is in flight.
     #[cold]
-    fn fill_long_word<M: Machine>(
+    fn receive_long_arg<M: Machine>(
         &mut self,
         ring: &mut Ring,
         machine: &mut M,
         conn: ConnId,
     ) -> Result<(), RuntimeError> {
         let Some(uring) = ring.uring() else { return Ok(()) };
-        if self.paused || self.ended || !machine.awaits_long_word(conn) {
+        if self.paused || self.receive_ended || !machine.awaits_long_word(conn) {
             return Ok(());
         }
-        self.singles = SINGLE_RECEIVES;
+        self.single_receives_left = SINGLE_RECEIVES;
         if self.receive != Receive::Idle {
             return self.cancel_receive(ring, conn.index);
         }
-        let (Some(fd), Some((buffer, awaited))) = (&self.fd, machine.lend_buffer(conn)) else {
+        let (Some(fd), Some((buffer, expected_bytes))) = (&self.fd, machine.lend_buffer(conn))
+        else {
             return Ok(());
         };
-        let room = self.filling.insert(buffer).spare_capacity_mut();
-        let len = room.len().min(FILL_BYTES_MAX);
-        let len = if awaited > 0 { len.min(awaited) } else { len };
+        let spare = self.direct_buffer.insert(buffer).spare_capacity_mut();
+        let len = spare.len().min(FILL_BYTES_MAX);
+        let len = if expected_bytes > 0 { len.min(expected_bytes) } else { len };
         assert!(len > 0, "a receive of nothing would look like the end");
         self.receive = Receive::Armed;
         let token = Token::new(Kind::Receive, self.generation, conn.index);
-        // SAFETY: `filling` is taken only when this has completed, and the table outlives the ring.
-        unsafe { uring.push_fill(fd.as_fd(), &mut room[..len], awaited > 0, token) }
+        // SAFETY: `direct_buffer` is taken only on completion, and the table outlives the ring.
+        unsafe { uring.push_fill(fd.as_fd(), &mut spare[..len], expected_bytes > 0, token) }
     }
 
     fn cancel_receive(&mut self, ring: &mut Ring, index: u32) -> Result<(), RuntimeError> {
@@ -498,11 +503,11 @@ impl Slot {
     }
 
     fn end_receive<M: Machine>(&mut self, machine: &mut M, conn: ConnId, error: Option<OsError>) {
-        self.ended = true;
+        self.receive_ended = true;
         machine.on_input(Input::ReceiveEnded { conn, error });
     }
 
-    fn shut_send(&self) {
+    fn shutdown_write(&self) {
         if let Some(fd) = &self.fd {
             // Fails if disconnected, which the receive reports.
             let _ = rustix::net::shutdown(fd, rustix::net::Shutdown::Write);
@@ -510,9 +515,9 @@ impl Slot {
     }
 
     fn take_outgoing(&mut self) -> Vec<u8> {
-        self.send = Send::Idle;
-        if self.ends_send {
-            self.shut_send();
+        self.send = SendState::Idle;
+        if self.shutdown_after_send {
+            self.shutdown_write();
         }
         match self.scattered.take() {
             Some(scattered) => scattered.bytes.buffer,
@@ -532,7 +537,7 @@ impl Slot {
         let Some(fd) = &self.fd else { return Ok(()) };
         let range = self.sent_bytes..self.outgoing_bytes().min(self.sent_bytes + self.part_bytes());
         let token = Token::new(Kind::Send, self.generation, index);
-        let is_quick = self.send == Send::Quick;
+        let is_quick = self.send == SendState::Quick;
         let part = match (&mut self.scattered, ring.uring()) {
             (None, _) => &self.outgoing[range],
             (Some(scattered), None) => scattered.bytes.parts_in(range).next().unwrap_or_default(),

@@ -29,7 +29,7 @@ pub struct Dials {
     /// Connects that failed before submission.
     failed: Vec<Dialed>,
     /// This node's peer addresses.
-    own: Vec<SocketAddr>,
+    local_addresses: Vec<SocketAddr>,
 }
 
 #[derive(Default)]
@@ -44,16 +44,17 @@ struct Dial {
     fd: Option<OwnedFd>,
     target: Target,
     /// Outstanding completions of the connect and its timeout.
-    to_come: u8,
+    pending_completions: u8,
 }
 
 impl Dials {
-    pub fn from(own: Vec<SocketAddr>) -> Dials {
-        Dials { own, ..Dials::default() }
+    pub fn from(local_addresses: Vec<SocketAddr>) -> Dials {
+        Dials { local_addresses, ..Dials::default() }
     }
 
-    pub fn set_own(&mut self, own: Vec<SocketAddr>) {
-        self.own = own;
+    /// Sets this node's peer addresses, to which outgoing sockets bind.
+    pub fn set_local_addresses(&mut self, local_addresses: Vec<SocketAddr>) {
+        self.local_addresses = local_addresses;
     }
 
     pub fn begin(
@@ -62,7 +63,7 @@ impl Dials {
         attempt: u64,
         address: SocketAddr,
     ) -> Result<(), RuntimeError> {
-        let fd = match socket::to_peer(address, &self.own) {
+        let fd = match socket::to_peer(address, &self.local_addresses) {
             Ok(fd) => fd,
             Err(error) => {
                 let result = Err(OsError(error.raw_os_error()));
@@ -76,7 +77,7 @@ impl Dials {
         }
         let slot = &mut self.slots[index as usize];
         let target = Target::new(address, CONNECT_NS_MAX);
-        let dial = Dial { attempt, fd: Some(fd), target, to_come: 2 };
+        let dial = Dial { attempt, fd: Some(fd), target, pending_completions: 2 };
         let dial = slot.dial.insert(Box::new(dial));
         let Some(fd) = &dial.fd else { unreachable!("it was just given") };
         let token = |kind| Token::new(kind, slot.generation, index);
@@ -99,7 +100,7 @@ impl Dials {
         let Some(dial) = &mut slot.dial else {
             unreachable!("a dial is there until its last completion");
         };
-        dial.to_come -= 1;
+        dial.pending_completions -= 1;
         let mut dialed = None;
         if token.kind == Kind::Connect {
             let result = match (completion.result, dial.fd.take()) {
@@ -110,7 +111,7 @@ impl Dials {
             };
             dialed = Some(Dialed { attempt: dial.attempt, result });
         }
-        if dial.to_come == 0 {
+        if dial.pending_completions == 0 {
             slot.dial = None;
             slot.generation = slot.generation.wrapping_add(1);
             self.free.push(token.index);

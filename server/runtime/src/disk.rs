@@ -22,8 +22,8 @@ use super::config::LogSync;
 use super::error::RuntimeError;
 use super::limits::BLOCK_BYTES;
 
-/// Timeout for the previous process's writes; after it the disk is presumed hung.
-const OLD_WRITES_MAX: Duration = Duration::from_secs(60);
+/// How long to wait for the previous process's writes before the disk is presumed hung.
+const OLD_WRITES_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An exclusive lock on a data directory, held until dropped or until the process exits.
 #[derive(Debug)]
@@ -87,7 +87,7 @@ impl DataLock {
         let mut text = LockText::read(&mut file);
         let is_copy = text.is_copied(&file);
         if !is_copy {
-            text.born_ns = born_ns(&file);
+            text.created_ns = created_ns(&file);
         }
         text.write(&mut file).map_err(fail("cannot write the lock file"))?;
         Ok(Self { file, is_copy })
@@ -101,7 +101,7 @@ impl DataLock {
     /// Clears the directory's status as a copy.
     pub fn adopt(&mut self) -> io::Result<()> {
         self.is_copy = false;
-        LockText { born_ns: born_ns(&self.file), ..LockText::default() }.write(&mut self.file)
+        LockText { created_ns: created_ns(&self.file), ..LockText::default() }.write(&mut self.file)
     }
 }
 
@@ -118,7 +118,7 @@ pub fn is_copied(directory: &Path) -> bool {
 #[derive(Default)]
 struct LockText {
     holder: String,
-    born_ns: Option<u128>,
+    created_ns: Option<u128>,
 }
 
 impl LockText {
@@ -127,12 +127,12 @@ impl LockText {
         let _ = file.take(64).read_to_string(&mut text);
         let mut lines = text.lines();
         let holder = format!("process {}", lines.next().unwrap_or_default().trim());
-        let born = lines.next().and_then(|line| line.strip_prefix("born "));
-        LockText { holder, born_ns: born.and_then(|ns| ns.parse().ok()) }
+        let created = lines.next().and_then(|line| line.strip_prefix("born "));
+        LockText { holder, created_ns: created.and_then(|ns| ns.parse().ok()) }
     }
 
     fn is_copied(&self, file: &File) -> bool {
-        self.born_ns.zip(born_ns(file)).is_some_and(|(said, found)| said != found)
+        self.created_ns.zip(created_ns(file)).is_some_and(|(recorded, actual)| recorded != actual)
     }
 
     /// Records this process as the holder.
@@ -140,14 +140,14 @@ impl LockText {
         file.set_len(0)?;
         file.rewind()?;
         writeln!(file, "{}", std::process::id())?;
-        self.born_ns.map_or(Ok(()), |ns| writeln!(file, "born {ns}"))
+        self.created_ns.map_or(Ok(()), |ns| writeln!(file, "born {ns}"))
     }
 }
 
 /// The file's creation time, if the file system records it.
-fn born_ns(file: &File) -> Option<u128> {
-    let born = file.metadata().ok()?.created().ok()?;
-    born.duration_since(UNIX_EPOCH).ok().map(|since| since.as_nanos()).filter(|ns| *ns > 0)
+fn created_ns(file: &File) -> Option<u128> {
+    let created = file.metadata().ok()?.created().ok()?;
+    created.duration_since(UNIX_EPOCH).ok().map(|since| since.as_nanos()).filter(|ns| *ns > 0)
 }
 
 /// A file system.
@@ -158,8 +158,8 @@ pub struct Volume {
 }
 
 pub fn volume_of(directory: &Path) -> io::Result<Volume> {
-    let found = rustix::fs::statvfs(directory)?;
-    Ok(Volume { available_bytes: found.f_bavail.saturating_mul(found.f_frsize) })
+    let stats = rustix::fs::statvfs(directory)?;
+    Ok(Volume { available_bytes: stats.f_bavail.saturating_mul(stats.f_frsize) })
 }
 
 /// A segment found at start-up.
@@ -174,10 +174,12 @@ pub struct SegmentFile {
 pub fn list_segments(directory: &Path) -> Result<Vec<SegmentFile>, RuntimeError> {
     let fail = cannot_list(directory);
     let mut segments = Vec::new();
-    for entry in entries_of(directory)? {
+    for entry in list_entries(directory)? {
         let name = entry.file_name();
-        if let Some(number) = name.to_str().and_then(segment_number) {
-            let size_bytes = entry.metadata().map_err(&fail)?.len();
+        if let Some(number) = name.to_str().and_then(segment_number)
+            && let Some(metadata) = metadata_of(&entry).map_err(&fail)?
+        {
+            let size_bytes = metadata.len();
             segments.push(SegmentFile { number, path: entry.path(), size_bytes });
         }
     }
@@ -189,8 +191,8 @@ pub fn list_segments(directory: &Path) -> Result<Vec<SegmentFile>, RuntimeError>
 /// recovery. Writers lock each segment ([`open_for_writing`]), and a write in flight keeps the lock
 /// held.
 pub fn await_writes(directories: &[PathBuf]) -> Result<(), RuntimeError> {
-    let since = Instant::now();
-    let mut is_told = false;
+    let started = Instant::now();
+    let mut has_warned = false;
     for directory in directories {
         for SegmentFile { path, .. } in list_segments(directory)? {
             let fail = |error| {
@@ -203,13 +205,13 @@ pub fn await_writes(directories: &[PathBuf]) -> Result<(), RuntimeError> {
                 rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)
             {
                 match error {
-                    Errno::WOULDBLOCK if since.elapsed() < OLD_WRITES_MAX => {}
+                    Errno::WOULDBLOCK if started.elapsed() < OLD_WRITES_TIMEOUT => {}
                     Errno::WOULDBLOCK => return Err(fail(error.into())),
                     // The file system does not support locks.
                     _ => break,
                 }
-                if !is_told && since.elapsed() > Duration::from_secs(1) {
-                    is_told = true;
+                if !has_warned && started.elapsed() > Duration::from_secs(1) {
+                    has_warned = true;
                     let file = path.display();
                     tracing::warn!(%file, "waiting for the previous process to finish its writes");
                 }
@@ -222,7 +224,7 @@ pub fn await_writes(directories: &[PathBuf]) -> Result<(), RuntimeError> {
 
 /// Removes the temporary files of interrupted segment preparations.
 pub fn remove_leftovers(directory: &Path) -> Result<(), RuntimeError> {
-    for entry in entries_of(directory)? {
+    for entry in list_entries(directory)? {
         if entry.file_name().to_str().is_some_and(|name| name.ends_with(TEMPORARY_SUFFIX)) {
             fs::remove_file(entry.path()).map_err(cannot_list(directory))?;
         }
@@ -235,8 +237,8 @@ pub fn remove_leftovers(directory: &Path) -> Result<(), RuntimeError> {
 pub fn list_files(directory: &Path) -> Result<Vec<(String, u64)>, RuntimeError> {
     let fail = cannot_list(directory);
     let mut files = Vec::new();
-    for entry in entries_of(directory)? {
-        let metadata = entry.metadata().map_err(&fail)?;
+    for entry in list_entries(directory)? {
+        let Some(metadata) = metadata_of(&entry).map_err(&fail)? else { continue };
         if let Ok(name) = entry.file_name().into_string()
             && metadata.is_file()
         {
@@ -264,7 +266,15 @@ pub fn flush(path: &Path) -> Result<(), RuntimeError> {
     flushed.map_err(fail)
 }
 
-fn entries_of(directory: &Path) -> Result<Vec<fs::DirEntry>, RuntimeError> {
+/// `None` if a running server has removed the file since it was listed.
+fn metadata_of(entry: &fs::DirEntry) -> io::Result<Option<fs::Metadata>> {
+    match entry.metadata() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+fn list_entries(directory: &Path) -> Result<Vec<fs::DirEntry>, RuntimeError> {
     let fail = cannot_list(directory);
     match fs::read_dir(directory) {
         Ok(entries) => entries.collect::<Result<_, _>>().map_err(fail),
@@ -366,11 +376,11 @@ pub fn create_segment(
             .open(&temporary)?;
         file.write_all(header)?;
         let zeros = vec![0; ZEROS_BYTES];
-        let mut left = size_bytes.saturating_sub(header.len() as u64);
-        while left > 0 {
-            let part = left.min(ZEROS_BYTES as u64) as usize;
+        let mut remaining = size_bytes.saturating_sub(header.len() as u64);
+        while remaining > 0 {
+            let part = remaining.min(ZEROS_BYTES as u64) as usize;
             file.write_all(&zeros[..part])?;
-            left -= part as u64;
+            remaining -= part as u64;
         }
         file.sync_all()?;
         fs::rename(&temporary, segment_path(directory, number))?;
@@ -402,7 +412,7 @@ fn segment_number(name: &str) -> Option<u64> {
 }
 
 /// Whether `directory` supports O_DIRECT.
-pub(super) fn takes_direct(directory: &Path) -> io::Result<bool> {
+pub(super) fn supports_direct_io(directory: &Path) -> io::Result<bool> {
     let path = directory.join(format!("direct{TEMPORARY_SUFFIX}"));
     let opened = OpenOptions::new()
         .write(true)
@@ -410,7 +420,7 @@ pub(super) fn takes_direct(directory: &Path) -> io::Result<bool> {
         .truncate(true)
         .custom_flags(libc::O_DIRECT)
         .open(&path);
-    let takes = match &opened {
+    let probe_result = match &opened {
         Ok(file) => {
             let block = AlignedBytes::zeroed(BLOCK_BYTES);
             file.write_all_at(block.as_ref(), 0)
@@ -423,7 +433,7 @@ pub(super) fn takes_direct(directory: &Path) -> io::Result<bool> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    match takes {
+    match probe_result {
         Ok(()) => Ok(true),
         // Start even on a full disk, to serve reads.
         Err(error) if matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT)) => Ok(true),

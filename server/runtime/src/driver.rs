@@ -36,6 +36,7 @@ pub struct Driver<M: Drives> {
     files: Option<LogFiles<M::Buffer>>,
     jobs: Jobs,
     machine: M,
+    /// The message queues to and from other cores.
     mesh: Mesh<M::Message>,
     core: CoreId,
     shared: Arc<Shared>,
@@ -43,14 +44,15 @@ pub struct Driver<M: Drives> {
     listeners: Listeners,
     event_armed: bool,
     completions: Vec<Completion>,
-    /// Everything is submitted and collected, so quick sends without a completion succeeded.
+    /// Everything is submitted and collected. A quick (non-blocking) send yields a completion only
+    /// if it falls short, so those without one have succeeded.
     settled: bool,
     /// Log operations that ended without the kernel.
     done: Vec<Done<M::Buffer>>,
     outputs: Vec<Output<M::Message, M::LogOperation>>,
     /// When the machine wants its next turn.
     deadline_ns: Option<u64>,
-    shutdown_told: bool,
+    is_shutdown_signaled: bool,
     stopped: bool,
     /// Open no new connections: they could reuse an index that the machine still considers open.
     draining: bool,
@@ -98,7 +100,7 @@ impl<M: Drives> Driver<M> {
             done: Vec::new(),
             outputs: Vec::new(),
             deadline_ns: Some(0),
-            shutdown_told: false,
+            is_shutdown_signaled: false,
             stopped: false,
             draining: false,
             shared,
@@ -116,7 +118,10 @@ impl<M: Drives> Driver<M> {
         let drained = self.drain();
         if !matches!(drained, Ok(true)) {
             // The kernel may still use this core's buffers, so leak them.
-            tracing::error!(core = self.core.0, "timeout waiting for pending I/O operations");
+            tracing::error!(
+                core = self.core.0,
+                "timeout waiting for pending I/O operations at shutdown; exiting anyway"
+            );
             std::mem::forget(self);
         }
         result
@@ -141,22 +146,22 @@ impl<M: Drives> Driver<M> {
         // request, the message is then delivered no later than the request.
         self.mesh.take_cut();
         self.machine.begin_turn(timer::read_clocks(), self.mesh.waiting());
-        self.tell_shutdown()?;
-        self.connections.tell_ends(&mut self.machine);
+        self.signal_shutdown()?;
+        self.connections.report_disconnects(&mut self.machine);
         self.deliver_mesh()?;
         self.deliver_done();
         if self.dials.has_failed() {
-            self.deliver_dials()?;
+            self.deliver_failed_dials()?;
         }
         self.deliver_sent();
         self.deliver_completions()?;
         self.deadline_ns = self.machine.end_turn(&mut self.outputs);
         if !self.outputs.is_empty() {
-            self.carry_out()?;
+            self.execute_outputs()?;
         }
         self.send_handovers();
         if self.mesh.has_unpublished() {
-            self.wake_others()?;
+            self.publish_and_wake()?;
         }
         self.connections.submit_sends(&mut self.ring)?;
         self.buffers.publish();
@@ -169,9 +174,9 @@ impl<M: Drives> Driver<M> {
         for completion in &self.completions[before..] {
             let Some(token) = Token::unpack(completion.user_data) else { continue };
             match token.kind {
-                Kind::Send => self.connections.note_send_completion(token),
+                Kind::Send => self.connections.record_send_completion(token),
                 Kind::Receive => {
-                    self.connections.note_receive_completion(token, completion.result);
+                    self.connections.record_receive_completion(token, completion.result);
                 }
                 _ => {}
             }
@@ -180,14 +185,14 @@ impl<M: Drives> Driver<M> {
     }
 
     fn wait(&mut self) -> Result<(), RuntimeError> {
-        let wait = self.how_to_wait();
+        let wait = self.choose_wait();
         if wait == Wait::No {
             return self.enter(Wait::No);
         }
-        if self.poll_ns > 0 && self.poll()? {
+        if self.poll_ns > 0 && self.busy_poll()? {
             return Ok(());
         }
-        if self.is_alone() && !self.mesh.has_incoming() {
+        if self.is_single_core() && !self.mesh.has_incoming() {
             return self.enter(wait);
         }
         self.bell().set_sleeping();
@@ -201,26 +206,27 @@ impl<M: Drives> Driver<M> {
         self.ring.enter(wait, &mut self.buffers)
     }
 
-    fn how_to_wait(&self) -> Wait {
+    fn choose_wait(&self) -> Wait {
         // If not settled, the machine may be waiting for a finished send before closing.
         let busy = !self.completions.is_empty() || !self.done.is_empty() || self.dials.has_failed();
         if !self.settled || busy {
             return Wait::No;
         }
-        let mut own = [self.listeners.retry_ns(), self.jobs.retry_ns()].into_iter().flatten().min();
-        if self.deadline_ns.is_none() && own.is_none() && !self.mesh.has_waiting() {
+        let mut next_retry_ns =
+            [self.listeners.retry_ns(), self.jobs.retry_ns()].into_iter().flatten().min();
+        if self.deadline_ns.is_none() && next_retry_ns.is_none() && !self.mesh.has_waiting() {
             return Wait::Forever;
         }
         let now_ns = timer::monotonic_ns();
         if self.mesh.has_waiting() {
             let retry_ns = now_ns + OUTBOX_RETRY_NS;
-            own = Some(own.map_or(retry_ns, |at| at.min(retry_ns)));
+            next_retry_ns = Some(next_retry_ns.map_or(retry_ns, |at| at.min(retry_ns)));
         }
-        timer::wait_until(now_ns, self.deadline_ns, own)
+        timer::wait_until(now_ns, self.deadline_ns, next_retry_ns)
     }
 
     /// Spins for work. `true` if there is some, or the machine's deadline has passed.
-    fn poll(&mut self) -> Result<bool, RuntimeError> {
+    fn busy_poll(&mut self) -> Result<bool, RuntimeError> {
         self.enter(Wait::No)?;
         let begin_ns = timer::monotonic_ns();
         loop {
@@ -244,12 +250,12 @@ impl<M: Drives> Driver<M> {
         }
     }
 
-    fn tell_shutdown(&mut self) -> Result<(), RuntimeError> {
-        if self.shutdown_told || !self.shared.shutdown.load(Ordering::Acquire) {
+    fn signal_shutdown(&mut self) -> Result<(), RuntimeError> {
+        if self.is_shutdown_signaled || !self.shared.shutdown.load(Ordering::Acquire) {
             return Ok(());
         }
         // Keep accepting until the machine stops: it rejects or redirects new clients.
-        self.shutdown_told = true;
+        self.is_shutdown_signaled = true;
         self.machine.on_input(Input::Shutdown);
         Ok(())
     }
@@ -270,18 +276,18 @@ impl<M: Drives> Driver<M> {
         if self.jobs.retry_ns().is_some() {
             self.jobs.retry(self.core, &self.shared, timer::monotonic_ns());
         }
-        let ended = self.jobs.take_done();
-        if ended.is_empty() && self.done.is_empty() {
+        let job_results = self.jobs.take_done();
+        if job_results.is_empty() && self.done.is_empty() {
             return;
         }
-        self.done.extend(ended.into_iter().map(Done::Job));
+        self.done.extend(job_results.into_iter().map(Done::Job));
         for done in self.done.drain(..) {
             self.machine.on_input(Input::Log(M::from_done(done)));
         }
     }
 
     /// Reports connects that failed before submission.
-    fn deliver_dials(&mut self) -> Result<(), RuntimeError> {
+    fn deliver_failed_dials(&mut self) -> Result<(), RuntimeError> {
         for dialed in self.dials.take_failed() {
             self.on_dialed(dialed)?;
         }
@@ -346,8 +352,8 @@ impl<M: Drives> Driver<M> {
                 self.event_armed = false;
                 if !self.draining {
                     self.arm_event()?;
-                    let letters = self.bell().take_letters();
-                    self.done.extend(letters.into_iter().map(Done::Job));
+                    let messages = self.bell().take_letters();
+                    self.done.extend(messages.into_iter().map(Done::Job));
                 }
             }
             Kind::Wake => {
@@ -361,7 +367,7 @@ impl<M: Drives> Driver<M> {
         Ok(())
     }
 
-    fn carry_out(&mut self) -> Result<(), RuntimeError> {
+    fn execute_outputs(&mut self) -> Result<(), RuntimeError> {
         let mut outputs = std::mem::take(&mut self.outputs);
         for output in outputs.drain(..) {
             match output {
@@ -405,7 +411,7 @@ impl<M: Drives> Driver<M> {
                 Output::Keepalive { seconds } => self.listeners.set_keepalive(seconds),
                 Output::ListenToNodes { addresses } => {
                     self.listeners.listen_to_nodes(&addresses);
-                    self.dials.set_own(addresses);
+                    self.dials.set_local_addresses(addresses);
                     self.arm_accepts()?;
                 }
                 Output::PauseReceive { conn } => self.connections.pause(&mut self.ring, conn)?,
@@ -430,7 +436,7 @@ impl<M: Drives> Driver<M> {
 
     /// Publishes this turn's messages, and wakes their sleeping receivers. The wake-ups go out with
     /// this turn's `enter`, before its sends.
-    fn wake_others(&mut self) -> Result<(), RuntimeError> {
+    fn publish_and_wake(&mut self) -> Result<(), RuntimeError> {
         for to in self.mesh.publish() {
             let bell = &self.shared.bells[to];
             if bell.take_sleeper() {
@@ -447,7 +453,7 @@ impl<M: Drives> Driver<M> {
         {
             let handover = Handover { fd, port, peer, local, bytes: Vec::new() };
             match port {
-                Port::Client => self.place(handover)?,
+                Port::Client => self.assign_client(handover)?,
                 Port::Peer => self.open(handover)?,
             }
         }
@@ -466,15 +472,17 @@ impl<M: Drives> Driver<M> {
 
     /// Assigns a new client to the least loaded core, so a core reaches its share of `maxclients`
     /// only if all do. Clients of a per-core port stay on that core.
-    fn place(&mut self, client: Handover) -> Result<(), RuntimeError> {
+    fn assign_client(&mut self, client: Handover) -> Result<(), RuntimeError> {
         let clients = |core: usize| self.shared.bells[core].clients.load(Ordering::Relaxed);
-        let own = usize::from(self.core.0);
+        let local_core = usize::from(self.core.0);
         let target = match self.listeners.is_own_port(client.local.port()) {
-            true => own,
-            false => (0..self.shared.bells.len()).min_by_key(|core| clients(*core)).unwrap_or(own),
+            true => local_core,
+            false => {
+                (0..self.shared.bells.len()).min_by_key(|core| clients(*core)).unwrap_or(local_core)
+            }
         };
         self.shared.bells[target].clients.fetch_add(1, Ordering::Relaxed);
-        if target == own {
+        if target == local_core {
             return self.open(client);
         }
         self.mesh.send(target, Packet::Connection(client));
@@ -555,11 +563,12 @@ impl<M: Drives> Driver<M> {
         }
     }
 
+    /// This core's wakeup handle, which also counts its clients.
     fn bell(&self) -> &Bell {
         &self.shared.bells[usize::from(self.core.0)]
     }
 
-    fn is_alone(&self) -> bool {
+    fn is_single_core(&self) -> bool {
         self.shared.bells.len() == 1
     }
 }
@@ -571,7 +580,7 @@ pub trait Drives: Machine {
     fn from_done(done: Done<Self::Buffer>) -> Self::LogDone;
 
     /// Memory of log buffers to register with the ring, asked once, before the first turn; the
-    /// place in the list is the buffer's `registered_id`.
+    /// index in the list is the buffer's `registered_id`.
     fn log_buffers(&self) -> Vec<&[u8]> {
         Vec::new()
     }

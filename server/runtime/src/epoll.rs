@@ -41,26 +41,26 @@ pub struct Epoll {
     completions: VecDeque<Completion>,
     events: Vec<libc::epoll_event>,
     /// Whether `epoll_pwait2` is available for sub-millisecond timeouts.
-    waits_exactly: bool,
+    has_pwait2: bool,
 }
 
 /// A socket, a listener or an eventfd.
 #[derive(Clone, Copy, Default)]
 struct Socket {
     /// Registered with epoll.
-    is_known: bool,
+    is_registered: bool,
     is_readable: bool,
     /// A hangup or urgent data is pending, so a short read does not mean the socket is drained.
-    ends_late: bool,
-    is_in_line: bool,
+    read_until_eagain: bool,
+    is_queued: bool,
     /// The pending accept, receive or event operation.
-    take: Option<Token>,
-    send: Option<Send>,
+    pending_read: Option<Token>,
+    send: Option<PendingSend>,
 }
 
 /// Bytes waiting for socket buffer space. The sender keeps them valid.
 #[derive(Clone, Copy)]
-struct Send {
+struct PendingSend {
     token: Token,
     bytes: *const u8,
     len: u32,
@@ -70,8 +70,8 @@ struct Send {
 struct Connect {
     fd: RawFd,
     token: Token,
-    limit_token: Token,
-    until_ns: u64,
+    timeout_token: Token,
+    deadline_ns: u64,
 }
 
 impl Epoll {
@@ -82,7 +82,7 @@ impl Epoll {
         let (data, flags) = (EventData::new_u64(FILES), EventFlags::IN | EventFlags::ET);
         epoll::add(&poll, files.event(), data, flags).map_err(explain("epoll_ctl"))?;
         let events = vec![libc::epoll_event { events: 0, u64: 0 }; EVENTS_MAX];
-        let mut made = Epoll {
+        let mut backend = Epoll {
             files,
             poll,
             sockets: Vec::new(),
@@ -90,37 +90,38 @@ impl Epoll {
             connects: Vec::new(),
             completions: VecDeque::new(),
             events,
-            waits_exactly: true,
+            has_pwait2: true,
         };
         // Linux 5.11 has it; older seccomp filters refuse it.
-        made.waits_exactly = made.wait_exactly(0).is_ok();
-        Ok(made)
+        backend.has_pwait2 = backend.pwait2(0).is_ok();
+        Ok(backend)
     }
 
     pub fn push_accept(&mut self, fd: BorrowedFd<'_>, token: Token) -> Result<(), RuntimeError> {
         // `accept` has no per-call non-blocking flag.
         match ioctl_fionbio(fd, true) {
-            Ok(()) => self.begin_take(fd, token),
+            Ok(()) => self.begin_read(fd, token),
             Err(error) => self.completions.push_back(Completion::last(token, negative(error))),
         }
         Ok(())
     }
 
     pub fn push_receive(&mut self, fd: BorrowedFd<'_>, token: Token) -> Result<(), RuntimeError> {
-        self.begin_take(fd, token);
+        self.begin_read(fd, token);
         Ok(())
     }
 
     /// The eventfd is never read: each write to it is an edge.
     pub fn push_event(&mut self, fd: BorrowedFd<'_>, token: Token) -> Result<(), RuntimeError> {
-        let known = self.know(fd);
-        known.map_err(|error| RuntimeError::Epoll { what: "epoll_ctl", error: error.into() })?;
-        self.begin_take(fd, token);
+        let registered = self.register(fd);
+        registered
+            .map_err(|error| RuntimeError::Epoll { what: "epoll_ctl", error: error.into() })?;
+        self.begin_read(fd, token);
         Ok(())
     }
 
     /// # Safety
-    /// The bytes stay in place, unchanged, until this has completed, where it is not quick.
+    /// The bytes stay in place, unchanged, until completion. A quick send ends in this call.
     pub unsafe fn push_send(
         &mut self,
         fd: BorrowedFd<'_>,
@@ -136,15 +137,15 @@ impl Epoll {
             return Ok(());
         }
         // Register before sending, so that epoll reports when the socket is writable again.
-        if let Err(error) = self.know(fd) {
+        if let Err(error) = self.register(fd) {
             self.completions.push_back(Completion::last(token, negative(error)));
             return Ok(());
         }
         let socket = &mut self.sockets[fd.as_raw_fd() as usize];
         assert!(socket.send.is_none(), "one send a socket at a time");
         let (bytes, len) = (bytes.as_ptr(), bytes.len() as u32);
-        socket.send = Some(Send { token, bytes, len, sent_bytes: 0 });
-        self.go_on_sending(fd.as_raw_fd());
+        socket.send = Some(PendingSend { token, bytes, len, sent_bytes: 0 });
+        self.continue_send(fd.as_raw_fd());
         Ok(())
     }
 
@@ -155,7 +156,7 @@ impl Epoll {
         fd: BorrowedFd<'_>,
         target: &Target,
         token: Token,
-        limit_token: Token,
+        timeout_token: Token,
     ) -> Result<(), RuntimeError> {
         let (address, len) = target.address();
         let begun = ioctl_fionbio(fd, true).and_then(|()| {
@@ -168,10 +169,10 @@ impl Epoll {
                 },
             }
         });
-        let until_ns = timer::monotonic_ns() + target.limit_ns;
-        self.connects.push(Connect { fd: fd.as_raw_fd(), token, limit_token, until_ns });
+        let deadline_ns = timer::monotonic_ns() + target.limit_ns;
+        self.connects.push(Connect { fd: fd.as_raw_fd(), token, timeout_token, deadline_ns });
         // Epoll also reports an already connected socket.
-        if let Err(error) = begun.and_then(|()| self.know(fd)) {
+        if let Err(error) = begun.and_then(|()| self.register(fd)) {
             self.end_connect(fd.as_raw_fd(), negative(error), -libc::ECANCELED);
         }
         Ok(())
@@ -182,7 +183,7 @@ impl Epoll {
     /// dropped.
     pub unsafe fn push_file(&mut self, call: FileCall, token: Token) -> Result<(), RuntimeError> {
         // SAFETY: the caller's promise.
-        if !unsafe { self.files.give(call, token) } {
+        if !unsafe { self.files.submit(call, token) } {
             self.completions.push_back(Completion::last(token, -libc::ECANCELED));
         }
         Ok(())
@@ -191,7 +192,7 @@ impl Epoll {
     pub fn cancel(&mut self, fd: BorrowedFd<'_>, target: Token) {
         let fd = fd.as_raw_fd();
         if let Some(socket) = self.sockets.get_mut(fd as usize) {
-            if socket.take.take_if(|token| *token == target).is_some() {
+            if socket.pending_read.take_if(|token| *token == target).is_some() {
                 self.completions.push_back(Completion::last(target, -libc::ECANCELED));
             }
             if let Some(send) = socket.send.take_if(|send| send.token == target) {
@@ -208,8 +209,11 @@ impl Epoll {
     /// Deregisters a socket with no operation in flight. Its descriptor may be reused.
     pub fn forget(&mut self, fd: BorrowedFd<'_>) {
         let Some(socket) = self.sockets.get_mut(fd.as_raw_fd() as usize) else { return };
-        assert!(socket.take.is_none() && socket.send.is_none(), "an operation is under way");
-        if std::mem::take(socket).is_known {
+        assert!(
+            socket.pending_read.is_none() && socket.send.is_none(),
+            "an operation is under way"
+        );
+        if std::mem::take(socket).is_registered {
             // The socket may move to another core. Fails only if it is not registered.
             let _ = epoll::delete(&self.poll, fd);
         }
@@ -220,35 +224,35 @@ impl Epoll {
     pub fn enter(&mut self, wait: Wait, buffers: &mut Buffers) -> Result<(), RuntimeError> {
         let is_due = !self.completions.is_empty() || !self.ready.is_empty();
         let wait = if is_due { Wait::No } else { wait };
-        let until_ns = self.connects.iter().map(|connect| connect.until_ns).min();
-        let count = match until_ns.filter(|_| wait != Wait::No) {
+        let deadline_ns = self.connects.iter().map(|connect| connect.deadline_ns).min();
+        let count = match deadline_ns.filter(|_| wait != Wait::No) {
             None => self.wait(wait)?,
-            Some(until_ns) => {
-                let left_ns = until_ns.saturating_sub(timer::monotonic_ns());
+            Some(deadline_ns) => {
+                let left_ns = deadline_ns.saturating_sub(timer::monotonic_ns());
                 self.wait(match wait {
                     Wait::For(ns) => Wait::For(ns.min(left_ns)),
                     Wait::No | Wait::Forever => Wait::For(left_ns),
                 })?
             }
         };
-        for place in 0..count {
-            let libc::epoll_event { events, u64: data } = self.events[place];
+        for index in 0..count {
+            let libc::epoll_event { events, u64: data } = self.events[index];
             match data {
                 FILES => self.files.take_done(&mut self.completions),
                 fd => self.on_event(fd as RawFd, EventFlags::from_bits_retain(events)),
             }
         }
-        if until_ns.is_some() {
-            self.end_late_connects();
+        if deadline_ns.is_some() {
+            self.expire_connects();
         }
-        self.take_ready(buffers);
+        self.read_ready_sockets(buffers);
         Ok(())
     }
 
     /// Moves completions into `into`, up to `max` there.
     pub fn collect(&mut self, into: &mut Vec<Completion>, max: usize) {
-        let room = max.saturating_sub(into.len()).min(self.completions.len());
-        into.extend(self.completions.drain(..room));
+        let capacity = max.saturating_sub(into.len()).min(self.completions.len());
+        into.extend(self.completions.drain(..capacity));
     }
 
     pub fn has_completions(&self) -> bool {
@@ -256,49 +260,49 @@ impl Epoll {
     }
 
     /// Registers a descriptor with epoll, which reports its current state at once.
-    fn know(&mut self, fd: BorrowedFd<'_>) -> Result<(), Errno> {
+    fn register(&mut self, fd: BorrowedFd<'_>) -> Result<(), Errno> {
         let index = fd.as_raw_fd() as usize;
         if self.sockets.len() <= index {
             self.sockets.resize(index + 1, Socket::default());
         }
-        if !self.sockets[index].is_known {
+        if !self.sockets[index].is_registered {
             let flags = EventFlags::IN | EventFlags::OUT | EventFlags::RDHUP | EventFlags::PRI;
             epoll::add(&self.poll, fd, EventData::new_u64(index as u64), flags | EventFlags::ET)?;
-            self.sockets[index].is_known = true;
+            self.sockets[index].is_registered = true;
         }
         Ok(())
     }
 
-    fn begin_take(&mut self, fd: BorrowedFd<'_>, token: Token) {
-        if let Err(error) = self.know(fd) {
+    fn begin_read(&mut self, fd: BorrowedFd<'_>, token: Token) {
+        if let Err(error) = self.register(fd) {
             self.completions.push_back(Completion::last(token, negative(error)));
             return;
         }
         let socket = &mut self.sockets[fd.as_raw_fd() as usize];
-        assert!(socket.take.is_none(), "one receive a socket at a time");
-        socket.take = Some(token);
-        self.line_up(fd.as_raw_fd());
+        assert!(socket.pending_read.is_none(), "one receive a socket at a time");
+        socket.pending_read = Some(token);
+        self.enqueue_if_ready(fd.as_raw_fd());
     }
 
     /// Queues a socket if it is readable and has a pending operation.
-    fn line_up(&mut self, fd: RawFd) {
+    fn enqueue_if_ready(&mut self, fd: RawFd) {
         let socket = &mut self.sockets[fd as usize];
-        if socket.is_readable && socket.take.is_some() && !socket.is_in_line {
-            socket.is_in_line = true;
+        if socket.is_readable && socket.pending_read.is_some() && !socket.is_queued {
+            socket.is_queued = true;
             self.ready.push_back(fd);
         }
     }
 
     fn on_event(&mut self, fd: RawFd, flags: EventFlags) {
-        let has_ended = EventFlags::RDHUP | EventFlags::HUP | EventFlags::ERR;
+        let hangup_flags = EventFlags::RDHUP | EventFlags::HUP | EventFlags::ERR;
         let socket = &mut self.sockets[fd as usize];
-        socket.is_readable |= flags.intersects(EventFlags::IN | has_ended);
-        socket.ends_late |= flags.intersects(EventFlags::PRI | has_ended);
+        socket.is_readable |= flags.intersects(EventFlags::IN | hangup_flags);
+        socket.read_until_eagain |= flags.intersects(EventFlags::PRI | hangup_flags);
         let has_send = socket.send.is_some();
-        self.line_up(fd);
+        self.enqueue_if_ready(fd);
         if flags.intersects(EventFlags::OUT | EventFlags::HUP | EventFlags::ERR) {
             if has_send {
-                self.go_on_sending(fd);
+                self.continue_send(fd);
             } else if !self.connects.is_empty() {
                 self.on_connected(fd);
             }
@@ -306,28 +310,28 @@ impl Epoll {
     }
 
     /// Reads each queued socket once, or more often if there are few, while buffers last.
-    fn take_ready(&mut self, buffers: &mut Buffers) {
+    fn read_ready_sockets(&mut self, buffers: &mut Buffers) {
         for _ in 0..self.ready.len().max(TAKES_ENTER) {
             let Some(fd) = self.ready.pop_front() else { return };
             let socket = &mut self.sockets[fd as usize];
-            socket.is_in_line = false;
-            let Some(token) = socket.take.filter(|_| socket.is_readable) else { continue };
+            socket.is_queued = false;
+            let Some(token) = socket.pending_read.filter(|_| socket.is_readable) else { continue };
             match token.kind {
                 Kind::Accept => self.accept(fd, token),
                 Kind::Event => {
-                    (socket.is_readable, socket.take) = (false, None);
+                    (socket.is_readable, socket.pending_read) = (false, None);
                     self.completions.push_back(Completion::last(token, 8));
                 }
                 _ => {
                     if !self.receive(fd, token, buffers) {
                         // Buffers are returned after the turn.
-                        self.sockets[fd as usize].is_in_line = true;
+                        self.sockets[fd as usize].is_queued = true;
                         self.ready.push_front(fd);
                         return;
                     }
                 }
             }
-            self.line_up(fd);
+            self.enqueue_if_ready(fd);
         }
     }
 
@@ -339,54 +343,55 @@ impl Epoll {
         if accepted >= 0 {
             self.completions.push_back(Completion::one(token, accepted, None));
         } else {
-            self.on_take_failed(fd, token, last_errno());
+            self.on_read_failed(fd, token, last_errno());
         }
     }
 
     /// `false`: there is no buffer.
     fn receive(&mut self, fd: RawFd, token: Token, buffers: &mut Buffers) -> bool {
-        let Some((id, place)) = buffers.take() else { return false };
+        let Some((id, buffer)) = buffers.take() else { return false };
         // SAFETY: the kernel writes into the buffer, and no more than its length.
         let count =
-            unsafe { libc::recv(fd, place.as_mut_ptr().cast(), place.len(), libc::MSG_DONTWAIT) };
-        let is_full = count == place.len() as isize;
+            unsafe { libc::recv(fd, buffer.as_mut_ptr().cast(), buffer.len(), libc::MSG_DONTWAIT) };
+        let is_full = count == buffer.len() as isize;
         if count > 0 {
             let socket = &mut self.sockets[fd as usize];
-            socket.is_readable = is_full || socket.ends_late;
+            socket.is_readable = is_full || socket.read_until_eagain;
             self.completions.push_back(Completion::one(token, count as i32, Some(id)));
             return true;
         }
         let errno = last_errno();
         buffers.give_back(id);
         if count == 0 {
-            self.sockets[fd as usize].take = None;
+            self.sockets[fd as usize].pending_read = None;
             self.completions.push_back(Completion::last(token, 0));
         } else {
-            self.on_take_failed(fd, token, errno);
+            self.on_read_failed(fd, token, errno);
         }
         true
     }
 
-    fn on_take_failed(&mut self, fd: RawFd, token: Token, error: Errno) {
+    fn on_read_failed(&mut self, fd: RawFd, token: Token, error: Errno) {
         let socket = &mut self.sockets[fd as usize];
         match error {
             Errno::AGAIN => socket.is_readable = false,
             Errno::INTR => {}
             error => {
-                socket.take = None;
+                socket.pending_read = None;
                 self.completions.push_back(Completion::last(token, negative(error)));
             }
         }
     }
 
     /// Sends until all is sent, or the socket takes no more.
-    fn go_on_sending(&mut self, fd: RawFd) {
+    fn continue_send(&mut self, fd: RawFd) {
         let socket = &mut self.sockets[fd as usize];
         let Some(pending) = &mut socket.send else { return };
         let result = loop {
-            let (at, left) = (pending.sent_bytes as usize, pending.len - pending.sent_bytes);
+            let (at, remaining) = (pending.sent_bytes as usize, pending.len - pending.sent_bytes);
             // SAFETY: the caller of `push_send` keeps the bytes valid until completion.
-            let rest = unsafe { std::slice::from_raw_parts(pending.bytes.add(at), left as usize) };
+            let rest =
+                unsafe { std::slice::from_raw_parts(pending.bytes.add(at), remaining as usize) };
             match send(fd, rest) {
                 sent @ 0.. => pending.sent_bytes += sent as u32,
                 error if -error == libc::EAGAIN => return,
@@ -414,23 +419,24 @@ impl Epoll {
         self.end_connect(fd, error, -libc::ECANCELED);
     }
 
-    fn end_late_connects(&mut self) {
+    fn expire_connects(&mut self) {
         let now_ns = timer::monotonic_ns();
-        while let Some(late) = self.connects.iter().find(|connect| connect.until_ns <= now_ns) {
-            self.end_connect(late.fd, -libc::ECANCELED, -libc::ETIME);
+        while let Some(expired) = self.connects.iter().find(|connect| connect.deadline_ns <= now_ns)
+        {
+            self.end_connect(expired.fd, -libc::ECANCELED, -libc::ETIME);
         }
     }
 
     /// Completes a connect and its timeout.
-    fn end_connect(&mut self, fd: RawFd, result: i32, limit_result: i32) {
-        let Some(place) = self.connects.iter().position(|connect| connect.fd == fd) else { return };
-        let connect = self.connects.swap_remove(place);
+    fn end_connect(&mut self, fd: RawFd, result: i32, timeout_result: i32) {
+        let Some(index) = self.connects.iter().position(|connect| connect.fd == fd) else { return };
+        let connect = self.connects.swap_remove(index);
         if result != 0 {
             // SAFETY: as in `on_connected`.
             self.forget(unsafe { BorrowedFd::borrow_raw(fd) });
         }
         self.completions.push_back(Completion::last(connect.token, result));
-        self.completions.push_back(Completion::last(connect.limit_token, limit_result));
+        self.completions.push_back(Completion::last(connect.timeout_token, timeout_result));
     }
 
     /// Waits, and returns the number of events.
@@ -438,17 +444,18 @@ impl Epoll {
         let milliseconds = match wait {
             Wait::No => 0,
             Wait::Forever => -1,
-            Wait::For(ns) if self.waits_exactly => return explain(self.wait_exactly(ns)),
+            Wait::For(ns) if self.has_pwait2 => return map_wait_error(self.pwait2(ns)),
             // Round up: after an early wakeup the caller would only wait again.
             Wait::For(ns) => i32::try_from(ns.div_ceil(1_000_000)).unwrap_or(i32::MAX),
         };
-        let (events, room) = (self.events.as_mut_ptr(), self.events.len() as i32);
+        let (events, capacity) = (self.events.as_mut_ptr(), self.events.len() as i32);
         // SAFETY: the kernel writes no more events than there is room for.
-        let count = unsafe { libc::epoll_wait(self.poll.as_raw_fd(), events, room, milliseconds) };
-        explain(usize::try_from(count).map_err(|_| io::Error::last_os_error()))
+        let count =
+            unsafe { libc::epoll_wait(self.poll.as_raw_fd(), events, capacity, milliseconds) };
+        map_wait_error(usize::try_from(count).map_err(|_| io::Error::last_os_error()))
     }
 
-    fn wait_exactly(&mut self, ns: u64) -> io::Result<usize> {
+    fn pwait2(&mut self, ns: u64) -> io::Result<usize> {
         let (s, ns) = (ns / 1_000_000_000, ns % 1_000_000_000);
         // Two 64-bit numbers, on every architecture.
         let limit = [s, ns];
@@ -468,7 +475,7 @@ impl Epoll {
     }
 }
 
-impl Send {
+impl PendingSend {
     /// The number of bytes sent, or the error if there were none.
     fn result(&self, error: i32) -> i32 {
         if self.sent_bytes > 0 { self.sent_bytes as i32 } else { error }
@@ -491,7 +498,7 @@ fn send(fd: RawFd, bytes: &[u8]) -> i32 {
     }
 }
 
-fn explain(count: io::Result<usize>) -> Result<usize, RuntimeError> {
+fn map_wait_error(count: io::Result<usize>) -> Result<usize, RuntimeError> {
     match count {
         Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(0),
         other => other.map_err(|error| RuntimeError::Epoll { what: "epoll_wait", error }),

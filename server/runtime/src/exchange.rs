@@ -9,28 +9,28 @@ use base::machine::exchange::{Commands, Exchange, Failure, Outcome, Target};
 /// Far above the length of an error reply.
 const LINE_BYTES_MAX: u64 = 4096;
 
-/// Fills in the outcome. The socket stays only if it can serve another exchange.
+/// Sends the commands and records their outcome. Keeps the socket only if it can be reused.
 pub fn carry_out(exchange: &mut Exchange) {
-    match converse(exchange) {
+    match run_exchange(exchange) {
         Ok(stream) => exchange.socket = Some(Box::new(stream)),
         Err(failure) => _ = exchange.outcome.failure.get_or_insert(failure),
     }
-    // Freed here, since a core would spend its turn on it.
+    // Free the commands on this thread: large ones would stall the core's event loop.
     exchange.commands = Commands::default();
 }
 
-fn converse(exchange: &mut Exchange) -> Result<TcpStream, Failure> {
+fn run_exchange(exchange: &mut Exchange) -> Result<TcpStream, Failure> {
     let timeout = Duration::from_millis(exchange.timeout_ms.min(i32::MAX as u64));
-    let kept = exchange.socket.take().and_then(|socket| socket.downcast::<TcpStream>().ok());
-    if let Some(stream) = kept.filter(|stream| is_open(stream)) {
-        match ask(&stream, &exchange.commands, timeout, &mut exchange.outcome) {
+    let cached = exchange.socket.take().and_then(|socket| socket.downcast::<TcpStream>().ok());
+    if let Some(stream) = cached.filter(|stream| is_open(stream)) {
+        match round_trip(&stream, &exchange.commands, timeout, &mut exchange.outcome) {
             // The target closed the cached connection. Retry once, as Redis does.
             Err(_) if exchange.outcome.confirmed.is_empty() && !is_open(&stream) => {}
-            asked => return asked.map(|()| *stream),
+            result => return result.map(|()| *stream),
         }
     }
     let stream = connect(&exchange.target, timeout)?;
-    ask(&stream, &exchange.commands, timeout, &mut exchange.outcome)?;
+    round_trip(&stream, &exchange.commands, timeout, &mut exchange.outcome)?;
     Ok(stream)
 }
 
@@ -45,11 +45,11 @@ fn connect(target: &Target, timeout: Duration) -> Result<TcpStream, Failure> {
     let mut addresses = (target.host.as_str(), target.port).to_socket_addrs().into_iter().flatten();
     let stream = addresses.find_map(|address| TcpStream::connect_timeout(&address, timeout).ok());
     let (stream, mut outcome) = (stream.ok_or(Failure::Connecting)?, Outcome::default());
-    let asked = ask(&stream, &target.greeting, timeout, &mut outcome);
-    outcome.failure.map_or(asked, Err).map(|()| stream)
+    let result = round_trip(&stream, &target.greeting, timeout, &mut outcome);
+    outcome.failure.map_or(result, Err).map(|()| stream)
 }
 
-fn ask(
+fn round_trip(
     stream: &TcpStream,
     commands: &Commands,
     timeout: Duration,

@@ -102,15 +102,15 @@ pub struct LogFiles<B> {
     direct: bool,
     segments: Vec<(u64, OwnedFd)>,
     /// The marker file that records the newest segment.
-    newest: Option<NewestFile>,
+    newest_marker: Option<NewestFile>,
     side: SideFile,
     /// Segments to remove; the first is in flight.
     removals: VecDeque<u64>,
     /// Total bytes of requested writes.
     written_bytes: u64,
     /// Segment preparations waiting for more log writes; empty at shutdown.
-    paced: Vec<u32>,
-    ending: bool,
+    throttled_prepares: Vec<u32>,
+    is_shutting_down: bool,
     operations: Vec<Option<Pending<B>>>,
     free: Vec<u32>,
 }
@@ -139,12 +139,12 @@ impl<B: LogBuffer> LogFiles<B> {
             sync: config.sync,
             direct,
             segments: Vec::new(),
-            newest,
+            newest_marker: newest,
             side: SideFile::new(side_fd, side_direct),
             removals: VecDeque::new(),
             written_bytes: 0,
-            paced: Vec::new(),
-            ending: false,
+            throttled_prepares: Vec::new(),
+            is_shutting_down: false,
             operations: Vec::new(),
             free: Vec::new(),
         })
@@ -167,8 +167,8 @@ impl<B: LogBuffer> LogFiles<B> {
     /// Drops queued removals and paused segment preparations at shutdown.
     pub fn cancel_waiting(&mut self) {
         self.removals.truncate(1);
-        self.ending = true;
-        for slot in std::mem::take(&mut self.paced) {
+        self.is_shutting_down = true;
+        for slot in std::mem::take(&mut self.throttled_prepares) {
             self.finish(slot, Ok(0));
         }
     }
@@ -186,18 +186,18 @@ impl<B: LogBuffer> LogFiles<B> {
                     Ok(fd) => fd,
                     Err(error) => return Ok(Some(Done::Synced { id, result: Err(error) })),
                 };
-                let slot = self.occupy(Pending::Sync { id, segment, fd });
+                let slot = self.allocate_slot(Pending::Sync { id, segment, fd });
                 self.push(ring, slot)?;
                 Ok(None)
             }
-            Operation::PrepareSegment(asked) => {
-                let number = asked.number;
+            Operation::PrepareSegment(request) => {
+                let number = request.number;
                 assert!(!self.removals.contains(&number), "a removed segment does not come back");
-                let pace = Pace::new(&asked, self.written_bytes);
-                let (directory, newest) = (&self.directory, self.newest.as_ref());
-                match Prepare::new(asked, pace, directory, newest, self.direct, self.sync) {
+                let pace = Pace::new(&request, self.written_bytes);
+                let (directory, newest) = (&self.directory, self.newest_marker.as_ref());
+                match Prepare::new(request, pace, directory, newest, self.direct, self.sync) {
                     Ok(prepare) => {
-                        let slot = self.occupy(Pending::Prepare(Box::new(prepare)));
+                        let slot = self.allocate_slot(Pending::Prepare(Box::new(prepare)));
                         self.push_prepare(ring, slot)?;
                         Ok(None)
                     }
@@ -206,9 +206,9 @@ impl<B: LogBuffer> LogFiles<B> {
             }
             Operation::RemoveSegment { number } => self.start_removal(ring, number),
             Operation::Job(_) => unreachable!("the driver gives it to a thread"),
-            Operation::Side(asked) => match self.side.begin(asked) {
+            Operation::Side(request) => match self.side.begin(request) {
                 Ok(pending) => {
-                    let slot = self.occupy(Pending::Side(pending));
+                    let slot = self.allocate_slot(Pending::Side(pending));
                     self.push(ring, slot)?;
                     Ok(None)
                 }
@@ -227,7 +227,7 @@ impl<B: LogBuffer> LogFiles<B> {
         let slot = token.index;
         let result = match completion.result {
             result @ 0.. => Ok(result as u32),
-            error if -error == libc::ECANCELED => self.do_here(slot),
+            error if -error == libc::ECANCELED => self.run_blocking(slot),
             error => Err(OsError(-error)),
         };
         match &mut self.operations[slot as usize] {
@@ -293,7 +293,7 @@ impl<B: LogBuffer> LogFiles<B> {
 
     /// Runs the call on the core's thread, blocking it, because no thread can be created
     /// (RLIMIT_NPROC, pids.max).
-    fn do_here(&self, slot: u32) -> Result<u32, OsError> {
+    fn run_blocking(&self, slot: u32) -> Result<u32, OsError> {
         // SAFETY: the slot owns all memory that the call references.
         unsafe { self.call(slot).perform() }
     }
@@ -311,9 +311,9 @@ impl<B: LogBuffer> LogFiles<B> {
         match self.segment_fd(write.segment) {
             Ok(fd) => {
                 self.written_bytes += u64::from(write.len);
-                let slot = self.occupy(Pending::Write { write, fd, done_bytes: 0 });
+                let slot = self.allocate_slot(Pending::Write { write, fd, done_bytes: 0 });
                 self.push(ring, slot)?;
-                for slot in std::mem::take(&mut self.paced) {
+                for slot in std::mem::take(&mut self.throttled_prepares) {
                     self.push_prepare(ring, slot)?;
                 }
                 Ok(None)
@@ -331,9 +331,9 @@ impl<B: LogBuffer> LogFiles<B> {
             unreachable!("the slot holds the preparation that is pushed");
         };
         if !prepare.may_go_on(self.written_bytes) {
-            match self.ending {
+            match self.is_shutting_down {
                 true => _ = self.finish(slot, Ok(0)),
-                false => self.paced.push(slot),
+                false => self.throttled_prepares.push(slot),
             }
             return Ok(());
         }
@@ -361,8 +361,8 @@ impl<B: LogBuffer> LogFiles<B> {
         let Ok(path) = path_for_kernel(&disk::segment_path(&self.directory, number)) else {
             unreachable!("the directory has been opened under this path");
         };
-        shrink::take_over(rustix::fs::CWD, &path);
-        let slot = self.occupy(Pending::Remove { path });
+        shrink::free_gradually(rustix::fs::CWD, &path);
+        let slot = self.allocate_slot(Pending::Remove { path });
         self.push(ring, slot)
     }
 
@@ -398,15 +398,15 @@ impl<B: LogBuffer> LogFiles<B> {
                 Done::Write(WriteDone { id: write.id, buffer: write.buffer, result })
             }
             Some(Pending::Prepare(prepare)) => {
-                let is_told = prepare.is_told();
+                let is_marker_updated = prepare.is_told();
                 let (number, recycled, outcome) = prepare.finish();
-                if let Some(newest) = self.newest.as_mut().filter(|_| is_told) {
+                if let Some(newest) = self.newest_marker.as_mut().filter(|_| is_marker_updated) {
                     newest.on_renamed(number);
                 }
                 if let Some(old) = recycled {
                     self.segments.retain(|(segment, _)| *segment != old);
                 }
-                let result = outcome.map(|fd| self.remember(number, fd));
+                let result = outcome.map(|fd| self.cache_segment_fd(number, fd));
                 Done::SegmentReady { number, result }
             }
             Some(Pending::Remove { .. }) => {
@@ -431,12 +431,12 @@ impl<B: LogBuffer> LogFiles<B> {
         let fd = disk::open_for_writing(&path, self.direct, self.sync)
             .map_err(|error| OsError(error.raw_os_error().unwrap_or(libc::EIO)))?;
         let raw = fd.as_raw_fd();
-        self.remember(segment, fd);
+        self.cache_segment_fd(segment, fd);
         Ok(raw)
     }
 
     /// Caches a descriptor, evicting the oldest idle one if needed.
-    fn remember(&mut self, segment: u64, fd: OwnedFd) {
+    fn cache_segment_fd(&mut self, segment: u64, fd: OwnedFd) {
         self.segments.retain(|(number, _)| *number != segment);
         let full = self.segments.len() >= OPEN_SEGMENTS_MAX;
         let is_unused = |(number, _): &(u64, OwnedFd)| !self.is_used(*number);
@@ -455,7 +455,7 @@ impl<B: LogBuffer> LogFiles<B> {
         })
     }
 
-    fn occupy(&mut self, operation: Pending<B>) -> u32 {
+    fn allocate_slot(&mut self, operation: Pending<B>) -> u32 {
         if let Some(slot) = self.free.pop() {
             self.operations[slot as usize] = Some(operation);
             return slot;
@@ -481,13 +481,13 @@ fn open_directory(directory: &Path, direct: bool) -> Result<(OwnedFd, bool), Run
             .and_then(|parent| parent.sync_all())
             .map_err(fail("cannot sync the parent of the directory"))?;
     }
-    let takes =
-        direct && disk::takes_direct(directory).map_err(fail("cannot write to the directory"))?;
-    if direct && !takes {
+    let use_direct = direct
+        && disk::supports_direct_io(directory).map_err(fail("cannot write to the directory"))?;
+    if direct && !use_direct {
         tracing::warn!(
             directory = %directory.display(),
             "this file system refuses O_DIRECT: writes go through the page cache"
         );
     }
-    Ok((fd.into(), takes))
+    Ok((fd.into(), use_direct))
 }

@@ -9,10 +9,12 @@ use replication::link::proof::Key;
 use super::socket::try_port_for_nodes;
 
 /// Errors are messages for the operator.
-pub fn prepare_growth(Preparation { order, listen }: &Preparation) -> Result<Prepared, String> {
-    let key = Key::of_token(order.token.as_bytes());
+pub fn prepare_growth(
+    Preparation { order: request, listen }: &Preparation,
+) -> Result<Prepared, String> {
+    let key = Key::of_token(request.token.as_bytes());
     let Some((bind, port)) = listen else { return Ok(Prepared { key, address: None }) };
-    let own = match &order.advertise {
+    let advertised_ip = match &request.advertise {
         Some(name) => advertised_address(name, bind)?,
         None => bound_address(bind)?,
     };
@@ -21,7 +23,7 @@ pub fn prepare_growth(Preparation { order, listen }: &Preparation) -> Result<Pre
             format!("cannot listen for peers on {address}: {error}. Name another --peer-port")
         })?;
     }
-    Ok(Prepared { key, address: Some(SocketAddr::new(own, *port)) })
+    Ok(Prepared { key, address: Some(SocketAddr::new(advertised_ip, *port)) })
 }
 
 const LOOPBACK_ONLY: &str = "this server listens on loopback only, where no other machine \
@@ -41,24 +43,26 @@ fn bound_address(bind: &[IpAddr]) -> Result<IpAddr, String> {
 /// The result need not be in `bind`: a container is reached by the address of its host.
 fn advertised_address(name: &str, bind: &[IpAddr]) -> Result<IpAddr, String> {
     let name = name.trim_start_matches('[').trim_end_matches(']');
-    let found = (name, 0).to_socket_addrs();
-    let found = found.map_err(|error| format!("cannot resolve --advertise: {error}"))?;
+    let resolved = (name, 0).to_socket_addrs();
+    let resolved = resolved.map_err(|error| format!("cannot resolve --advertise: {error}"))?;
     // Many hosts resolve their own name to loopback.
     let means_loopback = name == "localhost" || name.parse::<IpAddr>().is_ok();
     let is_served = |ip: &IpAddr| {
-        let mut alike = bind.iter().filter(|own| own.is_ipv4() == ip.is_ipv4());
+        let mut same_family = bind.iter().filter(|bound| bound.is_ipv4() == ip.is_ipv4());
         match ip.is_loopback() {
-            true => means_loopback && alike.any(|own| own == ip || own.is_unspecified()),
-            false => !ip.is_unspecified() && alike.any(|own| !own.is_loopback()),
+            true => {
+                means_loopback && same_family.any(|bound| bound == ip || bound.is_unspecified())
+            }
+            false => !ip.is_unspecified() && same_family.any(|bound| !bound.is_loopback()),
         }
     };
-    let found: Vec<IpAddr> = found.map(|address| address.ip()).collect();
-    found.iter().copied().find(is_served).ok_or_else(|| {
+    let resolved: Vec<IpAddr> = resolved.map(|address| address.ip()).collect();
+    resolved.iter().copied().find(is_served).ok_or_else(|| {
         match bind.iter().all(IpAddr::is_loopback) {
             true => LOOPBACK_ONLY.into(),
             false => format!(
-                "--advertise resolves to {found:?}, where peers cannot reach a server that listens \
-             on {bind:?}. Name its address"
+                "--advertise resolves to {resolved:?}, where peers cannot reach a server that \
+             listens on {bind:?}. Name its address"
             ),
         }
     })
@@ -69,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_address_is_one_that_others_can_reach() {
+    fn advertised_address_is_reachable_by_peers() {
         for (bind, name, expected) in [
             ("127.0.0.1 10.0.0.1", None, Ok("10.0.0.1")),
             ("127.0.0.1 ::1", None, Err("loopback only")),
@@ -84,10 +88,11 @@ mod tests {
             ("0.0.0.0", Some("0.0.0.0"), Err("Name its address")),
         ] {
             let bind: Vec<IpAddr> = bind.split(' ').map(|ip| ip.parse().unwrap()).collect();
-            let found = name.map_or(bound_address(&bind), |name| advertised_address(name, &bind));
+            let resolved =
+                name.map_or(bound_address(&bind), |name| advertised_address(name, &bind));
             match expected {
-                Ok(ip) => assert_eq!(found.unwrap().to_string(), ip),
-                Err(part) => assert!(found.unwrap_err().contains(part), "{bind:?} {name:?}"),
+                Ok(ip) => assert_eq!(resolved.unwrap().to_string(), ip),
+                Err(part) => assert!(resolved.unwrap_err().contains(part), "{bind:?} {name:?}"),
             }
         }
     }

@@ -13,7 +13,7 @@ use base::machine::audit::AuditQueue;
 use base::machine::host::{Heap, Host, ShouldMove};
 use base::machine::keyring::Keyring;
 use base::machine::known_peers::KnownPeers;
-use base::machine::tls::{TlsFigures, TlsSettings};
+use base::machine::tls::{TlsSettings, TlsStats};
 use replication::link::channel::Credential;
 
 use super::newest::note_reach;
@@ -24,7 +24,7 @@ use super::{disk, timer};
 
 /// State that the cores record for process exit.
 #[derive(Default)]
-pub struct Notes {
+pub struct ExitState {
     /// How many cores' logs have been removed.
     pub removed: AtomicUsize,
     pub is_stop_asked: AtomicBool,
@@ -32,23 +32,25 @@ pub struct Notes {
     pub restart: Restart,
 }
 
+/// The real host: clocks, memory, files, TLS and keys. Unrelated to the state machine trait of the
+/// same name.
 pub struct Machine {
     known_peers: Arc<dyn KnownPeers>,
-    notes: Arc<Notes>,
+    exit_state: Arc<ExitState>,
     tls: Option<Arc<Acceptor>>,
     keyring: Option<Arc<Keyring>>,
     audit: Option<Arc<AuditQueue>>,
-    nodes: Option<Arc<NodeTls>>,
+    node_tls: Option<Arc<NodeTls>>,
 }
 
 impl Machine {
-    /// All cores share `known_peers` and `notes`.
-    pub fn new(known_peers: Arc<dyn KnownPeers>, notes: Arc<Notes>) -> Machine {
-        Machine { known_peers, notes, tls: None, nodes: None, keyring: None, audit: None }
+    /// All cores share `known_peers` and `exit_state`.
+    pub fn new(known_peers: Arc<dyn KnownPeers>, exit_state: Arc<ExitState>) -> Machine {
+        Machine { known_peers, exit_state, tls: None, node_tls: None, keyring: None, audit: None }
     }
 
-    pub fn with_tls(self, tls: Option<Arc<Acceptor>>, nodes: Option<Arc<NodeTls>>) -> Machine {
-        Machine { tls, nodes, ..self }
+    pub fn with_tls(self, tls: Option<Arc<Acceptor>>, node_tls: Option<Arc<NodeTls>>) -> Machine {
+        Machine { tls, node_tls, ..self }
     }
 
     pub fn with_access(
@@ -128,7 +130,7 @@ impl Host for Machine {
 
     fn file_number(&self, path: &Path) -> io::Result<Option<u64>> {
         match fs::metadata(path) {
-            Ok(found) => Ok(Some(found.ino())),
+            Ok(metadata) => Ok(Some(metadata.ino())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         }
@@ -139,27 +141,27 @@ impl Host for Machine {
     }
 
     fn stop_to_rejoin(&self) {
-        if !self.notes.must_rejoin.swap(true, Ordering::Relaxed) {
+        if !self.exit_state.must_rejoin.swap(true, Ordering::Relaxed) {
             crate::signals::ask_for_end();
         }
     }
 
     fn note_stop_asked(&self) {
-        self.notes.is_stop_asked.store(true, Ordering::Relaxed);
+        self.exit_state.is_stop_asked.store(true, Ordering::Relaxed);
     }
 
     fn note_setting(&self, name: &str, value: &[u8]) {
-        self.notes.restart.note_setting(name, value);
+        self.exit_state.restart.note_setting(name, value);
     }
 
     fn probe_start(&self, number: u64) -> Option<Result<(), String>> {
-        self.notes.restart.probe(number)
+        self.exit_state.restart.probe(number)
     }
 
     fn note_removed(&self, is_removed: bool) {
         match is_removed {
-            true => self.notes.removed.fetch_add(1, Ordering::Relaxed),
-            false => self.notes.removed.fetch_sub(1, Ordering::Relaxed),
+            true => self.exit_state.removed.fetch_add(1, Ordering::Relaxed),
+            false => self.exit_state.removed.fetch_sub(1, Ordering::Relaxed),
         };
     }
 
@@ -170,16 +172,16 @@ impl Host for Machine {
         let mut settings = TlsSettings::default();
         edit(&mut settings);
         if settings.covers_nodes() {
-            tracing::warn!("certificates between nodes need a start with tls-cert-file");
+            tracing::warn!("cannot enable peer TLS at runtime; restart with tls-cert-file");
         }
         !settings.covers_nodes()
     }
 
     fn link_credential(&self) -> Result<Option<Credential>, String> {
-        self.nodes.as_deref().map(NodeTls::prepare).transpose().map_err(|why| why.0)
+        self.node_tls.as_deref().map(NodeTls::prepare).transpose().map_err(|why| why.0)
     }
 
-    fn tls_figures(&self) -> Option<TlsFigures> {
+    fn tls_figures(&self) -> Option<TlsStats> {
         self.tls.as_deref().map(Acceptor::figures)
     }
 
@@ -205,7 +207,7 @@ impl Host for Machine {
         let mut name = path.as_os_str().to_owned();
         name.push(".new");
         let temporary = Path::new(&name);
-        let written = write_whole(temporary, path, text);
+        let written = write_atomically(temporary, path, text);
         if written.is_err() {
             // Best-effort cleanup; report the original error.
             let _ = fs::remove_file(temporary);
@@ -216,15 +218,15 @@ impl Host for Machine {
 
 /// Keeps the old file's permissions for owner and group, and gives none to others: the text may
 /// hold a password.
-fn write_whole(temporary: &Path, path: &Path, text: &str) -> io::Result<()> {
+fn write_atomically(temporary: &Path, path: &Path, text: &str) -> io::Result<()> {
     match fs::remove_file(temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(temporary)?;
     file.write_all(text.as_bytes())?;
-    if let Ok(present) = fs::metadata(path) {
-        let mode = present.permissions().mode() & 0o770;
+    if let Ok(existing) = fs::metadata(path) {
+        let mode = existing.permissions().mode() & 0o770;
         file.set_permissions(Permissions::from_mode(mode))?;
     }
     file.sync_all()?;
@@ -233,18 +235,22 @@ fn write_whole(temporary: &Path, path: &Path, text: &str) -> io::Result<()> {
     File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
 }
 
+#[doc(hidden)] // Names of version 0.2.
+pub use self::ExitState as Notes;
+
 #[cfg(test)]
 mod tests {
-    use base::machine::known_peers::Remembered;
+    use base::machine::known_peers::InMemoryPeers;
     use replication::link::hello::DirectoryId;
 
     use super::*;
 
     #[test]
-    fn a_file_is_replaced_whole_or_not_at_all() {
+    fn file_replacement_is_atomic() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("a.toml");
-        let machine = Machine::new(Arc::new(Remembered::new(DirectoryId([1; 16]))), Arc::default());
+        let machine =
+            Machine::new(Arc::new(InMemoryPeers::new(DirectoryId([1; 16]))), Arc::default());
         let mode = || fs::metadata(&path).unwrap().permissions().mode() & 0o777;
         machine.replace_text(&path, "one").unwrap();
         assert_eq!(mode(), 0o600);

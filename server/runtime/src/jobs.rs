@@ -22,7 +22,7 @@ type Work = Box<dyn FnOnce() + Send>;
 pub struct Jobs {
     sender: Sender<JobDone>,
     receiver: Receiver<JobDone>,
-    under_way: usize,
+    running_count: usize,
     /// Jobs without a thread yet, in order.
     waiting: VecDeque<Job>,
     /// When to retry spawning a thread.
@@ -32,7 +32,7 @@ pub struct Jobs {
 impl Default for Jobs {
     fn default() -> Self {
         let (sender, receiver) = channel();
-        Self { sender, receiver, under_way: 0, waiting: VecDeque::new(), retry_ns: None }
+        Self { sender, receiver, running_count: 0, waiting: VecDeque::new(), retry_ns: None }
     }
 }
 
@@ -57,7 +57,7 @@ impl Jobs {
 
     fn start_waiting(&mut self, core: CoreId, shared: &Arc<Shared>, now_ns: u64) {
         let sender = self.sender.clone();
-        let failed = self.give_threads(|job| {
+        let failed = self.spawn_queued(|job| {
             let (sender, shared) = (sender.clone(), shared.clone());
             let work: Work = Box::new(move || {
                 // The core is gone only if the process ends.
@@ -70,9 +70,9 @@ impl Jobs {
             };
             Builder::new().name(format!("job-{}", core.0)).spawn(work).map(drop)
         });
-        let waited = self.retry_ns.is_some();
+        let was_retrying = self.retry_ns.is_some();
         self.retry_ns = failed.as_ref().map(|_| now_ns + THREAD_RETRY_NS);
-        if let Some(error) = failed.filter(|_| !waited) {
+        if let Some(error) = failed.filter(|_| !was_retrying) {
             let waiting = self.waiting.len();
             tracing::warn!(
                 core = core.0,
@@ -83,15 +83,15 @@ impl Jobs {
     }
 
     /// Starts queued jobs until a spawn fails, and returns that error.
-    fn give_threads(&mut self, spawn: impl Fn(Job) -> io::Result<()>) -> Option<io::Error> {
+    fn spawn_queued(&mut self, spawn: impl Fn(Job) -> io::Result<()>) -> Option<io::Error> {
         while let Some(job) = self.waiting.pop_front() {
             // A failed spawn drops its closure, so keep the job outside it.
-            let place = Arc::new(Mutex::new(Some(job)));
-            let taker = place.clone();
-            match spawn(Box::new(move || take(&taker)())) {
-                Ok(()) => self.under_way += 1,
+            let slot = Arc::new(Mutex::new(Some(job)));
+            let thread_slot = slot.clone();
+            match spawn(Box::new(move || take(&thread_slot)())) {
+                Ok(()) => self.running_count += 1,
                 Err(error) => {
-                    self.waiting.push_front(take(&place));
+                    self.waiting.push_front(take(&slot));
                     return Some(error);
                 }
             }
@@ -102,11 +102,11 @@ impl Jobs {
     /// The results of finished jobs.
     #[inline]
     pub fn take_done(&mut self) -> Vec<JobDone> {
-        if self.under_way == 0 {
+        if self.running_count == 0 {
             return Vec::new();
         }
         let done: Vec<JobDone> = self.receiver.try_iter().collect();
-        self.under_way -= done.len();
+        self.running_count -= done.len();
         done
     }
 }
@@ -116,11 +116,11 @@ pub fn spawn_scoped<'scope, T: Send + 'scope>(
     scope: &'scope Scope<'scope, '_>,
     work: impl FnOnce() -> T + Send + 'scope,
 ) -> ScopedJoinHandle<'scope, T> {
-    let place = Arc::new(Mutex::new(Some(work)));
+    let slot = Arc::new(Mutex::new(Some(work)));
     let mut warned = false;
     loop {
-        let taker = place.clone();
-        match Builder::new().spawn_scoped(scope, move || take(&taker)()) {
+        let thread_slot = slot.clone();
+        match Builder::new().spawn_scoped(scope, move || take(&thread_slot)()) {
             Ok(thread) => return thread,
             Err(error) if !std::mem::replace(&mut warned, true) => {
                 tracing::warn!("cannot start a thread; retrying: {error}");
@@ -132,8 +132,8 @@ pub fn spawn_scoped<'scope, T: Send + 'scope>(
 }
 
 /// Takes the work, either in the new thread or in the caller if the spawn failed.
-fn take<T>(place: &Mutex<Option<T>>) -> T {
-    let taken = place.lock().ok().and_then(|mut place| place.take());
+fn take<T>(slot: &Mutex<Option<T>>) -> T {
+    let taken = slot.lock().ok().and_then(|mut slot| slot.take());
     taken.unwrap_or_else(|| unreachable!("it is taken once, and nothing panics meanwhile"))
 }
 
@@ -161,7 +161,7 @@ mod tests {
         };
         for (threads, expected) in [(0, 0), (1, 1), (0, 1), (2, 3), (5, 4)] {
             left.set(threads);
-            assert_eq!(jobs.give_threads(spawn).is_some(), expected < 4, "{threads}");
+            assert_eq!(jobs.spawn_queued(spawn).is_some(), expected < 4, "{threads}");
             assert_eq!(*done.lock().unwrap(), (0..expected).collect::<Vec<u32>>());
         }
     }

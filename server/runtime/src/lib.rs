@@ -1,14 +1,8 @@
 //! The only place that knows io_uring, epoll, threads, sockets and files: it drives one [`Machine`]
 //! a core.
 //!
-//! A turn (one iteration of the event loop), in `driver`:
-//! ```text
-//! enter (submit everything, wait) → collect completions → cut of the mesh inbox → begin_turn
-//! →
-//! mesh messages → what the completions brought → end_turn → outputs become submissions
-//! ```
-//! One `io_uring_enter` a turn; no allocation, lock or further system call a request. Where there
-//! is no io_uring, epoll and threads do the same with more system calls.
+//! One `io_uring_enter` per turn; no allocation, lock or further system call per request. Where
+//! there is no io_uring, epoll and threads do the same with more system calls.
 //!
 //! # Layout
 //! - [`threads`]: startup and shutdown. Read first. [`signals`]: shutdown signals.

@@ -22,7 +22,7 @@ pub struct Listeners {
     core: CoreId,
     list: Vec<Listener>,
     /// Ports on which only this core accepts.
-    own_ports: Vec<u16>,
+    exclusive_ports: Vec<u16>,
     /// When to retry accepting after running out of descriptors.
     retry_ns: Option<u64>,
 }
@@ -37,13 +37,14 @@ impl Listeners {
     pub fn new(config: &Config, core: CoreId, listeners: CoreListeners) -> Self {
         let list = listeners.into_iter();
         let list = list.map(|(port, fd)| Listener { port, fd, armed: false }).collect();
-        let own = config.core_listen.iter().filter(|(owner, _)| *owner == core);
-        let own_ports = own.map(|(_, address)| address.port()).collect();
-        Self { core, list, own_ports, retry_ns: None }
+        let core_addresses = config.core_listen.iter().filter(|(owner, _)| *owner == core);
+        let exclusive_ports = core_addresses.map(|(_, address)| address.port()).collect();
+        Self { core, list, exclusive_ports, retry_ns: None }
     }
 
+    /// Whether only this core accepts on `port`.
     pub fn is_own_port(&self, port: u16) -> bool {
-        self.own_ports.contains(&port)
+        self.exclusive_ports.contains(&port)
     }
 
     /// Opens the peer port if it is not open yet. A failure does not affect clients.
@@ -93,7 +94,10 @@ impl Listeners {
     pub fn set_keepalive(&self, seconds: u32) {
         for listener in self.list.iter().filter(|listener| listener.port == Port::Client) {
             if let Err(error) = socket::set_keepalive_of_clients(&listener.fd, seconds) {
-                tracing::error!(core = self.core.0, seconds, %error, "cannot set tcp-keepalive");
+                tracing::error!(
+                    core = self.core.0, seconds, %error,
+                    "cannot set tcp-keepalive; dead clients may go unnoticed"
+                );
             }
         }
     }

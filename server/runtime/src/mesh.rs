@@ -28,9 +28,11 @@ pub struct Handover {
     pub bytes: Vec<u8>,
 }
 
-/// The state of a turn's stamp before it has a number: its messages are being put into inboxes.
+/// A stamp is shared by all messages of a turn, and holds the turn's sequence number. It has this
+/// value while the messages are still being put into inboxes.
 const SENDING: u64 = u64::MAX;
-/// All are there. Any core may draw the number, so that none waits for a preempted sender.
+/// All of the turn's messages are in their inboxes, but it has no number yet. Any core may assign
+/// one, so that none waits for a preempted sender.
 const SENT: u64 = u64::MAX - 1;
 
 struct Envelope<M> {
@@ -64,9 +66,9 @@ pub struct Mesh<M> {
     has_waiting: bool,
     spare: Vec<Envelope<M>>,
     /// Taken from the inbox, for a later turn.
-    later: Vec<Envelope<M>>,
-    /// This turn's messages with their numbers, the first one last.
-    cut: Vec<(u64, usize, Packet<M>)>,
+    deferred: Vec<Envelope<M>>,
+    /// This turn's incoming messages with sequence number and sender, in reverse order for `pop`.
+    batch: Vec<(u64, usize, Packet<M>)>,
 }
 
 /// Connects `cores` cores. An inbox is full at `capacity` messages for each other core.
@@ -85,8 +87,8 @@ pub fn connect<M: Send>(cores: usize, capacity: usize) -> Vec<Mesh<M>> {
         waiting: vec![0; cores],
         has_waiting: false,
         spare: Vec::new(),
-        later: Vec::new(),
-        cut: Vec::new(),
+        deferred: Vec::new(),
+        batch: Vec::new(),
     };
     (0..cores).map(mesh).collect()
 }
@@ -99,7 +101,7 @@ impl<M> Inbox<M> {
 
 impl Counter {
     /// The number of a turn, or `SENDING`.
-    fn number_of(&self, stamp: &AtomicU64) -> u64 {
+    fn sequence_number(&self, stamp: &AtomicU64) -> u64 {
         match stamp.load(SeqCst) {
             SENT => {
                 let drawn = self.0.fetch_add(1, SeqCst);
@@ -133,7 +135,7 @@ impl<M> Mesh<M> {
     pub fn publish(&mut self) -> impl Iterator<Item = usize> {
         if let Some(stamp) = self.stamp.take() {
             stamp.store(SENT, SeqCst);
-            self.counter.number_of(&stamp);
+            self.counter.sequence_number(&stamp);
         }
         self.receivers.drain(..)
     }
@@ -149,14 +151,14 @@ impl<M> Mesh<M> {
         &self.waiting
     }
 
-    /// A sender is not notified of free space, so it must look again.
+    /// Whether this core overfilled an inbox. It is not notified of free space, so it must poll.
     pub fn has_waiting(&self) -> bool {
         self.has_waiting
     }
 
     pub fn has_incoming(&self) -> bool {
         self.inboxes[self.core].len.load(Acquire) > 0
-            || self.later.iter().any(|envelope| envelope.stamp.load(SeqCst) != SENDING)
+            || self.deferred.iter().any(|envelope| envelope.stamp.load(SeqCst) != SENDING)
     }
 
     /// Selects this turn's messages: all that were published before the call.
@@ -176,19 +178,19 @@ impl<M> Mesh<M> {
         std::mem::swap(&mut *envelopes, &mut self.spare);
         inbox.len.store(0, Release);
         drop(envelopes);
-        for envelope in std::mem::take(&mut self.later).into_iter().chain(self.spare.drain(..)) {
-            match self.counter.number_of(&envelope.stamp) {
-                number if number < end => self.cut.push((number, envelope.from, envelope.packet)),
-                _ => self.later.push(envelope),
+        for envelope in std::mem::take(&mut self.deferred).into_iter().chain(self.spare.drain(..)) {
+            match self.counter.sequence_number(&envelope.stamp) {
+                number if number < end => self.batch.push((number, envelope.from, envelope.packet)),
+                _ => self.deferred.push(envelope),
             }
         }
-        self.cut.sort_by_key(|(number, ..)| *number);
-        self.cut.reverse();
+        self.batch.sort_by_key(|(number, ..)| *number);
+        self.batch.reverse();
     }
 
-    /// The next message of the cut, with its sender.
+    /// The next message selected by `take_cut`, with its sender.
     pub fn pop_cut(&mut self) -> Option<(usize, Packet<M>)> {
-        self.cut.pop().map(|(_, from, packet)| (from, packet))
+        self.batch.pop().map(|(_, from, packet)| (from, packet))
     }
 }
 
@@ -219,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_inbox_shows_until_it_is_emptied() {
+    fn full_inbox_is_reported_until_drained() {
         let mut meshes = connect(2, 4);
         (0..10).for_each(|number| meshes[0].send(1, Packet::Message(number)));
         drop(meshes[0].publish());

@@ -20,8 +20,8 @@ const ENDS_PREFIX: &str = "ends-";
 const REACH_PREFIX: &str = "reach-";
 const REACHED_PREFIX: &str = "reached-";
 
-/// The two numbers in a marker's name.
-type Place = (u16, u64);
+/// The numbers in a marker's name: a core or shard, and its segment, record or index.
+type Marker = (u16, u64);
 
 /// The markers' contents and directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -30,11 +30,11 @@ pub struct NewestFiles {
     /// The startup that maintains the markers.
     pub incarnation: u64,
     /// Core and segment, ascending.
-    pub segments: Vec<Place>,
+    pub segments: Vec<Marker>,
     /// Shard and index, ascending, if that startup recorded them.
-    pub ends: Option<Vec<Place>>,
+    pub ends: Option<Vec<Marker>>,
     /// Core and a record that its log reached, noted at that startup or later.
-    pub reached: Vec<Place>,
+    pub reached: Vec<Marker>,
     /// Markers from different times coexist, so files were copied into the directory.
     pub mixed: bool,
 }
@@ -42,30 +42,33 @@ pub struct NewestFiles {
 impl NewestFiles {
     /// Loads a data directory's markers. Versions without marker support leave them unchanged.
     pub fn load(data: &Path) -> io::Result<Option<NewestFiles>> {
-        let mut found = Vec::new();
+        let mut incarnations = Vec::new();
         for entry in fs::read_dir(data)? {
             let name = entry?.file_name();
             let digits = name.to_str().and_then(|name| name.strip_prefix(DIRECTORY_PREFIX));
-            found.extend(digits.and_then(parse_digits));
+            incarnations.extend(digits.and_then(parse_digits));
         }
-        let Some(incarnation) = found.iter().copied().max() else { return Ok(None) };
-        let directory = path_of(data, incarnation);
+        let Some(incarnation) = incarnations.iter().copied().max() else { return Ok(None) };
+        let directory = marker_directory(data, incarnation);
         let (mut segments, mut ends, mut reached) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut ends_of, mut reached_of) = (None, None);
+        let (mut ends_incarnation, mut reached_incarnation) = (None, None);
         for entry in fs::read_dir(&directory)? {
             let name = entry?.file_name();
             let Some(name) = name.to_str() else { continue };
             segments.extend(parse_name(name, CORE_PREFIX));
             ends.extend(parse_name(name, END_PREFIX));
-            ends_of = ends_of.max(name.strip_prefix(ENDS_PREFIX).and_then(parse_digits));
+            ends_incarnation =
+                ends_incarnation.max(name.strip_prefix(ENDS_PREFIX).and_then(parse_digits));
             reached.extend(parse_name(name, REACH_PREFIX));
-            reached_of = reached_of.max(name.strip_prefix(REACHED_PREFIX).and_then(parse_digits));
+            reached_incarnation =
+                reached_incarnation.max(name.strip_prefix(REACHED_PREFIX).and_then(parse_digits));
         }
         segments.sort_unstable();
         ends.sort_unstable();
-        let mixed = found.len() > 1 || segments.windows(2).any(|two| two[0].0 == two[1].0);
-        let ends = Some(ends).filter(|_| ends_of == Some(incarnation));
-        if reached_of != Some(incarnation) {
+        let mixed =
+            incarnations.len() > 1 || segments.windows(2).any(|pair| pair[0].0 == pair[1].0);
+        let ends = Some(ends).filter(|_| ends_incarnation == Some(incarnation));
+        if reached_incarnation != Some(incarnation) {
             reached.clear();
         }
         Ok(Some(NewestFiles { directory, incarnation, segments, ends, reached, mixed }))
@@ -77,19 +80,19 @@ impl NewestFiles {
         before: Option<NewestFiles>,
         data: &Path,
         incarnation: u64,
-        segments: &[Place],
-        ends: Option<&[Place]>,
-        reached: &[Place],
+        segments: &[Marker],
+        ends: Option<&[Marker]>,
+        reached: &[Marker],
     ) -> io::Result<()> {
         let before = match before {
             Some(before) => before,
             None => {
-                let directory = path_of(data, incarnation);
+                let directory = marker_directory(data, incarnation);
                 fs::create_dir(&directory)?;
                 NewestFiles { directory, ..NewestFiles::default() }
             }
         };
-        let path = |place| before.directory.join(name_of(CORE_PREFIX, place));
+        let path = |marker| before.directory.join(marker_name(CORE_PREFIX, marker));
         for old in &before.segments {
             match segments.iter().find(|(core, _)| *core == old.0) {
                 Some(new) if new == old => {}
@@ -100,51 +103,51 @@ impl NewestFiles {
         for new in segments.iter().filter(|new| before.segments.iter().all(|old| old.0 != new.0)) {
             File::create(path(*new))?;
         }
-        renew_others(&before.directory, incarnation, ends, reached)?;
+        rewrite_end_and_reach(&before.directory, incarnation, ends, reached)?;
         File::open(&before.directory)?.sync_all()?;
-        fs::rename(&before.directory, path_of(data, incarnation))?;
+        fs::rename(&before.directory, marker_directory(data, incarnation))?;
         File::open(data)?.sync_all()
     }
 
     /// Removes the markers, so that the next startup accepts the logs as they are.
     pub fn forget(data: &Path) -> io::Result<()> {
-        while let Some(found) = NewestFiles::load(data)? {
-            fs::remove_dir_all(found.directory)?;
+        while let Some(markers) = NewestFiles::load(data)? {
+            fs::remove_dir_all(markers.directory)?;
         }
         File::open(data)?.sync_all()
     }
 }
 
 /// Rewrites the end and reach markers. They take effect once the directory is renamed.
-fn renew_others(
+fn rewrite_end_and_reach(
     directory: &Path,
     incarnation: u64,
-    ends: Option<&[Place]>,
-    reached: &[Place],
+    ends: Option<&[Marker]>,
+    reached: &[Marker],
 ) -> io::Result<()> {
     let prefixes = [END_PREFIX, ENDS_PREFIX, REACH_PREFIX, REACHED_PREFIX];
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let name = entry.file_name();
-        let is_own = |name: &str| prefixes.iter().any(|prefix| name.starts_with(prefix));
-        if name.to_str().is_some_and(is_own) {
+        let is_end_or_reach = |name: &str| prefixes.iter().any(|prefix| name.starts_with(prefix));
+        if name.to_str().is_some_and(is_end_or_reach) {
             fs::remove_file(entry.path())?;
         }
     }
     let create = |name: String| File::create(directory.join(name)).map(drop);
-    reached.iter().try_for_each(|place| create(name_of(REACH_PREFIX, *place)))?;
+    reached.iter().try_for_each(|marker| create(marker_name(REACH_PREFIX, *marker)))?;
     create(format!("{REACHED_PREFIX}{incarnation:016x}"))?;
     let Some(ends) = ends else { return Ok(()) };
-    ends.iter().try_for_each(|end| create(name_of(END_PREFIX, *end)))?;
+    ends.iter().try_for_each(|end| create(marker_name(END_PREFIX, *end)))?;
     create(format!("{ENDS_PREFIX}{incarnation:016x}"))
 }
 
 /// Records that a running core's log is durable up to `record`. Creating the first marker may fail
 /// on a full disk.
 pub fn note_reach(data: &Path, core: u16, record: u64) -> io::Result<()> {
-    let Some(found) = NewestFiles::load(data)? else { return Ok(()) };
-    let path = |record| found.directory.join(name_of(REACH_PREFIX, (core, record)));
-    match found.reached.iter().find(|(other, _)| *other == core) {
+    let Some(markers) = NewestFiles::load(data)? else { return Ok(()) };
+    let path = |record| markers.directory.join(marker_name(REACH_PREFIX, (core, record)));
+    match markers.reached.iter().find(|(other, _)| *other == core) {
         Some((_, before)) => fs::rename(path(*before), path(record)),
         None => File::create(path(record)).map(drop),
     }
@@ -161,10 +164,10 @@ pub struct NewestFile {
 impl NewestFile {
     /// `None` if a full disk prevented creating the marker.
     pub fn find(data: &Path, core: u16) -> io::Result<Option<NewestFile>> {
-        let Some(found) = NewestFiles::load(data)? else { return Ok(None) };
-        let own = found.segments.iter().rfind(|(other, _)| *other == core);
-        Ok(own.map(|(_, segment)| NewestFile {
-            directory: found.directory,
+        let Some(markers) = NewestFiles::load(data)? else { return Ok(None) };
+        let marker = markers.segments.iter().rfind(|(other, _)| *other == core);
+        Ok(marker.map(|(_, segment)| NewestFile {
+            directory: markers.directory,
             core,
             segment: *segment,
         }))
@@ -172,7 +175,7 @@ impl NewestFile {
 
     /// The marker's current path, and its path for `segment`.
     pub fn paths_to(&self, segment: u64) -> (PathBuf, PathBuf) {
-        let path = |segment| self.directory.join(name_of(CORE_PREFIX, (self.core, segment)));
+        let path = |segment| self.directory.join(marker_name(CORE_PREFIX, (self.core, segment)));
         (path(self.segment), path(segment))
     }
 
@@ -181,17 +184,17 @@ impl NewestFile {
     }
 }
 
-fn path_of(data: &Path, incarnation: u64) -> PathBuf {
+fn marker_directory(data: &Path, incarnation: u64) -> PathBuf {
     data.join(format!("{DIRECTORY_PREFIX}{incarnation:016x}"))
 }
 
-fn name_of(prefix: &str, (of, number): Place) -> String {
-    format!("{prefix}{of}-{number:016x}")
+fn marker_name(prefix: &str, (id, number): Marker) -> String {
+    format!("{prefix}{id}-{number:016x}")
 }
 
-fn parse_name(name: &str, prefix: &str) -> Option<Place> {
-    let (of, number) = name.strip_prefix(prefix)?.split_once('-')?;
-    Some((of.parse().ok()?, parse_digits(number)?))
+fn parse_name(name: &str, prefix: &str) -> Option<Marker> {
+    let (id, number) = name.strip_prefix(prefix)?.split_once('-')?;
+    Some((id.parse().ok()?, parse_digits(number)?))
 }
 
 fn parse_digits(digits: &str) -> Option<u64> {
@@ -208,20 +211,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_start_has_found_is_said_and_a_core_renames_its_own() {
+    fn startup_writes_markers_and_cores_update_them() {
         let data = tempfile::tempdir().unwrap();
         let load = || NewestFiles::load(data.path()).unwrap();
         assert_eq!(load(), None);
         NewestFiles::renew(None, data.path(), 1, &[(0, 1), (1, 1)], None, &[(0, 9)]).unwrap();
-        let mut own = NewestFile::find(data.path(), 1).unwrap().unwrap();
+        let mut marker = NewestFile::find(data.path(), 1).unwrap().unwrap();
         for segment in [2, 0x1f] {
-            let (from, to) = own.paths_to(segment);
+            let (from, to) = marker.paths_to(segment);
             fs::rename(from, to).unwrap();
-            own.on_renamed(segment);
+            marker.on_renamed(segment);
         }
-        let found = load().unwrap();
-        assert_eq!((found.incarnation, &found.segments[..]), (1, &[(0, 1), (1, 0x1f)][..]));
-        assert_eq!((found.ends, found.reached), (None, vec![(0, 9)]));
+        let markers = load().unwrap();
+        assert_eq!((markers.incarnation, &markers.segments[..]), (1, &[(0, 1), (1, 0x1f)][..]));
+        assert_eq!((markers.ends, markers.reached), (None, vec![(0, 9)]));
         note_reach(data.path(), 0, 0x1a).unwrap();
         note_reach(data.path(), 1, 7).unwrap();
         let mut reached = load().unwrap().reached;
@@ -230,16 +233,16 @@ mod tests {
         // Core 1 is retired, core 2 is new.
         let (segments, ends) = ([(0, 3), (2, 1)], [(7, 0x123)]);
         NewestFiles::renew(load(), data.path(), 0x20, &segments, Some(&ends), &[(2, 5)]).unwrap();
-        let found = load().unwrap();
-        assert_eq!((found.incarnation, &found.segments[..]), (0x20, &segments[..]));
-        assert_eq!((&found.ends, &found.reached), (&Some(ends.to_vec()), &vec![(2, 5)]));
+        let markers = load().unwrap();
+        assert_eq!((markers.incarnation, &markers.segments[..]), (0x20, &segments[..]));
+        assert_eq!((&markers.ends, &markers.reached), (&Some(ends.to_vec()), &vec![(2, 5)]));
         assert!(NewestFile::find(data.path(), 1).unwrap().is_none());
         assert_eq!(fs::read_dir(data.path()).unwrap().count(), 1);
-        assert!(!found.mixed);
-        File::create(found.directory.join(name_of(CORE_PREFIX, (2, 7)))).unwrap();
+        assert!(!markers.mixed);
+        File::create(markers.directory.join(marker_name(CORE_PREFIX, (2, 7)))).unwrap();
         assert!(load().unwrap().mixed);
-        fs::remove_file(found.directory.join(name_of(CORE_PREFIX, (2, 7)))).unwrap();
-        fs::create_dir(path_of(data.path(), 0x1f)).unwrap();
+        fs::remove_file(markers.directory.join(marker_name(CORE_PREFIX, (2, 7)))).unwrap();
+        fs::create_dir(marker_directory(data.path(), 0x1f)).unwrap();
         assert!(load().unwrap().mixed);
         NewestFiles::forget(data.path()).unwrap();
         assert_eq!(load(), None);
@@ -247,13 +250,13 @@ mod tests {
 
     /// A version without end markers only renames the directory.
     #[test]
-    fn ends_count_for_the_start_that_said_them_only() {
+    fn end_markers_apply_to_one_incarnation() {
         let data = tempfile::tempdir().unwrap();
         let load = || NewestFiles::load(data.path()).unwrap();
-        let ends = |found: Option<NewestFiles>| found.and_then(|found| found.ends);
+        let ends = |markers: Option<NewestFiles>| markers.and_then(|markers| markers.ends);
         NewestFiles::renew(None, data.path(), 1, &[(0, 1)], Some(&[(3, 4)]), &[(0, 7)]).unwrap();
         assert_eq!(ends(load()), Some(vec![(3, 4)]));
-        fs::rename(path_of(data.path(), 1), path_of(data.path(), 2)).unwrap();
+        fs::rename(marker_directory(data.path(), 1), marker_directory(data.path(), 2)).unwrap();
         assert_eq!(ends(load()), None);
         assert_eq!(load().unwrap().reached, []);
         NewestFiles::renew(load(), data.path(), 3, &[(0, 1)], Some(&[]), &[]).unwrap();

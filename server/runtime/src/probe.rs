@@ -92,12 +92,12 @@ mod tests {
     const ALL: [bool; FEATURES.len()] = [true; FEATURES.len()];
 
     #[test]
-    fn a_kernel_that_has_everything_will_do() {
+    fn kernel_with_all_features_passes() {
         assert_eq!(first_missing(ALL, |_| true), None);
     }
 
     #[test]
-    fn each_feature_and_operation_is_asked_for_and_named_with_its_kernel() {
+    fn missing_feature_names_its_kernel_version() {
         let features = (0..FEATURES.len()).map(|place| {
             let mut features = ALL;
             features[place] = false;
@@ -119,14 +119,14 @@ mod tests {
     }
 
     #[test]
-    fn of_much_that_is_missing_the_oldest_feature_is_named_first() {
+    fn oldest_missing_feature_is_reported() {
         let first = first_missing([false; FEATURES.len()], |_| false);
         assert_eq!(first, Some(FEATURES[0]));
         assert_eq!(first_missing(ALL, |_| false).unwrap().0, "accept operation");
     }
 
     #[test]
-    fn why_no_ring_could_be_made_is_told_with_what_to_do() {
+    fn setup_errors_include_a_remedy() {
         let said = |code: i32, sysctl: Option<&str>| {
             let sysctl = || sysctl.map(str::to_owned);
             explain(io::Error::from_raw_os_error(code), sysctl).to_string()

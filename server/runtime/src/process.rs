@@ -12,8 +12,8 @@ pub fn resident_bytes() -> u64 {
 
 /// Resident bytes without the program's code, which the kernel can drop.
 pub(crate) fn anonymous_bytes() -> u64 {
-    let [resident, of_files] = resident_and_file_bytes();
-    resident.saturating_sub(of_files)
+    let [resident, file_backed] = resident_and_file_bytes();
+    resident.saturating_sub(file_backed)
 }
 
 fn resident_and_file_bytes() -> [u64; 2] {
@@ -34,9 +34,9 @@ pub fn can_spare(bytes: usize) -> bool {
     use rustix::process::{Resource, getrlimit};
     let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let available = meminfo.split_whitespace().skip_while(|word| *word != "MemAvailable:").nth(1);
-    let in_machine = available.and_then(|kib| kib.parse::<u64>().ok()).map(|kib| kib << 10);
-    let in_group = limit_bytes().map(|limit| limit.saturating_sub(resident_bytes()));
-    if in_machine.into_iter().chain(in_group).any(|free| free / 2 < bytes as u64) {
+    let host_free = available.and_then(|kib| kib.parse::<u64>().ok()).map(|kib| kib << 10);
+    let cgroup_free = limit_bytes().map(|limit| limit.saturating_sub(resident_bytes()));
+    if host_free.into_iter().chain(cgroup_free).any(|free| free / 2 < bytes as u64) {
         return false;
     }
     // Only the allocator knows how much of its address space is free. No page is touched.
@@ -54,26 +54,26 @@ pub fn can_spare(bytes: usize) -> bool {
 /// The cgroup memory limit, if it is below physical memory.
 pub fn limit_bytes() -> Option<u64> {
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let limits = groups.lines().flat_map(limits_of_group);
+    let limits = groups.lines().flat_map(cgroup_limits);
     limits.min().filter(|limit| *limit < machine_bytes())
 }
 
 /// Memory limits of the cgroup in a /proc/self/cgroup line (`number:controllers:path`) and its
 /// ancestors. In a container the path may be the host's, with the files at the root.
-fn limits_of_group(line: &str) -> Vec<u64> {
+fn cgroup_limits(line: &str) -> Vec<u64> {
     let mut parts = line.splitn(3, ':').skip(1);
     let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else { return Vec::new() };
-    let (top, file) = match controllers {
+    let (root, file) = match controllers {
         "" => ("/sys/fs/cgroup", "memory.max"),
         named if named.split(',').any(|name| name == "memory") => {
             ("/sys/fs/cgroup/memory", "memory.limit_in_bytes")
         }
         _ => return Vec::new(),
     };
-    let group = Path::new(top).join(path.trim_start_matches('/'));
-    let above = group.ancestors().take_while(|above| above.starts_with(top));
+    let group = Path::new(root).join(path.trim_start_matches('/'));
+    let ancestor = group.ancestors().take_while(|ancestor| ancestor.starts_with(root));
     let read = |group: &Path| std::fs::read_to_string(group.join(file)).ok()?.trim().parse().ok();
-    above.filter_map(read).collect()
+    ancestor.filter_map(read).collect()
 }
 
 /// Seconds of processor time: user, system.
@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_are_there() {
+    fn process_stats_are_available() {
         assert!(resident_bytes() > 0);
         assert!(system_bytes() > resident_bytes());
         assert!(can_spare(1) && !can_spare(system_bytes() as usize));

@@ -12,13 +12,13 @@ use super::processors::unpin_thread;
 
 /// `mi_option_arena_purge_mult`, which the bindings lack: the time for which free segments are
 /// kept, in units of 10 ms.
-const KEEPING_OPTION: mi_option_t = 24;
+const PURGE_DELAY_OPTION: mi_option_t = 24;
 /// An hour, so that this thread always purges first.
-const KEEPING: c_long = 360_000;
+const PURGE_DELAY: c_long = 360_000;
 
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 /// Pause as a multiple of a purge's duration. Bounds CPU use: purges also scan dead threads' heaps.
-const PAUSE_IN_ROUNDS: u32 = 20;
+const PAUSE_FACTOR: u32 = 20;
 
 /// Call after blocking signals. If the spawn fails, the allocator keeps its default behaviour.
 pub fn start() {
@@ -32,12 +32,12 @@ fn run() {
     // The allocator does nothing for a thread that has not used it.
     drop(std::hint::black_box(Box::new(0u8)));
     // SAFETY: an option is one word, and either of its values is good for a thread that reads it.
-    unsafe { mi_option_set(KEEPING_OPTION, KEEPING) };
+    unsafe { mi_option_set(PURGE_DELAY_OPTION, PURGE_DELAY) };
     loop {
         let began = Instant::now();
         // SAFETY: no condition; it touches only this thread's heap and what no thread owns.
         unsafe { mi_collect(true) };
-        std::thread::sleep(PAUSE_MIN.max(began.elapsed() * PAUSE_IN_ROUNDS));
+        std::thread::sleep(PAUSE_MIN.max(began.elapsed() * PAUSE_FACTOR));
     }
 }
 
@@ -51,7 +51,7 @@ mod tests {
     #[test]
     fn the_option_and_its_neighbours_have_their_defaults() {
         // SAFETY: nothing sets an option in this program.
-        let values = [-1, 0, 1].map(|step| unsafe { mi_option_get(KEEPING_OPTION + step) });
+        let values = [-1, 0, 1].map(|step| unsafe { mi_option_get(PURGE_DELAY_OPTION + step) });
         assert_eq!(values, [1 << 20, 10, 1]);
     }
 }

@@ -12,18 +12,18 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 /// Set for a process that only checks whether a start would succeed.
-const PROBE: &str = "QUORING_PROBE";
+const PROBE_ENV: &str = "QUORING_PROBE";
 /// Set for the new program: `name=value` of each changed setting, with values in Base64.
-const SETTINGS: &str = "QUORING_CHANGED_SETTINGS";
+const SETTINGS_ENV: &str = "QUORING_CHANGED_SETTINGS";
 
 pub type Settings = Vec<(String, Vec<u8>)>;
-type Verdict = Arc<OnceLock<Result<(), String>>>;
+type ProbeResult = Arc<OnceLock<Result<(), String>>>;
 
 pub struct Restart {
     /// Settings changed at runtime, in order.
     settings: Mutex<Settings>,
     /// The last probe, with its number.
-    probe: Mutex<Option<(u64, Verdict)>>,
+    probe: Mutex<Option<(u64, ProbeResult)>>,
 }
 
 impl Default for Restart {
@@ -35,20 +35,22 @@ impl Default for Restart {
 impl Restart {
     pub fn note_setting(&self, name: &str, value: &[u8]) {
         let mut settings = lock(&self.settings);
-        settings.retain(|(known, _)| known != name);
+        settings.retain(|(existing, _)| existing != name);
         settings.push((name.into(), value.into()));
     }
 
     /// `None` while the probe runs. A new `number` starts a new probe.
     pub fn probe(&self, number: u64) -> Option<Result<(), String>> {
         let mut probe = lock(&self.probe);
-        if let Some((_, verdict)) = probe.as_ref().filter(|(known, _)| *known == number) {
-            return verdict.get().cloned();
+        if let Some((_, result)) = probe.as_ref().filter(|(existing, _)| *existing == number) {
+            return result.get().cloned();
         }
-        let (verdict, command) = (probe.insert((number, Arc::default())).1.clone(), self.command());
-        let run = move || verdict.set(run_probe(command));
+        let (result, command) = (probe.insert((number, Arc::default())).1.clone(), self.command());
+        let run = move || result.set(run_probe(command));
         let spawned = std::thread::Builder::new().name("probe".into()).spawn(run);
-        spawned.err().map(|error| Err(error.to_string()))
+        let error = spawned.err()?;
+        *probe = None;
+        Some(Err(error.to_string()))
     }
 
     /// Returns only if it fails.
@@ -60,39 +62,44 @@ impl Restart {
     fn command(&self) -> Command {
         let (mut command, mut arguments) = (Command::new("/proc/self/exe"), std::env::args_os());
         command.arg0(arguments.next().unwrap_or_default()).args(arguments);
-        let word = |(name, value): &(String, Vec<u8>)| format!("{name}={}", STANDARD.encode(value));
-        command.env(SETTINGS, lock(&self.settings).iter().map(word).collect::<Vec<_>>().join(" "));
+        let encode =
+            |(name, value): &(String, Vec<u8>)| format!("{name}={}", STANDARD.encode(value));
+        command.env(
+            SETTINGS_ENV,
+            lock(&self.settings).iter().map(encode).collect::<Vec<_>>().join(" "),
+        );
         command
     }
 }
 
+/// Whether this process only checks that a start would succeed.
 pub fn is_probe() -> bool {
-    std::env::var_os(PROBE).is_some()
+    std::env::var_os(PROBE_ENV).is_some()
 }
 
 /// The settings passed on by the process before the restart.
 pub fn carried_settings() -> Settings {
-    let text = std::env::var(SETTINGS).unwrap_or_default();
-    let pairs = text.split(' ').filter_map(|word| word.split_once('='));
+    let text = std::env::var(SETTINGS_ENV).unwrap_or_default();
+    let pairs = text.split(' ').filter_map(|pair| pair.split_once('='));
     pairs.filter_map(|(name, value)| Some((name.into(), STANDARD.decode(value).ok()?))).collect()
 }
 
-/// The kernel would call the process `exe`.
+/// Restores the process name after a restart; the kernel would call it `exe`.
 pub fn keep_name() {
-    let first = std::env::args_os().next().filter(|_| std::env::var_os(SETTINGS).is_some());
+    let first = std::env::args_os().next().filter(|_| std::env::var_os(SETTINGS_ENV).is_some());
     let name = first.and_then(|path| CString::new(Path::new(&path).file_name()?.as_bytes()).ok());
     name.iter().for_each(|name| _ = rustix::thread::set_name(name));
 }
 
 fn run_probe(mut command: Command) -> Result<(), String> {
     let _ = super::processors::unpin_thread();
-    let output = command.env(PROBE, "1").stdin(Stdio::null()).output();
+    let output = command.env(PROBE_ENV, "1").stdin(Stdio::null()).output();
     let output = output.map_err(|error| error.to_string())?;
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    let why = said.rsplit_once("quoring: ").map(|(_, why)| why.split_whitespace());
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let why = stderr.rsplit_once("quoring: ").map(|(_, why)| why.split_whitespace());
     Err(why.map_or(output.status.to_string(), |words| words.collect::<Vec<_>>().join(" ")))
 }
 

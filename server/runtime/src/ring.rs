@@ -214,7 +214,7 @@ mod tests {
     use crate::token::Kind;
 
     #[test]
-    fn completions_say_what_the_kernels_would() {
+    fn emulated_completions_match_io_uring() {
         let token = Token::new(Kind::Receive, 7, 9);
         let last = Completion::last(token, -5);
         assert_eq!((last.more(), last.buffer(), last.result), (false, None, -5));

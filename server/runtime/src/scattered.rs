@@ -12,14 +12,14 @@ use super::limits::SEND_AREAS_MAX;
 /// Must not move while the send is in flight.
 pub struct Scattered {
     pub bytes: Spliced,
-    areas: Vec<libc::iovec>,
-    head: libc::msghdr,
+    iovecs: Vec<libc::iovec>,
+    header: libc::msghdr,
 }
 
 impl Scattered {
     pub fn new(bytes: Spliced) -> Box<Scattered> {
         // SAFETY: all its fields are numbers or pointers, for which zero is a value.
-        Box::new(Scattered { bytes, areas: Vec::new(), head: unsafe { std::mem::zeroed() } })
+        Box::new(Scattered { bytes, iovecs: Vec::new(), header: unsafe { std::mem::zeroed() } })
     }
 
     /// Whether one message can name all its parts.
@@ -29,14 +29,14 @@ impl Scattered {
 
     /// The message for this range, or for its first parts.
     pub fn message(&mut self, range: Range<usize>) -> &libc::msghdr {
-        let area = |part: &[u8]| libc::iovec {
+        let to_iovec = |part: &[u8]| libc::iovec {
             iov_base: part.as_ptr().cast_mut().cast(),
             iov_len: part.len(),
         };
-        self.areas.clear();
-        self.areas.extend(self.bytes.parts_in(range).take(SEND_AREAS_MAX).map(area));
-        (self.head.msg_iov, self.head.msg_iovlen) =
-            (self.areas.as_mut_ptr(), self.areas.len() as _);
-        &self.head
+        self.iovecs.clear();
+        self.iovecs.extend(self.bytes.parts_in(range).take(SEND_AREAS_MAX).map(to_iovec));
+        (self.header.msg_iov, self.header.msg_iovlen) =
+            (self.iovecs.as_mut_ptr(), self.iovecs.len() as _);
+        &self.header
     }
 }

@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
@@ -29,6 +29,16 @@ pub fn read_bounded(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
 
 /// Runs a shell command with a timeout, and returns its stdout. It inherits stderr.
 pub fn output_of(line: &str, bytes_max: usize, time_max: Duration) -> Result<Vec<u8>, String> {
+    let (status, output) = run_shell(line, bytes_max, time_max)?;
+    if status.success() { Ok(output) } else { Err(format!("it exited with {status}")) }
+}
+
+/// As [`output_of`], but also returns the output of a command that fails.
+pub fn run_shell(
+    line: &str,
+    bytes_max: usize,
+    time_max: Duration,
+) -> Result<(ExitStatus, Vec<u8>), String> {
     let mut command = Command::new("/bin/sh");
     command.args(["-c", line]).stdin(Stdio::null()).stdout(Stdio::piped()).process_group(0);
     let mut child = command.spawn().map_err(|error| format!("cannot run /bin/sh: {error}"))?;
@@ -39,8 +49,7 @@ pub fn output_of(line: &str, bytes_max: usize, time_max: Duration) -> Result<Vec
     let output = reader.and_then(|_| receiver.recv_timeout(time_max).unwrap_or(Ok(Vec::new())));
     while output.is_ok() && Instant::now() < deadline {
         match child.try_wait().map_err(|error| error.to_string())? {
-            Some(status) if status.success() => return output.map_err(|error| error.to_string()),
-            Some(status) => return Err(format!("it exited with {status}")),
+            Some(status) => return Ok((status, output.map_err(|error| error.to_string())?)),
             None => std::thread::sleep(Duration::from_millis(2)),
         }
     }
@@ -52,7 +61,8 @@ pub fn output_of(line: &str, bytes_max: usize, time_max: Duration) -> Result<Vec
     })
 }
 
-/// The limit stops dumps into files, and the flag those into a program such as systemd-coredump.
+/// RLIMIT_CORE stops dumps into files. The dumpable flag stops those piped to a program such as
+/// systemd-coredump.
 pub fn forbid_core_dumps() -> io::Result<()> {
     setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) })?;
     Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
@@ -62,40 +72,41 @@ pub fn forbid_core_dumps() -> io::Result<()> {
 pub fn plain_swap_areas() -> Vec<String> {
     let text = |path: &Path| fs::read_to_string(path).unwrap_or_default();
     let cgroups = text("/proc/self/cgroup".as_ref());
-    let own = cgroups.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default();
-    let forbids = |group: &Path| {
+    let cgroup = cgroups.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default();
+    let forbids_swap = |group: &Path| {
         text(&Path::new("/sys/fs/cgroup").join(group).join("memory.swap.max")).trim() == "0"
     };
-    if Path::new(own).ancestors().any(forbids) {
+    if Path::new(cgroup).ancestors().any(forbids_swap) {
         return Vec::new();
     }
     let swaps = text("/proc/swaps".as_ref());
     let areas = swaps.lines().skip(1).filter_map(|line| line.split_whitespace().next());
-    let is_safe = |area: &str| device_of(area).is_some_and(|it| is_private(&it, DEVICE_DEPTH_MAX));
+    let is_safe =
+        |area: &str| device_of(area).is_some_and(|it| is_encrypted_or_ram(&it, DEVICE_DEPTH_MAX));
     areas.filter(|area| !is_safe(area)).map(String::from).collect()
 }
 
 /// The folder in `/sys` of a swap partition, or of the device under a swap file.
 fn device_of(area: &str) -> Option<PathBuf> {
     use std::os::unix::fs::MetadataExt;
-    let found = fs::metadata(area).ok()?;
-    let device = if found.is_file() { found.dev() } else { found.rdev() };
+    let metadata = fs::metadata(area).ok()?;
+    let device = if metadata.is_file() { metadata.dev() } else { metadata.rdev() };
     let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
     fs::canonicalize(format!("/sys/dev/block/{major}:{minor}")).ok()
 }
 
 /// Whether a device is memory, is dm-crypt, or lies on such devices alone.
-fn is_private(device: &Path, depth_max: usize) -> bool {
+fn is_encrypted_or_ram(device: &Path, depth_max: usize) -> bool {
     let text = |name: &str| fs::read_to_string(device.join(name)).unwrap_or_default();
     let is_zram = device.file_name().is_some_and(|it| it.to_string_lossy().starts_with("zram"));
     if text("dm/uuid").starts_with("CRYPT-") || is_zram && !text("backing_dev").starts_with('/') {
         return true;
     }
-    let below: Vec<_> =
+    let underlying: Vec<_> =
         fs::read_dir(device.join("slaves")).into_iter().flatten().flatten().collect();
     depth_max > 0
-        && !below.is_empty()
-        && below.iter().all(|it| is_private(&it.path(), depth_max - 1))
+        && !underlying.is_empty()
+        && underlying.iter().all(|it| is_encrypted_or_ram(&it.path(), depth_max - 1))
 }
 
 fn read_all(source: impl Read, bytes_max: usize) -> io::Result<Vec<u8>> {
@@ -127,9 +138,9 @@ mod tests {
         let volume = sys.path().join("dm-2");
         fs::create_dir_all(volume.join("slaves/dm-0/dm")).unwrap();
         fs::write(volume.join("slaves/dm-0/dm/uuid"), "CRYPT-LUKS2-0a-root\n").unwrap();
-        assert!(is_private(&volume, 2));
+        assert!(is_encrypted_or_ram(&volume, 2));
         fs::create_dir_all(volume.join("slaves/sdb1")).unwrap();
-        assert!(!is_private(&volume, 2));
-        assert!(is_private(&sys.path().join("zram0"), 2));
+        assert!(!is_encrypted_or_ram(&volume, 2));
+        assert!(is_encrypted_or_ram(&sys.path().join("zram0"), 2));
     }
 }

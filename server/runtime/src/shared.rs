@@ -10,6 +10,7 @@ pub struct CoreId(pub u16);
 
 #[derive(Debug)]
 pub struct Shared {
+    /// Each core's wakeup handle.
     pub bells: Vec<Bell>,
     /// The cores shall drain and stop.
     pub shutdown: AtomicBool,
@@ -20,6 +21,7 @@ pub struct Shared {
 }
 
 impl Shared {
+    /// Wakes every core.
     pub fn ring_all(&self) {
         self.bells.iter().for_each(Bell::ring_event);
     }

@@ -21,7 +21,7 @@ use super::supervisor;
 
 /// `timeout`, npm and other wrappers signal their child and then its group: a further signal within
 /// this time of the first is the same request.
-const SAME_REQUEST_MAX: Duration = Duration::from_secs(1);
+const DUPLICATE_SIGNAL_WINDOW: Duration = Duration::from_secs(1);
 
 /// SIGTERM and SIGINT, handled from [`Signals::listen`] on.
 #[derive(Clone, Debug)]
@@ -40,10 +40,10 @@ impl Signals {
         ignore(libc::SIGHUP)?;
         let signals = block_signals()?;
         let listening = Signals { cores: Arc::default(), reading: Arc::default() };
-        let heard = listening.clone();
+        let thread_state = listening.clone();
         std::thread::Builder::new()
             .name("signals".into())
-            .spawn(move || stop_when_asked(&signals, &heard))
+            .spawn(move || handle_signals(&signals, &thread_state))
             .map_err(|error| RuntimeError::Signals { error })?;
         Ok(listening)
     }
@@ -56,7 +56,7 @@ impl Signals {
     }
 
     /// Routes shutdown signals to these cores.
-    pub(super) fn guide_to(&self, cores: &Arc<Shared>) {
+    pub(super) fn route_to(&self, cores: &Arc<Shared>) {
         // Only one runtime per process can receive signals.
         let first = self.cores.set(cores.clone()).is_ok();
         assert!(first, "signals were taken by two runtimes");
@@ -85,8 +85,8 @@ fn ignore(signal: libc::c_int) -> Result<(), RuntimeError> {
 }
 
 /// The signal thread's main loop.
-fn stop_when_asked(signals: &OwnedFd, Signals { cores, reading }: &Signals) {
-    let mut asked: Option<Instant> = None;
+fn handle_signals(signals: &OwnedFd, Signals { cores, reading }: &Signals) {
+    let mut first_signal_at: Option<Instant> = None;
     loop {
         let ready = poll(&mut [PollFd::new(signals, PollFlags::IN)], None);
         let _reading = reading.lock();
@@ -101,26 +101,26 @@ fn stop_when_asked(signals: &OwnedFd, Signals { cores, reading }: &Signals) {
         }
         let Some(cores) = cores.get() else {
             tracing::info!("shutdown requested during startup: exiting immediately");
-            end_process(0);
+            exit_immediately(0);
         };
-        match asked {
+        match first_signal_at {
             None => {
-                asked = Some(Instant::now());
+                first_signal_at = Some(Instant::now());
                 supervisor::tell_stopping();
                 cores.shutdown.store(true, Ordering::Release);
                 cores.ring_all();
             }
-            Some(first) if first.elapsed() < SAME_REQUEST_MAX => {}
+            Some(first) if first.elapsed() < DUPLICATE_SIGNAL_WINDOW => {}
             Some(_) => {
                 tracing::warn!("second shutdown signal: exiting immediately");
-                end_process(1);
+                exit_immediately(1);
             }
         }
     }
 }
 
 /// Exits without cleanup, since other threads are running. All files are crash-safe.
-fn end_process(status: libc::c_int) -> ! {
+fn exit_immediately(status: libc::c_int) -> ! {
     // SAFETY: `_exit` runs no more code of this process.
     unsafe { libc::_exit(status) }
 }

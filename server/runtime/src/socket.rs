@@ -81,7 +81,7 @@ pub fn listen_all(
     let clients = config.listen.iter().map(|address| (Port::Client, *address));
     let peers = config.peer_listen.iter().map(|address| (Port::Peer, *address));
     for (port, mut address) in clients.chain(peers) {
-        for (core, of_core) in listeners.iter_mut().enumerate() {
+        for (core, core_listeners) in listeners.iter_mut().enumerate() {
             let explain = |error: Errno| RuntimeError::Listen { address, error: error.into() };
             let bind = || bind_one(address, core == 0, port, config.keepalive_s);
             let early = if core == 0 { config.listening.take_next() } else { None };
@@ -89,31 +89,33 @@ pub fn listen_all(
             if core == 0 {
                 address = local_address(&fd).map_err(explain)?;
             }
-            of_core.push((port, fd));
+            core_listeners.push((port, fd));
         }
         match port {
             Port::Client => addresses.clients.push(address),
             Port::Peer => addresses.peers.push(address),
         }
     }
-    let mut own = Vec::new();
+    let mut exclusive = Vec::new();
     for &(core, address) in &config.core_listen {
         let fd = bind_with_retries(|| bind_one(address, true, Port::Client, config.keepalive_s))
             .and_then(|fd| net::listen(&fd, LISTEN_BACKLOG).map(|()| fd));
-        own.push((
+        exclusive.push((
             core,
             fd.map_err(|error| RuntimeError::Listen { address, error: error.into() })?,
         ));
     }
     // Listen last, so that no client is queued for a core that never starts.
-    for of_core in &listeners {
+    for core_listeners in &listeners {
         let all = addresses.clients.iter().chain(&addresses.peers);
-        for ((_, fd), address) in of_core.iter().zip(all) {
+        for ((_, fd), address) in core_listeners.iter().zip(all) {
             net::listen(fd, LISTEN_BACKLOG)
                 .map_err(|error| RuntimeError::Listen { address: *address, error: error.into() })?;
         }
     }
-    own.into_iter().for_each(|(core, fd)| listeners[usize::from(core.0)].push((Port::Client, fd)));
+    exclusive
+        .into_iter()
+        .for_each(|(core, fd)| listeners[usize::from(core.0)].push((Port::Client, fd)));
     Ok((listeners, addresses))
 }
 
@@ -129,19 +131,19 @@ pub fn listen_to_nodes(address: SocketAddr) -> Result<OwnedFd, Errno> {
     Ok(fd)
 }
 
-/// Creates a socket for connecting to a peer. Binds it to a suitable address of `own`, if any,
+/// Creates a socket for connecting to a peer. Binds it to a suitable address of `local`, if any,
 /// because peers know this node by those.
-pub fn to_peer(address: SocketAddr, own: &[SocketAddr]) -> Result<OwnedFd, Errno> {
+pub fn to_peer(address: SocketAddr, local: &[SocketAddr]) -> Result<OwnedFd, Errno> {
     let fd = stream_socket(address)?;
     set_options(&fd, Port::Peer, 0)?;
-    let leads_there = |own: &&SocketAddr| {
-        let (from, to) = (own.ip(), address.ip());
-        let is_like = from.is_ipv4() == to.is_ipv4() && from.is_loopback() == to.is_loopback();
-        is_like && !from.is_unspecified()
+    let can_reach_peer = |local: &&SocketAddr| {
+        let (from, to) = (local.ip(), address.ip());
+        let is_same_kind = from.is_ipv4() == to.is_ipv4() && from.is_loopback() == to.is_loopback();
+        is_same_kind && !from.is_unspecified()
     };
-    if let Some(own) = own.iter().find(leads_there) {
+    if let Some(local) = local.iter().find(can_reach_peer) {
         // If the address is gone, let the kernel choose.
-        let _ = net::bind(&fd, &SocketAddr::new(own.ip(), 0));
+        let _ = net::bind(&fd, &SocketAddr::new(local.ip(), 0));
     }
     Ok(fd)
 }

@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 /// Sends a notification, if `NOTIFY_SOCKET` is set.
-fn tell(state: &str) -> std::io::Result<()> {
+fn notify(state: &str) -> std::io::Result<()> {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
     let address = match path.as_bytes() {
         // An abstract socket address.
@@ -16,20 +16,20 @@ fn tell(state: &str) -> std::io::Result<()> {
 }
 
 pub fn tell_ready() {
-    warn(tell("READY=1\nSTATUS=serves"));
+    warn_on_error(notify("READY=1\nSTATUS=serves"));
 }
 
 /// Reports readiness while waiting for an operator or peer, so that systemd does not block.
 pub fn tell_waiting(why: &str) {
-    warn(tell(&format!("READY=1\nSTATUS={why}")));
+    warn_on_error(notify(&format!("READY=1\nSTATUS={why}")));
 }
 
 pub fn tell_stopping() {
-    warn(tell("STOPPING=1"));
+    warn_on_error(notify("STOPPING=1"));
 }
 
-fn warn(told: std::io::Result<()>) {
-    if let Err(error) = told {
+fn warn_on_error(result: std::io::Result<()>) {
+    if let Err(error) = result {
         tracing::warn!("cannot notify the supervisor at NOTIFY_SOCKET: {error}");
     }
 }

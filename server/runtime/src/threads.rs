@@ -45,7 +45,7 @@ pub struct Running {
     clients_max: u32,
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
-    ends: Receiver<(CoreId, Result<(), RuntimeError>)>,
+    exits: Receiver<(CoreId, Result<(), RuntimeError>)>,
 }
 
 /// Lets other threads send messages to the cores.
@@ -57,18 +57,22 @@ impl Messenger {
     }
 
     /// Delivers a message to a core as a job result.
-    pub fn send(&self, core: usize, letter: JobDone) {
-        self.0.bells[core].post(letter);
+    pub fn send(&self, core: usize, message: JobDone) {
+        self.0.bells[core].post(message);
     }
 }
 
 /// Threads are pinned if there is one per CPU. With fewer, processes sharing a host would all crowd
 /// its first CPUs.
-fn are_pinned(cores: usize, processors: usize) -> bool {
+fn should_pin(cores: usize, processors: usize) -> bool {
     match cores.cmp(&processors) {
         std::cmp::Ordering::Equal => return true,
         std::cmp::Ordering::Greater => {
-            tracing::warn!(cores, processors, "threads not pinned: more cores than CPUs");
+            tracing::warn!(
+                cores,
+                processors,
+                "threads not pinned: more cores than CPUs. Lower --cores"
+            );
         }
         std::cmp::Ordering::Less => tracing::info!(
             cores,
@@ -90,8 +94,8 @@ where
     if cores == 0 || cores > CORES_MAX {
         return Err(RuntimeError::Cores { asked: cores, max: CORES_MAX });
     }
-    let possible = provide_descriptors(cores, !config.peer_listen.is_empty())?;
-    let clients_max = possible.min(config.clients_max);
+    let clients_by_fd_limit = provide_descriptors(cores, !config.peer_listen.is_empty())?;
+    let clients_max = clients_by_fd_limit.min(config.clients_max);
     let (listeners, addresses) = socket::listen_all(&config, cores)?;
     let ring_error = |error| RuntimeError::Ring { what: "eventfd", error };
     let bells = (0..cores).map(|_| Bell::new()).collect::<io::Result<Vec<_>>>();
@@ -102,19 +106,19 @@ where
         stopped_count: AtomicU32::new(0),
     });
     if let Some(signals) = &config.signals {
-        signals.guide_to(&shared);
+        signals.route_to(&shared);
     }
-    let (ends_sender, ends) = channel();
+    let (exit_sender, exits) = channel();
     let mut running =
-        Running { addresses, clients_max, shared: shared.clone(), threads: Vec::new(), ends };
-    let pinned = are_pinned(cores, allowed.len());
+        Running { addresses, clients_max, shared: shared.clone(), threads: Vec::new(), exits };
+    let pinned = should_pin(cores, allowed.len());
     let (ready_sender, ready) = channel();
     let make_machine = Arc::new(make_machine);
-    let mut go = Vec::new();
+    let mut start_senders = Vec::new();
     let meshes = mesh::connect(cores, config.sizes.mesh_ring_messages);
     for (index, (listeners, mesh)) in listeners.into_iter().zip(meshes).enumerate() {
-        let (go_sender, go_receiver) = channel();
-        go.push(go_sender);
+        let (start_sender, start_receiver) = channel();
+        start_senders.push(start_sender);
         let core = CoreId(index as u16);
         let thread = CoreThread {
             config: config.clone(),
@@ -124,29 +128,29 @@ where
             listeners,
             shared: shared.clone(),
             ready: ready_sender.clone(),
-            go: go_receiver,
+            start_signal: start_receiver,
         };
         let make_machine = make_machine.clone();
-        let end = End { core, sender: ends_sender.clone() };
+        let reporter = ExitReporter { core, sender: exit_sender.clone() };
         let spawned = std::thread::Builder::new()
             .name(format!("core-{index}"))
             .stack_size(CORE_STACK_BYTES)
-            .spawn(move || end.report(|| thread.run(&*make_machine)));
+            .spawn(move || reporter.report(|| thread.run(&*make_machine)));
         match spawned {
             Ok(thread) => running.threads.push(thread),
             Err(error) => {
-                drop(go);
+                drop(start_senders);
                 return Err(running.abort(RuntimeError::Thread { core, error }));
             }
         }
     }
-    drop((ready_sender, ends_sender));
+    drop((ready_sender, exit_sender));
     // Ends early if a core fails: each thread drops its sender.
     if ready.iter().take(cores).count() < cores {
-        drop(go);
+        drop(start_senders);
         return Err(running.first_failure());
     }
-    for sender in go {
+    for sender in start_senders {
         // A thread that is gone has reported why.
         let _ = sender.send(());
     }
@@ -183,7 +187,7 @@ impl Running {
     pub fn wait(mut self) -> Result<(), RuntimeError> {
         for _ in 0..self.threads.len() {
             // Each thread reports its end before it is gone.
-            if let Ok((_, Err(error))) = self.ends.recv() {
+            if let Ok((_, Err(error))) = self.exits.recv() {
                 return Err(self.abort(error));
             }
         }
@@ -193,7 +197,7 @@ impl Running {
 
     /// Returns the first core's error after a failed startup.
     fn first_failure(&mut self) -> RuntimeError {
-        let failure = self.ends.iter().find_map(|(_, result)| result.err());
+        let failure = self.exits.iter().find_map(|(_, result)| result.err());
         self.abort(failure.unwrap_or(RuntimeError::Panicked { core: CoreId(0) }))
     }
 
@@ -229,7 +233,7 @@ struct CoreThread<T> {
     listeners: CoreListeners,
     shared: Arc<Shared>,
     ready: Sender<()>,
-    go: Receiver<()>,
+    start_signal: Receiver<()>,
 }
 
 impl<T: Send> CoreThread<T> {
@@ -240,7 +244,7 @@ impl<T: Send> CoreThread<T> {
     where
         M: Drives<Message = T>,
     {
-        let Self { config, core, processor, mesh, listeners, shared, ready, go } = self;
+        let Self { config, core, processor, mesh, listeners, shared, ready, start_signal } = self;
         allocator::allow_adoption();
         if let Some(processor) = processor
             && let Err(error) = processors::pin_thread(processor)
@@ -258,9 +262,9 @@ impl<T: Send> CoreThread<T> {
         if ready.send(()).is_err() {
             return Ok(());
         }
-        // The starting thread counts the cores that can still become ready.
+        // The startup thread notices a failed core only once all senders are dropped.
         drop(ready);
-        if go.recv().is_err() {
+        if start_signal.recv().is_err() {
             return Ok(());
         }
         driver.run()
@@ -268,12 +272,12 @@ impl<T: Send> CoreThread<T> {
 }
 
 /// Reports a thread's result, including a panic.
-struct End {
+struct ExitReporter {
     core: CoreId,
     sender: Sender<(CoreId, Result<(), RuntimeError>)>,
 }
 
-impl End {
+impl ExitReporter {
     fn report(self, work: impl FnOnce() -> Result<(), RuntimeError>) {
         // In a release build a panic stops the process; in tests it must not hang the others.
         let result = catch_unwind(AssertUnwindSafe(work))
@@ -285,8 +289,8 @@ impl End {
 
 /// Raises the limit of open files as far as allowed. Returns for how many clients it is enough.
 pub fn provide_descriptors(cores: usize, has_peers: bool) -> Result<u32, RuntimeError> {
-    let of_links = if has_peers { DESCRIPTORS_LINKS_CORE } else { 0 };
-    let reserved = DESCRIPTORS_PROCESS + (DESCRIPTORS_CORE + of_links) * cores as u64;
+    let peer_descriptors = if has_peers { DESCRIPTORS_LINKS_CORE } else { 0 };
+    let reserved = DESCRIPTORS_PROCESS + (DESCRIPTORS_CORE + peer_descriptors) * cores as u64;
     let mut limits = getrlimit(Resource::Nofile);
     if limits.current != limits.maximum {
         let raised = Rlimit { current: limits.maximum, maximum: limits.maximum };
@@ -301,7 +305,7 @@ fn clients_within(limit: Option<u64>, reserved: u64) -> Result<u32, RuntimeError
     let Some(limit) = limit else { return Ok(u32::MAX) };
     match limit.saturating_sub(reserved) {
         0 => Err(RuntimeError::Descriptors { limit, needed: reserved + 1 }),
-        room => Ok(u32::try_from(room).unwrap_or(u32::MAX)),
+        available => Ok(u32::try_from(available).unwrap_or(u32::MAX)),
     }
 }
 

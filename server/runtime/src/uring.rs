@@ -1,6 +1,9 @@
 //! The io_uring backend. One ring per core, created and used on that core's thread only. Neither
 //! submissions nor completions are lost when their queue is full.
 //!
+//! A quick send never waits, and yields a completion only if not all bytes were sent. A bell is a
+//! core's wakeup handle.
+//!
 //! JUSTIFICATION: submissions carry addresses and `io_uring_enter` takes them on trust; the crate's
 //! own `submit` cannot pass NO_IOWAIT and GETEVENTS at once with a registered ring descriptor.
 #![allow(unsafe_code)]
@@ -27,7 +30,7 @@ const ENTER_NO_IOWAIT: u32 = 1 << 7;
 const REGISTER_RING_FDS: u32 = 20;
 
 /// The only buffer group of a ring.
-const GROUP: u16 = 0;
+const BUFFER_GROUP: u16 = 0;
 
 pub struct Uring {
     ring: IoUring,
@@ -115,7 +118,12 @@ impl Uring {
     ) -> Result<(), RuntimeError> {
         // SAFETY: the caller's promise is what the kernel asks for.
         let registered = unsafe {
-            self.ring.submitter().register_buf_ring_with_flags(entries as u64, count, GROUP, 0)
+            self.ring.submitter().register_buf_ring_with_flags(
+                entries as u64,
+                count,
+                BUFFER_GROUP,
+                0,
+            )
         };
         registered
             .map_err(|error| RuntimeError::Ring { what: "registering receive buffers", error })
@@ -123,13 +131,13 @@ impl Uring {
 
     /// Registers write buffers, identified by their index.
     pub fn register_log_buffers(&self, buffers: &[&[u8]]) -> Result<(), RuntimeError> {
-        let areas = buffers.iter().map(|bytes| libc::iovec {
+        let iovecs = buffers.iter().map(|bytes| libc::iovec {
             iov_base: bytes.as_ptr().cast_mut().cast(),
             iov_len: bytes.len(),
         });
         // SAFETY: the kernel pins the pages, so they outlive even their owner; writes only read
         // from them, and each write owns its buffer until completion.
-        unsafe { self.ring.submitter().register_buffers(&areas.collect::<Vec<_>>()) }
+        unsafe { self.ring.submitter().register_buffers(&iovecs.collect::<Vec<_>>()) }
             .map_err(|error| RuntimeError::Ring { what: "registering log buffers", error })
     }
 
@@ -140,7 +148,7 @@ impl Uring {
     }
 
     pub fn push_receive(&mut self, fd: BorrowedFd<'_>, token: Token) -> Result<(), RuntimeError> {
-        let receive = opcode::RecvMulti::new(types::Fd(fd.as_raw_fd()), GROUP);
+        let receive = opcode::RecvMulti::new(types::Fd(fd.as_raw_fd()), BUFFER_GROUP);
         // SAFETY: the entry holds no pointer: the kernel picks a registered buffer.
         unsafe { self.push(receive.build().user_data(token.pack())) }
     }
@@ -152,26 +160,26 @@ impl Uring {
         token: Token,
     ) -> Result<(), RuntimeError> {
         let receive = opcode::Recv::new(types::Fd(fd.as_raw_fd()), std::ptr::null_mut(), 0);
-        let entry = receive.buf_group(GROUP).build().flags(squeue::Flags::BUFFER_SELECT);
+        let entry = receive.buf_group(BUFFER_GROUP).build().flags(squeue::Flags::BUFFER_SELECT);
         // SAFETY: the entry holds no pointer: the kernel picks a registered buffer.
         unsafe { self.push(entry.user_data(token.pack())) }
     }
 
-    /// Receives once, into `room`. `is_whole`: until that is full, unless the connection ends or
+    /// Receives once, into `buffer`. `wait_all`: until that is full, unless the connection ends or
     /// this is cancelled.
     ///
     /// # Safety
-    /// As [`Uring::push`], for the room.
+    /// As [`Uring::push`], for the buffer.
     pub unsafe fn push_fill(
         &mut self,
         fd: BorrowedFd<'_>,
-        room: &mut [MaybeUninit<u8>],
-        is_whole: bool,
+        buffer: &mut [MaybeUninit<u8>],
+        wait_all: bool,
         token: Token,
     ) -> Result<(), RuntimeError> {
         let fd = types::Fd(fd.as_raw_fd());
-        let receive = opcode::Recv::new(fd, room.as_mut_ptr().cast(), room.len() as u32)
-            .flags(if is_whole { libc::MSG_WAITALL } else { 0 });
+        let receive = opcode::Recv::new(fd, buffer.as_mut_ptr().cast(), buffer.len() as u32)
+            .flags(if wait_all { libc::MSG_WAITALL } else { 0 });
         // SAFETY: the caller's promise.
         unsafe { self.push(receive.build().user_data(token.pack())) }
     }
@@ -214,14 +222,17 @@ impl Uring {
         fd: BorrowedFd<'_>,
         target: &Target,
         token: Token,
-        limit_token: Token,
+        timeout_token: Token,
     ) -> Result<(), RuntimeError> {
         let (address, len) = target.address();
         let connect = opcode::Connect::new(types::Fd(fd.as_raw_fd()), address, len).build();
-        let limit = opcode::LinkTimeout::new(&raw const target.limit).build();
+        let timeout = opcode::LinkTimeout::new(&raw const target.limit).build();
         // SAFETY: the caller's promise.
         unsafe {
-            self.push_limited(connect.user_data(token.pack()), limit.user_data(limit_token.pack()))
+            self.push_with_timeout(
+                connect.user_data(token.pack()),
+                timeout.user_data(timeout_token.pack()),
+            )
         }
     }
 
@@ -269,8 +280,8 @@ impl Uring {
 
     /// Moves up to `max` completions into `into`.
     pub fn collect(&mut self, into: &mut Vec<Completion>, max: usize) {
-        let room = max.saturating_sub(into.len());
-        into.extend(self.ring.completion().take(room).map(|entry| Completion {
+        let capacity = max.saturating_sub(into.len());
+        into.extend(self.ring.completion().take(capacity).map(|entry| Completion {
             user_data: entry.user_data(),
             result: entry.result(),
             flags: entry.flags(),
@@ -322,12 +333,12 @@ impl Uring {
     ///
     /// # Safety
     /// As [`Uring::push`], for both.
-    unsafe fn push_limited(
+    unsafe fn push_with_timeout(
         &mut self,
         operation: squeue::Entry,
-        limit: squeue::Entry,
+        timeout: squeue::Entry,
     ) -> Result<(), RuntimeError> {
-        let pair = [operation.flags(squeue::Flags::IO_LINK), limit];
+        let pair = [operation.flags(squeue::Flags::IO_LINK), timeout];
         if self.overflow.is_empty() {
             // SAFETY: the caller's promise is exactly what `push_multiple` asks for.
             let pushed = unsafe { self.ring.submission().push_multiple(&pair) };

@@ -1,18 +1,12 @@
 //! Wake-ups of sleeping cores; a busy one is left alone. Shared by all cores.
 //!
 //! The rule, on both sides a store, a full fence, a load (Dekker's): a sender pushes its messages,
-//! fences, then reads `sleeping`; a core sets `sleeping`, fences, then looks at its rings once
+//! fences, then reads `sleeping`; a core sets `sleeping`, fences, then checks its inbox once
 //! more. At least one of them sees the other, so no wakeup is lost.
 //!
-//! The wakeup is a message between rings (MSG_RING). Measured with `benches`' `wake` on the
-//! 2-processor Zen 4 machine, Linux 6.18, one way, median of five runs: parked 6.44 µs against 6.41
-//! by eventfd, busy 1.43 against 1.37. Eventfd was level or up to 12 % ahead in each of them, and
-//! further ahead in two earlier runs on the loaded machine (parked 24 and 10.8 against 13 and 9.4).
-//! Chosen all the same, because MSG_RING goes along with each loop iteration's `enter`, where an
-//! eventfd costs the sender a system call for each core it wakes and the woken one another read:
-//! that is an argument, not a measurement. A run with one core waking several on a quiet machine
-//! should decide it; `ring_event` is all it takes to switch. Cores without io_uring use the
-//! eventfd.
+//! The wakeup is a message between rings (MSG_RING), or an eventfd without io_uring. Both wake a
+//! parked core in about 6.4 µs (the `wake` benchmark). MSG_RING is preferred because it is
+//! submitted with the loop's `enter`, while an eventfd costs a system call for each woken core.
 
 use std::any::Any;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd, RawFd};
@@ -34,7 +28,7 @@ pub struct Bell {
     /// For signals and shutdown, and for cores without io_uring.
     event: OwnedFd,
     /// Messages from background threads, read only after `event` fires.
-    letters: Mutex<Vec<Box<dyn Any + Send>>>,
+    messages: Mutex<Vec<Box<dyn Any + Send>>>,
 }
 
 impl Bell {
@@ -44,7 +38,7 @@ impl Bell {
             ring_fd: AtomicI32::new(-1),
             clients: AtomicU32::new(0),
             event: eventfd(0, EventfdFlags::CLOEXEC)?,
-            letters: Mutex::default(),
+            messages: Mutex::default(),
         })
     }
 
@@ -79,13 +73,15 @@ impl Bell {
         fd
     }
 
-    pub fn post(&self, letter: Box<dyn Any + Send>) {
-        self.letters.lock().unwrap_or_else(PoisonError::into_inner).push(letter);
+    /// Queues a background thread's message, and wakes the core.
+    pub fn post(&self, message: Box<dyn Any + Send>) {
+        self.messages.lock().unwrap_or_else(PoisonError::into_inner).push(message);
         self.ring_event();
     }
 
+    /// Drains the messages queued by `post`.
     pub fn take_letters(&self) -> Vec<Box<dyn Any + Send>> {
-        std::mem::take(&mut self.letters.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.messages.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Wakes the owner by a system call, asleep or not: from a thread without a ring.

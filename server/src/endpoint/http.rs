@@ -33,7 +33,7 @@ pub struct Exchange {
     stream: TcpStream,
     state: State,
     /// HEAD: the response has no body.
-    is_bare: bool,
+    is_head: bool,
     deadline: Instant,
 }
 
@@ -50,7 +50,7 @@ impl Exchange {
     pub fn new(stream: TcpStream) -> Option<Exchange> {
         stream.set_nonblocking(true).ok()?;
         let deadline = Instant::now() + Duration::from_millis(METRICS_EXCHANGE_MS_MAX);
-        Some(Exchange { stream, state: State::Reading(Vec::new()), is_bare: false, deadline })
+        Some(Exchange { stream, state: State::Reading(Vec::new()), is_head: false, deadline })
     }
 
     pub fn interest(&self) -> Option<PollFd<'_>> {
@@ -73,7 +73,7 @@ impl Exchange {
              Connection: close\r\n\r\n",
             body.len()
         );
-        if !self.is_bare {
+        if !self.is_head {
             text += body;
         }
         self.state = State::Writing(text.into_bytes(), 0);
@@ -81,10 +81,10 @@ impl Exchange {
 
     /// Reads or writes once. Returns false if the connection should be closed.
     pub fn advance(&mut self, now: Instant) -> bool {
-        let goes_on = self.transfer().unwrap_or_else(|error| {
+        let keep_open = self.transfer().unwrap_or_else(|error| {
             matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted)
         });
-        goes_on && now < self.deadline
+        keep_open && now < self.deadline
     }
 
     fn transfer(&mut self) -> std::io::Result<bool> {
@@ -93,7 +93,7 @@ impl Exchange {
             State::Reading(request) => {
                 let count = self.stream.read(&mut buffer)?;
                 request.extend_from_slice(&buffer[..count]);
-                self.is_bare = request.starts_with(b"HEAD ");
+                self.is_head = request.starts_with(b"HEAD ");
                 match parse(request) {
                     Ok(Some(route)) => self.state = State::Waiting(route),
                     Ok(None) => return Ok(count > 0),
@@ -123,15 +123,15 @@ pub fn parse(request: &[u8]) -> Result<Option<Route>, &'static str> {
     }
     let head = String::from_utf8_lossy(&request[..request.len().min(METRICS_REQUEST_BYTES_MAX)]);
     let words = head.split_once('\n').map(|(line, _)| line.split_whitespace().collect::<Vec<_>>());
-    let asked = match words.as_deref() {
+    let request_line = match words.as_deref() {
         Some([method, target, version]) if version.starts_with("HTTP/1.") => {
             Some((*method, *target))
         }
         Some(_) => return Err(MALFORMED),
         None => None,
     };
-    let is_whole = head.contains("\n\r\n") || head.contains("\n\n");
-    match asked.filter(|_| is_whole) {
+    let is_complete = head.contains("\n\r\n") || head.contains("\n\n");
+    match request_line.filter(|_| is_complete) {
         None if request.len() >= METRICS_REQUEST_BYTES_MAX => {
             Err("431 Request Header Fields Too Large")
         }

@@ -18,7 +18,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::config::Config;
 use crate::limits::{METRICS_CONNECTIONS_MAX, METRICS_TICK_MS};
-use crate::metrics::probe::Asked;
+use crate::metrics::probe::ProbeRequest;
 use crate::runtime::socket::listen_early;
 use crate::runtime::threads::Messenger;
 use crate::storage::error::StartError;
@@ -26,7 +26,7 @@ use crate::storage::error::StartError;
 /// The port closes when this is dropped.
 pub struct Endpoint {
     mailbox: Arc<Mailbox>,
-    ends: Arc<AtomicBool>,
+    shutdown: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
     /// Maximum number of open file descriptors.
     pub descriptors: usize,
@@ -49,18 +49,19 @@ impl Endpoint {
         let descriptors = listeners.len() + METRICS_CONNECTIONS_MAX + 2;
         let failed = |error: std::io::Error| format!("cannot serve --metrics-port: {error}");
         let mailbox = Arc::new(Mailbox::new().map_err(failed)?);
-        let ends = Arc::new(AtomicBool::new(false));
+        let shutdown = Arc::new(AtomicBool::new(false));
         let server = Server {
             listeners,
             exchanges: Vec::new(),
-            health: Health::new(&mailbox, || Asked::Readiness),
-            synced: Health::new(&mailbox, || Asked::Synced),
+            health: Health::new(&mailbox, || ProbeRequest::Readiness),
+            synced: Health::new(&mailbox, || ProbeRequest::Synced),
             scrape: Scrape::new(&mailbox),
             mailbox: mailbox.clone(),
         };
-        let (builder, ended) = (std::thread::Builder::new().name("metrics".into()), ends.clone());
-        let thread = Some(builder.spawn(move || server.run(&ended)).map_err(failed)?);
-        Ok(Some(Endpoint { mailbox, ends, thread, descriptors }))
+        let (builder, thread_shutdown) =
+            (std::thread::Builder::new().name("metrics".into()), shutdown.clone());
+        let thread = Some(builder.spawn(move || server.run(&thread_shutdown)).map_err(failed)?);
+        Ok(Some(Endpoint { mailbox, shutdown, thread, descriptors }))
     }
 
     /// Connects the endpoint to the running cores, after recovery.
@@ -71,7 +72,7 @@ impl Endpoint {
 
 impl Drop for Endpoint {
     fn drop(&mut self) {
-        self.ends.store(true, Ordering::Release);
+        self.shutdown.store(true, Ordering::Release);
         self.mailbox.ring();
         // A panic has been reported on the thread.
         let _ = self.thread.take().map(JoinHandle::join);
@@ -89,8 +90,8 @@ struct Server {
 }
 
 impl Server {
-    fn run(mut self, ends: &AtomicBool) {
-        while !ends.load(Ordering::Acquire) {
+    fn run(mut self, shutdown: &AtomicBool) {
+        while !shutdown.load(Ordering::Acquire) {
             self.wait();
             self.accept();
             let now = Instant::now();
@@ -102,8 +103,8 @@ impl Server {
     fn wait(&self) {
         let listeners = self.listeners.iter().map(|it| PollFd::new(it, PollFlags::IN));
         let exchanges = self.exchanges.iter().filter_map(Exchange::interest);
-        let bell = PollFd::new(&self.mailbox.event, PollFlags::IN);
-        let mut watched: Vec<PollFd<'_>> = listeners.chain(exchanges).chain([bell]).collect();
+        let wakeup = PollFd::new(&self.mailbox.event, PollFlags::IN);
+        let mut watched: Vec<PollFd<'_>> = listeners.chain(exchanges).chain([wakeup]).collect();
         let tick = Timespec { tv_sec: 0, tv_nsec: METRICS_TICK_MS as i64 * 1_000_000 };
         // The result does not matter: the caller checks every socket next.
         let _ = poll(&mut watched, (!self.exchanges.is_empty()).then_some(&tick));

@@ -10,7 +10,7 @@ use rustix::event::{EventfdFlags, eventfd};
 
 use super::http::Response;
 use crate::limits::CORE_STUCK_MS;
-use crate::metrics::probe::{Asked, Probe, Told};
+use crate::metrics::probe::{Probe, ProbeRequest, ProbeResponse};
 use crate::metrics::prometheus::{Page, add_histograms, add_info};
 use crate::metrics::snapshot::Snapshot;
 use crate::runtime::threads::Messenger;
@@ -33,11 +33,13 @@ impl Mailbox {
         Ok(Mailbox { cores: OnceLock::new(), event })
     }
 
+    /// Wakes the metrics thread.
     pub fn ring(&self) {
         // If the counter is full, the eventfd is already readable.
         let _ = rustix::io::write(&self.event, &1_u64.to_ne_bytes());
     }
 
+    /// Clears a pending wakeup.
     pub fn silence(&self) {
         // Fails harmlessly if no wakeup is pending.
         let _ = rustix::io::read(&self.event, &mut [0; 8]);
@@ -51,41 +53,38 @@ pub struct Probes {
 }
 
 pub struct Health {
-    question: fn() -> Asked,
+    make_query: fn() -> ProbeRequest,
     round: Round,
     /// The first reason that a core gave in this round for not being ready.
-    obstacle: Option<&'static str>,
+    not_ready_reason: Option<&'static str>,
 }
 
 impl Health {
-    pub fn new(mailbox: &Arc<Mailbox>, question: fn() -> Asked) -> Health {
-        Health { question, round: Round::new(mailbox), obstacle: None }
+    pub fn new(mailbox: &Arc<Mailbox>, make_query: fn() -> ProbeRequest) -> Health {
+        Health { make_query, round: Round::new(mailbox), not_ready_reason: None }
     }
 
     /// Returns the responses once they are requested and available.
     pub fn advance(&mut self, is_wanted: bool, now: Instant) -> Option<Probes> {
-        let probes = |obstacle: Option<&str>| Probes {
+        let probes = |reason: Option<&str>| Probes {
             health: Response::line(OK, "ok"),
-            readiness: Response::line(
-                obstacle.map_or(OK, |_| UNAVAILABLE),
-                obstacle.unwrap_or("ok"),
-            ),
+            readiness: Response::line(reason.map_or(OK, |_| UNAVAILABLE), reason.unwrap_or("ok")),
         };
-        while let Some(told) = self.round.receive() {
-            if let Told::Readiness(obstacle) = told {
-                self.obstacle = self.obstacle.or(obstacle);
+        while let Some(response) = self.round.receive() {
+            if let ProbeResponse::Readiness(reason) = response {
+                self.not_ready_reason = self.not_ready_reason.or(reason);
             }
-            if self.round.missing.is_empty() {
-                return Some(probes(self.obstacle.take()));
+            if self.round.pending_cores.is_empty() {
+                return Some(probes(self.not_ready_reason.take()));
             }
         }
         if !is_wanted {
             return None;
         }
-        if !self.round.begin(now, self.question) {
+        if !self.round.begin(now, self.make_query) {
             return Some(probes(Some("this node loads its data, or waits for its cluster")));
         }
-        let core = *self.round.stuck(now).first()?;
+        let core = *self.round.stuck_cores(now).first()?;
         let why =
             format!("core {core} has not answered for {} s", (now - self.round.began).as_secs());
         let failure = || Response::line(UNAVAILABLE, &why);
@@ -106,29 +105,29 @@ impl Scrape {
     /// Returns the `/metrics` response once it is requested and available.
     pub fn advance(&mut self, is_wanted: bool, now: Instant) -> Option<Response> {
         let mut page = Page::default();
-        while let Some(told) = self.round.receive() {
-            match told {
-                Told::Snapshot(snapshot) => self.sum.add(&snapshot),
-                Told::Readiness(_) => {}
-                Told::Info(info, sum) => {
+        while let Some(response) = self.round.receive() {
+            match response {
+                ProbeResponse::Snapshot(snapshot) => self.sum.add(&snapshot),
+                ProbeResponse::Readiness(_) => {}
+                ProbeResponse::Info(info, sum) => {
                     add_info(&mut page, &info);
                     add_histograms(&mut page, &sum);
                     let is_ready = info.contains("\nquoring_ready:1\r");
                     return Some(finish(page, is_ready, false, 0));
                 }
             }
-            if self.round.missing.is_empty() {
+            if self.round.pending_cores.is_empty() {
                 // Core 0 has the state of peer links and leadership.
-                self.round.ask(0, Asked::Info(std::mem::take(&mut self.sum)), now);
+                self.round.send_query(0, ProbeRequest::Info(std::mem::take(&mut self.sum)), now);
             }
         }
         if !is_wanted {
             return None;
         }
-        if !self.round.begin(now, || Asked::Snapshot) {
+        if !self.round.begin(now, || ProbeRequest::Snapshot) {
             return Some(finish(page, false, true, 0));
         }
-        let stuck = self.round.stuck(now).len();
+        let stuck = self.round.stuck_cores(now).len();
         (stuck > 0).then(|| finish(page, false, false, stuck))
     }
 }
@@ -144,10 +143,10 @@ fn finish(mut page: Page, is_ready: bool, is_loading: bool, stuck: usize) -> Res
 /// One query to each core.
 struct Round {
     mailbox: Arc<Mailbox>,
-    sender: Sender<(usize, Told)>,
-    answers: Receiver<(usize, Told)>,
+    sender: Sender<(usize, ProbeResponse)>,
+    answers: Receiver<(usize, ProbeResponse)>,
     /// Cores that have yet to answer.
-    missing: Vec<usize>,
+    pending_cores: Vec<usize>,
     began: Instant,
 }
 
@@ -155,39 +154,43 @@ impl Round {
     fn new(mailbox: &Arc<Mailbox>) -> Round {
         let (sender, answers) = channel();
         let (mailbox, began) = (mailbox.clone(), Instant::now());
-        Round { mailbox, sender, answers, missing: Vec::new(), began }
+        Round { mailbox, sender, answers, pending_cores: Vec::new(), began }
     }
 
     /// Queries all cores unless a round is in flight. Returns false before the cores start.
-    fn begin(&mut self, now: Instant, asked: impl Fn() -> Asked) -> bool {
+    fn begin(&mut self, now: Instant, query: impl Fn() -> ProbeRequest) -> bool {
         let Some(count) = self.mailbox.cores.get().map(Messenger::core_count) else { return false };
-        if self.missing.is_empty() {
-            (0..count).for_each(|core| self.ask(core, asked(), now));
+        if self.pending_cores.is_empty() {
+            (0..count).for_each(|core| self.send_query(core, query(), now));
         }
         true
     }
 
-    fn ask(&mut self, core: usize, asked: Asked, now: Instant) {
+    fn send_query(&mut self, core: usize, query: ProbeRequest, now: Instant) {
         let Some(cores) = self.mailbox.cores.get() else { return };
         // Weak, to avoid a reference cycle between the mailbox and an unanswered query.
         let (sender, mailbox) = (self.sender.clone(), Arc::downgrade(&self.mailbox));
-        let reply = Box::new(move |told| {
-            if let (Ok(()), Some(mailbox)) = (sender.send((core, told)), mailbox.upgrade()) {
+        let reply = Box::new(move |response| {
+            if let (Ok(()), Some(mailbox)) = (sender.send((core, response)), mailbox.upgrade()) {
                 mailbox.ring();
             }
         });
-        cores.send(core, Box::new(LogDone::Probed(Box::new(Probe { asked, reply }))));
-        self.missing.push(core);
+        cores.send(core, Box::new(LogDone::Probed(Box::new(Probe { asked: query, reply }))));
+        self.pending_cores.push(core);
         self.began = now;
     }
 
-    fn receive(&mut self) -> Option<Told> {
-        let (core, told) = self.answers.try_recv().ok()?;
-        self.missing.retain(|other| *other != core);
-        Some(told)
+    fn receive(&mut self) -> Option<ProbeResponse> {
+        let (core, response) = self.answers.try_recv().ok()?;
+        self.pending_cores.retain(|other| *other != core);
+        Some(response)
     }
 
-    fn stuck(&self, now: Instant) -> &[usize] {
-        if now - self.began >= Duration::from_millis(CORE_STUCK_MS) { &self.missing } else { &[] }
+    fn stuck_cores(&self, now: Instant) -> &[usize] {
+        if now - self.began >= Duration::from_millis(CORE_STUCK_MS) {
+            &self.pending_cores
+        } else {
+            &[]
+        }
     }
 }

@@ -118,7 +118,7 @@ fn start(
     let files = vec![Files::default(); CORES];
     let recovered = Recovered { shards, tails: Vec::new(), replayed, files };
     let directory = DirectoryId([node as u8; 16]);
-    let known = Arc::new(crate::machine::known_peers::Remembered::new(directory));
+    let known = Arc::new(crate::machine::known_peers::InMemoryPeers::new(directory));
     let host = || -> Box<dyn crate::machine::host::Host> {
         Box::new(runtime::host::Machine::new(known.clone(), Arc::default()))
     };

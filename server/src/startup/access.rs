@@ -32,7 +32,8 @@ impl AccessStart {
         Ok(())
     }
 
-    pub fn equip(&self, machine: Machine) -> Machine {
+    /// Gives a core's host the token issuers' keys and the audit queue.
+    pub fn attach_to_host(&self, machine: Machine) -> Machine {
         machine.with_access(self.keyring.clone(), self.audit.as_ref().map(|log| log.queue.clone()))
     }
 
@@ -50,7 +51,9 @@ impl AccessStart {
         let names: Vec<_> = locked_out.map(|user| user.name.escape_ascii().to_string()).collect();
         if !names.is_empty() {
             let names = names.join(", ");
-            tracing::warn!("token-issuers-file lacks the issuers of these users: {names}");
+            tracing::warn!(
+                "token-issuers-file lacks the issuers of these users: {names}. They cannot log in"
+            );
         }
     }
 }

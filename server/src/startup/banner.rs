@@ -17,9 +17,9 @@ pub struct Banner {
     io: Io,
     shards: usize,
     entries_recovered: u64,
-    records_cut: u64,
+    records_truncated: u64,
     /// Entries dropped because their transaction was incomplete in some log.
-    entries_cut: u64,
+    entries_discarded: u64,
 }
 
 impl Banner {
@@ -28,13 +28,13 @@ impl Banner {
             io,
             shards: recovered.shards.count(),
             entries_recovered: recovered.replayed.entries,
-            records_cut: recovered.tails.iter().map(|tail| tail.cut_records).sum(),
-            entries_cut: recovered.replayed.entries_cut(),
+            records_truncated: recovered.tails.iter().map(|tail| tail.cut_records).sum(),
+            entries_discarded: recovered.replayed.entries_cut(),
         }
     }
 
     pub fn announce(&self, running: &Running, config: &Config, users: &Users) {
-        for line in protections(running, config, users) {
+        for line in security_summary(running, config, users) {
             tracing::info!(target: "quoring", "{line}");
         }
         let addresses: Vec<String> = running.addresses().iter().map(ToString::to_string).collect();
@@ -49,8 +49,8 @@ impl Banner {
             directory = directory.as_deref().unwrap_or("none"),
             durability = config.durability.name(),
             entries_recovered = self.entries_recovered,
-            records_cut = self.records_cut,
-            entries_cut = self.entries_cut,
+            records_truncated = self.records_truncated,
+            entries_discarded = self.entries_discarded,
             serves = config.is_member().then_some(SERVES),
             address = %addresses.join(" "),
             "ready"
@@ -59,21 +59,24 @@ impl Banner {
 }
 
 /// One line for each listener, then one for each thing that is stored.
-fn protections(running: &Running, config: &Config, users: &Users) -> Vec<String> {
+fn security_summary(running: &Running, config: &Config, users: &Users) -> Vec<String> {
     let mut lines = Vec::new();
-    lines.extend(running.addresses().iter().map(|at| client_listener(*at, config, users)));
+    lines.extend(running.addresses().iter().map(|at| describe_client_listener(*at, config, users)));
     for (core, port) in config.all_ports_of_cores() {
-        let of_core = config.bind.iter().map(|ip| SocketAddr::new(*ip, port));
+        let core_addresses = config.bind.iter().map(|ip| SocketAddr::new(*ip, port));
         lines.extend(
-            of_core.map(|at| format!("{}; core {core}", client_listener(at, config, users))),
+            core_addresses
+                .map(|at| format!("{}; core {core}", describe_client_listener(at, config, users))),
         );
     }
 
-    let http = |at: SocketAddr| listener(at, "scrapers and probes", "without a login", "no TLS");
+    let http =
+        |at: SocketAddr| describe_listener(at, "scrapers and probes", "without a login", "no TLS");
     lines.extend(config.metrics_addresses().into_iter().map(http));
 
-    let wire = config.link_protection();
-    let nodes = |at: &SocketAddr| listener(*at, "nodes", "with the cluster's token", wire);
+    let encryption = config.link_protection();
+    let nodes =
+        |at: &SocketAddr| describe_listener(*at, "nodes", "with the cluster's token", encryption);
     lines.extend(running.peer_addresses().iter().map(nodes));
 
     lines.push(format!("data at rest: {}", super::encryption::protection(config)));
@@ -84,21 +87,26 @@ fn protections(running: &Running, config: &Config, users: &Users) -> Vec<String>
     lines
 }
 
-fn listener(address: SocketAddr, clients: &str, entry: &str, wire: &str) -> String {
-    let reach = if address.ip().is_loopback() { "this machine" } else { "the network" };
-    format!("listener {address}: {clients} of {reach}, {entry}; {wire}")
+fn describe_listener(address: SocketAddr, clients: &str, auth: &str, encryption: &str) -> String {
+    let scope = if address.ip().is_loopback() { "this machine" } else { "the network" };
+    format!("listener {address}: {clients} of {scope}, {auth}; {encryption}")
 }
 
-fn client_listener(address: SocketAddr, config: &Config, users: &Users) -> String {
+fn describe_client_listener(address: SocketAddr, config: &Config, users: &Users) -> String {
     let is_sentinel = config.discovery.is_sentinel_port(address.port());
-    let entry = match users.is_open() || is_sentinel && !config.discovery.sentinel_auth {
+    let auth = match users.is_open() || is_sentinel && !config.discovery.sentinel_auth {
         true => "without a login",
         false => "after a login",
     };
-    let wire = match config.tls.settings.client_auth {
+    let encryption = match config.tls.settings.client_auth {
         _ if !config.is_tls_port(address.port()) => "no TLS",
         ClientAuth::Yes => "TLS, with a client certificate",
         _ => "TLS",
     };
-    listener(address, if is_sentinel { "Sentinel clients" } else { "clients" }, entry, wire)
+    describe_listener(
+        address,
+        if is_sentinel { "Sentinel clients" } else { "clients" },
+        auth,
+        encryption,
+    )
 }

@@ -6,49 +6,53 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use replication::link::channel::Binding;
-use replication::link::meeting::ANSWER_BYTES_MAX;
+use replication::link::join_protocol::ANSWER_BYTES_MAX;
 use replication::link::proof::take;
 
 use crate::runtime::tls::{NodeTls, Session, TlsError};
 
 /// Timeout for each of the connect, the handshake, and the rest of the exchange.
-const ASKED_MAX: Duration = Duration::from_millis(500);
+const STEP_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub struct Call {
     stream: TcpStream,
     session: Option<Session>,
-    until: Instant,
+    deadline: Instant,
     /// Bytes received but not yet consumed.
     received: Vec<u8>,
-    has_heard: bool,
+    has_received: bool,
 }
 
 impl Call {
     pub fn connect(address: SocketAddr) -> Result<Call> {
-        let stream = TcpStream::connect_timeout(&address, ASKED_MAX)?;
-        stream.set_write_timeout(Some(ASKED_MAX))?;
+        let stream = TcpStream::connect_timeout(&address, STEP_TIMEOUT)?;
+        stream.set_write_timeout(Some(STEP_TIMEOUT))?;
         stream.set_nodelay(true)?;
-        let until = Instant::now() + ASKED_MAX;
-        Ok(Call { stream, session: None, until, received: Vec::new(), has_heard: false })
+        let deadline = Instant::now() + STEP_TIMEOUT;
+        Ok(Call { stream, session: None, deadline, received: Vec::new(), has_received: false })
     }
 
     /// Runs the TLS handshake. `None` if the peer closed without replying, as older versions do.
     pub fn secure(&mut self, tls: &NodeTls) -> Result<Option<Binding>> {
-        let rules = tls.rules().map_err(refusal)?;
-        self.session = Some(rules.connect(self.stream.peer_addr()?).map_err(refusal)?);
+        let rules = tls.rules().map_err(tls_to_io_error)?;
+        self.session = Some(rules.connect(self.stream.peer_addr()?).map_err(tls_to_io_error)?);
         loop {
-            if let Some(session) = self.session.as_ref().filter(|of| of.is_established()) {
-                self.until = Instant::now() + ASKED_MAX;
-                return rules.admit(session).map(|channel| Some(channel.binding)).map_err(refusal);
+            if let Some(session) = self.session.as_ref().filter(|it| it.is_established()) {
+                self.deadline = Instant::now() + STEP_TIMEOUT;
+                return rules
+                    .admit(session)
+                    .map(|channel| Some(channel.binding))
+                    .map_err(tls_to_io_error);
             }
-            match self.say(&[]).and_then(|()| self.receive()) {
-                Err(error) if is_end(&error) && !self.has_heard => return Ok(None),
+            match self.send(&[]).and_then(|()| self.receive()) {
+                Err(error) if is_disconnect(&error) && !self.has_received => return Ok(None),
                 other => other?,
             }
         }
     }
 
-    pub fn say(&mut self, bytes: &[u8]) -> Result<()> {
+    /// Sends `bytes`, encrypted if there is a TLS session.
+    pub fn send(&mut self, bytes: &[u8]) -> Result<()> {
         let Some(session) = &mut self.session else { return self.stream.write_all(bytes) };
         let mut records = Vec::new();
         session.send(bytes, &mut records);
@@ -77,17 +81,17 @@ impl Call {
     }
 
     fn receive(&mut self) -> Result<()> {
-        let left = self.until.saturating_duration_since(Instant::now());
-        if left.is_zero() {
+        let remaining = self.deadline.saturating_duration_since(Instant::now());
+        if remaining.is_zero() {
             return Err(ErrorKind::TimedOut.into());
         }
-        self.stream.set_read_timeout(Some(left))?;
+        self.stream.set_read_timeout(Some(remaining))?;
         let mut bytes = [0; 4096];
         let bytes = match self.stream.read(&mut bytes)? {
             0 => return Err(ErrorKind::UnexpectedEof.into()),
             len => &bytes[..len],
         };
-        self.has_heard = true;
+        self.has_received = true;
         let mut keep = |plain: &[u8]| self.received.extend_from_slice(plain);
         let Some(session) = &mut self.session else {
             keep(bytes);
@@ -100,15 +104,15 @@ impl Call {
             session.close(&mut alert);
             let _ = self.stream.write_all(&alert);
         }
-        read.map_err(refusal)
+        read.map_err(tls_to_io_error)
     }
 }
 
-fn is_end(error: &Error) -> bool {
+fn is_disconnect(error: &Error) -> bool {
     use ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
     matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe)
 }
 
-fn refusal(why: TlsError) -> Error {
+fn tls_to_io_error(why: TlsError) -> Error {
     Error::new(ErrorKind::InvalidData, why)
 }

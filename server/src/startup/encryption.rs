@@ -34,7 +34,7 @@ pub fn unlock_directory(config: &mut Config, identity: &mut Identity) -> Result<
 }
 
 /// Spawns the key rotation thread, which runs until the process exits.
-pub fn tend_keys(config: &Config) -> Result<(), StartError> {
+pub fn start_key_rotation(config: &Config) -> Result<(), StartError> {
     if config.encryption.keyring.is_on() {
         let (directory, settings) = (config.dir.clone(), config.encryption.clone());
         let thread = std::thread::Builder::new().name("keys".into());

@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use replication::group::NodeId;
 
-use super::asking::{ASK_PERIOD, AskError, Found, LOOK_PERIOD, ask_cluster};
+use super::join_requests::{ASK_PERIOD, AskError, LOOK_PERIOD, PeerCluster, ask_cluster};
 use super::peer_sessions::PeerSessions;
 use super::reception::Reception;
 use crate::config::Config;
@@ -21,7 +21,7 @@ use crate::runtime::tls::NodeTls;
 use crate::storage::error::StartError;
 use crate::storage::identity::{Identity, random};
 
-type Answers = Vec<(String, Result<Option<Found>, AskError>)>;
+type Answers = Vec<(String, Result<Option<PeerCluster>, AskError>)>;
 
 /// Host names to resolve, and the resolved addresses.
 type Names = Vec<(NodeId, String)>;
@@ -43,45 +43,46 @@ pub fn settle_cluster(
     await_addresses(&mut cluster, clients)?;
     let mut peers = PeerSessions::listen_to_nodes(config, tls)?;
     config.cluster = Some(cluster.clone());
-    let own = cluster.node;
-    let first = cluster.nodes.first().map_or(own, |(node, _)| *node);
-    let others = cluster.nodes.iter().filter(|(node, _)| *node != own);
+    let local_node = cluster.node;
+    let first = cluster.nodes.first().map_or(local_node, |(node, _)| *node);
+    let others = cluster.nodes.iter().filter(|(node, _)| *node != local_node);
     let others: Vec<String> = others.map(|(_, address)| address.to_string()).collect();
-    let ask_all = || -> std::io::Result<JoinHandle<Answers>> {
+    let query_peers = || -> std::io::Result<JoinHandle<Answers>> {
         let (others, tls) = (others.clone(), tls.cloned());
-        let ask =
-            move |name: String| (name.clone(), ask_cluster(&name, &token, tls.as_deref(), own.0));
-        let asking = std::thread::Builder::new().name("founding".into());
-        asking.spawn(move || others.into_iter().map(ask).collect())
+        let query = move |name: String| {
+            (name.clone(), ask_cluster(&name, &token, tls.as_deref(), local_node.0))
+        };
+        let thread = std::thread::Builder::new().name("founding".into());
+        thread.spawn(move || others.into_iter().map(query).collect())
     };
     let why = "waits for its cluster: every node in --nodes must start once";
-    let told = format!("This node {why}");
-    let (mut next_ask, mut round, mut said) = (Instant::now(), None, None);
+    let client_status = format!("This node {why}");
+    let (mut next_query_at, mut round, mut last_logged) = (Instant::now(), None, None);
     let found = loop {
-        super::wiped::hear_all(config, &token, (clients, &mut peers), &told)?;
+        super::wiped::serve_while_waiting(config, &token, (clients, &mut peers), &client_status)?;
         if round.as_ref().is_some_and(JoinHandle::is_finished)
             && let Some(Ok(answers)) = round.take().map(JoinHandle::join)
         {
-            let reasons = match cluster_of(answers) {
+            let reasons = match find_cluster(answers) {
                 Ok(found) => break found,
-                Err(Unknown { all_wait: true, .. }) if own == first => {
-                    break Found { cluster: random()?, key: Some(token.key) };
+                Err(NoClusterFound { all_peers_waiting: true, .. }) if local_node == first => {
+                    break PeerCluster { cluster: random()?, key: Some(token.key) };
                 }
-                Err(Unknown { reasons, .. }) => reasons,
+                Err(NoClusterFound { reasons, .. }) => reasons,
             };
-            if said.is_none() {
+            if last_logged.is_none() {
                 supervisor::tell_waiting(why);
                 tracing::info!(address = %clients.address()?, "node {why}");
             }
-            if said.as_ref() != Some(&reasons) {
+            if last_logged.as_ref() != Some(&reasons) {
                 tracing::info!("cannot form the cluster yet: {reasons}");
-                said = Some(reasons);
+                last_logged = Some(reasons);
             }
-            next_ask = Instant::now() + ASK_PERIOD;
+            next_query_at = Instant::now() + ASK_PERIOD;
         }
-        if Instant::now() >= next_ask && round.is_none() {
+        if Instant::now() >= next_query_at && round.is_none() {
             // A failed spawn is retried.
-            round = ask_all().ok();
+            round = query_peers().ok();
         }
         std::thread::sleep(LOOK_PERIOD);
     };
@@ -93,35 +94,35 @@ pub fn settle_cluster(
 
 /// Waits until all node names resolve. A container may have no address until it starts.
 fn await_addresses(cluster: &mut Cluster, clients: &mut Reception) -> Result<(), StartError> {
-    let (mut round, mut said) = (None::<JoinHandle<Addresses>>, None);
-    let mut next_look = Instant::now();
+    let (mut round, mut last_logged) = (None::<JoinHandle<Addresses>>, None);
+    let mut next_lookup_at = Instant::now();
     loop {
-        let nameless = cluster.nameless().map(|(node, name)| (node, name.to_owned()));
-        let nameless: Names = nameless.collect();
-        if nameless.is_empty() {
+        let unresolved = cluster.nameless().map(|(node, name)| (node, name.to_owned()));
+        let unresolved: Names = unresolved.collect();
+        if unresolved.is_empty() {
             return Ok(());
         }
-        let names: Vec<&str> = nameless.iter().map(|(_, name)| name.as_str()).collect();
+        let names: Vec<&str> = unresolved.iter().map(|(_, name)| name.as_str()).collect();
         let why = format!("waits for its cluster: cannot resolve {}", names.join(", "));
         clients.hear(&format!("This node {why}"), |_| None)?;
-        if said.as_ref() != Some(&why) {
+        if last_logged.as_ref() != Some(&why) {
             supervisor::tell_waiting(&why);
             tracing::info!(address = %clients.address()?, "node {why}");
-            said = Some(why);
+            last_logged = Some(why);
         }
         if round.as_ref().is_some_and(JoinHandle::is_finished)
-            && let Some(Ok(found)) = round.take().map(JoinHandle::join)
+            && let Some(Ok(resolved)) = round.take().map(JoinHandle::join)
         {
-            for (node, address) in found {
+            for (node, address) in resolved {
                 if cluster.nodes.iter().any(|(_, known)| *known == address) {
                     return Err("nodes gives two nodes the same address".into());
                 }
                 cluster.add_address(node, address);
             }
-            next_look = Instant::now() + ASK_PERIOD;
-        } else if round.is_none() && Instant::now() >= next_look {
+            next_lookup_at = Instant::now() + ASK_PERIOD;
+        } else if round.is_none() && Instant::now() >= next_lookup_at {
             let find = |(node, name): (NodeId, String)| Some((node, address_of(&name)?));
-            let find_all = move || nameless.into_iter().filter_map(find).collect();
+            let find_all = move || unresolved.into_iter().filter_map(find).collect();
             // A failed spawn is retried.
             round = std::thread::Builder::new().name("names".into()).spawn(find_all).ok();
         }
@@ -130,23 +131,23 @@ fn await_addresses(cluster: &mut Cluster, clients: &mut Reception) -> Result<(),
 }
 
 /// No peer reported a cluster id.
-struct Unknown {
+struct NoClusterFound {
     reasons: String,
     /// All peers answered, and none has a cluster.
-    all_wait: bool,
+    all_peers_waiting: bool,
 }
 
-fn cluster_of(answers: Answers) -> Result<Found, Unknown> {
-    let (mut reasons, mut all_wait) = (Vec::new(), true);
+fn find_cluster(answers: Answers) -> Result<PeerCluster, NoClusterFound> {
+    let (mut reasons, mut all_peers_waiting) = (Vec::new(), true);
     for (name, answer) in answers {
         match answer {
             Ok(Some(found)) => return Ok(found),
             Ok(None) => reasons.push(format!("{name} waits too")),
             Err(error) => {
-                all_wait = false;
+                all_peers_waiting = false;
                 reasons.push(error.why());
             }
         }
     }
-    Err(Unknown { reasons: reasons.join("; "), all_wait })
+    Err(NoClusterFound { reasons: reasons.join("; "), all_peers_waiting })
 }

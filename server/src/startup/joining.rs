@@ -13,15 +13,17 @@ use std::time::{Duration, Instant};
 
 use replication::group::NodeId;
 use replication::link::hello::DirectoryId;
-use replication::link::meeting::{Answer, Means, Question, Welcome};
+use replication::link::join_protocol::{JoinRequest, JoinResponse, JoinerCapabilities, Welcome};
 use replication::link::proof::{Keys, id_of_founders};
 use replication::version::{Version, Versions};
 
-use super::asking::{ASK_PERIOD, AskError, Asked, Found, LOOK_PERIOD, Reply, ask, hear};
+use super::join_requests::{
+    ASK_PERIOD, AskError, IncomingRequest, LOOK_PERIOD, PeerCluster, Reply, ask, hear,
+};
 use super::own_address::{OwnAddress, found, is_own};
 use super::peer_sessions::{PeerSession, PeerSessions};
 use super::reception::Reception;
-use super::unattended::record_founding;
+use super::unattended::run_auto_init_command;
 use crate::config::Config;
 use crate::config::healing::AutoInit;
 use crate::config::join::Join;
@@ -34,11 +36,11 @@ use crate::storage::identity::Identity;
 use crate::storage::keys;
 
 /// A peer that has sent no request for this long counts as absent.
-const MET_MAX: Duration = Duration::from_secs(5);
+const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between runs of a failing `auto-init` command.
 const AUTO_INIT_RETRY: Duration = Duration::from_secs(5);
 /// Maximum number of peers reported as having a different token.
-const STRANGERS_MAX: usize = 8;
+const WRONG_TOKEN_PEERS_MAX: usize = 8;
 
 const LOST_MAJORITY: &str = "If most nodes have lost their directories, put those back, or run \
                              quoring-ctl force-quorum at a node that has its data";
@@ -52,18 +54,18 @@ struct Joining<'a> {
     join: &'a Join,
     tls: Option<Arc<NodeTls>>,
     host: OwnAddress,
-    own: Question,
+    local_request: JoinRequest,
     /// Other waiting servers by address, with their last request and its time.
-    met: BTreeMap<SocketAddr, (Question, Instant)>,
+    waiting_peers: BTreeMap<SocketAddr, (JoinRequest, Instant)>,
     /// Peers with a different token, and the time of their last request.
-    strangers: BTreeMap<SocketAddr, Instant>,
+    wrong_token_peers: BTreeMap<SocketAddr, Instant>,
     /// The status last logged.
-    said: String,
+    last_status: String,
     formed: Option<Identity>,
     /// Advice for the operator, if the last round found an existing cluster.
-    existing: Option<String>,
+    existing_cluster_hint: Option<String>,
     /// Why the `auto-init` command failed last, and when.
-    veto: Option<(String, Instant)>,
+    auto_init_failure: Option<(String, Instant)>,
 }
 
 /// Blocks until the data directory, already locked, has the identity of a cluster member.
@@ -91,11 +93,19 @@ pub fn await_cluster(
         )
         .into());
     }
-    let own = join_request(config, directory, address);
-    let (met, strangers, said) = (BTreeMap::new(), BTreeMap::new(), String::new());
-    let (tls, formed, existing, veto) = (tls.cloned(), None, None, None);
-    let mut joining =
-        Joining { config, join, tls, host, own, met, strangers, said, formed, existing, veto };
+    let mut joining = Joining {
+        config,
+        join,
+        tls: tls.cloned(),
+        host,
+        local_request: join_request(config, directory, address),
+        waiting_peers: BTreeMap::new(),
+        wrong_token_peers: BTreeMap::new(),
+        last_status: String::new(),
+        formed: None,
+        existing_cluster_hint: None,
+        auto_init_failure: None,
+    };
     tracing::info!(
         address = %clients.address()?,
         peers = %address,
@@ -103,21 +113,21 @@ pub fn await_cluster(
          `quoring-ctl init`; to extend a standalone server, run `quoring-ctl grow` there"
     );
     supervisor::tell_waiting("waits for its cluster: quoring-ctl init");
-    let (mut next_ask, mut round) = (Instant::now(), None::<Round>);
+    let (mut next_request_at, mut round) = (Instant::now(), None::<Round>);
     loop {
-        peers.hear(|session| joining.talk_to_peer(session))?;
-        joining.hear_clients(clients)?;
+        peers.hear(|session| joining.serve_peer(session))?;
+        joining.serve_clients(clients)?;
         if round.as_ref().is_some_and(JoinHandle::is_finished)
             && let Some(Ok((address, answers))) = round.take().map(JoinHandle::join)
             && joining.formed.is_none()
         {
-            joining.own.address = address;
+            joining.local_request.address = address;
             joining.on_answers(answers);
-            next_ask = Instant::now() + ASK_PERIOD;
+            next_request_at = Instant::now() + ASK_PERIOD;
         }
-        if Instant::now() >= next_ask && round.is_none() {
+        if Instant::now() >= next_request_at && round.is_none() {
             // A failed spawn is retried.
-            round = joining.ask_all().ok();
+            round = joining.send_join_requests().ok();
         }
         if let Some(identity) = &joining.formed {
             Identity { keyring, ..identity.clone() }.create(&config.dir)?;
@@ -128,8 +138,8 @@ pub fn await_cluster(
     }
 }
 
-fn join_request(config: &Config, directory: DirectoryId, address: SocketAddr) -> Question {
-    Question {
+fn join_request(config: &Config, directory: DirectoryId, address: SocketAddr) -> JoinRequest {
+    JoinRequest {
         // The peer supplies the cluster id.
         cluster: [0; 16],
         directory: directory.with_name(&config.node_name(address)),
@@ -137,7 +147,10 @@ fn join_request(config: &Config, directory: DirectoryId, address: SocketAddr) ->
         address,
         election_timeout_ms: config.election_timeout_ms as u16,
         applied: config.applied,
-        means: Means { has_key: config.encryption.is_on(), has_archive: config.is_local(ARCHIVE) },
+        capabilities: JoinerCapabilities {
+            has_key: config.encryption.is_on(),
+            has_archive: config.is_local(ARCHIVE),
+        },
     }
 }
 
@@ -157,57 +170,66 @@ fn check_member(config: &Config) -> Result<(), StartError> {
 
 impl Joining<'_> {
     /// Answers another waiting server. Returns false when the session is finished.
-    fn talk_to_peer(&mut self, session: &mut PeerSession) -> std::io::Result<bool> {
+    fn serve_peer(&mut self, session: &mut PeerSession) -> std::io::Result<bool> {
         match hear(session, &self.join.token)? {
-            Asked::More => return Ok(true),
-            Asked::Question(question) => {
-                session.say(&Answer::Wait(self.answer_to(question)).encode())?;
+            IncomingRequest::More => return Ok(true),
+            IncomingRequest::Question(request) => {
+                session.say(&JoinResponse::Wait(self.handle_join_request(request)).encode())?;
             }
-            Asked::Stranger(Some(question)) if self.strangers.len() < STRANGERS_MAX => {
-                self.strangers.insert(question.address, Instant::now());
+            IncomingRequest::Stranger(Some(request))
+                if self.wrong_token_peers.len() < WRONG_TOKEN_PEERS_MAX =>
+            {
+                self.wrong_token_peers.insert(request.address, Instant::now());
             }
-            Asked::Stranger(_) | Asked::Nothing => {}
+            IncomingRequest::Stranger(_) | IncomingRequest::Nothing => {}
         }
         Ok(false)
     }
 
-    fn answer_to(&mut self, question: Question) -> String {
+    fn handle_join_request(&mut self, request: JoinRequest) -> String {
         // The peer's address may have changed, and its name with it.
-        let unnamed = |question: &Question| question.directory.with_name("");
-        self.met.retain(|_, (before, _)| unnamed(before) != unnamed(&question));
-        self.met.insert(question.address, (question, Instant::now()));
-        let waits = || format!("{} waits too, for `quoring-ctl init`", self.own.address);
-        self.why_apart(&question).unwrap_or_else(waits)
+        let unnamed = |request: &JoinRequest| request.directory.with_name("");
+        self.waiting_peers.retain(|_, (before, _)| unnamed(before) != unnamed(&request));
+        self.waiting_peers.insert(request.address, (request, Instant::now()));
+        let waits = || format!("{} waits too, for `quoring-ctl init`", self.local_request.address);
+        self.incompatibility(&request).unwrap_or_else(waits)
     }
 
     /// Why a waiting peer is incompatible with this server, if it is.
-    fn why_apart(&self, other: &Question) -> Option<String> {
-        let timeout = other.differs_in_timeout(self.own.election_timeout_ms);
+    fn incompatibility(&self, other: &JoinRequest) -> Option<String> {
+        let timeout = other.differs_in_timeout(self.local_request.election_timeout_ms);
         timeout.or_else(|| other.differs_in_shards(self.shards()))
     }
 
     /// The shard count configured on any waiting server, or 0 if none has one.
     fn shards(&self) -> u16 {
-        let met = self.met.values().map(|(question, _)| question.shards);
-        [self.own.shards].into_iter().chain(met).find(|shards| *shards > 0).unwrap_or(0)
+        let peer_counts = self.waiting_peers.values().map(|(request, _)| request.shards);
+        [self.local_request.shards]
+            .into_iter()
+            .chain(peer_counts)
+            .find(|shards| *shards > 0)
+            .unwrap_or(0)
     }
 
-    fn ask_all(&self) -> std::io::Result<Round> {
+    fn send_join_requests(&self) -> std::io::Result<Round> {
         let (names, token) = (self.join.named.clone(), self.join.token);
-        let (host, own, tls) = (self.host.clone(), self.own, self.tls.clone());
-        let ask_them = move || {
+        let (host, local_request, tls) = (self.host.clone(), self.local_request, self.tls.clone());
+        let send_all = move || {
             // Keep the previous address while the name does not resolve.
-            let address = host.look_up(&names).unwrap_or(own.address);
-            let own = Question { address, ..own };
+            let address = host.look_up(&names).unwrap_or(local_request.address);
+            let local_request = JoinRequest { address, ..local_request };
             let others = names.iter().filter(|name| !is_own(address, &found(name)));
-            (address, others.map(|name| ask(name, &token, tls.as_deref(), &own)).collect())
+            (
+                address,
+                others.map(|name| ask(name, &token, tls.as_deref(), &local_request)).collect(),
+            )
         };
-        std::thread::Builder::new().name("joining".into()).spawn(ask_them)
+        std::thread::Builder::new().name("joining".into()).spawn(send_all)
     }
 
     fn on_answers(&mut self, answers: Vec<Result<Reply, AskError>>) {
         let (mut reasons, mut archive) = (Vec::new(), None);
-        self.existing = None;
+        self.existing_cluster_hint = None;
         let are_all_empty = answers.iter().all(|answer| matches!(answer, Ok(Reply::Wait(_))));
         for answer in answers {
             match answer {
@@ -217,7 +239,7 @@ impl Joining<'_> {
                 }
                 Ok(Reply::Wait(why)) => reasons.push(why),
                 Ok(Reply::WaitForCluster(why)) => {
-                    self.existing = Some(format!("{why}. {LOST_MAJORITY}"));
+                    self.existing_cluster_hint = Some(format!("{why}. {LOST_MAJORITY}"));
                     reasons.push(why);
                 }
                 Ok(Reply::TryArchive(settings)) => archive = Some(settings),
@@ -225,48 +247,50 @@ impl Joining<'_> {
             }
         }
         match archive.map(|settings| try_archive(self.config, &settings)) {
-            Some(Ok(())) => self.own.means.has_archive = true,
+            Some(Ok(())) => self.local_request.capabilities.has_archive = true,
             Some(Err(why)) => reasons.push(why),
             None => {}
         }
         if are_all_empty {
             reasons.extend(self.auto_init().err());
         }
-        self.strangers.retain(|_, at| at.elapsed() < MET_MAX);
-        reasons.extend(self.strangers.keys().map(|address| {
+        self.wrong_token_peers.retain(|_, at| at.elapsed() < PEER_TIMEOUT);
+        reasons.extend(self.wrong_token_peers.keys().map(|address| {
             format!(
                 "{address} tried to join, but was started with another --cluster-token than this \
                  machine: start the misconfigured node with the cluster's value"
             )
         }));
-        let said = reasons.join("; ");
-        if said != self.said && !said.is_empty() {
-            tracing::info!("joining the cluster: {said}");
-            self.said = said;
+        let status = reasons.join("; ");
+        if status != self.last_status && !status.is_empty() {
+            tracing::info!("joining the cluster: {status}");
+            self.last_status = status;
         }
     }
 
     /// At the first node of `--join`: forms a cluster of the listed nodes. Others join it later.
     fn auto_init(&mut self) -> Result<(), String> {
-        let (setting, named) = (&self.config.healing().auto_init, &self.join.named);
+        let (setting, seeds) = (&self.config.healing().auto_init, &self.join.named);
         let AutoInit::Command(command) = setting else { return Ok(()) };
-        if !is_own(self.own.address, &found(&named[0])) {
+        if !is_own(self.local_request.address, &found(&seeds[0])) {
             return Ok(());
         }
-        if let Some((why, _)) = self.veto.as_ref().filter(|it| it.1.elapsed() < AUTO_INIT_RETRY) {
+        if let Some((why, _)) =
+            self.auto_init_failure.as_ref().filter(|it| it.1.elapsed() < AUTO_INIT_RETRY)
+        {
             return Err(why.clone());
         }
-        let listed: Vec<SocketAddr> = named.iter().flat_map(|name| found(name)).collect();
-        self.met.retain(|address, _| listed.contains(address));
+        let listed: Vec<SocketAddr> = seeds.iter().flat_map(|name| found(name)).collect();
+        self.waiting_peers.retain(|address, _| listed.contains(address));
         let identity = self.init()?;
 
-        record_founding(command, identity.cluster)
-            .inspect_err(|why| self.veto = Some((why.clone(), Instant::now())))?;
+        run_auto_init_command(command, identity.cluster)
+            .inspect_err(|why| self.auto_init_failure = Some((why.clone(), Instant::now())))?;
         self.formed = Some(identity);
         Ok(())
     }
 
-    fn identity_of(&self, found: Found, welcome: &Welcome) -> Identity {
+    fn identity_of(&self, found: PeerCluster, welcome: &Welcome) -> Identity {
         let numbers = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
         let nodes = welcome.roster.nodes.iter();
         Identity {
@@ -276,9 +300,9 @@ impl Joining<'_> {
             shards: usize::from(welcome.shards),
             founded: welcome.founded,
             voters: numbers(&welcome.founders),
-            directory: self.own.directory,
+            directory: self.local_request.directory,
             met: BTreeMap::new(),
-            addresses: nodes.map(|known| (known.node.0, known.address)).collect(),
+            addresses: nodes.map(|member| (member.node.0, member.address)).collect(),
             epoch: welcome.epoch,
             election_timeout_ms: self.config.election_timeout_ms,
             lost: numbers(&welcome.lost),
@@ -287,19 +311,19 @@ impl Joining<'_> {
     }
 
     /// Serves `NODES INIT`, and tells other clients why the server is not ready.
-    fn hear_clients(&mut self, clients: &mut Reception) -> std::io::Result<()> {
+    fn serve_clients(&mut self, clients: &mut Reception) -> std::io::Result<()> {
         let mut why = String::from("This node waits for its cluster: quoring-ctl init forms it");
-        if self.met.is_empty() && !self.said.is_empty() {
+        if self.waiting_peers.is_empty() && !self.last_status.is_empty() {
             // No peer is waiting too, or it would have sent a request.
-            why = format!("This node waits for its cluster: {}", self.said);
-        } else if let Some(existing) = &self.existing {
+            why = format!("This node waits for its cluster: {}", self.last_status);
+        } else if let Some(existing) = &self.existing_cluster_hint {
             why = format!("This node waits for its cluster: {existing}");
-        } else if let Some((veto, _)) = &self.veto {
-            why = format!("This node waits for its cluster: {veto}");
+        } else if let Some((auto_init_failure, _)) = &self.auto_init_failure {
+            why = format!("This node waits for its cluster: {auto_init_failure}");
         }
-        clients.hear(&why, |words| {
-            let is = |at: usize, name: &str| words[at].eq_ignore_ascii_case(name.as_bytes());
-            match words {
+        clients.hear(&why, |args| {
+            let is = |at: usize, name: &str| args[at].eq_ignore_ascii_case(name.as_bytes());
+            match args {
                 [_, _] if is(0, "nodes") && is(1, "init") => Some(match self.init() {
                     Ok(identity) => {
                         self.formed = Some(identity);
@@ -314,20 +338,23 @@ impl Joining<'_> {
 
     /// Forms a cluster of the waiting servers, numbered in address order.
     fn init(&mut self) -> Result<Identity, String> {
-        self.met.retain(|_, (_, at)| at.elapsed() < MET_MAX);
-        let there = |name: &&String| {
-            let found = found(name);
-            is_own(self.own.address, &found) || found.iter().any(|at| self.met.contains_key(at))
+        self.waiting_peers.retain(|_, (_, at)| at.elapsed() < PEER_TIMEOUT);
+        let is_present = |name: &&String| {
+            let resolved = found(name);
+            is_own(self.local_request.address, &resolved)
+                || resolved.iter().any(|at| self.waiting_peers.contains_key(at))
         };
-        let missing: Vec<&String> = self.join.named.iter().filter(|name| !there(name)).collect();
-        if self.met.is_empty() && !missing.is_empty() && !self.said.is_empty() {
+        let missing: Vec<&String> =
+            self.join.named.iter().filter(|name| !is_present(name)).collect();
+        if self.waiting_peers.is_empty() && !missing.is_empty() && !self.last_status.is_empty() {
             // An existing cluster may have refused this server.
             return Err(format!(
                 "no other node is waiting to form a cluster. Peer status: {}",
-                self.said
+                self.last_status
             ));
         }
-        if let Some(existing) = self.existing.as_ref().filter(|_| !missing.is_empty()) {
+        if let Some(existing) = self.existing_cluster_hint.as_ref().filter(|_| !missing.is_empty())
+        {
             return Err(format!("a cluster exists already: {existing}"));
         }
         if !missing.is_empty() {
@@ -339,32 +366,32 @@ impl Joining<'_> {
             ));
         }
         if let Some((at, why)) = self
-            .met
+            .waiting_peers
             .iter()
-            .find_map(|(at, (question, _))| self.why_apart(question).map(|why| (at, why)))
+            .find_map(|(at, (request, _))| self.incompatibility(request).map(|why| (at, why)))
         {
             return Err(format!("{at} cannot take part: {why}"));
         }
-        let founded = self.version_to_begin_with()?;
-        let mut all: Vec<(SocketAddr, DirectoryId)> =
-            self.met.iter().map(|(at, (question, _))| (*at, question.directory)).collect();
-        all.push((self.own.address, self.own.directory));
-        all.sort_unstable_by_key(|(at, _)| *at);
-        let numbered = || (1..).zip(&all);
-        let own = numbered().find(|(_, (at, _))| *at == self.own.address);
-        let node = own.map(|(node, _)| node).ok_or("this node is not an initial member")?;
-        let directories = all.iter().map(|(_, directory)| *directory);
+        let version = self.initial_version()?;
+        let mut members: Vec<(SocketAddr, DirectoryId)> =
+            self.waiting_peers.iter().map(|(at, (request, _))| (*at, request.directory)).collect();
+        members.push((self.local_request.address, self.local_request.directory));
+        members.sort_unstable_by_key(|(at, _)| *at);
+        let numbered = || (1..).zip(&members);
+        let local_entry = numbered().find(|(_, (at, _))| *at == self.local_request.address);
+        let node = local_entry.map(|(node, _)| node).ok_or("this node is not an initial member")?;
+        let directories = members.iter().map(|(_, directory)| *directory);
         Ok(Identity {
             cluster: u128::from_le_bytes(id_of_founders(directories)),
             keys: Some(self.join.token.key.into()),
             node,
             shards: match self.shards() {
                 0 => self.config.cores,
-                told => usize::from(told),
+                configured => usize::from(configured),
             },
-            founded,
+            founded: version,
             voters: numbered().map(|(node, _)| node).collect(),
-            directory: self.own.directory,
+            directory: self.local_request.directory,
             met: numbered()
                 .filter(|(other, _)| *other != node)
                 .map(|(other, (_, directory))| (other, *directory))
@@ -378,15 +405,15 @@ impl Joining<'_> {
 
 impl Joining<'_> {
     /// The newest cluster version that all waiting servers support.
-    fn version_to_begin_with(&self) -> Result<Version, String> {
-        let others = self.met.iter().map(|(at, (question, _))| (*at, question.applied));
+    fn initial_version(&self) -> Result<Version, String> {
+        let others = self.waiting_peers.iter().map(|(at, (request, _))| (*at, request.applied));
         let all: Vec<(SocketAddr, Versions)> =
-            others.chain([(self.own.address, self.own.applied)]).collect();
-        let version = all.iter().map(|(_, applied)| applied.most).min().unwrap_or_default();
-        match all.iter().find(|(_, applied)| !applied.contains(version)) {
+            others.chain([(self.local_request.address, self.local_request.applied)]).collect();
+        let version = all.iter().map(|(_, supported)| supported.most).min().unwrap_or_default();
+        match all.iter().find(|(_, supported)| !supported.contains(version)) {
             None => Ok(version),
-            Some((at, applied)) => Err(format!(
-                "the binary at {at} supports versions {applied} of a cluster, another one no \
+            Some((at, supported)) => Err(format!(
+                "the binary at {at} supports versions {supported} of a cluster, another one no \
                  more than {version}: start all with the same binary"
             )),
         }

@@ -1,8 +1,8 @@
 //! Server startup, from flags to running cores: settings, data directory, recovery, threads.
 //!
 //! - [`reception`], `startup_auth`: answer and authenticate clients until the server is ready.
-//! - [`joining`] (`--join`), [`founding`] (`--nodes`): find or form a cluster. [`asking`] is their
-//!   protocol, over outgoing (`call`) and incoming ([`peer_sessions`]) connections.
+//! - [`joining`] (`--join`), [`founding`] (`--nodes`): find or form a cluster. [`join_requests`] is
+//!   their protocol, over outgoing (`call`) and incoming ([`peer_sessions`]) connections.
 //! - [`space`]: checks disk space. [`starts`]: assigns shards and logs to the cores.
 //! - `tls`: certificates, and the TLS layers around each core. `banner`: the startup banner.
 //! - `encryption`: core dumps, swap, and key rotation.
@@ -12,11 +12,11 @@
 //! - `access`: token issuers and the audit log.
 
 mod access;
-pub mod asking;
 mod banner;
 mod call;
 mod encryption;
 pub mod founding;
+pub mod join_requests;
 pub mod joining;
 pub mod own_address;
 pub mod peer_sessions;
@@ -41,7 +41,7 @@ use banner::Banner;
 use engine::hash::Hasher64;
 use engine::keyspace::Shard;
 use engine::limits::DATABASE_COUNT;
-use reception::{Hearing, Reception};
+use reception::{Reception, ReceptionThread};
 use replication::ids::{Index, ShardId};
 use replication::log::Tail;
 use replication::log::limits::BLOCK_BYTES;
@@ -58,7 +58,7 @@ use crate::limits::{SEGMENT_BYTES_LEAST, SEGMENT_BYTES_MOST};
 use crate::machine::host::Host;
 use crate::runtime::config::LogSync;
 use crate::runtime::disk::{DataLock, is_copied, list_segments, remove_file};
-use crate::runtime::host::Notes;
+use crate::runtime::host::ExitState;
 use crate::runtime::signals::Signals;
 use crate::runtime::threads::provide_descriptors;
 use crate::runtime::{self, Io, LogConfig, Running};
@@ -66,7 +66,7 @@ use crate::storage::archive::copies;
 use crate::storage::catalogue::Files;
 use crate::storage::error::StartError;
 use crate::storage::identity::{self, Identity, random_seeds};
-use crate::storage::known_peers::Noted;
+use crate::storage::known_peers::PersistedPeers;
 use crate::storage::marker::Marker;
 use crate::storage::new_directory::parent_of;
 use crate::storage::newest::{Newest, next_incarnation};
@@ -88,40 +88,40 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
     check_archive(&config)?;
     standby::prepare(&mut config)?;
     let mut access = AccessStart::load(&config)?;
-    let io = settle_io(&mut config)?;
+    let io = choose_io_backend(&mut config)?;
     let endpoint = Endpoint::open(&config)?;
     runtime::signals::outlive_file_size_limit()?;
-    let chance = random_seeds()?;
+    let seeds = random_seeds()?;
     // Uses separate random seeds, because clients can see the run id.
     config.run_id = random_seeds()?.map(|part| format!("{:010x}", part >> 24)).concat();
-    tell_memory_limit(&config);
+    warn_of_memory_limit(&config);
     // A tenth is left for the kernel and for buffers.
-    config.told.own.memory_possible_bytes = Some(crate::process::system_bytes() / 10 * 9);
+    config.told.overrides.maxmemory_cap_bytes = Some(crate::process::system_bytes() / 10 * 9);
     config.can_spare = Some(crate::process::can_spare);
     // Held until the process ends.
-    let (mut lock, mut hearing) = (None, None);
+    let (mut lock, mut responder) = (None, None);
     let prepared = if config.durability == Durability::None {
         warn_of_unread_data(&config);
         let shards = *config.shards.insert(config.shards.unwrap_or(config.cores));
-        Prepared::empty(shards, Hasher64::new(chance))
+        InitialState::empty(shards, Hasher64::new(seeds))
     } else {
-        let opened = open_directory(&mut config, chance, &tls)?;
-        (lock, hearing) = (Some(opened.lock), Some(opened.hearing));
+        let opened = open_directory(&mut config, seeds, &tls)?;
+        (lock, responder) = (Some(opened.lock), Some(opened.responder));
         opened.prepared
     };
-    encryption::tend_keys(&config)?;
+    encryption::start_key_rotation(&config)?;
     access.open_audit_log(&config)?;
-    warn_of_torn_ends(&prepared.recovered.tails);
+    warn_of_torn_tails(&prepared.recovered.tails);
     lock.iter_mut().try_for_each(|it| adopt_copy(it, &config.dir, &prepared.recovered.tails))?;
     let descriptors = provide_descriptors(config.cores, config.is_member())? as usize;
     let descriptors = descriptors.saturating_sub(endpoint.as_ref().map_or(0, |it| it.descriptors));
     config.limit_clients(tls.reserve(descriptors, config.cores));
     config.keys_loaded = prepared.recovered.shards.held().map(count_keys).sum();
     let banner = Banner::new(io, &prepared.recovered);
-    let listening = hearing.map(Hearing::end).transpose()?.unwrap_or_default();
+    let listening = responder.map(ReceptionThread::end).transpose()?.unwrap_or_default();
     let runtime_config = runtime::Config { listening, ..runtime_config(&config, signals.clone()) };
-    let notes = Arc::new(Notes::default());
-    let starts = prepared.into_starts(&config, chance[0], &notes, &access, &tls);
+    let exit_state = Arc::new(ExitState::default());
+    let starts = prepared.into_starts(&config, seeds[0], &exit_state, &access, &tls);
     let users = startup_auth::check_users(&config, &starts[0].system)?;
     let starts = Mutex::new(starts.into_iter().map(Some).collect::<Vec<_>>());
     let make = move |core: runtime::CoreId| {
@@ -137,32 +137,32 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
     })?;
     let Some(lock) = lock else { return Ok(()) };
     keys::put_back(&config.dir);
-    check_left(&config.dir, notes.removed.load(Ordering::Relaxed) > 0)?;
-    if notes.must_rejoin.load(Ordering::Relaxed) {
-        return Err(unattended::set_aside(&config.dir).into());
+    check_logs_after_shutdown(&config.dir, exit_state.removed.load(Ordering::Relaxed) > 0)?;
+    if exit_state.must_rejoin.load(Ordering::Relaxed) {
+        return Err(unattended::retire_directory(&config.dir).into());
     }
     drop(lock);
-    split::start_again_if_due(&config, &notes, &signals)
+    split::restart_if_due(&config, &exit_state, &signals)
 }
 
 /// The locked and recovered data directory, and the thread that answers clients during startup.
-struct Opened {
+struct OpenedDirectory {
     lock: DataLock,
-    hearing: Hearing,
-    prepared: Prepared,
+    responder: ReceptionThread,
+    prepared: InitialState,
 }
 
 /// Locks the data directory, starts answering clients, and loads the data.
 fn open_directory(
     config: &mut Config,
-    chance: [u64; 4],
+    seeds: [u64; 4],
     tls: &TlsStart,
-) -> Result<Opened, StartError> {
+) -> Result<OpenedDirectory, StartError> {
     let lock = DataLock::acquire(&config.dir)?;
     crate::storage::split::resume(&mut RealDisk::default(), &config.dir)?;
     config.archive.policy.parent = parent_of(&config.dir)?;
     // The directory's previous owner has exited by now.
-    let alone_since = Instant::now();
+    let locked_at = Instant::now();
     let mut reception = Reception::open(config, tls.acceptor.clone())?;
     // With `--port 0`, the kernel has now chosen the port.
     if !config.is_tls_only() {
@@ -174,8 +174,8 @@ fn open_directory(
     wiped::check(config, &mut reception, tls.nodes.as_ref())?;
     founding::settle_cluster(config, &mut reception, tls.nodes.as_ref())?;
     tracing::info!(address = %reception.address()?, "listening; loading data");
-    let hearing = reception.hear_meanwhile();
-    let mut prepared = Prepared::from_directory(config)?;
+    let responder = reception.hear_meanwhile();
+    let mut prepared = InitialState::from_directory(config)?;
     standby::check_data(config, &prepared.recovered.shards)?;
     if lock.is_copy() && !config.is_member() {
         copies::mark(&config.dir)?;
@@ -184,17 +184,17 @@ fn open_directory(
     if let Some(nodes) = tls.nodes.as_ref().filter(|_| config.has_port_for_nodes()) {
         nodes.prepare()?;
     }
-    settle_election_timeout(config, prepared.identity.as_mut(), alone_since)?;
+    await_old_election_timeout(config, prepared.identity.as_mut(), locked_at)?;
     if let Some(identity) = &mut prepared.identity {
         if unattended::has_missed_rotation(config, identity, tls.nodes.as_deref()) {
-            return Err(unattended::set_aside(&config.dir).into());
+            return Err(unattended::retire_directory(&config.dir).into());
         }
         let incarnation = next_incarnation(&prepared.recovered.tails);
-        let begun = identity.begin_start(&config.dir, incarnation, chance[1] as u32);
+        let begun = identity.begin_start(&config.dir, incarnation, seeds[1] as u32);
         begun.map_err(|e| format!("cannot write node.toml of {}: {e}", config.dir.display()))?;
     }
     config.access.take_rescue(&config.dir, &config.encryption.keyring)?;
-    Ok(Opened { lock, hearing, prepared })
+    Ok(OpenedDirectory { lock, responder, prepared })
 }
 
 /// A directory that was copied here belongs to this server from now on.
@@ -245,7 +245,7 @@ fn check_sentinel_port(config: &Config) -> Result<(), StartError> {
 }
 
 /// Chooses the I/O backend, before any file is created.
-fn settle_io(config: &mut Config) -> Result<Io, StartError> {
+fn choose_io_backend(config: &mut Config) -> Result<Io, StartError> {
     // Each core's ring needs a file descriptor.
     provide_descriptors(config.cores, false)?;
     let io = runtime::choice::settle_io(config.io, config.cores)?;
@@ -254,7 +254,7 @@ fn settle_io(config: &mut Config) -> Result<Io, StartError> {
 }
 
 /// Checks after shutdown that the logs are still where the next startup expects them.
-fn check_left(directory: &Path, is_removed: bool) -> Result<(), StartError> {
+fn check_logs_after_shutdown(directory: &Path, is_removed: bool) -> Result<(), StartError> {
     if is_removed {
         return Err(format!(
             "stopped, but files of the log in {} were removed or moved away meanwhile",
@@ -273,9 +273,9 @@ fn check_left(directory: &Path, is_removed: bool) -> Result<(), StartError> {
         )
         .into());
     };
-    let there = cores.iter().map(|core| list_segments(core)).collect::<Result<Vec<_>, _>>()?;
+    let segments = cores.iter().map(|core| list_segments(core)).collect::<Result<Vec<_>, _>>()?;
     let last = |core: u16| {
-        let files = there.get(usize::from(core));
+        let files = segments.get(usize::from(core));
         files.and_then(|files| files.last()).map_or(0, |file| file.number)
     };
     match newest.missing(last) {
@@ -285,7 +285,7 @@ fn check_left(directory: &Path, is_removed: bool) -> Result<(), StartError> {
 }
 
 /// Warns if `maxmemory` does not protect the process from its container's OOM killer.
-fn tell_memory_limit(config: &Config) {
+fn warn_of_memory_limit(config: &Config) {
     let Some(limit_bytes) = crate::process::limit_bytes() else { return };
     let mb = |bytes: u64| bytes / 1_000_000;
     if config.maxmemory_bytes == 0 || config.maxmemory_bytes > limit_bytes / 4 * 3 {
@@ -298,7 +298,7 @@ fn tell_memory_limit(config: &Config) {
 }
 
 /// Warns of logs that end in an incomplete record.
-fn warn_of_torn_ends(tails: &[Tail]) {
+fn warn_of_torn_tails(tails: &[Tail]) {
     for (core, tail) in tails.iter().enumerate() {
         if let Some(offset) = tail.torn_at {
             let (file, record) = (file_name(tail.segment), tail.last_lsn.0 + 1);
@@ -327,34 +327,35 @@ fn warn_of_unread_data(config: &Config) {
 }
 
 /// The state with which the cores begin.
-struct Prepared {
+struct InitialState {
     recovered: Recovered,
     identity: Option<Identity>,
     marker: Option<Marker>,
 }
 
-impl Prepared {
-    fn empty(shard_count: usize, hasher: Hasher64) -> Prepared {
+impl InitialState {
+    fn empty(shard_count: usize, hasher: Hasher64) -> InitialState {
         let shards = replay::empty_shards(shard_count, hasher);
         let files = vec![Files::default(); shard_count];
         let replayed = Replayed::default();
         let recovered = Recovered { shards, tails: Vec::new(), replayed, files };
-        Prepared { recovered, identity: None, marker: None }
+        InitialState { recovered, identity: None, marker: None }
     }
 
-    fn from_directory(config: &mut Config) -> Result<Prepared, StartError> {
+    fn from_directory(config: &mut Config) -> Result<InitialState, StartError> {
         let wanted = config.shards.unwrap_or(config.cores);
-        let (told, begin_keys) =
+        let (configured, begin_keys) =
             (config.cluster.as_ref(), || keys::begin_node(&config.dir, &config.encryption));
-        let mut identity = Identity::load_or_create_with(&config.dir, wanted, told, begin_keys)?;
+        let mut identity =
+            Identity::load_or_create_with(&config.dir, wanted, configured, begin_keys)?;
         identity.check_origin(&config.dir)?;
         let marker = Marker::of(config);
-        marker.iter().filter(|it| it.is_needed(&identity)).for_each(Marker::leave);
-        if let Some(told) = config.cluster.as_ref().filter(|_| identity.is_member()) {
-            identity.note_addresses(&config.dir, told)?;
+        marker.iter().filter(|it| it.is_needed(&identity)).for_each(Marker::write_outside);
+        if let Some(configured) = config.cluster.as_ref().filter(|_| identity.is_member()) {
+            identity.note_addresses(&config.dir, configured)?;
         }
         origin::keep_secret(&config.dir)?;
-        let shard_count = split::settle_count(config, &identity)?;
+        let shard_count = split::choose_shard_count(config, &identity)?;
         config.shards = Some(shard_count);
         config.take_part(identity.cluster(config.cluster.as_ref()))?;
         encryption::unlock_directory(config, &mut identity)?;
@@ -382,7 +383,7 @@ impl Prepared {
         let mut recovered = recovery::recover_directory(&config.dir, &identity, &settings, hasher)?;
         if shard_count != identity.shards {
             // The split deletes the old logs, so report their damage now.
-            warn_of_torn_ends(&recovered.tails);
+            warn_of_torn_tails(&recovered.tails);
             if is_copied(&config.dir) {
                 warn_of_torn_copy(&recovered.tails);
             }
@@ -400,51 +401,55 @@ impl Prepared {
                 remove_file(&segment.path)?;
             }
         }
-        Ok(Prepared { recovered, identity: Some(identity), marker })
+        Ok(InitialState { recovered, identity: Some(identity), marker })
     }
 
     fn into_starts(
         self,
         config: &Config,
         seed: u64,
-        notes: &Arc<Notes>,
+        exit_state: &Arc<ExitState>,
         access: &AccessStart,
         tls: &TlsStart,
     ) -> Vec<CoreStart> {
-        let mut noted = Noted::new(config.dir.clone(), self.identity.clone().unwrap_or_default());
-        noted.marker = self.marker;
-        noted.memory_bytes = crate::process::resident_bytes;
-        let known_peers = Arc::new(noted);
+        let mut peers =
+            PersistedPeers::new(config.dir.clone(), self.identity.clone().unwrap_or_default());
+        peers.marker = self.marker;
+        peers.memory_bytes = crate::process::resident_bytes;
+        let known_peers = Arc::new(peers);
         let log = self.identity.map(|identity| identity.log(0));
         let host = || -> Box<dyn Host> {
-            let machine = runtime::host::Machine::new(known_peers.clone(), Arc::clone(notes));
-            Box::new(access.equip(machine).with_tls(tls.acceptor.clone(), tls.nodes.clone()))
+            let machine = runtime::host::Machine::new(known_peers.clone(), Arc::clone(exit_state));
+            Box::new(
+                access.attach_to_host(machine).with_tls(tls.acceptor.clone(), tls.nodes.clone()),
+            )
         };
         starts::deal_out(config, self.recovered, log, seed, host)
     }
 }
 
-/// After the election timeout was lowered, waits until promises made under the old timeout have
-/// expired. If the process exits meanwhile, the next startup waits again.
-fn settle_election_timeout(
+/// The previous process may have promised a leader not to vote for one election timeout. If the
+/// timeout was lowered since, waits until that promise has expired. If the process exits meanwhile,
+/// the next startup waits again.
+fn await_old_election_timeout(
     config: &Config,
     identity: Option<&mut Identity>,
     since: Instant,
 ) -> Result<(), StartError> {
     let Some(identity) = identity.filter(|identity| identity.is_grouped()) else { return Ok(()) };
     let (before_ms, now_ms) = (identity.promised_with_ms(), config.election_timeout_ms);
-    let owed = Duration::from_millis(identity::owed_ms(before_ms, now_ms));
-    let rest = owed.saturating_sub(since.elapsed());
-    if !rest.is_zero() {
+    let required_wait = Duration::from_millis(identity::owed_ms(before_ms, now_ms));
+    let remaining = required_wait.saturating_sub(since.elapsed());
+    if !remaining.is_zero() {
         tracing::info!(
             before_ms,
             now_ms,
             "election timeout was lowered; waiting once for the previous timeout"
         );
-        std::thread::sleep(rest);
+        std::thread::sleep(remaining);
     }
-    let noted = identity.note_election_timeout(&config.dir, now_ms);
-    noted.map_err(|e| format!("cannot write node.toml of {}: {e}", config.dir.display()).into())
+    let saved = identity.note_election_timeout(&config.dir, now_ms);
+    saved.map_err(|e| format!("cannot write node.toml of {}: {e}", config.dir.display()).into())
 }
 
 /// Returns the cores that no longer exist and whose logs can be removed, because checkpoints cover
@@ -459,9 +464,9 @@ fn retire_logs(config: &Config, recovered: &mut Recovered) -> Vec<usize> {
     let mut retired = Vec::new();
     for (core, tail) in (config.cores..).zip(others) {
         // A remaining log must have each vote: those rewritten at this startup are not durable yet.
-        let mut said = tail.votes.iter();
+        let mut tail_votes = tail.votes.iter();
         let covered_votes =
-            said.all(|(shard, vote)| votes.get(shard).is_some_and(|v| v.covers(vote)));
+            tail_votes.all(|(shard, vote)| votes.get(shard).is_some_and(|v| v.covers(vote)));
         if covered_votes && tail.uses.iter().all(|segment| segment.is_covered(&covered)) {
             tail.newest = 0;
             retired.push(core);
@@ -529,4 +534,4 @@ fn runtime_config(config: &Config, signals: Signals) -> runtime::Config {
 }
 
 #[doc(hidden)] // Names of version 0.2.
-pub use self::peer_sessions as talks;
+pub use self::{join_requests as asking, peer_sessions as talks};

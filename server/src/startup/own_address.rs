@@ -14,18 +14,20 @@ pub struct OwnAddress {
 }
 
 impl OwnAddress {
-    /// Resolves the name. If that gives a loopback address and `named` has a remote peer, returns
+    /// Resolves the name. If that gives a loopback address and `peers` has a remote peer, returns
     /// the source address of the route to that peer.
-    pub fn look_up(&self, named: &[String]) -> Result<SocketAddr> {
-        let nowhere = || Error::new(ErrorKind::NotFound, format!("cannot resolve {}", self.name));
-        let own = (self.name.as_str(), self.port).to_socket_addrs()?.next().ok_or_else(nowhere)?;
-        if !own.ip().is_loopback() {
-            return Ok(own);
+    pub fn look_up(&self, peers: &[String]) -> Result<SocketAddr> {
+        let unresolved =
+            || Error::new(ErrorKind::NotFound, format!("cannot resolve {}", self.name));
+        let local =
+            (self.name.as_str(), self.port).to_socket_addrs()?.next().ok_or_else(unresolved)?;
+        if !local.ip().is_loopback() {
+            return Ok(local);
         }
-        let others = named.iter().flat_map(|name| found(name));
-        let elsewhere =
-            others.filter(|at| !at.ip().is_loopback()).find_map(|at| source_to(at).ok());
-        Ok(elsewhere.map_or(own, |ip| SocketAddr::new(ip, self.port)))
+        let others = peers.iter().flat_map(|name| found(name));
+        let routable_ip =
+            others.filter(|at| !at.ip().is_loopback()).find_map(|at| source_ip_for(at).ok());
+        Ok(routable_ip.map_or(local, |ip| SocketAddr::new(ip, self.port)))
     }
 }
 
@@ -43,14 +45,14 @@ pub fn found(name: &str) -> Vec<SocketAddr> {
     name.to_socket_addrs().map(Vec::from_iter).unwrap_or_default()
 }
 
-/// Whether the resolved addresses `found` refer to the server at `own`.
-pub fn is_own(own: SocketAddr, found: &[SocketAddr]) -> bool {
-    let is_here = |at: &SocketAddr| at.ip().is_loopback() && at.port() == own.port();
-    found.iter().any(|at| *at == own || !own.ip().is_loopback() && is_here(at))
+/// Whether the `resolved` addresses refer to the server at `local`.
+pub fn is_own(local: SocketAddr, resolved: &[SocketAddr]) -> bool {
+    let is_local_loopback = |at: &SocketAddr| at.ip().is_loopback() && at.port() == local.port();
+    resolved.iter().any(|at| *at == local || !local.ip().is_loopback() && is_local_loopback(at))
 }
 
 /// The source address of the route to `other`. Sends no packet.
-fn source_to(other: SocketAddr) -> Result<IpAddr> {
+fn source_ip_for(other: SocketAddr) -> Result<IpAddr> {
     let any: IpAddr = match other {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
@@ -65,19 +67,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_at_a_loopback_address_is_that_of_this_machine() {
+    fn loopback_name_counts_as_local() {
         let at = |text: &str| text.parse::<SocketAddr>().unwrap();
-        let own = at("10.0.0.1:16379");
-        assert!(is_own(own, &[at("127.0.1.1:16379")]) && is_own(own, &[at("10.0.0.1:16379")]));
-        assert!(!is_own(own, &[at("10.0.0.2:16379")]) && !is_own(own, &[at("127.0.0.1:16380")]));
-        assert!(!is_own(own, &[]) && !is_own(at("127.0.0.1:16379"), &[at("127.0.0.2:16379")]));
+        let local = at("10.0.0.1:16379");
+        assert!(is_own(local, &[at("127.0.1.1:16379")]) && is_own(local, &[at("10.0.0.1:16379")]));
+        assert!(
+            !is_own(local, &[at("10.0.0.2:16379")]) && !is_own(local, &[at("127.0.0.1:16380")])
+        );
+        assert!(!is_own(local, &[]) && !is_own(at("127.0.0.1:16379"), &[at("127.0.0.2:16379")]));
     }
 
     #[test]
-    fn machines_that_are_all_on_loopback_stay_there() {
+    fn loopback_peers_keep_loopback_address() {
         let host = OwnAddress { name: "127.0.0.1".into(), port: 16379 };
-        let own = host.look_up(&["127.0.0.1:16380".into(), "127.0.0.2:16379".into()]);
-        assert_eq!(own.unwrap(), "127.0.0.1:16379".parse().unwrap());
-        assert_eq!(source_to("127.0.0.3:9".parse().unwrap()).unwrap(), Ipv4Addr::LOCALHOST);
+        let local = host.look_up(&["127.0.0.1:16380".into(), "127.0.0.2:16379".into()]);
+        assert_eq!(local.unwrap(), "127.0.0.1:16379".parse().unwrap());
+        assert_eq!(source_ip_for("127.0.0.3:9".parse().unwrap()).unwrap(), Ipv4Addr::LOCALHOST);
     }
 }

@@ -24,8 +24,8 @@ use crate::runtime::socket::{Listening, listen_early};
 use crate::runtime::tls::{Acceptor, NodeTls, Rules, Session};
 
 /// Maximum concurrent sessions. One more evicts the session that has been idle longest.
-const TALKS_MAX: usize = 256;
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+const SESSIONS_MAX: usize = 256;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of a command. Commands served during startup are short.
 const COMMAND_BYTES_MAX: usize = 16 * 1024;
 const READ_BYTES_MAX: usize = 4096;
@@ -34,20 +34,20 @@ const READ_BYTES_MAX: usize = 4096;
 pub struct PeerSessions {
     /// One per address; never empty.
     listeners: Vec<TcpListener>,
-    open: Vec<PeerSession>,
+    sessions: Vec<PeerSession>,
     /// The port that speaks TLS.
     tls: Option<(u16, Arc<Acceptor>)>,
     /// Set on the peer port, which uses TLS if the peer starts a handshake.
-    nodes: Option<Arc<NodeTls>>,
+    node_tls: Option<Arc<NodeTls>>,
 }
 
 pub struct PeerSession {
     stream: TcpStream,
-    session: Option<Box<Session>>,
+    tls_session: Option<Box<Session>>,
     /// Set on the peer port if this server supports TLS between nodes.
     rules: Option<Arc<Rules>>,
     is_new: bool,
-    heard: Instant,
+    last_received_at: Instant,
     /// Bytes received but not yet consumed.
     pub received: Vec<u8>,
     /// The user that a client acts as.
@@ -60,18 +60,18 @@ impl PeerSessions {
     /// Listens on the peer port of every bind address, since the first may be loopback.
     pub fn listen_to_nodes(
         config: &Config,
-        nodes: Option<&Arc<NodeTls>>,
+        node_tls: Option<&Arc<NodeTls>>,
     ) -> std::result::Result<PeerSessions, String> {
-        nodes.map(|nodes| nodes.prepare()).transpose().map_err(|why| why.0)?;
+        node_tls.map(|node_tls| node_tls.prepare()).transpose().map_err(|why| why.0)?;
         let addresses = config.bind.iter().map(|ip| SocketAddr::new(*ip, config.peer_port));
         let listeners = listen_early(&addresses.collect::<Vec<_>>(), config.tcp_keepalive_s);
         let listeners = listeners.map_err(|error| format!("{error} (--peer-port)"))?;
-        Ok(PeerSessions { nodes: nodes.cloned(), ..PeerSessions::over(listeners) })
+        Ok(PeerSessions { node_tls: node_tls.cloned(), ..PeerSessions::over(listeners) })
     }
 
     /// The listeners must be non-blocking.
     pub fn over(listeners: Vec<TcpListener>) -> PeerSessions {
-        PeerSessions { listeners, open: Vec::new(), tls: None, nodes: None }
+        PeerSessions { listeners, sessions: Vec::new(), tls: None, node_tls: None }
     }
 
     pub fn with_tls(self, port: u16, acceptor: Option<Arc<Acceptor>>) -> PeerSessions {
@@ -88,30 +88,30 @@ impl PeerSessions {
         self.listeners.first().ok_or(ErrorKind::AddrNotAvailable)?.local_addr()
     }
 
-    /// Accepts and reads, then calls `hear` for each session. Closes a session if `hear` fails or
+    /// Accepts and reads, then calls `handle` for each session. Closes one if `handle` fails or
     /// returns false. Only listener errors are returned.
-    pub fn hear(&mut self, mut hear: impl FnMut(&mut PeerSession) -> Result<bool>) -> Result<()> {
+    pub fn hear(&mut self, mut handle: impl FnMut(&mut PeerSession) -> Result<bool>) -> Result<()> {
         for at in 0..self.listeners.len() {
             self.accept(at)?;
         }
-        self.open.retain_mut(|session| {
-            let goes_on = session.receive().and_then(|()| hear(session)).unwrap_or(false);
-            goes_on
+        self.sessions.retain_mut(|session| {
+            let keep_open = session.receive().and_then(|()| handle(session)).unwrap_or(false);
+            keep_open
                 && session.received.len() <= COMMAND_BYTES_MAX
-                && session.heard.elapsed() < SILENCE_MAX
+                && session.last_received_at.elapsed() < IDLE_TIMEOUT
         });
         Ok(())
     }
 
     fn accept(&mut self, listener: usize) -> Result<()> {
-        for _ in 0..TALKS_MAX {
+        for _ in 0..SESSIONS_MAX {
             match self.listeners[listener].accept() {
-                Ok((stream, _)) => self.begin(stream)?,
+                Ok((stream, _)) => self.add_session(stream)?,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 // The client disconnected before the accept.
                 Err(error) if error.kind() == ErrorKind::ConnectionAborted => {}
-                Err(error) if lacks_descriptors(&error) => {
-                    self.end_most_silent();
+                Err(error) if is_out_of_resources(&error) => {
+                    self.evict_idlest();
                     break;
                 }
                 Err(error) => return Err(error),
@@ -120,10 +120,10 @@ impl PeerSessions {
         Ok(())
     }
 
-    fn begin(&mut self, stream: TcpStream) -> Result<()> {
+    fn add_session(&mut self, stream: TcpStream) -> Result<()> {
         stream.set_nonblocking(true)?;
-        if self.open.len() == TALKS_MAX {
-            self.end_most_silent();
+        if self.sessions.len() == SESSIONS_MAX {
+            self.evict_idlest();
         }
         let session = match &self.tls {
             Some((port, acceptor)) if *port == stream.local_addr()?.port() => {
@@ -131,16 +131,16 @@ impl PeerSessions {
             }
             _ => None,
         };
-        let (heard, received) = (Instant::now(), Vec::new());
-        let rules = self.nodes.as_ref().map(|nodes| nodes.rules()).transpose();
+        let (last_received_at, received) = (Instant::now(), Vec::new());
+        let rules = self.node_tls.as_ref().map(|node_tls| node_tls.rules()).transpose();
         let (rules, is_new) = (rules.map_err(std::io::Error::other)?, true);
         let (user, exchange) = (None, None);
-        self.open.push(PeerSession {
+        self.sessions.push(PeerSession {
             stream,
-            session,
+            tls_session: session,
             rules,
             is_new,
-            heard,
+            last_received_at,
             received,
             user,
             exchange,
@@ -148,16 +148,16 @@ impl PeerSessions {
         Ok(())
     }
 
-    fn end_most_silent(&mut self) {
-        let silent = (0..self.open.len()).min_by_key(|at| self.open[*at].heard);
-        silent.map(|at| self.open.swap_remove(at));
+    fn evict_idlest(&mut self) {
+        let idlest = (0..self.sessions.len()).min_by_key(|at| self.sessions[*at].last_received_at);
+        idlest.map(|at| self.sessions.swap_remove(at));
     }
 }
 
 /// Whether the process or system is out of descriptors or memory. New connections stay queued.
-fn lacks_descriptors(error: &std::io::Error) -> bool {
-    let lacks = [libc::EMFILE, libc::ENFILE, libc::ENOBUFS, libc::ENOMEM];
-    error.raw_os_error().is_some_and(|errno| lacks.contains(&errno))
+fn is_out_of_resources(error: &std::io::Error) -> bool {
+    let errnos = [libc::EMFILE, libc::ENFILE, libc::ENOBUFS, libc::ENOMEM];
+    error.raw_os_error().is_some_and(|errno| errnos.contains(&errno))
 }
 
 impl PeerSession {
@@ -166,8 +166,8 @@ impl PeerSession {
         match self.stream.read(&mut bytes) {
             Ok(0) => Err(ErrorKind::UnexpectedEof.into()),
             Ok(len) => {
-                self.heard = Instant::now();
-                self.take_in(&bytes[..len])
+                self.last_received_at = Instant::now();
+                self.on_received(&bytes[..len])
             }
             Err(error)
                 if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) =>
@@ -178,14 +178,14 @@ impl PeerSession {
         }
     }
 
-    fn take_in(&mut self, bytes: &[u8]) -> Result<()> {
+    fn on_received(&mut self, bytes: &[u8]) -> Result<()> {
         if std::mem::take(&mut self.is_new)
             && let Some(rules) = self.rules.as_ref().filter(|_| bytes[0] == HELLO_BEGIN[0])
         {
-            self.session = Some(Box::new(rules.accept().map_err(std::io::Error::other)?));
+            self.tls_session = Some(Box::new(rules.accept().map_err(std::io::Error::other)?));
         }
         let mut keep = |plain: &[u8]| self.received.extend_from_slice(plain);
-        let Some(session) = &mut self.session else {
+        let Some(session) = &mut self.tls_session else {
             keep(bytes);
             return Ok(());
         };
@@ -202,7 +202,7 @@ impl PeerSession {
 
     /// The TLS channel binding, once the peer has sent data. `None` for plaintext.
     pub fn binding(&self) -> Result<Option<Binding>> {
-        let Some((rules, session)) = self.rules.as_ref().zip(self.session.as_ref()) else {
+        let Some((rules, session)) = self.rules.as_ref().zip(self.tls_session.as_ref()) else {
             return Ok(None);
         };
         rules.admit(session).map(|channel| Some(channel.binding)).map_err(std::io::Error::other)
@@ -210,7 +210,7 @@ impl PeerSession {
 
     /// Sends `bytes`. Fails if the socket buffer is full.
     pub fn say(&mut self, bytes: &[u8]) -> Result<()> {
-        let Some(session) = &mut self.session else { return self.stream.write_all(bytes) };
+        let Some(session) = &mut self.tls_session else { return self.stream.write_all(bytes) };
         let mut records = Vec::new();
         session.send(bytes, &mut records);
         self.stream.write_all(&records)
@@ -227,26 +227,26 @@ impl PeerSession {
             return self.say(format!("-ERR {TLS_AT_PLAIN_PORT}\r\n").as_bytes()).map(|()| false);
         }
         self.user = self.user.take().or_else(|| startup_auth.anonymous());
-        while let Some(words) = self.next_command()? {
-            if is_of_a_browser(&words[0]) {
+        while let Some(args) = self.next_command()? {
+            if is_of_a_browser(&args[0]) {
                 return Ok(false);
             }
-            let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-            let reply = match &words[..] {
+            let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
+            let reply = match &args[..] {
                 [first, ..] if first.eq_ignore_ascii_case(b"quit") => {
                     self.say(b"+OK\r\n")?;
                     return Ok(false);
                 }
                 [first, ..] if first.eq_ignore_ascii_case(b"hello") => {
-                    match self.greet(startup_auth, &words) {
-                        Ok(()) => reply(&words),
+                    match self.authenticate_hello(startup_auth, &args) {
+                        Ok(()) => reply(&args),
                         Err(why) => format!("-{why}"),
                     }
                 }
-                [first, rest @ .., given]
+                [first, rest @ .., password]
                     if first.eq_ignore_ascii_case(b"auth") && rest.len() <= 1 =>
                 {
-                    match startup_auth.log_in(rest.first().copied(), given) {
+                    match startup_auth.log_in(rest.first().copied(), password) {
                         Ok(user) => {
                             self.user = Some(user);
                             "+OK".into()
@@ -254,14 +254,14 @@ impl PeerSession {
                         Err(why) => format!("-{why}"),
                     }
                 }
-                words => {
+                args => {
                     match startup_auth.refusal(
                         self.user.as_deref(),
                         self.stream.peer_addr()?.ip(),
-                        words,
+                        args,
                     ) {
                         Some(why) => format!("-{why}"),
-                        None => reply(words),
+                        None => reply(args),
                     }
                 }
             };
@@ -271,13 +271,13 @@ impl PeerSession {
     }
 
     /// Handles the authentication part of HELLO.
-    fn greet(
+    fn authenticate_hello(
         &mut self,
         startup_auth: &StartupAuth,
-        words: &[&[u8]],
+        args: &[&[u8]],
     ) -> std::result::Result<(), String> {
-        if let Some((user, given)) = Hello::parse(words)?.login {
-            self.user = Some(startup_auth.log_in(Some(user), given)?);
+        if let Some((user, password)) = Hello::parse(args)?.login {
+            self.user = Some(startup_auth.log_in(Some(user), password)?);
         }
         match self.user.is_none() {
             true => Err(HELLO_UNAUTHENTICATED.into()),
@@ -292,18 +292,18 @@ impl PeerSession {
             let mut parser = Parser::default();
             let parsed =
                 parser.parse(&self.received, limits).map_err(|_| ErrorKind::InvalidData)?;
-            let (words, consumed) = match parsed {
+            let (args, consumed) = match parsed {
                 Parsed::Incomplete => return Ok(None),
                 Parsed::Empty { consumed } => (Vec::new(), consumed),
                 Parsed::Command { consumed, inline } => {
                     let text = if inline { &parser.inline_words } else { &self.received };
-                    let words = Args::new(text, &parser.ranges);
-                    (words.iter_from(0).map(<[u8]>::to_vec).collect(), consumed)
+                    let args = Args::new(text, &parser.ranges);
+                    (args.iter_from(0).map(<[u8]>::to_vec).collect(), consumed)
                 }
             };
             self.received.drain(..consumed);
-            if !words.is_empty() {
-                return Ok(Some(words));
+            if !args.is_empty() {
+                return Ok(Some(args));
             }
         }
     }
@@ -311,7 +311,7 @@ impl PeerSession {
 
 impl Drop for PeerSession {
     fn drop(&mut self) {
-        if let Some(session) = &mut self.session {
+        if let Some(session) = &mut self.tls_session {
             let mut records = Vec::new();
             session.close(&mut records);
             // The client may be gone.
@@ -329,20 +329,20 @@ mod tests {
 
     /// A new client is served despite a full set of idle sessions and an endless sender.
     #[test]
-    fn talks_keep_nobody_waiting() {
+    fn sessions_do_not_block_new_clients() {
         let address = SocketAddr::from(([127, 0, 0, 1], 0));
         let mut peer_sessions = PeerSessions::over(listen_early(&[address], 0).unwrap());
         let address = peer_sessions.address().unwrap();
         let echo = |session: &mut PeerSession| {
-            while let Some(words) = session.next_command()? {
-                session.say(&words.concat())?;
+            while let Some(args) = session.next_command()? {
+                session.say(&args.concat())?;
             }
             Ok(true)
         };
         let mut endless = TcpStream::connect(address).unwrap();
-        let mut silent = Vec::new();
+        let mut idlest = Vec::new();
         for _ in 0..3 {
-            silent.extend((0..TALKS_MAX / 2).map(|_| TcpStream::connect(address).unwrap()));
+            idlest.extend((0..SESSIONS_MAX / 2).map(|_| TcpStream::connect(address).unwrap()));
             endless.write_all(b"PING\r\nPI").unwrap();
             peer_sessions.hear(echo).unwrap();
             endless.write_all(b"NG\r\n").unwrap();
@@ -353,7 +353,7 @@ mod tests {
             // A connection on loopback is there once `connect` returns, and so is what was written.
             peer_sessions.hear(echo).unwrap();
             asker.read_exact(&mut reply).unwrap();
-            assert_eq!((&reply, peer_sessions.open.len() <= TALKS_MAX), (b"a b", true));
+            assert_eq!((&reply, peer_sessions.sessions.len() <= SESSIONS_MAX), (b"a b", true));
         }
         endless.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         let mut reply = [0; 24];

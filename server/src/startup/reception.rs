@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
-use super::asking::LOOK_PERIOD;
+use super::join_requests::LOOK_PERIOD;
 use super::peer_sessions::{PeerSession, PeerSessions};
 use super::startup_auth::StartupAuth;
 use crate::admin::hello::{Hello, hello_early};
@@ -56,49 +56,51 @@ impl Reception {
         self.peer_sessions.address()
     }
 
-    /// Serves the commands received so far. `obey` may override the default replies; `why` says
+    /// Serves the commands received so far. `handle` may override the default replies; `why` says
     /// what the server is waiting for.
     pub fn hear(
         &mut self,
         why: &str,
-        mut obey: impl FnMut(&[&[u8]]) -> Option<String>,
+        mut handle: impl FnMut(&[&[u8]]) -> Option<String>,
     ) -> Result<()> {
         let (startup_auth, role, mode) = (&self.startup_auth, self.role, self.mode);
-        let reply = |words: &[&[u8]]| {
-            obey(words).unwrap_or_else(|| answer(words, why, role, mode, &self.version))
+        let reply = |args: &[&[u8]]| {
+            handle(args).unwrap_or_else(|| loading_reply(args, why, role, mode, &self.version))
         };
         let mut reply = reply;
         self.peer_sessions.hear(|session: &mut PeerSession| session.obey(startup_auth, &mut reply))
     }
 
     /// Serves clients on a separate thread during recovery. If the spawn fails, clients wait.
-    pub fn hear_meanwhile(self) -> Hearing {
-        let is_over = Arc::new(AtomicBool::new(false));
+    pub fn hear_meanwhile(self) -> ReceptionThread {
+        let should_stop = Arc::new(AtomicBool::new(false));
         let listeners = self.peer_sessions.copy_listeners();
-        let ended = is_over.clone();
-        let hear = move || {
+        let stop_flag = should_stop.clone();
+        let serve = move || {
             let mut reception = self;
-            while !ended.load(Ordering::Acquire) {
+            while !stop_flag.load(Ordering::Acquire) {
                 if let Err(error) = reception.hear(&progress::text(), |_| None) {
-                    tracing::warn!("cannot answer clients during startup: {error}");
+                    tracing::warn!(
+                        "cannot answer clients during startup: {error}. Startup continues"
+                    );
                     break;
                 }
                 std::thread::sleep(LOOK_PERIOD);
             }
         };
-        let thread = std::thread::Builder::new().name("reception".into()).spawn(hear).ok();
-        Hearing { listeners, is_over, thread }
+        let thread = std::thread::Builder::new().name("reception".into()).spawn(serve).ok();
+        ReceptionThread { listeners, should_stop, thread }
     }
 }
 
 /// Handle of the thread that answers clients during recovery. Dropping it stops the thread.
-pub struct Hearing {
+pub struct ReceptionThread {
     listeners: Result<Listening>,
-    is_over: Arc<AtomicBool>,
+    should_stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Hearing {
+impl ReceptionThread {
     /// Stops the thread and returns the listeners for the cores. Accepted clients must reconnect.
     pub fn end(mut self) -> Result<Listening> {
         self.stop();
@@ -108,13 +110,13 @@ impl Hearing {
     }
 
     fn stop(&mut self) {
-        self.is_over.store(true, Ordering::Release);
+        self.should_stop.store(true, Ordering::Release);
         // The thread exits within one `LOOK_PERIOD`.
         self.thread.take().map(JoinHandle::join);
     }
 }
 
-impl Drop for Hearing {
+impl Drop for ReceptionThread {
     fn drop(&mut self) {
         self.stop();
     }
@@ -122,15 +124,15 @@ impl Drop for Hearing {
 
 /// Replies like a Redis server that is loading, so that clients retry. Connection settings are
 /// acknowledged but not stored, since the connection will be closed.
-fn answer(words: &[&[u8]], why: &str, role: &str, mode: &str, version: &str) -> String {
-    let is = |place: usize, name: &str| {
-        words.get(place).is_some_and(|word| word.eq_ignore_ascii_case(name.as_bytes()))
+fn loading_reply(args: &[&[u8]], why: &str, role: &str, mode: &str, version: &str) -> String {
+    let is = |index: usize, name: &str| {
+        args.get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(name.as_bytes()))
     };
     if is(0, "info") {
         return info(why, role, mode, version);
     }
     if is(0, "hello") {
-        let protocol = Hello::parse(words).ok().and_then(|hello| hello.protocol);
+        let protocol = Hello::parse(args).ok().and_then(|hello| hello.protocol);
         let role = if role == "slave" { "replica" } else { role };
         return hello_early(protocol.unwrap_or_default(), role, mode, version);
     }
@@ -156,3 +158,6 @@ fn info(why: &str, role: &str, mode: &str, version: &str) -> String {
     );
     format!("${}\r\n{text}", text.len())
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::ReceptionThread as Hearing;

@@ -24,8 +24,9 @@ pub fn prepare(config: &mut Config) -> Result<(), StartError> {
         return Ok(());
     }
     match (source::shard_count(config), config.shards) {
-        (Ok(count), Some(own)) if own != count => {
-            Err(format!("the primary has {count} shards, so --shards cannot be {own}").into())
+        (Ok(count), Some(configured)) if configured != count => {
+            Err(format!("the primary has {count} shards, so --shards cannot be {configured}")
+                .into())
         }
         (Ok(count), _) => {
             config.shards = Some(count);
@@ -34,7 +35,8 @@ pub fn prepare(config: &mut Config) -> Result<(), StartError> {
         // A replaced node must be able to start after the source is gone.
         (Err(_), Some(_)) => Ok(()),
         (Err(error), None) => Err(format!(
-            "cannot read --standby-of {location}: {error}. With --shards the server starts anyway"
+            "cannot read --standby-of {location}: {error}. Check the location. If the archive \
+             does not exist yet, set --shards to the primary's shard count"
         )
         .into()),
     }

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use replication::group::{GroupStart, NodeId, Vote};
 use replication::ids::{Incarnation, Index, ShardId, Term};
 use replication::log::limits::TRANSACTION_BYTES_MAX;
 use replication::log::{LogIdentity, LogWriter, Tail};
-use replication::release::resolve::Ending;
+use replication::release::resolve::ShardLogEnd;
 
 use crate::config::Config;
 use crate::config::cluster::Cluster;
@@ -21,9 +21,9 @@ use crate::storage::recovery::Recovered;
 pub fn votes_of(tails: &[Tail]) -> BTreeMap<ShardId, Vote> {
     let mut votes = BTreeMap::new();
     for (shard, vote) in tails.iter().flat_map(|tail| &tail.votes) {
-        let known = votes.entry(*shard).or_insert(*vote);
-        if vote.covers(known) {
-            *known = *vote;
+        let latest = votes.entry(*shard).or_insert(*vote);
+        if vote.covers(latest) {
+            *latest = *vote;
         }
     }
     votes
@@ -60,7 +60,7 @@ pub fn deal_out(
                         log.append_vote(ShardId(shard.id()), *vote);
                     }
                     let ending = replayed.endings.get(usize::from(shard.id()));
-                    void_cut(&mut log, ShardId(shard.id()), ending);
+                    log_discarded_entries(&mut log, ShardId(shard.id()), ending);
                 }
                 log
             });
@@ -74,10 +74,10 @@ pub fn deal_out(
                 if config.has_grown() {
                     group.forget_lone();
                 }
-                group.lost = config.cluster.as_ref().map_or(Vec::new(), |of| of.lost.clone());
-                if let Some(cluster) = config.cluster.as_ref().filter(|of| lacks(of, &group)) {
-                    let core = id;
-                    tracing::error!(core, shard, "this node lacks the shard after force-quorum");
+                let cluster = config.cluster.as_ref();
+                group.lost = cluster.map_or(Vec::new(), |it| it.lost.clone());
+                if let Some(cluster) = cluster.filter(|it| is_shard_lost(it, &group)) {
+                    tracing::error!(core = id, shard, "shard is missing here after force-quorum");
                     keep_leaderless(cluster, &mut group);
                 }
                 Some((shard, group))
@@ -102,8 +102,9 @@ pub fn deal_out(
         .collect()
 }
 
-/// Whether a forced quorum's survivor lacks this shard (spread leaders), and so must not lead it.
-fn lacks(cluster: &Cluster, group: &GroupStart) -> bool {
+/// Whether the survivor of a forced quorum has no replica of this shard, and so must not lead it.
+/// That is possible with spread leaders, where a node holds only some shards.
+fn is_shard_lost(cluster: &Cluster, group: &GroupStart) -> bool {
     let is_lost = |node: &NodeId| cluster.lost.contains(node);
     let is_survivor = (1..).map(NodeId).find(|node| !is_lost(node)) == Some(cluster.node);
     let is_blank = group.base.index == 0 && group.entries.is_empty();
@@ -118,7 +119,7 @@ fn lacks(cluster: &Cluster, group: &GroupStart) -> bool {
 fn keep_leaderless(cluster: &Cluster, group: &mut GroupStart) {
     let members = &mut group.base.members;
     (members.voters, members.learners) = (cluster.lost[..1].to_vec(), Vec::new());
-    members.roster.nodes.retain(|known| !cluster.lost.contains(&known.node));
+    members.roster.nodes.retain(|member| !cluster.lost.contains(&member.node));
     group.lost.clear();
 }
 
@@ -148,9 +149,9 @@ fn set_vote(group: &mut GroupStart, vote: Option<&Vote>) {
 }
 
 /// Logs a void record before any new entry, so that entries dropped by recovery stay dropped.
-fn void_cut(log: &mut LogWriter, shard: ShardId, ending: Option<&Ending>) {
-    if let Some(Ending { used, void_from: Some(from), .. }) = ending
-        && !is_planted(Fault::VoidForgotten)
+fn log_discarded_entries(log: &mut LogWriter, shard: ShardId, ending: Option<&ShardLogEnd>) {
+    if let Some(ShardLogEnd { used, void_from: Some(from), .. }) = ending
+        && !is_injected(Fault::VoidForgotten)
     {
         log.append_void(shard, Term(1), Index(used.0 + 1), *from);
     }

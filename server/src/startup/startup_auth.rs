@@ -42,9 +42,9 @@ impl StartupAuth {
     }
 
     /// The error for a command that this client may not run.
-    pub fn refusal(&self, user: Option<&User>, peer: IpAddr, words: &[&[u8]]) -> Option<String> {
+    pub fn refusal(&self, user: Option<&User>, peer: IpAddr, raw_args: &[&[u8]]) -> Option<String> {
         let Some(user) = user else { return Some("NOAUTH Authentication required.".into()) };
-        let command = OwnedArgs::from_words(words.iter().copied());
+        let command = OwnedArgs::from_words(raw_args.iter().copied());
         let args = command.as_args();
         let spec = find_command(args).ok().filter(|spec| spec.arity_fits(args.len()))?;
         let request = Request { spec, args, db: 0 };
@@ -89,7 +89,7 @@ mod tests {
     use crate::acl::record::Record;
 
     #[test]
-    fn loading_server_gives_no_verdict_that_stored_users_could_overrule() {
+    fn replies_loading_if_stored_users_may_differ() {
         let startup_auth =
             |has_data| StartupAuth { users: Users::new(&[], Some(b"p"), None), has_data };
         assert_eq!(startup_auth(false).log_in(None, b"q"), Err(WRONG_PASSWORD));

@@ -2,31 +2,36 @@
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use replication::link::channel::Fingerprint;
 
-use super::asking::{AskError, OTHER_TOKEN, ask_cluster};
+use super::join_requests::{AskError, OTHER_TOKEN, ask_cluster};
+use crate::runtime::secrets::run_shell;
 use crate::runtime::tls::NodeTls;
 use crate::storage::identity::Identity;
 use base::config::Config;
 use base::config::cluster::Token;
 
+/// The node answers neither clients nor peers while the command runs.
+const AUTO_INIT_TIMEOUT: Duration = Duration::from_secs(60);
+const ERROR_BYTES_MAX: usize = 1 << 20;
+
 /// Runs the command of `auto-init`, which must succeed for at most one `QUORING_FOUNDING_ID`. The
 /// same founders get the same ID, so an interrupted attempt can be repeated.
-pub fn record_founding(command: &str, cluster: u128) -> Result<(), String> {
+pub fn run_auto_init_command(command: &str, cluster: u128) -> Result<(), String> {
     // The cluster ID seeds the key hashes, so it stays secret.
     let Fingerprint(hash) = Fingerprint::of(&cluster.to_le_bytes());
     let id: String = hash[..16].iter().map(|byte| format!("{byte:02x}")).collect();
-    let mut shell = Command::new("/bin/sh");
-    shell.args(["-c", command]).env("QUORING_FOUNDING_ID", id).stdin(Stdio::null());
-    let output = shell.output().map_err(|error| format!("cannot run /bin/sh: {error}"))?;
-    if output.status.success() {
+    let script = format!("export QUORING_FOUNDING_ID={id}; exec 2>&1 >/dev/null; {command}");
+    let (status, errors) = run_shell(&script, ERROR_BYTES_MAX, AUTO_INIT_TIMEOUT)
+        .map_err(|why| format!("the auto-init command failed: {why}"))?;
+    if status.success() {
         return Ok(());
     }
-    let errors = String::from_utf8_lossy(&output.stderr);
+    let errors = String::from_utf8_lossy(&errors);
     let errors = errors.split_whitespace().collect::<Vec<_>>().join(" ");
-    Err(format!("the auto-init command failed ({}): {errors}", output.status))
+    Err(format!("the auto-init command failed ({status}): {errors}"))
 }
 
 /// Whether the cluster has replaced its token without this directory, which it does only after
@@ -61,12 +66,12 @@ pub fn has_missed_rotation(config: &Config, identity: &Identity, tls: Option<&No
 }
 
 /// Renames the directory of a removed node. Returns the message with which the server exits.
-pub fn set_aside(directory: &Path) -> String {
+pub fn retire_directory(directory: &Path) -> String {
     match rename(directory) {
-        Ok(aside) => format!(
+        Ok(new_path) => format!(
             "this node was removed from the cluster. Its data directory is now {}, which you may \
              delete. The next start joins as a new node",
-            aside.display()
+            new_path.display()
         ),
         Err(error) => format!(
             "this node was removed from the cluster, and auto-rejoin cannot rename {}: {error}. \
@@ -79,11 +84,11 @@ pub fn set_aside(directory: &Path) -> String {
 fn rename(directory: &Path) -> std::io::Result<PathBuf> {
     let node = Identity::load(directory).map_err(std::io::Error::other)?.node;
     let directory = directory.canonicalize()?;
-    let mut aside = directory.clone().into_os_string();
-    aside.push(format!(".removed-{node}"));
-    std::fs::rename(&directory, &aside)?;
+    let mut new_path = directory.clone().into_os_string();
+    new_path.push(format!(".removed-{node}"));
+    std::fs::rename(&directory, &new_path)?;
     std::fs::create_dir(&directory)?;
-    std::fs::set_permissions(&directory, std::fs::metadata(&aside)?.permissions())?;
+    std::fs::set_permissions(&directory, std::fs::metadata(&new_path)?.permissions())?;
     File::open(directory.join(".."))?.sync_all()?;
-    Ok(aside.into())
+    Ok(new_path.into())
 }

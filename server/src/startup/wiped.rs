@@ -4,15 +4,15 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use replication::link::meeting::Answer;
+use replication::link::join_protocol::JoinResponse;
 use replication::link::proof::{Greeting, Side};
 
-use super::asking::{Asked, LOOK_PERIOD, hear_as};
+use super::join_requests::{IncomingRequest, LOOK_PERIOD, read_request_as};
 use super::peer_sessions::PeerSessions;
 use super::reception::Reception;
 use crate::config::Config;
 use crate::config::cluster::Token;
-use crate::machine::founding::FOUNDER_CALL_NS;
+use crate::machine::founding::FOUNDER_DIAL_INTERVAL_NS;
 use crate::runtime::supervisor;
 use crate::runtime::tls::NodeTls;
 use crate::storage::error::StartError;
@@ -20,7 +20,7 @@ use crate::storage::identity::Identity;
 use crate::storage::marker::Marker;
 
 /// How long a server with a new directory and cluster settings listens for former peers.
-const LISTENING: Duration = Duration::from_nanos(4 * FOUNDER_CALL_NS);
+const LISTEN_DURATION: Duration = Duration::from_nanos(4 * FOUNDER_DIAL_INTERVAL_NS);
 
 /// Returns unless the directory is empty and is known to have belonged to a cluster member.
 pub fn check(
@@ -31,7 +31,7 @@ pub fn check(
     let Some(marker) = Marker::of(config).filter(|_| !Identity::exists(&config.dir)) else {
         return Ok(());
     };
-    if !marker.found().is_empty() {
+    if !marker.existing_files().is_empty() {
         return await_operator(&marker, clients);
     }
     // A standalone server needs no peer port, so it starts even if the port is in use.
@@ -42,12 +42,12 @@ pub fn check(
         if config.cluster.is_some() {
             tracing::info!(
                 address = %clients.address()?,
-                "checking for an earlier cluster membership"
+                "asking peers whether this node belonged to a cluster before"
             );
         }
-        while began.elapsed() < LISTENING {
+        while began.elapsed() < LISTEN_DURATION {
             let why = "This node checks whether a cluster knows it";
-            hear_all(config, &token, (clients, &mut peers), why)?;
+            serve_while_waiting(config, &token, (clients, &mut peers), why)?;
             std::thread::sleep(LOOK_PERIOD);
         }
     }
@@ -56,43 +56,49 @@ pub fn check(
 
 /// Tells clients and peers why this server is waiting. Does not return if a node that joined this
 /// server's former cluster connects.
-pub fn hear_all(
+pub fn serve_while_waiting(
     config: &Config,
     token: &Token,
     (clients, peers): (&mut Reception, &mut PeerSessions),
     why: &str,
 ) -> Result<(), StartError> {
-    let mut is_called = false;
+    let mut is_contacted = false;
     clients.hear(why, |_| None)?;
     peers.hear(|session| {
-        match hear_as(session, token, |call| is_of_joined_node(config, call))? {
-            Asked::More => return Ok(true),
-            Asked::Question(_) => session.say(&Answer::Wait(why.into()).encode())?,
-            Asked::Stranger(_) if config.token_told.is_some() => {}
-            Asked::Stranger(_) | Asked::Nothing => {
-                let call = session
+        match read_request_as(session, token, |greeting| is_from_joined_node(config, greeting))? {
+            IncomingRequest::More => return Ok(true),
+            IncomingRequest::Question(_) => {
+                session.say(&JoinResponse::Wait(why.into()).encode())?
+            }
+            IncomingRequest::Stranger(_) if config.token_told.is_some() => {}
+            IncomingRequest::Stranger(_) | IncomingRequest::Nothing => {
+                let greeting = session
                     .exchange
                     .as_ref()
                     .and_then(|it| Greeting::decode(Side::Caller, &it.caller));
-                is_called |= call.is_some_and(|call| is_of_joined_node(config, &call));
+                is_contacted |=
+                    greeting.is_some_and(|greeting| is_from_joined_node(config, &greeting));
             }
         }
         Ok(false)
     })?;
-    let Some(marker) = Marker::of(config).filter(|_| is_called) else { return Ok(()) };
-    marker.leave_inside()?;
+    let Some(marker) = Marker::of(config).filter(|_| is_contacted) else { return Ok(()) };
+    marker.write_inside()?;
     await_operator(&marker, clients)
 }
 
-fn is_of_joined_node(config: &Config, call: &Greeting) -> bool {
+fn is_from_joined_node(config: &Config, greeting: &Greeting) -> bool {
     match &config.cluster {
-        Some(it) => call.to_node == it.node.0 && it.founders.iter().all(|node| node.0 != call.node),
-        None => call.to_node > 0,
+        Some(it) => {
+            greeting.to_node == it.node.0 && it.founders.iter().all(|node| node.0 != greeting.node)
+        }
+        None => greeting.to_node > 0,
     }
 }
 
 fn await_operator(marker: &Marker, clients: &mut Reception) -> Result<(), StartError> {
-    let files: Vec<String> = marker.found().iter().map(|it| it.display().to_string()).collect();
+    let files: Vec<String> =
+        marker.existing_files().iter().map(|it| it.display().to_string()).collect();
     let why = format!(
         "waits for its cluster: it was a member, and its data directory is empty. Put the \
          directory back, or remove the node (quoring-ctl remove-node) and start it with --join. If \

@@ -18,13 +18,13 @@ const BATCH_BYTES: usize = 1 << 20;
 const BATCHES_MAX: usize = 4;
 
 /// The queue to one applier thread.
-struct Lane<P> {
+struct ApplierQueue<P> {
     sender: SyncSender<Vec<Decided<P>>>,
     batch: Vec<Decided<P>>,
     batch_bytes: usize,
 }
 
-impl<P> Lane<P> {
+impl<P> ApplierQueue<P> {
     fn send(&mut self) -> Result<(), StartError> {
         let batch = std::mem::replace(&mut self.batch, Vec::with_capacity(BATCH_ENTRIES));
         self.batch_bytes = 0;
@@ -44,31 +44,35 @@ pub fn apply_by_threads<P: Deref<Target = [u8]> + Send>(
 ) -> Result<Replayed, StartError> {
     let count = threads_max.clamp(1, shards.count());
     std::thread::scope(|scope| {
-        let (mut lanes, mut threads) = (Vec::new(), Vec::new());
-        for place in 0..count {
+        let (mut queues, mut threads) = (Vec::new(), Vec::new());
+        for worker in 0..count {
             let (sender, receiver) = sync_channel(BATCHES_MAX);
-            let mut own = Shards::new(shards.count(), shards.hasher());
-            let mine = (place..shards.count()).step_by(count);
-            mine.filter_map(|shard| shards.take(shard)).for_each(|shard| own.put(shard));
-            threads.push(spawn_scoped(scope, move || apply_all(own, settings, receiver)));
-            lanes.push(Lane { sender, batch: Vec::new(), batch_bytes: 0 });
+            let mut worker_shards = Shards::new(shards.count(), shards.hasher());
+            let shard_ids = (worker..shards.count()).step_by(count);
+            shard_ids
+                .filter_map(|shard| shards.take(shard))
+                .for_each(|shard| worker_shards.put(shard));
+            threads.push(spawn_scoped(scope, move || apply_all(worker_shards, settings, receiver)));
+            queues.push(ApplierQueue { sender, batch: Vec::new(), batch_bytes: 0 });
         }
         let mut order = 0;
         let decided = decide(&mut |shard, index, payload| {
-            let lane = &mut lanes[usize::from(shard.0) % count];
-            lane.batch_bytes += payload.len();
-            lane.batch.push(Decided { order, shard, index, payload });
+            let queue = &mut queues[usize::from(shard.0) % count];
+            queue.batch_bytes += payload.len();
+            queue.batch.push(Decided { order, shard, index, payload });
             order += 1;
-            let full = lane.batch.len() >= BATCH_ENTRIES || lane.batch_bytes >= BATCH_BYTES;
-            if full { lane.send() } else { Ok(()) }
+            let full = queue.batch.len() >= BATCH_ENTRIES || queue.batch_bytes >= BATCH_BYTES;
+            if full { queue.send() } else { Ok(()) }
         });
-        lanes.iter_mut().try_for_each(Lane::send)?;
-        drop(lanes);
+        queues.iter_mut().try_for_each(ApplierQueue::send)?;
+        drop(queues);
         let mut failed: Vec<Failed> = Vec::new();
         for thread in threads {
             let applier = thread.join().map_err(|_| "a thread applying entries panicked")?;
-            let (mut own, error) = applier.finish();
-            (0..own.count()).filter_map(|shard| own.take(shard)).for_each(|one| shards.put(one));
+            let (mut worker_shards, error) = applier.finish();
+            (0..worker_shards.count())
+                .filter_map(|shard| worker_shards.take(shard))
+                .for_each(|one| shards.put(one));
             failed.extend(error);
         }
         // A failed entry precedes any error of `decide`.
@@ -80,11 +84,11 @@ pub fn apply_by_threads<P: Deref<Target = [u8]> + Send>(
 }
 
 fn apply_all<P: Deref<Target = [u8]>>(
-    own: Shards,
+    worker_shards: Shards,
     settings: &Settings,
     receiver: Receiver<Vec<Decided<P>>>,
 ) -> Applier<'_> {
-    let mut applier = Applier::new(own, settings);
+    let mut applier = Applier::new(worker_shards, settings);
     receiver.into_iter().for_each(|batch| applier.apply(&batch));
     applier
 }

@@ -19,7 +19,7 @@ use base::machine::audit::{AuditQueue, Line};
 const RETRY_PERIOD: Duration = Duration::from_secs(5);
 
 /// Shutdown timeout, in case the disk hangs.
-const STOP_MAX: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Dropping this writes the final line and waits for the thread.
 pub struct AuditLog {
@@ -37,7 +37,7 @@ impl AuditLog {
             path: path.into(),
             settings: settings.clone(),
             queue: Arc::clone(&queue),
-            told_dropped: 0,
+            logged_drops: 0,
             has_failed: false,
         };
         let (running, ended) = channel();
@@ -55,7 +55,7 @@ impl Drop for AuditLog {
     fn drop(&mut self) {
         self.queue.push(line_now("stop"));
         self.queue.close();
-        let _ = self.ended.recv_timeout(STOP_MAX);
+        let _ = self.ended.recv_timeout(SHUTDOWN_TIMEOUT);
     }
 }
 
@@ -64,7 +64,7 @@ struct Writer {
     path: PathBuf,
     settings: Audit,
     queue: Arc<AuditQueue>,
-    told_dropped: u64,
+    logged_drops: u64,
     has_failed: bool,
 }
 
@@ -75,11 +75,11 @@ impl Writer {
             let mut rest = &lines[..];
             if !rest.is_empty() {
                 let result = self.append(&mut rest);
-                self.note(result);
+                self.log_health_change(result);
             }
             self.queue.written.fetch_add(count_lines(&lines) - count_lines(rest), Relaxed);
             self.queue.dropped.fetch_add(count_lines(rest), Relaxed);
-            self.tell_dropped();
+            self.log_dropped_lines();
             if is_last {
                 // A pipe has nothing to sync.
                 let _ = self.file.sync_data();
@@ -88,20 +88,22 @@ impl Writer {
         }
     }
 
-    fn tell_dropped(&mut self) {
+    fn log_dropped_lines(&mut self) {
         let dropped = self.queue.dropped.load(Relaxed);
-        if dropped > self.told_dropped {
-            let line = line_now("dropped").number("lines", dropped - self.told_dropped).finish();
+        if dropped > self.logged_drops {
+            let line = line_now("dropped").number("lines", dropped - self.logged_drops).finish();
             if self.append(&mut line.as_bytes()).is_ok() {
-                self.told_dropped = dropped;
+                self.logged_drops = dropped;
             }
         }
     }
 
-    fn note(&mut self, result: io::Result<()>) {
+    fn log_health_change(&mut self, result: io::Result<()>) {
         let file = self.path.display();
         match (std::mem::replace(&mut self.has_failed, result.is_err()), result) {
-            (false, Err(error)) => tracing::error!("the audit log {file} drops lines: {error}"),
+            (false, Err(error)) => {
+                tracing::error!("cannot write the audit log {file}; events are dropped: {error}")
+            }
             (true, Ok(())) => tracing::info!("the audit log {file} is writable again"),
             _ => {}
         }
@@ -110,19 +112,20 @@ impl Writer {
     /// Leaves the unwritten lines in `lines`.
     fn append(&mut self, lines: &mut &[u8]) -> io::Result<()> {
         while !lines.is_empty() {
-            let own = self.file.metadata()?;
-            if !own.is_file() {
+            let opened = self.file.metadata()?;
+            if !opened.is_file() {
                 self.file.write_all(lines)?;
                 *lines = &[];
                 break;
             }
             // Reopen the file if it was moved or removed.
-            if !fs::metadata(&self.path).is_ok_and(|named| named.ino() == own.ino()) {
+            if !fs::metadata(&self.path).is_ok_and(|at_path| at_path.ino() == opened.ino()) {
                 self.file = open(&self.path)?;
             }
             let size = self.file.metadata()?.len();
-            let room = self.settings.file_bytes_max.saturating_sub(size).min(lines.len() as u64);
-            let end = match memchr::memrchr(b'\n', &lines[..room as usize]) {
+            let capacity =
+                self.settings.file_bytes_max.saturating_sub(size).min(lines.len() as u64);
+            let end = match memchr::memrchr(b'\n', &lines[..capacity as usize]) {
                 Some(last) => last + 1,
                 None if size == 0 => lines.len(),
                 None => {
@@ -147,7 +150,8 @@ impl Writer {
             PathBuf::from(name)
         };
         self.file.sync_data()?;
-        // Only up to a gap: a rotation that fails and is repeated must not use up the old files.
+        // Rename only up to the first unused number, so that retries of a failing rotation do not
+        // push out the old files.
         let kept = self.settings.files_kept;
         let free = (1..kept).find(|number| !numbered(*number).exists()).unwrap_or(kept);
         for number in (0..free).rev() {
@@ -160,16 +164,16 @@ impl Writer {
 
 fn open(path: &Path) -> io::Result<File> {
     let mut file = OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
-    let found = file.metadata()?;
-    if !found.is_file() {
+    let metadata = file.metadata()?;
+    if !metadata.is_file() {
         return Ok(file);
     }
-    if found.mode() & 0o777 != 0o600 {
+    if metadata.mode() & 0o777 != 0o600 {
         file.set_permissions(Permissions::from_mode(0o600))?;
     }
     // A crash may have cut the last line.
     let mut last = [b'\n'];
-    if let Some(at) = found.len().checked_sub(1) {
+    if let Some(at) = metadata.len().checked_sub(1) {
         File::open(path)?.read_exact_at(&mut last, at)?;
     }
     match last == [b'\n'] {

@@ -96,8 +96,8 @@ pub fn load_checkpoints(
 ) -> Result<Loaded, StartError> {
     let directory = data.join(DIRECTORY);
     let names = list_files(&directory)?;
-    let applied = Versions::OWN;
-    let plan = LoadPlan { identity, settings, hasher: &hasher, names: &names, applied };
+    let supported = Versions::OWN;
+    let plan = LoadPlan { identity, settings, hasher: &hasher, names: &names, applied: supported };
     let progress = Progress::begin("checkpoints", newest_bytes(&names));
     let loaded = load_all(&plan, &Directory { path: &directory, progress: &progress }, |_| {})?;
     let keys = loaded.iter().filter_map(|loaded| loaded.shard.as_deref()).map(key_count);
@@ -107,9 +107,9 @@ pub fn load_checkpoints(
     }
     let mut shards = Shards::new(identity.shards, hasher.clone());
     let (mut files, mut outdated) = (Vec::new(), Vec::new());
-    let bases = Bases::new(identity, applied, loaded.iter().map(|loaded| loaded.base.clone()));
+    let bases = Bases::new(identity, supported, loaded.iter().map(|loaded| loaded.base.clone()));
     for (id, loaded) in loaded.into_iter().enumerate() {
-        let LoadedShard { shard, files: found, decision, .. } = loaded;
+        let LoadedShard { shard, files: shard_files, decision, .. } = loaded;
         for (name, error) in &decision.damaged {
             tracing::error!(
                 "{}/{name}: {error}; an older checkpoint and the log are used instead",
@@ -118,7 +118,7 @@ pub fn load_checkpoints(
         }
         outdated.extend(decision.remove.iter().map(|name| directory.join(name)));
         shards.put(shard.unwrap_or_else(|| Box::new(Shard::new(id as u16, hasher.clone()))));
-        files.push(found);
+        files.push(shard_files);
     }
     outdated.retain(|path| path.exists());
     Ok(Loaded { shards, files, bases, outdated })
@@ -135,24 +135,25 @@ pub fn with_checkpoints<T>(
     read(&Directory { path: &directory, progress: &progress }, &names)
 }
 
-/// More than the kernel's largest unit of cache, which it drops only as a whole.
+/// How far page cache eviction trails the read offset. It exceeds the kernel's largest cache unit,
+/// which is dropped only as a whole.
 const CACHED_BEHIND_BYTES: u64 = 4 << 20;
 
 /// Reads a chunk of a checkpoint file. Blocks.
-pub fn read_piece(order: &PieceOrder) -> Result<Piece, StartError> {
-    let file = FileSource::open(&order.directory.join(DIRECTORY).join(&order.name))?;
+pub fn read_piece(request: &PieceOrder) -> Result<Piece, StartError> {
+    let file = FileSource::open(&request.directory.join(DIRECTORY).join(&request.name))?;
     // Else a transfer would fill the page cache with gigabytes that nobody reads again.
-    if let Some(behind) = order.offset.checked_sub(CACHED_BEHIND_BYTES) {
+    if let Some(behind) = request.offset.checked_sub(CACHED_BEHIND_BYTES) {
         file.0.uncache(behind.saturating_sub(CACHED_BEHIND_BYTES), CACHED_BEHIND_BYTES);
     }
-    Ok(order.read(file, TRANSFER_PIECE_BYTES)?)
+    Ok(request.read(file, TRANSFER_PIECE_BYTES)?)
 }
 
 /// Reads all of a checkpoint. Blocks.
-pub fn verify_checkpoint(order: &VerifyOrder) -> Result<(), StartError> {
-    let reader = FileReader::open(&order.directory.join(DIRECTORY).join(order.file_name()))?;
+pub fn verify_checkpoint(request: &VerifyOrder) -> Result<(), StartError> {
+    let reader = FileReader::open(&request.directory.join(DIRECTORY).join(request.file_name()))?;
     let progress = &Progress::begin("a checkpoint", reader.size_bytes());
-    Ok(order.verify(File { reader, progress }).map_err(|error| error.to_string())?)
+    Ok(request.verify(File { reader, progress }).map_err(|error| error.to_string())?)
 }
 
 /// Validates each shard's checkpoint without keeping its data. Read-only.
@@ -173,8 +174,14 @@ pub fn inspect_checkpoints_but(
     let mut names = list_files(&directory)?;
     names.retain(|(name, _)| !absent.contains(name));
     let (settings, hasher) = (Settings::default(), Hasher64::new([1, 2, 3, 4]));
-    let applied = Versions::OWN;
-    let plan = LoadPlan { identity, settings: &settings, hasher: &hasher, names: &names, applied };
+    let supported = Versions::OWN;
+    let plan = LoadPlan {
+        identity,
+        settings: &settings,
+        hasher: &hasher,
+        names: &names,
+        applied: supported,
+    };
     let progress = Progress::begin("checkpoints", newest_bytes(&names));
     let directory = Directory { path: &directory, progress: &progress };
     load_all(&plan, &directory, |loaded| loaded.shard = None)
@@ -196,11 +203,11 @@ fn newest_bytes(names: &[(String, u64)]) -> u64 {
     newest.values().map(|(_, bytes)| bytes).sum()
 }
 
-/// `look` sees each shard as soon as it is loaded.
+/// `on_loaded` sees each shard as soon as it is loaded.
 fn load_all(
     plan: &LoadPlan<'_>,
     directory: &Directory<'_>,
-    look: impl Fn(&mut LoadedShard) + Sync,
+    on_loaded: impl Fn(&mut LoadedShard) + Sync,
 ) -> Result<Vec<LoadedShard>, StartError> {
     let shards = plan.identity.shards;
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
@@ -212,9 +219,9 @@ fn load_all(
             if shard >= shards {
                 return Ok(loaded);
             }
-            let mut one = plan.load(directory, ShardId(shard as u16))?;
-            look(&mut one);
-            loaded.push((shard, one));
+            let mut loaded_shard = plan.load(directory, ShardId(shard as u16))?;
+            on_loaded(&mut loaded_shard);
+            loaded.push((shard, loaded_shard));
         }
     };
     let mut all = Vec::new();

@@ -6,13 +6,13 @@ use engine::keyspace::Shard;
 use engine::settings::Settings;
 use replication::checkpoint::catalogue::{check_identity, is_temporary, parse_name};
 use replication::checkpoint::{
-    CheckpointIdentity, CheckpointReader, CheckpointSource, Decision, FileError, Found, OfGroup,
-    decide,
+    CheckpointIdentity, CheckpointReader, CheckpointSource, Decision, FileError, Found,
+    GroupMetadata, decide,
 };
-use replication::fault::{Fault, is_planted};
-use replication::group::Base;
+use replication::fault::{Fault, is_injected};
+use replication::group::SnapshotMeta;
 use replication::ids::{Index, ShardId, Term};
-use replication::version::{NotApplied, Versions};
+use replication::version::{UnsupportedVersion, Versions};
 
 use super::catalogue::Files;
 use super::error::StartError;
@@ -29,7 +29,7 @@ pub struct LoadedShard {
     /// `None` without a checkpoint: the shard starts empty.
     pub shard: Option<Box<Shard>>,
     /// The log position of the checkpoint.
-    pub base: Base,
+    pub base: SnapshotMeta,
     /// The shard's checkpoint files.
     pub files: Files,
     pub decision: Decision,
@@ -53,48 +53,48 @@ impl LoadPlan<'_> {
         directory: &D,
         id: ShardId,
     ) -> Result<LoadedShard, StartError> {
-        let of_shard = |name: &str| parse_name(name).filter(|(shard, _)| *shard == id);
+        let parse_for_shard = |name: &str| parse_name(name).filter(|(shard, _)| *shard == id);
         let mut candidates: Vec<_> = self
             .names
             .iter()
-            .filter_map(|(name, bytes)| Some((of_shard(name)?.1, name, *bytes)))
+            .filter_map(|(name, bytes)| Some((parse_for_shard(name)?.1, name, *bytes)))
             .collect();
         candidates.sort_unstable_by_key(|(index, ..)| std::cmp::Reverse(*index));
-        let (mut loaded, mut found, mut there) = (None, Vec::new(), Vec::new());
+        let (mut loaded, mut checked, mut valid_files) = (None, Vec::new(), Vec::new());
         for (index, name, bytes) in candidates {
-            let verdict = match &loaded {
+            let result = match &loaded {
                 None => self.load_file(directory, name, id).map(|(shard, base)| {
                     loaded = Some((shard, base));
                 }),
                 Some(_) => self.open(directory, name).map(drop),
             };
-            if verdict.is_ok() {
-                there.push((index, bytes));
+            if result.is_ok() {
+                valid_files.push((index, bytes));
             }
-            if is_planted(Fault::NoFallback)
-                && let Err(error) = &verdict
+            if is_injected(Fault::NoFallback)
+                && let Err(error) = &result
             {
                 return Err(format!("{name}: {error}").into());
             }
-            found.push(Found { name: name.clone(), verdict });
+            checked.push(Found { name: name.clone(), verdict: result });
         }
         let temporary = self.names.iter().filter(|(name, _)| is_temporary(name));
-        found.extend(temporary.map(|(name, _)| Found { name: name.clone(), verdict: Ok(()) }));
+        checked.extend(temporary.map(|(name, _)| Found { name: name.clone(), verdict: Ok(()) }));
         // Log replay later checks for missing entries after the checkpoint.
-        let decision = decide(id, &found, Index(1))?;
-        there.retain(|(index, _)| {
+        let decision = decide(id, &checked, Index(1))?;
+        valid_files.retain(|(index, _)| {
             let name = replication::checkpoint::catalogue::file_name(id, *index);
             !decision.remove.contains(&name)
         });
         let (shard, base) = loaded.unzip();
-        let base = base.unwrap_or_else(|| self.first_base());
-        Ok(LoadedShard { shard, base, files: Files::found(there), decision })
+        let base = base.unwrap_or_else(|| self.initial_base());
+        Ok(LoadedShard { shard, base, files: Files::found(valid_files), decision })
     }
 
     /// The initial state of a shard without a checkpoint.
-    fn first_base(&self) -> Base {
+    fn initial_base(&self) -> SnapshotMeta {
         let members = self.identity.cluster(None).map(|cluster| cluster.members());
-        Base { members: members.unwrap_or_default(), ..Base::default() }
+        SnapshotMeta { members: members.unwrap_or_default(), ..SnapshotMeta::default() }
     }
 
     fn open<D: CheckpointDirectory>(
@@ -105,12 +105,12 @@ impl LoadPlan<'_> {
         let read = |message| FileError::Read { offset: 0, message };
         let reader =
             CheckpointReader::open(directory.open(name).map_err(read)?, &self.identity.keyring)?;
-        let found = &reader.summary().identity;
+        let file_identity = &reader.summary().identity;
         // A cluster node may have received a peer's checkpoint.
-        let node = if self.identity.is_grouped() { found.node } else { self.identity.node };
-        check_identity(name, found, self.identity.cluster, node)?;
+        let node = if self.identity.is_grouped() { file_identity.node } else { self.identity.node };
+        check_identity(name, file_identity, self.identity.cluster, node)?;
         let version = reader.summary().group.members.roster.version;
-        NotApplied::check(self.applied, version).map_err(FileError::Version)?;
+        UnsupportedVersion::check(self.applied, version).map_err(FileError::Version)?;
         Ok(reader)
     }
 
@@ -119,7 +119,7 @@ impl LoadPlan<'_> {
         directory: &D,
         name: &str,
         id: ShardId,
-    ) -> Result<(Box<Shard>, Base), FileError> {
+    ) -> Result<(Box<Shard>, SnapshotMeta), FileError> {
         let mut reader = self.open(directory, name)?;
         let summary = reader.summary().clone();
         let contents = Contents::decode(&summary.contents)
@@ -136,12 +136,12 @@ impl LoadPlan<'_> {
         let CheckpointIdentity { index: Index(index), term: Term(term), .. } = summary.identity;
         let shard = loader.finish(index);
         let shard = shard.map_err(|error| reader.contents_error(error.to_string()))?;
-        let OfGroup { mut members, ended } = summary.group;
+        let GroupMetadata { mut members, ended } = summary.group;
         if members.voters.is_empty() {
             // Written by a standalone server, which may since have become a cluster.
-            members = self.first_base().members;
+            members = self.initial_base().members;
         }
-        Ok((shard, Base { index, term, members, ended }))
+        Ok((shard, SnapshotMeta { index, term, members, ended }))
     }
 }
 

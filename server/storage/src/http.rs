@@ -20,16 +20,16 @@ use ureq::unversioned::transport::{ConnectProxyConnector, Connector, TcpConnecto
 use ureq::{Agent, Error};
 
 /// Timeout for DNS resolution, and again for connecting.
-const CONNECT_MAX: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Idle timeout in either direction.
-const SILENCE_MAX: Duration = Duration::from_secs(20);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Request timeout: 16 MiB at 10 kB/s, or an entry of 1 GiB at 600 kB/s.
-const REQUEST_MAX: Duration = Duration::from_secs(1800);
+const STORE_REQUEST_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// Request timeout for credential sources, key services and issuers.
-const QUESTION_MAX: Duration = Duration::from_secs(10);
+const SERVICE_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// S3 takes no larger object in one request.
 const OBJECT_BYTES_MAX: u64 = 5 << 30;
@@ -41,7 +41,7 @@ const DOCUMENT_BYTES_MAX: u64 = 8 << 20;
 const XML_NODES_MAX: u32 = 400_000;
 
 /// A larger body waits for `100 Continue`, or a refusal would show as a broken pipe.
-const UNASKED_BYTES_MAX: usize = 64 << 10;
+const EXPECT_CONTINUE_BYTES: usize = 64 << 10;
 
 const RETRY_PAUSES_MS: [u64; 3] = [50, 200, 800];
 
@@ -49,7 +49,7 @@ const RETRY_PAUSES_MS: [u64; 3] = [50, 200, 800];
 const LATE_PAUSE_MS: u64 = 1000;
 
 /// How long requests to a throttling key service or credential source are retried.
-const THROTTLED_MAX: Duration = Duration::from_secs(20);
+const THROTTLE_RETRY_WINDOW: Duration = Duration::from_secs(20);
 
 #[derive(Clone)]
 pub struct Url {
@@ -66,7 +66,7 @@ impl Url {
     pub fn parse(what: &str, text: &str) -> Result<Url> {
         let parse = || {
             let uri: Uri = text.trim().parse().ok()?;
-            let (is_secure, usual_port) = match uri.scheme_str()? {
+            let (is_secure, default_port) = match uri.scheme_str()? {
                 "https" => (true, ":443"),
                 "http" => (false, ":80"),
                 _ => return None,
@@ -78,7 +78,7 @@ impl Url {
             let address = if name == "localhost" { "::1" } else { name.trim_matches(['[', ']']) };
             Some(Url {
                 is_secure,
-                host: host.trim_end_matches(usual_port).to_ascii_lowercase(),
+                host: host.trim_end_matches(default_port).to_ascii_lowercase(),
                 address: address.parse().ok(),
                 path: uri.path().into(),
                 query: uri.query().unwrap_or_default().into(),
@@ -166,13 +166,14 @@ impl Reply {
         self.status == 429 || marks.iter().any(|mark| code.contains(mark))
     }
 
+    /// Classifies an error reply as transient or permanent, and appends `remedy` to its text.
     pub fn refusal(&self, remedy: &str) -> Failure {
         let (status, code) = (self.status, self.code());
         let name = if code.is_empty() { "an unexpected reply" } else { &code };
         let colon = if remedy.is_empty() { "" } else { ": " };
         let text = format!("{name} (HTTP {status}){colon}{remedy}");
         // 409: two conditional writes conflicted, and both may have failed.
-        let passes = matches!(status, 408 | 409 | 429 | 500 | 502..=504)
+        let is_transient = matches!(status, 408 | 409 | 429 | 500 | 502..=504)
             || self.is_throttled()
             || matches!(
                 name,
@@ -183,7 +184,7 @@ impl Reply {
                     | "ExpiredToken"
                     | "IDPCommunicationError"
             );
-        if passes { Failure::Transient(text) } else { Failure::Lasting(text) }
+        if is_transient { Failure::Transient(text) } else { Failure::Lasting(text) }
     }
 }
 
@@ -243,10 +244,10 @@ impl Client {
                 .user_agent(concat!("quoring/", env!("CARGO_PKG_VERSION")))
                 .http_status_as_error(false)
                 .max_redirects(0)
-                .timeout_resolve(Some(CONNECT_MAX))
-                .timeout_connect(Some(CONNECT_MAX))
-                .timeout_per_read(Some(SILENCE_MAX))
-                .timeout_per_write(Some(SILENCE_MAX))
+                .timeout_resolve(Some(CONNECT_TIMEOUT))
+                .timeout_connect(Some(CONNECT_TIMEOUT))
+                .timeout_per_read(Some(IDLE_TIMEOUT))
+                .timeout_per_write(Some(IDLE_TIMEOUT))
                 .build()
         };
         let connector = || {
@@ -267,21 +268,25 @@ impl Client {
     /// Sends one request to the store, without retries.
     pub fn send(&self, request: &Request<'_>) -> Attempt<(Reply, HeaderMap)> {
         let is_object = request.method == "GET" && request.url.query.is_empty();
-        let most = if is_object { OBJECT_BYTES_MAX } else { DOCUMENT_BYTES_MAX };
-        self.exchange(request, REQUEST_MAX, most).map_err(|error| explain(error, &request.url))
+        let body_limit = if is_object { OBJECT_BYTES_MAX } else { DOCUMENT_BYTES_MAX };
+        self.exchange(request, STORE_REQUEST_TIMEOUT, body_limit)
+            .map_err(|error| classify_error(error, &request.url))
     }
 
     /// Sends a request with retries, and requires status 200.
     pub fn ask(&self, request: &Request<'_>) -> Result<Reply> {
-        self.ask_until(
+        self.send_with_retries(
             || Ok(request.clone()),
             |reply, _| (reply.status != 200).then(|| reply.refusal("")),
         )
     }
 
     /// Returns a key service's reply, even a rejection. Each attempt builds a new request.
-    pub fn ask_service<'a>(&self, make: impl Fn() -> Result<Request<'a>>) -> Result<Reply> {
-        self.ask_until(make, |reply, Url { host, .. }| {
+    pub fn ask_service<'a>(
+        &self,
+        build_request: impl Fn() -> Result<Request<'a>>,
+    ) -> Result<Reply> {
+        self.send_with_retries(build_request, |reply, Url { host, .. }| {
             // 412 comes from a Vault standby that lags.
             let is_busy = matches!(reply.status, 412 | 500 | 502..=504) || reply.is_throttled();
             let text = format!("{host} is sealed or busy (HTTP {})", reply.status);
@@ -289,18 +294,18 @@ impl Client {
         })
     }
 
-    fn ask_until<'a>(
+    fn send_with_retries<'a>(
         &self,
-        make: impl Fn() -> Result<Request<'a>>,
+        build_request: impl Fn() -> Result<Request<'a>>,
         failure: impl Fn(&Reply, &Url) -> Option<Failure>,
     ) -> Result<Reply> {
         let time_max = Cell::new(Duration::ZERO);
         let exchange = |request: &Request<'_>| {
-            self.exchange(request, QUESTION_MAX, DOCUMENT_BYTES_MAX)
-                .map_err(|error| explain(error, &request.url))
+            self.exchange(request, SERVICE_REQUEST_TIMEOUT, DOCUMENT_BYTES_MAX)
+                .map_err(|error| classify_error(error, &request.url))
         };
         let attempt = || {
-            let mut request = make().map_err(Failure::Lasting)?;
+            let mut request = build_request().map_err(Failure::Lasting)?;
             let (mut reply, headers) = exchange(&request)?;
             if self.follows_redirect
                 && reply.status == 307
@@ -311,7 +316,7 @@ impl Client {
                 (reply, _) = exchange(&request)?;
             }
             if reply.status == 412 || reply.is_throttled() {
-                time_max.set(THROTTLED_MAX);
+                time_max.set(THROTTLE_RETRY_WINDOW);
             }
             failure(&reply, &request.url).map_or(Ok(reply), Err)
         };
@@ -334,7 +339,7 @@ impl Client {
         for (name, value) in request.headers.iter().filter(|(name, _)| **name != "host") {
             head = head.header(*name, value);
         }
-        if request.body.len() > UNASKED_BYTES_MAX {
+        if request.body.len() > EXPECT_CONTINUE_BYTES {
             head = head.header("expect", "100-continue");
         }
         let head = agent.configure_request(head.body(())?).timeout_global(Some(time_max)).build();
@@ -344,8 +349,8 @@ impl Client {
         };
         let (status, headers) = (response.status(), std::mem::take(response.headers_mut()));
         let region = first_word(header(&headers, "x-amz-bucket-region"));
-        let most = if status.is_success() { bytes_max } else { DOCUMENT_BYTES_MAX };
-        let body = response.body_mut().with_config().limit(most).read_to_vec()?;
+        let body_limit = if status.is_success() { bytes_max } else { DOCUMENT_BYTES_MAX };
+        let body = response.body_mut().with_config().limit(body_limit).read_to_vec()?;
         Ok((Reply { status: status.as_u16(), region, body }, headers))
     }
 }
@@ -355,7 +360,7 @@ pub(crate) fn header<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
     headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
-fn explain(error: Error, Url { host, .. }: &Url) -> Failure {
+fn classify_error(error: Error, Url { host, .. }: &Url) -> Failure {
     use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
     if let Some(cause) = https::explain(&error) {
         return Failure::Lasting(format!("{host} {cause}"));

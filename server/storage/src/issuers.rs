@@ -32,23 +32,23 @@ const NO_KEYS: &str = "an issuer has no usable key: RSA from 2,048 bits, P-256, 
 /// Loads the issuers file and watches it. Does not wait for any issuer.
 pub fn start(path: &Path) -> Result<Arc<Keyring>, String> {
     let (path, keyring) = (path.to_owned(), Arc::new(Keyring::default()));
-    let mut known = read_file(&path);
-    load(&path, &known.clone()?, &keyring)?;
+    let mut last_seen = read_file(&path);
+    load(&path, &last_seen.clone()?, &keyring)?;
     let shared = Arc::clone(&keyring);
     spawn(move || {
         while Arc::strong_count(&shared) > 1 {
             std::thread::sleep(FILE_PERIOD);
-            let present = read_file(&path);
-            if present == known {
+            let current = read_file(&path);
+            if current == last_seen {
                 continue;
             }
-            match present.clone().and_then(|bytes| load(&path, &bytes, &shared)) {
+            match current.clone().and_then(|bytes| load(&path, &bytes, &shared)) {
                 Ok(()) => tracing::info!("token issuers reloaded"),
                 Err(why) => {
                     tracing::warn!("cannot reload token issuers; keeping the previous ones: {why}")
                 }
             }
-            known = present;
+            last_seen = current;
         }
     })?;
     Ok(keyring)
@@ -66,7 +66,7 @@ fn load(path: &Path, bytes: &[u8], keyring: &Keyring) -> Result<(), String> {
     for (name, issuer) in jwt {
         let cache = match before.jwt.get(&name) {
             Some(cache) if cache.issuer == issuer => Arc::clone(cache),
-            earlier => follow(&name, issuer, folder, earlier.map(Arc::as_ref))
+            earlier => start_refresher(&name, issuer, folder, earlier.map(Arc::as_ref))
                 .map_err(|why| format!("{file}: [jwt.{name}]: {why}"))?,
         };
         trust.jwt.insert(name, cache);
@@ -76,7 +76,7 @@ fn load(path: &Path, bytes: &[u8], keyring: &Keyring) -> Result<(), String> {
 }
 
 /// Starts an issuer's thread, which exits once it holds the last reference to the cache.
-fn follow(
+fn start_refresher(
     name: &str,
     issuer: Issuer,
     folder: &Path,
@@ -87,9 +87,10 @@ fn follow(
         Source::File(_) => (Arc::new(source.fetch()?), FILE_PERIOD),
         Source::Remote(_) => {
             // Keep the keys across a change of audience or leeway: the issuer may be unreachable.
-            let place =
+            let location =
                 |it: &Issuer| (it.issuer.clone(), it.keys_url.clone(), it.keys_file.clone());
-            let kept = earlier.filter(|it| place(&it.issuer) == place(&issuer)).map(KeyCache::keys);
+            let kept =
+                earlier.filter(|it| location(&it.issuer) == location(&issuer)).map(KeyCache::keys);
             (kept.unwrap_or_default(), Duration::from_secs(issuer.refresh_s.into()))
         }
     };
@@ -104,7 +105,7 @@ fn follow(
             shared.end_fetch(result);
             let has_changed = shared.failure() != failure || shared.keys().ids() != before.ids();
             if std::mem::take(&mut is_first) || has_changed {
-                tell_keys(&name, &shared);
+                log_keys(&name, &shared);
             }
             shared.begin_fetch_after(pause);
         }
@@ -112,14 +113,18 @@ fn follow(
     Ok(cache)
 }
 
-fn tell_keys(issuer: &str, cache: &KeyCache) {
+fn log_keys(issuer: &str, cache: &KeyCache) {
     let keys = cache.keys();
     match (cache.failure(), keys.ids()) {
         (Some(why), kids) => {
-            tracing::warn!(issuer, kept = kids.len(), "cannot fetch the keys of an issuer: {why}");
+            tracing::warn!(
+                issuer,
+                kept = kids.len(),
+                "cannot fetch the signing keys of a token issuer: {why}"
+            );
         }
         (None, kids) if kids.is_empty() => tracing::warn!(issuer, "{NO_KEYS}"),
-        (None, kids) => tracing::info!(issuer, ?kids, "fetched the keys of a token issuer"),
+        (None, kids) => tracing::info!(issuer, ?kids, "fetched the signing keys of a token issuer"),
     }
 }
 
@@ -131,7 +136,7 @@ enum Source {
 struct Remote {
     url: Url,
     /// The expected issuer, if `url` is an OpenID Connect discovery endpoint.
-    discovered: Option<String>,
+    expected_issuer: Option<String>,
     ca_file: Option<String>,
     bearer_file: Option<PathBuf>,
 }
@@ -150,22 +155,22 @@ impl Source {
         };
         let remote = Remote {
             url,
-            discovered: issuer.keys_url.is_none().then(|| issuer.issuer.clone()),
+            expected_issuer: issuer.keys_url.is_none().then(|| issuer.issuer.clone()),
             ca_file: path(&issuer.ca_file).map(|path| path.display().to_string()),
             bearer_file: path(&issuer.bearer_file),
         };
         // Detect wrong file names at startup.
-        remote.client().map_err(in_own_words)?;
+        remote.client().map_err(rename_ca_flag)?;
         remote.bearer()?;
         Ok(Source::Remote(Box::new(remote)))
     }
 
     fn fetch(&self) -> Result<KeySet, String> {
-        let (place, bytes) = match self {
+        let (location, bytes) = match self {
             Source::File(path) => (path.display().to_string(), read_file(path)?),
-            Source::Remote(remote) => remote.fetch().map_err(in_own_words)?,
+            Source::Remote(remote) => remote.fetch().map_err(rename_ca_flag)?,
         };
-        KeySet::parse(&bytes).map_err(|why| format!("{place}: {why}"))
+        KeySet::parse(&bytes).map_err(|why| format!("{location}: {why}"))
     }
 }
 
@@ -174,7 +179,7 @@ impl Remote {
     fn fetch(&self) -> Result<(String, Vec<u8>), String> {
         let client = self.client()?;
         let first = self.get(&client, &self.url)?;
-        let Some(issuer) = &self.discovered else { return Ok((self.url.to_string(), first)) };
+        let Some(issuer) = &self.expected_issuer else { return Ok((self.url.to_string(), first)) };
         let url = keys_url_in(&first, issuer, &self.url)?;
         Ok((url.to_string(), self.get(&client, &url)?))
     }
@@ -186,7 +191,7 @@ impl Remote {
             request = request.with("authorization", &format!("Bearer {bearer}"));
         }
         let reply = client.ask(&request).map_err(|why| format!("{url}: {why}"))?;
-        bounded(reply.body).map_err(|why| format!("{url}: {why}"))
+        check_size(reply.body).map_err(|why| format!("{url}: {why}"))
     }
 
     /// Made for each fetch, since the CA file may be replaced.
@@ -201,20 +206,20 @@ impl Remote {
     }
 }
 
-/// The address of the key set in a discovery document that was fetched from `asked`.
-pub fn keys_url_in(document: &[u8], issuer: &str, asked: &Url) -> Result<Url, String> {
+/// The address of the key set in a discovery document that was fetched from `discovery_url`.
+pub fn keys_url_in(document: &[u8], issuer: &str, discovery_url: &Url) -> Result<Url, String> {
     let document: Value = serde_json::from_slice(document).unwrap_or_default();
     if document["issuer"] != issuer {
         let named = document["issuer"].to_string().replace(|it| !matches!(it, ' '..='~'), "?");
-        return Err(format!("{asked} has the issuer {named:.SHOWN_CHARS_MAX$}"));
+        return Err(format!("{discovery_url} has the issuer {named:.SHOWN_CHARS_MAX$}"));
     }
     let text = document["jwks_uri"].as_str().unwrap_or_default();
     if text.len() > URL_BYTES_MAX {
-        return Err(format!("{asked} names a jwks_uri of more than {URL_BYTES_MAX} bytes"));
+        return Err(format!("{discovery_url} names a jwks_uri of more than {URL_BYTES_MAX} bytes"));
     }
     match secure_url("jwks_uri", text)? {
-        url if asked.is_secure && !url.is_secure => {
-            Err(format!("{asked} names a jwks_uri without https"))
+        url if discovery_url.is_secure && !url.is_secure => {
+            Err(format!("{discovery_url} names a jwks_uri without https"))
         }
         url => Ok(url),
     }
@@ -230,18 +235,18 @@ fn secure_url(what: &str, text: &str) -> Result<Url, String> {
 }
 
 /// Replaces the archive's CA flag in an HTTP client error.
-fn in_own_words(error: String) -> String {
+fn rename_ca_flag(error: String) -> String {
     error.replace("--archive-ca-file", "ca-file")
 }
 
 fn read_file(path: &Path) -> Result<Vec<u8>, String> {
-    let (mut bytes, most) = (Vec::new(), ISSUER_DOCUMENT_BYTES_MAX as u64 + 1);
-    let read = File::open(path).and_then(|file| file.take(most).read_to_end(&mut bytes));
-    let read = read.map_err(|error| error.to_string()).and_then(|_| bounded(bytes));
+    let (mut bytes, limit) = (Vec::new(), ISSUER_DOCUMENT_BYTES_MAX as u64 + 1);
+    let read = File::open(path).and_then(|file| file.take(limit).read_to_end(&mut bytes));
+    let read = read.map_err(|error| error.to_string()).and_then(|_| check_size(bytes));
     read.map_err(|why| format!("cannot read {}: {why}", path.display()))
 }
 
-fn bounded(bytes: Vec<u8>) -> Result<Vec<u8>, String> {
+fn check_size(bytes: Vec<u8>) -> Result<Vec<u8>, String> {
     match bytes.len() <= ISSUER_DOCUMENT_BYTES_MAX {
         true => Ok(bytes),
         false => Err(format!("it has more than {ISSUER_DOCUMENT_BYTES_MAX} bytes")),

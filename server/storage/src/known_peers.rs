@@ -1,5 +1,8 @@
 //! The known peers, stored in `node.toml` and shared by all cores. The first core to reach a new
 //! peer records it durably before exchanging messages.
+//!
+//! Each peer's directory id and latest start are kept, to detect a replaced or stale data
+//! directory.
 
 use std::io;
 use std::path::PathBuf;
@@ -10,12 +13,12 @@ use base::machine::known_peers::{Announced, KeysChange, KnownPeer, KnownPeers};
 use base::machine::split::SplitPlan;
 use replication::link::hello::DirectoryId;
 use replication::link::proof::Keys;
-use replication::link::start::{KnownStart, Start};
+use replication::link::start::{KnownStart, StartId};
 
 use super::identity::{Identity, random};
 use super::marker::Marker;
 
-pub struct Noted {
+pub struct PersistedPeers {
     directory: PathBuf,
     identity: Mutex<Identity>,
     announced: Announced,
@@ -25,10 +28,10 @@ pub struct Noted {
     pub marker: Option<Marker>,
 }
 
-impl Noted {
+impl PersistedPeers {
     /// `identity` must match the directory's `node.toml`.
-    pub fn new(directory: PathBuf, identity: Identity) -> Noted {
-        Noted {
+    pub fn new(directory: PathBuf, identity: Identity) -> PersistedPeers {
+        PersistedPeers {
             directory,
             identity: Mutex::new(identity),
             announced: Announced::default(),
@@ -42,26 +45,26 @@ impl Noted {
     }
 }
 
-impl Noted {
+impl PersistedPeers {
     /// Updates the identity durably, or not at all.
-    fn note(&self, change: impl FnOnce(&mut Identity)) -> io::Result<()> {
+    fn update_identity(&self, change: impl FnOnce(&mut Identity)) -> io::Result<()> {
         let mut identity = self.identity();
         let mut changed = identity.clone();
         change(&mut changed);
         changed.create(&self.directory)?;
         let is_due = |it: &&Marker| it.is_needed(&changed) && !it.is_needed(&identity);
-        self.marker.iter().filter(is_due).for_each(Marker::leave);
+        self.marker.iter().filter(is_due).for_each(Marker::write_outside);
         *identity = changed;
         Ok(())
     }
 }
 
-impl KnownPeers for Noted {
+impl KnownPeers for PersistedPeers {
     fn own(&self) -> DirectoryId {
         self.identity().directory
     }
 
-    fn start(&self) -> Start {
+    fn start(&self) -> StartId {
         self.identity().origin.start
     }
 
@@ -73,19 +76,22 @@ impl KnownPeers for Noted {
         self.identity().met.get(&node).copied()
     }
 
-    fn known_start(&self, node: u64) -> Start {
+    fn known_start(&self, node: u64) -> StartId {
         self.identity().origin.met.get(&node).copied().unwrap_or_default()
     }
 
-    fn meet(&self, node: u64, directory: DirectoryId, start: Start) -> io::Result<DirectoryId> {
-        let known = self.known(node);
-        let known_peer =
-            KnownPeer { directory: known.unwrap_or(directory), start: self.known_start(node) };
-        if known.is_none() || known_peer.lacks(directory, start) {
-            self.note(|identity| {
-                let known = *identity.met.entry(node).or_insert(directory);
+    fn meet(&self, node: u64, directory: DirectoryId, start: StartId) -> io::Result<DirectoryId> {
+        let known_directory = self.known(node);
+        let known_peer = KnownPeer {
+            directory: known_directory.unwrap_or(directory),
+            start: self.known_start(node),
+        };
+        if known_directory.is_none() || known_peer.lacks(directory, start) {
+            self.update_identity(|identity| {
+                let known_directory = *identity.met.entry(node).or_insert(directory);
                 let last = identity.origin.met.entry(node).or_default();
-                if (KnownPeer { directory: known, start: *last }).lacks(directory, start) {
+                if (KnownPeer { directory: known_directory, start: *last }).lacks(directory, start)
+                {
                     *last = start;
                 }
             })?;
@@ -98,7 +104,7 @@ impl KnownPeers for Noted {
     }
 
     fn note_outdated(&self) -> io::Result<()> {
-        self.note(|identity| identity.origin.outdated = true)
+        self.update_identity(|identity| identity.origin.outdated = true)
     }
 
     fn is_outdated(&self) -> bool {
@@ -106,19 +112,19 @@ impl KnownPeers for Noted {
     }
 
     fn found_cluster(&self, founding: &Founding) -> Result<(), FoundingError> {
-        let chance = random().map_err(|why| FoundingError::Unchanged(io::Error::other(why)))?;
-        let noted = self.note(|identity| {
+        let nonce = random().map_err(|why| FoundingError::Unchanged(io::Error::other(why)))?;
+        let updated = self.update_identity(|identity| {
             identity.grown = true;
             identity.keys = Some(founding.key.into());
             identity.founded = founding.version;
             identity.voters = vec![identity.node];
             identity.addresses = [(identity.node, founding.address)].into();
             identity.election_timeout_ms = founding.election_timeout_ms;
-            identity.origin.start = Start { count: 1, chance: chance as u32 };
+            identity.origin.start = StartId { count: 1, chance: nonce as u32 };
             identity.origin.starts.begin(identity.origin.start);
         });
-        noted.map_err(|error| match Identity::load(&self.directory) {
-            Ok(found) if !found.grown => FoundingError::Unchanged(error),
+        updated.map_err(|error| match Identity::load(&self.directory) {
+            Ok(on_disk) if !on_disk.grown => FoundingError::Unchanged(error),
             _ => FoundingError::InDoubt(error),
         })
     }
@@ -136,13 +142,13 @@ impl KnownPeers for Noted {
             );
             checked.map_err(io::Error::other)?;
         }
-        self.note(|identity| identity.split = plan)
+        self.update_identity(|identity| identity.split = plan)
     }
 
-    fn change_keys(&self, own: Keys, change: KeysChange<'_>) -> Result<Keys, String> {
+    fn change_keys(&self, current_keys: Keys, change: KeysChange<'_>) -> Result<Keys, String> {
         // Each core calls this independently.
         let mut identity = self.identity();
-        let keys = change(identity.keys.unwrap_or(own))?;
+        let keys = change(identity.keys.unwrap_or(current_keys))?;
         if identity.keys != Some(keys) {
             let changed = Identity { keys: Some(keys), ..identity.clone() };
             changed
@@ -157,37 +163,42 @@ impl KnownPeers for Noted {
     }
 
     fn end_token_before(&self) -> io::Result<()> {
-        let Some(own) = self.identity().keys else { return Ok(()) };
-        self.change_keys(own, &|keys| Ok(keys.newest.into())).map(drop).map_err(io::Error::other)
+        let Some(current_keys) = self.identity().keys else { return Ok(()) };
+        self.change_keys(current_keys, &|keys| Ok(keys.newest.into()))
+            .map(drop)
+            .map_err(io::Error::other)
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::PersistedPeers as Noted;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn who_was_met_first_is_known_after_a_start() {
+    fn first_peer_directory_survives_restart() {
         let folder = tempfile::tempdir().unwrap();
         let made = Identity::load_or_create(folder.path(), 1, None).unwrap();
         Identity { voters: vec![1, 2], ..made }.create(folder.path()).unwrap();
         let load = || Identity::load(folder.path()).unwrap();
         let (first, second) = (DirectoryId([1; 16]), DirectoryId([2; 16]));
-        let noted = Noted::new(folder.path().into(), load());
-        let start = |count| Start { count, chance: 7 };
-        assert_eq!(noted.meet(2, first, start(3)).unwrap(), first);
-        assert_eq!(noted.meet(2, second, start(9)).unwrap(), first);
-        assert_eq!(noted.meet(2, first, start(4)).unwrap(), first);
-        assert_eq!(noted.meet(2, first, start(2)).unwrap(), first);
-        let again = Noted::new(folder.path().into(), load());
+        let updated = PersistedPeers::new(folder.path().into(), load());
+        let start = |count| StartId { count, chance: 7 };
+        assert_eq!(updated.meet(2, first, start(3)).unwrap(), first);
+        assert_eq!(updated.meet(2, second, start(9)).unwrap(), first);
+        assert_eq!(updated.meet(2, first, start(4)).unwrap(), first);
+        assert_eq!(updated.meet(2, first, start(2)).unwrap(), first);
+        let again = PersistedPeers::new(folder.path().into(), load());
         assert_eq!((again.known(2), again.known(3)), (Some(first), None));
-        assert_eq!(again.own(), noted.own());
-        assert_eq!((again.known_start(2), again.known_start(3)), (start(4), Start::UNSAID));
+        assert_eq!(again.own(), updated.own());
+        assert_eq!((again.known_start(2), again.known_start(3)), (start(4), StartId::UNSAID));
         let elsewhere = tempfile::tempdir().unwrap();
         let other = Identity::load_or_create(elsewhere.path(), 1, None).unwrap();
         assert_ne!(other.directory, again.own());
         // A peer that cannot be persisted stays unknown.
-        let gone = Noted::new(folder.path().join("none"), load());
+        let gone = PersistedPeers::new(folder.path().join("none"), load());
         assert!(gone.meet(3, first, start(1)).is_err() && gone.known(3).is_none());
     }
 }

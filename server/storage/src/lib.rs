@@ -6,14 +6,13 @@
 //! - [`recovery`]: loads [`checkpoints`] from [`checkpoint_files`], then log [`segments`] through
 //!   [`readers`], [`replay`] and [`appliers`]. [`newest`]: detects missing files.
 //! - [`rebuild`], [`rebuild_files`]: reload one shard while the server runs.
-//! - [`repair`], [`alone`]: offline changes by `quoring-ctl`. [`progress`]: log lines. [`error`].
+//! - [`repair`], [`offline`]: offline changes by `quoring-ctl`. [`progress`]: log lines. [`error`].
 //! - [`split`]: increases the shard count at startup.
 //! - [`archive`]: archive stores. [`http`]: the client for S3, key services and issuers.
 //! - [`issuers`]: token issuers' keys. [`audit_log`]: the audit log writer.
 
 #![deny(clippy::print_stderr, clippy::print_stdout)] // These panic if the stream is closed.
 
-pub mod alone;
 pub mod appliers;
 pub mod archive;
 pub mod audit_log;
@@ -26,6 +25,7 @@ pub mod known_peers;
 pub mod marker;
 pub mod new_directory;
 pub mod newest;
+pub mod offline;
 pub mod progress;
 pub mod readers;
 pub mod rebuild;
@@ -39,4 +39,4 @@ pub mod split;
 pub use base::directory::{catalogue, error, identity, orders, origin};
 
 #[doc(hidden)] // Names of version 0.2.
-pub use self::known_peers as acquaintances;
+pub use self::{known_peers as acquaintances, offline as alone};

@@ -1,9 +1,11 @@
 //! Marker files that outlive a data directory and record its cluster membership (`docs/adr/0012`).
+//!
+//! They keep a member that has lost its directory from bootstrapping a second, empty cluster.
 
 use std::path::{Path, PathBuf};
 
 use base::config::Config;
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 
 use super::identity::Identity;
 use super::origin::write_whole;
@@ -11,19 +13,19 @@ use super::origin::write_whole;
 /// Marks an empty directory whose node a cluster has tried to contact.
 const INNER_FILE: &str = "lost.cluster";
 
-/// Whether a node that does not join would, with an empty directory, found a cluster without
-/// asking all members. `named` are the nodes of its `--nodes`, and `met` those that it knows.
-pub fn needs_marker(named: &[u64], mut met: impl Iterator<Item = u64>) -> bool {
-    (named.is_empty() || met.any(|node| !named.contains(&node)))
-        && !is_planted(Fault::MembershipUnmarked)
+/// Whether a node that does not join would, with an empty directory, create a cluster without
+/// asking all members. `configured` are the nodes of its `--nodes`.
+pub fn needs_marker(configured: &[u64], mut known_nodes: impl Iterator<Item = u64>) -> bool {
+    (configured.is_empty() || known_nodes.any(|node| !configured.contains(&node)))
+        && !is_injected(Fault::MembershipUnmarked)
 }
 
 #[derive(Clone)]
 pub struct Marker {
     directory: PathBuf,
     /// Beside the directory, and beside the configuration file. Either may be read-only.
-    outside: Vec<PathBuf>,
-    named: Vec<u64>,
+    outside_paths: Vec<PathBuf>,
+    configured_nodes: Vec<u64>,
 }
 
 impl Marker {
@@ -32,30 +34,35 @@ impl Marker {
         let absolute = |path: &Path| std::path::absolute(path).ok();
         let directory: PathBuf = absolute(&config.dir)?.components().collect();
         // Several servers may share a configuration file.
-        let own = crc32c::crc32c(directory.as_os_str().as_encoded_bytes());
+        let directory_hash = crc32c::crc32c(directory.as_os_str().as_encoded_bytes());
         let file = config.file.as_deref().and_then(absolute);
-        let beside_file = file.map(|file| format!("{}.{own:08x}.cluster", file.display()));
+        let beside_file =
+            file.map(|file| format!("{}.{directory_hash:08x}.cluster", file.display()));
         let outside = [format!("{}.cluster", directory.display())].into_iter().chain(beside_file);
         let outside = outside.map(PathBuf::from).collect();
-        let named = config.cluster.iter().flat_map(|it| &it.founders).map(|it| it.0).collect();
-        config.join.is_none().then_some(Marker { directory, outside, named })
+        let configured = config.cluster.iter().flat_map(|it| &it.founders).map(|it| it.0).collect();
+        config.join.is_none().then_some(Marker {
+            directory,
+            outside_paths: outside,
+            configured_nodes: configured,
+        })
     }
 
     /// The files that exist.
-    pub fn found(&self) -> Vec<PathBuf> {
-        let all = self.outside.iter().cloned().chain([self.directory.join(INNER_FILE)]);
+    pub fn existing_files(&self) -> Vec<PathBuf> {
+        let all = self.outside_paths.iter().cloned().chain([self.directory.join(INNER_FILE)]);
         all.filter(|path| path.is_file()).collect()
     }
 
     pub fn is_needed(&self, identity: &Identity) -> bool {
-        identity.is_member() && needs_marker(&self.named, identity.met.keys().copied())
+        identity.is_member() && needs_marker(&self.configured_nodes, identity.met.keys().copied())
     }
 
     /// Writes the files outside the directory, where that is possible.
-    pub fn leave(&self) {
+    pub fn write_outside(&self) {
         let failures: Vec<String> =
-            self.outside.iter().flat_map(|it| self.write(it).err()).collect();
-        if failures.len() == self.outside.len() {
+            self.outside_paths.iter().flat_map(|it| self.write(it).err()).collect();
+        if failures.len() == self.outside_paths.len() {
             tracing::warn!(
                 "{}. If this node loses its data directory, it may start a second, empty database. \
                  To rule that out, give it cluster-token, and join with the other nodes' addresses",
@@ -65,13 +72,13 @@ impl Marker {
     }
 
     /// Makes later startups on this empty directory wait too, even if the cluster cannot connect.
-    pub fn leave_inside(&self) -> Result<(), String> {
+    pub fn write_inside(&self) -> Result<(), String> {
         self.write(&self.directory.join(INNER_FILE))
     }
 
     fn write(&self, path: &Path) -> Result<(), String> {
-        let place = path.parent().zip(path.file_name()).filter(|_| !path.is_file());
-        let Some((folder, name)) = place else { return Ok(()) };
+        let target = path.parent().zip(path.file_name()).filter(|_| !path.is_file());
+        let Some((folder, name)) = target else { return Ok(()) };
         let text = format!(
             "{} belongs to a node of a Quoring cluster.\n\
              While this file exists, no new database is started there.\n",

@@ -4,6 +4,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use base::config::encryption::Encryption;
@@ -18,7 +19,7 @@ use runtime::disk::DataLock;
 
 use super::checkpoint_files::DIRECTORY;
 use super::error::StartError;
-use super::identity::{Identity, new_directory, random};
+use super::identity::{Identity, new_directory_id, random};
 use super::segments::create_first_segment;
 
 /// One line naming the data's source, which the next archive records.
@@ -102,12 +103,12 @@ impl NewDirectory {
             blocks.seal();
             while let Some(block) = blocks.take() {
                 writer.add_block(&block);
-                self.carry_out(&mut writer, &mut file)?;
+                self.run_file_operations(&mut writer, &mut file)?;
             }
         }
         writer.end_blocks();
         writer.on_released();
-        self.carry_out(&mut writer, &mut file)
+        self.run_file_operations(&mut writer, &mut file)
     }
 
     pub fn finish(self, shards: usize, parent: &str) -> Result<(), StartError> {
@@ -117,18 +118,30 @@ impl NewDirectory {
             LogIdentity { cluster, node: 1, core: 0 },
             SEGMENT_BYTES_LEAST,
         )?;
-        fs::write(self.path.join(PARENT_FILE), format!("{parent}\n"))?;
-        Identity { cluster, node: 1, shards, directory: new_directory()?, ..Identity::default() }
-            .create(&self.path)?;
+        let mut parent_file = create_file(&self.path.join(PARENT_FILE))?;
+        writeln!(parent_file, "{parent}")?;
+        parent_file.sync_all()?;
+        Identity {
+            cluster,
+            node: 1,
+            shards,
+            directory: new_directory_id()?,
+            ..Identity::default()
+        }
+        .create(&self.path)?;
         Ok(fs::remove_dir_all(self.scratch())?)
     }
 
-    fn carry_out(&self, writer: &mut CheckpointWriter, file: &mut Option<File>) -> io::Result<()> {
+    fn run_file_operations(
+        &self,
+        writer: &mut CheckpointWriter,
+        file: &mut Option<File>,
+    ) -> io::Result<()> {
         let folder = self.path.join(DIRECTORY);
         while let Some(operation) = writer.poll_operation() {
             match (operation, &mut *file) {
                 (FileOperation::Create { name }, _) => {
-                    *file = Some(File::create(folder.join(name))?)
+                    *file = Some(create_file(&folder.join(name))?)
                 }
                 (FileOperation::Write { buffer, .. }, Some(file)) => {
                     file.write_all(buffer.bytes())?
@@ -144,4 +157,9 @@ impl NewDirectory {
         }
         Ok(())
     }
+}
+
+/// Creates a file with the permissions that the server gives its own.
+fn create_file(path: &Path) -> io::Result<File> {
+    File::options().write(true).create(true).truncate(true).mode(0o640).open(path)
 }

@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use replication::checkpoint::catalogue::file_name as file_name_of;
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use replication::ids::{Incarnation, Index, Lsn, ShardId};
 use replication::log::Tail;
 use replication::log::segment::file_name;
@@ -18,6 +18,7 @@ use super::identity::Identity;
 /// The markers of each core's newest log segment, as of one startup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Newest {
+    /// The number of the startup that wrote the markers.
     pub incarnation: u64,
     /// Core and segment.
     pub segments: Vec<(u16, u64)>,
@@ -32,9 +33,10 @@ pub struct Newest {
 
 impl Newest {
     pub fn load(directory: &Path) -> Result<Newest, StartError> {
-        let found = NewestFiles::load(directory);
-        let found = found.map_err(|error| cannot("read", directory, &error))?.unwrap_or_default();
-        let NewestFiles { incarnation, segments, ends, reached, mixed, .. } = found;
+        let markers = NewestFiles::load(directory);
+        let markers =
+            markers.map_err(|error| marker_error("read", directory, &error))?.unwrap_or_default();
+        let NewestFiles { incarnation, segments, ends, reached, mixed, .. } = markers;
         let end = |(shard, index)| (ShardId(shard), Index(index));
         let ends = ends.map(|ends| ends.into_iter().map(end).collect());
         let reached = reached.into_iter().map(|(core, record)| (core, Lsn(record))).collect();
@@ -62,8 +64,8 @@ impl Newest {
 
     /// Describes a missing segment, if any. `newest` gives each core's last fully created segment.
     pub fn missing(&self, newest: impl Fn(u16) -> u64) -> Option<String> {
-        let gone = |(core, segment): &&(u16, u64)| newest(*core) < *segment;
-        let (core, segment) = self.segments.iter().find(gone)?;
+        let is_missing = |(core, segment): &&(u16, u64)| newest(*core) < *segment;
+        let (core, segment) = self.segments.iter().find(is_missing)?;
         let file = file_name(*segment);
         Some(format!(
             "core-{core}/{file} is missing, or empty, and the log of core {core} had \
@@ -76,11 +78,11 @@ impl Newest {
 
     /// Checks recovered logs for missing segments and records.
     pub fn check(&self, tails: &[Tail]) -> Result<(), String> {
-        if is_planted(Fault::SegmentsUnmissed) {
+        if is_injected(Fault::SegmentsUnmissed) {
             return Ok(());
         }
         if !self.lost(tails).is_empty() {
-            return self.missing(|core| newest_of(tails, core)).map_or(Ok(()), Err);
+            return self.missing(|core| newest_segment(tails, core)).map_or(Ok(()), Err);
         }
         let Some((core, record)) = self.shortened(tails).first().copied() else { return Ok(()) };
         let tail = &tails[usize::from(core)];
@@ -103,7 +105,7 @@ impl Newest {
         let is_short = |(core, record): &&(u16, Lsn)| {
             tails.get(usize::from(*core)).is_some_and(|tail| tail.last_lsn < *record)
         };
-        match latest > self.incarnation || is_planted(Fault::ReachForgotten) {
+        match latest > self.incarnation || is_injected(Fault::ReachForgotten) {
             true => Vec::new(),
             false => self.reached.iter().filter(is_short).copied().collect(),
         }
@@ -115,7 +117,8 @@ impl Newest {
         let Some(shard) = self.shards_beyond(tails, covered).first().copied() else {
             return Ok(());
         };
-        let (index, has) = (covered[usize::from(shard.0)], lasts_in(tails, covered.len()));
+        let (index, last_logged) =
+            (covered[usize::from(shard.0)], last_logged_indexes(tails, covered.len()));
         Err(format!(
             "{DIRECTORY}/{} and the logs are of different times: it has shard {} up to entry {}, \
              and the logs never went further than entry {}. Was a backup copied over what was \
@@ -125,7 +128,7 @@ impl Newest {
             file_name_of(shard, index),
             shard.0,
             index.0,
-            has[usize::from(shard.0)].0
+            last_logged[usize::from(shard.0)].0
         ))
     }
 
@@ -135,7 +138,7 @@ impl Newest {
         let Some(ends) = self.ends.as_ref().filter(|_| latest <= self.incarnation) else {
             return Vec::new();
         };
-        if is_planted(Fault::TimesUnchecked) {
+        if is_injected(Fault::TimesUnchecked) {
             return Vec::new();
         }
         let beyond = beyond_logs(tails, covered).into_iter();
@@ -146,21 +149,21 @@ impl Newest {
     /// run since, which may have removed obsolete segments.
     pub fn lost(&self, tails: &[Tail]) -> Vec<(u16, u64)> {
         let latest = tails.iter().map(|tail| tail.incarnation.0).max().unwrap_or_default();
-        let gone = |(core, segment): &&(u16, u64)| newest_of(tails, *core) < *segment;
+        let is_missing = |(core, segment): &&(u16, u64)| newest_segment(tails, *core) < *segment;
         match latest > self.incarnation {
             true => Vec::new(),
-            false => self.segments.iter().filter(gone).copied().collect(),
+            false => self.segments.iter().filter(is_missing).copied().collect(),
         }
     }
 
     /// The markers for a startup after these logs. `covered`: each shard's checkpoint index, for a
     /// standalone server.
     pub fn of(tails: &[Tail], covered: Option<&[Index]>) -> Newest {
-        let there = (0..).zip(tails).filter(|(_, tail)| tail.newest > 0);
-        let segments = there.map(|(core, tail)| (core, tail.newest)).collect();
+        let active_logs = (0..).zip(tails).filter(|(_, tail)| tail.newest > 0);
+        let segments = active_logs.map(|(core, tail)| (core, tail.newest)).collect();
         let ends = covered.map(|covered| beyond_logs(tails, covered));
-        let there = (0..).zip(tails).filter(|(_, tail)| tail.newest > 0);
-        let reached = there.map(|(core, tail)| (core, tail.last_content())).collect();
+        let active_logs = (0..).zip(tails).filter(|(_, tail)| tail.newest > 0);
+        let reached = active_logs.map(|(core, tail)| (core, tail.last_content())).collect();
         Newest { incarnation: next_incarnation(tails).0, segments, ends, reached, mixed: false }
     }
 
@@ -177,7 +180,7 @@ impl Newest {
             NewestFiles::renew(before, directory, incarnation, segments, ends.as_deref(), &reached)
         });
         match renewed {
-            Err(error) if !may_lack(&error) => Err(cannot("write", directory, &error)),
+            Err(error) if !may_lack(&error) => Err(marker_error("write", directory, &error)),
             _ => Ok(()),
         }
     }
@@ -185,36 +188,36 @@ impl Newest {
 
 /// Shards whose checkpoints go further than these logs, and how far.
 fn beyond_logs(tails: &[Tail], covered: &[Index]) -> Vec<(ShardId, Index)> {
-    let lasts = lasts_in(tails, covered.len());
+    let last_indexes = last_logged_indexes(tails, covered.len());
     let ends = (0..).map(ShardId).zip(covered.iter().copied());
-    ends.filter(|(shard, end)| *end > lasts[usize::from(shard.0)]).collect()
+    ends.filter(|(shard, end)| *end > last_indexes[usize::from(shard.0)]).collect()
 }
 
 /// Each shard's last index in these logs, including removed entries. Skips retired logs.
-fn lasts_in(tails: &[Tail], shards: usize) -> Vec<Index> {
-    let mut lasts = vec![Index(0); shards];
+fn last_logged_indexes(tails: &[Tail], shards: usize) -> Vec<Index> {
+    let mut last_indexes = vec![Index(0); shards];
     for tail in tails.iter().filter(|tail| tail.newest > 0) {
-        let there = tail.uses.iter().flat_map(|segment| &segment.lasts);
-        for (shard, last) in there.chain(&tail.released) {
-            if let Some(known) = lasts.get_mut(usize::from(shard.0)) {
-                *known = last.max(known).to_owned();
+        let in_segments = tail.uses.iter().flat_map(|segment| &segment.lasts);
+        for (shard, last) in in_segments.chain(&tail.released) {
+            if let Some(highest) = last_indexes.get_mut(usize::from(shard.0)) {
+                *highest = last.max(highest).to_owned();
             }
         }
     }
-    lasts
+    last_indexes
 }
 
-fn newest_of(tails: &[Tail], core: u16) -> u64 {
+fn newest_segment(tails: &[Tail], core: u16) -> u64 {
     tails.get(usize::from(core)).map_or(0, |tail| tail.newest)
 }
 
-fn cannot(what: &str, directory: &Path, error: &std::io::Error) -> StartError {
+fn marker_error(what: &str, directory: &Path, error: &std::io::Error) -> StartError {
     format!("cannot {what} newest-* in {}: {error}", directory.display()).into()
 }
 
 /// The incarnation (startup number) that follows these logs.
 pub fn next_incarnation(tails: &[Tail]) -> Incarnation {
     let highest = tails.iter().map(|tail| tail.incarnation).max().unwrap_or_default();
-    let kept = highest.0 > 0 && is_planted(Fault::IncarnationKept);
+    let kept = highest.0 > 0 && is_injected(Fault::IncarnationKept);
     Incarnation(highest.0 + u64::from(!kept))
 }

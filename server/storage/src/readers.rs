@@ -8,7 +8,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use replication::ids::Incarnation;
 use replication::log::recovery::read_chain;
 use replication::log::{SegmentSource, Tail, recover};
-use replication::release::resolve::{Content, Placed};
+use replication::release::resolve::{Content, PositionedRecord};
 use runtime::jobs::spawn_scoped;
 
 use super::error::StartError;
@@ -27,7 +27,7 @@ const BATCHES_MAX: usize = 4;
 /// reader and applier threads.
 struct Batch {
     bytes: Arc<Vec<u8>>,
-    entries: std::vec::IntoIter<Placed<Range<usize>>>,
+    entries: std::vec::IntoIter<PositionedRecord<Range<usize>>>,
 }
 
 /// A payload within its batch.
@@ -52,14 +52,14 @@ pub enum Reading {
     WhileWritten,
 }
 
-/// Reads every log in a thread of its own while `take` takes the entries. Entries up to the shards'
-/// `bases` are checked, but not handed over.
+/// Reads every log in a thread of its own while `consume` runs. Entries up to `bases`, the shards'
+/// checkpoint positions, are validated but not passed to it.
 pub fn read_logs(
     directories: &[PathBuf],
     identity: &Identity,
     bases: &Bases,
-    how: Reading,
-    take: impl FnOnce(&mut [Log]) -> Result<Replayed, StartError>,
+    mode: Reading,
+    consume: impl FnOnce(&mut [Log]) -> Result<Replayed, StartError>,
 ) -> Result<(Replayed, Vec<Tail>), StartError> {
     let sources = directories.iter().map(|path| SegmentFiles::list(path));
     let sources = sources.collect::<Result<Vec<_>, _>>()?;
@@ -70,12 +70,12 @@ pub fn read_logs(
         let mut threads = Vec::new();
         for (core, (path, source)) in directories.iter().zip(sources).enumerate() {
             let (sender, receiver) = sync_channel(BATCHES_MAX);
-            let source = Counted { source, progress: &progress };
-            let read = move || read_log(path, source, (identity, core as u16), bases, how, sender);
+            let source = ProgressSource { source, progress: &progress };
+            let read = move || read_log(path, source, (identity, core as u16), bases, mode, sender);
             threads.push(spawn_scoped(scope, read));
             logs.push(Log { receiver, batch: None });
         }
-        let taken = take(&mut logs);
+        let consumed = consume(&mut logs);
         // Dropping the receivers unblocks the readers.
         drop(logs);
         let mut tails = Vec::new();
@@ -85,7 +85,7 @@ pub fn read_logs(
         }
         // A reader's own error says more than the gap that it leaves.
         let tails = tails.into_iter().collect::<Result<Vec<Option<Tail>>, StartError>>()?;
-        let replayed = taken?;
+        let replayed = consumed?;
         let tails = tails.into_iter().collect::<Option<Vec<Tail>>>();
         progress.end(&format!("{} entries", replayed.entries));
         Ok((replayed, tails.ok_or("a log was not read to its end")?))
@@ -95,41 +95,41 @@ pub fn read_logs(
 /// `None` if replay stopped receiving; replay reports its own error.
 fn read_log(
     directory: &Path,
-    mut source: Counted<'_>,
+    mut source: ProgressSource<'_>,
     (identity, core): (&Identity, u16),
     bases: &Bases,
-    how: Reading,
+    mode: Reading,
     sender: SyncSender<Batch>,
 ) -> Result<Option<Tail>, StartError> {
-    let mut batch = Filling::default();
-    let mut wanted = true;
-    let read = match how {
+    let mut batch = BatchBuilder::default();
+    let mut has_receiver = true;
+    let read = match mode {
         Reading::ToRecover => recover,
         Reading::WhileWritten => read_chain,
     };
     let tail = read(&mut source, identity.log(core), &identity.keyring, &mut |entry| {
-        let entered = !matches!(entry.content, Content::Members { .. });
-        if entered && entry.index <= bases.index(entry.shard) {
+        let is_entry = !matches!(entry.content, Content::Members { .. });
+        if is_entry && entry.index <= bases.index(entry.shard) {
             return Ok(());
         }
         batch.entries.push(place(entry, |payload| batch.bytes.append(payload)));
         if batch.is_full() {
-            wanted = sender.send(std::mem::take(&mut batch).close()).is_ok();
+            has_receiver = sender.send(std::mem::take(&mut batch).build()).is_ok();
         }
-        if wanted { Ok(()) } else { Err("the log replay has stopped".into()) }
+        if has_receiver { Ok(()) } else { Err("the log replay has stopped".into()) }
     });
     match tail {
-        _ if !wanted => Ok(None),
+        _ if !has_receiver => Ok(None),
         Err(error) => Err(format!("{}/{error}", directory.display()).into()),
-        Ok(tail) => Ok(sender.send(batch.close()).is_ok().then_some(tail)),
+        Ok(tail) => Ok(sender.send(batch.build()).is_ok().then_some(tail)),
     }
 }
 
 /// A batch that is being made.
 #[derive(Default)]
-struct Filling {
+struct BatchBuilder {
     bytes: Bytes,
-    entries: Vec<Placed<Range<usize>>>,
+    entries: Vec<PositionedRecord<Range<usize>>>,
 }
 
 #[derive(Default)]
@@ -143,12 +143,12 @@ impl Bytes {
     }
 }
 
-impl Filling {
+impl BatchBuilder {
     fn is_full(&self) -> bool {
         self.bytes.0.len() >= BATCH_BYTES || self.entries.len() >= BATCH_ENTRIES
     }
 
-    fn close(self) -> Batch {
+    fn build(self) -> Batch {
         Batch { bytes: Arc::new(self.bytes.0), entries: self.entries.into_iter() }
     }
 }
@@ -173,21 +173,22 @@ impl EntryStream for Log {
         }
     }
 
-    fn next(&mut self) -> Option<Placed<Payload>> {
+    fn next(&mut self) -> Option<PositionedRecord<Payload>> {
         let batch = self.batch.as_mut()?;
-        let Placed { incarnation, shard, index, term, decided, content } = batch.entries.next()?;
+        let PositionedRecord { incarnation, shard, index, term, decided, content } =
+            batch.entries.next()?;
         let content = content.map(|range| Payload { batch: batch.bytes.clone(), range });
-        Some(Placed { incarnation, shard, index, term, decided, content })
+        Some(PositionedRecord { incarnation, shard, index, term, decided, content })
     }
 }
 
 /// Segments read with progress reporting.
-struct Counted<'p> {
+struct ProgressSource<'p> {
     source: SegmentFiles,
     progress: &'p Progress,
 }
 
-impl SegmentSource for Counted<'_> {
+impl SegmentSource for ProgressSource<'_> {
     type Error = String;
 
     fn segments(&mut self) -> Result<Vec<(u64, u64)>, String> {

@@ -1,6 +1,6 @@
 //! The file I/O for reloading a shard while the server runs.
 
-use replication::group::Base;
+use replication::group::SnapshotMeta;
 
 use super::checkpoint_files::with_checkpoints;
 use super::error::StartError;
@@ -14,27 +14,27 @@ use super::segments::core_directories;
 const ATTEMPTS: usize = 5;
 
 /// Reloads a shard. Blocks, so it needs a background thread.
-pub fn rebuild_shard(order: &RebuildOrder) -> Result<Rebuilt, StartError> {
-    let mut last = None;
+pub fn rebuild_shard(request: &RebuildOrder) -> Result<Rebuilt, StartError> {
+    let mut last_error = None;
     for _ in 0..ATTEMPTS {
-        match attempt(order) {
+        match try_rebuild(request) {
             Ok(shard) => return Ok(shard),
-            Err(error) => last = Some(error),
+            Err(error) => last_error = Some(error),
         }
     }
-    Err(last.unwrap_or_else(|| "it was not tried".into()))
+    Err(last_error.unwrap_or_else(|| "it was not tried".into()))
 }
 
-fn attempt(order: &RebuildOrder) -> Result<Rebuilt, StartError> {
-    let loaded = with_checkpoints(&order.directory, |directory, names| {
-        load_checkpoint(order, directory, names)
+fn try_rebuild(request: &RebuildOrder) -> Result<Rebuilt, StartError> {
+    let loaded = with_checkpoints(&request.directory, |directory, names| {
+        load_checkpoint(request, directory, names)
     })?;
-    let directories = core_directories(&order.directory)?;
-    let nothing_before = vec![Base::default(); order.identity.shards];
-    let bases = Bases::Grouped(nothing_before, order.applied);
+    let directories = core_directories(&request.directory)?;
+    let empty_bases = vec![SnapshotMeta::default(); request.identity.shards];
+    let bases = Bases::Grouped(empty_bases, request.applied);
     let mut shard = None;
-    read_logs(&directories, &order.identity, &bases, Reading::WhileWritten, |logs| {
-        let (rebuilt, entries) = apply_logs(order, loaded, logs)?;
+    read_logs(&directories, &request.identity, &bases, Reading::WhileWritten, |logs| {
+        let (rebuilt, entries) = apply_logs(request, loaded, logs)?;
         shard = Some(rebuilt);
         Ok(Replayed { entries, ..Replayed::default() })
     })?;

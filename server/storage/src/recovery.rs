@@ -1,6 +1,8 @@
 //! Recovers shards from checkpoints and logs. One thread per log reads and validates it. Entries of
 //! all logs are merged to decide which take effect, so the number of cores may change between runs.
 //! Applier threads then apply them to the shards.
+//!
+//! A shard's base is the log position of its checkpoint. An incarnation numbers a startup.
 
 use std::path::{Path, PathBuf};
 
@@ -44,14 +46,15 @@ pub fn recover_directory(
         remove_leftovers(directory)?;
     }
     await_writes(&directories)?;
-    let (replayed, tails) = read_whole(directory, identity, &directories, &bases, || {
-        read_logs(&directories, identity, &bases, Reading::ToRecover, |logs| {
-            let threads_max = std::thread::available_parallelism().map_or(1, usize::from);
-            apply_by_threads(&mut shards, settings, threads_max, |take_effect| {
-                take_in_order(logs, &bases, take_effect)
+    let (replayed, tails) =
+        read_and_check_complete(directory, identity, &directories, &bases, || {
+            read_logs(&directories, identity, &bases, Reading::ToRecover, |logs| {
+                let threads_max = std::thread::available_parallelism().map_or(1, usize::from);
+                apply_by_threads(&mut shards, settings, threads_max, |apply| {
+                    take_in_order(logs, &bases, apply)
+                })
             })
-        })
-    })?;
+        })?;
     replayed.resume(&mut shards);
     check_released(&tails, &bases)?;
     outdated.iter().try_for_each(|path| remove_file(path))?;
@@ -72,7 +75,7 @@ pub fn check_transactions(
 ) -> Result<Replayed, StartError> {
     let directories = core_directories(directory)?;
     let read = || check_what_is_there(&directories, identity, bases);
-    Ok(read_whole(directory, identity, &directories, bases, read)?.0)
+    Ok(read_and_check_complete(directory, identity, &directories, bases, read)?.0)
 }
 
 /// Like `check_transactions`, but tolerates missing log tails.
@@ -90,7 +93,7 @@ pub fn check_what_is_there(
 
 /// Rejects stale logs, missing logs and missing newest segments. Such a loss is reported in
 /// preference to the transaction error that it causes.
-fn read_whole(
+fn read_and_check_complete(
     directory: &Path,
     identity: &Identity,
     cores: &[PathBuf],
@@ -99,7 +102,7 @@ fn read_whole(
 ) -> Result<(Replayed, Vec<Tail>), StartError> {
     let newest = Newest::load(directory)?.for_node(identity);
     newest.check_unmixed(directory)?;
-    check_logs_there(directory, cores)?;
+    check_logs_exist(directory, cores)?;
     match read() {
         Ok((replayed, tails)) => {
             newest.check(&tails)?;
@@ -107,11 +110,12 @@ fn read_whole(
             Ok((replayed, tails))
         }
         Err(error) => {
-            let there = cores.iter().map(|core| list_segments(core));
-            let there = there.collect::<Result<Vec<_>, _>>()?;
+            let segments = cores.iter().map(|core| list_segments(core));
+            let segments = segments.collect::<Result<Vec<_>, _>>()?;
             let last = |core: u16| {
-                let whole = there.get(usize::from(core))?.iter().rfind(|file| file.size_bytes > 0);
-                whole.map(|file| file.number)
+                let last_nonempty =
+                    segments.get(usize::from(core))?.iter().rfind(|file| file.size_bytes > 0);
+                last_nonempty.map(|file| file.number)
             };
             match newest.missing(|core| last(core).unwrap_or_default()) {
                 Some(missing) => Err(format!("{missing} ({error})").into()),
@@ -122,7 +126,7 @@ fn read_whole(
 }
 
 /// Every server has logs before it has a checkpoint.
-fn check_logs_there(directory: &Path, cores: &[PathBuf]) -> Result<(), StartError> {
+fn check_logs_exist(directory: &Path, cores: &[PathBuf]) -> Result<(), StartError> {
     if !lacks_logs(directory, cores)? {
         return Ok(());
     }

@@ -80,13 +80,14 @@ pub fn repair(
     let lock = DataLock::acquire(directory).map_err(StartError::from)?;
     let identity = Identity { keyring, ..Identity::load(directory).map_err(StartError::from)? };
     let cores = core_directories(directory)?;
-    let short = find_short(&cores)?;
-    let done = short.iter().try_for_each(|file| file.resize(file.whole_bytes));
-    let damaged = Damaged { directory, identity: &identity, cores: &cores, short: &short };
+    let truncated = find_truncated(&cores)?;
+    let done = truncated.iter().try_for_each(|file| file.resize(file.expected_bytes));
+    let damaged =
+        DamagedDirectory { directory, identity: &identity, cores: &cores, truncated: &truncated };
     let repaired = done.map_err(RepairError::Refused).and_then(|()| damaged.repair(accepts_loss));
     if let Err(RepairError::Refused(_)) = repaired {
-        for file in &short {
-            file.resize(file.there_bytes)?;
+        for file in &truncated {
+            file.resize(file.actual_bytes)?;
         }
     }
     drop(lock);
@@ -94,52 +95,52 @@ pub fn repair(
 }
 
 /// A directory whose files have their full length.
-struct Damaged<'a> {
+struct DamagedDirectory<'a> {
     directory: &'a Path,
     identity: &'a Identity,
     cores: &'a [PathBuf],
-    short: &'a [Short],
+    truncated: &'a [TruncatedSegment],
 }
 
-impl Damaged<'_> {
+impl DamagedDirectory<'_> {
     fn repair(&self, accepts_loss: bool) -> Result<Repaired, RepairError> {
-        let Damaged { directory, identity, cores, .. } = self;
+        let DamagedDirectory { directory, identity, cores, .. } = self;
         let newest = Newest::load(directory)?.for_node(identity);
-        let of_another_time = self.find_of_another_time(&newest)?;
-        let bases = self.bases_without(&of_another_time)?;
+        let ahead_of_logs = self.find_checkpoints_ahead(&newest)?;
+        let bases = self.bases_without(&ahead_of_logs)?;
         let is_member = identity.is_member();
-        let cannot = |error| StartError::from(format!("this cannot be repaired: {error}"));
-        let found = check_what_is_there(cores, identity, &bases).map(|(_, tails)| tails);
+        let unrepairable = |error| StartError::from(format!("this cannot be repaired: {error}"));
+        let checked = check_what_is_there(cores, identity, &bases).map(|(_, tails)| tails);
         let mut salvage = None;
-        let tails = match found {
+        let tails = match checked {
             Ok(tails) => tails,
-            Err(error) if is_member => return Err(cannot(error).into()),
+            Err(error) if is_member => return Err(unrepairable(error).into()),
             Err(error) => {
-                let planned = Salvage::plan(directory, identity, cores).map_err(cannot)?;
-                if planned.costs().is_empty() {
-                    return Err(cannot(error).into());
+                let planned = Salvage::plan(directory, identity, cores).map_err(unrepairable)?;
+                if planned.losses().is_empty() {
+                    return Err(unrepairable(error).into());
                 }
                 salvage.insert(planned).tails()
             }
         };
-        let (mut costs, unneeded) = self.find_losses(&newest, &tails, salvage.as_ref())?;
-        if !costs.is_empty() && !is_member && salvage.is_none() {
+        let (mut losses, unneeded) = self.find_losses(&newest, &tails, salvage.as_ref())?;
+        if !losses.is_empty() && !is_member && salvage.is_none() {
             // Checkpoints may hold parts of lost transactions.
-            salvage = Some(Salvage::plan(directory, identity, cores).map_err(cannot)?);
+            salvage = Some(Salvage::plan(directory, identity, cores).map_err(unrepairable)?);
         }
-        costs.extend(salvage.iter().flat_map(Salvage::costs));
-        costs.extend(of_another_time.iter().map(|name| {
+        losses.extend(salvage.iter().flat_map(Salvage::losses));
+        losses.extend(ahead_of_logs.iter().map(|name| {
             format!("what {DIRECTORY}/{name} has beyond the logs, which are of another time")
         }));
         if newest.mixed || !newest.shards_beyond(&tails, &bases.indexes()).is_empty() {
-            costs.push("inconsistent data: files of different times are there".into());
+            losses.push("inconsistent data: files of different times are there".into());
         }
-        if costs.is_empty() && lacks_logs(directory, cores)? {
-            costs.push("what was written since the checkpoints: there is no log".into());
+        if losses.is_empty() && lacks_logs(directory, cores)? {
+            losses.push("what was written since the checkpoints: there is no log".into());
         }
-        check_accepted(&costs, is_member, accepts_loss)?;
+        check_loss_accepted(&losses, is_member, accepts_loss)?;
         let repaired = || -> Result<(), StartError> {
-            for name in &of_another_time {
+            for name in &ahead_of_logs {
                 remove_file(&directory.join(DIRECTORY).join(name))?;
             }
             if let Some(salvage) = &salvage {
@@ -149,23 +150,23 @@ impl Damaged<'_> {
                 // Startup requires at least one segment.
                 create_first_segment(directory, identity.log(0), SEGMENT_BYTES_LEAST)?;
             }
-            if !costs.is_empty() || !unneeded.is_empty() {
-                let forgotten = NewestFiles::forget(directory);
-                forgotten
+            if !losses.is_empty() || !unneeded.is_empty() {
+                let removed = NewestFiles::forget(directory);
+                removed
                     .map_err(|error| format!("cannot write to {}: {error}", directory.display()))?;
             }
             Ok(())
         };
         repaired().map_err(RepairError::Stopped)?;
-        let lengthened = self.short.iter().map(|file| file.path.clone());
+        let lengthened = self.truncated.iter().map(|file| file.path.clone());
         let lengthened = lengthened.filter(|path| path.exists()).collect();
-        Ok(Repaired { lengthened, unneeded, costs })
+        Ok(Repaired { lengthened, unneeded, costs: losses })
     }
 
     /// Finds checkpoints ahead of the logs, provided that the data is consistent without them.
-    fn find_of_another_time(&self, newest: &Newest) -> Result<Vec<String>, StartError> {
+    fn find_checkpoints_ahead(&self, newest: &Newest) -> Result<Vec<String>, StartError> {
         let mut absent = Vec::new();
-        while self.short.is_empty() {
+        while self.truncated.is_empty() {
             let bases = self.bases_without(&absent)?;
             let Ok((_, tails)) = check_what_is_there(self.cores, self.identity, &bases) else {
                 break;
@@ -199,58 +200,62 @@ impl Damaged<'_> {
         tails: &[Tail],
         salvage: Option<&Salvage>,
     ) -> Result<(Vec<String>, Vec<String>), StartError> {
-        let (mut costs, mut unneeded) = (Vec::new(), Vec::new());
-        for file in self.short {
-            if file.may_have_ended_later(tails)? {
-                costs.push(format!(
+        let (mut losses, mut unneeded) = (Vec::new(), Vec::new());
+        for file in self.truncated {
+            if file.may_have_lost_records(tails)? {
+                losses.push(format!(
                     "what was written after byte {} of {}",
-                    file.there_bytes,
+                    file.actual_bytes,
                     file.path.display()
                 ));
             }
         }
         for (core, segment) in newest.lost(tails) {
             let file = file_name(segment);
-            if salvage.is_some_and(|salvage| salvage.is_cut(core)) {
+            if salvage.is_some_and(|salvage| salvage.will_truncate(core)) {
                 // The salvage reports this loss.
                 continue;
             }
-            if tails.get(usize::from(core)).is_some_and(|tail| is_before(tail, segment)) {
+            if tails.get(usize::from(core)).is_some_and(|tail| never_reached(tail, segment)) {
                 unneeded.push(format!("core-{core}/{file}"));
             } else {
-                costs.push(format!("what the log of core {core} had from {file} on"));
+                losses.push(format!("what the log of core {core} had from {file} on"));
             }
         }
         for (core, _) in newest.shortened(tails) {
-            if !salvage.is_some_and(|salvage| salvage.is_cut(core)) {
+            if !salvage.is_some_and(|salvage| salvage.will_truncate(core)) {
                 let last = tails[usize::from(core)].last_lsn.0;
-                costs.push(format!("what the log of core {core} had after record {last}"));
+                losses.push(format!("what the log of core {core} had after record {last}"));
             }
         }
-        Ok((costs, unneeded))
+        Ok((losses, unneeded))
     }
 }
 
 /// Whether the log never reached this segment. It advances only when a write does not fit.
-fn is_before(tail: &Tail, segment: u64) -> bool {
+fn never_reached(tail: &Tail, segment: u64) -> bool {
     let fits = tail.offset + WRITE_BUFFER_BYTES as u64 <= tail.segment_bytes;
     segment == tail.segment + 1 && tail.last_lsn.0 > 0 && (fits || tail.sealed)
 }
 
-fn check_accepted(costs: &[String], is_member: bool, accepts_loss: bool) -> Result<(), StartError> {
-    let whole = costs.join(", and ");
-    if !costs.is_empty() && is_member {
+fn check_loss_accepted(
+    losses: &[String],
+    is_member: bool,
+    accepts_loss: bool,
+) -> Result<(), StartError> {
+    let description = losses.join(", and ");
+    if !losses.is_empty() && is_member {
         return Err(format!(
-            "{whole} is lost: the node may have acknowledged it to peers, so it cannot be \
+            "{description} is lost: the node may have acknowledged it to peers, so it cannot be \
              repaired. Remove the node (quoring-ctl remove-node), and start it with an empty \
              directory and --join"
         )
         .into());
     }
-    if !costs.is_empty() && !accepts_loss {
+    if !losses.is_empty() && !accepts_loss {
         return Err(format!(
-            "a repair loses {whole}: acknowledged writes may be among it. If neither the files \
-             nor a better backup exist, pass --yes-i-accept-losing-acknowledged-writes"
+            "a repair loses {description}: acknowledged writes may be among it. If neither the \
+             files nor a better backup exist, pass --yes-i-accept-losing-acknowledged-writes"
         )
         .into());
     }
@@ -258,35 +263,41 @@ fn check_accepted(costs: &[String], is_member: bool, accepts_loss: bool) -> Resu
 }
 
 /// A truncated segment.
-struct Short {
+struct TruncatedSegment {
     core: usize,
     number: u64,
     path: PathBuf,
-    there_bytes: u64,
-    whole_bytes: u64,
+    actual_bytes: u64,
+    expected_bytes: u64,
 }
 
-fn find_short(cores: &[PathBuf]) -> Result<Vec<Short>, StartError> {
-    let mut short = Vec::new();
+fn find_truncated(cores: &[PathBuf]) -> Result<Vec<TruncatedSegment>, StartError> {
+    let mut truncated = Vec::new();
     for (core, directory) in cores.iter().enumerate() {
-        for SegmentFile { number, size_bytes: there_bytes, path } in list_segments(directory)? {
-            if there_bytes < BLOCK_BYTES as u64 {
+        for SegmentFile { number, size_bytes: actual_bytes, path } in list_segments(directory)? {
+            if actual_bytes < BLOCK_BYTES as u64 {
                 continue;
             }
             let mut block = vec![0; BLOCK_BYTES];
             FileReader::open(&path)?.read_at(0, &mut block)?;
             // The log reader reports a bad header.
             let Ok(header) = SegmentHeader::decode(&block) else { continue };
-            let whole_bytes = header.size_bytes;
-            if there_bytes < whole_bytes {
-                short.push(Short { core, number, path, there_bytes, whole_bytes });
+            let expected_bytes = header.size_bytes;
+            if actual_bytes < expected_bytes {
+                truncated.push(TruncatedSegment {
+                    core,
+                    number,
+                    path,
+                    actual_bytes,
+                    expected_bytes,
+                });
             }
         }
     }
-    Ok(short)
+    Ok(truncated)
 }
 
-impl Short {
+impl TruncatedSegment {
     fn resize(&self, bytes: u64) -> Result<(), StartError> {
         let file = OpenOptions::new().write(true).open(&self.path);
         let resized = file.and_then(|file| {
@@ -297,7 +308,7 @@ impl Short {
     }
 
     /// Records are contiguous, so a zero block after the last one proves that nothing was lost.
-    fn may_have_ended_later(&self, tails: &[Tail]) -> Result<bool, StartError> {
+    fn may_have_lost_records(&self, tails: &[Tail]) -> Result<bool, StartError> {
         let Some(tail) = tails.get(self.core) else { return Ok(true) };
         let next = match self.number.cmp(&tail.segment) {
             // The log continues intact in a later segment.
@@ -306,7 +317,7 @@ impl Short {
             // Preallocated, or all records are lost: check the block after the header.
             Ordering::Greater => BLOCK_BYTES as u64,
         };
-        if next + BLOCK_BYTES as u64 > self.there_bytes {
+        if next + BLOCK_BYTES as u64 > self.actual_bytes {
             return Ok(true);
         }
         let mut block = vec![0; BLOCK_BYTES];

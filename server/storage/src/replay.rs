@@ -1,4 +1,7 @@
 //! Replays the entries of several logs into shards. Independent of I/O and threading.
+//!
+//! A shard's base is the log position of its checkpoint. An entry is decided once nothing can undo
+//! it; a merely committed one may belong to a cross-shard transaction that still aborts.
 
 use std::ops::Deref;
 
@@ -7,10 +10,10 @@ use engine::hash::Hasher64;
 use engine::keyspace::{Shard, Shards};
 use engine::settings::Settings;
 use replication::group::restart::Restart;
-use replication::group::{Base, GroupStart};
+use replication::group::{GroupStart, SnapshotMeta};
 use replication::ids::{Incarnation, Index, ShardId};
 use replication::log::recovery::Entry;
-use replication::release::resolve::{Ending, Placed, Resolver};
+use replication::release::resolve::{PositionedRecord, Resolver, ShardLogEnd};
 use replication::version::Versions;
 
 use super::error::StartError;
@@ -23,7 +26,7 @@ pub trait EntryStream {
     /// The incarnation (startup number) of the next entry.
     fn peek(&mut self) -> Option<Incarnation>;
 
-    fn next(&mut self) -> Option<Placed<Self::Payload>>;
+    fn next(&mut self) -> Option<PositionedRecord<Self::Payload>>;
 }
 
 /// The results of replay, other than the shards.
@@ -32,7 +35,7 @@ pub struct Replayed {
     /// Entries read that no checkpoint has.
     pub entries: u64,
     /// Where each shard resumes.
-    pub endings: Vec<Ending>,
+    pub endings: Vec<ShardLogEnd>,
     /// Bytes of each shard's entries after its checkpoint.
     pub bytes: Vec<u64>,
     /// Each Raft group's restart state, except its vote. Empty for a standalone server.
@@ -42,24 +45,25 @@ pub struct Replayed {
 impl Replayed {
     /// Counts entries discarded because of incomplete transactions.
     pub fn entries_cut(&self) -> u64 {
-        let cut = |ending: &Ending| ending.void_from.map_or(0, |from| ending.used.0 + 1 - from.0);
-        self.endings.iter().map(cut).sum()
+        let discarded =
+            |ending: &ShardLogEnd| ending.void_from.map_or(0, |from| ending.used.0 + 1 - from.0);
+        self.endings.iter().map(discarded).sum()
     }
 
     /// Makes each shard continue after its last logged index.
     pub fn resume(&self, shards: &mut Shards) {
-        for (place, ending) in self.endings.iter().enumerate() {
-            if let Some(shard) = shards.get_mut(place) {
+        for (shard_index, ending) in self.endings.iter().enumerate() {
+            if let Some(shard) = shards.get_mut(shard_index) {
                 shard.resume_after(resumes_after(ending).0);
             }
         }
     }
 }
 
-/// An entry as it was read, its payload kept by `keep`.
-pub fn place<P>(entry: Entry<'_>, keep: impl FnOnce(&[u8]) -> P) -> Placed<P> {
+/// Converts an entry for replay. `keep` turns its borrowed payload into an owned one.
+pub fn place<P>(entry: Entry<'_>, keep: impl FnOnce(&[u8]) -> P) -> PositionedRecord<P> {
     let Entry { incarnation, shard, index, term, decided, content } = entry;
-    Placed { incarnation, shard, index, term, decided, content: content.map(keep) }
+    PositionedRecord { incarnation, shard, index, term, decided, content: content.map(keep) }
 }
 
 pub fn empty_shards(shard_count: usize, hasher: Hasher64) -> Shards {
@@ -76,17 +80,21 @@ pub enum Bases {
     /// For a standalone server.
     Alone(Vec<Index>),
     /// For a cluster node, with the cluster versions that this binary supports.
-    Grouped(Vec<Base>, Versions),
+    Grouped(Vec<SnapshotMeta>, Versions),
     /// For a cluster node before a split: all logged entries are decided.
-    Final(Vec<Base>, Versions),
+    Final(Vec<SnapshotMeta>, Versions),
 }
 
 impl Bases {
-    pub fn new(identity: &Identity, applied: Versions, bases: impl Iterator<Item = Base>) -> Bases {
+    pub fn new(
+        identity: &Identity,
+        supported: Versions,
+        bases: impl Iterator<Item = SnapshotMeta>,
+    ) -> Bases {
         if identity.decided_split().is_some() {
-            Bases::Final(bases.collect(), applied)
+            Bases::Final(bases.collect(), supported)
         } else if identity.is_grouped() {
-            Bases::Grouped(bases.collect(), applied)
+            Bases::Grouped(bases.collect(), supported)
         } else {
             Bases::Alone(bases.map(|base| Index(base.index)).collect())
         }
@@ -106,11 +114,11 @@ impl Bases {
 
     /// 0 for an unknown shard.
     pub fn index(&self, shard: ShardId) -> Index {
-        let place = usize::from(shard.0);
+        let shard_index = usize::from(shard.0);
         match self {
-            Bases::Alone(bases) => bases.get(place).copied().unwrap_or_default(),
+            Bases::Alone(bases) => bases.get(shard_index).copied().unwrap_or_default(),
             Bases::Grouped(bases, _) | Bases::Final(bases, _) => {
-                bases.get(place).map_or(Index(0), |base| Index(base.index))
+                bases.get(shard_index).map_or(Index(0), |base| Index(base.index))
             }
         }
     }
@@ -194,15 +202,15 @@ impl<'s> Applier<'s> {
 
 /// Bytes taken from one log before switching to the next, and the overhead counted per entry. Keeps
 /// all readers busy.
-const TURN_BYTES: usize = 1 << 20;
-const ENTRY_BYTES: usize = 128;
+const LOG_SLICE_BYTES: usize = 1 << 20;
+const ENTRY_OVERHEAD_BYTES: usize = 128;
 
 /// Which entries take effect.
-enum Rules<P> {
+enum ReplayMode<P> {
     /// Standalone server: a transaction takes effect if it is complete in the logs.
-    Alone(Resolver<P>),
+    Standalone(Resolver<P>),
     /// Cluster node: undecided entries are left to the Raft groups.
-    Grouped(Restart<P>),
+    Cluster(Restart<P>),
 }
 
 /// Merges the logs, earlier incarnations first. Passes the entries after each shard's base that
@@ -212,10 +220,10 @@ pub fn take_in_order<L: EntryStream>(
     bases: &Bases,
     mut take_effect: impl FnMut(ShardId, Index, L::Payload) -> Result<(), StartError>,
 ) -> Result<Replayed, StartError> {
-    let mut rules = match bases {
-        Bases::Alone(bases) => Rules::Alone(Resolver::new(bases)),
-        Bases::Grouped(bases, applied) | Bases::Final(bases, applied) => {
-            Rules::Grouped(Restart::new(bases.clone(), *applied))
+    let mut mode = match bases {
+        Bases::Alone(bases) => ReplayMode::Standalone(Resolver::new(bases)),
+        Bases::Grouped(bases, supported) | Bases::Final(bases, supported) => {
+            ReplayMode::Cluster(Restart::new(bases.clone(), *supported))
         }
     };
     let mut bytes = vec![0; bases.count()];
@@ -224,45 +232,45 @@ pub fn take_in_order<L: EntryStream>(
         take_effect(shard, index, payload)
     };
     let mut entries = 0;
-    while let Some(start) = logs.iter_mut().filter_map(|log| log.peek()).min() {
+    while let Some(incarnation) = logs.iter_mut().filter_map(|log| log.peek()).min() {
         for (core, log) in logs.iter_mut().enumerate() {
-            let mut turn_bytes = 0;
-            while turn_bytes < TURN_BYTES
-                && log.peek() == Some(start)
+            let mut slice_bytes = 0;
+            while slice_bytes < LOG_SLICE_BYTES
+                && log.peek() == Some(incarnation)
                 && let Some(entry) = log.next()
             {
                 let shard = entry.shard;
                 if usize::from(shard.0) >= bases.count() {
-                    let (id, has) = (shard.0, "which this directory does not have");
-                    return Err(format!("the log of core {core} has a shard {id}, {has}").into());
+                    let (id, reason) = (shard.0, "which this directory does not have");
+                    return Err(format!("the log of core {core} has a shard {id}, {reason}").into());
                 }
-                turn_bytes += ENTRY_BYTES + payload_bytes(&entry);
+                slice_bytes += ENTRY_OVERHEAD_BYTES + payload_bytes(&entry);
                 entries += 1;
                 let in_log = |error: StartError| format!("the log of core {core}: {error}");
-                match &mut rules {
+                match &mut mode {
                     // Already covered by a checkpoint.
-                    Rules::Alone(_) if entry.index <= bases.index(shard) => entries -= 1,
-                    Rules::Alone(resolver) => resolver.take(entry, &mut take_effect)?,
-                    Rules::Grouped(restart) => {
+                    ReplayMode::Standalone(_) if entry.index <= bases.index(shard) => entries -= 1,
+                    ReplayMode::Standalone(resolver) => resolver.take(entry, &mut take_effect)?,
+                    ReplayMode::Cluster(restart) => {
                         restart.take(entry, &mut take_effect).map_err(in_log)?;
                     }
                 }
             }
         }
     }
-    match rules {
-        Rules::Alone(resolver) => {
+    match mode {
+        ReplayMode::Standalone(resolver) => {
             let endings = resolver.finish(&mut take_effect)?;
             Ok(Replayed { entries, endings, bytes, groups: Vec::new() })
         }
-        Rules::Grouped(mut restart) => {
+        ReplayMode::Cluster(mut restart) => {
             for shard in (0..bases.count() as u16).filter(|_| matches!(bases, Bases::Final(..))) {
                 restart.decide(ShardId(shard), Index(u64::MAX), &mut take_effect)?;
             }
             let groups = restart.finish();
             let ending = |group: &GroupStart| {
                 let last = group.applied;
-                Ending { last, used: last, void_from: None }
+                ShardLogEnd { last, used: last, void_from: None }
             };
             let endings = groups.iter().map(ending).collect();
             Ok(Replayed { entries, endings, bytes, groups })
@@ -270,11 +278,11 @@ pub fn take_in_order<L: EntryStream>(
     }
 }
 
-fn payload_bytes<P: Deref<Target = [u8]>>(entry: &Placed<P>) -> usize {
+fn payload_bytes<P: Deref<Target = [u8]>>(entry: &PositionedRecord<P>) -> usize {
     entry.content.payload().map_or(0, |payload| payload.len())
 }
 
 /// The last index that is used once a shard's void, if it needs one, is written.
-pub fn resumes_after(ending: &Ending) -> Index {
+pub fn resumes_after(ending: &ShardLogEnd) -> Index {
     Index(ending.used.0 + u64::from(ending.void_from.is_some()))
 }

@@ -61,12 +61,12 @@ pub fn create_first_segment(
 }
 
 /// Reads a chunk of a running core's log. Blocks.
-pub fn read_log_piece(order: &LogPieceOrder) -> Result<Vec<u8>, StartError> {
-    let directory = order.directory.join(format!("core-{}", order.core));
-    let path = segment_path(&directory, order.segment);
+pub fn read_log_piece(request: &LogPieceOrder) -> Result<Vec<u8>, StartError> {
+    let directory = request.directory.join(format!("core-{}", request.core));
+    let path = segment_path(&directory, request.segment);
     let reader = FileReader::open(&path)?;
-    let mut bytes = vec![0; order.len];
-    reader.read_at(order.offset, &mut bytes)?;
+    let mut bytes = vec![0; request.len];
+    reader.read_at(request.offset, &mut bytes)?;
     Ok(bytes)
 }
 

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 pub const COMMITS: &[&str] = &["553194d", "312513c"];
 
 /// Reply timeout, reached only if something hangs.
-const REPLY_MAX: Duration = Duration::from_secs(60);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Shown on either side of a difference.
 const CONTEXT_BYTES: usize = 120;
@@ -44,8 +44,8 @@ impl Archive {
         let commands = std::fs::read(self.path(&format!("{name}.commands")))?;
         let expected = std::fs::read(self.path(&format!("{name}.replies")))?;
         let stream = TcpStream::connect(address)?;
-        stream.set_read_timeout(Some(REPLY_MAX))?;
-        stream.set_write_timeout(Some(REPLY_MAX))?;
+        stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
+        stream.set_write_timeout(Some(REPLY_TIMEOUT))?;
         let mut got = Vec::new();
         std::thread::scope(|scope| {
             // A send that fails shows as missing replies.
@@ -55,11 +55,12 @@ impl Archive {
         if got == expected {
             return Ok(());
         }
-        let same = got.iter().zip(&expected).take_while(|(a, b)| a == b).count();
-        let around = |bytes: &[u8]| {
-            let range = same.saturating_sub(CONTEXT_BYTES)..bytes.len().min(same + CONTEXT_BYTES);
+        let common_len = got.iter().zip(&expected).take_while(|(a, b)| a == b).count();
+        let excerpt = |bytes: &[u8]| {
+            let range = common_len.saturating_sub(CONTEXT_BYTES)
+                ..bytes.len().min(common_len + CONTEXT_BYTES);
             bytes[range].escape_ascii().to_string()
         };
-        bail!("{name}, byte {same}:\n  got {}\nRedis {}", around(&got), around(&expected))
+        bail!("{name}, byte {common_len}:\n  got {}\nRedis {}", excerpt(&got), excerpt(&expected))
     }
 }

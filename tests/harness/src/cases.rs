@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 use super::{Client, Cluster, Server, Value};
 
 /// Runs `test` on a server with one core and on one with two, in new directories.
-pub fn with_cores(more: &[&str], test: impl Fn(&Server)) {
+pub fn with_cores(extra_flags: &[&str], test: impl Fn(&Server)) {
     for cores in ["1", "2"] {
         let directory = tempfile::tempdir().expect("a directory for the test");
-        let arguments = [&["--cores", cores], more].concat();
+        let arguments = [&["--cores", cores], extra_flags].concat();
         let server = Server::start(directory.path(), &arguments).expect("it starts");
         test(&server);
         server.stop().expect("it stops in good order");

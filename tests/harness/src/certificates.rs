@@ -23,12 +23,12 @@ impl Authority {
         Ok(ca)
     }
 
-    /// `more` are further arguments of `openssl req`.
-    pub fn issue(&self, name: &str, more: &str) -> Result<()> {
+    /// `extra_args` are further arguments of `openssl req`.
+    pub fn issue(&self, name: &str, extra_args: &str) -> Result<()> {
         self.openssl(&format!(
             "req -x509 -CA ca.crt -CAkey ca.key {NEW_KEY} -subj /O=test/CN={name} \
              -addext basicConstraints=CA:FALSE -addext {UUID_EXTENSION} \
-             -keyout {name}.key -out {name}.crt {more}"
+             -keyout {name}.key -out {name}.crt {extra_args}"
         ))
     }
 
@@ -64,10 +64,10 @@ impl Authority {
         line.split_whitespace().map(|word| word.replace('@', &self.path(""))).collect()
     }
 
-    pub fn server_flags(&self, tls_port: u16, more: &str) -> Vec<String> {
+    pub fn server_flags(&self, tls_port: u16, extra_args: &str) -> Vec<String> {
         self.words(&format!(
             "--tls-port {tls_port} --tls-cert-file @server.crt --tls-key-file @server.key \
-             --tls-ca-cert-file @ca.crt {more}"
+             --tls-ca-cert-file @ca.crt {extra_args}"
         ))
     }
 

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail};
 use runtime::tls::client::{Connector, Stream};
 
 /// Reply timeout, reached only if something hangs.
-const REPLY_MAX: Duration = Duration::from_secs(60);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
@@ -52,7 +52,7 @@ impl Client {
 
     pub fn connect_with(address: SocketAddr, tls: Option<&Connector>) -> Result<Client> {
         let stream = TcpStream::connect(address)?;
-        stream.set_read_timeout(Some(REPLY_MAX))?;
+        stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
         stream.set_nodelay(true)?;
         let stream = match tls {
             Some(tls) => tls.secure(stream, &address.ip().to_string())?,
@@ -65,8 +65,8 @@ impl Client {
         Ok(self.reader.get_mut().write_all(bytes)?)
     }
 
-    pub fn send(&mut self, words: &[&str]) -> Result<()> {
-        self.send_raw(&encode(words))
+    pub fn send(&mut self, args: &[&str]) -> Result<()> {
+        self.send_raw(&encode(args))
     }
 
     /// Sends a space-separated command, and returns its reply.
@@ -79,7 +79,7 @@ impl Client {
     pub fn await_reply(&mut self, command: &str, part: &str) -> Result<()> {
         let began = Instant::now();
         while !self.run(command)?.flat().contains(part) {
-            if began.elapsed() > REPLY_MAX {
+            if began.elapsed() > REPLY_TIMEOUT {
                 bail!("{command} never answers {part}");
             }
             std::thread::sleep(Duration::from_millis(1));
@@ -122,10 +122,10 @@ impl Client {
 }
 
 /// Encodes a command in RESP.
-pub fn encode(words: &[&str]) -> Vec<u8> {
-    let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words {
-        bytes.extend_from_slice(format!("${}\r\n{word}\r\n", word.len()).as_bytes());
+pub fn encode(args: &[&str]) -> Vec<u8> {
+    let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
+    for arg in args {
+        bytes.extend_from_slice(format!("${}\r\n{arg}\r\n", arg.len()).as_bytes());
     }
     bytes
 }

@@ -13,8 +13,8 @@ use super::client::{Client, Value};
 use super::ports::Port;
 use super::server::{Server, binary};
 
-/// How long to wait for a leader, even on a loaded machine.
-const LEADER_MAX: Duration = Duration::from_secs(60);
+/// How long to wait for a leader or any other condition, even on a loaded machine.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The cluster token.
 pub const TOKEN: &str = "the secret of a test";
@@ -34,7 +34,7 @@ pub fn run_when_led(client: &mut Client, command: &str) -> Result<Value> {
         }
         let has_waited = sent.elapsed() >= Duration::from_nanos(TUNNEL_PRIMARY_NS_MAX / 2);
         ensure!(has_waited, "{command} has not waited for a leader");
-        ensure!(began.elapsed() < LEADER_MAX, "no node leads after {LEADER_MAX:?}");
+        ensure!(began.elapsed() < WAIT_TIMEOUT, "no node leads after {WAIT_TIMEOUT:?}");
     }
 }
 
@@ -63,38 +63,38 @@ impl Cluster {
     }
 
     /// Starts a cluster with extra flags.
-    pub fn start_with(count: usize, more: &[&str]) -> Result<Cluster> {
-        let mut cluster = Cluster::prepare(count, more)?;
-        (0..count).try_for_each(|place| cluster.launch_node(place, Command::new(binary()?)))?;
+    pub fn start_with(count: usize, extra_flags: &[&str]) -> Result<Cluster> {
+        let mut cluster = Cluster::prepare(count, extra_flags)?;
+        (0..count).try_for_each(|index| cluster.launch_node(index, Command::new(binary()?)))?;
         cluster.await_ready()?;
         Ok(cluster)
     }
 
     /// Creates a cluster's ports and empty directories, without starting any node.
-    pub fn prepare(count: usize, more: &[&str]) -> Result<Cluster> {
+    pub fn prepare(count: usize, extra_flags: &[&str]) -> Result<Cluster> {
         let ports: Vec<Port> = (0..count).map(|_| Port::reserve()).collect::<Result<_>>()?;
         let nodes = ports.iter().enumerate();
-        let nodes = nodes.map(|(place, port)| format!("{}=127.0.0.1:{}", place + 1, port.number));
+        let nodes = nodes.map(|(index, port)| format!("{}=127.0.0.1:{}", index + 1, port.number));
         let nodes = nodes.collect::<Vec<_>>().join(",");
         let directories = (0..count).map(|_| tempfile::tempdir()).collect::<Result<_, _>>()?;
         let servers = (0..count).map(|_| None).collect();
-        let more = more.iter().map(ToString::to_string).collect();
-        Ok(Cluster { directories, servers, nodes, ports, starts: 0, more })
+        let extra_flags = extra_flags.iter().map(ToString::to_string).collect();
+        Ok(Cluster { directories, servers, nodes, ports, starts: 0, more: extra_flags })
     }
 
     /// Starts a node that is down.
-    pub fn start_node(&mut self, place: usize) -> Result<()> {
-        self.start_node_by(place, &binary()?)
+    pub fn start_node(&mut self, index: usize) -> Result<()> {
+        self.start_node_by(index, &binary()?)
     }
 
     /// Starts a node with another binary.
-    pub fn start_node_by(&mut self, place: usize, program: &Path) -> Result<()> {
-        self.start_node_with(place, Command::new(program))
+    pub fn start_node_by(&mut self, index: usize, program: &Path) -> Result<()> {
+        self.start_node_with(index, Command::new(program))
     }
 
     /// Starts a node with a command that execs the binary, possibly in a changed environment.
-    pub fn start_node_with(&mut self, place: usize, command: Command) -> Result<()> {
-        self.start_by(place, command, Server::start_by)
+    pub fn start_node_with(&mut self, index: usize, command: Command) -> Result<()> {
+        self.spawn_node(index, command, Server::start_by)
     }
 
     /// Waits until all launched nodes are ready.
@@ -103,22 +103,22 @@ impl Cluster {
     }
 
     /// Does not wait for readiness, since a new cluster forms only once all its nodes run.
-    pub fn launch_node(&mut self, place: usize, command: Command) -> Result<()> {
-        self.start_by(place, command, Server::launch)
+    pub fn launch_node(&mut self, index: usize, command: Command) -> Result<()> {
+        self.spawn_node(index, command, Server::launch)
     }
 
-    fn start_by(
+    fn spawn_node(
         &mut self,
-        place: usize,
+        index: usize,
         command: Command,
         start: fn(Command, &Path, &[&str]) -> Result<Server>,
     ) -> Result<()> {
-        let node = (place + 1).to_string();
+        let node = (index + 1).to_string();
         // Vary the core count between nodes and between restarts.
         self.starts += 1;
         let cores = (1 + self.starts % 2).to_string();
         let shards = SHARDS.to_string();
-        let usual = [
+        let base_flags = [
             "--cores",
             &cores,
             "--shards",
@@ -134,30 +134,30 @@ impl Cluster {
             "--enable-debug-command",
             "yes",
         ];
-        let more = self.more.iter().map(String::as_str);
-        let arguments: Vec<&str> = usual.into_iter().chain(more).collect();
-        let directory = self.directories[place].path();
-        self.servers[place] = Some(start(command, directory, &arguments)?);
+        let extra_flags = self.more.iter().map(String::as_str);
+        let arguments: Vec<&str> = base_flags.into_iter().chain(extra_flags).collect();
+        let directory = self.directories[index].path();
+        self.servers[index] = Some(start(command, directory, &arguments)?);
         Ok(())
     }
 
     /// kill -9.
-    pub fn kill(&mut self, place: usize) -> Result<()> {
-        self.servers[place].take().context("it is down already")?.kill()
+    pub fn kill(&mut self, index: usize) -> Result<()> {
+        self.servers[index].take().context("it is down already")?.kill()
     }
 
     /// SIGTERM, and waits for an orderly exit.
-    pub fn stop(&mut self, place: usize) -> Result<()> {
-        self.servers[place].take().context("it is down already")?.stop()
+    pub fn stop(&mut self, index: usize) -> Result<()> {
+        self.servers[index].take().context("it is down already")?.stop()
     }
 
     /// Sends SIGSTOP and waits for it to take effect: threads run until one receives the signal.
-    pub fn pause(&self, place: usize) -> Result<()> {
-        let server = self.servers[place].as_ref().context("it is down")?;
+    pub fn pause(&self, index: usize) -> Result<()> {
+        let server = self.servers[index].as_ref().context("it is down")?;
         server.signal(libc::SIGSTOP);
         let (began, status) = (Instant::now(), format!("/proc/{}/status", server.id()));
         while !std::fs::read_to_string(&status)?.contains("State:\tT") {
-            ensure!(began.elapsed() < LEADER_MAX, "node {} does not stand still", place + 1);
+            ensure!(began.elapsed() < WAIT_TIMEOUT, "node {} does not stand still", index + 1);
             std::thread::sleep(Duration::from_millis(1));
         }
         Ok(())
@@ -165,26 +165,26 @@ impl Cluster {
 
     /// Pauses the leader, kills it once another node leads, and returns that node. So commands
     /// waiting at the old leader outlast a long election; when disconnected they get only 3 s.
-    pub fn replace_leader(&mut self, place: usize) -> Result<usize> {
-        self.pause(place)?;
-        let server = self.servers[place].take().context("it is down")?;
+    pub fn replace_leader(&mut self, index: usize) -> Result<usize> {
+        self.pause(index)?;
+        let server = self.servers[index].take().context("it is down")?;
         let next = self.leader()?;
         server.kill()?;
         Ok(next)
     }
 
-    pub fn directory(&self, place: usize) -> &Path {
-        self.directories[place].path()
+    pub fn directory(&self, index: usize) -> &Path {
+        self.directories[index].path()
     }
 
     /// Gives a stopped node an empty directory, and returns the old one.
-    pub fn wipe(&mut self, place: usize) -> Result<TempDir> {
-        Ok(std::mem::replace(&mut self.directories[place], tempfile::tempdir()?))
+    pub fn wipe(&mut self, index: usize) -> Result<TempDir> {
+        Ok(std::mem::replace(&mut self.directories[index], tempfile::tempdir()?))
     }
 
     /// Restores a stopped node's old directory.
-    pub fn put_back(&mut self, place: usize, directory: TempDir) {
-        self.directories[place] = directory;
+    pub fn put_back(&mut self, index: usize, directory: TempDir) {
+        self.directories[index] = directory;
     }
 
     /// The client addresses of the running nodes.
@@ -194,25 +194,25 @@ impl Cluster {
 
     /// Waits for a leader that accepts writes, and returns it.
     pub fn leader(&self) -> Result<usize> {
-        let leads = |client: &mut Client| {
+        let is_leader = |client: &mut Client| {
             client.run("INFO replication").is_ok_and(|info| info.flat().contains("role:master"))
         };
         let began = Instant::now();
-        while began.elapsed() < LEADER_MAX {
-            for (place, server) in self.servers.iter().enumerate() {
+        while began.elapsed() < WAIT_TIMEOUT {
+            for (index, server) in self.servers.iter().enumerate() {
                 let Some(server) = server else { continue };
                 // A node that loses leadership meanwhile proxies the write.
                 if let Ok(mut client) = server.client()
-                    && leads(&mut client)
+                    && is_leader(&mut client)
                     && client.run("SET leader:probe x").is_ok_and(|reply| reply == Value::ok())
-                    && leads(&mut client)
+                    && is_leader(&mut client)
                 {
-                    return Ok(place);
+                    return Ok(index);
                 }
             }
             std::thread::sleep(Duration::from_millis(20));
         }
-        bail!("no node leads after {LEADER_MAX:?}")
+        bail!("no node leads after {WAIT_TIMEOUT:?}")
     }
 
     /// Runs a command at the leader, and retries at the next leader if a failover closes the
@@ -222,40 +222,42 @@ impl Cluster {
         loop {
             let server = self.servers[self.leader()?].as_ref().context("it is down")?;
             match server.client().and_then(|mut client| client.run(command)) {
-                Ok(Value::Error(error)) if error.starts_with("CLUSTERDOWN ") => {}
+                Ok(Value::Error(error)) if error.starts_with("CLUSTERDOWN ") => {
+                    anyhow::ensure!(began.elapsed() < WAIT_TIMEOUT, "{command}: {error}");
+                }
                 Ok(reply) => return Ok(reply),
-                Err(error) if began.elapsed() >= LEADER_MAX => return Err(error),
+                Err(error) if began.elapsed() >= WAIT_TIMEOUT => return Err(error),
                 Err(_) => {}
             }
         }
     }
 
     /// As `ask`, at the given node, whether it leads or not.
-    pub fn ask_at(&self, place: usize, command: &str) -> Result<Value> {
-        self.ask_until(place, command, |reply| !reply.starts_with("CLUSTERDOWN "))
+    pub fn ask_at(&self, index: usize, command: &str) -> Result<Value> {
+        self.ask_until(index, command, |reply| !reply.starts_with("CLUSTERDOWN "))
     }
 
     /// Repeats a command at a node until its reply contains `part`.
-    pub fn await_reply(&self, place: usize, command: &str, part: &str) -> Result<()> {
-        self.ask_until(place, command, |reply| reply.contains(part)).map(drop)
+    pub fn await_reply(&self, index: usize, command: &str, part: &str) -> Result<()> {
+        self.ask_until(index, command, |reply| reply.contains(part)).map(drop)
     }
 
     /// Repeats a command until its reply matches. Each attempt uses a new connection, since a node
     /// that loses leadership disconnects its clients.
     pub fn ask_until(
         &self,
-        place: usize,
+        index: usize,
         command: &str,
-        fits: impl Fn(&str) -> bool,
+        predicate: impl Fn(&str) -> bool,
     ) -> Result<Value> {
-        let (began, server) = (Instant::now(), self.servers[place].as_ref().context("it is down")?);
+        let (began, server) = (Instant::now(), self.servers[index].as_ref().context("it is down")?);
         loop {
             let last = match server.client()?.run(command) {
-                Ok(reply) if fits(&reply.flat()) => return Ok(reply),
+                Ok(reply) if predicate(&reply.flat()) => return Ok(reply),
                 Ok(reply) => reply.flat(),
                 Err(error) => error.to_string(),
             };
-            ensure!(began.elapsed() < LEADER_MAX, "node {}, {command:.80}: {last}", place + 1);
+            ensure!(began.elapsed() < WAIT_TIMEOUT, "node {}, {command:.80}: {last}", index + 1);
             std::thread::sleep(Duration::from_millis(2));
         }
     }
@@ -273,20 +275,20 @@ impl Cluster {
             if leader != from {
                 return Ok(leader);
             }
-            if began.elapsed() >= LEADER_MAX {
+            if began.elapsed() >= WAIT_TIMEOUT {
                 bail!("node {} still leads: {begun:?}", from + 1);
             }
         }
     }
 
     /// A client that reads what a node has applied, leader or not.
-    pub fn reader(&self, place: usize) -> Result<Client> {
+    pub fn reader(&self, index: usize) -> Result<Client> {
         let began = Instant::now();
         loop {
-            let mut client = self.servers[place].as_ref().context("it is down")?.client()?;
+            let mut client = self.servers[index].as_ref().context("it is down")?.client()?;
             match client.run("READONLY") {
                 Ok(_) => return Ok(client),
-                Err(error) if began.elapsed() >= LEADER_MAX => return Err(error),
+                Err(error) if began.elapsed() >= WAIT_TIMEOUT => return Err(error),
                 // Disconnected: the node has just lost leadership.
                 Err(_) => {}
             }
@@ -298,23 +300,23 @@ impl Cluster {
         &self.nodes
     }
 
-    pub fn peer_port(&self, place: usize) -> u16 {
-        self.ports[place].number
+    pub fn peer_port(&self, index: usize) -> u16 {
+        self.ports[index].number
     }
 
     /// Waits until the leader is connected to all other running nodes.
-    pub fn await_links(&self, place: usize) -> Result<()> {
+    pub fn await_links(&self, index: usize) -> Result<()> {
         let up = self.servers.iter().flatten().count() - 1;
-        self.await_info(place, |info| info.matches("link=up").count() >= up)
+        self.await_info(index, |info| info.matches("link=up").count() >= up)
     }
 
     /// Waits until a node is a follower and has applied all but at most 100 committed entries.
-    pub fn await_close(&self, place: usize) -> Result<()> {
+    pub fn await_close(&self, index: usize) -> Result<()> {
         let number = |info: &str, name: &str| -> Option<u64> {
             let line = info.lines().find_map(|line| line.strip_prefix(name))?;
             line.trim().parse().ok()
         };
-        self.await_info(place, |info| {
+        self.await_info(index, |info| {
             let applied = number(info, "quoring_applied:");
             let committed = number(info, "quoring_committed:");
             info.contains("master_link_status:up")
@@ -327,7 +329,7 @@ impl Cluster {
     pub fn await_pins(&self) -> Result<()> {
         let began = Instant::now();
         while self.ask("NODES")?.flat().contains("pinned=no") {
-            ensure!(began.elapsed() < LEADER_MAX, "not all keys are pinned");
+            ensure!(began.elapsed() < WAIT_TIMEOUT, "not all keys are pinned");
             std::thread::sleep(Duration::from_millis(20));
         }
         // The digest omits pins, but this write follows them in the first shard's log.
@@ -335,39 +337,39 @@ impl Cluster {
         self.await_equal()
     }
 
-    /// Waits until a node's INFO replication satisfies `fits`.
-    pub fn await_info(&self, place: usize, fits: impl Fn(&str) -> bool) -> Result<()> {
+    /// Waits until a node's INFO replication satisfies `predicate`.
+    pub fn await_info(&self, index: usize, predicate: impl Fn(&str) -> bool) -> Result<()> {
         let began = Instant::now();
         let mut last = String::new();
-        while began.elapsed() < LEADER_MAX {
-            let mut client = self.servers[place].as_ref().context("it is down")?.client()?;
+        while began.elapsed() < WAIT_TIMEOUT {
+            let mut client = self.servers[index].as_ref().context("it is down")?.client()?;
             if let Ok(Value::Bulk(text)) = client.run("INFO replication") {
                 last = String::from_utf8(text)?;
-                if fits(&last) {
+                if predicate(&last) {
                     return Ok(());
                 }
             }
             std::thread::sleep(Duration::from_millis(5));
         }
-        bail!("node {}: {last}", place + 1)
+        bail!("node {}: {last}", index + 1)
     }
 
     /// Waits until every node that is up has the same data; writes must have ended.
     pub fn await_equal(&self) -> Result<()> {
         let began = Instant::now();
         let mut digests = Vec::new();
-        while began.elapsed() < LEADER_MAX {
+        while began.elapsed() < WAIT_TIMEOUT {
             digests.clear();
-            for place in (0..self.servers.len()).filter(|place| self.servers[*place].is_some()) {
+            for index in (0..self.servers.len()).filter(|index| self.servers[*index].is_some()) {
                 // The node disconnects clients if it has just lost leadership.
-                digests.push(self.reader(place)?.run("DEBUG DIGEST").unwrap_or(Value::Null));
+                digests.push(self.reader(index)?.run("DEBUG DIGEST").unwrap_or(Value::Null));
             }
-            let all = digests.iter().all(|digest| matches!(digest, Value::Simple(_)));
-            if all && digests.windows(2).all(|pair| pair[0] == pair[1]) {
+            let all_replied = digests.iter().all(|digest| matches!(digest, Value::Simple(_)));
+            if all_replied && digests.windows(2).all(|pair| pair[0] == pair[1]) {
                 return Ok(());
             }
             std::thread::sleep(Duration::from_millis(20));
         }
-        bail!("the nodes differ after {LEADER_MAX:?}: {digests:?}")
+        bail!("the nodes differ after {WAIT_TIMEOUT:?}: {digests:?}")
     }
 }

@@ -10,9 +10,9 @@ use std::sync::LazyLock;
 
 use base::config::encryption::{Encryption, KeySource};
 use replication::cipher::Keyring;
-use storage::alone;
 use storage::identity::Identity;
 use storage::keys::unlock;
+use storage::offline;
 
 pub const KEY_VARIABLE: &str = "QUORING_ENCRYPTION_KEY";
 
@@ -61,8 +61,8 @@ pub fn key_source() -> Option<&'static str> {
 
 /// Gives the key to a command that runs the server or `quoring-ctl`, if the switch is on.
 pub fn give_key(command: &mut Command) -> &mut Command {
-    let has_own = command.get_envs().any(|(name, _)| name == KEY_VARIABLE);
-    command.envs(key_source().filter(|_| !has_own).map(|source| (KEY_VARIABLE, source)))
+    let has_key = command.get_envs().any(|(name, _)| name == KEY_VARIABLE);
+    command.envs(key_source().filter(|_| !has_key).map(|source| (KEY_VARIABLE, source)))
 }
 
 /// The data keys of a directory; none if the switch is off.
@@ -79,7 +79,8 @@ pub fn identity_of(directory: &Path) -> Result<Identity, String> {
 
 /// As `quoring-ctl token`.
 pub fn replace_token(directory: &Path, token: &str) -> Result<Identity, String> {
-    alone::replace_token(directory, token, keyring_of(directory)?).map_err(|why| why.to_string())
+    offline::replace_token(directory, token, keyring_of(directory)?)
+        .map_err(|error| error.to_string())
 }
 
 /// All runs of one user share the file. Some tests run the server as another user.

@@ -162,10 +162,10 @@ impl Files {
         std::fs::rename(self.path("new"), self.path(name)).expect("it is renamed");
     }
 
-    pub fn start(&self, more: &[&str]) -> Server {
+    pub fn start(&self, extra_flags: &[&str]) -> Server {
         let (issuers, audit) = (self.path("issuers.toml"), self.path("audit"));
-        let own = ["--cores", "2", "--token-issuers-file", &issuers, "--audit-log", &audit];
-        let arguments = [&own[..], &["--auth-delay-max", "0"], more].concat();
+        let base_flags = ["--cores", "2", "--token-issuers-file", &issuers, "--audit-log", &audit];
+        let arguments = [&base_flags[..], &["--auth-delay-max", "0"], extra_flags].concat();
         Server::start(self.path("data").as_ref(), &arguments).expect("it starts")
     }
 
@@ -189,12 +189,12 @@ impl Files {
 
 /// Logs in as `app` with a sub-second token, and pipelines `next`. On a loaded machine the token
 /// may expire in transit; then a longer-lived one is tried.
-pub fn log_in_briefly(address: SocketAddr, before: &str, next: &[&str]) -> Client {
+pub fn log_in_briefly(address: SocketAddr, setup: &str, next: &[&str]) -> Client {
     let key = SigningKey::new(1);
-    for life_ms in [400, 2_000, 10_000] {
+    for lifetime_ms in [400, 2_000, 10_000] {
         let mut client = Client::connect(address).expect("a connection");
-        converse(&mut client, before);
-        let token = key.token_until("app", now_ms() + life_ms);
+        converse(&mut client, setup);
+        let token = key.token_until("app", now_ms() + lifetime_ms);
         client.send_raw(&[encode(&["AUTH", "app", &token]), encode(next)].concat()).expect("sent");
         if client.read().is_ok_and(|reply| reply.flat() == "OK") {
             return client;

@@ -8,12 +8,12 @@ use anyhow::{Context, Result, bail};
 
 use super::ports::Port;
 
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The status and the body of the response to these bytes.
 pub fn exchange(port: &Port, request: &[u8]) -> Result<(u16, String)> {
     let mut stream = TcpStream::connect(("127.0.0.1", port.number))?;
-    stream.set_read_timeout(Some(WAIT_MAX))?;
+    stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
     stream.write_all(request)?;
     let mut response = String::new();
     stream.read_to_string(&mut response)?;
@@ -32,7 +32,7 @@ pub fn await_page(port: &Port, path: &str, parts: &[&str]) -> Result<String> {
         let (_, body) = get(port, path)?;
         match parts.iter().find(|part| !body.contains(**part)) {
             None => return Ok(body),
-            Some(part) if began.elapsed() > WAIT_MAX => bail!("no {part} in {path}: {body}"),
+            Some(part) if began.elapsed() > WAIT_TIMEOUT => bail!("no {part} in {path}: {body}"),
             Some(_) => std::thread::sleep(Duration::from_millis(20)),
         }
     }

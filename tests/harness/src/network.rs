@@ -6,12 +6,12 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 
 /// Set where the test runs in namespaces of its own.
-const INSIDE: &str = "QUORING_NETWORK_INSIDE";
+const INSIDE_VARIABLE: &str = "QUORING_NETWORK_INSIDE";
 
 /// Re-executes the calling test in its own network and mount namespaces. Returns true in the inner
 /// run.
 pub fn enter(test: &str) -> Result<bool> {
-    if std::env::var_os(INSIDE).is_some() {
+    if std::env::var_os(INSIDE_VARIABLE).is_some() {
         return Ok(true);
     }
     let unshare = || {
@@ -21,26 +21,26 @@ pub fn enter(test: &str) -> Result<bool> {
     };
     let probe = "ip link add probe0 type veth peer name probe1 && mount -t tmpfs none /run/netns";
     std::fs::create_dir_all("/run/netns").ok();
-    let possible = unshare().args(["sh", "-c", probe]).output();
-    let why = match possible {
+    let probe_result = unshare().args(["sh", "-c", probe]).output();
+    let reason = match probe_result {
         Ok(output) if output.status.success() => {
             let status = unshare()
                 .arg(std::env::current_exe()?)
                 .args(["--exact", test, "--include-ignored", "--nocapture", "--test-threads", "1"])
-                .env(INSIDE, "1")
+                .env(INSIDE_VARIABLE, "1")
                 .status()?;
             return if status.success() { Ok(false) } else { bail!("{test}: {status}") };
         }
         Ok(output) => String::from_utf8_lossy(&output.stderr).into_owned(),
         Err(error) => error.to_string(),
     };
-    bail!("{test} needs root, `unshare` and `ip` for its network namespaces: {why}")
+    bail!("{test} needs root, `unshare` and `ip` for its network namespaces: {reason}")
 }
 
 /// Runs a space-separated command line.
 pub fn run(command: &str) -> Result<()> {
-    let mut words = command.split(' ');
-    let output = Command::new(words.next().unwrap_or_default()).args(words).output();
+    let mut args = command.split(' ');
+    let output = Command::new(args.next().unwrap_or_default()).args(args).output();
     let output = output.with_context(|| command.to_owned())?;
     if !output.status.success() {
         bail!("{command}: {}", String::from_utf8_lossy(&output.stderr));
@@ -52,8 +52,8 @@ pub fn run(command: &str) -> Result<()> {
 pub struct Network {
     nodes: usize,
     /// The (from, to) pairs whose packets are dropped.
-    cuts: Vec<(usize, usize)>,
-    slow: Vec<usize>,
+    blocked: Vec<(usize, usize)>,
+    throttled: Vec<usize>,
 }
 
 impl Network {
@@ -71,7 +71,7 @@ impl Network {
             run(&format!("ip -n q{n} route add default via 10.77.{n}.254"))?;
         }
         std::fs::write("/proc/sys/net/ipv4/ip_forward", "1")?;
-        Ok(Network { nodes, cuts: Vec::new(), slow: Vec::new() })
+        Ok(Network { nodes, blocked: Vec::new(), throttled: Vec::new() })
     }
 
     pub fn address(node: usize) -> String {
@@ -94,9 +94,9 @@ impl Network {
 
     /// Drops all packets from one node to another.
     pub fn cut(&mut self, from: usize, to: usize) -> Result<()> {
-        if from != to && !self.cuts.contains(&(from, to)) {
-            run(&format!("ip rule add {} blackhole", pair(from, to)))?;
-            self.cuts.push((from, to));
+        if from != to && !self.blocked.contains(&(from, to)) {
+            run(&format!("ip rule add {} blackhole", rule_selector(from, to)))?;
+            self.blocked.push((from, to));
         }
         Ok(())
     }
@@ -117,21 +117,21 @@ impl Network {
     /// Throttles traffic to a node: packets are delayed by tens of milliseconds, or dropped.
     pub fn slow_down(&mut self, node: usize) -> Result<()> {
         run(&format!("tc qdisc replace dev v{node} root tbf rate 1mbit burst 4k latency 60ms"))?;
-        self.slow.push(node);
+        self.throttled.push(node);
         Ok(())
     }
 
     pub fn heal(&mut self) -> Result<()> {
-        for (from, to) in std::mem::take(&mut self.cuts) {
-            run(&format!("ip rule del {} blackhole", pair(from, to)))?;
+        for (from, to) in std::mem::take(&mut self.blocked) {
+            run(&format!("ip rule del {} blackhole", rule_selector(from, to)))?;
         }
-        for node in std::mem::take(&mut self.slow) {
+        for node in std::mem::take(&mut self.throttled) {
             run(&format!("tc qdisc del dev v{node} root"))?;
         }
         Ok(())
     }
 }
 
-fn pair(from: usize, to: usize) -> String {
+fn rule_selector(from: usize, to: usize) -> String {
     format!("from {} to {}", Network::address(from), Network::address(to))
 }

@@ -22,8 +22,8 @@ pub struct Proxy {
 struct Shared {
     /// One for each connection and direction.
     streams: Mutex<Vec<Vec<u8>>>,
-    flips: AtomicBool,
-    is_over: AtomicBool,
+    flips_next_chunk: AtomicBool,
+    is_shut_down: AtomicBool,
 }
 
 impl Proxy {
@@ -32,12 +32,12 @@ impl Proxy {
         self.addresses.push(listener.local_addr()?);
         std::thread::spawn(move || {
             let incoming = listener.incoming().flatten();
-            for near in incoming.take_while(|_| !shared.is_over.load(Ordering::Relaxed)) {
-                let Ok(far) = TcpStream::connect((BEHIND, port)) else { continue };
-                let (near, far) = (Arc::new(near), Arc::new(far));
-                for (from, to) in [(near.clone(), far.clone()), (far, near)] {
+            for client in incoming.take_while(|_| !shared.is_shut_down.load(Ordering::Relaxed)) {
+                let Ok(server) = TcpStream::connect((BEHIND, port)) else { continue };
+                let (client, server) = (Arc::new(client), Arc::new(server));
+                for (from, to) in [(client.clone(), server.clone()), (server, client)] {
                     let shared = shared.clone();
-                    std::thread::spawn(move || shared.pass(&from, &to));
+                    std::thread::spawn(move || shared.forward(&from, &to));
                 }
             }
         });
@@ -51,7 +51,7 @@ impl Proxy {
 
     /// Corrupts the next long chunk, in either direction.
     pub fn flip_a_bit(&self) {
-        self.shared.flips.store(true, Ordering::Relaxed);
+        self.shared.flips_next_chunk.store(true, Ordering::Relaxed);
     }
 }
 
@@ -60,16 +60,16 @@ impl Shared {
         self.streams.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn pass(&self, mut from: &TcpStream, mut to: &TcpStream) {
-        let place = {
+    fn forward(&self, mut from: &TcpStream, mut to: &TcpStream) {
+        let index = {
             let mut streams = self.streams();
             streams.push(Vec::new());
             streams.len() - 1
         };
         let (mut bytes, _) = (vec![0; 64 << 10], to.set_nodelay(true));
         while let Ok(len @ 1..) = from.read(&mut bytes) {
-            self.streams()[place].extend_from_slice(&bytes[..len]);
-            if len >= FLIPPED_BYTES_MIN && self.flips.swap(false, Ordering::Relaxed) {
+            self.streams()[index].extend_from_slice(&bytes[..len]);
+            if len >= FLIPPED_BYTES_MIN && self.flips_next_chunk.swap(false, Ordering::Relaxed) {
                 bytes[len / 2] ^= 1;
             }
             if to.write_all(&bytes[..len]).is_err() {
@@ -83,7 +83,7 @@ impl Shared {
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        self.shared.is_over.store(true, Ordering::Relaxed);
+        self.shared.is_shut_down.store(true, Ordering::Relaxed);
         // Wake each listener, so that it exits.
         self.addresses.iter().for_each(|address| drop(TcpStream::connect(address)));
     }

@@ -17,10 +17,10 @@ use super::client::Client;
 use super::encryption::give_key;
 
 /// Start may have to make a log segment on a loaded disk.
-const START_MAX: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An orderly stop may have to write checkpoints.
-const END_MAX: Duration = Duration::from_secs(60);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Log lines to include in the error when a server exits abnormally.
 const LAST_LINES: usize = 20;
@@ -48,8 +48,8 @@ pub fn binary() -> Result<PathBuf> {
     }
     let test = std::env::current_exe().context("where this program is")?;
     // Tests are in target/PROFILE/deps; other programs are next to the binary.
-    let mut beside = test.ancestors().skip(1).take(2).map(|folder| folder.join("quoring"));
-    match beside.find(|path| path.is_file()) {
+    let mut candidates = test.ancestors().skip(1).take(2).map(|folder| folder.join("quoring"));
+    match candidates.find(|path| path.is_file()) {
         Some(path) => Ok(path),
         None => bail!("no quoring beside {}; build it with: cargo build", test.display()),
     }
@@ -76,10 +76,10 @@ pub fn repair(directory: &Path, accepts_loss: bool) -> Result<Vec<String>> {
     let accepted = accepted.map(OsStr::new);
     let arguments = [OsStr::new("repair"), directory.as_os_str()];
     match ctl(&arguments.into_iter().chain(accepted).collect::<Vec<_>>())? {
-        (true, said) => {
-            Ok(said.lines().filter(|line| line.contains("lost: ")).map(str::to_owned).collect())
+        (true, output) => {
+            Ok(output.lines().filter(|line| line.contains("lost: ")).map(str::to_owned).collect())
         }
-        (false, said) => bail!("{said}"),
+        (false, output) => bail!("{output}"),
     }
 }
 
@@ -127,7 +127,7 @@ impl Server {
         let Some(log) = self.start_log.take() else { return Ok(()) };
         let log = log.into_inner().map_err(|_| anyhow!("its log"))?;
         loop {
-            let line = log.recv_timeout(START_MAX).context("it is not ready")?;
+            let line = log.recv_timeout(START_TIMEOUT).context("it is not ready")?;
             if line.contains("address=") && line.contains("ready") {
                 self.address = address_in(&line)?;
                 return Ok(());
@@ -141,12 +141,12 @@ impl Server {
         mut command: Command,
         directory: &Path,
         arguments: &[&str],
-        word: &str,
+        marker: &str,
     ) -> Result<Server> {
         static RAISED: Once = Once::new();
         RAISED.call_once(raise_files_limit);
         let mut child = give_key(&mut command)
-            .args(segments(arguments))
+            .args(segment_flags(arguments))
             .args(["--port", "0", "--dir"])
             .arg(directory)
             .args(arguments)
@@ -166,21 +166,21 @@ impl Server {
                 }
             }
         });
-        let mut said = String::new();
+        let mut output = String::new();
         loop {
-            let Ok(line) = start_log.recv_timeout(START_MAX) else {
+            let Ok(line) = start_log.recv_timeout(START_TIMEOUT) else {
                 let _ = child.kill();
                 let _ = child.wait();
-                bail!("quoring did not start: {said}");
+                bail!("quoring did not start: {output}");
             };
-            if line.contains("address=") && line.contains(word) {
+            if line.contains("address=") && line.contains(marker) {
                 let address = address_in(&line)?;
                 let start_log = (!line.contains("ready")).then(|| Mutex::new(start_log));
                 let log = Mutex::new(log);
-                return Ok(Server { child, address, log, start_log, said_at_start: said });
+                return Ok(Server { child, address, log, start_log, said_at_start: output });
             }
-            said += &line;
-            said.push('\n');
+            output += &line;
+            output.push('\n');
         }
     }
 
@@ -196,7 +196,7 @@ impl Server {
         arguments: &[&str],
     ) -> Result<String> {
         let mut child = give_key(&mut command)
-            .args(segments(arguments))
+            .args(segment_flags(arguments))
             .args(["--port", "0", "--dir"])
             .arg(directory)
             .args(arguments)
@@ -205,21 +205,21 @@ impl Server {
             .stderr(Stdio::piped())
             .spawn()?;
         let status = wait(&mut child)?;
-        let mut said = String::new();
-        child.stderr.take().context("its messages")?.read_to_string(&mut said)?;
+        let mut output = String::new();
+        child.stderr.take().context("its messages")?.read_to_string(&mut output)?;
         match status {
-            Some(status) if !status.success() => Ok(said),
-            _ => bail!("quoring started: {said}"),
+            Some(status) if !status.success() => Ok(output),
+            _ => bail!("quoring started: {output}"),
         }
     }
 
     /// Waits for the next log line that contains `part`. The first call searches from the first
     /// line, since the cores already log before the server reports that it is ready.
-    pub fn await_line(&self, part: &str, within: Duration) -> Option<String> {
+    pub fn await_line(&self, part: &str, timeout: Duration) -> Option<String> {
         let (began, log) = (Instant::now(), self.log.lock().ok()?);
         loop {
-            let left = within.checked_sub(began.elapsed())?;
-            let line = log.recv_timeout(left).ok()?;
+            let remaining = timeout.checked_sub(began.elapsed())?;
+            let line = log.recv_timeout(remaining).ok()?;
             if line.contains(part) {
                 return Some(line);
             }
@@ -274,17 +274,19 @@ impl Server {
         if status.is_some_and(|status| status.success()) {
             return Ok(());
         }
-        let said: Vec<String> = std::iter::from_fn(|| self.await_line("", END_MAX)).collect();
-        let last = said[said.len().saturating_sub(LAST_LINES)..].join("\n");
+        let output: Vec<String> =
+            std::iter::from_fn(|| self.await_line("", EXIT_TIMEOUT)).collect();
+        let last = output[output.len().saturating_sub(LAST_LINES)..].join("\n");
         match status {
             Some(status) => bail!("quoring ended with {status}:\n{last}"),
-            None => bail!("quoring did not end within {END_MAX:?}:\n{last}"),
+            None => bail!("quoring did not end within {EXIT_TIMEOUT:?}:\n{last}"),
         }
     }
 
     /// Waits for the server to exit, with any status.
     pub fn await_status(mut self) -> Result<ExitStatus> {
-        wait(&mut self.child)?.with_context(|| format!("quoring did not end within {END_MAX:?}"))
+        wait(&mut self.child)?
+            .with_context(|| format!("quoring did not end within {EXIT_TIMEOUT:?}"))
     }
 }
 
@@ -296,7 +298,7 @@ fn raise_files_limit() {
 }
 
 /// Flags for small log segments, unless the test sets the size.
-fn segments(arguments: &[&str]) -> &'static [&'static str] {
+fn segment_flags(arguments: &[&str]) -> &'static [&'static str] {
     match arguments.contains(&"--log-segment-bytes") {
         true => &[],
         false => &["--log-segment-bytes", "1048576"],
@@ -344,10 +346,10 @@ fn address_in(line: &str) -> Result<SocketAddr> {
     address.parse().with_context(|| format!("address in: {line}"))
 }
 
-/// Waits for a process to exit. `None` if it was killed after `END_MAX`.
+/// Waits for a process to exit. `None` if it was killed after `EXIT_TIMEOUT`.
 fn wait(child: &mut Child) -> Result<Option<ExitStatus>> {
     let began = Instant::now();
-    while began.elapsed() < END_MAX {
+    while began.elapsed() < EXIT_TIMEOUT {
         if let Some(status) = child.try_wait()? {
             return Ok(Some(status));
         }

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 use super::server::{Server, ctl};
 
-const USUAL: &str = "--cores 2 --enable-debug-command yes --archive-every 200ms";
+const BASE_FLAGS: &str = "--cores 2 --enable-debug-command yes --archive-every 200ms";
 
 pub struct Site(TempDir);
 
@@ -39,10 +39,10 @@ impl Site {
 
     /// All files below a folder, with their bytes.
     pub fn files(&self, name: &str) -> BTreeMap<PathBuf, Vec<u8>> {
-        let (mut files, mut open) = (BTreeMap::new(), vec![self.path(name)]);
-        while let Some(path) = open.pop() {
+        let (mut files, mut pending) = (BTreeMap::new(), vec![self.path(name)]);
+        while let Some(path) = pending.pop() {
             match std::fs::read_dir(&path) {
-                Ok(entries) => open.extend(entries.flatten().map(|entry| entry.path())),
+                Ok(entries) => pending.extend(entries.flatten().map(|entry| entry.path())),
                 Err(_) => files.extend(std::fs::read(&path).map(|bytes| (path, bytes))),
             }
         }
@@ -50,29 +50,29 @@ impl Site {
     }
 
     pub fn start(&self, name: &str, flags: &str) -> Result<Server> {
-        let flags = self.expand(&format!("{USUAL} {flags}"));
+        let flags = self.expand(&format!("{BASE_FLAGS} {flags}"));
         Server::start(&self.path(name), &flags.split_whitespace().collect::<Vec<_>>())
     }
 
     /// Expects a start to fail, and returns its output.
     pub fn refuses(&self, name: &str, flags: &str) -> Result<String> {
-        let flags = self.expand(&format!("{USUAL} {flags}"));
+        let flags = self.expand(&format!("{BASE_FLAGS} {flags}"));
         Server::refuses(&self.path(name), &flags.split_whitespace().collect::<Vec<_>>())
     }
 
     /// Runs `quoring-ctl` and returns its output. Panics on an unexpected exit code.
     #[track_caller]
-    pub fn ctl(&self, words: &str, succeeds: bool) -> String {
-        let expanded = self.expand(words);
+    pub fn ctl(&self, command: &str, succeeds: bool) -> String {
+        let expanded = self.expand(command);
         let arguments: Vec<_> = expanded.split(' ').map(OsStr::new).collect();
-        let (is_done, said) = ctl(&arguments).expect("quoring-ctl runs");
-        assert_eq!(is_done, succeeds, "{words}: {said}");
-        said
+        let (succeeded, output) = ctl(&arguments).expect("quoring-ctl runs");
+        assert_eq!(succeeded, succeeds, "{command}: {output}");
+        output
     }
 
     /// As `ctl`, against a running server.
     #[track_caller]
-    pub fn run(&self, server: &Server, words: &str, succeeds: bool) -> String {
-        self.ctl(&format!("{words} --at {}", server.address()), succeeds)
+    pub fn run(&self, server: &Server, command: &str, succeeds: bool) -> String {
+        self.ctl(&format!("{command} --at {}", server.address()), succeeds)
     }
 }

@@ -44,8 +44,8 @@ impl Volume {
         run(Command::new("mount").args(["-o", &options]).arg(&self.mounted))
     }
 
-    /// Fills the volume except for `but_bytes`. Returns the ballast file.
-    pub fn fill_up(&self, but_bytes: u64) -> Result<PathBuf> {
+    /// Fills the volume except for `spare_bytes`. Returns the ballast file.
+    pub fn fill_up(&self, spare_bytes: u64) -> Result<PathBuf> {
         let path = self.mounted.join("ballast");
         let mut file = File::create(&path)?;
         let mut len = 0;
@@ -55,8 +55,8 @@ impl Volume {
                 len += part as u64;
             }
         }
-        if but_bytes > 0 {
-            file.set_len(len.saturating_sub(but_bytes))?;
+        if spare_bytes > 0 {
+            file.set_len(len.saturating_sub(spare_bytes))?;
         }
         file.sync_all()?;
         Ok(path)
@@ -66,12 +66,12 @@ impl Volume {
 fn mount_at(folder: TempDir, mounted: PathBuf, kind: Kind, mebibytes: u64) -> Result<Volume> {
     let image = folder.path().join("image");
     let mut mount = Command::new("mount");
-    let make = match kind {
+    let mkfs = match kind {
         Kind::Ext4 => Some(("mkfs.ext4", vec!["-q", "-F", "-m", "0"])),
         Kind::Btrfs => Some(("mkfs.btrfs", vec!["-q", "-f", "--mixed"])),
         Kind::Tmpfs => None,
     };
-    match make {
+    match mkfs {
         Some((program, arguments)) => {
             File::create(&image)?.set_len(mebibytes << 20)?;
             run(Command::new(program).args(arguments).arg(&image))?;

@@ -41,8 +41,9 @@ impl Table {
         let next = AtomicUsize::new(0);
         let work = || {
             let mut all_found = true;
-            while let Some((fault, kept)) = self.kept.get(next.fetch_add(1, Ordering::Relaxed)) {
-                all_found &= self.renew_one(*fault, *kept, &file)?;
+            while let Some((fault, kept_seed)) = self.kept.get(next.fetch_add(1, Ordering::Relaxed))
+            {
+                all_found &= self.renew_one(*fault, *kept_seed, &file)?;
             }
             anyhow::Ok(all_found)
         };
@@ -55,16 +56,16 @@ impl Table {
         })
     }
 
-    fn renew_one(&self, fault: Fault, kept: u64, file: &Mutex<PathBuf>) -> Result<bool> {
-        let Some(Finding { seed, what }) = self.find(fault, kept) else {
-            println!("{fault:?}: none of {} seeds from {kept} on finds it", self.seeds_max);
+    fn renew_one(&self, fault: Fault, kept_seed: u64, file: &Mutex<PathBuf>) -> Result<bool> {
+        let Some(Finding { seed, what: failure }) = self.find(fault, kept_seed) else {
+            println!("{fault:?}: none of {} seeds from {kept_seed} on finds it", self.seeds_max);
             return Ok(false);
         };
-        if seed != kept {
-            println!("{fault:?}: seed {kept} becomes {seed}: {what}");
+        if seed != kept_seed {
+            println!("{fault:?}: seed {kept_seed} becomes {seed}: {failure}");
             let file = file.lock().unwrap_or_else(PoisonError::into_inner);
             let text = std::fs::read_to_string(&*file)?;
-            let [old, new] = [kept, seed].map(|seed| format!(" {fault:?} {seed}\n"));
+            let [old, new] = [kept_seed, seed].map(|seed| format!(" {fault:?} {seed}\n"));
             ensure!(text.contains(&old), "{} has changed since the build", self.file);
             std::fs::write(&*file, text.replace(&old, &new))?;
         }
@@ -73,17 +74,18 @@ impl Table {
 
     /// Fails where no seed from the kept one on finds the fault.
     #[cfg(test)]
-    pub fn expect(&self, fault: Fault, kept: u64) {
+    pub fn expect(&self, fault: Fault, kept_seed: u64) {
         use std::io::Write;
 
-        let Some(Finding { seed, what }) = self.find(fault, kept) else {
-            panic!("no seed from {kept} on finds {fault:?}; see docs/internals/testing.md");
+        let Some(Finding { seed, what: failure }) = self.find(fault, kept_seed) else {
+            panic!("no seed from {kept_seed} on finds {fault:?}; see docs/internals/testing.md");
         };
-        println!("{fault:?}: {what}");
-        if seed != kept {
+        println!("{fault:?}: {failure}");
+        if seed != kept_seed {
             // The test harness would capture `eprintln!`.
             let renew = "cargo run -p tests --bin simulate -- --renew";
-            let _ = writeln!(std::io::stderr(), "{fault:?} took seeds {kept} to {seed}: {renew}");
+            let _ =
+                writeln!(std::io::stderr(), "{fault:?} took seeds {kept_seed} to {seed}: {renew}");
         }
     }
 }
@@ -122,9 +124,9 @@ pub fn try_plan<P: Copy + Debug, O>(
     run: fn(P) -> Result<O, String>,
 ) -> Option<Finding> {
     plant(Some(fault));
-    let verdict = catch_unwind(AssertUnwindSafe(|| run(plan)));
+    let result = catch_unwind(AssertUnwindSafe(|| run(plan)));
     plant(None);
-    let what = match &verdict {
+    let failure = match &result {
         Ok(Ok(_)) => return None,
         Ok(Err(violation)) => violation.lines().next().unwrap_or_default(),
         Err(_) => "the node ends",
@@ -132,7 +134,7 @@ pub fn try_plan<P: Copy + Debug, O>(
     if let Err(violation) = run(plan) {
         panic!("{plan:?} is not right without the fault either: {violation}");
     }
-    Some(Finding { seed, what: what.to_owned() })
+    Some(Finding { seed, what: failure.to_owned() })
 }
 
 /// The engine does not depend on `replication`, so its faults have a switch of their own.

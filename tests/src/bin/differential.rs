@@ -54,23 +54,23 @@ const STEPS_SHOWN_MAX: usize = 100;
 
 fn main() -> Result<ExitCode> {
     let flags = Flags::parse();
-    if let Some(odd) = flags.family.iter().find(|name| !families().contains(&name.as_str())) {
-        anyhow::bail!("no family is named {odd}; there are {}", families().join(", "));
+    if let Some(unknown) = flags.family.iter().find(|name| !families().contains(&name.as_str())) {
+        anyhow::bail!("no family is named {unknown}; there are {}", families().join(", "));
     }
     let first = flags.seed.unwrap_or_else(|| RandomState::new().hash_one(0) >> 24);
     let mut servers = Servers::start(&flags.redis, flags.cores, flags.restart)?;
     servers.notifies = flags.events;
     let all = families_of(servers.redis.version());
     let chosen = if flags.family.is_empty() { &all } else { &flags.family };
-    let since = Instant::now();
+    let started = Instant::now();
     let mut counts = Counts::default();
     let mut seed = first;
     loop {
-        let goes_on = match flags.seconds {
-            Some(seconds) => since.elapsed() < Duration::from_secs(seconds),
+        let continues = match flags.seconds {
+            Some(seconds) => started.elapsed() < Duration::from_secs(seconds),
             None => counts.commands < flags.commands,
         };
-        if !goes_on {
+        if !continues {
             break;
         }
         let mut steps = seed_steps(seed, SEED_COMMANDS, chosen);
@@ -92,7 +92,7 @@ fn main() -> Result<ExitCode> {
         seed - first,
         counts.commands,
         counts.errors,
-        since.elapsed().as_secs_f64()
+        started.elapsed().as_secs_f64()
     );
     if flags.events {
         println!("  {} notifications", counts.events);
@@ -121,9 +121,9 @@ fn print_difference(
         println!("it did not happen again: it depends on timing. The last {}:", shown.len());
     }
     for step in shown {
-        for (at, words) in step.commands.iter().enumerate() {
+        for (at, args) in step.commands.iter().enumerate() {
             let waits = step.kind == Kind::Wait && at + 1 == step.commands.len();
-            println!("  {}{}", if waits { "(a few ms later) " } else { "" }, show(words));
+            println!("  {}{}", if waits { "(a few ms later) " } else { "" }, show(args));
         }
     }
     let families: String = flags.family.iter().map(|name| format!(" --family {name}")).collect();

@@ -89,9 +89,9 @@ struct Options {
 }
 
 fn trouble_named(name: &str) -> Result<Trouble, String> {
-    let fits = |trouble: &Trouble| format!("{trouble:?}").eq_ignore_ascii_case(name);
+    let has_name = |trouble: &Trouble| format!("{trouble:?}").eq_ignore_ascii_case(name);
     let all = || format!("one of {:?}", Trouble::ALL);
-    Trouble::ALL.into_iter().find(fits).ok_or_else(all)
+    Trouble::ALL.into_iter().find(has_name).ok_or_else(all)
 }
 
 fn fault_named(name: &str) -> Result<Fault, String> {
@@ -126,7 +126,7 @@ fn main() -> Result<ExitCode> {
     }
     let (clients, operations) = (options.clients, options.operations);
     Ok(match options.nodes {
-        Some(nodes) => go(
+        Some(nodes) => run_seeds(
             &options,
             |seed| {
                 let wide = (seed % 29 == 28).then_some(16);
@@ -155,7 +155,7 @@ fn main() -> Result<ExitCode> {
                     searches: (10..22).contains(&(seed % 37)),
                     events: (14..26).contains(&(seed % 29)),
                     archives: seed % 17 < 5,
-                    archive_slips: seed % 17 < 3,
+                    archive_mistakes: seed % 17 < 3,
                     encrypts: options.encrypts || seed % 19 < 9,
                     tallies: Plan::tallies_of(seed),
                     documents: Plan::documents_of(seed),
@@ -180,9 +180,9 @@ fn main() -> Result<ExitCode> {
             },
             if options.standby { cluster_sim::standby::run } else { cluster_sim::world::run },
             cluster_sim::outcome::Outcome::add,
-            flags_of_cluster,
+            cluster_flags,
         )?,
-        None => go(
+        None => run_seeds(
             &options,
             |seed| {
                 let crashes = options.crashes.unwrap_or((seed % 4) as usize);
@@ -208,15 +208,15 @@ fn main() -> Result<ExitCode> {
 }
 
 /// The flags that repeat a plan.
-fn flags_of_cluster(plan: &Plan) -> String {
+fn cluster_flags(plan: &Plan) -> String {
     let only = plan.only.map(|only| format!(" --only {only:?}")).unwrap_or_default();
     let (nodes, shards, cores) = (plan.nodes, plan.shards, plan.cores);
-    let own = (plan.election_timeout_ms, plan.retimed);
-    let timeout = match own == Plan::timeouts_of(plan.seed) {
+    let timeouts = (plan.election_timeout_ms, plan.retimed);
+    let timeout = match timeouts == Plan::timeouts_of(plan.seed) {
         true => String::new(),
         false => format!(" --election-timeout-ms {}", plan.election_timeout_ms),
     };
-    let rare = plan.buggify;
+    let buggify = plan.buggify;
     let upgrades = if plan.upgrades { " --upgrades" } else { "" };
     let grows = if plan.grows { " --grows" } else { "" };
     let spreads = if plan.spreads { " --spreads" } else { "" };
@@ -225,12 +225,12 @@ fn flags_of_cluster(plan: &Plan) -> String {
     let forgetful = if plan.forgetful { " --forgetful" } else { "" };
     format!(
         "--nodes {nodes} --shards {shards} --cores {cores} --buggify \
-         {rare}{only}{timeout}{upgrades}{forgetful}{grows}{spreads}{splits}{loss}"
+         {buggify}{only}{timeout}{upgrades}{forgetful}{grows}{spreads}{splits}{loss}"
     )
 }
 
 /// Runs one simulator's seeds. `flags` gives the flags specific to a plan.
-fn go<P, O>(
+fn run_seeds<P, O>(
     options: &Options,
     plan_of: impl Fn(u64) -> P,
     run: impl Fn(P) -> Result<O, String>,
@@ -247,11 +247,11 @@ where
     };
     let start = Instant::now();
     let (mut seeds, mut sum) = (0, O::default());
-    let go_on = |seeds| match options.seconds {
+    let should_continue = |seeds| match options.seconds {
         Some(seconds) => start.elapsed() < Duration::from_secs(seconds),
         None => seeds < options.seeds,
     };
-    while go_on(seeds) {
+    while should_continue(seeds) {
         let seed = first.wrapping_add(seeds);
         let plan = plan_of(seed);
         let command = format!(

@@ -23,34 +23,34 @@ pub enum Rule {
 }
 
 /// Tolerance for TTLs, which the servers report at different moments.
-const SECONDS_OFF_MAX: i64 = 5;
+const TOLERANCE_SECONDS: i64 = 5;
 
-pub fn rule(words: &Words) -> Rule {
-    match name(words).as_str() {
+pub fn rule(args: &Words) -> Rule {
+    match name(args).as_str() {
         "smembers" | "sunion" | "sinter" | "sdiff" | "hkeys" | "hvals" | "keys" => {
             Rule::Unordered(1)
         }
         "hgetall" => Rule::Unordered(2),
-        "ttl" | "expiretime" => Rule::Time(SECONDS_OFF_MAX),
-        "pttl" | "pexpiretime" => Rule::Time(SECONDS_OFF_MAX * 1000),
-        "object" if words.get(1).is_some_and(|word| lower(word) == "idletime") => {
-            Rule::Time(SECONDS_OFF_MAX)
+        "ttl" | "expiretime" => Rule::Time(TOLERANCE_SECONDS),
+        "pttl" | "pexpiretime" => Rule::Time(TOLERANCE_SECONDS * 1000),
+        "object" if args.get(1).is_some_and(|arg| lower(arg) == "idletime") => {
+            Rule::Time(TOLERANCE_SECONDS)
         }
-        "httl" | "hexpiretime" => Rule::Times(SECONDS_OFF_MAX),
-        "hpttl" | "hpexpiretime" => Rule::Times(SECONDS_OFF_MAX * 1000),
+        "httl" | "hexpiretime" => Rule::Times(TOLERANCE_SECONDS),
+        "hpttl" | "hpexpiretime" => Rule::Times(TOLERANCE_SECONDS * 1000),
         "xinfo" | "xpending" => Rule::StreamTimes,
-        "sort" | "sort_ro" => sort_rule(words),
+        "sort" | "sort_ro" => sort_rule(args),
         "srandmember" | "hrandfield" | "zrandmember" | "randomkey" | "spop" => Rule::Chance,
         _ => Rule::Exact,
     }
 }
 
 /// Order is unspecified for a set when BY matches nothing, and for ties in a text comparison.
-fn sort_rule(words: &Words) -> Rule {
-    let options: Vec<String> = words.iter().skip(2).map(|word| lower(word)).collect();
-    let by = options.iter().position(|word| word == "by").and_then(|at| options.get(at + 1));
-    let is_open = |by: &String| !by.contains('*') || options.iter().any(|word| word == "alpha");
-    if by.is_some_and(is_open) { Rule::Unordered(1) } else { Rule::Exact }
+fn sort_rule(args: &Words) -> Rule {
+    let options: Vec<String> = args.iter().skip(2).map(|arg| lower(arg)).collect();
+    let by = options.iter().position(|arg| arg == "by").and_then(|at| options.get(at + 1));
+    let is_unordered = |by: &String| !by.contains('*') || options.iter().any(|arg| arg == "alpha");
+    if by.is_some_and(is_unordered) { Rule::Unordered(1) } else { Rule::Exact }
 }
 
 /// Compares one connection's replies.
@@ -70,8 +70,8 @@ impl Comparer {
     }
 
     /// Whether two replies are equivalent. Must be called in command order.
-    pub fn same(&mut self, words: &Words, redis: &Node, ours: &Node) -> bool {
-        let same = match (name(words).as_str(), self.queued.take()) {
+    pub fn same(&mut self, args: &Words, redis: &Node, ours: &Node) -> bool {
+        let same = match (name(args).as_str(), self.queued.take()) {
             ("exec", Some(queued)) => self.same_transaction(&queued, redis, ours),
             ("multi", None) => {
                 self.queued = Some(Vec::new());
@@ -80,47 +80,47 @@ impl Comparer {
             ("discard" | "exec", _) => redis == ours,
             (_, Some(mut queued)) => {
                 if *redis == Node::Line(b"+QUEUED".to_vec()) {
-                    queued.push(words.clone());
+                    queued.push(args.clone());
                 }
                 self.queued = Some(queued);
-                redis == ours || self.is_known(words, redis, ours)
+                redis == ours || self.is_known_difference(args, redis, ours)
             }
-            _ => self.same_reply(words, redis, ours),
+            _ => self.same_reply(args, redis, ours),
         };
         self.previous = Some(ours.clone());
         same
     }
 
     fn same_transaction(&mut self, queued: &[Words], redis: &Node, ours: &Node) -> bool {
-        let (Node::Many(_, theirs), Node::Many(_, mine)) = (redis, ours) else {
+        let (Node::Many(_, expected), Node::Many(_, actual)) = (redis, ours) else {
             return redis == ours;
         };
         self.previous = None;
-        theirs.len() == mine.len()
-            && theirs.len() == queued.len()
-            && (queued.iter().zip(theirs.iter().zip(mine)))
-                .all(|(words, (theirs, mine))| self.same_reply(words, theirs, mine))
+        expected.len() == actual.len()
+            && expected.len() == queued.len()
+            && (queued.iter().zip(expected.iter().zip(actual)))
+                .all(|(args, (expected, actual))| self.same_reply(args, expected, actual))
     }
 
-    fn same_reply(&mut self, words: &Words, redis: &Node, ours: &Node) -> bool {
+    fn same_reply(&mut self, args: &Words, redis: &Node, ours: &Node) -> bool {
         let same = redis == ours
-            || match rule(words) {
+            || match rule(args) {
                 Rule::Exact => false,
-                Rule::Unordered(step) => sorted(redis, step) == sorted(ours, step),
-                Rule::Time(off_max) => close(redis, ours, off_max),
-                Rule::Times(off_max) => times::same(redis, ours, off_max, |_, _| true),
+                Rule::Unordered(group_len) => sorted(redis, group_len) == sorted(ours, group_len),
+                Rule::Time(tolerance) => is_close(redis, ours, tolerance),
+                Rule::Times(tolerance) => times::same(redis, ours, tolerance, |_, _| true),
                 Rule::StreamTimes => {
-                    times::same(redis, ours, SECONDS_OFF_MAX * 1000, times::of_streams)
+                    times::same(redis, ours, TOLERANCE_SECONDS * 1000, times::of_streams)
                 }
-                Rule::Chance => same_shape(redis, ours) && self.is_choice(words, ours),
+                Rule::Chance => same_shape(redis, ours) && self.is_valid_choice(args, ours),
             };
-        same || self.is_known(words, redis, ours)
+        same || self.is_known_difference(args, redis, ours)
     }
 
-    fn is_known(&mut self, words: &Words, redis: &Node, ours: &Node) -> bool {
+    fn is_known_difference(&mut self, args: &Words, redis: &Node, ours: &Node) -> bool {
         let found = known::KNOWN.iter().position(|known| {
             let (from, until) = known.versions;
-            (from..until).contains(&self.version) && (known.applies)(words, redis, ours)
+            (from..until).contains(&self.version) && (known.applies)(args, redis, ours)
         });
         if let Some(at) = found {
             self.known[at] += 1;
@@ -129,44 +129,45 @@ impl Comparer {
     }
 
     /// Whether randomly chosen elements exist, and are distinct where required.
-    fn is_choice(&self, words: &Words, ours: &Node) -> bool {
-        let Some(Node::Many(_, there)) = &self.previous else {
+    fn is_valid_choice(&self, args: &Words, ours: &Node) -> bool {
+        let Some(Node::Many(_, candidates)) = &self.previous else {
             return true;
         };
-        if name(words) == "spop" {
+        if name(args) == "spop" {
             return true;
         }
-        let there: Vec<_> = there.iter().flat_map(Node::leaves).collect();
+        let candidates: Vec<_> = candidates.iter().flat_map(Node::leaves).collect();
         let mut chosen = ours.leaves();
-        if !chosen.iter().all(|leaf| there.contains(leaf)) {
+        if !chosen.iter().all(|leaf| candidates.contains(leaf)) {
             return false;
         }
         let count = chosen.len();
-        let distinct = words.len() == 3 && !words[2].starts_with(b"-");
+        let distinct = args.len() == 3 && !args[2].starts_with(b"-");
         chosen.sort();
         chosen.dedup();
         !distinct || chosen.len() == count
     }
 
     /// Whether the elements of two whole scans are the same.
-    pub fn same_scan(&mut self, words: &Words, redis: &[Node], ours: &[Node]) -> bool {
-        let step = if matches!(name(words).as_str(), "hscan" | "zscan") { 2 } else { 1 };
+    pub fn same_scan(&mut self, args: &Words, redis: &[Node], ours: &[Node]) -> bool {
+        let group_len = if matches!(name(args).as_str(), "hscan" | "zscan") { 2 } else { 1 };
         let gather = |nodes: &[Node]| {
-            let mut groups: Vec<Vec<Node>> = nodes.chunks(step).map(<[Node]>::to_vec).collect();
+            let mut groups: Vec<Vec<Node>> =
+                nodes.chunks(group_len).map(<[Node]>::to_vec).collect();
             groups.sort();
             groups.dedup();
             Node::Many(b'*', groups.concat())
         };
         let (redis, ours) = (gather(redis), gather(ours));
-        redis == ours || self.is_known(words, &redis, &ours)
+        redis == ours || self.is_known_difference(args, &redis, &ours)
     }
 }
 
-/// Sorts the nodes in groups of `step`.
-fn sorted(node: &Node, step: usize) -> Node {
+/// Sorts the nodes in groups of `group_len`.
+fn sorted(node: &Node, group_len: usize) -> Node {
     match node {
         Node::Many(mark, items) => {
-            let mut groups: Vec<&[Node]> = items.chunks(step).collect();
+            let mut groups: Vec<&[Node]> = items.chunks(group_len).collect();
             groups.sort();
             Node::Many(*mark, groups.concat())
         }
@@ -174,13 +175,13 @@ fn sorted(node: &Node, step: usize) -> Node {
     }
 }
 
-pub(super) fn close(a: &Node, b: &Node, off_max: i64) -> bool {
+pub(super) fn is_close(a: &Node, b: &Node, tolerance: i64) -> bool {
     let number = |node: &Node| -> Option<i64> {
         let text = std::str::from_utf8(node.text()?).ok()?;
         text.parse().ok()
     };
     match (number(a), number(b)) {
-        (Some(a), Some(b)) => a >= 0 && b >= 0 && (a - b).abs() <= off_max,
+        (Some(a), Some(b)) => a >= 0 && b >= 0 && (a - b).abs() <= tolerance,
         _ => false,
     }
 }

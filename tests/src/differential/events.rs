@@ -12,7 +12,7 @@ use crate::words;
 
 /// A subscriber and a second connection at each server, Redis first.
 pub struct Events {
-    ends: Vec<(Connection, Connection)>,
+    connections: Vec<(Connection, Connection)>,
     classes: &'static str,
     /// With one shard the order over all keys is compared too.
     is_ordered: bool,
@@ -24,26 +24,26 @@ impl Events {
     pub fn subscribe(servers: &Servers) -> Result<Events> {
         // `keymiss` differs on purpose.
         let classes = if servers.redis.has_overwritten() { "KEAnoc" } else { "KEAn" };
-        let mut ends = Vec::new();
+        let mut connections = Vec::new();
         for address in [servers.redis.address(), servers.quoring()?] {
-            let (mut subscriber, mut other) =
+            let (mut subscriber, mut control) =
                 (Connection::open(address)?, Connection::open(address)?);
-            set_classes(&mut other, classes)?;
+            set_classes(&mut control, classes)?;
             subscriber.call(&words!["PSUBSCRIBE", "*"])?;
-            ends.push((subscriber, other));
+            connections.push((subscriber, control));
         }
         let skips_consumers = servers.redis.version() < (7, 2);
-        Ok(Events { ends, classes, skips_consumers, is_ordered: servers.has_one_shard() })
+        Ok(Events { connections, classes, skips_consumers, is_ordered: servers.has_one_shard() })
     }
 
     /// Switches Quoring's events off and on again, around commands that Redis does not get.
     pub fn mute(&mut self, is_muted: bool) -> Result<()> {
-        set_classes(&mut self.ends[1].1, if is_muted { "" } else { self.classes })
+        set_classes(&mut self.connections[1].1, if is_muted { "" } else { self.classes })
     }
 
     pub fn compare(mut self, step: usize, counts: &mut Counts) -> Result<Option<Difference>> {
         let mut by_key: BTreeMap<Vec<u8>, [Vec<String>; 2]> = BTreeMap::new();
-        for (side, (subscriber, other)) in self.ends.iter_mut().enumerate() {
+        for (side, (subscriber, other)) in self.connections.iter_mut().enumerate() {
             other.call(&words!["PUBLISH", "end", ""])?;
             loop {
                 let message = subscriber.read()?.leaves();
@@ -66,9 +66,10 @@ impl Events {
         }
         let differing = by_key.into_iter().find(|(_, [redis, ours])| redis != ours);
         Ok(differing.map(|(key, sides)| {
-            let same =
+            let common_len =
                 sides[0].iter().zip(&sides[1]).take_while(|(one, other)| one == other).count();
-            let [redis, quoring] = sides.map(|all| all[same..all.len().min(same + 8)].join(", "));
+            let [redis, quoring] =
+                sides.map(|all| all[common_len..all.len().min(common_len + 8)].join(", "));
             Difference { step, command: words!["events", key], redis, quoring, happens_again: true }
         }))
     }
@@ -76,13 +77,13 @@ impl Events {
 
 /// False for steps whose events differ on purpose: see `docs/reference/compatibility.md`.
 pub fn is_comparable(step: &Step) -> bool {
-    let differs = |words: &Words| match name(words).as_str() {
+    let differs = |args: &Words| match name(args).as_str() {
         "set" => {
-            words.windows(2).any(|two| lower(&two[0]).ends_with("xat") && is_past(&two[0], &two[1]))
+            args.windows(2).any(|two| lower(&two[0]).ends_with("xat") && is_past(&two[0], &two[1]))
         }
         // Redis deletes at once if the short TTL expires during the command.
         "pexpire" | "getex" => step.kind == Kind::Wait,
-        "bitfield" => words.iter().any(|word| lower(word) == "fail"),
+        "bitfield" => args.iter().any(|arg| lower(arg) == "fail"),
         _ => false,
     };
     !step.commands.iter().any(differs)

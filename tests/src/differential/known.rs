@@ -6,7 +6,7 @@ use super::step::{Words, lower, name};
 /// A Redis major and minor version.
 type Version = (u32, u32);
 
-pub struct Known {
+pub struct KnownDifference {
     /// The half-open range of affected versions.
     pub versions: (Version, Version),
     pub why: &'static str,
@@ -17,8 +17,8 @@ pub struct Known {
 const ALWAYS: Version = (0, 0);
 const NEVER: Version = (u32::MAX, 0);
 
-pub static KNOWN: &[Known] = &[
-    Known {
+pub static KNOWN: &[KnownDifference] = &[
+    KnownDifference {
         versions: (ALWAYS, NEVER),
         why: "XREAD with an odd number of keys and ids: the error has the text of 8.8",
         applies: |_, redis, ours| {
@@ -27,14 +27,14 @@ pub static KNOWN: &[Known] = &[
             )
         },
     },
-    Known {
+    KnownDifference {
         versions: ((7, 4), NEVER),
         why: "listpackex: Redis converts a hash even where the command sets no deadline",
         applies: |words, redis, ours| {
-            is_encoding(words) && is(redis, "listpackex") && is(ours, "listpack")
+            is_encoding(words) && has_text(redis, "listpackex") && has_text(ours, "listpack")
         },
     },
-    Known {
+    KnownDifference {
         versions: ((8, 6), NEVER),
         why: "XINFO STREAM tells of idempotent ids only once the stream has used them",
         applies: |words, redis, ours| {
@@ -42,46 +42,52 @@ pub static KNOWN: &[Known] = &[
             name(words) == "xinfo" && has_them(redis) && !has_them(ours) && !ours.is_error()
         },
     },
-    Known {
+    KnownDifference {
         versions: (ALWAYS, NEVER),
         why: "BITCOUNT takes a start without an end, as in Valkey",
         applies: |words, _, _| name(words) == "bitcount" && words.len() == 3,
     },
-    Known {
+    KnownDifference {
         versions: (ALWAYS, (7, 4)),
         why: "BITCOUNT and BITPOS check their range before the key, as later versions do",
         applies: |words, redis, ours| {
             matches!(name(words).as_str(), "bitcount" | "bitpos")
-                && is(ours, "-ERR value is not an integer or out of range")
-                && (is(redis, ":0") || is(redis, ":-1") || redis.is_error())
+                && has_text(ours, "-ERR value is not an integer or out of range")
+                && (has_text(redis, ":0") || has_text(redis, ":-1") || redis.is_error())
         },
     },
-    Known {
+    KnownDifference {
         versions: ((8, 0), NEVER),
         why: "coordinates: Redis 8 prints the shortest text, 7 and Valkey print 17 decimals",
-        applies: |words, redis, ours| name(words).starts_with("geo") && near(redis, ours, 1e-16),
+        applies: |words, redis, ours| {
+            name(words).starts_with("geo") && are_doubles_close(redis, ours, 1e-16)
+        },
     },
-    Known {
+    KnownDifference {
         versions: (ALWAYS, NEVER),
         why: "a number stays int where SETBIT or BITFIELD changes no bit of it",
-        applies: |words, redis, ours| is_encoding(words) && is(redis, "raw") && is(ours, "int"),
+        applies: |words, redis, ours| {
+            is_encoding(words) && has_text(redis, "raw") && has_text(ours, "int")
+        },
     },
-    Known {
+    KnownDifference {
         versions: (ALWAYS, NEVER),
         why: "embstr: a short string changed in place is raw; ours is not once it was moved or \
               copied. Redis 8 moreover counts the key in, ours is up to 44 bytes as in Redis 7",
-        applies: |words, redis, ours| is_encoding(words) && is(redis, "raw") && is(ours, "embstr"),
+        applies: |words, redis, ours| {
+            is_encoding(words) && has_text(redis, "raw") && has_text(ours, "embstr")
+        },
     },
-    Known {
+    KnownDifference {
         versions: (ALWAYS, NEVER),
         why: "OBJECT REFCOUNT: no value is shared, the answer is 1",
         applies: |words, redis, ours| {
             name(words) == "object"
-                && is(ours, ":1")
+                && has_text(ours, ":1")
                 && matches!(redis, Node::Line(l) if l[0] == b':')
         },
     },
-    Known {
+    KnownDifference {
         versions: (ALWAYS, NEVER),
         why: "OBJECT IDLETIME: Redis shares the integers below 10000, whose access is that of any \
               key with the same one; it may be long ago when a new key gets it",
@@ -96,25 +102,25 @@ pub static KNOWN: &[Known] = &[
             name(words) == "object" && idletime && seconds(redis) > seconds(ours)
         },
     },
-    Known {
+    KnownDifference {
         versions: (ALWAYS, (7, 2)),
         why: "7.0 does not look at the number of members in a command before it adds them",
         applies: |words, redis, ours| {
             is_encoding(words)
-                && (is(redis, "listpack") || is(redis, "intset"))
-                && (is(ours, "skiplist") || is(ours, "hashtable"))
+                && (has_text(redis, "listpack") || has_text(redis, "intset"))
+                && (has_text(ours, "skiplist") || has_text(ours, "hashtable"))
         },
     },
-    Known {
+    KnownDifference {
         versions: (ALWAYS, NEVER),
         why: "SORT by numbers fails where an earlier command met one out of range: it looks at an \
               errno that it has not reset",
         applies: |words, redis, ours| {
             let refusal = "-ERR One or more scores can't be converted into double";
-            name(words).starts_with("sort") && is(redis, refusal) && !ours.is_error()
+            name(words).starts_with("sort") && has_text(redis, refusal) && !ours.is_error()
         },
     },
-    Known {
+    KnownDifference {
         versions: (ALWAYS, NEVER),
         why: "SORT ALPHA: Redis compares up to the first NUL; what is equal until there may come \
               in any order",
@@ -125,47 +131,47 @@ pub static KNOWN: &[Known] = &[
                 && same_until_nul(redis, ours, has("get"), has("limit"))
         },
     },
-    Known {
+    KnownDifference {
         versions: (ALWAYS, (7, 2)),
         why: "7.0 has no listpack for sets and lists",
         applies: |words, redis, ours| {
             is_encoding(words)
-                && (is(redis, "hashtable") || is(redis, "quicklist"))
-                && is(ours, "listpack")
+                && (has_text(redis, "hashtable") || has_text(redis, "quicklist"))
+                && has_text(ours, "listpack")
         },
     },
-    Known {
+    KnownDifference {
         versions: (ALWAYS, NEVER),
         why: "SORT turns a sorted set into a skiplist for good, and copies of it are some too",
         applies: |words, redis, ours| {
-            is_encoding(words) && is(redis, "skiplist") && is(ours, "listpack")
+            is_encoding(words) && has_text(redis, "skiplist") && has_text(ours, "listpack")
         },
     },
-    Known {
+    KnownDifference {
         versions: (ALWAYS, (7, 2)),
         why: "of the few members that SPOP leaves 7.0 makes a set of integers where they are some",
         applies: |words, redis, ours| {
-            is_encoding(words) && is(redis, "intset") && is(ours, "listpack")
+            is_encoding(words) && has_text(redis, "intset") && has_text(ours, "listpack")
         },
     },
-    Known {
+    KnownDifference {
         versions: (ALWAYS, (7, 2)),
         why: "7.0 prints doubles with 17 digits, later ones the shortest text",
         applies: |words, redis, ours| name(words).contains('z') && same_doubles(redis, ours),
     },
-    Known {
+    KnownDifference {
         versions: ((7, 2), NEVER),
         why: "doubles: Redis's fast printer is at times off by one in the last digit",
         applies: |words, redis, ours| name(words).contains('z') && same_doubles(redis, ours),
     },
-    Known {
+    KnownDifference {
         versions: (ALWAYS, (7, 2)),
         why: "ZRANK and ZREVRANK have WITHSCORE since 7.2",
         applies: |words, redis, _| {
             name(words).ends_with("rank") && words.len() > 3 && redis.is_error()
         },
     },
-    Known {
+    KnownDifference {
         versions: (ALWAYS, (7, 2)),
         why: "LPOS takes the lowest number there is as RANK before 7.2, and finds nothing",
         applies: |words, redis, _| {
@@ -173,21 +179,21 @@ pub static KNOWN: &[Known] = &[
             name(words) == "lpos" && !redis.is_error() && words.iter().any(lowest)
         },
     },
-    Known {
+    KnownDifference {
         versions: ((8, 0), NEVER),
         why: "bounds of scores: Redis 8 reads neither hexadecimal nor leading spaces, 7 does",
         applies: |words, redis, _| {
             let odd = |word: &Vec<u8>| word.iter().any(|b| matches!(b, b'x' | b'X' | b' '));
-            is(redis, "-ERR min or max is not a float") && words.iter().any(odd)
+            has_text(redis, "-ERR min or max is not a float") && words.iter().any(odd)
         },
     },
 ];
 
-fn is_encoding(words: &Words) -> bool {
-    name(words) == "object" && words.get(1).is_some_and(|word| lower(word) == "encoding")
+fn is_encoding(args: &Words) -> bool {
+    name(args) == "object" && args.get(1).is_some_and(|arg| lower(arg) == "encoding")
 }
 
-fn is(node: &Node, text: &str) -> bool {
+fn has_text(node: &Node, text: &str) -> bool {
     match node {
         Node::Line(line) => line == text.as_bytes(),
         other => other.text() == Some(text.as_bytes()),
@@ -215,15 +221,17 @@ fn same_until_nul(redis: &Node, ours: &Node, get: bool, limit: bool) -> bool {
 
 /// Equal except for the formatting of doubles.
 fn same_doubles(redis: &Node, ours: &Node) -> bool {
-    near(redis, ours, 0.0)
+    are_doubles_close(redis, ours, 0.0)
 }
 
-fn near(redis: &Node, ours: &Node, margin: f64) -> bool {
+fn are_doubles_close(redis: &Node, ours: &Node, margin: f64) -> bool {
     let double =
         |text: Option<&[u8]>| -> Option<f64> { std::str::from_utf8(text?).ok()?.parse().ok() };
     match (redis, ours) {
         (Node::Many(a, x), Node::Many(b, y)) => {
-            a == b && x.len() == y.len() && x.iter().zip(y).all(|(x, y)| near(x, y, margin))
+            a == b
+                && x.len() == y.len()
+                && x.iter().zip(y).all(|(x, y)| are_doubles_close(x, y, margin))
         }
         _ if redis == ours => true,
         _ => double(redis.text())
@@ -231,6 +239,9 @@ fn near(redis: &Node, ours: &Node, margin: f64) -> bool {
             .is_some_and(|(x, y)| x == y || (x - y).abs() <= margin),
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::KnownDifference as Known;
 
 #[cfg(test)]
 mod tests {

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail};
 use super::step::{Words, encode};
 
 /// Exceeded only if a server hangs.
-const REPLY_MAX: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A reply. The byte is the RESP type prefix.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,12 +55,12 @@ impl Node {
     pub fn show(&self) -> String {
         match self {
             Node::Line(line) => line.escape_ascii().to_string(),
-            Node::Blob(mark, bytes) => {
-                format!("{}{}:\"{}\"", *mark as char, bytes.len(), bytes.escape_ascii())
+            Node::Blob(prefix, bytes) => {
+                format!("{}{}:\"{}\"", *prefix as char, bytes.len(), bytes.escape_ascii())
             }
-            Node::Many(mark, items) => {
+            Node::Many(prefix, items) => {
                 let items: Vec<_> = items.iter().map(Node::show).collect();
-                format!("{}{}[{}]", *mark as char, items.len(), items.join(" "))
+                format!("{}{}[{}]", *prefix as char, items.len(), items.join(" "))
             }
         }
     }
@@ -73,20 +73,20 @@ pub struct Connection {
 impl Connection {
     pub fn open(address: SocketAddr) -> Result<Connection> {
         let stream = TcpStream::connect(address)?;
-        stream.set_read_timeout(Some(REPLY_MAX))?;
-        stream.set_write_timeout(Some(REPLY_MAX))?;
+        stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
+        stream.set_write_timeout(Some(REPLY_TIMEOUT))?;
         stream.set_nodelay(true)?;
         Ok(Connection { reader: BufReader::with_capacity(1 << 16, stream) })
     }
 
     pub fn send(&mut self, commands: &[Words]) -> Result<()> {
         let mut bytes = Vec::new();
-        commands.iter().for_each(|words| encode(words, &mut bytes));
+        commands.iter().for_each(|args| encode(args, &mut bytes));
         Ok(self.reader.get_mut().write_all(&bytes)?)
     }
 
-    pub fn call(&mut self, words: &Words) -> Result<Node> {
-        self.send(std::slice::from_ref(words))?;
+    pub fn call(&mut self, args: &Words) -> Result<Node> {
+        self.send(std::slice::from_ref(args))?;
         self.read()
     }
 
@@ -97,8 +97,8 @@ impl Connection {
             bail!("the connection was closed");
         }
         line.truncate(line.len() - 2);
-        let mark = line[0];
-        if matches!(mark, b'+' | b'-' | b':' | b',' | b'#' | b'(' | b'_') {
+        let prefix = line[0];
+        if matches!(prefix, b'+' | b'-' | b':' | b',' | b'#' | b'(' | b'_') {
             return Ok(Node::Line(line));
         }
         let text = std::str::from_utf8(&line[1..]).context("a length")?;
@@ -106,16 +106,16 @@ impl Connection {
         let Ok(len) = usize::try_from(len) else {
             return Ok(Node::Line(line));
         };
-        match mark {
+        match prefix {
             b'$' | b'=' => {
                 let mut bytes = vec![0; len + 2];
                 self.reader.read_exact(&mut bytes)?;
                 bytes.truncate(len);
-                Ok(Node::Blob(mark, bytes))
+                Ok(Node::Blob(prefix, bytes))
             }
             b'*' | b'~' | b'>' | b'%' => {
-                let len = if mark == b'%' { len * 2 } else { len };
-                Ok(Node::Many(mark, (0..len).map(|_| self.read()).collect::<Result<_>>()?))
+                let len = if prefix == b'%' { len * 2 } else { len };
+                Ok(Node::Many(prefix, (0..len).map(|_| self.read()).collect::<Result<_>>()?))
             }
             _ => bail!("no reply begins like this: {}", line.escape_ascii()),
         }

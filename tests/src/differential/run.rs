@@ -8,7 +8,7 @@ use super::known;
 use super::resp::{Connection, Node};
 use super::servers::Servers;
 use super::shrink;
-use super::state::{self, Look};
+use super::state::{self, Scope};
 use super::step::{Kind, Step, Words, name};
 use crate::words;
 
@@ -71,13 +71,13 @@ pub fn run(
         difference = events.compare(steps.len(), counts)?;
     }
     if difference.is_none() {
-        difference = state::compare(&mut pair, steps.len(), Look::Whole, counts)?;
+        difference = state::compare(&mut pair, steps.len(), Scope::Whole, counts)?;
     }
     if difference.is_none() && servers.restarts {
         counts.add(&Counts { known: pair.comparer.known.clone(), ..Counts::default() });
         servers.kill_and_restart().context("after kill -9")?;
         pair = Pair::open(servers, resp3)?;
-        difference = state::compare(&mut pair, steps.len(), Look::AfterRestart, counts)?;
+        difference = state::compare(&mut pair, steps.len(), Scope::AfterRestart, counts)?;
     }
     counts.add(&Counts { known: pair.comparer.known.clone(), ..Counts::default() });
     if difference.as_ref().is_some_and(|difference| difference.quoring.starts_with("no reply")) {
@@ -101,9 +101,9 @@ impl Pair {
     }
 
     /// Runs a setup command that both servers must accept.
-    fn prepare(&mut self, words: &Words) -> Result<()> {
-        self.redis.call(words)?;
-        self.quoring.call(words).context("quoring does not take a client")?;
+    fn prepare(&mut self, args: &Words) -> Result<()> {
+        self.redis.call(args)?;
+        self.quoring.call(args).context("quoring does not take a client")?;
         Ok(())
     }
 
@@ -150,15 +150,16 @@ impl Pair {
             return Ok(None);
         };
         // Convert the command index to a step index.
-        let mut place = difference.step - first;
-        let inside = steps.iter().position(|step| match place.checked_sub(step.commands.len()) {
-            Some(rest) => {
-                place = rest;
-                false
-            }
-            None => true,
-        });
-        difference.step = first + inside.unwrap_or(0);
+        let mut index = difference.step - first;
+        let step_offset =
+            steps.iter().position(|step| match index.checked_sub(step.commands.len()) {
+                Some(rest) => {
+                    index = rest;
+                    false
+                }
+                None => true,
+            });
+        difference.step = first + step_offset.unwrap_or(0);
         Ok(Some(difference))
     }
 
@@ -171,19 +172,19 @@ impl Pair {
     ) -> Result<Option<Difference>> {
         self.redis.send(commands)?;
         let sent = self.quoring.send(commands);
-        for (place, words) in commands.iter().enumerate() {
-            let redis = self.redis.read().with_context(|| format!("redis: {}", show(words)))?;
+        for (index, args) in commands.iter().enumerate() {
+            let redis = self.redis.read().with_context(|| format!("redis: {}", show(args)))?;
             let ours = match self.quoring.read() {
                 Ok(ours) => ours,
                 Err(error) => {
                     let error = sent.err().unwrap_or(error);
-                    return Ok(Some(lost(first + place, words, &redis, &error)));
+                    return Ok(Some(missing_reply(first + index, args, &redis, &error)));
                 }
             };
-            if !self.comparer.same(words, &redis, &ours) {
+            if !self.comparer.same(args, &redis, &ours) {
                 return Ok(Some(Difference {
-                    step: first + place,
-                    command: words.clone(),
+                    step: first + index,
+                    command: args.clone(),
                     redis: redis.show(),
                     quoring: ours.show(),
                     happens_again: true,
@@ -198,26 +199,28 @@ impl Pair {
     fn run_scan(
         &mut self,
         step: usize,
-        words: &Words,
+        args: &Words,
         counts: &mut Counts,
     ) -> Result<Option<Difference>> {
-        let redis = whole_scan(&mut self.redis, words)?;
-        let ours = match whole_scan(&mut self.quoring, words) {
+        let redis = scan_to_end(&mut self.redis, args)?;
+        let ours = match scan_to_end(&mut self.quoring, args) {
             Ok(ours) => ours,
-            Err(error) => return Ok(Some(lost(step, words, &redis.clone().into_node(), &error))),
+            Err(error) => {
+                return Ok(Some(missing_reply(step, args, &redis.clone().into_node(), &error)));
+            }
         };
         counts.commands += 1;
         let same = match (&redis, &ours) {
             (Scan::Elements(redis), Scan::Elements(ours)) => {
-                self.comparer.same_scan(words, redis, ours)
+                self.comparer.same_scan(args, redis, ours)
             }
-            (Scan::Other(redis), Scan::Other(ours)) => self.comparer.same(words, redis, ours),
+            (Scan::Other(redis), Scan::Other(ours)) => self.comparer.same(args, redis, ours),
             _ => false,
         };
         let (redis, ours) = (redis.into_node(), ours.into_node());
         Ok((!same).then(|| Difference {
             step,
-            command: words.clone(),
+            command: args.clone(),
             redis: redis.show(),
             quoring: ours.show(),
             happens_again: true,
@@ -231,21 +234,23 @@ impl Pair {
         step: &Step,
         counts: &mut Counts,
     ) -> Result<Option<Difference>> {
-        let words = &step.commands[0];
-        let redis = self.redis.call(words)?;
-        let ours = match self.quoring.call(words) {
+        let args = &step.commands[0];
+        let redis = self.redis.call(args)?;
+        let ours = match self.quoring.call(args) {
             Ok(ours) => ours,
-            Err(error) => return Ok(Some(lost(at, words, &redis, &error))),
+            Err(error) => return Ok(Some(missing_reply(at, args, &redis, &error))),
         };
-        if !self.comparer.same(words, &redis, &ours) {
+        if !self.comparer.same(args, &redis, &ours) {
             let (redis, quoring) = (redis.show(), ours.show());
-            let command = words.clone();
+            let command = args.clone();
             return Ok(Some(Difference { step: at, command, redis, quoring, happens_again: true }));
         }
         counts.commands += 1;
-        let Some(key) = words.get(1) else { return Ok(None) };
-        let (theirs, mine) = (redis.leaves(), ours.leaves());
-        for (command, from, without) in [("SADD", &mine, &theirs), ("SREM", &theirs, &mine)] {
+        let Some(key) = args.get(1) else { return Ok(None) };
+        let (redis_popped, quoring_popped) = (redis.leaves(), ours.leaves());
+        for (command, from, without) in
+            [("SADD", &quoring_popped, &redis_popped), ("SREM", &redis_popped, &quoring_popped)]
+        {
             let mut fix = words![command, key.clone()];
             fix.extend(from.iter().filter(|member| !without.contains(member)).cloned());
             if fix.len() > 2 && !redis.is_error() {
@@ -258,14 +263,14 @@ impl Pair {
     }
 }
 
-fn lost(step: usize, words: &Words, redis: &Node, error: &anyhow::Error) -> Difference {
+fn missing_reply(step: usize, args: &Words, redis: &Node, error: &anyhow::Error) -> Difference {
     let quoring = format!("no reply: {error:#}");
-    let (command, redis) = (words.clone(), redis.show());
+    let (command, redis) = (args.clone(), redis.show());
     Difference { step, command, redis, quoring, happens_again: true }
 }
 
-fn show(words: &Words) -> String {
-    super::step::show(words)
+fn show(args: &Words) -> String {
+    super::step::show(args)
 }
 
 /// All elements of a scan, or what was answered instead.
@@ -284,12 +289,12 @@ impl Scan {
     }
 }
 
-fn whole_scan(connection: &mut Connection, words: &Words) -> Result<Scan> {
-    let place = if name(words) == "scan" { 1 } else { 2 };
-    let mut words = words.clone();
+fn scan_to_end(connection: &mut Connection, args: &Words) -> Result<Scan> {
+    let cursor_index = if name(args) == "scan" { 1 } else { 2 };
+    let mut args = args.clone();
     let mut elements = Vec::new();
     for _ in 0..SCAN_ROUNDS_MAX {
-        let reply = connection.call(&words)?;
+        let reply = connection.call(&args)?;
         let [cursor, Node::Many(_, items)] = reply.items() else {
             return Ok(Scan::Other(reply));
         };
@@ -298,9 +303,9 @@ fn whole_scan(connection: &mut Connection, words: &Words) -> Result<Scan> {
         if cursor == b"0" {
             return Ok(Scan::Elements(elements));
         }
-        words[place] = cursor;
+        args[cursor_index] = cursor;
     }
-    anyhow::bail!("{} never ends", show(&words))
+    anyhow::bail!("{} never ends", show(&args))
 }
 
 /// Runs the steps, and shrinks them if the servers differ.

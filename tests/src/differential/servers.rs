@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use crate::harness::Server;
 use crate::harness::ports::Port;
 
-const START_MAX: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A Redis or a Valkey to compare with.
 pub struct Redis {
@@ -42,7 +42,7 @@ impl Redis {
         let redis = Redis { child, address, _port: port, version, _directory: directory };
         let since = Instant::now();
         while TcpStream::connect(address).is_err() {
-            if since.elapsed() > START_MAX {
+            if since.elapsed() > START_TIMEOUT {
                 bail!("{program} does not answer on {address}");
             }
             std::thread::sleep(Duration::from_millis(5));

@@ -20,7 +20,7 @@ pub fn shrink(
 ) -> Result<(Vec<Step>, Difference)> {
     let end = (difference.step + 1).min(steps.len());
     let mut best = (steps[..end].to_vec(), difference);
-    if !happens_again(servers, &mut best, resp3)? {
+    if !reproduces(servers, &mut best, resp3)? {
         return Ok(best);
     }
     let mut runs = 0;
@@ -29,13 +29,13 @@ pub fn shrink(
         let before = best.0.len();
         let mut at = 0;
         while at < best.0.len() && runs < RUNS_MAX {
-            let mut fewer = best.0.clone();
-            fewer.drain(at..(at + chunk).min(best.0.len()));
+            let mut candidate = best.0.clone();
+            candidate.drain(at..(at + chunk).min(best.0.len()));
             runs += 1;
-            match run(servers, &fewer, resp3, &mut Counts::default())? {
+            match run(servers, &candidate, resp3, &mut Counts::default())? {
                 Some(found) => {
-                    fewer.truncate(found.step + 1);
-                    best = (fewer, found);
+                    candidate.truncate(found.step + 1);
+                    best = (candidate, found);
                 }
                 None => at += chunk,
             }
@@ -50,7 +50,7 @@ pub fn shrink(
 }
 
 /// Whether the difference reproduces; one that depends on timing may not.
-fn happens_again(
+fn reproduces(
     servers: &mut Servers,
     best: &mut (Vec<Step>, Difference),
     resp3: bool,
@@ -75,22 +75,22 @@ fn drop_commands(
     let mut step = 0;
     while step < best.0.len() {
         // Other steps stay intact: a random command needs its preceding query.
-        if !best.0[step].commands.iter().any(|words| name(words) == "multi") {
+        if !best.0[step].commands.iter().any(|args| name(args) == "multi") {
             step += 1;
             continue;
         }
         let mut at = 0;
         while best.0.get(step).is_some_and(|step| at < step.commands.len()) {
             let commands = &best.0[step].commands;
-            let kept = matches!(name(&commands[at]).as_str(), "multi" | "exec" | "discard");
-            let mut fewer = best.0.clone();
-            fewer[step].commands.remove(at);
-            if !kept
+            let is_delimiter = matches!(name(&commands[at]).as_str(), "multi" | "exec" | "discard");
+            let mut candidate = best.0.clone();
+            candidate[step].commands.remove(at);
+            if !is_delimiter
                 && commands.len() > 1
-                && let Some(found) = run(servers, &fewer, resp3, &mut Counts::default())?
+                && let Some(found) = run(servers, &candidate, resp3, &mut Counts::default())?
             {
-                fewer.truncate(found.step + 1);
-                *best = (fewer, found);
+                candidate.truncate(found.step + 1);
+                *best = (candidate, found);
             } else {
                 at += 1;
             }

@@ -12,7 +12,7 @@ const DATABASES: &[&str] = &["0", "1", "2", "15", "3"];
 
 /// What to compare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Look {
+pub enum Scope {
     Whole,
     /// Everything except encodings, which a reload derives from the contents.
     AfterRestart,
@@ -22,7 +22,7 @@ pub enum Look {
 pub fn compare(
     pair: &mut Pair,
     step: usize,
-    look: Look,
+    scope: Scope,
     counts: &mut Counts,
 ) -> Result<Option<Difference>> {
     for database in DATABASES {
@@ -32,13 +32,13 @@ pub fn compare(
         }
         // Both have the same keys; Redis says what they hold.
         let keys = pair.redis.call(&commands[2])?.leaves();
-        let mut questions = Vec::new();
+        let mut queries = Vec::new();
         for key in keys {
             let kind = pair.redis.call(&words!["TYPE", key.clone()])?;
-            questions.extend(questions_of(&kind, &key, look));
+            queries.extend(queries_for(&kind, &key, scope));
         }
-        for some in questions.chunks(50) {
-            if let Some(difference) = pair.run_commands(step, some, counts)? {
+        for batch in queries.chunks(50) {
+            if let Some(difference) = pair.run_commands(step, batch, counts)? {
                 return Ok(Some(Difference { step, ..difference }));
             }
         }
@@ -46,7 +46,7 @@ pub fn compare(
     Ok(None)
 }
 
-fn questions_of(kind: &Node, key: &[u8], look: Look) -> Vec<Words> {
+fn queries_for(kind: &Node, key: &[u8], scope: Scope) -> Vec<Words> {
     let content = match kind.text() {
         Some(b"hash") => words!["HGETALL", key],
         Some(b"list") => words!["LRANGE", key, "0", "-1"],
@@ -55,13 +55,16 @@ fn questions_of(kind: &Node, key: &[u8], look: Look) -> Vec<Words> {
         Some(b"stream") => words!["XRANGE", key, "-", "+"],
         _ => words!["GET", key],
     };
-    let mut questions =
+    let mut queries =
         vec![words!["TYPE", key], words!["PTTL", key], words!["PEXPIRETIME", key], content];
     if kind.text() == Some(b"stream") {
-        questions.push(words!["XPENDING", key, "g", "-", "+", "1000"]);
+        queries.push(words!["XPENDING", key, "g", "-", "+", "1000"]);
     }
-    if look == Look::Whole {
-        questions.push(words!["OBJECT", "ENCODING", key]);
+    if scope == Scope::Whole {
+        queries.push(words!["OBJECT", "ENCODING", key]);
     }
-    questions
+    queries
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::Scope as Look;

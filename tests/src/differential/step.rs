@@ -23,8 +23,8 @@ pub struct Step {
 }
 
 impl Step {
-    pub fn plain(words: Words) -> Step {
-        Step { kind: Kind::Plain, commands: vec![words] }
+    pub fn plain(args: Words) -> Step {
+        Step { kind: Kind::Plain, commands: vec![args] }
     }
 }
 
@@ -35,8 +35,8 @@ macro_rules! words {
 }
 
 /// The command's name in lower case.
-pub fn name(words: &[Vec<u8>]) -> String {
-    words.first().map_or(String::new(), |name| lower(name))
+pub fn name(args: &[Vec<u8>]) -> String {
+    args.first().map_or(String::new(), |name| lower(name))
 }
 
 pub fn lower(word: &[u8]) -> String {
@@ -44,7 +44,7 @@ pub fn lower(word: &[u8]) -> String {
 }
 
 /// A command as one would give it to redis-cli.
-pub fn show(words: &[Vec<u8>]) -> String {
+pub fn show(args: &[Vec<u8>]) -> String {
     let word = |word: &Vec<u8>| {
         let plain = !word.is_empty()
             && word.iter().all(|b| b.is_ascii_graphic() && !matches!(b, b'"' | b'\'' | b'\\'));
@@ -54,13 +54,13 @@ pub fn show(words: &[Vec<u8>]) -> String {
             format!("\"{}\"", word.escape_ascii().to_string().replace("\\'", "'"))
         }
     };
-    words.iter().map(word).collect::<Vec<_>>().join(" ")
+    args.iter().map(word).collect::<Vec<_>>().join(" ")
 }
 
 /// Encodes a command in RESP.
-pub fn encode(words: &[Vec<u8>], out: &mut Vec<u8>) {
-    out.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
-    for word in words {
+pub fn encode(args: &[Vec<u8>], out: &mut Vec<u8>) {
+    out.extend_from_slice(format!("*{}\r\n", args.len()).as_bytes());
+    for word in args {
         out.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
         out.extend_from_slice(word);
         out.extend_from_slice(b"\r\n");

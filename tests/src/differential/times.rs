@@ -1,13 +1,14 @@
 //! Compares replies that contain times: pending entries, consumers and field deadlines.
 
-use super::compare::close;
+use super::compare::is_close;
 use super::resp::Node;
 
-/// Whether two replies are equal, allowing `off_max` at the positions that `is_time` selects.
-pub fn same(a: &Node, b: &Node, off_max: i64, is_time: fn(&[Node], usize) -> bool) -> bool {
+/// Whether two replies are equal, allowing `tolerance` at the positions that `is_time` selects.
+pub fn same(a: &Node, b: &Node, tolerance: i64, is_time: fn(&[Node], usize) -> bool) -> bool {
     let (Node::Many(a_mark, a), Node::Many(b_mark, b)) = (a, b) else { return a == b };
     let same_at = |at: usize| {
-        same(&a[at], &b[at], off_max, is_time) || is_time(a, at) && close(&a[at], &b[at], off_max)
+        same(&a[at], &b[at], tolerance, is_time)
+            || is_time(a, at) && is_close(&a[at], &b[at], tolerance)
     };
     a_mark == b_mark && a.len() == b.len() && (0..a.len()).all(same_at)
 }

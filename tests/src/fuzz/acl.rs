@@ -9,7 +9,7 @@ use server::acl::check::Request;
 use server::acl::commands::CATEGORIES;
 use server::acl::file;
 use server::acl::record::Record;
-use server::acl::selector::Reading;
+use server::acl::selector::ParseOptions;
 use server::acl::user::User;
 
 const RULES: &str = "on off nopass resetpass reset clearselectors skip-sanitize-payload >a <a >b \
@@ -18,60 +18,65 @@ const RULES: &str = "on off nopass resetpass reset clearselectors skip-sanitize-
     resetlogin login=password login=iam login=certificate login=jwt:a login=jwt:a:b:* \
     +debug|object -module|load -ft.search +@json ( ) (+@all ~a) \
     #ca978112ca1bbdcafac231b39a23dc4da786eff8147c4e72b9807785afee48bb";
-const WORDS: &str = "a b ab a* 0 1 2 -1 9223372036854775807 store storedist by get keys streams db";
+const ARGUMENTS: &str =
+    "a b ab a* 0 1 2 -1 9223372036854775807 store storedist by get keys streams db";
 const ODD_BYTES: &[u8] = b"() |@*\"'\\#\n\r\t\x0b\x0c\0\xff";
 
 pub fn case(seed: u64) {
     let rng = &mut Rng::new(seed);
     let all: Vec<_> = table::all().flat_map(|top| top.subcommands.iter().chain([top])).collect();
     // Use few commands, so that rules often match them.
-    let mut rows: Vec<_> = (0..6).map(|_| pick(rng, &all)).collect();
-    rows.extend([&b"get"[..], b"select"].into_iter().filter_map(table::find));
-    let reading = |rng: &mut Rng| Reading { grants_channels: rng.below(2) == 0, is_stored: false };
-    let mut user = User::new(b"u", reading(rng));
+    let mut specs: Vec<_> = (0..6).map(|_| pick(rng, &all)).collect();
+    specs.extend([&b"get"[..], b"select"].into_iter().filter_map(table::find));
+    let parse_options =
+        |rng: &mut Rng| ParseOptions { grants_channels: rng.below(2) == 0, is_stored: false };
+    let mut user = User::new(b"u", parse_options(rng));
     for _ in 0..rng.below(24) {
-        let rules: Vec<_> = (0..=rng.below(3)).map(|_| rule(rng, &rows)).collect();
-        user =
-            user.clone().with_rules(rules.iter().map(Vec::as_slice), reading(rng)).unwrap_or(user);
+        let rules: Vec<_> = (0..=rng.below(3)).map(|_| rule(rng, &specs)).collect();
+        user = user
+            .clone()
+            .with_rules(rules.iter().map(Vec::as_slice), parse_options(rng))
+            .unwrap_or(user);
     }
     let mut record = Record::of(user.clone()).encode();
     let mut copies = vec![Record::decode(b"u", &record).user.expect("it is not deleted")];
     if let Ok(line) = String::from_utf8(user.line()) {
-        copies.extend(file::parse("file", &line, reading(rng)).expect(&line));
+        copies.extend(file::parse("file", &line, parse_options(rng)).expect(&line));
     }
     for copy in copies {
-        compare(rng, &rows, &user, &copy);
+        compare(rng, &specs, &user, &copy);
     }
     damage(rng, &mut record);
     Record::decode(b"u", &record);
 }
 
-fn compare(rng: &mut Rng, rows: &[&'static CommandSpec], user: &User, copy: &User) {
+fn compare(rng: &mut Rng, specs: &[&'static CommandSpec], user: &User, copy: &User) {
     let line = user.line().escape_ascii().to_string();
     assert_eq!(copy.line().escape_ascii().to_string(), line);
-    let words: Vec<_> = WORDS.split(' ').collect();
-    for spec in rows {
+    let arguments: Vec<_> = ARGUMENTS.split(' ').collect();
+    for spec in specs {
         let count = spec.arity.unsigned_abs() as usize
             + usize::from(spec.arity < 0) * rng.below(6) as usize;
-        let command = spec.full_name.split('|').chain(std::iter::repeat_with(|| pick(rng, &words)));
+        let command =
+            spec.full_name.split('|').chain(std::iter::repeat_with(|| pick(rng, &arguments)));
         let command = OwnedArgs::from_words(command.take(count).map(str::as_bytes));
         let request = Request { spec, args: command.as_args(), db: rng.below(3) as u16 };
-        let verdict = |user| {
+        let decision = |user| {
             let denial = request.check(user).map_err(|denial| request.explain_fully(user, denial));
             (denial, request.check_patterns(user))
         };
-        assert_eq!(verdict(user), verdict(copy), "{spec:?} by {line}");
-        assert!(user.is_limited() || verdict(user) == (Ok(()), Ok(())), "{spec:?} by {line}");
+        assert_eq!(decision(user), decision(copy), "{spec:?} by {line}");
+        assert!(user.is_limited() || decision(user) == (Ok(()), Ok(())), "{spec:?} by {line}");
     }
 }
 
-fn rule(rng: &mut Rng, rows: &[&CommandSpec]) -> Vec<u8> {
+fn rule(rng: &mut Rng, specs: &[&CommandSpec]) -> Vec<u8> {
     let sign = pick(rng, b"+-") as char;
     let mut text: Vec<u8> = match rng.below(10) {
-        0 => [&b"("[..], &rule(rng, rows), b" ", &rule(rng, rows), b")"].concat(),
+        0 => [&b"("[..], &rule(rng, specs), b" ", &rule(rng, specs), b")"].concat(),
         1 => format!("{sign}@{}", pick(rng, &CATEGORIES).0).into(),
-        2 => format!("{sign}{}", pick(rng, rows).full_name).into(),
-        3 => format!("{sign}{}", pick(rng, rows).full_name.split('|').next().unwrap_or("")).into(),
+        2 => format!("{sign}{}", pick(rng, specs).full_name).into(),
+        3 => format!("{sign}{}", pick(rng, specs).full_name.split('|').next().unwrap_or("")).into(),
         _ => pick(rng, &RULES.split(' ').collect::<Vec<_>>()).into(),
     };
     if rng.below(8) == 0 {

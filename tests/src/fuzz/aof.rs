@@ -9,7 +9,7 @@ use engine::reply::{Protocol, Reply};
 
 use crate::differential::random::Random;
 
-const WORDS: &[&[u8]] =
+const ARGUMENTS: &[&[u8]] =
     &[b"", b"SET", b"MULTI", b"\r\n", b"*1", b"$", b"#", b"\0\xff", &[b'x'; 120], b"99999999999"];
 
 const MANIFEST: &[u8] = b"# note\nfile old seq 1 type h\nfile \"a \\xc3\\\"\" seq 2 type b\n\
@@ -22,20 +22,21 @@ pub fn case(seed: u64) {
         if random.below(4) == 0 {
             bytes.extend(b"#TS:1700000000\r\n");
         }
-        let words: Vec<_> = (0..=random.below(12)).map(|_| random.pick(WORDS).to_vec()).collect();
+        let args: Vec<_> =
+            (0..=random.below(12)).map(|_| random.pick(ARGUMENTS).to_vec()).collect();
         let mut command = Reply::new(&mut bytes, Protocol::Resp2);
-        command.array(words.len());
-        words.iter().for_each(|word| command.bulk(word));
-        commands.push(words);
+        command.array(args.len());
+        args.iter().for_each(|arg| command.bulk(arg));
+        commands.push(args);
         ends.push(bytes.len());
     }
-    let cut = random.below(bytes.len() + 1);
-    let whole_count = ends.partition_point(|end| *end <= cut);
-    assert_eq!(read(&bytes[..cut]), (commands[..whole_count].to_vec(), None));
+    let truncated_len = random.below(bytes.len() + 1);
+    let complete_count = ends.partition_point(|end| *end <= truncated_len);
+    assert_eq!(read(&bytes[..truncated_len]), (commands[..complete_count].to_vec(), None));
     assert!(aof::hides_commands(&bytes) || commands.len() == 1);
     damage(&mut bytes, &mut random);
-    let (whole, part) = (read(&bytes), read(&bytes[..cut.min(bytes.len())]));
-    assert!(part == whole || part.1.is_none() && whole.0.starts_with(&part.0));
+    let (full, prefix) = (read(&bytes), read(&bytes[..truncated_len.min(bytes.len())]));
+    assert!(prefix == full || prefix.1.is_none() && full.0.starts_with(&prefix.0));
 
     let mut manifest = MANIFEST.to_vec();
     assert_eq!(aof::manifest(&manifest), Ok(vec![b"a \xc3\"".into(), b"c".into(), b"d".into()]));
@@ -45,15 +46,15 @@ pub fn case(seed: u64) {
 
 /// The commands up to the end or to an error.
 fn read(mut bytes: &[u8]) -> (Vec<Vec<Vec<u8>>>, Option<RdbError>) {
-    let (mut commands, mut words) = (Vec::new(), Vec::new());
+    let (mut commands, mut args) = (Vec::new(), Vec::new());
     loop {
-        let len = match aof::command(bytes, &mut words) {
+        let len = match aof::command(bytes, &mut args) {
             Ok(len) => len,
             Err(RdbError::Truncated { .. }) => return (commands, None),
             Err(error) => return (commands, Some(error)),
         };
-        if !words.is_empty() {
-            commands.push(Args::new(&bytes[..len], &words).iter_from(0).map(Vec::from).collect());
+        if !args.is_empty() {
+            commands.push(Args::new(&bytes[..len], &args).iter_from(0).map(Vec::from).collect());
         }
         bytes = &bytes[len..];
     }
@@ -64,7 +65,7 @@ fn damage(bytes: &mut Vec<u8>, random: &mut Random) {
         let at = random.below(bytes.len());
         match random.below(4) {
             0 => drop(bytes.remove(at)),
-            1 => drop(bytes.splice(at..at, random.pick(WORDS).to_vec())),
+            1 => drop(bytes.splice(at..at, random.pick(ARGUMENTS).to_vec())),
             2 => bytes[at] = *random.pick(b"*$#-09\r\n\"\\/ x"),
             _ => bytes[at] ^= 1 << random.below(8),
         }

@@ -46,7 +46,7 @@ pub fn case(seed: u64) {
     let (mut random, mut objects) = (Random::new(seed), SAMPLE.0.clone());
     let (names, is_resealed) = (Vec::from_iter(SAMPLE.0.keys()), random.percent(85));
     for _ in 0..if is_resealed { random.between(1, 6) } else { 0 } {
-        objects.entry(random.pick(&names).to_string()).or_default().change(&mut random);
+        objects.entry(random.pick(&names).to_string()).or_default().mutate(&mut random);
     }
     let store = MemoryStore::default();
     store.objects().extend(objects.iter().map(|(name, it)| (name.clone(), it.seal(name))));
@@ -70,7 +70,7 @@ pub fn case(seed: u64) {
             hold(&store, &plan.base, 0, seed).expect("memory takes all");
         }
     }
-    if let (Some(digests), false) = (follow(&store, &mut random), is_resealed) {
+    if let (Some(digests), false) = (run_standby(&store, &mut random), is_resealed) {
         assert!(SAMPLE.1.contains(&digests), "a standby has the data of no cut");
     }
     let newest = || store.objects().keys().find(|name| name.starts_with("log/")).cloned();
@@ -85,12 +85,15 @@ pub fn case(seed: u64) {
 
 fn restore(store: &MemoryStore, plan: &Plan) -> archive::Result<Vec<Digest>> {
     let settings = Settings::default();
-    let one = |shard| Replay::new(plan, shard, &settings, Hasher64::new([1; 4])).run(store);
-    (0..plan.images.len() as u16).map(|shard| one(shard).map(|shard| digest(&shard))).collect()
+    let restore_shard =
+        |shard| Replay::new(plan, shard, &settings, Hasher64::new([1; 4])).run(store);
+    (0..plan.images.len() as u16)
+        .map(|shard| restore_shard(shard).map(|shard| digest(&shard)))
+        .collect()
 }
 
 /// Runs a standby from an early cut on. Returns its data, if it catches up.
-fn follow(store: &MemoryStore, random: &mut Random) -> Option<Vec<Digest>> {
+fn run_standby(store: &MemoryStore, random: &mut Random) -> Option<Vec<Digest>> {
     let (mut shards, mut follower) = (new_shards(), Follower::default());
     for nonce in (1..=8).map(|step| step << 32) {
         let state = |it: &Shard| ShardState {
@@ -107,7 +110,7 @@ fn follow(store: &MemoryStore, random: &mut Random) -> Option<Vec<Digest>> {
             system: Default::default(),
             until_ms: if is_loading { random.between(1000, 3000) } else { i64::MAX },
             entry: Default::default(),
-            own_history: u64::MAX,
+            local_history: u64::MAX,
             nonce,
         };
         let output = follower.step(Ok(store), &input);
@@ -142,9 +145,9 @@ impl Object {
         seal(name, &self.head, &body)
     }
 
-    fn change(&mut self, random: &mut Random) {
+    fn mutate(&mut self, random: &mut Random) {
         if self.records.is_empty() || !self.head.is_null() && random.percent(60) {
-            return change_json(&mut self.head, random);
+            return mutate_json(&mut self.head, random);
         }
         let (at, other) = (random.below(self.records.len()), random.pick(&self.records).clone());
         match random.below(12) {
@@ -160,19 +163,19 @@ impl Object {
 }
 
 /// Most changes keep the type, or the parser would refuse them all.
-fn change_json(value: &mut Value, random: &mut Random) {
+fn mutate_json(value: &mut Value, random: &mut Random) {
     match value {
         _ if random.percent(1) => *value = Value::Null,
         Value::Object(fields) => {
             let at = random.below(fields.len());
-            change_json(fields.values_mut().nth(at).expect("it has so many"), random);
+            mutate_json(fields.values_mut().nth(at).expect("it has so many"), random);
         }
         Value::Array(items) if !items.is_empty() => {
             match (random.below(12), random.below(items.len())) {
                 (0, at) => items.truncate(at),
                 (1, at) => items.push(items[at].clone()),
                 (2, _) => random.shuffle(items),
-                (_, at) => change_json(&mut items[at], random),
+                (_, at) => mutate_json(&mut items[at], random),
             }
         }
         Value::String(_) => *value = json!(random.pick(&["", "gap", "..", log_name(1).as_str()])),
@@ -214,10 +217,10 @@ fn sample() -> (Objects, Vec<Vec<Digest>>) {
         if has_base {
             catalogue.bases.push(add_base(&mut objects, &mut shards, point, index));
         }
-        for (place, payload) in chunk.iter().flat_map(|line| fixture.entries_of(line)) {
-            apply(&mut shards, place, &Settings::default(), &payload).expect("a command made it");
+        for (shard, payload) in chunk.iter().flat_map(|line| fixture.entries_of(line)) {
+            apply(&mut shards, shard, &Settings::default(), &payload).expect("a command made it");
             index += 1;
-            records.push((Kind::Entry, place as u16, index, payload));
+            records.push((Kind::Entry, shard as u16, index, payload));
         }
         digests.push(shards.held().map(digest).collect::<Vec<_>>());
         let keys = shards.held().map(Shard::key_count).collect();
@@ -240,7 +243,7 @@ fn sample() -> (Objects, Vec<Vec<Digest>>) {
         let plan = Plan::find(&store, &catalogue, &Target::Cut(number)).expect("it is sound");
         assert_eq!(plan.map(|plan| restore(&store, &plan)), Some(Ok(expected.clone())));
     }
-    assert_eq!(follow(&store, &mut Random::new(0)).as_ref(), digests.last());
+    assert_eq!(run_standby(&store, &mut Random::new(0)).as_ref(), digests.last());
     (objects, digests)
 }
 

@@ -51,22 +51,22 @@ fn round_trip(fixture: &mut Fixture) -> [Vec<Words>; 2] {
     let Some(value @ ValueRef::Extension(filter)) = stored else { panic!("there is no filter") };
     let restore = vec![b"RESTORE".into(), b"k".into(), b"0".into(), rdb::dump(value)];
     let (mut chunks, load_commands) = (Vec::new(), filter.kind().load_commands);
-    load_commands.expect("filters have chunks")(filter, b"k", &mut |words| {
-        chunks.push(words.iter().map(|word| word.to_vec()).collect());
+    load_commands.expect("filters have chunks")(filter, b"k", &mut |args| {
+        chunks.push(args.iter().map(|arg| arg.to_vec()).collect());
     });
-    let (both, digest) = ([vec![restore], chunks], fixture.run("DEBUG DIGEST"));
-    for commands in &both {
+    let (command_lists, digest) = ([vec![restore], chunks], fixture.run("DEBUG DIGEST"));
+    for commands in &command_lists {
         load(fixture, commands);
         assert_eq!(fixture.run("DEBUG DIGEST"), digest);
     }
-    both
+    command_lists
 }
 
 fn load(fixture: &mut Fixture, commands: &[Words]) {
     fixture.run("DEL k");
-    for words in commands {
-        let words: Vec<_> = words.iter().map(Vec::as_slice).collect();
-        let ran = fixture.try_words(&words).expect("effects replay").expect("the engine runs it");
+    for args in commands {
+        let args: Vec<_> = args.iter().map(Vec::as_slice).collect();
+        let ran = fixture.try_words(&args).expect("effects replay").expect("the engine runs it");
         assert_eq!(ran.changed, ran.reply == b"+OK\r\n");
     }
 }

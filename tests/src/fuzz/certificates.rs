@@ -38,17 +38,20 @@ pub fn case(seed: u64) {
 
     let (folder, key) = (tempfile::tempdir().expect("a folder"), *random.pick(&KEYS));
     let read = |certificate: &[u8], key: &[u8]| read_pair(folder.path(), certificate, key);
-    let (certificate, whole) = (CERTIFICATE.as_bytes(), der_of(CERTIFICATE));
-    assert_eq!(read(&edited(CERTIFICATE, random), &edited(key, random)), Ok(whole.clone()));
+    let (certificate, intact) = (CERTIFICATE.as_bytes(), der_of(CERTIFICATE));
+    assert_eq!(
+        read(&reformatted(CERTIFICATE, random), &reformatted(key, random)),
+        Ok(intact.clone())
+    );
 
     let other = *random.pick(&OTHER_KEYS);
     assert!(read(certificate, &damaged_pem(other, random)).is_err());
-    if let Err(why) = read(certificate, &damaged_pem(key, random)) {
+    if let Err(error) = read(certificate, &damaged_pem(key, random)) {
         let mut lines = key.lines().filter(|line| line.len() == 64);
-        assert!(!lines.any(|line| why.contains(line)), "{why}");
+        assert!(!lines.any(|line| error.contains(line)), "{error}");
     }
     if let Ok(first) = read(&damaged_pem(CERTIFICATE, random), key.as_bytes()) {
-        assert!(contains(&first, Fields::of(&whole).expect("it is whole").public_key));
+        assert!(contains(&first, Fields::of(&intact).expect("it is whole").public_key));
     }
     let path = folder.path().join("crt").display().to_string();
     assert!(within(1 << 20, || read_authorities(&path, "")).iter().all(|store| !store.is_empty()));
@@ -78,7 +81,7 @@ fn read_pair(folder: &Path, certificate: &[u8], key: &[u8]) -> Result<Vec<u8>, S
     read.map(|identity| identity.cert[0].to_vec()).map_err(|error| error.0)
 }
 
-fn edited(pem: &str, random: &mut Random) -> Vec<u8> {
+fn reformatted(pem: &str, random: &mut Random) -> Vec<u8> {
     let before = *random.pick(&["", "\u{feff}", "subject=CN = é\n"]);
     let end = *random.pick(&["\n", "\r\n", "\r", " \n\t"]);
     let text = format!("{before}{pem}").replace('\n', end);

@@ -17,44 +17,44 @@ const ODD_NUMBERS: [&str; 8] = [
 ];
 
 /// One to three changes. They may undo each other.
-pub fn damaged(whole: &[u8], random: &mut Random) -> Vec<u8> {
-    (0..=random.below(3)).fold(whole.to_vec(), |bytes, _| damaged_once(&bytes, random))
+pub fn damaged(intact: &[u8], random: &mut Random) -> Vec<u8> {
+    (0..=random.below(3)).fold(intact.to_vec(), |bytes, _| damaged_once(&bytes, random))
 }
 
-pub fn damaged_once(whole: &[u8], random: &mut Random) -> Vec<u8> {
-    let (mut bytes, at) = (whole.to_vec(), random.below(whole.len() + 1));
-    let (near, odd) = (whole.len().min(at + 1 + random.below(8)), *random.pick(ODD_BYTES));
+pub fn damaged_once(intact: &[u8], random: &mut Random) -> Vec<u8> {
+    let (mut bytes, at) = (intact.to_vec(), random.below(intact.len() + 1));
+    let (span_end, special) = (intact.len().min(at + 1 + random.below(8)), *random.pick(ODD_BYTES));
     match (random.below(10), bytes.get_mut(at)) {
         (0 | 1, Some(byte)) => *byte ^= 1 << random.below(8),
-        (2, Some(byte)) => *byte = odd,
+        (2, Some(byte)) => *byte = special,
         (3, _) => bytes.truncate(at),
-        (4, _) => drop(bytes.drain(at..near)),
-        (5, _) => bytes[at..near].fill(*random.pick(&[0, 0xff])),
+        (4, _) => drop(bytes.drain(at..span_end)),
+        (5, _) => bytes[at..span_end].fill(*random.pick(&[0, 0xff])),
         (6, _) => {
             let times = 1 << random.below(12);
-            bytes.splice(at..at, whole[at..near].repeat(times));
+            bytes.splice(at..at, intact[at..span_end].repeat(times));
         }
         (7 | 8, _) => {
-            let start = at + whole[at..].iter().take_while(|it| !it.is_ascii_digit()).count();
-            let end = start + whole[start..].iter().take_while(|it| it.is_ascii_digit()).count();
+            let start = at + intact[at..].iter().take_while(|it| !it.is_ascii_digit()).count();
+            let end = start + intact[start..].iter().take_while(|it| it.is_ascii_digit()).count();
             bytes.splice(start..end, random.pick(&ODD_NUMBERS).bytes());
         }
-        _ => bytes.insert(at, odd),
+        _ => bytes.insert(at, special),
     }
     bytes
 }
 
 /// The same for a format of fixed length.
-pub fn damaged_in_place<const N: usize>(whole: &[u8; N], random: &mut Random) -> [u8; N] {
-    let bytes = damaged(whole, random);
+pub fn damaged_in_place<const N: usize>(intact: &[u8; N], random: &mut Random) -> [u8; N] {
+    let bytes = damaged(intact, random);
     std::array::from_fn(|at| *bytes.get(at).unwrap_or(&0))
 }
 
 /// Pieces as a network may deliver them. None is empty.
 pub fn pieces<'a>(mut bytes: &'a [u8], random: &mut Random) -> Vec<&'a [u8]> {
-    let (most, mut pieces) = (1 + (bytes.len() >> random.below(6)), Vec::new());
+    let (max_len, mut pieces) = (1 + (bytes.len() >> random.below(6)), Vec::new());
     while !bytes.is_empty() {
-        let (piece, rest) = bytes.split_at(bytes.len().min(1 + random.below(most)));
+        let (piece, rest) = bytes.split_at(bytes.len().min(1 + random.below(max_len)));
         pieces.push(piece);
         bytes = rest;
     }

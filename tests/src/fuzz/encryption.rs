@@ -44,7 +44,8 @@ pub fn case(seed: u64) {
     }
 
     let store: Arc<MemoryStore> = Arc::default();
-    let open = |own| ArchiveKeys::new(store.clone(), wrapper.clone(), own).expect("chance");
+    let open =
+        |local_keys| ArchiveKeys::new(store.clone(), wrapper.clone(), local_keys).expect("chance");
     let object = &plain[..*random.pick(&[1, 4079, 4080, 4081, 8160, plain.len()])];
     let writer = open(Some((keyring, folder.path().into()))).around(store.clone());
     assert_eq!(writer.create("log/0", object), Ok(true));

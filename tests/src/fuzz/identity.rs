@@ -16,18 +16,18 @@ pub fn case(seed: u64) {
     let load = |bytes: &[u8]| {
         write_anew(&folder.path().join("node.toml"), bytes);
         let loaded = within((64 << 10) + 1_024 * bytes.len(), || Identity::load(folder.path()));
-        if let (Err(why), Some(key)) = (&loaded, key) {
-            assert!(!why.contains(&key[..16]) && !why.contains(&key[48..64]), "{why}");
+        if let (Err(error), Some(key)) = (&loaded, key) {
+            assert!(!error.contains(&key[..16]) && !error.contains(&key[48..64]), "{error}");
         }
         loaded
     };
-    let whole = load(text.as_bytes()).expect("it is whole");
-    assert_eq!(load(text.replace('\n', "\r\n").as_bytes()).as_ref(), Ok(&whole));
+    let intact = load(text.as_bytes()).expect("it is whole");
+    assert_eq!(load(text.replace('\n', "\r\n").as_bytes()).as_ref(), Ok(&intact));
     for _ in 0..8 {
         if let Ok(read) = load(&damaged_once(text.as_bytes(), random)) {
             // Older releases omit the origin.
-            let bare = Identity { origin: Origin::default(), ..whole.clone() };
-            assert!(read == whole || read == bare, "{read:?}");
+            let without_origin = Identity { origin: Origin::default(), ..intact.clone() };
+            assert!(read == intact || read == without_origin, "{read:?}");
         }
         let _ = load(&damaged(text.as_bytes(), random));
     }

@@ -49,9 +49,9 @@ pub fn path_case(seed: u64) {
         }
         let line =
             format!("JSON.{}", random.pick(&commands)).replace('#', &value(random, 4).to_string());
-        let mut words: Vec<_> = line.split(' ').map(str::as_bytes).collect();
-        words.splice(1..1, [&b"k"[..], &path]);
-        let ran = fixture.try_words(&words).expect("effects replay").expect("the engine runs it");
+        let mut args: Vec<_> = line.split(' ').map(str::as_bytes).collect();
+        args.splice(1..1, [&b"k"[..], &path]);
+        let ran = fixture.try_words(&args).expect("effects replay").expect("the engine runs it");
         assert!(!(ran.changed && ran.reply.starts_with(b"-")));
     }
 }

@@ -15,8 +15,8 @@ thread_local! {
 pub fn within<T>(bytes_max: usize, read: impl FnOnce() -> T) -> T {
     BYTES.set((0, 0));
     let result = read();
-    let most = BYTES.get().1;
-    assert!(most <= bytes_max as isize, "it took {most} bytes, more than {bytes_max}");
+    let peak = BYTES.get().1;
+    assert!(peak <= bytes_max as isize, "it took {peak} bytes, more than {bytes_max}");
     result
 }
 
@@ -50,7 +50,7 @@ unsafe impl GlobalAlloc for Counting {
 }
 
 fn count(bytes: isize) {
-    let (now, most) = BYTES.get();
-    let now = now.saturating_add(bytes);
-    BYTES.set((now, most.max(now)));
+    let (current, peak) = BYTES.get();
+    let current = current.saturating_add(bytes);
+    BYTES.set((current, peak.max(current)));
 }

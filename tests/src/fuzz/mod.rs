@@ -36,7 +36,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// Exceeded only by a hang, even in a debug build on a loaded machine.
-const CASE_MAX: Duration = Duration::from_secs(60);
+const CASE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One fuzzer: its name on the command line, and a case, which panics if something is wrong.
 #[derive(Clone, Copy)]
@@ -83,10 +83,10 @@ pub enum Amount {
 /// command that reproduces it and exits.
 pub fn run(fuzzer: Fuzzer, first_seed: u64, amount: Amount) -> u64 {
     static SEED: AtomicU64 = AtomicU64::new(0);
-    let tell = move |what: &str| {
+    let report = move |failure: &str| {
         let seed = SEED.load(Ordering::SeqCst);
         eprintln!(
-            "{what}; repeat with: cargo run -p tests --bin fuzz -- {} --seed {seed} \
+            "{failure}; repeat with: cargo run -p tests --bin fuzz -- {} --seed {seed} \
              --cases 1",
             fuzzer.name
         );
@@ -94,7 +94,7 @@ pub fn run(fuzzer: Fuzzer, first_seed: u64, amount: Amount) -> u64 {
     let hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         hook(info);
-        tell("the case failed");
+        report("the case failed");
     }));
     let began = Instant::now();
     let done = AtomicBool::new(false);
@@ -103,11 +103,11 @@ pub fn run(fuzzer: Fuzzer, first_seed: u64, amount: Amount) -> u64 {
             let (mut seed, mut since) = (first_seed, Instant::now());
             while !done.load(Ordering::SeqCst) {
                 std::thread::sleep(Duration::from_millis(20));
-                let now = SEED.load(Ordering::SeqCst);
-                if now != seed {
-                    (seed, since) = (now, Instant::now());
-                } else if since.elapsed() > CASE_MAX {
-                    tell("the case does not end");
+                let current = SEED.load(Ordering::SeqCst);
+                if current != seed {
+                    (seed, since) = (current, Instant::now());
+                } else if since.elapsed() > CASE_TIMEOUT {
+                    report("the case does not end");
                     std::process::exit(1);
                 }
             }

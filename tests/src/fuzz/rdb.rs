@@ -19,10 +19,10 @@ const MARKERS: &[u8] = &[0, 1, 2, 0x3f, 0x40, 0x7f, 0x80, 0x81, 0xc0, 0xc3, 0xf0
 /// LZF expands 88 times at most, and an element has some overhead.
 const MEMORY_PER_BYTE_MAX: usize = 256;
 
-const USES: &str = "APPEND k x; LPOP k 2; SPOP k 2; ZPOPMAX k 2; HGETALL k; HDEL k a; \
-                    XINFO STREAM k FULL; XINFO CONSUMERS k g; XPENDING k g - + 9; XADD k * f v; \
-                    XREADGROUP GROUP g c STREAMS k >; XREADGROUP GROUP g c STREAMS k 0; \
-                    XAUTOCLAIM k g d 0 0; XTRIM k MAXLEN 1; XINFO GROUPS k; DUMP k; DEL k";
+const FOLLOW_UP_COMMANDS: &str = "APPEND k x; LPOP k 2; SPOP k 2; ZPOPMAX k 2; HGETALL k; HDEL k \
+                    a; XINFO STREAM k FULL; XINFO CONSUMERS k g; XPENDING k g - + 9; XADD k * f v; \
+                    XREADGROUP GROUP g c STREAMS k >; XREADGROUP GROUP g c STREAMS k 0; XAUTOCLAIM \
+                    k g d 0 0; XTRIM k MAXLEN 1; XINFO GROUPS k; DUMP k; DEL k";
 
 static PAYLOADS: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
     let lines = include_str!("../../transcripts/payloads.txt").lines();
@@ -50,7 +50,7 @@ pub fn restore_case(seed: u64) {
     if let Some(dumped) = dumped.and_then(|rest| rest.strip_suffix(b"\r\n")) {
         assert_eq!(fixture.run_words(&[b"RESTORE", b"copy", b"0", dumped]), b"+OK\r\n");
     }
-    USES.split(';').for_each(|line| drop(fixture.run(line)));
+    FOLLOW_UP_COMMANDS.split(';').for_each(|line| drop(fixture.run(line)));
 }
 
 /// A file's prefix parses like the whole file, or asks for more. The import relies on that.
@@ -71,8 +71,10 @@ pub fn file_case(seed: u64) {
     let mut bytes = [header.as_bytes(), first, &key, second, &key, end].concat();
     assert_eq!(read_file(&bytes), Ok(()));
     damage(&mut bytes, &mut random);
-    let (whole, part) = (read_file(&bytes), read_file(&bytes[..random.below(bytes.len())]));
-    assert!(part == whole || matches!(part, Err(rdb::RdbError::Truncated { missing_bytes: 1.. })));
+    let (full, prefix) = (read_file(&bytes), read_file(&bytes[..random.below(bytes.len())]));
+    assert!(
+        prefix == full || matches!(prefix, Err(rdb::RdbError::Truncated { missing_bytes: 1.. }))
+    );
 }
 
 fn read_file(bytes: &[u8]) -> rdb::Result<()> {

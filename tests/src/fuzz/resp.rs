@@ -13,7 +13,7 @@ struct Outcome {
     commands: Vec<Command>,
     failure: Option<String>,
     /// Bytes that belong to a command which has not fully arrived.
-    left: usize,
+    pending_bytes: usize,
 }
 
 const BULK_BYTES_MAX: i64 = 1 << 20;
@@ -38,25 +38,25 @@ pub fn case(seed: u64) {
             expected = Vec::new();
         }
     }
-    let whole = feed(&bytes, limits, |rest| rest);
+    let unchunked = feed(&bytes, limits, |rest| rest);
     if !expected.is_empty() && limits.authenticated {
-        assert_eq!(whole.failure, None);
-        assert_eq!(whole.commands, expected, "what was encoded comes back");
-        assert_eq!(whole.left, 0);
+        assert_eq!(unchunked.failure, None);
+        assert_eq!(unchunked.commands, expected, "what was encoded comes back");
+        assert_eq!(unchunked.pending_bytes, 0);
     }
     if bytes.len() <= BYTEWISE_MAX {
-        assert_eq!(feed(&bytes, limits, |_| 1), whole, "byte by byte");
+        assert_eq!(feed(&bytes, limits, |_| 1), unchunked, "byte by byte");
     }
     for largest in [16, 300, 5000, 70_000] {
         let pieces = feed(&bytes, limits, |_| 1 + rng.below(largest) as usize);
-        assert_eq!(pieces, whole, "in pieces of up to {largest}");
+        assert_eq!(pieces, unchunked, "in pieces of up to {largest}");
     }
 }
 
 /// Gives the bytes to a parser as a connection does, in pieces of the sizes that `size` chooses.
 fn feed(bytes: &[u8], limits: ParseLimits, mut size: impl FnMut(usize) -> usize) -> Outcome {
     let mut parser = Parser::default();
-    let mut outcome = Outcome { commands: Vec::new(), failure: None, left: 0 };
+    let mut outcome = Outcome { commands: Vec::new(), failure: None, pending_bytes: 0 };
     let (mut start, mut end) = (0, 0);
     while end < bytes.len() {
         end += size(bytes.len() - end).min(bytes.len() - end);
@@ -83,8 +83,8 @@ fn feed(bytes: &[u8], limits: ParseLimits, mut size: impl FnMut(usize) -> usize)
                     let source = if inline { &parser.inline_words } else { &buffer[..consumed] };
                     let word =
                         |start: u32, len: u32| source[start as usize..][..len as usize].to_vec();
-                    let words = parser.ranges.iter().map(|range| word(range.start, range.len));
-                    outcome.commands.push(words.collect());
+                    let args = parser.ranges.iter().map(|range| word(range.start, range.len));
+                    outcome.commands.push(args.collect());
                     assert!(!parser.ranges.is_empty());
                     parser.reset();
                     start += consumed;
@@ -96,21 +96,21 @@ fn feed(bytes: &[u8], limits: ParseLimits, mut size: impl FnMut(usize) -> usize)
             }
         }
     }
-    outcome.left = end - start;
+    outcome.pending_bytes = end - start;
     outcome
 }
 
 /// A word takes at least two input bytes. Declared but missing bytes cost no memory, and are
-/// requested only within the limits. `given` bytes belong to this command.
-fn check_memory(parser: &Parser, given: usize, limits: ParseLimits) {
-    assert!(parser.ranges.len() <= given / 2 + 1);
-    assert!(parser.ranges.capacity() <= given.max(IDLE_BUFFER_BYTES_MAX));
-    assert!(parser.inline_words.len() <= given.max(INLINE_BYTES_MAX));
+/// requested only within the limits. `input_len` bytes belong to this command.
+fn check_memory(parser: &Parser, input_len: usize, limits: ParseLimits) {
+    assert!(parser.ranges.len() <= input_len / 2 + 1);
+    assert!(parser.ranges.capacity() <= input_len.max(IDLE_BUFFER_BYTES_MAX));
+    assert!(parser.inline_words.len() <= input_len.max(INLINE_BYTES_MAX));
     let bulk_max = match limits.authenticated {
         true => limits.bulk_bytes_max,
         false => UNAUTHENTICATED_BULK_BYTES_MAX,
     };
-    assert!(parser.bytes_wanted() <= given + bulk_max as usize + 2);
+    assert!(parser.bytes_wanted() <= input_len + bulk_max as usize + 2);
 }
 
 /// Random commands, encoded and decoded.
@@ -122,19 +122,19 @@ fn stream(rng: &mut Rng) -> (Vec<u8>, Vec<Command>) {
             1 => bytes.extend_from_slice(b"*-1\r\n"),
             2 => bytes.extend_from_slice(if rng.below(2) == 0 { b"\r\n" } else { b" \n" }),
             3..=5 => {
-                let words: Command = (0..1 + rng.below(5)).map(|_| short_word(rng)).collect();
-                write_inline(rng, &words, &mut bytes);
-                commands.push(words);
+                let args: Command = (0..1 + rng.below(5)).map(|_| short_word(rng)).collect();
+                write_inline(rng, &args, &mut bytes);
+                commands.push(args);
             }
             _ => {
-                let words: Command = (0..1 + rng.below(6)).map(|_| word(rng)).collect();
-                bytes.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
-                for word in &words {
+                let args: Command = (0..1 + rng.below(6)).map(|_| word(rng)).collect();
+                bytes.extend_from_slice(format!("*{}\r\n", args.len()).as_bytes());
+                for word in &args {
                     bytes.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
                     bytes.extend_from_slice(word);
                     bytes.extend_from_slice(b"\r\n");
                 }
-                commands.push(words);
+                commands.push(args);
             }
         }
     }
@@ -167,9 +167,9 @@ fn any_bytes(rng: &mut Rng, len: usize) -> Vec<u8> {
     (0..len).map(byte).collect()
 }
 
-fn write_inline(rng: &mut Rng, words: &Command, out: &mut Vec<u8>) {
-    for (place, word) in words.iter().enumerate() {
-        if place > 0 {
+fn write_inline(rng: &mut Rng, args: &Command, out: &mut Vec<u8>) {
+    for (index, word) in args.iter().enumerate() {
+        if index > 0 {
             (0..1 + rng.below(2)).for_each(|_| out.push(b" \t"[rng.below(2) as usize]));
         }
         let plain = |byte: &u8| byte.is_ascii_alphanumeric() || *byte > 0x7f;

@@ -85,7 +85,7 @@ pub fn source_case(seed: u64) {
         if let Ok(code) = Bytecode::compile(&source)
             && let Some(reply) = run(&mut sandbox, &code, &mut random)
         {
-            assert_eq!(parse(&reply).map(|whole| Some(whole?.1)), Ok(Some(reply.len())));
+            assert_eq!(parse(&reply).map(|parsed| Some(parsed?.1)), Ok(Some(reply.len())));
         }
     }
 }
@@ -99,7 +99,7 @@ pub fn library_case(seed: u64) {
             let Ok(Ok(code)) = split_head(&source).map(|(_, body)| Bytecode::compile(body)) else {
                 continue;
             };
-            let host = &mut Whimsical { random: &mut random, questions_left: 200 };
+            let host = &mut RandomHost { random: &mut random, polls_left: 200 };
             let Some(Ok(registered)) = sandbox.open_library(&code, host) else { continue };
             let (functions, loaded): (_, Vec<_>) = registered.into_iter().unzip();
             let library = Library { source: &source, functions };
@@ -110,7 +110,7 @@ pub fn library_case(seed: u64) {
                 let Some(reply) = call(&mut sandbox, function, &callee, &mut random) else {
                     continue;
                 };
-                assert_eq!(parse(&reply).map(|whole| Some(whole?.1)), Ok(Some(reply.len())));
+                assert_eq!(parse(&reply).map(|parsed| Some(parsed?.1)), Ok(Some(reply.len())));
             }
         }
     }
@@ -179,18 +179,19 @@ fn call(
     callee: &Callee,
     random: &mut Random,
 ) -> Option<Vec<u8>> {
-    let words = [
+    let args = [
         b"key".to_vec(),
         damaged(ENCODED[random.below(ENCODED.len())], random),
         damaged(b">!4bi3Hc2<dBc0xs", random),
     ];
-    let words = OwnedArgs::from_words(words.iter().map(Vec::as_slice));
-    let (mut place, mut out) = (sandbox.start(&function, callee, words.as_args(), 1), Vec::new());
+    let args = OwnedArgs::from_words(args.iter().map(Vec::as_slice));
+    let (mut execution, mut out) =
+        (sandbox.start(&function, callee, args.as_args(), 1), Vec::new());
     sandbox.unload(function);
-    let mut host = Whimsical { random, questions_left: 200 };
+    let mut host = RandomHost { random, polls_left: 200 };
     loop {
         let pace =
-            sandbox.resume(&mut place, &mut host, &mut Reply::new(&mut out, Protocol::Resp2));
+            sandbox.resume(&mut execution, &mut host, &mut Reply::new(&mut out, Protocol::Resp2));
         assert!(sandbox.used_bytes() <= 2 * MEMORY_BYTES_MAX);
         if pace != Pace::Pause {
             return (pace == Pace::Go).then_some(out);
@@ -198,12 +199,12 @@ fn call(
     }
 }
 
-struct Whimsical<'a> {
+struct RandomHost<'a> {
     random: &'a mut Random,
-    questions_left: usize,
+    polls_left: usize,
 }
 
-impl Host for Whimsical<'_> {
+impl Host for RandomHost<'_> {
     fn call(&mut self, _: Args<'_>, _: Protocol, reply: &mut Vec<u8>, can_pause: bool) -> Pace {
         reply.extend(self.random.pick(REPLIES).bytes());
         *self.random.weighted(&[
@@ -214,13 +215,8 @@ impl Host for Whimsical<'_> {
     }
 
     fn pace(&mut self, _: bool) -> Pace {
-        self.questions_left =
-            self.questions_left.checked_sub(1).expect("a stopped script asks no more");
-        if self.questions_left == 0 {
-            Pace::Stop
-        } else {
-            *self.random.pick(&[Pace::Go, Pace::Pause])
-        }
+        self.polls_left = self.polls_left.checked_sub(1).expect("a stopped script asks no more");
+        if self.polls_left == 0 { Pace::Stop } else { *self.random.pick(&[Pace::Go, Pace::Pause]) }
     }
 
     fn clock_s(&mut self) -> f64 {

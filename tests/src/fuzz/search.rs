@@ -29,11 +29,11 @@ const FUSIONS: &str = "KNN 2 K 2;RANGE 4 RADIUS 1 YIELD_SCORE_AS s;FILTER 3 @n>1
 pub fn case(seed: u64) {
     let (random, mut fixture) = (&mut Random::new(seed), Fixture::new(2));
     fixture.protocol = *random.pick(&[Protocol::Resp2, Protocol::Resp3]);
-    run(&mut fixture, words(&format!("FT.CREATE i {SCHEMA}"), 1, random));
+    run(&mut fixture, damaged_args(&format!("FT.CREATE i {SCHEMA}"), 1, random));
     for key in 0..4 {
         run(
             &mut fixture,
-            words(
+            damaged_args(
                 &format!("HSET k{key} t big,running,é g a,d n {key} p 1,2 v 123{key}"),
                 5,
                 random,
@@ -44,20 +44,23 @@ pub fn case(seed: u64) {
         let (command, options) =
             random.pick(&[("SEARCH", OPTIONS), ("EXPLAIN", OPTIONS), ("AGGREGATE", STEPS)]);
         let (query, options) = (some_of(CLAUSES, random), some_of(options, random));
-        let mut all =
-            words(&format!("FT.{command} i DIALECT 2 PARAMS 4 k 2 q 4321 {options}"), 3, random);
-        all.insert(
+        let mut args = damaged_args(
+            &format!("FT.{command} i DIALECT 2 PARAMS 4 k 2 q 4321 {options}"),
+            3,
+            random,
+        );
+        args.insert(
             2,
             if random.percent(40) { damaged(query.as_bytes(), random) } else { query.into() },
         );
-        run(&mut fixture, all);
+        run(&mut fixture, args);
     }
     for _ in 0..5 {
         let (fusion, steps) = (some_of(FUSIONS, random), some_of(STEPS, random));
         let line = format!("FT.HYBRID i SEARCH VSIM @v $q {fusion} {steps} PARAMS 4 k 2 q 4321");
-        let mut all = words(&line, 2, random);
-        all.insert(3, some_of(CLAUSES, random).into());
-        run(&mut fixture, all);
+        let mut args = damaged_args(&line, 2, random);
+        args.insert(3, some_of(CLAUSES, random).into());
+        run(&mut fixture, args);
     }
 }
 
@@ -67,7 +70,7 @@ fn some_of(choices: &str, random: &mut Random) -> String {
 }
 
 /// Damages `percent` of the words after the first two.
-fn words(line: &str, percent: usize, random: &mut Random) -> Vec<Vec<u8>> {
+fn damaged_args(line: &str, percent: usize, random: &mut Random) -> Vec<Vec<u8>> {
     let word = |(at, word): (usize, &str)| {
         if at > 1 && random.percent(percent) {
             damaged(word.as_bytes(), random)
@@ -78,9 +81,9 @@ fn words(line: &str, percent: usize, random: &mut Random) -> Vec<Vec<u8>> {
     line.split_whitespace().enumerate().map(word).collect()
 }
 
-fn run(fixture: &mut Fixture, words: Vec<Vec<u8>>) {
-    let words: Vec<_> = words.iter().map(Vec::as_slice).collect();
-    let reply = within(8 << 20, || fixture.run_words(&words));
+fn run(fixture: &mut Fixture, args: Vec<Vec<u8>>) {
+    let args: Vec<_> = args.iter().map(Vec::as_slice).collect();
+    let reply = within(8 << 20, || fixture.run_words(&args));
     assert_eq!(count_values(&reply), 1, "{}", reply.escape_ascii());
 }
 
@@ -90,7 +93,7 @@ fn count_values(mut reply: &[u8]) -> i64 {
     while let Some(end) = reply.iter().position(|byte| *byte == b'\r') {
         let (kind, len) = (reply[0], engine::number::parse_i64(&reply[1..end]).unwrap_or(-1));
         count += 1 - match kind {
-            b'*' | b'~' => len,
+            b'*' | b'~' => len.max(0),
             b'%' => 2 * len,
             _ => 0,
         };

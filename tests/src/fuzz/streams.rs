@@ -27,17 +27,17 @@ pub fn case(seed: u64) {
     let mut bytes_max = memory(&fixture) + 16 * MEMORY_PER_COMMAND_BYTES_MAX;
     let chosen = families().into_iter().filter(|family| family.starts_with("streams"));
     let steps = seed_steps(seed, COMMANDS, &chosen.map(String::from).collect::<Vec<_>>());
-    for mut words in steps.into_iter().flat_map(|step| step.commands) {
-        if name(&words).starts_with('x') && words.len() > 2 && random.percent(25) {
-            distort(&mut words, &mut random);
+    for mut args in steps.into_iter().flat_map(|step| step.commands) {
+        if name(&args).starts_with('x') && args.len() > 2 && random.percent(25) {
+            mutate(&mut args, &mut random);
         }
-        let words: Vec<_> = words.iter().map(Vec::as_slice).collect();
-        if let Err(error) = fixture.try_words(&words) {
-            panic!("{}: {error}", words.join(&b' ').escape_ascii());
+        let args: Vec<_> = args.iter().map(Vec::as_slice).collect();
+        if let Err(error) = fixture.try_words(&args) {
+            panic!("{}: {error}", args.join(&b' ').escape_ascii());
         }
-        bytes_max += MEMORY_PER_COMMAND_BYTES_MAX + 4 * words.concat().len();
+        bytes_max += MEMORY_PER_COMMAND_BYTES_MAX + 4 * args.concat().len();
         assert!(memory(&fixture) <= bytes_max, "{} bytes", memory(&fixture));
-        if let Some(key) = words.get(1).filter(|_| random.percent(5)) {
+        if let Some(key) = args.get(1).filter(|_| random.percent(5)) {
             check_dump(&mut fixture, key);
             fixture.advance_ms(*random.pick(&[1, 1000, 10_000_000]));
             fixture.expire();
@@ -46,18 +46,17 @@ pub fn case(seed: u64) {
     assert_eq!(fixture.run("DEBUG RELOAD"), "+OK\r\n");
 }
 
-fn distort(words: &mut Words, random: &mut Random) {
-    let (at, extremes) = (2 + random.below(words.len() - 2), Vec::from_iter(EXTREMES.split(' ')));
+fn mutate(args: &mut Words, random: &mut Random) {
+    let (at, extremes) = (2 + random.below(args.len() - 2), Vec::from_iter(EXTREMES.split(' ')));
     match random.below(8) {
-        0 => drop(words.remove(at)),
-        1 => words.extend_from_within(at..),
+        0 => drop(args.remove(at)),
+        1 => args.extend_from_within(at..),
         // Idempotent ids need an id from the clock.
-        2 => words.iter_mut().filter(|word| *word == b"5-*").for_each(|word| *word = b"*".into()),
-        3 | 4 => words
-            .iter_mut()
-            .filter(|word| word.starts_with(b"900"))
-            .for_each(|word| word.truncate(1)),
-        _ => words[at] = random.pick(&extremes).as_bytes().into(),
+        2 => args.iter_mut().filter(|arg| *arg == b"5-*").for_each(|arg| *arg = b"*".into()),
+        3 | 4 => {
+            args.iter_mut().filter(|arg| arg.starts_with(b"900")).for_each(|arg| arg.truncate(1))
+        }
+        _ => args[at] = random.pick(&extremes).as_bytes().into(),
     }
 }
 

@@ -19,8 +19,8 @@ pub fn case(seed: u64) {
     key_case(rng);
     iam_case(rng);
     let file = damaged(rng, [ISSUER, IAM].concat().as_bytes());
-    if let Err(why) = Issuers::parse(&String::from_utf8_lossy(&file)) {
-        assert!(!why.contains("example+key"), "{why}");
+    if let Err(error) = Issuers::parse(&String::from_utf8_lossy(&file)) {
+        assert!(!error.contains("example+key"), "{error}");
     }
 }
 
@@ -40,11 +40,11 @@ fn jwt_case(rng: &mut Rng) {
     }
 
     // Unusual contents with a genuine signature.
-    let (mut header, mut odd) = (key.header(), claims("app", EXPIRES_MS));
+    let (mut header, mut odd_claims) = (key.header(), claims("app", EXPIRES_MS));
     let name = *pick(rng, &["iss", "aud", "sub", "exp", "nbf", "iat", "alg", "kid", "crit"]);
     let value = odd_value(rng);
-    (header[name], odd[name]) = (value.clone(), value.clone());
-    if verify(key.sign(&header.to_string(), odd.to_string().as_bytes()).as_bytes()).is_ok() {
+    (header[name], odd_claims[name]) = (value.clone(), value.clone());
+    if verify(key.sign(&header.to_string(), odd_claims.to_string().as_bytes()).as_bytes()).is_ok() {
         let is_harmless = match name {
             "sub" => value.is_string(),
             "aud" => value == json!([1, "quoring"]),
@@ -55,8 +55,8 @@ fn jwt_case(rng: &mut Rng) {
         };
         assert!(is_harmless, "{name}: {value}");
     }
-    let odd = damaged(rng, odd.to_string().as_bytes());
-    let _ = verify(key.sign(&key.header().to_string(), &odd).as_bytes());
+    let odd_claims = damaged(rng, odd_claims.to_string().as_bytes());
+    let _ = verify(key.sign(&key.header().to_string(), &odd_claims).as_bytes());
 }
 
 /// No random key may verify a random signature.
@@ -73,8 +73,8 @@ fn key_case(rng: &mut Rng) {
     jwk["kty"] = (*pick(rng, &["RSA", "EC", "OKP", "oct"])).into();
     jwk["crv"] = (*pick(rng, &["P-256", "P-384", "Ed25519", "P-521"])).into();
     jwk[*pick(rng, &["alg", "use", "kid", "e", "k", "x5c"])] = odd_value(rng);
-    let whole = json!({"keys": [jwk]}).to_string().into_bytes();
-    for bytes in [damaged(rng, &whole), whole] {
+    let intact = json!({"keys": [jwk]}).to_string().into_bytes();
+    for bytes in [damaged(rng, &intact), intact] {
         let keys = KeySet::parse(&bytes).unwrap_or_default();
         if let Some(key) = keys.find(None) {
             assert!(!format!("{:?}", key.algorithm).starts_with("HS"));
@@ -96,12 +96,12 @@ fn iam_case(rng: &mut Rng) {
 
     let changed = damaged(rng, token.as_bytes());
     // The same request may be written in several ways.
-    let plain = |token: &[u8]| {
+    let normalize = |token: &[u8]| {
         let text = String::from_utf8_lossy(token.trim_ascii()).to_lowercase();
         text.replace("%2f", "/").replace("/?", "?")
     };
     match verify(&changed) {
-        Ok(_) => assert_eq!(plain(&changed), plain(token.as_bytes())),
+        Ok(_) => assert_eq!(normalize(&changed), normalize(token.as_bytes())),
         Err(rejection) => assert!(!rejection.detail.contains(&IAM_TOKEN[IAM_TOKEN.len() - 64..])),
     }
 }
@@ -113,8 +113,8 @@ fn odd_value(rng: &mut Rng) -> Value {
     pick(rng, &[&texts[..], &numbers, &others].concat()).clone()
 }
 
-fn damaged(rng: &mut Rng, whole: &[u8]) -> Vec<u8> {
-    let mut bytes = whole.to_vec();
+fn damaged(rng: &mut Rng, intact: &[u8]) -> Vec<u8> {
+    let mut bytes = intact.to_vec();
     for _ in 0..=rng.below(2) {
         let at = rng.below(bytes.len() as u64) as usize;
         match rng.below(6) {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use server::config::cluster::id_of_token;
-use server::storage::alone::{adopt_moved, detach};
+use server::storage::offline::{adopt_moved, detach};
 use tests::harness::cluster::{TOKEN, run_when_led};
 use tests::harness::files::copy;
 use tests::harness::ports::Port;

@@ -111,6 +111,19 @@ fn backfills_and_cursors_stay_within_maxmemory() {
     }
 }
 
+#[test]
+fn eviction_keeps_the_keys_that_fit_with_their_index() {
+    let directory = tempfile::tempdir().unwrap();
+    let (_server, mut client) = filled(&directory, "2");
+    client.run("FT.CREATE i SCHEMA t TEXT").unwrap();
+    client.await_reply("FT.SEARCH i * LIMIT 0 0", "5000").unwrap();
+    let limit = figure(&mut client, "used_memory") / 2;
+    client.run(&format!("CONFIG SET maxmemory-policy allkeys-random maxmemory {limit}")).unwrap();
+    assert!((0..100_000).any(|_| figure(&mut client, "used_memory") < limit / 20 * 21));
+    let kept: usize = client.run("FT.SEARCH i * LIMIT 0 0").unwrap().flat().parse().unwrap();
+    assert!((1250..3000).contains(&kept), "{kept}");
+}
+
 /// Sends a query that compares every word with 20 patterns.
 fn start_slow_query(address: SocketAddr) -> Client {
     let (mut client, query) = (Client::connect(address).unwrap(), ["%%%abcdefgh%%%"; 20].join("|"));

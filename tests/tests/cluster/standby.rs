@@ -1,6 +1,9 @@
 //! Tests standbys and their promotion, with standalone servers and clusters.
 
+use std::time::Instant;
+
 use archive::catalogue::log_name;
+use archive::standby::promotion::{Status, Step, planned};
 use tests::harness::site::Site;
 use tests::harness::{Cluster, Server, Value};
 
@@ -211,6 +214,34 @@ fn standby_of_a_standby_is_not_ready_until_that_is_promoted() {
     switch(&site, &standby, &primary);
     wait(&other, "GET k", "new");
     site.run(&other, "ready", true);
+}
+
+#[test]
+fn interrupted_switch_is_undone_at_both() {
+    let (site, primary, standby) = pair();
+    let status = |server| serde_json::from_str::<Status>(&ask(server, "STANDBY STATUS")).unwrap();
+    let began = Instant::now();
+    while status(&primary).role.standby().is_none() {
+        assert!(began.elapsed().as_secs() < 60);
+        let (server, role) = match planned(&status(&standby), &status(&primary)).unwrap() {
+            Step::AtStandby(role) => (&standby, role),
+            Step::AtPrimary(role) => (&primary, role),
+            _ => continue,
+        };
+        ask(server, &format!("STANDBY SET {}", serde_json::to_string(&role).unwrap()));
+    }
+    wait(&primary, "SET k 1", "READONLY");
+    let stranger = Server::start(&site.path("stranger"), &["--cores", "1"]).unwrap();
+    for (at, named) in [(&standby, &stranger), (&primary, &standby), (&standby, &standby)] {
+        let said = site.run(at, &format!("follow --primary {}", named.address()), false);
+        assert!(said.contains("nothing was changed"), "{said}");
+    }
+    assert!(site.run(&standby, "follow", false).contains("add --primary"));
+    site.run(&standby, &format!("follow --primary {}", primary.address()), true);
+    assert_eq!(ask(&primary, "INCR k"), "2");
+    wait(&standby, "GET k", "2");
+    switch(&site, &standby, &primary);
+    assert_eq!(ask(&standby, "INCR k"), "3");
 }
 
 #[test]

@@ -149,6 +149,7 @@ fn restore_forms_a_cluster_with_the_keys_users_and_settings_of_the_archive() {
         "CONFIG SET slowlog-max-len 77",
         "ACL SETUSER shop on >secret ~shop:* +get (~b +set)",
         "ACL SETUSER default -keys",
+        "SET quoring-ctl:unfinished 1",
     ] {
         lost.await_reply(0, command, "OK").unwrap();
     }
@@ -168,6 +169,7 @@ fn restore_forms_a_cluster_with_the_keys_users_and_settings_of_the_archive() {
     assert!(said.contains("default is NOT CHANGED") && said.contains("archive is OFF"), "{said}");
     let mut client = nodes[0].client().unwrap();
     assert_eq!(client.run("MGET a b").unwrap().flat(), "1 2");
+    assert_eq!(client.run("EXISTS quoring-ctl:unfinished").unwrap().flat(), "0");
     assert_eq!(client.run("ACL GETUSER shop").unwrap(), user);
     client.await_reply("CONFIG GET slowlog-max-len", "77").unwrap();
     client.await_reply("NODES", "node=3 ").unwrap();

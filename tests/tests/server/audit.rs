@@ -129,7 +129,7 @@ fn a_disk_that_hangs_or_fails_delays_nobody_and_lost_lines_are_counted() {
     drop(lines);
     let has_failed = |_: &usize| {
         fail_logins(&mut client, 50);
-        server.await_line("drops lines", Duration::from_millis(200)).is_some()
+        server.await_line("events are dropped", Duration::from_millis(200)).is_some()
     };
     assert!((0..300).find(has_failed).is_some());
     server.stop().unwrap();

@@ -196,6 +196,17 @@ fn calls_of_commands_are_counted() {
 }
 
 #[test]
+fn resetstat_keeps_the_count_of_unsaved_changes() {
+    with_cores(&[], |server| {
+        let mut client = server.client().unwrap();
+        check(&mut client, "SET key value", Value::ok());
+        check(&mut client, "CONFIG RESETSTAT", Value::ok());
+        let info = text(&client.run("INFO persistence").unwrap());
+        assert!(info.contains("rdb_changes_since_last_save:1\r"), "{info}");
+    });
+}
+
+#[test]
 fn a_blocking_command_is_slow_once_it_is_served() {
     with_cores(&["--slowlog-log-slower-than", "0"], |server| {
         let mut client = server.client().unwrap();

@@ -59,6 +59,30 @@ fn replies_events_and_data_are_those_of_commands_that_run_in_place() -> Result<(
 }
 
 #[test]
+fn intersection_with_a_limit_is_large_unless_it_stops_early() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let server = start(&directory, "1", "20")?;
+    let mut client = server.client()?;
+    for n in 0..50 {
+        client.run(&format!("SADD low {n}"))?;
+        client.run(&format!("SADD high {}", n + 49))?;
+        client.run(&format!("ZADD sorted {n} {n}"))?;
+    }
+    for (command, reply, large) in [
+        ("SINTERCARD 2 low low LIMIT 3", "3", 0),
+        ("ZINTERCARD 2 sorted low LIMIT 3", "3", 0),
+        ("SINTERCARD 2 low high LIMIT 3", "1", 1),
+        ("ZINTERCARD 2 sorted high LIMIT 3", "1", 1),
+        ("SINTERCARD 2 low low LIMIT 99", "50", 1),
+    ] {
+        let before = large_count(&mut client)?;
+        assert_eq!(client.run(command)?.flat(), reply, "{command}");
+        assert_eq!(large_count(&mut client)? - before, large, "{command}");
+    }
+    Ok(())
+}
+
+#[test]
 fn pipeline_keeps_its_order_around_large_commands_at_either_core() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let server = start(&directory, "2", "1")?;

@@ -299,9 +299,10 @@ fn a_server_stops_though_a_client_reads_nothing() {
         let directory = tempfile::tempdir().unwrap();
         let server = Server::start(directory.path(), &["--cores", cores]).unwrap();
         let mut client = server.client().unwrap();
-        check(&mut client, &format!("SET part {}", "y".repeat(1 << 20)), Value::ok());
+        // One reply that exceeds the socket buffers.
+        check(&mut client, "SETRANGE large 67108863 y", Value::Integer(64 << 20));
         let mut greedy = server.client().unwrap();
-        (0..40).for_each(|_| greedy.send(&["GET", "part"]).unwrap());
+        greedy.send(&["GET", "large"]).unwrap();
         while most_unread(&mut client) < 1 << 20 {
             std::thread::yield_now();
         }

@@ -225,7 +225,7 @@ fn undo_flush_restores_exactly_the_keys_not_written_since() {
     run("MSET gone 1 renamed 1 earlier 1; SELECT 3; SET far 1; SELECT 0");
     // One entry has writes before, between and after two flushes.
     run("MULTI; SET last 1; DEL earlier; FLUSHALL; SET between 1; FLUSHDB; RPUSH x new; EXEC");
-    assert!(server.await_line("keys are flushed", Duration::from_secs(60)).is_some());
+    assert!(server.await_line("flushed a database", Duration::from_secs(60)).is_some());
     site.run(&server, "archive mark @archive flushed", true);
     run("MSET k 250 gone 2 other 2; RENAME other renamed; DEL gone renamed; SWAPDB 3 4");
     assert!(site.ctl("archive describe @archive", true).contains("db0 db3"));

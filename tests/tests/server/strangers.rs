@@ -214,7 +214,11 @@ fn a_file_with_secrets_that_everybody_may_read_is_warned_of() {
         std::fs::set_permissions(&file, PermissionsExt::from_mode(mode)).unwrap();
         let server = Server::start(&data, &arguments).unwrap();
         let said = server.said_at_start();
-        assert_eq!(said.contains("is world-readable"), warns, "{said}");
+        assert_eq!(
+            said.contains("quoring.toml has secrets and is world-readable"),
+            warns,
+            "{said}"
+        );
         assert!(!said.contains("secret\""), "{said}");
         server.stop().unwrap();
     }

@@ -40,7 +40,7 @@ fn a_user_has_one_way_to_log_in_also_after_a_restart() {
     assert!(warning.contains("no [jwt.other]") && warning.ends_with("user=v"), "{warning}");
     server.kill().unwrap();
     let server = files.start(&[]);
-    assert!(server.said_at_start().contains("lacks the issuers of these users: v\n"));
+    assert!(server.said_at_start().contains("lacks the issuers of these users: v. They"));
     let mut client = server.client().unwrap();
     let line = "user u on sanitize-payload login=jwt:idp:ns:shop:* resetchannels +@all";
     assert!(client.run("ACL LIST").unwrap().flat().contains(line));
@@ -190,7 +190,7 @@ fn keys_are_discovered_rotated_and_kept_while_the_issuer_is_away() {
 
     // The first login with a new key waits for it. Others with unknown keys cause no fetch.
     let server = files.start(&APP);
-    server.await_line("fetched the keys", WAIT_MAX).unwrap();
+    server.await_line("fetched the signing keys", WAIT_MAX).unwrap();
     let mut client = server.client().unwrap();
     files.write("bearer", "second\n");
     issuer.served().key_set = Some(SigningKey::new(2).key_set());
@@ -206,7 +206,7 @@ fn keys_are_discovered_rotated_and_kept_while_the_issuer_is_away() {
     // The issuer's keys survive a reload of the file.
     issuer.served().key_set = None;
     files.write("issuers.toml", &format!("{text}refresh-seconds = 1\n"));
-    server.await_line("cannot fetch the keys", WAIT_MAX).unwrap();
+    server.await_line("cannot fetch the signing keys", WAIT_MAX).unwrap();
     converse(&mut client, &format!("{} => OK", auth(2)));
 }
 

@@ -25,8 +25,8 @@ impl Random {
         ((u128::from(self.next()) * u128::from(end)) >> 64) as u64
     }
 
-    pub fn within(&mut self, (least, most): (u64, u64)) -> u64 {
-        least + self.below(most - least + 1)
+    pub fn within(&mut self, (min, max): (u64, u64)) -> u64 {
+        min + self.below(max - min + 1)
     }
 
     /// Uniform in `0.0..1.0`.
@@ -79,8 +79,8 @@ impl Keys {
 pub struct Zipf {
     count: u64,
     /// The weights of the first two ranks, and of all.
-    of_two: f64,
-    of_all: f64,
+    zeta_2: f64,
+    zeta_n: f64,
     alpha: f64,
     eta: f64,
 }
@@ -91,17 +91,17 @@ impl Zipf {
         let terms = count.min(TERMS_MAX);
         let integral = |end: u64| (end as f64 + 0.5).powf(1.0 - exponent) / (1.0 - exponent);
         let added: f64 = (1..=terms).map(|rank| (rank as f64).powf(-exponent)).sum();
-        let of_all = added + (integral(count) - integral(terms));
-        let of_two = 1.0 + 0.5_f64.powf(exponent);
-        let eta = (1.0 - (2.0 / count as f64).powf(1.0 - exponent)) / (1.0 - of_two / of_all);
-        Zipf { count, of_two, of_all, alpha: 1.0 / (1.0 - exponent), eta }
+        let zeta_n = added + (integral(count) - integral(terms));
+        let zeta_2 = 1.0 + 0.5_f64.powf(exponent);
+        let eta = (1.0 - (2.0 / count as f64).powf(1.0 - exponent)) / (1.0 - zeta_2 / zeta_n);
+        Zipf { count, zeta_2, zeta_n, alpha: 1.0 / (1.0 - exponent), eta }
     }
 
     fn rank(&self, random: &mut Random) -> u64 {
         let share = random.share();
-        let rank = match share * self.of_all {
+        let rank = match share * self.zeta_n {
             weight if weight < 1.0 => 0.0,
-            weight if weight < self.of_two => 1.0,
+            weight if weight < self.zeta_2 => 1.0,
             _ => self.count as f64 * (self.eta * (share - 1.0) + 1.0).powf(self.alpha),
         };
         (rank as u64).min(self.count - 1)

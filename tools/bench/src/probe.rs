@@ -31,39 +31,40 @@ pub struct Answer {
     pub slots: Option<Value>,
 }
 
-/// Each question gets one answer, with `place`. The thread ends after the sender is dropped.
+/// Each question gets one answer, with `index`. The thread ends after the sender is dropped.
 pub fn start(
-    place: usize,
+    index: usize,
     node: Node,
     access: Arc<Access>,
     answers: Sender<(usize, Result<Answer>)>,
 ) -> Result<Sender<Question>> {
     let (sender, questions) = channel();
-    std::thread::Builder::new().name(format!("probe-{place}")).spawn(move || {
-        let mut kept = None;
+    std::thread::Builder::new().name(format!("probe-{index}")).spawn(move || {
+        let mut cached = None;
         for question in questions {
             // The watcher may have ended.
-            let _ = answers.send((place, ask(&mut kept, &node, &access, question)));
+            let _ = answers.send((index, query(&mut cached, &node, &access, question)));
         }
     })?;
     Ok(sender)
 }
 
-fn ask(
-    kept: &mut Option<Control>,
+fn query(
+    cached: &mut Option<Connection>,
     node: &Node,
     access: &Access,
     question: Question,
 ) -> Result<Answer> {
     let timeout = if let Question::First(timeout) = question { timeout } else { WAIT_MAX };
-    let mut control = kept.take().map_or_else(|| Control::open(node, access, timeout), Ok)?;
-    let mut answer = Answer { info: control.info()?, slots: None };
+    let mut connection =
+        cached.take().map_or_else(|| Connection::open(node, access, timeout), Ok)?;
+    let mut answer = Answer { info: connection.info()?, slots: None };
     match question {
         Question::First(_) => {
             let has_aof = answer.info.get("aof_enabled").is_some_and(|it| it == "1");
             if has_aof
                 && !answer.info.contains_key("durability")
-                && let Ok(reply) = control.call(&command(&["CONFIG", "GET", "appendfsync"]))
+                && let Ok(reply) = connection.call(&command(&["CONFIG", "GET", "appendfsync"]))
                 && let [name, value] = reply.elements()
             {
                 answer.info.insert(name.text().into(), value.text().into());
@@ -72,10 +73,10 @@ fn ask(
         }
         Question::Info => {}
         Question::InfoAndSlots => {
-            answer.slots = Some(control.call(&command(&["CLUSTER", "SLOTS"]))?);
+            answer.slots = Some(connection.call(&command(&["CLUSTER", "SLOTS"]))?);
         }
     }
-    *kept = Some(control);
+    *cached = Some(connection);
     Ok(answer)
 }
 
@@ -84,15 +85,15 @@ trait Duplex: Read + Write + Send {}
 impl<T: Read + Write + Send> Duplex for T {}
 
 /// A blocking connection.
-struct Control(BufReader<Box<dyn Duplex>>);
+struct Connection(BufReader<Box<dyn Duplex>>);
 
-impl Control {
-    fn open(node: &Node, access: &Access, timeout: Duration) -> Result<Control> {
+impl Connection {
+    fn open(node: &Node, access: &Access, timeout: Duration) -> Result<Connection> {
         let socket = TcpStream::connect_timeout(&node.address, timeout)?;
         socket.set_read_timeout(Some(timeout))?;
         socket.set_write_timeout(Some(timeout))?;
         socket.set_nodelay(true)?;
-        let mut control = Control(BufReader::new(match &access.tls {
+        let mut connection = Connection(BufReader::new(match &access.tls {
             Some(tls) => Box::new(rustls::StreamOwned::new(tls.begin(&node.host)?, socket)),
             None => Box::new(socket),
         }));
@@ -100,18 +101,18 @@ impl Control {
             Some(_) => "no answer over TLS",
             None => "no answer; a port for TLS needs --tls",
         };
-        for (place, greeting) in access.greeting.iter().enumerate() {
-            match control.call(greeting).context(hint)? {
+        for (index, greeting) in access.greeting.iter().enumerate() {
+            match connection.call(greeting).context(hint)? {
                 Value::Error(error) if error.starts_with("NOAUTH") => {
                     bail!("it requires a password: set QUORING_PASSWORD, or give --password")
                 }
-                Value::Error(error) if is_refusal(&error, place + 1 == access.greeting.len()) => {
+                Value::Error(error) if is_refusal(&error, index + 1 == access.greeting.len()) => {
                     bail!(error)
                 }
                 _ => {}
             }
         }
-        Ok(control)
+        Ok(connection)
     }
 
     fn call(&mut self, request: &[u8]) -> Result<Value> {

@@ -7,10 +7,10 @@ use anyhow::{Context, Result, bail, ensure};
 /// A longer reply line indicates another protocol.
 const LINE_BYTES_MAX: usize = 1 << 20;
 
-const FOREIGN: &str = "the reply is not valid RESP";
+const INVALID_RESP: &str = "the reply is not valid RESP";
 
-pub fn write_head(out: &mut Vec<u8>, mark: u8, count: usize) {
-    out.push(mark);
+pub fn write_head(out: &mut Vec<u8>, type_byte: u8, count: usize) {
+    out.push(type_byte);
     out.extend_from_slice(itoa::Buffer::new().format(count).as_bytes());
     out.extend_from_slice(b"\r\n");
 }
@@ -48,9 +48,9 @@ pub struct Scanner {
     /// An incomplete line.
     line: Vec<u8>,
     /// Remaining bytes of the current string, including CRLF.
-    lacking: usize,
+    bulk_bytes_left: usize,
     /// Elements of the current reply that have not begun.
-    elements: u64,
+    elements_left: u64,
     kind: Kind,
 }
 
@@ -58,12 +58,12 @@ impl Scanner {
     /// Consumes input up to the end of a reply. `None`: more input is needed.
     pub fn next(&mut self, input: &mut &[u8]) -> Result<Option<Kind>, &'static str> {
         while !input.is_empty() {
-            if self.lacking > 0 {
-                let (taken, rest) = input.split_at(self.lacking.min(input.len()));
+            if self.bulk_bytes_left > 0 {
+                let (taken, rest) = input.split_at(self.bulk_bytes_left.min(input.len()));
                 if self.keeps_strings {
-                    self.text.extend(taken.iter().take(self.lacking.saturating_sub(2)));
+                    self.text.extend(taken.iter().take(self.bulk_bytes_left.saturating_sub(2)));
                 }
-                (self.lacking, *input) = (self.lacking - taken.len(), rest);
+                (self.bulk_bytes_left, *input) = (self.bulk_bytes_left - taken.len(), rest);
             } else if let Some(end) = memchr::memchr(b'\n', input) {
                 if self.line.is_empty() {
                     self.on_line(&input[..end])?;
@@ -74,9 +74,9 @@ impl Scanner {
                 *input = &input[end + 1..];
             } else {
                 self.line.extend_from_slice(std::mem::take(input));
-                return if self.line.len() > LINE_BYTES_MAX { Err(FOREIGN) } else { Ok(None) };
+                return if self.line.len() > LINE_BYTES_MAX { Err(INVALID_RESP) } else { Ok(None) };
             }
-            if self.lacking == 0 && self.elements == 0 {
+            if self.bulk_bytes_left == 0 && self.elements_left == 0 {
                 return Ok(Some(std::mem::take(&mut self.kind)));
             }
         }
@@ -84,13 +84,13 @@ impl Scanner {
     }
 
     fn on_line(&mut self, line: &[u8]) -> Result<(), &'static str> {
-        let [mark, text @ .., b'\r'] = line else { return Err(FOREIGN) };
-        let is_first = self.elements == 0;
-        self.elements = self.elements.saturating_sub(1);
+        let [type_byte, text @ .., b'\r'] = line else { return Err(INVALID_RESP) };
+        let is_first = self.elements_left == 0;
+        self.elements_left = self.elements_left.saturating_sub(1);
         if is_first {
             self.text.clear();
         }
-        match (mark, text) {
+        match (type_byte, text) {
             (b'-', _) if is_first || self.reports_nested_errors && self.kind != Kind::Error => {
                 self.kind = Kind::Error;
                 self.text.extend_from_slice(text);
@@ -98,9 +98,9 @@ impl Scanner {
             (b'+' | b':' | b'-', _) => {}
             (b'$' | b'*', b"-1") | (b'*', b"0") if is_first => self.kind = Kind::Nothing,
             (b'$' | b'*', b"-1") => {}
-            (b'$', _) => self.lacking = count(text)? as usize + 2,
-            (b'*', _) => self.elements = self.elements.saturating_add(count(text)?),
-            _ => return Err(FOREIGN),
+            (b'$', _) => self.bulk_bytes_left = count(text)? as usize + 2,
+            (b'*', _) => self.elements_left = self.elements_left.saturating_add(count(text)?),
+            _ => return Err(INVALID_RESP),
         }
         Ok(())
     }
@@ -108,7 +108,7 @@ impl Scanner {
 
 fn count(digits: &[u8]) -> Result<u64, &'static str> {
     if !(1..=12).contains(&digits.len()) || !digits.iter().all(u8::is_ascii_digit) {
-        return Err(FOREIGN);
+        return Err(INVALID_RESP);
     }
     Ok(digits.iter().fold(0, |count, digit| count * 10 + u64::from(digit - b'0')))
 }
@@ -127,23 +127,23 @@ impl Value {
         let mut line = Vec::new();
         input.by_ref().take(LINE_BYTES_MAX as u64).read_until(b'\n', &mut line)?;
         ensure!(!line.is_empty(), "the server has closed the connection");
-        let [mark, text @ .., b'\r', b'\n'] = &line[..] else { bail!(FOREIGN) };
+        let [type_byte, text @ .., b'\r', b'\n'] = &line[..] else { bail!(INVALID_RESP) };
         let lossy = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let count = || count(text).ok().context(FOREIGN);
-        Ok(match mark {
+        let count = || count(text).ok().context(INVALID_RESP);
+        Ok(match type_byte {
             b'+' | b':' => Value::Text(lossy(text)),
             b'-' => Value::Error(lossy(text)),
             b'$' | b'*' if text == b"-1" => Value::Text(String::new()),
             b'$' => {
                 let mut bytes = Vec::new();
                 input.by_ref().take(count()? + 2).read_to_end(&mut bytes)?;
-                Value::Text(lossy(bytes.strip_suffix(b"\r\n").context(FOREIGN)?))
+                Value::Text(lossy(bytes.strip_suffix(b"\r\n").context(INVALID_RESP)?))
             }
             b'*' if depth > 0 => {
                 let elements = (0..count()?).map(|_| Value::read(input, depth - 1));
                 Value::Array(elements.collect::<Result<_>>()?)
             }
-            _ => bail!(FOREIGN),
+            _ => bail!(INVALID_RESP),
         })
     }
 

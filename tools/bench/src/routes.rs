@@ -48,17 +48,18 @@ pub struct Routes {
 }
 
 impl Routes {
-    /// The index of a node that node `teller` reported. An empty host means the teller's host.
-    pub fn learn(&mut self, teller: usize, host: &str, port: &str) -> Result<usize> {
-        let teller = &self.nodes[teller];
+    /// The index of a node that node `reporter` reported. An empty host means its own host.
+    pub fn learn(&mut self, reporter: usize, host: &str, port: &str) -> Result<usize> {
+        let reporter = &self.nodes[reporter];
         let address = match host.trim_matches(['[', ']']) {
-            "" | "?" => SocketAddr::new(teller.address.ip(), port.parse()?),
+            "" | "?" => SocketAddr::new(reporter.address.ip(), port.parse()?),
             host => resolve(host, port)?,
         };
-        let node = Node { address, host: teller.host.clone() };
+        let node = Node { address, host: reporter.host.clone() };
         Ok(self.place_of(&node))
     }
 
+    /// The index of a node, which is added if it is new.
     pub fn place_of(&mut self, node: &Node) -> usize {
         self.nodes.iter().position(|known| known.address == node.address).unwrap_or_else(|| {
             self.nodes.push(node.clone());

@@ -29,7 +29,7 @@ const POINTS_MAX: u64 = 600;
 const INTERVAL_NS_MIN: u64 = 100_000_000;
 
 /// Maximum total operations in flight, at about 100 bytes each.
-const UNDER_WAY_MAX: u64 = 10_000_000;
+const IN_FLIGHT_MAX: u64 = 10_000_000;
 
 pub fn run(options: &Options) -> Result<Run> {
     let workload = Workload::new(options)?;
@@ -44,7 +44,7 @@ pub fn run(options: &Options) -> Result<Run> {
     let mut watcher = Watcher::start(&options.at, access_with(&[])?, options.timeout)?;
     process::prepare();
     let started = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let shared = &share(options, workload, access, &watcher.routes, started);
+    let shared = &build_shared(options, workload, access, &watcher.routes, started);
     let (mut stages, findings) = std::thread::scope(|scope| {
         let (_watching, ended) = channel::<()>();
         let watcher = &mut watcher;
@@ -55,15 +55,15 @@ pub fn run(options: &Options) -> Result<Run> {
             }
         });
         let (reporter, reports) = channel();
-        let mut crew = Crew { shared, options, tasks: Vec::new(), reports };
-        for place in 0..shared.threads {
+        let mut pool = WorkerPool { shared, options, tasks: Vec::new(), reports };
+        for index in 0..shared.threads {
             let ((sender, tasks), reporter) = (channel(), reporter.clone());
-            let thread = std::thread::Builder::new().name(format!("load-{place}"));
-            thread.spawn_scoped(scope, move || work(shared, place, &tasks, &reporter))?;
-            crew.tasks.push(sender);
+            let thread = std::thread::Builder::new().name(format!("load-{index}"));
+            thread.spawn_scoped(scope, move || run_worker(shared, index, &tasks, &reporter))?;
+            pool.tasks.push(sender);
         }
         drop(reporter);
-        crew.run_all()
+        pool.run_all()
     })?;
     let timeline = lock(&shared.timeline);
     stages.iter_mut().for_each(|stage| stage.note_server_cpu(&watcher.cpu, timeline.origin_ns));
@@ -99,8 +99,8 @@ pub fn run(options: &Options) -> Result<Run> {
 fn check(options: &Options, workload: &Workload) -> Result<()> {
     ensure!(!options.duration.is_zero(), "--duration must be above 0");
     ensure!(!options.timeout.is_zero(), "--timeout must be above 0");
-    let under_way = u64::from(options.clients) * u64::from(options.pipeline);
-    ensure!(under_way <= UNDER_WAY_MAX, "--clients times --pipeline is over {UNDER_WAY_MAX}");
+    let in_flight = u64::from(options.clients) * u64::from(options.pipeline);
+    ensure!(in_flight <= IN_FLIGHT_MAX, "--clients times --pipeline is over {IN_FLIGHT_MAX}");
     let mut before_max = options.rate.iter().take_while(|rate| **rate != Rate::Max);
     let is_early = before_max.any(|rate| matches!(rate, Rate::Share(_)));
     ensure!(!is_early, "a share needs `max` before it, as in --rate max,50%");
@@ -121,7 +121,7 @@ fn greeting(options: &Options, scripts: &[String]) -> Vec<Vec<u8>> {
     commands
 }
 
-fn share(
+fn build_shared(
     options: &Options,
     workload: Workload,
     access: Arc<Access>,
@@ -129,12 +129,13 @@ fn share(
     started: Duration,
 ) -> Shared {
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
-    let is_here = routes.nodes.iter().any(|node| node.address.ip().is_loopback());
-    let usual = if is_here { processors.div_ceil(2) } else { processors };
-    let threads = options.threads.map_or(usual, |it| it as usize).min(options.clients as usize);
-    let whole_ns =
+    let is_local = routes.nodes.iter().any(|node| node.address.ip().is_loopback());
+    let default_threads = if is_local { processors.div_ceil(2) } else { processors };
+    let threads =
+        options.threads.map_or(default_threads, |it| it as usize).min(options.clients as usize);
+    let total_ns =
         (options.warm_up + options.duration).as_nanos() as u64 * options.rate.len() as u64;
-    let interval_ns = (whole_ns / POINTS_MAX).max(1).next_multiple_of(INTERVAL_NS_MIN);
+    let interval_ns = (total_ns / POINTS_MAX).max(1).next_multiple_of(INTERVAL_NS_MIN);
     Shared {
         access,
         pool: workload.value_pool(options.seed),
@@ -157,9 +158,14 @@ fn share(
 }
 
 /// Runs a load thread until there are no more tasks.
-fn work(shared: &Shared, place: usize, tasks: &Receiver<Task>, reporter: &Sender<Result<Tally>>) {
-    process::prepare_thread(place, shared.threads);
-    let (mut net, mut worker) = (net::start(shared.io), Worker::new(shared, place));
+fn run_worker(
+    shared: &Shared,
+    index: usize,
+    tasks: &Receiver<Task>,
+    reporter: &Sender<Result<Tally>>,
+) {
+    process::prepare_thread(index, shared.threads);
+    let (mut net, mut worker) = (net::start(shared.io), Worker::new(shared, index));
     for task in tasks {
         let report = match &mut net {
             Ok(net) => worker.carry_out(&mut **net, task),
@@ -170,26 +176,26 @@ fn work(shared: &Shared, place: usize, tasks: &Receiver<Task>, reporter: &Sender
     }
 }
 
-struct Crew<'a> {
+struct WorkerPool<'a> {
     shared: &'a Shared,
     options: &'a Options,
     tasks: Vec<Sender<Task>>,
     reports: Receiver<Result<Tally>>,
 }
 
-impl Crew<'_> {
+impl WorkerPool<'_> {
     fn run_all(&self) -> Result<(Vec<Stage>, Findings)> {
-        let Crew { shared: Shared { workload, .. }, options, .. } = self;
+        let WorkerPool { shared: Shared { workload, .. }, options, .. } = self;
         let (mut stages, mut findings, mut peak) = (Vec::new(), Findings::default(), 0.0);
-        self.carry_out(Task::Connect, "connecting")?;
+        self.execute(Task::Connect, "connecting")?;
         if !options.no_load && !workload.operations[workload.loader()].commands.is_empty() {
-            let tally = self.carry_out(Task::Sweep(workload.loader()), "loading")?;
+            let tally = self.execute(Task::Sweep(workload.loader()), "loading")?;
             if let Some(error) = tally.errors.keys().next().filter(|_| !is_interrupted()) {
                 bail!("cannot load the keys: {error}");
             }
         }
         lock(&self.shared.timeline).origin_ns = now_ns();
-        for (place, rate) in options.rate.iter().enumerate().take_while(|_| !is_interrupted()) {
+        for (index, rate) in options.rate.iter().enumerate().take_while(|_| !is_interrupted()) {
             let rate = match *rate {
                 Rate::Max => None,
                 Rate::PerSecond(rate) => Some(rate),
@@ -200,7 +206,7 @@ impl Crew<'_> {
             let until_ns = from_ns + options.duration.as_nanos() as u64;
             let task = Task::Measure(Window { begin_ns, from_ns, until_ns, rate });
             let tally =
-                self.carry_out(task, &format!("stage {} of {}", place + 1, options.rate.len()))?;
+                self.execute(task, &format!("stage {} of {}", index + 1, options.rate.len()))?;
             let processors = (cpu_ns() - used_ns) as f64 / (now_ns() - begin_ns) as f64;
             let origin_ns = lock(&self.shared.timeline).origin_ns;
             if let Some(stage) = Stage::of(&tally, workload, origin_ns, processors) {
@@ -213,14 +219,14 @@ impl Crew<'_> {
         if options.verify && is_interrupted() {
             findings.keys_unread = workload.key_count;
         } else if options.verify {
-            findings.add(self.carry_out(Task::Sweep(workload.checker()), "reading back")?.findings);
+            findings.add(self.execute(Task::Sweep(workload.checker()), "reading back")?.findings);
             findings.keys_unread = workload.key_count - self.shared.swept.load(Ordering::Relaxed);
         }
         Ok((stages, findings))
     }
 
     /// The sum of all threads' tallies.
-    fn carry_out(&self, task: Task, title: &str) -> Result<Tally> {
+    fn execute(&self, task: Task, title: &str) -> Result<Tally> {
         self.shared.swept.store(0, Ordering::Relaxed);
         self.tasks
             .iter()
@@ -260,10 +266,12 @@ impl Crew<'_> {
         };
         let (timeline, now_ns) = (lock(&self.shared.timeline), now_ns());
         if let Some(over_ns) = now_ns.checked_sub(window.until_ns) {
-            let (over_s, most_s) = (over_ns as f64 / 1e9, self.options.timeout.as_secs_f64());
-            return format!(" is over: waiting for answers, {over_s:.0} s of --timeout {most_s} s");
+            let (over_s, timeout_s) = (over_ns as f64 / 1e9, self.options.timeout.as_secs_f64());
+            return format!(
+                " is over: waiting for answers, {over_s:.0} s of --timeout {timeout_s} s"
+            );
         }
-        let place = match now_ns.checked_sub(window.from_ns) {
+        let elapsed_text = match now_ns.checked_sub(window.from_ns) {
             None => ", warm-up".into(),
             Some(ns) => {
                 format!(", {:.0} of {:.0} s", ns as f64 / 1e9, self.options.duration.as_secs_f64())
@@ -272,10 +280,10 @@ impl Crew<'_> {
         // The newest interval that all threads have passed on.
         let number = ((now_ns - timeline.origin_ns) / timeline.interval_ns).checked_sub(2);
         match number.map(|number| timeline.intervals.get(&number)) {
-            None => place,
-            Some(None) => format!("{place}: no replies"),
+            None => elapsed_text,
+            Some(None) => format!("{elapsed_text}: no replies"),
             Some(Some(counts)) => format!(
-                "{place}: {} ops/s, p50 {}, p99 {}, {} errors",
+                "{elapsed_text}: {} ops/s, p50 {}, p99 {}, {} errors",
                 count(counts.done as f64 * 1e9 / timeline.interval_ns as f64),
                 time(counts.latency.quantile(0.5) as f64 / 1e3),
                 time(counts.latency.quantile(0.99) as f64 / 1e3),

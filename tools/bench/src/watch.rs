@@ -28,7 +28,7 @@ pub const SILENCE_NS: u64 = 100_000_000;
 const START_NS: u64 = 1_000_000_000;
 
 /// Events of one kind within this time are merged, such as checkpoints of several shards.
-const MERGED_NS: u64 = 1_000_000_000;
+const MERGE_WINDOW_NS: u64 = 1_000_000_000;
 
 pub struct Watcher {
     pub routes: Routes,
@@ -39,13 +39,13 @@ pub struct Watcher {
     cpu_s: f64,
     /// The time of the last round of queries.
     round_ns: u64,
-    nodes: Vec<Watched>,
+    nodes: Vec<WatchedNode>,
     /// Number of nodes given on the command line.
-    named: usize,
+    seed_count: usize,
     /// The last leader that a Quoring node reported.
     leader: String,
     access: Arc<Access>,
-    answerer: Sender<(usize, Result<Answer>)>,
+    answer_sender: Sender<(usize, Result<Answer>)>,
     answers: Receiver<(usize, Result<Answer>)>,
 }
 
@@ -103,25 +103,25 @@ impl Info {
 }
 
 #[derive(Default)]
-struct Watched {
+struct WatchedNode {
     probe: Option<Sender<Question>>,
     /// When the pending query was sent.
-    asked_ns: Option<u64>,
+    queried_ns: Option<u64>,
     /// The last completed query succeeded.
     is_up: bool,
-    has_followed: bool,
+    was_follower: bool,
     /// The time of its last answer as a leader.
-    led_ns: Option<u64>,
+    last_leader_ns: Option<u64>,
     /// The last INFO, kept while the node is down.
     info: Info,
 }
 
-impl Watched {
-    fn is_lost(&self, now_ns: u64) -> bool {
-        !self.is_up || self.asked_ns.is_some_and(|it| now_ns > it + SILENCE_NS)
+impl WatchedNode {
+    fn is_unreachable(&self, now_ns: u64) -> bool {
+        !self.is_up || self.queried_ns.is_some_and(|it| now_ns > it + SILENCE_NS)
     }
 
-    fn says_it_leads(&self) -> bool {
+    fn claims_leadership(&self) -> bool {
         self.is_up && self.info.field("role") == "master"
     }
 }
@@ -135,21 +135,21 @@ impl Watcher {
         }
         let mut watcher = Watcher::new(routes, access);
         let mut failure = anyhow!("--at names no server");
-        watcher.ask(|_| Question::First(timeout))?;
+        watcher.send_queries(|_| Question::First(timeout))?;
         watcher.await_answers(&mut failure);
         let first = watcher.nodes.iter().position(|node| node.is_up).ok_or(failure)?;
         watcher.routes.owners = vec![first];
-        watcher.route(now_ns());
+        watcher.update_routes(now_ns());
         watcher.server = watcher.nodes[watcher.routes.owners[0]].info.server();
         if watcher.is_cluster() {
-            watcher.ask_all()?;
+            watcher.query_all()?;
             watcher.await_answers(&mut anyhow!("the threads follow MOVED"));
         }
         Ok(watcher)
     }
 
     fn new(routes: Routes, access: Arc<Access>) -> Watcher {
-        let (named, (answerer, answers)) = (routes.nodes.len(), channel());
+        let (seed_count, (answer_sender, answers)) = (routes.nodes.len(), channel());
         let (server, events, cpu, cpu_s, round_ns, nodes, leader) = Default::default();
         Watcher {
             routes,
@@ -159,10 +159,10 @@ impl Watcher {
             cpu_s,
             round_ns,
             nodes,
-            named,
+            seed_count,
             leader,
             access,
-            answerer,
+            answer_sender,
             answers,
         }
     }
@@ -170,17 +170,17 @@ impl Watcher {
     /// Sends due queries and handles one reply. Returns within [`SEARCH_PERIOD`].
     pub fn step(&mut self) {
         let mut nodes = self.nodes.iter().zip(self.routes.in_use());
-        let is_searching = nodes.any(|(node, is_used)| is_used && node.is_lost(now_ns()));
+        let is_searching = nodes.any(|(node, is_used)| is_used && node.is_unreachable(now_ns()));
         let period_ns = if is_searching { SEARCH_PERIOD.as_nanos() as u64 } else { PERIOD_NS };
         if now_ns() >= self.round_ns + period_ns {
             self.cpu.push((self.round_ns, self.cpu_s));
             // If a probe thread cannot start, the next round retries.
-            let _ = self.ask_all();
+            let _ = self.query_all();
         }
-        if let Ok((place, answer)) = self.answers.recv_timeout(SEARCH_PERIOD) {
-            self.take(place, answer.ok(), now_ns());
+        if let Ok((index, answer)) = self.answers.recv_timeout(SEARCH_PERIOD) {
+            self.on_answer(index, answer.ok(), now_ns());
         }
-        self.route(now_ns());
+        self.update_routes(now_ns());
     }
 
     fn is_cluster(&self) -> bool {
@@ -188,24 +188,26 @@ impl Watcher {
     }
 
     /// Query slots from one node only: nodes may disagree for a while.
-    fn ask_all(&mut self) -> Result<()> {
-        let teller = self.nodes.iter().position(|node| !node.is_lost(now_ns()));
-        let teller = teller.filter(|_| self.is_cluster());
-        self.ask(|it| if Some(it) == teller { Question::InfoAndSlots } else { Question::Info })
+    fn query_all(&mut self) -> Result<()> {
+        let reporter = self.nodes.iter().position(|node| !node.is_unreachable(now_ns()));
+        let reporter = reporter.filter(|_| self.is_cluster());
+        self.send_queries(|it| {
+            if Some(it) == reporter { Question::InfoAndSlots } else { Question::Info }
+        })
     }
 
     /// Queries the nodes that have no pending query.
-    fn ask(&mut self, question: impl Fn(usize) -> Question) -> Result<()> {
+    fn send_queries(&mut self, question: impl Fn(usize) -> Question) -> Result<()> {
         self.round_ns = now_ns();
-        self.nodes.resize_with(self.routes.nodes.len(), Watched::default);
-        for (place, node) in self.nodes.iter_mut().enumerate() {
+        self.nodes.resize_with(self.routes.nodes.len(), WatchedNode::default);
+        for (index, node) in self.nodes.iter_mut().enumerate() {
             if node.probe.is_none() {
-                let (to, access) = (self.routes.nodes[place].clone(), self.access.clone());
-                let probe = probe::start(place, to, access, self.answerer.clone());
+                let (to, access) = (self.routes.nodes[index].clone(), self.access.clone());
+                let probe = probe::start(index, to, access, self.answer_sender.clone());
                 node.probe = Some(probe.context("cannot start a thread")?);
             }
-            if let (Some(probe), None) = (&node.probe, node.asked_ns) {
-                node.asked_ns = probe.send(question(place)).ok().map(|()| self.round_ns);
+            if let (Some(probe), None) = (&node.probe, node.queried_ns) {
+                node.queried_ns = probe.send(question(index)).ok().map(|()| self.round_ns);
             }
         }
         Ok(())
@@ -213,50 +215,52 @@ impl Watcher {
 
     /// Waits for replies before the run. `failure` receives the last error.
     fn await_answers(&mut self, failure: &mut anyhow::Error) {
-        while self.nodes.iter().any(|node| node.asked_ns.is_some())
+        while self.nodes.iter().any(|node| node.queried_ns.is_some())
             && (now_ns() < self.round_ns + START_NS || !self.nodes.iter().any(|node| node.is_up))
         {
-            let Ok((place, answer)) = self.answers.recv_timeout(SEARCH_PERIOD) else { continue };
-            let address = self.routes.nodes[place].address;
+            let Ok((index, answer)) = self.answers.recv_timeout(SEARCH_PERIOD) else { continue };
+            let address = self.routes.nodes[index].address;
             let answer =
                 answer.map_err(|it| *failure = it.context(format!("cannot use {address}")));
-            self.take(place, answer.ok(), now_ns());
+            self.on_answer(index, answer.ok(), now_ns());
         }
     }
 
-    fn take(&mut self, place: usize, answer: Option<Answer>, now_ns: u64) {
-        let node = &mut self.nodes[place];
-        (node.asked_ns, node.is_up) = (None, answer.is_some());
+    fn on_answer(&mut self, index: usize, answer: Option<Answer>, now_ns: u64) {
+        let node = &mut self.nodes[index];
+        (node.queried_ns, node.is_up) = (None, answer.is_some());
         let Some(Answer { info, slots }) = answer else { return };
         let before = std::mem::replace(&mut node.info, Info(info));
-        node.has_followed |= node.info.field("role") == "slave";
-        node.led_ns = node.says_it_leads().then_some(now_ns).or(node.led_ns);
-        self.note_failover(place, &before, now_ns);
-        self.note_work(place, &before, now_ns);
+        node.was_follower |= node.info.field("role") == "slave";
+        node.last_leader_ns = node.claims_leadership().then_some(now_ns).or(node.last_leader_ns);
+        self.detect_failover(index, &before, now_ns);
+        self.record_activity(index, &before, now_ns);
         // Without slots the threads follow MOVED.
-        let _ = slots.and_then(|slots| self.take_slots(place, &slots));
+        let _ = slots.and_then(|slots| self.apply_slots(index, &slots));
     }
 
-    fn route(&mut self, now_ns: u64) {
+    fn update_routes(&mut self, now_ns: u64) {
         if let ([owner], false) = (&self.routes.owners[..], self.is_cluster()) {
             let (nodes, owner) = (&self.nodes, *owner);
             // Leave a merely slow leader only for its successor, not for an unrelated server.
-            let is_gone = !nodes[owner].says_it_leads();
-            let succeeds = |place: &usize| {
-                let node = &nodes[*place];
-                node.says_it_leads() && !node.is_lost(now_ns) && (is_gone || node.has_followed)
+            let is_gone = !nodes[owner].claims_leadership();
+            let is_successor = |index: &usize| {
+                let node = &nodes[*index];
+                node.claims_leadership()
+                    && !node.is_unreachable(now_ns)
+                    && (is_gone || node.was_follower)
             };
-            if is_gone || nodes[owner].is_lost(now_ns) {
-                self.routes.owners[0] = (0..self.named).find(succeeds).unwrap_or(owner);
+            if is_gone || nodes[owner].is_unreachable(now_ns) {
+                self.routes.owners[0] = (0..self.seed_count).find(is_successor).unwrap_or(owner);
             }
         }
         let nodes = self.nodes.iter().zip(self.routes.in_use()).zip(&self.routes.nodes);
-        let lost = nodes.filter(|((node, is_used), _)| !is_used && node.is_lost(now_ns));
+        let lost = nodes.filter(|((node, is_used), _)| !is_used && node.is_unreachable(now_ns));
         self.routes.abandoned = lost.map(|(_, node)| node.address).collect();
     }
 
-    fn note_failover(&mut self, place: usize, before: &Info, at_ns: u64) {
-        let info = &self.nodes[place].info;
+    fn detect_failover(&mut self, index: usize, before: &Info, at_ns: u64) {
+        let info = &self.nodes[index].info;
         let nodes = || self.nodes.iter().zip(self.routes.nodes.iter().map(|it| it.address));
         let leader = info.field("quoring_leader");
         let is_new = !["", "0", before.field("quoring_leader"), &self.leader].contains(&leader);
@@ -264,13 +268,13 @@ impl Watcher {
             if std::mem::replace(&mut self.leader, leader.into()).is_empty() {
                 return;
             }
-            let is_it = |node: &Watched| node.info.field("quoring_node") == leader;
-            let address = nodes().find(|it| is_it(it.0)).map(|it| it.1.to_string());
-            let told = info.0.get("master_host").zip(info.0.get("master_port"));
-            let address = address.or(told.map(|(host, port)| format!("{host}:{port}")));
+            let is_leader = |node: &WatchedNode| node.info.field("quoring_node") == leader;
+            let address = nodes().find(|it| is_leader(it.0)).map(|it| it.1.to_string());
+            let reported = info.0.get("master_host").zip(info.0.get("master_port"));
+            let address = address.or(reported.map(|(host, port)| format!("{host}:{port}")));
             let at = address.map(|it| format!(" at {it}")).unwrap_or_default();
-            let others = nodes().filter(|it| !is_it(it.0));
-            (format!("node {leader}{at} leads"), others.filter_map(|it| it.0.led_ns).max())
+            let others = nodes().filter(|it| !is_leader(it.0));
+            (format!("node {leader}{at} leads"), others.filter_map(|it| it.0.last_leader_ns).max())
         } else if leader.is_empty()
             && (before.field("role"), info.field("role")) == ("slave", "master")
         {
@@ -279,8 +283,8 @@ impl Watcher {
                 before.field("master_port").parse() == Ok(address.port())
                     && host.is_none_or(|host| host == address.ip())
             });
-            let from_ns = old.filter_map(|it| it.0.led_ns).min();
-            (format!("{} leads", self.routes.nodes[place].address), from_ns)
+            let from_ns = old.filter_map(|it| it.0.last_leader_ns).min();
+            (format!("{} leads", self.routes.nodes[index].address), from_ns)
         } else {
             return;
         };
@@ -288,38 +292,39 @@ impl Watcher {
     }
 
     /// Checkpoints and processor time.
-    fn note_work(&mut self, place: usize, before: &Info, at_ns: u64) {
-        let (info, kind) = (&self.nodes[place].info, EventKind::Checkpoint);
+    fn record_activity(&mut self, index: usize, before: &Info, at_ns: u64) {
+        let (info, kind) = (&self.nodes[index].info, EventKind::Checkpoint);
         if before.0.is_empty() || before.field("run_id") != info.field("run_id") {
             return;
         }
-        let rise = |name: &str| info.number(name) - before.number(name);
+        let delta = |name: &str| info.number(name) - before.number(name);
         // A node's per-core ports report the same process.
-        let is_twin =
-            |other: &Watched| other.is_up && other.info.0.get("run_id") == info.0.get("run_id");
-        if info.field("run_id").is_empty() || !self.nodes[..place].iter().any(is_twin) {
-            self.cpu_s += rise("used_cpu_sys") + rise("used_cpu_user");
+        let is_same_process =
+            |other: &WatchedNode| other.is_up && other.info.0.get("run_id") == info.0.get("run_id");
+        if info.field("run_id").is_empty() || !self.nodes[..index].iter().any(is_same_process) {
+            self.cpu_s += delta("used_cpu_sys") + delta("used_cpu_user");
         }
         let was_saving = before.number("rdb_bgsave_in_progress") > 0.0;
-        let begun = rise("rdb_bgsave_in_progress").max(rise("aof_rewrite_in_progress")) > 0.0;
-        let mut recent = self.events.iter().rev().take_while(|it| it.at_ns + MERGED_NS > at_ns);
-        if (begun || !was_saving && rise("rdb_saves") > 0.0) && !recent.any(|it| it.kind == kind) {
-            let text = format!("at {}", self.routes.nodes[place].address);
+        let begun = delta("rdb_bgsave_in_progress").max(delta("aof_rewrite_in_progress")) > 0.0;
+        let mut recent =
+            self.events.iter().rev().take_while(|it| it.at_ns + MERGE_WINDOW_NS > at_ns);
+        if (begun || !was_saving && delta("rdb_saves") > 0.0) && !recent.any(|it| it.kind == kind) {
+            let text = format!("at {}", self.routes.nodes[index].address);
             self.events.push(Seen { from_ns: None, at_ns, kind, text });
         }
     }
 
-    fn take_slots(&mut self, teller: usize, reply: &Value) -> Option<()> {
+    fn apply_slots(&mut self, reporter: usize, reply: &Value) -> Option<()> {
         for range in reply.elements() {
             let [first, last, nodes @ ..] = range.elements() else { return None };
             let (first, last) = (first.text().parse().ok()?, last.text().parse::<usize>().ok()?);
             for (rank, node) in nodes.iter().enumerate() {
                 let [host, port, ..] = node.elements() else { return None };
-                let Ok(place) = self.routes.learn(teller, host.text(), port.text()) else {
+                let Ok(index) = self.routes.learn(reporter, host.text(), port.text()) else {
                     continue;
                 };
                 if rank == 0 {
-                    (first..=last.min(SLOTS - 1)).for_each(|slot| self.routes.assign(slot, place));
+                    (first..=last.min(SLOTS - 1)).for_each(|slot| self.routes.assign(slot, index));
                 }
             }
         }
@@ -336,15 +341,15 @@ mod tests {
         let nodes = ["127.0.0.1:1", "127.0.0.1:2"].map(|it| Node::named(it).unwrap()).to_vec();
         let routes = Routes { nodes, owners: vec![0], abandoned: Vec::new() };
         let mut watcher = Watcher::new(routes, Arc::new(Access { tls: None, greeting: vec![] }));
-        watcher.nodes.resize_with(2, Watched::default);
+        watcher.nodes.resize_with(2, WatchedNode::default);
         watcher
     }
 
-    fn hear(watcher: &mut Watcher, place: usize, fields: &str, now_ns: u64) {
+    fn hear(watcher: &mut Watcher, index: usize, fields: &str, now_ns: u64) {
         let fields = fields.split(' ').filter_map(|it| it.split_once(':'));
         let info = fields.map(|(name, value)| (name.into(), value.into())).collect();
-        watcher.take(place, Some(Answer { info, slots: None }), now_ns);
-        watcher.route(now_ns);
+        watcher.on_answer(index, Some(Answer { info, slots: None }), now_ns);
+        watcher.update_routes(now_ns);
     }
 
     #[test]
@@ -352,7 +357,7 @@ mod tests {
         let (watcher, old) = (&mut watcher(), "role:master quoring_node:1 quoring_leader:1");
         hear(watcher, 0, old, 5);
         hear(watcher, 1, "role:slave quoring_node:2 quoring_leader:1", 6);
-        watcher.nodes[0].asked_ns = Some(10);
+        watcher.nodes[0].queried_ns = Some(10);
         hear(watcher, 1, "role:master quoring_node:2 quoring_leader:2", 2 * SILENCE_NS);
         assert_eq!(watcher.routes.owners, [1]);
         assert_eq!(watcher.routes.abandoned, [watcher.routes.nodes[0].address]);
@@ -367,7 +372,7 @@ mod tests {
     fn a_slow_server_is_not_left_for_an_unrelated_one() {
         let watcher = &mut watcher();
         hear(watcher, 0, "role:master", 5);
-        watcher.nodes[0].asked_ns = Some(10);
+        watcher.nodes[0].queried_ns = Some(10);
         hear(watcher, 1, "role:master", 2 * SILENCE_NS);
         assert!(watcher.routes.owners == [0] && watcher.routes.abandoned.is_empty());
     }

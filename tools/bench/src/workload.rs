@@ -18,7 +18,7 @@ const KEYS_MAX: u64 = 100_000_000_000;
 /// The longest string of Redis.
 const VALUE_BYTES_MAX: f64 = (512 << 20) as f64;
 
-/// What both the file and the flags can say. A flag counts before the file.
+/// Settings of both the file and the flags. A flag overrides the file.
 #[derive(Clone, Default, clap::Args, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct Settings {
@@ -51,7 +51,7 @@ pub struct Settings {
     load: Vec<String>,
     #[arg(skip)]
     #[serde(default)]
-    operation: Vec<Described>,
+    operation: Vec<OperationSpec>,
     #[arg(skip)]
     #[serde(default)]
     scripts: BTreeMap<String, String>,
@@ -65,7 +65,7 @@ pub struct Settings {
 /// An operation as written in the file.
 #[derive(Clone, Default, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
-struct Described {
+struct OperationSpec {
     name: Option<String>,
     weight: Option<f64>,
     command: Option<String>,
@@ -111,7 +111,7 @@ pub struct Workload {
 
 impl Workload {
     pub fn new(options: &Options) -> Result<Workload> {
-        let (name, mut file) = describe(options)?;
+        let (name, mut file) = load_definition(options)?;
         if options.verify {
             file.load = vec!["SET <key> <value>".into()];
         }
@@ -130,40 +130,41 @@ impl Workload {
         let size = flags.value_size.or(file.value_size).unwrap_or(Size((32, 32)));
         let distribution = flags.distribution.or(file.distribution);
         let distribution = distribution.unwrap_or(Distribution::Uniform);
-        flags.check_use(distribution)?;
+        flags.reject_unused(distribution)?;
         // A flag may replace the file's distribution, and its settings with it.
-        file.check_use(file.distribution.unwrap_or(distribution))?;
-        let share = |name: &str, value: Option<f64>, usual: f64| match value.unwrap_or(usual) {
+        file.reject_unused(file.distribution.unwrap_or(distribution))?;
+        let share = |name: &str, value: Option<f64>, default: f64| match value.unwrap_or(default) {
             share if share > 0.0 && share < 1.0 => Ok(share),
             _ => Err(anyhow!("{name} must lie between 0 and 1")),
         };
         let exponent = share("zipf-exponent", flags.zipf_exponent.or(file.zipf_exponent), 0.99)?;
         let hot = share("hot-keys", flags.hot_keys.or(file.hot_keys), 0.2)?;
-        let busy = share("hot-operations", flags.hot_operations.or(file.hot_operations), 0.8)?;
+        let hot_share = share("hot-operations", flags.hot_operations.or(file.hot_operations), 0.8)?;
         let keys = match distribution {
             Distribution::Uniform => Keys::Uniform,
             Distribution::Zipfian => Keys::Zipfian(Zipf::new(key_count, exponent)),
             Distribution::Latest => Keys::Latest(Zipf::new(key_count, exponent)),
             Distribution::Hot => {
-                Keys::Hot { count: ((key_count as f64 * hot) as u64).max(1), share: busy }
+                Keys::Hot { count: ((key_count as f64 * hot) as u64).max(1), share: hot_share }
             }
         };
         let weights: Vec<f64> = file.operation.iter().map(|it| it.weight.unwrap_or(1.0)).collect();
         let total: f64 = weights.iter().sum();
         ensure!(!weights.is_empty(), "it has no [[operation]]");
-        let is_fit = weights.iter().all(|it| *it >= 0.0) && total > 0.0 && total.is_finite();
-        ensure!(is_fit, "weights must not be negative, and one must be above 0");
+        let is_valid = weights.iter().all(|it| *it >= 0.0) && total > 0.0 && total.is_finite();
+        ensure!(is_valid, "weights must not be negative, and one must be above 0");
         let bounds = (1..=weights.len()).map(|end| weights[..end].iter().sum::<f64>() / total);
-        let is_empty = |it: &Described| it.command.is_some() != it.commands.is_empty();
+        let is_empty = |it: &OperationSpec| it.command.is_some() != it.commands.is_empty();
         ensure!(!file.operation.iter().any(is_empty), "an operation has `command` or `commands`");
-        let own = [file.load, vec!["GET <key>".into()]];
-        let own = own.map(|commands| Described { commands, ..Described::default() });
-        let operations = file.operation.into_iter().chain(own);
+        let built_in = [file.load, vec!["GET <key>".into()]];
+        let built_in =
+            built_in.map(|commands| OperationSpec { commands, ..OperationSpec::default() });
+        let operations = file.operation.into_iter().chain(built_in);
         let operations = operations.map(|it| Operation::of(it, size, &file.scripts));
         let (opening, suffix) = if file.tags { ("{", "}") } else { ("", "") };
         let bytes = match size.0 {
-            (least, most) if least == most => least.to_string(),
-            (least, most) => format!("{least} to {most}"),
+            (min, max) if min == max => min.to_string(),
+            (min, max) => format!("{min} to {max}"),
         };
         Ok(Workload {
             name: name.into(),
@@ -220,7 +221,7 @@ impl Settings {
     }
 
     /// Refuses a setting that this distribution would ignore.
-    fn check_use(&self, distribution: Distribution) -> Result<()> {
+    fn reject_unused(&self, distribution: Distribution) -> Result<()> {
         let is_hot = matches!(distribution, Distribution::Hot);
         let is_zipf = matches!(distribution, Distribution::Zipfian | Distribution::Latest);
         for (name, value, is_used, needed) in [
@@ -235,9 +236,12 @@ impl Settings {
 }
 
 /// The name of the workload, and what its file says.
-fn describe(options: &Options) -> Result<(String, Settings)> {
+fn load_definition(options: &Options) -> Result<(String, Settings)> {
     if !options.commands.is_empty() {
-        let one = |text: &String| Described { command: Some(text.clone()), ..Described::default() };
+        let one = |text: &String| OperationSpec {
+            command: Some(text.clone()),
+            ..OperationSpec::default()
+        };
         let operation = options.commands.iter().map(one).collect();
         return Ok((options.commands.join("; "), Settings { operation, ..Settings::default() }));
     }
@@ -272,36 +276,37 @@ impl Operation {
     pub fn write(
         &self,
         step: usize,
-        with: &Filling<'_>,
+        filling: &Filling<'_>,
         value: Option<&[u8]>,
         word: &mut Vec<u8>,
         out: &mut Vec<u8>,
     ) -> usize {
         if self.transaction == 0 {
-            self.commands[step].write(with, value, word, out);
+            self.commands[step].write(filling, value, word, out);
             return 1;
         }
-        let (mut with, mut random) = (*with, Random(with.seed));
+        let (mut filling, mut random) = (*filling, Random(filling.seed));
         let key_count = random.within((1, self.transaction.into())) as usize;
         out.extend_from_slice(b"*1\r\n$5\r\nMULTI\r\n");
         for _ in 0..key_count {
             for command in &self.commands {
-                command.write(&with, value, word, out);
-                with.seed = random.next();
+                command.write(&filling, value, word, out);
+                filling.seed = random.next();
             }
-            with.key = with.workload.keys.draw(&mut random, with.workload.key_count);
+            filling.key = filling.workload.keys.draw(&mut random, filling.workload.key_count);
         }
         out.extend_from_slice(b"*1\r\n$4\r\nEXEC\r\n");
         key_count * self.commands.len() + 2
     }
 
     fn of(
-        described: Described,
-        usual: Size,
+        spec: OperationSpec,
+        default: Size,
         scripts: &BTreeMap<String, String>,
     ) -> Result<Operation> {
-        let Described { name, command, commands, value_size, inserts, scan, transaction, .. } =
-            described;
+        let OperationSpec {
+            name, command, commands, value_size, inserts, scan, transaction, ..
+        } = spec;
         ensure!(scan == 0 || transaction == 0, "an operation cannot have `scan` and `transaction`");
         let texts: Vec<String> = command.into_iter().chain(commands).collect();
         let parse = |text: &String| {
@@ -316,7 +321,7 @@ impl Operation {
         Ok(Operation {
             name,
             commands,
-            value_size: value_size.unwrap_or(usual),
+            value_size: value_size.unwrap_or(default),
             inserts,
             scan,
             transaction,
@@ -336,9 +341,9 @@ impl Size {
     fn parse(text: &str) -> Result<Size, &'static str> {
         let units = [("", 1.0), ("b", 1.0), ("kb", 1024.0), ("mb", 1_048_576.0)];
         let bytes = |text| quantity(text, &units).filter(|it| *it <= VALUE_BYTES_MAX);
-        let (least, most) = text.split_once('-').unwrap_or((text, text));
-        match (bytes(least), bytes(most)) {
-            (Some(least), Some(most)) if least <= most => Ok(Size((least as u64, most as u64))),
+        let (min, max) = text.split_once('-').unwrap_or((text, text));
+        match (bytes(min), bytes(max)) {
+            (Some(min), Some(max)) if min <= max => Ok(Size((min as u64, max as u64))),
             _ => Err("a size looks like 100, 4kb or 16-1kb, and is 512mb at most"),
         }
     }

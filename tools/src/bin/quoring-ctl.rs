@@ -4,16 +4,15 @@ use std::io::{BufWriter, ErrorKind, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::Context as _;
 use base::config::archive::parse_duration;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use tools::ctl::archive::location::Location;
-use tools::ctl::client::Server;
 use tools::ctl::encryption::KeyFlags;
-use tools::ctl::shards::{self, Change, Patience};
+use tools::ctl::server_flags::ServerFlags;
+use tools::ctl::shards::{self, Change, WaitFlags};
 use tools::ctl::{
     archive, console, dev, encryption, events, export, grow, import, log, migrate, nodes, promote,
-    rescue, restore, rotate, status, tls, token, undo_flush, unfinished, verify,
+    rescue, restore, rotate, status, token, undo_flush, unfinished, verify,
 };
 
 #[global_allocator]
@@ -45,14 +44,14 @@ enum Action {
         #[command(flatten)]
         options: import::Options,
         #[command(flatten)]
-        at: At,
+        at: ServerFlags,
     },
     /// Follow a running Redis or Valkey, then cut over without a lost write
     Migrate {
         #[command(flatten)]
         options: Box<migrate::Options>,
         #[command(flatten)]
-        at: At,
+        at: ServerFlags,
     },
     /// Keep the Redis or Valkey at --at equal to an archived database, then cut over to it
     #[command(mut_arg("at", |at| at.required(true).default_value(None).env(None)))]
@@ -60,7 +59,7 @@ enum Action {
         #[command(flatten)]
         options: tools::ctl::mirror::Options,
         #[command(flatten)]
-        at: At,
+        at: ServerFlags,
     },
     /// Print an archive's committed changes as JSON lines
     Changes(tools::ctl::changes::Options),
@@ -69,42 +68,42 @@ enum Action {
         #[command(flatten)]
         options: export::Options,
         #[command(flatten)]
-        at: At,
+        at: ServerFlags,
     },
     /// Restore a point in time from an archive, into a new directory or a running server
     Restore {
         #[command(flatten)]
         options: restore::Options,
         #[command(flatten)]
-        at: At,
+        at: ServerFlags,
     },
     /// Restore the keys that FLUSHALL or FLUSHDB deleted, keeping all later writes
     UndoFlush {
         #[command(flatten)]
         options: undo_flush::Options,
         #[command(flatten)]
-        at: At,
+        at: ServerFlags,
     },
     /// Make a standby the primary
     Promote {
         #[command(flatten)]
         options: promote::Options,
         #[command(flatten)]
-        at: At,
+        at: ServerFlags,
     },
     /// Point a standby at another archive, whose data replaces its own
     Follow {
         #[command(flatten)]
         options: promote::FollowOptions,
         #[command(flatten)]
-        at: At,
+        at: ServerFlags,
     },
     /// Restore the shards that have lost most of their replicas, while the others keep serving
     RestoreShard {
         #[command(flatten)]
         options: shards::restore::Options,
         #[command(flatten)]
-        at: At,
+        at: ServerFlags,
     },
     /// List, verify, mark or expire an archive
     #[command(subcommand)]
@@ -115,7 +114,7 @@ enum Action {
     /// Show the health of a running server
     Status {
         #[command(flatten)]
-        at: At,
+        at: ServerFlags,
         /// As in --at
         #[arg(long, hide = true)]
         host: Option<String>,
@@ -127,36 +126,36 @@ enum Action {
         #[command(flatten)]
         options: events::Options,
         #[command(flatten)]
-        at: At,
+        at: ServerFlags,
     },
     /// Serve a read-only web console; people log in there as ACL users
     Console {
         #[command(flatten)]
         options: console::Options,
         #[command(flatten)]
-        at: At,
+        at: ServerFlags,
     },
     /// Run a local cluster with its console, for trials
     Dev(dev::Options),
     /// Exit with 0 if the node serves clients; otherwise print the reason
-    Ready(At),
+    Ready(ServerFlags),
     /// Form a cluster from nodes started with --join; run it against one of them
-    Init(At),
+    Init(ServerFlags),
     /// Convert a running standalone server into the first node of a cluster
     Grow {
         #[command(flatten)]
         options: grow::Options,
         #[command(flatten)]
-        at: At,
+        at: ServerFlags,
     },
     /// List the cluster's members
-    Nodes(At),
+    Nodes(ServerFlags),
     /// Exit with 0 if every shard keeps a majority without this node; otherwise print the reason
     CanStop {
         #[command(flatten)]
         options: tools::ctl::can_stop::Options,
         #[command(flatten)]
-        at: At,
+        at: ServerFlags,
     },
     /// Explain how to add a node with --join
     AddNode,
@@ -165,23 +164,25 @@ enum Action {
         /// The node's number or name
         node: String,
         #[command(flatten)]
-        wait: Patience,
+        wait: WaitFlags,
         #[command(flatten)]
-        at: At,
+        at: ServerFlags,
     },
-    /// Transfer leadership away from a node, and keep it from being elected
+    /// Transfer leadership away from a node; it then leads only if no other node can
     Drain {
-        node: u64,
+        /// The node's number or name
+        node: String,
         #[command(flatten)]
-        wait: Patience,
+        wait: WaitFlags,
         #[command(flatten)]
-        at: At,
+        at: ServerFlags,
     },
     /// Allow a drained node to become leader again
     Undrain {
-        node: u64,
+        /// The node's number or name
+        node: String,
         #[command(flatten)]
-        at: At,
+        at: ServerFlags,
     },
     #[command(flatten)]
     Shard(ShardAction),
@@ -190,14 +191,14 @@ enum Action {
         #[command(flatten)]
         options: tools::ctl::split::Options,
         #[command(flatten)]
-        at: At,
+        at: ServerFlags,
     },
     /// Raise the cluster version after upgrading all nodes; irreversible
     RaiseVersion {
         /// Target version [default: the newest that the leader supports]
         version: Option<u16>,
         #[command(flatten)]
-        at: At,
+        at: ServerFlags,
     },
     /// Recover from permanent quorum loss with one surviving node; may lose writes
     ForceQuorum {
@@ -223,14 +224,14 @@ enum Action {
         #[command(flatten)]
         options: rotate::TokenOptions,
         #[command(flatten)]
-        at: At,
+        at: ServerFlags,
     },
     /// Switch all running nodes and the archive to a new key-encrypting key
     RotateKey {
         #[command(flatten)]
         options: rotate::KeyOptions,
         #[command(flatten)]
-        at: At,
+        at: ServerFlags,
     },
     /// Set the cluster token in a stopped node's directory
     Token {
@@ -275,20 +276,20 @@ enum ShardAction {
     #[command(subcommand)]
     Leaders(LeadersAction),
     /// Show each shard's leader and replicas, and each node's share
-    Shards(At),
+    Shards(ServerFlags),
     /// Move a shard's replica or leadership to another node
     MoveShard {
         shard: u16,
         /// Node to move the replica from; omit it to transfer leadership
         #[arg(long, value_name = "NODE")]
-        from: Option<u64>,
+        from: Option<String>,
         /// Node that receives the replica or the leadership
         #[arg(long, value_name = "NODE")]
-        to: u64,
+        to: String,
         #[command(flatten)]
-        wait: Patience,
+        wait: WaitFlags,
         #[command(flatten)]
-        at: At,
+        at: ServerFlags,
     },
     /// Turn leader and replica balancing on or off, or list its next moves
     Balance {
@@ -298,9 +299,9 @@ enum ShardAction {
         #[arg(long, conflicts_with = "state")]
         dry_run: bool,
         #[command(flatten)]
-        wait: Patience,
+        wait: WaitFlags,
         #[command(flatten)]
-        at: At,
+        at: ServerFlags,
     },
 }
 
@@ -312,16 +313,16 @@ enum LeadersAction {
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
         replicas: Option<u8>,
         #[command(flatten)]
-        wait: Patience,
+        wait: WaitFlags,
         #[command(flatten)]
-        at: At,
+        at: ServerFlags,
     },
     /// Have one node lead all shards; every node must hold every shard
     Together {
         #[command(flatten)]
-        wait: Patience,
+        wait: WaitFlags,
         #[command(flatten)]
-        at: At,
+        at: ServerFlags,
     },
 }
 
@@ -336,7 +337,10 @@ impl ShardAction {
             }
             Self::Shards(at) => shards::print(&at.server()?, out),
             Self::MoveShard { shard, from, to, wait, at } => {
-                Change::new(&at.server()?, wait, out).move_shard(shard, from, to)
+                let server = at.server()?;
+                let from = from.map(|node| nodes::resolve(&server, &node)).transpose()?;
+                let to = nodes::resolve(&server, &to)?;
+                Change::new(&server, wait, out).move_shard(shard, from, to)
             }
             Self::Balance { state: None, at, .. } => shards::print_plan(&at.server()?, out),
             Self::Balance { state: Some(state), wait, at, .. } => {
@@ -349,9 +353,9 @@ impl ShardAction {
 #[derive(Subcommand)]
 enum EncryptionAction {
     /// Create a new data key for future writes
-    Rotate(At),
+    Rotate(ServerFlags),
     /// Rewrap the data keys of the node and its archive with the current --encryption-key
-    Rewrap(At),
+    Rewrap(ServerFlags),
 }
 
 #[derive(Subcommand)]
@@ -368,10 +372,10 @@ enum ArchiveAction {
         location: Location,
         name: String,
         #[command(flatten)]
-        at: Box<At>,
+        at: Box<ServerFlags>,
     },
     /// Have a node restore the archive and compare it with its own data
-    Rehearse(At),
+    Rehearse(ServerFlags),
     /// Delete history older than the retention window, as a running server does
     Expire {
         #[command(flatten)]
@@ -399,42 +403,6 @@ impl ArchiveAction {
                 archive::expire(&location, window, force, out)
             }
         }
-    }
-}
-
-/// The server's default address.
-const AT_DEFAULT: &str = "127.0.0.1:6379";
-
-/// A running server.
-#[derive(clap::Args)]
-struct At {
-    /// Client address of the server, as HOST:PORT
-    #[arg(long, default_value = AT_DEFAULT, env = "QUORING_AT")]
-    at: String,
-    /// The user to log in as, if not `default`
-    #[arg(long, env = "QUORING_USER")]
-    user: Option<String>,
-    /// The user's password; better in the environment as QUORING_PASSWORD, or as
-    /// QUORING_REQUIREPASS, which the server reads too
-    #[arg(long)]
-    password: Option<String>,
-    #[command(flatten)]
-    tls: tls::TlsFlags,
-}
-
-impl At {
-    fn server(self) -> anyhow::Result<Server> {
-        // An empty environment variable counts as unset.
-        let at = if self.at.is_empty() { AT_DEFAULT } else { &self.at };
-        let (host, port) = at.rsplit_once(':').context("--at must be HOST:PORT")?;
-        let port = port.parse().context("--at must be HOST:PORT")?;
-        // IPv6 addresses are bracketed.
-        let host = host.trim_start_matches('[').trim_end_matches(']');
-        let given = |name: &str| std::env::var(name).ok().filter(|text| !text.is_empty());
-        let password = self.password.or_else(|| given("QUORING_PASSWORD"));
-        let password = password.or_else(|| given("QUORING_REQUIREPASS"));
-        let user = self.user.filter(|name| !name.is_empty());
-        Ok(Server { host: host.into(), port, user, password, tls: self.tls.connector()? })
     }
 }
 
@@ -471,16 +439,34 @@ fn command() -> clap::Command {
     command.help_template(template + "\nOptions:\n{options}")
 }
 
+impl Action {
+    /// Whether the output is the command's only result.
+    fn only_prints(&self) -> bool {
+        matches!(
+            self,
+            Action::Log { .. }
+                | Action::Changes(_)
+                | Action::Events { .. }
+                | Action::Nodes(_)
+                | Action::Shard(ShardAction::Shards(_))
+                | Action::Archive(ArchiveAction::List(_) | ArchiveAction::Describe(_))
+        )
+    }
+}
+
 fn main() -> ExitCode {
     let flags = Flags::from_arg_matches(&command().get_matches()).unwrap_or_else(|it| it.exit());
     let mut out = BufWriter::new(std::io::stdout().lock());
-    let result = run(flags.action, &mut out);
-    let result = result.and_then(|sound| Ok(out.flush().map(|()| sound)?));
+    let only_prints = flags.action.only_prints();
+    let result = run(flags.action, &mut out).and_then(|is_healthy| match out.flush() {
+        Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(error.into()),
+        _ => Ok(is_healthy),
+    });
     match result {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
-        // The reader closed the pipe, as `head` does.
-        Err(error) if is_closed_pipe(&error) => ExitCode::SUCCESS,
+        // The reader closed the pipe, as `head` does. Any other command would be left unfinished.
+        Err(error) if only_prints && is_closed_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("quoring-ctl: {error:#}");
             ExitCode::from(2)
@@ -530,8 +516,14 @@ fn run(action: Action, out: &mut impl Write) -> anyhow::Result<bool> {
             nodes::remove(&server, nodes::resolve(&server, &node)?, wait, out)
         }
         Action::CanStop { options, at } => tools::ctl::can_stop::run(&options, &at.server()?, out),
-        Action::Drain { node, wait, at } => nodes::drain(&at.server()?, node, wait, out),
-        Action::Undrain { node, at } => nodes::undrain(&at.server()?, node, out),
+        Action::Drain { node, wait, at } => {
+            let server = at.server()?;
+            nodes::drain(&server, nodes::resolve(&server, &node)?, wait, out)
+        }
+        Action::Undrain { node, at } => {
+            let server = at.server()?;
+            nodes::undrain(&server, nodes::resolve(&server, &node)?, out)
+        }
         Action::Shard(action) => action.run(out),
         Action::Split { options, at } => tools::ctl::split::split(&options, &at.server()?, out),
         Action::RaiseVersion { version, at } => nodes::raise_version(&at.server()?, version, out),

@@ -26,7 +26,7 @@ use location::Location;
 use storage::archive::Hold;
 use time::utc;
 
-/// The server may write the next object first.
+/// Expiry appends a log object, and must retry if the server takes that object's name first.
 const EXPIRE_ATTEMPTS: usize = 10;
 
 /// Returns false if nothing is restorable, or the newest range ends in a gap.
@@ -93,19 +93,19 @@ pub(super) fn print_flush(flush: &Flush, out: &mut impl Write) -> Result<()> {
 /// Reads every object, and restores the newest cut (restore point) in memory.
 pub fn verify(location: &Location, out: &mut impl Write) -> Result<bool> {
     let (store, catalogue) = location.open()?;
-    let is_whole = list(&catalogue, out)?;
+    let is_restorable = list(&catalogue, out)?;
     let Some(oldest) = catalogue.bases.first() else { return Ok(false) };
-    let (_hold, mut parts, mut faults) = (hold(&store, oldest), BTreeSet::new(), Vec::new());
+    let (_hold, mut parts, mut errors) = (hold(&store, oldest), BTreeSet::new(), Vec::new());
     for base in &catalogue.bases {
         match base.fetch_images(&*store) {
             Ok(images) => parts.extend(images.into_iter().flat_map(|image| image.parts)),
-            Err(fault) => faults.push(fault),
+            Err(fault) => errors.push(fault),
         }
     }
     let names = parts.into_iter().chain((oldest.first_object..=catalogue.object).map(log_name));
     let fetcher = Fetcher { store, cache: None, megabytes_per_second: None };
     fetcher.read("reading", names, |objects| {
-        faults.extend(objects.into_iter().filter_map(Result::err));
+        errors.extend(objects.into_iter().filter_map(Result::err));
         Ok(())
     })?;
     let plan = Plan::find(&*fetcher.store, &catalogue, &Target::Latest).map_err(Error::msg);
@@ -115,23 +115,23 @@ pub fn verify(location: &Location, out: &mut impl Write) -> Result<bool> {
             "the newest cut restores with {} keys",
             shards.iter().map(|shard| shard.key_count()).sum::<u64>()
         )?,
-        Err(error) => faults.push(format!("the newest cut does not restore: {error}")),
+        Err(error) => errors.push(format!("the newest cut does not restore: {error}")),
     }
-    print_faults(&faults, out)?;
-    Ok(is_whole && faults.is_empty())
+    print_errors(&errors, out)?;
+    Ok(is_restorable && errors.is_empty())
 }
 
 /// A missing encryption key is reported once, and not as corruption.
-fn print_faults(faults: &[String], out: &mut impl Write) -> Result<()> {
+fn print_errors(errors: &[String], out: &mut impl Write) -> Result<()> {
     let (mut causes, mut is_damaged) = (BTreeSet::new(), false);
-    for fault in faults {
+    for fault in errors {
         let cause = fault.split_once(" is encrypted. ").map(|(_, cause)| cause);
         is_damaged |= !cause.is_some_and(|cause| cause.starts_with("It needs the key"));
         if cause.is_none_or(|cause| causes.insert(cause)) {
             writeln!(out, "{fault}")?;
         }
     }
-    let verdict = match faults {
+    let verdict = match errors {
         [] => "sound",
         _ if is_damaged => "DAMAGED",
         _ => "NOT VERIFIED: some objects need another key",
@@ -179,7 +179,8 @@ pub fn expire(
     bail!("conflict with the server's uploads; try again")
 }
 
-/// A reader without write permission continues without a hold.
+/// Protects a base backup from expiry while it is read. A reader without write permission continues
+/// without that.
 pub fn hold(store: &Arc<dyn ObjectStore>, base: &Base) -> Option<Hold> {
     Hold::take(store, base)
         .inspect_err(|error| {

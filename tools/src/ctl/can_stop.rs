@@ -9,7 +9,8 @@ use super::client::{Server, command};
 use super::nodes::{field, find_node};
 
 const POLL_PERIOD: Duration = Duration::from_millis(200);
-/// A node of release 0.2 does not report whether it is synced. It counts up to this lag in entries.
+/// A node of release 0.2 does not report whether it is synced. It counts as synced if it lags by at
+/// most this many entries.
 const LAG_MAX: u64 = 64;
 
 #[derive(clap::Args)]
@@ -31,7 +32,7 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
                 ensure!(nodes.starts_with("node="), "this server is not part of a cluster");
                 let node = find_node(&nodes, &options.node)?;
                 match command(server, &["NODES", "SHARDS"]) {
-                    Ok(shards) => obstacle(&nodes, &shards, node),
+                    Ok(shards) => find_blocker(&nodes, &shards, node),
                     Err(error) if is_temporary(&error) => Some(format!("{error:#}")),
                     Err(error) => return Err(error),
                 }
@@ -56,34 +57,37 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
 }
 
 /// Why `node` must keep running, given the replies to NODES and NODES SHARDS.
-pub fn obstacle(nodes: &str, shards: &str, node: u64) -> Option<String> {
+pub fn find_blocker(nodes: &str, shards: &str, node: u64) -> Option<String> {
     let node = node.to_string();
     let line_of = |number: &str| nodes.lines().find(|line| field(line, "node") == Some(number));
     // While leaders are together, NODES SHARDS lists learners as voters.
-    let votes = |number: &&str| line_of(number).is_none_or(|it| field(it, "role") == Some("voter"));
+    let is_voter =
+        |number: &&str| line_of(number).is_none_or(|it| field(it, "role") == Some("voter"));
     shards.lines().find_map(|line| {
         let (shard, listed) = (field(line, "shard")?, field(line, "voters")?);
-        let voters: Vec<&str> = listed.split(',').filter(votes).collect();
+        let voters: Vec<&str> = listed.split(',').filter(is_voter).collect();
         if !listed.is_empty() && !voters.contains(&node.as_str()) {
             return None;
         }
         if field(line, "leader") == Some("0") {
             return Some(format!("shard {shard} has no leader"));
         }
-        let describe = |it: &&str| Some(format!("; node {it} {}", fault(line_of(it))?));
+        let describe = |it: &&str| Some(format!("; node {it} {}", unhealthy_reason(line_of(it))?));
         let faults: Vec<String> =
             voters.iter().filter(|it| **it != node).filter_map(describe).collect();
-        let (all, needed) = (voters.len(), voters.len() / 2 + 1);
-        let left = all.saturating_sub(1 + faults.len());
-        (left < needed).then(|| {
+        let (total, needed) = (voters.len(), voters.len() / 2 + 1);
+        let remaining = total.saturating_sub(1 + faults.len());
+        (remaining < needed).then(|| {
             let faults = faults.concat();
-            format!("shard {shard} would have {left} of {all} voters, and needs {needed}{faults}")
+            format!(
+                "shard {shard} would have {remaining} of {total} voters, and needs {needed}{faults}"
+            )
         })
     })
 }
 
 /// Why the node of this NODES line does not count towards a majority.
-fn fault(line: Option<&str>) -> Option<&'static str> {
+fn unhealthy_reason(line: Option<&str>) -> Option<&'static str> {
     let field = |name| field(line?, name);
     let is_close =
         field("lag").and_then(|lag| lag.parse().ok()).is_some_and(|it: u64| it <= LAG_MAX);
@@ -105,13 +109,14 @@ fn is_temporary(error: &anyhow::Error) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::obstacle;
+    use super::find_blocker;
 
     /// Judges node 1. Nodes 1 and 2 are healthy.
     fn check(third: &str, shard: &str) -> String {
         let healthy = "role=voter link=up synced=yes";
         let nodes = format!("node=1 {healthy}\r\nnode=2 {healthy}\r\nnode=3 {third}\r\n");
-        obstacle(&nodes, &format!("leaders=spread\r\nshard=5 {shard}\r\n"), 1).unwrap_or_default()
+        find_blocker(&nodes, &format!("leaders=spread\r\nshard=5 {shard}\r\n"), 1)
+            .unwrap_or_default()
     }
 
     #[test]

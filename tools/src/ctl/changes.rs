@@ -4,6 +4,9 @@
 //! - `operation`: effects as JSON, with `document` for edits of JSON values.
 //!
 //! Invariant: the saved position is never ahead of the flushed output.
+//!
+//! The feed advances by cuts: points that are consistent across all shards. A mark is a named cut.
+//! A seal is the cut at which a promoted standby took over.
 
 mod document;
 mod operation;
@@ -107,7 +110,8 @@ fn feed(options: &Options, out: &mut impl Write) -> Result<bool> {
     let mut file = options.position.as_deref().map(PositionFile::lock).transpose()?;
     let (store, catalogue) = options.location.open()?;
     let data = catalogue.cluster.clone();
-    let source = Source { store, data, retries: options.follow, ignores_seal: options.surplus };
+    let source =
+        Source { store, data_id: data, retries: options.follow, ignores_seal: options.surplus };
     let saved = file.as_ref().map_or(Ok(None), |file| file.load(&source, &catalogue))?;
     let mut tail = source.tail(&catalogue, &options.start(&source, &catalogue, saved)?)?;
     let mut save = |tail: &Tail, out: &mut dyn Write| {
@@ -164,16 +168,16 @@ impl Options {
         let is_end = |name: &String| !name.is_empty() && Some(name) == self.to_mark.as_ref();
         let mut last = catalogue.marks.iter().find(|it| is_end(&it.0)).map(|it| it.1.number);
         ensure!(self.follow || last.is_some() || self.to_mark.is_none(), "--to-mark: no such mark");
-        let is_late = |time_ms| self.to.is_some_and(|to_ms| time_ms > to_ms);
+        let is_after_end = |time_ms| self.to.is_some_and(|to_ms| time_ms > to_ms);
         let is_reversed =
-            is_late(tail.point.time_ms) || last.is_some_and(|it| it < tail.point.number);
+            is_after_end(tail.point.time_ms) || last.is_some_and(|it| it < tail.point.number);
         ensure!(!is_reversed, "the end is before the start, {}", time::utc(tail.point.time_ms));
         save(tail, out)?;
         let mut saved_at = Instant::now();
         while last != Some(tail.point.number) {
             let is_at_end = self.to == Some(tail.point.time_ms);
             match tail.peek() {
-                Ok(Next::Cut(cut)) if is_late(cut.point.time_ms) => break,
+                Ok(Next::Cut(cut)) if is_after_end(cut.point.time_ms) => break,
                 Ok(Next::Cut(cut)) if self.follow || cut.point.object <= catalogue.object => {
                     tail.read(&cut, |entry| self.print_entry(&cut, entry, out))?;
                     last = last.or(is_end(&cut.mark).then_some(cut.point.number));
@@ -195,7 +199,7 @@ impl Options {
                     return Ok(false);
                 }
             }
-            // The next request may wait for the store.
+            // Flush now, since the next read of the store may block.
             out.flush()?;
             if saved_at.elapsed() > SAVE_INTERVAL {
                 save(tail, out)?;
@@ -214,7 +218,8 @@ impl Options {
         for (ordinal, effect) in Decoder::new(&entry.effects).enumerate() {
             let effect = effect.with_context(unreadable)?;
             if self.selects(&effect)
-                && let Some((op, args)) = operation::of(&effect, slots).with_context(unreadable)?
+                && let Some((op, args)) =
+                    operation::from_effect(&effect, slots).with_context(unreadable)?
                 && (self.op.is_empty() || self.op.iter().any(|it| it.eq_ignore_ascii_case(op)))
             {
                 let (db, key) = match effect.change {

@@ -12,7 +12,7 @@ use runtime::tls::client::{Connector, Stream};
 /// The longest time that [`Link::poll`] waits.
 const POLL_WAIT: Duration = Duration::from_millis(50);
 /// The default of Redis's `repl-timeout`.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Bounds connecting, and each read and write of [`command`].
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// For imports and exports: a server may delay commands while it frees log space.
@@ -26,7 +26,7 @@ const CLOSED: &str = "the server closed the connection";
 
 pub const UNEXPECTED: &str = "the server's reply has an unexpected form";
 
-pub(super) const WANTS_PASSWORD: &str =
+pub(super) const PASSWORD_REQUIRED: &str =
     "the server requires a password: give --password, or QUORING_PASSWORD";
 
 #[derive(Clone)]
@@ -39,7 +39,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// As `--at` takes it.
+    /// HOST:PORT, in the form that `--at` accepts.
     pub fn address(&self) -> String {
         let Server { host, port, .. } = self;
         if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
@@ -85,10 +85,10 @@ struct TimedStream {
     polls: bool,
 }
 
-pub fn encode(bytes: &mut Vec<u8>, words: &[impl AsRef<[u8]>]) {
+pub fn encode(bytes: &mut Vec<u8>, args: &[impl AsRef<[u8]>]) {
     let mut command = Reply::new(bytes, Protocol::Resp2);
-    command.array(words.len());
-    words.iter().for_each(|word| command.bulk(word.as_ref()));
+    command.array(args.len());
+    args.iter().for_each(|arg| command.bulk(arg.as_ref()));
 }
 
 /// Whether a retry on a new connection may succeed.
@@ -102,36 +102,36 @@ pub fn is_transient(error: &anyhow::Error) -> bool {
 }
 
 /// Runs one command on a new connection, and returns its reply as text.
-pub(super) fn command(server: &Server, words: &[&str]) -> Result<String> {
+pub(super) fn command(server: &Server, args: &[&str]) -> Result<String> {
     let name = format!("{}:{}", server.host, server.port);
     let mut link = Link::connect(server, COMMAND_TIMEOUT)?;
-    let mut ask = |words: &[&str]| link.send(words).and_then(|()| read_reply(&mut link.0));
+    let mut ask = |args: &[&str]| link.send(args).and_then(|()| read_reply(&mut link.0));
     if let Some(login) = server.login() {
         ask(&login).with_context(|| format!("{name}: AUTH"))?;
     }
     // Keep the cluster token out of error messages.
-    let shown = if words.starts_with(&["NODES", "GROW"]) { &words[..2] } else { words };
-    ask(words).with_context(|| format!("{name}: {}", shown.join(" ")))
+    let shown = if args.starts_with(&["NODES", "GROW"]) { &args[..2] } else { args };
+    ask(args).with_context(|| format!("{name}: {}", shown.join(" ")))
 }
 
-/// `wait` bounds each read and write.
-fn connect(server: &Server, dial_wait: Duration, wait: Duration) -> Result<Stream> {
+/// `timeout` bounds each read and write.
+fn connect(server: &Server, connect_timeout: Duration, timeout: Duration) -> Result<Stream> {
     let Server { host, port, tls, .. } = server;
-    let socket =
-        dial(server, dial_wait).with_context(|| format!("cannot connect to {host}:{port}"))?;
+    let socket = dial(server, connect_timeout)
+        .with_context(|| format!("cannot connect to {host}:{port}"))?;
     socket.set_nodelay(true)?;
-    socket.set_read_timeout(Some(wait))?;
-    socket.set_write_timeout(Some(wait))?;
+    socket.set_read_timeout(Some(timeout))?;
+    socket.set_write_timeout(Some(timeout))?;
     match tls {
         Some(tls) => Ok(tls.secure(socket, host)?),
         None => Ok(Box::new(socket)),
     }
 }
 
-fn dial(server: &Server, wait: Duration) -> Result<TcpStream> {
+fn dial(server: &Server, timeout: Duration) -> Result<TcpStream> {
     let mut last = None;
     for address in (server.host.as_str(), server.port).to_socket_addrs()? {
-        match TcpStream::connect_timeout(&address, wait) {
+        match TcpStream::connect_timeout(&address, timeout) {
             Ok(stream) => return Ok(stream),
             Err(error) => last = Some(error),
         }
@@ -154,7 +154,7 @@ impl Link {
 
     /// Connects and logs in.
     pub fn open(server: &Server) -> Result<Link> {
-        Link::open_within(server, SILENCE_MAX)
+        Link::open_within(server, IDLE_TIMEOUT)
     }
 
     /// Connects and logs in. `timeout` bounds connecting, and each read and write.
@@ -167,15 +167,15 @@ impl Link {
         Ok(link)
     }
 
-    /// An error reply is an error.
-    pub fn ask(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Value> {
-        self.send(words)?;
+    /// Sends a command and returns its reply. An error reply becomes `Err`.
+    pub fn ask(&mut self, args: &[impl AsRef<[u8]>]) -> Result<Value> {
+        self.send(args)?;
         self.read()?.checked()
     }
 
-    pub fn send(&mut self, words: &[impl AsRef<[u8]>]) -> Result<()> {
+    pub fn send(&mut self, args: &[impl AsRef<[u8]>]) -> Result<()> {
         let mut bytes = Vec::new();
-        encode(&mut bytes, words);
+        encode(&mut bytes, args);
         self.write(&bytes)
     }
 
@@ -215,7 +215,7 @@ impl Link {
         self.0.get_mut().polls = true;
         let outcome = self.bytes().map(|_| true);
         self.0.get_mut().polls = false;
-        if outcome.as_ref().is_err_and(is_late) { Ok(false) } else { Ok(outcome?) }
+        if outcome.as_ref().is_err_and(is_timeout) { Ok(false) } else { Ok(outcome?) }
     }
 }
 
@@ -224,15 +224,15 @@ pub fn read_reply(reader: &mut impl BufRead) -> Result<String> {
     let mut reader = reader.take(REPLY_BYTES_MAX);
     // At the maximum depth, arrays are rejected.
     match read_nested(&mut reader, DEPTH_MAX) {
-        Ok(Value::Error(Refusal(text))) if text.starts_with("NOAUTH") => bail!(WANTS_PASSWORD),
+        Ok(Value::Error(Refusal(text))) if text.starts_with("NOAUTH") => bail!(PASSWORD_REQUIRED),
         Ok(Value::Error(refusal)) => bail!("the server says: {refusal}"),
         Err(_) if reader.limit() == 0 => bail!("the reply exceeds {REPLY_BYTES_MAX} bytes"),
-        value => Ok(plain(&value?.text()?)),
+        value => Ok(escape_controls(&value?.text()?)),
     }
 }
 
 /// Escapes all control characters except line ends.
-pub(super) fn plain(text: &str) -> String {
+pub(super) fn escape_controls(text: &str) -> String {
     let is_shown = |c: &char| !c.is_control() || matches!(c, '\r' | '\n');
     let mut plain = String::new();
     for c in text.chars() {
@@ -254,7 +254,7 @@ fn read_nested(reader: &mut impl BufRead, depth: usize) -> Result<Value> {
     let kind = line.remove(0);
     Ok(match (kind, parse_i64(&line)) {
         (b'+' | b':', _) => Value::Text(line),
-        (b'-', _) => Value::Error(Refusal(plain(&String::from_utf8_lossy(&line)))),
+        (b'-', _) => Value::Error(Refusal(escape_controls(&String::from_utf8_lossy(&line)))),
         (b'$' | b'*', Some(-1)) => Value::Null,
         (b'$', Some(len @ 0..)) => {
             line.clear();
@@ -319,11 +319,14 @@ impl std::fmt::Display for Refusal {
 impl std::error::Error for Refusal {}
 
 impl TimedStream {
-    fn repeat<T>(&mut self, mut act: impl FnMut(&mut Stream) -> io::Result<T>) -> io::Result<T> {
+    fn retry<T>(
+        &mut self,
+        mut operation: impl FnMut(&mut Stream) -> io::Result<T>,
+    ) -> io::Result<T> {
         let began = Instant::now();
         loop {
-            match act(&mut self.stream) {
-                Err(error) if is_late(&error) && !self.polls => {
+            match operation(&mut self.stream) {
+                Err(error) if is_timeout(&error) && !self.polls => {
                     // A socket timeout can fire slightly early.
                     check_timeout(began.elapsed() + POLL_WAIT, self.timeout)?;
                 }
@@ -335,22 +338,22 @@ impl TimedStream {
 
 impl Read for TimedStream {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.repeat(|stream| stream.read(buffer))
+        self.retry(|stream| stream.read(buffer))
     }
 }
 
 impl Write for TimedStream {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.repeat(|stream| stream.write(bytes))
+        self.retry(|stream| stream.write(bytes))
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.repeat(Write::flush)
+        self.retry(Write::flush)
     }
 }
 
-pub fn check_silence(heard_at: Instant) -> io::Result<()> {
-    check_timeout(heard_at.elapsed(), SILENCE_MAX)
+pub fn check_silence(last_received: Instant) -> io::Result<()> {
+    check_timeout(last_received.elapsed(), IDLE_TIMEOUT)
 }
 
 fn check_timeout(elapsed: Duration, timeout: Duration) -> io::Result<()> {
@@ -360,7 +363,7 @@ fn check_timeout(elapsed: Duration, timeout: Duration) -> io::Result<()> {
     Err(io::Error::other(format!("timeout: no answer within {} s", timeout.as_secs())))
 }
 
-fn is_late(error: &io::Error) -> bool {
+fn is_timeout(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted)
 }
 
@@ -369,8 +372,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replies_bring_no_control_characters_to_a_terminal() {
-        assert_eq!(plain("a:é\r\nb: c\n"), "a:é\r\nb: c\n");
-        assert_eq!(plain("\x1b[2J\u{9b}1m\x07\t"), r"\u{1b}[2J\u{9b}1m\u{7}\t");
+    fn control_characters_in_replies_are_escaped() {
+        assert_eq!(escape_controls("a:é\r\nb: c\n"), "a:é\r\nb: c\n");
+        assert_eq!(escape_controls("\x1b[2J\u{9b}1m\x07\t"), r"\u{1b}[2J\u{9b}1m\u{7}\t");
     }
 }

@@ -15,40 +15,41 @@ pub struct Standing {
 /// `None` for a standalone server.
 pub fn standing(info: &Fields) -> Option<Standing> {
     let field = |name: &str| info.get(name).map(String::as_str);
-    let (own, leader) = (field("quoring_node")?, field("quoring_leader")?);
+    let (local_node, leader) = (field("quoring_node")?, field("quoring_leader")?);
     let peers: Vec<Fields> = (0..)
-        .map_while(|place| info.get(&format!("quoring_peer{place}")))
-        .map(|line| parts(line))
+        .map_while(|index| info.get(&format!("quoring_peer{index}")))
+        .map(|line| parse_fields(line))
         .collect();
-    let linked = peers.iter().filter(|peer| is_linked(peer)).count();
-    let leads = own == leader;
-    let has_majority = (linked + 1) * 2 > peers.len() + 1;
+    let voters = peers.iter().filter(|peer| !is_learner(peer));
+    let linked = voters.clone().filter(|peer| is_linked(peer)).count();
+    let is_leader = local_node == leader;
+    let has_majority = (linked + 1) * 2 > voters.count() + 1;
     let is_removed = field("quoring_waits_for").is_some_and(|why| why.contains("was removed"));
     let role = match leader {
         _ if is_removed => "REMOVED FROM THE CLUSTER".to_owned(),
         "0" if is_spread(info) => "KNOWS OF NO LEADER OF SHARD 0".to_owned(),
-        _ if is_spread(info) && (!leads || has_majority) => {
+        _ if is_spread(info) && (!is_leader || has_majority) => {
             let count = |name| field(name).unwrap_or("?");
             let (led, held) = (count("quoring_shards_led"), count("quoring_shards_held"));
             format!("leads {led} of its {held} shards; node {leader} leads shard 0")
         }
         "0" => "KNOWS OF NO LEADER".to_owned(),
-        _ if leads && !has_majority => "leads, BUT HAS NO MAJORITY: writes wait".to_owned(),
-        _ if leads => "leads".to_owned(),
+        _ if is_leader && !has_majority => "leads, BUT HAS NO MAJORITY: writes wait".to_owned(),
+        _ if is_leader => "leads".to_owned(),
         leader => format!("follows node {leader}"),
     };
-    let mut lines = vec![("node", format!("{own}, {role}"))];
+    let mut lines = vec![("node", format!("{local_node}, {role}"))];
     let leaderless = if is_spread(info) { leaderless_count(info) } else { 0 };
     if leaderless > 0 {
         lines.push(("shards", format!("{leaderless} WITHOUT A LEADER")));
     }
-    lines.extend(peers.iter().map(|peer| ("other node", of_peer(peer))));
+    lines.extend(peers.iter().map(|peer| ("other node", describe_peer(peer))));
     if let Some((version, applied)) =
         field("quoring_cluster_version").zip(field("quoring_applied_versions"))
     {
         lines.push(("cluster version", format!("{version}; this program applies {applied}")));
     }
-    let is_well = leader != "0" && (!leads || has_majority) && leaderless == 0;
+    let is_well = leader != "0" && (!is_leader || has_majority) && leaderless == 0;
     Some(Standing { lines, is_well })
 }
 
@@ -57,10 +58,12 @@ pub fn is_spread(info: &Fields) -> bool {
     info.get("quoring_leaders").is_some_and(|leaders| leaders == "spread")
 }
 
-/// A node detects a missing leader sooner for the shards that it holds.
+/// Counts leaderless shards. The node's own replicas show a missing leader sooner than
+/// `quoring_shards_down` does, so the larger count is used.
 fn leaderless_count(info: &Fields) -> usize {
     let shards = info.iter().filter(|(name, _)| name.starts_with("quoring_shard"));
-    let held = shards.filter(|(_, line)| parts(line).get("leader").is_some_and(|node| node == "0"));
+    let held =
+        shards.filter(|(_, line)| parse_fields(line).get("leader").is_some_and(|node| node == "0"));
     held.count().max(info.get("quoring_shards_down").and_then(|it| it.parse().ok()).unwrap_or(0))
 }
 
@@ -68,17 +71,22 @@ fn is_linked(peer: &Fields) -> bool {
     peer.get("link").is_some_and(|link| link == "up")
 }
 
-fn of_peer(peer: &Fields) -> String {
+fn is_learner(peer: &Fields) -> bool {
+    peer.get("role").is_some_and(|role| role == "learner")
+}
+
+fn describe_peer(peer: &Fields) -> String {
     let node = peer.get("node").map_or("?", String::as_str);
     let link = if is_linked(peer) { "linked" } else { "NOT LINKED" };
+    let role = if is_learner(peer) { ", learner" } else { "" };
     let behind = peer.get("behind").map(|count| format!(", {count} entries behind"));
-    let gets = peer.get("catch_up").filter(|way| *way != "none");
-    let gets = gets.map(|way| format!(", gets what it lacks from {way}"));
-    format!("{node}, {link}{}{}", behind.unwrap_or_default(), gets.unwrap_or_default())
+    let catch_up = peer.get("catch_up").filter(|source| *source != "none");
+    let catch_up = catch_up.map(|source| format!(", catching up from {source}"));
+    format!("{node}, {link}{role}{}{}", behind.unwrap_or_default(), catch_up.unwrap_or_default())
 }
 
 /// `a=1,b=2`.
-fn parts(line: &str) -> Fields {
+fn parse_fields(line: &str) -> Fields {
     let parts = line.split(',').filter_map(|part| part.split_once('='));
     parts.map(|(name, value)| (name.into(), value.into())).collect()
 }
@@ -104,12 +112,12 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_well_with_a_leader_that_has_a_majority() {
+    fn healthy_if_leader_has_majority() {
         assert!(standing(&Fields::new()).is_none(), "a node alone");
         let leading = seen("1", ["up", "down"]);
         assert!(leading.is_well);
         assert_eq!(leading.lines[0].1, "1, leads");
-        assert_eq!(leading.lines[1].1, "2, linked, 3 entries behind, gets what it lacks from log");
+        assert_eq!(leading.lines[1].1, "2, linked, 3 entries behind, catching up from log");
         assert!(leading.lines[2].1.starts_with("3, NOT LINKED"));
         assert!(!seen("1", ["down", "down"]).is_well);
         assert!(seen("2", ["up", "down"]).is_well);
@@ -118,7 +126,13 @@ mod tests {
     }
 
     #[test]
-    fn a_node_with_spread_leaders_is_well_while_all_its_shards_are_led() {
+    fn learners_do_not_count_towards_a_majority() {
+        assert!(!seen("1", ["down", "up,role=learner"]).is_well);
+        assert!(seen("1", ["down,role=learner", "down,role=learner"]).is_well);
+    }
+
+    #[test]
+    fn spread_node_is_healthy_if_all_shards_have_leaders() {
         let seen = |leader: u64| {
             let text = format!(
                 "quoring_node:1 quoring_leader:2 quoring_leaders:spread quoring_shards_led:0 \

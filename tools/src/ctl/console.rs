@@ -108,8 +108,8 @@ impl Console {
     pub fn serve_for(&mut self, time: Duration) -> bool {
         self.site.expire_sessions();
         let stop = std::future::poll_fn(|context| {
-            let is_asked = self.signals.iter_mut().any(|it| it.poll_recv(context).is_ready());
-            if is_asked { Poll::Ready(()) } else { Poll::Pending }
+            let is_signalled = self.signals.iter_mut().any(|it| it.poll_recv(context).is_ready());
+            if is_signalled { Poll::Ready(()) } else { Poll::Pending }
         });
         self.runtime.block_on(async { timeout(time, stop).await.is_err() })
     }

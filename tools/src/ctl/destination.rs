@@ -40,14 +40,14 @@ pub fn finish(
         shards.iter_mut().zip(packer.shards).for_each(|(parts, part)| parts.push(part));
     }
     let keys: u64 = shards.iter().flatten().flat_map(|(contents, _)| contents.keys).sum();
-    let is_roots = path.metadata().is_ok_and(|found| found.uid() == 0);
+    let is_root_owned = path.metadata().is_ok_and(|metadata| metadata.uid() == 0);
     let (count, path) = (shards.len(), path.display());
     let write = |(parts, shard)| directory.write_shard(shard, parts);
     let written = parallel::map(shards.into_iter().zip(0..), parallel::processors(), write);
     written.collect::<Result<(), _>>().with_context(|| format!("cannot write to {path}"))?;
     let key = if directory.is_encrypted() { " --encryption-key …" } else { "" };
     directory.finish(count, parent).map_err(|error| anyhow!("{path}: {error}"))?;
-    if is_roots {
+    if is_root_owned {
         writeln!(out, "The files are root's. For a server of another user: chown -R USER: {path}")?;
     }
     Ok(writeln!(out, "{path} has {keys} keys in {count} shards. Start: quoring --dir {path}{key}")?)

@@ -60,14 +60,14 @@ pub fn run(options: &Options, out: &mut impl Write) -> Result<bool> {
     let directory = std::path::absolute(options.dir.as_deref().unwrap_or(temporary.path()))?;
     let token = load_token(&directory).with_context(|| directory.display().to_string())?;
     let has_node = |number: u16| directory.join(format!("node-{number}")).exists();
-    let kept: Vec<u16> = (1..=7).filter(|number| has_node(*number)).collect();
-    if directory.join("archive").exists() && !kept.iter().copied().eq(1..=options.nodes) {
+    let existing: Vec<u16> = (1..=7).filter(|number| has_node(*number)).collect();
+    if directory.join("archive").exists() && !existing.iter().copied().eq(1..=options.nodes) {
         bail!(
-            "{} has the data of nodes {kept:?}, which does not match --nodes. Use a new --dir",
+            "{} has the data of nodes {existing:?}, which does not match --nodes. Use a new --dir",
             directory.display()
         );
     }
-    // Otherwise another server could pass for a node.
+    // Check that the ports are free, or another server on one could be mistaken for a node.
     for port in options.port..options.port + 2 * options.nodes {
         std::net::TcpListener::bind(("127.0.0.1", port))
             .with_context(|| format!("cannot use port {port}; choose another --port"))?;
@@ -108,8 +108,8 @@ fn load_token(directory: &Path) -> Result<String> {
 
 impl Node {
     fn start(options: &Options, directory: &Path, token: &str, number: u16) -> Result<Node> {
-        let beside = std::env::current_exe()?.with_file_name("quoring");
-        let mut command = Command::new(if beside.exists() { beside } else { "quoring".into() });
+        let sibling = std::env::current_exe()?.with_file_name("quoring");
+        let mut command = Command::new(if sibling.exists() { sibling } else { "quoring".into() });
         // The environment may describe a real cluster.
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("QUORING_") && name != "QUORING_IO" {
@@ -153,7 +153,7 @@ impl Node {
         }
         Ok(match command(&self.server, &["INFO", "server"]) {
             Ok(info) => info.contains("quoring_ready:1"),
-            Err(error) => error.root_cause().to_string() == super::client::WANTS_PASSWORD,
+            Err(error) => error.root_cause().to_string() == super::client::PASSWORD_REQUIRED,
         })
     }
 

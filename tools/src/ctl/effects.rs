@@ -1,4 +1,4 @@
-//! Formats logged effects to resemble the commands that could have caused them.
+//! Formats effects (logged changes) to resemble the commands that could have caused them.
 
 use engine::effect::decode::{Change, Decoder, Effect};
 use engine::hash::Hasher64;
@@ -11,7 +11,7 @@ use replication::group::NodeId;
 use replication::release::Transaction;
 use replication::release::resolve::Content;
 
-/// Describes record content: a void, or a transaction and its effects.
+/// Describes a log record's content: a control record, or an entry's transaction and effects.
 pub fn describe_content(content: &Content<&[u8]>, shown_bytes_max: usize) -> Vec<String> {
     match content {
         Content::Void { from } => vec![format!("entries from {} on are cut", from.0)],
@@ -22,9 +22,9 @@ pub fn describe_content(content: &Content<&[u8]>, shown_bytes_max: usize) -> Vec
                 nodes.iter().map(|node| node.0.to_string()).collect::<Vec<_>>().join(" ")
             };
             let (voters, learners) = (ids(&members.voters), ids(&members.learners));
-            let of = if *installed { "a checkpoint of another node, with" } else { "now" };
+            let prefix = if *installed { "a checkpoint of another node, with" } else { "now" };
             let version = members.roster.version;
-            vec![format!("{of} voters {voters}; learners {learners}; version {version}")]
+            vec![format!("{prefix} voters {voters}; learners {learners}; version {version}")]
         }
         Content::Entry { transaction, payload } => {
             let mut lines: Vec<String> = transaction.iter().map(describe_transaction).collect();
@@ -51,21 +51,21 @@ fn describe_transaction(transaction: &Transaction) -> String {
 /// One line per effect, plus one if the rest is unreadable. Keys and values are truncated to
 /// `shown_bytes_max`.
 fn describe_payload(payload: &[u8], shown_bytes_max: usize) -> Vec<String> {
-    let words = Words { shown_bytes_max };
+    let formatter = EffectFormatter { shown_bytes_max };
     Decoder::new(payload)
         .map(|effect| match effect {
-            Ok(effect) => words.effect(&effect),
+            Ok(effect) => formatter.effect(&effect),
             Err(error) => format!("UNREADABLE: {error}"),
         })
         .collect()
 }
 
 #[derive(Clone, Copy)]
-struct Words {
+struct EffectFormatter {
     shown_bytes_max: usize,
 }
 
-impl Words {
+impl EffectFormatter {
     fn effect(self, effect: &Effect<'_>) -> String {
         let db = effect.db;
         match effect.change {
@@ -156,17 +156,17 @@ impl Words {
             }
             Edit::RemoveGroup { group } => format!("XGROUP DESTROY {key} {}", text(group)),
             Edit::SetConsumer { group, consumer, seen_ms, active_ms, deliveries } => {
-                let one =
+                let describe =
                     |Delivery { id, at_ms, count }| format!("{id} TIME {at_ms} RETRYCOUNT {count}");
                 let (group, consumer) = (text(group), text(consumer));
-                let pending = spaced(deliveries.iter().map(one));
+                let pending = spaced(deliveries.iter().map(describe));
                 format!(
                     "XCLAIM {key} {group} {consumer} seen {seen_ms} active {active_ms}{pending}"
                 )
             }
             Edit::Release { group, deliveries } => {
-                let one = |Delivery { id, count, .. }| format!("{id} RETRYCOUNT {count}");
-                format!("XNACK {key} {}{}", text(group), spaced(deliveries.iter().map(one)))
+                let describe = |Delivery { id, count, .. }| format!("{id} RETRYCOUNT {count}");
+                format!("XNACK {key} {}{}", text(group), spaced(deliveries.iter().map(describe)))
             }
             Edit::RemoveConsumer { group, consumer } => {
                 format!("XGROUP DELCONSUMER {key} {} {}", text(group), text(consumer))

@@ -32,8 +32,8 @@ use super::masters::are_spread;
 /// Well below the time for which a server defers new checkpoints.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Each read is a slice of work, and all may fall into one turn of one core.
-const UNANSWERED_READS_MAX: usize = 2;
+/// Kept small, since one core may have to serve all of them in one event loop iteration.
+const READS_IN_FLIGHT_MAX: usize = 2;
 
 /// Attempts at an export with spread leaders.
 const ATTEMPTS_MAX: usize = 5;
@@ -56,7 +56,7 @@ pub struct Options {
 }
 
 /// The snapshot that the server holds.
-struct Begun {
+struct Snapshot {
     id: String,
     at_ms: i64,
     /// By shard; `None` if another node leads it.
@@ -70,21 +70,21 @@ struct Output<'a> {
     bar: ProgressBar,
     megabytes_per_second: Option<NonZeroU32>,
     /// By shard: all its keys are in the file, or none is wanted.
-    is_taken: Vec<bool>,
+    is_done: Vec<bool>,
 }
 
 /// Marks a connection or server error that occurs while shards are read.
 #[derive(Debug)]
-struct BrokenOff;
+struct TransferInterrupted;
 
-impl std::fmt::Display for BrokenOff {
+impl std::fmt::Display for TransferInterrupted {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("the transfer was interrupted")
     }
 }
 
 /// A partly fetched shard.
-struct Fetch {
+struct ShardFetch {
     shard: usize,
     read_count: u64,
     block: Vec<u8>,
@@ -134,9 +134,13 @@ fn write(options: &Options, server: &Server, file: &mut File) -> Result<Counts> 
     let mut attempts = 1;
     loop {
         let mut session = Session::open(server)?;
-        let begun = begin(&mut session)?;
-        let error = match write_once(options, server, session, &begun, file) {
-            Err(error) if error.is::<BrokenOff>() && are_spread(server).unwrap_or(false) => error,
+        let snapshot = begin(&mut session)?;
+        let error = match write_once(options, server, session, &snapshot, file) {
+            Err(error)
+                if error.is::<TransferInterrupted>() && are_spread(server).unwrap_or(false) =>
+            {
+                error
+            }
             outcome => return outcome,
         };
         ensure!(
@@ -154,31 +158,31 @@ fn write_once(
     options: &Options,
     server: &Server,
     mut session: Session,
-    begun: &Begun,
+    snapshot: &Snapshot,
     file: &mut File,
 ) -> Result<Counts> {
-    let (only, count) = (&options.only_shards, begun.shards.len());
+    let (only, count) = (&options.only_shards, snapshot.shards.len());
     ensure!(only.iter().all(|shard| *shard < count), "the shards are 0 to {}", count - 1);
     // The sizes are hints to the loader, so those of the first node will do.
     let mut sizes = Contents::default();
-    for shard in begun.shards.iter().flatten() {
+    for shard in snapshot.shards.iter().flatten() {
         sizes.keys.iter_mut().zip(shard.keys).for_each(|(sum, more)| *sum += more);
     }
     let style = ProgressStyle::with_template("exporting {wide_bar} {pos}/{len} keys {eta}")?;
     let mut output = Output {
         file,
-        writer: FileWriter::new(options.format, begun.at_ms, sizes),
+        writer: FileWriter::new(options.format, snapshot.at_ms, sizes),
         bar: ProgressBar::new(0).with_style(style),
         megabytes_per_second: options.rate,
-        is_taken: (0..count).map(|shard| !only.is_empty() && !only.contains(&shard)).collect(),
+        is_done: (0..count).map(|shard| !only.is_empty() && !only.contains(&shard)).collect(),
     };
-    output.take(&mut session, begun)?;
+    output.write_shards(&mut session, snapshot)?;
     drop(session);
-    if output.is_taken.contains(&false) {
-        spread::take_rest(server, &mut output)?;
+    if output.is_done.contains(&false) {
+        spread::export_remaining(server, &mut output)?;
     }
-    let Output { file, writer, is_taken, .. } = output;
-    assert!(!is_taken.contains(&false), "a file has all shards");
+    let Output { file, writer, is_done, .. } = output;
+    assert!(!is_done.contains(&false), "a file has all shards");
     let counts = writer.counts;
     file.write_all(&writer.finish())?;
     file.sync_all()?;
@@ -187,20 +191,21 @@ fn write_once(
 
 impl Output<'_> {
     /// Writes the shards of this snapshot that the file lacks.
-    fn take(&mut self, session: &mut Session, begun: &Begun) -> Result<()> {
-        let Output { file, writer, bar, is_taken, .. } = self;
-        let led = (0..is_taken.len()).filter(|shard| begun.shards[*shard].is_some());
-        let (known, shards): (Vec<usize>, Vec<usize>) = led.partition(|shard| is_taken[*shard]);
-        if let ([shard, ..], []) = (&known[..], &shards[..]) {
-            // A disconnect ends the export only if that connection has read from it.
-            let sent = session.send(&["EXPORTREAD", &shard.to_string(), &begun.id, "0"]);
+    fn write_shards(&mut self, session: &mut Session, snapshot: &Snapshot) -> Result<()> {
+        let Output { file, writer, bar, is_done, .. } = self;
+        let led = (0..is_done.len()).filter(|shard| snapshot.shards[*shard].is_some());
+        let (done, shards): (Vec<usize>, Vec<usize>) = led.partition(|shard| is_done[*shard]);
+        if let ([shard, ..], []) = (&done[..], &shards[..]) {
+            // No shard is needed from this node. Read once anyway: the server ends an export at a
+            // disconnect only if that connection has read from it.
+            let sent = session.send(&["EXPORTREAD", &shard.to_string(), &snapshot.id, "0"]);
             let _ = sent.and_then(|()| session.read());
         }
-        let contents = shards.iter().flat_map(|shard| &begun.shards[*shard]);
+        let contents = shards.iter().flat_map(|shard| &snapshot.shards[*shard]);
         let key_count: u64 = contents.flat_map(|contents| contents.keys).sum();
         let expected = writer.counts.written + writer.counts.expired + key_count;
         bar.inc_length(key_count);
-        fetch(session, &begun.id, &shards, self.megabytes_per_second, |values, block| {
+        fetch(session, &snapshot.id, &shards, self.megabytes_per_second, |values, block| {
             let read = values.read(block, |head, value| writer.add(head, value));
             read.context("the server's data is unreadable; use the quoring-ctl of its version")?;
             if values.system.revision() > 0 {
@@ -214,34 +219,34 @@ impl Output<'_> {
         })?;
         let found = writer.counts.written + writer.counts.expired;
         ensure!(found == expected, "the exported keys differ from those that the server announced");
-        shards.into_iter().for_each(|shard| is_taken[shard] = true);
+        shards.into_iter().for_each(|shard| is_done[shard] = true);
         Ok(())
     }
 }
 
 /// Waits until no checkpoint and no other export is in progress.
-fn begin(session: &mut Session) -> Result<Begun> {
-    let mut told = String::new();
-    let words = loop {
+fn begin(session: &mut Session) -> Result<Snapshot> {
+    let mut last_reason = String::new();
+    let reply = loop {
         session.send(&["EXPORTBEGIN"])?;
         let error = match session.read() {
-            Ok(words) => break words,
+            Ok(reply) => break reply,
             Err(error) => error,
         };
         let refusal = error.downcast_ref::<Refusal>();
         let Some(why) = refusal.and_then(|it| it.0.strip_prefix("TRYAGAIN ")) else {
             return Err(error);
         };
-        if std::mem::replace(&mut told, why.into()) != why {
+        if std::mem::replace(&mut last_reason, why.into()) != why {
             eprintln!("waiting: {why}");
         }
         std::thread::sleep(RETRY_PAUSE);
     };
-    let [id, at_ms, shards @ ..] = &words[..] else { bail!(UNEXPECTED) };
+    let [id, at_ms, shards @ ..] = &reply[..] else { bail!(UNEXPECTED) };
     let decode = |shard: &Vec<u8>| (!shard.is_empty()).then(|| Contents::decode(shard)).transpose();
     let shards = shards.iter().map(decode).collect::<Result<_, _>>()?;
     let at_ms = parse_i64(at_ms).context(UNEXPECTED)?;
-    Ok(Begun { id: String::from_utf8(id.clone())?, at_ms, shards })
+    Ok(Snapshot { id: String::from_utf8(id.clone())?, at_ms, shards })
 }
 
 /// Reads shards round-robin, because writes to each queue up blocks in the server.
@@ -255,23 +260,23 @@ fn fetch(
     let hasher = Hasher64::new([0, 1, 2, 3].map(|seed| RandomState::new().hash_one(seed)));
     let start = |shard| {
         let values = Values::new(hasher.clone());
-        Fetch { shard, read_count: 0, block: Vec::new(), values }
+        ShardFetch { shard, read_count: 0, block: Vec::new(), values }
     };
-    let mut line: VecDeque<_> = shards.iter().copied().map(start).collect();
-    let mut unanswered = 0;
+    let mut queue: VecDeque<_> = shards.iter().copied().map(start).collect();
+    let mut in_flight = 0;
     loop {
-        let asked_at = Instant::now();
-        for Fetch { shard, read_count, .. } in
-            line.iter().take(UNANSWERED_READS_MAX).skip(unanswered)
+        let requested_at = Instant::now();
+        for ShardFetch { shard, read_count, .. } in
+            queue.iter().take(READS_IN_FLIGHT_MAX).skip(in_flight)
         {
             let (shard, read_count) = (shard.to_string(), read_count.to_string());
-            session.send(&["EXPORTREAD", &shard, id, &read_count]).context(BrokenOff)?;
-            unanswered += 1;
+            session.send(&["EXPORTREAD", &shard, id, &read_count]).context(TransferInterrupted)?;
+            in_flight += 1;
         }
-        let Some(mut next) = line.pop_front() else { return Ok(()) };
-        let reply = session.read().context(BrokenOff)?;
+        let Some(mut next) = queue.pop_front() else { return Ok(()) };
+        let reply = session.read().context(TransferInterrupted)?;
         let [state, bytes] = &reply[..] else { bail!(UNEXPECTED) };
-        unanswered -= 1;
+        in_flight -= 1;
         next.read_count += 1;
         next.block.extend_from_slice(bytes);
         match &state[..] {
@@ -280,10 +285,10 @@ fn fetch(
             b"end" => continue,
             _ => bail!(UNEXPECTED),
         }
-        line.push_back(next);
+        queue.push_back(next);
         if let Some(rate) = megabytes_per_second {
             let due = Duration::from_micros(bytes.len() as u64) / rate.get();
-            std::thread::sleep(due.saturating_sub(asked_at.elapsed()));
+            std::thread::sleep(due.saturating_sub(requested_at.elapsed()));
         }
     }
 }

@@ -11,7 +11,7 @@ use super::client::{Server, command};
 use super::nodes::tell;
 use super::token::read_token;
 
-const LOOK_PERIOD: Duration = Duration::from_millis(100);
+const POLL_PERIOD: Duration = Duration::from_millis(100);
 /// The fewest voters that tolerate a failure.
 const VOTERS: usize = 3;
 
@@ -39,25 +39,25 @@ pub fn grow(options: &Options, server: &Server, out: &mut impl Write) -> Result<
     };
     anyhow::ensure!(!token.is_empty(), "grow needs a cluster token: set QUORING_CLUSTER_TOKEN");
     let port = options.peer_port.map(|port| port.to_string());
-    let mut words = vec!["NODES", "GROW", &token];
-    words.extend(options.advertise.iter().flat_map(|host| ["ADVERTISE", host]));
-    words.extend(port.iter().flat_map(|port| ["PEER-PORT", port]));
+    let mut args = vec!["NODES", "GROW", &token];
+    args.extend(options.advertise.iter().flat_map(|host| ["ADVERTISE", host]));
+    args.extend(port.iter().flat_map(|port| ["PEER-PORT", port]));
     // Probe first: another server's unknown-command error would echo the arguments.
     command(server, &["NODES"])?;
-    tell(server, &words, &mut std::io::sink())?;
+    tell(server, &args, &mut std::io::sink())?;
     if command(server, &["INFO", "archive"]).is_ok_and(|info| info.contains("archive_enabled:1")) {
         writeln!(
             out,
             "each new node needs access to the archive, and to its key if it is encrypted"
         )?;
     }
-    let (began, mut said) = (Instant::now(), Vec::new());
+    let (began, mut printed) = (Instant::now(), Vec::new());
     loop {
         let nodes = command(server, &["NODES"])?;
         for line in nodes.lines().filter_map(describe) {
-            if !said.contains(&line) {
+            if !printed.contains(&line) {
                 writeln!(out, "{line}")?;
-                said.push(line);
+                printed.push(line);
             }
         }
         out.flush()?;
@@ -70,13 +70,13 @@ pub fn grow(options: &Options, server: &Server, out: &mut impl Write) -> Result<
             writeln!(out, "machines with --join come in by themselves: see quoring-ctl nodes")?;
             return Ok(options.wait == 0);
         }
-        std::thread::sleep(LOOK_PERIOD);
+        std::thread::sleep(POLL_PERIOD);
     }
 }
 
 /// Describes a line of NODES for the operator.
 fn describe(line: &str) -> Option<String> {
     let field = |name| line.split(' ').find_map(|field| field.strip_prefix(name));
-    let does = if field("role=")? == "voter" { "votes" } else { "gets the data" };
-    Some(format!("node {} at {} {does}", field("node=")?, field("address=")?))
+    let activity = if field("role=")? == "voter" { "votes" } else { "is catching up" };
+    Some(format!("node {} at {} {activity}", field("node=")?, field("address=")?))
 }

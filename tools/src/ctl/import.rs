@@ -41,7 +41,7 @@ use super::destination::Destination;
 use super::masters::{Masters, are_spread};
 use super::status::Info;
 
-pub(super) const RESUME: &str = "--resume continues from there";
+pub(super) const RESUME_HINT: &str = "--resume continues from there";
 
 /// Maximum redirects without progress: one to reach the leader, and one per hand-over.
 const REDIRECTS_MAX: usize = 8;
@@ -87,8 +87,8 @@ pub struct Options {
     existing: Option<Existing>,
 }
 
-/// A restore's treatment of the keys that the server has. Both count them, and send each key
-/// atomically.
+/// How a restore treats keys that the server already has. Either way it counts them, and sends each
+/// key atomically.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Existing {
     Overwrite,
@@ -97,7 +97,7 @@ pub(super) enum Existing {
 
 /// The findings of the first pass.
 #[derive(Default)]
-struct Contents {
+struct FileSummary {
     key_count: u64,
     unsupported_count: u64,
     first_unsupported: Option<String>,
@@ -133,25 +133,25 @@ pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Resul
             "the server has keys: give --replace or --resume"
         );
     }
-    let (mut sources, mut all) = (Vec::new(), Contents::default());
+    let (mut sources, mut total) = (Vec::new(), FileSummary::default());
     for path in paths {
-        let (mut source, mut contents) = (options.stores.open(path)?, Contents::default());
-        let findings = check(&mut source, &mut contents).map(|()| contents);
-        let Some(contents) = options.accept_file(path, findings, out)? else { return Ok(false) };
+        let (mut source, mut summary) = (options.stores.open(path)?, FileSummary::default());
+        let findings = check(&mut source, &mut summary).map(|()| summary);
+        let Some(summary) = options.accept_file(path, findings, out)? else { return Ok(false) };
         if options.check {
-            writeln!(out, "{} is sound: {} keys", path.display(), contents.key_count)?;
+            writeln!(out, "{} is sound: {} keys", path.display(), summary.key_count)?;
         }
-        all.key_count += contents.key_count;
-        all.checksum = all.checksum.rotate_left(1) ^ contents.checksum;
+        total.key_count += summary.key_count;
+        total.checksum = total.checksum.rotate_left(1) ^ summary.checksum;
         sources.push(source);
     }
-    if options.check { Ok(true) } else { load(options, sources, &all, server, out) }
+    if options.check { Ok(true) } else { load(options, sources, &total, server, out) }
 }
 
 fn load(
     options: &Options,
     sources: Vec<Source>,
-    contents: &Contents,
+    summary: &FileSummary,
     server: &Server,
     out: &mut impl Write,
 ) -> Result<bool> {
@@ -159,7 +159,7 @@ fn load(
     let name = local.map_or(&*options.file, Path::new).display();
     let path = options.progress_file.clone().unwrap_or_else(|| format!("{name}.progress").into());
     let info = Info::parse(&client::command(server, &["INFO"])?);
-    let mut progress = Progress::new(path, contents.checksum, info.data_id()?);
+    let mut progress = Progress::new(path, summary.checksum, info.data_id()?);
     // Saved progress does not apply to an empty server.
     let start = if options.resume && has_keys(server)? { progress.load()? } else { 0 };
     progress.save(start)?;
@@ -180,13 +180,13 @@ fn load(
         anyhow::Ok(count)
     });
     // Flatten the error, so that a broken server connection is not mistaken for closed stdout.
-    let count = sent.map_err(|error| anyhow::anyhow!("{error:#}; {RESUME}"))?;
+    let count = sent.map_err(|error| anyhow::anyhow!("{error:#}; {RESUME_HINT}"))?;
     let Transfer { progress, server_evicts, evicted_count, existing, existing_count, .. } =
         transfer;
     progress.remove()?;
     let kept_count = if existing == Some(Existing::Keep) { existing_count } else { 0 };
     let imported = count.saturating_sub(evicted_count + kept_count);
-    writeln!(out, "imported {imported} keys of {}", contents.key_count)?;
+    writeln!(out, "imported {imported} keys of {}", summary.key_count)?;
     match existing {
         Some(Existing::Overwrite) => {
             writeln!(out, "{existing_count} existing keys were overwritten")?
@@ -215,13 +215,13 @@ pub(super) fn has_keys(server: &Server) -> Result<bool> {
     })
 }
 
-fn check(source: &mut Source, contents: &mut Contents) -> Result<()> {
+fn check(source: &mut Source, summary: &mut FileSummary) -> Result<()> {
     let (limits, hasher) = (EncodingLimits::default(), Hasher64::new([1, 2, 3, 4]));
-    contents.checksum = source.read(
+    summary.checksum = source.read(
         "checking",
         |input, encoding| Ok(rdb::build(input, encoding, &limits, &hasher)?.is_some()),
         |entry| {
-            contents.note(entry);
+            summary.count_entry(entry);
             Ok(())
         },
     )?;
@@ -244,38 +244,42 @@ impl Options {
     }
 
     /// Prints the findings. `None` if the file is rejected.
-    fn accept(&self, findings: Result<Contents>, out: &mut impl Write) -> Result<Option<Contents>> {
+    fn accept(
+        &self,
+        findings: Result<FileSummary>,
+        out: &mut impl Write,
+    ) -> Result<Option<FileSummary>> {
         self.accept_file(&self.file, findings, out)
     }
 
     fn accept_file(
         &self,
         path: &Path,
-        findings: Result<Contents>,
+        findings: Result<FileSummary>,
         out: &mut impl Write,
-    ) -> Result<Option<Contents>> {
+    ) -> Result<Option<FileSummary>> {
         let name = path.display();
-        let contents = match findings {
+        let summary = match findings {
             Err(error) if error.is::<Unreadable>() => {
                 writeln!(out, "{name}: {error}. Nothing was imported.")?;
                 return Ok(None);
             }
             result => result.with_context(|| name.to_string())?,
         };
-        if let Some(first) = &contents.first_unsupported {
-            writeln!(out, "{name}: {} unsupported, first {first}", contents.unsupported_count)?;
+        if let Some(first) = &summary.first_unsupported {
+            writeln!(out, "{name}: {} unsupported, first {first}", summary.unsupported_count)?;
             if !self.skip_unsupported {
                 writeln!(out, "Nothing was imported. --skip-unsupported imports the rest.")?;
                 return Ok(None);
             }
         }
-        Ok(Some(contents))
+        Ok(Some(summary))
     }
 }
 
-impl Contents {
+impl FileSummary {
     /// Returns whether the record is supported.
-    fn note(&mut self, entry: &Entry<'_>) -> bool {
+    fn count_entry(&mut self, entry: &Entry<'_>) -> bool {
         let unsupported = match &entry.record {
             Record::Key { .. } if entry.database < DATABASE_COUNT as u64 => {
                 self.key_count += 1;
@@ -287,11 +291,11 @@ impl Contents {
             }
             Record::Functions(_) | Record::Database(_) | Record::End { .. } => return true,
         };
-        self.note_unsupported(unsupported);
+        self.count_unsupported(unsupported);
         false
     }
 
-    fn note_unsupported(&mut self, what: String) {
+    fn count_unsupported(&mut self, what: String) {
         self.unsupported_count += 1;
         self.first_unsupported.get_or_insert(what);
     }
@@ -365,14 +369,14 @@ impl Transfer {
     }
 
     fn on_arrival(&mut self, arrival: Arrival, name: &[u8], pipeline: &mut Pipeline) -> Result<()> {
-        let Arrival::OtherLength { sent, found } = arrival else { return Ok(()) };
+        let Arrival::LengthMismatch { sent, found } = arrival else { return Ok(()) };
         ensure!(
             self.server_evicts && found < sent,
             "{} was changed while it arrived: its length is {found}, not {sent}",
             pipeline.describe_key()
         );
         if self.existing.is_none() {
-            pipeline.ask(&[b"DEL", name])?;
+            pipeline.query_number(&[b"DEL", name])?;
         }
         self.evicted_count += 1;
         Ok(())

@@ -1,4 +1,4 @@
-//! Carries the definitions of search indexes to a server, from an archive or another server.
+//! Copies the definitions of search indexes to a server, from an archive or another server.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -9,7 +9,7 @@ use engine::system::Records;
 
 use super::client::{Link, Server, Value};
 
-type Words = Vec<Vec<u8>>;
+type CommandArgs = Vec<Vec<u8>>;
 
 /// The options of FT.CREATE, by their names in FT.INFO.
 const OPTIONS: [(&str, &str); 9] = [
@@ -36,9 +36,9 @@ const VECTOR_OPTIONS: [(&str, &str); 6] = [
 
 /// Creates the archived indexes and aliases that the server lacks.
 pub fn restore(records: &Records, server: &Server, out: &mut impl Write) -> Result<()> {
-    for words in Catalog::commands(records) {
-        let name = words[1].escape_ascii();
-        if create(&mut Link::open(server)?, &words)
+    for args in Catalog::commands(records) {
+        let name = args[1].escape_ascii();
+        if create(&mut Link::open(server)?, &args)
             .with_context(|| format!("cannot restore the index {name}"))?
         {
             writeln!(out, "index       {name}")?;
@@ -49,9 +49,9 @@ pub fn restore(records: &Records, server: &Server, out: &mut impl Write) -> Resu
 
 /// The indexes that a migration has copied, as commands.
 #[derive(Default)]
-pub struct Copied(BTreeMap<Vec<u8>, Words>);
+pub struct CopiedIndexes(BTreeMap<Vec<u8>, CommandArgs>);
 
-impl Copied {
+impl CopiedIndexes {
     /// Gives the target the source's indexes. Returns lines for the operator.
     pub fn refresh(&mut self, source: &mut Link, target: &Server) -> Result<Vec<String>> {
         source.send(&["FT._LIST"])?;
@@ -63,7 +63,7 @@ impl Copied {
             names => flatten(&names),
         };
         let mut define = |name: Vec<u8>| {
-            Ok((name.clone(), definition(&name, &source.ask(&[&b"FT.INFO"[..], &name])?)))
+            Ok((name.clone(), create_command(&name, &source.ask(&[&b"FT.INFO"[..], &name])?)))
         };
         let before = std::mem::replace(
             &mut self.0,
@@ -74,8 +74,8 @@ impl Copied {
             // A replicated flush may have dropped it already.
             target.send(&[&b"FT.DROPINDEX"[..], name]).and_then(|()| target.read())?;
         }
-        for (name, words) in &self.0 {
-            match (name.escape_ascii(), create(&mut target, words)) {
+        for (name, args) in &self.0 {
+            match (name.escape_ascii(), create(&mut target, args)) {
                 (_, Ok(false)) => {}
                 (name, Ok(true)) => {
                     lines.push(format!("the index {name} is copied, without its aliases"))
@@ -88,61 +88,63 @@ impl Copied {
 }
 
 /// False if the name exists.
-fn create(link: &mut Link, words: &[impl AsRef<[u8]>]) -> Result<bool> {
-    match link.ask(words) {
+fn create(link: &mut Link, args: &[impl AsRef<[u8]>]) -> Result<bool> {
+    match link.ask(args) {
         Err(why) if format!("{why:#}").ends_with("already exists") => Ok(false),
         reply => reply.map(|_| true),
     }
 }
 
 /// Builds FT.CREATE from the reply to FT.INFO. The target refuses it if something is missing.
-fn definition(name: &[u8], info: &Value) -> Words {
-    let mut words: Words = vec![b"FT.CREATE".into(), name.into()];
+fn create_command(name: &[u8], info: &Value) -> CommandArgs {
+    let mut args: CommandArgs = vec![b"FT.CREATE".into(), name.into()];
     for (field, option) in OPTIONS {
         let Some(value) =
             get(info, "index_definition").and_then(|it| get(it, field)).or(get(info, field))
         else {
             continue;
         };
-        words.push(option.into());
+        args.push(option.into());
         if let Value::Array(list) = value {
-            words.push(list.len().to_string().into());
+            args.push(list.len().to_string().into());
         }
-        words.extend(flatten(value));
+        args.extend(flatten(value));
     }
-    words.push(b"SCHEMA".into());
+    args.push(b"SCHEMA".into());
     if let Some(Value::Array(all)) = get(info, "attributes") {
-        all.iter().for_each(|it| add_field(&flatten(it), &mut words));
+        all.iter().for_each(|it| add_field(&flatten(it), &mut args));
     }
-    words
+    args
 }
 
 /// Redis lists a flag by its name alone. Valkey adds 0 or 1.
-fn add_field(parts: &[Vec<u8>], words: &mut Words) {
+fn add_field(parts: &[Vec<u8>], args: &mut CommandArgs) {
     let ([_, identifier, _, name, rest @ ..], is) =
         (parts, |word: &[u8], name: &str| word.eq_ignore_ascii_case(name.as_bytes()))
     else {
         return;
     };
-    let after = |name: &str| {
+    let value_after = |name: &str| {
         rest.windows(2)
             .find(|pair| is(&pair[0], name))
             .map(|pair| pair[1].clone())
             .filter(|it| !it.is_empty())
     };
-    let options = |names: &[(&str, &str)]| -> Words {
+    let options = |names: &[(&str, &str)]| -> CommandArgs {
         names
             .iter()
-            .filter_map(|(name, option)| Some([option.as_bytes().into(), after(name)?]))
+            .filter_map(|(name, option)| Some([option.as_bytes().into(), value_after(name)?]))
             .flatten()
             .collect()
     };
-    words.extend([identifier.clone(), b"AS".into(), name.clone()].into_iter().chain(after("type")));
-    if let Some(algorithm) = after("name").or(after("algorithm")) {
+    args.extend(
+        [identifier.clone(), b"AS".into(), name.clone()].into_iter().chain(value_after("type")),
+    );
+    if let Some(algorithm) = value_after("name").or(value_after("algorithm")) {
         let list = options(&VECTOR_OPTIONS);
-        words.extend([algorithm, list.len().to_string().into()].into_iter().chain(list));
+        args.extend([algorithm, list.len().to_string().into()].into_iter().chain(list));
     }
-    words.extend(options(&[("weight", "WEIGHT"), ("separator", "SEPARATOR")]));
+    args.extend(options(&[("weight", "WEIGHT"), ("separator", "SEPARATOR")]));
     for flag in [
         "CASESENSITIVE",
         "NOSTEM",
@@ -153,8 +155,8 @@ fn add_field(parts: &[Vec<u8>], words: &mut Words) {
         "UNF",
         "NOINDEX",
     ] {
-        if rest.iter().any(|word| is(word, flag)) && after(flag).is_none_or(|it| it != b"0") {
-            words.push(flag.replace('_', "").into());
+        if rest.iter().any(|word| is(word, flag)) && value_after(flag).is_none_or(|it| it != b"0") {
+            args.push(flag.replace('_', "").into());
         }
     }
 }
@@ -169,7 +171,7 @@ fn get<'a>(map: &'a Value, name: &str) -> Option<&'a Value> {
         .map(|[_, value]| value)
 }
 
-fn flatten(value: &Value) -> Words {
+fn flatten(value: &Value) -> CommandArgs {
     match value {
         Value::Text(text) => vec![text.clone()],
         Value::Array(items) => items.iter().flat_map(flatten).collect(),
@@ -184,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_definition_survives_its_description() {
+    fn definition_round_trips_through_ft_info() {
         let command = "FT.CREATE i ON JSON PREFIX 2 a b FILTER @n>1 LANGUAGE german SCORE 0.5 \
             STOPWORDS 0 SCHEMA $.t AS type TEXT WEIGHT 2 NOSTEM $.g AS g TAG CASESENSITIVE \
             $.v AS v VECTOR FLAT 6 TYPE FLOAT16 DIM 3 DISTANCE_METRIC IP INDEXMISSING";
@@ -192,6 +194,6 @@ mod tests {
         fixture.run(command);
         let info =
             crate::ctl::client::read_value(&mut fixture.run("FT.INFO i").as_bytes()).unwrap();
-        assert_eq!(String::from_utf8(definition(b"i", &info).join(&b' ')).unwrap(), command);
+        assert_eq!(String::from_utf8(create_command(b"i", &info).join(&b' ')).unwrap(), command);
     }
 }

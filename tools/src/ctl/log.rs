@@ -1,4 +1,7 @@
 //! `quoring-ctl log`: prints the records of log segments in file order.
+//!
+//! Records form a chain: each has the next log sequence number (LSN) and its predecessor's
+//! checksum. An incarnation numbers a startup.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -11,7 +14,7 @@ use replication::log::assembler::Assembler;
 use replication::log::envelope::Decryptor;
 use replication::log::limits::BLOCK_BYTES;
 use replication::log::record::{HEADER_BYTES, RecordHeader, RecordKind};
-use replication::log::recovery::{Beyond, Verdict, decide};
+use replication::log::recovery::{RecordsPastEnd, Verdict, decide};
 use replication::log::segment::{HeaderError, SegmentHeader, number_of};
 use replication::log::walk::{Stored, walk_segment};
 use runtime::disk::{SegmentFile, list_segments};
@@ -30,21 +33,21 @@ pub fn print(
     shown_bytes_max: usize,
     out: &mut dyn Write,
 ) -> Result<bool> {
-    let mut printer = Printer { out, shown_bytes_max, chain: None, sound: true };
+    let mut printer = Printer { out, shown_bytes_max, chain: None, is_intact: true };
     for path in paths {
         let keyring = keys_of(path, key)?;
         for file in segments_at(path)? {
-            printer.segment(file, &keyring)?;
+            printer.print_segment(file, &keyring)?;
         }
     }
     printer.finish_chain()?;
-    Ok(printer.sound)
+    Ok(printer.is_intact)
 }
 
 /// The keys of the enclosing data directory. Without them, encrypted records show only headers.
 fn keys_of(path: &Path, key: &KeyFlags) -> Result<Keyring> {
-    let whole = path.canonicalize().unwrap_or_default();
-    match whole.ancestors().nth(if path.is_dir() { 1 } else { 2 }) {
+    let canonical = path.canonicalize().unwrap_or_default();
+    match canonical.ancestors().nth(if path.is_dir() { 1 } else { 2 }) {
         Some(directory) if key.settings()?.key.is_some() => key.unlock(directory),
         _ => Ok(Keyring::default()),
     }
@@ -69,12 +72,12 @@ fn segments_at(path: &Path) -> Result<Vec<SegmentFile>> {
 struct Chain {
     core: u16,
     /// The chain's first segment.
-    begin: u64,
+    first_segment: u64,
     segment: u64,
     file: String,
     first: Option<Lsn>,
     /// The first record does not begin a segment: at least the one before it is missing.
-    is_late: bool,
+    starts_mid_segment: bool,
     last: Lsn,
     last_crc: u32,
     /// The highest durable LSN recorded in the chain.
@@ -84,45 +87,46 @@ struct Chain {
     /// Where the last record's write ends.
     end: u64,
     /// LSN, durable LSN and referenced checksum of records that do not continue the chain.
-    apart: Vec<(Lsn, Lsn, u32)>,
+    unchained: Vec<(Lsn, Lsn, u32)>,
     assembler: Assembler,
 }
 
 impl Chain {
-    fn new(core: u16, begin: u64, file: &str) -> Chain {
+    fn new(core: u16, first_segment: u64, file: &str) -> Chain {
         Chain {
             core,
-            begin,
-            segment: begin,
+            first_segment,
+            segment: first_segment,
             file: file.to_owned(),
             first: None,
-            is_late: false,
+            starts_mid_segment: false,
             last: Lsn(0),
             last_crc: 0,
             durable: Lsn(0),
             incarnation: Incarnation(0),
             sealed: false,
             end: FIRST_OFFSET,
-            apart: Vec::new(),
+            unchained: Vec::new(),
             assembler: Assembler::default(),
         }
     }
 
     /// Whether the record continues the chain. Any record may start it, except that segment 1 must
     /// begin with record 1.
-    fn takes(&mut self, stored: &Stored<'_>) -> bool {
+    fn try_append(&mut self, stored: &Stored<'_>) -> bool {
         let header = &stored.header;
         let follows = header.lsn.0 == self.last.0 + 1
             && header.previous_crc == self.last_crc
             && header.incarnation >= self.incarnation;
-        let begins = self.first.is_none() && self.begin != 1;
+        let begins = self.first.is_none() && self.first_segment != 1;
         if !begins && !follows {
-            self.apart.push((header.lsn, header.durable, header.previous_crc));
+            self.unchained.push((header.lsn, header.durable, header.previous_crc));
             return false;
         }
         if self.first.is_none() {
             self.first = Some(header.lsn);
-            self.is_late = begins && (self.segment, stored.offset) != (self.begin, FIRST_OFFSET);
+            self.starts_mid_segment =
+                begins && (self.segment, stored.offset) != (self.first_segment, FIRST_OFFSET);
         }
         self.durable = self.durable.max(header.durable);
         (self.last, self.last_crc) = (header.lsn, stored.crc);
@@ -136,19 +140,21 @@ impl Chain {
     /// The record before the first one, if it must be there and is not.
     fn missing(&self) -> Option<Lsn> {
         let before = Lsn(self.first?.0.checked_sub(1)?);
-        (self.is_late && self.durable >= before).then_some(before)
+        (self.starts_mid_segment && self.durable >= before).then_some(before)
     }
 
     /// What the records outside the chain imply about its end, as in recovery.
-    fn beyond(&self) -> Beyond {
-        let mut beyond = Beyond::default();
-        for (lsn, durable, previous_crc) in self.apart.iter().filter(|(lsn, ..)| *lsn > self.last) {
-            beyond.records += 1;
-            beyond.durable = beyond.durable.max(*durable);
-            beyond.contradicts |=
+    fn records_past_end(&self) -> RecordsPastEnd {
+        let mut past_end = RecordsPastEnd::default();
+        for (lsn, durable, previous_crc) in
+            self.unchained.iter().filter(|(lsn, ..)| *lsn > self.last)
+        {
+            past_end.records += 1;
+            past_end.durable = past_end.durable.max(*durable);
+            past_end.contradicts |=
                 lsn.0 == self.last.0 + 1 && *durable == self.last && *previous_crc != self.last_crc;
         }
-        beyond
+        past_end
     }
 }
 
@@ -156,11 +162,11 @@ struct Printer<'o> {
     out: &'o mut dyn Write,
     shown_bytes_max: usize,
     chain: Option<Chain>,
-    sound: bool,
+    is_intact: bool,
 }
 
 impl Printer<'_> {
-    fn segment(&mut self, file: SegmentFile, keyring: &Keyring) -> Result<()> {
+    fn print_segment(&mut self, file: SegmentFile, keyring: &Keyring) -> Result<()> {
         let shown = file.path.display().to_string();
         let (number, size) = (file.number, file.size_bytes);
         let mut source = SegmentFiles::of(vec![file]);
@@ -169,7 +175,7 @@ impl Printer<'_> {
         let header = match SegmentHeader::decode(&block) {
             Ok(header) => header,
             Err(error) => {
-                self.sound = false;
+                self.is_intact = false;
                 let what = match error {
                     HeaderError::Blank => "its header is blank".to_owned(),
                     HeaderError::Damaged => "its header is corrupt".to_owned(),
@@ -183,11 +189,11 @@ impl Printer<'_> {
         };
         let identity = header.identity;
         let core = identity.core;
-        let goes_on = self
+        let continues_chain = self
             .chain
             .as_ref()
             .is_some_and(|chain| chain.core == core && chain.segment + 1 == header.number);
-        if !goes_on {
+        if !continues_chain {
             self.finish_chain()?;
         }
         writeln!(
@@ -203,7 +209,7 @@ impl Printer<'_> {
             walk_segment(&mut source, &identity, (number, size), FIRST_OFFSET, &mut |stored| {
                 if written.is_ok() {
                     let payload = decryptor.payload(&stored.header, stored.payload);
-                    written = self.record(&mut chain, &stored, payload, &shown);
+                    written = self.print_record(&mut chain, &stored, payload, &shown);
                 }
             });
         self.chain = Some(chain);
@@ -211,7 +217,7 @@ impl Printer<'_> {
         walked.with_context(|| shown)
     }
 
-    fn record(
+    fn print_record(
         &mut self,
         chain: &mut Chain,
         stored: &Stored<'_>,
@@ -225,7 +231,7 @@ impl Printer<'_> {
             (false, false) => ", a middle part",
             (false, true) => ", last part",
         };
-        let taken = chain.takes(stored);
+        let is_chained = chain.try_append(stored);
         write!(
             self.out,
             "{:>12}  lsn {} incarnation {} durable {} ",
@@ -258,15 +264,15 @@ impl Printer<'_> {
                 write!(self.out, "vote shard {} term {}", header.shard.0, header.term.0)?;
             }
         }
-        writeln!(self.out, "{}", if taken { "" } else { " (not in the chain)" })?;
-        if !taken {
+        writeln!(self.out, "{}", if is_chained { "" } else { " (not in the chain)" })?;
+        if !is_chained {
             return Ok(());
         }
         chain.file = file.to_owned();
-        self.content(chain, header, payload)
+        self.print_content(chain, header, payload)
     }
 
-    fn content(
+    fn print_content(
         &mut self,
         chain: &mut Chain,
         header: &RecordHeader,
@@ -278,7 +284,7 @@ impl Printer<'_> {
                 return Ok(writeln!(self.out, "{:14}(encrypted: give --encryption-key)", "")?);
             }
             Err(error) => {
-                self.sound = false;
+                self.is_intact = false;
                 return Ok(writeln!(self.out, "{:14}CORRUPT: {error}", "")?);
             }
         };
@@ -298,35 +304,35 @@ impl Printer<'_> {
     /// Prints how the chain began and ended.
     fn finish_chain(&mut self) -> Result<()> {
         let Some(chain) = self.chain.take() else { return Ok(()) };
-        let (last, end, beyond) = (chain.last.0, chain.end, chain.beyond());
+        let (last, end, past_end) = (chain.last.0, chain.end, chain.records_past_end());
         match chain.first {
-            None if beyond.records == 0 => return Ok(writeln!(self.out, "no records")?),
+            None if past_end.records == 0 => return Ok(writeln!(self.out, "no records")?),
             None => write!(self.out, "no records of the chain; ")?,
             Some(first) => write!(self.out, "records {} to {last}; ", first.0)?,
         }
         if let Some(missing) = chain.missing() {
-            write!(self.out, "segment {} offset {FIRST_OFFSET}: ", chain.begin)?;
-            return self.damaged(missing, chain.durable.max(beyond.durable));
+            write!(self.out, "segment {} offset {FIRST_OFFSET}: ", chain.first_segment)?;
+            return self.print_corruption(missing, chain.durable.max(past_end.durable));
         }
         write!(self.out, "{} offset {end}: ", chain.file)?;
-        match decide(Lsn(last + 1), beyond) {
+        match decide(Lsn(last + 1), past_end) {
             Verdict::CleanEnd if chain.sealed => writeln!(self.out, "sealed")?,
             Verdict::CleanEnd => writeln!(self.out, "the end, not sealed")?,
             Verdict::TornTail => writeln!(
                 self.out,
                 "the end, not sealed; the {} records beyond were never acknowledged",
-                beyond.records
+                past_end.records
             )?,
             Verdict::Corrupt => {
-                let damaged = Lsn(if beyond.durable.0 > last { last + 1 } else { last });
-                self.damaged(damaged, beyond.durable)?;
+                let damaged = Lsn(if past_end.durable.0 > last { last + 1 } else { last });
+                self.print_corruption(damaged, past_end.durable)?;
             }
         }
         Ok(())
     }
 
-    fn damaged(&mut self, lsn: Lsn, durable: Lsn) -> Result<()> {
-        self.sound = false;
+    fn print_corruption(&mut self, lsn: Lsn, durable: Lsn) -> Result<()> {
+        self.is_intact = false;
         let (lsn, durable) = (lsn.0, durable.0);
         writeln!(
             self.out,

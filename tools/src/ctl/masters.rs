@@ -19,7 +19,7 @@ pub fn are_spread(server: &Server) -> Result<bool> {
     Ok(Info::parse(&command(server, &["INFO", "replication"])?).is_spread())
 }
 
-/// For work that needs all keys at one node.
+/// Fails unless one node leads all shards, for work that needs all keys at one node.
 pub fn require_together(server: &Server, work: &str) -> Result<()> {
     ensure!(
         !are_spread(server)?,

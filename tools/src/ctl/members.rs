@@ -16,18 +16,18 @@ pub struct Addresses {
 }
 
 impl Addresses {
-    /// The members in a NODES reply of `seed`, which is node `own`. A member that is down may have
-    /// no known address.
+    /// The members in a NODES reply of `seed`, which is node `seed_node`. A member that is down may
+    /// have no known address.
     pub(super) fn resolve(
         &self,
         seed: &Server,
-        own: u64,
+        seed_node: u64,
         nodes: &str,
     ) -> BTreeMap<u64, Option<Server>> {
         let member =
             |line| Some((number(line, "node")?, field(line, "clients").and_then(|it| seed.at(it))));
         let mut members: BTreeMap<_, _> = nodes.lines().filter_map(member).collect();
-        let advertised = members.insert(own, Some(seed.clone())).flatten().map(|it| it.port);
+        let advertised = members.insert(seed_node, Some(seed.clone())).flatten().map(|it| it.port);
         for (node, server) in &mut members {
             // Nodes with both ports advertise the plain one.
             if let Some(server) =
@@ -43,7 +43,7 @@ impl Addresses {
     }
 
     /// The addresses on the command line.
-    pub(super) fn named(&self) -> Vec<String> {
+    pub(super) fn overrides(&self) -> Vec<String> {
         self.node_at.iter().map(|(_, address)| address.clone()).collect()
     }
 }

@@ -40,14 +40,14 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(1);
 /// A cut-over is aborted if the remaining writes take longer.
 const DRAIN_MAX: Duration = Duration::from_secs(30);
 /// Without a pause, the source must see no writes for this long.
-const QUIET: Duration = Duration::from_secs(1);
-/// A year: a client that was forgotten must get no acknowledgement.
+const QUIET_PERIOD: Duration = Duration::from_secs(1);
+/// A year, so that the source acknowledges no write of a client that was never moved.
 const PAUSE_MS: &str = "31536000000";
 
 struct Migration<'a, W> {
     options: &'a Options,
     target: &'a Server,
-    indexes: super::indexes::Copied,
+    indexes: super::indexes::CopiedIndexes,
     shards: Vec<Shard>,
     feeds: Vec<Box<dyn Feed>>,
     /// During a cut-over, a connection to each shard.
@@ -87,9 +87,9 @@ fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<()> {
     }
     if let Some(since) = migration.paused_at {
         let ms = since.elapsed().as_millis();
-        migration.say(&format!("writes at the source have waited {ms} ms, and stay paused"));
+        migration.report(&format!("writes at the source have waited {ms} ms, and stay paused"));
     }
-    migration.say(&format!("cut over: move the clients to {}:{}", server.host, server.port));
+    migration.report(&format!("cut over: move the clients to {}:{}", server.host, server.port));
     Ok(())
 }
 
@@ -147,16 +147,17 @@ impl<W: Write> Migration<'_, W> {
         if !snapshot.is_empty() {
             // A snapshot's timestamp has one-second resolution.
             std::thread::sleep(Duration::from_secs(1));
-            self.say("changes are being recorded: take the snapshot now");
+            self.report("changes are being recorded: take the snapshot now");
         }
         for path in snapshot {
-            self.say(&format!("waiting for {}", path.display()));
+            self.report(&format!("waiting for {}", path.display()));
             while !stores.exists(path)? {
                 replay.settle()?;
                 std::thread::sleep(SNAPSHOT_WAIT);
             }
         }
-        // No key is loaded before the last download, during which deadlines would draw near.
+        // Download all files before loading any key: no expiry time is deferred during a download,
+        // so loaded keys could expire.
         let sources = snapshot.iter().map(|path| stores.open(path)).collect::<Result<Vec<_>>>()?;
         for (mut source, path) in sources.into_iter().zip(snapshot) {
             let name = path.display().to_string();
@@ -175,16 +176,19 @@ impl<W: Write> Migration<'_, W> {
 
     fn follow(&mut self, replay: &mut Replay) -> Result<()> {
         let Options { cut_over, cut_over_file, .. } = self.options;
-        while !self.follows() {
+        while !self.is_following() {
             self.step(replay)?;
         }
         self.copy_indexes(replay)?;
         if !cut_over {
-            self.say(&format!("following; to cut over: touch {}", cut_over_file.display()));
+            self.report(&format!("following; to cut over: touch {}", cut_over_file.display()));
         }
         loop {
             self.step(replay)?;
-            if self.follows() && (*cut_over || cut_over_file.exists()) && self.is_ready(replay)? {
+            if self.is_following()
+                && (*cut_over || cut_over_file.exists())
+                && self.is_ready(replay)?
+            {
                 return self.cut_over(replay);
             }
         }
@@ -193,11 +197,11 @@ impl<W: Write> Migration<'_, W> {
     fn copy_indexes(&mut self, replay: &mut Replay) -> Result<()> {
         replay.settle()?;
         let lines = self.indexes.refresh(&mut self.shards[0].connect()?, self.target);
-        lines.context("search indexes")?.iter().for_each(|line| self.say(line));
+        lines.context("search indexes")?.iter().for_each(|line| self.report(line));
         Ok(())
     }
 
-    fn follows(&self) -> bool {
+    fn is_following(&self) -> bool {
         self.feeds.iter().all(|feed| feed.follows())
     }
 
@@ -206,24 +210,24 @@ impl<W: Write> Migration<'_, W> {
         let connect = |shard: &mut Shard| shard.connect().context(shard.name());
         self.primaries = self.shards.iter_mut().map(connect).collect::<Result<_>>()?;
         if !self.catch_up(CATCH_UP_MAX, replay)? {
-            self.say("the cut-over waits for a shorter lag");
+            self.report("the cut-over waits for a shorter lag");
             return Ok(false);
         }
         if !self.options.no_pause {
             return Ok(true);
         }
         let write_count = self.write_count();
-        std::thread::sleep(QUIET);
+        std::thread::sleep(QUIET_PERIOD);
         let is_quiet = self.catch_up(DRAIN_MAX, replay)? && self.write_count() == write_count;
         if !is_quiet {
-            self.say("the cut-over waits for the source's clients to stop writing");
+            self.report("the cut-over waits for the source's clients to stop writing");
         }
         Ok(is_quiet)
     }
 
     fn cut_over(&mut self, replay: &mut Replay) -> Result<()> {
         if !self.options.no_pause {
-            self.say("pausing the source's writes; CLIENT UNPAUSE there ends the pause");
+            self.report("pausing the source's writes; CLIENT UNPAUSE there ends the pause");
             self.paused_at = Some(Instant::now());
             for primary in &mut self.primaries {
                 primary.ask(&["CLIENT", "PAUSE", PAUSE_MS, "WRITE"]).context("CLIENT PAUSE")?;
@@ -276,7 +280,7 @@ impl<W: Write> Migration<'_, W> {
             replay.settle()?;
             self.reported_at = Instant::now();
             for at in 0..self.feeds.len() {
-                self.say(&format!("{}: {}", self.shards[at].name(), self.feeds[at].lag()));
+                self.report(&format!("{}: {}", self.shards[at].name(), self.feeds[at].lag()));
             }
         }
         Ok(())
@@ -287,15 +291,15 @@ impl<W: Write> Migration<'_, W> {
             return;
         }
         for (shard, primary) in self.shards.iter_mut().zip(&mut self.primaries) {
-            let words = ["CLIENT", "UNPAUSE"];
-            if let Err(error) = primary.ask(&words).or_else(|_| shard.connect()?.ask(&words)) {
+            let args = ["CLIENT", "UNPAUSE"];
+            if let Err(error) = primary.ask(&args).or_else(|_| shard.connect()?.ask(&args)) {
                 eprintln!("{}: {error:#}; send it CLIENT UNPAUSE yourself", shard.name());
             }
         }
     }
 
     /// The migration continues if its output is closed.
-    fn say(&mut self, line: &str) {
+    fn report(&mut self, line: &str) {
         let _ = writeln!(self.out, "{line}").and_then(|()| self.out.flush());
     }
 }

@@ -6,6 +6,9 @@
 //! - `shadow`: the data in memory. `edits`: effects as commands.
 //! - `resync`: compares and repairs. `support`: what the target can store.
 //! - `target`: the connection, with transactions that a marker key fences.
+//!
+//! The archive is read by cuts: points that are consistent across all shards. A mark is a named
+//! cut. A seal is the cut at which a promoted standby took over.
 
 mod edits;
 mod resync;
@@ -64,7 +67,7 @@ struct Mirror<'a> {
     /// Only a base of this cut or a later one avoids the last gap.
     base_cut_min: u64,
     /// The cut-over mark has been applied.
-    is_marked: bool,
+    has_reached_mark: bool,
     out: &'a mut dyn Write,
 }
 
@@ -78,15 +81,17 @@ fn mirror(options: &Options, server: &Server, out: &mut dyn Write) -> Result<boo
     let (store, catalogue) = options.location.open()?;
     let target = Target::connect(server, &catalogue.cluster, options.skip_unsupported)?;
     let retries = !options.source_is_down;
-    let source = Source { store, data: catalogue.cluster, retries, ignores_seal: false };
+    let source = Source { store, data_id: catalogue.cluster, retries, ignores_seal: false };
     let mut mirror =
-        Mirror { options, server, source, target, base_cut_min: 0, is_marked: false, out };
+        Mirror { options, server, source, target, base_cut_min: 0, has_reached_mark: false, out };
     loop {
         match mirror.load().and_then(|(shadow, tail)| mirror.serve(shadow, tail)) {
             Ok(Some(is_finished)) => return Ok(is_finished),
-            Ok(None) => mirror.say("the archive was sealed at an earlier cut; going back to it")?,
+            Ok(None) => {
+                mirror.report("the archive was sealed at an earlier cut; going back to it")?
+            }
             Err(error) if is_gap(&error) && retries => {
-                mirror.say(&format!("gap: {error}. Copying again from a later base backup"))?;
+                mirror.report(&format!("gap: {error}. Copying again from a later base backup"))?;
                 std::thread::sleep(POLL);
             }
             Err(error) => return Err(error),
@@ -104,26 +109,30 @@ impl Mirror<'_> {
             if has_base || seal.is_some() || self.options.source_is_down {
                 break (all, seal);
             } else if pause == POLL {
-                self.say("waiting for the next base backup")?;
+                self.report("waiting for the next base backup")?;
             }
             std::thread::sleep(pause);
             pause = RETRY_PAUSE_MAX.min(pause * 2);
         };
         let has_mark = catalogue.marks.iter().any(|mark| mark.0 == self.options.cut_over_mark);
-        self.is_marked = has_mark && seal.is_none() && !self.options.source_is_down;
+        self.has_reached_mark = has_mark && seal.is_none() && !self.options.source_is_down;
         self.check_mark()?;
         self.base_cut_min = catalogue.bases.last().map_or(0, |base| base.from.number + 1);
-        // No later base can serve the cut of a seal.
-        let settle = |error| if seal.is_some() { anyhow!("{error:#}") } else { error };
+        // A gap is normally bridged by a later base backup. That cannot restore the seal's cut, so
+        // with a seal the error is final.
+        let make_fatal = |error| if seal.is_some() { anyhow!("{error:#}") } else { error };
         let moment = seal.map_or(Moment::Latest, |seal| Moment::Cut(seal.cut));
-        let plan = self.source.plan(&catalogue, &moment).map_err(settle)?;
-        self.say(&format!("loading the state of {}", utc(plan.cut.point.time_ms)))?;
+        let plan = self.source.plan(&catalogue, &moment).map_err(make_fatal)?;
+        self.report(&format!("loading the state of {}", utc(plan.cut.point.time_ms)))?;
         let (store, hasher) = (Arc::clone(&self.source.store), random_hasher());
         let _hold = hold(&store, &plan.base);
         let fetcher = Fetcher { store, cache: None, megabytes_per_second: None };
         let restore = || fetcher.restore_with(&plan, &hasher).map_err(|it| format!("{it:#}"));
-        let shards = self.source.request(|_| restore()).map_err(settle)?;
-        Ok((Shadow::new(shards, hasher), self.source.tail(&catalogue, &plan.cut).map_err(settle)?))
+        let shards = self.source.request(|_| restore()).map_err(make_fatal)?;
+        Ok((
+            Shadow::new(shards, hasher),
+            self.source.tail(&catalogue, &plan.cut).map_err(make_fatal)?,
+        ))
     }
 
     /// Resyncs and follows, again after each failure of the target. `None` beyond a seal.
@@ -142,7 +151,7 @@ impl Mirror<'_> {
                     outcome => return outcome,
                 },
             };
-            self.say(&format!("reconnecting to the target: {error:#}"))?;
+            self.report(&format!("reconnecting to the target: {error:#}"))?;
             std::thread::sleep(pause);
             pause = RETRY_PAUSE_MAX.min(pause * 2);
         }
@@ -150,30 +159,33 @@ impl Mirror<'_> {
 
     fn resync(&mut self, shadow: &mut Shadow, tail: &Tail) -> Result<()> {
         self.target.reconnect(self.server)?;
-        shadow.entries().try_for_each(|(db, it)| self.target.support.admits(db, it).map(drop))?;
+        shadow
+            .entries()
+            .try_for_each(|(db, it)| self.target.support.should_copy(db, it).map(drop))?;
         self.target.commit(None)?;
-        self.say("comparing and copying")?;
+        self.report("comparing and copying")?;
         let count = resync::run(shadow, &mut self.target)?;
         self.target.commit(Some(tail.point))?;
         let Options { location, cut_over_mark, source_is_down, .. } = self.options;
-        self.say(&format!("{count} keys copied or deleted"))?;
-        if !source_is_down && !self.is_marked {
+        self.report(&format!("{count} keys copied or deleted"))?;
+        if !source_is_down && !self.has_reached_mark {
             let command = format!("quoring-ctl archive mark {} {cut_over_mark}", location.archive);
-            self.say(&format!("following; to cut over, stop the clients and run: {command}"))?;
+            self.report(&format!("following; to cut over, stop the clients and run: {command}"))?;
         }
         Ok(())
     }
 
     fn follow(&mut self, shadow: &mut Shadow, tail: &mut Tail) -> Result<Option<bool>> {
         let (mut commit_at, mut report_at) = (Instant::now(), Instant::now());
-        while !self.is_marked {
+        while !self.has_reached_mark {
             let next = tail.peek()?;
             if let Next::Cut(cut) = &next {
                 tail.read(cut, |entry| shadow.apply(entry, &mut self.target))?;
                 shadow.check_counts(cut)?;
-                self.is_marked =
+                self.has_reached_mark =
                     !self.options.source_is_down && cut.mark == self.options.cut_over_mark;
-                // A backlog of cuts shares its rewrites, which then take half of the time at most.
+                // During a backlog, rewrite dirty keys once for several cuts, so that rewrites take
+                // at most half of the time.
                 if cut.mark.is_empty() && Instant::now() < commit_at {
                     continue;
                 }
@@ -186,14 +198,14 @@ impl Mirror<'_> {
                 let time_ms = tail.point.time_ms;
                 let lag_s = (now_ms() - time_ms) as f64 / 1000.0;
                 let state = if matches!(next, Next::Idle) { ", the newest cut" } else { "" };
-                self.say(&format!("at {}{state}: lag {lag_s:.1} s", utc(time_ms)))?;
+                self.report(&format!("at {}{state}: lag {lag_s:.1} s", utc(time_ms)))?;
                 report_at = began + REPORT_INTERVAL;
             }
             match next {
                 Next::Cut(_) => {}
                 Next::Sealed(seal) if seal.cut < tail.point.number => return Ok(None),
                 Next::Sealed(seal) => {
-                    self.say(&format!("{}. The target has that state", describe_seal(seal)))?;
+                    self.report(&format!("{}. The target has that state", describe_seal(seal)))?;
                     if !self.options.source_is_down {
                         return Ok(Some(false));
                     }
@@ -213,16 +225,16 @@ impl Mirror<'_> {
                 count == 0 || resync::run(shadow, &mut self.target)? == 0,
                 "the target still differs after a repair. Stop its other writers, then retry"
             );
-            self.say(&format!("verified all keys; {count} needed repair"))?;
+            self.report(&format!("verified all keys; {count} needed repair"))?;
         }
         self.check_mark()?;
         if let Some(records) = shadow.records()
             && let Err(error) = indexes::restore(records, self.server, &mut self.out)
         {
-            self.say(&format!("search indexes are NOT COPIED: {error:#}"))?;
+            self.report(&format!("search indexes are NOT COPIED: {error:#}"))?;
         }
         self.target.release()?;
-        self.say(&format!(
+        self.report(&format!(
             "the target has the state of {}; move the clients",
             utc(tail.point.time_ms)
         ))
@@ -230,7 +242,7 @@ impl Mirror<'_> {
 
     /// Fails if the archive has writes after the cut-over mark, other than those of expiry.
     fn check_mark(&self) -> Result<()> {
-        if !self.is_marked {
+        if !self.has_reached_mark {
             return Ok(());
         }
         let (name, catalogue) = (&self.options.cut_over_mark, self.source.catalogue()?);
@@ -250,7 +262,7 @@ impl Mirror<'_> {
         })
     }
 
-    fn say(&mut self, line: &str) -> Result<()> {
+    fn report(&mut self, line: &str) -> Result<()> {
         writeln!(self.out, "{line}")?;
         Ok(self.out.flush()?)
     }

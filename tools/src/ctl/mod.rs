@@ -45,6 +45,7 @@ pub mod promote;
 pub mod rescue;
 pub mod restore;
 pub mod rotate;
+pub mod server_flags;
 pub mod shards;
 pub mod split;
 pub mod status;

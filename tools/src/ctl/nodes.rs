@@ -12,20 +12,20 @@ use replication::version::Version;
 use super::client::{Server, command};
 use super::masters::are_spread;
 use super::owner::write_as_owner_of;
-use super::shards::{Change, Patience};
+use super::shards::{Change, WaitFlags};
 
-const RETRY: Duration = Duration::from_millis(100);
-const RETRIES_MAX: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sends a command and prints the reply. Retries during a membership or leader change.
-pub fn tell(server: &Server, words: &[&str], out: &mut impl Write) -> Result<bool> {
+pub fn tell(server: &Server, args: &[&str], out: &mut impl Write) -> Result<bool> {
     let began = Instant::now();
     let reply = loop {
-        match command(server, words) {
+        match command(server, args) {
             Err(why)
-                if format!("{why:#}").contains("ask again") && began.elapsed() < RETRIES_MAX =>
+                if format!("{why:#}").contains("ask again") && began.elapsed() < RETRY_TIMEOUT =>
             {
-                std::thread::sleep(RETRY);
+                std::thread::sleep(RETRY_INTERVAL);
             }
             other => break other?,
         }
@@ -34,25 +34,39 @@ pub fn tell(server: &Server, words: &[&str], out: &mut impl Write) -> Result<boo
     Ok(true)
 }
 
-/// As [`tell`], and waits until NODES shows that it `holds`.
-fn tell_until(
+/// As [`tell`], and waits until the reply to NODES satisfies `is_done`. False on timeout.
+fn send_and_await(
     server: &Server,
-    words: &[&str],
-    holds: impl Fn(&str) -> bool,
+    args: &[&str],
+    is_done: impl Fn(&str) -> bool,
+    timeout: Duration,
     out: &mut impl Write,
 ) -> Result<bool> {
-    tell(server, words, out)?;
+    tell(server, args, out)?;
     let began = Instant::now();
-    while began.elapsed() < RETRIES_MAX {
+    let (mut answered_at, mut is_reported) = (began, false);
+    loop {
         match command(server, &["NODES"]) {
-            Ok(nodes) if holds(&nodes) => return Ok(true),
+            Ok(nodes) if is_done(&nodes) => return Ok(true),
+            Ok(_) => answered_at = Instant::now(),
             // The queried node is the one that was removed.
             Err(why) if format!("{why:#}").contains("was removed from") => return Ok(true),
-            _ => std::thread::sleep(RETRY),
+            Err(why) if answered_at.elapsed() >= RETRY_TIMEOUT => {
+                return Err(why.context("the change was accepted, but its outcome is unknown"));
+            }
+            Err(_) => {}
         }
+        let elapsed = began.elapsed();
+        if !is_reported && elapsed >= timeout.min(RETRY_TIMEOUT) {
+            is_reported = true;
+            writeln!(out, "the change is still in progress: see quoring-ctl nodes")?;
+            out.flush()?;
+        }
+        if elapsed >= timeout {
+            return Ok(false);
+        }
+        std::thread::sleep(RETRY_INTERVAL);
     }
-    writeln!(out, "the change is still in progress: see quoring-ctl nodes")?;
-    Ok(true)
 }
 
 /// Prints a line for each node.
@@ -89,25 +103,37 @@ pub(super) fn field<'a>(line: &'a str, name: &str) -> Option<&'a str> {
 }
 
 /// Removes a node, and waits until it is gone.
-pub fn remove(server: &Server, node: u64, wait: Patience, out: &mut impl Write) -> Result<bool> {
+pub fn remove(server: &Server, node: u64, wait: WaitFlags, out: &mut impl Write) -> Result<bool> {
     if is_spread(server) {
         return Change::new(server, wait, out).remove(node);
     }
-    tell_until(server, &["NODES", "REMOVE", &node.to_string()], |nodes| is_gone(nodes, node), out)
+    send_and_await(
+        server,
+        &["NODES", "REMOVE", &node.to_string()],
+        |nodes| is_gone(nodes, node),
+        wait.duration(),
+        out,
+    )
 }
 
 /// Waits until the node leads nothing.
-pub fn drain(server: &Server, node: u64, wait: Patience, out: &mut impl Write) -> Result<bool> {
+pub fn drain(server: &Server, node: u64, wait: WaitFlags, out: &mut impl Write) -> Result<bool> {
     if is_spread(server) {
         return Change::new(server, wait, out).drain(node);
     }
-    tell_until(server, &["NODES", "DRAIN", &node.to_string()], |nodes| is_drained(nodes, node), out)
+    send_and_await(
+        server,
+        &["NODES", "DRAIN", &node.to_string()],
+        |nodes| is_drained(nodes, node),
+        wait.duration(),
+        out,
+    )
 }
 
 /// Lets the node lead again.
 pub fn undrain(server: &Server, node: u64, out: &mut impl Write) -> Result<bool> {
     let is_full = |nodes: &str| has_duty(nodes, node, "full");
-    tell_until(server, &["NODES", "UNDRAIN", &node.to_string()], is_full, out)
+    send_and_await(server, &["NODES", "UNDRAIN", &node.to_string()], is_full, RETRY_TIMEOUT, out)
 }
 
 /// A user may be allowed NODES but not INFO.
@@ -127,14 +153,14 @@ pub fn init(server: &Server, out: &mut impl Write) -> Result<bool> {
         info.is_ok_and(|info| !info.contains("quoring_ready:0"))
     };
     while !is_ready() {
-        if began.elapsed() > RETRIES_MAX {
+        if began.elapsed() > RETRY_TIMEOUT {
             bail!(
                 "the cluster is formed, and does not serve clients after {} s: see the logs of its \
                  nodes, and quoring-ctl nodes",
-                RETRIES_MAX.as_secs()
+                RETRY_TIMEOUT.as_secs()
             );
         }
-        std::thread::sleep(RETRY);
+        std::thread::sleep(RETRY_INTERVAL);
     }
     writeln!(out, "{}", reply.trim_end())?;
     Ok(true)
@@ -142,9 +168,9 @@ pub fn init(server: &Server, out: &mut impl Write) -> Result<bool> {
 
 /// Whether NODES shows a node with this duty.
 fn has_duty(nodes: &str, node: u64, duty: &str) -> bool {
-    let begin = format!("node={node} ");
+    let prefix = format!("node={node} ");
     let duty = format!(" duty={duty} ");
-    nodes.lines().any(|line| line.starts_with(&begin) && line.contains(&duty))
+    nodes.lines().any(|line| line.starts_with(&prefix) && line.contains(&duty))
 }
 
 /// Whether NODES shows a node as drained, and another one as the leader.
@@ -161,16 +187,19 @@ pub fn raise_version(server: &Server, version: Option<u16>, out: &mut impl Write
         None => newest_version(&command(server, &["NODES"])?).unwrap_or(Version::NEWEST.0),
     };
     let wanted = format!("cluster version={version}");
-    let holds = |nodes: &str| nodes.lines().any(|line| line == wanted);
-    tell_until(server, &["NODES", "RAISE-VERSION", &version.to_string()], holds, out)?;
+    let is_done = |nodes: &str| nodes.lines().any(|line| line == wanted);
+    let args = ["NODES", "RAISE-VERSION", &version.to_string()];
+    if !send_and_await(server, &args, is_done, RETRY_TIMEOUT, out)? {
+        return Ok(false);
+    }
     let began = Instant::now();
-    while version >= Version::SETTINGS.0 && began.elapsed() < RETRIES_MAX {
+    while version >= Version::SETTINGS.0 && began.elapsed() < RETRY_TIMEOUT {
         match command(server, &["NODES", "SETTINGS"]) {
             Ok(text) if !text.starts_with("no cluster settings") => {
                 write!(out, "{}", text.replace('\r', ""))?;
                 break;
             }
-            _ => std::thread::sleep(RETRY),
+            _ => std::thread::sleep(RETRY_INTERVAL),
         }
     }
     Ok(true)
@@ -180,7 +209,7 @@ pub fn raise_version(server: &Server, version: Option<u16>, out: &mut impl Write
 pub(super) fn print_settings(server: &Server, out: &mut impl Write) -> Result<bool> {
     // A monitoring user may not be allowed NODES.
     let [nodes, differences] = [&["NODES"][..], &["NODES", "SETTINGS"]]
-        .map(|words| command(server, words).unwrap_or_default());
+        .map(|args| command(server, args).unwrap_or_default());
     for line in nodes.lines() {
         let field = |name: &str| line.split(' ').find_map(|word| word.strip_prefix(name));
         if let (Some(node), Some(zone)) = (field("node="), field("zone=")) {
@@ -203,8 +232,8 @@ fn newest_version(nodes: &str) -> Option<u16> {
 
 /// Whether the node is absent from NODES.
 fn is_gone(nodes: &str, node: u64) -> bool {
-    let begin = format!("node={node} ");
-    !nodes.lines().any(|line| line.starts_with(&begin))
+    let prefix = format!("node={node} ");
+    !nodes.lines().any(|line| line.starts_with(&prefix))
 }
 
 /// Only prints instructions: a new node requests membership itself.
@@ -228,7 +257,7 @@ pub fn force_quorum(directory: &Path, accepted: bool, out: &mut impl Write) -> R
         );
     }
     write_as_owner_of(directory)?;
-    let identity = storage::alone::force_quorum(directory)
+    let identity = storage::offline::force_quorum(directory)
         .map_err(|error| anyhow::anyhow!("{}: {error}", directory.display()))?;
     writeln!(
         out,
@@ -245,20 +274,20 @@ pub fn force_quorum(directory: &Path, accepted: bool, out: &mut impl Write) -> R
 pub fn detach(directory: &Path, out: &mut impl Write) -> Result<bool> {
     write_as_owner_of(directory)?;
     let shown = directory.display();
-    let was =
-        storage::alone::detach(directory).map_err(|error| anyhow::anyhow!("{shown}: {error}"))?;
+    let former =
+        storage::offline::detach(directory).map_err(|error| anyhow::anyhow!("{shown}: {error}"))?;
     writeln!(
         out,
         "{shown} is of no cluster any more: it was the directory of node {}. It has the data that \
          it had; quoring --dir {shown} serves it",
-        was.node
+        former.node
     )?;
     Ok(true)
 }
 
 /// Marks a copy of a node's directory as replacing the original.
-pub fn adopt_moved(directory: &Path, sure: bool, out: &mut impl Write) -> Result<bool> {
-    if !sure {
+pub fn adopt_moved(directory: &Path, is_confirmed: bool, out: &mut impl Write) -> Result<bool> {
+    if !is_confirmed {
         bail!(
             "this lets the directory take part in its cluster although it is a copy. If its \
              server ran when it was copied, or was started anywhere since, acknowledged writes \
@@ -267,7 +296,7 @@ pub fn adopt_moved(directory: &Path, sure: bool, out: &mut impl Write) -> Result
         );
     }
     write_as_owner_of(directory)?;
-    let identity = storage::alone::adopt_moved(directory)
+    let identity = storage::offline::adopt_moved(directory)
         .map_err(|error| anyhow::anyhow!("{}: {error}", directory.display()))?;
     let (node, shown) = (identity.node, directory.display());
     writeln!(out, "{shown} is the directory of node {node} from now on")?;
@@ -283,13 +312,13 @@ mod tests {
     }
 
     #[test]
-    fn drain_holds_once_another_node_leads() {
-        let holds = |first, second| {
+    fn drain_is_done_once_another_node_leads() {
+        let is_done = |first, second| {
             let nodes = format!("node=1 duty=drained leads={first} \r\nnode=2 leads={second} \r\n");
             super::is_drained(&nodes, 1)
         };
         assert_eq!(
-            [holds("yes", "no"), holds("no", "no"), holds("no", "yes")],
+            [is_done("yes", "no"), is_done("no", "no"), is_done("no", "yes")],
             [false, false, true]
         );
     }

@@ -11,11 +11,11 @@ use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 /// If root, switches this thread and those it later spawns to the directory's owner.
 pub fn write_as_owner_of(directory: &Path) -> Result<()> {
     // The caller reports problems with the directory.
-    let Ok(found) = std::fs::metadata(directory) else { return Ok(()) };
-    if !geteuid().is_root() || found.uid() == 0 {
+    let Ok(metadata) = std::fs::metadata(directory) else { return Ok(()) };
+    if !geteuid().is_root() || metadata.uid() == 0 {
         return Ok(());
     }
-    let (user, group) = (Uid::from_raw(found.uid()), Gid::from_raw(found.gid()));
+    let (user, group) = (Uid::from_raw(metadata.uid()), Gid::from_raw(metadata.gid()));
     set_thread_groups(&[group])
         .and_then(|()| set_thread_res_gid(group, group, group))
         .and_then(|()| set_thread_res_uid(user, user, user))
@@ -42,7 +42,7 @@ mod tests {
             std::fs::write(&path, "").unwrap();
         };
         std::thread::scope(|scope| scope.spawn(write).join().unwrap());
-        let found = std::fs::metadata(&path).unwrap();
-        assert_eq!((found.uid(), found.gid()), (user, group));
+        let metadata = std::fs::metadata(&path).unwrap();
+        assert_eq!((metadata.uid(), metadata.gid()), (user, group));
     }
 }

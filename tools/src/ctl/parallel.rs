@@ -14,12 +14,15 @@ pub fn map<T: Send, R: Send>(
 ) -> impl Iterator<Item = R> {
     let items = Mutex::new(items.enumerate());
     let worker = || {
-        let own = std::iter::from_fn(|| items.lock().ok()?.next());
-        own.map(|(at, item)| (at, work(item))).collect::<Vec<_>>()
+        let claimed = std::iter::from_fn(|| items.lock().ok()?.next());
+        claimed.map(|(at, item)| (at, work(item))).collect::<Vec<_>>()
     };
     let mut results: Vec<_> = std::thread::scope(|scope| {
         let workers: Vec<_> = (0..threads).map(|_| scope.spawn(worker)).collect();
-        workers.into_iter().flat_map(|one| one.join().expect("a worker does not panic")).collect()
+        workers
+            .into_iter()
+            .flat_map(|handle| handle.join().expect("a worker does not panic"))
+            .collect()
     });
     results.sort_by_key(|(at, _)| *at);
     results.into_iter().map(|(_, result)| result)

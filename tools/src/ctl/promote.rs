@@ -1,4 +1,7 @@
 //! `quoring-ctl promote` and `follow`. `archive::standby::promotion` decides the steps.
+//!
+//! A planned switch swaps a primary and its standby without losing writes. A forced promotion seals
+//! the old primary's archive, which makes that primary read-only once it notices.
 
 use std::io::Write;
 use std::time::{Duration, Instant};
@@ -26,7 +29,7 @@ pub struct Options {
     /// Switch without losing a write. This primary becomes the standby
     #[arg(long, value_name = "HOST:PORT", group = "kind")]
     primary: Option<String>,
-    /// Take over without the primary, at the last cut in its archive, and seal that archive
+    /// Take over from the last archived point, and fence the old primary; can lose writes
     #[arg(long, group = "kind")]
     force: bool,
     /// With --force: apply no writes after this time
@@ -45,7 +48,7 @@ pub struct Options {
 
 #[derive(clap::Args)]
 pub struct FollowOptions {
-    /// The primary's --archive. Without it, an unfinished promotion is cancelled
+    /// The primary's --archive. Without it, an unfinished forced promotion is cancelled
     archive: Option<String>,
     /// The address of its S3 server
     #[arg(long, value_name = "URL", requires = "archive")]
@@ -62,23 +65,25 @@ struct Promotion<'a, W> {
     standby: Database,
     primary: Option<Database>,
     timeout: Duration,
-    /// The moment of the standby's data before its last order.
-    moment: Option<String>,
+    /// The moment of the standby's data before its last role change.
+    data_time: Option<String>,
     out: &'a mut W,
 }
 
 pub fn promote(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
     let primary = Database::open_primary(server, options.primary.as_deref());
-    let primary = primary.context("a planned switch needs the primary; see --force")?;
+    let primary = primary
+        .context("cannot reach --primary (--force is for a lost primary, and can lose writes)")?;
     let (standby, timeout) = (Database::open(server)?, Duration::from_millis(options.timeout));
-    let mut run = Promotion { standby, primary, timeout, moment: None, out };
+    let mut run = Promotion { standby, primary, timeout, data_time: None, out };
     if !options.force {
         return switch(&mut run);
     }
     let until_ms = options.to.or(options.latest.then_some(i64::MAX));
     let force = Force { until_ms, is_offline: options.offline };
-    run.drive(|own, _| promotion::forced(own, force)).context("the server was not promoted")?;
-    let Some(moment) = run.moment else {
+    run.drive(|status, _| promotion::forced(status, force))
+        .context("the server was not promoted")?;
+    let Some(moment) = run.data_time else {
         writeln!(out, "{} is a primary", server.address())?;
         return Ok(true);
     };
@@ -96,13 +101,13 @@ pub fn promote(options: &Options, server: &Server, out: &mut impl Write) -> Resu
 
 fn switch(run: &mut Promotion<'_, impl Write>) -> Result<bool> {
     if let Err(error) = run.drive(promotion::planned) {
-        run.drive(|own, primary| Ok(promotion::cancel(own, primary))).with_context(|| {
+        run.drive(|status, primary| Ok(promotion::cancel(status, primary))).with_context(|| {
             format!(
                 "{error:#}. The switch is UNFINISHED, and both may refuse writes. Repeat this \
                  command, or run promote --force at the one that is left"
             )
         })?;
-        // An order whose reply was lost may have completed the switch.
+        // A command whose reply was lost may have completed the switch.
         let primary = run.primary.as_mut().map(Database::status).transpose()?.unwrap_or_default();
         if promotion::planned(&run.standby.status()?, &primary) != Ok(Step::Done) {
             return Err(error.context("the roles are unchanged"));
@@ -123,9 +128,9 @@ impl<W: Write> Promotion<'_, W> {
         loop {
             let awaited = match self.step(&next) {
                 Ok((Step::Done, _)) => return Ok(()),
-                Ok((Step::Wait(awaited), own)) => {
-                    let new: Vec<_> = own.shards.iter().map(|(_, it)| it.stamp).collect();
-                    if !own.is_caught_up && new != std::mem::replace(&mut stamps, new.clone()) {
+                Ok((Step::Wait(awaited), status)) => {
+                    let new: Vec<_> = status.shards.iter().map(|(_, it)| it.stamp).collect();
+                    if !status.is_caught_up && new != std::mem::replace(&mut stamps, new.clone()) {
                         since = Instant::now();
                     }
                     awaited
@@ -152,30 +157,43 @@ impl<W: Write> Promotion<'_, W> {
         next: impl Fn(&Status, &Status) -> archive::Result<Step>,
     ) -> Result<(Step, Status)> {
         let primary = self.primary.as_mut().map(Database::status).transpose()?;
-        let own = self.standby.status()?;
-        let step = next(&own, &primary.unwrap_or_default()).map_err(Error::msg)?;
+        let status = self.standby.status()?;
+        let step = next(&status, &primary.unwrap_or_default()).map_err(Error::msg)?;
         match (&step, &mut self.primary) {
             (Step::AtStandby(role), _) => {
-                self.moment = match own.shards.iter().any(|(_, it)| it.stage == Stage::Seek) {
+                self.data_time = match status.shards.iter().any(|(_, it)| it.stage == Stage::Seek) {
                     true => Some("the last planned switch".into()),
-                    false => own.shards.first().map(|(_, it)| time::both(it.time_ms)),
+                    false => status.shards.first().map(|(_, it)| time::both(it.time_ms)),
                 };
-                self.standby.set(role)?;
+                self.standby.set_role(role)?;
             }
-            (Step::AtPrimary(role), Some(primary)) => primary.set(role)?,
+            (Step::AtPrimary(role), Some(primary)) => primary.set_role(role)?,
             _ => {}
         }
-        Ok((step, own))
+        Ok((step, status))
     }
+}
+
+/// With `--primary`: undoes an unfinished planned switch at both databases.
+fn undo_switch(run: &mut Promotion<'_, impl Write>) -> Result<()> {
+    let Some(primary) = &mut run.primary else { return Ok(()) };
+    let (at, address) = (run.standby.server.address(), primary.server.address());
+    // Cancelling at the standby alone would leave its real primary read-only.
+    ensure!(
+        run.standby.status()?.is_standby_of(&primary.status()?),
+        "there is no unfinished switch from {address} to {at}; nothing was changed. To change a \
+         standby's source, run follow ARCHIVE. To reverse a finished switch, run promote"
+    );
+    run.drive(|status, primary| Ok(promotion::cancel(status, primary)))?;
+    ensure!(run.standby.status()?.role.standby().is_some(), "{at} was promoted meanwhile");
+    Ok(writeln!(run.out, "{address} is the primary, and accepts writes")?)
 }
 
 pub fn follow(options: &FollowOptions, server: &Server, out: &mut impl Write) -> Result<bool> {
     let primary = Database::open_primary(server, options.primary.as_deref())?;
     let (standby, timeout) = (Database::open(server)?, FOLLOW_TIMEOUT);
-    let mut run = Promotion { standby, primary, timeout, moment: None, out };
-    if run.primary.is_some() {
-        run.drive(|own, primary| Ok(promotion::cancel(own, primary)))?;
-    }
+    let mut run = Promotion { standby, primary, timeout, data_time: None, out };
+    undo_switch(&mut run)?;
     let role = run.standby.status()?.role;
     let Mode::Standby(before) = &role.mode else {
         bail!("the server is not a standby. Start one in an empty directory with --standby-of");
@@ -187,21 +205,24 @@ pub fn follow(options: &FollowOptions, server: &Server, out: &mut impl Write) ->
             .map(|it| it.clone().unwrap_or_default());
         (standby.source, standby.epoch) =
             (Source { location, endpoint, region }, role.revision + 1);
+        if standby.switch != before.switch {
+            writeln!(run.out, "A planned switch is abandoned: the old primary may be read-only.")?;
+        }
     } else if run.primary.is_none() && standby.switch != before.switch {
         bail!("a planned switch is unfinished. To undo it at both, add --primary HOST:PORT");
     }
     let (location, epoch) = (standby.source.location.clone(), standby.epoch);
     let role = role.next(standby.into());
-    run.standby.set(&role)?;
-    let is_adopted = |own: &Status| own.shards.iter().any(|(_, it)| it.epoch == epoch);
-    let result = run.drive(|own, _| match &own.error {
-        Some(error) if !is_adopted(own) => Err(error.clone()),
-        None if own.is_caught_up => Ok(Step::Done),
-        _ => Ok(own.wait("the standby to catch up")),
+    run.standby.set_role(&role)?;
+    let is_adopted = |status: &Status| status.shards.iter().any(|(_, it)| it.epoch == epoch);
+    let result = run.drive(|status, _| match &status.error {
+        Some(error) if !is_adopted(status) => Err(error.clone()),
+        None if status.is_caught_up => Ok(Step::Done),
+        _ => Ok(status.wait("the standby to catch up")),
     });
     let mut outcome = format!("the standby keeps trying {location}");
     if result.is_err() && epoch != before.epoch && !is_adopted(&run.standby.status()?) {
-        run.standby.set(&role.next(before.resumed().into()))?;
+        run.standby.set_role(&role.next(before.resumed().into()))?;
         outcome =
             format!("cannot follow {location}, so the source stays {}", before.source.location);
     }
@@ -259,11 +280,11 @@ impl Database {
         Ok(status)
     }
 
-    fn set(&mut self, role: &Role) -> Result<()> {
-        let words = ["STANDBY", "SET", &serde_json::to_string(role)?];
+    fn set_role(&mut self, role: &Role) -> Result<()> {
+        let args = ["STANDBY", "SET", &serde_json::to_string(role)?];
         let reply = match self.links.first_mut() {
-            Some(link) => link.ask(&words),
-            None => Link::open(&self.server)?.ask(&words),
+            Some(link) => link.ask(&args),
+            None => Link::open(&self.server)?.ask(&args),
         };
         reply.and_then(|it| it.checked()).map(drop).inspect_err(|_| self.links.clear())
     }

@@ -89,9 +89,9 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
     let is_online = path.is_none() && !options.dry_run;
     let is_unformed = is_online && options.cluster && cluster::awaits_init(server)?;
     let has_keys = is_online && !is_unformed && import::has_keys(server)?;
-    let marker = unfinished::Restore { server, command: options.describe(&catalogue) };
+    let marker = unfinished::RestoreMarker { server, command: options.describe(&catalogue) };
     let resumed = if has_keys { marker.interrupted_cut()? } else { None };
-    let Some(plan) = announce(options, &fetcher, &catalogue, resumed, out)? else {
+    let Some(plan) = find_and_print_plan(options, &fetcher, &catalogue, resumed, out)? else {
         return Ok(false);
     };
     path.map_or(Ok(()), NewDirectory::check).map_err(|error| anyhow!("{error}"))?;
@@ -112,31 +112,31 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
     let directory = path.map(|path| destination::begin(path, &options.location.key)).transpose()?;
     let is_slow = options.location.archive.contains("://") || options.rate.is_some();
     if let Some(directory) = directory.as_ref().filter(|_| is_slow) {
-        let own = plan.base.name.replace(|sign: char| !sign.is_ascii_alphanumeric(), "-");
-        let cache = Directory::open(&directory.scratch().join(own), true).map_err(Error::msg)?;
+        let cache_name =
+            plan.base.name.replace(|character: char| !character.is_ascii_alphanumeric(), "-");
+        let cache =
+            Directory::open(&directory.scratch().join(cache_name), true).map_err(Error::msg)?;
         let cache: Arc<dyn ObjectStore> = Arc::new(cache);
         fetcher.cache = Some(keys.as_ref().map_or(Arc::clone(&cache), |keys| keys.around(cache)));
     }
-    let mut shards = retime(fetcher.restore(&plan)?, options.ttl, plan.cut.point.time_ms, out)?;
+    let mut shards =
+        adjust_ttls(fetcher.restore(&plan)?, options.ttl, plan.cut.point.time_ms, out)?;
     let Some((directory, path)) = directory.zip(path) else {
         if is_unformed {
             cluster::form(server, out)?;
         }
-        // The marker is written later, so a resumed restore has these already.
+        // Settings and users are restored before the marker key is written, so a resumed restore
+        // has them already.
         if options.cluster && resumed.is_none() {
             cluster::restore_system(shards[0].system.records(), server, out)?;
         }
         let keeps = options.all || options.only_missing;
         let existing = if keeps { Existing::Keep } else { Existing::Overwrite };
         let cut = plan.cut.point.number;
-        return send(
-            options,
-            &shards,
-            &Delivery { marker, cut, existing, is_secret: keys.is_some() },
-            out,
-        );
+        let delivery = Delivery { marker, cut, existing, is_encrypted: keys.is_some() };
+        return send(options, &shards, &delivery, out);
     };
-    forget_role(&mut shards[0])?;
+    remove_standby_role(&mut shards[0])?;
     let count = options.destination.shards.map_or(shards.len(), usize::from);
     let packers = parallel::map(shards.into_iter(), parallel::processors(), |mut shard| {
         let mut packer = Packer::new(count, shard.id());
@@ -152,7 +152,7 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
 }
 
 /// A restored database is a primary, whatever the original was.
-fn forget_role(first: &mut Shard) -> Result<()> {
+fn remove_standby_role(first: &mut Shard) -> Result<()> {
     let removal = vec![(archive::standby::role::RECORD.into(), None)];
     let result = first.edit_system(&Default::default(), Section::Settings, removal);
     result.map_err(|error| anyhow!("{}", error.0.escape_ascii()))
@@ -168,13 +168,13 @@ impl Options {
         };
         let keys = self.keys.iter().map(|pattern| format!(" --keys '{pattern}'"));
         let db = self.db.map(|db| format!(" --db {db}"));
-        let whole = if self.cluster { " --cluster" } else { " --all" };
-        let goal: String = keys.chain(db).chain(self.all.then(|| whole.into())).collect();
+        let scope_flag = if self.cluster { " --cluster" } else { " --all" };
+        let goal: String = keys.chain(db).chain(self.all.then(|| scope_flag.into())).collect();
         format!("restore {moment}{goal}, of data {}", catalogue.cluster)
     }
 }
 
-fn announce(
+fn find_and_print_plan(
     options: &Options,
     fetcher: &Fetcher,
     catalogue: &Catalogue,
@@ -223,7 +223,7 @@ fn announce(
     Ok(plan)
 }
 
-fn retime(
+fn adjust_ttls(
     shards: Vec<Box<Shard>>,
     ttl: Ttl,
     cut_ms: i64,
@@ -239,8 +239,8 @@ fn retime(
             let times = timed
                 .flat_map(|shard| shard.entries())
                 .filter_map(|(_, entry)| entry.expires_at_ms());
-            let gone = times.filter(|at_ms| (cut_ms..now_ms).contains(at_ms)).count();
-            writeln!(out, "expiry      kept: {gone} keys have expired since; see --ttl")?;
+            let expired = times.filter(|at_ms| (cut_ms..now_ms).contains(at_ms)).count();
+            writeln!(out, "expiry      kept: {expired} keys have expired since; see --ttl")?;
             return Ok(shards);
         }
     }

@@ -21,7 +21,7 @@ use super::token::read_token;
 const RETRY_PERIOD: Duration = Duration::from_millis(500);
 
 /// Errors that waiting does not resolve.
-const PERMANENT: [&str; 5] =
+const PERMANENT_ERRORS: [&str; 5] =
     ["NOPERM", "NOAUTH", "ERR This node encrypts no", "ERR too many", "ERR an older"];
 
 #[derive(clap::Args)]
@@ -60,14 +60,14 @@ pub fn token(options: &TokenOptions, server: &Server, out: &mut impl Write) -> R
     ensure!(rotation.info.text("quoring_node").is_ok(), "a standalone server has no cluster token");
     let is_done = rotation.retry(|rotation| {
         let mut links = rotation.connect_all()?;
-        // An older server's error would quote the key.
+        // Probe for support first: an older server's unknown-command error would quote the key.
         for (node, link) in &mut links {
             link.ask(&["NODETOKEN", "HELP"]).with_context(|| unsupported(*node))?;
         }
         let last = links.keys().max().unwrap_or(&0).to_string();
-        rotation.run(&mut links, &[b"NODETOKEN", b"ADD", &key], "accepts the new token")?;
+        rotation.run_on_all(&mut links, &[b"NODETOKEN", b"ADD", &key], "accepts the new token")?;
         let commit: [&[u8]; 4] = [b"NODETOKEN", b"COMMIT", &key, last.as_bytes()];
-        rotation.run(&mut links, &commit, "has revoked the old token")
+        rotation.run_on_all(&mut links, &commit, "has revoked the old token")
     })?;
     if is_done {
         writeln!(
@@ -94,8 +94,12 @@ pub fn key(options: &KeyOptions, server: &Server, out: &mut impl Write) -> Resul
         let before = key_states(&mut links)?;
         check_sources(&before, expected.as_deref(), has_archive)?;
         is_new |= before.iter().any(|state| state.stored != state.offered);
-        rotation.run(&mut links, &[b"ENCRYPTION", b"REWRAP"], "has rewrapped its data keys")?;
-        rotation.run(&mut links, &[b"ENCRYPTION", b"ROTATE"], "has a new data key")?;
+        rotation.run_on_all(
+            &mut links,
+            &[b"ENCRYPTION", b"REWRAP"],
+            "has rewrapped its data keys",
+        )?;
+        rotation.run_on_all(&mut links, &[b"ENCRYPTION", b"ROTATE"], "has a new data key")?;
         for KeyState { node, stored, .. } in key_states(&mut rotation.connect_all()?)? {
             let is_planned = before.iter().any(|it| it.node == node && it.offered == stored);
             ensure!(is_planned, "node {node} or its key source has changed meanwhile");
@@ -175,7 +179,7 @@ impl<'a, W: Write> Rotation<'a, W> {
         while let Err(error) = steps(self) {
             let refusal = error.downcast_ref().map_or("", |Refusal(text)| text);
             ensure!(!refusal.starts_with("ERR unknown"), "{error}: upgrade it to this release");
-            if PERMANENT.iter().any(|start| refusal.starts_with(start)) {
+            if PERMANENT_ERRORS.iter().any(|start| refusal.starts_with(start)) {
                 return Err(error);
             }
             self.report(format!("waiting: {error:#}"))?;
@@ -189,28 +193,39 @@ impl<'a, W: Write> Rotation<'a, W> {
     }
 
     fn connect_all(&self) -> Result<BTreeMap<u64, Link>> {
-        let ask_info =
+        let fetch_info =
             |link: &mut Link| anyhow::Ok(Info::parse(&link.ask(&["INFO", "replication"])?.text()?));
         // Behind a load balancer, each connection may reach another node. So this one is kept.
         let mut first = Link::open(self.seed)?;
-        let (own, nodes) = (node_of(&ask_info(&mut first)?), first.ask(&["NODES"])?.text()?);
+        let (seed_node, nodes) =
+            (node_of(&fetch_info(&mut first)?), first.ask(&["NODES"])?.text()?);
         ensure!(!nodes.contains("no leader:"), "the cluster has no leader");
         let (mut first, mut links) = (Some(first), BTreeMap::new());
-        for (node, server) in self.options.addresses.resolve(self.seed, own, &nodes) {
+        for (node, server) in self.options.addresses.resolve(self.seed, seed_node, &nodes) {
             let open = || Link::open(server.as_ref().context("its address is unknown")?);
-            let link = first.take_if(|_| node == own).map_or_else(open, Ok).and_then(|mut link| {
-                check_identity(&ask_info(&mut link)?, node, self.info.text("master_replid")?)?;
-                Ok(link)
-            });
+            let link =
+                first.take_if(|_| node == seed_node).map_or_else(open, Ok).and_then(|mut link| {
+                    check_identity(
+                        &fetch_info(&mut link)?,
+                        node,
+                        self.info.text("master_replid")?,
+                    )?;
+                    Ok(link)
+                });
             let advice = || format!("node {node} is unavailable; start or remove it");
             links.insert(node, link.with_context(advice)?);
         }
         Ok(links)
     }
 
-    fn run(&mut self, links: &mut BTreeMap<u64, Link>, words: &[&[u8]], done: &str) -> Result<()> {
+    fn run_on_all(
+        &mut self,
+        links: &mut BTreeMap<u64, Link>,
+        args: &[&[u8]],
+        done: &str,
+    ) -> Result<()> {
         links.iter_mut().try_for_each(|(node, link)| {
-            link.ask(words).with_context(|| format!("node {node}"))?;
+            link.ask(args).with_context(|| format!("node {node}"))?;
             self.report(format!("node {node} {done}"))
         })
     }

@@ -18,45 +18,51 @@ use placement::{Placement, Shard};
 use super::client::{Server, command};
 use super::status::Info;
 
-const LOOK_PERIOD: Duration = Duration::from_millis(100);
+const POLL_PERIOD: Duration = Duration::from_millis(100);
 /// Minimum interval between progress lines.
-const SAY_PERIOD: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// A command fails if no leader accepts it within this time.
 const LEADER_WAIT: Duration = Duration::from_secs(10);
 /// Leaders report once a second, so a new leader of shard 0 knows all shards by then.
 const REPORT_WAIT: Duration = Duration::from_secs(3);
 
 #[derive(clap::Args, Clone, Copy)]
-pub struct Patience {
-    /// Exit with 1 if shards are still moving after this time; the change continues
+pub struct WaitFlags {
+    /// Seconds to wait; then exit with 1, while the change continues in the background
     #[arg(long, value_name = "SECONDS", default_value_t = 3600)]
     wait: u64,
+}
+
+impl WaitFlags {
+    pub(super) fn duration(self) -> Duration {
+        Duration::from_secs(self.wait)
+    }
 }
 
 /// Starts a change and waits for it. The methods return false on timeout.
 pub struct Change<'a, W> {
     server: &'a Server,
     out: &'a mut W,
-    patience: Duration,
+    timeout: Duration,
     began: Instant,
     /// The last line of progress, and its time.
-    said: (String, Instant),
+    last_progress: (String, Instant),
 }
 
 /// Returns false if a shard lacks a leader or a replica.
 pub fn print(server: &Server, out: &mut impl Write) -> Result<bool> {
-    let placement = Placement::ask(server)?;
+    let placement = Placement::fetch(server)?;
     table::write_placement(&placement, out)?;
-    Ok(placement.shards.iter().all(|shard| placement.troubles(shard).is_empty()))
+    Ok(placement.shards.iter().all(|shard| placement.problems(shard).is_empty()))
 }
 
 /// The moves that the balancer would begin next.
 pub fn print_plan(server: &Server, out: &mut impl Write) -> Result<bool> {
     let began = Instant::now();
     loop {
-        match ask_plan(server) {
-            Err(why) if asks_again(&why) && began.elapsed() < LEADER_WAIT => {
-                std::thread::sleep(LOOK_PERIOD);
+        match fetch_plan(server) {
+            Err(why) if is_retryable(&why) && began.elapsed() < LEADER_WAIT => {
+                std::thread::sleep(POLL_PERIOD);
             }
             plan => return table::write_plan(&plan?, out).map(|()| true),
         }
@@ -64,9 +70,9 @@ pub fn print_plan(server: &Server, out: &mut impl Write) -> Result<bool> {
 }
 
 impl<'a, W: Write> Change<'a, W> {
-    pub fn new(server: &'a Server, patience: Patience, out: &'a mut W) -> Self {
-        let (patience, began) = (Duration::from_secs(patience.wait), Instant::now());
-        Change { server, out, patience, began, said: (String::new(), began) }
+    pub fn new(server: &'a Server, timeout: WaitFlags, out: &'a mut W) -> Self {
+        let (timeout, began) = (timeout.duration(), Instant::now());
+        Change { server, out, timeout, began, last_progress: (String::new(), began) }
     }
 
     /// Done once each shard has its replicas, and the balancer is idle.
@@ -74,14 +80,14 @@ impl<'a, W: Write> Change<'a, W> {
         if replicas == Some(1) && !confirm_single_replica()? {
             return Ok(false);
         }
-        let order = replicas.map_or("SPREAD".into(), |count| format!("SPREAD {count}"));
-        self.run(&order, "leaders are spread", |server| {
-            let placement = Placement::ask(server)?;
-            let waits_for = progress::of_spread(&placement, replicas);
+        let subcommand = replicas.map_or("SPREAD".into(), |count| format!("SPREAD {count}"));
+        self.run(&subcommand, "leaders are spread", |server| {
+            let placement = Placement::fetch(server)?;
+            let waits_for = progress::pending_spread(&placement, replicas);
             if waits_for.is_some() || !placement.is_balanced {
                 return Ok(waits_for);
             }
-            let count = ask_plan(server)?.len();
+            let count = fetch_plan(server)?.len();
             Ok((count > 0).then(|| format!("moves that the balancer plans: {count}")))
         })
     }
@@ -91,7 +97,7 @@ impl<'a, W: Write> Change<'a, W> {
             let info = Info::parse(&command(server, &["INFO"])?);
             let is_done = !info.is_spread()
                 && info.text("quoring_ready")? == "1"
-                && Placement::ask(server)?.leaders == "together";
+                && Placement::fetch(server)?.leaders == "together";
             Ok((!is_done).then(|| "the leads gather at one node".into()))
         })
     }
@@ -99,65 +105,65 @@ impl<'a, W: Write> Change<'a, W> {
     pub fn balance(self, is_on: bool) -> Result<bool> {
         let word = if is_on { "on" } else { "off" };
         self.run(&format!("BALANCE {word}"), &format!("balancing is {word}"), |server| {
-            let is_done = Placement::ask(server)?.is_balanced == is_on;
+            let is_done = Placement::fetch(server)?.is_balanced == is_on;
             Ok((!is_done).then(|| "the change is not committed".into()))
         })
     }
 
     /// Moves a replica, or leadership if `from` is `None`. Also returns false if the move aborts.
     pub fn move_shard(mut self, number: u16, from: Option<u64>, to: u64) -> Result<bool> {
-        let (order, done) = match from {
+        let (subcommand, done) = match from {
             Some(from) => (
                 format!("MOVE {number} {from} {to}"),
                 format!("shard {number} has moved from node {from} to node {to}"),
             ),
             None => (format!("LEAD {number} {to}"), format!("node {to} leads shard {number}")),
         };
-        if !self.order(&order)? {
+        if !self.send_command(&subcommand)? {
             return Ok(false);
         }
-        let (mut moving_at, mut is_there) = (Instant::now(), false);
+        let (mut moving_at, mut has_moved) = (Instant::now(), false);
         let has_ended = self.await_end(|server| {
-            let placement = Placement::ask(server)?;
+            let placement = Placement::fetch(server)?;
             let Some(shard) = placement.shards.get(usize::from(number)) else { return Ok(None) };
-            is_there = progress::has_moved(shard, from, to);
+            has_moved = progress::has_moved(shard, from, to);
             if shard.goal.is_some() || shard.leader.is_none() {
                 moving_at = Instant::now();
             }
-            let goes_on = !is_there && moving_at.elapsed() < REPORT_WAIT;
-            Ok(goes_on.then(|| progress::of_move(shard)))
+            let keeps_waiting = !has_moved && moving_at.elapsed() < REPORT_WAIT;
+            Ok(keeps_waiting.then(|| progress::pending_move(shard)))
         })?;
         let failed = "the move was aborted, or the balancer has undone it: see quoring-ctl \
                       shards, and balance off";
         if has_ended {
-            writeln!(self.out, "{}", if is_there { &done } else { failed })?;
+            writeln!(self.out, "{}", if has_moved { &done } else { failed })?;
         }
-        Ok(is_there)
+        Ok(has_moved)
     }
 
     pub fn drain(self, node: u64) -> Result<bool> {
         self.run(&format!("DRAIN {node}"), &format!("node {node} leads no shard"), |server| {
-            Ok(progress::of_drain(&Placement::ask(server)?, node))
+            Ok(progress::pending_drain(&Placement::fetch(server)?, node))
         })
     }
 
     pub fn remove(self, node: u64) -> Result<bool> {
         self.run(&format!("REMOVE {node}"), &format!("node {node} is removed"), |server| {
-            match Placement::ask(server) {
+            match Placement::fetch(server) {
                 // The queried node is the one that was removed.
                 Err(why) if format!("{why:#}").contains("was removed from") => Ok(None),
-                placement => Ok(progress::of_removal(&placement?, node)),
+                placement => Ok(progress::pending_removal(&placement?, node)),
             }
         })
     }
 
     fn run(
         mut self,
-        order: &str,
+        subcommand: &str,
         done: &str,
-        look: impl FnMut(&Server) -> Result<Option<String>>,
+        poll: impl FnMut(&Server) -> Result<Option<String>>,
     ) -> Result<bool> {
-        let is_done = self.order(order)? && self.await_end(look)?;
+        let is_done = self.send_command(subcommand)? && self.await_end(poll)?;
         if is_done {
             writeln!(self.out, "{done}")?;
         }
@@ -165,15 +171,15 @@ impl<'a, W: Write> Change<'a, W> {
     }
 
     /// Sends a NODES subcommand until it is accepted.
-    fn order(&mut self, order: &str) -> Result<bool> {
-        let words: Vec<&str> = ["NODES"].into_iter().chain(order.split(' ')).collect();
-        let mut led_at = Instant::now();
-        while let Err(why) = command(self.server, &words) {
+    fn send_command(&mut self, subcommand: &str) -> Result<bool> {
+        let args: Vec<&str> = ["NODES"].into_iter().chain(subcommand.split(' ')).collect();
+        let mut leader_seen_at = Instant::now();
+        while let Err(why) = command(self.server, &args) {
             let text = why.root_cause().to_string();
             let lacks_leader = text.contains("CLUSTERDOWN") || text.contains("ask that one");
-            if asks_again(&why) {
-                led_at = Instant::now();
-            } else if !lacks_leader || led_at.elapsed() > LEADER_WAIT {
+            if is_retryable(&why) {
+                leader_seen_at = Instant::now();
+            } else if !lacks_leader || leader_seen_at.elapsed() > LEADER_WAIT {
                 return Err(why);
             }
             if !self.pause(&cause_of(&why)) {
@@ -184,12 +190,12 @@ impl<'a, W: Write> Change<'a, W> {
         Ok(true)
     }
 
-    /// `look` returns what is pending. Its errors are retried: shard 0 may be changing leader.
+    /// `poll` returns what is pending. Its errors are retried: shard 0 may be changing leader.
     fn await_end(
         &mut self,
-        mut look: impl FnMut(&Server) -> Result<Option<String>>,
+        mut poll: impl FnMut(&Server) -> Result<Option<String>>,
     ) -> Result<bool> {
-        while let Some(what) = look(self.server).unwrap_or_else(|why| Some(cause_of(&why))) {
+        while let Some(what) = poll(self.server).unwrap_or_else(|why| Some(cause_of(&why))) {
             let info = command(self.server, &["INFO", "archive"]).unwrap_or_default();
             if !self.pause(&progress::with_archive(what, &Info::parse(&info))) {
                 writeln!(self.out, "the change continues: quoring-ctl shards shows the progress")?;
@@ -201,16 +207,18 @@ impl<'a, W: Write> Change<'a, W> {
 
     /// Reports progress during a long wait. Returns false on timeout.
     fn pause(&mut self, what: &str) -> bool {
-        let goes_on = self.began.elapsed() < self.patience;
-        if self.said.0 != what && (self.said.1.elapsed() >= SAY_PERIOD || !goes_on) {
+        let keeps_waiting = self.began.elapsed() < self.timeout;
+        if self.last_progress.0 != what
+            && (self.last_progress.1.elapsed() >= PROGRESS_INTERVAL || !keeps_waiting)
+        {
             // A closed pipe must not be mistaken for the end of the change.
             let _ = writeln!(self.out, "waiting: {what}").and_then(|()| self.out.flush());
-            self.said = (what.into(), Instant::now());
+            self.last_progress = (what.into(), Instant::now());
         }
-        if goes_on {
-            std::thread::sleep(LOOK_PERIOD);
+        if keeps_waiting {
+            std::thread::sleep(POLL_PERIOD);
         }
-        goes_on
+        keeps_waiting
     }
 }
 
@@ -225,7 +233,7 @@ fn confirm_single_replica() -> Result<bool> {
     Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }
 
-fn ask_plan(server: &Server) -> Result<Vec<Shard>> {
+fn fetch_plan(server: &Server) -> Result<Vec<Shard>> {
     command(server, &["NODES", "BALANCE", "PLAN"])?.lines().map(Shard::parse).collect()
 }
 
@@ -237,6 +245,9 @@ fn cause_of(why: &anyhow::Error) -> String {
     }
 }
 
-fn asks_again(why: &anyhow::Error) -> bool {
+fn is_retryable(why: &anyhow::Error) -> bool {
     why.root_cause().to_string().contains("ask again")
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::WaitFlags as Patience;

@@ -8,7 +8,7 @@ use anyhow::{Result, bail};
 use super::client::{Server, command};
 use super::nodes::tell;
 
-const LOOK_PERIOD: Duration = Duration::from_millis(100);
+const POLL_PERIOD: Duration = Duration::from_millis(100);
 
 #[derive(clap::Args)]
 pub struct Options {
@@ -23,27 +23,27 @@ pub struct Options {
 /// Returns false on timeout.
 pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
     let count = options.shards;
-    let look = || command(server, &["NODES", "SPLIT"]);
-    if !look()?.starts_with(&format!("shards={count} ")) {
-        let told = tell(server, &["NODES", "SPLIT", &count.to_string()], &mut std::io::sink());
-        told.map_err(|why| match format!("{why:#}").contains("closed the connection") {
+    let poll = || command(server, &["NODES", "SPLIT"]);
+    if !poll()?.starts_with(&format!("shards={count} ")) {
+        let sent = tell(server, &["NODES", "SPLIT", &count.to_string()], &mut std::io::sink());
+        sent.map_err(|why| match format!("{why:#}").contains("closed the connection") {
             true => why.context("another split may be under way. See NODES SPLIT in a moment"),
             false => why,
         })?;
         writeln!(out, "once all nodes agree they restart, and answer LOADING for a while")?;
         out.flush()?;
     }
-    let (began, mut was_asked) = (Instant::now(), false);
+    let (began, mut was_requested) = (Instant::now(), false);
     loop {
         // The node may be down or loading.
-        let looked = look();
-        let state = looked.as_deref().unwrap_or_default();
+        let reply = poll();
+        let state = reply.as_deref().unwrap_or_default();
         if let Some(why) = state.split_once(" split=given-up why=").map(|(_, why)| why.trim_end()) {
             bail!("the split was aborted, and the cluster serves as before: {why}");
         }
-        was_asked |= state.contains(" split=asked ");
+        was_requested |= state.contains(" split=asked ");
         let is_split = state.starts_with(&format!("shards={count} "));
-        if was_asked && !is_split && state.contains(" split=none") {
+        if was_requested && !is_split && state.contains(" split=none") {
             bail!("the split was aborted, or another one was made: see the logs of the nodes");
         }
         let are_all_back = || command(server, &["NODES"]).is_ok_and(|nodes| are_linked(&nodes));
@@ -52,12 +52,12 @@ pub fn split(options: &Options, server: &Server, out: &mut impl Write) -> Result
             return Ok(true);
         }
         if began.elapsed().as_secs() >= options.wait {
-            let seen = looked.and_then(|_| command(server, &["NODES"]));
-            let seen = seen.unwrap_or_else(|why| format!("{why:#}")).replace('\r', "");
-            writeln!(out, "not all nodes are back yet; see their logs\n{}", seen.trim_end())?;
+            let node_list = reply.and_then(|_| command(server, &["NODES"]));
+            let node_list = node_list.unwrap_or_else(|why| format!("{why:#}")).replace('\r', "");
+            writeln!(out, "not all nodes are back yet; see their logs\n{}", node_list.trim_end())?;
             return Ok(false);
         }
-        std::thread::sleep(LOOK_PERIOD);
+        std::thread::sleep(POLL_PERIOD);
     }
 }
 

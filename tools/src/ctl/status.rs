@@ -13,14 +13,15 @@ use super::cluster;
 /// Prints the status. Returns false if writes are refused or the last checkpoint failed, or if the
 /// cluster has no leader, or its leader no majority.
 pub fn print(server: &Server, out: &mut impl Write) -> Result<bool> {
-    let info = ask(server)?;
-    let is_well = report(&format!("{}:{}", server.host, server.port), &info, out)?;
-    let are_met =
+    let info = fetch_info(server)?;
+    let is_healthy = report(&format!("{}:{}", server.host, server.port), &info, out)?;
+    let are_settings_met =
         !info.contains("quoring_settings_shared:1") || super::nodes::print_settings(server, out)?;
-    Ok(is_well && are_met)
+    Ok(is_healthy && are_settings_met)
 }
 
-/// The same from the INFO of the server at `address`.
+/// Prints the status from `info`, the INFO reply of the server at `address`. Returns whether it is
+/// healthy.
 pub fn report(address: &str, info: &str, out: &mut impl Write) -> Result<bool> {
     let info = Info::parse(info);
     if !info.fields.contains_key("quoring_version") {
@@ -32,13 +33,13 @@ pub fn report(address: &str, info: &str, out: &mut impl Write) -> Result<bool> {
         writeln!(out, "{:<17} {why}", "not ready")?;
         return Ok(false);
     }
-    let standing = cluster::standing(&info.fields);
-    let of_cluster = standing.iter().flat_map(|standing| standing.lines.clone());
+    let state = cluster::standing(&info.fields);
+    let cluster_lines = state.iter().flat_map(|state| state.lines.clone());
     let not_ready = info.fields.get("quoring_waits_for").map(|why| ("NOT READY", why.clone()));
-    for (name, value) in lines(&info)?.into_iter().chain(of_cluster).chain(not_ready.clone()) {
+    for (name, value) in lines(&info)?.into_iter().chain(cluster_lines).chain(not_ready.clone()) {
         writeln!(out, "{name:<17} {value}")?;
     }
-    let archives_well = print_archive(&info, out)? & print_standby(&info, out)?;
+    let is_backup_healthy = print_archive(&info, out)? & print_standby(&info, out)?;
     let tokens = info.number("quoring_cluster_tokens").unwrap_or(1);
     if tokens > 1 {
         let remedy = "repeat quoring-ctl rotate-token, or quoring-ctl token at each node";
@@ -47,9 +48,9 @@ pub fn report(address: &str, info: &str, out: &mut impl Write) -> Result<bool> {
     if let Some(why) = info.fields.get("quoring_unfit_to_lead").filter(|why| *why != "no") {
         writeln!(out, "{:<17} {why}: see the server's log", "UNFIT TO LEAD")?;
     }
-    let is_well =
-        archives_well && not_ready.is_none() && standing.is_none_or(|standing| standing.is_well);
-    Ok(is_well && refusal(&info).is_none() && info.text("rdb_last_bgsave_status")? == "ok")
+    let is_healthy =
+        is_backup_healthy && not_ready.is_none() && state.is_none_or(|state| state.is_well);
+    Ok(is_healthy && write_refusal(&info).is_none() && info.text("rdb_last_bgsave_status")? == "ok")
 }
 
 /// Returns false if the archive fails or lags, or if its last test restore has failed.
@@ -65,7 +66,7 @@ fn print_archive(info: &Info, out: &mut impl Write) -> Result<bool> {
         "ok" if is_behind => format!("BEHIND: restorable only up to {lag} s ago"),
         "ok" => format!("restorable up to {lag} s ago"),
         "failing" => format!("FAILS: {}", info.text("archive_last_error")?),
-        _ => "awaits a base: new writes are NOT RESTORABLE until it is there".into(),
+        _ => "awaits a base backup: new writes are NOT RESTORABLE yet".into(),
     };
     writeln!(out, "{:<17} {line}; {} gaps", "archive", info.text("archive_gaps")?)?;
     let rehearsal = info.text("archive_rehearsal_status")?;
@@ -74,16 +75,16 @@ fn print_archive(info: &Info, out: &mut impl Write) -> Result<bool> {
 }
 
 fn print_standby(info: &Info, out: &mut impl Write) -> Result<bool> {
-    let Some((line, is_well)) = standby(info) else { return Ok(true) };
+    let Some((line, is_healthy)) = standby_state(info) else { return Ok(true) };
     writeln!(out, "{:<17} {line}", "standby")?;
-    Ok(is_well)
+    Ok(is_healthy)
 }
 
 /// The state of a database that is not a primary, and whether it is healthy.
-pub(super) fn standby(info: &Info) -> Option<(String, bool)> {
+pub(super) fn standby_state(info: &Info) -> Option<(String, bool)> {
     let text = |name| info.text(name).unwrap_or_default();
     let lag_s = text("standby_lag_seconds").parse().ok().filter(|lag_s: &f64| *lag_s >= 0.0);
-    let lag = lag_s.map_or("no cut applied".into(), |it| format!("data of {it:.1} s ago"));
+    let lag = lag_s.map_or("nothing applied yet".into(), |it| format!("lag {it:.1} s"));
     let state = match (text("standby_role"), text("standby_status")) {
         ("" | "primary", _) => return None,
         ("sealed", _) => {
@@ -120,7 +121,7 @@ fn lines(info: &Info) -> Result<Vec<(&'static str, String)>> {
         info.number("turn_usec_p99.9")? as f64 / 1e3,
         info.number("turns_over_5ms")?,
     );
-    let writes = if standby(info).is_some() { "refused: read-only" } else { "taken" };
+    let writes = if standby_state(info).is_some() { "refused: read-only" } else { "taken" };
     let scope = if info.is_spread() { " in the shards that this node leads" } else { "" };
     Ok(vec![
         ("version", info.text("quoring_version")?.to_owned()),
@@ -131,7 +132,7 @@ fn lines(info: &Info) -> Result<Vec<(&'static str, String)>> {
         ("clients", clients(info)?),
         ("memory", memory(info)?),
         ("keys", format!("{}{scope}", info.keys()?)),
-        ("writes", refusal(info).unwrap_or(writes).to_owned()),
+        ("writes", write_refusal(info).unwrap_or(writes).to_owned()),
         ("log on disk", bytes(info.number("log_segment_bytes_on_disk")?)),
         ("checkpoint", checkpoint(info)?),
         ("last checkpoint", last_checkpoint(info)?),
@@ -140,7 +141,7 @@ fn lines(info: &Info) -> Result<Vec<(&'static str, String)>> {
 }
 
 /// Why writes are refused, if they are. Older servers do not report it.
-pub(super) fn refusal(info: &Info) -> Option<&'static str> {
+pub(super) fn write_refusal(info: &Info) -> Option<&'static str> {
     let number = |name| info.number(name).unwrap_or_default();
     if number("busy_shards") > 0 {
         return Some("BUSY: a long script holds up reads and writes; SCRIPT KILL ends it");
@@ -154,7 +155,7 @@ pub(super) fn refusal(info: &Info) -> Option<&'static str> {
         return Some("REFUSED: maxmemory is reached; deletions are taken");
     }
     match info.fields.get("writes_refused")?.as_str() {
-        "no" if cluster::standing(&info.fields).is_some_and(|standing| !standing.is_well) => {
+        "no" if cluster::standing(&info.fields).is_some_and(|state| !state.is_well) => {
             Some(match info.is_spread() {
                 true => "NOT TAKEN BY ALL SHARDS: see quoring-ctl shards",
                 false => "NOT TAKEN: this node knows of no leader with a majority",
@@ -189,10 +190,10 @@ fn checkpoint(info: &Info) -> Result<String> {
     if info.number("rdb_bgsave_in_progress")? == 0 {
         return Ok("none under way".into());
     }
-    let taken = info.number("current_save_keys_processed")?;
+    let saved = info.number("current_save_keys_processed")?;
     let total = info.number("current_save_keys_total")?;
-    Ok(match (u128::from(taken) * 100).checked_div(total.into()) {
-        Some(percent) => format!("under way: {percent} % ({taken} of {total} keys)"),
+    Ok(match (u128::from(saved) * 100).checked_div(total.into()) {
+        Some(percent) => format!("under way: {percent} % ({saved} of {total} keys)"),
         None => "asked for, not begun".into(),
     })
 }
@@ -305,7 +306,7 @@ impl Info {
 }
 
 /// The server's INFO.
-fn ask(server: &Server) -> Result<String> {
+fn fetch_info(server: &Server) -> Result<String> {
     command(server, &["INFO"])
 }
 
@@ -323,14 +324,14 @@ mod tests {
 
     #[test]
     fn writes_are_not_taken_while_busy_or_without_a_leader() {
-        let said = |more| refusal(&Info::parse(&format!("writes_refused:no\n{more}")));
+        let said = |more| write_refusal(&Info::parse(&format!("writes_refused:no\n{more}")));
         assert_eq!([said(""), said("busy_shards:0")], [None; 2]);
         assert!(said("busy_shards:2").unwrap().contains("SCRIPT KILL"));
         assert!(said("quoring_node:1\nquoring_leader:0").unwrap().contains("no leader"));
     }
 
     #[test]
-    fn sizes_and_times_read_well() {
+    fn formats_sizes_and_durations() {
         let sizes =
             [(0, "0 bytes"), (1_023, "1023 bytes"), (1_536, "1.5 KiB"), (3 << 30, "3.0 GiB")];
         for (count, text) in sizes {
@@ -343,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checkpoint_under_way_and_a_failed_one_are_seen() {
+    fn reports_running_and_failed_checkpoints() {
         let text = "rdb_bgsave_in_progress:1\r\ncurrent_save_keys_processed:30\r\n\
                     current_save_keys_total:120\r\nrdb_last_save_time:100\r\nrdb_saves:3\r\n\
                     server_time_usec:160000000\r\nrdb_last_bgsave_status:err\r\n\

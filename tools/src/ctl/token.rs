@@ -5,8 +5,8 @@ use std::io::{IsTerminal, Read, Write};
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
-use storage::alone::replace_token;
 use storage::identity::Identity;
+use storage::offline::replace_token;
 
 use super::encryption::KeyFlags;
 use super::owner::write_as_owner_of;
@@ -23,8 +23,9 @@ pub fn replace(
     out: &mut impl Write,
 ) -> Result<bool> {
     let shown = directory.display();
-    let was = Identity::load(directory).map_err(|error| anyhow::anyhow!("{error}"))?;
-    if was.is_grouped() && was.keys.is_none() && was.encrypted_keys.is_none() && !all_newer {
+    let stored = Identity::load(directory).map_err(|error| anyhow::anyhow!("{error}"))?;
+    if stored.is_grouped() && stored.keys.is_none() && stored.encrypted_keys.is_none() && !all_newer
+    {
         bail!(
             "an older binary formed this cluster. Once a node has a new token, nodes with such a \
              binary cannot connect to it, nor be started with its directory. Only if all nodes \

@@ -46,11 +46,11 @@ pub struct Options {
 /// Returns false if the archive has no such flush.
 pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
     let has_keys = !options.dry_run && import::has_keys(server)?;
-    await_present(options, server, out)?;
+    await_archive_current(options, server, out)?;
     let marked_at = Instant::now();
     let (store, mut catalogue, keys) = options.location.open_with_keys()?;
     let fetcher = Fetcher { store, cache: None, megabytes_per_second: None };
-    let marker = unfinished::Restore { server, command: options.describe() };
+    let marker = unfinished::RestoreMarker { server, command: options.describe() };
     let resumed = if has_keys { marker.interrupted_cut()? } else { None };
     let is_wanted = |flush: &Flush| {
         resumed.or(options.flush).is_none_or(|number| number == flush.before)
@@ -81,21 +81,21 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
     let mut undos: Vec<Undo> = shards.into_iter().zip(spans).map(begin).collect();
     replay(&fetcher, first_object_after(&fetcher, &before)?, &catalogue, &mut undos)?;
     if marked_at.elapsed() > MARK_AGE_MAX {
-        await_present(options, server, out)?;
-        let read = std::mem::replace(&mut catalogue, options.location.open()?.1);
-        replay(&fetcher, read.object + 1, &catalogue, &mut undos)?;
+        await_archive_current(options, server, out)?;
+        let previous = std::mem::replace(&mut catalogue, options.location.open()?.1);
+        replay(&fetcher, previous.object + 1, &catalogue, &mut undos)?;
     }
     if catalogue.ranges.iter().any(|it| it.end == End::Gap && it.last.number >= flush.after) {
         writeln!(out, "warning: the archive has a gap since. Keys deleted in it may come back")?;
     }
     report_superseded(options, &undos, out)?;
-    let lost = undos.iter().flat_map(Undo::lost).filter(|(db, _)| options.covers(*db));
+    let lost = undos.iter().flat_map(Undo::lost_entries).filter(|(db, _)| options.covers(*db));
     if options.dry_run {
         return list_keys(lost, out);
     }
-    let (cut, is_secret) = (flush.before, keys.is_some());
+    let (cut, is_encrypted) = (flush.before, keys.is_some());
     let is_sent =
-        Delivery { marker, cut, existing: Existing::Keep, is_secret }.send(lost, None, out)?;
+        Delivery { marker, cut, existing: Existing::Keep, is_encrypted }.send(lost, None, out)?;
     if flush.has_database(0) && options.covers(0) {
         super::indexes::restore(&records, server, out)?;
     }
@@ -114,8 +114,9 @@ impl Options {
     }
 }
 
-/// The mark also proves that the archive is this server's.
-fn await_present(options: &Options, server: &Server, out: &mut impl Write) -> Result<()> {
+/// Creates a mark (named restore point) and waits until it is archived. That also proves that the
+/// archive is this server's.
+fn await_archive_current(options: &Options, server: &Server, out: &mut impl Write) -> Result<()> {
     let name = format!("before-undo-flush-{}", time::now_ms());
     let is_current = options.dry_run || orders::mark(&options.location, &name, server, out)?;
     ensure!(is_current, "the archive lacks the server's latest writes. Nothing was changed");
@@ -136,8 +137,8 @@ fn first_object_after(fetcher: &Fetcher, Plan { cut, base, .. }: &Plan) -> Resul
 fn replay(fetcher: &Fetcher, first: u64, newest: &Catalogue, undos: &mut [Undo]) -> Result<()> {
     fetcher.read("reading later writes", (first..=newest.object).map(log_name), |objects| {
         let bodies = objects.into_iter().collect::<Result<Vec<_>, _>>()?;
-        let take = |undo: &mut Undo| bodies.iter().try_for_each(|body| undo.take(body));
-        parallel::map(undos.iter_mut(), parallel::processors(), take).collect()
+        let apply = |undo: &mut Undo| bodies.iter().try_for_each(|body| undo.apply_object(body));
+        parallel::map(undos.iter_mut(), parallel::processors(), apply).collect()
     })
 }
 

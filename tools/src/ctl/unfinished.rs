@@ -4,13 +4,13 @@ use std::io::Write;
 
 use anyhow::{Result, bail};
 
-use super::client::{Link, Refusal, Server, Value, command, plain};
+use super::client::{Link, Refusal, Server, Value, command, escape_controls};
 use super::import::pipeline::{Moved, parse_redirect};
 
 /// A string. A migration and the import of an AOF count their batches in it.
 pub const MIGRATION: &str = "quoring-ctl:unfinished";
 
-/// A hash: for each restore its command, and the number of its cut.
+/// A hash: for each restore its command, and the number of its cut (restore point).
 pub const RESTORES: &str = "quoring-ctl:unfinished-restores";
 
 /// The prefix of the key in which a restore builds a large value.
@@ -19,16 +19,22 @@ pub const STAGING: &str = "quoring-ctl:staging:";
 /// Enough to reach the leader and follow a hand-over.
 const REDIRECTS_MAX: usize = 4;
 
+/// Such keys are not restored into a server. An old migration marker would let
+/// `migrate --flush-target` delete live data.
+pub(super) fn is_internal_key(key: &[u8]) -> bool {
+    key == MIGRATION.as_bytes() || key == RESTORES.as_bytes() || key.starts_with(STAGING.as_bytes())
+}
+
 /// One restore into one server.
-pub struct Restore<'a> {
+pub struct RestoreMarker<'a> {
     pub server: &'a Server,
     pub command: String,
 }
 
-impl Restore<'_> {
+impl RestoreMarker<'_> {
     /// The cut of an interrupted run of the same command.
     pub fn interrupted_cut(&self) -> Result<Option<u64>> {
-        match ask(self.server, &["HGET", RESTORES, &self.command])? {
+        match query(self.server, &["HGET", RESTORES, &self.command])? {
             Value::Null => Ok(None),
             number => Ok(Some(number.number()? as u64)),
         }
@@ -36,16 +42,16 @@ impl Restore<'_> {
 
     /// False if the user may not write this tool's keys.
     pub fn begin(&self, cut: u64) -> Result<bool> {
-        Ok(ask(self.server, &["HSET", RESTORES, &self.command, &cut.to_string()])? != Value::Null)
+        Ok(query(self.server, &["HSET", RESTORES, &self.command, &cut.to_string()])? != Value::Null)
     }
 
     pub fn finish(&self) -> Result<()> {
-        ask(self.server, &["HDEL", RESTORES, &self.command]).map(drop)
+        query(self.server, &["HDEL", RESTORES, &self.command]).map(drop)
     }
 }
 
 pub fn has_migration(server: &Server) -> Result<bool> {
-    Ok(ask(server, &["EXISTS", MIGRATION])? == Value::Text(b"1".into()))
+    Ok(query(server, &["EXISTS", MIGRATION])? == Value::Text(b"1".into()))
 }
 
 /// For `status`: names each migration and restore that is running or was interrupted. Returns
@@ -65,18 +71,18 @@ fn describe(server: &Server) -> Result<Vec<String>> {
     if has_migration(server)? {
         lines.push("a migration or AOF import. If it has stopped: migrate --flush-target".into());
     }
-    for command in ask(server, &["HKEYS", RESTORES])?.items().unwrap_or_default() {
-        lines.push(format!("{}. If it has stopped, repeat it", plain(&command.text()?)));
+    for command in query(server, &["HKEYS", RESTORES])?.items().unwrap_or_default() {
+        lines.push(format!("{}. If it has stopped, repeat it", escape_controls(&command.text()?)));
     }
     Ok(lines)
 }
 
 /// Follows redirects. Null if the user lacks permission.
-fn ask(server: &Server, words: &[&str]) -> Result<Value> {
+fn query(server: &Server, args: &[&str]) -> Result<Value> {
     let mut server = server.clone();
     for _ in 0..=REDIRECTS_MAX {
         let mut link = Link::open(&server)?;
-        link.send(words)?;
+        link.send(args)?;
         let reply = link.read()?;
         let Value::Error(Refusal(text)) = &reply else { return Ok(reply) };
         match parse_redirect(&format!("-{text}")) {

@@ -57,10 +57,10 @@ pub fn verify(directory: &Path, key: &KeyFlags, out: &mut dyn Write) -> Result<b
             return Ok(false);
         }
     };
-    let mut sound = report_checkpoints(&checkpoints, out)?;
-    let of_checkpoint = |checkpoint: &LoadedShard| checkpoint.base.clone();
-    let bases = Bases::new(&identity, Versions::OWN, checkpoints.iter().map(of_checkpoint));
-    let mut shards = Shards::default();
+    let mut is_intact = report_checkpoints(&checkpoints, out)?;
+    let base_of = |checkpoint: &LoadedShard| checkpoint.base.clone();
+    let bases = Bases::new(&identity, Versions::OWN, checkpoints.iter().map(base_of));
+    let mut shards = EntryRanges::default();
     let mut tails = Vec::new();
     for (core, path) in cores.iter().enumerate() {
         tails.extend(verify_core(path, core as u16, &identity, &mut shards, out)?);
@@ -75,14 +75,14 @@ pub fn verify(directory: &Path, key: &KeyFlags, out: &mut dyn Write) -> Result<b
     if let Some(plan) = identity.decided_split() {
         writeln!(out, "its cluster has decided on {} shards: the next start splits", plan.shards)?;
     }
-    // A corrupt log implies gaps.
-    let logs_sound = tails.len() == cores.len()
-        // Entries overwritten by a later Raft leader appear twice, so recovery's rules apply.
+    // A corrupt log causes gaps, so look for them only if all logs were readable.
+    let are_logs_intact = tails.len() == cores.len()
+        // Skip the index check in a cluster: entries that a later leader overwrote appear twice.
         && (identity.is_grouped() || shards.report(&bases, out)?)
         && report_transactions(directory, &identity, &bases, out)?;
-    sound &= logs_sound;
-    writeln!(out, "{}", if sound { "sound" } else { "DAMAGED" })?;
-    Ok(sound)
+    is_intact &= are_logs_intact;
+    writeln!(out, "{}", if is_intact { "sound" } else { "DAMAGED" })?;
+    Ok(is_intact)
 }
 
 /// Makes a directory with truncated logs startable, and reports the changes.
@@ -117,17 +117,17 @@ pub fn repair(
 /// Reports the checkpoint that each shard would load. A corrupt one fails the check, although it
 /// only slows startup while the previous one exists.
 fn report_checkpoints(checkpoints: &[LoadedShard], out: &mut dyn Write) -> Result<bool> {
-    let mut sound = true;
+    let mut is_intact = true;
     for (shard, LoadedShard { decision, .. }) in checkpoints.iter().enumerate() {
         if let Some(index) = decision.newest {
             writeln!(out, "shard {shard}: checkpoint at entry {}", index.0)?;
         }
         for (name, error) in &decision.damaged {
             writeln!(out, "        DAMAGED: {DIRECTORY}/{name}: {error}")?;
-            sound = false;
+            is_intact = false;
         }
     }
-    Ok(sound)
+    Ok(is_intact)
 }
 
 /// Reports whether cross-shard transactions are complete.
@@ -157,13 +157,13 @@ fn verify_core(
     path: &Path,
     core: u16,
     identity: &Identity,
-    shards: &mut Shards,
+    shards: &mut EntryRanges,
     out: &mut dyn Write,
 ) -> Result<Option<Tail>> {
     let mut source = SegmentFiles::list(path)?;
     let segments = source.files().len();
     let (mut entries, mut payload_bytes) = (0u64, 0u64);
-    let found = recover(&mut source, identity.log(core), &identity.keyring, &mut |entry| {
+    let recovered = recover(&mut source, identity.log(core), &identity.keyring, &mut |entry| {
         entries += 1;
         if !matches!(entry.content, Content::Members { .. }) {
             shards.add(entry.shard.0, entry.index.0);
@@ -175,14 +175,14 @@ fn verify_core(
             .map_err(|error| format!("shard {}, entry {}: {error}", entry.shard.0, entry.index.0))
     });
     write!(out, "core-{core}: {segments} segments, ")?;
-    match found {
+    match recovered {
         Ok(tail) => {
             writeln!(
                 out,
                 "{} records, {entries} entries of {payload_bytes} bytes, incarnation {}",
                 tail.last_lsn.0, tail.incarnation.0
             )?;
-            writeln!(out, "        {}", ending(&tail))?;
+            writeln!(out, "        {}", describe_tail(&tail))?;
             Ok(Some(tail))
         }
         Err(error) => {
@@ -193,7 +193,7 @@ fn verify_core(
     }
 }
 
-fn ending(tail: &Tail) -> String {
+fn describe_tail(tail: &Tail) -> String {
     if tail.segment == 0 {
         return "empty".to_owned();
     }
@@ -215,33 +215,33 @@ fn ending(tail: &Tail) -> String {
 
 /// Which entries of each shard were found, as ranges of consecutive indexes.
 #[derive(Default)]
-struct Shards {
-    rows: BTreeMap<u16, Vec<(u64, u64)>>,
+struct EntryRanges {
+    by_shard: BTreeMap<u16, Vec<(u64, u64)>>,
 }
 
-impl Shards {
+impl EntryRanges {
     fn add(&mut self, shard: u16, index: u64) {
-        let rows = self.rows.entry(shard).or_default();
-        match rows.last_mut() {
+        let ranges = self.by_shard.entry(shard).or_default();
+        match ranges.last_mut() {
             Some((_, last)) if *last + 1 == index => *last = index,
-            _ => rows.push((index, index)),
+            _ => ranges.push((index, index)),
         }
     }
 
     /// Whether each shard's entries continue its checkpoint, without gaps or duplicates. The log
     /// may start earlier.
     fn report(&mut self, bases: &Bases, out: &mut dyn Write) -> Result<bool> {
-        let mut sound = true;
-        for (shard, rows) in &mut self.rows {
+        let mut is_intact = true;
+        for (shard, ranges) in &mut self.by_shard {
             let base = bases.index(ShardId(*shard));
             if usize::from(*shard) >= bases.count() {
                 writeln!(out, "DAMAGED: there is no shard {shard} in this directory")?;
-                sound = false;
+                is_intact = false;
                 continue;
             }
-            rows.sort_unstable();
-            let mut next = rows.first().map_or(1, |(first, _)| *first).min(base.0 + 1);
-            for (first, last) in rows {
+            ranges.sort_unstable();
+            let mut next = ranges.first().map_or(1, |(first, _)| *first).min(base.0 + 1);
+            for (first, last) in ranges {
                 // Entries covered by a checkpoint need not be in a log.
                 next = next.max(base.0.saturating_add(1).min(*first));
                 if *first != next {
@@ -249,11 +249,11 @@ impl Shards {
                         out,
                         "DAMAGED: shard {shard} goes on with entry {first}, but {next} is next"
                     )?;
-                    sound = false;
+                    is_intact = false;
                 }
                 next = *last + 1;
             }
         }
-        Ok(sound)
+        Ok(is_intact)
     }
 }

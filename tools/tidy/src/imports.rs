@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-const CIRCLE_FILES_MAX: usize = 3;
+const CYCLE_FILES_MAX: usize = 3;
 
 /// Each module of a crate, from the bottom up, and the paths of that crate that it may use.
 pub type Layers = &'static [(&'static str, &'static str)];
@@ -40,7 +40,7 @@ const CORE: Layers = &[
     ("replica", "checkpoint connection context links mesh metrics store"),
     ("clients", "connection context mesh metrics store"),
     ("crossing", "clients connection context mesh"),
-    ("pubsub", "clients connection context crossing::inquiries mesh metrics::redact store"),
+    ("pubsub", "clients connection context crossing::fan_outs mesh metrics::redact store"),
     ("jobs", "connection context mesh metrics"),
     ("script", "connection context crossing jobs mesh metrics"),
     ("standby", "context mesh metrics"),
@@ -73,20 +73,20 @@ pub fn check(
     for (file, text) in files {
         let module = module_of(file);
         let paths = used_paths(&module, text, &modules);
-        let own = module.split("::").next().unwrap_or_default();
-        let allowed = layers.iter().find(|(name, _)| *name == own).map_or("", |(_, to)| to);
+        let layer = module.split("::").next().unwrap_or_default();
+        let allowed = layers.iter().find(|(name, _)| *name == layer).map_or("", |(_, to)| to);
         for path in &paths {
-            let mut allowed = allowed.split(' ').chain([own]);
+            let mut allowed = allowed.split(' ').chain([layer]);
             if !layers.is_empty() && !allowed.any(|outer| is_within(path, outer)) {
-                out.push(format!("{folder}{file}: {own} must not use {path}"));
+                out.push(format!("{folder}{file}: {layer} must not use {path}"));
             }
         }
         // A module sorts after its parent.
         let owner = |path: &String| modules.iter().rfind(|module| is_within(path, module)).cloned();
         imports.insert(module, paths.iter().filter_map(owner).collect());
     }
-    for circle in circles(&imports).iter().filter(|circle| circle.len() > CIRCLE_FILES_MAX) {
-        let (count, names) = (circle.len(), circle.join(", "));
+    for cycle in find_cycles(&imports).iter().filter(|cycle| cycle.len() > CYCLE_FILES_MAX) {
+        let (count, names) = (cycle.len(), cycle.join(", "));
         out.push(format!("{folder}: {count} files import each other in a circle: {names}"));
     }
 }
@@ -135,7 +135,7 @@ fn resolve(module: &str, path: &str, modules: &BTreeSet<String>) -> Option<Strin
 }
 
 /// The import graph's cycles, as strongly connected components.
-fn circles(imports: &BTreeMap<String, Vec<String>>) -> BTreeSet<Vec<&str>> {
+fn find_cycles(imports: &BTreeMap<String, Vec<String>>) -> BTreeSet<Vec<&str>> {
     let mut reached: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for start in imports.keys() {
         let (seen, mut next) = (reached.entry(start).or_default(), vec![start]);
@@ -143,10 +143,10 @@ fn circles(imports: &BTreeMap<String, Vec<String>>) -> BTreeSet<Vec<&str>> {
             next.extend(imports[module].iter().filter(|import| seen.insert(import)));
         }
     }
-    let circles = reached.iter().map(|(module, others)| {
+    let cycles = reached.iter().map(|(module, others)| {
         others.iter().copied().filter(|other| reached[other].contains(module)).collect()
     });
-    circles.collect()
+    cycles.collect()
 }
 
 #[cfg(test)]

@@ -41,8 +41,6 @@ const UNSAFE_FILES: &[&str] = &[
     "engine/tests/allocator/mod.rs",
     "tests/src/fuzz/memory.rs",
     "tests/harness/src/server.rs",
-    "tools/bench/src/net/process.rs",
-    "tools/bench/src/net/uring.rs",
 ];
 const UNSAFE_FOLDERS: &[&str] = &["server/runtime/src/", "benches/", "tools/bench/src/net/"];
 
@@ -66,7 +64,7 @@ const IMPURE: &[&str] = &["std::fs", "std::thread", "TcpStream", "Instant::", "S
 pub fn run(root: &Path) -> Result<Vec<String>> {
     let mut findings = Vec::new();
     for (krate, forbidden) in FORBIDDEN {
-        check_arrows(root, krate, forbidden, &mut findings)?;
+        check_dependencies(root, krate, forbidden, &mut findings)?;
     }
     let mut crates = vec![BTreeMap::new(); imports::CRATES.len()];
     for path in rust_files(root)? {
@@ -105,7 +103,12 @@ fn rust_files(root: &Path) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-fn check_arrows(root: &Path, krate: &str, forbidden: &str, out: &mut Vec<String>) -> Result<()> {
+fn check_dependencies(
+    root: &Path,
+    krate: &str,
+    forbidden: &str,
+    out: &mut Vec<String>,
+) -> Result<()> {
     let manifest = std::fs::read_to_string(root.join(krate).join("Cargo.toml"))?;
     let dependencies = manifest.split("[dev-dependencies]").next().unwrap_or_default();
     for other in forbidden.split(' ') {
@@ -118,7 +121,7 @@ fn check_arrows(root: &Path, krate: &str, forbidden: &str, out: &mut Vec<String>
 
 /// Marks of unfinished work, and a test that is ignored without a reason;
 /// spelt apart so that this file does not find itself.
-fn marks() -> [String; 5] {
+fn forbidden_markers() -> [String; 5] {
     [("TO", "DO"), ("FIX", "ME"), ("dbg", "!("), ("todo", "!("), ("#[ig", "nore]")]
         .map(|(a, b)| format!("{a}{b}"))
 }
@@ -140,7 +143,7 @@ fn check_file(path: &str, text: &str, out: &mut Vec<String>) {
         if line.chars().count() > LINE_CHARS_MAX && !data {
             out.push(format!("{path}:{}: longer than {LINE_CHARS_MAX} characters", number + 1));
         }
-        if let Some(mark) = marks().iter().find(|mark| line.contains(mark.as_str())) {
+        if let Some(mark) = forbidden_markers().iter().find(|mark| line.contains(mark.as_str())) {
             out.push(format!("{path}:{}: {mark} does not land", number + 1));
         }
     }
@@ -201,6 +204,8 @@ fn function_name(line: &str) -> Option<&str> {
         .iter()
         .find_map(|prefix| line.strip_prefix(prefix))
         .unwrap_or(line);
+    let qualifiers = ["const ", "unsafe ", "extern \"C\" ", "extern \"C-unwind\" "];
+    let rest = qualifiers.iter().fold(rest, |rest, it| rest.trim_start_matches(it));
     let rest = rest.strip_prefix("fn ")?;
     rest.split(['(', '<']).next()
 }

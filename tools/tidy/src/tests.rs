@@ -11,7 +11,7 @@ fn each_rule_finds_what_it_is_for() {
     let long_function = format!("//! x\nfn f() {{\n{}}}\n", "    a();\n".repeat(70));
     let long_line = format!("//! x\n{}\n", "a".repeat(101));
     let long_file = format!("//! x\n{}", "a\n".repeat(600));
-    let mark = format!("//! x\n// {}\n", marks()[0]);
+    let mark = format!("//! x\n// {}\n", forbidden_markers()[0]);
     for (text, rule) in [
         ("fn f() {}\n", "opens with"),
         (&long_function, "72 lines"),
@@ -35,6 +35,6 @@ fn arrows_point_one_way() {
     let manifest = "[dependencies]\nreplication.workspace = true\n";
     std::fs::write(root.path().join("engine/Cargo.toml"), manifest).unwrap();
     let mut out = Vec::new();
-    check_arrows(root.path(), "engine", "replication", &mut out).unwrap();
+    check_dependencies(root.path(), "engine", "replication", &mut out).unwrap();
     assert_eq!(out.len(), 1);
 }

@@ -42,7 +42,7 @@ impl Function {
             ("min", 1) => Function::Aggregate(|all| all.iter().copied().fold(f64::MAX, f64::min)),
             ("max", 1) => Function::Aggregate(|all| all.iter().copied().fold(f64::MIN, f64::max)),
             ("avg", 1) => Function::Aggregate(mean),
-            ("stddev", 1) => Function::Aggregate(deviation),
+            ("stddev", 1) => Function::Aggregate(standard_deviation),
             ("first", 1) => Function::Index(Some(0)),
             ("last", 1) => Function::Index(Some(-1)),
             ("index", 2) => Function::Index(None),
@@ -128,14 +128,14 @@ impl Walk<'_, '_> {
         builder.push(value).map(|()| Term::Owned(builder.finish()))
     }
 
-    fn aggregate(&mut self, term: &Term<'_>, of: fn(&[f64]) -> f64) -> Result<Option<Number>> {
+    fn aggregate(&mut self, term: &Term<'_>, reduce: fn(&[f64]) -> f64) -> Result<Option<Number>> {
         let mut numbers = Vec::new();
         for value in term.sequence() {
             let Some(number) = value.as_number() else { return Ok(None) };
             self.hold(size_of::<f64>())?;
             numbers.push(number.as_f64());
         }
-        Ok(if numbers.is_empty() { None } else { Number::from_f64(of(&numbers)) })
+        Ok(if numbers.is_empty() { None } else { Number::from_f64(reduce(&numbers)) })
     }
 
     fn concat<'e>(&mut self, arguments: &[Term<'_>]) -> Result<Term<'e>> {
@@ -173,10 +173,11 @@ impl Walk<'_, '_> {
 }
 
 fn element<'a>(term: &'a Term<'_>, index: i64) -> Option<Value<'a>> {
-    let from = |len: usize| if index < 0 { len } else { 0 }.checked_add_signed(index as isize);
+    let resolve_index =
+        |len: usize| if index < 0 { len } else { 0 }.checked_add_signed(index as isize);
     match term.single() {
-        Some(Value::Array(array)) => array.get(from(array.len())?),
-        _ => term.sequence().nth(from(term.sequence().count())?),
+        Some(Value::Array(array)) => array.get(resolve_index(array.len())?),
+        _ => term.sequence().nth(resolve_index(term.sequence().count())?),
     }
 }
 
@@ -201,7 +202,7 @@ fn mean(numbers: &[f64]) -> f64 {
     numbers.iter().sum::<f64>() / numbers.len() as f64
 }
 
-fn deviation(numbers: &[f64]) -> f64 {
+fn standard_deviation(numbers: &[f64]) -> f64 {
     let centre = mean(numbers);
     let squares: f64 = numbers.iter().map(|it| (it - centre) * (it - centre)).sum();
     (squares / numbers.len() as f64).sqrt()

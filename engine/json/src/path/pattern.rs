@@ -1,4 +1,5 @@
-//! Regular expressions in filters. Matching takes linear time, and its worst case is paid first.
+//! Regular expressions in JSONPath filters. Matching takes linear time, and its worst case is
+//! charged to the budget before it runs.
 
 use regex_automata::nfa::thompson::pikevm::{Cache, PikeVM};
 use regex_automata::nfa::thompson::{Compiler, Config, WhichCaptures};
@@ -17,9 +18,9 @@ const CLASS_STEPS: usize = 1_000;
 pub struct Patterns(Vec<(Vec<u8>, bool, Option<Compiled>)>);
 
 struct Compiled {
-    machine: PikeVM,
+    vm: PikeVM,
     cache: Cache,
-    positions: usize,
+    active_states_max: usize,
 }
 
 impl Patterns {
@@ -27,26 +28,26 @@ impl Patterns {
     pub fn is_match(
         &mut self,
         pattern: Text<'_>,
-        is_whole: bool,
+        is_full_match: bool,
         text: Text<'_>,
         budget: &mut Budget,
     ) -> Result<bool> {
         budget.spend(4 + pattern.bytes.len() / 64)?;
-        let cached = self.0.iter().position(|it| it.0 == pattern.bytes && it.1 == is_whole);
+        let cached = self.0.iter().position(|it| it.0 == pattern.bytes && it.1 == is_full_match);
         if cached.is_none() {
-            let compiled = compile(pattern.bytes, is_whole, budget)?;
+            let compiled = compile(pattern.bytes, is_full_match, budget)?;
             self.0.truncate(PATTERNS_CACHED_MAX - 1);
-            self.0.push((pattern.bytes.into(), is_whole, compiled));
+            self.0.push((pattern.bytes.into(), is_full_match, compiled));
         }
         let at = cached.unwrap_or(self.0.len() - 1);
         let Some(compiled) = &mut self.0[at].2 else { return Ok(false) };
-        budget.spend((text.bytes.len() + 1).saturating_mul(1 + compiled.positions / 4))?;
-        Ok(compiled.machine.is_match(&mut compiled.cache, text.bytes))
+        budget.spend((text.bytes.len() + 1).saturating_mul(1 + compiled.active_states_max / 4))?;
+        Ok(compiled.vm.is_match(&mut compiled.cache, text.bytes))
     }
 }
 
 #[inline(never)]
-fn compile(pattern: &[u8], is_whole: bool, budget: &mut Budget) -> Result<Option<Compiled>> {
+fn compile(pattern: &[u8], is_full_match: bool, budget: &mut Budget) -> Result<Option<Compiled>> {
     if pattern.len() > PATTERN_BYTES_MAX {
         return Err(Error::PatternTooLarge);
     }
@@ -56,19 +57,19 @@ fn compile(pattern: &[u8], is_whole: bool, budget: &mut Budget) -> Result<Option
     else {
         return Ok(None);
     };
-    if is_whole {
+    if is_full_match {
         hir = Hir::concat(vec![Hir::look(Look::Start), hir, Hir::look(Look::End)]);
     }
     // A byte of the automaton costs about one step.
     let bytes_max = PATTERN_COMPILED_BYTES_MAX.min(budget.left());
     let config = Config::new().nfa_size_limit(Some(bytes_max)).which_captures(WhichCaptures::None);
     let automaton = Compiler::new().configure(config).build_from_hir(&hir).ok();
-    let Some(machine) = automaton.and_then(|it| PikeVM::new_from_nfa(it).ok()) else {
+    let Some(vm) = automaton.and_then(|it| PikeVM::new_from_nfa(it).ok()) else {
         budget.spend(PATTERN_COMPILED_BYTES_MAX)?;
         return Err(Error::PatternTooLarge);
     };
-    budget.spend(machine.get_nfa().memory_usage())?;
-    Ok(Some(Compiled { cache: machine.create_cache(), machine, positions: positions(&hir) }))
+    budget.spend(vm.get_nfa().memory_usage())?;
+    Ok(Some(Compiled { cache: vm.create_cache(), vm, active_states_max: active_states_max(&hir) }))
 }
 
 /// An upper bound, in which large character classes dominate.
@@ -83,15 +84,15 @@ fn parsing_steps(pattern: &str) -> usize {
 }
 
 /// How many states can be active at once.
-fn positions(hir: &Hir) -> usize {
+fn active_states_max(hir: &Hir) -> usize {
     match hir.kind() {
         HirKind::Literal(literal) => {
             literal.0.iter().filter(|byte| Some(*byte) == literal.0.first()).count()
         }
         HirKind::Repetition(repetition) => {
             let times = repetition.max.unwrap_or(repetition.min).max(1);
-            positions(&repetition.sub).saturating_add(1).saturating_mul(times as usize)
+            active_states_max(&repetition.sub).saturating_add(1).saturating_mul(times as usize)
         }
-        kind => kind.subs().iter().map(positions).fold(1, usize::saturating_add),
+        kind => kind.subs().iter().map(active_states_max).fold(1, usize::saturating_add),
     }
 }

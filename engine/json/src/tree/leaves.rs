@@ -1,4 +1,8 @@
-//! The leaves of a tree: cutting a packed container into them, and editing one.
+//! The leaves of a JSON container's tree: splitting a packed container into leaves, and editing
+//! one.
+//!
+//! A leaf is either a run (small values packed together) or one large value. Object members are
+//! sorted by the hash of their name; a member's rank is its position in insertion order.
 
 use std::sync::Arc;
 
@@ -45,21 +49,21 @@ fn large_bytes(large: &Large) -> usize {
     arc_bytes(size_of::<Large>()) + name_bytes + large.value.memory_bytes()
 }
 
-/// Cuts a packed container into leaves. `ranks` are those of an object's members.
-pub fn cut(container: &[u8], ranks: impl Iterator<Item = usize>) -> Vec<Node> {
+/// Splits a packed container into leaves. `ranks` are those of an object's members.
+pub fn split(container: &[u8], ranks: impl Iterator<Item = usize>) -> Vec<Node> {
     let body = packed::body(container);
-    let mut cutter = Cutter::new(packed::kind(container), body.len());
-    match cutter.kind {
+    let mut builder = LeafBuilder::new(packed::kind(container), body.len());
+    match builder.kind {
         NUMBERS => {
             let width = Numbers(body).width();
-            for elements in body[1..].chunks(cutter.run_bytes / width * width) {
-                cutter.run.push(body[0]);
-                cutter.run.extend_from_slice(elements);
-                cutter.count = elements.len() / width;
-                cutter.end_run();
+            for elements in body[1..].chunks(builder.run_bytes / width * width) {
+                builder.run.push(body[0]);
+                builder.run.extend_from_slice(elements);
+                builder.count = elements.len() / width;
+                builder.end_run();
             }
         }
-        ARRAY => packed::items(body).for_each(|value| cutter.push(None, value)),
+        ARRAY => packed::items(body).for_each(|value| builder.push(None, value)),
         _ => {
             let mut end = 0;
             let locate = |((name, value), rank): ((&[u8], &[u8]), usize)| {
@@ -72,11 +76,11 @@ pub fn cut(container: &[u8], ranks: impl Iterator<Item = usize>) -> Vec<Node> {
             members.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| name(a.1).cmp(name(b.1))));
             for (_, at, rank) in members {
                 let mut rest = &body[at..];
-                cutter.push(Some((packed::take(&mut rest), rank)), packed::take(&mut rest));
+                builder.push(Some((packed::take(&mut rest), rank)), packed::take(&mut rest));
             }
         }
     }
-    cutter.finish()
+    builder.finish()
 }
 
 pub fn join(a: &[u8], b: &[u8]) -> Vec<Node> {
@@ -90,22 +94,22 @@ pub fn join(a: &[u8], b: &[u8]) -> Vec<Node> {
         Elements::new(a, 0).chain(Elements::new(b, 0)).for_each(|item| item.pack(&mut joined));
         numbers::close_array(&mut joined, 0);
     }
-    cut(&joined, ranks(a).chain(ranks(b)))
+    split(&joined, ranks(a).chain(ranks(b)))
 }
 
 /// Inserts the elements of a packed array before `index`.
 pub(super) fn insert(leaf: &Node, index: usize, inserted: &[u8]) -> Result<Replacement> {
     let Part::Run(old) = &leaf.part else {
-        return Ok(Some(beside(leaf, index == 0, cut(inserted, 0..))));
+        return Ok(Some(with_siblings(leaf, index == 0, split(inserted, 0..))));
     };
     let mut new = Vec::with_capacity(old.len() + inserted.len() + 16);
     // An array that grows at its end leaves full runs behind.
     if index == leaf.count && old.len() + inserted.len() > RUN_BYTES_MAX {
-        return Ok(Some(beside(leaf, false, cut(inserted, 0..))));
+        return Ok(Some(with_siblings(leaf, false, split(inserted, 0..))));
     }
     splice(old, index, 0, inserted, &mut new)?;
     let count = leaf.count + Array(Container::Packed(inserted)).len();
-    Ok(Some(if new.len() <= RUN_BYTES_MAX { vec![run(&new, count)] } else { cut(&new, 0..) }))
+    Ok(Some(if new.len() <= RUN_BYTES_MAX { vec![run(&new, count)] } else { split(&new, 0..) }))
 }
 
 /// Applies `edit` to the child at `target`. A new member gets `rank`.
@@ -122,7 +126,7 @@ pub(super) fn edit(
     {
         let (is_first, mut added) = (key < (leaf.hash, large.name().bytes), Vec::new());
         edit.rewrite_child(&[OBJECT, 0], Step::Name(key.1), &mut added)?;
-        return Ok(Some(beside(leaf, is_first, cut(&added, rank..))));
+        return Ok(Some(with_siblings(leaf, is_first, split(&added, rank..))));
     }
     if let Some(Operation::Remove) = edit.arrived() {
         garbage.0.push(leaf.part.clone());
@@ -133,9 +137,9 @@ pub(super) fn edit(
     leaf.bytes = large_bytes(large);
     let label = large.label.as_ref().map(|(name, rank)| (&name[..], *rank));
     Ok(large.value.as_packed().filter(|value| fits_run(label, value)).map(|value| {
-        let mut cutter = Cutter::new(if label.is_some() { OBJECT } else { ARRAY }, 0);
-        cutter.push(label, value);
-        cutter.finish()
+        let mut builder = LeafBuilder::new(if label.is_some() { OBJECT } else { ARRAY }, 0);
+        builder.push(label, value);
+        builder.finish()
     }))
 }
 
@@ -152,24 +156,25 @@ fn edit_run(
         Target::Name((_, name)) => Step::Name(name),
     };
     let mut new = Vec::with_capacity(old.len() + 64);
-    let change = edit.rewrite_child(old, step, &mut new)?;
+    let count_delta = edit.rewrite_child(old, step, &mut new)?;
     let (container, old_ranks) = old.split_at(packed::extent(old).1);
-    if change == 0 && new.len() == container.len() && packed::kind(&new) == packed::kind(old) {
+    if count_delta == 0 && new.len() == container.len() && packed::kind(&new) == packed::kind(old) {
         Arc::make_mut(old)[..new.len()].copy_from_slice(&new);
         return Ok(None);
     }
-    if change == 0 && new.len() <= RUN_BYTES_MAX {
+    if count_delta == 0 && new.len() <= RUN_BYTES_MAX {
         new.extend_from_slice(old_ranks);
         return Ok(Some(vec![run(&new, leaf.count)]));
     }
     // An array has no ranks, so its body is never read as members.
     let kept = ranks(old).zip(packed::members(packed::body(old)));
-    let kept = kept.filter(|(_, (name, _))| change >= 0 || step != Step::Name(packed::body(name)));
-    Ok(Some(cut(&new, kept.map(|(rank, _)| rank).chain([rank]))))
+    let kept =
+        kept.filter(|(_, (name, _))| count_delta >= 0 || step != Step::Name(packed::body(name)));
+    Ok(Some(split(&new, kept.map(|(rank, _)| rank).chain([rank]))))
 }
 
-fn beside(leaf: &Node, are_first: bool, mut added: Vec<Node>) -> Vec<Node> {
-    added.insert(if are_first { added.len() } else { 0 }, leaf.clone());
+fn with_siblings(leaf: &Node, prepend: bool, mut added: Vec<Node>) -> Vec<Node> {
+    added.insert(if prepend { added.len() } else { 0 }, leaf.clone());
     added
 }
 
@@ -178,7 +183,7 @@ fn fits_run(label: Option<(&[u8], usize)>, value: &[u8]) -> bool {
 }
 
 /// Collects items into leaves.
-struct Cutter {
+struct LeafBuilder {
     kind: u8,
     /// The size at which the body of a run ends.
     run_bytes: usize,
@@ -189,8 +194,8 @@ struct Cutter {
     count: usize,
 }
 
-impl Cutter {
-    fn new(kind: u8, total_bytes: usize) -> Cutter {
+impl LeafBuilder {
+    fn new(kind: u8, total_bytes: usize) -> LeafBuilder {
         // A run that overflows is split near its middle, and new runs have room to grow.
         let run_bytes = match total_bytes.div_ceil(RUN_BYTES_MAX) {
             ..=1 => RUN_BYTES_MAX,
@@ -200,7 +205,7 @@ impl Cutter {
         let mut run = Vec::with_capacity(2 * RUN_BYTES_MAX);
         packed::open(&mut run, kind);
         let ranks = Vec::with_capacity(if kind == OBJECT { RUN_BYTES_MAX / 2 } else { 0 });
-        Cutter { kind, run_bytes, leaves: Vec::new(), run, ranks, count: 0 }
+        LeafBuilder { kind, run_bytes, leaves: Vec::new(), run, ranks, count: 0 }
     }
 
     fn push(&mut self, label: Option<(&[u8], usize)>, value: &[u8]) {

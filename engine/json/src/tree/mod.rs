@@ -79,7 +79,7 @@ type Replacement = Option<Vec<Node>>;
 impl Tree {
     pub fn from_packed(container: &[u8]) -> Tree {
         let is_object = packed::kind(container) == OBJECT;
-        let leaves = leaves::cut(container, 0..);
+        let leaves = leaves::split(container, 0..);
         let next_rank = leaves.iter().map(|leaf| leaf.count).sum();
         Tree::from_leaves(leaves, is_object, next_rank)
     }
@@ -238,7 +238,7 @@ impl Node {
             Part::Run(run) if range.len() < self.count => {
                 let mut rest = Vec::new();
                 splice(run, range.start, range.len(), &[ARRAY, 0], &mut rest)?;
-                Ok(leaves::cut(&rest, 0..))
+                Ok(leaves::split(&rest, 0..))
             }
             Part::Branch(children) if range.len() < self.count => {
                 let (mut kept, mut first) = (Vec::new(), 0);

@@ -43,9 +43,9 @@ pub fn call(name: &str, arguments: &[Value]) -> Result<Value> {
             })
         }
         ("geodistance", _) => Value::Number(distance(arguments).unwrap_or(f64::NAN)),
-        _ => of_number(name, arguments)
-            .or_else(|| of_text(name, arguments))
-            .or_else(|| of_time(name, arguments))
+        _ => call_numeric(name, arguments)
+            .or_else(|| call_text(name, arguments))
+            .or_else(|| call_time(name, arguments))
             .unwrap_or(Value::Null),
     })
 }
@@ -94,7 +94,7 @@ fn distance(mut arguments: &[Value]) -> Option<f64> {
     Some((point()?.meters_to(point()?) * 100.0).round() / 100.0)
 }
 
-fn of_number(name: &str, arguments: &[Value]) -> Option<Value> {
+fn call_numeric(name: &str, arguments: &[Value]) -> Option<Value> {
     let function = match name {
         "log" => f64::ln,
         "log2" => f64::log2,
@@ -108,41 +108,41 @@ fn of_number(name: &str, arguments: &[Value]) -> Option<Value> {
     Some(Value::Number(arguments[0].number().map_or(f64::NAN, function)))
 }
 
-fn of_text(name: &str, arguments: &[Value]) -> Option<Value> {
-    let (bytes, other) = (arguments[0].text()?, |at: usize| arguments.get(at)?.text());
+fn call_text(name: &str, arguments: &[Value]) -> Option<Value> {
+    let (bytes, text_arg) = (arguments[0].text()?, |at: usize| arguments.get(at)?.text());
     let text = String::from_utf8_lossy(&bytes);
     Some(match name {
         "to_str" => Value::Text(bytes.to_vec()),
         "upper" => Value::Text(text.to_uppercase().into()),
         "lower" => Value::Text(text.to_lowercase().into()),
         "strlen" => Value::Number(bytes.len() as f64),
-        "startswith" => Value::of_flag(bytes.starts_with(&other(1)?)),
+        "startswith" => Value::of_flag(bytes.starts_with(&text_arg(1)?)),
         "contains" => {
-            Value::Number(text.matches(&*String::from_utf8_lossy(&other(1)?)).count() as f64)
+            Value::Number(text.matches(&*String::from_utf8_lossy(&text_arg(1)?)).count() as f64)
         }
         "substr" => {
             // Negative numbers count from the end.
-            let place = |number: f64, len: usize| {
+            let resolve_index = |number: f64, len: usize| {
                 len.min(if number < 0.0 { len as f64 + number } else { number } as usize)
             };
-            let rest = &bytes[place(arguments[1].number()?, bytes.len())..];
-            Value::Text(rest[..place(arguments[2].number()?, rest.len())].into())
+            let rest = &bytes[resolve_index(arguments[1].number()?, bytes.len())..];
+            Value::Text(rest[..resolve_index(arguments[2].number()?, rest.len())].into())
         }
         "split" => {
-            let set = |at, usual: &'static [u8]| {
-                String::from_utf8_lossy(&other(at).unwrap_or(usual.into()))
+            let char_set = |at, default: &'static [u8]| {
+                String::from_utf8_lossy(&text_arg(at).unwrap_or(default.into()))
                     .chars()
                     .take(32)
                     .collect::<Vec<_>>()
             };
-            let (separators, padding) = (set(1, b","), set(2, b" "));
+            let (separators, padding) = (char_set(1, b","), char_set(2, b" "));
             let parts = text.split(&separators[..]).map(|it| it.trim_matches(&padding[..]));
             Value::List(
                 parts.filter(|it| !it.is_empty()).map(|it| Value::Text(it.into())).collect(),
             )
         }
         "parsetime" => {
-            let parsed = strtime::parse(other(1)?, &bytes).ok()?;
+            let parsed = strtime::parse(text_arg(1)?, &bytes).ok()?;
             let time = parsed
                 .to_timestamp()
                 .or_else(|_| TimeZone::UTC.to_timestamp(parsed.to_datetime()?));
@@ -152,7 +152,7 @@ fn of_text(name: &str, arguments: &[Value]) -> Option<Value> {
     })
 }
 
-fn of_time(name: &str, arguments: &[Value]) -> Option<Value> {
+fn call_time(name: &str, arguments: &[Value]) -> Option<Value> {
     let seconds = arguments[0].number()? as i64;
     let time = jiff::ZonedDateTime::new(jiff::Timestamp::from_second(seconds).ok()?, TimeZone::UTC);
     let floor = |unit| seconds - seconds.rem_euclid(unit);

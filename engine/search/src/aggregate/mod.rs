@@ -126,7 +126,7 @@ impl Pipeline {
                 }
                 "FILTER" => Step::Filter(expression(words.text(name)?)?),
                 "GROUPBY" => parse_group(request, words)?,
-                "LIMIT" => Step::Limit { offset: words.number(name)?, count: words.number(name)? },
+                "LIMIT" => words.limit().map(|(offset, count)| Step::Limit { offset, count })?,
                 "SORTBY" => {
                     let keys = parse_sort_keys(request, words.list(name)?)?;
                     // As in Redis, a LIMIT directly before applies after the sort.

@@ -1,11 +1,13 @@
 //! The terms or tags of a segment, each with its posting list.
 
 use std::cell::OnceCell;
+use std::hash::{BuildHasher, RandomState};
 use std::ops::{Index, IndexMut};
 
-use indexmap::IndexMap;
+use hashbrown::HashTable;
 use smallvec::SmallVec;
 
+use super::segment::push;
 use crate::Budget;
 use crate::query::Pattern;
 use crate::tokens::Token;
@@ -13,61 +15,75 @@ use crate::tokens::Token;
 /// A pattern is compared with one page of words in a step. A page is sorted in 0.3 ms.
 const PAGE_LEN: usize = if cfg!(test) { 32 } else { 4096 };
 
-/// The page of a pattern that is slow to compare.
+/// The page of a pattern that is slow to compare, and the unit of allocation.
 const SHORT_PAGE_LEN: usize = PAGE_LEN / 16;
 
-/// A table is then full. Growing a larger one would take several milliseconds.
+/// A table is then full. Growing a larger one could take a millisecond.
 const TABLE_LEN: usize = 7 * PAGE_LEN;
 
 #[derive(Default)]
 pub struct Dictionary<T> {
-    /// In the order of insertion, so nothing depends on the hash.
-    tables: SmallVec<[IndexMap<Token, T>; 1]>,
+    /// Short pages in the order of insertion, so nothing depends on the hash.
+    entries: Vec<Vec<(Token, T)>>,
+    len: usize,
+    /// The hash and position of each entry.
+    tables: SmallVec<[HashTable<(u32, u32)>; 1]>,
+    hasher: RandomState,
     /// For each page, the positions of its older entries, by word. The first pattern sorts them.
     sorted: Vec<OnceCell<Vec<u16>>>,
 }
 
 impl<T: Default> Dictionary<T> {
     pub fn len(&self) -> usize {
-        self.tables.iter().map(IndexMap::len).sum()
+        self.len
     }
 
     pub fn get(&self, word: &[u8]) -> Option<&T> {
-        self.tables.iter().find_map(|table| table.get(word))
+        self.position(self.hasher.hash_one(word) as u32, word).map(|at| &self[at])
     }
 
     /// The position of a word, which is added if it is new. Adds the growth to `bytes`.
     pub fn intern(&mut self, word: &[u8], bytes: &mut usize) -> usize {
-        let mut tables = self.tables.iter().zip((0..).step_by(TABLE_LEN));
-        tables.find_map(|(it, start)| Some(start + it.get_index_of(word)?)).unwrap_or_else(|| {
-            let (word, at) = (Token::from_slice(word), self.len());
-            self.tables.resize_with(at / TABLE_LEN + 1, IndexMap::default);
+        let hash = self.hasher.hash_one(word) as u32;
+        self.position(hash, word).unwrap_or_else(|| {
+            let (word, at) = (Token::from_slice(word), self.len);
+            self.entries.resize_with(at / SHORT_PAGE_LEN + 1, Vec::new);
+            self.tables.resize_with(at / TABLE_LEN + 1, HashTable::new);
             self.sorted.resize_with(at / PAGE_LEN + 1, OnceCell::new);
             let table = &mut self.tables[at / TABLE_LEN];
             let before = table.capacity();
-            *bytes += heap_bytes(&word);
-            table.insert(word, T::default());
-            // An entry also has a hash, a slot and a sorted position.
-            *bytes += (table.capacity() - before) * (size_of::<(Token, T)>() + 20);
-            if (at + 1) % SHORT_PAGE_LEN == 0 {
+            table.insert_unique(widen(hash), (hash, at as u32), |it| widen(it.0));
+            // A slot also stands for a control byte, spare slots and a sorted position.
+            *bytes += (table.capacity() - before) * 12 + heap_bytes(&word);
+            *bytes += push(&mut self.entries[at / SHORT_PAGE_LEN], (word, T::default()));
+            self.len += 1;
+            if self.len.is_multiple_of(SHORT_PAGE_LEN) {
                 self.sorted[at / PAGE_LEN].take();
             }
             at
         })
     }
 
+    fn position(&self, hash: u32, word: &[u8]) -> Option<usize> {
+        let is_equal = |it: &(u32, u32)| it.0 == hash && *self.entry(it.1 as usize).0 == *word;
+        self.tables.iter().find_map(|table| Some(table.find(widen(hash), is_equal)?.1 as usize))
+    }
+
+    fn entry(&self, at: usize) -> &(Token, T) {
+        &self.entries[at / SHORT_PAGE_LEN][at % SHORT_PAGE_LEN]
+    }
+
     /// Frees an entry of a dictionary that is no longer used. False if it is empty.
     pub fn pop(&mut self) -> bool {
-        if self.tables.last_mut().is_some_and(|last| last.pop().is_none()) {
-            self.tables.pop();
-        }
-        !self.tables.is_empty()
+        (self.tables, self.len) = Default::default();
+        self.entries.pop_if(|last| last.pop().is_none());
+        !self.entries.is_empty()
     }
 
     pub fn page_count(&self, pattern: &Pattern) -> usize {
         match pattern {
             Pattern::Exact(_) => 1,
-            _ => self.len().div_ceil(page_len(pattern)),
+            _ => self.len.div_ceil(page_len(pattern)),
         }
     }
 
@@ -84,9 +100,8 @@ impl<T: Default> Dictionary<T> {
             return self.get(word).into_iter().for_each(|it| visit(word, it));
         }
         let ((prefix, rest), start) = (pattern.split(), page * page_len(pattern));
-        let entries = &self.tables[start / TABLE_LEN][start % TABLE_LEN..];
-        let len = entries.len().min(page_len(pattern)) as u16;
-        let word = |at: &u16| entries.get_index((*at).into()).map_or(&[][..], |it| it.0);
+        let len = (self.len - start).min(page_len(pattern)) as u16;
+        let word = |at: &u16| &self.entry(start + usize::from(*at)).0[..];
         let sort = || {
             budget.spend(100 * usize::from(len));
             let mut all: Vec<_> = (0..len).collect();
@@ -105,24 +120,29 @@ impl<T: Default> Dictionary<T> {
             }
             if pattern.matches(word(&at)) {
                 budget.spend(50);
-                visit(word(&at), &entries[usize::from(at)]);
+                visit(word(&at), &self[start + usize::from(at)]);
             }
         }
     }
 }
 
-impl<T> Index<usize> for Dictionary<T> {
+impl<T: Default> Index<usize> for Dictionary<T> {
     type Output = T;
 
     fn index(&self, at: usize) -> &T {
-        &self.tables[at / TABLE_LEN][at % TABLE_LEN]
+        &self.entry(at).1
     }
 }
 
-impl<T> IndexMut<usize> for Dictionary<T> {
+impl<T: Default> IndexMut<usize> for Dictionary<T> {
     fn index_mut(&mut self, at: usize) -> &mut T {
-        &mut self.tables[at / TABLE_LEN][at % TABLE_LEN]
+        &mut self.entries[at / SHORT_PAGE_LEN][at % SHORT_PAGE_LEN].1
     }
+}
+
+/// A table uses both the lowest and the highest bits of a hash.
+fn widen(hash: u32) -> u64 {
+    u64::from(hash) << 32 | u64::from(hash)
 }
 
 /// The first bytes of a text, as a number that compares as they do.

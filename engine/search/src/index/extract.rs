@@ -65,6 +65,11 @@ impl Extract {
         Ok(true)
     }
 
+    /// Estimates the bytes that the document takes in a segment. Text grows about four times.
+    pub fn size(&self, key: &[u8]) -> usize {
+        48 + key.len() + 4 * self.cells.len()
+    }
+
     /// Keeps the buffers, unless they are large.
     pub fn recycled(mut self) -> Extract {
         self.cells.clear();

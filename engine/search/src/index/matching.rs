@@ -1,12 +1,13 @@
 //! Finds and scores the documents of one segment that match a query.
 //!
-//! A matcher returns `None` if its slice ends first. The next one repeats the same calls, and each
+//! A matcher returns `None` if its time slice ends. The next one repeats the same calls, and each
 //! loop resumes from [`Progress`]. Results may be wrong about documents that were added in between.
 
 use std::borrow::Cow;
 
 use smallvec::SmallVec;
 
+use super::occurrences::{by_document, has_window, occurrences_in};
 use super::segment::{Occurrence, Postings, Segment, Snapshot};
 use crate::limits::{SEGMENT_DOCUMENTS_MAX, SEGMENT_NS_MAX};
 use crate::query::{ANY, Node, Pattern};
@@ -32,8 +33,8 @@ pub struct Match {
 /// The factors of scores that depend on all shards.
 #[derive(Default)]
 pub struct Scoring {
-    /// By term. Empty if no score is needed.
-    rarities: Vec<f32>,
+    /// The inverse document frequency of each term. Empty if no score is needed.
+    idfs: Vec<f32>,
     mean_length: f32,
 }
 
@@ -59,7 +60,7 @@ pub struct Progress {
 }
 
 /// If given, only these documents are of interest. A result may be wrong about the others.
-type Among<'a> = Option<&'a [Match]>;
+type Candidates<'a> = Option<&'a [Match]>;
 
 /// How a posting list matches a term.
 #[derive(Clone, Copy, PartialEq)]
@@ -73,12 +74,12 @@ impl Scoring {
     /// `statistics` counts the documents, their total length, and the documents of each term.
     pub fn new(scorer: Scorer, statistics: &[f64]) -> Scoring {
         let &[documents, length, ref counts @ ..] = statistics else { return Scoring::default() };
-        let rarity = |count: &f64| match scorer {
+        let idf = |count: &f64| match scorer {
             Scorer::Bm25 => ((documents + 1.0) / (count + 0.5)).ln().max(0.0) as f32,
             _ => (1.0 + (documents + 1.0) / count.max(1.0)).log2().floor() as f32,
         };
         Scoring {
-            rarities: counts.iter().map(rarity).collect(),
+            idfs: counts.iter().map(idf).collect(),
             mean_length: (length / documents).max(1e-9) as f32,
         }
     }
@@ -114,21 +115,26 @@ impl<'a> Matcher<'a> {
     }
 
     /// The visible matches among the first `len` documents.
-    pub fn matches(&mut self, len: usize, among: Among<'_>, at: Snapshot) -> Option<Vec<Match>> {
+    pub fn matches(
+        &mut self,
+        len: usize,
+        candidates: Candidates<'_>,
+        at: Snapshot,
+    ) -> Option<Vec<Match>> {
         let (segment, schema) = (self.segment, &self.request.schema);
-        let mut matches = self.evaluate(&self.request.query.root, among)?;
+        let mut matches = self.evaluate(&self.request.query.root, candidates)?;
         matches.truncate(matches.partition_point(|it| usize::from(it.doc) < len));
         if segment.removed > 0 || segment.has_expired(at.now_ms) {
             matches.retain(|it| segment.is_visible(it.doc.into(), at));
         }
-        let is_scored = !self.scoring.rarities.is_empty();
+        let is_scored = !self.scoring.idfs.is_empty();
         for Match { doc, score } in &mut matches {
-            let own = if schema.score_field.is_some() {
+            let document_score = if schema.score_field.is_some() {
                 segment.norms[usize::from(*doc)].score
             } else {
                 schema.score
             };
-            *score = if is_scored { *score * own } else { own };
+            *score = if is_scored { *score * document_score } else { document_score };
         }
         Some(matches)
     }
@@ -139,17 +145,17 @@ impl<'a> Matcher<'a> {
         let is_visible = |doc: u16| segment.removed == 0 || segment.is_visible(doc.into(), at);
         let step = |this: &mut Self, term: usize, _: &mut _| {
             counts[term] += match this.is_word(term).then(|| this.occurrences(term, 0)) {
-                None => this.pattern(term)?.iter().filter(|it| is_visible(it.doc)).count(),
-                Some((all, Some(known))) if segment.removed == 0 => {
+                None => this.match_pattern(term)?.iter().filter(|it| is_visible(it.doc)).count(),
+                Some((all, Some(document_count))) if segment.removed == 0 => {
                     // The second pass reads these.
                     prefetch(&all[..all.len().min(64)]);
-                    known.into()
+                    document_count.into()
                 }
                 Some((all, _)) => by_document(&all).filter(|it| is_visible(it[0].doc)).count(),
             } as f64;
             Some(())
         };
-        self.steps(self.request.query.terms.len(), step).map(drop)
+        self.resumable_loop(self.request.query.terms.len(), step).map(drop)
     }
 
     /// Visits the tags of the visible documents.
@@ -169,11 +175,11 @@ impl<'a> Matcher<'a> {
             });
             Some(())
         };
-        self.steps(tags.page_count(&all), step).map(drop)
+        self.resumable_loop(tags.page_count(&all), step).map(drop)
     }
 
     /// A loop that builds a list of matches, and can be interrupted between or within its steps.
-    fn steps(
+    fn resumable_loop(
         &mut self,
         count: usize,
         mut step: impl FnMut(&mut Self, usize, &mut Vec<Match>) -> Option<()>,
@@ -191,7 +197,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// The union of `count` lists.
-    fn any(
+    fn union_of(
         &mut self,
         count: usize,
         mut list: impl FnMut(&mut Self, usize) -> Option<Vec<Match>>,
@@ -208,46 +214,48 @@ impl<'a> Matcher<'a> {
             }
             Some(())
         };
-        self.steps(count, step).map(union)
+        self.resumable_loop(count, step).map(union)
     }
 
-    fn evaluate(&mut self, node: &Node, among: Among<'_>) -> Option<Vec<Match>> {
+    fn evaluate(&mut self, node: &Node, candidates: Candidates<'_>) -> Option<Vec<Match>> {
         let segment = self.segment;
         let matches = match node {
-            Node::All | Node::VectorRange => self.everything(among),
-            Node::And(all) => self.intersection(all, among)?,
-            Node::Or(any) => self.any(any.len(), |this, at| this.evaluate(&any[at], among))?,
+            Node::All | Node::VectorRange => self.match_all(candidates),
+            Node::And(all) => self.intersection(all, candidates)?,
+            Node::Or(any) => {
+                self.union_of(any.len(), |this, at| this.evaluate(&any[at], candidates))?
+            }
             Node::Not(node) => {
-                let other = self.evaluate(node, among)?;
-                combine(self.everything(among), &other, |score| score.is_none().then_some(0.0))
+                let other = self.evaluate(node, candidates)?;
+                combine(self.match_all(candidates), &other, |score| score.is_none().then_some(0.0))
             }
             Node::Optional(node) => {
-                let other = self.evaluate(node, among)?;
-                combine(self.everything(among), &other, |score| score.or(Some(0.0)))
+                let other = self.evaluate(node, candidates)?;
+                combine(self.match_all(candidates), &other, |score| score.or(Some(0.0)))
             }
             Node::Weight(weight, node) => self
-                .evaluate(node, among)?
+                .evaluate(node, candidates)?
                 .into_iter()
                 .map(|it| Match { score: it.score * weight, ..it })
                 .collect(),
-            Node::Term(term) if self.is_word(*term) => self.word(*term, among),
-            Node::Term(term) => self.pattern(*term)?,
+            Node::Term(term) if self.is_word(*term) => self.match_word(*term, candidates),
+            Node::Term(term) => self.match_pattern(*term)?,
             Node::Phrase { terms, slop, in_order } => self.phrase(terms, *slop, *in_order)?,
             Node::Tags { field, patterns } => match &patterns[..] {
-                [tag @ Pattern::Exact(_)] => self.tags(*field, tag, 0, among),
-                _ => self.any(patterns.len(), |this, at| {
+                [tag @ Pattern::Exact(_)] => self.match_tags(*field, tag, 0, candidates),
+                _ => self.union_of(patterns.len(), |this, at| {
                     let pages = segment.columns[*field].tags.page_count(&patterns[at]);
-                    this.any(pages, |this, page| {
-                        Some(this.tags(*field, &patterns[at], page, among))
+                    this.union_of(pages, |this, page| {
+                        Some(this.match_tags(*field, &patterns[at], page, candidates))
                     })
                 })?,
             },
-            Node::Numbers { field, min, max } => self.numbers(*field, *min, *max, among),
+            Node::Numbers { field, min, max } => self.match_numbers(*field, *min, *max, candidates),
             Node::Circle { field, center, meters } => {
                 let points = &segment.columns[*field].points;
-                self.allowance.spend(30 * among.map_or(points.len(), <[_]>::len));
+                self.allowance.spend(30 * candidates.map_or(points.len(), <[_]>::len));
                 let degrees = meters / 111_000.0;
-                self.scan(*field, among, |at| {
+                self.scan(*field, candidates, |at| {
                     points.get(at).is_some_and(|it| {
                         (it.latitude - center.latitude).abs() <= degrees
                             && center.meters_to(*it) <= *meters
@@ -256,7 +264,7 @@ impl<'a> Matcher<'a> {
             }
             Node::Missing(field) => unscored(segment.columns[*field].missing.iter().copied()),
             Node::Keys(keys) => {
-                let mut all = self.everything(among);
+                let mut all = self.match_all(candidates);
                 self.allowance.spend(50 * all.len());
                 all.retain(|it| {
                     keys.binary_search_by(|key| key[..].cmp(segment.key(it.doc.into()))).is_ok()
@@ -268,15 +276,15 @@ impl<'a> Matcher<'a> {
         Some(matches)
     }
 
-    fn everything(&self, among: Among<'_>) -> Vec<Match> {
-        among.map_or_else(
+    fn match_all(&self, candidates: Candidates<'_>) -> Vec<Match> {
+        candidates.map_or_else(
             || unscored(0..self.segment.len() as u16),
             |all| unscored(all.iter().map(|it| it.doc)),
         )
     }
 
     /// Clauses with posting lists come first, and narrow the work of the others.
-    fn intersection(&mut self, all: &[Node], among: Among<'_>) -> Option<Vec<Match>> {
+    fn intersection(&mut self, all: &[Node], candidates: Candidates<'_>) -> Option<Vec<Match>> {
         let mut ordered: SmallVec<[&Node; 8]> = all.iter().collect();
         ordered.sort_by_key(|node| match node {
             Node::Term(_) | Node::Phrase { .. } => 0,
@@ -284,9 +292,9 @@ impl<'a> Matcher<'a> {
             Node::All | Node::Not(_) | Node::Optional(_) | Node::Circle { .. } | Node::Keys(_) => 3,
             _ => 1,
         });
-        self.steps(ordered.len(), |this, at, matches| {
+        self.resumable_loop(ordered.len(), |this, at, matches| {
             if at == 0 {
-                *matches = this.evaluate(ordered[0], among)?;
+                *matches = this.evaluate(ordered[0], candidates)?;
             } else if !matches.is_empty() {
                 let other = this.evaluate(ordered[at], Some(matches))?;
                 *matches = combine(std::mem::take(matches), &other, |score| score);
@@ -345,20 +353,20 @@ impl<'a> Matcher<'a> {
                     );
                 }
                 if is_word && lists.len() > 1 {
-                    all.sort_by_key(|it: &Occurrence| (it.doc, it.place()));
-                    all.dedup_by_key(|it| (it.doc, it.place()));
+                    all.sort_by_key(|it: &Occurrence| (it.doc, it.global_position()));
+                    all.dedup_by_key(|it| (it.doc, it.global_position()));
                 }
                 (all.into(), None)
             }
         }
     }
 
-    fn word(&mut self, term: usize, among: Among<'_>) -> Vec<Match> {
+    fn match_word(&mut self, term: usize, candidates: Candidates<'_>) -> Vec<Match> {
         let (occurrences, _) = self.occurrences(term, 0);
-        match among.filter(|it| it.len() * 4 < occurrences.len()) {
-            Some(among) => among
+        match candidates.filter(|it| it.len() * 4 < occurrences.len()) {
+            Some(candidates) => candidates
                 .iter()
-                .filter_map(|it| of_document(&occurrences, it.doc))
+                .filter_map(|it| occurrences_in(&occurrences, it.doc))
                 .map(|it| Match { doc: it[0].doc, score: self.score(term, it) })
                 .collect(),
             None => {
@@ -372,8 +380,8 @@ impl<'a> Matcher<'a> {
     }
 
     /// All words that match count as one term.
-    fn pattern(&mut self, term: usize) -> Option<Vec<Match>> {
-        let mut matches = self.any(self.page_count(term), |this, page| {
+    fn match_pattern(&mut self, term: usize) -> Option<Vec<Match>> {
+        let mut matches = self.union_of(self.page_count(term), |this, page| {
             let (all, _) = this.occurrences(term, page);
             Some(
                 by_document(&all)
@@ -397,15 +405,15 @@ impl<'a> Matcher<'a> {
 
     #[inline(always)]
     fn weigh(&self, term: usize, frequency: f32, doc: u16, length: u16) -> f32 {
-        let Some(rarity) = self.scoring.rarities.get(term) else { return 0.0 };
+        let Some(idf) = self.scoring.idfs.get(term) else { return 0.0 };
         let (doc, length) = (usize::from(doc), self.segment.length(doc, length));
         match self.request.scorer {
             Scorer::Bm25 => {
-                rarity * frequency * (K1 + 1.0)
+                idf * frequency * (K1 + 1.0)
                     / (frequency + K1 * (1.0 - B + B * length / self.scoring.mean_length))
             }
-            Scorer::TfIdf => rarity * frequency / self.segment.norms[doc].top_frequency.max(1.0),
-            Scorer::TfIdfByLength => rarity * frequency / length.max(1.0),
+            Scorer::TfIdf => idf * frequency / self.segment.norms[doc].top_frequency.max(1.0),
+            Scorer::TfIdfByLength => idf * frequency / length.max(1.0),
             Scorer::Frequency | Scorer::Document => frequency,
         }
     }
@@ -415,20 +423,23 @@ impl<'a> Matcher<'a> {
         let mut lists: SmallVec<[_; 4]> = self.progress.phrase.drain(..).map(Cow::from).collect();
         lists.resize(terms.len(), Cow::default());
         let count = terms.len() + self.segment.len().div_ceil(PHRASE_DOCUMENTS);
-        let matches = self.steps(count, |this, at, matches| {
+        let matches = self.resumable_loop(count, |this, at, matches| {
             match terms.get(at).copied() {
                 _ if at > 0 && lists[at.min(terms.len()) - 1].is_empty() => {}
                 Some(term) if this.is_word(term) => lists[at] = this.occurrences(term, 0).0,
                 Some(term) => {
-                    this.steps(this.page_count(term), |this, page, _| {
+                    this.resumable_loop(this.page_count(term), |this, page, _| {
                         lists[at].to_mut().extend_from_slice(&this.occurrences(term, page).0);
                         Some(())
                     })?;
-                    lists[at].to_mut().sort_by_key(|it| (it.doc, it.place()));
+                    lists[at].to_mut().sort_by_key(|it| (it.doc, it.global_position()));
                 }
-                None => {
-                    this.phrase_range((terms, slop, in_order), &lists, at - terms.len(), matches)
-                }
+                None => this.match_phrase_range(
+                    (terms, slop, in_order),
+                    &lists,
+                    at - terms.len(),
+                    matches,
+                ),
             }
             Some(())
         });
@@ -438,7 +449,7 @@ impl<'a> Matcher<'a> {
         matches
     }
 
-    fn phrase_range(
+    fn match_phrase_range(
         &mut self,
         (terms, slop, in_order): (&[usize], u32, bool),
         lists: &[Cow<'_, [Occurrence]>],
@@ -450,7 +461,7 @@ impl<'a> Matcher<'a> {
             |range| rarest.partition_point(|it| usize::from(it.doc) < range * PHRASE_DOCUMENTS);
         for doc in by_document(&rarest[start(range)..start(range + 1)]).map(|it| it[0].doc) {
             let mut found: SmallVec<[_; 4]> =
-                lists.iter().map_while(|list| of_document(list, doc)).collect();
+                lists.iter().map_while(|list| occurrences_in(list, doc)).collect();
             self.allowance.spend(found.iter().map(|it| 30 + it.len() * found.len()).sum());
             if self.allowance.is_spent() {
                 break;
@@ -464,20 +475,20 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    fn tags(
+    fn match_tags(
         &mut self,
         field: usize,
         pattern: &Pattern,
         page: usize,
-        among: Among<'_>,
+        candidates: Candidates<'_>,
     ) -> Vec<Match> {
         let tags = &self.segment.columns[field].tags;
         let mut matches = Vec::new();
         tags.find(pattern, page, &mut self.allowance, |_, docs| {
             prefetch(&docs[..docs.len().min(256)]);
-            match among.filter(|it| it.len() * 8 < docs.len()) {
-                Some(among) => matches.extend(
-                    among
+            match candidates.filter(|it| it.len() * 8 < docs.len()) {
+                Some(candidates) => matches.extend(
+                    candidates
                         .iter()
                         .filter(|it| docs.binary_search(&it.doc).is_ok())
                         .map(|it| Match { score: 0.0, ..*it }),
@@ -489,11 +500,17 @@ impl<'a> Matcher<'a> {
         matches
     }
 
-    fn numbers(&mut self, field: usize, min: f64, max: f64, among: Among<'_>) -> Vec<Match> {
+    fn match_numbers(
+        &mut self,
+        field: usize,
+        min: f64,
+        max: f64,
+        candidates: Candidates<'_>,
+    ) -> Vec<Match> {
         let column = &self.segment.columns[field];
         let value = |at: &u16| column.numbers[usize::from(*at)];
         let passes = |at| column.numbers.get(at).is_some_and(|it| (min..=max).contains(it));
-        if among.is_none() && column.numbers.len() <= 2 * SEGMENT_DOCUMENTS_MAX {
+        if candidates.is_none() && column.numbers.len() <= 2 * SEGMENT_DOCUMENTS_MAX {
             let sorted = column.by_value.get_or_init(|| {
                 self.allowance.spend(40 * column.numbers.len());
                 let mut all: Vec<u16> = (0..column.numbers.len() as u16).collect();
@@ -508,21 +525,21 @@ impl<'a> Matcher<'a> {
                 return union(unscored(all.map(|at| column.docs[at])));
             }
         }
-        self.scan(field, among, passes)
+        self.scan(field, candidates, passes)
     }
 
     /// The documents that have a value whose position passes a test.
     fn scan(
         &mut self,
         field: usize,
-        among: Among<'_>,
+        candidates: Candidates<'_>,
         passes: impl Fn(usize) -> bool,
     ) -> Vec<Match> {
         let column = &self.segment.columns[field];
         self.allowance.spend(2 * column.docs.len());
-        match among {
-            Some(among) => unscored(
-                among.iter().map(|it| it.doc).filter(|doc| column.range_of(*doc).any(&passes)),
+        match candidates {
+            Some(candidates) => unscored(
+                candidates.iter().map(|it| it.doc).filter(|doc| column.range_of(*doc).any(&passes)),
             ),
             None => union(unscored(
                 (0..column.docs.len()).filter(|at| passes(*at)).map(|at| column.docs[at]),
@@ -556,40 +573,11 @@ fn combine(
     mut other: &[Match],
     rule: impl Fn(Option<f32>) -> Option<f32>,
 ) -> Vec<Match> {
-    matches.retain_mut(|own| {
-        other = &other[other.iter().take_while(|it| it.doc < own.doc).count()..];
-        rule(other.first().filter(|it| it.doc == own.doc).map(|it| it.score))
-            .map(|gain| own.score += gain)
+    matches.retain_mut(|current| {
+        other = &other[other.iter().take_while(|it| it.doc < current.doc).count()..];
+        rule(other.first().filter(|it| it.doc == current.doc).map(|it| it.score))
+            .map(|gain| current.score += gain)
             .is_some()
     });
     matches
-}
-
-fn by_document(all: &[Occurrence]) -> impl Iterator<Item = &[Occurrence]> {
-    all.chunk_by(|a, b| a.doc == b.doc)
-}
-
-fn of_document(all: &[Occurrence], doc: u16) -> Option<&[Occurrence]> {
-    by_document(&all[all.partition_point(|it| it.doc < doc)..]).next().filter(|it| it[0].doc == doc)
-}
-
-/// Whether `width` consecutive words include an occurrence from each list.
-fn has_window(lists: &mut [&[Occurrence]], width: u64, in_order: bool) -> bool {
-    loop {
-        let head = |at: &usize| lists[*at][0].place();
-        let lagging = match (1..lists.len()).find(|at| in_order && head(at) <= head(&(at - 1))) {
-            Some(at) => at,
-            None => {
-                let first = (0..lists.len()).min_by_key(head).unwrap_or(0);
-                if (0..lists.len()).all(|at| head(&at) - head(&first) < width) {
-                    return true;
-                }
-                first
-            }
-        };
-        lists[lagging] = &lists[lagging][1..];
-        if lists[lagging].is_empty() {
-            return false;
-        }
-    }
 }

@@ -2,11 +2,14 @@
 //!
 //! Documents are appended to *segments*, and never change. An update marks the old document as
 //! removed at the index's current version, so a query keeps its snapshot while writes go on. A
-//! segment that is mostly removed is compacted by indexing its remaining keys again.
+//! segment with many removed documents is compacted by indexing its remaining keys again.
+//!
+//! A slot here is an index into `Index::segments`, not a hash slot.
 
 mod dictionary;
 mod extract;
 pub(crate) mod matching;
+mod occurrences;
 pub(crate) mod segment;
 
 use std::collections::BTreeSet;
@@ -16,7 +19,7 @@ use extract::Extract;
 use segment::{DocId, LIVE, Place, Segment};
 
 use crate::Budget;
-use crate::limits::{PIECE_BYTES, SEGMENT_DOCUMENTS_MAX};
+use crate::limits::{LIVE_PER_REMOVED, PIECE_BYTES, WASTE_BYTES_MIN};
 use crate::schema::{FieldKind, Schema};
 use crate::source::Source;
 use crate::vector::VectorField;
@@ -27,20 +30,23 @@ pub struct Index {
     /// By slot. A free slot has an empty segment.
     pub(crate) segments: Vec<Segment>,
     /// The slot that takes new documents.
-    open: Option<usize>,
+    open_slot: Option<usize>,
     /// The live documents, by a hash of their keys.
     by_key: BTreeSet<(u32, DocId)>,
     seed: u64,
-    /// With their fields.
+    /// The index of each vector field, with the field's position in the schema.
     pub(crate) vectors: Vec<(usize, VectorIndex)>,
     pub(crate) version: u64,
     /// The segment being compacted, and its next document.
     compaction: Option<(usize, usize)>,
     /// Some segment may need compaction.
     has_waste: bool,
+    /// The size of the documents to move before the next update, so that compaction keeps up.
+    compaction_debt: usize,
     segment_bytes: usize,
+    removed_bytes: usize,
     /// The sum of the live documents' lengths.
-    pub(crate) length: f64,
+    pub(crate) total_length: f64,
     /// Keys with a hash tag, which are not spread evenly over the shards.
     pub(crate) tagged_keys: usize,
     pub(crate) failures: u64,
@@ -55,7 +61,7 @@ pub struct Index {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
     Write,
-    /// Its vectors are searched exactly until maintenance has listed them.
+    /// Its vectors are searched exactly until maintenance has assigned them to clusters.
     Backfill,
     Compaction,
 }
@@ -71,14 +77,16 @@ impl Index {
             vectors: vectors.collect(),
             schema,
             segments: Vec::new(),
-            open: None,
+            open_slot: None,
             by_key: BTreeSet::new(),
             seed,
             version: 0,
             compaction: None,
             has_waste: false,
+            compaction_debt: 0,
             segment_bytes: 0,
-            length: 0.0,
+            removed_bytes: 0,
+            total_length: 0.0,
             tagged_keys: 0,
             failures: 0,
             last_failure: None,
@@ -95,6 +103,11 @@ impl Index {
         size_of::<Index>() + self.segment_bytes + 14 * self.by_key.len() + self.vector_bytes()
     }
 
+    /// The part of [`Index::memory_bytes`] that compaction is about to free.
+    pub fn garbage_bytes(&self) -> usize {
+        excess_waste(self.segment_bytes, self.removed_bytes, LIVE_PER_REMOVED)
+    }
+
     pub(crate) fn vector_bytes(&self) -> usize {
         self.vectors.iter().map(|(_, it)| it.memory_bytes()).sum()
     }
@@ -108,9 +121,9 @@ impl Index {
             outcome = new.fill(&self.schema, key, document)
         });
         budget.spend(1000 + new.cells.len() + new.floats.len());
-        let is_indexed = outcome.unwrap_or_else(|why| {
+        let is_indexed = outcome.unwrap_or_else(|reason| {
             self.failures += 1;
-            self.last_failure = Some((why, key[..key.len().min(256)].into()));
+            self.last_failure = Some((reason, key[..key.len().min(256)].into()));
             false
         });
         match self.find(key) {
@@ -126,7 +139,10 @@ impl Index {
             }
         }
         self.scratch = if self.is_finished() { new.recycled() } else { new };
-        self.finish(budget);
+        match cause {
+            Cause::Compaction => self.finish_document(budget),
+            _ => self.finish(source, budget),
+        }
     }
 
     /// False within a document. The index can then be neither updated nor read.
@@ -134,27 +150,36 @@ impl Index {
         self.unfinished.is_none()
     }
 
-    /// Continues with a long document. The budget is spent if the index is still not finished.
-    pub fn finish(&mut self, budget: &mut Budget) {
-        while let Some((slot, place)) = &mut self.unfinished
+    /// Continues the last update. The budget is spent if the index is still not finished.
+    pub fn finish(&mut self, source: &dyn Source, budget: &mut Budget) {
+        self.finish_document(budget);
+        while self.compaction_debt > 0 && !budget.is_spent() {
+            if !self.compact(source, budget) {
+                self.compaction_debt = 0;
+            }
+        }
+    }
+
+    fn finish_document(&mut self, budget: &mut Budget) {
+        while let Some((slot, cursor)) = &mut self.unfinished
             // A short document never makes queries wait for the next slice.
             && (!budget.is_spent() || self.scratch.cells.len() <= PIECE_BYTES)
         {
             let segment = &mut self.segments[*slot];
             let before = segment.bytes;
-            let is_last = segment.fill(&self.schema, &self.scratch, place);
+            let is_last = segment.fill(&self.schema, &self.scratch, cursor);
             self.segment_bytes += segment.bytes - before;
             budget.spend(80 * self.scratch.cells.len().min(PIECE_BYTES) + segment.bytes - before);
             if is_last {
-                self.length += f64::from(segment.norms[segment.len() - 1].length);
-                self.open.take_if(|_| segment.is_full());
+                self.total_length += f64::from(segment.norms[segment.len() - 1].length);
+                self.open_slot.take_if(|_| segment.is_full());
                 self.scratch = std::mem::take(&mut self.scratch).recycled();
                 self.unfinished = None;
             }
         }
     }
 
-    /// Announces keys that are about to be updated.
+    /// Prefetches keys that are about to be updated.
     pub fn prefetch(&self, source: &dyn Source, keys: &[&[u8]]) {
         let field = self.schema.fields.get(self.vectors.first().map_or(0, |it| it.0));
         field.into_iter().for_each(|it| source.prefetch(keys, &it.identifier));
@@ -162,17 +187,18 @@ impl Index {
 
     /// Compacts segments, and improves the lists of vectors. Work is left if the budget is spent.
     pub fn maintain(&mut self, source: &dyn Source, may_grow: bool, budget: &mut Budget) {
-        self.finish(budget);
+        self.finish(source, budget);
         while self.has_waste && !budget.is_spent() && self.compact(source, budget) {}
         for (field, vectors) in self.vectors.iter_mut().filter(|_| may_grow) {
-            vectors.maintain(&Vectors::new(&self.schema, *field, &self.segments, source), budget);
+            vectors
+                .maintain(&VectorReader::new(&self.schema, *field, &self.segments, source), budget);
         }
     }
 
     /// Frees part of an index that is no longer used. Returns true once the rest is small.
     pub fn drain(&mut self, budget: &mut Budget) -> bool {
         while !budget.is_spent() && self.by_key.pop_first().is_some() {
-            budget.spend(20);
+            budget.spend(80);
         }
         self.vectors.pop_if(|(_, vectors)| vectors.drain(budget));
         while self.segments.pop_if(|segment| segment.drain(budget)).is_some() {}
@@ -205,7 +231,7 @@ impl Index {
         cause: Cause,
         budget: &mut Budget,
     ) {
-        let slot = *self.open.get_or_insert_with(|| {
+        let slot = *self.open_slot.get_or_insert_with(|| {
             self.segments.iter().position(|it| it.len() == 0).unwrap_or_else(|| {
                 self.segments.push(Segment::default());
                 self.segments.len() - 1
@@ -217,13 +243,20 @@ impl Index {
         self.segment_bytes += segment.bytes - before;
         budget.spend(segment.bytes - before);
         self.unfinished = Some((slot, Place::default()));
+        if cause == Cause::Compaction {
+            self.compaction_debt = self.compaction_debt.saturating_sub(new.size(key));
+        } else if self.garbage_bytes() > 0 {
+            self.compaction_debt = (LIVE_PER_REMOVED + 1) * new.size(key);
+        }
         self.tagged_keys += usize::from(key.contains(&b'{'));
         self.by_key.insert((self.hash(key), id));
         for ((field, vectors), range) in self.vectors.iter_mut().zip(&new.vectors) {
             vectors.add(id, &new.floats[range.clone()]);
             if cause != Cause::Backfill {
-                vectors
-                    .list_next(&Vectors::new(&self.schema, *field, &self.segments, source), budget);
+                vectors.assign_queued(
+                    &VectorReader::new(&self.schema, *field, &self.segments, source),
+                    budget,
+                );
             }
         }
     }
@@ -232,24 +265,22 @@ impl Index {
         self.by_key.remove(&(self.hash(key), id));
         self.version += 1;
         let segment = &mut self.segments[id.slot()];
-        segment.states[id.local()].removed_at = self.version;
-        segment.removed += 1;
-        self.has_waste |= is_wasteful(segment);
-        self.length -= f64::from(segment.norms[id.local()].length);
+        self.removed_bytes += segment.remove(id.local(), self.version);
+        self.total_length -= f64::from(segment.norms[id.local()].length);
+        self.has_waste |= self.garbage_bytes() > 0 || self.is_wasteful(&self.segments[id.slot()]);
         self.tagged_keys -= usize::from(key.contains(&b'{'));
         self.vectors.iter_mut().for_each(|(_, vectors)| vectors.remove(id));
     }
 
     /// Takes one step. False if there is none to take now.
     fn compact(&mut self, source: &dyn Source, budget: &mut Budget) -> bool {
-        let is_due = |it: &Segment| is_wasteful(it) && !(it.removed == it.len() && it.is_pinned());
         let Some((slot, local)) =
-            self.compaction.take().or_else(|| Some((self.segments.iter().position(is_due)?, 0)))
+            self.compaction.take().or_else(|| Some((self.most_wasteful()?, 0)))
         else {
-            self.has_waste = self.segments.iter().any(is_wasteful);
+            self.has_waste = self.segments.iter().any(|it| self.is_wasteful(it));
             return false;
         };
-        self.open.take_if(|open| *open == slot);
+        self.open_slot.take_if(|open| *open == slot);
         let segment = &mut self.segments[slot];
         if let Some(live) = (local..segment.len()).find(|it| segment.states[*it].removed_at == LIVE)
         {
@@ -257,35 +288,47 @@ impl Index {
             self.compaction = Some((slot, live + 1));
             self.update(source, &key, Cause::Compaction, budget);
         } else if !segment.is_pinned() && segment.drain(budget) {
+            self.removed_bytes -= segment.removed_bytes;
             self.segment_bytes -= std::mem::take(segment).bytes;
             self.vectors.iter_mut().for_each(|(_, vectors)| vectors.free_slot(slot));
         }
         true
     }
+
+    fn most_wasteful(&self) -> Option<usize> {
+        let is_due =
+            |it: &Segment| self.is_wasteful(it) && !(it.removed == it.len() && it.is_pinned());
+        let due = self.segments.iter().enumerate().filter(|(_, it)| is_due(it));
+        due.max_by_key(|(_, it)| 1024 * it.removed_bytes / it.bytes).map(|(slot, _)| slot)
+    }
+
+    /// Compaction is cheaper the longer it waits, so without garbage it waits for half a segment.
+    fn is_wasteful(&self, segment: &Segment) -> bool {
+        let live_per_removed = if self.garbage_bytes() > 0 { LIVE_PER_REMOVED } else { 1 };
+        excess_waste(segment.bytes, segment.removed_bytes, live_per_removed) > 0
+    }
 }
 
-/// Small segments are left alone, since they are likely to take more documents.
-fn is_wasteful(segment: &Segment) -> bool {
-    segment.removed * 2 > segment.len()
-        && (segment.removed > SEGMENT_DOCUMENTS_MAX / 64 || segment.bytes > 64 << 10)
+fn excess_waste(bytes: usize, removed_bytes: usize, live_per_removed: usize) -> usize {
+    removed_bytes.saturating_sub(WASTE_BYTES_MIN.max((bytes - removed_bytes) / live_per_removed))
 }
 
 /// Reads the full vectors of a field, which only the keys have.
-pub(crate) struct Vectors<'a> {
+pub(crate) struct VectorReader<'a> {
     schema: &'a Schema,
     field: usize,
     segments: &'a [Segment],
     source: &'a dyn Source,
 }
 
-impl<'a> Vectors<'a> {
+impl<'a> VectorReader<'a> {
     pub fn new(
         schema: &'a Schema,
         field: usize,
         segments: &'a [Segment],
         source: &'a dyn Source,
-    ) -> Vectors<'a> {
-        Vectors { schema, field, segments, source }
+    ) -> VectorReader<'a> {
+        VectorReader { schema, field, segments, source }
     }
 
     /// Leaves `out` empty if the key has changed and has no vector now.
@@ -303,7 +346,7 @@ impl<'a> Vectors<'a> {
         );
     }
 
-    /// At most 16 documents are announced.
+    /// Prefetches the vectors of at most 16 documents.
     pub fn prefetch(&self, ids: impl Iterator<Item = DocId>) {
         let keys = ids.take(16).map(|id| self.segments[id.slot()].key(id.local()));
         self.source.prefetch(

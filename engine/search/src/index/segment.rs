@@ -15,7 +15,7 @@ use crate::limits::{PIECE_BYTES, SEGMENT_BYTES_MAX, SEGMENT_DOCUMENTS_MAX};
 use crate::rows::{Cell, Cells};
 use crate::schema::{Field, FieldKind, Flag, Schema};
 use crate::source::Point;
-use crate::tokens::{Token, is_word_byte, sound, stem, words};
+use crate::tokens::{Token, is_word_byte, phonetic_code, stem, words};
 
 pub const LIVE: u64 = u64::MAX;
 
@@ -25,20 +25,20 @@ const BLOCK_DOCUMENTS: usize = 64;
 const VALUE_GAP: u32 = 100;
 const POSITION_MAX: u32 = (1 << 24) - 1;
 
-/// A segment's slot, and a position in the segment.
+/// A segment's slot (its index in the list of segments), and a position in the segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DocId(pub u32);
 
 #[derive(Default)]
 pub struct Segment {
-    /// Each running query has a clone.
+    /// Each running query holds a clone, which keeps the segment from being freed.
     pub pin: Arc<()>,
     keys: Vec<u8>,
     key_ends: Vec<u32>,
     /// The first distinctive bytes of each key. They decide most ties.
     pub ordinals: Vec<u64>,
     /// For each block of documents.
-    least_ordinals: Vec<u64>,
+    min_ordinals: Vec<u64>,
     pub states: Vec<State>,
     pub norms: Vec<Norms>,
     pub terms: Dictionary<Postings>,
@@ -47,6 +47,11 @@ pub struct Segment {
     pub removed: usize,
     first_expiry_ms: Option<i64>,
     pub bytes: usize,
+    /// The share of the removed documents in `bytes`.
+    pub removed_bytes: usize,
+    /// The [`Extract::size`] of each document, and the sum for the live ones.
+    sizes: Vec<u32>,
+    live_size: usize,
 }
 
 pub struct State {
@@ -133,11 +138,12 @@ impl Occurrence {
         (self.bits >> 25) as usize
     }
 
-    /// Fields lie further apart than any slop.
-    pub fn place(self) -> u64 {
+    /// The field and the word position as one number. Fields lie further apart than any slop.
+    pub fn global_position(self) -> u64 {
         (self.field() as u64) << 40 | u64::from(self.bits >> 1 & POSITION_MAX)
     }
 
+    /// Whether the term is the stem or phonetic code of the word in the text.
     pub fn is_derived(self) -> bool {
         self.bits & 1 == 1
     }
@@ -171,8 +177,8 @@ impl Segment {
     }
 
     /// A lower bound on a document's ordinal.
-    pub fn least_ordinal(&self, doc: u16) -> u64 {
-        self.least_ordinals[usize::from(doc) / BLOCK_DOCUMENTS]
+    pub fn min_ordinal(&self, doc: u16) -> u64 {
+        self.min_ordinals[usize::from(doc) / BLOCK_DOCUMENTS]
     }
 
     pub fn is_visible(&self, doc: usize, at: Snapshot) -> bool {
@@ -198,15 +204,16 @@ impl Segment {
     pub(super) fn push(&mut self, schema: &Schema, key: &[u8], new: &Extract) {
         let (doc, capacity) = (self.len(), self.keys.capacity());
         self.keys.extend_from_slice(key);
-        let common = if let [prefix] = &schema.prefixes[..] { prefix.len() } else { 0 };
-        let ordinal = head(&key[common..]);
-        match self.least_ordinals.get_mut(doc / BLOCK_DOCUMENTS) {
-            Some(least) => *least = ordinal.min(*least),
-            None => self.bytes += push(&mut self.least_ordinals, ordinal),
+        let prefix_len = if let [prefix] = &schema.prefixes[..] { prefix.len() } else { 0 };
+        let ordinal = head(&key[prefix_len..]);
+        match self.min_ordinals.get_mut(doc / BLOCK_DOCUMENTS) {
+            Some(min) => *min = ordinal.min(*min),
+            None => self.bytes += push(&mut self.min_ordinals, ordinal),
         }
         self.bytes += self.keys.capacity() - capacity
             + push(&mut self.key_ends, self.keys.len() as u32)
             + push(&mut self.ordinals, ordinal)
+            + push(&mut self.sizes, new.size(key) as u32)
             + push(&mut self.norms, Norms { score: new.score, ..Norms::default() })
             + push(
                 &mut self.states,
@@ -214,58 +221,70 @@ impl Segment {
             )
             + size_of::<Column>() * (schema.fields.len() - self.columns.len());
         self.columns.resize_with(schema.fields.len(), Column::default);
+        self.live_size += new.size(key);
         self.refresh(doc, new);
     }
 
+    /// Marks a document as removed. Returns its estimated share of `bytes`.
+    pub(super) fn remove(&mut self, doc: usize, version: u64) -> usize {
+        let size = self.sizes[doc] as usize;
+        let share = (self.bytes - self.removed_bytes) * size / self.live_size;
+        self.states[doc].removed_at = version;
+        self.removed += 1;
+        self.removed_bytes += share;
+        self.live_size -= size;
+        share
+    }
+
     /// Indexes the next piece of the last document. Returns true after its last piece.
-    pub(super) fn fill(&mut self, schema: &Schema, new: &Extract, at: &mut Place) -> bool {
-        let (doc, start, mut found) = (self.len() - 1, at.cell + at.offset, Vec::new());
-        let mut cells = Cells(&new.cells[at.cell..]);
-        while at.cell + at.offset < start + PIECE_BYTES
+    pub(super) fn fill(&mut self, schema: &Schema, new: &Extract, cursor: &mut Place) -> bool {
+        let (doc, start, mut found) = (self.len() - 1, cursor.cell + cursor.offset, Vec::new());
+        let mut cells = Cells(&new.cells[cursor.cell..]);
+        while cursor.cell + cursor.offset < start + PIECE_BYTES
             && let Some(cell) = cells.next()
         {
-            let (field, column) = (&schema.fields[at.field], &mut self.columns[at.field]);
-            let (text, rest) = split_piece(field, &cell.text()[at.offset..]);
+            let (field, column) = (&schema.fields[cursor.field], &mut self.columns[cursor.field]);
+            let (text, rest) = split_piece(field, &cell.text()[cursor.offset..]);
             match (&field.kind, cell) {
                 (FieldKind::Text { weight }, Cell::Text(all)) => {
                     let empty = (all.is_empty() && field.has(Flag::IndexEmpty)).then(Token::new);
                     for word in
                         words(text).filter(|word| !schema.stopwords.contains(word)).chain(empty)
                     {
-                        let position = POSITION_MAX.min(at.position);
-                        found.push((word, (at.field as u32) << 25 | position << 1));
+                        let position = POSITION_MAX.min(cursor.position);
+                        found.push((word, (cursor.field as u32) << 25 | position << 1));
                         self.norms[doc].length += weight;
-                        at.position += 1;
+                        cursor.position += 1;
                     }
                 }
-                (_, Cell::Missing) if at.position == 0 && field.has(Flag::IndexMissing) => {
+                (_, Cell::Missing) if cursor.position == 0 && field.has(Flag::IndexMissing) => {
                     self.bytes += push(&mut column.missing, doc as u16)
                 }
                 (_, Cell::Text(_)) => self.bytes += column.add(field, doc as u16, Cell::Text(text)),
                 _ => self.bytes += column.add(field, doc as u16, cell),
             }
-            let next = Place { cell: new.cells.len() - cells.0.len(), offset: 0, ..*at };
-            *at = match (rest, cell) {
-                (Some(rest), _) => Place { offset: cell.text().len() - rest.len(), ..*at },
-                (_, Cell::Missing) => Place { field: at.field + 1, position: 0, ..next },
-                _ => Place { position: at.position + VALUE_GAP, ..next },
+            let next = Place { cell: new.cells.len() - cells.0.len(), offset: 0, ..*cursor };
+            *cursor = match (rest, cell) {
+                (Some(rest), _) => Place { offset: cell.text().len() - rest.len(), ..*cursor },
+                (_, Cell::Missing) => Place { field: cursor.field + 1, position: 0, ..next },
+                _ => Place { position: cursor.position + VALUE_GAP, ..next },
             };
         }
-        let is_last = at.cell == new.cells.len();
-        let length = if is_last { self.short_length(doc as u16) } else { 0 };
+        let is_last = cursor.cell == new.cells.len();
+        let length = if is_last { self.length_bf16(doc as u16) } else { 0 };
         for (word, bits) in found {
             self.add_word(schema, new, &word, Occurrence { doc: doc as u16, length, bits });
         }
         is_last
     }
 
-    /// A document's length for scores. `known` is that of an occurrence, or 0.
+    /// A document's length for scores. `cached` is that of an occurrence, or 0.
     #[inline]
-    pub fn length(&self, doc: u16, known: u16) -> f32 {
-        f32::from_bits(u32::from(if known == 0 { self.short_length(doc) } else { known }) << 16)
+    pub fn length(&self, doc: u16, cached: u16) -> f32 {
+        f32::from_bits(u32::from(if cached == 0 { self.length_bf16(doc) } else { cached }) << 16)
     }
 
-    fn short_length(&self, doc: u16) -> u16 {
+    fn length_bf16(&self, doc: u16) -> u16 {
         (self.norms[usize::from(doc)].length.to_bits() >> 16) as u16
     }
 
@@ -281,31 +300,35 @@ impl Segment {
         false
     }
 
-    fn add_word(&mut self, schema: &Schema, new: &Extract, word: &[u8], at: Occurrence) {
+    fn add_word(&mut self, schema: &Schema, new: &Extract, word: &[u8], occurrence: Occurrence) {
         let Segment { terms, norms, bytes, .. } = self;
-        let (field, own) = (&schema.fields[at.field()], terms.intern(word, bytes));
-        *bytes += terms[own].add(at);
-        let repeats =
-            terms[own].occurrences.iter().rev().take(256).take_while(|it| it.doc == at.doc);
-        let top = &mut norms[usize::from(at.doc)].top_frequency;
+        let (field, term) = (&schema.fields[occurrence.field()], terms.intern(word, bytes));
+        *bytes += terms[term].add(occurrence);
+        let repeats = terms[term]
+            .occurrences
+            .iter()
+            .rev()
+            .take(256)
+            .take_while(|it| it.doc == occurrence.doc);
+        let top = &mut norms[usize::from(occurrence.doc)].top_frequency;
         *top = top.max(repeats.count() as f32 * field.weight());
         if field.is_phonetic
-            && let Some(sound) = sound(word)
+            && let Some(sound) = phonetic_code(word)
         {
             let sound = terms.intern(&sound, bytes);
-            *bytes += terms[sound].add(Occurrence { bits: at.bits | 1, ..at });
+            *bytes += terms[sound].add(Occurrence { bits: occurrence.bits | 1, ..occurrence });
         }
         if field.has(Flag::NoStem) {
             return;
         }
-        if terms[own].stem == 0 || schema.language_field.is_some() {
-            terms[own].stem = 1 + terms
+        if terms[term].stem == 0 || schema.language_field.is_some() {
+            terms[term].stem = 1 + terms
                 .intern(&stem(word, new.language.unwrap_or(schema.language)), bytes)
                 as u32;
         }
-        let stem = terms[own].stem as usize - 1;
-        if stem != own {
-            *bytes += terms[stem].add(Occurrence { bits: at.bits | 1, ..at });
+        let stem = terms[term].stem as usize - 1;
+        if stem != term {
+            *bytes += terms[stem].add(Occurrence { bits: occurrence.bits | 1, ..occurrence });
         }
     }
 }

@@ -72,7 +72,7 @@ pub(crate) enum Node {
     Missing(usize),
     /// Sorted.
     Keys(Vec<Vec<u8>>),
-    /// The place of a VECTOR_RANGE clause, during parsing.
+    /// A placeholder for a VECTOR_RANGE clause, during parsing.
     VectorRange,
 }
 
@@ -160,14 +160,16 @@ impl Pattern {
 
     pub fn matches(&self, word: &[u8]) -> bool {
         match self {
-            Pattern::Exact(own) => **own == *word,
+            Pattern::Exact(expected) => **expected == *word,
             Pattern::Glob(glob) => matches_glob(glob, word),
-            Pattern::Fuzzy(own, distance) => is_near(own, word, *distance),
+            Pattern::Fuzzy(expected, distance) => {
+                is_within_edit_distance(expected, word, *distance)
+            }
         }
     }
 }
 
-fn is_near(a: &[u8], b: &[u8], distance: usize) -> bool {
+fn is_within_edit_distance(a: &[u8], b: &[u8], distance: usize) -> bool {
     let (Ok(a), Ok(b)) = (str::from_utf8(a), str::from_utf8(b)) else { return a == b };
     a.chars().count().abs_diff(b.chars().count()) <= distance
         && strsim::levenshtein(a, b) <= distance

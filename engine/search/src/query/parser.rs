@@ -6,7 +6,7 @@ use super::{ANY, Node, ONE, Options, Pattern, Query, Term};
 use crate::Result;
 use crate::limits::{CLAUSES_MAX, DEPTH_MAX, PATTERN_BYTES_MAX, QUERY_BYTES_MAX};
 use crate::schema::{Flag, Schema};
-use crate::tokens::{Token, is_word_byte, lowercase, sound, stem, take_word, words};
+use crate::tokens::{Token, is_word_byte, lowercase, phonetic_code, stem, take_word, words};
 use crate::words::{quote, unsupported};
 
 pub(super) struct Parser<'a> {
@@ -197,7 +197,7 @@ impl<'a> Parser<'a> {
             && self.schema.language_field.is_none()
             && fields & self.schema.mask(|it| it.has(Flag::NoStem)) == 0;
         let sound = match &pattern {
-            Pattern::Exact(word) if stems && self.is_phonetic(fields) => sound(word),
+            Pattern::Exact(word) if stems && self.is_phonetic(fields) => phonetic_code(word),
             _ => None,
         };
         self.query.terms.push(Term { pattern, fields, stem, is_stem_enough, sound });

@@ -60,7 +60,8 @@ impl Scan {
     ) -> Result<bool> {
         let Some(id) = index.find(key) else { return Ok(false) };
         let now = Snapshot { version: index.version, ..self.snapshot };
-        let (own, mut whole) = ([Match { doc: id.local() as u16, score: 0.0 }], Budget(usize::MAX));
+        let (candidate, mut unlimited) =
+            ([Match { doc: id.local() as u16, score: 0.0 }], Budget(usize::MAX));
         // It cannot pause, since the document might change again.
         let matches = Matcher::new(
             request,
@@ -68,9 +69,9 @@ impl Scan {
             &Scoring::default(),
             &mut Progress::default(),
         )
-        .run(&mut whole, |it| it.matches(id.local() + 1, Some(&own), now))?;
-        budget.spend(usize::MAX - whole.0);
-        Ok(matches.unwrap_or_default().last().is_some_and(|it| it.doc == own[0].doc))
+        .run(&mut unlimited, |it| it.matches(id.local() + 1, Some(&candidate), now))?;
+        budget.spend(usize::MAX - unlimited.0);
+        Ok(matches.unwrap_or_default().last().is_some_and(|it| it.doc == candidate[0].doc))
     }
 }
 
@@ -102,9 +103,10 @@ fn write_fields(view: View<'_>, hit: &Hit, document: Option<&dyn Document>, row:
         }
     }
     let Some(document) = document.filter(|_| request.loads_all) else { return };
-    let taken = request.columns.iter().map(|it| &it.name).chain(&request.schema.payload_field);
+    let excluded_names =
+        request.columns.iter().map(|it| &it.name).chain(&request.schema.payload_field);
     document.render_all(request.returns_arrays, &mut |name, value| {
-        if row.len() <= ROW_BYTES_MAX && !taken.clone().any(|it| it.as_bytes() == name) {
+        if row.len() <= ROW_BYTES_MAX && !excluded_names.clone().any(|it| it.as_bytes() == name) {
             Cell::Text(name).put(row);
             Cell::Text(value).put(row);
         }

@@ -14,11 +14,11 @@ use std::sync::Arc;
 use eligible::Eligible;
 pub use ranking::Cutoff;
 pub(crate) use ranking::sortable;
-use ranking::{Best, Hit};
+use ranking::{Hit, TopHits};
 
 use crate::index::matching::{Match, Matcher, Progress, Scoring};
 use crate::index::segment::{DocId, Snapshot};
-use crate::index::{Index, Vectors};
+use crate::index::{Index, VectorReader};
 use crate::limits::RESULT_BYTES_MAX;
 use crate::query::Node;
 use crate::request::{Command, Origin, Request};
@@ -29,11 +29,11 @@ use crate::vector::probe::Probe;
 use crate::{Budget, Result};
 
 /// A query for more rows has no cutoff, since its hits are sorted in one step.
-const SHARED_MAX: usize = 10_000;
+const CUTOFF_ROWS_MAX: usize = 10_000;
 
 /// The positions of the counts that FT.INFO collects.
 #[derive(Clone, Copy)]
-pub enum Figure {
+pub enum IndexStat {
     Documents,
     Failures,
     Bytes,
@@ -66,13 +66,14 @@ pub struct Scan {
     shard_count: usize,
     /// Matches that are yet to be ranked, with their scores.
     unranked: Vec<(DocId, f32)>,
-    /// For each of them, if they come from the probe, the least likely distance. Descending.
-    floors: Vec<f32>,
+    /// A probable lower bound on the distance of each of `unranked`, if they come from the probe.
+    /// Descending.
+    min_distances: Vec<f32>,
     /// The hits of the loaded rows, for [`Cutoff`].
     loaded: Vec<Hit>,
     eligible: Eligible,
     probe: Option<Probe>,
-    best: Best,
+    best: TopHits,
     result: Partial,
     result_bytes: usize,
     floats: Vec<f32>,
@@ -91,7 +92,7 @@ impl Scan {
         let is_first_pass = request.needs_statistics() && statistics.is_empty();
         let mut counts = vec![0.0];
         if is_first_pass {
-            counts = vec![index.documents() as f64, index.length];
+            counts = vec![index.documents() as f64, index.total_length];
             counts.resize(2 + request.query.terms.len(), 0.0);
         }
         Scan {
@@ -103,11 +104,11 @@ impl Scan {
             scoring: Scoring::new(request.scorer, statistics),
             shard_count,
             unranked: Vec::new(),
-            floors: Vec::new(),
+            min_distances: Vec::new(),
             loaded: Vec::new(),
             eligible: Eligible::default(),
             probe: None,
-            best: Best::new(request.wanted()),
+            best: TopHits::new(request.wanted()),
             result: Partial { counts, chunks: Vec::new() },
             result_bytes: 0,
             floats: Vec::new(),
@@ -116,10 +117,16 @@ impl Scan {
     }
 
     /// False if the index was rebuilt since the scan began. The scan must then start again.
-    pub fn is_of(&self, index: &Index) -> bool {
+    pub fn is_valid_for(&self, index: &Index) -> bool {
         self.segments.first().is_none_or(|(slot, _, pin)| {
             index.segments.get(*slot).is_some_and(|it| Arc::ptr_eq(&it.pin, pin))
         })
+    }
+
+    /// The size of the emptied segments that cannot be freed until this scan ends.
+    pub fn retained_bytes(&self, index: &Index) -> usize {
+        let pinned = self.segments.iter().map(|(slot, ..)| &index.segments[*slot]);
+        pinned.filter(|it| it.removed == it.len()).map(|it| it.bytes).sum()
     }
 
     pub fn memory_bytes(&self) -> usize {
@@ -134,12 +141,12 @@ impl Scan {
         budget: &mut Budget,
     ) -> Result<Option<Partial>> {
         if view.request.command == Command::Info {
-            return Ok(Some(describe(view.index)));
+            return Ok(Some(index_stats(view.index)));
         }
-        self.best.limit = cutoff.last(view.request).cloned();
+        self.best.limit = cutoff.worst_wanted(view.request).cloned();
         while !budget.is_spent() {
             if !self.unranked.is_empty() {
-                self.rank_some(view, budget)?;
+                self.rank_batch(view, budget)?;
             } else if let Some(&(slot, len, _)) = self.segments.get(self.next_segment) {
                 self.next_segment +=
                     usize::from(self.read_segment(view, slot, len, budget)?.is_some());
@@ -148,7 +155,8 @@ impl Scan {
             {
                 self.find_candidates(view, query, budget);
             } else if let Some(hit) = self.best.pop() {
-                if self.load(view, &hit, budget)? && view.request.wanted() <= Some(SHARED_MAX) {
+                if self.load(view, &hit, budget)? && view.request.wanted() <= Some(CUTOFF_ROWS_MAX)
+                {
                     self.loaded.push(hit);
                 }
             } else {
@@ -170,10 +178,12 @@ impl Scan {
         len: usize,
         budget: &mut Budget,
     ) -> Result<Option<()>> {
-        let (request, segment, at) = (view.request, &view.index.segments[slot], self.snapshot);
+        let (request, segment, snapshot) =
+            (view.request, &view.index.segments[slot], self.snapshot);
         let matcher = Matcher::new(request, segment, &self.scoring, &mut self.progress);
         if self.is_first_pass {
-            return matcher.run(budget, |it| it.count_terms(at, &mut self.result.counts[2..]));
+            return matcher
+                .run(budget, |it| it.count_terms(snapshot, &mut self.result.counts[2..]));
         }
         if request.command == Command::TagValues
             && let Origin::Field(field) = request.columns[0].origin
@@ -182,7 +192,7 @@ impl Scan {
                 self.result_bytes += tag.len();
                 self.result.push(tag);
             };
-            return matcher.run(budget, |it| it.tag_values(field, at, add));
+            return matcher.run(budget, |it| it.tag_values(field, snapshot, add));
         }
         let vectors =
             request.query.vector.as_ref().map(|it| (it.is_exact, view.index.vectors_of(it.field)));
@@ -193,13 +203,13 @@ impl Scan {
             self.eligible.add_segment(slot, len, len.saturating_sub(segment.removed));
             return Ok(Some(()));
         }
-        let Some(mut matches) = matcher.run(budget, |it| it.matches(len, None, at))? else {
+        let Some(mut matches) = matcher.run(budget, |it| it.matches(len, None, snapshot))? else {
             return Ok(None);
         };
         let id = |it: &Match| DocId::new(slot, it.doc.into());
         match vectors {
             Some((false, vectors))
-                if vectors.are_all_listed(slot) && view.index.version == at.version =>
+                if vectors.are_all_listed(slot) && view.index.version == snapshot.version =>
             {
                 self.eligible.add_matches(slot, std::mem::take(&mut matches))
             }
@@ -221,7 +231,7 @@ impl Scan {
         Ok(Some(()))
     }
 
-    /// Chooses the listed vectors that are compared exactly.
+    /// Chooses the clustered vectors that are compared exactly.
     fn find_candidates(
         &mut self,
         View { index, .. }: View<'_>,
@@ -243,22 +253,27 @@ impl Scan {
             Probe::new(vectors, query, (eligible.count(), shards), radius, budget)
         });
         if let Some(found) = probe.run(vectors, query, |id| eligible.contains(id), budget) {
-            let (floors, ids) = found.into_iter().unzip();
-            (self.floors, self.unranked) = (floors, eligible.take(ids));
+            let (min_distances, ids) = found.into_iter().unzip();
+            (self.min_distances, self.unranked) = (min_distances, eligible.take(ids));
         }
     }
 
-    fn rank_some(&mut self, view: View<'_>, budget: &mut Budget) -> Result<()> {
+    fn rank_batch(&mut self, view: View<'_>, budget: &mut Budget) -> Result<()> {
         if let Some(worst) = self.best.worst().filter(|_| view.request.query.neighbors().is_some())
         {
-            let far = self.floors.partition_point(|it| f64::from(*it) > worst.distance());
-            self.floors.drain(..far);
+            let far = self.min_distances.partition_point(|it| f64::from(*it) > worst.distance());
+            self.min_distances.drain(..far);
             self.unranked.drain(..far);
         }
         let reader = view.request.query.vector.as_ref().map(|query| {
             (
                 query,
-                Vectors::new(&view.index.schema, query.field, &view.index.segments, view.source),
+                VectorReader::new(
+                    &view.index.schema,
+                    query.field,
+                    &view.index.segments,
+                    view.source,
+                ),
             )
         });
         reader
@@ -266,7 +281,7 @@ impl Scan {
             .for_each(|(_, vectors)| vectors.prefetch(self.unranked.iter().rev().map(|it| it.0)));
         for _ in 0..16 {
             let Some((id, score)) = self.unranked.pop() else { break };
-            self.floors.pop();
+            self.min_distances.pop();
             let mut distance = 0.0;
             if let Some((query, vectors)) = &reader {
                 vectors.read(id, &query.kind, &mut self.floats);
@@ -276,7 +291,9 @@ impl Scan {
                     continue;
                 };
                 let mut ranges = view.request.query.ranges.iter().inspect(|_| budget.spend(1000));
-                if !ranges.all(|it| view.distance(it, id).is_some_and(|own| own <= it.radius)) {
+                if !ranges.all(|it| {
+                    view.distance(it, id).is_some_and(|range_distance| range_distance <= it.radius)
+                }) {
                     continue;
                 }
                 distance = found;
@@ -296,7 +313,7 @@ impl Scan {
 impl View<'_> {
     fn distance(self, query: &VectorQuery, id: DocId) -> Option<f32> {
         let mut floats = Vec::new();
-        Vectors::new(&self.index.schema, query.field, &self.index.segments, self.source).read(
+        VectorReader::new(&self.index.schema, query.field, &self.index.segments, self.source).read(
             id,
             &query.kind,
             &mut floats,
@@ -309,8 +326,8 @@ pub fn too_large() -> String {
     format!("The result exceeds {RESULT_BYTES_MAX} bytes: use a smaller LIMIT, or fewer fields")
 }
 
-/// The counts of [`Figure`], and a row with the last error and its key.
-fn describe(index: &Index) -> Partial {
+/// The counts of [`IndexStat`], and a row with the last error and its key.
+fn index_stats(index: &Index) -> Partial {
     let backlog = index.vectors.iter().map(|(_, it)| it.backlog()).sum();
     let terms = index.segments.iter().map(|it| it.terms.len()).sum();
     let counts = [
@@ -320,12 +337,12 @@ fn describe(index: &Index) -> Partial {
         index.vector_bytes(),
         backlog,
         terms,
-        index.length as usize,
+        index.total_length as usize,
     ];
     let mut partial = Partial { counts: counts.map(|it| it as f64).into(), chunks: Vec::new() };
-    if let Some((why, key)) = &index.last_failure {
+    if let Some((reason, key)) = &index.last_failure {
         let mut row = Vec::new();
-        [why.as_bytes(), key].into_iter().for_each(|text| Cell::Text(text).put(&mut row));
+        [reason.as_bytes(), key].into_iter().for_each(|text| Cell::Text(text).put(&mut row));
         partial.push(&row);
     }
     partial

@@ -35,7 +35,7 @@ pub struct Hit {
     floats: [u32; 2],
 }
 
-pub struct Best {
+pub struct TopHits {
     /// `None`: all matches are wanted, and none is kept here.
     capacity: Option<usize>,
     hits: BinaryHeap<Hit>,
@@ -52,7 +52,7 @@ pub struct Cutoff([Vec<Hit>; 2]);
 
 impl Cutoff {
     /// The worst hit that is still wanted.
-    pub(super) fn last(&self, request: &Request) -> Option<&Hit> {
+    pub(super) fn worst_wanted(&self, request: &Request) -> Option<&Hit> {
         self.0[usize::from(request.query.vector.is_some())].get(request.wanted()?.checked_sub(1)?)
     }
 
@@ -95,7 +95,7 @@ impl Hit {
     /// The rank under SORTBY, or else by distance or score.
     pub fn sort_rank(&self, view: View<'_>, budget: &mut Budget) -> Rank {
         let View { request, index, source } = view;
-        let own = Match { doc: self.id.local() as u16, score: self.score() as f32 };
+        let matched = Match { doc: self.id.local() as u16, score: self.score() as f32 };
         let (origin, descends) = match request.sort {
             Some((column, descends)) => (&request.columns[column].origin, descends),
             None if request.query.vector.is_some() => (&Origin::Distance, false),
@@ -108,8 +108,8 @@ impl Hit {
                 let distance = view.distance(&request.query.ranges[*at], self.id);
                 rank = distance.map_or(Rank::LAST, |it| Rank::of(directed(it.into(), descends)));
             }
-            (Origin::Score, by) | (_, by @ Some(_)) => {
-                rank = Rank::of(quick_rank(&index.segments[self.id.slot()], by, &own))
+            (Origin::Score, sort_field) | (_, sort_field @ Some(_)) => {
+                rank = Rank::of(quick_rank(&index.segments[self.id.slot()], sort_field, &matched))
             }
             (Origin::Field(field), _) => source.read(key, index.schema.key_type, &mut |document| {
                 let field = &index.schema.fields[*field];
@@ -136,9 +136,9 @@ impl Hit {
     }
 }
 
-impl Best {
-    pub fn new(capacity: Option<usize>) -> Best {
-        Best { capacity, hits: BinaryHeap::new(), limit: None }
+impl TopHits {
+    pub fn new(capacity: Option<usize>) -> TopHits {
+        TopHits { capacity, hits: BinaryHeap::new(), limit: None }
     }
 
     pub fn memory_bytes(&self) -> usize {
@@ -151,31 +151,35 @@ impl Best {
 
     /// Drops the matches that cannot be among the best, if the index alone can tell.
     pub fn preselect(&self, request: &Request, segment: &Segment, matches: &mut Vec<Match>) {
-        let by = indexed_sort_field(request);
+        let sort_field = indexed_sort_field(request);
         let count = match self.capacity {
             Some(0) => return matches.clear(),
-            Some(count) if request.sort.is_none() || by.is_some() => count,
+            Some(count) if request.sort.is_none() || sort_field.is_some() => count,
             _ => return,
         };
-        let order =
-            |it: &Match| (quick_rank(segment, by, it), segment.ordinals[usize::from(it.doc)]);
+        let order = |it: &Match| {
+            (quick_rank(segment, sort_field, it), segment.ordinals[usize::from(it.doc)])
+        };
         if let Some(worst) = self.worst() {
             // Reading an ordinal is usually a cache miss.
-            let may_win_ties = |it: &Match| segment.least_ordinal(it.doc) <= worst.ordinal;
-            if by.is_none() {
+            let may_win_ties = |it: &Match| segment.min_ordinal(it.doc) <= worst.ordinal;
+            if sort_field.is_none() {
                 // Most matches fail this cheaper test.
-                let (least, mut kept) = (worst.score() as f32, 0);
+                let (min_score, mut kept) = (worst.score() as f32, 0);
                 for at in 0..matches.len() {
                     let it = matches[at];
                     matches[kept] = it;
-                    let loses = (it.score < least) | (it.score == least && !may_win_ties(&it));
+                    let loses =
+                        (it.score < min_score) | (it.score == min_score && !may_win_ties(&it));
                     kept += usize::from(!loses);
                 }
                 matches.truncate(kept);
             }
-            matches.retain(|it| match quick_rank(segment, by, it).cmp(&worst.rank.number) {
-                Ordering::Equal => may_win_ties(it) && order(it).1 <= worst.ordinal,
-                other => other.is_lt(),
+            matches.retain(|it| {
+                match quick_rank(segment, sort_field, it).cmp(&worst.rank.number) {
+                    Ordering::Equal => may_win_ties(it) && order(it).1 <= worst.ordinal,
+                    other => other.is_lt(),
+                }
             });
         }
         if matches.len() > 2 * count {
@@ -210,10 +214,10 @@ impl Best {
         None
     }
 
-    /// `None` while there is room.
+    /// The hit that a new one must beat. `None` while any hit is accepted.
     pub fn worst(&self) -> Option<&Hit> {
-        let own = self.hits.peek().filter(|_| Some(self.hits.len()) == self.capacity);
-        own.into_iter().chain(&self.limit).min()
+        let local_worst = self.hits.peek().filter(|_| Some(self.hits.len()) == self.capacity);
+        local_worst.into_iter().chain(&self.limit).min()
     }
 }
 
@@ -250,8 +254,8 @@ fn indexed_sort_field(request: &Request) -> Option<(usize, bool)> {
 }
 
 #[inline]
-fn quick_rank(segment: &Segment, by: Option<(usize, bool)>, found: &Match) -> u64 {
-    let Some((field, descends)) = by else { return directed(found.score.into(), true) };
+fn quick_rank(segment: &Segment, sort_field: Option<(usize, bool)>, found: &Match) -> u64 {
+    let Some((field, descends)) = sort_field else { return directed(found.score.into(), true) };
     let column = &segment.columns[field];
     column.range_of(found.doc).next().map_or(u64::MAX, |at| directed(column.numbers[at], descends))
 }

@@ -11,10 +11,10 @@ fn a_long_document_is_indexed_in_pieces_that_split_no_word_or_tag() {
     shard.index.update(&shard.keys, b"1", Cause::Write, &mut Budget(1));
     let mut slices = 0;
     while !shard.index.is_finished() {
-        shard.index.finish(&mut Budget(1));
+        shard.index.finish(&shard.keys, &mut Budget(1));
         slices += 1;
     }
-    assert!(slices >= 1500 && shard.index.length == 1000.0, "{slices}");
+    assert!(slices >= 1500 && shard.index.total_length == 1000.0, "{slices}");
     for n in 0..499 {
         let phrase = format!("\"word\\-{n} long\\\\ word\\-{}\"", n + 1);
         let query = format!("{phrase} @g:{{some\\ tag{n}}} -@g:{{\"\"}} ismissing(@u) @n==7");
@@ -46,4 +46,22 @@ fn heavy_queries_pause_within_a_segment_while_it_grows() {
         let (_, partial) = shard.run(Command::Search, &words(&query), grow).unwrap();
         assert_eq!((partial.count(0) as usize, pauses >= 9), (wanted, true), "{query}");
     }
+}
+
+#[test]
+fn rewrites_of_a_large_document_among_small_ones_are_compacted() {
+    let sizes = [0, 59].map(|first_rewrite| {
+        let mut shard = Shard::new("t TEXT");
+        for round in 0..60 {
+            let large = (0..300).map(|n| format!("w{round}x{n} ")).collect();
+            let small = (0..10).map(|n| (format!("{round}:{n}"), String::from("small")));
+            for (key, text) in small.chain((round >= first_rewrite).then(|| ("0".into(), large))) {
+                shard.keys.insert(key.clone(), hash(&format!("t={text}")));
+                let budget = &mut Budget(usize::MAX);
+                shard.index.update(&shard.keys, key.as_bytes(), Cause::Write, budget);
+            }
+        }
+        shard.index.memory_bytes()
+    });
+    assert!(sizes[0] < 2 * sizes[1], "{sizes:?}");
 }

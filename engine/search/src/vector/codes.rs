@@ -69,7 +69,7 @@ impl Target {
     }
 
     /// A bound on the usual error of `s·q` from the rounding of the tables.
-    pub fn rounding(&self) -> f32 {
+    pub fn rounding_error(&self) -> f32 {
         self.scale * (self.tables.len() as f32).sqrt()
     }
 
@@ -96,11 +96,13 @@ impl Codes {
             self.resize(block + 1, width);
         }
         let fours = values.as_chunks::<4>().0.iter().zip(centroid.as_chunks::<4>().0);
-        for (group, (own, center)) in self.groups[block * width..].iter_mut().zip(fours) {
+        for (group, (components, center)) in self.groups[block * width..].iter_mut().zip(fours) {
             set_bits(
                 group,
                 lane,
-                (0..4).fold(0, |bits, at| bits | u8::from(own[at] > from_bf16(center[at])) << at),
+                (0..4).fold(0, |bits, at| {
+                    bits | u8::from(components[at] > from_bf16(center[at])) << at
+                }),
             );
         }
         let (square, (sum, product)) =
@@ -156,10 +158,11 @@ impl Codes {
         let (weight, mut estimates) = (if target.is_product { 0.0 } else { 1.0 }, [0.0; LANES]);
         let (width, is_in) =
             (target.tables.len(), |set: Blocks, at: &usize| set >> (at % 64) & 1 == 1);
-        let own = (0..self.factors.len()).filter(|at| is_in(blocks, at));
+        let selected = (0..self.factors.len()).filter(|at| is_in(blocks, at));
         let later = (0..next.factors.len()).filter(|at| is_in(next_blocks, at));
-        let mut ahead = own.clone().skip(1).map(|at| (self, at)).chain(later.map(|at| (next, at)));
-        for at in own {
+        let mut ahead =
+            selected.clone().skip(1).map(|at| (self, at)).chain(later.map(|at| (next, at)));
+        for at in selected {
             let (groups, factors) = (&self.groups[at * width..][..width], &self.factors[at]);
             let ids = &self.ids[at * LANES..self.len().min((at + 1) * LANES)];
             let ahead = ahead.next().map_or(groups, |(codes, at)| {
@@ -171,8 +174,8 @@ impl Codes {
                 kernels::estimate([groups, ahead], &target.tables, factors, terms, &mut estimates);
             while let Some(id) = ids.get(below.trailing_zeros() as usize) {
                 let lane = below.trailing_zeros() as usize;
-                let least = base + estimates[lane];
-                bound = visit([least, least - margin * factors[1][lane]], *id);
+                let lower_bound = base + estimates[lane];
+                bound = visit([lower_bound, lower_bound - margin * factors[1][lane]], *id);
                 below &= below - 1;
             }
         }

@@ -172,10 +172,10 @@ fn look_up(codes: &[Group], tables: &[Group], ahead: &[Group]) -> [u16; LANES] {
 
 fn look_up_portably(codes: &[Group], tables: &[Group]) -> [u16; LANES] {
     std::array::from_fn(|lane| {
-        let of = |(code, table): (&Group, &Group)| {
+        let table_value = |(code, table): (&Group, &Group)| {
             u16::from(table[usize::from(code[lane % 16] >> (lane / 16 * 4) & 15)])
         };
-        codes.iter().zip(tables).map(of).sum()
+        codes.iter().zip(tables).map(table_value).sum()
     })
 }
 

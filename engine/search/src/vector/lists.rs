@@ -1,7 +1,9 @@
-//! Clusters one shard's vectors into lists, without a training phase.
+//! Clusters one shard's vectors into inverted lists (IVF), without a training phase.
 //!
 //! A vector joins the list with the nearest centroid, and a full list splits in two. Every change
 //! earns some steps of Lloyd's algorithm, so the lists follow the data as it grows or drifts.
+//!
+//! A vector is "listed" once it is in a list. A slot is the index of a segment, not a hash slot.
 
 use std::collections::VecDeque;
 
@@ -9,7 +11,7 @@ use super::codes::{ALL_BLOCKS, Centroid, Codes, Nearest, Target};
 use super::kernels::{dot, prefetch, rotate, squared_distance};
 use super::{VectorField, is_moderate};
 use crate::Budget;
-use crate::index::Vectors;
+use crate::index::VectorReader;
 use crate::index::segment::{DocId, push};
 
 /// A split of 384 dimensions then takes half a millisecond.
@@ -59,8 +61,8 @@ pub struct VectorIndex {
     /// The vectors in lists.
     pub listed: usize,
     /// Earned reassignments, the list being refined, and its members that remain.
-    debt: usize,
-    refined: usize,
+    refinements_due: usize,
+    refining_list: usize,
     unrefined: Vec<DocId>,
     bytes: usize,
 }
@@ -68,8 +70,8 @@ pub struct VectorIndex {
 /// The documents of a segment.
 #[derive(Default)]
 struct Slot {
-    /// A list or a state.
-    homes: Vec<u32>,
+    /// For each document: its list, or `NO_VECTOR`, `EXACT` or `QUEUED`.
+    assignments: Vec<u32>,
     /// The live documents that are searched exactly.
     unlisted: usize,
     /// Some document has no vector.
@@ -87,7 +89,7 @@ pub(super) struct List {
 /// centroid away, and the errors of codes grow with their residuals.
 struct Band {
     /// The typical squared length.
-    square: f32,
+    squared_norm: f32,
     /// The codes of the centroids, relative to `origin`. Their ids are list numbers.
     directory: Codes,
     origin: Centroid,
@@ -107,8 +109,8 @@ impl VectorIndex {
             bands,
             offset: Vec::new(),
             listed: 0,
-            debt: 0,
-            refined: 0,
+            refinements_due: 0,
+            refining_list: 0,
             unrefined,
             bytes: 0,
         }
@@ -122,15 +124,15 @@ impl VectorIndex {
 
     /// The steps of maintenance that remain.
     pub fn backlog(&self) -> usize {
-        self.debt + if self.can_list() { self.queue.len() } else { 0 }
+        self.refinements_due + if self.can_assign_queued() { self.queue.len() } else { 0 }
     }
 
     pub fn has_vector(&self, id: DocId) -> bool {
-        self.home(id) != NO_VECTOR
+        self.assignment(id) != NO_VECTOR
     }
 
     pub fn is_listed(&self, id: DocId) -> bool {
-        self.home(id) < QUEUED
+        self.assignment(id) < QUEUED
     }
 
     pub fn has_unlisted(&self, slot: usize) -> bool {
@@ -154,7 +156,7 @@ impl VectorIndex {
         slot.unlisted += usize::from(floats > 0);
         slot.has_gaps |= floats == 0;
         self.bytes += push(
-            &mut slot.homes,
+            &mut slot.assignments,
             match floats {
                 0 => NO_VECTOR,
                 _ if is_listable => QUEUED,
@@ -164,35 +166,35 @@ impl VectorIndex {
     }
 
     pub fn remove(&mut self, id: DocId) {
-        match self.home(id) {
+        match self.assignment(id) {
             NO_VECTOR => return,
             EXACT | QUEUED => self.slots[id.slot()].unlisted -= 1,
             list => {
-                self.change(list, |it| it.codes.remove(id));
-                self.count(-1);
+                self.update_list(list, |it| it.codes.remove(id));
+                self.adjust_listed(-1);
                 if self.lists[list as usize].codes.len() == 0 {
-                    self.close(list);
+                    self.free_list(list);
                 }
             }
         }
-        self.slots[id.slot()].homes[id.local()] = EXACT;
+        self.slots[id.slot()].assignments[id.local()] = EXACT;
     }
 
     pub fn free_slot(&mut self, slot: usize) {
-        self.bytes -= 4 * std::mem::take(&mut self.slots[slot]).homes.capacity();
+        self.bytes -= 4 * std::mem::take(&mut self.slots[slot]).assignments.capacity();
     }
 
     /// Moves the newest queued vector to a list.
-    pub fn list_next(&mut self, vectors: &Vectors<'_>, budget: &mut Budget) {
+    pub fn assign_queued(&mut self, vectors: &VectorReader<'_>, budget: &mut Budget) {
         let count = if self.listed == 0 { LIST_LEN_MAX / 2 } else { 1 };
         let mut ids = Vec::new();
-        for _ in 0..if self.can_list() { count } else { 0 } {
+        for _ in 0..if self.can_assign_queued() { count } else { 0 } {
             budget.spend(10);
-            let Some(id) = self.queue.pop_back().filter(|id| self.home(*id) == QUEUED) else {
+            let Some(id) = self.queue.pop_back().filter(|id| self.assignment(*id) == QUEUED) else {
                 continue;
             };
             // A reused id may be queued twice.
-            self.slots[id.slot()].homes[id.local()] = EXACT;
+            self.slots[id.slot()].assignments[id.local()] = EXACT;
             self.slots[id.slot()].unlisted -= 1;
             ids.push(id);
         }
@@ -201,18 +203,18 @@ impl VectorIndex {
             [id] if self.listed > 0 => {
                 self.assign(vectors, self.read(vectors, id, budget), None, budget)
             }
-            _ => self.begin(vectors, &ids, budget),
+            _ => self.bootstrap(vectors, &ids, budget),
         }
-        self.count(ids.len() as isize);
+        self.adjust_listed(ids.len() as isize);
         if self.queue.is_empty() {
             self.queue.shrink_to(LIST_LEN_MAX);
         }
     }
 
-    pub fn maintain(&mut self, vectors: &Vectors<'_>, budget: &mut Budget) {
+    pub fn maintain(&mut self, vectors: &VectorReader<'_>, budget: &mut Budget) {
         while !budget.is_spent() && self.backlog() > 0 {
-            if self.can_list() {
-                self.list_next(vectors, budget)
+            if self.can_assign_queued() {
+                self.assign_queued(vectors, budget)
             } else {
                 self.refine(vectors, budget)
             }
@@ -245,10 +247,10 @@ impl VectorIndex {
         // A wide list may hold a neighbor far from its centroid.
         let (bands, length) = (
             band.map_or(&self.bands[..], |it| &self.bands[it..=it]),
-            square(&target.values).sqrt(),
+            squared_norm(&target.values).sqrt(),
         );
         let is_plain = bands.len() == 1 && !target.is_product;
-        let hope = |distance: f32, id| match () {
+        let optimistic_distance = |distance: f32, id| match () {
             () if is_plain => distance,
             () if target.is_product => distance - 2.0 * COSINE * length * list(id).codes.radius,
             () => {
@@ -260,7 +262,7 @@ impl VectorIndex {
         for Band { origin, directory, .. } in bands {
             let (base, none) = ((target.distance_to(origin), 0.0), (&Codes::default(), 0));
             directory.scan(ALL_BLOCKS, none, target, base, f32::INFINITY, |[distance, _], id| {
-                let bound = nearest.offer(hope(distance, id), id);
+                let bound = nearest.offer(optimistic_distance(distance, id), id);
                 if target.is_product {
                     f32::INFINITY
                 } else {
@@ -276,7 +278,8 @@ impl VectorIndex {
         found[..checked].iter().for_each(|it| prefetch(std::slice::from_ref(list(it.1))));
         for at in 0..checked {
             found.get(at + 2).into_iter().for_each(|next| prefetch(&list(next.1).centroid));
-            found[at].0 = hope(target.distance_to(&list(found[at].1).centroid), found[at].1);
+            found[at].0 =
+                optimistic_distance(target.distance_to(&list(found[at].1).centroid), found[at].1);
         }
         found.sort_unstable_by(order);
         budget.spend(
@@ -286,8 +289,10 @@ impl VectorIndex {
     }
 
     /// A lower bound on the squared distances between a list and a shorter vector of this length.
-    pub(super) fn gap(&self, list: &List, length: f32) -> f32 {
-        ((self.bands[list.band].square / BAND_RATIO).sqrt() - LENGTH_MIN - length).max(0.0).powi(2)
+    pub(super) fn min_distance(&self, list: &List, length: f32) -> f32 {
+        ((self.bands[list.band].squared_norm / BAND_RATIO).sqrt() - LENGTH_MIN - length)
+            .max(0.0)
+            .powi(2)
     }
 
     /// Moves a normalized vector into the space of the codes.
@@ -297,47 +302,52 @@ impl VectorIndex {
     }
 
     /// Chooses the offset, and opens the first list.
-    fn begin(&mut self, vectors: &Vectors<'_>, ids: &[DocId], budget: &mut Budget) {
+    fn bootstrap(&mut self, vectors: &VectorReader<'_>, ids: &[DocId], budget: &mut Budget) {
         let mut members =
-            Vec::from_iter(ids.iter().map(|id| self.read_plain(vectors, *id, budget)));
+            Vec::from_iter(ids.iter().map(|id| self.read_normalized(vectors, *id, budget)));
         let is_close = |a: &[f32], b: &[f32]| OFFSET_RATIO * squared_distance(a, b) < dot(a, a);
-        let typical = members.iter().take(8).find(|(_, own)| {
-            2 * members.iter().filter(|it| is_close(own, &it.1)).count() > members.len()
+        let typical = members.iter().take(8).find(|(_, candidate)| {
+            2 * members.iter().filter(|it| is_close(candidate, &it.1)).count() > members.len()
         });
         self.offset = typical.map(|it| it.1.clone()).unwrap_or_default();
         members.iter_mut().for_each(|it| self.transform(&mut it.1));
-        members.sort_by_cached_key(|it| square(&it.1).to_bits());
-        let mut band = Band::around(&members[members.len() / 2].1);
-        let (usual, others): (Vec<_>, _) =
-            members.into_iter().partition(|it| band.covers(square(&it.1)));
-        band.origin = to_centroid(&mean(&usual));
+        members.sort_by_cached_key(|it| squared_norm(&it.1).to_bits());
+        let mut band = Band::for_vector(&members[members.len() / 2].1);
+        let (in_band, others): (Vec<_>, _) =
+            members.into_iter().partition(|it| band.covers(squared_norm(&it.1)));
+        band.origin = to_centroid(&mean(&in_band));
         self.bands = vec![band];
-        self.open(0, &usual);
+        self.create_list(0, &in_band);
         others.into_iter().for_each(|member| self.assign(vectors, member, None, budget));
     }
 
-    fn can_list(&self) -> bool {
+    fn can_assign_queued(&self) -> bool {
         self.queue.len() >= if self.listed == 0 { LIST_LEN_MAX / 2 } else { 1 }
     }
 
-    fn home(&self, id: DocId) -> u32 {
-        self.slots[id.slot()].homes.get(id.local()).copied().unwrap_or(NO_VECTOR)
+    fn assignment(&self, id: DocId) -> u32 {
+        self.slots[id.slot()].assignments.get(id.local()).copied().unwrap_or(NO_VECTOR)
     }
 
-    fn count(&mut self, change: isize) {
-        self.listed = self.listed.saturating_add_signed(change);
-        self.debt =
-            (self.debt + REFINEMENTS * change.unsigned_abs()).min(REFINEMENTS * self.listed);
+    fn adjust_listed(&mut self, delta: isize) {
+        self.listed = self.listed.saturating_add_signed(delta);
+        self.refinements_due = (self.refinements_due + REFINEMENTS * delta.unsigned_abs())
+            .min(REFINEMENTS * self.listed);
     }
 
-    fn read(&self, vectors: &Vectors<'_>, id: DocId, budget: &mut Budget) -> Member {
-        let mut member = self.read_plain(vectors, id, budget);
+    fn read(&self, vectors: &VectorReader<'_>, id: DocId, budget: &mut Budget) -> Member {
+        let mut member = self.read_normalized(vectors, id, budget);
         self.transform(&mut member.1);
         member
     }
 
     /// A key that has changed may have any value. It is indexed again soon.
-    fn read_plain(&self, vectors: &Vectors<'_>, id: DocId, budget: &mut Budget) -> Member {
+    fn read_normalized(
+        &self,
+        vectors: &VectorReader<'_>,
+        id: DocId,
+        budget: &mut Budget,
+    ) -> Member {
         let mut values = Vec::with_capacity(self.kind.coded_dimensions());
         vectors.read(id, &self.kind, &mut values);
         if !is_moderate(&values) {
@@ -351,20 +361,21 @@ impl VectorIndex {
     /// Moves a vector from its list, if it has one, to the nearest.
     fn assign(
         &mut self,
-        vectors: &Vectors<'_>,
+        vectors: &VectorReader<'_>,
         (id, values): Member,
         from: Option<u32>,
         budget: &mut Budget,
     ) {
-        let own = square(&values);
+        let norm_squared = squared_norm(&values);
         let band = from.map(|it| self.lists[it as usize].band);
-        let band =
-            band.or_else(|| self.bands.iter().position(|it| it.covers(own))).unwrap_or_else(|| {
-                self.bands.push(Band::around(&values));
+        let band = band
+            .or_else(|| self.bands.iter().position(|it| it.covers(norm_squared)))
+            .unwrap_or_else(|| {
+                self.bands.push(Band::for_vector(&values));
                 self.bands.len() - 1
             });
         let Some(&any) = self.bands[band].directory.ids.first() else {
-            return self.open(band, &[(id, values)]);
+            return self.create_list(band, &[(id, values)]);
         };
         let target = Target::new(values, false);
         let nearest = self
@@ -378,51 +389,56 @@ impl VectorIndex {
             {
                 return;
             }
-            self.change(from, |it| it.codes.remove(id));
+            self.update_list(from, |it| it.codes.remove(id));
             if self.lists[from as usize].codes.len() == 0 {
-                self.close(from);
+                self.free_list(from);
             }
         }
-        self.change(to, |it| it.codes.push(id, &target.values, &it.centroid));
-        self.slots[id.slot()].homes[id.local()] = to;
+        self.update_list(to, |it| it.codes.push(id, &target.values, &it.centroid));
+        self.slots[id.slot()].assignments[id.local()] = to;
         if self.lists[to as usize].codes.len() > LIST_LEN_MAX {
             let mut members = self.dissolve(vectors, to, budget);
             let at = bisect(&mut members);
-            self.open(band, &members[..at]);
-            self.open(band, &members[at..]);
+            self.create_list(band, &members[..at]);
+            self.create_list(band, &members[at..]);
         }
     }
 
     /// Reassigns one member of a list. After the last, the centroid moves to the new mean.
-    fn refine(&mut self, vectors: &Vectors<'_>, budget: &mut Budget) {
-        let list = self.refined as u32;
+    fn refine(&mut self, vectors: &VectorReader<'_>, budget: &mut Budget) {
+        let list = self.refining_list as u32;
         budget.spend(50);
         let Some(id) = self.unrefined.pop() else {
-            if self.lists[self.refined].codes.len() > 0 {
-                let band = self.lists[self.refined].band;
+            if self.lists[self.refining_list].codes.len() > 0 {
+                let band = self.lists[self.refining_list].band;
                 let members = self.dissolve(vectors, list, budget);
-                self.open(band, &members);
+                self.create_list(band, &members);
             }
-            self.refined = (self.refined + 1) % self.lists.len();
-            return self.unrefined.clone_from(&self.lists[self.refined].codes.ids);
+            self.refining_list = (self.refining_list + 1) % self.lists.len();
+            return self.unrefined.clone_from(&self.lists[self.refining_list].codes.ids);
         };
-        self.debt -= 1;
-        if self.home(id) == list {
+        self.refinements_due -= 1;
+        if self.assignment(id) == list {
             self.assign(vectors, self.read(vectors, id, budget), Some(list), budget);
         }
     }
 
-    fn dissolve(&mut self, vectors: &Vectors<'_>, list: u32, budget: &mut Budget) -> Vec<Member> {
+    fn dissolve(
+        &mut self,
+        vectors: &VectorReader<'_>,
+        list: u32,
+        budget: &mut Budget,
+    ) -> Vec<Member> {
         let mut members = Vec::new();
         for ids in self.lists[list as usize].codes.ids.chunks(16) {
             vectors.prefetch(ids.iter().copied());
             members.extend(ids.iter().map(|id| self.read(vectors, *id, budget)));
         }
-        self.close(list);
+        self.free_list(list);
         members
     }
 
-    fn open(&mut self, band: usize, members: &[Member]) {
+    fn create_list(&mut self, band: usize, members: &[Member]) {
         let list = self.free_lists.pop().unwrap_or_else(|| {
             self.bytes += push(&mut self.lists, List::default());
             self.lists.len() as u32 - 1
@@ -430,21 +446,21 @@ impl VectorIndex {
         let center = mean(members);
         let Band { directory, origin, .. } = &mut self.bands[band];
         directory.push(DocId(list), &center, origin);
-        self.change(list, |it| {
+        self.update_list(list, |it| {
             it.band = band;
             it.centroid = to_centroid(&center);
             members.iter().for_each(|(id, values)| it.codes.push(*id, values, &it.centroid));
         });
-        members.iter().for_each(|(id, _)| self.slots[id.slot()].homes[id.local()] = list);
+        members.iter().for_each(|(id, _)| self.slots[id.slot()].assignments[id.local()] = list);
     }
 
-    fn close(&mut self, list: u32) {
+    fn free_list(&mut self, list: u32) {
         self.bands[self.lists[list as usize].band].directory.remove(DocId(list));
-        self.change(list, |it| *it = List::default());
+        self.update_list(list, |it| *it = List::default());
         self.free_lists.push(list);
     }
 
-    fn change(&mut self, list: u32, change: impl FnOnce(&mut List)) {
+    fn update_list(&mut self, list: u32, change: impl FnOnce(&mut List)) {
         let (list, bytes) = (&mut self.lists[list as usize], |it: &List| {
             2 * it.centroid.len() + it.codes.memory_bytes()
         });
@@ -455,20 +471,20 @@ impl VectorIndex {
 }
 
 impl Band {
-    fn around(values: &[f32]) -> Band {
+    fn for_vector(values: &[f32]) -> Band {
         Band {
-            square: square(values),
+            squared_norm: squared_norm(values),
             directory: Codes::default(),
             origin: vec![0; values.len()].into(),
         }
     }
 
     fn covers(&self, square: f32) -> bool {
-        square.max(self.square) <= BAND_RATIO * square.min(self.square)
+        square.max(self.squared_norm) <= BAND_RATIO * square.min(self.squared_norm)
     }
 }
 
-fn square(values: &[f32]) -> f32 {
+fn squared_norm(values: &[f32]) -> f32 {
     dot(values, values).max(LENGTH_MIN * LENGTH_MIN)
 }
 

@@ -1,4 +1,5 @@
-//! Finds the candidates of an approximate query, by scanning the nearest lists.
+//! Finds the candidates of an approximate vector query. It scans the codes (quantized vectors) of
+//! the lists (clusters) nearest to the query.
 
 use std::sync::Arc;
 
@@ -28,16 +29,16 @@ pub struct Probe {
     /// A candidate's distance is taken to be at most so many deviations below its estimate.
     deviations: f32,
     /// The members of dense lists.
-    certain: Vec<DocId>,
+    dense_members: Vec<DocId>,
     /// The lists that remain, nearest last.
     lists: Vec<(f32, DocId)>,
     /// The search ends after this many eligible codes without a likely neighbor.
     quota: usize,
-    left: usize,
+    quota_remaining: usize,
     is_filtered: bool,
     nearest: Nearest,
     /// The likely neighbors among the candidates.
-    leaders: Nearest,
+    likely_neighbors: Nearest,
 }
 
 impl Probe {
@@ -94,24 +95,25 @@ impl Probe {
         let limit =
             if is_product { f32::MIN } else { dot(&target.values, &target.values) / DENSE_RATIO };
         let dense = lists.iter().rev().take(DENSE_LISTS_MAX).take_while(|it| it.0 < limit);
-        let certain =
+        let dense_members =
             dense.flat_map(|it| &index.lists[it.1.0 as usize].codes.ids).copied().collect();
         Probe {
             target,
-            certain,
+            dense_members,
             lists,
             quota,
-            left: quota,
+            quota_remaining: quota,
             is_filtered,
             scale,
             shift,
             deviations: if is_range { 4.0 } else { 2.0 * effort.sqrt().sqrt() as f32 },
             nearest: Nearest::new(if is_range { usize::MAX } else { share(3.0 * total) }, bound),
-            leaders: Nearest::new((k / shards as f64).ceil() as usize, bound),
+            likely_neighbors: Nearest::new((k / shards as f64).ceil() as usize, bound),
         }
     }
 
-    /// Returns the candidates once it is done, with their least likely distances, nearest last.
+    /// Returns the candidates once it is done, with probable lower bounds on distance, nearest
+    /// last.
     pub fn run(
         &mut self,
         index: &VectorIndex,
@@ -128,39 +130,39 @@ impl Probe {
         };
         // Lists may have changed since the last slice.
         let mut selected = None;
-        while self.left > 0
+        while self.quota_remaining > 0
             && let Some((_, id)) = self.lists.pop()
         {
-            let mut coming = self.lists.iter().rev().map(|it| &index.lists[it.1.0 as usize]);
+            let mut upcoming = self.lists.iter().rev().map(|it| &index.lists[it.1.0 as usize]);
             let list = &index.lists[id.0 as usize];
-            let next = coming.next().unwrap_or(list);
+            let next = upcoming.next().unwrap_or(list);
             prefetch(&next.centroid);
-            coming
+            upcoming
                 .next()
                 .filter(|_| self.is_filtered)
                 .into_iter()
                 .for_each(|it| prefetch(&it.codes.ids));
-            coming.next().into_iter().for_each(|it| prefetch(std::slice::from_ref(it)));
+            upcoming.next().into_iter().for_each(|it| prefetch(std::slice::from_ref(it)));
             let (eligible, blocks) = selected.unwrap_or_else(|| select(&list.codes));
             let next = (&next.codes, selected.insert(select(&next.codes)).1);
-            self.left = self.left.saturating_sub(eligible);
+            self.quota_remaining = self.quota_remaining.saturating_sub(eligible);
             if eligible > 0 {
                 let base = target.distance_to(&list.centroid);
                 let reach = if target.is_product { query.squared_norm as f32 } else { base };
-                let margin = self.deviations * DEVIATION * reach.sqrt() + target.rounding();
-                let gap =
-                    Some(index.gap(list, length)).filter(|it| *it > 0.0 && !target.is_product);
+                let margin = self.deviations * DEVIATION * reach.sqrt() + target.rounding_error();
+                let gap = Some(index.min_distance(list, length))
+                    .filter(|it| *it > 0.0 && !target.is_product);
                 let bound = nearest.bound;
                 list.codes.scan(blocks, next, target, (base, margin), bound, |estimates, id| {
                     if !is_eligible(id) {
                         return nearest.bound;
                     }
-                    let [least, likely] = estimates.map(|it| it.max(gap.unwrap_or(it)));
-                    if is_range || likely < self.leaders.bound {
-                        self.left = self.quota;
-                        self.leaders.offer(likely, id);
+                    let [lower_bound, likely] = estimates.map(|it| it.max(gap.unwrap_or(it)));
+                    if is_range || likely < self.likely_neighbors.bound {
+                        self.quota_remaining = self.quota;
+                        self.likely_neighbors.offer(likely, id);
                     }
-                    nearest.offer(least, id)
+                    nearest.offer(lower_bound, id)
                 });
             }
             budget.spend(100 + list.codes.len() * target.values.len() / 64);
@@ -170,7 +172,9 @@ impl Probe {
         }
         let mut found = nearest.take();
         found.iter_mut().for_each(|it| it.0 = it.0 / self.scale - self.shift);
-        found.extend(self.certain.iter().filter(|id| is_eligible(**id)).map(|id| (f32::MIN, *id)));
+        found.extend(
+            self.dense_members.iter().filter(|id| is_eligible(**id)).map(|id| (f32::MIN, *id)),
+        );
         found.sort_unstable_by(|a, b| a.1.cmp(&b.1).then(a.0.total_cmp(&b.0)));
         found.dedup_by_key(|it| it.1);
         found.sort_unstable_by(|a, b| b.0.total_cmp(&a.0));

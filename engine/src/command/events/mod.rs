@@ -34,13 +34,13 @@ pub struct Observation<'a> {
     command: Observed<'a>,
     keys: SmallVec<[Key; 2]>,
     /// The shards of the keys, each with the length of its notices.
-    marks: SmallVec<[(usize, usize); 2]>,
+    notice_offsets: SmallVec<[(usize, usize); 2]>,
 }
 
 #[derive(Clone, Copy)]
 struct Key {
     /// The key's argument position.
-    at: usize,
+    arg_index: usize,
     db: u16,
     before: Option<Shape>,
 }
@@ -59,75 +59,82 @@ struct Shape {
 
 impl<'a> Observation<'a> {
     pub fn begin(shards: &Shards, command: Observed<'a>) -> Observation<'a> {
-        let (mut keys, mut marks) = (SmallVec::new(), SmallVec::<[(usize, usize); 2]>::new());
+        let (mut keys, mut notice_offsets) =
+            (SmallVec::new(), SmallVec::<[(usize, usize); 2]>::new());
         for (at, db) in command.keys() {
-            let place = shards.shard_of(command.args.at(at));
-            let Some(shard) = shards.get(place) else { continue };
-            if marks.iter().all(|(marked, _)| *marked != place) {
-                marks.push((place, shard.notices.len()));
+            let shard_index = shards.shard_of(command.args.at(at));
+            let Some(shard) = shards.get(shard_index) else { continue };
+            if notice_offsets.iter().all(|(marked, _)| *marked != shard_index) {
+                notice_offsets.push((shard_index, shard.notices.len()));
             }
             let before = command.classes.has_channel().then(|| command.shape(shards, db, at));
-            keys.push(Key { at, db, before: before.flatten() });
+            keys.push(Key { arg_index: at, db, before: before.flatten() });
         }
-        Observation { command, keys, marks }
+        Observation { command, keys, notice_offsets }
     }
 
     /// Call after the command has run.
     pub fn end(self, shards: &mut Shards, has_failed: bool) {
         let command = &self.command;
-        for &(place, mark) in &self.marks {
-            let Some(shard) = shards.get_mut(place) else { continue };
-            shard.notices.attribute(mark, command.client);
+        for &(shard_index, offset) in &self.notice_offsets {
+            let Some(shard) = shards.get_mut(shard_index) else { continue };
+            shard.notices.attribute(offset, command.client);
         }
         if command.is_tracked && command.spec.is_read() {
-            self.keys.iter().for_each(|key| self.note(shards, key, Notice::Read(command.client)));
+            self.keys
+                .iter()
+                .for_each(|key| self.push_notice(shards, key, Notice::Read(command.client)));
         }
         if has_failed || !command.classes.has_channel() {
             return;
         }
         if command.classes.has(Classes::MISS) {
-            for key in self.keys.iter().filter(|key| key.before.is_none() && command.reads(key.at))
+            for key in self
+                .keys
+                .iter()
+                .filter(|key| key.before.is_none() && command.counts_as_miss(key.arg_index))
             {
-                self.note(shards, key, Notice::Event(Classes::MISS, "keymiss"));
+                self.push_notice(shards, key, Notice::Event(Classes::MISS, "keymiss"));
             }
         }
         if !command.spec.is_read() {
-            self.note_events(shards);
+            self.emit_events(shards);
         }
     }
 
-    fn note_events(&self, shards: &mut Shards) {
-        let (command, mut changed) = (&self.command, self.changed(shards));
+    fn emit_events(&self, shards: &mut Shards) {
+        let (command, mut changed) = (&self.command, self.changed_keys(shards));
         let mut events = SmallVec::<[_; 4]>::new();
         for key in &self.keys {
-            let name = (key.db, shards.hash(command.args.at(key.at)));
+            let name = (key.db, shards.hash(command.args.at(key.arg_index)));
             let is_repeated = match changed.binary_search_by_key(&name, |(name, _)| *name) {
                 Ok(found) => std::mem::replace(&mut changed[found].1, true),
-                Err(_) if command.tells_without_change(key) => false,
+                Err(_) if command.notifies_if_unchanged(key) => false,
                 Err(_) => continue,
             };
-            if is_repeated && !command.tells_each_mention() {
+            if is_repeated && !command.notifies_per_mention() {
                 continue;
             }
-            let after = command.shape(shards, key.db, key.at);
+            let after = command.shape(shards, key.db, key.arg_index);
             let key = Key { before: if is_repeated { after } else { key.before }, ..*key };
-            command.name_events(&key, after, |class, name| events.push((key, class, name)));
+            command.for_each_event(&key, after, |class, name| events.push((key, class, name)));
         }
         if matches!(command.spec.name, "rename" | "renamenx" | "move") {
             events.sort_by_key(|(_, class, _)| *class != Classes::NEW);
         }
         for (key, class, name) in events {
             if command.classes.has(class) {
-                self.note(shards, &key, Notice::Event(class, name));
+                self.push_notice(shards, &key, Notice::Event(class, name));
             }
         }
     }
 
     /// Database and hash of the keys that the command changed, sorted, each with an unset flag.
-    fn changed(&self, shards: &Shards) -> SmallVec<[((u16, u64), bool); 2]> {
-        let notices =
-            |(place, mark): &(usize, usize)| Some(shards.get(*place)?.notices.since(*mark));
-        let all = self.marks.iter().filter_map(notices).flatten();
+    fn changed_keys(&self, shards: &Shards) -> SmallVec<[((u16, u64), bool); 2]> {
+        let notices = |(shard_index, offset): &(usize, usize)| {
+            Some(shards.get(*shard_index)?.notices.since(*offset))
+        };
+        let all = self.notice_offsets.iter().filter_map(notices).flatten();
         let changes = all.filter(|(notice, ..)| matches!(notice, Notice::Changed(_)));
         let mut changed: SmallVec<_> =
             changes.map(|(_, db, key)| ((db, shards.hash(key)), false)).collect();
@@ -136,8 +143,8 @@ impl<'a> Observation<'a> {
         changed
     }
 
-    fn note(&self, shards: &mut Shards, key: &Key, notice: Notice) {
-        let name = self.command.args.at(key.at);
+    fn push_notice(&self, shards: &mut Shards, key: &Key, notice: Notice) {
+        let name = self.command.args.at(key.arg_index);
         shards.of_key(name).0.notices.push(notice, key.db, name);
     }
 }
@@ -160,9 +167,11 @@ impl Observed<'_> {
 
     fn shape(&self, shards: &Shards, db: u16, at: usize) -> Option<Shape> {
         let (key, now_ms) = (self.args.at(at), self.now_ms);
-        let place = shards.locate(key);
-        let value = shards.get(place.shard.into())?.live_value(db, place.hash, key, now_ms)?;
-        let entry = shards.get(place.shard.into())?.database(db).table.get(place.hash, key)?;
+        let location = shards.locate(key);
+        let value =
+            shards.get(location.shard.into())?.live_value(db, location.hash, key, now_ms)?;
+        let entry =
+            shards.get(location.shard.into())?.database(db).table.get(location.hash, key)?;
         let shape = Shape {
             type_name: type_name(value),
             has_expiry: entry.expires_at_ms().is_some(),

@@ -10,7 +10,7 @@ use crate::types::ValueType;
 
 impl Observed<'_> {
     /// Calls `emit` for each event of a changed key.
-    pub(super) fn name_events(
+    pub(super) fn for_each_event(
         &self,
         key: &Key,
         after: Option<Shape>,
@@ -59,7 +59,7 @@ impl Observed<'_> {
     }
 
     /// Whether the key at this position counts as a miss if it is absent.
-    pub(super) fn reads(&self, at: usize) -> bool {
+    pub(super) fn counts_as_miss(&self, at: usize) -> bool {
         match self.spec.full_name {
             name if name.starts_with("object") || name.starts_with("memory") => false,
             "getset" | "getdel" | "getex" | "pfmerge" | "xack" | "xackdel" => true,
@@ -72,12 +72,12 @@ impl Observed<'_> {
         }
     }
 
-    pub(super) fn tells_without_change(&self, key: &Key) -> bool {
-        matches!(self.spec.name, "ltrim" | "pfmerge") && key.at == 1 && key.before.is_some()
+    pub(super) fn notifies_if_unchanged(&self, key: &Key) -> bool {
+        matches!(self.spec.name, "ltrim" | "pfmerge") && key.arg_index == 1 && key.before.is_some()
     }
 
     /// Whether a key that is named twice has events twice.
-    pub(super) fn tells_each_mention(&self) -> bool {
+    pub(super) fn notifies_per_mention(&self) -> bool {
         self.spec.name.starts_with("mset")
             || self.spec.name.ends_with(".mset")
             || matches!(self.spec.name, "lmove" | "blmove" | "rpoplpush" | "brpoplpush")
@@ -107,7 +107,7 @@ impl Observed<'_> {
         Some(match self.spec.full_name {
             "pexpire" | "expireat" | "pexpireat" => "expire",
             "getex" => either(args.is(2, "persist"), "persist", "expire"),
-            "rename" | "renamenx" => either(key.at == 1, "rename_from", "rename_to"),
+            "rename" | "renamenx" => either(key.arg_index == 1, "rename_from", "rename_to"),
             "move" => either(key.db == self.db, "move_from", "move_to"),
             "copy" => "copy_to",
             "restore-asking" => "restore",
@@ -125,10 +125,10 @@ impl Observed<'_> {
             "blpop" => "lpop",
             "brpop" => "rpop",
             "lmpop" | "blmpop" => either(ends_with("left"), "lpop", "rpop"),
-            "rpoplpush" | "brpoplpush" => either(key.at == 1, "rpop", "lpush"),
-            "lmove" | "blmove" if key.at == 1 => either(args.is(3, "left"), "lpop", "rpop"),
+            "rpoplpush" | "brpoplpush" => either(key.arg_index == 1, "rpop", "lpush"),
+            "lmove" | "blmove" if key.arg_index == 1 => either(args.is(3, "left"), "lpop", "rpop"),
             "lmove" | "blmove" => either(args.is(4, "left"), "lpush", "rpush"),
-            "smove" => either(key.at == 1, "srem", "sadd"),
+            "smove" => either(key.arg_index == 1, "srem", "sadd"),
 
             "hmset" | "hsetnx" | "hsetex" => "hset",
             "hgetdel" => "hdel",

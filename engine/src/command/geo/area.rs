@@ -48,8 +48,8 @@ impl Area {
                 return Some(center.distance_m(point)).filter(|distance| *distance <= radius_m);
             }
             Shape::Box { half_width_m, half_height_m } => {
-                let level = Point { longitude: center.longitude, ..point };
-                meridian_m <= half_height_m && point.distance_m(level) <= half_width_m
+                let same_latitude = Point { longitude: center.longitude, ..point };
+                meridian_m <= half_height_m && point.distance_m(same_latitude) <= half_width_m
             }
             Shape::Polygon(ref corners) => encloses(corners, point),
         };
@@ -105,8 +105,8 @@ impl Area {
     }
 
     fn extent_of_polygon(&self, corners: &[Point]) -> Extent {
-        let span = |of: fn(&Point) -> f64| {
-            let degrees = corners.iter().map(of);
+        let span = |coordinate: fn(&Point) -> f64| {
+            let degrees = corners.iter().map(coordinate);
             degrees.clone().fold(f64::MAX, f64::min)..degrees.fold(f64::MIN, f64::max)
         };
         let (longitudes, latitudes) = (span(|at| at.longitude), span(|at| at.latitude));

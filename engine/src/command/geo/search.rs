@@ -13,12 +13,12 @@ use crate::error::CommandResult;
 use crate::reply::Reply;
 use crate::value::ZSet;
 
-struct Found<'a> {
+struct GeoMatch<'a> {
     member: &'a [u8],
     score: f64,
     distance_m: f64,
     /// Members at the same distance keep the order in which they were found.
-    number: usize,
+    scan_order: usize,
 }
 
 pub fn geosearch(call: &mut Call<'_, '_>) -> CommandResult {
@@ -66,9 +66,10 @@ fn search(call: &mut Call<'_, '_>, form: Form) -> CommandResult {
         Some((zset, shape)) => {
             let area = Area { center: query.center, shape };
             if zset.len() > call.bound.elements_max {
-                let most = query.count.filter(|_| query.any).unwrap_or(usize::MAX);
-                call.bound
-                    .admit(ranks_in(zset, &area).map(|it| it.len()).sum::<usize>().min(most))?;
+                let count_max = query.count.filter(|_| query.any).unwrap_or(usize::MAX);
+                call.bound.admit(
+                    ranks_in(zset, &area).map(|it| it.len()).sum::<usize>().min(count_max),
+                )?;
             }
             find(zset, &area, &query)
         }
@@ -76,11 +77,11 @@ fn search(call: &mut Call<'_, '_>, form: Form) -> CommandResult {
     };
     let Some(target) = query.target else {
         call.reply.array(found.len());
-        found.iter().for_each(|found| write_found(&mut call.reply, found, &query));
+        found.iter().for_each(|found| write_match(&mut call.reply, found, &query));
         return Ok(());
     };
     let mut result = ZSet::new();
-    for Found { member, score, distance_m, .. } in found {
+    for GeoMatch { member, score, distance_m, .. } in found {
         let score = if query.stores_distance { distance_m / query.unit_m } else { score };
         result.set(member, score, limits, &hasher);
     }
@@ -94,11 +95,11 @@ fn ranks_in(zset: &ZSet, area: &Area) -> impl Iterator<Item = std::ops::Range<us
     })
 }
 
-fn find<'a>(zset: &'a ZSet, area: &Area, query: &Query<'_>) -> Vec<Found<'a>> {
+fn find<'a>(zset: &'a ZSet, area: &Area, query: &Query<'_>) -> Vec<GeoMatch<'a>> {
     let candidates = ranks_in(zset, area).flat_map(|ranks| zset.range(ranks));
-    let inside = candidates.enumerate().filter_map(|(number, (member, score))| {
+    let inside = candidates.enumerate().filter_map(|(scan_order, (member, score))| {
         let distance_m = area.distance_m(Point::from_score(score))?;
-        Some(Found { member, score, distance_m, number })
+        Some(GeoMatch { member, score, distance_m, scan_order })
     });
     let count = query.count.unwrap_or(usize::MAX);
     let mut found: Vec<_> = inside.take(if query.any { count } else { usize::MAX }).collect();
@@ -106,7 +107,7 @@ fn find<'a>(zset: &'a ZSet, area: &Area, query: &Query<'_>) -> Vec<Found<'a>> {
     let Some(order) = query.order.or(implied) else { return found };
     // Distances are not negative, so their bits sort as they do.
     let flip = if order == Order::FarthestFirst { u64::MAX } else { 0 };
-    let key = |found: &Found<'_>| (found.distance_m.to_bits() ^ flip, found.number);
+    let key = |found: &GeoMatch<'_>| (found.distance_m.to_bits() ^ flip, found.scan_order);
     if count < found.len() {
         found.select_nth_unstable_by_key(count, key);
         found.truncate(count);
@@ -115,7 +116,7 @@ fn find<'a>(zset: &'a ZSet, area: &Area, query: &Query<'_>) -> Vec<Found<'a>> {
     found
 }
 
-fn write_found(reply: &mut Reply<'_>, found: &Found<'_>, query: &Query<'_>) {
+fn write_match(reply: &mut Reply<'_>, found: &GeoMatch<'_>, query: &Query<'_>) {
     if query.detail_count() > 0 {
         reply.array(1 + query.detail_count());
     }

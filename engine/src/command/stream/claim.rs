@@ -32,7 +32,7 @@ struct Claim {
 
 impl Claim {
     /// Writes an entry that was delivered `count` times before. Returns its new state.
-    fn take(&self, entry: StreamEntry<'_>, count: u64, reply: &mut Reply<'_>) -> Delivery {
+    fn claim_entry(&self, entry: StreamEntry<'_>, count: u64, reply: &mut Reply<'_>) -> Delivery {
         if self.just_id {
             write::id(reply, entry.id)
         } else {
@@ -69,7 +69,7 @@ pub fn xclaim(call: &mut Call<'_, '_>) -> CommandResult {
                 _ => continue,
             };
             let position = reply.position();
-            let delivery = claim.take(entry, count, reply);
+            let delivery = claim.claim_entry(entry, count, reply);
             settings.check_growth(position, reply.position())?;
             claimed.insert(id, Pending { delivery, consumer: Some(owner.clone()) });
             batch.deliver(delivery);
@@ -139,7 +139,7 @@ pub fn xautoclaim(call: &mut Call<'_, '_>) -> CommandResult {
                 Some(_) if !pending.is_idle(claim.idle_ms_min, now_ms) => continue,
                 Some(entry) => {
                     let position = reply.position();
-                    batch.deliver(claim.take(entry, before.count, reply));
+                    batch.deliver(claim.claim_entry(entry, before.count, reply));
                     settings.check_growth(position, reply.position())?;
                     len += 1;
                 }

@@ -1,4 +1,4 @@
-//! XREADGROUP, and the batch of deliveries that it shares with the claims.
+//! XREADGROUP, and the batch of deliveries that it shares with XCLAIM and XAUTOCLAIM.
 
 use smallvec::SmallVec;
 
@@ -31,9 +31,9 @@ pub fn xreadgroup(call: &mut Call<'_, '_>) -> CommandResult {
             if read.claim_ms.is_some() {
                 stream.index_by_time(group);
             }
-            let has_news =
+            let has_deliverable =
                 stream.group(group).is_some_and(|it| stream.has_news(it, read.claim_ms, now_ms));
-            if (has_news || start.is_some()) && batch.has_room(stream, reply) {
+            if (has_deliverable || start.is_some()) && batch.has_room(stream, reply) {
                 write::stream_name(reply, key);
                 let entries = reply.array_later();
                 let len = match start {
@@ -87,15 +87,15 @@ fn check_streams(
             ));
         };
         let start = parse_start(id)?;
-        let most = stream.len().min(read.count);
+        let count_max = stream.len().min(read.count);
         match start {
-            None => call.bound.admit_counted(most, || stream.entries_after(state.last_id))?,
+            None => call.bound.admit_counted(count_max, || stream.entries_after(state.last_id))?,
             Some(_) => call.bound.admit(
                 state.consumer(consumer).map_or(0, |it| it.pending_count().min(read.count)),
             )?,
         }
         if let Some(idle_ms) = read.claim_ms.filter(|_| start.is_none()) {
-            call.bound.admit_counted(most, || stream.claimable(state, now_ms - idle_ms))?;
+            call.bound.admit_counted(count_max, || stream.claimable(state, now_ms - idle_ms))?;
         }
         starts.push(start);
         // The effects repeat both names for each key.

@@ -13,14 +13,14 @@ use crate::number::parse_i64;
 use crate::value::stream::{Delivery, Edit, Id, Sequence, pack};
 
 /// The change of an entry's count of deliveries.
-enum Count {
-    Lower(u64),
+enum CountChange {
+    Decrement(u64),
     Set(u64),
 }
 
 struct Release {
     ids: Vec<Id>,
-    count: Count,
+    count: CountChange,
     force: bool,
 }
 
@@ -39,8 +39,8 @@ pub fn xnack(call: &mut Call<'_, '_>) -> CommandResult {
                 None => continue,
             };
             let count = match release.count {
-                Count::Lower(by) => before.saturating_sub(by),
-                Count::Set(count) => count,
+                CountChange::Decrement(by) => before.saturating_sub(by),
+                CountChange::Set(count) => count,
             };
             deliveries.insert(id, Delivery { id, at_ms: 0, count });
             len += 1;
@@ -57,9 +57,9 @@ pub fn xnack(call: &mut Call<'_, '_>) -> CommandResult {
 
 fn parse_release(args: Args<'_>) -> Result<Release, CommandError> {
     let mut count = match &args.at(3).to_ascii_lowercase()[..] {
-        b"silent" => Count::Lower(1),
-        b"fail" => Count::Lower(0),
-        b"fatal" => Count::Set(i64::MAX as u64),
+        b"silent" => CountChange::Decrement(1),
+        b"fail" => CountChange::Decrement(0),
+        b"fatal" => CountChange::Set(i64::MAX as u64),
         _ => return Err(CommandError::new("ERR mode must be SILENT, FAIL, or FATAL")),
     };
     let (mut options, mut ids, mut force) = (Options::new(args, 4), None, false);
@@ -74,7 +74,7 @@ fn parse_release(args: Args<'_>) -> Result<Release, CommandError> {
             options.at += len as usize;
         } else if options.accept("retrycount", 1) {
             let negative = CommandError::new("ERR Invalid RETRYCOUNT value, must be >= 0");
-            count = Count::Set(integer(options.word())?.try_into().or(Err(negative))?);
+            count = CountChange::Set(integer(options.word())?.try_into().or(Err(negative))?);
         } else if options.accept("force", 0) {
             force = true;
         } else {

@@ -37,10 +37,10 @@ enum Threshold {
 }
 
 impl Threshold {
-    /// Whether entry `id` may be trimmed, leaving `left` entries.
-    fn allows(self, id: Id, left: usize) -> bool {
+    /// Whether entry `id` may be trimmed, leaving `remaining` entries.
+    fn allows(self, id: Id, remaining: usize) -> bool {
         match self {
-            Threshold::MaxLen(len) => left as u64 >= len,
+            Threshold::MaxLen(len) => remaining as u64 >= len,
             Threshold::MinId(min) => id < min,
         }
     }
@@ -125,12 +125,12 @@ impl Trim {
     /// Returns the number of entries removed.
     pub fn run(&self, stream: &mut StreamUpdate<'_>) -> usize {
         let len = stream.len();
-        let Plan { oldest, scattered, pending, .. } = match self.references {
-            References::Keep => Plan { oldest: self.count_oldest(stream), ..Plan::default() },
+        let Plan { prefix_len, scattered, pending, .. } = match self.references {
+            References::Keep => Plan { prefix_len: self.count_oldest(stream), ..Plan::default() },
             _ => self.plan(stream, usize::MAX),
         };
-        if oldest > 0 {
-            stream.edit(Edit::Trim { count: oldest as u64 });
+        if prefix_len > 0 {
+            stream.edit(Edit::Trim { count: prefix_len as u64 });
         }
         if !scattered.is_empty() {
             stream.edit(Edit::Remove { ids: Ids::new(&scattered) });
@@ -144,14 +144,15 @@ impl Trim {
     fn count_oldest(&self, stream: &Stream) -> usize {
         let mut count = 0;
         for (len, last_id, ids) in stream.nodes() {
-            let left = stream.len() - count;
-            if count + len <= self.limit && self.threshold.allows(last_id, left - len) {
+            let remaining = stream.len() - count;
+            if count + len <= self.limit && self.threshold.allows(last_id, remaining - len) {
                 count += len;
                 continue;
             }
             if !self.approximate {
-                let goes = |&(id, nth): &(Id, usize)| self.threshold.allows(id, left - nth);
-                count += ids.zip(1..).take_while(goes).count();
+                let is_trimmed =
+                    |&(id, nth): &(Id, usize)| self.threshold.allows(id, remaining - nth);
+                count += ids.zip(1..).take_while(is_trimmed).count();
             }
             break;
         }
@@ -160,8 +161,8 @@ impl Trim {
 
     /// Checks each entry's references. Stops early if the log entry has no room for more ids.
     fn plan(&self, stream: &StreamUpdate<'_>, examined_max: usize) -> Plan {
-        let spares = self.references == References::Acknowledged;
-        let end = if spares { stream.read_by_all() } else { Id::MAX };
+        let keeps_pending = self.references == References::Acknowledged;
+        let end = if keeps_pending { stream.read_by_all() } else { Id::MAX };
         let (mut plan, mut count, mut has_gap) = (Plan::default(), 0, false);
         for (len, last_id, ids) in stream.nodes() {
             if count + len > self.limit || plan.examined > examined_max {
@@ -175,7 +176,7 @@ impl Trim {
                 }
                 plan.examined += 1;
                 match stream.is_pending(id) {
-                    true if spares => {
+                    true if keeps_pending => {
                         has_gap = true;
                         continue;
                     }
@@ -183,7 +184,7 @@ impl Trim {
                     false => {}
                 }
                 count += 1;
-                if has_gap { id.put(&mut plan.scattered) } else { plan.oldest += 1 }
+                if has_gap { id.put(&mut plan.scattered) } else { plan.prefix_len += 1 }
             }
             if is_final {
                 break;
@@ -196,7 +197,8 @@ impl Trim {
 #[derive(Default)]
 struct Plan {
     examined: usize,
-    oldest: usize,
+    /// The number of consecutive entries to trim from the start.
+    prefix_len: usize,
     /// Packed ids of entries to delete that follow a retained entry.
     scattered: Vec<u8>,
     /// Packed ids to remove from pending lists.

@@ -77,34 +77,34 @@ const NAME_BYTES_MAX: usize = 32;
 /// Longest part of an unknown command's arguments that its error repeats, as in Redis.
 const ECHOED_ARGUMENTS_BYTES_MAX: usize = 128;
 
-/// Slots of the lookup table: a power of two, at least twice the number of commands.
-const PLACES: usize = 1024;
+/// Buckets of the lookup table: a power of two, at least twice the number of commands.
+const BUCKET_COUNT: usize = 1024;
 
-/// A slot of the lookup table.
+/// A bucket of the lookup table.
 #[derive(Clone, Copy)]
-struct Place {
-    code: u64,
-    /// The name's length if `code` identifies it exactly (up to eight letters), otherwise 0.
-    plain_len: usize,
+struct Bucket {
+    hash: u64,
+    /// The name's length if `hash` identifies it exactly (up to eight letters), otherwise 0.
+    exact_len: usize,
     spec: &'static CommandSpec,
 }
 
 /// Finds a command by name, ignoring case.
 #[inline]
 pub fn find(name: &[u8]) -> Option<&'static CommandSpec> {
-    static LOOKUP: OnceLock<[Option<Place>; PLACES]> = OnceLock::new();
-    let lookup = LOOKUP.get_or_init(fill_places);
+    static LOOKUP: OnceLock<[Option<Bucket>; BUCKET_COUNT]> = OnceLock::new();
+    let lookup = LOOKUP.get_or_init(build_lookup);
     if name.is_empty() || name.len() > NAME_BYTES_MAX {
         return None;
     }
-    let code = code_of(name);
-    let mut at = place_of(code);
+    let hash = hash_name(name);
+    let mut at = bucket_of(hash);
     loop {
-        let place = lookup[at].as_ref()?;
-        if place.code == code && (place.plain_len == name.len() || is_named(place.spec, name)) {
-            return Some(place.spec);
+        let bucket = lookup[at].as_ref()?;
+        if bucket.hash == hash && (bucket.exact_len == name.len() || is_named(bucket.spec, name)) {
+            return Some(bucket.spec);
         }
-        at = (at + 1) % PLACES;
+        at = (at + 1) % BUCKET_COUNT;
     }
 }
 
@@ -113,18 +113,18 @@ fn is_named(spec: &CommandSpec, name: &[u8]) -> bool {
     spec.name.as_bytes().eq_ignore_ascii_case(name)
 }
 
-fn fill_places() -> [Option<Place>; PLACES] {
-    let mut places = [None; PLACES];
+fn build_lookup() -> [Option<Bucket>; BUCKET_COUNT] {
+    let mut buckets = [None; BUCKET_COUNT];
     for spec in all() {
-        let (name, code) = (spec.name.as_bytes(), code_of(spec.name.as_bytes()));
-        let is_plain = name.len() <= size_of::<u64>() && name.iter().all(u8::is_ascii_alphabetic);
-        let mut at = place_of(code);
-        while places[at].is_some() {
-            at = (at + 1) % PLACES;
+        let (name, hash) = (spec.name.as_bytes(), hash_name(spec.name.as_bytes()));
+        let is_exact = name.len() <= size_of::<u64>() && name.iter().all(u8::is_ascii_alphabetic);
+        let mut at = bucket_of(hash);
+        while buckets[at].is_some() {
+            at = (at + 1) % BUCKET_COUNT;
         }
-        places[at] = Some(Place { code, plain_len: if is_plain { name.len() } else { 0 }, spec });
+        buckets[at] = Some(Bucket { hash, exact_len: if is_exact { name.len() } else { 0 }, spec });
     }
-    places
+    buckets
 }
 
 /// Finds a subcommand by name, ignoring case.
@@ -141,9 +141,9 @@ pub fn is_absent(name: &[u8]) -> bool {
 
 /// Writes a container's HELP, with Redis's header and footer.
 pub fn write_help(reply: &mut Reply<'_>, container: &[u8]) {
-    let rows =
+    let specs =
         find(container).into_iter().flat_map(|spec| [spec].into_iter().chain(spec.subcommands));
-    let lines: Vec<_> = rows.flat_map(|spec| spec.help).collect();
+    let lines: Vec<_> = specs.flat_map(|spec| spec.help).collect();
     let name = String::from_utf8_lossy(container).to_uppercase();
     reply.array(lines.len() + 3);
     reply.simple(&format!("{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"));
@@ -189,11 +189,11 @@ pub fn unknown_command(args: Args<'_>) -> CommandError {
     let mut text = [&b"ERR unknown command '"[..], name, b"', with args beginning with: "].concat();
     let start = text.len();
     for word in args.iter_from(1) {
-        let room = ECHOED_ARGUMENTS_BYTES_MAX.saturating_sub(text.len() - start);
-        if room == 0 {
+        let remaining = ECHOED_ARGUMENTS_BYTES_MAX.saturating_sub(text.len() - start);
+        if remaining == 0 {
             break;
         }
-        text.extend_from_slice(&[b"'", truncated(word, room), b"' "].concat());
+        text.extend_from_slice(&[b"'", truncated(word, remaining), b"' "].concat());
     }
     CommandError::from_text(text)
 }
@@ -204,13 +204,13 @@ fn truncated(text: &[u8], len_max: usize) -> &[u8] {
 
 /// A case-insensitive hash, which packs up to eight letters without loss.
 #[inline]
-fn code_of(name: &[u8]) -> u64 {
-    name.iter().fold(0, |code: u64, byte| code.rotate_left(8) ^ u64::from(byte | 0x20))
+fn hash_name(name: &[u8]) -> u64 {
+    name.iter().fold(0, |hash: u64, byte| hash.rotate_left(8) ^ u64::from(byte | 0x20))
 }
 
 #[inline]
-fn place_of(code: u64) -> usize {
-    (code.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - PLACES.ilog2())) as usize
+fn bucket_of(hash: u64) -> usize {
+    (hash.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - BUCKET_COUNT.ilog2())) as usize
 }
 
 #[cfg(test)]
@@ -219,7 +219,7 @@ mod tests {
 
     #[test]
     fn every_command_is_found_in_any_case() {
-        assert!(all().count() * 2 <= PLACES);
+        assert!(all().count() * 2 <= BUCKET_COUNT);
         for spec in all() {
             assert!(spec.name.len() <= NAME_BYTES_MAX);
             assert!(std::ptr::eq(find(spec.name.as_bytes()).unwrap(), spec), "{}", spec.name);

@@ -50,5 +50,5 @@ fn the_page_of_commands_follows_the_table() {
         return std::fs::write(path, page()).unwrap();
     }
     let is_current = std::fs::read_to_string(path).unwrap() == page();
-    assert!(is_current, "write it anew: QUORING_WRITE_PAGES=1 cargo test -p engine page");
+    assert!(is_current, "regenerate it: QUORING_WRITE_PAGES=1 cargo test -p engine page");
 }

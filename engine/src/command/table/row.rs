@@ -1,4 +1,4 @@
-//! The notation of the command table's rows.
+//! The `commands!` macro. Each row of the command table defines one command, in this notation:
 //!
 //! ```text
 //! "name" "syntax" {

@@ -58,7 +58,7 @@ impl ArgumentKind {
     }
 
     /// The default kind for an argument with no declared type.
-    fn of_name(name: &str) -> ArgumentKind {
+    fn default_for(name: &str) -> ArgumentKind {
         match name {
             "key" => ArgumentKind::Key,
             "pattern" => ArgumentKind::Pattern,
@@ -104,25 +104,25 @@ impl Argument {
     /// The minimum and maximum number of arguments matched. `None` means unbounded.
     pub fn word_counts(&self) -> (usize, Option<usize>) {
         let inner: Vec<_> = self.arguments.iter().map(Argument::word_counts).collect();
-        let (mut least, mut most) = match self.kind {
+        let (mut min, mut max) = match self.kind {
             ArgumentKind::PureToken => (0, Some(0)),
             ArgumentKind::OneOf => (
-                inner.iter().map(|(least, _)| *least).min().unwrap_or(0),
-                inner.iter().map(|(_, most)| *most).try_fold(0, |a, b| Some(a.max(b?))),
+                inner.iter().map(|(min, _)| *min).min().unwrap_or(0),
+                inner.iter().map(|(_, max)| *max).try_fold(0, |a, b| Some(a.max(b?))),
             ),
             ArgumentKind::Block => sum_of(&inner),
             _ => (1, Some(1)),
         };
         let token = usize::from(self.token.is_some());
-        least += token;
-        most = most.map(|most| most + token).filter(|_| !self.multiple);
-        if self.optional { (0, most) } else { (least, most) }
+        min += token;
+        max = max.map(|max| max + token).filter(|_| !self.multiple);
+        if self.optional { (0, max) } else { (min, max) }
     }
 }
 
 fn sum_of(counts: &[(usize, Option<usize>)]) -> (usize, Option<usize>) {
-    let least = counts.iter().map(|(least, _)| least).sum();
-    (least, counts.iter().try_fold(0, |sum, (_, most)| Some(sum + (*most)?)))
+    let min = counts.iter().map(|(min, _)| min).sum();
+    (min, counts.iter().try_fold(0, |sum, (_, max)| Some(sum + (*max)?)))
 }
 
 /// The minimum and maximum number of arguments after the command name.
@@ -137,8 +137,8 @@ pub fn arguments_of(spec: &CommandSpec) -> Vec<Argument> {
 type SyntaxError = String;
 
 fn parse(text: &'static str) -> Result<Vec<Argument>, SyntaxError> {
-    let mut parser = Parser { symbols: &symbols_of(text), at: 0 };
-    let arguments = parser.sequence().map_err(|why| format!("{text}: {why}"))?;
+    let mut parser = Parser { symbols: &tokenize(text), at: 0 };
+    let arguments = parser.sequence().map_err(|reason| format!("{text}: {reason}"))?;
     match parser.peek() {
         None => Ok(arguments),
         Some(symbol) => Err(format!("{text}: {symbol:?} is not expected")),
@@ -146,7 +146,7 @@ fn parse(text: &'static str) -> Result<Vec<Argument>, SyntaxError> {
 }
 
 /// Tokenizes into brackets, bars, `...` and names with their type suffixes.
-fn symbols_of(line: &'static str) -> Vec<&'static str> {
+fn tokenize(line: &'static str) -> Vec<&'static str> {
     let mut symbols = Vec::new();
     let mut rest = line.trim_start();
     while let Some(first) = rest.chars().next() {
@@ -223,35 +223,35 @@ impl Parser<'_> {
                     Some(second) => Err(format!("{symbol} stands before {second}")),
                 }
             }
-            _ => word(symbol),
+            _ => parse_argument(symbol),
         }
     }
 
     /// Parses a bracketed group, after its opening bracket.
     fn group(&mut self, end: &str) -> Result<Argument, SyntaxError> {
-        let mut ways = vec![self.sequence()?];
+        let mut alternatives = vec![self.sequence()?];
         while self.peek() == Some("|") {
             self.at += 1;
-            ways.push(self.sequence()?);
+            alternatives.push(self.sequence()?);
         }
         if self.next() != Some(end) {
             return Err(format!("{end} is missing"));
         }
         let name = self.peek().and_then(|symbol| symbol.strip_prefix(':'));
         self.at += usize::from(name.is_some());
-        let kind = if ways.len() > 1 { ArgumentKind::OneOf } else { ArgumentKind::Block };
+        let kind = if alternatives.len() > 1 { ArgumentKind::OneOf } else { ArgumentKind::Block };
         let mut arguments = Vec::new();
-        for mut way in ways {
-            match (kind, way.len()) {
+        for mut alternative in alternatives {
+            match (kind, alternative.len()) {
                 (_, 0) => return Err("there is nothing in brackets".into()),
-                (ArgumentKind::OneOf, 2..) => return Err("several in one of several".into()),
-                _ => arguments.append(&mut way),
+                (ArgumentKind::OneOf, 2..) => return Err("an alternative needs brackets".into()),
+                _ => arguments.append(&mut alternative),
             }
         }
         match name {
             None if arguments.len() == 1 => Ok(arguments.remove(0)),
-            None => Err("what is in brackets has no name".into()),
-            Some(_) if arguments.len() == 1 => Err("one argument alone has a name already".into()),
+            None => Err("a bracketed group needs a name".into()),
+            Some(_) if arguments.len() == 1 => Err("a single argument takes no group name".into()),
             Some(name) => Ok(Argument { display: None, arguments, ..Argument::new(name, kind) }),
         }
     }
@@ -262,23 +262,23 @@ fn pure_token(token: &'static str, name: impl Into<Cow<'static, str>>) -> Argume
 }
 
 /// `name[:type]["display"][@n]`
-fn word(symbol: &'static str) -> Result<Argument, SyntaxError> {
-    let wrong = || format!("{symbol:?} is no argument");
+fn parse_argument(symbol: &'static str) -> Result<Argument, SyntaxError> {
+    let invalid = || format!("{symbol:?} is not a valid argument");
     let (rest, key_spec_index) = match symbol.rsplit_once('@') {
-        Some((rest, index)) => (rest, Some(index.parse().map_err(|_| wrong())?)),
+        Some((rest, index)) => (rest, Some(index.parse().map_err(|_| invalid())?)),
         None => (symbol, None),
     };
     let (rest, display) = match rest.strip_suffix('"').map(|rest| rest.split_once('"')) {
-        Some(quoted) => quoted.map(|(rest, display)| (rest, Some(display))).ok_or_else(wrong)?,
+        Some(quoted) => quoted.map(|(rest, display)| (rest, Some(display))).ok_or_else(invalid)?,
         None => (rest, None),
     };
     let (name, kind) = match rest.split_once(':') {
-        Some((name, kind)) => (name, ArgumentKind::parse(kind).ok_or_else(wrong)?),
-        None => (rest, ArgumentKind::of_name(rest)),
+        Some((name, kind)) => (name, ArgumentKind::parse(kind).ok_or_else(invalid)?),
+        None => (rest, ArgumentKind::default_for(rest)),
     };
-    let fits = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
-    if name.is_empty() || !name.bytes().all(fits) {
-        return Err(wrong());
+    let is_name_byte = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
+    if name.is_empty() || !name.bytes().all(is_name_byte) {
+        return Err(invalid());
     }
     let mut argument = Argument::new(name, kind);
     argument.display = display.map(Cow::Borrowed).or(argument.display);

@@ -10,7 +10,7 @@ impl Entry {
     /// Copies the hash if it is embedded, with capacity to grow to the embedding limit.
     #[inline]
     pub(in crate::keyspace) fn copy_embedded_hash(&self) -> Option<Value> {
-        let copy = || Hash::of_packed(self.embedded_hash(), EMBEDDED_HASH_BYTES_MAX + 1);
+        let copy = || Hash::from_packed(self.embedded_hash(), EMBEDDED_HASH_BYTES_MAX + 1);
         (self.kind() == Kind::EmbeddedHash).then(|| Value::Hash(copy()))
     }
 

@@ -159,14 +159,14 @@ fn nothing_to_take_is_no_fault() {
 #[test]
 fn keys_are_idle_only_since_this_node_leads() {
     let mut fixture = Fixture::new(1, Policy::AllkeysLru);
-    fixture.shards.get_mut(0).unwrap().note_role(true, NOW_MS);
+    fixture.shards.get_mut(0).unwrap().record_role(true, NOW_MS);
     fixture.fill("used", 0..1, None);
     Space::for_replay(&mut fixture.shards, &fixture.settings, 0).set_string(
         b"replicated",
         b"",
         Expiry::Clear,
     );
-    fixture.shards.get_mut(0).unwrap().note_role(false, NOW_MS + 500_000);
+    fixture.shards.get_mut(0).unwrap().record_role(false, NOW_MS + 500_000);
     fixture.now_ms = NOW_MS + 507_000;
     let mut space = fixture.space(0);
     for key in [&b"used:0"[..], b"replicated"] {
@@ -204,7 +204,7 @@ fn hit_rate(policy: Policy, cores: u16) -> f64 {
             }
             let (evictor, own) = (&mut evictors[usize::from(core)], usize::from(core));
             let last = std::mem::take(&mut reported[own]);
-            evictor.set_rivals(policy, reported.iter().copied());
+            evictor.set_peer_ranks(policy, reported.iter().copied());
             let Fixture { shards, settings, rng, now_ms, .. } = &mut fixture;
             let gone = evictor.evict_one(
                 shards,
@@ -214,7 +214,8 @@ fn hit_rate(policy: Policy, cores: u16) -> f64 {
                 rng,
             );
             keys -= i32::from(gone.is_some());
-            let is_due = rng.below(8) == 0 || evictor.rank().outdates(&last, evictor.has_yielded());
+            let is_due =
+                rng.below(8) == 0 || evictor.rank().needs_report(&last, evictor.has_yielded());
             if evictor.key_count() > 0 {
                 reported[own] = if is_due { evictor.rank() } else { last };
             }

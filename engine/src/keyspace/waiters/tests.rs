@@ -22,8 +22,8 @@ fn next(
     is_met: impl FnMut(&Condition) -> bool,
 ) -> Option<(Place, Waiter)> {
     let name = (0, Box::from(key));
-    let (found, unmet_before) = waiters.search(waiters.lines.get(&name)?, after, is_met);
-    waiters.lines.get_mut(&name)?.unmet_before = unmet_before;
+    let (found, unmet_before) = waiters.search(waiters.queues.get(&name)?, after, is_met);
+    waiters.queues.get_mut(&name)?.unmet_before = unmet_before;
     found
 }
 
@@ -41,7 +41,7 @@ fn waiters_are_found_in_the_order_of_a_plain_list() {
                 0 | 1 => {
                     let number = rng.next_u64() % 4;
                     waiters.register(0, &[key], waiter, group(number));
-                    plain.push((key, number, waiters.last_place, waiter));
+                    plain.push((key, number, waiters.last_seq, waiter));
                 }
                 2 => {
                     waiters.unregister(0, &[key], waiter);
@@ -53,7 +53,7 @@ fn waiters_are_found_in_the_order_of_a_plain_list() {
                 }
                 _ => {}
             }
-            let after = rng.next_u64() % (waiters.last_place + 1);
+            let after = rng.next_u64() % (waiters.last_seq + 1);
             let is_met = |number: u64| *met >> number & 1 == 1;
             let first = plain.iter().find(|one| one.0 == key && is_met(one.1) && one.2 > after);
             let judge =

@@ -168,6 +168,6 @@ pub fn read_rdb(input: &mut ModuleReader<'_, '_>, version: u16) -> rdb::Result<E
         let layer = filter.push(Shape { items, bits, ..shape });
         layer.filter(|it| it.bitmap.len() == bytes.len()).ok_or(INVALID)?.bitmap.write(0, &bytes);
     }
-    let is_whole = count > 0 && items == filter.sum(|shape| shape.items);
-    is_whole.then(|| Extension::object(&TYPE, filter)).ok_or(INVALID)
+    let is_complete = count > 0 && items == filter.sum(|shape| shape.items);
+    is_complete.then(|| Extension::object(&TYPE, filter)).ok_or(INVALID)
 }

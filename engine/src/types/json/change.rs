@@ -217,7 +217,8 @@ type Change<'a> = &'a mut dyn FnMut(&mut Edits<'_>, &Location, Value<'_>) -> Res
 /// The order of a command's changes, and the form of its reply.
 struct Plan<'a> {
     path: &'a [u8],
-    /// The reply is the last answer, or else `no_match`.
+    /// The path has RedisJSON's legacy syntax, so the reply is only the last answer, or else
+    /// `no_match`.
     is_legacy: bool,
     no_match: CommandError,
     /// Inner arrays must change first, while their locations still hold.

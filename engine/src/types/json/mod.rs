@@ -94,8 +94,9 @@ impl From<json::Error> for CommandError {
     }
 }
 
-/// Runs a command within a budget. On a core the budget is small, and a command that exhausts it
-/// is repeated as a large command. So a command must spend all steps before its first change.
+/// Runs a command within a work budget. On the event loop the budget is small, and a command that
+/// exhausts it runs again on a background thread. So a command must spend all steps before its
+/// first change.
 #[inline]
 fn metered(
     call: &mut Call<'_, '_>,

@@ -16,11 +16,11 @@ const NO_OBJECT: CommandError = CommandError::new("ERR Path does not exist or no
 
 pub fn get(call: &mut Call<'_, '_>) -> CommandResult {
     metered(call, |call, budget| {
-        let (mut paths, mut words) = (SmallVec::<[&[u8]; 2]>::new(), call.args.iter_from(2));
+        let (mut paths, mut args) = (SmallVec::<[&[u8]; 2]>::new(), call.args.iter_from(2));
         let (mut style, mut format) = (None::<Style<'_>>, Format::Text);
-        while let Some(word) = words.next() {
+        while let Some(word) = args.next() {
             let is = |option: &str| word.eq_ignore_ascii_case(option.as_bytes());
-            let mut value = || words.next().ok_or_else(|| wrong_arity("json.get"));
+            let mut value = || args.next().ok_or_else(|| wrong_arity("json.get"));
             match word {
                 [b'$' | b'.', ..] => paths.push(word),
                 _ if is("indent") => style.get_or_insert_default().indent = value()?,
@@ -34,7 +34,7 @@ pub fn get(call: &mut Call<'_, '_>) -> CommandResult {
         if paths.is_empty() {
             paths.push(b".");
         }
-        let Some(root) = open(&mut call.space, call.args.at(1), budget)? else {
+        let Some(root) = read_root(&mut call.space, call.args.at(1), budget)? else {
             call.reply.null();
             return Ok(());
         };
@@ -58,7 +58,7 @@ pub fn mget(call: &mut Call<'_, '_>) -> CommandResult {
         let path = path_at(call.args, last);
         call.reply.array(last - 1);
         for key in call.args.head(last).iter_from(1) {
-            let result = match (open(&mut call.space, key, budget), &path) {
+            let result = match (read_root(&mut call.space, key, budget), &path) {
                 (Ok(Some(root)), Ok(path)) => {
                     get_one(&mut Output::new(&mut call.reply, budget), root, path)
                 }
@@ -72,7 +72,7 @@ pub fn mget(call: &mut Call<'_, '_>) -> CommandResult {
 
 pub fn resp(call: &mut Call<'_, '_>) -> CommandResult {
     metered(call, |call, budget| {
-        let Some(root) = open(&mut call.space, call.args.at(1), budget)? else {
+        let Some(root) = read_root(&mut call.space, call.args.at(1), budget)? else {
             call.reply.null();
             return Ok(());
         };
@@ -108,14 +108,14 @@ pub fn kind(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 pub fn strlen(call: &mut Call<'_, '_>) -> CommandResult {
-    length(call, Failures::usual(NOT_A_STRING), |value| match value {
+    length(call, Failures::standard(NOT_A_STRING), |value| match value {
         Value::String(text) => Some(text.as_bytes().len()),
         _ => None,
     })
 }
 
 pub fn arrlen(call: &mut Call<'_, '_>) -> CommandResult {
-    let failures = Failures::usual(NO_ARRAY);
+    let failures = Failures::standard(NO_ARRAY);
     length(call, failures, |value| if let Value::Array(it) = value { Some(it.len()) } else { None })
 }
 
@@ -126,7 +126,7 @@ pub fn objlen(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 pub fn objkeys(call: &mut Call<'_, '_>) -> CommandResult {
-    let failures = Failures { no_match: None, ..Failures::usual(NO_OBJECT) };
+    let failures = Failures { no_match: None, ..Failures::standard(NO_OBJECT) };
     metered(call, |call, budget| {
         answer_each(call, budget, failures, |out, value| {
             let Value::Object(object) = value else { return Ok(false) };
@@ -145,7 +145,7 @@ pub fn arrindex(call: &mut Call<'_, '_>) -> CommandResult {
     }
     let wrong_type = CommandError::new("WRONGTYPE wrong type of path value - expected array");
     let failures =
-        Failures { no_key: [Some(NO_PATH), Some(NO_PATH)], ..Failures::usual(wrong_type) };
+        Failures { no_key: [Some(NO_PATH), Some(NO_PATH)], ..Failures::standard(wrong_type) };
     metered(call, |call, budget| {
         let wanted = super::change::operand(call.args.at(3))?.to_document();
         answer_each(call, budget, failures, |out, value| {
@@ -167,7 +167,7 @@ pub fn arrindex(call: &mut Call<'_, '_>) -> CommandResult {
 pub fn debug_memory(call: &mut Call<'_, '_>) -> CommandResult {
     metered(call, |call, budget| {
         let (root, path) =
-            (open(&mut call.space, call.args.at(2), budget)?, path_at(call.args, 3)?);
+            (read_root(&mut call.space, call.args.at(2), budget)?, path_at(call.args, 3)?);
         let values = root.map(|root| path.values(root, budget)).transpose()?.unwrap_or_default();
         let mut sizes = values.iter().map(|value| value.memory_bytes());
         if path.is_legacy() {
@@ -188,7 +188,7 @@ pub fn debug_help(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 #[inline]
-fn open<'s>(
+fn read_root<'s>(
     space: &'s mut Space<'_>,
     key: &[u8],
     budget: &mut Budget,
@@ -215,7 +215,7 @@ fn get_one(out: &mut Output<'_, '_>, root: Value<'_>, path: &Path) -> CommandRes
 /// Replies with an object that has a member for each path. As in Redis, an invalid path has none.
 fn get_several(out: &mut Output<'_, '_>, root: Value<'_>, paths: &[&[u8]]) -> CommandResult {
     let is_legacy = paths.iter().all(|path| Path::is_legacy_text(path));
-    let (mut seen, mut lacks_match) = (BTreeSet::new(), false);
+    let (mut seen, mut has_unmatched_path) = (BTreeSet::new(), false);
     let members = paths
         .iter()
         .filter(|path| seen.insert(**path))
@@ -223,11 +223,11 @@ fn get_several(out: &mut Output<'_, '_>, root: Value<'_>, paths: &[&[u8]]) -> Co
     out.text(|printer| {
         printer.object(members, |printer, path| {
             let selection = Selection::new(&path, root, printer.budget)?;
-            lacks_match |= selection.is_empty();
+            has_unmatched_path |= selection.is_empty();
             selection.print(printer, is_legacy)
         })
     })?;
-    if is_legacy && lacks_match { Err(NO_PATH) } else { Ok(()) }
+    if is_legacy && has_unmatched_path { Err(NO_PATH) } else { Ok(()) }
 }
 
 /// The result of a path that may be an expression.
@@ -285,7 +285,7 @@ struct Failures {
 }
 
 impl Failures {
-    fn usual(wrong_type: CommandError) -> Failures {
+    fn standard(wrong_type: CommandError) -> Failures {
         Failures { no_key: [Some(NO_KEY), None], no_match: Some(NO_PATH), wrong_type }
     }
 }
@@ -293,11 +293,11 @@ impl Failures {
 fn length(
     call: &mut Call<'_, '_>,
     failures: Failures,
-    of: fn(Value<'_>) -> Option<usize>,
+    len_of: fn(Value<'_>) -> Option<usize>,
 ) -> CommandResult {
     metered(call, |call, budget| {
         answer_each(call, budget, failures, |out, value| {
-            Ok(of(value).map(|len| out.reply.count(len)).is_some())
+            Ok(len_of(value).map(|len| out.reply.count(len)).is_some())
         })
     })
 }
@@ -316,7 +316,7 @@ fn answer_each(
         out.reply.null();
         error.clone().map_or(Ok(()), Err)
     };
-    let Some(root) = open(&mut call.space, call.args.at(1), out.budget)? else {
+    let Some(root) = read_root(&mut call.space, call.args.at(1), out.budget)? else {
         return fail(out, &failures.no_key[usize::from(is_legacy)]);
     };
     let values = match path_at(call.args, 2) {

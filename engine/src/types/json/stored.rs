@@ -12,7 +12,7 @@ use crate::types::{Edits, Extension, Object};
 #[derive(Clone)]
 enum Stored {
     Document(Document),
-    /// Between the pieces of an image.
+    /// Partly deserialized: more pieces are to come.
     Loading(Loader),
     Discarded(Garbage),
 }

@@ -60,7 +60,7 @@ pub fn mset(call: &mut Call<'_, '_>) -> CommandResult {
             draft_store(&mut draft, document.root(), &path, value.value(), Mode::Always)?;
             if let Some(edits) = draft.finish()? {
                 document.apply(&edits, &mut Garbage::default())?;
-                // Any of the keys may share a log entry.
+                // Check the running total: the keys may share a shard, and so one log entry.
                 let earlier_bytes = changes.last().map_or(0, |(_, _, bytes)| *bytes);
                 let total_bytes = earlier_bytes + key.len() + edits.len() + 32;
                 call.space.check_room(key, total_bytes)?;
@@ -192,10 +192,10 @@ fn store(call: &mut Call<'_, '_>, mode: Mode) -> CommandResult {
 
 fn store_options(args: Args<'_>, mut mode: Mode) -> Result<(Mode, Option<Precision>)> {
     let name = if mode == Mode::Merge { "json.merge" } else { "json.set" };
-    let (mut words, mut precision) = (args.iter_from(4), None);
-    while let Some(word) = words.next() {
+    let (mut options, mut precision) = (args.iter_from(4), None);
+    while let Some(word) = options.next() {
         let is = |option: &str| word.eq_ignore_ascii_case(option.as_bytes());
-        let mut value = || words.next().ok_or_else(|| wrong_arity(name));
+        let mut value = || options.next().ok_or_else(|| wrong_arity(name));
         match mode {
             Mode::Always if is("nx") => mode = Mode::IfAbsent,
             Mode::Always if is("xx") => mode = Mode::IfPresent,

@@ -67,12 +67,14 @@ impl<'a> Pairs<'a> {
 /// True if the field was not there.
 pub(super) fn set(bytes: &mut ThinBytes, field: &[u8], value: &[u8]) -> bool {
     let (mut field_head, mut value_head) = ([0; 5], [0; 5]);
-    let (pairs, value_head) = (Pairs(bytes), length_of(value, &mut value_head));
+    let (pairs, value_head) = (Pairs(bytes), encode_length(value, &mut value_head));
     let Some((_, at)) = pairs.find(field) else {
         let (count, end) = (pairs.len() + 1, bytes.len());
-        let room = &[0; COUNT_BYTES][end.min(COUNT_BYTES)..];
-        bytes
-            .splice(end..end, &[room, length_of(field, &mut field_head), field, value_head, value]);
+        let count_placeholder = &[0; COUNT_BYTES][end.min(COUNT_BYTES)..];
+        bytes.splice(
+            end..end,
+            &[count_placeholder, encode_length(field, &mut field_head), field, value_head, value],
+        );
         set_count(bytes, count);
         return true;
     };
@@ -106,7 +108,7 @@ fn set_count(bytes: &mut ThinBytes, count: usize) {
 }
 
 /// Encodes an item's length prefix.
-pub(super) fn length_of<'h>(data: &[u8], head: &'h mut [u8; 5]) -> &'h [u8] {
+pub(super) fn encode_length<'h>(data: &[u8], head: &'h mut [u8; 5]) -> &'h [u8] {
     if data.len() < usize::from(LONG) {
         head[0] = data.len() as u8;
         return &head[..1];
@@ -130,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn long_items_and_more_pairs_than_the_count_tells() {
+    fn handles_long_items_and_saturated_count() {
         let pairs = (0..70_000_u32).flat_map(|n| [&[4][..], &n.to_le_bytes(), &[0]].concat());
         let mut bytes =
             ThinBytes::from(&[255, 255].into_iter().chain(pairs).collect::<Vec<_>>()[..]);

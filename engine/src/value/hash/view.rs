@@ -12,6 +12,7 @@ use crate::value::{alloc_size, pick};
 pub enum HashRef<'a> {
     /// The bytes of [`HashRef::packed`], in the allocation of the key.
     Embedded(&'a [u8]),
+    /// A hash with an allocation of its own.
     Apart(&'a Hash),
 }
 
@@ -114,7 +115,7 @@ impl<'a> HashRef<'a> {
 
     pub fn to_hash(self) -> Hash {
         match self {
-            HashRef::Embedded(packed) => Hash::of_packed(packed, packed.len()),
+            HashRef::Embedded(packed) => Hash::from_packed(packed, packed.len()),
             HashRef::Apart(hash) => hash.clone(),
         }
     }
@@ -134,7 +135,7 @@ impl<'a> HashRef<'a> {
 
 impl Hash {
     /// Builds a hash from [`HashRef::packed`] bytes, with room for `capacity` bytes.
-    pub(crate) fn of_packed(packed: &[u8], capacity: usize) -> Hash {
+    pub(crate) fn from_packed(packed: &[u8], capacity: usize) -> Hash {
         let mut bytes = ThinBytes::with_capacity(capacity);
         bytes.extend_from_slice(packed);
         Hash { repr: Repr::new(Form::A(bytes)) }

@@ -9,7 +9,8 @@ use super::super::packed::{Iter, Packed, PackedRef};
 use super::super::thin::ThinBytes;
 use crate::defrag::{Defrag, Relocate};
 
-/// A smaller node gains nothing. A larger one is a single item, and would hold up its core.
+/// Node sizes worth compressing. A smaller node gains nothing. A larger one is a single item, and
+/// would stall the event loop.
 const COMPRESSIBLE_BYTES: RangeInclusive<usize> = 48..=1 << 20;
 
 #[derive(Clone)]

@@ -31,7 +31,7 @@ struct Node {
     /// Cached, so that index lookups need not dereference every node.
     len: u32,
     /// The node's number in the current walk. 0 if already visited or copied, or new.
-    unwalked: u32,
+    walk_ordinal: u32,
 }
 
 #[derive(Default)]
@@ -43,14 +43,14 @@ pub(super) struct Nodes {
     /// Bytes saved by compression.
     saved_bytes: usize,
     /// The node changed last, counted from both ends. It stays uncompressed until the next change.
-    open: (usize, usize),
+    last_changed: (usize, usize),
     walk: Option<Box<NodeWalk<Body>>>,
 }
 
 impl Node {
     fn new(packed: Packed) -> Self {
         let len = packed.len() as u32;
-        Self { body: Body::new(packed), len, unwalked: 0 }
+        Self { body: Body::new(packed), len, walk_ordinal: 0 }
     }
 
     fn len(&self) -> usize {
@@ -58,7 +58,7 @@ impl Node {
     }
 
     /// Whether it may take one more item: the node's whole block stays within the limit.
-    fn has_room(&self, item_len: usize, limit: NodeLimit) -> bool {
+    fn has_capacity(&self, item_len: usize, limit: NodeLimit) -> bool {
         let bytes = self.body.entry_bytes() + packed_bytes(item_len);
         bytes + NODE_FRAME_BYTES <= limit.bytes_max && self.len() < limit.len_max
     }
@@ -114,11 +114,12 @@ impl Nodes {
         let count = self.deque.len();
         let inner = depth..count.saturating_sub(depth);
         let changed = self.locate(index).map_or(count, |(node, _)| node);
-        // The previously open node has kept its distance to one of the ends.
-        let (before, behind) = std::mem::replace(&mut self.open, (changed, count - changed));
-        let places = [inner.start, inner.end, changed, before, count.saturating_sub(behind)];
-        let around = |node: usize| node.saturating_sub(2)..count.min(node.saturating_add(3));
-        for at in places.into_iter().flat_map(around) {
+        // The previously changed node has kept its distance to one of the ends.
+        let (from_head, from_tail) =
+            std::mem::replace(&mut self.last_changed, (changed, count - changed));
+        let centers = [inner.start, inner.end, changed, from_head, count.saturating_sub(from_tail)];
+        let neighbors = |node: usize| node.saturating_sub(2)..count.min(node.saturating_add(3));
+        for at in centers.into_iter().flat_map(neighbors) {
             let body = &mut self.deque[at].body;
             self.packed_bytes -= body.memory_bytes();
             self.saved_bytes -= body.saved_bytes();
@@ -137,9 +138,9 @@ impl Nodes {
             End::Head => 0,
             End::Tail => self.deque.len().saturating_sub(1),
         };
-        let has_room = |node: &Node| node.has_room(item.len(), limit);
+        let has_capacity = |node: &Node| node.has_capacity(item.len(), limit);
         if (end == End::Tail || self.shorten_head(item.len(), limit))
-            && self.deque.get(node).is_some_and(|node| node.len == 0 || has_room(node))
+            && self.deque.get(node).is_some_and(|node| node.len == 0 || has_capacity(node))
         {
             self.edit(node, |packed| {
                 packed.make_room(item.len(), limit.bytes_max);
@@ -181,12 +182,12 @@ impl Nodes {
         let Some((node, offset)) = self.locate(index) else {
             return self.push(End::Tail, item, limit);
         };
-        if self.deque[node].has_room(item.len(), limit) {
+        if self.deque[node].has_capacity(item.len(), limit) {
             self.edit(node, |packed| packed.insert(offset, item));
         } else if offset == 0 {
             // Between two nodes: the end of the one before may have room.
             match node.checked_sub(1) {
-                Some(before) if self.deque[before].has_room(item.len(), limit) => {
+                Some(before) if self.deque[before].has_capacity(item.len(), limit) => {
                     self.edit(before, |packed| packed.push_back(item));
                 }
                 _ => self.put_node(node, std::iter::once(item).collect()),
@@ -198,9 +199,9 @@ impl Nodes {
                 tail
             });
             self.put_node(node + 1, tail);
-            if self.deque[node].has_room(item.len(), limit) {
+            if self.deque[node].has_capacity(item.len(), limit) {
                 self.edit(node, |packed| packed.push_back(item));
-            } else if self.deque[node + 1].has_room(item.len(), limit) {
+            } else if self.deque[node + 1].has_capacity(item.len(), limit) {
                 self.edit(node + 1, |packed| packed.push_front(item));
             } else {
                 self.put_node(node + 1, std::iter::once(item).collect());
@@ -225,30 +226,34 @@ impl Nodes {
 
     pub(super) fn delete(&mut self, range: Range<usize>, limit: NodeLimit) {
         let Some((first, offset)) = self.locate(range.start) else { return };
-        let mut left = range.len();
+        let mut remaining = range.len();
         let mut node = first;
         let mut from = offset;
         // Whole nodes are dropped at once, by one move of the deque.
-        let mut whole = 0..0;
-        while left > 0 && node < self.deque.len() {
-            let count = left.min(self.deque[node].len() - from);
+        let mut dropped_nodes = 0..0;
+        while remaining > 0 && node < self.deque.len() {
+            let count = remaining.min(self.deque[node].len() - from);
             if count == self.deque[node].len() {
-                whole = if whole.is_empty() { node..node + 1 } else { whole.start..node + 1 };
+                dropped_nodes = if dropped_nodes.is_empty() {
+                    node..node + 1
+                } else {
+                    dropped_nodes.start..node + 1
+                };
             } else {
                 self.edit(node, |packed| packed.delete(from, count));
             }
-            left -= count;
+            remaining -= count;
             node += 1;
             from = 0;
         }
         if let Some(walk) = &mut self.walk {
-            walk.from = walk.from.saturating_sub(whole.len());
+            walk.from = walk.from.saturating_sub(dropped_nodes.len());
         }
-        for node in self.deque.drain(whole) {
+        for node in self.deque.drain(dropped_nodes) {
             self.len -= node.len();
             self.packed_bytes -= node.body.memory_bytes();
             self.saved_bytes -= node.body.saved_bytes();
-            keep(&mut self.walk, node);
+            retain_for_walk(&mut self.walk, node);
         }
         self.join(first, limit);
         self.join(first.saturating_sub(1), limit);
@@ -287,7 +292,7 @@ impl Nodes {
     pub(super) fn begin_walk(&mut self) {
         self.walk = Some(NodeWalk::new());
         for (node, number) in self.deque.iter_mut().zip(1..) {
-            node.unwalked = number;
+            node.walk_ordinal = number;
         }
     }
 
@@ -302,11 +307,11 @@ impl Nodes {
             walk.kept_bytes -= body.memory_bytes();
             return Some(piece_of(number, body.read().view()));
         }
-        let left = self.deque.range_mut(walk.from.min(self.deque.len())..);
-        for (index, node) in left.enumerate() {
-            if node.unwalked != 0 {
+        let remaining = self.deque.range_mut(walk.from.min(self.deque.len())..);
+        for (index, node) in remaining.enumerate() {
+            if node.walk_ordinal != 0 {
                 walk.from += index + 1;
-                let number = std::mem::take(&mut node.unwalked);
+                let number = std::mem::take(&mut node.walk_ordinal);
                 return Some(piece_of(number, node.body.read().view()));
             }
         }
@@ -316,7 +321,7 @@ impl Nodes {
 
     pub(super) fn end_walk(&mut self) {
         self.walk = None;
-        self.deque.iter_mut().for_each(|node| node.unwalked = 0);
+        self.deque.iter_mut().for_each(|node| node.walk_ordinal = 0);
     }
 
     /// Checks the invariants.
@@ -367,13 +372,13 @@ impl Nodes {
     /// All node changes go through here, to keep the totals correct.
     fn edit<T>(&mut self, node: usize, change: impl FnOnce(&mut Packed) -> T) -> T {
         let node = &mut self.deque[node];
-        if node.unwalked != 0
+        if node.walk_ordinal != 0
             && let Some(walk) = &mut self.walk
         {
             let copy = node.body.clone();
             walk.kept_bytes += copy.memory_bytes();
-            walk.kept.push_back((node.unwalked, copy));
-            node.unwalked = 0;
+            walk.kept.push_back((node.walk_ordinal, copy));
+            node.walk_ordinal = 0;
         }
         self.packed_bytes -= node.body.memory_bytes();
         self.saved_bytes -= node.body.saved_bytes();
@@ -396,7 +401,7 @@ impl Nodes {
         let bytes = one.body.entry_bytes() + two.body.entry_bytes();
         let fits = bytes + NODE_FRAME_BYTES <= limit.bytes_max / 4 * 3
             && one.len() + two.len() <= limit.len_max / 4 * 3;
-        // Head pushes would split the two again.
+        // Merge the head node only if that leaves a single node: head pushes would split it again.
         let is_wanted = node > 0 || self.deque.len() == 2;
         if fits
             && is_wanted
@@ -409,18 +414,18 @@ impl Nodes {
                 walk.from = walk.from.saturating_sub(1);
             }
             self.edit(node, |packed| packed.append(&two.body.read()));
-            keep(&mut self.walk, two);
+            retain_for_walk(&mut self.walk, two);
         }
     }
 }
 
 /// Retains a removed node if the current walk still needs it.
-fn keep(walk: &mut Option<Box<NodeWalk<Body>>>, node: Node) {
-    if node.unwalked != 0
+fn retain_for_walk(walk: &mut Option<Box<NodeWalk<Body>>>, node: Node) {
+    if node.walk_ordinal != 0
         && let Some(walk) = walk
     {
         walk.kept_bytes += node.body.memory_bytes();
-        walk.kept.push_back((node.unwalked, node.body));
+        walk.kept.push_back((node.walk_ordinal, node.body));
     }
 }
 
@@ -432,7 +437,7 @@ fn piece_of(number: u32, packed: PackedRef<'_>) -> Piece {
 
 impl Clone for Nodes {
     fn clone(&self) -> Self {
-        let copy = |node: &Node| Node { body: node.body.clone(), len: node.len, unwalked: 0 };
+        let copy = |node: &Node| Node { body: node.body.clone(), len: node.len, walk_ordinal: 0 };
         let deque: VecDeque<Node> = self.deque.iter().map(copy).collect();
         let packed_bytes = deque.iter().map(|node| node.body.memory_bytes()).sum();
         Self { deque, packed_bytes, walk: None, ..*self }

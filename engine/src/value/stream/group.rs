@@ -274,7 +274,7 @@ impl Relocate for Group {
         let Group { name, pending, consumers, released, by_time, .. } = self;
         defrag.each(2, |defrag, part| match part {
             0 => defrag.all(&mut [name, consumers, released, by_time]),
-            // Pending entries follow the moved names of their consumers.
+            // Consumer names may have been reallocated: point pending entries at the new copies.
             _ => pending.relocate_with(defrag, |entry, defrag| {
                 if let Some(name) = &mut entry.consumer
                     && defrag.selects_arc(name)

@@ -86,7 +86,8 @@ impl Idempotence {
     }
 
     pub(super) fn remember(&mut self, producer: &[u8], name: &[u8], id: Id) {
-        // The name may have expired, and XSETID may have made the id available again.
+        // Remove conflicting marks: an expired one with this name, or one with this id, which
+        // XSETID can make reusable.
         for replaced in self.id_of(producer, name).into_iter().chain([id]) {
             self.forget(replaced);
         }

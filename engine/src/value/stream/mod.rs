@@ -179,7 +179,8 @@ impl Stream {
         applied
     }
 
-    /// Applies the edits of an image or of a piece. Returns the number of elements among them.
+    /// Applies the edits of a serialized stream, or of one checkpoint piece. Returns how many count
+    /// as elements: entries and the final counters.
     pub(crate) fn apply_all(&mut self, mut bytes: &[u8], limits: &EncodingLimits) -> Option<u64> {
         let mut elements = 0;
         while !bytes.is_empty() {

@@ -1,8 +1,8 @@
-//! A run of entries in one block. Entries share the field names of the first where they can.
+//! Consecutive stream entries in one block. They share the first entry's field names if they can.
 //!
 //! ```text
 //! node  := fields:bytes entry*
-//! entry := ms:varint seq:varint (length of values << 1 | own):varint [fields:bytes] values
+//! entry := ms:varint seq:varint (length of values << 1 | has fields):varint [fields:bytes] values
 //! ```
 //! `ms` counts from the node's base id, and so does `seq` within the base's millisecond. No entry
 //! depends on another, so a removal only cuts out bytes.
@@ -76,9 +76,9 @@ impl Node {
 
     /// Appends an entry with a higher id than all others; false if the node is full.
     pub fn push(&mut self, entry: StreamEntry<'_>, limits: &EncodingLimits) -> bool {
-        let own = (entry.fields != self.entries().fields).then_some(entry.fields);
-        let own_bytes = own.map_or(0, |fields| fields.bytes().len());
-        let len = self.bytes.len() + HEAD_BYTES_MAX + own_bytes + entry.values.bytes().len();
+        let entry_fields = (entry.fields != self.entries().fields).then_some(entry.fields);
+        let fields_bytes = entry_fields.map_or(0, |fields| fields.bytes().len());
+        let len = self.bytes.len() + HEAD_BYTES_MAX + fields_bytes + entry.values.bytes().len();
         let exceeds = |amount: usize, max: usize| max != 0 && amount > max;
         if exceeds(self.appended as usize + 1, limits.stream_node_max_entries)
             || exceeds(len, limits.stream_node_max_bytes)
@@ -93,7 +93,7 @@ impl Node {
         }
         let ms = entry.id.ms - self.base.ms;
         let seq = entry.id.seq - if ms == 0 { self.base.seq } else { 0 };
-        put_entry(bytes, Id { ms, seq }, own, entry.values);
+        put_entry(bytes, Id { ms, seq }, entry_fields, entry.values);
         self.last = entry.id;
         self.len += 1;
         self.appended = self.appended.saturating_add(1);
@@ -132,10 +132,10 @@ impl Node {
     }
 }
 
-fn put_entry(out: &mut Vec<u8>, offset: Id, own: Option<Words<'_>>, values: Words<'_>) {
+fn put_entry(out: &mut Vec<u8>, offset: Id, entry_fields: Option<Words<'_>>, values: Words<'_>) {
     offset.put(out);
-    ((values.bytes().len() as u64) << 1 | u64::from(own.is_some())).put(out);
-    if let Some(fields) = own {
+    ((values.bytes().len() as u64) << 1 | u64::from(entry_fields.is_some())).put(out);
+    if let Some(fields) = entry_fields {
         fields.put(out);
     }
     out.extend_from_slice(values.bytes());

@@ -38,7 +38,7 @@ pub(super) struct Sorted<T> {
 #[derive(Clone)]
 struct Chunk<T> {
     /// The rank of the last item. To read the item itself would cost two cache misses.
-    top: Id,
+    last_rank: Id,
     items: Arc<VecDeque<T>>,
 }
 
@@ -103,8 +103,8 @@ impl<T: Item> Sorted<T> {
             Some((chunk, index)) if self.chunks[chunk][index].key() == item.key() => {
                 return Some(self.change_at((chunk, index), |old| std::mem::replace(old, item)));
             }
-            Some(position) => self.make_room(position),
-            None => self.make_room_at_end(),
+            Some(position) => self.split_if_full(position),
+            None => self.reserve_at_end(),
         };
         self.len += 1;
         self.bytes += item.owned_bytes();
@@ -155,7 +155,7 @@ impl<T: Item> Sorted<T> {
         let is_below = |item: &T| item.key() < key;
         let rank = T::rank(key);
         let chunk = self.chunks.partition_point(|chunk| {
-            chunk.top < rank || chunk.top == rank && chunk.back().is_some_and(is_below)
+            chunk.last_rank < rank || chunk.last_rank == rank && chunk.back().is_some_and(is_below)
         });
         Some((chunk, self.chunks[chunk].partition_point(is_below)))
     }
@@ -164,7 +164,7 @@ impl<T: Item> Sorted<T> {
         self.seek(key).filter(|&(chunk, index)| self.chunks[chunk][index].key() == key)
     }
 
-    fn make_room(&mut self, (chunk, index): Position) -> Position {
+    fn split_if_full(&mut self, (chunk, index): Position) -> Position {
         const HALF: usize = STREAM_CHUNK_LEN / 2;
         if self.chunks[chunk].len() < STREAM_CHUNK_LEN {
             return (chunk, index);
@@ -174,7 +174,7 @@ impl<T: Item> Sorted<T> {
         if index <= HALF { (chunk, index) } else { (chunk + 1, index - HALF) }
     }
 
-    fn make_room_at_end(&mut self) -> Position {
+    fn reserve_at_end(&mut self) -> Position {
         match self.last_position() {
             Some((chunk, index)) if index + 1 < STREAM_CHUNK_LEN => (chunk, index + 1),
             _ => {
@@ -186,7 +186,7 @@ impl<T: Item> Sorted<T> {
 
     fn add_chunk(&mut self, at: usize, items: VecDeque<T>) {
         self.bytes += chunk_bytes(&items);
-        self.chunks.insert(at, Chunk { top: top_of(&items), items: Arc::new(items) });
+        self.chunks.insert(at, Chunk { last_rank: last_rank_of(&items), items: Arc::new(items) });
     }
 
     fn remove_at(&mut self, (chunk, index): Position) -> Option<T> {
@@ -212,7 +212,7 @@ impl<T: Item> Sorted<T> {
     /// Counts the growth of the chunk itself. The caller counts what the items own.
     fn change_chunk<R>(&mut self, at: usize, change: impl FnOnce(&mut VecDeque<T>) -> R) -> R {
         let owned_bytes = |items: &VecDeque<T>| items.iter().map(T::owned_bytes).sum::<usize>();
-        let Chunk { top, items: chunk } = &mut self.chunks[at];
+        let Chunk { last_rank, items: chunk } = &mut self.chunks[at];
         self.bytes -= chunk_bytes(chunk);
         if Arc::strong_count(chunk) > 1 {
             // Cloned items may have different capacities.
@@ -220,7 +220,7 @@ impl<T: Item> Sorted<T> {
             self.bytes += owned_bytes(Arc::make_mut(chunk));
         }
         let result = change(Arc::make_mut(chunk));
-        *top = top_of(chunk);
+        *last_rank = last_rank_of(chunk);
         self.bytes += chunk_bytes(chunk);
         result
     }
@@ -231,7 +231,7 @@ pub(super) const fn arc_bytes(bytes: usize) -> usize {
     alloc_size(2 * size_of::<usize>() + bytes)
 }
 
-fn top_of<T: Item>(items: &VecDeque<T>) -> Id {
+fn last_rank_of<T: Item>(items: &VecDeque<T>) -> Id {
     items.back().map_or(Id::ZERO, |item| T::rank(item.key()))
 }
 

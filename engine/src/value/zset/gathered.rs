@@ -43,16 +43,16 @@ impl Gathered {
 
     /// The sorted set, in the form that the limits ask for.
     pub fn into_zset(self, limits: &EncodingLimits, hasher: &Hasher64) -> ZSet {
-        let packs = self.items.len() <= limits.zset_max_listpack_entries
+        let fits_packed = self.items.len() <= limits.zset_max_listpack_entries
             && self.items.iter().all(|item| item.bytes().len() <= limits.zset_max_listpack_value);
-        if packs {
+        if fits_packed {
             let mut zset = ZSet::new();
             for item in &self.items {
                 zset.set(item.bytes(), item.score(), limits, hasher);
             }
             return zset;
         }
-        let large = Large::of_table(self.table, self.items, self.member_bytes);
+        let large = Large::from_table(self.table, self.items, self.member_bytes);
         ZSet { repr: Repr::new(Form::B(ThinBox::new(large))) }
     }
 }

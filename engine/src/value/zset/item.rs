@@ -21,7 +21,7 @@ pub(super) struct Item {
 impl Item {
     pub(super) fn new(mut member: Member) -> Self {
         let bits = member.score().to_bits();
-        member.set_note((bits >> DROPPED_BITS) as u16);
+        member.set_tag((bits >> DROPPED_BITS) as u16);
         Self { member, top_bits: (bits >> 32) as u32 }
     }
 
@@ -64,7 +64,7 @@ impl Item {
     #[inline]
     fn rough_score(&self) -> f64 {
         f64::from_bits(
-            u64::from(self.top_bits) << 32 | u64::from(self.member.note()) << DROPPED_BITS,
+            u64::from(self.top_bits) << 32 | u64::from(self.member.tag()) << DROPPED_BITS,
         )
     }
 
@@ -90,7 +90,7 @@ mod tests {
     use crate::rng::Rng;
 
     #[test]
-    fn items_with_near_scores_stand_as_their_scores_do() {
+    fn close_scores_are_ordered_exactly() {
         assert_eq!(size_of::<Item>(), 12);
         let mut rng = Rng::new(3);
         let mut scores = vec![f64::INFINITY, f64::MAX, 0.0];

@@ -1,4 +1,5 @@
-//! The large form: a table from member to score, and a tree in the order of both.
+//! The encoding of a large sorted set: a hash table from member to score, and a B+tree ordered by
+//! score and member.
 
 use super::super::walk::{Piece, TableWalk};
 use super::item::Item;
@@ -30,13 +31,13 @@ impl Large {
     }
 
     /// Builds the tree for members that are already in `table`.
-    pub(super) fn of_table(
+    pub(super) fn from_table(
         table: Table<Member>,
         mut items: Vec<Item>,
         member_bytes: usize,
     ) -> Self {
         items.sort_unstable_by(Item::compare_to);
-        Self { table, tree: Tree::of_sorted(items), member_bytes, walk: None }
+        Self { table, tree: Tree::from_sorted(items), member_bytes, walk: None }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -93,10 +94,10 @@ impl Large {
 
     /// Removes the member at `rank`, which must exist.
     pub(super) fn remove_at(&mut self, rank: usize, removed: &mut impl FnMut(&[u8], f64)) {
-        let item = self.tree.remove_at(rank).expect("the caller has cut the range");
+        let item = self.tree.remove_at(rank).expect("the caller has clamped the range");
         let hash = self.table.hash(item.bytes());
         self.before_change(hash, item.bytes());
-        let member = self.table.remove(hash, item.bytes()).expect("the tree's members are here");
+        let member = self.table.remove(hash, item.bytes()).expect("a tree member is in the table");
         self.member_bytes -= member.memory_bytes();
         removed(member.bytes(), member.score());
     }
@@ -181,9 +182,9 @@ impl Relocate for Large {
             0 => table.relocate(defrag),
             _ => tree.relocate(defrag, &mut |moved| {
                 let handle = table.get_mut(table.hash(moved.bytes()), moved.bytes());
-                let handle = handle.expect("the tree's members are here");
+                let handle = handle.expect("a tree member is in the table");
                 let old = std::mem::replace(handle, moved.clone());
-                handle.set_note(old.note());
+                handle.set_tag(old.tag());
             }),
         })
     }

@@ -22,9 +22,9 @@ const WORD_AT: usize = size_of::<f64>();
 const BYTES_AT: usize = WORD_AT + size_of::<u32>();
 const LEN_BITS: u32 = 30;
 const LEN_MASK: u32 = (1 << LEN_BITS) - 1;
-const HANDLES_MAX: u32 = u32::MAX >> LEN_BITS;
+const REF_COUNT_MAX: u32 = u32::MAX >> LEN_BITS;
 
-/// A handle to a member. The pointer can carry a 16-bit tag (the note). Its low alignment lets an
+/// A handle to a member. The pointer can carry a 16-bit tag. Its low alignment lets an
 /// item of the tree take twelve bytes.
 ///
 /// Invariant: `block` was allocated with `layout(len)`, is fully initialised, and lives while its
@@ -52,7 +52,7 @@ impl Member {
             block.add(WORD_AT).cast::<u32>().write(bytes.len() as u32);
             block.add(BYTES_AT).copy_from_nonoverlapping(NonNull::from(bytes).cast(), bytes.len());
             let member = Self { block: Noted::new(block) };
-            member.set_handles(1);
+            member.set_ref_count(1);
             member
         }
     }
@@ -71,7 +71,7 @@ impl Member {
 
     /// Sets the score, copying the member first if other handles share it.
     pub(super) fn set_score(&mut self, score: f64) {
-        if self.handles() == 1 {
+        if self.ref_count() == 1 {
             // SAFETY: the block begins with the score, and no one else has a handle.
             unsafe { self.block.as_ptr().cast::<f64>().write(score) };
         } else {
@@ -81,13 +81,13 @@ impl Member {
 
     /// 0 in a new handle.
     #[inline]
-    pub(super) fn note(&self) -> u16 {
+    pub(super) fn tag(&self) -> u16 {
         self.block.note()
     }
 
     #[inline]
-    pub(super) fn set_note(&mut self, note: u16) {
-        self.block = self.block.with_note(note);
+    pub(super) fn set_tag(&mut self, tag: u16) {
+        self.block = self.block.with_note(tag);
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
@@ -98,7 +98,7 @@ impl Member {
         (self.word() & LEN_MASK) as usize
     }
 
-    fn handles(&self) -> u32 {
+    fn ref_count(&self) -> u32 {
         self.word() >> LEN_BITS
     }
 
@@ -108,8 +108,8 @@ impl Member {
         unsafe { self.block.as_ptr().add(WORD_AT).cast::<u32>().read() }
     }
 
-    fn set_handles(&self, handles: u32) {
-        let word = handles << LEN_BITS | self.word() & LEN_MASK;
+    fn set_ref_count(&self, ref_count: u32) {
+        let word = ref_count << LEN_BITS | self.word() & LEN_MASK;
         // SAFETY: the word follows the score, aligned to 4; no reference to it is ever made, and
         // all handles are on one thread.
         unsafe { self.block.as_ptr().add(WORD_AT).cast::<u32>().write(word) };
@@ -120,12 +120,12 @@ impl Member {
             .expect("a length of 30 bits makes a valid layout")
     }
 
-    /// A copy in a new allocation, if this one should move. It keeps the note.
+    /// A copy in a new allocation, if this one should move. It keeps the tag.
     pub(super) fn relocated(&self, defrag: &mut Defrag) -> Option<Member> {
         // SAFETY: the block is live, and has this size (invariant).
         unsafe { defrag.selects(self.block.as_ptr(), BYTES_AT + self.len()) }.then(|| {
             let mut copy = Member::new(self.score(), self.bytes());
-            copy.set_note(self.note());
+            copy.set_tag(self.tag());
             copy
         })
     }
@@ -133,18 +133,18 @@ impl Member {
 
 impl Clone for Member {
     fn clone(&self) -> Self {
-        let handles = self.handles();
-        assert!(handles < HANDLES_MAX, "table, leaf and one separator hold a member");
-        self.set_handles(handles + 1);
+        let ref_count = self.ref_count();
+        assert!(ref_count < REF_COUNT_MAX, "table, leaf and one separator hold a member");
+        self.set_ref_count(ref_count + 1);
         Self { block: self.block.with_note(0) }
     }
 }
 
 impl Drop for Member {
     fn drop(&mut self) {
-        let handles = self.handles();
-        if handles > 1 {
-            self.set_handles(handles - 1);
+        let ref_count = self.ref_count();
+        if ref_count > 1 {
+            self.set_ref_count(ref_count - 1);
         } else {
             // SAFETY: the last handle; the block was allocated with this layout (invariant).
             unsafe { dealloc(self.block.as_ptr(), Self::layout(self.len())) };
@@ -160,12 +160,12 @@ impl Entry for Member {
 
     #[inline]
     fn hint(&self) -> u16 {
-        self.note()
+        self.tag()
     }
 
     #[inline]
     fn set_hint(&mut self, hint: u16) {
-        self.set_note(hint);
+        self.set_tag(hint);
     }
 }
 

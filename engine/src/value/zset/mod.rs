@@ -5,8 +5,8 @@
 //!
 //! Invariant: a score is never NaN. Invariant: table and tree hold handles to the same members.
 //!
-//! # Layout this file: the value and its encodings · `bounds` of ranges · `small` the packed form ·
-//! `large` table and tree · `tree` · `item` of the tree · `member` · `gathered` bulk loading
+//! This file has the value and its encodings. Modules: `bounds` of ranges · `small` the packed form
+//! · `large` table and tree · `tree` · `item` of the tree · `member` · `gathered` bulk loading
 
 mod bounds;
 mod gathered;

@@ -1,5 +1,5 @@
-//! The packed form: member, score, member, score ... in order; a score is eight bytes, little
-//! endian.
+//! The encoding of a small sorted set: a packed array of member, score, member, score ... in order.
+//! A score is eight bytes, little endian.
 
 use std::ops::Range;
 
@@ -22,11 +22,11 @@ pub(super) fn set(packed: &mut Packed, member: &[u8], score: f64) -> Option<f64>
         }
         packed.delete_at(position, 2);
     }
-    let place = place_for(packed.view(), member, score);
-    packed.insert_at(place, &score.to_le_bytes());
+    let target = insert_position(packed.view(), member, score);
+    packed.insert_at(target, &score.to_le_bytes());
     // The member goes before its score, which is the last entry if it was appended.
-    let place = if place == usize::MAX { packed.view().last() } else { Some(place) };
-    packed.insert_at(place.unwrap_or(usize::MAX), member);
+    let target = if target == usize::MAX { packed.view().last() } else { Some(target) };
+    packed.insert_at(target.unwrap_or(usize::MAX), member);
     old.map(|(_, old)| old)
 }
 
@@ -40,7 +40,7 @@ pub(super) fn range(
 }
 
 /// The position of the first pair that sorts after this one.
-fn place_for(packed: PackedRef<'_>, member: &[u8], score: f64) -> usize {
+fn insert_position(packed: PackedRef<'_>, member: &[u8], score: f64) -> usize {
     let mut position = packed.first();
     while let Some(at) = position {
         let Some(score_position) = packed.next(at) else { break };

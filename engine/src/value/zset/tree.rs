@@ -39,15 +39,15 @@ struct Child {
 pub(super) struct Tree {
     root: Node,
     pub(super) len: usize,
-    shape: Shape,
+    usage: MemoryUsage,
 }
 
 /// Memory accounting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Shape {
+struct MemoryUsage {
     /// The blocks of all leaves.
     leaf_bytes: usize,
-    inners: usize,
+    inner_nodes: usize,
 }
 
 /// Items of a range of ranks, from both ends.
@@ -62,33 +62,33 @@ pub(super) struct Range<'a> {
 
 impl Tree {
     pub(super) fn new() -> Self {
-        Self { root: Node::Leaf(Vec::new()), len: 0, shape: Shape::default() }
+        Self { root: Node::Leaf(Vec::new()), len: 0, usage: MemoryUsage::default() }
     }
 
     /// A tree of items in order; all its nodes but the last ones are full.
-    pub(super) fn of_sorted(items: Vec<Item>) -> Self {
+    pub(super) fn from_sorted(items: Vec<Item>) -> Self {
         let len = items.len();
-        let mut shape = Shape::default();
+        let mut usage = MemoryUsage::default();
         let mut level = grouped(items, LEAF_MAX, LEAF_MAX, |leaf| {
-            shape.leaf_bytes += block_bytes(leaf.capacity());
+            usage.leaf_bytes += block_bytes(leaf.capacity());
             Child { low: Some(leaf[0].copy()), count: leaf.len(), node: Node::Leaf(leaf) }
         });
         while level.len() > 1 {
             level = grouped(level, INNER_MAX, INNER_MAX + 1, |mut children| {
-                shape.inners += 1;
+                usage.inner_nodes += 1;
                 let low = children[0].low.take();
                 let count = children.iter().map(|child| child.count).sum();
                 Child { low, count, node: Node::Inner(children) }
             });
         }
         match level.pop() {
-            Some(only) => Self { root: only.node, len, shape },
+            Some(only) => Self { root: only.node, len, usage },
             None => Self::new(),
         }
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        self.shape.leaf_bytes + self.shape.inners * INNER_BYTES
+        self.usage.leaf_bytes + self.usage.inner_nodes * INNER_BYTES
     }
 
     /// The partition point: `is_before` must be true for a prefix of the items and false for the
@@ -124,10 +124,10 @@ impl Tree {
     /// The member must not be in the tree.
     pub(super) fn insert(&mut self, member: Member) {
         self.len += 1;
-        let Some((low, right)) = self.root.insert(Item::new(member), &mut self.shape) else {
+        let Some((low, right)) = self.root.insert(Item::new(member), &mut self.usage) else {
             return;
         };
-        self.shape.inners += 1;
+        self.usage.inner_nodes += 1;
         let left = std::mem::replace(&mut self.root, Node::new_inner());
         let Node::Inner(children) = &mut self.root else { unreachable!("it was just made") };
         children.push(Child { low: None, count: left.count(), node: left });
@@ -139,21 +139,21 @@ impl Tree {
             return None;
         }
         self.len -= 1;
-        let item = self.root.remove_at(rank, &mut self.shape);
+        let item = self.root.remove_at(rank, &mut self.usage);
         while let Node::Inner(children) = &mut self.root {
             if children.len() > 1 {
                 break;
             }
             self.root = children.pop().map_or(Node::Leaf(Vec::new()), |only| only.node);
-            self.shape.inners -= 1;
+            self.usage.inner_nodes -= 1;
         }
         Some(item)
     }
 
     /// The item must be in the tree.
     pub(super) fn remove(&mut self, score: f64, bytes: &[u8]) -> Item {
-        let item = self.remove_at(self.rank(score, bytes)).expect("the table's members are here");
-        assert!(item.compare(score, bytes) == Ordering::Equal, "the table's members are here");
+        let item = self.remove_at(self.rank(score, bytes)).expect("a table member is in the tree");
+        assert!(item.compare(score, bytes) == Ordering::Equal, "a table member is in the tree");
         item
     }
 
@@ -162,7 +162,7 @@ impl Tree {
     pub(super) fn drain_slice(&mut self, max: usize) -> bool {
         let mut freed = 0;
         while freed < max.max(1) && !self.root.is_empty() {
-            freed += self.root.drop_last_leaf(&mut self.shape);
+            freed += self.root.drop_last_leaf(&mut self.usage);
         }
         if self.root.is_empty() {
             *self = Self::new();
@@ -174,12 +174,14 @@ impl Tree {
 
     /// The leaf and index for `rank`, which must exist.
     fn leaf_at(&self, rank: usize) -> (&[Item], usize) {
-        let mut left = rank;
+        let mut remaining = rank;
         let mut node = &self.root;
         loop {
             match node {
-                Node::Leaf(items) => return (items, left),
-                Node::Inner(children) => node = &children[child_of_rank(children, &mut left)].node,
+                Node::Leaf(items) => return (items, remaining),
+                Node::Inner(children) => {
+                    node = &children[child_of_rank(children, &mut remaining)].node
+                }
             }
         }
     }
@@ -201,14 +203,14 @@ fn grouped<T>(
     capacity: usize,
     mut make: impl FnMut(Vec<T>) -> Child,
 ) -> Vec<Child> {
-    let mut made = Vec::with_capacity(items.len().div_ceil(size));
+    let mut children = Vec::with_capacity(items.len().div_ceil(size));
     let mut items = items.into_iter();
     while items.len() > 0 {
         let mut group = Vec::with_capacity(capacity);
         group.extend(items.by_ref().take(size));
-        made.push(make(group));
+        children.push(make(group));
     }
-    made
+    children
 }
 
 /// The child that contains the partition point of `before`.
@@ -232,10 +234,10 @@ fn block_bytes(capacity: usize) -> usize {
     alloc_size(capacity * size_of::<Item>())
 }
 
-impl Shape {
+impl MemoryUsage {
     /// Moves the items into the smallest block with room for `len`. The allocator would shrink a
     /// block in place, and keep all of it.
-    fn fit(&mut self, items: &mut Vec<Item>, len: usize) {
+    fn resize_leaf(&mut self, items: &mut Vec<Item>, len: usize) {
         let bytes = block_bytes(len.next_multiple_of(LEAF_STEP).min(LEAF_MAX));
         let mut moved = Vec::with_capacity(bytes / size_of::<Item>());
         self.leaf_bytes = self.leaf_bytes + bytes - block_bytes(items.capacity());
@@ -243,16 +245,16 @@ impl Shape {
         *items = moved;
     }
 
-    fn make_room(&mut self, items: &mut Vec<Item>, more: usize) {
+    fn reserve(&mut self, items: &mut Vec<Item>, more: usize) {
         if items.len() + more > items.capacity() {
-            self.fit(items, items.len() + more);
+            self.resize_leaf(items, items.len() + more);
         }
     }
 
-    fn forget(&mut self, node: &Node) {
+    fn subtract(&mut self, node: &Node) {
         match node {
             Node::Leaf(items) => self.leaf_bytes -= block_bytes(items.capacity()),
-            Node::Inner(_) => self.inners -= 1,
+            Node::Inner(_) => self.inner_nodes -= 1,
         }
     }
 }
@@ -282,37 +284,37 @@ impl Node {
     }
 
     /// Inserts an item. After a split, returns the separator and the new right node.
-    fn insert(&mut self, item: Item, shape: &mut Shape) -> Option<(Item, Node)> {
+    fn insert(&mut self, item: Item, usage: &mut MemoryUsage) -> Option<(Item, Node)> {
         match self {
-            Node::Leaf(items) => insert_into_leaf(items, item, shape),
+            Node::Leaf(items) => insert_into_leaf(items, item, usage),
             Node::Inner(children) => {
                 let index = child_for(children, &mut |low| low.compare_to(&item).is_le());
                 let child = &mut children[index];
                 child.count += 1;
-                let (low, node) = child.node.insert(item, shape)?;
+                let (low, node) = child.node.insert(item, usage)?;
                 let count = node.count();
                 child.count -= count;
                 children.insert(index + 1, Child { low: Some(low), count, node });
-                split_inner(children, index + 1, shape)
+                split_inner(children, index + 1, usage)
             }
         }
     }
 
-    fn remove_at(&mut self, rank: usize, shape: &mut Shape) -> Item {
+    fn remove_at(&mut self, rank: usize, usage: &mut MemoryUsage) -> Item {
         match self {
             Node::Leaf(items) => items.remove(rank),
             Node::Inner(children) => {
                 let mut rank = rank;
                 let index = child_of_rank(children, &mut rank);
                 children[index].count -= 1;
-                let item = children[index].node.remove_at(rank, shape);
-                tidy(children, index, shape);
+                let item = children[index].node.remove_at(rank, usage);
+                merge_if_underfull(children, index, usage);
                 item
             }
         }
     }
 
-    fn drop_last_leaf(&mut self, shape: &mut Shape) -> usize {
+    fn drop_last_leaf(&mut self, usage: &mut MemoryUsage) -> usize {
         match self {
             Node::Leaf(items) => {
                 let freed = items.len();
@@ -321,9 +323,9 @@ impl Node {
             }
             Node::Inner(children) => {
                 let Some(last) = children.last_mut() else { return 0 };
-                let freed = last.node.drop_last_leaf(shape);
+                let freed = last.node.drop_last_leaf(usage);
                 if last.node.is_empty() {
-                    shape.forget(&last.node);
+                    usage.subtract(&last.node);
                     children.pop();
                 }
                 freed
@@ -356,11 +358,15 @@ impl Node {
 
 /// Inserting at either end of a full leaf gives the item a new leaf, so that ascending and
 /// descending inserts produce full leaves. Otherwise a full leaf splits in half.
-fn insert_into_leaf(items: &mut Vec<Item>, item: Item, shape: &mut Shape) -> Option<(Item, Node)> {
+fn insert_into_leaf(
+    items: &mut Vec<Item>,
+    item: Item,
+    usage: &mut MemoryUsage,
+) -> Option<(Item, Node)> {
     prefetch_slice(items);
     let at = items.partition_point(|other| other.compare_to(&item).is_lt());
     if items.len() < LEAF_MAX {
-        shape.make_room(items, 1);
+        usage.reserve(items, 1);
         items.insert(at, item);
         return None;
     }
@@ -368,25 +374,29 @@ fn insert_into_leaf(items: &mut Vec<Item>, item: Item, shape: &mut Shape) -> Opt
     if at == 0 {
         std::mem::swap(items, &mut right);
     } else if at < LEAF_MAX {
-        shape.make_room(&mut right, LEAF_MAX / 2 + 1);
+        usage.reserve(&mut right, LEAF_MAX / 2 + 1);
         right.extend(items.drain(LEAF_MAX / 2..));
-        shape.fit(items, LEAF_MAX / 2 + 1);
+        usage.resize_leaf(items, LEAF_MAX / 2 + 1);
     }
     let (leaf, at) = match at.checked_sub(items.len()) {
-        Some(behind) if behind > 0 || right.is_empty() => (&mut right, behind),
+        Some(right_index) if right_index > 0 || right.is_empty() => (&mut right, right_index),
         _ => (items, at),
     };
-    shape.make_room(leaf, 1);
+    usage.reserve(leaf, 1);
     leaf.insert(at, item);
     Some((right[0].copy(), Node::Leaf(right)))
 }
 
 /// Splits an inner node that has one child too many, `added` being the new one.
-fn split_inner(children: &mut Vec<Child>, added: usize, shape: &mut Shape) -> Option<(Item, Node)> {
+fn split_inner(
+    children: &mut Vec<Child>,
+    added: usize,
+    usage: &mut MemoryUsage,
+) -> Option<(Item, Node)> {
     if children.len() <= INNER_MAX {
         return None;
     }
-    shape.inners += 1;
+    usage.inner_nodes += 1;
     let at = if added + 1 == children.len() { added } else { children.len() / 2 };
     let mut right = Vec::with_capacity(INNER_MAX + 1);
     right.extend(children.drain(at..));
@@ -395,13 +405,13 @@ fn split_inner(children: &mut Vec<Child>, added: usize, shape: &mut Shape) -> Op
 }
 
 /// After a removal below `children[index]`: drops it if empty, joins it if small.
-fn tidy(children: &mut Vec<Child>, index: usize, shape: &mut Shape) {
+fn merge_if_underfull(children: &mut Vec<Child>, index: usize, usage: &mut MemoryUsage) {
     let (size, max) = match &children[index].node {
         Node::Leaf(items) => (items.len(), LEAF_MAX),
         Node::Inner(below) => (below.len(), INNER_MAX),
     };
     if size == 0 {
-        shape.forget(&children.remove(index).node);
+        usage.subtract(&children.remove(index).node);
         if let Some(first) = children.first_mut() {
             first.low = None;
         }
@@ -414,18 +424,18 @@ fn tidy(children: &mut Vec<Child>, index: usize, shape: &mut Shape) {
         let Some(right) = children.get(left + 1) else { continue };
         if children[left].node.size() + right.node.size() <= max / 4 * 3 {
             let right = children.remove(left + 1);
-            join(&mut children[left], right, shape);
+            join(&mut children[left], right, usage);
             return;
         }
     }
 }
 
-fn join(left: &mut Child, right: Child, shape: &mut Shape) {
+fn join(left: &mut Child, right: Child, usage: &mut MemoryUsage) {
     left.count += right.count;
-    shape.forget(&right.node);
+    usage.subtract(&right.node);
     match (&mut left.node, right.node) {
         (Node::Leaf(items), Node::Leaf(more)) => {
-            shape.make_room(items, more.len());
+            usage.reserve(items, more.len());
             items.extend(more);
         }
         (Node::Inner(children), Node::Inner(mut more)) => {
@@ -482,11 +492,11 @@ impl DoubleEndedIterator for Range<'_> {
 impl Tree {
     /// Checks the invariants.
     pub(super) fn check(&self) {
-        let mut shape = Shape::default();
+        let mut usage = MemoryUsage::default();
         let mut depths = Vec::new();
         let mut last: Option<(f64, Vec<u8>)> = None;
-        check_node(&self.root, 0, &mut shape, &mut depths, &mut last);
-        assert_eq!(shape, self.shape);
+        check_node(&self.root, 0, &mut usage, &mut depths, &mut last);
+        assert_eq!(usage, self.usage);
         assert_eq!(self.root.count(), self.len);
         assert!(depths.iter().all(|depth| *depth == depths[0]));
     }
@@ -496,7 +506,7 @@ impl Tree {
 fn check_node(
     node: &Node,
     depth: usize,
-    shape: &mut Shape,
+    usage: &mut MemoryUsage,
     depths: &mut Vec<usize>,
     last: &mut Option<(f64, Vec<u8>)>,
 ) {
@@ -506,7 +516,7 @@ fn check_node(
     match node {
         Node::Leaf(items) => {
             assert!(items.capacity() <= LEAF_MAX);
-            shape.leaf_bytes += block_bytes(items.capacity());
+            usage.leaf_bytes += block_bytes(items.capacity());
             depths.push(depth);
             for item in items {
                 assert!(after(item, last));
@@ -516,12 +526,12 @@ fn check_node(
         }
         Node::Inner(children) => {
             assert!(children.capacity() == INNER_MAX + 1 && !children.is_empty());
-            shape.inners += 1;
+            usage.inner_nodes += 1;
             for (index, child) in children.iter().enumerate() {
                 assert_eq!(child.low.is_none(), index == 0);
                 assert!(child.low.as_ref().is_none_or(|low| after(low, last)));
                 assert!(child.count == child.node.count() && child.count > 0);
-                check_node(&child.node, depth + 1, shape, depths, last);
+                check_node(&child.node, depth + 1, usage, depths, last);
             }
         }
     }

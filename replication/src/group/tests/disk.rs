@@ -11,7 +11,7 @@ const READ_ENTRIES: usize = 7;
 /// A node's durable state and pending writes.
 #[derive(Clone, Default)]
 pub struct Disk {
-    pub base: Base,
+    pub base: SnapshotMeta,
     pub vote: Vote,
     pub entries: VecDeque<Entry>,
     /// Entries up to the base that the log still has.
@@ -23,7 +23,7 @@ pub struct Disk {
 pub struct Write {
     pub number: u64,
     pub vote: Option<Vote>,
-    pub install: Option<Base>,
+    pub install: Option<SnapshotMeta>,
     pub entries: Vec<Entry>,
 }
 

@@ -9,7 +9,7 @@ use super::world::{TICK_NS, World};
 use super::*;
 
 /// Rolls a follower's disk back past acknowledged entries. Returns the loss that it reports.
-fn put_back(seed: u64) -> Result<Option<Loss>, String> {
+fn put_back(seed: u64) -> Result<Option<LogLoss>, String> {
     let mut world = World::working(seed)?;
     let leader = *world.leaders.values().last().unwrap();
     let other = (1..=3).find(|id| *id != leader).unwrap();
@@ -111,7 +111,7 @@ fn what_cannot_be_is_refused() {
         let mut message = Message { index, entries: entries(&indexes), ..Message::default() };
         message.set_msg_type(MessageType::MsgAppend);
         (message.from, message.to, message.term) = (leader, follower, group.term().0);
-        (message.log_term, group.contradicted) = (term.0, (0, 0));
+        (message.log_term, group.last_reported_conflict) = (term.0, (0, 0));
         assert!(group.receive(&message.write_to_bytes().unwrap(), |_| true).is_err());
     }
 }

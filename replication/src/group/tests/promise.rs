@@ -18,14 +18,14 @@ impl Three {
     fn new() -> Three {
         let members = Members::of_voters((1..=3).map(NodeId));
         let group = |id: u64| {
-            let base = Base { index: 1, term: 1, members: members.clone(), ended: None };
+            let base = SnapshotMeta { index: 1, term: 1, members: members.clone(), ended: None };
             let applied = Index(base.index);
             let start = GroupStart { base, applied, ..GroupStart::default() };
             Group::new(NodeId(id), CONFIG, start, id).unwrap()
         };
         let mut three = Three { groups: (1..=3).map(group).collect(), now_ns: 1 };
         // Skip the startup promise.
-        let kept = Promise::unknown(CONFIG.election_ticks, true);
+        let kept = Promise::at_startup(CONFIG.election_ticks, true);
         three.groups.iter_mut().for_each(|group| group.promise = kept);
         three.groups[LEADER].campaign().unwrap();
         while three.deliver_all() {}
@@ -74,15 +74,15 @@ fn a_term_that_passes_by_ends_no_promise() {
 
 #[test]
 fn followers_without_a_link_elect_as_soon_as_the_lease_has_ended() {
-    assert_eq!(lose_links(Length::Short), Some(CONFIG.election_ticks * 3 / 4 + 1));
-    assert_eq!(lose_links(Length::Full), Some(CONFIG.election_ticks + 1));
+    assert_eq!(lose_links(LeaseLength::Short), Some(CONFIG.election_ticks * 3 / 4 + 1));
+    assert_eq!(lose_links(LeaseLength::Full), Some(CONFIG.election_ticks + 1));
 }
 
 /// The followers confirm such a lease, and lose their links with the leader. Returns the ticks
 /// until the first of them leads; `None` if the lease still holds then.
-pub fn lose_links(length: Length) -> Option<usize> {
+pub fn lose_links(length: LeaseLength) -> Option<usize> {
     let mut three = Three::new();
-    if length == Length::Full {
+    if length == LeaseLength::Full {
         three.now_ns += 100 * TICK_NS;
     }
     assert!(three.groups[LEADER].seek_lease(three.now_ns));

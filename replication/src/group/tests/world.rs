@@ -25,7 +25,7 @@ pub struct Node {
     /// `None` while it is down.
     pub group: Option<Group>,
     pub disk: Disk,
-    applied: Base,
+    applied: SnapshotMeta,
     /// The clock's rate in thousandths of true time, and its offset.
     rate: u64,
     offset_ns: u64,
@@ -65,7 +65,7 @@ enum Event {
 }
 
 pub struct World {
-    pub chance: Chance,
+    pub chance: SplitMix64,
     pub nodes: BTreeMap<u64, Node>,
     events: BTreeMap<(u64, u64), Event>,
     last_event: u64,
@@ -97,11 +97,12 @@ pub struct World {
 
 impl World {
     pub fn new(seed: u64) -> World {
-        let mut chance = Chance(seed);
+        let mut chance = SplitMix64(seed);
         let members = Members::of_voters((1..=3).map(NodeId));
         let nodes = (1..=NODES).map(|id| {
-            let founding = Base { index: 1, term: 1, members: members.clone(), ended: None };
-            let base = if id <= 3 { founding } else { Base::default() };
+            let founding =
+                SnapshotMeta { index: 1, term: 1, members: members.clone(), ended: None };
+            let base = if id <= 3 { founding } else { SnapshotMeta::default() };
             let disk = Disk { base: base.clone(), ..Disk::default() };
             // Clock rates differ by at most 4.8 %.
             let rate = 976 + chance.below(48);

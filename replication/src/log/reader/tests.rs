@@ -9,7 +9,9 @@ use crate::group::payload::{encode_entry, to_record};
 use crate::group::{EntryKind, Vote};
 use crate::ids::Incarnation;
 use crate::log::limits::SEGMENT_BYTES_MIN;
-use crate::log::{KeptFor, LogOperation, LogWriter, Readable, SegmentSource, Tail, recover};
+use crate::log::{
+    FollowerRetention, LogOperation, LogWriter, Readable, SegmentSource, Tail, recover,
+};
 use crate::version::Version;
 
 const IDENTITY: LogIdentity = LogIdentity { cluster: 5, node: 6, core: 7 };
@@ -224,7 +226,7 @@ fn planted_faults_are_found() {
 fn released_while_read() -> Wrong {
     let mut written = filled();
     written.log.hold(Some(1));
-    written.log.release_segments(&|_| Index(u64::MAX), &KeptFor::NOBODY);
+    written.log.release_segments(&|_| Index(u64::MAX), &FollowerRetention::NOBODY);
     (written.log.readable(1, 8192) == Readable::Gone).then(|| "it is gone".into())
 }
 
@@ -267,7 +269,7 @@ fn segments_stay_for_replicas_within_a_bound_and_while_they_are_read() {
     let left = |needed_behind: &dyn Fn(ShardId) -> Index, bytes_max, held: Option<u64>| {
         let mut written = filled();
         written.log.hold(held);
-        written.log.release_segments(&all, &KeptFor { needed_behind, bytes_max });
+        written.log.release_segments(&all, &FollowerRetention { needed_behind, bytes_max });
         assert_eq!(written.read(reach(&written), 4096).unwrap().last(), written.live.last());
         written.flush();
         reach(&written)
@@ -286,7 +288,9 @@ fn segments_stay_for_replicas_within_a_bound_and_while_they_are_read() {
     // Segments that recovery needs stay even with no retention for followers.
     let mut written = filled();
     let covered = |_| Index(0);
-    written.log.release_segments(&covered, &KeptFor { needed_behind: &none, bytes_max: 0 });
+    written
+        .log
+        .release_segments(&covered, &FollowerRetention { needed_behind: &none, bytes_max: 0 });
     assert_eq!(reach(&written), 1);
 }
 

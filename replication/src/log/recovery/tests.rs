@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use super::super::limits::{BLOCK_BYTES, SEGMENT_BYTES_MIN};
-use super::super::{BlockBuffer, EntryRef, KeptFor, Lack, LogOperation, LogWriter};
+use super::super::{BlockBuffer, EntryRef, FollowerRetention, LogOperation, LogWriter, Shortage};
 use super::*;
 use crate::cipher::Keyring;
 use crate::ids::{CoreId, TransactionId};
@@ -298,12 +298,12 @@ fn files_of_others_newer_and_missing_ones_are_refused() {
 #[test]
 fn a_full_disk_and_a_lack_of_descriptors_pass_and_a_failed_write_is_final() {
     // ENOSPC, EDQUOT, ENOENT, EMFILE, ENFILE.
-    let lacks = [(28, Lack::Space), (122, Lack::Space), (2, Lack::File)];
-    let lacks = lacks.into_iter().chain([24, 23].map(|errno| (errno, Lack::Descriptors)));
+    let lacks = [(28, Shortage::Space), (122, Shortage::Space), (2, Shortage::File)];
+    let lacks = lacks.into_iter().chain([24, 23].map(|errno| (errno, Shortage::Descriptors)));
     lacks.for_each(|(errno, lack)| check_that_it_passes(errno, lack));
 }
 
-fn check_that_it_passes(errno: i32, lack: Lack) {
+fn check_that_it_passes(errno: i32, lack: Shortage) {
     let (mut run, _) = Run::start(Disk::default());
     let Some(LogOperation::PrepareSegment { number, .. }) = run.writer.poll_operation() else {
         panic!("the first segment is asked for")
@@ -336,7 +336,7 @@ fn an_io_error_of_a_new_segment_passes_while_the_volume_is_short() {
         };
         run.writer.spare_volume(is_short);
         assert_eq!(run.writer.on_segment_ready(number, Err(5)).is_ok(), is_short);
-        assert_eq!(run.writer.full_for(), is_short.then_some(Lack::Space));
+        assert_eq!(run.writer.full_for(), is_short.then_some(Shortage::Space));
     }
 }
 
@@ -355,7 +355,7 @@ fn a_full_disk_lets_a_segment_be_used_up_to_a_reserve() {
                 }
                 LogOperation::PrepareSegment { number, .. } => {
                     run.writer.on_segment_ready(number, Err(28)).unwrap();
-                    assert_eq!(run.writer.lack(), Some(Lack::Space));
+                    assert_eq!(run.writer.lack(), Some(Shortage::Space));
                 }
                 LogOperation::RemoveSegment { .. } => unreachable!("all are needed"),
             }
@@ -387,7 +387,7 @@ fn deletions_leave_a_checkpoint_its_place() {
     let (mut run, _) = Run::start(Disk::default());
     run.writer.spare_volume(true);
     run.writer.await_checkpoint(true);
-    assert_eq!(delete(&mut run, 100), (3, Some(Lack::Space)));
+    assert_eq!(delete(&mut run, 100), (3, Some(Shortage::Space)));
     // An entry that is appended anyway is still written.
     run.append(0, vec![1; 10]);
     run.settle();
@@ -399,12 +399,16 @@ fn deletions_leave_a_checkpoint_its_place() {
 
 #[test]
 fn the_table_of_verdicts() {
-    let beyond = |records, durable| Beyond { records, durable: Lsn(durable), ..Beyond::default() };
+    let beyond = |records, durable| RecordsPastEnd {
+        records,
+        durable: Lsn(durable),
+        ..RecordsPastEnd::default()
+    };
     assert_eq!(decide(Lsn(8), beyond(0, 0)), Verdict::CleanEnd);
     assert_eq!(decide(Lsn(8), beyond(2, 7)), Verdict::TornTail);
     assert_eq!(decide(Lsn(8), beyond(1, 8)), Verdict::Corrupt);
     assert_eq!(decide(Lsn(8), beyond(1, 9)), Verdict::Corrupt);
-    let other = Beyond { contradicts: true, ..beyond(1, 7) };
+    let other = RecordsPastEnd { contradicts: true, ..beyond(1, 7) };
     assert_eq!(decide(Lsn(8), other), Verdict::Corrupt);
 }
 
@@ -547,7 +551,7 @@ fn what_a_checkpoint_has_may_go_and_nothing_else() {
                 covered[shard] = run.indexes[shard] - 1;
             }
             let covered = |shard: ShardId| Index(covered[usize::from(shard.0)]);
-            run.writer.release_segments(&covered, &KeptFor::NOBODY);
+            run.writer.release_segments(&covered, &FollowerRetention::NOBODY);
             run.submit();
             removed += usize::from(run.disk.segments.keys().next().copied() != before);
             assert!(run.disk.segments.len() < 40, "the log is bounded");

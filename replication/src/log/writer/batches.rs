@@ -3,10 +3,10 @@
 use bytes::Bytes;
 
 use super::{Batch, LogWriter};
-use crate::buggify::{Point, is_taken};
+use crate::buggify::{Point, takes_rare_path};
 use crate::ids::Lsn;
 use crate::log::buffer::BlockBuffer;
-use crate::log::entries::Subject;
+use crate::log::entries::RecordMeta;
 use crate::log::limits::{BLOCK_BYTES, FRAGMENT_BYTES_MIN, WRITE_BUFFER_BYTES};
 use crate::log::record::{Fragment, HEADER_BYTES, RecordHeader, RecordKind};
 use crate::log::runs::note_least;
@@ -14,27 +14,27 @@ use crate::log::uses;
 
 impl LogWriter {
     /// The payload is given in two parts, which need not be copied together.
-    pub(super) fn append_record(&mut self, subject: Subject, payload: [&[u8]; 2]) -> Lsn {
+    pub(super) fn append_record(&mut self, meta: RecordMeta, payload: [&[u8]; 2]) -> Lsn {
         if !self.planned.is_empty() {
-            return self.plan_record(subject, payload.into_iter().map(Bytes::copy_from_slice));
+            return self.plan_record(meta, payload.into_iter().map(Bytes::copy_from_slice));
         }
         let [mut front, mut rest] = payload;
         let mut first = true;
-        let frame_bytes = self.frame_bytes();
+        let overhead_bytes = self.overhead_bytes();
         loop {
-            let needed = frame_bytes + front.len() + rest.len();
-            let mut room = self.open_room(needed) - frame_bytes;
+            let needed = overhead_bytes + front.len() + rest.len();
+            let mut capacity = self.ensure_capacity(needed) - overhead_bytes;
             // Other kinds are never long enough to be fragmented.
-            if subject.kind == RecordKind::Entry && is_taken(Point::LogFragments) {
-                room = room.min(1);
+            if meta.kind == RecordKind::Entry && takes_rare_path(Point::LogFragments) {
+                capacity = capacity.min(1);
             }
-            let (front_part, front_left) = front.split_at(front.len().min(room));
-            let (part, left) = rest.split_at(rest.len().min(room - front_part.len()));
-            let fragment = Fragment { first, last: front_left.is_empty() && left.is_empty() };
+            let (front_part, front_left) = front.split_at(front.len().min(capacity));
+            let (part, rest_left) = rest.split_at(rest.len().min(capacity - front_part.len()));
+            let fragment = Fragment { first, last: front_left.is_empty() && rest_left.is_empty() };
             self.appended.0 += 1;
-            self.write_record(subject, fragment, self.appended, [front_part, part]);
-            self.waiting_bytes += frame_bytes + front_part.len() + part.len();
-            (front, rest, first) = (front_left, left, false);
+            self.write_record(meta, fragment, self.appended, [front_part, part]);
+            self.waiting_bytes += overhead_bytes + front_part.len() + part.len();
+            (front, rest, first) = (front_left, rest_left, false);
             if fragment.last {
                 return self.appended;
             }
@@ -45,22 +45,22 @@ impl LogWriter {
     #[inline]
     pub(super) fn write_record(
         &mut self,
-        subject: Subject,
+        meta: RecordMeta,
         fragment: Fragment,
         lsn: Lsn,
         payload: [&[u8]; 2],
     ) {
         let header = RecordHeader {
-            kind: subject.kind,
+            kind: meta.kind,
             fragment,
             lsn,
             incarnation: self.incarnation,
             durable: self.durable,
-            term: subject.term,
-            index: subject.index,
-            shard: subject.shard,
-            participants: subject.participants,
-            decided: subject.decided,
+            term: meta.term,
+            index: meta.index,
+            shard: meta.shard,
+            participants: meta.participants,
+            decided: meta.decided,
             is_encrypted: false,
             payload_len: (payload[0].len() + payload[1].len()) as u32,
             previous_crc: self.previous_crc,
@@ -68,16 +68,16 @@ impl LogWriter {
         let batch = self.waiting.back_mut().expect("a batch is open");
         self.previous_crc = self.encryptor.write(&header, payload, &mut batch.buffer);
         batch.last_lsn = lsn;
-        if subject.kind.has_index() {
-            uses::note(&mut batch.lasts, subject.shard, subject.index);
+        if meta.kind.has_index() {
+            uses::note(&mut batch.max_indexes, meta.shard, meta.index);
         }
-        if fragment.first && subject.kind.is_entry() {
-            note_least(&mut batch.leasts, subject.shard, subject.index);
+        if fragment.first && meta.kind.is_entry() {
+            note_least(&mut batch.min_indexes, meta.shard, meta.index);
         }
     }
 
     /// A record's overhead.
-    pub(super) fn frame_bytes(&self) -> usize {
+    pub(super) fn overhead_bytes(&self) -> usize {
         HEADER_BYTES + self.encryptor.envelope_bytes()
     }
 
@@ -86,14 +86,13 @@ impl LogWriter {
         WRITE_BUFFER_BYTES.min(self.segment_bytes as usize - BLOCK_BYTES)
     }
 
-    /// Room in the open batch for a record or a fragment of it; opens another batch where the open
-    /// one is too full.
-    fn open_room(&mut self, needed: usize) -> usize {
+    /// The open batch's free bytes for a record or fragment. Opens another batch if it is too full.
+    fn ensure_capacity(&mut self, needed: usize) -> usize {
         if let Some(batch) = self.waiting.back() {
-            let room = batch.buffer.room();
-            let fits = room >= needed || room >= HEADER_BYTES + FRAGMENT_BYTES_MIN;
-            if fits && !is_taken(Point::LogBatchShort) {
-                return room;
+            let capacity = batch.buffer.room();
+            let fits = capacity >= needed || capacity >= HEADER_BYTES + FRAGMENT_BYTES_MIN;
+            if fits && !takes_rare_path(Point::LogBatchShort) {
+                return capacity;
             }
         }
         self.open_batch(Lsn(self.appended.0 + 1))
@@ -101,14 +100,16 @@ impl LogWriter {
 
     /// Returns the new batch's free bytes.
     pub(super) fn open_batch(&mut self, first_lsn: Lsn) -> usize {
-        let buffer =
-            self.spare.pop().unwrap_or_else(|| BlockBuffer::with_capacity(self.buffer_bytes()));
-        let room = buffer.room();
-        let (mut lasts, mut leasts) = self.spare_lasts.pop().unwrap_or_default();
-        lasts.clear();
-        leasts.clear();
+        let buffer = self
+            .spare_buffers
+            .pop()
+            .unwrap_or_else(|| BlockBuffer::with_capacity(self.buffer_bytes()));
+        let capacity = buffer.room();
+        let (mut max_indexes, mut min_indexes) = self.spare_indexes.pop().unwrap_or_default();
+        max_indexes.clear();
+        min_indexes.clear();
         let last_lsn = Lsn(first_lsn.0 - 1);
-        self.waiting.push_back(Batch { buffer, first_lsn, last_lsn, lasts, leasts });
-        room
+        self.waiting.push_back(Batch { buffer, first_lsn, last_lsn, max_indexes, min_indexes });
+        capacity
     }
 }

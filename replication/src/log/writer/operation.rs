@@ -13,19 +13,19 @@ const ENOENT: i32 = 2;
 
 /// A resource that the log temporarily lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lack {
+pub enum Shortage {
     Space,
     Descriptors,
     /// The current segment's file or its directory was removed.
     File,
 }
 
-impl Lack {
-    pub(crate) fn of(result: Result<(), i32>) -> Option<Lack> {
+impl Shortage {
+    pub(crate) fn from_result(result: Result<(), i32>) -> Option<Shortage> {
         match result {
-            Err(ENOSPC | EDQUOT) => Some(Lack::Space),
-            Err(EMFILE | ENFILE) => Some(Lack::Descriptors),
-            Err(ENOENT) => Some(Lack::File),
+            Err(ENOSPC | EDQUOT) => Some(Shortage::Space),
+            Err(EMFILE | ENFILE) => Some(Shortage::Descriptors),
+            Err(ENOENT) => Some(Shortage::File),
             _ => None,
         }
     }

@@ -44,7 +44,7 @@ fn few_buffers_are_kept_however_many_waited() {
         }
     }
     assert!(written > 20, "{written} buffers were in use");
-    let kept = (writer.spare.len(), writer.spare_lasts.len());
+    let kept = (writer.spare_buffers.len(), writer.spare_indexes.len());
     assert_eq!(kept, (SPARE_BUFFERS_MAX, SPARE_BUFFERS_MAX));
     assert_eq!((writer.queued_bytes(), writer.durable()), (0, writer.appended()));
     let written = (written * WRITE_BUFFER_BYTES) as u64;

@@ -2,10 +2,16 @@
 //!
 //! Invariant: a step starts from the shards' committed positions. What it remembers of earlier
 //! steps is only a cache, so any node can continue after a failover.
+//!
+//! A lane collects one shard's batches. A cut is a consistent restore point, and a base is a full
+//! backup.
+//!
+//! A stamp identifies a shard's position and changes with each batch. A token marks a planned
+//! switch in the logs. A seal is the object that a forced promotion leaves in the source.
 
 use engine::settings::EntryLimits;
 use engine::system::Records;
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 
 use super::lane::{Batch, Lane};
 use super::load::Load;
@@ -36,10 +42,11 @@ pub struct Input {
     pub shard_count: usize,
     /// The first shard's records.
     pub system: Records,
-    /// Later cuts wait.
+    /// Cuts after this time are not applied yet.
     pub until_ms: i64,
     pub entry: EntryLimits,
-    pub own_history: u64,
+    /// The id of this database's data set; see `role::history`.
+    pub local_history: u64,
     pub nonce: u64,
 }
 
@@ -80,23 +87,24 @@ impl Follower {
     pub fn step(&mut self, store: Result<&dyn ObjectStore>, input: &Input) -> Output {
         let new_lane = |it: &ShardState| Lane::new(it.shard, it.progress, input.nonce);
         let mut lanes: Vec<Lane> = input.shards.iter().map(new_lane).collect();
-        let stamps = |lanes: &[Lane]| lanes.iter().map(|it| (it.shard, it.closed.stamp)).collect();
-        let found: Vec<_> = stamps(&lanes);
-        self.reader.take_if(|_| found != self.expected);
+        let stamps =
+            |lanes: &[Lane]| lanes.iter().map(|it| (it.shard, it.batched_progress.stamp)).collect();
+        let current_stamps: Vec<_> = stamps(&lanes);
+        self.reader.take_if(|_| current_stamps != self.expected);
         self.load.take_if(|load| {
-            !found.iter().any(|it| it.0 == load.shard && self.expected.contains(it))
+            !current_stamps.iter().any(|it| it.0 == load.shard && self.expected.contains(it))
         });
         let mut output = Output::default();
-        if !hand_over(&mut lanes, input) {
+        if !log_handover_token(&mut lanes, input) {
             output.error =
                 store.and_then(|it| self.advance(it, &mut lanes, input, &mut output)).err();
         }
         self.expected = stamps(&lanes);
         output.batches = lanes.into_iter().flat_map(|lane| lane.batches).collect();
-        if let Some(long) =
+        if let Some(oversized) =
             output.batches.iter().find(|it| it.payload.len() > input.entry.bytes_max())
         {
-            return Output { error: Some(too_long(long.payload.len())), ..Output::default() };
+            return Output { error: Some(too_long(oversized.payload.len())), ..Output::default() };
         }
         output
     }
@@ -116,13 +124,13 @@ impl Follower {
             let lane = lanes.iter_mut().find(|it| it.shard == load.shard).expect("it was checked");
             let part = store.require(load.parts.front().ok_or("an image has no parts")?);
             let part = match part.map_err(Error::from) {
-                Err(Error::Store(error)) if lane.open.is_empty() => {
+                Err(Error::Store(error)) if lane.open_batch.is_empty() => {
                     self.load = Some(load);
                     return Err(error);
                 }
                 other => other.map_err(|error| error.to_string())?,
             };
-            load.take_part(lane, &part, input)?;
+            load.load_part(lane, &part, input)?;
             output.loaded = load.parts.is_empty().then_some(load.shard);
             (self.load, output.has_more) = (Some(load).filter(|it| !it.parts.is_empty()), true);
         }
@@ -138,7 +146,7 @@ impl Follower {
             None => self.reader = Some(reader),
         }
         let is_superseded =
-            self.seal.is_some_and(|it| it.by != input.own_history || !input.role.is_promoting());
+            self.seal.is_some_and(|it| it.by != input.local_history || !input.role.is_promoting());
         match output.is_caught_up {
             true if is_superseded => Err(SEALED.into()),
             true if lanes.iter().any(|lane| lane.progress.joined == NOT_JOINED) => {
@@ -157,7 +165,7 @@ impl Follower {
                     return Err(OTHER_DATA.into());
                 }
                 self.seal =
-                    Seal { cut: cursor.cut, time_ms, by: input.own_history }.create(store)?;
+                    Seal { cut: cursor.cut, time_ms, by: input.local_history }.create(store)?;
             }
             None if self.steps.is_multiple_of(STEPS_PER_SEAL_CHECK) => {
                 self.seal = Seal::fetch(store)?
@@ -180,34 +188,38 @@ impl Follower {
         let newest = catalogue.last_cut.as_ref().map_or(0, |cut| cut.point.number);
         let is_any_loading = lanes.iter().any(|lane| lane.progress.is_loading());
         for (lane, state) in lanes.iter_mut().zip(&input.shards) {
-            let own = lane.progress;
-            let gap = self.gap.as_ref().filter(|(at, _)| place(own.cursor) <= place(*at));
-            match own.token.filter(|token| token.history == history) {
-                _ if own.epoch < role.since && state.has_keys && role.epoch == role.since => {
+            let progress = lane.progress;
+            let gap = self
+                .gap
+                .as_ref()
+                .filter(|(at, _)| cursor_order(progress.cursor) <= cursor_order(*at));
+            match progress.token.filter(|token| token.history == history) {
+                _ if progress.epoch < role.since && state.has_keys && role.epoch == role.since => {
                     return Err(HAS_OWN_DATA.into());
                 }
-                _ if own.epoch == role.epoch && own.history != history => {
+                _ if progress.epoch == role.epoch && progress.history != history => {
                     return Err(OTHER_DATA.into());
                 }
-                _ if own.epoch < role.since || own.stage == Stage::Image => {}
-                _ if own.history == history && gap.is_none() => {
-                    if own.epoch != role.epoch && !own.is_loading() {
+                _ if progress.epoch < role.since || progress.stage == Stage::Image => {}
+                _ if progress.history == history && gap.is_none() => {
+                    if progress.epoch != role.epoch && !progress.is_loading() {
                         lane.progress.joined = newest;
                     }
                     lane.progress.epoch = role.epoch;
                     continue;
                 }
-                Some(token) if own.history != history => {
+                Some(token) if progress.history != history => {
                     lane.seek(token, role.epoch, newest);
                     continue;
                 }
                 _ => {}
             }
-            let is_later =
-                |base: &Base| gap.is_none_or(|(at, _)| place(Cursor::of_base(base)) > place(*at));
+            let is_later = |base: &Base| {
+                gap.is_none_or(|(at, _)| cursor_order(Cursor::from_base(base)) > cursor_order(*at))
+            };
             // Without such a base, the search for a cut could fail at the gap.
-            let helps = |base: &Base| is_later(base) && self.allows(base.from, input);
-            let plan = match gap.is_none() || catalogue.bases.iter().any(helps) {
+            let bridges_gap = |base: &Base| is_later(base) && self.allows(base.from, input);
+            let plan = match gap.is_none() || catalogue.bases.iter().any(bridges_gap) {
                 true => self.plan(store, &catalogue, input)?,
                 false => None,
             };
@@ -230,19 +242,19 @@ impl Follower {
     fn plan(
         &self,
         store: &dyn ObjectStore,
-        all: &Catalogue,
+        catalogue: &Catalogue,
         input: &Input,
     ) -> Result<Option<Plan>> {
-        let (ranges, last_cut) = (all.restorable(), self.last_cut(input));
+        let (ranges, last_cut) = (catalogue.restorable(), self.last_cut(input));
         let target = match ranges.iter().rfind(|range| self.allows(range.first, input)) {
             Some(range) if range.last.time_ms > input.until_ms => Target::TimeMs(input.until_ms),
             Some(range) => Target::Cut(range.last.number),
             None if self.gap.is_some() || input.role.is_promoting() => return Ok(None),
             None => Target::Cut(ranges.first().map_or(0, |range| range.first.number)),
         };
-        match Plan::find(store, all, &target)? {
+        match Plan::find(store, catalogue, &target)? {
             Some(plan) if plan.cut.point.number > last_cut => {
-                Plan::find(store, all, &Target::Cut(last_cut))
+                Plan::find(store, catalogue, &Target::Cut(last_cut))
             }
             plan => Ok(plan),
         }
@@ -296,7 +308,7 @@ impl Follower {
                 let at = lanes.partition_point(|lane| lane.shard < entry.shard);
                 lanes[at].add_entry(entry.index, &entry.effects, cut.point.number)?;
             }
-            lanes.iter_mut().for_each(|lane| lane.close(None));
+            lanes.iter_mut().for_each(|lane| lane.close_batch(None));
         }
         output.has_more = true;
         Ok(None)
@@ -306,18 +318,18 @@ impl Follower {
 /// The source's newest catalogue, and its data set.
 fn fetch_source(store: &dyn ObjectStore, input: &Input) -> Result<(Catalogue, u64)> {
     let catalogue = Catalogue::fetch(store)?.ok_or("there is no archive at the source")?;
-    let (count, own_count) = (catalogue.shards.len(), input.shard_count);
+    let (count, local_count) = (catalogue.shards.len(), input.shard_count);
     match history(&catalogue.cluster, count) {
-        own if own == input.own_history => Err("the source is this database's own archive".into()),
-        _ if count != own_count => Err(format!(
-            "the source has {count} shards, and the standby {own_count}. Split the one with fewer"
+        id if id == input.local_history => Err("the source is this database's own archive".into()),
+        _ if count != local_count => Err(format!(
+            "the source has {count} shards, and the standby {local_count}. Split the one with fewer"
         )),
         history => Ok((catalogue, history)),
     }
 }
 
 /// Logs the token in the shards of a demoted primary. Returns whether any lacked it.
-fn hand_over(lanes: &mut [Lane], Input { role, shard_count, .. }: &Input) -> bool {
+fn log_handover_token(lanes: &mut [Lane], Input { role, shard_count, .. }: &Input) -> bool {
     let Some(token) = role.handover.filter(|it| it.shard_count == *shard_count as u64) else {
         return false;
     };
@@ -332,14 +344,14 @@ fn new_reader(catalogue: &Catalogue, lanes: &[Lane]) -> Option<Reader> {
     let cursors = lanes.iter().map(|lane| lane.progress.cursor);
     let entry_object = cursors.clone().map(|it| it.entry_object).min()?;
     let mut indexes = vec![u64::MAX; catalogue.shards.len()];
-    let repeated = u64::from(is_planted(Fault::StandbyRepeats));
+    let repeated = u64::from(is_injected(Fault::StandbyRepeats));
     for lane in lanes {
         indexes[usize::from(lane.shard)] = lane.progress.index.saturating_sub(repeated);
     }
     Some(Reader::new(&catalogue.cluster, Cursor { entry_object, ..cursors.min()? }, indexes))
 }
 
-fn place(cursor: Cursor) -> (u64, u64) {
+fn cursor_order(cursor: Cursor) -> (u64, u64) {
     (cursor.cut, cursor.cut_object)
 }
 

@@ -1,4 +1,7 @@
-//! The batches of one shard. A batch has whole entries of the source, and ends with the position.
+//! Turns the source archive's entries into batches for one shard of a standby. A batch has whole
+//! entries, and ends with the shard's new position in the source.
+//!
+//! A cut is a restore point. A token marks the same state in both archives of a planned switch.
 
 use engine::effect::EffectLog;
 use engine::effect::decode::{Change, Decoder};
@@ -14,7 +17,7 @@ use crate::catalogue::Cut;
 use crate::limits::BATCH_BYTES;
 use crate::reader::Cursor;
 
-/// Settings and events belong to each database.
+/// The system records that a standby copies. It keeps its own settings and events.
 pub const COPIED_SECTIONS: [Section; 3] = [Section::Users, Section::Libraries, Section::Indexes];
 
 const SOURCE_IS_STANDBY: &str =
@@ -24,7 +27,7 @@ const UPGRADE: &str = "Upgrade the standby before its primary";
 pub struct Batch {
     pub shard: u16,
     /// The stamp that the shard must have, or 0 for none.
-    pub follows: u64,
+    pub previous_stamp: u64,
     pub progress: Progress,
     pub payload: Vec<u8>,
     /// The source's key count, if the batch ends at a cut.
@@ -34,18 +37,20 @@ pub struct Batch {
 impl Batch {
     /// A shard that turns out to differ from the source is emptied, and then loaded again.
     pub fn apply(&self, shards: &mut Shards, settings: &Settings) -> Result<()> {
-        let place = usize::from(self.shard);
-        let applied = relay(shards, place, settings, &self.payload);
-        let error = match (applied, self.keys.zip(shards.get(place).map(|it| it.key_count()))) {
+        let shard_id = usize::from(self.shard);
+        let applied = relay(shards, shard_id, settings, &self.payload);
+        let error = match (applied, self.keys.zip(shards.get(shard_id).map(|it| it.key_count()))) {
             (Err(error), _) => error.to_string(),
-            (_, Some((wanted, has))) if wanted != has => format!("{has} keys instead of {wanted}"),
+            (_, Some((expected, actual))) if expected != actual => {
+                format!("{actual} keys instead of {expected}")
+            }
             _ => return Ok(()),
         };
         let (mut reset, stamp) = (EffectLog::default(), !self.progress.stamp);
         reset.flush_all();
         let progress = Progress { stage: Stage::Image, stamp, token: None, ..self.progress };
         reset.set_upstream(&progress.encode());
-        relay(shards, place, settings, &reset.payload()).expect("a flush fits any data");
+        relay(shards, shard_id, settings, &reset.payload()).expect("a flush fits any data");
         Err(error)
     }
 }
@@ -56,104 +61,120 @@ impl std::fmt::Debug for Batch {
     }
 }
 
+/// Builds one shard's batches during a follower step.
 pub struct Lane {
     pub shard: u16,
     pub progress: Progress,
-    pub open: EffectLog,
+    pub open_batch: EffectLog,
     pub batches: Vec<Batch>,
     pub bytes: usize,
     /// The position after the last batch.
-    pub closed: Progress,
+    pub batched_progress: Progress,
     nonce: u64,
 }
 
 impl Lane {
     pub fn new(shard: u16, progress: Progress, nonce: u64) -> Lane {
         let (open, batches, bytes) = Default::default();
-        Lane { shard, progress, open, batches, bytes, closed: progress, nonce }
+        Lane {
+            shard,
+            progress,
+            open_batch: open,
+            batches,
+            bytes,
+            batched_progress: progress,
+            nonce,
+        }
     }
 
     /// Continues at the token, in the archive that it names.
     pub fn seek(&mut self, token: Token, epoch: u64, joined: u64) {
         let cursor = Cursor { cut: 0, cut_object: token.object, entry_object: token.object };
         let (stage, history, token) = (Stage::Seek, token.history, Some(token));
-        let place = Progress { cursor, index: 0, joined, reach: joined, ..self.progress };
-        self.progress = Progress { stage, epoch, history, token, ..place };
-        self.close(None);
+        let position = Progress { cursor, index: 0, joined, reach: joined, ..self.progress };
+        self.progress = Progress { stage, epoch, history, token, ..position };
+        self.close_batch(None);
     }
 
     /// After an error the open batch must be discarded.
     pub fn add_entry(&mut self, index: u64, payload: &[u8], cut: u64) -> Result<()> {
-        if self.open.len() + payload.len() > BATCH_BYTES {
-            self.close(None);
+        if self.open_batch.len() + payload.len() > BATCH_BYTES {
+            self.close_batch(None);
         }
-        let (mut effects, mut start, own) = (Decoder::new(payload), 1, &mut self.progress);
+        let (mut effects, mut start, progress) = (Decoder::new(payload), 1, &mut self.progress);
         let mut had_token = false;
         while let Some(effect) = effects.next() {
-            had_token |= own.token.is_some();
+            had_token |= progress.token.is_some();
             let effect = effect.map_err(|error| format!("{error}. {UPGRADE}"))?;
             let bytes = &payload[std::mem::replace(&mut start, effects.offset())..effects.offset()];
             match (effect.change, Section::from_number(effect.db)) {
                 (Change::System(value), _) if effect.db == UPSTREAM => {
-                    match (own.stage, value.and_then(Progress::decode).and_then(|it| it.token)) {
-                        (Stage::Seek, token) if token == own.token => own.stage = Stage::Follow,
+                    match (progress.stage, value.and_then(Progress::decode).and_then(|it| it.token))
+                    {
+                        (Stage::Seek, token) if token == progress.token => {
+                            progress.stage = Stage::Follow
+                        }
                         (Stage::Seek, _) => {}
-                        // From the token, it can move to the new primary without a copy.
-                        (_, None) if had_token && cut > own.joined => {
+                        // The source was demoted. Stop at the token, from where this standby can
+                        // follow the new primary without reloading its data.
+                        (_, None) if had_token && cut > progress.joined => {
                             return Err(SOURCE_IS_STANDBY.into());
                         }
-                        // The cuts of a standby split the transactions of its primary.
+                        // The source is itself a standby, whose cuts may split its primary's
+                        // transactions. So stay loading until it is promoted.
                         (Stage::Replay | Stage::Follow, None) if self.shard == SYSTEM_SHARD => {
-                            (own.stage, own.joined, own.token) = (Stage::Replay, NOT_JOINED, None);
+                            (progress.stage, progress.joined, progress.token) =
+                                (Stage::Replay, NOT_JOINED, None);
                         }
-                        (_, token) => own.token = token,
+                        (_, token) => progress.token = token,
                     }
                 }
                 (Change::System(Some(value)), Some(Section::Settings))
-                    if own.joined == NOT_JOINED
+                    if progress.joined == NOT_JOINED
                         && effect.key == RECORD
                         && Role::decode(value).mode == Mode::Primary =>
                 {
-                    own.joined = own.reach.max(cut);
+                    progress.joined = progress.reach.max(cut);
                 }
                 (Change::System(_), None) => return Err(format!("unknown record. {UPGRADE}")),
                 (Change::System(_), Some(section)) if !COPIED_SECTIONS.contains(&section) => {}
                 (Change::Cut { .. }, _) => {}
-                _ if own.stage == Stage::Seek => {}
+                _ if progress.stage == Stage::Seek => {}
                 _ => {
-                    own.token = None;
-                    self.open.append(bytes);
+                    progress.token = None;
+                    self.open_batch.append(bytes);
                 }
             }
         }
-        (own.index, own.reach) = (index, own.reach.max(cut));
+        (progress.index, progress.reach) = (index, progress.reach.max(cut));
         Ok(())
     }
 
     pub fn end_cut(&mut self, cut: &Cut, cursor: Cursor) {
-        let own = &mut self.progress;
-        (own.cursor, own.time_ms) = (cursor, cut.point.time_ms);
-        own.reach = own.reach.max(cursor.cut);
-        if own.stage == Stage::Replay && cursor.cut >= own.joined {
-            own.stage = Stage::Follow;
+        let progress = &mut self.progress;
+        (progress.cursor, progress.time_ms) = (cursor, cut.point.time_ms);
+        progress.reach = progress.reach.max(cursor.cut);
+        if progress.stage == Stage::Replay && cursor.cut >= progress.joined {
+            progress.stage = Stage::Follow;
         }
-        let keys = (own.stage != Stage::Seek).then(|| cut.keys[usize::from(self.shard)]);
-        self.close(keys);
+        let keys = (progress.stage != Stage::Seek).then(|| cut.keys[usize::from(self.shard)]);
+        self.close_batch(keys);
     }
 
     /// Makes a batch of what has changed.
-    pub fn close(&mut self, keys: Option<u64>) {
-        if self.open.is_empty() && self.progress == self.closed {
+    pub fn close_batch(&mut self, keys: Option<u64>) {
+        if self.open_batch.is_empty() && self.progress == self.batched_progress {
             return;
         }
         self.progress.stamp = self.nonce.wrapping_add(self.batches.len() as u64);
-        self.open.set_upstream(&self.progress.encode());
-        let (payload, follows) = (self.open.take().buffer, self.closed.stamp);
-        (self.closed, self.bytes) = (self.progress, self.bytes + payload.len());
+        self.open_batch.set_upstream(&self.progress.encode());
+        let (payload, previous_stamp) =
+            (self.open_batch.take().buffer, self.batched_progress.stamp);
+        (self.batched_progress, self.bytes) = (self.progress, self.bytes + payload.len());
         self.batches.push(Batch {
             shard: self.shard,
-            follows,
-            progress: self.closed,
+            previous_stamp,
+            progress: self.batched_progress,
             payload,
             keys,
         });

@@ -1,5 +1,5 @@
-//! Loads one shard from a base, a part at a time. The keys become effects, so that the standby's
-//! log carries them to its followers.
+//! Loads one shard from a base (full backup), a part at a time. The keys become effects (logged
+//! changes), so that the standby's log carries them to its followers.
 
 use std::collections::VecDeque;
 
@@ -19,18 +19,18 @@ use crate::reader::Cursor;
 pub struct Load {
     pub shard: u16,
     pub parts: VecDeque<String>,
-    /// Until the checkpoint ends.
+    /// Decodes the checkpoint's blocks. `None` once the checkpoint has ended.
     values: Option<Values>,
 }
 
 impl Load {
     /// Empties the shard.
     pub fn begin(lane: &mut Lane, plan: &Plan, history: u64, input: &Input) -> Load {
-        lane.open.flush_all();
+        lane.open_batch.flush_all();
         lane.progress = Progress {
             epoch: input.role.epoch,
             history,
-            cursor: Cursor::of_base(&plan.base),
+            cursor: Cursor::from_base(&plan.base),
             time_ms: plan.base.from.time_ms,
             joined: plan.cut.point.number,
             reach: plan.cut.point.number,
@@ -41,8 +41,9 @@ impl Load {
         Load { shard: lane.shard, parts, values: Some(Values::new(hasher)) }
     }
 
-    /// Takes the first of `parts`. After an error the load must start again.
-    pub fn take_part(&mut self, lane: &mut Lane, bytes: &[u8], input: &Input) -> Result<()> {
+    /// Loads `bytes`, the content of the first of `parts`. After an error the load must start
+    /// again.
+    pub fn load_part(&mut self, lane: &mut Lane, bytes: &[u8], input: &Input) -> Result<()> {
         let name = self.parts.pop_front().unwrap_or_default();
         let damage = || format!("the object {name} {DAMAGED}, or of a newer format");
         let body = object::body(&name, bytes)?;
@@ -51,7 +52,7 @@ impl Load {
             let Record { kind, index, bytes, .. } = Record::take(&mut rest).ok_or_else(damage)?;
             match kind {
                 Kind::Contents => lane.progress.index = index,
-                Kind::Block => self.take_block(lane, bytes, input).ok_or_else(damage)?,
+                Kind::Block => self.load_block(lane, bytes, input).ok_or_else(damage)?,
                 Kind::Entry if index <= lane.progress.index => {}
                 Kind::Entry => {
                     self.end_checkpoint(lane, input);
@@ -63,22 +64,22 @@ impl Load {
             self.end_checkpoint(lane, input);
             lane.progress.stage = Stage::Replay;
         }
-        lane.close(None);
+        lane.close_batch(None);
         Ok(())
     }
 
-    fn take_block(&mut self, lane: &mut Lane, block: &[u8], input: &Input) -> Option<()> {
-        let mut open = std::mem::take(&mut lane.open);
-        let mut close_if_full = |open: &mut EffectLog| {
-            if open.len() >= BATCH_BYTES {
-                lane.open = std::mem::take(open);
-                lane.close(None);
+    fn load_block(&mut self, lane: &mut Lane, block: &[u8], input: &Input) -> Option<()> {
+        let mut batch = std::mem::take(&mut lane.open_batch);
+        let mut close_if_full = |batch: &mut EffectLog| {
+            if batch.len() >= BATCH_BYTES {
+                lane.open_batch = std::mem::take(batch);
+                lane.close_batch(None);
             }
         };
         self.values.as_mut()?.read(block, |head, value| {
-            open.create(head, value, input.entry.closed_bytes, &mut close_if_full)
+            batch.create(head, value, input.entry.closed_bytes, &mut close_if_full)
         })?;
-        lane.open = open;
+        lane.open_batch = batch;
         Some(())
     }
 
@@ -88,11 +89,11 @@ impl Load {
             return;
         };
         for section in COPIED_SECTIONS {
-            let own = input.system.table(section).iter();
-            let removed = own.filter(|(name, _)| system.get(section, name).is_none());
-            removed.for_each(|(name, _)| lane.open.edit_system(section, name, None));
+            let local = input.system.table(section).iter();
+            let removed = local.filter(|(name, _)| system.get(section, name).is_none());
+            removed.for_each(|(name, _)| lane.open_batch.edit_system(section, name, None));
             for (name, value) in system.table(section).iter() {
-                lane.open.edit_system(section, name, Some(value));
+                lane.open_batch.edit_system(section, name, Some(value));
             }
         }
     }

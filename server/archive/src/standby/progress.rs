@@ -1,4 +1,7 @@
 //! A standby shard's position in the archive that it follows. `FORMAT.md` has the encoding.
+//!
+//! A cut is a restore point, and a base is a full backup with one image per shard. A token marks
+//! the same state in both archives of a planned switch.
 
 use serde::{Deserialize, Serialize};
 
@@ -47,7 +50,7 @@ impl Progress {
         matches!(self.stage, Stage::Image | Stage::Replay)
     }
 
-    /// The same for an encoded position.
+    /// Like `is_loading`, for an encoded position.
     pub fn encodes_loading(bytes: &[u8]) -> bool {
         bytes.first().is_none_or(|stage| *stage <= Stage::Replay as u8)
     }
@@ -60,8 +63,9 @@ impl Progress {
         let Progress { stage, stamp, epoch, history, time_ms, index, joined, reach, .. } = *self;
         let Cursor { cut, cut_object, entry_object } = self.cursor;
         let token = self.token.iter().flat_map(|it| [it.id, it.history, it.object, it.shard_count]);
-        let place = [stamp, epoch, history, cut, cut_object, entry_object];
-        let numbers = place.into_iter().chain([time_ms as u64, index, joined, reach]).chain(token);
+        let position = [stamp, epoch, history, cut, cut_object, entry_object];
+        let numbers =
+            position.into_iter().chain([time_ms as u64, index, joined, reach]).chain(token);
         [stage as u8].into_iter().chain(numbers.flat_map(u64::to_le_bytes)).collect()
     }
 

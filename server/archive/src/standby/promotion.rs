@@ -1,9 +1,14 @@
-//! Decides the next step of a promotion from the state of both databases.
+//! Decides the next step of a promotion from the state of both databases. The candidate is the
+//! standby being promoted.
 //!
-//! It keeps no state, so an interrupted promotion continues when it is started again. An order
-//! names the revision that it is based on, so outdated and concurrent orders are refused.
+//! It keeps no state, so an interrupted promotion continues when it is started again. A request
+//! names the revision that it is based on, so outdated and concurrent requests are refused.
+//!
+//! In a planned switch the old primary ends each shard's log with a token, so a standby that has
+//! the token has all writes. A forced promotion instead stops at a cut (restore point), and leaves
+//! a seal in the source archive, which makes the old primary read-only.
 
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use serde::{Deserialize, Serialize};
 
 use super::progress::Progress;
@@ -11,7 +16,8 @@ use super::role::{Mode, Role, Source, Standby, Switch, Token};
 use crate::Result;
 use crate::seal::Seal;
 
-const OWN_SEALED: &str = "its own archive is sealed. Restart it with a new --archive prefix first";
+const ARCHIVE_SEALED: &str =
+    "its own archive is sealed. Restart it with a new --archive prefix first";
 
 /// The reply to STANDBY STATUS.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -63,16 +69,24 @@ impl Status {
 
     /// `None` until each shard has one report.
     fn positions(&self) -> Option<impl Iterator<Item = &Progress> + Clone> {
-        let is_whole = self.shards.iter().map(|it| usize::from(it.0)).eq(0..self.shard_count);
-        (is_whole && self.role.is_confirmed).then(|| self.shards.iter().map(|it| &it.1))
+        let is_complete = self.shards.iter().map(|it| usize::from(it.0)).eq(0..self.shard_count);
+        (is_complete && self.role.is_confirmed).then(|| self.shards.iter().map(|it| &it.1))
     }
 
     pub fn wait(&self, what: &str) -> Step {
         Step::Wait(self.error.as_ref().map_or(what.into(), |error| format!("{what}: {error}")))
     }
 
-    fn order(&self, mode: impl Into<Mode>) -> Step {
+    fn request_mode(&self, mode: impl Into<Mode>) -> Step {
         Step::AtStandby(self.role.next(mode.into()))
+    }
+
+    /// Whether `primary` is this standby's source, or was demoted for a switch to it.
+    pub fn is_standby_of(&self, primary: &Status) -> bool {
+        let Some(standby) = self.role.standby() else { return false };
+        let follows = self.shards.iter().any(|(_, it)| it.history == primary.history);
+        standby.switch.is_some_and(|switch| Some(switch.id) == primary.switch_id())
+            || follows && primary.role.mode == Mode::Primary
     }
 
     /// The id of this primary's next switch, or of the one that has demoted it.
@@ -86,106 +100,121 @@ impl Status {
 }
 
 /// The standby catches up, the primary is demoted, and the standby receives its token.
-pub fn planned(own: &Status, primary: &Status) -> Result<Step> {
-    let Some(standby) = own.role.standby() else {
+pub fn planned(candidate: &Status, primary: &Status) -> Result<Step> {
+    let Some(standby) = candidate.role.standby() else {
         let token = primary.role.standby().and_then(|it| it.handover);
-        let is_done =
-            own.role.mode == Mode::Primary && token.is_some_and(|it| it.history == own.history);
+        let is_done = candidate.role.mode == Mode::Primary
+            && token.is_some_and(|it| it.history == candidate.history);
         return is_done.then_some(Step::Done).ok_or("the server at --at is not a standby".into());
     };
     let switch = standby.switch.filter(|switch| Some(switch.id) == primary.switch_id());
     let is_demoted = primary.role.mode != Mode::Primary;
     match switch {
-        Some(Switch { is_cancelled: true, .. }) => return Ok(cancel(own, primary)),
+        Some(Switch { is_cancelled: true, .. }) => return Ok(cancel(candidate, primary)),
         None if is_demoted => return Err("the server at --primary is not a primary".into()),
-        _ if own.is_sealed => return Err(OWN_SEALED.into()),
-        _ if own.archive.location.is_empty() => {
+        _ if candidate.is_sealed => return Err(ARCHIVE_SEALED.into()),
+        _ if candidate.archive.location.is_empty() => {
             return Err(
                 "the standby needs an --archive of its own for the old primary to follow".into()
             );
         }
         _ => {}
     }
-    let Some(mut positions) = own.positions() else { return Ok(own.wait("the standby's leaders")) };
+    let Some(mut positions) = candidate.positions() else {
+        return Ok(candidate.wait("the standby's leaders"));
+    };
     if positions.clone().any(|it| it.is_loading() || it.epoch < standby.since) {
-        return Ok(own.wait("the standby to load its data"));
+        return Ok(candidate.wait("the standby to load its data"));
     } else if positions.clone().any(|it| it.history != primary.history) {
         return Err("the standby does not follow the server at --primary".into());
-    } else if own.source_seal.is_some() || standby.until_cut.is_some() {
+    } else if candidate.source_seal.is_some() || standby.until_cut.is_some() {
         return Err("a forced promotion has begun. Finish it, or run quoring-ctl follow".into());
     }
     let Some(Switch { id, .. }) = switch else {
         let switch = primary.switch_id().map(|id| Switch { id, is_cancelled: false });
-        return Ok(own.order(Standby { switch, until_ms: Some(i64::MAX), ..standby.clone() }));
+        return Ok(candidate.request_mode(Standby {
+            switch,
+            until_ms: Some(i64::MAX),
+            ..standby.clone()
+        }));
     };
     let has_token = |it: &Progress| it.token.is_some_and(|token| token.id == id);
-    Ok(match own.archive_object {
-        _ if is_demoted && (positions.all(has_token) || is_planted(Fault::PromotesEarly)) => {
-            own.order(Mode::Primary)
+    Ok(match candidate.archive_object {
+        _ if is_demoted && (positions.all(has_token) || is_injected(Fault::PromotesEarly)) => {
+            candidate.request_mode(Mode::Primary)
         }
-        _ if is_demoted => own.wait("the primary's last writes"),
-        _ if !own.is_caught_up || own.error.is_some() => own.wait("the standby to catch up"),
-        _ if primary.archive_object.is_none() => own.wait("the primary's archive to work"),
-        None => own.wait("the standby's own archive to work"),
+        _ if is_demoted => candidate.wait("the primary's last writes"),
+        _ if !candidate.is_caught_up || candidate.error.is_some() => {
+            candidate.wait("the standby to catch up")
+        }
+        _ if primary.archive_object.is_none() => candidate.wait("the primary's archive to work"),
+        None => candidate.wait("the standby's own archive to work"),
         Some(object) => {
-            let (history, shard_count) = (own.history, own.shard_count as u64);
+            let (history, shard_count) = (candidate.history, candidate.shard_count as u64);
             let handover = Some(Token { id, history, object, shard_count });
-            let demoted = Standby::new(own.archive.clone(), primary.role.revision + 1);
+            let demoted = Standby::new(candidate.archive.clone(), primary.role.revision + 1);
             Step::AtPrimary(primary.role.next(Standby { handover, ..demoted }.into()))
         }
     })
 }
 
 /// Undoes an unfinished planned switch. The primary resumes only once the standby has given up.
-pub fn cancel(own: &Status, primary: &Status) -> Step {
-    match own.role.standby().and_then(|standby| Some((standby, standby.switch?))) {
+pub fn cancel(candidate: &Status, primary: &Status) -> Step {
+    match candidate.role.standby().and_then(|standby| Some((standby, standby.switch?))) {
         Some((_, switch)) if Some(switch.id) != primary.switch_id() => Step::Done,
         Some((_, switch)) if switch.is_cancelled => {
             Step::AtPrimary(primary.role.next(Mode::Primary))
         }
-        Some((standby, _)) => own.order(standby.resumed()),
+        Some((standby, _)) => candidate.request_mode(standby.resumed()),
         None => Step::Done,
     }
 }
 
 /// The standby catches up, stops all shards at one cut, and seals the source there.
-pub fn forced(own: &Status, force: Force) -> Result<Step> {
-    let standby = match &own.role.mode {
-        _ if own.is_sealed => return Err(OWN_SEALED.into()),
+pub fn forced(candidate: &Status, force: Force) -> Result<Step> {
+    let standby = match &candidate.role.mode {
+        _ if candidate.is_sealed => return Err(ARCHIVE_SEALED.into()),
         Mode::Primary => return Ok(Step::Done),
-        Mode::Sealed if force.is_offline => return Ok(own.order(Mode::Primary)),
+        Mode::Sealed if force.is_offline => return Ok(candidate.request_mode(Mode::Primary)),
         Mode::Sealed => {
             return Err("it was replaced by its standby. --offline overrides that".into());
         }
         Mode::Standby(standby) => &**standby,
     };
-    if own.source_seal.is_some_and(|seal| seal.by != own.history) && !force.is_offline {
+    if candidate.source_seal.is_some_and(|seal| seal.by != candidate.history) && !force.is_offline {
         return Err("another standby has been promoted, and has sealed the source".into());
-    } else if own.delay_ms > 0 && force.until_ms.is_none() && !force.is_offline {
+    } else if candidate.delay_ms > 0 && force.until_ms.is_none() && !force.is_offline {
         return Err("the standby has a delay. Choose the moment with --to or --latest".into());
     }
-    let Some(positions) = own.positions() else { return Ok(own.wait("the standby's leaders")) };
-    let (until_ms, first) = (force.until_ms.unwrap_or(i64::MAX), own.shards.first().map(|it| it.1));
+    let Some(positions) = candidate.positions() else {
+        return Ok(candidate.wait("the standby's leaders"));
+    };
+    let (until_ms, first) =
+        (force.until_ms.unwrap_or(i64::MAX), candidate.shards.first().map(|it| it.1));
     let is_valid =
         |it: &Progress| it.epoch >= standby.since && Some(it.history) == first.map(|it| it.history);
     let reach = positions.clone().map(|it| it.reach).max().unwrap_or(0);
     let is_aligned =
-        positions.clone().all(|it| it.is_at(reach)) || is_planted(Fault::PromotesUnaligned);
+        positions.clone().all(|it| it.is_at(reach)) || is_injected(Fault::PromotesUnaligned);
     if positions.clone().any(|it| it.time_ms > until_ms) {
         return Err("the standby is past that time. quoring-ctl restore can go back".into());
     }
     Ok(match standby.until_cut {
         _ if !force.is_offline && standby.until_ms != Some(until_ms) => {
-            own.order(Standby { until_ms: Some(until_ms), ..standby.resumed() })
+            candidate.request_mode(Standby { until_ms: Some(until_ms), ..standby.resumed() })
         }
-        _ if !positions.clone().all(is_valid) => own.wait("the standby to load its data"),
-        None if !force.is_offline && !own.is_caught_up => own.wait("the standby to catch up"),
+        _ if !positions.clone().all(is_valid) => candidate.wait("the standby to load its data"),
+        None if !force.is_offline && !candidate.is_caught_up => {
+            candidate.wait("the standby to catch up")
+        }
         cut if cut != Some(reach) => {
-            own.order(Standby { until_cut: Some(reach), ..standby.clone() })
+            candidate.request_mode(Standby { until_cut: Some(reach), ..standby.clone() })
         }
-        _ if !is_aligned => own.wait("all shards to reach one cut"),
-        _ if force.is_offline || own.source_seal.is_some() => own.order(Mode::Primary),
-        _ if !standby.seals => own.order(Standby { seals: true, ..standby.clone() }),
-        _ => own.wait("the seal"),
+        _ if !is_aligned => candidate.wait("all shards to reach one cut"),
+        _ if force.is_offline || candidate.source_seal.is_some() => {
+            candidate.request_mode(Mode::Primary)
+        }
+        _ if !standby.seals => candidate.request_mode(Standby { seals: true, ..standby.clone() }),
+        _ => candidate.wait("the seal"),
     })
 }

@@ -1,4 +1,7 @@
 //! The system record `role`. Without it a database is a primary, unless it has `--standby-of`.
+//!
+//! A cut is a restore point. A seal is the object that a forced promotion leaves in the old
+//! primary's archive.
 
 use engine::system::{Edit, Records, Section};
 use serde::{Deserialize, Serialize};
@@ -7,7 +10,7 @@ pub const RECORD: &[u8] = b"role";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Role {
-    /// Counts the changes of `mode`. An order must name the next one.
+    /// Counts the changes of `mode`. A request must name the next one.
     pub revision: u64,
     pub mode: Mode,
     /// No node acts on an earlier revision any more.

@@ -1,4 +1,5 @@
-//! ACL SETUSER, DELUSER and LOAD as functions from the present records to new ones.
+//! ACL SETUSER, DELUSER and LOAD as pure functions from the current user records to edits of them.
+//! The records are stored in the replicated system keyspace.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +10,7 @@ use engine::system::{Edit, Records, Section};
 use super::error::check_word;
 use super::password::Passwords;
 use super::record::Record;
-use super::selector::Reading;
+use super::selector::ParseOptions;
 use super::table::Users;
 use super::user::{DEFAULT, User, sets_passwords};
 use crate::limits::{ACL_DELETIONS_KEPT, ACL_USER_BYTES_MAX};
@@ -18,18 +19,18 @@ use crate::limits::{ACL_DELETIONS_KEPT, ACL_USER_BYTES_MAX};
 pub type Changes = Vec<Edit>;
 
 /// The current users.
-pub struct Present<'a> {
+pub struct CurrentUsers<'a> {
     pub users: &'a Users,
     /// The newest records. `users` reflects them only once they are durable and committed.
     pub records: &'a Records,
 }
 
-impl Present<'_> {
+impl CurrentUsers<'_> {
     pub fn set_user(
         &self,
         name: &[u8],
         rules: Args<'_>,
-        reading: Reading,
+        options: ParseOptions,
     ) -> Result<Changes, CommandError> {
         if name.is_empty() || check_word(name).is_err() {
             return Err(CommandError::new("ERR Usernames can't contain spaces or null characters"));
@@ -41,8 +42,8 @@ impl Present<'_> {
             record.password_changes += 1;
             record.replaced_requirepass = self.users.requirepass;
         }
-        let user = record.user.take().unwrap_or_else(|| User::new(name, reading));
-        let user = record.user.insert(user.with_rules(rules.iter_from(0), reading)?);
+        let user = record.user.take().unwrap_or_else(|| User::new(name, options));
+        let user = record.user.insert(user.with_rules(rules.iter_from(0), options)?);
         check_size(user.line().len())?;
         Ok(vec![record.edit(name)])
     }
@@ -59,7 +60,7 @@ impl Present<'_> {
         let existing = names.into_iter().filter(|name| self.record(name).user.is_some());
         Ok(existing
             .map(|name| self.empty_record().edit(name))
-            .chain(self.forget_deletions())
+            .chain(self.prune_tombstones())
             .collect())
     }
 
@@ -102,7 +103,7 @@ impl Present<'_> {
     }
 
     /// Removes the oldest records of deleted users, except those that the configuration names.
-    fn forget_deletions(&self) -> Changes {
+    fn prune_tombstones(&self) -> Changes {
         let all = self.records.table(Section::Users).iter();
         let deleted = all.filter_map(|(name, bytes)| Some((Record::deletion_in(bytes)?, name)));
         let mut deleted: Vec<_> =
@@ -125,3 +126,6 @@ fn check_size(bytes: usize) -> Result<(), CommandError> {
         ))),
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::CurrentUsers as Present;

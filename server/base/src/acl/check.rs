@@ -62,10 +62,10 @@ impl<'a> Request<'a> {
 
     /// The patterns of SORT may name any key, so they need the right to read all.
     pub fn check_patterns(self, user: &User) -> Result<(), CommandError> {
-        let suffices = |it: &Selector| it.has_all_keys(READ) && self.denial_by(it).is_none();
+        let permits = |it: &Selector| it.has_all_keys(READ) && self.denial_by(it).is_none();
         if self.spec.has(PATTERN_KEYS)
             && let Some(option) = sort::option_with_pattern(self.args)
-            && !user.all_selectors().any(suffices)
+            && !user.all_selectors().any(permits)
         {
             return Err(CommandError::from_text(format!(
                 "ERR {option} option of SORT denied due to insufficient ACL permissions."
@@ -74,23 +74,23 @@ impl<'a> Request<'a> {
         Ok(())
     }
 
-    /// A command on an index needs the rights to every key that the index may have.
+    /// A command on an index needs permission for every key that the index may have.
     pub fn check_index(self, user: &User, catalog: &Catalog) -> Result<(), CommandError> {
         let Request { spec, args, .. } = self;
         let access = if spec.name == "ft.drop" { READ | WRITE } else { READ };
-        let places = match spec.name {
+        let name_positions = match spec.name {
             "ft.cursor" => 2..3,
             "ft.aliasadd" | "ft.aliasupdate" => 1..3,
             _ => 1..2,
         };
         let prefixes =
-            places.filter_map(|at| catalog.find(args.at(at))).flat_map(|it| &it.prefixes);
-        let suffices = |it: &Selector| {
+            name_positions.filter_map(|at| catalog.find(args.at(at))).flat_map(|it| &it.prefixes);
+        let permits = |it: &Selector| {
             self.denial_by(it).is_none()
                 && it.has_database(0)
                 && prefixes.clone().all(|prefix| it.has_prefix(prefix, access))
         };
-        match user.all_selectors().any(suffices) {
+        match user.all_selectors().any(permits) {
             true => Ok(()),
             false => Err(CommandError::new(
                 "NOPERM User does not have the required permissions to query the index",
@@ -118,48 +118,48 @@ impl<'a> Request<'a> {
 
     /// The message of ACL DRYRUN.
     pub fn explain_fully(self, user: &User, denial: Denial) -> Vec<u8> {
-        let (before, behind): (&[u8], &[u8]) = match denial.reason {
+        let (before, after): (&[u8], &[u8]) = match denial.reason {
             Reason::Key => (b"access the '", b"' key"),
             Reason::Channel => (b"access the '", b"' channel"),
             Reason::Database => (b"access database ", b""),
             _ => (b"run the '", b"' command"),
         };
         let object = self.object(denial);
-        [b"User ", &user.name[..], b" has no permissions to ", before, object, behind].concat()
+        [b"User ", &user.name[..], b" has no permissions to ", before, object, after].concat()
     }
 
     fn denial_by(self, selector: &Selector) -> Option<Denial> {
-        let of = |reason| move |at| Denial { reason, at };
+        let to_denial = |reason| move |at| Denial { reason, at };
         let may_run = self.spec.has(NO_AUTH) || selector.commands.allow(self.spec, self.args);
-        self.refused_database(selector)
-            .map(of(Reason::Database))
-            .or((!may_run).then_some(0).map(of(Reason::Command)))
-            .or_else(|| self.refused_key(selector).map(of(Reason::Key)))
-            .or_else(|| self.refused_channel(selector).map(of(Reason::Channel)))
+        self.denied_database(selector)
+            .map(to_denial(Reason::Database))
+            .or((!may_run).then_some(0).map(to_denial(Reason::Command)))
+            .or_else(|| self.denied_key(selector).map(to_denial(Reason::Key)))
+            .or_else(|| self.denied_channel(selector).map(to_denial(Reason::Channel)))
     }
 
-    fn refused_database(self, selector: &Selector) -> Option<usize> {
+    fn denied_database(self, selector: &Selector) -> Option<usize> {
         let Request { spec, args, db } = self;
         if selector.has_all_databases() {
             return None;
         }
-        let has_data = spec.has(READONLY | flag::WRITE)
+        let touches_data = spec.has(READONLY | flag::WRITE)
             || spec.categories & category::KEYSPACE != 0
             || spec.names_keys();
-        let (mut named, uses_current) = match spec.full_name {
+        let (mut db_positions, uses_current) = match spec.full_name {
             "flushall" | "exportbegin" | "exportread" => return Some(0),
             "select" | "swapdb" => (1..args.len(), false),
             "move" => (2..3, true),
             // Among COPY's options, only the argument after DB can be a number.
             "copy" => (3..args.len(), true),
-            _ => (0..0, has_data),
+            _ => (0..0, touches_data),
         };
-        named
+        db_positions
             .find(|at| parse::database(args.at(*at)).is_ok_and(|db| !selector.has_database(db)))
             .or((uses_current && !selector.has_database(db)).then_some(0))
     }
 
-    fn refused_key(self, selector: &Selector) -> Option<usize> {
+    fn denied_key(self, selector: &Selector) -> Option<usize> {
         if selector.has_all_keys(READ | WRITE) {
             return None;
         }
@@ -168,11 +168,11 @@ impl<'a> Request<'a> {
         }
         keys_with_flags(self.spec, self.args)
             .into_iter()
-            .find(|(at, flags)| !selector.has_key(self.args.at(*at), access_of(flags)))
+            .find(|(at, flags)| !selector.has_key(self.args.at(*at), required_access(flags)))
             .map(|(at, _)| at)
     }
 
-    fn refused_channel(self, selector: &Selector) -> Option<usize> {
+    fn denied_channel(self, selector: &Selector) -> Option<usize> {
         let (end, is_pattern) = match self.spec.full_name {
             "publish" | "spublish" => (2, false),
             "subscribe" | "ssubscribe" => (self.args.len(), false),
@@ -183,7 +183,7 @@ impl<'a> Request<'a> {
     }
 }
 
-fn access_of(flags: KeyFlags) -> u8 {
+fn required_access(flags: KeyFlags) -> u8 {
     flags.iter().fold(0, |access, flag| match *flag {
         "ACCESS" => access | READ,
         "INSERT" | "UPDATE" | "DELETE" => access | WRITE,

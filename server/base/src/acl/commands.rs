@@ -1,4 +1,4 @@
-//! A selector's command permissions: ordered rules, and one bit per command table row.
+//! A selector's command permissions: ordered rules, and one bit per command and subcommand.
 
 use std::sync::LazyLock;
 
@@ -42,10 +42,13 @@ pub fn all_categories() -> impl Iterator<Item = (&'static str, u32, u32)> {
 }
 
 pub fn categories(spec: &CommandSpec) -> Vec<&'static str> {
-    all_categories().filter(|category| is_in(spec, category)).map(|(name, ..)| name).collect()
+    all_categories()
+        .filter(|category| is_in_category(spec, category))
+        .map(|(name, ..)| name)
+        .collect()
 }
 
-fn is_in(spec: &CommandSpec, (name, categories, flags): &(&str, u32, u32)) -> bool {
+fn is_in_category(spec: &CommandSpec, (name, categories, flags): &(&str, u32, u32)) -> bool {
     match *name {
         "slow" => !spec.has(FAST),
         // `@read` excludes scripts, exports and slot listings.
@@ -59,18 +62,19 @@ fn is_in(spec: &CommandSpec, (name, categories, flags): &(&str, u32, u32)) -> bo
 }
 
 /// Each command with its container (or itself), sorted by address. The index is its bit.
-static ROWS: LazyLock<Vec<(&CommandSpec, &CommandSpec)>> = LazyLock::new(|| {
+static SPECS: LazyLock<Vec<(&CommandSpec, &CommandSpec)>> = LazyLock::new(|| {
     let family =
         |top: &'static CommandSpec| top.subcommands.iter().chain([top]).map(move |row| (row, top));
     let mut rows: Vec<_> = table::all().flat_map(family).collect();
-    assert!(rows.len() <= BIT_WORDS * 64, "a bit for each row");
+    assert!(rows.len() <= BIT_WORDS * 64, "BIT_WORDS has a bit for each command");
     rows.sort_unstable_by_key(|(row, _)| std::ptr::from_ref(*row));
     rows
 });
 
 const BIT_WORDS: usize = 16;
 
-/// The name in rules and errors. Redis takes DEBUG's subcommands for first arguments.
+/// The command's name in rules and errors. A subcommand of DEBUG goes by `debug`, because Redis
+/// treats it as a plain first argument.
 pub fn name_of(spec: &CommandSpec) -> &'static str {
     match spec.full_name.split_once('|') {
         Some((container, _)) if spec.has(PROTECTED) => container,
@@ -100,7 +104,7 @@ impl Commands {
 
     pub fn allow(&self, spec: &'static CommandSpec, args: Args<'_>) -> bool {
         let address = std::ptr::from_ref(spec);
-        let bit = ROWS.binary_search_by_key(&address, |(row, _)| std::ptr::from_ref(*row));
+        let bit = SPECS.binary_search_by_key(&address, |(command, _)| std::ptr::from_ref(*command));
         bit.is_ok_and(|bit| self.allowed[bit / 64] >> (bit % 64) & 1 == 1)
             || self.first_arguments.iter().any(|(name, first)| {
                 *name == name_of(spec)
@@ -112,7 +116,7 @@ impl Commands {
     /// of a newer version: it is kept, and does nothing.
     pub fn apply(&mut self, rule: &[u8], is_stored: bool) -> Result<(), Why> {
         let (allows, name) = (rule[0] == b'+', &rule[1..]);
-        match self.apply_to_rows(name, allows) {
+        match self.update_bits(name, allows) {
             Err(UNKNOWN_NAME) if is_stored => {}
             Err(_) if is_foreign(name) => check_word(name)?,
             applied => applied?,
@@ -128,13 +132,13 @@ impl Commands {
         words.join(&b' ')
     }
 
-    fn apply_to_rows(&mut self, name: &[u8], allows: bool) -> Result<(), Why> {
+    fn update_bits(&mut self, name: &[u8], allows: bool) -> Result<(), Why> {
         if let Some(name) = name.strip_prefix(b"@") {
             let category =
                 all_categories().find(|it| it.0.as_bytes() == name).ok_or(UNKNOWN_NAME)?;
-            self.set(allows, |row| is_in(row, &category));
+            self.set(allows, |command| is_in_category(command, &category));
         } else if let Some(spec) = find(name) {
-            self.set(allows, |row| std::ptr::eq(row, spec));
+            self.set(allows, |command| std::ptr::eq(command, spec));
         } else {
             let bar = name
                 .iter()
@@ -160,12 +164,12 @@ impl Commands {
     }
 
     /// A container command includes its subcommands.
-    fn set(&mut self, allows: bool, is_meant: impl Fn(&CommandSpec) -> bool) {
-        for (bit, (row, container)) in ROWS.iter().enumerate() {
-            if is_meant(container) || !row.has(PROTECTED) && is_meant(row) {
+    fn set(&mut self, allows: bool, is_selected: impl Fn(&CommandSpec) -> bool) {
+        for (bit, (command, container)) in SPECS.iter().enumerate() {
+            if is_selected(container) || !command.has(PROTECTED) && is_selected(command) {
                 self.allowed[bit / 64] &= !(1 << (bit % 64));
                 self.allowed[bit / 64] |= u64::from(allows) << (bit % 64);
-                self.first_arguments.retain(|(name, _)| *name != row.full_name);
+                self.first_arguments.retain(|(name, _)| *name != command.full_name);
             }
         }
     }

@@ -2,6 +2,7 @@
 
 use engine::error::{CommandError, c_text};
 
+/// The message that explains why a rule is invalid.
 pub type Why = &'static str;
 
 pub const SYNTAX: Why = "Syntax error";
@@ -45,17 +46,17 @@ impl RuleError {
 
 impl From<RuleError> for CommandError {
     fn from(RuleError { rule, why }: RuleError) -> CommandError {
-        let (before, behind) = match why {
+        let (before, after) = match why {
             UNMATCHED => ("ERR Unmatched parenthesis in acl selector starting at '", "'.".into()),
             _ => ("ERR Error in ACL SETUSER modifier '", format!("': {why}")),
         };
-        quoting(before, &rule, &behind)
+        quoting(before, &rule, &after)
     }
 }
 
 /// An error that quotes a client's argument.
-pub fn quoting(before: &str, word: &[u8], behind: &str) -> CommandError {
-    CommandError::from_text([before.as_bytes(), c_text(word), behind.as_bytes()].concat())
+pub fn quoting(before: &str, word: &[u8], after: &str) -> CommandError {
+    CommandError::from_text([before.as_bytes(), c_text(word), after.as_bytes()].concat())
 }
 
 /// Adds an item to one of a user's lists, if there is room.

@@ -13,6 +13,7 @@ pub struct Failures {
 }
 
 impl Failures {
+    /// Records a failed login. A full table evicts the address whose last failure is oldest.
     pub fn note(&mut self, address: IpAddr, now_ns: u64) {
         let (source, count) = (source_of(address), self.count(address, now_ns).saturating_add(1));
         if let Some((_, last_ns)) = self.by_source.insert(source, (count, now_ns)) {
@@ -40,7 +41,8 @@ impl Failures {
     }
 }
 
-/// With IPv6 one machine can choose among a whole /64.
+/// The address under which failures are counted. For IPv6 it is the /64 prefix, since one machine
+/// can use any address in it.
 fn source_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),

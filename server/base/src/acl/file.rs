@@ -3,19 +3,19 @@
 use std::collections::BTreeMap;
 
 use super::error::check_word;
-use super::selector::Reading;
+use super::selector::ParseOptions;
 use super::user::{User, words_of};
 use crate::limits::ACL_USER_BYTES_MAX;
 
 /// Parses users. An error names `source` and the line, and never contains a password.
-pub fn parse(source: &str, text: &str, reading: Reading) -> Result<Vec<User>, String> {
+pub fn parse(source: &str, text: &str, options: ParseOptions) -> Result<Vec<User>, String> {
     let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
     let mut users = BTreeMap::new();
     for (number, line) in (1..).zip(text.split(['\n', '\r']).map(str::trim_ascii)) {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        let user = parse_line(line, reading).map_err(|why| {
+        let user = parse_line(line, options).map_err(|why| {
             match line.chars().find(|it| it.is_whitespace() && !it.is_ascii()) {
                 Some(space) => format!("{source}:{number}: {why}; {space:?} separates no words"),
                 None => format!("{source}:{number}: {why}"),
@@ -29,7 +29,7 @@ pub fn parse(source: &str, text: &str, reading: Reading) -> Result<Vec<User>, St
     Ok(users.into_values().collect())
 }
 
-fn parse_line(line: &str, reading: Reading) -> Result<User, String> {
+fn parse_line(line: &str, options: ParseOptions) -> Result<User, String> {
     if line.len() > ACL_USER_BYTES_MAX {
         return Err(format!("a line may have {ACL_USER_BYTES_MAX} bytes"));
     }
@@ -37,5 +37,5 @@ fn parse_line(line: &str, reading: Reading) -> Result<User, String> {
     let name = words.next().filter(|first| first.eq_ignore_ascii_case(b"user")).and(words.next());
     let name = name.filter(|name| check_word(name).is_ok());
     let name = name.ok_or("should start with user keyword followed by the username")?;
-    User::new(name, reading).with_rules(words, reading).map_err(|error| error.without_secrets())
+    User::new(name, options).with_rules(words, options).map_err(|error| error.without_secrets())
 }

@@ -1,4 +1,4 @@
-//! ACL LOG: the latest refusals of a node. Lives on the first core.
+//! ACL LOG: a node's latest denied commands and logins. Core 0 holds it.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -8,8 +8,8 @@ use engine::reply::Reply;
 use super::check::Reason;
 
 /// As in Redis, a denial merges with an equal one among the newest ten of the last minute.
-const COMPARED_MAX: usize = 10;
-const GROUPED_MS_MAX: i64 = 60_000;
+const MERGE_CANDIDATES_MAX: usize = 10;
+const MERGE_WINDOW_MS: i64 = 60_000;
 
 #[derive(Clone, Debug)]
 pub struct Refusal {
@@ -52,9 +52,9 @@ impl Log {
         let is_equal = |Entry { last, updated_ms, .. }: &Entry| {
             (last.reason, last.context) == (new.reason, new.context)
                 && (&last.object, &last.user) == (&new.object, &new.user)
-                && unix_ms - updated_ms <= GROUPED_MS_MAX
+                && unix_ms - updated_ms <= MERGE_WINDOW_MS
         };
-        let equal = self.entries.iter().take(COMPARED_MAX).position(is_equal);
+        let equal = self.entries.iter().take(MERGE_CANDIDATES_MAX).position(is_equal);
         let (count, id, created_ms) = match equal.and_then(|at| self.entries.remove(at)) {
             Some(entry) => (entry.count + 1, entry.id, entry.created_ms),
             None => (1, self.next_id, unix_ms),

@@ -1,9 +1,9 @@
-//! Users and their rights, as Redis's ACL has them. Plain data and pure functions.
+//! Users and their permissions, as in Redis's ACL. Plain data and pure functions.
 //!
-//! - [`user`]: passwords and selectors. [`selector`]: one set of rights, with its [`commands`].
-//! - [`check`]: a command against a user. [`log`]: the refusals. [`failures`]: failed logins.
+//! - [`user`]: passwords and selectors. [`selector`]: one permission set, with its [`commands`].
+//! - [`check`]: a command against a user. [`log`]: denials. [`failures`]: failed logins.
 //! - [`record`]: a user as it is stored. [`table`]: a core's users. [`changes`]: new records.
-//! - [`file`]: users of the configuration. [`password`]: hashes. [`error`]: faults in rules.
+//! - [`file`]: users of the configuration. [`password`]: hashes. [`error`]: invalid rules.
 //! - [`method`]: a user's way to log in. [`token`]: JWTs and IAM tokens.
 
 pub mod changes;

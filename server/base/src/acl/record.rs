@@ -4,13 +4,16 @@ use engine::system::Edit;
 
 use super::method::Method;
 use super::password::Hash;
-use super::selector::Reading;
+use super::selector::ParseOptions;
 use super::user::{User, words_of};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Record {
+    /// Distinguishes a recreated user from a deleted one of the same name.
     pub generation: u64,
+    /// How many ACL commands have set passwords of the user `default`.
     pub password_changes: u64,
+    /// The `requirepass` that these passwords override. Any other value overrides them.
     pub replaced_requirepass: Option<Hash>,
     /// `None` for a deleted user. The tombstone keeps other nodes' files from recreating the user.
     pub user: Option<User>,
@@ -47,7 +50,7 @@ impl Record {
     /// An unreadable record yields a disabled user without permissions.
     pub fn decode(name: &[u8], bytes: &[u8]) -> Record {
         Record::try_decode(name, bytes)
-            .unwrap_or_else(|| Record::of(User::new(name, Reading::default())))
+            .unwrap_or_else(|| Record::of(User::new(name, ParseOptions::default())))
     }
 
     fn try_decode(name: &[u8], bytes: &[u8]) -> Option<Record> {
@@ -57,8 +60,8 @@ impl Record {
         let replaced_requirepass = Hash::parse(words.next()?);
         let mut record = Record { generation, password_changes, replaced_requirepass, user: None };
         if words.peek().is_some() {
-            let reading = Reading { is_stored: true, ..Reading::default() };
-            let user = User::new(name, reading).with_rules(words, reading).ok()?;
+            let options = ParseOptions { is_stored: true, ..ParseOptions::default() };
+            let user = User::new(name, options).with_rules(words, options).ok()?;
             record.user.insert(user).generation = generation;
         }
         Some(record)
@@ -70,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_are_as_the_format_says() {
+    fn encoding_matches_documented_format() {
         let vector = b"2 0 - on nopass sanitize-payload ~a:* resetchannels -@all +get";
         let newer_command = [&vector[..], b" -newer"].concat();
         for bytes in [&vector[..], b"7 0 -", &newer_command] {
@@ -78,6 +81,6 @@ mod tests {
         }
         assert_eq!((Record::deletion_in(b"7 0 -"), Record::deletion_in(vector)), (Some(7), None));
         let newer_rule = Record::decode(b"u", &[&vector[..], b" newer"].concat());
-        assert_eq!(newer_rule.user, Some(User::new(b"u", Reading::default())));
+        assert_eq!(newer_rule.user, Some(User::new(b"u", ParseOptions::default())));
     }
 }

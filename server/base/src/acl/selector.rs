@@ -16,7 +16,7 @@ pub const WRITE: u8 = 2;
 
 /// Options for parsing rules.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Reading {
+pub struct ParseOptions {
     /// `acl-pubsub-default allchannels`.
     pub grants_channels: bool,
     /// The rules were accepted before, perhaps by a newer version.
@@ -33,8 +33,8 @@ pub struct Selector {
 }
 
 impl Selector {
-    pub fn new(reading: Reading) -> Selector {
-        let channels = (!reading.grants_channels).then(Vec::new);
+    pub fn new(options: ParseOptions) -> Selector {
+        let channels = (!options.grants_channels).then(Vec::new);
         Selector {
             commands: Commands::default(),
             keys: Some(Vec::new()),
@@ -65,16 +65,20 @@ impl Selector {
     /// Whether one pattern matches all keys with this prefix.
     pub fn has_prefix(&self, prefix: &[u8], access: u8) -> bool {
         // Without brackets and escapes, a final star is a wildcard.
-        let is_open = |pattern: &[u8]| {
+        let ends_in_wildcard = |pattern: &[u8]| {
             pattern.ends_with(b"*") && !pattern.iter().any(|it| b"[\\".contains(it))
         };
-        self.has_pattern(access, |pattern| is_open(pattern) && glob::matches(pattern, prefix))
+        self.has_pattern(access, |pattern| {
+            ends_in_wildcard(pattern) && glob::matches(pattern, prefix)
+        })
     }
 
     /// A PSUBSCRIBE pattern must equal one of the selector's exactly.
     pub fn has_channel(&self, name: &[u8], is_pattern: bool) -> bool {
-        let fits = |own: &Vec<u8>| if is_pattern { own == name } else { glob::matches(own, name) };
-        self.channels.as_ref().is_none_or(|channels| channels.iter().any(fits))
+        let is_match = |granted: &Vec<u8>| {
+            if is_pattern { granted == name } else { glob::matches(granted, name) }
+        };
+        self.channels.as_ref().is_none_or(|channels| channels.iter().any(is_match))
     }
 
     pub fn has_database(&self, db: u16) -> bool {
@@ -85,7 +89,7 @@ impl Selector {
         self.databases.is_none() || (0..DATABASE_COUNT as u16).all(|db| self.has_database(db))
     }
 
-    pub fn apply(&mut self, rule: &[u8], reading: Reading) -> Result<(), Why> {
+    pub fn apply(&mut self, rule: &[u8], options: ParseOptions) -> Result<(), Why> {
         let lower = rule.to_ascii_lowercase();
         match lower.as_slice() {
             b"allkeys" | b"~*" => self.keys = None,
@@ -98,7 +102,7 @@ impl Selector {
             b"nocommands" | b"-@all" => self.commands = Commands::default(),
             [b'~' | b'%', ..] => self.add_keys(rule)?,
             [b'&', ..] => self.add_channels(&rule[1..])?,
-            [b'+' | b'-', ..] => self.commands.apply(&lower, reading.is_stored)?,
+            [b'+' | b'-', ..] => self.commands.apply(&lower, options.is_stored)?,
             [b'd', b'b', b'=', list @ ..] => {
                 let numbers = list.split(|byte| *byte == b',').map(database);
                 self.databases = Some(numbers.collect::<Result<_, _>>()?);
@@ -148,9 +152,10 @@ impl Selector {
         })
     }
 
-    fn has_pattern(&self, access: u8, fits: impl Fn(&[u8]) -> bool) -> bool {
-        let serves = |(pattern, own): &(Vec<u8>, u8)| own & access == access && fits(pattern);
-        self.keys.as_ref().is_none_or(|keys| keys.iter().any(serves))
+    fn has_pattern(&self, access: u8, is_match: impl Fn(&[u8]) -> bool) -> bool {
+        let permits =
+            |(pattern, granted): &(Vec<u8>, u8)| granted & access == access && is_match(pattern);
+        self.keys.as_ref().is_none_or(|keys| keys.iter().any(permits))
     }
 
     fn add_keys(&mut self, rule: &[u8]) -> Result<(), Why> {
@@ -164,8 +169,8 @@ impl Selector {
         };
         let pattern = halves.next().unwrap_or_default();
         check_word(pattern)?;
-        match keys.iter_mut().find(|(known, _)| known == pattern) {
-            Some((_, known)) => *known |= access,
+        match keys.iter_mut().find(|(existing, _)| existing == pattern) {
+            Some((_, existing)) => *existing |= access,
             None => push_bounded(keys, (pattern.to_vec(), access))?,
         }
         Ok(())
@@ -174,7 +179,7 @@ impl Selector {
     fn add_channels(&mut self, pattern: &[u8]) -> Result<(), Why> {
         let channels = self.channels.as_mut().ok_or(BEHIND_ALL_CHANNELS)?;
         check_word(pattern)?;
-        match channels.iter().any(|known| known == pattern) {
+        match channels.iter().any(|existing| existing == pattern) {
             true => Ok(()),
             false => push_bounded(channels, pattern.to_vec()),
         }
@@ -185,3 +190,6 @@ fn database(digits: &[u8]) -> Result<i32, Why> {
     let number: i64 = str::from_utf8(digits).ok().and_then(|it| it.parse().ok()).ok_or(SYNTAX)?;
     i32::try_from(number).ok().filter(|number| *number >= 0).ok_or(NO_SUCH_DATABASE)
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::ParseOptions as Reading;

@@ -22,7 +22,8 @@ pub struct Users {
     stored: BTreeMap<Bytes, Stored>,
     /// With `requirepass` applied.
     default: Arc<User>,
-    /// Without a password, except at the node that `quoring-ctl rescue` was used on.
+    /// The emergency user. It accepts no password, except at a node where `quoring-ctl rescue` was
+    /// run.
     rescue: Arc<User>,
     pub(super) requirepass: Option<Hash>,
     requirepass_at_start: Option<Hash>,
@@ -53,7 +54,7 @@ impl Users {
             requirepass_at_start: requirepass.map(Hash::of),
             requirepass_set_at: None,
         };
-        users.renew_default();
+        users.rebuild_default_user();
         users
     }
 
@@ -91,39 +92,41 @@ impl Users {
         names.into_iter().filter_map(|name| self.get(name)).collect()
     }
 
-    /// The password is hashed whether there is such a user or not.
+    /// Checks a login. The password is hashed even for an unknown user, so that timing does not
+    /// reveal which users exist.
     pub fn authenticate(&self, name: &[u8], password: &[u8]) -> Option<&Arc<User>> {
         let given = Hash::of(password);
-        let mut named = (name == RESCUE).then_some(&self.rescue).into_iter().chain(self.get(name));
-        named.find(|user| user.passwords.accept(&given) & user.is_enabled)
+        let mut candidates =
+            (name == RESCUE).then_some(&self.rescue).into_iter().chain(self.get(name));
+        candidates.find(|user| user.passwords.accept(&given) & user.is_enabled)
     }
 
     /// Decodes only the changed records.
     pub fn set_records(&mut self, records: &Records) {
-        let mut before = std::mem::take(&mut self.stored).into_iter().peekable();
+        let mut previous = std::mem::take(&mut self.stored).into_iter().peekable();
         let entry = |(name, record): (&Bytes, &Bytes)| {
-            while before.next_if(|(old, _)| old < name).is_some() {}
-            before.next_if(|(old, it)| old == name && it.record == *record).unwrap_or_else(|| {
+            while previous.next_if(|(old, _)| old < name).is_some() {}
+            previous.next_if(|(old, it)| old == name && it.record == *record).unwrap_or_else(|| {
                 let user = Record::decode(name, record).user.map(Arc::new);
                 (name.clone(), Stored { record: record.clone(), user })
             })
         };
         self.stored = records.table(Section::Users).iter().map(entry).collect();
-        self.renew_default();
+        self.rebuild_default_user();
     }
 
     /// For CONFIG SET: replaces the current passwords of `default`.
     pub fn set_requirepass(&mut self, password: Option<&[u8]>) {
-        self.share_requirepass(
+        self.set_cluster_requirepass(
             password.map(Hash::of),
             Some(self.default_record().password_changes),
         );
     }
 
     /// The cluster's `requirepass`, with [`Users::password_changes`] as of its CONFIG SET.
-    pub fn share_requirepass(&mut self, hash: Option<Hash>, set_at: Option<u64>) {
+    pub fn set_cluster_requirepass(&mut self, hash: Option<Hash>, set_at: Option<u64>) {
         (self.requirepass, self.requirepass_set_at) = (hash, set_at);
-        self.renew_default();
+        self.rebuild_default_user();
     }
 
     /// Counts the ACL commands that have set passwords of `default`.
@@ -165,7 +168,8 @@ impl Users {
         (!configured.passwords.accept(&hash)).then_some(warning)
     }
 
-    /// Redis's CONFIG REWRITE keeps a `requirepass` that ACL SETUSER has revoked.
+    /// The record for a configured user. Configured passwords of `default` override `requirepass`,
+    /// because Redis's CONFIG REWRITE leaves a revoked `requirepass` in the file.
     fn configured_record(&self, user: &User) -> Record {
         let replaces = user.name == DEFAULT && !user.passwords.hashes().is_empty();
         let replaced_requirepass = self.requirepass_at_start.filter(|_| replaces);
@@ -211,7 +215,7 @@ impl Users {
         self.record(DEFAULT, self.stored.get(DEFAULT).map(|stored| &stored.record[..]))
     }
 
-    fn renew_default(&mut self) {
+    fn rebuild_default_user(&mut self) {
         let user = self.apply_requirepass(&self.default_record());
         if user != *self.default {
             self.default = Arc::new(user);

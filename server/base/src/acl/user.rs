@@ -7,7 +7,7 @@ use super::error::{
 };
 use super::method::{self, Method};
 use super::password::{Hash, Passwords};
-use super::selector::{Reading, Selector};
+use super::selector::{ParseOptions, Selector};
 
 /// The user of a new connection.
 pub const DEFAULT: &[u8] = b"default";
@@ -25,7 +25,7 @@ pub struct User {
     pub method: Method,
     /// Empty unless the method uses passwords.
     pub passwords: Passwords,
-    /// Only shown: RESTORE checks every payload.
+    /// `skip-sanitize-payload`. It is reported but has no effect: RESTORE checks every payload.
     skips_sanitizing: bool,
     pub root: Selector,
     pub selectors: Vec<Selector>,
@@ -33,7 +33,7 @@ pub struct User {
 
 impl User {
     /// Creates a disabled user without permissions.
-    pub fn new(name: &[u8], reading: Reading) -> User {
+    pub fn new(name: &[u8], options: ParseOptions) -> User {
         User {
             name: name.to_vec(),
             generation: 0,
@@ -41,13 +41,13 @@ impl User {
             method: Method::Unset,
             passwords: Passwords::OneOf(Vec::new()),
             skips_sanitizing: false,
-            root: Selector::new(reading),
+            root: Selector::new(options),
             selectors: Vec::new(),
         }
     }
 
     pub fn unlimited(name: &[u8], passwords: Passwords) -> User {
-        let new = User::new(name, Reading::default());
+        let new = User::new(name, ParseOptions::default());
         User { is_enabled: true, passwords, root: Selector::everything(), ..new }
     }
 
@@ -68,10 +68,10 @@ impl User {
     pub fn with_rules<'a>(
         mut self,
         words: impl Iterator<Item = &'a [u8]>,
-        reading: Reading,
+        options: ParseOptions,
     ) -> Result<User, RuleError> {
         for rule in join_selectors(words)? {
-            self.apply(&rule, reading).map_err(|why| RuleError { rule, why })?;
+            self.apply(&rule, options).map_err(|why| RuleError { rule, why })?;
         }
         Ok(self)
     }
@@ -101,7 +101,7 @@ impl User {
         [&b"user"[..], &self.name, &self.describe()].join(&b' ')
     }
 
-    fn apply(&mut self, rule: &[u8], reading: Reading) -> Result<(), Why> {
+    fn apply(&mut self, rule: &[u8], options: ParseOptions) -> Result<(), Why> {
         let rest = rule.get(1..).unwrap_or_default();
         match rule.to_ascii_lowercase().as_slice() {
             b"" => {}
@@ -123,14 +123,14 @@ impl User {
             b"resetpass" => self.passwords = Passwords::OneOf(Vec::new()),
             b"clearselectors" => self.selectors.clear(),
             b"reset" => {
-                *self = User { generation: self.generation, ..User::new(&self.name, reading) }
+                *self = User { generation: self.generation, ..User::new(&self.name, options) }
             }
             [b'>', ..] => self.add_password(Hash::of(rest))?,
             [b'#', ..] => self.add_password(Hash::parse(rest).ok_or(NO_HASH)?)?,
             [b'<', ..] => self.remove_password(Hash::of(rest))?,
             [b'!', ..] => self.remove_password(Hash::parse(rest).ok_or(NO_HASH)?)?,
-            [b'(', .., b')'] => self.add_selector(&rest[..rest.len() - 1], reading)?,
-            _ => self.root.apply(rule, reading)?,
+            [b'(', .., b')'] => self.add_selector(&rest[..rest.len() - 1], options)?,
+            _ => self.root.apply(rule, options)?,
         }
         Ok(())
     }
@@ -150,10 +150,10 @@ impl User {
         Ok(())
     }
 
-    fn add_selector(&mut self, rules: &[u8], reading: Reading) -> Result<(), Why> {
-        let mut selector = Selector::new(reading);
+    fn add_selector(&mut self, rules: &[u8], options: ParseOptions) -> Result<(), Why> {
+        let mut selector = Selector::new(options);
         for rule in words_of(rules) {
-            selector.apply(rule, reading)?;
+            selector.apply(rule, options)?;
             // When reparsed, `)` would end the selector and apply the rest to the root.
             if rule.ends_with(b")") {
                 return Err(SYNTAX);

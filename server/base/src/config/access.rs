@@ -7,7 +7,7 @@ use replication::cipher::Keyring;
 
 use crate::acl::file;
 use crate::acl::password::Hash;
-use crate::acl::selector::Reading;
+use crate::acl::selector::ParseOptions;
 use crate::acl::user::User;
 
 /// The setting that is repeated once per user.
@@ -29,7 +29,7 @@ pub struct Access {
     pub lines: String,
     /// The users configured at startup.
     pub users: std::sync::Arc<[User]>,
-    pub reading: Reading,
+    pub reading: ParseOptions,
     pub log_entries_max: usize,
     pub delay_ms_max: u64,
     pub rescue: Option<Hash>,
@@ -53,7 +53,7 @@ impl Default for Access {
             file: None,
             lines: String::new(),
             users: [].into(),
-            reading: Reading::default(),
+            reading: ParseOptions::default(),
             log_entries_max: 128,
             delay_ms_max: 500,
             rescue: None,

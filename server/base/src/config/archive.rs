@@ -1,4 +1,5 @@
-//! The settings of the archive.
+//! The settings of the archive (the continuous backup in a directory or S3), and of a standby that
+//! follows another database's archive.
 
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use archive::node::Policy;
 use archive::standby::role::Source;
 use serde::{Deserialize, Serialize};
 
-/// Parallel requests for one object, which then has 256 MiB.
+/// Maximum parallel requests for one object, which then has 256 MiB.
 pub const UPLOADS_MAX: usize = 32;
 
 /// How long tools retry a store that throttles or is down. The archiver repeats its steps instead.
@@ -23,11 +24,14 @@ pub struct Archive {
     pub location: String,
     pub s3: S3Settings,
     pub policy: Policy,
+    /// The interval between uploads.
     pub every_ms: u64,
+    /// The interval between test restores.
     pub rehearse_every_ms: Option<u64>,
     /// Log bytes per core retained for the archive, beyond what recovery needs.
     pub log_bytes: u64,
-    /// A second, except in simulations.
+    /// The interval between cuts (restore points consistent across all shards). A second, except in
+    /// simulations.
     pub cut_ms: u64,
     pub standby: Standby,
 }
@@ -35,7 +39,8 @@ pub struct Archive {
 /// Another database's archive, which this one follows.
 #[derive(Clone, Debug, Default)]
 pub struct Standby {
-    /// Sets up a new standby. Later the stored role counts.
+    /// `standby-of`. It only sets up a new database; afterwards the role stored with the data
+    /// applies.
     pub location: String,
     pub endpoint: String,
     pub region: String,
@@ -66,11 +71,12 @@ impl Default for Archive {
 
 impl Archive {
     /// How a standby reaches its source. What is not named is the same as for its own archive.
-    pub fn of_source(&self, source: &Source) -> Archive {
-        let first = |all: [&String; 3]| all.into_iter().find(|it| !it.is_empty()).cloned();
-        let (mut s3, own) = (self.s3.clone(), &self.standby);
-        s3.endpoint = first([&source.endpoint, &own.endpoint, &s3.endpoint]).unwrap_or_default();
-        s3.region = first([&source.region, &own.region, &s3.region]).unwrap_or_default();
+    pub fn for_source(&self, source: &Source) -> Archive {
+        let first_set = |all: [&String; 3]| all.into_iter().find(|it| !it.is_empty()).cloned();
+        let (mut s3, standby) = (self.s3.clone(), &self.standby);
+        s3.endpoint =
+            first_set([&source.endpoint, &standby.endpoint, &s3.endpoint]).unwrap_or_default();
+        s3.region = first_set([&source.region, &standby.region, &s3.region]).unwrap_or_default();
         Archive { location: source.location.clone(), s3, ..Archive::default() }
     }
 
@@ -151,10 +157,13 @@ pub fn parse_instance_metadata(text: &str) -> Result<String, String> {
 
 /// Milliseconds of a text such as `35d`. A bare number is refused: its unit would be a guess.
 pub fn parse_duration(text: &str) -> Result<u64, String> {
-    let of_unit = |(unit, ms): (&str, u64)| {
+    let parse_with_unit = |(unit, ms): (&str, u64)| {
         text.strip_suffix(unit)?.trim().parse::<u64>().ok()?.checked_mul(ms)
     };
-    let ms = UNITS.into_iter().find_map(of_unit).filter(|ms| (100..=36_500 * DAY_MS).contains(ms));
+    let ms = UNITS
+        .into_iter()
+        .find_map(parse_with_unit)
+        .filter(|ms| (100..=36_500 * DAY_MS).contains(ms));
     ms.ok_or_else(|| "argument must be a time of 100ms or more, such as 5s, 10m, 12h or 35d".into())
 }
 

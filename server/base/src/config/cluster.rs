@@ -3,7 +3,7 @@
 use std::net::{SocketAddr, ToSocketAddrs};
 
 use engine::rng::Rng;
-use replication::group::roster::{Duty, Known, Roster};
+use replication::group::roster::{Duty, Roster, RosterEntry};
 use replication::group::{Members, NodeId};
 use replication::link::hello::DirectoryId;
 use replication::link::proof::{Key, Keys};
@@ -109,14 +109,14 @@ impl Cluster {
 
     /// The initial Raft membership. Directory ids are recorded later, when peers connect.
     pub fn members(&self) -> Members {
-        let known = |(node, address): &(NodeId, SocketAddr)| Known {
+        let known = |(node, address): &(NodeId, SocketAddr)| RosterEntry {
             node: *node,
             address: *address,
             directory: DirectoryId::default(),
             duty: Duty::Full,
             key: None,
         };
-        let nodes: Vec<Known> = self.nodes.iter().map(known).collect();
+        let nodes: Vec<RosterEntry> = self.nodes.iter().map(known).collect();
         if nodes.is_empty() {
             return Members::of_voters(self.founders.iter().copied()).without(&self.lost);
         }
@@ -141,9 +141,9 @@ impl Cluster {
 
     /// This node's peer port.
     pub fn own_port(&self) -> Option<u16> {
-        let known = self.nodes.iter().find(|(id, _)| *id == self.node);
-        let named = || self.nameless().find(|(id, _)| *id == self.node)?.1.rsplit_once(':');
-        known.map(|(_, address)| address.port()).or_else(|| named()?.1.parse().ok())
+        let resolved = self.nodes.iter().find(|(id, _)| *id == self.node);
+        let unresolved = || self.nameless().find(|(id, _)| *id == self.node)?.1.rsplit_once(':');
+        resolved.map(|(_, address)| address.port()).or_else(|| unresolved()?.1.parse().ok())
     }
 
     /// The nodes as `--nodes` names them.
@@ -154,8 +154,8 @@ impl Cluster {
 
     /// A node's address as configured at this startup.
     pub fn told_address(&self, node: NodeId) -> Option<SocketAddr> {
-        let told = self.nodes.iter().find(|(id, _)| *id == node && self.told.contains(id));
-        told.map(|(_, address)| *address)
+        let configured = self.nodes.iter().find(|(id, _)| *id == node && self.told.contains(id));
+        configured.map(|(_, address)| *address)
     }
 }
 
@@ -165,7 +165,8 @@ pub struct Token {
     pub key: Key,
     /// The cluster id that older versions derived from the token; 0 if it is too short.
     pub hashed_id: u128,
-    /// The key of a token that ends in a line break, without it. `quoring-ctl` reads files so.
+    /// If the token ends in a line break, the key of the token without it. `quoring-ctl` trims
+    /// token files that way.
     pub trimmed_key: Option<Key>,
 }
 
@@ -198,22 +199,22 @@ fn parse_nodes(text: &str) -> Result<(Addresses, Names), String> {
     let (mut nodes, mut names) = (Addresses::new(), Names::new());
     let mut ids = Vec::new();
     for part in text.split(',') {
-        let wrong = || format!("nodes has '{part}', which is not of the form 1=HOST:PORT");
-        let (id, place) = part.trim().split_once('=').ok_or_else(wrong)?;
-        let id: u64 = id.parse().ok().filter(|id| *id > 0).ok_or_else(wrong)?;
-        let (host, port) = place.rsplit_once(':').ok_or_else(wrong)?;
+        let invalid = || format!("nodes has '{part}', which is not of the form 1=HOST:PORT");
+        let (id, host_port) = part.trim().split_once('=').ok_or_else(invalid)?;
+        let id: u64 = id.parse().ok().filter(|id| *id > 0).ok_or_else(invalid)?;
+        let (host, port) = host_port.rsplit_once(':').ok_or_else(invalid)?;
         if host.is_empty() || port.parse::<u16>().is_err() {
-            return Err(wrong());
+            return Err(invalid());
         }
         ids.push(id);
-        match place.parse() {
+        match host_port.parse() {
             Ok(address) => nodes.push((NodeId(id), address)),
-            Err(_) => names.push((NodeId(id), place.to_owned())),
+            Err(_) => names.push((NodeId(id), host_port.to_owned())),
         }
     }
     // An unresolved name may resolve once its host starts.
-    let found = names.iter().filter_map(|(id, name)| Some((*id, address_of(name)?)));
-    nodes.extend(found.collect::<Vec<_>>());
+    let resolved = names.iter().filter_map(|(id, name)| Some((*id, address_of(name)?)));
+    nodes.extend(resolved.collect::<Vec<_>>());
     nodes.sort_unstable();
     ids.sort_unstable();
     if ids.windows(2).any(|pair| pair[0] == pair[1]) {
@@ -253,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_named_whole() {
+    fn cluster_options_must_be_complete() {
         let cluster = parse(2, "2=127.0.0.1:8, 1=127.0.0.1:7").unwrap();
         assert_eq!((cluster.own_port(), cluster.own_name()), (Some(8), None));
         assert_eq!(cluster.nodes_text(), "1=127.0.0.1:7,2=127.0.0.1:8");

@@ -20,7 +20,8 @@ pub struct Discovery {
     /// Empty: none.
     pub zone: String,
     pub healing: Healing,
-    /// Off by default: clients request these notices unprompted, and some break node-redis.
+    /// `cluster-move-notices`: push SMIGRATED when a shard's leader changes. Off by default:
+    /// clients request these notices unprompted, and some break node-redis.
     pub has_move_notices: bool,
     /// The address announced to clients. Empty or 0: the node's own.
     pub announced_host: String,
@@ -130,9 +131,10 @@ impl Config {
         if let Some(port) = ports.find(|port| self.replica_port_of(*port).is_none()) {
             return Err(format!("cluster-replica-port-offset cannot be added to port {port}"));
         }
-        let mut taken = vec![self.peer_port, self.discovery.sentinel_port, self.metrics.port];
-        taken.extend(self.client_ports().chain(self.all_ports_of_cores().map(|(_, port)| port)));
-        match self.replica_ports().find(|port| taken.contains(port)) {
+        let mut used_ports = vec![self.peer_port, self.discovery.sentinel_port, self.metrics.port];
+        used_ports
+            .extend(self.client_ports().chain(self.all_ports_of_cores().map(|(_, port)| port)));
+        match self.replica_ports().find(|port| used_ports.contains(port)) {
             Some(port) => Err(format!(
                 "replica port {port} is another port of this server: change \
                  cluster-replica-port-offset"
@@ -158,16 +160,16 @@ impl Config {
                  cluster-port-step"
             ));
         }
-        let mut taken = vec![self.peer_port, self.discovery.sentinel_port, self.metrics.port];
-        taken.extend(self.client_ports());
+        let mut used_ports = vec![self.peer_port, self.discovery.sentinel_port, self.metrics.port];
+        used_ports.extend(self.client_ports());
         for (core, port) in self.all_ports_of_cores() {
-            if taken.contains(&port) {
+            if used_ports.contains(&port) {
                 return Err(format!(
                     "core {core} would have port {port}, which is another port of this server: \
                      change cluster-port-step"
                 ));
             }
-            taken.push(port);
+            used_ports.push(port);
         }
         Ok(())
     }

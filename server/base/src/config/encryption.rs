@@ -4,8 +4,8 @@ use std::fmt;
 
 use replication::cipher::Keyring;
 
-const FORMS: &str = "argument must be the place of a key, not the key itself: file:PATH, \
-                     command:COMMAND, vault:MOUNT/KEY or aws-kms:KEY";
+const KEY_SOURCE_USAGE: &str = "argument must be the place of a key, not the key itself: \
+                     file:PATH, command:COMMAND, vault:MOUNT/KEY or aws-kms:KEY";
 
 #[derive(Clone, Debug)]
 pub struct Encryption {
@@ -72,10 +72,10 @@ pub enum KeySource {
 impl KeySource {
     /// The error never repeats the text, which may be a key itself.
     pub fn parse(text: &str) -> Result<KeySource, String> {
-        let (kind, rest) = text.trim().split_once(':').ok_or(FORMS)?;
+        let (kind, rest) = text.trim().split_once(':').ok_or(KEY_SOURCE_USAGE)?;
         let rest = rest.trim().to_owned();
         match kind.to_ascii_lowercase().as_str() {
-            _ if rest.is_empty() || rest.contains(char::is_control) => Err(FORMS.into()),
+            _ if rest.is_empty() || rest.contains(char::is_control) => Err(KEY_SOURCE_USAGE.into()),
             "file" => Ok(KeySource::File(rest)),
             "command" => Ok(KeySource::Command(rest)),
             "vault" | "openbao" if rest.contains('/') && !rest.contains('@') => {
@@ -86,7 +86,7 @@ impl KeySource {
             }
             "aws-kms" => Ok(KeySource::AwsKms(rest)),
             "arn" => Ok(KeySource::AwsKms(format!("arn:{rest}"))),
-            _ => Err(FORMS.into()),
+            _ => Err(KEY_SOURCE_USAGE.into()),
         }
     }
 
@@ -105,7 +105,7 @@ impl fmt::Display for KeySource {
                 let program = line.split_whitespace().find(|word| !word.contains('='));
                 write!(f, "command:{}", program.unwrap_or_default())
             }
-            KeySource::Vault(place) => write!(f, "vault:{place}"),
+            KeySource::Vault(path_in_vault) => write!(f, "vault:{path_in_vault}"),
             KeySource::AwsKms(key) => write!(f, "aws-kms:{key}"),
         }
     }

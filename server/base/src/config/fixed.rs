@@ -11,7 +11,7 @@ pub struct Fixed {
 
 impl Fixed {
     /// The error message for any other value.
-    fn refusal(&self) -> String {
+    fn error_message(&self) -> String {
         match self.instead {
             "" => format!("this server has '{}' only", self.value),
             instead => format!("this server has '{}' only: {instead}", self.value),
@@ -48,8 +48,8 @@ pub fn find(name: &str) -> Option<&'static Fixed> {
 /// Accepts the fixed value, and explains why any other is rejected.
 pub fn take(name: &str, value: &str) -> Result<(), String> {
     let fixed = find(name).ok_or("unknown option")?;
-    let holds = fixed.value.eq_ignore_ascii_case(value);
-    if holds { Ok(()) } else { Err(fixed.refusal()) }
+    let is_fixed_value = fixed.value.eq_ignore_ascii_case(value);
+    if is_fixed_value { Ok(()) } else { Err(fixed.error_message()) }
 }
 
 macro_rules! fixed {
@@ -70,7 +70,7 @@ pub static FIXED: &[Fixed] = fixed! {
     "bind-source-addr" = "": "the system chooses it";
     "cluster-allow-reads-when-down" = "no": "clients that send READONLY ask for it";
     "cluster-replica-no-failover" = "no": "quoring-ctl drain keeps a node from leading";
-    "cluster-require-full-coverage" = "yes": "one node leads all slots";
+    "cluster-require-full-coverage" = "yes": "each slot is served while its shard has a leader";
     "cluster-slave-no-failover" = "no": "quoring-ctl drain keeps a node from leading";
     "cluster-slot-stats-enabled" = "no": "only the keys of a slot are counted";
     "crash-memcheck-enabled" = "no";
@@ -132,7 +132,7 @@ mod tests {
     use crate::config::Config;
 
     #[test]
-    fn a_fixed_setting_takes_what_holds_and_says_what_to_do_instead() {
+    fn other_values_are_rejected_with_advice() {
         let mut config = Config::default();
         for Fixed { name, value, .. } in FIXED {
             assert_eq!(config.set(&name.to_uppercase(), value), Ok(()), "{name}");

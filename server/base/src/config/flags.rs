@@ -26,16 +26,16 @@ use crate::limits::MEMBER_ENTRY;
 use crate::machine::toml_fault::toml_fault;
 
 /// Names and values of settings. A value need not be text.
-type Named = Vec<(String, Vec<u8>)>;
+type NamedValues = Vec<(String, Vec<u8>)>;
 
 /// The parsed command line.
 #[derive(Debug, Default)]
 pub struct Flags {
     file: Option<PathBuf>,
-    named: Named,
-    of_environment: Named,
+    values: NamedValues,
+    from_env: NamedValues,
     /// Ignored redis-server flags.
-    passed_over: Vec<String>,
+    ignored: Vec<String>,
 }
 
 /// An invalid setting, with the remedy.
@@ -54,9 +54,9 @@ impl Flags {
     /// Parses the command line. Prints and exits on `--help` or an error.
     pub fn from_command_line() -> Flags {
         let command = command();
-        let (arguments, passed_over) = redis_flags::split(std::env::args_os(), words_of)
+        let (arguments, ignored) = redis_flags::split(std::env::args_os(), flag_arity)
             .unwrap_or_else(|why| command.clone().error(ErrorKind::InvalidValue, why).exit());
-        Flags { passed_over, ..Flags::from_matches(&command.get_matches_from(arguments)) }
+        Flags { ignored, ..Flags::from_matches(&command.get_matches_from(arguments)) }
     }
 
     fn from_matches(matches: &ArgMatches) -> Flags {
@@ -66,35 +66,35 @@ impl Flags {
             let words: Vec<&OsStr> = matches.get_many::<OsString>(name)?.map(|w| &**w).collect();
             Some((name.to_owned(), words.join(OsStr::new(" ")).into_vec()))
         };
-        let named = names.chain(FIXED.iter().map(|fixed| fixed.name)).filter_map(words);
+        let values = names.chain(FIXED.iter().map(|fixed| fixed.name)).filter_map(words);
         let file = matches.get_one::<OsString>("config").map(PathBuf::from);
         let users = matches.get_many::<OsString>(USER).into_iter().flatten();
-        let named: Named =
-            named.chain(users.map(|line| (USER.into(), line.clone().into_vec()))).collect();
-        let is_there = |name: &str| matches.value_source(name) == Some(ValueSource::EnvVariable);
-        let of_environment = named.iter().filter(|(name, _)| is_there(name)).cloned().collect();
-        Flags { file, named, of_environment, passed_over: Vec::new() }
+        let values: NamedValues =
+            values.chain(users.map(|line| (USER.into(), line.clone().into_vec()))).collect();
+        let is_from_env = |name: &str| matches.value_source(name) == Some(ValueSource::EnvVariable);
+        let from_env = values.iter().filter(|(name, _)| is_from_env(name)).cloned().collect();
+        Flags { file, values, from_env, ignored: Vec::new() }
     }
 
     /// Builds the effective configuration; `processors` is the number of available CPUs.
     pub fn into_config(self, processors: usize) -> Result<Config, ConfigError> {
         let (cores, fits_segments) = (processors.clamp(1, CORES_MAX), true);
         let mut config = Config { cores, fits_segments, ..Config::default() };
-        tell_passed_over("command line", &self.passed_over);
+        log_ignored_settings("command line", &self.ignored);
         if let Some(path) = &self.file {
-            let named = read_file(path)?;
+            let values = read_file(path)?;
             let secrets = [PASSWORD, USER, settings::PASSPHRASE, settings::TOKEN];
-            if named.iter().any(|(name, _)| secrets.contains(&name.as_str())) {
+            if values.iter().any(|(name, _)| secrets.contains(&name.as_str())) {
                 warn_if_public(path);
             }
-            settings::take_all(&mut config, named).map_err(ConfigError)?;
+            settings::take_all(&mut config, values).map_err(ConfigError)?;
             config.file = Some(std::path::absolute(path).unwrap_or_else(|_| path.clone()));
         }
-        let rows = self.named.iter().filter_map(|(name, _)| settings::find_cluster_row(name));
-        config.told.own.flag_names = rows.map(|setting| setting.name).collect();
-        settings::take_all(&mut config, self.named).map_err(ConfigError)?;
-        config.of_environment = self.of_environment;
-        config.take_told_cluster().map_err(ConfigError)?;
+        let rows = self.values.iter().filter_map(|(name, _)| settings::find_cluster_row(name));
+        config.told.overrides.flag_names = rows.map(|setting| setting.name).collect();
+        settings::take_all(&mut config, self.values).map_err(ConfigError)?;
+        config.of_environment = self.from_env;
+        config.merge_cluster_options().map_err(ConfigError)?;
         config.access.read_users(&config.dir).map_err(ConfigError)?;
         check(&config)?;
         Ok(config)
@@ -106,7 +106,7 @@ const ABOUT: &str =
 
 /// Builds a flag for each setting. Flags of fixed settings are accepted but hidden.
 fn command() -> clap::Command {
-    let of = |setting: &'static Setting| {
+    let to_arg = |setting: &'static Setting| {
         let default = match setting.default_text() {
             text if text.is_empty() => "none".into(),
             text => text,
@@ -118,15 +118,15 @@ fn command() -> clap::Command {
         let argument =
             if setting.form.ends_with('…') { argument.num_args(1..) } else { argument };
         // Ignore empty variables: Compose files set them for missing values.
-        let is_said = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-        match setting.variable.filter(is_said) {
+        let is_set = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+        match setting.variable.filter(is_set) {
             Some(variable) => argument.env(variable).hide_env(true),
             None => argument,
         }
     };
     let topics = TOPICS.iter().flat_map(|(topic, rows)| {
-        let told = rows.iter().filter(|setting| setting.is_told());
-        told.map(move |setting| of(setting).help_heading(*topic))
+        let settable = rows.iter().filter(|setting| setting.is_told());
+        settable.map(move |setting| to_arg(setting).help_heading(*topic))
     });
     clap::Command::new("quoring")
         // The last of repeated flags wins, so users can override a container image's flags.
@@ -154,7 +154,7 @@ fn flag(name: &'static str) -> Arg {
 }
 
 /// Whether there is such a flag, and how many words it takes.
-fn words_of(name: &str) -> Option<Words> {
+fn flag_arity(name: &str) -> Option<Words> {
     let setting = settings::find(name).filter(|setting| setting.is_told());
     match name == USER || setting.is_some_and(|setting| setting.form.ends_with('…')) {
         true => Some(Words::Some),
@@ -163,7 +163,7 @@ fn words_of(name: &str) -> Option<Words> {
 }
 
 /// Whether this setting can be given at startup.
-fn is_told(name: &str) -> bool {
+fn is_startup_setting(name: &str) -> bool {
     settings::find(name).is_some_and(Setting::is_told)
 }
 
@@ -175,35 +175,35 @@ fn warn_if_public(path: &Path) {
     }
 }
 
-fn read_file(path: &Path) -> Result<Named, ConfigError> {
+fn read_file(path: &Path) -> Result<NamedValues, ConfigError> {
     let shown = path.display();
     let bytes = std::fs::read(path)
         .map_err(|e| ConfigError(format!("cannot read the configuration file {shown}: {e}")))?;
-    let text = text_of(&bytes)
+    let text = decode_text(&bytes)
         .ok_or_else(|| ConfigError(format!("configuration file {shown}: it is not valid UTF-8")))?;
     let parsed = match is_redis_conf(&text) {
         true => parse_redis_conf(&text),
-        false => parse_file(&text),
+        false => parse_toml(&text),
     };
     parsed.map_err(|e| ConfigError(format!("configuration file {shown}: {e}")))
 }
 
 /// Decodes a file with or without a byte order mark.
-fn text_of(bytes: &[u8]) -> Option<String> {
-    let wide = |from: fn([u8; 2]) -> u16| {
+fn decode_text(bytes: &[u8]) -> Option<String> {
+    let decode_utf16 = |from: fn([u8; 2]) -> u16| {
         let pairs = bytes[2..].chunks_exact(2).map(|pair| from([pair[0], pair[1]]));
         char::decode_utf16(pairs).collect::<Result<String, _>>().ok()
     };
     match bytes {
-        [0xFF, 0xFE, ..] => wide(u16::from_le_bytes),
-        [0xFE, 0xFF, ..] => wide(u16::from_be_bytes),
-        [0xEF, 0xBB, 0xBF, rest @ ..] => narrow_text(rest),
-        _ => narrow_text(bytes),
+        [0xFF, 0xFE, ..] => decode_utf16(u16::from_le_bytes),
+        [0xFE, 0xFF, ..] => decode_utf16(u16::from_be_bytes),
+        [0xEF, 0xBB, 0xBF, rest @ ..] => decode_utf8(rest),
+        _ => decode_utf8(bytes),
     }
 }
 
 /// Decodes UTF-8, tolerating other encodings in comment lines.
-fn narrow_text(bytes: &[u8]) -> Option<String> {
+fn decode_utf8(bytes: &[u8]) -> Option<String> {
     let lines =
         bytes.split_inclusive(|byte| *byte == b'\n').map(|line| match str::from_utf8(line) {
             Err(_) if line.trim_ascii_start().starts_with(b"#") => Some("#\n"),
@@ -212,28 +212,31 @@ fn narrow_text(bytes: &[u8]) -> Option<String> {
     lines.collect()
 }
 
-fn tell_passed_over(of: &str, passed_over: &[String]) {
-    if !passed_over.is_empty() {
-        tracing::info!("these settings of the {of} do not apply: {}", passed_over.join(", "));
+fn log_ignored_settings(source: &str, ignored: &[String]) {
+    if !ignored.is_empty() {
+        tracing::info!(
+            "ignoring unsupported Redis settings in the {source}: {}",
+            ignored.join(", ")
+        );
     }
 }
 
-fn parse_redis_conf(text: &str) -> Result<Named, String> {
+fn parse_redis_conf(text: &str) -> Result<NamedValues, String> {
     let read = |pattern: &str| {
-        let files = files_of(pattern).map_err(|error| error.to_string())?;
+        let files = expand_include(pattern).map_err(|error| error.to_string())?;
         let text = |file: PathBuf| {
             let bytes = std::fs::read(&file).map_err(|error| error.to_string())?;
-            text_of(&bytes).ok_or_else(|| format!("{} is not valid UTF-8", file.display()))
+            decode_text(&bytes).ok_or_else(|| format!("{} is not valid UTF-8", file.display()))
         };
         files.into_iter().map(text).collect()
     };
-    let found = redis_conf::parse(text, &is_told, &read)?;
-    tell_passed_over("configuration file", &found.passed_over);
-    Ok(found.settings)
+    let parsed = redis_conf::parse(text, &is_startup_setting, &read)?;
+    log_ignored_settings("configuration file", &parsed.passed_over);
+    Ok(parsed.settings)
 }
 
 /// Expands an `include` path or glob, in sorted order.
-fn files_of(pattern: &str) -> std::io::Result<Vec<PathBuf>> {
+fn expand_include(pattern: &str) -> std::io::Result<Vec<PathBuf>> {
     let path = Path::new(pattern);
     let name = path.file_name().unwrap_or_default().as_encoded_bytes();
     if !name.iter().any(|byte| b"*?[".contains(byte)) {
@@ -243,8 +246,8 @@ fn files_of(pattern: &str) -> std::io::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(folder.unwrap_or(Path::new(".")))? {
         let path = entry?.path();
-        let found = path.file_name().unwrap_or_default().as_encoded_bytes();
-        if !found.starts_with(b".") && glob::matches(name, found) {
+        let file_name = path.file_name().unwrap_or_default().as_encoded_bytes();
+        if !file_name.starts_with(b".") && glob::matches(name, file_name) {
             files.push(path);
         }
     }
@@ -253,31 +256,33 @@ fn files_of(pattern: &str) -> std::io::Result<Vec<PathBuf>> {
 }
 
 /// Parses a TOML configuration file.
-fn parse_file(text: &str) -> Result<Named, String> {
+fn parse_toml(text: &str) -> Result<NamedValues, String> {
     let table: toml::Table = toml::from_str(text).map_err(|error| toml_fault(text, &error))?;
-    let mut named = Vec::new();
+    let mut values = Vec::new();
     for (name, value) in table {
         if name == USER {
             let lines: Vec<String> =
                 value.try_into().map_err(|_| "user must be a list of strings, one per user")?;
-            named.extend(lines.into_iter().map(|line| (USER.to_owned(), line.into_bytes())));
+            values.extend(lines.into_iter().map(|line| (USER.to_owned(), line.into_bytes())));
             continue;
         }
-        if !is_told(&name) && !settings::is_known(&name) {
+        if !is_startup_setting(&name) && !settings::is_known(&name) {
             let known = settings::rows().filter(|setting| setting.is_told());
             return Err(match nearest(&name, known.map(|setting| setting.name)) {
-                Some(meant) => format!("unknown setting '{name}'; did you mean '{meant}'?"),
+                Some(suggestion) => {
+                    format!("unknown setting '{name}'; did you mean '{suggestion}'?")
+                }
                 None => format!("unknown setting '{name}'"),
             });
         }
-        let value = bytes_of(&name, &value)?;
-        named.push((name, value));
+        let value = to_flag_value(&name, &value)?;
+        values.push((name, value));
     }
-    Ok(named)
+    Ok(values)
 }
 
 /// Converts a TOML value to flag syntax. Accepts quoted numbers, booleans and address lists.
-fn bytes_of(name: &str, value: &toml::Value) -> Result<Vec<u8>, String> {
+fn to_flag_value(name: &str, value: &toml::Value) -> Result<Vec<u8>, String> {
     if name == PASSWORD {
         let bytes = rewrite::bytes_of(value).filter(|_| !value.is_bool());
         return bytes.ok_or_else(|| "a password must be a quoted string or a list of bytes".into());
@@ -310,9 +315,10 @@ fn check(config: &Config) -> Result<(), ConfigError> {
 
 impl Config {
     /// Combines the cluster options from the file, environment and flags.
-    fn take_told_cluster(&mut self) -> Result<(), String> {
-        let Told { token, join, advertise, nodes, node, own } = std::mem::take(&mut self.told);
-        self.told.own = own;
+    fn merge_cluster_options(&mut self) -> Result<(), String> {
+        let Told { token, join, advertise, nodes, node, overrides } =
+            std::mem::take(&mut self.told);
+        self.told.overrides = overrides;
         let token = token.as_deref();
         self.join = Join::parse(token, join.as_deref(), advertise)?;
         self.token_told = token.map(Token::of);
@@ -326,7 +332,7 @@ impl Config {
     /// Applies the data directory's cluster membership, if any.
     pub fn take_part(&mut self, cluster: Option<Cluster>) -> Result<(), ConfigError> {
         self.set_cluster(cluster);
-        self.fit_to_growth();
+        self.adjust_after_growth();
         if self.is_member() { check_member(self) } else { Ok(()) }
     }
 

@@ -10,8 +10,8 @@ use crate::machine::founding::Founding;
 
 impl Config {
     /// The peer port to use when growing into a cluster, or why this server cannot grow.
-    pub fn port_to_grow(&self, asked: Option<u16>) -> Result<u16, String> {
-        let port = asked.unwrap_or(self.peer_port);
+    pub fn port_to_grow(&self, requested: Option<u16>) -> Result<u16, String> {
+        let port = requested.unwrap_or(self.peer_port);
         Err(match self.durability {
             _ if self.is_member() => "this directory was detached from a cluster and still has \
                 its id, so it cannot grow. Copy its keys to a new server with quoring-ctl export \
@@ -37,16 +37,14 @@ impl Config {
         self.peer_port = cluster.own_port().unwrap_or(self.peer_port);
         self.entry = MEMBER_ENTRY;
         self.cluster = Some(cluster);
-        let of_links = DESCRIPTORS_LINKS_CORE as usize * self.cores;
-        self.limit_clients(self.clients_possible.saturating_sub(of_links).max(self.cores));
+        let link_descriptors = DESCRIPTORS_LINKS_CORE as usize * self.cores;
+        self.limit_clients(self.clients_possible.saturating_sub(link_descriptors).max(self.cores));
     }
 
     /// Adjusts settings left over from running as a standalone server.
-    pub(super) fn fit_to_growth(&mut self) {
+    pub(super) fn adjust_after_growth(&mut self) {
         if self.has_grown() && self.durability == Durability::Interval {
-            tracing::warn!(
-                "this server has grown into a cluster: durability is sync, not interval"
-            );
+            tracing::warn!("ignoring `durability interval`: cluster nodes always use `sync`");
             self.durability = Durability::Sync;
         }
     }

@@ -9,7 +9,7 @@ pub struct Healing {
     pub is_enabled: bool,
     /// Empty: see `Config::node_name`.
     pub node_name: String,
-    /// `None`: only a namesake replaces a node.
+    /// `None`: a node is replaced only when another joins under its name.
     pub dead_node_timeout_ms: Option<u64>,
     pub auto_init: AutoInit,
     pub auto_rejoin: bool,

@@ -20,12 +20,12 @@ impl Join {
         let Some(named) = named else { return Ok(None) };
         let token = token.ok_or("join needs --cluster-token, the secret that the nodes share")?;
         let named: Vec<String> = named.split(',').map(|name| name.trim().to_owned()).collect();
-        let is_wrong = |name: &&String| {
+        let is_invalid = |name: &&String| {
             let port = name.rsplit_once(':').map(|(_, port)| port.parse::<u16>());
             port.is_none_or(|port| port.is_err())
         };
-        if let Some(wrong) = named.iter().find(is_wrong) {
-            return Err(format!("join has '{wrong}', which is not of the form HOST:PORT"));
+        if let Some(invalid) = named.iter().find(is_invalid) {
+            return Err(format!("join has '{invalid}', which is not of the form HOST:PORT"));
         }
         id_of_token(token)?;
         Ok(Some(Join { token: Token::of(token), named, advertise }))

@@ -101,7 +101,7 @@ pub struct ClusterOptions {
     pub advertise: Option<String>,
     pub nodes: Option<String>,
     pub node: Option<u64>,
-    pub own: Own,
+    pub overrides: LocalOverrides,
 }
 
 /// All settings; each core holds a copy.
@@ -118,7 +118,7 @@ pub struct Config {
     pub peer_port_told: bool,
     /// Derived from the token given at this startup.
     pub token_told: Option<Token>,
-    /// Startup consumes all fields except `own`.
+    /// The cluster options as given. Startup consumes all fields except `overrides`.
     pub told: ClusterOptions,
     /// The cluster that the node is part of.
     pub cluster: Option<Cluster>,
@@ -144,6 +144,7 @@ pub struct Config {
     pub durability: Durability,
     /// Unless configured, sized to fit the volume.
     pub log_segment_bytes: u64,
+    /// Whether startup derives `log_segment_bytes` from the volume's size.
     pub fits_segments: bool,
     pub log_writes_in_flight: usize,
     /// Per core; 0: no limit.
@@ -157,7 +158,8 @@ pub struct Config {
     /// No transparent huge pages for this process: a fault then never waits for 2 MB.
     pub disable_thp: bool,
     pub defrag: defrag::DefragSettings,
-    /// `None`: memory is unlimited, as in the simulator.
+    /// Tests whether the host has memory for an allocation. `None`: memory is unlimited, as in the
+    /// simulator.
     pub can_spare: Option<engine::settings::CanSpare>,
     pub size_logs: SizeLogs,
     pub maxclients: usize,
@@ -177,7 +179,7 @@ pub struct Config {
     pub maxmemory_bytes: u64,
     pub maxmemory_clients: ClientMemory,
     pub eviction: Eviction,
-    /// Not configurable.
+    /// The size limits of a log entry. Not configurable.
     pub entry: EntryLimits,
     /// The cluster versions that this binary supports. Not configurable.
     pub applied: Versions,
@@ -218,7 +220,7 @@ pub struct Config {
 
 /// The ways in which this node may depart from its cluster's settings.
 #[derive(Clone, Debug, Default)]
-pub struct Own {
+pub struct LocalOverrides {
     /// Settings that flags or the environment name. They override the file.
     pub flag_names: Vec<&'static str>,
     /// Cluster settings for which this node keeps its own value.
@@ -226,7 +228,7 @@ pub struct Own {
     /// The cluster has another password, of which this node knows only the hash.
     pub is_password_outdated: bool,
     /// This host's cap on the cluster's `maxmemory`.
-    pub memory_possible_bytes: Option<u64>,
+    pub maxmemory_cap_bytes: Option<u64>,
 }
 
 /// COMMANDLOG's logs of large requests and of large replies, in this order.
@@ -251,7 +253,7 @@ pub struct MetricsPort {
     pub bind: Option<Vec<IpAddr>>,
 }
 
-/// The thresholds for large commands and strings.
+/// The thresholds for large commands, which run on a background thread, and for large strings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Large {
     /// 0: no command counts as large.
@@ -263,7 +265,8 @@ pub struct Large {
 }
 
 impl Large {
-    /// The bound for an undo, and for the command of a woken client. 0: there is none.
+    /// The higher element threshold that applies to an undo, and to the command of an unblocked
+    /// client. 0: there is none.
     pub fn huge_elements(&self) -> usize {
         match self.command_elements {
             0 => 0,
@@ -400,8 +403,8 @@ impl Config {
 
     /// The HOST:PORT names configured in `--join` and `--nodes`.
     pub fn names_of_nodes(&self) -> impl Iterator<Item = &String> {
-        let of_cluster = self.cluster.iter().flat_map(|cluster| &cluster.names);
-        self.join.iter().flat_map(|join| &join.named).chain(of_cluster.map(|(_, name)| name))
+        let member_names = self.cluster.iter().flat_map(|cluster| &cluster.names);
+        self.join.iter().flat_map(|join| &join.named).chain(member_names.map(|(_, name)| name))
     }
 
     /// None without a metrics port.
@@ -447,7 +450,7 @@ impl Config {
             is_in_script: false,
             is_in_job: false,
             catalog: Default::default(),
-            backfill_room_bytes: usize::MAX,
+            backfill_spare_bytes: usize::MAX,
             can_spare: self.can_spare.unwrap_or(|_| true),
             maxmemory_bytes: self.maxmemory_bytes,
             has_log: self.durability != Durability::None,

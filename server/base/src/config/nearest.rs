@@ -1,4 +1,4 @@
-//! The known name that is nearest to a wrong one.
+//! Suggests the closest known name for a misspelled one.
 
 /// Beyond this edit distance a name is another word, not a misspelling.
 const DISTANCE_MAX: usize = 8;
@@ -10,6 +10,11 @@ pub fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&
         .min()
         .filter(|(distance, known)| *distance <= DISTANCE_MAX && 2 * distance <= known.len())
         .map(|(_, known)| known)
+}
+
+/// Whether `name` is at most two edits from `known`.
+pub(super) fn is_misspelling(name: &str, known: &str) -> bool {
+    strsim::levenshtein(name, known) <= 2
 }
 
 #[cfg(test)]

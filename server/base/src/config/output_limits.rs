@@ -78,9 +78,9 @@ impl OutputLimits {
 
 impl std::fmt::Display for OutputLimits {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        for (place, (class, names)) in CLASSES.iter().enumerate() {
+        for (index, (class, names)) in CLASSES.iter().enumerate() {
             let OutputLimit { hard_bytes, soft_bytes, soft_s } = self.of(*class);
-            let space = if place > 0 { " " } else { "" };
+            let space = if index > 0 { " " } else { "" };
             write!(f, "{space}{} {hard_bytes} {soft_bytes} {soft_s}", names[0])?;
         }
         Ok(())

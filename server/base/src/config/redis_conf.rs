@@ -3,11 +3,11 @@
 //! place.
 
 use super::access::{USER, join_rules};
-use super::nearest::nearest;
+use super::nearest::{is_misspelling, nearest};
 use super::{fixed, settings};
 
 /// Name prefixes of ignored settings, such as those of Redis's persistence and replication.
-const PASSED_OVER: &[(&str, &str)] = &[
+const IGNORED_PREFIXES: &[(&str, &str)] = &[
     ("aof", "the log takes the place of the AOF"),
     ("appenddirname", "the log takes the place of the AOF"),
     ("appendfilename", "the log takes the place of the AOF"),
@@ -65,7 +65,7 @@ const PASSED_OVER: &[(&str, &str)] = &[
 ];
 
 /// Unsupported settings that are rejected, because a deployment would depend on them.
-const RELIED_ON: &[(&str, &str)] = &[
+const REJECTED: &[(&str, &str)] = &[
     ("loadmodule", "modules cannot be loaded; JSON, search and Bloom filters are built in"),
     ("rename-command", "commands cannot be renamed or switched off"),
     ("replicaof", "replicating from Redis is not supported; --nodes or --join form a cluster"),
@@ -79,11 +79,11 @@ fn is_list(name: &str) -> bool {
 }
 
 /// How deep files may include each other, as in Redis.
-const INCLUDES_MAX: usize = 16;
+const INCLUDE_DEPTH_MAX: usize = 16;
 
 /// The applied and the ignored settings of a file.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Found {
+pub struct ParsedConf {
     /// Name and value, in the file's order.
     pub settings: Vec<(String, Vec<u8>)>,
     /// A phrase for each ignored setting.
@@ -101,7 +101,7 @@ pub fn is_redis_conf(text: &str) -> bool {
 
 /// Whether this is a Redis setting whose value is checked here.
 pub fn is_known(name: &str) -> bool {
-    fixed::find(name).is_some() || name == "databases" || RELIED_ON.iter().any(|(n, _)| *n == name)
+    fixed::find(name).is_some() || name == "databases" || REJECTED.iter().any(|(n, _)| *n == name)
 }
 
 /// `is_setting` recognizes this server's startup settings; `read` loads included files.
@@ -109,16 +109,16 @@ pub fn parse(
     text: &str,
     is_setting: &dyn Fn(&str) -> bool,
     read: &dyn Fn(&str) -> Result<Vec<String>, String>,
-) -> Result<Found, String> {
-    let mut found = Found::default();
-    parse_into(&mut found, text, is_setting, read, INCLUDES_MAX)?;
-    check_ports(&found)?;
-    Ok(found)
+) -> Result<ParsedConf, String> {
+    let mut parsed = ParsedConf::default();
+    parse_into(&mut parsed, text, is_setting, read, INCLUDE_DEPTH_MAX)?;
+    check_ports(&parsed)?;
+    Ok(parsed)
 }
 
 /// Redis listens on no port where both are 0.
-fn check_ports(found: &Found) -> Result<(), String> {
-    let last = |wanted: &str| found.settings.iter().rfind(|(name, _)| name == wanted);
+fn check_ports(parsed: &ParsedConf) -> Result<(), String> {
+    let last = |wanted: &str| parsed.settings.iter().rfind(|(name, _)| name == wanted);
     let is_off = |(_, value): &(String, Vec<u8>)| value == b"0";
     match last("port").is_some_and(is_off) && last("tls-port").is_none_or(is_off) {
         true => Err("port 0 needs a tls-port: unixsocket is not supported".into()),
@@ -127,7 +127,7 @@ fn check_ports(found: &Found) -> Result<(), String> {
 }
 
 fn parse_into(
-    found: &mut Found,
+    parsed: &mut ParsedConf,
     text: &str,
     is_setting: &dyn Fn(&str) -> bool,
     read: &dyn Fn(&str) -> Result<Vec<String>, String>,
@@ -138,38 +138,38 @@ fn parse_into(
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        let in_line = |why: &str| format!("line {number}, '{}': {why}", without_secrets(line));
-        let words = split(line).ok_or_else(|| in_line("a quote is not closed"))?;
+        let line_error = |why: &str| format!("line {number}, '{}': {why}", without_secrets(line));
+        let words = split(line).ok_or_else(|| line_error("a quote is not closed"))?;
         let Some((name, values)) = words.split_first() else { continue };
         let (name, value) = (String::from_utf8_lossy(name).to_lowercase(), values.join(&b' '));
         if name == "include" {
             for file in values {
                 let file = &String::from_utf8_lossy(file);
                 let Some(left) = includes_left.checked_sub(1) else {
-                    return Err(in_line("include cycle"));
+                    return Err(line_error("include cycle"));
                 };
-                for text in read(file).map_err(|why| in_line(&why))? {
-                    parse_into(found, &text, is_setting, read, left)
+                for text in read(file).map_err(|why| line_error(&why))? {
+                    parse_into(parsed, &text, is_setting, read, left)
                         .map_err(|why| format!("{file}: {why}"))?;
                 }
             }
             continue;
         }
         if name == USER {
-            found.settings.push((name, join_rules(values)));
+            parsed.settings.push((name, join_rules(values)));
             continue;
         }
         let text = String::from_utf8_lossy(&value);
-        match take(&name, &text, is_setting).map_err(|why| in_line(&why))? {
+        match take(&name, &text, is_setting).map_err(|why| line_error(&why))? {
             None if values.len() != 1 && !is_list(&name) => {
-                return Err(in_line("one value is expected; in quotes if it has spaces or a #"));
+                return Err(line_error("one value is expected; in quotes if it has spaces or a #"));
             }
-            None => found.settings.push((name, value)),
+            None => parsed.settings.push((name, value)),
             Some("") => {}
-            Some(instead) => {
-                let told = format!("{name} ({instead})");
-                if !found.passed_over.contains(&told) {
-                    found.passed_over.push(told);
+            Some(advice) => {
+                let note = format!("{name} ({advice})");
+                if !parsed.passed_over.contains(&note) {
+                    parsed.passed_over.push(note);
                 }
             }
         }
@@ -183,13 +183,14 @@ pub fn take(
     value: &str,
     is_setting: &dyn Fn(&str) -> bool,
 ) -> Result<Option<&'static str>, String> {
-    let holds = fixed::find(name).is_some_and(|fixed| fixed.value.eq_ignore_ascii_case(value));
-    if holds {
+    let is_fixed_value =
+        fixed::find(name).is_some_and(|fixed| fixed.value.eq_ignore_ascii_case(value));
+    if is_fixed_value {
         return Ok(Some(""));
     }
-    let says_nothing = value.is_empty() || name.ends_with("of") && value == "no one";
-    if let Some((_, why)) = RELIED_ON.iter().find(|(known, _)| *known == name) {
-        return match says_nothing {
+    let is_unset = value.is_empty() || name.ends_with("of") && value == "no one";
+    if let Some((_, why)) = REJECTED.iter().find(|(known, _)| *known == name) {
+        return match is_unset {
             true => Ok(Some("")),
             false => Err(format!("{why}. Leave it out")),
         };
@@ -209,31 +210,25 @@ pub fn take(
     if is_setting(name) {
         return Ok(None);
     }
-    let passed = PASSED_OVER.iter().find(|(beginning, _)| name.starts_with(beginning));
-    let (_, instead) = passed.ok_or_else(|| {
+    let ignored = IGNORED_PREFIXES.iter().find(|(prefix, _)| name.starts_with(prefix));
+    let (_, advice) = ignored.ok_or_else(|| {
         let known = settings::rows().filter(|setting| setting.is_told());
         match nearest(name, known.map(|setting| setting.name)) {
-            Some(meant) => format!("unknown setting; did you mean '{meant}'?"),
+            Some(suggestion) => format!("unknown setting; did you mean '{suggestion}'?"),
             None => "unknown setting".into(),
         }
     })?;
-    Ok(Some(instead))
+    if let Some(similar) = settings::rows().find(|it| it.is_told() && is_misspelling(name, it.name))
+    {
+        tracing::warn!("unknown setting '{name}' is ignored; did you mean '{}'?", similar.name);
+    }
+    Ok(Some(advice))
 }
 
 /// Redacts a line for an error message.
 fn without_secrets(line: &str) -> &str {
     let name = line.split_whitespace().next().unwrap_or_default();
-    let secret = [
-        USER,
-        settings::PASSWORD,
-        settings::PASSPHRASE,
-        settings::TOKEN,
-        settings::ENCRYPTION_KEY,
-        settings::PREVIOUS_KEY,
-        "masterauth",
-        "primaryauth",
-    ];
-    if secret.iter().any(|it| it.eq_ignore_ascii_case(name)) { name } else { line }
+    if settings::is_secret(name) { name } else { line }
 }
 
 /// Splits a line as Redis does, with escapes in double quotes only. `None` if a quote is unclosed
@@ -270,9 +265,9 @@ fn split(line: &str) -> Option<Vec<Vec<u8>>> {
 
 /// Decodes the escape sequence after a backslash. `\xHH` is a byte, not a character.
 fn unescape(rest: &mut std::iter::Peekable<std::str::Chars<'_>>, word: &mut Vec<u8>) -> Option<()> {
-    let sign = rest.next()?;
+    let character = rest.next()?;
     let mut digits = rest.clone().map_while(|digit| digit.to_digit(16));
-    match (sign, digits.next().zip(digits.next())) {
+    match (character, digits.next().zip(digits.next())) {
         ('n', _) => word.push(b'\n'),
         ('r', _) => word.push(b'\r'),
         ('t', _) => word.push(b'\t'),
@@ -282,20 +277,23 @@ fn unescape(rest: &mut std::iter::Peekable<std::str::Chars<'_>>, word: &mut Vec<
             word.push((high << 4 | low) as u8);
             rest.nth(1);
         }
-        _ => push(word, sign),
+        _ => push(word, character),
     }
     Some(())
 }
 
-fn push(word: &mut Vec<u8>, sign: char) {
-    word.extend(sign.encode_utf8(&mut [0; 4]).bytes());
+fn push(word: &mut Vec<u8>, character: char) {
+    word.extend(character.encode_utf8(&mut [0; 4]).bytes());
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::ParsedConf as Found;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn found(text: &str) -> Result<Found, String> {
+    fn found(text: &str) -> Result<ParsedConf, String> {
         let settings =
             ["port", "requirepass", "client-output-buffer-limit", "metrics-bind", "local-settings"];
         let read = |file: &str| match file {
@@ -309,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn both_forms_are_told_apart() {
+    fn redis_conf_is_distinguished_from_toml() {
         for text in ["port 7000", "# a\n\nsave \"\"", "requirepass a=b", "\tbind * -::*"] {
             assert!(is_redis_conf(text), "{text}");
         }
@@ -319,27 +317,27 @@ mod tests {
     }
 
     #[test]
-    fn what_holds_is_applied_and_the_rest_is_named() {
+    fn supported_settings_apply_and_others_are_reported() {
         let text = "# mine\r\nPORT 7000\r\nrequirepass \"a \\\"b\\\" \\x41\"\nsave 3600 1 300 100\n\
                     client-output-buffer-limit replica 256mb 64mb 60\nappendonly no\nhz 10\n\
                     appendfsync everysec\ndbfilename 'dump.rdb'\nsave 60 10000\ndatabases 16";
-        let found = found(text).unwrap();
+        let parsed = found(text).unwrap();
         let settings = [
             ("port", "7000"),
             ("requirepass", "a \"b\" A"),
             ("client-output-buffer-limit", "replica 256mb 64mb 60"),
         ];
         let settings: Vec<_> = settings.map(|(name, value)| (name.into(), value.into())).into();
-        assert_eq!(found.settings, settings);
+        assert_eq!(parsed.settings, settings);
         let names: Vec<_> =
-            found.passed_over.iter().filter_map(|told| told.split(' ').next()).collect();
+            parsed.passed_over.iter().filter_map(|note| note.split(' ').next()).collect();
         assert_eq!(names, ["save", "appendonly", "appendfsync", "dbfilename"]);
     }
 
     #[test]
     fn hexadecimal_escapes_are_bytes() {
-        let found = found(r#"requirepass "p\xc3\xa4ä\xFF\xg1\x+1\x4""#).unwrap();
-        assert_eq!(found.settings[0].1, b"p\xc3\xa4\xc3\xa4\xffxg1x+1x4");
+        let parsed = found(r#"requirepass "p\xc3\xa4ä\xFF\xg1\x+1\x4""#).unwrap();
+        assert_eq!(parsed.settings[0].1, b"p\xc3\xa4\xc3\xa4\xffxg1x+1x4");
     }
 
     #[test]
@@ -353,12 +351,13 @@ mod tests {
     }
 
     #[test]
-    fn what_its_author_relies_on_is_not_passed_over() {
+    fn settings_unsafe_to_ignore_are_rejected() {
         for (text, why) in [
             ("port 1\nuser a \">secret", "line 2, 'user': a quote is not closed"),
             ("rename-command FLUSHALL \"\"", "commands cannot be renamed"),
             ("replicaof 10.0.0.1 6379", "replicating from Redis"),
             ("databases 32", "16 databases"),
+            ("requirpass secret", "'requirpass': unknown setting"),
             ("prot 7000", "unknown setting"),
             ("requirepass \"open", "a quote is not closed"),
             ("requirepass my'word", "a quote is not closed"),
@@ -370,7 +369,7 @@ mod tests {
             let refused = found(text).unwrap_err();
             assert!(refused.contains(why), "{refused}");
         }
-        assert_eq!(found("replicaof \"\"\nreplicaof no one"), Ok(Found::default()));
+        assert_eq!(found("replicaof \"\"\nreplicaof no one"), Ok(ParsedConf::default()));
         let ports = found("include a.conf none-*.conf\nport 3").unwrap().settings;
         assert_eq!(ports, [1, 2, 3].map(|port| ("port".to_owned(), port.to_string().into())));
     }

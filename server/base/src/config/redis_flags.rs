@@ -12,56 +12,56 @@ pub enum Words {
     Some,
 }
 
-/// Separates supported arguments from ignored flags. `words_of` recognizes supported flags.
+/// Separates supported arguments from ignored flags. `flag_arity` recognizes supported flags.
 pub fn split(
     arguments: impl IntoIterator<Item = OsString>,
-    words_of: impl Fn(&str) -> Option<Words>,
+    flag_arity: impl Fn(&str) -> Option<Words>,
 ) -> Result<(Vec<OsString>, Vec<String>), String> {
-    let (mut own, mut passed_over) = (Vec::new(), Vec::new());
-    let mut arguments = arguments.into_iter().flat_map(parts).peekable();
-    own.extend(arguments.next_if(|program| !program.as_encoded_bytes().starts_with(b"-")));
+    let (mut supported, mut ignored) = (Vec::new(), Vec::new());
+    let mut arguments = arguments.into_iter().flat_map(split_flag_and_value).peekable();
+    supported.extend(arguments.next_if(|program| !program.as_encoded_bytes().starts_with(b"-")));
     // As `redis-server FILE` and `redis-server -v`.
     if let Some(file) = arguments.next_if(|first| !first.as_encoded_bytes().starts_with(b"-")) {
-        own.extend(["--config".into(), file]);
+        supported.extend(["--config".into(), file]);
     } else if arguments.next_if(|first| first == "-v").is_some() {
-        own.push("--version".into());
+        supported.push("--version".into());
     }
     while let Some(argument) = arguments.next() {
         let name = argument.to_str().and_then(|text| text.strip_prefix("--"));
         let Some(name) = name.filter(|name| !name.is_empty() && !name.contains('=')) else {
-            own.push(argument);
+            supported.push(argument);
             continue;
         };
         // A value, such as a password or an address, may begin with one dash.
         let is_value = |next: &OsString| !next.to_string_lossy().starts_with("--");
-        let words = words_of(name);
-        let most = if words == Some(Words::One) { 1 } else { usize::MAX };
-        let values = std::iter::from_fn(|| arguments.next_if(is_value)).take(most);
+        let arity = flag_arity(name);
+        let values_max = if arity == Some(Words::One) { 1 } else { usize::MAX };
+        let values = std::iter::from_fn(|| arguments.next_if(is_value)).take(values_max);
         let values: Vec<_> = values.collect();
-        if words.is_some() {
+        if arity.is_some() {
             let mut flag = argument;
             if !values.is_empty() {
                 flag.push("=");
                 flag.push(values.join(OsStr::new(" ")));
             }
-            own.push(flag);
+            supported.push(flag);
             continue;
         }
         let name = name.to_lowercase();
         let text: Vec<_> = values.iter().map(|value| value.to_string_lossy()).collect();
-        match redis_conf::take(&name, &text.join(" "), &|name| words_of(name).is_some()) {
+        match redis_conf::take(&name, &text.join(" "), &|name| flag_arity(name).is_some()) {
             Ok(Some("")) => {}
-            Ok(Some(instead)) => passed_over.push(format!("--{name} ({instead})")),
+            Ok(Some(advice)) => ignored.push(format!("--{name} ({advice})")),
             Err(why) if redis_conf::is_known(&name) => return Err(format!("--{name}: {why}")),
             // Leave it to clap to report the error.
-            Ok(None) | Err(_) => own.extend([argument].into_iter().chain(values)),
+            Ok(None) | Err(_) => supported.extend([argument].into_iter().chain(values)),
         }
     }
-    Ok((own, passed_over))
+    Ok((supported, ignored))
 }
 
 /// Compose files have a flag and its value as one argument, with a space between them.
-fn parts(argument: OsString) -> Vec<OsString> {
+fn split_flag_and_value(argument: OsString) -> Vec<OsString> {
     let text = argument.to_str().filter(|text| text.starts_with("--"));
     let parts = text.and_then(|text| text.split_once(' ')).filter(|(name, _)| !name.contains('='));
     match parts {
@@ -75,35 +75,36 @@ mod tests {
     use super::*;
 
     fn split_text(text: &str) -> Result<(String, Vec<String>), String> {
-        let words_of = |name: &str| match name {
+        let flag_arity = |name: &str| match name {
             "dir" | "cluster-token" | "appendfsync" | "requirepass" => Some(Words::One),
             "bind" => Some(Words::Some),
             _ => None,
         };
-        let (own, passed_over) = split(text.split(' ').map(OsString::from), words_of)?;
-        let own: Vec<_> = own.iter().map(|argument| argument.to_string_lossy()).collect();
-        Ok((own.join(" "), passed_over))
+        let (supported, ignored) = split(text.split(' ').map(OsString::from), flag_arity)?;
+        let supported: Vec<_> =
+            supported.iter().map(|argument| argument.to_string_lossy()).collect();
+        Ok((supported.join(" "), ignored))
     }
 
     #[test]
     fn values_may_begin_with_a_dash_or_stand_in_the_same_argument() {
         let given = "quoring --requirepass -abc --bind 127.0.0.1 -::1 --dir d --help";
-        let (own, _) = split_text(given).unwrap();
-        assert_eq!(own, "quoring --requirepass=-abc --bind=127.0.0.1 -::1 --dir=d --help");
-        assert_eq!(parts("--dir my data".into()), ["--dir", "my data"]);
-        assert_eq!(parts("--dir=my data".into()), ["--dir=my data"]);
+        let (supported, _) = split_text(given).unwrap();
+        assert_eq!(supported, "quoring --requirepass=-abc --bind=127.0.0.1 -::1 --dir=d --help");
+        assert_eq!(split_flag_and_value("--dir my data".into()), ["--dir", "my data"]);
+        assert_eq!(split_flag_and_value("--dir=my data".into()), ["--dir=my data"]);
     }
 
     #[test]
-    fn flags_of_redis_are_passed_over_or_refused() {
+    fn redis_flags_are_ignored_or_rejected() {
         let given = "quoring --dir d --appendonly no --save 900 1 --databases 16 \
                      --cluster-token t --appendfsync always --loglevel warning --slowlog-maxlen 7";
-        let (own, passed_over) = split_text(given).unwrap();
+        let (supported, ignored) = split_text(given).unwrap();
         assert_eq!(
-            own,
+            supported,
             "quoring --dir=d --cluster-token=t --appendfsync=always --slowlog-maxlen 7"
         );
-        let names: Vec<_> = passed_over.iter().filter_map(|told| told.split(' ').next()).collect();
+        let names: Vec<_> = ignored.iter().filter_map(|told| told.split(' ').next()).collect();
         assert_eq!(names, ["--appendonly", "--save", "--loglevel"]);
         for (wrong, why) in [
             ("quoring --replicaof 10.0.0.1 6379", "--replicaof: replicating from Redis"),
@@ -117,8 +118,8 @@ mod tests {
     #[test]
     fn first_argument_is_the_configuration_file() {
         let arguments = ["quoring", "redis.conf", "--array-slice-size", "8"].map(OsString::from);
-        let (own, passed_over) = split(arguments, |_| None).unwrap();
-        assert_eq!(own, ["quoring", "--config", "redis.conf"]);
-        assert_eq!(passed_over, ["--array-slice-size (there are no arrays)"]);
+        let (supported, ignored) = split(arguments, |_| None).unwrap();
+        assert_eq!(supported, ["quoring", "--config", "redis.conf"]);
+        assert_eq!(ignored, ["--array-slice-size (there are no arrays)"]);
     }
 }

@@ -20,29 +20,32 @@ pub fn rewrite(text: &str, config: &Config) -> Result<String, String> {
                 .into(),
         );
     }
-    let places: BTreeMap<String, Spanned<toml::Value>> =
+    let file_values: BTreeMap<String, Spanned<toml::Value>> =
         toml::from_str(text).map_err(|error| toml_fault(text, &error))?;
     let default = Config::default();
     let defaults: BTreeMap<&str, Vec<u8>> = settings::all(&default).collect();
-    let has_second_name = |name: &str| {
-        let of_name = |other: &&Setting| other.second_name_of == Some(name);
-        let mut others = settings::rows().filter(of_name).filter(|other| other.counts_at_start());
-        others.any(|other| places.contains_key(other.name))
+    let file_has_alias = |name: &str| {
+        let is_alias_of_name = |other: &&Setting| other.second_name_of == Some(name);
+        let mut aliases =
+            settings::rows().filter(is_alias_of_name).filter(|other| other.counts_at_start());
+        aliases.any(|other| file_values.contains_key(other.name))
     };
     let is_number = |name: &str| defaults.get(name).is_some_and(|value| number(value).is_some());
     let mut replaced: Vec<(Range<usize>, String)> = Vec::new();
     let mut added = String::new();
     let changeable = |name: &str| settings::find(name).is_some_and(|it| config.rewrites(it));
     for (name, value) in settings::all(config).filter(|(name, _)| changeable(name)) {
-        match places.get(name) {
-            Some(place) if bytes_of(place.get_ref()).as_ref() == Some(&value) => {}
-            Some(place) => replaced.push((place.span(), literal(&value, is_number(name)))),
+        match file_values.get(name) {
+            Some(file_value) if bytes_of(file_value.get_ref()).as_ref() == Some(&value) => {}
+            Some(file_value) => {
+                replaced.push((file_value.span(), literal(&value, is_number(name))))
+            }
             None if defaults.get(name) == Some(&value) || is_alias(name) => {}
-            None if has_second_name(name) => {}
+            None if file_has_alias(name) => {}
             None if config
                 .of_environment
                 .iter()
-                .any(|said| *said == (name.into(), value.clone())) => {}
+                .any(|pair| *pair == (name.into(), value.clone())) => {}
             None => added += &format!("{name} = {}\n", literal(&value, is_number(name))),
         }
     }
@@ -97,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_environment_or_a_second_name_says_is_not_added() {
+    fn values_from_environment_or_alias_are_not_added() {
         let mut config = Config::default();
         config.set("requirepass", "secret").unwrap();
         config.set("hash-max-listpack-value", "7").unwrap();

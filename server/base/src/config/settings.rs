@@ -60,7 +60,7 @@ pub fn find_cluster_row(name: &str) -> Option<&'static Setting> {
     setting.second_name_of.map_or(Some(setting), find)
 }
 
-fn parse_local(text: &str) -> Result<Vec<&'static str>, SetError> {
+fn parse_local_settings(text: &str) -> Result<Vec<&'static str>, SetError> {
     let parse = |name| match find_cluster_row(name).map(|setting| setting.name) {
         None => Err(format!("'{name}' is not a cluster setting")),
         Some(ARCHIVE_WINDOW | ENCRYPTION_REQUIRED) => Err(format!("{name} cannot differ by node")),
@@ -81,24 +81,26 @@ pub fn is_known(name: &str) -> bool {
 
 /// All settings with their values, except the cluster token.
 pub fn all(config: &Config) -> impl Iterator<Item = (&'static str, Vec<u8>)> {
-    let own = rows().filter(|setting| setting.name != TOKEN).map(|setting| match setting.name {
-        PASSWORD => (PASSWORD, config.requirepass.clone().unwrap_or_default()),
-        name => (name, (setting.get)(config).into_bytes()),
-    });
-    own.chain(FIXED.iter().map(|Fixed { name, value, .. }| (*name, value.as_bytes().to_vec())))
+    let configurable =
+        rows().filter(|setting| setting.name != TOKEN).map(|setting| match setting.name {
+            PASSWORD => (PASSWORD, config.requirepass.clone().unwrap_or_default()),
+            name => (name, (setting.get)(config).into_bytes()),
+        });
+    configurable
+        .chain(FIXED.iter().map(|Fixed { name, value, .. }| (*name, value.as_bytes().to_vec())))
 }
 
 /// Applies startup settings in table order, so of two aliases the later row wins.
-pub fn take_all(config: &mut Config, mut told: Vec<(String, Vec<u8>)>) -> Result<(), String> {
-    told.sort_by_key(|(name, _)| rows().position(|setting| setting.name == *name));
-    for (name, value) in told {
+pub fn take_all(config: &mut Config, mut values: Vec<(String, Vec<u8>)>) -> Result<(), String> {
+    values.sort_by_key(|(name, _)| rows().position(|setting| setting.name == *name));
+    for (name, value) in values {
         let value = OsStr::from_bytes(&value);
-        let taken = match find(&name) {
-            Some(Setting { passed_over: Some(instead), .. }) => {
-                tracing::info!("{name} does not apply: {instead}");
+        let result = match find(&name) {
+            Some(Setting { ignored_at_start: Some(advice), .. }) => {
+                tracing::info!("ignoring the unsupported setting {name}: {advice}");
                 Ok(())
             }
-            Some(setting) => setting.take(config, value),
+            Some(setting) => setting.apply(config, value),
             None if name == USER => {
                 let line = value.to_str().ok_or("a `user` line must be text")?;
                 config.access.lines += &format!("{USER} {}\n", line.replace(['\n', '\r'], " "));
@@ -106,8 +108,8 @@ pub fn take_all(config: &mut Config, mut told: Vec<(String, Vec<u8>)>) -> Result
             }
             None => fixed::take(&name, &value.to_string_lossy()),
         };
-        taken.map_err(|why| match name.as_str() {
-            PASSWORD | PASSPHRASE | TOKEN | ENCRYPTION_KEY | PREVIOUS_KEY => {
+        result.map_err(|why| match name.as_str() {
+            name if is_secret(name) => {
                 format!("{name}: {why}")
             }
             name => format!("{name} '{}': {why}", value.to_string_lossy()),
@@ -131,17 +133,18 @@ impl Config {
     /// An empty password removes `requirepass`.
     pub fn set_password(&mut self, password: &[u8]) {
         self.requirepass = (!password.is_empty()).then(|| password.to_owned());
-        self.told.own.is_password_outdated = false;
+        self.told.overrides.is_password_outdated = false;
     }
 
     /// Whether `local-settings` has this name.
     pub fn is_local(&self, name: &str) -> bool {
-        self.told.own.local_settings.contains(&name)
+        self.told.overrides.local_settings.contains(&name)
     }
 
     /// Whether CONFIG REWRITE writes this setting.
     pub fn rewrites(&self, setting: &Setting) -> bool {
-        setting.is_changeable() && !(setting.name == PASSWORD && self.told.own.is_password_outdated)
+        setting.is_changeable()
+            && !(setting.name == PASSWORD && self.told.overrides.is_password_outdated)
     }
 
     /// Changes one setting while the server runs. The error is the reason alone.
@@ -152,9 +155,9 @@ impl Config {
     /// Like `set`, for a binary value.
     pub fn set_bytes(&mut self, name: &str, value: &[u8]) -> Result<(), SetError> {
         let Some(setting) = find(name) else {
-            let taken = fixed::take(name, &String::from_utf8_lossy(value));
+            let result = fixed::take(name, &String::from_utf8_lossy(value));
             let is_immutable = fixed::IMMUTABLE.contains(&name);
-            return taken.map_err(|why| if is_immutable { IMMUTABLE.into() } else { why });
+            return result.map_err(|why| if is_immutable { IMMUTABLE.into() } else { why });
         };
         let text = || std::str::from_utf8(value).map_err(|_| "argument must be text");
         match setting.change {
@@ -162,10 +165,20 @@ impl Config {
             Change::Never if (setting.get)(self).eq_ignore_ascii_case(text()?) => return Ok(()),
             Change::Never => return Err(IMMUTABLE.into()),
             Change::Always => {}
-            Change::If(may_follow) => may_follow(self, text()?)?,
+            Change::If(check_change) => check_change(self, text()?)?,
         }
-        setting.take(self, OsStr::from_bytes(value))
+        setting.apply(self, OsStr::from_bytes(value))
     }
+}
+
+/// Whether messages must omit the value of this setting, which may be misspelled.
+pub(super) fn is_secret(name: &str) -> bool {
+    const OF_REDIS: [&str; 3] = ["masterauth", "primaryauth", "tls-client-key-file-pass"];
+    let mut secrets = [PASSWORD, PASSPHRASE, TOKEN, ENCRYPTION_KEY, PREVIOUS_KEY, USER]
+        .into_iter()
+        .chain(OF_REDIS);
+    let name = name.to_lowercase().replace('_', "-");
+    secrets.any(|secret| super::nearest::is_misspelling(&name, secret))
 }
 
 #[cfg(test)]
@@ -173,16 +186,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_name_stands_once_and_each_default_is_a_value() {
+    fn names_are_unique_and_defaults_are_valid() {
         let mut names: Vec<&str> = rows().map(|setting| setting.name).collect();
         names.extend(FIXED.iter().map(|fixed| fixed.name));
         names.sort_unstable();
         let twice = names.windows(2).find(|pair| pair[0] == pair[1]);
         assert_eq!(twice, None);
-        for setting in rows().filter(|setting| setting.usual.is_none()) {
-            let told = vec![(setting.name.to_owned(), setting.default_text().into_bytes())];
+        for setting in rows().filter(|setting| setting.default_note.is_none()) {
+            let values = vec![(setting.name.to_owned(), setting.default_text().into_bytes())];
             let mut config = Config::default();
-            take_all(&mut config, told).unwrap();
+            take_all(&mut config, values).unwrap();
             assert_eq!((setting.get)(&config), setting.default_text(), "{}", setting.name);
         }
         assert!(rows().all(|setting| !setting.help.is_empty() && !setting.help.ends_with('.')));
@@ -190,7 +203,7 @@ mod tests {
 
     /// Query buffer offsets are 32 bits.
     #[test]
-    fn a_query_has_no_more_bytes_than_places() {
+    fn query_buffer_limit_fits_32_bit_offsets() {
         let mut config = Config::default();
         for (set, holds) in [("2mb", 2 << 20), ("4294967295", u32::MAX), ("6gb", u32::MAX)] {
             config.set("client-query-buffer-limit", set).unwrap();
@@ -202,7 +215,7 @@ mod tests {
 
     /// What `CONFIG GET *-max-*` says of Redis 7.0, 8.2 and Valkey 9.1; those of sets are 7.2's.
     #[test]
-    fn bounds_of_packed_forms_are_redis_s() {
+    fn encoding_limits_match_redis() {
         let config = Config::default();
         let settings: std::collections::BTreeMap<&str, Vec<u8>> = all(&config).collect();
         for (name, value) in [

@@ -1,4 +1,6 @@
-//! Cluster settings: their replicated record, and the rules that change it (ADR 60). Pure.
+//! Cluster-wide settings: their replicated record, and the pure rules that change it (ADR 60). Each
+//! node submits a [`Report`] of its configuration. A value comes from CONFIG SET (an [`Order`]), or
+//! from the configuration files of the voters.
 //!
 //! `node` has one node's side: the values that it reports, and those that it applies.
 
@@ -21,7 +23,7 @@ pub const RECORD: &[u8] = b"settings";
 pub const ARCHIVE: &str = "archive";
 pub const MAXMEMORY: &str = "maxmemory";
 /// S3 connection settings. A node configured with the cluster's archive keeps its own.
-pub const ARCHIVE_ROUTE: [&str; 6] = [
+pub const ARCHIVE_CONNECTION: [&str; 6] = [
     "archive-endpoint",
     "archive-region",
     "archive-path-style",
@@ -56,7 +58,8 @@ struct Entry {
     value: String,
     /// The value comes from CONFIG SET.
     is_ordered: bool,
-    /// File values that were known when the value was chosen. They are not adopted.
+    /// What the nodes' files contained when `value` was chosen. These are not new edits, so they do
+    /// not replace `value` even if all files agree.
     known: BTreeSet<String>,
 }
 
@@ -91,7 +94,8 @@ pub type Order = BTreeMap<String, Option<String>>;
 pub struct Electorate {
     /// The leader comes first.
     pub voters: Vec<u64>,
-    /// The cluster is older than its cluster settings, so its data may exceed some nodes' limits.
+    /// The cluster was upgraded from a version with per-node settings only, so its data may exceed
+    /// some nodes' limits.
     pub is_upgraded: bool,
 }
 
@@ -128,32 +132,32 @@ impl ClusterSettings {
     }
 
     /// The values that come from CONFIG SET, and so are in no configuration file.
-    pub fn ordered_values(&self) -> impl Iterator<Item = (&str, &str)> {
-        let ordered = self.entries.iter().filter(|(_, entry)| entry.is_ordered);
-        ordered.map(|(name, entry)| (name.as_str(), entry.value.as_str()))
+    pub fn config_set_values(&self) -> impl Iterator<Item = (&str, &str)> {
+        let set_entries = self.entries.iter().filter(|(_, entry)| entry.is_ordered);
+        set_entries.map(|(name, entry)| (name.as_str(), entry.value.as_str()))
     }
 
     /// Settings whose value in a node's file is neither in effect nor replaced by CONFIG SET.
     pub fn drift(&self, report: &Report) -> Vec<&'static str> {
         let drifts = |name: &&str| {
             self.value(name).is_some_and(|value| value != report.file_value(name))
-                && !self.has_replaced(name, report.file_value(name))
+                && !self.overrides_file_value(name, report.file_value(name))
                 && !report.local.contains_key(*name)
-                && !ARCHIVE_ROUTE.contains(name)
+                && !ARCHIVE_CONNECTION.contains(name)
         };
         DEFAULTS.keys().copied().filter(drifts).collect()
     }
 
-    /// Takes a node's report, and its order unless that is applied already.
+    /// Stores a node's report, and applies its CONFIG SET or RESET unless that is a duplicate.
     pub fn submit(
         &mut self,
         (node, report): (u64, Report),
-        order: &Order,
+        request: &Order,
         electorate: &Electorate,
         password_changes: u64,
     ) {
-        let last = self.nodes.get(&node).map_or(0, |before| before.order);
-        let id = if order.is_empty() { last } else { report.order };
+        let last_id = self.nodes.get(&node).map_or(0, |before| before.order);
+        let id = if request.is_empty() { last_id } else { report.order };
         // An outvoted value becomes eligible again once a file changes to it.
         for (name, entry) in self.entries.iter_mut().filter(|(_, entry)| !entry.is_ordered) {
             let value = report.file_value(name);
@@ -162,7 +166,7 @@ impl ClusterSettings {
             }
         }
         self.nodes.insert(node, Report { order: id, ..report });
-        for (name, value) in order.iter().filter(|_| id != last) {
+        for (name, value) in request.iter().filter(|_| id != last_id) {
             let known = self.file_values(name);
             let entry = match value.clone() {
                 Some(value) => Entry { value, is_ordered: true, known },
@@ -193,7 +197,7 @@ impl ClusterSettings {
         if !electorate.voters.iter().all(|node| self.nodes.contains_key(node)) {
             return;
         }
-        // In the order of the names, so `archive` is settled before its route.
+        // In the order of the names, so `archive` is settled before its connection settings.
         for (&name, default) in DEFAULTS.iter() {
             let mut entry = self.entry(name).unwrap_or_else(|| self.choose(name, electorate));
             if !self.is_complete {
@@ -215,11 +219,12 @@ impl ClusterSettings {
         self.is_complete = true;
     }
 
-    /// The location of the archive and the route to it, if there is one.
+    /// The location of the archive and its connection settings, if there is one.
     pub fn archive(&self) -> Option<Values> {
         self.value(ARCHIVE).filter(|location| !location.is_empty())?;
-        // A joining node only reads, and an older one refuses unknown names.
-        let names = ARCHIVE_ROUTE
+        // Omit the upload settings: a joining node only reads the archive, and an older version
+        // rejects unknown names.
+        let names = ARCHIVE_CONNECTION
             .into_iter()
             .filter(|name| !name.starts_with("archive-sse"))
             .chain([ARCHIVE]);
@@ -230,7 +235,7 @@ impl ClusterSettings {
         self.entries.get(name).cloned().or_else(|| self.value(name).map(Entry::agreed))
     }
 
-    fn has_replaced(&self, name: &str, file_value: &str) -> bool {
+    fn overrides_file_value(&self, name: &str, file_value: &str) -> bool {
         self.entries.get(name).is_some_and(|it| it.is_ordered && it.known.contains(file_value))
     }
 
@@ -239,25 +244,25 @@ impl ClusterSettings {
     }
 
     /// The reports that vote on a setting.
-    fn ballots(&self, name: &str, electorate: &Electorate) -> Vec<&Report> {
-        let has_say = |report: &&Report| match ARCHIVE_ROUTE.contains(&name) {
+    fn voting_reports(&self, name: &str, electorate: &Electorate) -> Vec<&Report> {
+        let can_vote = |report: &&Report| match ARCHIVE_CONNECTION.contains(&name) {
             true => report.file_value(ARCHIVE) == self.value(ARCHIVE).unwrap_or_default(),
             false => !report.local.contains_key(name),
         };
-        electorate.voters.iter().filter_map(|node| self.nodes.get(node)).filter(has_say).collect()
+        electorate.voters.iter().filter_map(|node| self.nodes.get(node)).filter(can_vote).collect()
     }
 
     fn agreed_value(&self, name: &str, electorate: &Electorate) -> Option<String> {
-        let ballots = self.ballots(name, electorate);
-        let first = ballots.first()?.file_value(name);
-        ballots.iter().all(|report| report.file_value(name) == first).then(|| first.into())
+        let reports = self.voting_reports(name, electorate);
+        let first = reports.first()?.file_value(name);
+        reports.iter().all(|report| report.file_value(name) == first).then(|| first.into())
     }
 
     /// Picks the most common value; the leader breaks ties. A value that preserves data takes
     /// precedence, as does an earlier CONFIG SET.
     fn choose(&self, name: &str, electorate: &Electorate) -> Entry {
-        let ballots = self.ballots(name, electorate);
-        let values = ballots.iter().map(|report| match report.changed.get(name) {
+        let reports = self.voting_reports(name, electorate);
+        let values = reports.iter().map(|report| match report.changed.get(name) {
             Some(changed) => (changed.as_str(), true),
             None => (report.file_value(name), false),
         });
@@ -291,16 +296,16 @@ impl Entry {
 
 impl Report {
     pub fn file_value(&self, name: &str) -> &str {
-        value_in(&self.file, name)
+        value_or_default(&self.file, name)
     }
 }
 
 /// A value for display, with passwords hidden.
-pub fn shown<'a>(name: &str, value: &'a str) -> &'a str {
+pub fn display_value<'a>(name: &str, value: &'a str) -> &'a str {
     if name == PASSWORD && !value.is_empty() { "(hidden)" } else { value }
 }
 
-fn value_in<'a>(values: &'a Values, name: &str) -> &'a str {
+fn value_or_default<'a>(values: &'a Values, name: &str) -> &'a str {
     values.get(name).map_or(default_of(name), String::as_str)
 }
 

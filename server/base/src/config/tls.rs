@@ -45,12 +45,12 @@ impl Config {
 
     pub fn tls_ports(&self) -> impl Iterator<Item = u16> + use<> {
         let sentinel = self.has_sentinel_tls().then_some(self.discovery.sentinel_port);
-        let of_cores = self.ports_of_cores(self.tls.port).map(|(_, port)| port);
+        let core_ports = self.ports_of_cores(self.tls.port).map(|(_, port)| port);
         let ports = sentinel.into_iter().chain([self.tls.port]).filter(|port| *port != 0);
-        ports.chain(of_cores).chain(self.replica_port_of(self.tls.port))
+        ports.chain(core_ports).chain(self.replica_port_of(self.tls.port))
     }
 
     pub fn is_tls_port(&self, port: u16) -> bool {
-        self.tls_ports().any(|own| own == port)
+        self.tls_ports().any(|tls_port| tls_port == port)
     }
 }

@@ -11,26 +11,26 @@ const KEPT: usize = 2;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Files {
     /// Index and size of each, ascending.
-    there: Vec<(Index, u64)>,
+    checkpoints: Vec<(Index, u64)>,
     /// Checkpoints that may be damaged.
     distrusted: Vec<Index>,
     /// The checkpoint last verified by a full read.
-    sound: Option<Index>,
+    verified: Option<Index>,
 }
 
 impl Files {
     /// From the checkpoints found at startup, in any order.
-    pub fn found(mut there: Vec<(Index, u64)>) -> Files {
-        there.sort_unstable();
-        Files { there, ..Files::default() }
+    pub fn found(mut checkpoints: Vec<(Index, u64)>) -> Files {
+        checkpoints.sort_unstable();
+        Files { checkpoints, ..Files::default() }
     }
 
     pub fn add(&mut self, index: Index, bytes: u64) {
-        self.there.retain(|(known, _)| *known != index);
-        self.distrusted.retain(|known| *known != index);
-        self.sound.take_if(|sound| *sound == index);
-        self.there.push((index, bytes));
-        self.there.sort_unstable();
+        self.checkpoints.retain(|(other, _)| *other != index);
+        self.distrusted.retain(|other| *other != index);
+        self.verified.take_if(|verified| *verified == index);
+        self.checkpoints.push((index, bytes));
+        self.checkpoints.sort_unstable();
     }
 
     /// A checkpoint may be damaged: it stays until there are enough others.
@@ -42,32 +42,32 @@ impl Files {
 
     /// Marks a checkpoint as verified.
     pub fn note_sound(&mut self, index: Index) {
-        self.sound = Some(index);
+        self.verified = Some(index);
     }
 
     /// The newest checkpoint, if verifying it could free older ones or the log.
     pub fn to_read(&self) -> Option<Index> {
-        let (newest, _) = self.there.last()?;
-        let known = self.sound == Some(*newest) || !self.is_trusted(*newest);
-        (!known).then_some(*newest)
+        let (newest, _) = self.checkpoints.last()?;
+        let is_checked = self.verified == Some(*newest) || !self.is_trusted(*newest);
+        (!is_checked).then_some(*newest)
     }
 
     /// The newest checkpoint, if it is safe to keep no other.
-    fn alone(&self) -> Option<Index> {
-        let newest = self.there.last().map(|(index, _)| *index);
-        newest.filter(|index| self.sound == Some(*index) && self.is_trusted(*index))
+    fn verified_newest(&self) -> Option<Index> {
+        let newest = self.checkpoints.last().map(|(index, _)| *index);
+        newest.filter(|index| self.verified == Some(*index) && self.is_trusted(*index))
     }
 
     pub fn has(&self, index: Index) -> bool {
-        self.there.iter().any(|(known, _)| *known == index)
+        self.checkpoints.iter().any(|(other, _)| *other == index)
     }
 
-    /// The index up to which the log is obsolete. `is_short`: no space for two checkpoints.
-    pub fn covered(&self, is_short: bool) -> Index {
-        if let Some(alone) = self.alone().filter(|_| is_short) {
-            return alone;
+    /// The index up to which the log is obsolete. `is_disk_low`: no space for two checkpoints.
+    pub fn covered(&self, is_disk_low: bool) -> Index {
+        if let Some(newest) = self.verified_newest().filter(|_| is_disk_low) {
+            return newest;
         }
-        let trusted = self.there.iter().rev().filter(|(index, _)| self.is_trusted(*index));
+        let trusted = self.checkpoints.iter().rev().filter(|(index, _)| self.is_trusted(*index));
         trusted.map(|(index, _)| *index).nth(KEPT - 1).unwrap_or(Index(0))
     }
 
@@ -77,28 +77,28 @@ impl Files {
 
     /// The index of the newest checkpoint.
     pub fn newest(&self) -> Index {
-        self.there.last().map_or(Index(0), |(index, _)| *index)
+        self.checkpoints.last().map_or(Index(0), |(index, _)| *index)
     }
 
     pub fn newest_bytes(&self) -> u64 {
-        self.there.last().map_or(0, |(_, bytes)| *bytes)
+        self.checkpoints.last().map_or(0, |(_, bytes)| *bytes)
     }
 
     pub fn bytes(&self) -> u64 {
-        self.there.iter().map(|(_, bytes)| bytes).sum()
+        self.checkpoints.iter().map(|(_, bytes)| bytes).sum()
     }
 
     /// Removes and returns the name of an obsolete file, if any.
     #[inline]
-    pub fn take_outdated(&mut self, shard: ShardId, is_short: bool) -> Option<String> {
-        let (first, newer) = self.there.split_first()?;
-        let kept = if is_short && self.alone().is_some() { 1 } else { KEPT };
+    pub fn take_outdated(&mut self, shard: ShardId, is_disk_low: bool) -> Option<String> {
+        let (first, newer) = self.checkpoints.split_first()?;
+        let kept = if is_disk_low && self.verified_newest().is_some() { 1 } else { KEPT };
         if newer.iter().filter(|(index, _)| self.is_trusted(*index)).count() < kept {
             return None;
         }
         let index = first.0;
-        self.there.remove(0);
-        self.distrusted.retain(|known| *known != index);
+        self.checkpoints.remove(0);
+        self.distrusted.retain(|other| *other != index);
         Some(file_name(shard, index))
     }
 }
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_are_kept_and_the_older_one_covers() {
+    fn two_are_kept_and_log_is_trimmed_to_the_older() {
         let mut files = Files::found(vec![(Index(7), 70), (Index(3), 30)]);
         assert_eq!((files.covered(false), files.newest_bytes()), (Index(3), 70));
         assert_eq!(files.take_outdated(ShardId(1), false), None);
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_not_trusted_stays_until_two_others_are_there() {
+    fn distrusted_checkpoint_stays_until_two_newer_exist() {
         let mut files = Files::found(vec![(Index(3), 30), (Index(7), 70)]);
         files.distrust(Index(7));
         assert_eq!(files.covered(false), Index(0));
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_written_again_is_trusted() {
+    fn rewritten_checkpoint_is_trusted() {
         let mut files = Files::found(vec![(Index(3), 30), (Index(7), 70)]);
         files.distrust(Index(7));
         files.add(Index(7), 71);
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn where_space_is_short_one_that_was_read_is_enough() {
+    fn low_disk_keeps_one_verified_checkpoint() {
         let mut files = Files::found(vec![(Index(3), 30), (Index(7), 70)]);
         assert_eq!((files.covered(true), files.to_read()), (Index(3), Some(Index(7))));
         assert_eq!(files.take_outdated(ShardId(0), true), None);
@@ -165,7 +165,7 @@ mod tests {
 
     /// A sole checkpoint may be found at startup, or rewritten at the same index.
     #[test]
-    fn the_only_one_is_read_too() {
+    fn sole_checkpoint_is_verified_too() {
         let mut files = Files::found(vec![(Index(7), 70)]);
         for _ in 0..2 {
             assert_eq!((files.covered(true), files.to_read()), (Index(0), Some(Index(7))));

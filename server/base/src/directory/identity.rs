@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use file::{directory_of, hex};
+use file::{hex, parse_directory_id};
 use replication::cipher::Keyring;
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use replication::group::NodeId;
 use replication::link::hello::DirectoryId;
 use replication::link::proof::Keys;
@@ -28,7 +28,8 @@ pub const FILE: &str = "node.toml";
 /// The content of `node.toml` while a split replaces files. No version parses it as an identity.
 pub const SPLIT_MARK: &str = "# The shards are being split. A start completes it.\n";
 /// Token rotation instructions for log messages.
-const REPLACE: &str = "on each node in turn, stop it, run `quoring-ctl token DIR`, and restart it";
+const ROTATION_STEPS: &str =
+    "on each node in turn, stop it, run `quoring-ctl token DIR`, and restart it";
 /// The file that holds the directory's id while the server waits to join a cluster.
 const JOINING_FILE: &str = "joining";
 
@@ -37,7 +38,8 @@ pub struct Identity {
     pub cluster: u128,
     /// PBKDF2 of the token, which is not stored; `None` if the cluster id is the token's hash.
     pub keys: Option<Keys>,
-    /// Stands for `keys` until [`Identity::unlock`]. It is written again as it was read.
+    /// The encrypted form of `keys`, until [`Identity::unlock`] decrypts it. Meanwhile it is
+    /// written back unchanged.
     pub encrypted_keys: Option<Vec<u8>>,
     pub node: u64,
     pub shards: usize,
@@ -67,7 +69,7 @@ pub struct Identity {
 }
 
 /// Rejects a Redis data directory: the operator would expect its data to be served.
-fn refuse_data_of_redis(directory: &Path) -> Result<(), String> {
+fn reject_redis_directory(directory: &Path) -> Result<(), String> {
     const FILES: [&str; 3] = ["dump.rdb", "appendonlydir", "appendonly.aof"];
     match FILES.iter().find(|name| directory.join(name).exists()) {
         None => Ok(()),
@@ -83,9 +85,9 @@ fn refuse_data_of_redis(directory: &Path) -> Result<(), String> {
 /// How long a node must wait at startup after its election timeout was lowered. A leader may still
 /// hold a lease based on this node's promise under the old timeout, which the new timeout would end
 /// too early (`docs/adr/0017`).
-pub fn owed_ms(before_ms: u64, now_ms: u64) -> u64 {
-    let owed = before_ms > now_ms && !is_planted(Fault::ShorterAtOnce);
-    if owed { before_ms } else { 0 }
+pub fn owed_ms(old_timeout_ms: u64, new_timeout_ms: u64) -> u64 {
+    let must_wait = old_timeout_ms > new_timeout_ms && !is_injected(Fault::ShorterAtOnce);
+    if must_wait { old_timeout_ms } else { 0 }
 }
 
 impl Identity {
@@ -99,12 +101,12 @@ impl Identity {
         Identity::load_or_create_with(directory, shards, cluster, || Ok(Keyring::default()))
     }
 
-    /// Like `load_or_create`; `begin_keys` creates the data keys of a new directory.
+    /// Like `load_or_create`; `create_keys` creates the data keys of a new directory.
     pub fn load_or_create_with(
         directory: &Path,
         shards: usize,
         cluster: Option<&Cluster>,
-        begin_keys: impl FnOnce() -> Result<Keyring, String>,
+        create_keys: impl FnOnce() -> Result<Keyring, String>,
     ) -> Result<Identity, String> {
         let path = directory.join(FILE);
         let shown = path.display();
@@ -113,7 +115,7 @@ impl Identity {
                 let mut identity = Identity::parse(&text).map_err(|e| format!("{shown}: {e}"))?;
                 identity.check_cluster(cluster).map_err(|e| format!("{shown}: {e}"))?;
                 if identity.directory == DirectoryId::default() {
-                    identity.directory = new_directory()?;
+                    identity.directory = new_directory_id()?;
                     identity.create(directory).map_err(|e| format!("cannot write {shown}: {e}"))?;
                 }
                 Ok(identity)
@@ -124,17 +126,17 @@ impl Identity {
                         "{shown} is missing, but there are logs beside it; restore it from a backup"
                     ));
                 }
-                refuse_data_of_redis(directory)?;
+                reject_redis_directory(directory)?;
                 let identity = match cluster {
                     Some(cluster) => Identity {
                         cluster: cluster.id,
                         keys: cluster.keys,
-                        keyring: begin_keys()?,
+                        keyring: create_keys()?,
                         node: cluster.node.0,
                         shards,
                         founded: cluster.founded,
                         voters: cluster.founders.iter().map(|node| node.0).collect(),
-                        directory: new_directory()?,
+                        directory: new_directory_id()?,
                         addresses: cluster.nodes.iter().map(|(id, at)| (id.0, *at)).collect(),
                         epoch: cluster.epoch,
                         lost: cluster.lost.iter().map(|node| node.0).collect(),
@@ -144,7 +146,7 @@ impl Identity {
                         cluster: random()?,
                         node: 1,
                         shards,
-                        directory: new_directory()?,
+                        directory: new_directory_id()?,
                         ..Identity::default()
                     },
                 };
@@ -168,9 +170,9 @@ impl Identity {
         let path = directory.join(JOINING_FILE);
         let shown = path.display();
         match std::fs::read_to_string(&path) {
-            Ok(text) => directory_of(text.trim()).map_err(|e| format!("{shown}: {e}")),
+            Ok(text) => parse_directory_id(text.trim()).map_err(|e| format!("{shown}: {e}")),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                let id = new_directory()?;
+                let id = new_directory_id()?;
                 write_whole(directory, JOINING_FILE, |_| Ok(hex(id)))
                     .map_err(|e| format!("cannot write {shown}: {e}"))?;
                 Ok(id)
@@ -184,7 +186,7 @@ impl Identity {
         !self.voters.is_empty()
     }
 
-    /// The split that the next startupcarries out.
+    /// The split that the next startup performs.
     pub fn decided_split(&self) -> Option<&SplitPlan> {
         self.split.as_ref().filter(|plan| plan.is_decided)
     }
@@ -204,12 +206,18 @@ impl Identity {
     }
 
     /// Stores the configured node addresses for later startups without those flags.
-    pub fn note_addresses(&mut self, directory: &Path, told: &Cluster) -> std::io::Result<()> {
-        let is_told =
-            |(node, _): &&(NodeId, SocketAddr)| told.told.contains(node) && self.knows(*node);
-        let said = told.nodes.iter().filter(is_told).map(|(node, address)| (node.0, *address));
+    pub fn note_addresses(
+        &mut self,
+        directory: &Path,
+        configured: &Cluster,
+    ) -> std::io::Result<()> {
+        let is_configured = |(node, _): &&(NodeId, SocketAddr)| {
+            configured.told.contains(node) && self.was_ever_member(*node)
+        };
+        let updates =
+            configured.nodes.iter().filter(is_configured).map(|(node, address)| (node.0, *address));
         let mut addresses = self.addresses.clone();
-        addresses.extend(said);
+        addresses.extend(updates);
         if std::mem::replace(&mut self.addresses, addresses.clone()) == addresses {
             return Ok(());
         }
@@ -225,28 +233,30 @@ impl Identity {
         }
     }
 
-    /// The directory's cluster, if any, merged with the configured membership `told`.
-    pub fn cluster(&self, told: Option<&Cluster>) -> Option<Cluster> {
+    /// The directory's cluster, if any, merged with the configured membership `configured`.
+    pub fn cluster(&self, configured: Option<&Cluster>) -> Option<Cluster> {
         if !self.is_grouped() {
             return None;
         }
-        let known = self.addresses.iter().map(|(node, address)| (NodeId(*node), *address));
-        let nodes = match told {
-            None => known.collect(),
-            Some(told) => {
-                let nameless = |(id, _): &(NodeId, _)| told.nameless().any(|(node, _)| node == *id);
-                told.nodes
+        let stored = self.addresses.iter().map(|(node, address)| (NodeId(*node), *address));
+        let nodes = match configured {
+            None => stored.collect(),
+            Some(configured) => {
+                let is_unresolved =
+                    |(id, _): &(NodeId, _)| configured.nameless().any(|(node, _)| node == *id);
+                configured
+                    .nodes
                     .iter()
                     .copied()
-                    .filter(|(node, _)| self.knows(*node))
-                    .chain(known.filter(nameless))
+                    .filter(|(node, _)| self.was_ever_member(*node))
+                    .chain(stored.filter(is_unresolved))
                     .collect()
             }
         };
         Some(Cluster {
             keys: self.keys,
-            told: told.map(|cluster| cluster.told.clone()).unwrap_or_default(),
-            names: told.map(|cluster| cluster.names.clone()).unwrap_or_default(),
+            told: configured.map(|cluster| cluster.told.clone()).unwrap_or_default(),
+            names: configured.map(|cluster| cluster.names.clone()).unwrap_or_default(),
             founders: self.voters.iter().copied().map(NodeId).collect(),
             founded: self.founded,
             epoch: self.epoch,
@@ -259,7 +269,7 @@ impl Identity {
 
     /// Whether a node was ever a member, as far as this one knows. A later addition to `--nodes` is
     /// not: it takes itself for a founder, and enough of them would elect a leader without data.
-    fn knows(&self, NodeId(node): NodeId) -> bool {
+    fn was_ever_member(&self, NodeId(node): NodeId) -> bool {
         node == self.node
             || self.voters.contains(&node)
             || self.met.contains_key(&node)
@@ -273,39 +283,39 @@ impl Identity {
         }
         self.warn_of_token(config.token_told);
         for NodeId(node) in
-            config.cluster.iter().flat_map(|it| &it.told).filter(|it| !self.knows(**it))
+            config.cluster.iter().flat_map(|it| &it.told).filter(|it| !self.was_ever_member(**it))
         {
             tracing::warn!(
                 "node {node} of --nodes is not a known member, and is ignored. To add a node, \
                  start it with an empty directory and --join"
             );
         }
-        let known = self.addresses.get(&self.node).copied();
+        let stored = self.addresses.get(&self.node).copied();
         // A node without peers can change its port freely.
-        let is_sought =
+        let has_peers =
             self.addresses.keys().any(|node| *node != self.node && !self.lost.contains(node));
-        let moved = known.filter(|known| is_sought && known.port() != config.peer_port);
-        if let Some((known, mut cluster)) = moved.zip(config.cluster.clone())
+        let moved = stored.filter(|stored| has_peers && stored.port() != config.peer_port);
+        if let Some((stored, mut cluster)) = moved.zip(config.cluster.clone())
             && cluster.told.is_empty()
         {
-            let own = cluster.nodes.iter_mut().filter(|(_, address)| *address == known);
-            own.for_each(|(_, address)| address.set_port(config.peer_port));
+            let local = cluster.nodes.iter_mut().filter(|(_, address)| *address == stored);
+            local.for_each(|(_, address)| address.set_port(config.peer_port));
             tracing::warn!(
                 "peer port mismatch: peers expect this node on another port. Start it with \
                  --peer-port {}; or restart all nodes at once with --cluster-token, the node's \
                  number as --node, and --nodes {}",
-                known.port(),
+                stored.port(),
                 cluster.nodes_text()
             );
         }
     }
 
-    fn warn_of_token(&self, told: Option<Token>) {
+    fn warn_of_token(&self, configured: Option<Token>) {
         if self.keys.is_none() {
             tracing::warn!(
                 "an older binary derived this cluster's id from --cluster-token, so a weak token \
                  can be recovered from its files or peer traffic. Upgrade all nodes, then rotate \
-                 the token: {REPLACE}"
+                 the token: {ROTATION_STEPS}"
             );
         }
         if self.keys.is_some_and(|keys| keys.is_being_replaced()) {
@@ -314,11 +324,11 @@ impl Identity {
                  have the new one"
             );
         }
-        if told.is_some_and(|told| !told.is_of(self.cluster, self.keys)) {
+        if configured.is_some_and(|configured| !configured.is_of(self.cluster, self.keys)) {
             tracing::error!(
                 "--cluster-token differs from the token in the data directory, and is ignored. \
                  Joining nodes need the stored token. To replace it, run `quoring-ctl \
-                 rotate-token`; or, {REPLACE}"
+                 rotate-token`; or, {ROTATION_STEPS}"
             );
         }
     }
@@ -361,7 +371,7 @@ pub fn random() -> Result<u128, String> {
     Ok(u128::from(seeds[0]) << 64 | u128::from(seeds[1]))
 }
 
-pub fn new_directory() -> Result<DirectoryId, String> {
+pub fn new_directory_id() -> Result<DirectoryId, String> {
     random().map(|number| DirectoryId(number.to_be_bytes()))
 }
 

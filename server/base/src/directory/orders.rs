@@ -42,21 +42,22 @@ pub enum StorageOperation {
     VerifyCheckpoint(Box<VerifyOrder>),
     /// Read a piece of the log; one at a time.
     ReadLog(Box<LogPieceOrder>),
-    /// Look up names; one at a time.
+    /// Resolve host names; one request at a time.
     LookUp(Box<LookUpOrder>),
     /// Talk to the target of a MIGRATE.
     Exchange(Box<Exchange>),
-    /// One at a time.
+    /// Run one step of the archiver; one at a time.
     Archive(Box<ArchiveStep>),
-    /// One at a time.
+    /// Run one step of a standby's archive reader; one at a time.
     Standby(Box<StandbyStep>),
     /// Compare the archive with checkpoints that reach these indexes.
     Rehearse(Vec<u64>, Box<Archive>),
+    /// The blocking part of NODES GROW.
     PrepareGrowth(Box<Preparation>),
     Keys(Box<KeysOrder>),
     /// ENCRYPTION STATUS, with the core and the ticket of the client's request.
     InspectKeys(Box<Encryption>, (u16, u64)),
-    /// One at a time for each shard.
+    /// Run a large command or entry on a thread; one at a time for each shard.
     RunLarge(LargeWork),
 }
 
@@ -84,7 +85,8 @@ impl std::fmt::Debug for RebuildOrder {
 /// A shard as of [`RebuildOrder::through`].
 pub struct Rebuilt {
     pub shard: Box<Shard>,
-    /// See [`replication::release::Release::note_ended`].
+    /// The first index from which entries do not count as parts of cross-shard transactions: they
+    /// were aborted, or come from leaders that have not served yet.
     pub ended: Option<Index>,
 }
 
@@ -105,9 +107,9 @@ impl PieceOrder {
     pub fn read(&self, file: impl CheckpointSource, bytes_max: usize) -> Result<Piece, FileError> {
         let mut file = PlainFile::open(file, &self.keyring)?;
         let (size, offset) = (file.size_bytes(), self.offset);
-        let shorter = FileError::Damaged { offset, what: "the file is shorter than it was" };
-        let left = size.checked_sub(offset).ok_or(shorter)?;
-        let (mut bytes, mut stamp) = (vec![0; left.min(bytes_max as u64) as usize], [0; 8]);
+        let truncated = FileError::Damaged { offset, what: "the file is shorter than it was" };
+        let remaining = size.checked_sub(offset).ok_or(truncated)?;
+        let (mut bytes, mut stamp) = (vec![0; remaining.min(bytes_max as u64) as usize], [0; 8]);
         file.read(offset, &mut bytes)?;
         file.read(STAMP_AT, &mut stamp)?;
         Ok(Piece { size, stamp: u64::from_le_bytes(stamp), bytes })
@@ -146,8 +148,8 @@ impl VerifyOrder {
     /// Checks the checkpoint's identity and integrity.
     pub fn verify(&self, file: impl CheckpointSource) -> Result<(), FileError> {
         let mut reader = CheckpointReader::open(file, &self.keyring)?;
-        let found = &reader.summary().identity;
-        check_identity(&file_name(self.shard, self.index), found, self.cluster, found.node)?;
+        let identity = &reader.summary().identity;
+        check_identity(&file_name(self.shard, self.index), identity, self.cluster, identity.node)?;
         while reader.next_payload()?.is_some() {}
         Ok(())
     }
@@ -197,8 +199,9 @@ pub struct ArchiveStep {
     pub directory: PathBuf,
     pub situation: StepInput,
     pub result: archive::Result<(Need, bool)>,
-    /// Tested identically on leaders and followers. Otherwise an error that only writes hit, such
-    /// as a full store, would cause endless leadership transfers.
+    /// Whether this node can access the store. Tested identically on leaders and followers.
+    /// Otherwise an error that only writes hit, such as a full store, would cause endless
+    /// leadership transfers.
     pub has_access: bool,
 }
 

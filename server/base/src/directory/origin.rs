@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use replication::ids::Incarnation;
-use replication::link::start::{Start, Starts};
+use replication::link::start::{StartHistory, StartId};
 use serde::{Deserialize, Serialize};
 
 use super::identity::{FILE, Identity};
@@ -22,11 +22,11 @@ const SECRET_MODE: u32 = 0o600;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Origin {
     /// The directory's latest recorded startup.
-    pub start: Start,
+    pub start: StartId,
     /// The recent startups, including `start`.
-    pub starts: Starts,
+    pub starts: StartHistory,
     /// Each peer's latest known startup.
-    pub met: BTreeMap<u64, Start>,
+    pub met: BTreeMap<u64, StartId>,
     /// The creation time recorded in the file, if the file system provides one.
     pub born_ns: Option<i64>,
     /// The directory lacks writes that this node had acknowledged.
@@ -57,8 +57,8 @@ pub struct OriginFile {
 impl OriginFile {
     fn check(&self, cluster: &str) -> String {
         let OriginFile { starts, last, born_ns, outdated, detached, check: _, met } = self;
-        let said = format!("{cluster} {starts} {last:?} {born_ns:?} {outdated} {detached} {met:?}");
-        format!("{:08x}", crc32c::crc32c(said.as_bytes()))
+        let text = format!("{cluster} {starts} {last:?} {born_ns:?} {outdated} {detached} {met:?}");
+        format!("{:08x}", crc32c::crc32c(text.as_bytes()))
     }
 
     pub fn read(self, cluster: &str) -> Result<Origin, String> {
@@ -70,12 +70,12 @@ impl OriginFile {
         let OriginFile { starts, last, born_ns, outdated, detached, met, .. } = self;
         let met = met.into_iter().map(|(node, [count, chance])| {
             let node = node.parse().map_err(|_| "invalid node id in the list of starts")?;
-            Ok((node, Start { count, chance }))
+            Ok((node, StartId { count, chance }))
         });
         let met = met.collect::<Result<_, &str>>()?;
-        let start = Start { count: starts, chance: 0 };
-        let last = last.into_iter().map(|[count, chance]| Start { count, chance });
-        let starts = Starts::new(last.collect());
+        let start = StartId { count: starts, chance: 0 };
+        let last = last.into_iter().map(|[count, chance]| StartId { count, chance });
+        let starts = StartHistory::new(last.collect());
         Ok(Origin { start, starts, met, born_ns, outdated, detached })
     }
 }
@@ -105,33 +105,34 @@ impl Identity {
             return Ok(());
         }
         let (node, shown) = (self.node, directory.display());
-        let look = format!("to inspect it, as a standalone server: quoring-ctl detach {shown}");
-        let anew = format!(
+        let inspect_hint =
+            format!("to inspect it, as a standalone server: quoring-ctl detach {shown}");
+        let rejoin_hint = format!(
             "if node {node} has lost its own directory: quoring-ctl remove-node {node} on \
              another node, then start it with an empty directory and --join"
         );
         if self.origin.outdated {
             return Err(format!(
                 "{shown} is a stale data directory of node {node}: it lacks acknowledged writes \
-                 and cannot rejoin. What to do: {anew}; {look}"
+                 and cannot rejoin. What to do: {rejoin_hint}; {inspect_hint}"
             ));
         }
         let path = directory.join(FILE);
         let born_ns = fs::metadata(&path).ok().and_then(|found| born_ns(&found));
         match born_ns.zip(self.origin.born_ns) {
-            Some((found, said)) if found != said => Err(format!(
+            Some((found, recorded_ns)) if found != recorded_ns => Err(format!(
                 "{shown} is a copy of the data directory of node {node} of a cluster, or was \
-                 restored from one. That node may have voted and acknowledged writes since, so \
-                 the copy cannot start as that node. Nothing was changed. What to do: {look}; \
-                 {anew}; if the directory was moved here while its server was stopped, and that \
-                 was its last start anywhere: quoring-ctl moved {shown}"
+                 restored from one. That node may have voted and acknowledged writes since, so the \
+                 copy cannot start as that node. Nothing was changed. What to do: {inspect_hint}; \
+                 {rejoin_hint}; if the directory was moved here while its server was stopped, and \
+                 that was its last start anywhere: quoring-ctl moved {shown}"
             )),
             _ => Ok(()),
         }
     }
 
-    /// Records a new startup (`incarnation` in the logs) before any peer learns of it. Older
-    /// versions count startups only in the logs.
+    /// Records a new startup before any peer learns of it. `incarnation` is the startup counter in
+    /// the logs, the only one that older versions advance. `chance` is a random tag.
     pub fn begin_start(
         &mut self,
         directory: &Path,
@@ -144,14 +145,14 @@ impl Identity {
         let logged = u32::try_from(incarnation.0).unwrap_or(u32::MAX);
         let count = self.origin.start.count.checked_add(1).map(|count| count.max(logged));
         let count = count.ok_or_else(|| io::Error::other("it was started 4294967295 times"))?;
-        self.origin.start = Start { count, chance };
+        self.origin.start = StartId { count, chance };
         self.origin.starts.begin(self.origin.start);
         self.create(directory)
     }
 }
 
-fn born_ns(found: &fs::Metadata) -> Option<i64> {
-    let since = found.created().ok()?.duration_since(UNIX_EPOCH).ok()?;
+fn born_ns(metadata: &fs::Metadata) -> Option<i64> {
+    let since = metadata.created().ok()?.duration_since(UNIX_EPOCH).ok()?;
     i64::try_from(since.as_nanos()).ok().filter(|ns| *ns > 0)
 }
 
@@ -185,7 +186,10 @@ pub fn keep_secret(directory: &Path) -> io::Result<()> {
             // On a group-owned volume, another user may own the file.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                 let file = path.display();
-                tracing::warn!("others on this machine may read the secrets in {file}: {error}");
+                tracing::warn!(
+                    "cannot restrict access to {file}, which has secrets: {error}. Run chmod 600 \
+                     on it"
+                );
                 Ok(())
             }
             result => result,
@@ -206,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_noticed_and_a_moved_directory_is_none() {
+    fn copy_is_rejected_and_moved_directory_accepted() {
         let (folder, mut identity) = node_of_a_cluster();
         identity.begin_start(folder.path(), Incarnation(1), 7).unwrap();
         let parent = tempfile::tempdir().unwrap();
@@ -238,9 +242,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_of_the_origin_is_checked_and_secret() {
+    fn origin_is_checksummed_and_file_is_private() {
         let (folder, mut identity) = node_of_a_cluster();
-        identity.origin.met.insert(2, Start { count: 9, chance: 4_000_000_000 });
+        identity.origin.met.insert(2, StartId { count: 9, chance: 4_000_000_000 });
         identity.begin_start(folder.path(), Incarnation(1), 7).unwrap();
         let read = Identity::load(folder.path()).unwrap();
         assert_eq!(read.origin.met, identity.origin.met);

@@ -1,6 +1,6 @@
 //! The audit log's lines, and the queue from all cores to the thread that writes them.
 //!
-//! Invariant: a core never waits for the disk. A line that finds no room is dropped and counted.
+//! Invariant: a core never waits for the disk. A full queue drops lines, and counts them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -73,10 +73,10 @@ impl AuditQueue {
         pending.lines.extend_from_slice(line.as_bytes());
     }
 
-    /// Waits up to `patience` for lines. Also returns whether the queue is closed.
-    pub fn take(&self, patience: Duration) -> (Vec<u8>, bool) {
+    /// Waits up to `timeout` for lines. Also returns whether the queue is closed.
+    pub fn take(&self, timeout: Duration) -> (Vec<u8>, bool) {
         let is_idle = |pending: &mut Pending| pending.lines.is_empty() && !pending.is_closed;
-        let waited = self.changed.wait_timeout_while(self.lock(), patience, is_idle);
+        let waited = self.changed.wait_timeout_while(self.lock(), timeout, is_idle);
         let (mut pending, _) = waited.unwrap_or_else(PoisonError::into_inner);
         (std::mem::take(&mut pending.lines), pending.is_closed)
     }

@@ -24,49 +24,49 @@ pub struct Commands {
 }
 
 impl Commands {
-    pub fn add(&mut self, words: &[&[u8]]) {
+    pub fn add(&mut self, args: &[&[u8]]) {
         let mut command = Reply::new(&mut self.bytes, Protocol::Resp2);
-        command.array(words.len());
-        words.iter().for_each(|word| command.bulk(word));
+        command.array(args.len());
+        args.iter().for_each(|arg| command.bulk(arg));
         self.count += 1;
     }
 }
 
 /// A RESTORE for each key of a MIGRATE that exists.
 #[derive(Default)]
-pub struct Packed {
+pub struct RestoreBatch {
     pub commands: Commands,
-    pub keys: Vec<PackedKey>,
+    pub keys: Vec<DumpedKey>,
 }
 
-pub struct PackedKey {
+pub struct DumpedKey {
     pub key: Box<[u8]>,
     pub expires_at_ms: Option<i64>,
     /// The checksum of the payload, if the value is a stream.
     pub stream_checksum: Option<[u8; 8]>,
 }
 
-impl Packed {
+impl RestoreBatch {
     /// Changes nothing, and counts no lookup.
-    pub fn of(space: &mut Space<'_>, args: Args<'_>) -> Result<Packed, CommandError> {
+    pub fn dump(space: &mut Space<'_>, args: Args<'_>) -> Result<RestoreBatch, CommandError> {
         let (options, now_ms) = (Migrate::parse(args)?, space.now_ms());
-        let mut packed = Packed::default();
+        let mut batch = RestoreBatch::default();
         for key in options.keys.map(|at| args.at(at)) {
             let Some(entry) = space.peek(key) else { continue };
             let (payload, expires_at_ms) =
                 (rdb::dump_portable(entry.value()), entry.expires_at_ms());
-            if packed.commands.bytes.len() + payload.len() > REPLY_BYTES_MAX {
+            if batch.commands.bytes.len() + payload.len() > REPLY_BYTES_MAX {
                 let text = format!("ERR MIGRATE sends {REPLY_BYTES_MAX} bytes at most");
                 return Err(CommandError::from_text(text));
             }
             let ttl_ms = expires_at_ms.map_or(0, |at_ms| (at_ms - now_ms).max(1)).to_string();
-            let words = [b"RESTORE", key, ttl_ms.as_bytes(), &payload, b"REPLACE"];
-            packed.commands.add(&words[..4 + usize::from(options.replace)]);
+            let restore = [b"RESTORE", key, ttl_ms.as_bytes(), &payload, b"REPLACE"];
+            batch.commands.add(&restore[..4 + usize::from(options.replace)]);
             let is_stream = matches!(entry.value(), ValueRef::Stream(_));
             let stream_checksum = payload.last_chunk().copied().filter(|_| is_stream);
-            packed.keys.push(PackedKey { key: key.into(), expires_at_ms, stream_checksum });
+            batch.keys.push(DumpedKey { key: key.into(), expires_at_ms, stream_checksum });
         }
-        Ok(packed)
+        Ok(batch)
     }
 }
 

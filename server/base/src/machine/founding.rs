@@ -7,7 +7,7 @@ use replication::version::Version;
 
 /// Interval at which a joined node dials an unreachable founding node. The founder may be starting
 /// with an empty directory, and listens for a few intervals.
-pub const FOUNDER_CALL_NS: u64 = 250_000_000;
+pub const FOUNDER_DIAL_INTERVAL_NS: u64 = 250_000_000;
 
 /// The arguments of NODES GROW.
 #[derive(Clone)]

@@ -11,7 +11,7 @@ use replication::link::channel::Credential;
 use super::audit::AuditQueue;
 use super::keyring::Keyring;
 use super::known_peers::KnownPeers;
-use super::tls::{TlsFigures, TlsSettings};
+use super::tls::{TlsSettings, TlsStats};
 
 /// The allocator, as defragmentation needs it.
 pub trait Heap: Sync {
@@ -74,7 +74,8 @@ pub trait Host: Send {
     /// Reports that a core's log files have disappeared, or are back.
     fn note_removed(&self, is_removed: bool);
 
-    /// Records SIGTERM or SHUTDOWN, which cancels the restart for a split.
+    /// Records SIGTERM or SHUTDOWN. The server restarts itself to split its shards; this cancels
+    /// that restart.
     fn note_stop_asked(&self) {}
 
     /// Stops the server and sets its directory aside, so that the next start joins as a new node.
@@ -96,7 +97,7 @@ pub trait Host: Send {
     }
 
     /// `None` without a certificate.
-    fn tls_figures(&self) -> Option<TlsFigures> {
+    fn tls_figures(&self) -> Option<TlsStats> {
         None
     }
 

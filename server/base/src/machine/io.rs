@@ -184,8 +184,8 @@ pub trait Machine {
         None
     }
 
-    /// The runtime delivers mesh messages before anything a client sent, so that a command never
-    /// overtakes one that was forwarded before its cause was answered.
+    /// Handles one event. Mesh messages come before client bytes: a client may react to another
+    /// core's reply, and its command must not overtake what that core sent before replying.
     fn on_input(&mut self, input: Input<'_, Self::Message, Self::LogDone>);
 
     /// Closes the turn and appends what is to be done to `outputs`. Returns when the machine wants

@@ -1,4 +1,5 @@
-//! The trusted issuers and their keys. Background threads write them, and the cores read.
+//! The trusted issuers of login tokens, and their keys. Background threads write them, and the
+//! cores read.
 //!
 //! Invariant: a lock is held only to copy or to replace pointers, never during I/O.
 
@@ -24,7 +25,7 @@ pub struct Trust {
 pub struct KeyCache {
     pub issuer: Issuer,
     state: Mutex<State>,
-    wanted: Condvar,
+    fetch_requested: Condvar,
 }
 
 #[derive(Default)]
@@ -52,7 +53,7 @@ impl KeyCache {
     /// Starts with the first fetch marked as in flight.
     pub fn new(issuer: Issuer, keys: Arc<KeySet>) -> KeyCache {
         let state = Mutex::new(State { keys, is_fetching: true, ..State::default() });
-        KeyCache { issuer, state, wanted: Condvar::new() }
+        KeyCache { issuer, state, fetch_requested: Condvar::new() }
     }
 
     pub fn keys(&self) -> Arc<KeySet> {
@@ -68,14 +69,15 @@ impl KeyCache {
         let mut state = lock(&self.state);
         if !state.is_fetching && now_ns >= state.quiet_until_ns {
             (state.is_fetching, state.quiet_until_ns) = (true, now_ns + KEYS_REFETCH_NS);
-            self.wanted.notify_one();
+            self.fetch_requested.notify_one();
         }
         state.is_fetching
     }
 
     /// Blocks the fetching thread for a pause, or until a login wants a fetch.
     pub fn begin_fetch_after(&self, pause: Duration) {
-        let waited = self.wanted.wait_timeout_while(lock(&self.state), pause, |it| !it.is_fetching);
+        let waited =
+            self.fetch_requested.wait_timeout_while(lock(&self.state), pause, |it| !it.is_fetching);
         waited.unwrap_or_else(PoisonError::into_inner).0.is_fetching = true;
     }
 

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use replication::link::hello::DirectoryId;
 use replication::link::proof::Keys;
-use replication::link::start::{KnownStart, Start, Starts};
+use replication::link::start::{KnownStart, StartHistory, StartId};
 
 use super::founding::{Founding, FoundingError};
 use super::split::SplitPlan;
@@ -24,7 +24,7 @@ pub trait KnownPeers: Send + Sync {
     fn own(&self) -> DirectoryId;
 
     /// The current startup of this directory.
-    fn start(&self) -> Start;
+    fn start(&self) -> StartId;
 
     /// Whether a peer knows a startup that this directory lacks, so it is a copy or stale.
     fn lacks_start(&self, known: KnownStart) -> bool;
@@ -33,12 +33,12 @@ pub trait KnownPeers: Send + Sync {
     fn known(&self, node: u64) -> Option<DirectoryId>;
 
     /// A peer's latest known startup.
-    fn known_start(&self, node: u64) -> Start;
+    fn known_start(&self, node: u64) -> StartId;
 
     /// Durably records a peer's directory on first contact, and returns the recorded id. If that
     /// matches, also records `start` if it is newer. May block for a small file write, once per
     /// peer startup.
-    fn meet(&self, node: u64, directory: DirectoryId, start: Start) -> io::Result<DirectoryId>;
+    fn meet(&self, node: u64, directory: DirectoryId, start: StartId) -> io::Result<DirectoryId>;
 
     fn announced(&self) -> &Announced;
 
@@ -47,9 +47,9 @@ pub trait KnownPeers: Send + Sync {
 
     fn is_outdated(&self) -> bool;
 
-    /// Changes the stored keys atomically and durably. `own` is the calling core's copy.
-    fn change_keys(&self, own: Keys, change: KeysChange<'_>) -> Result<Keys, String> {
-        Ok(change(own)?)
+    /// Changes the stored keys atomically and durably. `current` is the calling core's copy.
+    fn change_keys(&self, current: Keys, change: KeysChange<'_>) -> Result<Keys, String> {
+        Ok(change(current)?)
     }
 
     /// Durably revokes the previous token, once all nodes have the newest.
@@ -68,18 +68,18 @@ pub trait KnownPeers: Send + Sync {
 /// Peers' announced startups, not yet recorded. A peer's first message confirms that its directory
 /// has every startup known here. Shared by all cores.
 #[derive(Debug, Default)]
-pub struct Announced(Mutex<BTreeMap<u64, Start>>);
+pub struct Announced(Mutex<BTreeMap<u64, StartId>>);
 
 impl Announced {
-    fn starts(&self) -> MutexGuard<'_, BTreeMap<u64, Start>> {
+    fn starts(&self) -> MutexGuard<'_, BTreeMap<u64, StartId>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn add(&self, node: u64, start: Start) {
+    pub fn add(&self, node: u64, start: StartId) {
         self.starts().insert(node, start);
     }
 
-    pub fn has(&self, node: u64, start: Start) -> bool {
+    pub fn has(&self, node: u64, start: StartId) -> bool {
         self.starts().get(&node) == Some(&start)
     }
 }
@@ -87,36 +87,36 @@ impl Announced {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KnownPeer {
     pub directory: DirectoryId,
-    pub start: Start,
+    pub start: StartId,
 }
 
 impl KnownPeer {
     /// Whether `start` is newer than the recorded startup of this directory.
-    pub fn lacks(&self, directory: DirectoryId, start: Start) -> bool {
+    pub fn lacks(&self, directory: DirectoryId, start: StartId) -> bool {
         self.directory == directory && start.count > self.start.count
     }
 }
 
 /// An in-memory implementation for simulators and tests.
 #[derive(Clone, Debug)]
-pub struct Remembered {
-    own: DirectoryId,
-    start: Start,
-    starts: Starts,
-    met: Arc<Mutex<BTreeMap<u64, KnownPeer>>>,
+pub struct InMemoryPeers {
+    directory: DirectoryId,
+    start: StartId,
+    starts: StartHistory,
+    peers: Arc<Mutex<BTreeMap<u64, KnownPeer>>>,
     outdated: Arc<AtomicBool>,
     announced: Arc<Announced>,
     founding: Arc<OnceLock<Founding>>,
     split: Arc<Mutex<Option<SplitPlan>>>,
 }
 
-impl Remembered {
-    pub fn new(own: DirectoryId) -> Remembered {
-        Remembered {
-            own,
-            start: Start::UNSAID,
-            starts: Starts::NONE,
-            met: Arc::default(),
+impl InMemoryPeers {
+    pub fn new(directory: DirectoryId) -> InMemoryPeers {
+        InMemoryPeers {
+            directory,
+            start: StartId::UNSAID,
+            starts: StartHistory::NONE,
+            peers: Arc::default(),
             outdated: Arc::default(),
             announced: Arc::default(),
             founding: Arc::default(),
@@ -125,18 +125,18 @@ impl Remembered {
     }
 
     /// Simulates a restart. Existing handles keep the previous startup.
-    pub fn begin(&self, chance: u32) -> Remembered {
-        let start = Start { count: self.start.count + 1, chance };
-        let mut begun = Remembered { start, announced: Arc::default(), ..self.clone() };
-        begun.starts.begin(start);
-        begun
+    pub fn begin(&self, chance: u32) -> InMemoryPeers {
+        let start = StartId { count: self.start.count + 1, chance };
+        let mut restarted = InMemoryPeers { start, announced: Arc::default(), ..self.clone() };
+        restarted.starts.begin(start);
+        restarted
     }
 
     /// Simulates a copy of the directory, which misses later updates.
-    pub fn copied(&self) -> Remembered {
-        let met = Arc::new(Mutex::new(self.met().clone()));
+    pub fn copied(&self) -> InMemoryPeers {
+        let peers = Arc::new(Mutex::new(self.peers().clone()));
         let outdated = Arc::new(AtomicBool::new(self.is_outdated()));
-        Remembered { met, outdated, ..self.clone() }
+        InMemoryPeers { peers, outdated, ..self.clone() }
     }
 
     /// Set once the standalone server of this directory has grown.
@@ -144,17 +144,17 @@ impl Remembered {
         self.founding.get()
     }
 
-    fn met(&self) -> MutexGuard<'_, BTreeMap<u64, KnownPeer>> {
-        self.met.lock().unwrap_or_else(PoisonError::into_inner)
+    fn peers(&self) -> MutexGuard<'_, BTreeMap<u64, KnownPeer>> {
+        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl KnownPeers for Remembered {
+impl KnownPeers for InMemoryPeers {
     fn own(&self) -> DirectoryId {
-        self.own
+        self.directory
     }
 
-    fn start(&self) -> Start {
+    fn start(&self) -> StartId {
         self.start
     }
 
@@ -163,20 +163,20 @@ impl KnownPeers for Remembered {
     }
 
     fn known(&self, node: u64) -> Option<DirectoryId> {
-        self.met().get(&node).map(|known| known.directory)
+        self.peers().get(&node).map(|known| known.directory)
     }
 
-    fn known_start(&self, node: u64) -> Start {
-        self.met().get(&node).map_or(Start::UNSAID, |known| known.start)
+    fn known_start(&self, node: u64) -> StartId {
+        self.peers().get(&node).map_or(StartId::UNSAID, |known| known.start)
     }
 
-    fn meet(&self, node: u64, directory: DirectoryId, start: Start) -> io::Result<DirectoryId> {
-        let mut met = self.met();
-        let known = met.entry(node).or_insert(KnownPeer { directory, start });
-        if known.lacks(directory, start) {
-            known.start = start;
+    fn meet(&self, node: u64, directory: DirectoryId, start: StartId) -> io::Result<DirectoryId> {
+        let mut peers = self.peers();
+        let peer = peers.entry(node).or_insert(KnownPeer { directory, start });
+        if peer.lacks(directory, start) {
+            peer.start = start;
         }
-        Ok(known.directory)
+        Ok(peer.directory)
     }
 
     fn announced(&self) -> &Announced {
@@ -212,4 +212,6 @@ impl KnownPeers for Remembered {
 }
 
 #[doc(hidden)] // Names of version 0.2.
-pub use self::{KnownPeer as Acquaintance, KnownPeers as Acquaintances};
+pub use self::{
+    InMemoryPeers as Remembered, KnownPeer as Acquaintance, KnownPeers as Acquaintances,
+};

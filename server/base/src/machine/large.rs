@@ -19,7 +19,7 @@ use engine::rng::Rng;
 use engine::settings::Settings;
 use replication::ids::Index;
 
-use super::exchange::Packed;
+use super::exchange::RestoreBatch;
 use crate::limits::{LARGE_WORDS_FACTOR, LARGE_WORDS_MIN};
 
 #[derive(Debug)]
@@ -76,7 +76,8 @@ impl LargeMerge {
     }
 }
 
-/// A durable, decided entry that a follower applies.
+/// A log entry that a follower applies. It is durable and decided: no cross-shard transaction in it
+/// can still abort.
 pub struct LargeEntry {
     pub shard: u16,
     pub index: Index,
@@ -116,6 +117,7 @@ impl std::fmt::Debug for LargeBatch {
 
 /// Shards whose undo logs are long.
 pub struct LargeUndo {
+    /// The id of the cross-core operation (trip) that borrowed the shards.
     pub trip: u64,
     pub shards: Shards,
     pub settings: Settings,
@@ -123,7 +125,7 @@ pub struct LargeUndo {
 
 impl LargeUndo {
     fn run(&mut self) {
-        (0..self.shards.count()).for_each(|place| self.shards.undo(place, &self.settings));
+        (0..self.shards.count()).for_each(|index| self.shards.undo(index, &self.settings));
     }
 }
 
@@ -141,7 +143,7 @@ pub struct LargeCommand {
     pub shards: Shards,
     pub settings: Settings,
     pub db: u16,
-    /// See [`Space::scope`].
+    /// The shards to which keyspace-wide commands are restricted ([`Space::scope`]).
     pub scope: Option<std::ops::Range<u16>>,
     pub protocol: Protocol,
     pub now_ms: i64,
@@ -154,13 +156,13 @@ pub struct LargeCommand {
     pub rng: Rng,
     pub reply: Vec<u8>,
     /// The result of MIGRATE, in place of a reply.
-    pub packed: Option<Result<Packed, CommandError>>,
+    pub packed: Option<Result<RestoreBatch, CommandError>>,
 }
 
 /// Whether a command is large without an attempt to run it.
 pub fn has_many_words(spec: &CommandSpec, args: Args<'_>, elements_max: usize) -> bool {
-    let words_max = elements_max.saturating_mul(LARGE_WORDS_FACTOR).max(LARGE_WORDS_MIN);
-    args.len() > words_max && !spec.has(BLOCKING)
+    let args_max = elements_max.saturating_mul(LARGE_WORDS_FACTOR).max(LARGE_WORDS_MIN);
+    args.len() > args_max && !spec.has(BLOCKING)
 }
 
 impl LargeCommand {
@@ -169,7 +171,7 @@ impl LargeCommand {
         let args = self.words.as_args();
         let Run::Engine(handler) = spec.run else {
             let mut space = Space::new(&mut self.shards, &self.settings, db, now_ms);
-            return self.packed = Some(Packed::of(&mut space, args));
+            return self.packed = Some(RestoreBatch::dump(&mut space, args));
         };
         let observation = self.observer.map(|(client, is_tracked, classes)| {
             let command = Observed { spec, args, db, now_ms, client, is_tracked, classes };
@@ -177,16 +179,16 @@ impl LargeCommand {
         });
         let mut space = Space::new(&mut self.shards, &self.settings, db, now_ms);
         space.scope = self.scope.clone();
-        let is_first = has_many_words(spec, args, self.elements_max);
+        let is_first_attempt = has_many_words(spec, args, self.elements_max);
         (space.notes_access, space.keeps_expired) =
-            (is_first && !self.no_touch, self.keeps_expired);
+            (is_first_attempt && !self.no_touch, self.keeps_expired);
         let (reply, rng) = (Reply::new(&mut self.reply, self.protocol), &mut self.rng);
-        let elements_max = if is_first { usize::MAX } else { self.elements_max };
+        let elements_max = if is_first_attempt { usize::MAX } else { self.elements_max };
         let bound = WorkBound { elements_max, ..WorkBound::NONE };
         let mut call = Call { args, space, reply, rng, block: None, bound, shared: None };
         let (is_read, before) = (!spec.has(WRITE), call.space.lookups());
         let mut has_failed = call::run(handler, is_read, &mut call);
-        if !is_first {
+        if !is_first_attempt {
             // This run repeated the core's attempt, whose lookups are already counted.
             let attempt = call.space.lookups();
             if call.bound.is_exceeded {

@@ -6,14 +6,14 @@ use crate::limits::{OUTSIDER_LINES_MAX, OUTSIDER_LINES_PERIOD_NS};
 #[derive(Clone, Debug)]
 pub struct LineRate<K> {
     /// Events logged in this period.
-    told: Vec<K>,
+    logged: Vec<K>,
     period_began_ns: u64,
     suppressed: u64,
 }
 
 impl<K> Default for LineRate<K> {
     fn default() -> LineRate<K> {
-        LineRate { told: Vec::new(), period_began_ns: 0, suppressed: 0 }
+        LineRate { logged: Vec::new(), period_began_ns: 0, suppressed: 0 }
     }
 }
 
@@ -21,14 +21,14 @@ impl<K: PartialEq> LineRate<K> {
     /// Whether to log this event: once per kind and period, up to the limit.
     pub fn admits(&mut self, event: K, now_ns: u64) -> bool {
         if now_ns >= self.period_began_ns + OUTSIDER_LINES_PERIOD_NS {
-            self.told.clear();
+            self.logged.clear();
         }
-        if self.told.is_empty() {
+        if self.logged.is_empty() {
             self.period_began_ns = now_ns;
         }
-        let admits = self.told.len() < OUTSIDER_LINES_MAX && !self.told.contains(&event);
+        let admits = self.logged.len() < OUTSIDER_LINES_MAX && !self.logged.contains(&event);
         match admits {
-            true => self.told.push(event),
+            true => self.logged.push(event),
             false => self.suppressed += 1,
         }
         admits
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_few_whatever_comes_and_what_is_left_out_is_counted() {
+    fn limits_lines_and_counts_suppressed_events() {
         let mut rate = LineRate::default();
         let mut lines = 0;
         for n in 0..1000 {

@@ -40,7 +40,7 @@ struct File {
     id: i64,
     writer: FileWriter,
     key_count: u64,
-    /// Read in turn, because writes to each shard queue up blocks.
+    /// Read round-robin, because writes to each shard queue up blocks.
     shards: VecDeque<ShardReader>,
 }
 
@@ -58,7 +58,7 @@ impl RdbTransfer {
         RdbTransfer { client, input, output, next: Next::Begin, has_keys, hasher, file }
     }
 
-    pub fn has_whole_reply(&self) -> bool {
+    pub fn has_complete_reply(&self) -> bool {
         match self.input.first() {
             Some(b'*') => !matches!(
                 aof::command(&self.input, &mut Vec::new()),
@@ -86,7 +86,8 @@ impl RdbTransfer {
         self.file.take_if(|_| matches!(self.next, Next::End(_)));
     }
 
-    /// Within the file, only the missing end mark can tell the client.
+    /// Ends the transfer. Once the file has begun, no error reply can be sent: the client notices
+    /// only that the end mark is missing.
     fn fail(&mut self, error: &str) {
         if self.file.is_none() {
             self.output = format!("-{error}\r\n").into();
@@ -97,12 +98,12 @@ impl RdbTransfer {
     fn convert(&mut self, reply: &[u8]) -> Option<Next> {
         let mut ranges = Vec::new();
         aof::command(reply, &mut ranges).ok().filter(|len| *len == reply.len())?;
-        let words = Args::new(reply, &ranges);
+        let fields = Args::new(reply, &ranges);
         if let Some(file) = &mut self.file {
-            file.read(words, self.has_keys)?;
+            file.read(fields, self.has_keys)?;
             self.output = file.writer.take();
         } else {
-            let file = self.file.insert(File::begin(words, self.has_keys, &self.hasher)?);
+            let file = self.file.insert(File::begin(fields, self.has_keys, &self.hasher)?);
             self.output = format!("$EOF:{}\r\n", file.end_mark()).into();
         }
         if let Some(file) = self.file.take_if(|file| file.is_complete()) {
@@ -118,15 +119,15 @@ impl RdbTransfer {
 }
 
 impl File {
-    fn begin(words: Args<'_>, has_keys: bool, hasher: &Hasher64) -> Option<File> {
-        let (id, at_ms) = (parse_i64(words.get(0)?)?, parse_i64(words.get(1)?)?);
+    fn begin(fields: Args<'_>, has_keys: bool, hasher: &Hasher64) -> Option<File> {
+        let (id, at_ms) = (parse_i64(fields.get(0)?)?, parse_i64(fields.get(1)?)?);
         let mut sizes = Contents::default();
-        for shard in words.iter_from(2).filter(|_| has_keys) {
+        for shard in fields.iter_from(2).filter(|_| has_keys) {
             let keys = Contents::decode(shard).ok()?.keys;
             sizes.keys.iter_mut().zip(keys).for_each(|(sum, more)| *sum += more);
         }
         // The first shard has the libraries.
-        let shards = (0..if has_keys { words.len() as i64 - 2 } else { 1 }).map(|shard| {
+        let shards = (0..if has_keys { fields.len() as i64 - 2 } else { 1 }).map(|shard| {
             let values = Values::new(hasher.clone());
             ShardReader { shard, read_count: 0, block: Vec::new(), values }
         });
@@ -134,11 +135,11 @@ impl File {
         Some(File { id, writer: FileWriter::portable(at_ms, sizes), key_count, shards })
     }
 
-    fn read(&mut self, words: Args<'_>, has_keys: bool) -> Option<()> {
+    fn read(&mut self, fields: Args<'_>, has_keys: bool) -> Option<()> {
         let mut reader = self.shards.pop_front()?;
         reader.read_count += 1;
-        reader.block.extend_from_slice(words.get(1)?);
-        match words.at(0) {
+        reader.block.extend_from_slice(fields.get(1)?);
+        match fields.at(0) {
             b"part" => {}
             b"block" => reader.values.read(&std::mem::take(&mut reader.block), |head, value| {
                 if has_keys {
@@ -159,7 +160,8 @@ impl File {
         self.shards.is_empty() && counts.written + counts.expired == self.key_count
     }
 
-    /// The id is random, and newer than all data in the file.
+    /// The delimiter that ends the file. The data cannot contain it: the id is random, and chosen
+    /// after the data was written.
     fn end_mark(&self) -> String {
         format!("{:040x}", self.id)
     }

@@ -34,11 +34,12 @@ const SHARD_BYTES: u64 = 25_000;
 
 /// Shards count against `maxmemory`, so too many would evict keys. They get a tenth of it.
 pub fn check_memory(shard_count: usize, maxmemory_bytes: u64) -> Result<(), String> {
-    let most = maxmemory_bytes / 10 / SHARD_BYTES;
-    match maxmemory_bytes == 0 || shard_count as u64 <= most {
+    let shards_max = maxmemory_bytes / 10 / SHARD_BYTES;
+    match maxmemory_bytes == 0 || shard_count as u64 <= shards_max {
         true => Ok(()),
         false => Err(format!(
-            "A shard takes 25 KB, and maxmemory has room for {most}. Raise it, or ask for fewer"
+            "A shard takes 25 KB, and maxmemory has room for {shards_max}. Raise it, or ask for \
+             fewer"
         )),
     }
 }

@@ -58,7 +58,7 @@ pub enum UserField {
 
 /// Process-wide counters since startup.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct TlsFigures {
+pub struct TlsStats {
     pub expires_unix_s: i64,
     pub handshakes: u64,
     pub resumed: u64,
@@ -92,10 +92,10 @@ impl Default for TlsSettings {
     }
 }
 
-impl TlsFigures {
+impl TlsStats {
     /// Lines of INFO.
     pub fn info(&self, now_unix_s: i64) -> String {
-        let TlsFigures { expires_unix_s, handshakes, resumed, refused, failed_reloads } = self;
+        let TlsStats { expires_unix_s, handshakes, resumed, refused, failed_reloads } = self;
         format!(
             "tls_server_cert_expires_in_seconds:{}\r\ntls_handshakes:{handshakes}\r\n\
              tls_handshakes_resumed:{resumed}\r\ntls_handshakes_refused:{refused}\r\n\
@@ -110,3 +110,6 @@ pub const HELLO_BEGIN: [u8; 2] = [0x16, 0x03];
 
 pub const TLS_AT_PLAIN_PORT: &str =
     "the client speaks TLS at a plain port: connect to tls-port, or without TLS";
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::TlsStats as TlsFigures;

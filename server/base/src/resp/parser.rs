@@ -17,7 +17,7 @@ pub struct ProtocolError(pub String);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Parsed {
-    /// A whole command: its words are in `Parser::ranges`, relative to the buffer given, or for an
+    /// A full command: its args are in `Parser::ranges`, relative to the buffer given, or for an
     /// inline one to `Parser::inline_words`.
     Command { consumed: usize, inline: bool },
     /// An empty line or array: nothing to run.
@@ -39,7 +39,7 @@ pub struct Parser {
     pub ranges: Vec<ArgRange>,
     pub inline_words: Vec<u8>,
     /// Arguments remaining; `None` before the array header.
-    words_left: Option<i64>,
+    args_left: Option<i64>,
     /// The current argument's length, once its header is parsed.
     bulk_len: Option<usize>,
     position: usize,
@@ -66,7 +66,7 @@ impl Parser {
         if self.inline_words.capacity() > IDLE_BUFFER_BYTES_MAX {
             self.inline_words = Vec::new();
         }
-        self.words_left = None;
+        self.args_left = None;
         self.bulk_len = None;
         self.position = 0;
     }
@@ -80,34 +80,34 @@ impl Parser {
         limits: ParseLimits,
         ranges: &mut Vec<ArgRange>,
     ) -> Option<usize> {
-        if self.words_left.is_some() || !limits.authenticated {
+        if self.args_left.is_some() || !limits.authenticated {
             return None;
         }
-        let (first, (mut left, mut rest)) = (ranges.len(), short_length(buffer, b'*')?);
-        while let Some((len, word)) = short_length(rest, b'$')
+        let (first, (mut remaining, mut rest)) = (ranges.len(), short_length(buffer, b'*')?);
+        while let Some((len, arg)) = short_length(rest, b'$')
             && len as i64 <= limits.bulk_bytes_max
-            && let Some(behind) = word.get(len + 2..)
+            && let Some(after) = arg.get(len + 2..)
         {
-            ranges.push(ArgRange { start: (buffer.len() - word.len()) as u32, len: len as u32 });
-            (left, rest) = (left - 1, behind);
-            if left == 0 {
+            ranges.push(ArgRange { start: (buffer.len() - arg.len()) as u32, len: len as u32 });
+            (remaining, rest) = (remaining - 1, after);
+            if remaining == 0 {
                 return Some(buffer.len() - rest.len());
             }
         }
         self.ranges.extend(ranges.drain(first..));
-        (self.words_left, self.position) = (Some(left as i64), buffer.len() - rest.len());
+        (self.args_left, self.position) = (Some(remaining as i64), buffer.len() - rest.len());
         None
     }
 
     /// Reads the command at the start of `buffer`.
     pub fn parse(&mut self, buffer: &[u8], limits: ParseLimits) -> Result<Parsed, ProtocolError> {
-        if self.words_left.is_none() {
+        if self.args_left.is_none() {
             match buffer.first() {
                 None => return Ok(Parsed::Incomplete),
                 Some(b'*') => {}
                 Some(_) => return self.parse_inline(buffer),
             }
-            let Some(line) = self.line(buffer, "too big mbulk count string")? else {
+            let Some(line) = self.line_end(buffer, "too big mbulk count string")? else {
                 return Ok(Parsed::Incomplete);
             };
             let count = engine::number::parse_i64(&buffer[1..line])
@@ -122,24 +122,28 @@ impl Parser {
                 self.reset();
                 return Ok(Parsed::Empty { consumed });
             }
-            self.words_left = Some(count);
+            self.args_left = Some(count);
         }
-        while let Some(left) = self.words_left.filter(|left| *left > 0) {
-            if !self.parse_word(buffer, limits)? {
+        while let Some(remaining) = self.args_left.filter(|remaining| *remaining > 0) {
+            if !self.parse_argument(buffer, limits)? {
                 return Ok(Parsed::Incomplete);
             }
-            self.words_left = Some(left - 1);
+            self.args_left = Some(remaining - 1);
         }
         Ok(Parsed::Command { consumed: self.position, inline: false })
     }
 
-    /// Reads one word; false if it has not fully arrived.
-    fn parse_word(&mut self, buffer: &[u8], limits: ParseLimits) -> Result<bool, ProtocolError> {
+    /// Reads one argument; false if it has not fully arrived.
+    fn parse_argument(
+        &mut self,
+        buffer: &[u8],
+        limits: ParseLimits,
+    ) -> Result<bool, ProtocolError> {
         let len = match self.bulk_len {
             Some(len) => len,
             None => {
                 let head = self.position;
-                let Some(line) = self.line(buffer, "too big bulk count string")? else {
+                let Some(line) = self.line_end(buffer, "too big bulk count string")? else {
                     return Ok(false);
                 };
                 if buffer[head] != b'$' {
@@ -168,7 +172,7 @@ impl Parser {
     }
 
     /// End of the line at the current position, without its CR LF.
-    fn line(&self, buffer: &[u8], too_big: &str) -> Result<Option<usize>, ProtocolError> {
+    fn line_end(&self, buffer: &[u8], too_big: &str) -> Result<Option<usize>, ProtocolError> {
         let rest = &buffer[self.position.min(buffer.len())..];
         // The limit must not depend on how the bytes were split across reads.
         match memchr(b'\r', rest) {

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 
-use base::acl::changes::{Changes, Present};
+use base::acl::changes::{Changes, CurrentUsers};
 use base::acl::check::{Reason, Request};
 use base::acl::commands::{all_categories, categories};
 use base::acl::error::quoting;
@@ -18,49 +18,49 @@ use engine::command::table::{self, find_command, unknown_or_arity};
 use engine::error::{CommandError, CommandResult, wrong_arity};
 use engine::reply::Reply;
 
-use super::audit::audit_order;
+use super::audit::audit_admin_command;
 use super::command_command::shown_subcommands;
-use super::tokens::warn_of_issuer;
+use super::tokens::warn_if_unknown_issuer;
 use crate::connection::Connection;
 use crate::context::Context;
-use crate::crossing::inquiries::{Inquiries, Purpose};
-use crate::mesh::question::{Answer, Question};
+use crate::crossing::fan_outs::{FanOuts, ReplyKind};
+use crate::mesh::core_request::{CoreRequest, CoreResponse};
 use crate::metrics::stats::CoreStats;
 
 /// The subcommands that change no user.
 pub(crate) fn acl_command(
     context: &Context,
-    inquiries: &mut Inquiries,
+    fan_outs: &mut FanOuts,
     connection: &mut Connection,
-    sub: &str,
+    subcommand: &str,
     args: Args<'_>,
 ) {
-    let (own, db) = (connection.login.user().clone(), connection.db);
+    let (current_user, db) = (connection.login.user().clone(), connection.db);
     // A transaction sees its own changes.
-    let drafted = context.system.draft.as_ref().map(|records| {
+    let draft_users = context.system.draft.as_ref().map(|records| {
         let mut users = context.auth.users.clone();
         users.set_records(records);
         users
     });
-    let users = drafted.as_ref().unwrap_or(&context.auth.users);
-    if sub == "save" || sub == "log" && args.len() == 3 && args.is(2, "reset") {
-        audit_order(context, connection, args.iter_from(0).take(3));
+    let users = draft_users.as_ref().unwrap_or(&context.auth.users);
+    if subcommand == "save" || subcommand == "log" && args.len() == 3 && args.is(2, "reset") {
+        audit_admin_command(context, connection, args.iter_from(0).take(3));
     }
     connection.reply(|reply| {
-        let result = match sub {
+        let result = match subcommand {
             "cat" | "genpass" | "log" if args.len() > 3 => Err(unknown_or_arity(args)),
-            "cat" => cat(reply, args.get(2)),
+            "cat" => acl_cat(reply, args.get(2)),
             "dryrun" => dry_run(users, reply, args, db),
             "genpass" => generate_password(context, reply, args.get(2)),
-            "log" => log(inquiries, args.get(2)),
+            "log" => acl_log(fan_outs, args.get(2)),
             "save" => save(context, users).map(|()| reply.ok()),
             "getuser" => match users.get(args.at(2)) {
                 Some(user) => return write_user(reply, user),
                 None => return reply.null(),
             },
-            "list" => return write_all(reply, users.all().iter().map(|user| user.line())),
-            "users" => return write_all(reply, users.all().iter().map(|user| &user.name)),
-            _ => return reply.bulk(&own.name),
+            "list" => return write_bulk_array(reply, users.all().iter().map(|user| user.line())),
+            "users" => return write_bulk_array(reply, users.all().iter().map(|user| &user.name)),
+            _ => return reply.bulk(&current_user.name),
         };
         if let Err(CommandError(text)) = result {
             reply.error(text);
@@ -69,34 +69,38 @@ pub(crate) fn acl_command(
 }
 
 /// The records that SETUSER, DELUSER or LOAD has to write.
-pub fn changes_of(context: &Context, sub: &str, args: Args<'_>) -> Result<Changes, CommandError> {
-    let present = Present { users: &context.auth.users, records: context.system.records() };
-    match sub {
+pub fn changes_of(
+    context: &Context,
+    subcommand: &str,
+    args: Args<'_>,
+) -> Result<Changes, CommandError> {
+    let current = CurrentUsers { users: &context.auth.users, records: context.system.records() };
+    match subcommand {
         "setuser" => {
             let (name, rules) = (args.at(2), args.tail(3));
-            let changes = present.set_user(name, rules, context.config.access.reading)?;
-            let method = rules.iter_from(0).filter_map(method_of).last();
-            method.iter().for_each(|method| warn_of_issuer(context, name, method));
+            let changes = current.set_user(name, rules, context.config.access.reading)?;
+            let method = rules.iter_from(0).filter_map(parse_login_rule).last();
+            method.iter().for_each(|method| warn_if_unknown_issuer(context, name, method));
             Ok(changes)
         }
-        "deluser" => present.delete_users(args.iter_from(2)),
+        "deluser" => current.delete_users(args.iter_from(2)),
         _ => {
             let users = read_file(context)?;
-            users.iter().for_each(|user| warn_of_issuer(context, &user.name, &user.method));
-            present.load(users)
+            users.iter().for_each(|user| warn_if_unknown_issuer(context, &user.name, &user.method));
+            current.load(users)
         }
     }
 }
 
 /// Parses a `login=` rule.
-fn method_of(rule: &[u8]) -> Option<Method> {
-    let (word, method) = rule.split_at_checked("login=".len())?;
-    word.eq_ignore_ascii_case(b"login=").then(|| Method::parse(method).ok())?
+fn parse_login_rule(rule: &[u8]) -> Option<Method> {
+    let (prefix, method) = rule.split_at_checked("login=".len())?;
+    prefix.eq_ignore_ascii_case(b"login=").then(|| Method::parse(method).ok())?
 }
 
-pub(crate) fn write_log(context: &Context, reply: &mut Reply<'_>, answers: &[Answer]) {
-    let entries = answers.iter().flat_map(|answer| match answer {
-        Answer::AclLog(entries) => entries.as_slice(),
+pub(crate) fn write_acl_log(context: &Context, reply: &mut Reply<'_>, responses: &[CoreResponse]) {
+    let entries = responses.iter().flat_map(|answer| match answer {
+        CoreResponse::AclLog(entries) => entries.as_slice(),
         _ => &[],
     });
     reply.array(entries.clone().count());
@@ -115,18 +119,19 @@ pub(crate) fn info_denials(context: &Context, stats: &CoreStats) -> String {
     format!("{denied}quoring_delayed_logins:{delayed}\r\n{audit}")
 }
 
-fn cat(reply: &mut Reply<'_>, name: Option<&[u8]>) -> CommandResult {
+fn acl_cat(reply: &mut Reply<'_>, name: Option<&[u8]>) -> CommandResult {
     let mut names: Vec<_> = all_categories().map(|(name, ..)| name).collect();
     if let Some(name) = name {
         let category = names.iter().find(|it| it.as_bytes().eq_ignore_ascii_case(name));
         let category = category.ok_or_else(|| quoting("ERR Unknown category '", name, "'"))?;
-        let rows = table::all().flat_map(|top| [top].into_iter().chain(shown_subcommands(top)));
-        names = rows
-            .filter(|row| categories(row).contains(category))
-            .map(|row| row.full_name)
+        let specs =
+            table::all().flat_map(|parent| [parent].into_iter().chain(shown_subcommands(parent)));
+        names = specs
+            .filter(|spec| categories(spec).contains(category))
+            .map(|spec| spec.full_name)
             .collect();
     }
-    write_all(reply, names.iter());
+    write_bulk_array(reply, names.iter());
     Ok(())
 }
 
@@ -158,24 +163,24 @@ fn generate_password(
         ));
     };
     let mut digits = vec![0; (bits as usize).div_ceil(4)];
-    let drawn = context.host.fill_secret(&mut digits);
-    drawn.map_err(|error| CommandError::from_text(format!("ERR No random bytes: {error}")))?;
+    let result = context.host.fill_secret(&mut digits);
+    result.map_err(|error| CommandError::from_text(format!("ERR No random bytes: {error}")))?;
     digits.iter_mut().for_each(|digit| *digit = b"0123456789abcdef"[usize::from(*digit & 15)]);
     reply.bulk(&digits);
     Ok(())
 }
 
-fn log(inquiries: &mut Inquiries, word: Option<&[u8]>) -> CommandResult {
-    if word.is_some_and(|word| word.eq_ignore_ascii_case(b"reset")) {
-        inquiries.ask(Question::ResetAclLog, Purpose::Ok);
+fn acl_log(fan_outs: &mut FanOuts, arg: Option<&[u8]>) -> CommandResult {
+    if arg.is_some_and(|arg| arg.eq_ignore_ascii_case(b"reset")) {
+        fan_outs.ask(CoreRequest::ResetAclLog, ReplyKind::Ok);
     } else {
-        let count = word.map_or(Ok(10), integer)?.max(0) as usize;
-        inquiries.ask(Question::AclLog { count }, Purpose::AclLog);
+        let count = arg.map_or(Ok(10), integer)?.max(0) as usize;
+        fan_outs.ask(CoreRequest::AclLog { count }, ReplyKind::AclLog);
     }
     Ok(())
 }
 
-fn file_of(context: &Context) -> Result<&Path, CommandError> {
+fn acl_file_path(context: &Context) -> Result<&Path, CommandError> {
     context.config.access.file.as_deref().ok_or(CommandError::new(
         "ERR This Redis instance is not configured to use an ACL file. It needs none: ACL SETUSER \
          stores users with the data.",
@@ -183,7 +188,7 @@ fn file_of(context: &Context) -> Result<&Path, CommandError> {
 }
 
 fn read_file(context: &Context) -> Result<Vec<User>, CommandError> {
-    let path = file_of(context)?;
+    let path = acl_file_path(context)?;
     let source = path.display().to_string();
     let text = context.host.read_text(path).map_err(|error| {
         CommandError::from_text(format!("ERR Error loading ACLs, opening file '{source}': {error}"))
@@ -198,7 +203,7 @@ fn read_file(context: &Context) -> Result<Vec<User>, CommandError> {
 
 fn save(context: &Context, users: &Users) -> CommandResult {
     const FAILED: &str = "ERR There was an error trying to save the ACLs: ";
-    let (path, mut text) = (file_of(context)?, String::new());
+    let (path, mut text) = (acl_file_path(context)?, String::new());
     for user in users.all() {
         let line = String::from_utf8(user.line());
         text += &line.map_err(|_| quoting(FAILED, &user.name, " has a rule that is not UTF-8"))?;
@@ -208,24 +213,24 @@ fn save(context: &Context, users: &Users) -> CommandResult {
     saved.map_err(|error| CommandError::from_text(format!("{FAILED}{error}")))
 }
 
-fn write_all(reply: &mut Reply<'_>, texts: impl ExactSizeIterator<Item = impl AsRef<[u8]>>) {
+fn write_bulk_array(reply: &mut Reply<'_>, texts: impl ExactSizeIterator<Item = impl AsRef<[u8]>>) {
     reply.array(texts.len());
     texts.for_each(|text| reply.bulk(text.as_ref()));
 }
 
 fn write_user(reply: &mut Reply<'_>, user: &User) {
-    let (flags, root) = (user.flags(), fields_of(&user.root));
+    let (flags, root) = (user.flags(), selector_fields(&user.root));
     let method = user.method.describe();
     reply.map(3 + root.len() + usize::from(method.is_some()));
     reply.bulk(b"flags");
     reply.set(flags.len());
     flags.iter().for_each(|flag| reply.bulk(flag.as_bytes()));
     reply.bulk(b"passwords");
-    write_all(reply, user.passwords.hashes().iter().map(ToString::to_string));
+    write_bulk_array(reply, user.passwords.hashes().iter().map(ToString::to_string));
     root.iter().flatten().for_each(|text| reply.bulk(text));
     reply.bulk(b"selectors");
     reply.array(user.selectors.len());
-    for fields in user.selectors.iter().map(fields_of) {
+    for fields in user.selectors.iter().map(selector_fields) {
         reply.map(fields.len());
         fields.iter().flatten().for_each(|text| reply.bulk(text));
     }
@@ -236,7 +241,7 @@ fn write_user(reply: &mut Reply<'_>, user: &User) {
 }
 
 /// Redis's clients do not expect `databases`, so only a selector with such a rule has it.
-fn fields_of(selector: &Selector) -> Vec<[Vec<u8>; 2]> {
+fn selector_fields(selector: &Selector) -> Vec<[Vec<u8>; 2]> {
     let mut fields = vec![
         ["commands".into(), selector.commands.describe()],
         ["keys".into(), selector.describe_keys()],

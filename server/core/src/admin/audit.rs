@@ -28,21 +28,23 @@ pub(crate) fn audit_users(
             let line = line.text("command", format!("acl|{sub}")).text("name", name);
             match sub {
                 _ if is_deleted => line,
-                "setuser" => line.text("rules", masked(args.iter_from(3))),
-                _ => line.text("rules", masked(bytes.split(|byte| *byte == b' ').skip(3))),
+                "setuser" => line.text("rules", redact_passwords(args.iter_from(3))),
+                _ => {
+                    line.text("rules", redact_passwords(bytes.split(|byte| *byte == b' ').skip(3)))
+                }
             }
         });
     }
 }
 
-/// Logs an administrative command. `words` must contain no secret.
-pub(crate) fn audit_order<'a>(
+/// Logs an administrative command. `args` must contain no secret.
+pub(crate) fn audit_admin_command<'a>(
     context: &Context,
     connection: &Connection,
-    words: impl Iterator<Item = &'a [u8]>,
+    args: impl Iterator<Item = &'a [u8]>,
 ) {
     context.audit_client("order", connection, |line| {
-        line.text("command", words.collect::<Vec<_>>().join(&b' '))
+        line.text("command", args.collect::<Vec<_>>().join(&b' '))
     });
 }
 
@@ -59,18 +61,18 @@ pub(crate) fn record_flush(
         command.to_uppercase()
     };
     let origin = client.map_or(String::new(), |client| format!(" for client {}", client.peer));
-    events.note(context, EventKind::Flush, &format!("ran {name}{origin}; keys deleted: {keys}"));
+    events.record(context, EventKind::Flush, &format!("ran {name}{origin}; keys deleted: {keys}"));
     let Some(connection) = client else { return };
-    tracing::info!(command, db, keys, client = %connection.peer, "keys are flushed");
+    tracing::info!(command, db, keys, client = %connection.peer, "a client flushed a database");
     context.audit_client("flush", connection, |line| {
         line.text("command", command).number("db", db).number("keys", keys)
     });
 }
 
-fn masked<'a>(rules: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
+fn redact_passwords<'a>(rules: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let mask = |rule: &[u8]| match rule.first() {
-        Some(sign) if sets_passwords(rule) && !sign.is_ascii_alphabetic() => {
-            [&[*sign][..], b"(redacted)"].concat()
+        Some(prefix) if sets_passwords(rule) && !prefix.is_ascii_alphabetic() => {
+            [&[*prefix][..], b"(redacted)"].concat()
         }
         _ => rule.to_vec(),
     };

@@ -14,19 +14,19 @@ use crate::connection::subscriptions::Kind;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode, Transaction};
 use crate::context::Context;
-use crate::crossing::inquiries::{Inquiries, Purpose};
-use crate::mesh::question::{Answer, Asker, Question};
+use crate::crossing::fan_outs::{FanOuts, ReplyKind};
+use crate::mesh::core_request::{CoreRequest, CoreResponse, Requester};
 use crate::replica::leadership::Leadership;
 
 pub(crate) fn client_command(
     context: &Context,
     leadership: &Leadership,
-    inquiries: &mut Inquiries,
+    fan_outs: &mut FanOuts,
     connection: &mut Connection,
-    sub: &str,
+    subcommand: &str,
     args: Args<'_>,
 ) {
-    match sub {
+    match subcommand {
         "id" => {
             let id = connection.client_id as i64;
             connection.reply(|reply| reply.integer(id));
@@ -45,7 +45,7 @@ pub(crate) fn client_command(
             connection.reply_result(result);
         }
         "capa" => {
-            connection.filtering.accepts_redirects |=
+            connection.session_flags.accepts_redirects |=
                 (2..args.len()).any(|at| args.is(at, "redirect"));
             connection.reply_ok();
         }
@@ -55,23 +55,23 @@ pub(crate) fn client_command(
         }
         "list" => match ClientFilter::of_list(&context.auth.users, connection.client_id, args) {
             Ok(filter) => {
-                let question = Question::Clients(filter);
-                inquiries.ask(question, Purpose::ClientList);
+                let request = CoreRequest::Clients(filter);
+                fan_outs.ask(request, ReplyKind::ClientList);
             }
             Err(text) => connection.reply(|reply| reply.error(&text)),
         },
-        "pause" => client_pause(context, inquiries, connection, args),
-        "unpause" => inquiries.ask(Question::Unpause, Purpose::Ok),
-        "kill" => client_kill(context, inquiries, connection, args),
-        "no-evict" => client_switch(connection, args, |c, on| c.no_evict = on),
-        "no-touch" => client_switch(connection, args, |c, on| c.no_touch = on),
+        "pause" => client_pause(context, fan_outs, connection, args),
+        "unpause" => fan_outs.ask(CoreRequest::Unpause, ReplyKind::Ok),
+        "kill" => client_kill(context, fan_outs, connection, args),
+        "no-evict" => set_client_flag(connection, args, |c, on| c.no_evict = on),
+        "no-touch" => set_client_flag(connection, args, |c, on| c.no_touch = on),
         "reply" => client_reply(connection, args),
-        "unblock" => client_unblock(inquiries, connection, args),
+        "unblock" => client_unblock(fan_outs, connection, args),
         // Otherwise clients get the unknown-subcommand error, as from Redis.
         "maint_notifications"
             if leadership.routes_by_slot() && context.config.discovery.has_move_notices =>
         {
-            client_switch(connection, args, |c, on| c.hears_moves = on)
+            set_client_flag(connection, args, |c, on| c.hears_moves = on)
         }
         _ => {
             let name = String::from_utf8_lossy(args.at(1));
@@ -81,7 +81,7 @@ pub(crate) fn client_command(
     }
 }
 
-fn client_switch(
+fn set_client_flag(
     connection: &mut Connection,
     args: Args<'_>,
     set: impl FnOnce(&mut Connection, bool),
@@ -109,7 +109,7 @@ fn client_reply(connection: &mut Connection, args: Args<'_>) {
     }
 }
 
-fn client_unblock(inquiries: &mut Inquiries, connection: &mut Connection, args: Args<'_>) {
+fn client_unblock(fan_outs: &mut FanOuts, connection: &mut Connection, args: Args<'_>) {
     let error = match args.len() {
         3 => false,
         4 if args.is(3, "timeout") => false,
@@ -125,19 +125,19 @@ fn client_unblock(inquiries: &mut Inquiries, connection: &mut Connection, args: 
             reply.error("ERR value is not an integer or out of range");
         });
     };
-    let question = Question::Unblock { client_id: client_id as u64, error };
-    inquiries.ask(question, Purpose::Count);
+    let request = CoreRequest::Unblock { client_id: client_id as u64, error };
+    fan_outs.ask(request, ReplyKind::Count);
 }
 
 fn client_kill(
     context: &Context,
-    inquiries: &mut Inquiries,
+    fan_outs: &mut FanOuts,
     connection: &mut Connection,
     args: Args<'_>,
 ) {
-    let purpose = if args.len() == 3 { Purpose::KillOne } else { Purpose::Count };
-    match ClientFilter::of_caller(&context.auth.users, connection, args) {
-        Ok(filter) => inquiries.ask(Question::KillClients(filter), purpose),
+    let reply_kind = if args.len() == 3 { ReplyKind::KillOne } else { ReplyKind::Count };
+    match ClientFilter::from_kill_command(&context.auth.users, connection, args) {
+        Ok(filter) => fan_outs.ask(CoreRequest::KillClients(filter), reply_kind),
         Err(text) => connection.reply(|reply| reply.error(&text)),
     }
 }
@@ -146,50 +146,53 @@ fn client_kill(
 pub(crate) fn list_clients(
     context: &Context,
     clients: &mut Clients,
-    (asker, asking): (Asker, Option<&Connection>),
+    (requester, caller): (Requester, Option<&Connection>),
     filter: &ClientFilter,
-) -> Answer {
-    let own = asking.filter(|it| filter.fits(it, context.now));
-    let lines = own.map(|it| (it.client_id, client_line(context, it, true))).into_iter().collect();
-    let (filter, asking) = (filter.clone(), asking.map(|it| it.id));
-    let mut listing = Listing { asker, filter, asking, next_place: 0, lines };
-    if clients.connections.len() > context.served_max() {
+) -> CoreResponse {
+    let listed_caller = caller.filter(|it| filter.fits(it, context.now));
+    let lines = listed_caller
+        .map(|it| (it.client_id, client_line(context, it, true)))
+        .into_iter()
+        .collect();
+    let (filter, caller) = (filter.clone(), caller.map(|it| it.id));
+    let mut listing = Listing { asker: requester, filter, asking: caller, next_place: 0, lines };
+    if clients.connections.len() > context.clients_per_turn() {
         clients.listings.push_back(listing);
-        return Answer::Later;
+        return CoreResponse::Later;
     }
-    list_piece(context, clients, &mut listing, usize::MAX);
-    Answer::Clients(listing.lines)
+    list_batch(context, clients, &mut listing, usize::MAX);
+    CoreResponse::Clients(listing.lines)
 }
 
 /// Advances the oldest listing by one batch. Returns its answer once complete.
 pub(crate) fn continue_listing(
     context: &Context,
     clients: &mut Clients,
-) -> Option<(Asker, Answer)> {
+) -> Option<(Requester, CoreResponse)> {
     let mut listing = clients.listings.pop_front()?;
-    if list_piece(context, clients, &mut listing, context.served_max()) {
+    if list_batch(context, clients, &mut listing, context.clients_per_turn()) {
         clients.listings.push_front(listing);
         return None;
     }
-    Some((listing.asker, Answer::Clients(listing.lines)))
+    Some((listing.asker, CoreResponse::Clients(listing.lines)))
 }
 
 /// Lists the next batch of clients. Returns whether more remain.
-fn list_piece(context: &Context, clients: &Clients, listing: &mut Listing, count: usize) -> bool {
-    let (piece, has_more) = clients.connections.piece(listing.next_place, count);
-    let Listing { filter, asking, lines, .. } = listing;
-    let fitting = piece.filter(|it| Some(it.id) != *asking && filter.fits(it, context.now));
-    lines.extend(fitting.map(|it| (it.client_id, client_line(context, it, false))));
+fn list_batch(context: &Context, clients: &Clients, listing: &mut Listing, count: usize) -> bool {
+    let (batch, has_more) = clients.connections.piece(listing.next_place, count);
+    let Listing { filter, asking: caller, lines, .. } = listing;
+    let matching = batch.filter(|it| Some(it.id) != *caller && filter.fits(it, context.now));
+    lines.extend(matching.map(|it| (it.client_id, client_line(context, it, false))));
     listing.next_place = listing.next_place.saturating_add(count);
     has_more
 }
 
-/// One line of CLIENT LIST, with Redis's field names. `runs`: this is the calling client.
-pub(crate) fn client_line(context: &Context, c: &Connection, runs: bool) -> String {
+/// One line of CLIENT LIST, with Redis's field names. `is_caller`: `c` is the requesting client.
+pub(crate) fn client_line(context: &Context, c: &Connection, is_caller: bool) -> String {
     let seconds = |since_ns: u64| context.now.mono_ns.saturating_sub(since_ns) / 1_000_000_000;
     // The command in progress is not counted yet.
-    let under_way = u64::from(runs || !matches!(c.waiting, Waiting::Nothing));
-    let mut line = Line(Vec::with_capacity(LINE_BYTES));
+    let in_progress = u64::from(is_caller || !matches!(c.waiting, Waiting::Nothing));
+    let mut line = LineBuilder(Vec::with_capacity(LINE_BYTES));
     line.number("id=", c.client_id).address(" addr=", c.peer).address(" laddr=", c.local);
     line.number(" fd=", c.id.index).text(" name=", &c.name);
     line.number(" age=", seconds(c.created_ns)).number(" idle=", seconds(c.last_active_ns));
@@ -209,7 +212,7 @@ pub(crate) fn client_line(context: &Context, c: &Connection, runs: bool) -> Stri
     line.number(" resp=", if c.protocol == Protocol::Resp3 { 3 } else { 2 });
     line.text(" lib-name=", &c.library_name).text(" lib-ver=", &c.library_version);
     line.number(" tot-net-in=", c.bytes_in).number(" tot-net-out=", c.bytes_out);
-    line.number(" tot-cmds=", c.commands_total.saturating_sub(under_way));
+    line.number(" tot-cmds=", c.commands_total.saturating_sub(in_progress));
     String::from_utf8(line.0).unwrap_or_else(|it| String::from_utf8_lossy(it.as_bytes()).into())
 }
 
@@ -217,29 +220,29 @@ pub(crate) fn client_line(context: &Context, c: &Connection, runs: bool) -> Stri
 const LINE_BYTES: usize = 384;
 
 /// Written without `format!`, which takes twice as long: there may be 10,000 lines.
-struct Line(Vec<u8>);
+struct LineBuilder(Vec<u8>);
 
-impl Line {
-    fn text(&mut self, name: &str, value: impl AsRef<[u8]>) -> &mut Line {
+impl LineBuilder {
+    fn text(&mut self, name: &str, value: impl AsRef<[u8]>) -> &mut LineBuilder {
         self.0.extend_from_slice(name.as_bytes());
         self.0.extend_from_slice(value.as_ref());
         self
     }
 
-    fn number(&mut self, name: &str, value: impl itoa::Integer) -> &mut Line {
+    fn number(&mut self, name: &str, value: impl itoa::Integer) -> &mut LineBuilder {
         self.text(name, itoa::Buffer::new().format(value))
     }
 
-    fn address(&mut self, name: &str, address: SocketAddr) -> &mut Line {
+    fn address(&mut self, name: &str, address: SocketAddr) -> &mut LineBuilder {
         let SocketAddr::V4(address) = address else { return self.text(name, address.to_string()) };
-        for (before, octet) in [name, ".", ".", "."].into_iter().zip(address.ip().octets()) {
-            self.number(before, octet);
+        for (separator, octet) in [name, ".", ".", "."].into_iter().zip(address.ip().octets()) {
+            self.number(separator, octet);
         }
         self.number(":", address.port())
     }
 }
 
-fn is_plain(text: &[u8]) -> bool {
+fn is_printable(text: &[u8]) -> bool {
     text.iter().all(|b| (b'!'..=b'~').contains(b))
 }
 
@@ -250,7 +253,7 @@ pub(crate) fn set_name(connection: &mut Connection, name: &[u8]) -> Result<(), S
 }
 
 pub(crate) fn check_name(name: &[u8]) -> Result<(), String> {
-    if !is_plain(name) {
+    if !is_printable(name) {
         return Err(
             "ERR Client names cannot contain spaces, newlines or special characters.".into()
         );
@@ -259,17 +262,17 @@ pub(crate) fn check_name(name: &[u8]) -> Result<(), String> {
 }
 
 fn set_info(connection: &mut Connection, option: &[u8], value: &[u8]) -> Result<(), String> {
-    let place = if option.eq_ignore_ascii_case(b"lib-name") {
+    let field = if option.eq_ignore_ascii_case(b"lib-name") {
         &mut connection.library_name
     } else if option.eq_ignore_ascii_case(b"lib-ver") {
         &mut connection.library_version
     } else {
         return Err(format!("ERR Unrecognized option '{}'", String::from_utf8_lossy(option)));
     };
-    if !is_plain(value) {
+    if !is_printable(value) {
         let option = String::from_utf8_lossy(option);
         return Err(format!("ERR {option} cannot contain spaces, newlines or special characters."));
     }
-    *place = value.to_vec();
+    *field = value.to_vec();
     Ok(())
 }

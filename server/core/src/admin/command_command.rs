@@ -39,16 +39,16 @@ pub(crate) fn command_command(connection: &mut Connection, spec: &CommandSpec, a
 pub fn find_by_full_name(name: &[u8]) -> Option<&'static CommandSpec> {
     match name.iter().position(|b| *b == b'|') {
         None => table::find(name),
-        Some(bar) => {
-            let parent = table::find(&name[..bar])?;
-            table::find_subcommand(parent, &name[bar + 1..])
+        Some(separator) => {
+            let parent = table::find(&name[..separator])?;
+            table::find_subcommand(parent, &name[separator + 1..])
         }
     }
 }
 
 /// The legacy (first key, last key, step) form of the key specs that have one. As in Redis, several
 /// ranges merge into one. A negative last key counts from the end.
-fn old_key_range(spec: &CommandSpec) -> (i64, i64, i64) {
+fn legacy_key_range(spec: &CommandSpec) -> (i64, i64, i64) {
     let ranges = spec.keys.iter().filter_map(|key| match (key.begin, key.find) {
         (Begin::Index(begin), Find::Range { last, step, .. }) => {
             let begin = begin as i64;
@@ -85,7 +85,7 @@ fn write_info(reply: &mut Reply<'_>, spec: &CommandSpec) {
         .collect();
     reply.set(flags.len());
     flags.iter().for_each(|name| reply.simple(name));
-    let (first, last, step) = old_key_range(spec);
+    let (first, last, step) = legacy_key_range(spec);
     [first, last, step].into_iter().for_each(|n| reply.integer(n));
     let categories = categories(spec);
     reply.set(categories.len());
@@ -105,7 +105,7 @@ pub fn shown_subcommands(spec: &CommandSpec) -> &'static [CommandSpec] {
 }
 
 /// RO, RW, OW and RM are shown in upper case, the other key flags in lower case.
-fn shown_flag(flag: &str) -> String {
+fn display_flag(flag: &str) -> String {
     if flag.len() == 2 { flag.to_owned() } else { flag.to_lowercase() }
 }
 
@@ -117,23 +117,23 @@ fn write_key_spec(reply: &mut Reply<'_>, key: &KeySpec) {
     }
     reply.bulk(b"flags");
     reply.set(key.flags.len());
-    key.flags.iter().for_each(|name| reply.simple(&shown_flag(name)));
+    key.flags.iter().for_each(|name| reply.simple(&display_flag(name)));
     reply.bulk(b"begin_search");
     match key.begin {
         Begin::Index(index) => {
-            write_typed(reply, "index", &[("index", index as i64)], None);
+            write_search_spec(reply, "index", &[("index", index as i64)], None);
         }
-        Begin::Keyword(word, from) => {
-            write_typed(reply, "keyword", &[("startfrom", i64::from(from))], Some(word));
+        Begin::Keyword(keyword, from) => {
+            write_search_spec(reply, "keyword", &[("startfrom", i64::from(from))], Some(keyword));
         }
-        Begin::Unknown => write_typed(reply, "unknown", &[], None),
+        Begin::Unknown => write_search_spec(reply, "unknown", &[], None),
     }
     reply.bulk(b"find_keys");
     match key.find {
         Find::Range { last, step, limit } => {
             let numbers =
                 [("lastkey", i64::from(last)), ("keystep", step as i64), ("limit", limit as i64)];
-            write_typed(reply, "range", &numbers, None);
+            write_search_spec(reply, "range", &numbers, None);
         }
         Find::KeyCount { count_index, first, step } => {
             let numbers = [
@@ -141,21 +141,26 @@ fn write_key_spec(reply: &mut Reply<'_>, key: &KeySpec) {
                 ("firstkey", first as i64),
                 ("keystep", step as i64),
             ];
-            write_typed(reply, "keynum", &numbers, None);
+            write_search_spec(reply, "keynum", &numbers, None);
         }
-        Find::SortTarget | Find::Unknown => write_typed(reply, "unknown", &[], None),
+        Find::SortTarget | Find::Unknown => write_search_spec(reply, "unknown", &[], None),
     }
 }
 
-fn write_typed(reply: &mut Reply<'_>, kind: &str, numbers: &[(&str, i64)], word: Option<&str>) {
+fn write_search_spec(
+    reply: &mut Reply<'_>,
+    kind: &str,
+    numbers: &[(&str, i64)],
+    keyword: Option<&str>,
+) {
     reply.map(2);
     reply.bulk(b"type");
     reply.bulk(kind.as_bytes());
     reply.bulk(b"spec");
-    reply.map(numbers.len() + usize::from(word.is_some()));
-    if let Some(word) = word {
+    reply.map(numbers.len() + usize::from(keyword.is_some()));
+    if let Some(keyword) = keyword {
         reply.bulk(b"keyword");
-        reply.bulk(word.as_bytes());
+        reply.bulk(keyword.as_bytes());
     }
     for (name, number) in numbers {
         reply.bulk(name.as_bytes());
@@ -187,7 +192,7 @@ impl ListFilter {
         }
     }
 
-    fn fits(&self, spec: &CommandSpec, name: &str) -> bool {
+    fn matches(&self, spec: &CommandSpec, name: &str) -> bool {
         match self {
             ListFilter::Everything => true,
             ListFilter::Pattern(pattern) => glob::matches(pattern, name.as_bytes()),
@@ -204,12 +209,12 @@ fn write_list(reply: &mut Reply<'_>, args: Args<'_>) {
     };
     let mut names: Vec<String> = Vec::new();
     for spec in table::all() {
-        if filter.fits(spec, spec.name) {
+        if filter.matches(spec, spec.name) {
             names.push(spec.name.to_owned());
         }
         for sub in shown_subcommands(spec) {
             let name = format!("{}|{}", spec.name, sub.name);
-            if filter.fits(sub, &name) {
+            if filter.matches(sub, &name) {
                 names.push(name);
             }
         }
@@ -236,12 +241,12 @@ fn write_keys(reply: &mut Reply<'_>, args: Args<'_>, with_flags: bool) {
     };
     reply.array(positions.len());
     if !with_flags {
-        return positions.iter().for_each(|at| reply.bulk(args.at(*at as usize)));
+        return positions.iter().for_each(|position| reply.bulk(args.at(*position as usize)));
     }
-    for (at, flags) in keys_with_flags(spec, args) {
+    for (position, flags) in keys_with_flags(spec, args) {
         reply.array(2);
-        reply.bulk(args.at(at));
+        reply.bulk(args.at(position));
         reply.set(flags.len());
-        flags.iter().for_each(|flag| reply.simple(&shown_flag(flag)));
+        flags.iter().for_each(|flag| reply.simple(&display_flag(flag)));
     }
 }

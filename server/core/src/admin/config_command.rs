@@ -8,42 +8,42 @@ use engine::args::Args;
 use engine::command::glob;
 use engine::reply::Reply;
 
-use super::audit::audit_order;
+use super::audit::audit_admin_command;
 use crate::connection::Connection;
 use crate::context::Context;
-use crate::crossing::inquiries::{Inquiries, Purpose};
-use crate::mesh::question::Question;
+use crate::crossing::fan_outs::{FanOuts, ReplyKind};
+use crate::mesh::core_request::CoreRequest;
 use crate::mesh::system::SettingsChange;
 use crate::replica::Replication;
 
 pub(crate) fn config_command(
     context: &Context,
     replication: &Replication,
-    inquiries: &mut Inquiries,
+    fan_outs: &mut FanOuts,
     connection: &mut Connection,
-    sub: &str,
+    subcommand: &str,
     args: Args<'_>,
     in_exec: bool,
 ) {
-    let is_shared = replication.shares_settings(context);
-    match sub {
+    let is_cluster_wide = replication.shares_settings(context);
+    match subcommand {
         "get" => config_get(context, connection, args),
-        "set" => config_set(context, inquiries, connection, args, (is_shared, in_exec)),
-        "reset" => match config_reset(args, is_shared) {
+        "set" => config_set(context, fan_outs, connection, args, (is_cluster_wide, in_exec)),
+        "reset" => match config_reset(args, is_cluster_wide) {
             Ok(change) => {
-                audit_order(context, connection, args.iter_from(0));
-                inquiries.ask(Question::ClusterSettings(Arc::new(change)), Purpose::Members);
+                audit_admin_command(context, connection, args.iter_from(0));
+                fan_outs.ask(CoreRequest::ClusterSettings(Arc::new(change)), ReplyKind::Members);
             }
             Err(why) => connection.reply(|reply| reply.error(why)),
         },
         "rewrite" => {
-            audit_order(context, connection, args.iter_from(0));
+            audit_admin_command(context, connection, args.iter_from(0));
             match config_rewrite(context) {
-                Ok(()) => inquiries.ask(Question::Rewritten, Purpose::Ok),
+                Ok(()) => fan_outs.ask(CoreRequest::ConfigRewritten, ReplyKind::Ok),
                 failure => connection.reply_result(failure),
             }
         }
-        _ => inquiries.ask(Question::ResetStats, Purpose::Ok),
+        _ => fan_outs.ask(CoreRequest::ResetStats, ReplyKind::Ok),
     }
 }
 
@@ -65,30 +65,30 @@ fn config_get(context: &Context, connection: &mut Connection, args: Args<'_>) {
 /// Applies all settings or none.
 fn config_set(
     context: &Context,
-    inquiries: &mut Inquiries,
+    fan_outs: &mut FanOuts,
     connection: &mut Connection,
     args: Args<'_>,
-    (is_shared, in_exec): (bool, bool),
+    (is_cluster_wide, in_exec): (bool, bool),
 ) {
     if !args.len().is_multiple_of(2) {
         let error = engine::error::wrong_arity("config|set");
         return connection.reply(|reply| reply.error(&error.0));
     }
-    let mut tried = context.config.clone();
+    let mut candidate = context.config.clone();
     let mut changes = Vec::new();
-    for at in (2..args.len()).step_by(2) {
-        let name = String::from_utf8_lossy(args.at(at)).to_lowercase();
-        let value = args.at(at + 1).to_owned();
+    for index in (2..args.len()).step_by(2) {
+        let name = String::from_utf8_lossy(args.at(index)).to_lowercase();
+        let value = args.at(index + 1).to_owned();
         if changes.iter().any(|(n, _)| *n == name) {
-            return refuse_set(connection, &name, "duplicate parameter");
+            return reply_set_error(connection, &name, "duplicate parameter");
         }
         if !settings::is_known(&name) {
             let error =
                 format!("ERR Unknown option or number of arguments for CONFIG SET - '{name}'");
             return connection.reply(|reply| reply.error(&error));
         }
-        if let Err(reason) = tried.set_bytes(&name, &value) {
-            return refuse_set(connection, &name, &reason);
+        if let Err(reason) = candidate.set_bytes(&name, &value) {
+            return reply_set_error(connection, &name, &reason);
         }
         changes.push((name, value));
     }
@@ -96,54 +96,57 @@ fn config_set(
         && !change_tls(context, &changes)
     {
         let reason = "Unable to update TLS configuration. Check server logs.";
-        return refuse_set(connection, name, reason);
+        return reply_set_error(connection, name, reason);
     }
     let mut change = SettingsChange::default();
     for (name, value) in changes {
         context.audit_client("setting-changed", connection, |line| line.text("name", &name));
-        let row = settings::find_cluster_row(&name)
-            .filter(|row| is_shared && row.is_changeable() && !tried.is_local(row.name));
-        change.order.extend(row.map(|row| (row.name.into(), Some(row.shared_value(&tried)))));
-        // The cluster gets only the hash of a password. This node keeps it for CONFIG REWRITE.
-        if row.is_none() || name == settings::PASSWORD {
+        let setting = settings::find_cluster_row(&name).filter(|setting| {
+            is_cluster_wide && setting.is_changeable() && !candidate.is_local(setting.name)
+        });
+        change.cluster.extend(
+            setting.map(|setting| (setting.name.into(), Some(setting.shared_value(&candidate)))),
+        );
+        // The cluster gets only a password's hash. This node keeps the text for CONFIG REWRITE.
+        if setting.is_none() || name == settings::PASSWORD {
             change.local.push((name, value));
         } else if in_exec {
             change.previewed.push((name, value));
         }
     }
-    if !change.order.is_empty() {
-        return inquiries.ask(Question::ClusterSettings(Arc::new(change)), Purpose::Members);
+    if !change.cluster.is_empty() {
+        return fan_outs.ask(CoreRequest::ClusterSettings(Arc::new(change)), ReplyKind::Members);
     }
     change.local.iter().for_each(|(name, value)| context.host.note_setting(name, value));
-    inquiries.ask(Question::Settings(change.local), Purpose::Ok);
+    fan_outs.ask(CoreRequest::Settings(change.local), ReplyKind::Ok);
 }
 
-fn config_reset(args: Args<'_>, is_shared: bool) -> Result<SettingsChange, String> {
-    if !is_shared {
+fn config_reset(args: Args<'_>, is_cluster_wide: bool) -> Result<SettingsChange, String> {
+    if !is_cluster_wide {
         return Err("ERR CONFIG RESET needs a cluster of version 8. Elsewhere a restart resets \
                     all settings"
             .into());
     }
-    let reset = |word: &[u8]| match settings::find_cluster_row(&String::from_utf8_lossy(word)) {
-        Some(row) => Ok((row.name.into(), None)),
+    let reset = |arg: &[u8]| match settings::find_cluster_row(&String::from_utf8_lossy(arg)) {
+        Some(setting) => Ok((setting.name.into(), None)),
         None => {
-            Err(format!("ERR '{:.128}' is not a cluster setting", word.escape_ascii().to_string()))
+            Err(format!("ERR '{:.128}' is not a cluster setting", arg.escape_ascii().to_string()))
         }
     };
-    let order = args.iter_from(2).map(reset).collect::<Result<_, _>>()?;
-    Ok(SettingsChange { order, ..SettingsChange::default() })
+    let resets = args.iter_from(2).map(reset).collect::<Result<_, _>>()?;
+    Ok(SettingsChange { cluster: resets, ..SettingsChange::default() })
 }
 
 /// Applies the changes to the runtime's TLS settings, which another core may have just changed.
 fn change_tls(context: &Context, changes: &[(String, Vec<u8>)]) -> bool {
-    context.host.change_tls(&|present| {
+    context.host.change_tls(&|current| {
         let mut config = Config::default();
-        config.tls.settings = present.clone();
+        config.tls.settings = current.clone();
         for (name, value) in changes.iter().filter(|(name, _)| settings::is_of_tls(name)) {
             // The caller has validated the value.
             let _ = config.set_bytes(name, value);
         }
-        *present = config.tls.settings;
+        *current = config.tls.settings;
     })
 }
 
@@ -154,11 +157,11 @@ fn config_rewrite(context: &Context) -> Result<(), String> {
     };
     let failed = |why: String| format!("ERR Rewriting config file: {why}");
     let text = context.host.read_text(path).map_err(|e| failed(e.to_string()))?;
-    let new = rewrite(&text, &context.config).map_err(failed)?;
-    context.host.replace_text(path, &new).map_err(|e| failed(e.to_string()))
+    let rewritten = rewrite(&text, &context.config).map_err(failed)?;
+    context.host.replace_text(path, &rewritten).map_err(|e| failed(e.to_string()))
 }
 
-fn refuse_set(connection: &mut Connection, name: &str, reason: &str) {
+fn reply_set_error(connection: &mut Connection, name: &str, reason: &str) {
     let error = format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}");
     connection.reply(|reply: &mut Reply<'_>| reply.error(&error));
 }

@@ -12,10 +12,10 @@ use engine::value::limits::LIST_PACKED_THRESHOLD_BYTES;
 
 use crate::connection::Connection;
 use crate::context::Context;
-use crate::crossing::inquiries::{Inquiries, Purpose};
-use crate::mesh::question::{DebugSetting, Question};
+use crate::crossing::fan_outs::{FanOuts, ReplyKind};
+use crate::mesh::core_request::{CoreRequest, DebugSetting};
 
-const REFUSAL: CommandError = CommandError::new(
+const DEBUG_NOT_ALLOWED: CommandError = CommandError::new(
     "ERR DEBUG command not allowed. If the enable-debug-command option is set to \"local\", you \
      can run it from a local connection, otherwise you need to set this option in the \
      configuration file, and then restart the server.",
@@ -28,7 +28,7 @@ const PROTOCOL_ERROR: &str = "ERR Wrong protocol type name. Please use one of th
     string|integer|double|bignum|null|array|set|map|attrib|push|verbatim|true|false";
 
 /// Whether this client may use DEBUG.
-pub(crate) fn check_protected(
+pub(crate) fn check_debug_allowed(
     context: &Context,
     connection: &Connection,
 ) -> Result<(), CommandError> {
@@ -37,27 +37,27 @@ pub(crate) fn check_protected(
         DebugAccess::No => false,
         DebugAccess::Local => connection.peer.ip().is_loopback(),
     };
-    if allowed { Ok(()) } else { Err(REFUSAL) }
+    if allowed { Ok(()) } else { Err(DEBUG_NOT_ALLOWED) }
 }
 
 pub(crate) fn debug_command(
     context: &Context,
-    inquiries: &mut Inquiries,
+    fan_outs: &mut FanOuts,
     connection: &mut Connection,
-    sub: &str,
+    subcommand: &str,
     args: Args<'_>,
 ) {
-    match sub {
+    match subcommand {
         "sleep" => debug_sleep(context, connection, args.at(2)),
         "set-active-expire" => {
             let on = parse_i64(args.at(2)).unwrap_or(0) != 0;
-            let question = Question::Debug(DebugSetting::ActiveExpire(on));
-            inquiries.ask(question, Purpose::Ok);
+            let request = CoreRequest::Debug(DebugSetting::ActiveExpire(on));
+            fan_outs.ask(request, ReplyKind::Ok);
         }
         "set-disable-deny-scripts" => {
-            inquiries.ask(
-                Question::Debug(DebugSetting::ScriptsMayDebug(args.at(2) != b"0")),
-                Purpose::Ok,
+            fan_outs.ask(
+                CoreRequest::Debug(DebugSetting::ScriptsMayDebug(args.at(2) != b"0")),
+                ReplyKind::Ok,
             );
         }
         "quicklist-packed-threshold" => {
@@ -67,8 +67,8 @@ pub(crate) fn debug_command(
                 return connection.reply(|reply| reply.error(THRESHOLD_ERROR));
             };
             let bytes = if bytes == 0 { LIST_PACKED_THRESHOLD_BYTES } else { bytes as usize };
-            let question = Question::Debug(DebugSetting::ListPackedThreshold(bytes));
-            inquiries.ask(question, Purpose::Ok);
+            let request = CoreRequest::Debug(DebugSetting::ListPackedThreshold(bytes));
+            fan_outs.ask(request, ReplyKind::Ok);
         }
         "stringmatch-len" => {
             let matches = engine::command::glob::matches(args.at(2), args.at(3));
@@ -107,7 +107,7 @@ fn debug_sleep(context: &Context, connection: &mut Connection, seconds: &[u8]) {
 
 pub(crate) fn apply_debug_setting(context: &mut Context, setting: DebugSetting) {
     match setting {
-        DebugSetting::ScriptsMayDebug(may) => context.config.scripts_may_debug = may,
+        DebugSetting::ScriptsMayDebug(is_allowed) => context.config.scripts_may_debug = is_allowed,
         DebugSetting::ActiveExpire(on) => context.config.active_expire = on,
         DebugSetting::ListPackedThreshold(bytes) => {
             context.config.encoding.list_packed_threshold_bytes = bytes;

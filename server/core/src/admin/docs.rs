@@ -12,15 +12,15 @@ use super::command_command::find_by_full_name;
 pub fn write_docs(reply: &mut Reply<'_>, args: Args<'_>) {
     if args.len() == 2 {
         reply.map(table::all().count());
-        table::all().for_each(|spec| write_named(reply, spec));
+        table::all().for_each(|spec| write_command_docs(reply, spec));
         return;
     }
     let found: Vec<_> = args.iter_from(2).filter_map(find_by_full_name).collect();
     reply.map(found.len());
-    found.into_iter().for_each(|spec| write_named(reply, spec));
+    found.into_iter().for_each(|spec| write_command_docs(reply, spec));
 }
 
-fn write_named(reply: &mut Reply<'_>, spec: &CommandSpec) {
+fn write_command_docs(reply: &mut Reply<'_>, spec: &CommandSpec) {
     reply.bulk(spec.full_name.as_bytes());
     let complexity = Some(spec.cost).filter(|cost| !cost.is_empty());
     let arguments = &arguments_of(spec);
@@ -28,7 +28,7 @@ fn write_named(reply: &mut Reply<'_>, spec: &CommandSpec) {
     let module = Module::of_command(spec).map(|kind| ("module", kind.name));
     let optional =
         [module.is_some(), complexity.is_some(), !arguments.is_empty(), !subcommands.is_empty()];
-    reply.map(3 + optional.into_iter().filter(|there| *there).count());
+    reply.map(3 + optional.into_iter().filter(|is_present| *is_present).count());
     let fields = [("summary", spec.summary), ("since", spec.since), ("group", spec.group)];
     let fields = fields.into_iter().chain(complexity.map(|text| ("complexity", text)));
     for (field, text) in fields.chain(module) {
@@ -42,7 +42,7 @@ fn write_named(reply: &mut Reply<'_>, spec: &CommandSpec) {
     if !subcommands.is_empty() {
         reply.bulk(b"subcommands");
         reply.map(subcommands.len());
-        subcommands.iter().for_each(|sub| write_named(reply, sub));
+        subcommands.iter().for_each(|sub| write_command_docs(reply, sub));
     }
 }
 
@@ -56,7 +56,7 @@ fn write_arguments(reply: &mut Reply<'_>, arguments: &[Argument]) {
             (argument.multiple_token, "multiple_token"),
         ]
         .into_iter()
-        .filter_map(|(is, name)| is.then_some(name))
+        .filter_map(|(is_set, name)| is_set.then_some(name))
         .collect();
         let texts = [
             ("name", Some(&*argument.name)),
@@ -64,13 +64,16 @@ fn write_arguments(reply: &mut Reply<'_>, arguments: &[Argument]) {
             ("display_text", argument.display.as_deref()),
         ];
         let texts = texts.into_iter().filter_map(|(field, text)| Some((field, text?)));
-        let others = [
+        let optional_fields = [
             argument.key_spec_index.is_some(),
             argument.token.is_some(),
             !flags.is_empty(),
             !argument.arguments.is_empty(),
         ];
-        reply.map(texts.clone().count() + others.into_iter().filter(|there| *there).count());
+        reply.map(
+            texts.clone().count()
+                + optional_fields.into_iter().filter(|is_present| *is_present).count(),
+        );
         for (field, text) in texts {
             reply.bulk(field.as_bytes());
             reply.bulk(text.as_bytes());

@@ -1,18 +1,19 @@
-//! ENCRYPTION and its subcommands. They name no key: a client must not choose one.
+//! ENCRYPTION and its subcommands, which inspect and rotate the keys for encryption at rest. They
+//! take no key as an argument: a client must not choose one.
 
 use base::directory::orders::{KeysOrder, StorageOperation};
 use base::machine::io::Output;
 use engine::args::Args;
 
-use super::audit::audit_order;
+use super::audit::audit_admin_command;
 use crate::connection::Connection;
 use crate::context::Context;
-use crate::crossing::inquiries::{Inquiries, Purpose};
-use crate::mesh::question::{Answer, Asker, Question};
+use crate::crossing::fan_outs::{FanOuts, ReplyKind};
+use crate::mesh::core_request::{CoreRequest, CoreResponse, Requester};
 
 pub(crate) fn encryption_command(
     context: &Context,
-    inquiries: &mut Inquiries,
+    fan_outs: &mut FanOuts,
     connection: &mut Connection,
     args: Args<'_>,
 ) {
@@ -21,42 +22,43 @@ pub(crate) fn encryption_command(
             .reply(|reply| reply.error("ERR This node encrypts no files: see --encryption-key"));
     }
     if args.is(1, "status") {
-        return inquiries.ask(Question::KeyStatus, Purpose::Text);
+        return fan_outs.ask(CoreRequest::KeyStatus, ReplyKind::Text);
     }
-    audit_order(context, connection, args.iter_from(0));
-    inquiries.ask(Question::Encryption { rotates: args.is(1, "rotate") }, Purpose::Members);
+    audit_admin_command(context, connection, args.iter_from(0));
+    fan_outs.ask(CoreRequest::Encryption { rotates: args.is(1, "rotate") }, ReplyKind::Members);
 }
 
-/// The coordinator core asks the key source in the background.
-pub(crate) fn answer_key_status(context: &mut Context, asker: Asker) -> Answer {
+/// On core 0, queries the key source in the background. Other cores do nothing.
+pub(crate) fn handle_key_status(context: &mut Context, requester: Requester) -> CoreResponse {
     if !context.is_coordinator() {
-        return Answer::Done;
+        return CoreResponse::Done;
     }
     let settings = Box::new(context.config.encryption.clone());
-    context
-        .outputs
-        .push(Output::Log(StorageOperation::InspectKeys(settings, (asker.core, asker.ticket))));
-    Answer::Later
+    context.outputs.push(Output::Log(StorageOperation::InspectKeys(
+        settings,
+        (requester.core, requester.ticket),
+    )));
+    CoreResponse::Later
 }
 
-/// The coordinator core starts the key change in the background.
-pub(crate) fn answer_encryption(
+/// On core 0, starts the key change in the background. Other cores do nothing.
+pub(crate) fn handle_key_change(
     context: &mut Context,
     owner: archive::Result<archive::node::Owner>,
     rotates: bool,
-    asker: Asker,
-) -> Answer {
+    requester: Requester,
+) -> CoreResponse {
     if !context.is_coordinator() {
-        return Answer::Done;
+        return CoreResponse::Done;
     }
-    let order = KeysOrder {
+    let request = KeysOrder {
         rotates,
         directory: context.config.dir.clone(),
         encryption: context.config.encryption.clone(),
         archive: context.config.archive.clone(),
         owner,
-        asker: (asker.core, asker.ticket),
+        asker: (requester.core, requester.ticket),
     };
-    context.outputs.push(Output::Log(StorageOperation::Keys(Box::new(order))));
-    Answer::Later
+    context.outputs.push(Output::Log(StorageOperation::Keys(Box::new(request))));
+    CoreResponse::Later
 }

@@ -9,7 +9,7 @@ const COLUMNS_MAX: usize = 80;
 const ROWS: u64 = 4;
 
 /// Steps within one row, from its floor to its ceiling.
-const STEPS: &[char] = &['_', 'o', '#'];
+const GLYPHS: &[char] = &['_', 'o', '#'];
 
 pub fn draw(name: &str, event: &Event, now_s: i64) -> String {
     let first = event.samples.len().saturating_sub(COLUMNS_MAX);
@@ -22,7 +22,7 @@ pub fn draw(name: &str, event: &Event, now_s: i64) -> String {
         "-".repeat(COLUMNS_MAX)
     );
     for row in (0..ROWS).rev() {
-        let line: String = shown.iter().map(|sample| step(sample.ms, low, high, row)).collect();
+        let line: String = shown.iter().map(|sample| glyph(sample.ms, low, high, row)).collect();
         text += line.trim_end();
         text.push('\n');
     }
@@ -37,14 +37,14 @@ pub fn draw(name: &str, event: &Event, now_s: i64) -> String {
 }
 
 /// The character for a sample in one row. Row 0 is the lowest.
-fn step(ms: u64, low: u64, high: u64, row: u64) -> char {
-    let steps = STEPS.len() as u64;
+fn glyph(ms: u64, low: u64, high: u64, row: u64) -> char {
+    let steps = GLYPHS.len() as u64;
     let level = if high == low { 0 } else { (ms - low) * (ROWS * steps - 1) / (high - low) };
     if level < row * steps {
         ' '
     } else {
-        let within = (level - row * steps).min(steps - 1);
-        STEPS[within as usize]
+        let glyph_index = (level - row * steps).min(steps - 1);
+        GLYPHS[glyph_index as usize]
     }
 }
 
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn high_stands_above_low_and_the_newest_to_the_right() {
+    fn higher_samples_are_taller_and_newest_is_rightmost() {
         let mut event = Event { ms_max: 90, ..Event::default() };
         for (unix_s, ms) in [(100, 10), (3_700, 21), (7_290, 43)] {
             event.samples.push_back(Sample { unix_s, ms });

@@ -24,9 +24,9 @@ pub struct Hello<'a> {
 }
 
 impl Hello<'_> {
-    /// `words` includes the command name.
-    pub fn parse<'a>(words: &[&'a [u8]]) -> Result<Hello<'a>, String> {
-        let protocol = match words.get(1).map(|word| parse_i64(word)) {
+    /// `args` includes the command name.
+    pub fn parse<'a>(args: &[&'a [u8]]) -> Result<Hello<'a>, String> {
+        let protocol = match args.get(1).map(|arg| parse_i64(arg)) {
             None => None,
             Some(Some(2)) => Some(Protocol::Resp2),
             Some(Some(3)) => Some(Protocol::Resp3),
@@ -36,7 +36,7 @@ impl Hello<'_> {
             }
         };
         let mut hello = Hello { protocol, login: None, name: None };
-        let mut rest = words.get(2..).unwrap_or_default();
+        let mut rest = args.get(2..).unwrap_or_default();
         while let Some(option) = rest.first() {
             rest = match rest {
                 [_, user, password, rest @ ..] if option.eq_ignore_ascii_case(b"auth") => {
@@ -78,12 +78,12 @@ pub(crate) fn hello(
     } else {
         "master"
     };
-    let standing: &[_] = match connection.is_sentinel {
+    let mode_fields: &[_] = match connection.is_sentinel {
         true => &[("mode", "sentinel")],
         false => &[("mode", context.config.discovery.mode()), ("role", role)],
     };
     connection.reply(|reply| {
-        reply.map(5 + standing.len());
+        reply.map(5 + mode_fields.len());
         for (name, value) in [("server", "redis"), ("version", &version)] {
             reply.bulk(name.as_bytes());
             reply.bulk(value.as_bytes());
@@ -92,7 +92,7 @@ pub(crate) fn hello(
         reply.integer(if reply.is_resp3() { 3 } else { 2 });
         reply.bulk(b"id");
         reply.integer(id);
-        for (name, value) in standing {
+        for (name, value) in mode_fields {
             reply.bulk(name.as_bytes());
             reply.bulk(value.as_bytes());
         }
@@ -107,8 +107,8 @@ fn try_hello(
     args: Args<'_>,
     in_exec: bool,
 ) -> Result<(), String> {
-    let words: Vec<&[u8]> = args.iter_from(0).collect();
-    let Hello { protocol, login, name } = Hello::parse(&words)?;
+    let arg_list: Vec<&[u8]> = args.iter_from(0).collect();
+    let Hello { protocol, login, name } = Hello::parse(&arg_list)?;
     name.map_or(Ok(()), check_name)?;
     if let Some(login) = login {
         log_in(context, connection, args.at(0), login, in_exec)?;

@@ -10,9 +10,9 @@ use engine::reply::Reply;
 
 use crate::connection::Connection;
 use crate::context::Context;
-use crate::crossing::inquiries::{Inquiries, Purpose};
-use crate::mesh::question::{Answer, Question};
-use crate::metrics::hotkeys::{Order, Session, Tracker};
+use crate::crossing::fan_outs::{FanOuts, ReplyKind};
+use crate::mesh::core_request::{CoreRequest, CoreResponse};
+use crate::metrics::hotkeys::{HotkeysRequest, Session, Tracker};
 
 const LAST_SLOT: u16 = 16_383;
 
@@ -21,24 +21,26 @@ const DIVISORS: [u64; 2] = [1_000, 1];
 
 pub(crate) fn hotkeys_command(
     context: &Context,
-    inquiries: &mut Inquiries,
+    fan_outs: &mut FanOuts,
     connection: &mut Connection,
-    sub: &str,
+    subcommand: &str,
     args: Args<'_>,
 ) {
     let is_active =
-        context.measures.hotkeys.as_ref().is_some_and(|it| context.now.mono_ns < it.ends_ns);
-    let order = match (sub, is_active) {
-        ("get", _) => return inquiries.ask(Question::Hotkeys, Purpose::Hotkeys),
+        context.measures.hotkeys.as_ref().is_some_and(|it| context.now.mono_ns < it.deadline_ns);
+    let request = match (subcommand, is_active) {
+        ("get", _) => return fan_outs.ask(CoreRequest::Hotkeys, ReplyKind::Hotkeys),
         ("start", true) => Err("hotkey tracking session already in progress"),
-        ("start", false) => parse_session(context, args).map(|it| Order::Start(Arc::new(it))),
-        ("stop", true) => Ok(Order::Stop),
+        ("start", false) => {
+            parse_session(context, args).map(|it| HotkeysRequest::Start(Arc::new(it)))
+        }
+        ("stop", true) => Ok(HotkeysRequest::Stop),
         ("stop", false) => return connection.reply(|reply| reply.null()),
         (_, true) => Err("hotkey tracking session in progress, stop tracking first"),
-        (_, false) => Ok(Order::Reset),
+        (_, false) => Ok(HotkeysRequest::Reset),
     };
-    match order {
-        Ok(order) => inquiries.ask(Question::TrackHotkeys(order), Purpose::Ok),
+    match request {
+        Ok(request) => fan_outs.ask(CoreRequest::TrackHotkeys(request), ReplyKind::Ok),
         Err(text) => connection.reply(|reply| reply.error(format!("ERR {text}"))),
     }
 }
@@ -48,24 +50,25 @@ fn parse_session(context: &Context, args: Args<'_>) -> Result<Session, &'static 
     let mut session =
         Session { count: 10, sample_ratio: 1, began, cpu_seconds, ..Session::default() };
     require(args.len() >= 4 && args.is(2, "metrics"), "METRICS parameter is required")?;
-    let mut words = args.iter_from(4);
-    for _ in 0..up_to(args.at(3), 2).ok_or("METRICS count must be > 0 and <= 2")? {
-        let word =
-            words.next().ok_or("METRICS count does not match number of metric types provided")?;
-        let (metric, repeated) = match &word.to_ascii_lowercase()[..] {
+    let mut remaining_args = args.iter_from(4);
+    for _ in 0..parse_positive(args.at(3), 2).ok_or("METRICS count must be > 0 and <= 2")? {
+        let arg = remaining_args
+            .next()
+            .ok_or("METRICS count does not match number of metric types provided")?;
+        let (metric, duplicate_error) = match &arg.to_ascii_lowercase()[..] {
             b"cpu" => (0, "METRICS CPU defined more than once!"),
             b"net" => (1, "METRICS NET defined more than once!"),
             _ => continue,
         };
-        require(!std::mem::replace(&mut session.metrics[metric], true), repeated)?;
+        require(!std::mem::replace(&mut session.metrics[metric], true), duplicate_error)?;
     }
     require(
         session.metrics.contains(&true),
         "METRICS no valid metrics passed. Supported: CPU|NET",
     )?;
-    while let Some(option) = words.next() {
-        let value = words.next().ok_or("syntax error")?;
-        let number = |most, error: &'static str| up_to(value, most).ok_or(error);
+    while let Some(option) = remaining_args.next() {
+        let value = remaining_args.next().ok_or("syntax error")?;
+        let number = |max, error: &'static str| parse_positive(value, max).ok_or(error);
         match &option.to_ascii_lowercase()[..] {
             b"count" => session.count = number(64, "COUNT must be between 1 and 64")? as usize,
             b"duration" => {
@@ -80,8 +83,8 @@ fn parse_session(context: &Context, args: Args<'_>) -> Result<Session, &'static 
                 )?;
                 require(session.slots.is_empty(), "SLOTS parameter already specified")?;
                 let count = number(16_384, "SLOTS count must be between 1 and 16384")? as usize;
-                require(count <= words.len(), "not enough slot numbers provided")?;
-                session.slots = parse_slots(words.by_ref().take(count))?;
+                require(count <= remaining_args.len(), "not enough slot numbers provided")?;
+                session.slots = parse_slots(remaining_args.by_ref().take(count))?;
             }
             _ => return Err("syntax error"),
         }
@@ -89,29 +92,35 @@ fn parse_session(context: &Context, args: Args<'_>) -> Result<Session, &'static 
     Ok(session)
 }
 
-fn parse_slots<'a>(words: impl Iterator<Item = &'a [u8]>) -> Result<Vec<u16>, &'static str> {
+fn parse_slots<'a>(
+    remaining_args: impl Iterator<Item = &'a [u8]>,
+) -> Result<Vec<u16>, &'static str> {
     let slots =
-        words.map(|word| u16::try_from(parse_i64(word)?).ok().filter(|it| *it <= LAST_SLOT));
+        remaining_args.map(|arg| u16::try_from(parse_i64(arg)?).ok().filter(|it| *it <= LAST_SLOT));
     let mut slots = slots.collect::<Option<Vec<_>>>().ok_or("Invalid or out of range slot")?;
     slots.sort_unstable();
     require(slots.is_sorted_by(|one, next| one < next), "duplicate slot number")?;
     Ok(slots)
 }
 
-fn up_to(text: &[u8], most: i32) -> Option<u64> {
-    parse_i64(text).filter(|it| (1..=most.into()).contains(it)).map(|it| it as u64)
+fn parse_positive(text: &[u8], max: i32) -> Option<u64> {
+    parse_i64(text).filter(|it| (1..=max.into()).contains(it)).map(|it| it as u64)
 }
 
-fn require(holds: bool, error: &'static str) -> Result<(), &'static str> {
-    if holds { Ok(()) } else { Err(error) }
+fn require(condition: bool, error: &'static str) -> Result<(), &'static str> {
+    if condition { Ok(()) } else { Err(error) }
 }
 
-pub(crate) fn write_hotkeys(context: &Context, reply: &mut Reply<'_>, answers: &[Answer]) {
-    let trackers: Vec<&Tracker> = answers
+pub(crate) fn write_hotkeys(context: &Context, reply: &mut Reply<'_>, responses: &[CoreResponse]) {
+    let trackers: Vec<&Tracker> = responses
         .iter()
-        .filter_map(|answer| if let Answer::Hotkeys(it) = answer { it.as_deref() } else { None })
+        .filter_map(
+            |answer| if let CoreResponse::Hotkeys(it) = answer { it.as_deref() } else { None },
+        )
         .collect();
-    let Some(Tracker { session, ends_ns, .. }) = trackers.first() else { return reply.null() };
+    let Some(Tracker { session, deadline_ns: ends_ns, .. }) = trackers.first() else {
+        return reply.null();
+    };
     let total = |scope: usize, metric: usize| {
         trackers.iter().map(|it| it.totals[scope][metric]).sum::<u64>() / DIVISORS[metric]
     };

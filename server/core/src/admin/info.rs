@@ -10,11 +10,11 @@ use super::save::info_checkpoints;
 use crate::connection::Connection;
 use crate::connection::subscriptions::Kind;
 use crate::context::Context;
-use crate::crossing::inquiries::{Inquiries, Purpose};
-use crate::mesh::question::Question;
+use crate::crossing::fan_outs::{FanOuts, ReplyKind};
+use crate::mesh::core_request::CoreRequest;
 use crate::metrics::calls::info_commandstats;
 use crate::metrics::histogram::info_latencystats;
-use crate::metrics::memory_figures::Figures;
+use crate::metrics::memory_stats::MemoryStats;
 use crate::metrics::rates::PerSecond;
 use crate::metrics::snapshot::Snapshot;
 use crate::pubsub::Pubsub;
@@ -47,13 +47,13 @@ const SECTIONS: &[&str] = &[
 ];
 
 /// Sections shown only when requested by name, or with `all` or `everything`.
-const ON_REQUEST: &[&str] = &["search", "stages", "commandstats", "latencystats"];
+const NON_DEFAULT_SECTIONS: &[&str] = &["search", "stages", "commandstats", "latencystats"];
 
 /// The clock of Redis's LRU has seconds in 24 bits.
 const LRU_CLOCK_MAX: i64 = (1 << 24) - 1;
 
 /// Constant fields for Redis features that do not exist here, which monitoring tools expect.
-const OF_NOTHING: &str = "\
+const PLACEHOLDER_STATS: &str = "\
     expire_cycle_cpu_milliseconds:0\r\ndump_payload_sanitizations:0\r\n\
     io_threaded_reads_processed:0\r\nio_threaded_writes_processed:0\r\n\
     reply_buffer_shrinks:0\r\nreply_buffer_expands:0\r\n\
@@ -64,19 +64,20 @@ const OF_NOTHING: &str = "\
 pub(crate) fn info(
     context: &Context,
     replication: &Replication,
-    inquiries: &mut Inquiries,
+    fan_outs: &mut FanOuts,
     connection: &Connection,
     args: Args<'_>,
 ) {
     let is_at_core_port = connection.is_at_core_port();
     let is_replica = replication.appears_as_replica(context, connection);
-    inquiries.ask(
-        Question::Snapshot,
-        Purpose::Info { sections: sections_of(args), is_at_core_port, is_replica },
+    fan_outs.ask(
+        CoreRequest::Snapshot,
+        ReplyKind::Info { sections: requested_sections(args), is_at_core_port, is_replica },
     );
 }
 
-/// Applies replica ports and `replica-read-only no` to a client's text. Metrics keep the true role.
+/// Rewrites the role in a client's INFO text: a replica port shows as a replica, and with
+/// `replica-read-only no` a follower shows as a master. Metrics keep the true role.
 pub(crate) fn with_presented_role(context: &Context, is_replica: bool, text: String) -> String {
     if is_replica {
         return text.replace(
@@ -91,21 +92,23 @@ pub(crate) fn with_presented_role(context: &Context, is_replica: bool, text: Str
         .replace("\nslave_read_only:1", "\nslave_read_only:0")
 }
 
-pub(crate) fn sections_of(args: Args<'_>) -> Vec<String> {
-    let asked: Vec<String> =
+pub(crate) fn requested_sections(args: Args<'_>) -> Vec<String> {
+    let requested: Vec<String> =
         args.iter_from(1).map(|name| String::from_utf8_lossy(name).to_lowercase()).collect();
-    let named = |names: &[&str]| asked.iter().any(|name| names.contains(&name.as_str()));
-    let all = named(&["all", "everything"]);
-    let default = asked.is_empty() || named(&["default"]);
+    let is_requested = |names: &[&str]| requested.iter().any(|name| names.contains(&name.as_str()));
+    let all = is_requested(&["all", "everything"]);
+    let default = requested.is_empty() || is_requested(&["default"]);
     SECTIONS
         .iter()
-        .filter(|section| all || default && !ON_REQUEST.contains(section) || named(&[**section]))
+        .filter(|section| {
+            all || default && !NON_DEFAULT_SECTIONS.contains(section) || is_requested(&[**section])
+        })
         .map(|section| (*section).to_owned())
         .collect()
 }
 
 /// The sections for the metrics port. The fields of `hotkeys` are not valid metric names.
-pub(crate) fn all_sections() -> Vec<String> {
+pub(crate) fn metrics_sections() -> Vec<String> {
     SECTIONS
         .iter()
         .filter(|section| **section != "hotkeys")
@@ -118,7 +121,7 @@ pub(crate) fn info_text(
     store: &Store,
     replication: &Replication,
     pubsub: &Pubsub,
-    sum: &Snapshot,
+    totals: &Snapshot,
     sections: &[String],
     is_at_core_port: bool,
 ) -> String {
@@ -130,46 +133,46 @@ pub(crate) fn info_text(
         })
         .map(|section| match section.as_str() {
             "server" => info_server(context, store, replication),
-            "clients" => info_clients(context, sum) + &pubsub.info_clients(),
+            "clients" => info_clients(context, totals) + &pubsub.info_clients(),
             "memory" => {
-                Figures::of(sum, &context.config, &*context.host).info()
-                    + &sum.scripts.info_memory()
+                MemoryStats::of(totals, &context.config, &*context.host).info()
+                    + &totals.scripts.info_memory()
             }
             "persistence" => {
-                info_persistence(context, store, sum)
+                info_persistence(context, store, totals)
                     + &context.config.encryption.info(context.now.unix_ms)
             }
             "stats" => {
-                info_stats(context, sum, &pubsub.directory)
-                    + &pubsub.info_stats(sum.tracked)
-                    + &sum.scripts.info_stats()
-                    + &sum.defrag.info_stats()
-                    + OF_NOTHING
+                info_stats(context, totals, &pubsub.directory)
+                    + &pubsub.info_stats(totals.tracked)
+                    + &totals.scripts.info_stats()
+                    + &totals.defrag.info_stats()
+                    + PLACEHOLDER_STATS
             }
             "tls" => info_tls(context),
-            "archive" => match &sum.archive {
-                Some(figures) => figures.info(context.now.unix_ms),
+            "archive" => match &totals.archive {
+                Some(stats) => stats.info(context.now.unix_ms),
                 None => "# Archive\r\narchive_enabled:0\r\n".into(),
             },
-            "standby" => sum.standby.clone().unwrap_or_default().info(context.now.unix_ms),
-            "turns" => sum.turns.info(),
-            "stages" => sum.stages.info(),
-            "replication" => info_replication(context, replication, &sum.groups),
+            "standby" => totals.standby.clone().unwrap_or_default().info(context.now.unix_ms),
+            "turns" => totals.turns.info(),
+            "stages" => totals.stages.info(),
+            "replication" => info_replication(context, replication, &totals.groups),
             "cpu" => info_cpu(context),
             "hotkeys" => info_hotkeys(context),
-            "search" => super::modules::info_search(context, sum),
+            "search" => super::modules::info_search(context, totals),
             "modules" => super::modules::info(),
             "cluster" => format!(
                 "# Cluster\r\ncluster_enabled:{}\r\n{}",
                 u8::from(context.config.discovery.cluster_enabled),
                 if is_at_core_port { "quoring_at_core_port:1\r\n" } else { "" }
             ),
-            "commandstats" => info_commandstats(&sum.calls),
-            "errorstats" => sum.stats.errors.info(),
+            "commandstats" => info_commandstats(&totals.calls),
+            "errorstats" => totals.stats.errors.info(),
             "latencystats" => {
-                info_latencystats(&sum.histograms, &context.config.latency_percentiles)
+                info_latencystats(&totals.histograms, &context.config.latency_percentiles)
             }
-            _ => info_keyspace(sum),
+            _ => info_keyspace(totals),
         })
         .collect();
     texts.join("\r\n")
@@ -213,7 +216,7 @@ fn info_server(context: &Context, store: &Store, replication: &Replication) -> S
 /// The time that the tracking itself takes is not measured.
 fn info_hotkeys(context: &Context) -> String {
     let lines = context.measures.hotkeys.as_ref().map(|tracker| {
-        let active = u8::from(context.now.mono_ns < tracker.ends_ns);
+        let active = u8::from(context.now.mono_ns < tracker.deadline_ns);
         format!("hotkeys-tracking-active:{active}\r\nhotkeys-cmd-cpu-time:0\r\n")
     });
     format!("# Hotkeys\r\n{}", lines.unwrap_or_default())
@@ -224,24 +227,24 @@ fn info_tls(context: &Context) -> String {
     format!("# TLS\r\n{}", lines.unwrap_or_default())
 }
 
-fn info_clients(context: &Context, sum: &Snapshot) -> String {
+fn info_clients(context: &Context, totals: &Snapshot) -> String {
     format!(
         "# Clients\r\nconnected_clients:{}\r\nmaxclients:{}\r\nblocked_clients:{}\r\n\
          total_blocking_keys:{}\r\ntotal_blocking_keys_on_nokey:{}\r\n\
          pubsub_clients:{}\r\ncluster_connections:0\r\n\
          client_recent_max_input_buffer:0\r\nclient_recent_max_output_buffer:0\r\n\
          clients_in_timeout_table:{}\r\n",
-        sum.clients,
+        totals.clients,
         context.config.maxclients,
-        sum.blocked,
-        sum.blocking_keys[0],
-        sum.blocking_keys[1],
-        sum.pubsub_clients,
-        sum.blocked_with_timeout
+        totals.blocked,
+        totals.blocking_keys[0],
+        totals.blocking_keys[1],
+        totals.pubsub_clients,
+        totals.blocked_with_timeout
     )
 }
 
-fn info_persistence(context: &Context, store: &Store, sum: &Snapshot) -> String {
+fn info_persistence(context: &Context, store: &Store, totals: &Snapshot) -> String {
     format!(
         "# Persistence\r\nloading:0\r\nasync_loading:0\r\naof_enabled:{}\r\ndurability:{}\r\n\
          aof_rewrite_in_progress:0\r\naof_rewrite_scheduled:0\r\n\
@@ -254,18 +257,18 @@ fn info_persistence(context: &Context, store: &Store, sum: &Snapshot) -> String 
          current_fork_perc:0.00\r\nmodule_fork_in_progress:0\r\nmodule_fork_last_cow_size:0\r\n",
         u8::from(store.log.is_some()),
         context.config.durability.name(),
-        sum.shards.changes.saturating_sub(sum.shards.changes_saved),
-        sum.log_records,
-        sum.log_durable,
-        sum.log_written_bytes,
-        sum.log_payload_bytes,
+        totals.shards.changes.saturating_sub(totals.shards.changes_saved),
+        totals.log_records,
+        totals.log_durable,
+        totals.log_written_bytes,
+        totals.log_payload_bytes,
         context.config.keys_loaded,
-    ) + &info_checkpoints(context, sum)
+    ) + &info_checkpoints(context, totals)
 }
 
-fn info_stats(context: &Context, sum: &Snapshot, directory: &Directory) -> String {
-    let (stats, shards) = (&sum.stats, &sum.shards);
-    let PerSecond([commands, bytes_in, bytes_out, links_in, links_out]) = sum.per_second;
+fn info_stats(context: &Context, totals: &Snapshot, directory: &Directory) -> String {
+    let (stats, shards) = (&totals.stats, &totals.shards);
+    let PerSecond([commands, bytes_in, bytes_out, links_in, links_out]) = totals.per_second;
     format!(
         "# Stats\r\ntotal_connections_received:{}\r\ntotal_commands_processed:{}\r\n\
          total_net_repl_input_bytes:{}\r\ntotal_net_repl_output_bytes:{}\r\n\
@@ -311,7 +314,7 @@ fn info_stats(context: &Context, sum: &Snapshot, directory: &Directory) -> Strin
         stats.mesh_messages,
         stats.tunnelled_commands,
         stats.clients_evicted,
-        sum.migrate_sockets,
+        totals.migrate_sockets,
         stats.reads,
         stats.writes,
         stats.query_limits_hit,
@@ -328,11 +331,11 @@ fn info_cpu(context: &Context) -> String {
     )
 }
 
-fn info_keyspace(sum: &Snapshot) -> String {
+fn info_keyspace(totals: &Snapshot) -> String {
     let mut text = String::from("# Keyspace\r\n");
-    for (db, (keys, expires)) in sum.databases.iter().enumerate() {
+    for (db, (keys, expires)) in totals.databases.iter().enumerate() {
         if *keys > 0 {
-            let ttl_ms = sum.ttls.average_ms(db);
+            let ttl_ms = totals.ttls.average_ms(db);
             text += &format!("db{db}:keys={keys},expires={expires},avg_ttl={ttl_ms}\r\n");
         }
     }

@@ -9,43 +9,43 @@ use engine::reply::Reply;
 
 use super::graph::draw;
 use crate::context::Context;
-use crate::crossing::inquiries::{Inquiries, Purpose, View};
-use crate::mesh::question::{Answer, Question};
+use crate::crossing::fan_outs::{FanOuts, LatencyView, ReplyKind};
+use crate::mesh::core_request::{CoreRequest, CoreResponse};
 use crate::metrics::events::{Event, Sample};
 use crate::metrics::histogram::{BUCKETS, Histogram, bucket_end_ns};
 
-pub(crate) fn latency_command(inquiries: &mut Inquiries, sub: &str, args: Args<'_>) {
+pub(crate) fn latency_command(fan_outs: &mut FanOuts, subcommand: &str, args: Args<'_>) {
     let names = || -> Vec<String> {
         args.iter_from(2).map(|name| String::from_utf8_lossy(name).to_lowercase()).collect()
     };
     let name = || names().into_iter().next().unwrap_or_default();
-    let view = match sub {
+    let view = match subcommand {
         "histogram" => {
-            let purpose = Purpose::Histograms { names: names() };
-            return inquiries.ask(Question::Histograms, purpose);
+            let reply_kind = ReplyKind::Histograms { names: names() };
+            return fan_outs.ask(CoreRequest::Histograms, reply_kind);
         }
         "reset" => {
-            let question = Question::ResetEvents(names());
-            return inquiries.ask(question, Purpose::Latency(View::ResetCount));
+            let request = CoreRequest::ResetEvents(names());
+            return fan_outs.ask(request, ReplyKind::Latency(LatencyView::ResetCount));
         }
-        "latest" => View::Latest,
-        "history" => View::History(name()),
-        "graph" => View::Graph(name()),
-        _ => View::Doctor,
+        "latest" => LatencyView::Latest,
+        "history" => LatencyView::History(name()),
+        "graph" => LatencyView::Graph(name()),
+        _ => LatencyView::Doctor,
     };
-    inquiries.ask(Question::Events, Purpose::Latency(view));
+    fan_outs.ask(CoreRequest::Events, ReplyKind::Latency(view));
 }
 
-pub(crate) fn write_events(
+pub(crate) fn write_latency_events(
     context: &Context,
     reply: &mut Reply<'_>,
-    answers: &[Answer],
-    view: &View,
+    responses: &[CoreResponse],
+    view: &LatencyView,
 ) {
-    let events = merged(answers);
+    let events = merge_events(responses);
     match view {
-        View::ResetCount => reply.count(events.len()),
-        View::Latest => {
+        LatencyView::ResetCount => reply.count(events.len()),
+        LatencyView::Latest => {
             reply.array(events.len());
             for (name, event) in &events {
                 let last = event.samples.back();
@@ -56,7 +56,7 @@ pub(crate) fn write_events(
                 reply.integer(event.ms_max as i64);
             }
         }
-        View::History(name) => {
+        LatencyView::History(name) => {
             let samples = events.get(name.as_str()).map(|event| &event.samples);
             reply.array(samples.map_or(0, VecDeque::len));
             for sample in samples.into_iter().flatten() {
@@ -65,13 +65,13 @@ pub(crate) fn write_events(
                 reply.integer(sample.ms as i64);
             }
         }
-        View::Graph(name) => match events.get(name.as_str()) {
+        LatencyView::Graph(name) => match events.get(name.as_str()) {
             Some(event) => reply.verbatim(&draw(name, event, context.now.unix_us / 1_000_000)),
             None => {
                 reply.error(format!("ERR No samples available for event '{name}'"));
             }
         },
-        View::Doctor => reply.verbatim(&latency_report(context, &events)),
+        LatencyView::Doctor => reply.verbatim(&latency_report(context, &events)),
     }
 }
 
@@ -119,12 +119,12 @@ fn advice(name: &str) -> &'static str {
 }
 
 /// Merges the events of all cores.
-fn merged(answers: &[Answer]) -> BTreeMap<&'static str, Event> {
-    let mut all: BTreeMap<&'static str, (Vec<Sample>, u64)> = BTreeMap::new();
-    for answer in answers {
-        let Answer::Events(events) = answer else { continue };
+fn merge_events(responses: &[CoreResponse]) -> BTreeMap<&'static str, Event> {
+    let mut by_name: BTreeMap<&'static str, (Vec<Sample>, u64)> = BTreeMap::new();
+    for response in responses {
+        let CoreResponse::Events(events) = response else { continue };
         for (name, event) in events {
-            let (samples, ms_max) = all.entry(name).or_default();
+            let (samples, ms_max) = by_name.entry(name).or_default();
             samples.extend(&event.samples);
             *ms_max = (*ms_max).max(event.ms_max);
         }
@@ -136,7 +136,7 @@ fn merged(answers: &[Answer]) -> BTreeMap<&'static str, Event> {
         event.ms_max = ms_max;
         (name, event)
     };
-    all.into_iter().map(join).collect()
+    by_name.into_iter().map(join).collect()
 }
 
 /// Formats a duration as `7s`, `12m`, `3h` or `2d`.
@@ -154,10 +154,10 @@ pub fn short_time(seconds: i64) -> String {
 }
 
 /// The histograms of these commands over all cores; of all commands where none is named.
-pub fn write_histograms(reply: &mut Reply<'_>, answers: &[Answer], names: &[String]) {
+pub fn write_histograms(reply: &mut Reply<'_>, responses: &[CoreResponse], names: &[String]) {
     let mut sums: BTreeMap<&str, Histogram> = BTreeMap::new();
-    for answer in answers {
-        let Answer::Histograms(histograms) = answer else { continue };
+    for response in responses {
+        let CoreResponse::Histograms(histograms) = response else { continue };
         for (name, histogram) in histograms {
             // A container's name stands for all of its subcommands.
             let parent = name.split('|').next().unwrap_or(name);
@@ -175,11 +175,11 @@ pub fn write_histograms(reply: &mut Reply<'_>, answers: &[Answer], names: &[Stri
         reply.bulk(b"histogram_usec");
         let filled: Vec<usize> = (0..BUCKETS).filter(|b| histogram.buckets[*b] > 0).collect();
         reply.map(filled.len());
-        let mut sum = 0;
+        let mut cumulative = 0;
         for bucket in filled {
-            sum += histogram.buckets[bucket];
+            cumulative += histogram.buckets[bucket];
             reply.integer((bucket_end_ns(bucket) / 1_000) as i64);
-            reply.integer(sum as i64);
+            reply.integer(cumulative as i64);
         }
     }
 }
@@ -199,8 +199,8 @@ mod tests {
         other.add("command", 10, 9);
         other.add("command", 11, 1);
         other.add("expire-cycle", 11, 1);
-        let answers = [Answer::Events(one.all()), Answer::Events(other.all())];
-        let events = merged(&answers);
+        let responses = [CoreResponse::Events(one.all()), CoreResponse::Events(other.all())];
+        let events = merge_events(&responses);
         let command: Vec<_> = events["command"].samples.iter().map(|s| (s.unix_s, s.ms)).collect();
         assert_eq!(command, [(10, 9), (11, 1), (12, 3)]);
         assert_eq!((events["command"].ms_max, events.len()), (9, 2));

@@ -11,17 +11,18 @@ use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, ServerCommand};
 use engine::command::spec::CommandSpec;
 
-use super::rights::report;
-use super::tokens::{self, Pass};
+use super::permissions::report_denial;
+use super::tokens::{self, VerifiedToken};
 use crate::connection::Connection;
 use crate::connection::login::Login;
-use crate::connection::tunnel::Until;
+use crate::connection::tunnel::TunnelWait;
 use crate::connection::waiting::Waiting;
 use crate::context::Context;
 
 const NO_PASSWORD_SET: &str = "ERR AUTH <password> called without any password configured for the \
     default user. Are you sure your configuration is correct?";
-const CANNOT_WAIT: &str = "ERR Too many logins from this address have failed. Log in outside MULTI";
+const THROTTLED_IN_MULTI: &str =
+    "ERR Too many logins from this address have failed. Log in outside MULTI";
 
 pub(crate) fn auth(
     context: &mut Context,
@@ -48,15 +49,17 @@ pub(crate) fn log_in(
 ) -> Result<(), &'static str> {
     connection.login.awaits_keys_until_ns = None;
     if !std::mem::take(&mut connection.login.has_waited) && delay_ms(context, connection) > 0 {
-        return Err(CANNOT_WAIT);
+        return Err(THROTTLED_IN_MULTI);
     }
     match authenticate(context, name, password, in_exec) {
-        Ok((user, pass)) => {
+        Ok((user, token)) => {
             connection.login = Login::new(&user, true);
-            pass.iter().for_each(|pass| tokens::plan_expiry(context, connection, pass));
+            token.iter().for_each(|token| tokens::schedule_expiry(context, connection, token));
             context.audit_client("login", connection, |line| {
                 let line = line.text("method", user.method.name());
-                let Some(Pass { subject, lasts_ms }) = pass else { return line };
+                let Some(VerifiedToken { subject, lifetime_ms: lasts_ms }) = token else {
+                    return line;
+                };
                 line.text("subject", subject).number("seconds", lasts_ms / 1000)
             });
             Ok(())
@@ -65,9 +68,9 @@ pub(crate) fn log_in(
             let name = if is_like_token(name) { b"(redacted)" } else { name };
             if context.auth.users.get(name).is_some_and(|user| !user.method.takes_password()) {
                 let Rejection { reason, detail } = &rejection;
-                tokens::tell_refusal(context, connection, name, reason, detail);
+                tokens::log_token_failure(context, connection, name, reason, detail);
             }
-            refuse(context, connection, Reason::Password, (command, name), &rejection);
+            record_failed_login(context, connection, Reason::Password, (command, name), &rejection);
             Err(WRONG_PASSWORD)
         }
     }
@@ -80,50 +83,52 @@ pub fn log_in_by_certificate(
     connection: &mut Connection,
     names: &[impl AsRef<[u8]>],
 ) {
-    let mut named = names.iter().filter_map(|name| context.auth.users.get(name.as_ref()));
-    let fits = |user: &User| user.is_enabled && !user.is_open() && user.method.takes_certificate();
-    if let Some(user) = named.find(|user| fits(user)) {
+    let mut candidates = names.iter().filter_map(|name| context.auth.users.get(name.as_ref()));
+    let is_eligible =
+        |user: &User| user.is_enabled && !user.is_open() && user.method.takes_certificate();
+    if let Some(user) = candidates.find(|user| is_eligible(user)) {
         connection.login = Login::new(user, true);
         return context.audit_client("login", connection, |it| it.text("method", "certificate"));
     }
     let name = names.first().map_or(&[][..], AsRef::as_ref);
     let detail = "it names no enabled user who logs in by certificate".into();
     let rejection = Rejection { reason: "certificate", detail };
-    refuse(context, connection, Reason::Certificate, (b"", name), &rejection);
+    record_failed_login(context, connection, Reason::Certificate, (b"", name), &rejection);
 }
 
 /// The delay for a login command, if any. A correct password waits as long as a wrong one;
 /// otherwise the lack of a quick reply would reveal that a guess was wrong.
-pub(crate) fn wait_before(
+pub(crate) fn login_delay(
     context: &mut Context,
     connection: &mut Connection,
     spec: &CommandSpec,
     args: Args<'_>,
 ) -> Option<Waiting> {
-    let login = login_in(spec, args).filter(|_| connection.transaction.is_none())?;
+    let credentials = credentials_of(spec, args).filter(|_| connection.transaction.is_none())?;
     let delay_ms = if connection.login.has_waited { 0 } else { delay_ms(context, connection) };
     let until_ns = context.deadline_after(delay_ms);
-    let until_ns = until_ns.or_else(|| tokens::delay_until_ns(context, connection, login))?;
+    let until_ns = until_ns.or_else(|| tokens::delay_until_ns(context, connection, credentials))?;
     if connection.is_tunnel_busy() {
-        return Some(Waiting::for_tunnel(args, Until::Empty));
+        return Some(Waiting::for_tunnel(args, TunnelWait::Empty));
     }
     context.stats.logins_delayed += u64::from(delay_ms > 0);
     Some(Waiting::Login { command: OwnedArgs::copy_of(args), until_ns })
 }
 
 /// The user and the password of AUTH or HELLO. Of several in a HELLO the last counts.
-fn login_in<'a>(spec: &CommandSpec, args: Args<'a>) -> Option<(&'a [u8], &'a [u8])> {
+fn credentials_of<'a>(spec: &CommandSpec, args: Args<'a>) -> Option<(&'a [u8], &'a [u8])> {
     match spec.run {
         Run::Server(ServerCommand::Auth) if args.len() == 2 => Some((DEFAULT, args.at(1))),
         Run::Server(ServerCommand::Auth) => Some((args.get(1)?, args.get(2)?)),
         Run::Server(ServerCommand::Hello) => {
-            let (mut at, mut login) = (2, None);
-            while at + 2 < args.len() {
-                let is_login = args.is(at, "auth");
-                login = is_login.then(|| (args.at(at + 1), args.at(at + 2))).or(login);
-                at += if is_login { 3 } else { 2 };
+            let (mut index, mut credentials) = (2, None);
+            while index + 2 < args.len() {
+                let is_login = args.is(index, "auth");
+                credentials =
+                    is_login.then(|| (args.at(index + 1), args.at(index + 2))).or(credentials);
+                index += if is_login { 3 } else { 2 };
             }
-            login
+            credentials
         }
         _ => None,
     }
@@ -134,7 +139,7 @@ fn authenticate(
     name: &[u8],
     password: &[u8],
     in_exec: bool,
-) -> Result<(Arc<User>, Option<Pass>), Rejection> {
+) -> Result<(Arc<User>, Option<VerifiedToken>), Rejection> {
     if let Some(user) = context.auth.users.authenticate(name, password) {
         return Ok((Arc::clone(user), None));
     }
@@ -147,11 +152,11 @@ fn authenticate(
         }
         // EXEC cannot wait for signing keys or for check budget, and may run on another node.
         Some(_) if in_exec => reject("in-transaction", "a token is not accepted inside MULTI"),
-        Some(user) => Ok((Arc::clone(user), Some(tokens::check(context, user, password)?))),
+        Some(user) => Ok((Arc::clone(user), Some(tokens::verify_token(context, user, password)?))),
     }
 }
 
-fn refuse(
+fn record_failed_login(
     context: &mut Context,
     connection: &Connection,
     kind: Reason,
@@ -161,7 +166,7 @@ fn refuse(
     context.audit_client("login-refused", connection, |line| {
         line.text("name", name).text("reason", reason).text("detail", detail)
     });
-    report(context, connection, (kind, "toplevel"), command, name);
+    report_denial(context, connection, (kind, "toplevel"), command, name);
 }
 
 fn delay_ms(context: &Context, connection: &Connection) -> u64 {

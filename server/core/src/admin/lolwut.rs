@@ -21,31 +21,32 @@ const SHADES: &[char] = &[' ', '·', '-', '~', '=', '≈', '#'];
 
 /// LOLWUT [VERSION n] [columns [rows]]. There is one picture, whichever version is asked for.
 pub(crate) fn lolwut(context: &mut Context, connection: &mut Connection, args: Args<'_>) {
-    let first = if args.len() >= 3 && args.is(1, "version") { 3 } else { 1 };
+    let first_size_arg = if args.len() >= 3 && args.is(1, "version") { 3 } else { 1 };
     let mut numbers = Vec::new();
-    for word in args.iter_from(if first == 3 { 2 } else { 1 }) {
-        let Some(number) = parse_i64(word) else {
+    for arg in args.iter_from(if first_size_arg == 3 { 2 } else { 1 }) {
+        let Some(number) = parse_i64(arg) else {
             return connection.reply(|reply| {
                 reply.error("ERR value is not an integer or out of range");
             });
         };
         numbers.push(number);
     }
-    let sizes = if first == 3 { &numbers[1..] } else { &numbers[..] };
+    let sizes = if first_size_arg == 3 { &numbers[1..] } else { &numbers[..] };
     let columns = sizes.first().copied().unwrap_or(COLUMNS).clamp(1, COLUMNS_MAX);
     let rows = sizes.get(1).copied().unwrap_or(ROWS).clamp(1, ROWS_MAX);
-    let mut text = rings(&mut context.rng, columns as usize, rows as usize);
+    let mut text = draw_rings(&mut context.rng, columns as usize, rows as usize);
     let version = context.config.discovery.version_text();
     text += &format!("\nRings on a pond, and no two ponds alike. Redis ver. {version}\n");
     connection.reply(|reply| reply.verbatim(&text));
 }
 
 /// Rings on a pond into which a few drops fell.
-fn rings(rng: &mut Rng, columns: usize, rows: usize) -> String {
-    let mut place = |below: usize| rng.below(below as u64 * 16) as f64 / 16.0;
-    let count = 2 + place(DROPS_MAX as usize - 1) as usize;
-    let drops: Vec<(f64, f64, f64)> =
-        (0..count).map(|_| (place(columns), place(rows), 0.5 + place(1))).collect();
+fn draw_rings(rng: &mut Rng, columns: usize, rows: usize) -> String {
+    let mut random_below = |limit: usize| rng.below(limit as u64 * 16) as f64 / 16.0;
+    let count = 2 + random_below(DROPS_MAX as usize - 1) as usize;
+    let drops: Vec<(f64, f64, f64)> = (0..count)
+        .map(|_| (random_below(columns), random_below(rows), 0.5 + random_below(1)))
+        .collect();
     let mut text = String::new();
     for row in 0..rows {
         for column in 0..columns {
@@ -70,8 +71,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_picture_has_its_size_and_chance_decides_it() {
-        let draw = |seed| rings(&mut Rng::new(seed), 40, 7);
+    fn picture_has_requested_size_and_depends_on_seed() {
+        let draw = |seed| draw_rings(&mut Rng::new(seed), 40, 7);
         assert_eq!(draw(1).lines().map(|line| line.chars().count()).collect::<Vec<_>>(), [40; 7]);
         assert_eq!(draw(1), draw(1));
         assert_ne!(draw(1), draw(2));

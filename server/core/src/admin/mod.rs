@@ -1,10 +1,10 @@
 //! The handlers of commands about the connection or the process.
 //!
-//! A handler either replies directly, or broadcasts a request to all cores with `Inquiries::ask`;
+//! A handler either replies directly, or broadcasts a request to all cores with `FanOuts::ask`;
 //! [`answers`] combines the responses.
 //!
 //! - [`session`]: PING, SELECT. [`hello`]. [`transaction`]: MULTI, WATCH. [`wait`]: WAIT.
-//! - [`login`]: AUTH. [`rights`]: ACL checks. [`acl_command`]. [`users`].
+//! - [`login`]: AUTH. [`permissions`]: ACL checks. [`acl_command`]. [`users`].
 //! - [`client`], with [`pause`]. [`config_command`]. [`command_command`], with [`docs`].
 //! - [`info`], with [`replication`]. [`slowlog`]. [`latency`], with [`graph`]. [`memory_command`].
 //! - [`cluster`], [`sentinel`]: discovery of the leader by clients.
@@ -37,8 +37,8 @@ mod modules;
 pub mod node_token;
 pub mod nodes;
 pub mod pause;
+pub mod permissions;
 pub mod replication;
-pub mod rights;
 pub mod save;
 pub mod sentinel;
 pub mod session;
@@ -48,3 +48,6 @@ pub mod tokens;
 pub mod transaction;
 pub mod users;
 pub mod wait;
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::permissions as rights;

@@ -26,12 +26,12 @@ pub fn info() -> String {
 }
 
 /// The search section of INFO, with the names of MemoryDB and Valkey.
-pub fn info_search(context: &Context, sum: &Snapshot) -> String {
-    let (count, bytes) = (context.settings.catalog.schemas().len(), sum.index_bytes);
-    let status = if sum.is_backfilling { "IN_PROGRESS" } else { "NO_ACTIVITY" };
+pub fn info_search(context: &Context, totals: &Snapshot) -> String {
+    let (count, bytes) = (context.settings.catalog.schemas().len(), totals.index_bytes);
+    let status = if totals.is_backfilling { "IN_PROGRESS" } else { "NO_ACTIVITY" };
     format!(
         "# Search\r\nsearch_number_of_indexes:{count}\r\nsearch_used_memory_bytes:{bytes}\r\n\
          search_background_indexing_status:{status}\r\nsearch_shard_queries:{}\r\n",
-        sum.search_tasks
+        totals.search_tasks
     )
 }

@@ -7,60 +7,60 @@ use engine::args::Args;
 use replication::group::NodeId;
 use replication::link::proof::Key;
 
-use super::audit::audit_order;
+use super::audit::audit_admin_command;
 use crate::connection::Connection;
 use crate::context::Context;
-use crate::crossing::inquiries::{Inquiries, Purpose};
+use crate::crossing::fan_outs::{FanOuts, ReplyKind};
+use crate::mesh::core_request::{CoreRequest, CoreResponse, TokenRotationStep};
 use crate::mesh::events::EventKind;
-use crate::mesh::question::{Answer, Question, TokenOrder};
 use crate::replica::Replication;
 
 pub(crate) fn token_command(
     context: &Context,
-    inquiries: &mut Inquiries,
+    fan_outs: &mut FanOuts,
     connection: &mut Connection,
     args: Args<'_>,
 ) {
-    let refusal = match parse(args) {
+    let error = match parse(args) {
         _ if !context.config.has_port_for_nodes() => "ERR A standalone server has no cluster token",
         None => "ERR NODETOKEN takes a key of 32 bytes, and COMMIT also a node number",
-        Some(order) => {
-            audit_order(context, connection, args.iter_from(0).take(2));
-            return inquiries.ask(Question::Token(Box::new(order)), Purpose::Members);
+        Some(request) => {
+            audit_admin_command(context, connection, args.iter_from(0).take(2));
+            return fan_outs.ask(CoreRequest::Token(Box::new(request)), ReplyKind::Members);
         }
     };
-    connection.reply(|reply| reply.error(refusal));
+    connection.reply(|reply| reply.error(error));
 }
 
 /// Runs on every core. The first one stores the change.
-pub(crate) fn answer_token(
+pub(crate) fn handle_token_request(
     context: &mut Context,
     replication: &mut Replication,
-    order: TokenOrder,
-) -> Answer {
-    let count = replication.links.token_count();
-    let changed = match order {
-        TokenOrder::Add(key) => replication.links.add_token(key),
-        TokenOrder::Commit(_, last)
-            if replication.roster().nodes.iter().any(|it| it.node > last) =>
+    request: TokenRotationStep,
+) -> CoreResponse {
+    let tokens_before = replication.links.token_count();
+    let result = match request {
+        TokenRotationStep::Add(key) => replication.links.add_token(key),
+        TokenRotationStep::Commit(_, last_known_node)
+            if replication.roster().nodes.iter().any(|it| it.node > last_known_node) =>
         {
             Err("a node has joined, and may lack the new token".into())
         }
-        TokenOrder::Commit(key, _) => replication.links.commit_token(key),
+        TokenRotationStep::Commit(key, _) => replication.links.commit_token(key),
     };
-    if let (Ok(keys), Some(cluster)) = (&changed, &mut context.config.cluster) {
+    if let (Ok(keys), Some(cluster)) = (&result, &mut context.config.cluster) {
         cluster.keys = Some(*keys);
     }
-    if context.is_coordinator() && replication.links.token_count() > count {
-        replication.events.note(context, EventKind::Setting, "received a new cluster token");
+    if context.is_coordinator() && replication.links.token_count() > tokens_before {
+        replication.events.record(context, EventKind::Setting, "received a new cluster token");
     }
-    Answer::Members(changed.map(drop))
+    CoreResponse::Members(result.map(drop))
 }
 
-fn parse(args: Args<'_>) -> Option<TokenOrder> {
+fn parse(args: Args<'_>) -> Option<TokenRotationStep> {
     let key = Key(args.at(2).try_into().ok()?);
     if args.is(1, "add") {
-        return Some(TokenOrder::Add(key));
+        return Some(TokenRotationStep::Add(key));
     }
-    Some(TokenOrder::Commit(key, NodeId(str::from_utf8(args.at(3)).ok()?.parse().ok()?)))
+    Some(TokenRotationStep::Commit(key, NodeId(str::from_utf8(args.at(3)).ok()?.parse().ok()?)))
 }

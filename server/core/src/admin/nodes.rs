@@ -11,15 +11,15 @@ use replication::group::roster::{Duty, Split};
 use replication::link::channel::Credential;
 use replication::version::Version;
 
-use super::audit::audit_order;
+use super::audit::audit_admin_command;
 use super::drift;
-use super::replication::text_of_range;
+use super::replication::format_versions;
 use crate::connection::Connection;
 use crate::context::Context;
-use crate::crossing::inquiries::{Inquiries, Purpose};
-use crate::mesh::members::MembersOrder;
-use crate::mesh::question::{Answer, Question, Upload};
-use crate::metrics::groups::GroupsSeen;
+use crate::crossing::fan_outs::{FanOuts, ReplyKind};
+use crate::mesh::core_request::{CheckpointUpload, CoreRequest, CoreResponse};
+use crate::mesh::members::MembershipChange;
+use crate::metrics::groups::RaftGroupStats;
 use crate::replica::Replication;
 use crate::replica::events::history;
 use crate::store::Store;
@@ -29,54 +29,55 @@ use crate::store::Store;
 /// | LEAD shard node | SPLIT [shards] | LIST | SETTINGS | EVENTS]
 pub(crate) fn nodes_command(
     context: &Context,
-    inquiries: &mut Inquiries,
+    fan_outs: &mut FanOuts,
     connection: &mut Connection,
     args: Args<'_>,
 ) {
     // With LIST, an ACL rule can allow the listing alone.
     if args.len() == 1 || args.len() == 2 && args.is(1, "list") {
-        return inquiries.ask(Question::Snapshot, Purpose::Nodes);
+        return fan_outs.ask(CoreRequest::Snapshot, ReplyKind::Nodes);
     }
     let is_plan = args.len() == 3 && args.is(1, "balance") && args.is(2, "plan");
     if is_plan || args.len() == 2 && args.is(1, "shards") {
-        return inquiries.ask(Question::Shards { is_plan }, Purpose::Text);
+        return fan_outs.ask(CoreRequest::Shards { is_plan }, ReplyKind::Text);
     }
     if args.len() == 2 && args.is(1, "split") {
-        return inquiries.ask(Question::Split, Purpose::Text);
+        return fan_outs.ask(CoreRequest::Split, ReplyKind::Text);
     }
     if args.len() == 2 && args.is(1, "settings") {
         return connection.reply(|reply| reply.bulk(drift::describe(context).as_bytes()));
     }
-    if let Some((shard, upload)) = restore_of(context, args) {
+    if let Some((shard, upload)) = parse_restore(context, args) {
         if upload.as_ref().is_some_and(|it| it.offset == 0 && !it.bytes.is_empty()) {
-            audit_order(context, connection, args.iter_from(0).take(3));
+            audit_admin_command(context, connection, args.iter_from(0).take(3));
         }
-        return inquiries.ask(Question::RestoreShard(shard, upload.map(Into::into)), Purpose::Text);
+        return fan_outs
+            .ask(CoreRequest::RestoreShard(shard, upload.map(Into::into)), ReplyKind::Text);
     }
     if args.len() == 2 && args.is(1, "events") {
-        return connection.reply(|reply| match history::is_kept(context) {
+        return connection.reply(|reply| match history::is_enabled(context) {
             true => reply.bulk(history::describe(&context.system.released).as_bytes()),
             false => reply.error("ERR Only a cluster of version 8 or later records events"),
         });
     }
     if args.is(1, "grow") {
-        audit_order(context, connection, args.iter_from(0).take(2));
-        return match growth_order_of(args) {
-            Ok(order) => inquiries.ask(Question::Grow(Box::new(order)), Purpose::Members),
+        audit_admin_command(context, connection, args.iter_from(0).take(2));
+        return match parse_grow_request(args) {
+            Ok(request) => fan_outs.ask(CoreRequest::Grow(Box::new(request)), ReplyKind::Members),
             Err(why) => connection.reply(|reply| reply.error(format!("ERR {why}"))),
         };
     }
-    if let Some(order) = order_of(args).or_else(|| layout_order_of(args)) {
-        audit_order(context, connection, args.iter_from(0));
-        return inquiries.ask(Question::Members(order), Purpose::Members);
+    if let Some(request) = parse_membership_request(args).or_else(|| parse_layout_request(args)) {
+        audit_admin_command(context, connection, args.iter_from(0));
+        return fan_outs.ask(CoreRequest::Members(request), ReplyKind::Members);
     }
     let why = match args.is(1, "init") {
-        true => "ERR NODES INIT needs a node that is waiting to form a cluster",
+        true => "ERR this server is already a cluster member or standalone; see quoring-ctl grow",
         false => {
             "ERR NODES takes REMOVE, DRAIN or UNDRAIN, and the number of a node, or \
              RAISE-VERSION and the version, or GROW and the token, or SHARDS, SPREAD [replicas], \
              TOGETHER, BALANCE ON|OFF|PLAN, MOVE shard from to, LEAD shard node, SPLIT [shards], \
-             LIST, SETTINGS, EVENTS"
+             FORGET node, LIST, SETTINGS, EVENTS"
         }
     };
     connection.reply(|reply| reply.error(why));
@@ -86,39 +87,39 @@ pub(crate) fn nodes_command(
 pub(crate) fn describe_nodes(
     context: &Context,
     replication: &Replication,
-    groups: &GroupsSeen,
+    groups: &RaftGroupStats,
 ) -> String {
-    let (own, leader) = (NodeId(context.node.node), replication.leadership.leader(context));
+    let (local_node, leader) = (NodeId(context.node.node), replication.leadership.leader(context));
     let mut text = String::new();
-    for known in &replication.roster().nodes {
-        let node = known.node;
+    for member in &replication.roster().nodes {
+        let node = member.node;
         let role = if groups.votes_in_all(node) { "voter" } else { "learner" };
-        let duty = match known.duty {
+        let duty = match member.duty {
             Duty::Full => "full",
             Duty::Drained => "drained",
             Duty::Leaving => "leaving",
         };
         let link = match () {
-            () if node == own || is_heard(replication, groups, node) => "up",
+            () if node == local_node || is_responsive(replication, groups, node) => "up",
             () if replication.links.is_linked(node) => "silent",
             () => "down",
         };
         let leads = if leader == Some(node) { "yes" } else { "no" };
-        let lag = groups.lag_of(node).filter(|_| leader == Some(own));
+        let lag = groups.lag_of(node).filter(|_| leader == Some(local_node));
         let lag = lag.map_or("unknown".into(), |lag| lag.to_string());
-        let applies = text_of_range(replication.links.applied_by(node));
-        let (number, address) = (node.0, known.address);
-        let clients = match node == own {
-            true => Some((own_host(context, address), context.config.client_port())),
+        let applies = format_versions(replication.links.applied_by(node));
+        let (number, address) = (node.0, member.address);
+        let clients = match node == local_node {
+            true => Some((local_host(context, address), context.config.client_port())),
             false => replication
                 .membership
                 .endpoint_of(node)
                 .filter(|_| replication.membership.knows_endpoint(node)),
         };
         let clients = clients.map_or("unknown".into(), |(host, port)| format!("{host}:{port}"));
-        let pinned = if known.key.is_some() { "yes" } else { "no" };
-        let protection = match node == own {
-            true => own_protection(context),
+        let pinned = if member.key.is_some() { "yes" } else { "no" };
+        let protection = match node == local_node {
+            true => local_link_protection(context),
             false => replication.links.protection_of(node),
         };
         let synced = match replication.links.applied_by(node) {
@@ -138,15 +139,15 @@ pub(crate) fn describe_nodes(
     }
     text += &format!("cluster version={}\r\n", groups.version());
     if leader.is_none() {
-        text += &describe_lack(context, replication, groups);
+        text += &describe_missing_leader(context, replication, groups);
     }
     text
 }
 
-/// The coordinator answers NODES SPLIT.
-pub(crate) fn answer_split(context: &Context, replication: &Replication) -> Answer {
+/// Reports the state of a shard split for NODES SPLIT, on core 0 only.
+pub(crate) fn handle_split_status(context: &Context, replication: &Replication) -> CoreResponse {
     if !context.is_coordinator() {
-        return Answer::Done;
+        return CoreResponse::Done;
     }
     let state = match (replication.roster().layout.split, replication.membership.split_failure()) {
         (Split::None, None) => "none".into(),
@@ -154,59 +155,63 @@ pub(crate) fn answer_split(context: &Context, replication: &Replication) -> Answ
         (Split::Asked(count), _) => format!("asked into={count}"),
         (Split::Decided(count), _) => format!("decided into={count}"),
     };
-    Answer::Text(format!("shards={} split={state}\r\n", context.shard_count()))
+    CoreResponse::Text(format!("shards={} split={state}\r\n", context.shard_count()))
 }
 
-/// Whether a node is connected and responsive. Only the coordinator core detects the latter.
-fn is_heard(replication: &Replication, groups: &GroupsSeen, node: NodeId) -> bool {
-    replication.links.is_linked(node) && !groups.silent.contains(&node.0)
+/// Whether a node is connected and responsive. Only core 0 detects the latter.
+fn is_responsive(replication: &Replication, groups: &RaftGroupStats, node: NodeId) -> bool {
+    replication.links.is_linked(node) && !groups.unresponsive.contains(&node.0)
 }
 
 /// How this node secures its links to peers that support encryption.
-pub(crate) fn own_protection(context: &Context) -> &'static str {
+pub(crate) fn local_link_protection(context: &Context) -> &'static str {
     match context.config.has_port_for_nodes() {
         true => Credential::name(context.host.link_credential().ok().flatten()),
         false => "none",
     }
 }
 
-fn own_host(context: &Context, address: SocketAddr) -> String {
+fn local_host(context: &Context, address: SocketAddr) -> String {
     let name = context.config.advertised_name();
     name.map_or_else(|| address.ip().to_string(), str::to_owned)
 }
 
 /// Explains a missing leader: how many voters are reachable, and how many are needed.
-fn describe_lack(context: &Context, replication: &Replication, groups: &GroupsSeen) -> String {
-    let voters = replication.roster().nodes.iter().map(|known| known.node);
+fn describe_missing_leader(
+    context: &Context,
+    replication: &Replication,
+    groups: &RaftGroupStats,
+) -> String {
+    let voters = replication.roster().nodes.iter().map(|member| member.node);
     let voters: Vec<_> = voters.filter(|node| groups.votes_in_all(*node)).collect();
-    let is_there =
-        |node: &&NodeId| node.0 == context.node.node || is_heard(replication, groups, **node);
-    let reached = voters.iter().filter(is_there).count();
+    let is_reachable =
+        |node: &&NodeId| node.0 == context.node.node || is_responsive(replication, groups, **node);
+    let reached = voters.iter().filter(is_reachable).count();
     let needed = voters.len() / 2 + 1;
     format!("no leader: {reached} of {} voters reached, {needed} needed\r\n", voters.len())
 }
 
-/// Only the coordinator core executes the order.
-pub(crate) fn answer_members(
+/// Executes a membership change, on core 0 only.
+pub(crate) fn handle_membership_request(
     context: &Context,
     store: &mut Store,
     replication: &mut Replication,
-    order: MembersOrder,
-) -> Answer {
+    request: MembershipChange,
+) -> CoreResponse {
     match context.is_coordinator() {
-        true => Answer::Members(replication.obey_members(context, store, order).map(drop)),
-        false => Answer::Done,
+        true => CoreResponse::Members(replication.obey_members(context, store, request).map(drop)),
+        false => CoreResponse::Done,
     }
 }
 
 /// NODES RESTORE shard [term index size offset bytes], for `quoring-ctl restore-shard`.
-fn restore_of(context: &Context, args: Args<'_>) -> Option<(u16, Option<Upload>)> {
-    let number = |at| u64::try_from(parse_i64(args.get(at)?)?).ok();
+fn parse_restore(context: &Context, args: Args<'_>) -> Option<(u16, Option<CheckpointUpload>)> {
+    let number = |index| u64::try_from(parse_i64(args.get(index)?)?).ok();
     let shard =
         number(2).filter(|it| args.is(1, "restore") && *it < context.shard_count() as u64)?;
     let upload = match args.len() {
         3 => None,
-        8 => Some(Upload {
+        8 => Some(CheckpointUpload {
             term: number(3)?,
             index: number(4)?,
             file_bytes: number(5)?,
@@ -218,9 +223,9 @@ fn restore_of(context: &Context, args: Args<'_>) -> Option<(u16, Option<Upload>)
     Some((shard as u16, upload))
 }
 
-fn order_of(args: Args<'_>) -> Option<MembersOrder> {
+fn parse_membership_request(args: Args<'_>) -> Option<MembershipChange> {
     if args.len() == 2 && args.is(1, "raise-version") {
-        return Some(MembersOrder::Raise(None));
+        return Some(MembershipChange::Raise(None));
     }
     if args.len() != 3 {
         return None;
@@ -228,61 +233,61 @@ fn order_of(args: Args<'_>) -> Option<MembersOrder> {
     let number = parse_i64(args.at(2));
     if args.is(1, "raise-version") {
         let version = number.and_then(|number| u16::try_from(number).ok())?;
-        return Some(MembersOrder::Raise(Some(Version(version))));
+        return Some(MembershipChange::Raise(Some(Version(version))));
     }
     let node = number.and_then(|number| u64::try_from(number).ok())?;
-    let order = [
-        ("remove", MembersOrder::Remove as fn(NodeId) -> MembersOrder),
-        ("forget", MembersOrder::Forget),
-        ("drain", MembersOrder::Drain),
-        ("undrain", MembersOrder::Undrain),
+    let constructors = [
+        ("remove", MembershipChange::Remove as fn(NodeId) -> MembershipChange),
+        ("forget", MembershipChange::Forget),
+        ("drain", MembershipChange::Drain),
+        ("undrain", MembershipChange::Undrain),
     ];
-    order.iter().find(|(name, _)| args.is(1, name)).map(|(_, make)| make(NodeId(node)))
+    constructors.iter().find(|(name, _)| args.is(1, name)).map(|(_, make)| make(NodeId(node)))
 }
 
-fn layout_order_of(args: Args<'_>) -> Option<MembersOrder> {
-    let number = |at| parse_i64(args.at(at));
-    let node = |at| number(at).and_then(|number| u64::try_from(number).ok()).map(NodeId);
+fn parse_layout_request(args: Args<'_>) -> Option<MembershipChange> {
+    let number = |index| parse_i64(args.at(index));
+    let node = |index| number(index).and_then(|number| u64::try_from(number).ok()).map(NodeId);
     let shard = || u16::try_from(number(2)?).ok();
     Some(match (&args.at(1).to_ascii_lowercase()[..], args.len()) {
-        (b"spread", 2) => MembersOrder::Spread(0),
+        (b"spread", 2) => MembershipChange::Spread(0),
         (b"spread", 3) => {
             // The leader rejects an out-of-range value, and names the valid range.
-            MembersOrder::Spread(
+            MembershipChange::Spread(
                 u8::try_from(number(2)?).ok().filter(|it| *it > 0).unwrap_or(u8::MAX),
             )
         }
-        (b"split", 3) => MembersOrder::Split(u16::try_from(number(2)?).unwrap_or(u16::MAX)),
-        (b"together", 2) => MembersOrder::Together,
+        (b"split", 3) => MembershipChange::Split(u16::try_from(number(2)?).unwrap_or(u16::MAX)),
+        (b"together", 2) => MembershipChange::Together,
         (b"balance", 3) if args.is(2, "on") || args.is(2, "off") => {
-            MembersOrder::Balance(args.is(2, "on"))
+            MembershipChange::Balance(args.is(2, "on"))
         }
         (b"move", 5) => {
-            MembersOrder::MoveShard { shard: shard()?, from: Some(node(3)?), to: node(4)? }
+            MembershipChange::MoveShard { shard: shard()?, from: Some(node(3)?), to: node(4)? }
         }
-        (b"lead", 4) => MembersOrder::MoveShard { shard: shard()?, from: None, to: node(3)? },
+        (b"lead", 4) => MembershipChange::MoveShard { shard: shard()?, from: None, to: node(3)? },
         _ => return None,
     })
 }
 
 /// Errors never quote an argument, since any of them may be the token.
-fn growth_order_of(args: Args<'_>) -> Result<GrowthOrder, String> {
+fn parse_grow_request(args: Args<'_>) -> Result<GrowthOrder, String> {
     const SYNTAX: &str = "NODES GROW takes the token, then ADVERTISE host and PEER-PORT port";
     if args.len().is_multiple_of(2) {
         return Err(SYNTAX.into());
     }
-    let text = |at| std::str::from_utf8(args.at(at)).map_err(|_| SYNTAX);
-    let mut order = GrowthOrder { token: text(2)?.into(), advertise: None, peer_port: None };
-    id_of_token(&order.token)?;
-    for at in (3..args.len()).step_by(2) {
-        let value = text(at + 1)?;
-        if args.is(at, "advertise") {
-            order.advertise = Some(value.into());
-        } else if args.is(at, "peer-port") {
-            order.peer_port = Some(value.parse().map_err(|_| SYNTAX)?);
+    let text = |index| std::str::from_utf8(args.at(index)).map_err(|_| SYNTAX);
+    let mut request = GrowthOrder { token: text(2)?.into(), advertise: None, peer_port: None };
+    id_of_token(&request.token)?;
+    for index in (3..args.len()).step_by(2) {
+        let value = text(index + 1)?;
+        if args.is(index, "advertise") {
+            request.advertise = Some(value.into());
+        } else if args.is(index, "peer-port") {
+            request.peer_port = Some(value.parse().map_err(|_| SYNTAX)?);
         } else {
             return Err(SYNTAX.into());
         }
     }
-    Ok(order)
+    Ok(request)
 }

@@ -10,17 +10,17 @@ use engine::number::parse_i64;
 
 use crate::connection::Connection;
 use crate::context::Context;
-use crate::crossing::inquiries::{Inquiries, Purpose};
-use crate::mesh::question::Question;
+use crate::crossing::fan_outs::{FanOuts, ReplyKind};
+use crate::mesh::core_request::CoreRequest;
 use crate::script::Scripts;
 
 pub(crate) fn client_pause(
     context: &Context,
-    inquiries: &mut Inquiries,
+    fan_outs: &mut FanOuts,
     connection: &mut Connection,
     args: Args<'_>,
 ) {
-    let all = match args.len() {
+    let pauses_all = match args.len() {
         3 => true,
         4 if args.is(3, "all") => true,
         4 if args.is(3, "write") => false,
@@ -42,8 +42,8 @@ pub(crate) fn client_pause(
             match until_ns.and_then(|ns| context.now.mono_ns.checked_add(ns)) {
                 None => "ERR timeout is out of range",
                 Some(until_ns) => {
-                    let question = Question::Pause { until_ns, all };
-                    return inquiries.ask(question, Purpose::Ok);
+                    let request = CoreRequest::Pause { until_ns, all: pauses_all };
+                    return fan_outs.ask(request, ReplyKind::Ok);
                 }
             }
         }
@@ -60,16 +60,16 @@ pub(crate) fn is_paused(
     spec: &CommandSpec,
     args: Args<'_>,
 ) -> bool {
-    if context.pause.all {
+    if context.pause.pauses_all {
         return true;
     }
-    let writes = |spec: &CommandSpec, args| {
+    let is_write = |spec: &CommandSpec, args| {
         spec.has(WRITE | MAY_REPLICATE) && !scripts.only_reads(spec, args)
     };
     let queued = connection.transaction.iter().flat_map(|t| t.commands());
-    writes(spec, args)
+    is_write(spec, args)
         || matches!(spec.run, Run::Server(ServerCommand::Exec))
             && queued
                 .into_iter()
-                .any(|c| find_command(c.as_args()).is_ok_and(|spec| writes(spec, c.as_args())))
+                .any(|c| find_command(c.as_args()).is_ok_and(|spec| is_write(spec, c.as_args())))
 }

@@ -2,13 +2,13 @@
 
 use engine::args::Args;
 use engine::command::spec::CommandSpec;
-use replication::log::Lack;
+use replication::log::Shortage;
 
 use crate::checkpoint::Checkpoints;
 use crate::connection::Connection;
 use crate::context::Context;
-use crate::crossing::inquiries::{Inquiries, Purpose};
-use crate::mesh::question::{Answer, Asker, Question};
+use crate::crossing::fan_outs::{FanOuts, ReplyKind};
+use crate::mesh::core_request::{CoreRequest, CoreResponse, Requester};
 use crate::metrics::snapshot::Snapshot;
 use crate::store::Store;
 
@@ -19,65 +19,65 @@ const NO_DIRECTORY: &str =
 /// follows if its shard has changed.
 pub(crate) fn bgsave(
     store: &Store,
-    inquiries: &mut Inquiries,
+    fan_outs: &mut FanOuts,
     connection: &mut Connection,
     spec: &CommandSpec,
     args: Args<'_>,
 ) {
     if args.len() == 2 && args.is(1, "cancel") {
-        return inquiries.ask(Question::CancelSave, Purpose::CancelSave);
+        return fan_outs.ask(CoreRequest::CancelSave, ReplyKind::CancelSave);
     }
-    let known = args.len() == 1 || args.len() == 2 && args.is(1, "schedule");
-    if !known {
+    let is_valid = args.len() == 1 || args.len() == 2 && args.is(1, "schedule");
+    if !is_valid {
         return connection.reply(|reply| reply.error("ERR syntax error"));
     }
     if store.log.is_none() {
         return connection.reply(|reply| reply.error(NO_DIRECTORY));
     }
-    let purpose = match spec.name {
-        "bgrewriteaof" => Purpose::Started("Background append only file rewriting started"),
-        _ => Purpose::Started("Background saving started"),
+    let reply_kind = match spec.name {
+        "bgrewriteaof" => ReplyKind::Started("Background append only file rewriting started"),
+        _ => ReplyKind::Started("Background saving started"),
     };
-    inquiries.ask(Question::Checkpoint { wait: false }, purpose);
+    fan_outs.ask(CoreRequest::Checkpoint { wait: false }, reply_kind);
 }
 
 /// SAVE: replies once the checkpoints are complete. Other clients are not blocked.
-pub(crate) fn save(store: &Store, inquiries: &mut Inquiries, connection: &mut Connection) {
+pub(crate) fn save(store: &Store, fan_outs: &mut FanOuts, connection: &mut Connection) {
     if store.log.is_none() {
         return connection.reply(|reply| reply.error(NO_DIRECTORY));
     }
-    inquiries.ask(Question::Checkpoint { wait: true }, Purpose::Save);
+    fan_outs.ask(CoreRequest::Checkpoint { wait: true }, ReplyKind::Save);
 }
 
-pub(crate) fn lastsave(inquiries: &mut Inquiries) {
-    inquiries.ask(Question::Snapshot, Purpose::LastSave);
+pub(crate) fn lastsave(fan_outs: &mut FanOuts) {
+    fan_outs.ask(CoreRequest::Snapshot, ReplyKind::LastSave);
 }
 
 /// The time of the last completed checkpoint, or of server start.
-pub(crate) fn last_save_unix_s(context: &Context, sum: &Snapshot) -> i64 {
-    match sum.checkpoints.last_unix_s {
+pub(crate) fn last_save_unix_s(context: &Context, totals: &Snapshot) -> i64 {
+    match totals.checkpoints.last_unix_s {
         0 => context.config.started.unix_us / 1_000_000,
         unix_s => unix_s,
     }
 }
 
-pub(crate) fn answer_checkpoint(
+pub(crate) fn handle_checkpoint_request(
     context: &Context,
     store: &Store,
     checkpoints: &mut Checkpoints,
     wait: bool,
-    asker: Asker,
-) -> Answer {
+    requester: Requester,
+) -> CoreResponse {
     if !wait {
         checkpoints.begin_background_save(context, store);
-    } else if checkpoints.ask_checkpoints(context, store, Some(asker)) {
-        return Answer::Later;
+    } else if checkpoints.request_all_checkpoints(context, store, Some(requester)) {
+        return CoreResponse::Later;
     }
-    Answer::Count(0)
+    CoreResponse::Count(0)
 }
 
-pub(crate) fn info_checkpoints(context: &Context, sum: &Snapshot) -> String {
-    let checkpoints = &sum.checkpoints;
+pub(crate) fn info_checkpoints(context: &Context, totals: &Snapshot) -> String {
+    let checkpoints = &totals.checkpoints;
     format!(
         "rdb_bgsave_in_progress:{}\r\nrdb_last_save_time:{}\r\nrdb_last_bgsave_status:{}\r\n\
          rdb_last_bgsave_time_sec:-1\r\nrdb_current_bgsave_time_sec:-1\r\n\
@@ -86,7 +86,7 @@ pub(crate) fn info_checkpoints(context: &Context, sum: &Snapshot) -> String {
          rdb_saves:{}\r\ncheckpoints_failed:{}\r\ncheckpoint_bytes_written:{}\r\n\
          log_segment_bytes_on_disk:{}\r\naof_last_write_status:{}\r\nwrites_refused:{}\r\n",
         u8::from(checkpoints.in_progress > 0),
-        last_save_unix_s(context, sum),
+        last_save_unix_s(context, totals),
         if checkpoints.last_failed { "err" } else { "ok" },
         checkpoints.keys_taken,
         checkpoints.keys_total,
@@ -98,9 +98,9 @@ pub(crate) fn info_checkpoints(context: &Context, sum: &Snapshot) -> String {
         match checkpoints.refused_for {
             None if checkpoints.disk_hangs => "disk_hangs",
             None => "no",
-            Some(Lack::Space) => "disk_full",
-            Some(Lack::Descriptors) => "too_many_files",
-            Some(Lack::File) => "log_removed",
+            Some(Shortage::Space) => "disk_full",
+            Some(Shortage::Descriptors) => "too_many_files",
+            Some(Shortage::File) => "log_removed",
         },
     )
 }

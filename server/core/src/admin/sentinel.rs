@@ -9,10 +9,10 @@ use engine::command::glob;
 use engine::command::table::{find_command, unknown_command};
 use engine::error::{CommandError, CommandResult, wrong_arity};
 use engine::reply::{Protocol, Reply};
-use instances::Watched;
+use instances::MonitoredMaster;
 use replication::group::NodeId;
 
-use super::rights::{Way, check_rights};
+use super::permissions::{CheckSite, check_permissions};
 use crate::clients::Clients;
 use crate::connection::Connection;
 use crate::connection::subscriptions::Kind;
@@ -24,7 +24,7 @@ use crate::replica::members::topology::Topology;
 const SWITCH_CHANNEL: &[u8] = b"+switch-master";
 
 /// Regular commands that are also available on this port.
-const SHARED: &str = "auth hello ping quit subscribe psubscribe unsubscribe punsubscribe \
+const REGULAR_COMMANDS: &str = "auth hello ping quit subscribe psubscribe unsubscribe punsubscribe \
     client|getname client|id client|info client|no-evict client|no-touch \
     client|setinfo client|setname";
 
@@ -42,14 +42,15 @@ const SUBCOMMANDS: &[(&str, bool, &str)] = &[
 ];
 
 /// Subcommands that configure a Sentinel of Redis.
-const REFUSED: &[&str] = &["config", "flushconfig", "monitor", "remove", "reset", "set"];
+const UNSUPPORTED: &[&str] = &["config", "flushconfig", "monitor", "remove", "reset", "set"];
 
 /// Whether a command runs as on the client port.
-pub(crate) fn is_shared(args: Args<'_>) -> bool {
-    find_command(args).is_ok_and(|spec| SHARED.split(' ').any(|name| name == spec.full_name))
+pub(crate) fn is_regular_command(args: Args<'_>) -> bool {
+    find_command(args)
+        .is_ok_and(|spec| REGULAR_COMMANDS.split(' ').any(|name| name == spec.full_name))
 }
 
-/// Answers any other command.
+/// Answers a command that is not in `REGULAR_COMMANDS`: mainly SENTINEL, INFO and ROLE.
 pub(crate) fn run(
     context: &mut Context,
     replication: &mut Replication,
@@ -70,13 +71,19 @@ pub(crate) fn run(
         return Err(refused_while_subscribed(name));
     }
     if name == "sentinel" && args.len() > 1 && args.is(1, "failover") {
-        check_rights(context, connection, find_command(args.tail(1))?, args.tail(1), Way::Direct)?;
+        check_permissions(
+            context,
+            connection,
+            find_command(args.tail(1))?,
+            args.tail(1),
+            CheckSite::Direct,
+        )?;
     }
     let mut topology = replication.topology(context, connection.local);
-    topology.leader.take_if(|_| replication.membership.takes_no_part());
+    topology.leader.take_if(|_| replication.membership.is_excluded());
     let reply = &mut Reply::new(connection.replies.begin().0, connection.protocol);
     match (name, args.len()) {
-        ("sentinel", 2..) => return sentinel(context, replication, &topology, reply, args),
+        ("sentinel", 2..) => return sentinel_command(context, replication, &topology, reply, args),
         ("info", _) => reply.verbatim(&info(context, &topology, args)),
         ("role", 1) => {
             reply.array(2);
@@ -90,7 +97,7 @@ pub(crate) fn run(
 }
 
 /// Publishes `+switch-master` to this core's subscribers on the Sentinel port.
-pub(crate) fn publish_switch(
+pub(crate) fn publish_switch_master(
     context: &Context,
     replication: &Replication,
     clients: &mut Clients,
@@ -100,16 +107,16 @@ pub(crate) fn publish_switch(
     // The former leader may be removed by now, or run an older binary.
     let former = replication.membership.endpoint(context, former).unwrap_or_else(|| new.clone());
     let name = &context.config.discovery.master_name;
-    let mut told = Vec::new();
+    let mut notified = Vec::new();
     for connection in clients.connections.iter_mut().filter(|c| c.is_sentinel && !c.closing) {
         let Some(subscriptions) = &connection.subscriptions else { continue };
         let [former, new] =
-            [&former, &new].map(|at| at.clone().seen_from(context, connection.local));
+            [&former, &new].map(|endpoint| endpoint.clone().for_client(context, connection.local));
         let message = format!("{name} {} {} {} {}", former.host, former.port, new.host, new.port);
         let mut reply = Reply::new(connection.replies.begin().0, connection.protocol);
-        let mut push = |words: &[&[u8]]| {
-            reply.push(words.len());
-            words.iter().for_each(|word| reply.bulk(word));
+        let mut push = |fields: &[&[u8]]| {
+            reply.push(fields.len());
+            fields.iter().for_each(|field| reply.bulk(field));
         };
         if subscriptions.names(Kind::Channel).contains(SWITCH_CHANNEL) {
             push(&[b"message", SWITCH_CHANNEL, message.as_bytes()]);
@@ -119,42 +126,45 @@ pub(crate) fn publish_switch(
                 push(&[b"pmessage", pattern, SWITCH_CHANNEL, message.as_bytes()]);
             }
         }
-        told.push(connection.id);
+        notified.push(connection.id);
     }
-    told.into_iter().for_each(|conn| clients.mark_dirty(conn));
+    notified.into_iter().for_each(|conn| clients.mark_dirty(conn));
 }
 
-fn sentinel(
+fn sentinel_command(
     context: &mut Context,
     replication: &mut Replication,
     topology: &Topology,
     reply: &mut Reply<'_>,
     args: Args<'_>,
 ) -> CommandResult {
-    let own_name = context.config.discovery.master_name.as_bytes();
-    let is_meant = args.get(2).is_none_or(|name| name == own_name);
-    match (find_subcommand(args)?, Watched::of(&context.config, topology).filter(|_| is_meant)) {
+    let master_name = context.config.discovery.master_name.as_bytes();
+    let name_matches = args.get(2).is_none_or(|name| name == master_name);
+    match (
+        find_subcommand(args)?,
+        MonitoredMaster::of(&context.config, topology).filter(|_| name_matches),
+    ) {
         ("help", _) => write_help(reply),
         ("myid", _) => reply.bulk(topology.id_of(&topology.own).as_bytes()),
-        ("masters", watched) => {
-            reply.array(watched.iter().len());
-            watched.iter().for_each(|watched| watched.write_master(reply));
+        ("masters", monitored) => {
+            reply.array(monitored.iter().len());
+            monitored.iter().for_each(|monitored| monitored.write_master(reply));
         }
         ("get-master-addr-by-name", None) => reply.null_array(),
-        ("get-master-addr-by-name", Some(watched)) => {
+        ("get-master-addr-by-name", Some(monitored)) => {
             reply.array(2);
-            reply.bulk(watched.master.host.as_bytes());
-            reply.bulk_integer(watched.master.port.into());
+            reply.bulk(monitored.master.host.as_bytes());
+            reply.bulk_integer(monitored.master.port.into());
         }
         (_, None) => return Err(CommandError::new("ERR No such master with that name")),
-        ("master", Some(watched)) => watched.write_master(reply),
-        ("replicas", Some(watched)) => watched.write_replicas(reply),
-        ("sentinels", Some(watched)) => watched.write_sentinels(reply),
-        ("ckquorum", Some(watched)) => reply.simple(&watched.check_quorum()?),
-        (_, Some(watched)) => {
-            let leader = watched.master.node;
-            check_failover(context, replication, &watched)?;
-            replication.ask_hand_over(context, leader, false);
+        ("master", Some(monitored)) => monitored.write_master(reply),
+        ("replicas", Some(monitored)) => monitored.write_replicas(reply),
+        ("sentinels", Some(monitored)) => monitored.write_sentinels(reply),
+        ("ckquorum", Some(monitored)) => reply.simple(&monitored.check_quorum()?),
+        (_, Some(monitored)) => {
+            let leader = monitored.master.node;
+            check_failover(context, replication, &monitored)?;
+            replication.request_handover(context, leader, false);
             reply.ok();
         }
     }
@@ -173,9 +183,9 @@ fn find_subcommand(args: Args<'_>) -> Result<&'static str, CommandError> {
         name => name,
     };
     match SUBCOMMANDS.iter().find(|(name, ..)| *name == wanted) {
-        Some((name, is_named, _)) if args.len() == 2 + usize::from(*is_named) => Ok(name),
+        Some((name, takes_name, _)) if args.len() == 2 + usize::from(*takes_name) => Ok(name),
         Some(_) => Err(wrong_arity(&format!("sentinel|{lower}"))),
-        None if REFUSED.contains(&wanted) => Err(CommandError::new(
+        None if UNSUPPORTED.contains(&wanted) => Err(CommandError::new(
             "ERR This Sentinel watches its own cluster. --join and quoring-ctl change that",
         )),
         None => Err(CommandError::from_text(format!(
@@ -187,8 +197,8 @@ fn find_subcommand(args: Args<'_>) -> Result<&'static str, CommandError> {
 fn write_help(reply: &mut Reply<'_>) {
     reply.array(1 + 2 * SUBCOMMANDS.len());
     reply.simple("SENTINEL <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
-    for (name, is_named, help) in SUBCOMMANDS {
-        reply.simple(&(name.to_uppercase() + if *is_named { " <name>" } else { "" }));
+    for (name, takes_name, help) in SUBCOMMANDS {
+        reply.simple(&(name.to_uppercase() + if *takes_name { " <name>" } else { "" }));
         reply.simple(&format!("    {help}"));
     }
 }
@@ -196,17 +206,20 @@ fn write_help(reply: &mut Reply<'_>) {
 fn check_failover(
     context: &Context,
     replication: &Replication,
-    watched: &Watched<'_>,
+    monitored: &MonitoredMaster<'_>,
 ) -> CommandResult {
     if !context.auth.users.is_open() && !context.config.discovery.sentinel_auth {
         return Err(CommandError::new(
             "NOPERM This port has no password. Send FAILOVER to the leader",
         ));
     }
-    if !watched.is_master_up() || replication.leadership.is_handing_over() {
+    if !monitored.is_master_up() || replication.leadership.is_handing_over() {
         return Err(CommandError::new("INPROG Failover already in progress"));
     }
-    if !watched.replicas().any(|one| one.is_up && replication.may_lead(context, one.node)) {
+    if !monitored
+        .replicas()
+        .any(|replica| replica.is_up && replication.may_lead(context, replica.node))
+    {
         return Err(CommandError::new("NOGOODSLAVE No suitable replica to promote"));
     }
     Ok(())
@@ -221,7 +234,7 @@ fn info(context: &Context, topology: &Topology, args: Args<'_>) -> String {
         context.config.run_id,
         context.config.discovery.sentinel_port,
     );
-    let master = Watched::of(&context.config, topology).map(|watched| watched.info());
+    let master = MonitoredMaster::of(&context.config, topology).map(|monitored| monitored.info());
     let sentinel = format!(
         "# Sentinel\r\nsentinel_masters:{}\r\nsentinel_tilt:0\r\nsentinel_tilt_since_seconds:-1\r\n\
          sentinel_running_scripts:0\r\nsentinel_scripts_queue_length:0\r\n\
@@ -229,9 +242,10 @@ fn info(context: &Context, topology: &Topology, args: Args<'_>) -> String {
         master.iter().len(),
         master.as_deref().unwrap_or_default(),
     );
-    let is_named = |name| (1..args.len()).any(|at| args.is(at, name));
-    let is_whole = args.len() == 1 || ["all", "default", "everything"].into_iter().any(is_named);
+    let is_requested = |name| (1..args.len()).any(|at| args.is(at, name));
+    let wants_all =
+        args.len() == 1 || ["all", "default", "everything"].into_iter().any(is_requested);
     let sections = [("server", server), ("sentinel", sentinel)].into_iter();
-    let asked = sections.filter(|(name, _)| is_whole || is_named(name));
-    asked.map(|(_, text)| text).collect::<Vec<_>>().join("\r\n")
+    let requested = sections.filter(|(name, _)| wants_all || is_requested(name));
+    requested.map(|(_, text)| text).collect::<Vec<_>>().join("\r\n")
 }

@@ -6,11 +6,11 @@ use engine::command::slots::NO_CLUSTER;
 use engine::command::spec::CommandSpec;
 use engine::reply::Protocol;
 
-use super::audit::audit_order;
+use super::audit::audit_admin_command;
 use crate::connection::Connection;
 use crate::context::Context;
-use crate::crossing::inquiries::{Inquiries, Purpose};
-use crate::mesh::question::Question;
+use crate::crossing::fan_outs::{FanOuts, ReplyKind};
+use crate::mesh::core_request::CoreRequest;
 use crate::replica::Replication;
 
 /// The default of `reported-version`. Below it, redis-py refuses client-side caching.
@@ -29,29 +29,29 @@ pub(crate) fn module_command(connection: &mut Connection, args: Args<'_>) {
 /// closes without a reply.
 pub(crate) fn shutdown(
     context: &Context,
-    inquiries: &mut Inquiries,
+    fan_outs: &mut FanOuts,
     connection: &mut Connection,
     args: Args<'_>,
 ) {
-    let known = ["nosave", "save", "now", "force", "abort"];
+    let options = ["nosave", "save", "now", "force", "abort"];
     let mut given = [false; 5];
-    for at in 1..args.len() {
-        let Some(option) = known.iter().position(|option| args.is(at, option)) else {
+    for index in 1..args.len() {
+        let Some(option) = options.iter().position(|option| args.is(index, option)) else {
             return connection.reply(|reply| reply.error("ERR syntax error"));
         };
         given[option] = true;
     }
-    let [nosave, save, at_once, _, abort] = given;
+    let [nosave, save, is_immediate, _, abort] = given;
     if abort && args.len() > 2 || nosave && save {
         return connection.reply(|reply| reply.error("ERR syntax error"));
     }
-    audit_order(context, connection, args.iter_from(0));
+    audit_admin_command(context, connection, args.iter_from(0));
     if abort {
         return connection.reply(|reply| {
             reply.error("ERR No shutdown in progress.");
         });
     }
-    inquiries.ask(Question::Shutdown { at_once }, Purpose::Nothing);
+    fan_outs.ask(CoreRequest::Shutdown { at_once: is_immediate }, ReplyKind::Nothing);
     connection.closing = true;
 }
 
@@ -75,7 +75,7 @@ pub(crate) fn ping(connection: &mut Connection, args: Args<'_>) {
 }
 
 /// READONLY, READWRITE and ASKING.
-pub(crate) fn read_mode(
+pub(crate) fn set_read_mode(
     context: &Context,
     replication: &Replication,
     connection: &mut Connection,
@@ -89,7 +89,7 @@ pub(crate) fn read_mode(
     }
     if !is_asking {
         connection.reads_replica = spec.name == "readonly";
-        connection.filtering.reads_copies =
+        connection.session_flags.reads_follower_shards =
             connection.reads_replica && connection.is_at_replica_port(&context.config);
     }
     connection.reply_ok();

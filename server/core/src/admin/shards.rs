@@ -1,51 +1,60 @@
-//! NODES SHARDS and NODES BALANCE PLAN: current and planned shard placement, answered by the
-//! coordinator core.
+//! NODES SHARDS and NODES BALANCE PLAN: current and planned shard placement, answered by core 0.
+//!
+//! Leaders are either together (one node leads all shards) or spread (a leader per shard). A goal
+//! is the placement to which the balancer moves a shard.
 
 use engine::reply::Reply;
 use engine::slot::first_slot_of;
 use replication::group::NodeId;
 use replication::group::roster::Leaders;
 
-use super::answers::refusal_of;
+use super::answers::first_error;
 use crate::context::Context;
-use crate::mesh::question::Answer;
-use crate::mesh::spread::{Goal, Report};
+use crate::mesh::core_request::CoreResponse;
+use crate::mesh::spread::{Goal, ShardReport};
 use crate::replica::Replication;
 use crate::replica::spread::balancing::list;
 
-pub(crate) fn answer_shards(context: &Context, replication: &Replication, is_plan: bool) -> Answer {
+pub(crate) fn handle_shards_request(
+    context: &Context,
+    replication: &Replication,
+    is_plan: bool,
+) -> CoreResponse {
     match () {
-        () if !context.is_coordinator() => Answer::Done,
-        () if !replication.replicas.is_grouped() => refusal("this node is not part of a cluster"),
-        () if !is_plan => Answer::Text(describe_shards(context, replication)),
+        () if !context.is_coordinator() => CoreResponse::Done,
+        () if !replication.replicas.is_grouped() => {
+            error_response("this node is not part of a cluster")
+        }
+        () if !is_plan => CoreResponse::Text(describe_shards(context, replication)),
         () if !replication.leadership.routes_by_slot() => {
-            refusal("leaders are together: there is nothing to balance")
+            error_response("leaders are together: there is nothing to balance")
         }
         () => match replication.plan_moves(context) {
             Some(goals) => {
-                Answer::Text(goals.iter().map(|it| describe_move(replication, it)).collect())
+                CoreResponse::Text(goals.iter().map(|it| describe_move(replication, it)).collect())
             }
-            None => refusal("not all shards have reported yet; ask again in a moment"),
+            None => error_response("not all shards have reported yet; ask again in a moment"),
         },
     }
 }
 
-pub(crate) fn write_text(reply: &mut Reply<'_>, answers: &[Answer]) {
-    let text =
-        answers.iter().find_map(|it| if let Answer::Text(text) = it { Some(text) } else { None });
-    match refusal_of(answers) {
+pub(crate) fn write_text_response(reply: &mut Reply<'_>, responses: &[CoreResponse]) {
+    let text = responses
+        .iter()
+        .find_map(|it| if let CoreResponse::Text(text) = it { Some(text) } else { None });
+    match first_error(responses) {
         Some(why) => reply.error(format!("ERR {why}")),
         None => reply.bulk(text.map_or("", String::as_str).as_bytes()),
     }
 }
 
-fn refusal(why: &str) -> Answer {
-    Answer::Members(Err(why.into()))
+fn error_response(why: &str) -> CoreResponse {
+    CoreResponse::Members(Err(why.into()))
 }
 
 /// One line for the cluster, one per node, and one per shard.
 fn describe_shards(context: &Context, replication: &Replication) -> String {
-    let (roster, count) = (replication.roster(), context.shard_count());
+    let (roster, shard_count) = (replication.roster(), context.shard_count());
     let (leaders, replicas) = match roster.layout.leaders {
         Leaders::Together => ("together", roster.nodes.len()),
         Leaders::Spreading => ("spreading", roster.nodes.len()),
@@ -53,21 +62,22 @@ fn describe_shards(context: &Context, replication: &Replication) -> String {
     };
     let balance = if roster.layout.is_spread() && roster.layout.is_balanced { "on" } else { "off" };
     let mut text = format!("leaders={leaders} replicas={replicas} balance={balance}\r\n");
-    let all: Vec<NodeId> = roster.nodes.iter().map(|known| known.node).collect();
-    for node in &all {
+    let nodes: Vec<NodeId> = roster.nodes.iter().map(|member| member.node).collect();
+    for node in &nodes {
         text += &format!(
             "node={} zone={}\r\n",
             node.0,
             replication.zone_of(context, *node).unwrap_or("")
         );
     }
-    for shard in 0..count {
-        let (first, last) = (first_slot_of(shard, count), first_slot_of(shard + 1, count) - 1);
+    for shard in 0..shard_count {
+        let (first, last) =
+            (first_slot_of(shard, shard_count), first_slot_of(shard + 1, shard_count) - 1);
         text += &format!("shard={shard} slots={first}-{last} ");
         text += &match replication.spread.report_of(shard as u16) {
             _ if !roster.layout.is_spread() => {
                 let leader = replication.leadership.leader(context).map_or(0, |node| node.0);
-                format!("leader={leader} voters={} learners=", list(&all))
+                format!("leader={leader} voters={} learners=", list(&nodes))
             }
             Some(report) => describe_report(context, replication, report),
             None => "leader=0 voters= learners=".into(),
@@ -80,10 +90,10 @@ fn describe_shards(context: &Context, replication: &Replication) -> String {
     text
 }
 
-fn describe_report(context: &Context, replication: &Replication, report: &Report) -> String {
-    let Report { claim, keys, bytes, load, .. } = report;
-    let is_there = claim.node.0 == context.node.node || replication.links.is_heard(claim.node);
-    let leader = if is_there && !claim.is_over { claim.node.0 } else { 0 };
+fn describe_report(context: &Context, replication: &Replication, report: &ShardReport) -> String {
+    let ShardReport { claim, keys, bytes, load, .. } = report;
+    let is_reachable = claim.node.0 == context.node.node || replication.links.is_heard(claim.node);
+    let leader = if is_reachable && !claim.is_over { claim.node.0 } else { 0 };
     let (voters, learners) = (list(&report.voters), list(&report.learners));
     format!(
         "leader={leader} voters={voters} learners={learners} keys={keys} bytes={bytes} load={load}"

@@ -6,17 +6,17 @@ use base::acl::token::{Rejection, iam, reject};
 use base::acl::user::User;
 use base::limits::{KEYS_POLL_NS, KEYS_WAIT_NS, LOGIN_EXPIRY_STEP_NS};
 use base::machine::io::ConnId;
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 
 use crate::clients::Clients;
 use crate::connection::Connection;
 use crate::context::Context;
 
 /// A verified token.
-pub(super) struct Pass {
+pub(super) struct VerifiedToken {
     /// The claim of a JWT, or the access key.
     pub subject: String,
-    pub lasts_ms: u64,
+    pub lifetime_ms: u64,
 }
 
 /// Until when a token login waits before verification, for the per-turn budget or signing keys.
@@ -35,13 +35,18 @@ pub(super) fn delay_until_ns(
     let Method::Jwt { issuer, .. } = &user.method else { return None };
     let trust = context.host.keyring()?.trust();
     let cache = trust.jwt.get(issuer)?;
-    let is_known = cache.keys().find(Jwt::parse(token).ok()?.key_id()).is_some();
+    let has_signing_key = cache.keys().find(Jwt::parse(token).ok()?.key_id()).is_some();
     let until_ns = *login.awaits_keys_until_ns.get_or_insert(now_ns + KEYS_WAIT_NS);
-    (!is_known && now_ns < until_ns && cache.want_fetch(now_ns)).then_some(now_ns + KEYS_POLL_NS)
+    (!has_signing_key && now_ns < until_ns && cache.want_fetch(now_ns))
+        .then_some(now_ns + KEYS_POLL_NS)
 }
 
 /// Verifies a user's token.
-pub(super) fn check(context: &Context, user: &User, token: &[u8]) -> Result<Pass, Rejection> {
+pub(super) fn verify_token(
+    context: &Context,
+    user: &User,
+    token: &[u8],
+) -> Result<VerifiedToken, Rejection> {
     let trust = context.host.keyring().map(|keyring| keyring.trust()).unwrap_or_default();
     let now_ms = context.now.unix_us / 1000;
     let Method::Jwt { issuer, .. } = &user.method else {
@@ -49,7 +54,7 @@ pub(super) fn check(context: &Context, user: &User, token: &[u8]) -> Result<Pass
             return reject("unknown-issuer", "this node's token-issuers-file has no [iam]");
         };
         let subject = iam::verify(settings, &user.name, token, now_ms)?;
-        return Ok(Pass { subject, lasts_ms: u64::from(settings.session_s) * 1000 });
+        return Ok(VerifiedToken { subject, lifetime_ms: u64::from(settings.session_s) * 1000 });
     };
     let Some(cache) = trust.jwt.get(issuer) else {
         let detail = format!("this node's token-issuers-file has no [jwt.{issuer}]");
@@ -65,11 +70,11 @@ pub(super) fn check(context: &Context, user: &User, token: &[u8]) -> Result<Pass
     if !user.method.admits(&user.name, subject.as_bytes()) {
         return reject("wrong-subject", format!("its {} is '{subject}'", cache.issuer.claim));
     }
-    Ok(Pass { subject, lasts_ms: until_ms.abs_diff(now_ms) })
+    Ok(VerifiedToken { subject, lifetime_ms: until_ms.abs_diff(now_ms) })
 }
 
 /// Only warns if `login=` names an issuer unknown here, since the file may be updated next.
-pub(super) fn warn_of_issuer(context: &Context, name: &[u8], method: &Method) {
+pub(super) fn warn_if_unknown_issuer(context: &Context, name: &[u8], method: &Method) {
     let trust = context.host.keyring().map(|keyring| keyring.trust()).unwrap_or_default();
     let table = match method {
         Method::Jwt { issuer, .. } if !trust.jwt.contains_key(issuer) => format!("jwt.{issuer}"),
@@ -81,8 +86,12 @@ pub(super) fn warn_of_issuer(context: &Context, name: &[u8], method: &Method) {
 }
 
 /// Sets the login's expiry on the monotonic clock, so that a wall clock step cannot extend it.
-pub(super) fn plan_expiry(context: &mut Context, connection: &mut Connection, pass: &Pass) {
-    let at_ns = context.now.mono_ns.saturating_add(pass.lasts_ms.saturating_mul(1_000_000));
+pub(super) fn schedule_expiry(
+    context: &mut Context,
+    connection: &mut Connection,
+    token: &VerifiedToken,
+) {
+    let at_ns = context.now.mono_ns.saturating_add(token.lifetime_ms.saturating_mul(1_000_000));
     connection.login.expires_ns = at_ns - at_ns % LOGIN_EXPIRY_STEP_NS;
     context.auth.tokens.next_expiry_ns =
         context.auth.tokens.next_expiry_ns.min(connection.login.expires_ns);
@@ -90,14 +99,20 @@ pub(super) fn plan_expiry(context: &mut Context, connection: &mut Connection, pa
 
 /// The connections whose token has expired. The caller disconnects them.
 #[cold]
-pub(crate) fn take_expired(context: &mut Context, clients: &Clients, now_ns: u64) -> Vec<ConnId> {
+pub(crate) fn expired_logins(context: &mut Context, clients: &Clients, now_ns: u64) -> Vec<ConnId> {
     let (mut expired, mut next_ns) = (Vec::new(), u64::MAX);
     for connection in clients.connections.iter() {
         if connection.login.expires_ns > now_ns {
             next_ns = next_ns.min(connection.login.expires_ns);
-        } else if !is_planted(Fault::TokenOutlivesExpiry) {
+        } else if !is_injected(Fault::TokenOutlivesExpiry) {
             context.audit_client("token-expired", connection, |line| line);
-            tell_refusal(context, connection, &connection.login.user().name, "not-renewed", "");
+            log_token_failure(
+                context,
+                connection,
+                &connection.login.user().name,
+                "not-renewed",
+                "",
+            );
             expired.push(connection.id);
         }
     }
@@ -106,17 +121,17 @@ pub(crate) fn take_expired(context: &mut Context, clients: &Clients, now_ns: u64
 }
 
 /// Logs a rejected or expired token, with a rate limit.
-pub(super) fn tell_refusal(
+pub(super) fn log_token_failure(
     context: &mut Context,
     connection: &Connection,
     user: &[u8],
     reason: &'static str,
     detail: &str,
 ) {
-    let lines = &mut context.auth.tokens.refusal_lines;
-    if lines.admits((user.to_vec(), reason), context.now.mono_ns) {
+    let rate_limit = &mut context.auth.tokens.refusal_lines;
+    if rate_limit.admits((user.to_vec(), reason), context.now.mono_ns) {
         let (client, user, suppressed) =
-            (connection.peer, user.escape_ascii(), lines.take_left_out());
+            (connection.peer, user.escape_ascii(), rate_limit.take_left_out());
         match detail {
             "" => {
                 tracing::warn!(

@@ -1,10 +1,10 @@
-//! MULTI and WATCH. EXEC is an operation of `dispatch::execution`.
+//! MULTI and WATCH. EXEC is in `dispatch::transactions`.
 
 use engine::args::Args;
 use engine::command::spec::CommandSpec;
 use engine::keyspace::{Shards, Space};
 
-use crate::clients::waiting_room::{Parked, WaitingRoom};
+use crate::clients::waiting_room::{QueuedWork, WaitingRoom};
 use crate::connection::watched::{Watched, WatchedKey};
 use crate::connection::{Connection, Transaction};
 use crate::context::Context;
@@ -14,11 +14,11 @@ use crate::store::Store;
 pub(crate) const DISCARDED_BECAUSE: &str = "EXECABORT Transaction discarded because of: ";
 
 pub(crate) fn multi(connection: &mut Connection) {
-    let nested = connection.transaction.is_some();
-    if !nested {
+    let is_nested = connection.transaction.is_some();
+    if !is_nested {
         connection.transaction = Some(Transaction::default());
     }
-    connection.reply(|reply| match nested {
+    connection.reply(|reply| match is_nested {
         true => reply.error("ERR MULTI calls can not be nested"),
         false => reply.ok(),
     });
@@ -37,15 +37,15 @@ pub(crate) fn watch(
         });
     }
     let db = connection.db;
-    for key in connection.first_piece(command, args, context.piece_names()).iter_from(1) {
+    for key in connection.first_piece(command, args, context.names_per_turn()).iter_from(1) {
         if connection.watched.has(db, key) {
             continue;
         }
         expire_watched(context, &mut store.shards, db, key);
         let shard = store.shards.shard_of(key);
         store.touch_changed(context, &[shard as u16]);
-        if let Some(held) = store.shards.get_mut(shard) {
-            let version = held.watched.watch(db, key);
+        if let Some(shard_data) = store.shards.get_mut(shard) {
+            let version = shard_data.watched.watch(db, key);
             connection.watched.add(WatchedKey { db, key: key.into(), version });
         }
     }
@@ -56,14 +56,14 @@ pub(crate) fn watch(
 
 /// Removes one batch of the watches that were too many for one turn.
 #[inline]
-pub(crate) fn end_watches(
+pub(crate) fn drain_ended_watches(
     context: &mut Context,
     store: &mut Store,
     waiting: &mut WaitingRoom,
     ended: &mut Vec<Watched>,
 ) {
     if let Some(watched) = ended.last_mut() {
-        let keys = std::iter::from_fn(|| watched.pop()).take(context.piece_names());
+        let keys = std::iter::from_fn(|| watched.pop()).take(context.names_per_turn());
         unwatch_keys(context, store, waiting, keys);
         ended.pop_if(|watched| watched.is_empty());
     }
@@ -79,31 +79,34 @@ pub(crate) fn unwatch_keys(
     let mut by_core = vec![Vec::new(); context.config.cores];
     for watched in keys {
         let shard = store.shards.shard_of(&watched.key);
-        let core = if store.shards.holds(shard) { context.id } else { context.homes()[shard] };
+        let core =
+            if store.shards.holds(shard) { context.id } else { context.shard_owners()[shard] };
         by_core[usize::from(core)].push(watched);
     }
     for (core, keys) in by_core.into_iter().enumerate() {
         match core as u16 {
-            own if own == context.id => on_unwatch(store, waiting, keys),
+            local if local == context.id => on_unwatch(store, waiting, keys),
             other if !keys.is_empty() => context.outbox.send(other, Message::Unwatch(keys)),
             _ => {}
         }
     }
 }
 
+/// Removes watches from this core's shards. For a shard that is lent out, the removal is queued.
 pub(crate) fn on_unwatch(store: &mut Store, waiting: &mut WaitingRoom, keys: Vec<UnwatchedKey>) {
     for watched in keys {
         let shard = store.shards.shard_of(&watched.key);
         match store.shards.get_mut(shard) {
-            Some(held) => {
-                held.watched.unwatch(watched.db, &watched.key, watched.version);
+            Some(shard_data) => {
+                shard_data.watched.unwatch(watched.db, &watched.key, watched.version);
             }
-            None => waiting.park(shard as u16, Parked::Unwatch(vec![watched])),
+            None => waiting.park(shard as u16, QueuedWork::Unwatch(vec![watched])),
         }
     }
 }
 
-/// Deletes the key if it has expired, so that this counts as a change only while it is watched.
+/// Deletes the key if it has expired. Called at WATCH and at EXEC, so that only an expiry between
+/// the two counts as a change.
 #[inline]
 pub(crate) fn expire_watched(context: &Context, shards: &mut Shards, db: u16, key: &[u8]) {
     let mut space = Space::new(shards, &context.settings, db, context.now.unix_ms);
@@ -112,20 +115,19 @@ pub(crate) fn expire_watched(context: &Context, shards: &mut Shards, db: u16, ke
 }
 
 /// Removes the watches, and returns whether no watched key changed. This core holds their shards.
-pub(crate) fn watched_keys_hold(
+pub(crate) fn check_and_clear_watches(
     context: &Context,
     store: &mut Store,
     connection: &mut Connection,
 ) -> bool {
-    let mut hold = !std::mem::take(&mut connection.watch_lost);
+    let mut are_unchanged = !std::mem::take(&mut connection.watch_lost);
     for watched in connection.watched.take() {
         expire_watched(context, &mut store.shards, watched.db, &watched.key);
         let shard = store.shards.shard_of(&watched.key);
-        let same = store
-            .shards
-            .get_mut(shard)
-            .is_some_and(|held| held.watched.unwatch(watched.db, &watched.key, watched.version));
-        hold &= same;
+        let is_unchanged = store.shards.get_mut(shard).is_some_and(|shard_data| {
+            shard_data.watched.unwatch(watched.db, &watched.key, watched.version)
+        });
+        are_unchanged &= is_unchanged;
     }
-    hold
+    are_unchanged
 }

@@ -10,14 +10,14 @@ use engine::command::spec::flag::SYSTEM;
 use engine::error::CommandError;
 use engine::system::{SYSTEM_SHARD, Section};
 
-use super::rights::renew_login;
+use super::permissions::refresh_login;
 use crate::clients::Clients;
 use crate::context::Context;
 use crate::replica::Replication;
 use crate::store::Store;
 
-/// On the leader's coordinator core, stores the configured users that have no record yet.
-pub(crate) fn store_configured(
+/// On the leader's core 0, stores the configured users that have no record yet.
+pub(crate) fn store_configured_users(
     context: &mut Context,
     store: &mut Store,
     replication: &Replication,
@@ -25,54 +25,60 @@ pub(crate) fn store_configured(
     if context.auth.users.has_stored_configured
         || context.pause.is_read_only()
         || !replication.may_edit_system(context, store)
-        || replication.membership.lack_of_log(store).is_some()
+        || replication.membership.log_shortage(store).is_some()
     {
         return;
     }
-    let held = store.shards.get_mut(SYSTEM_SHARD.into());
-    let Some(held) = held.filter(|held| !held.system.awaits_version) else { return };
-    let mut edits = context.auth.users.configured_records(held.system.records());
+    let system_shard = store.shards.get_mut(SYSTEM_SHARD.into());
+    let Some(system_shard) =
+        system_shard.filter(|system_shard| !system_shard.system.awaits_version)
+    else {
+        return;
+    };
+    let mut edits = context.auth.users.configured_records(system_shard.system.records());
     let all_count = edits.len();
-    edits.retain(|edit| !(held.system.awaits_login_rules && Record::has_login_rule(edit)));
+    edits.retain(|edit| !(system_shard.system.awaits_login_rules && Record::has_login_rule(edit)));
     context.auth.users.has_stored_configured = edits.len() == all_count;
     if edits.is_empty() {
         return;
     }
-    if let Err(CommandError(why)) = held.edit_system(&context.settings, Section::Users, edits) {
-        tracing::warn!("the configured users apply only to this node: {}", why.escape_ascii());
+    if let Err(CommandError(error)) =
+        system_shard.edit_system(&context.settings, Section::Users, edits)
+    {
+        tracing::warn!("the configured users apply only to this node: {}", error.escape_ascii());
     }
     store.touch_changed(context, &[SYSTEM_SHARD]);
 }
 
-/// Applies the committed user records to all clients. Returns the clients to disconnect. `before`:
-/// stale users that clients may have logged in as. Any change ends such a login.
-pub(crate) fn renew(
+/// Applies the committed user records to all clients. Returns the clients to disconnect. Clients
+/// may have logged in against `stale_users`; any change since ends such a login.
+pub(crate) fn apply_user_records(
     context: &mut Context,
     clients: &mut Clients,
-    before: Option<Users>,
+    stale_users: Option<Users>,
 ) -> Vec<ConnId> {
     context.auth.users.set_records(&context.system.released);
-    let mut lost = Vec::new();
+    let mut to_disconnect = Vec::new();
     for connection in clients.connections.iter_mut() {
         let User { name, generation, .. } = &*Arc::clone(connection.login.user());
-        let is_in_doubt = connection.login.is_proven
-            && before
+        let may_be_revoked = connection.login.is_proven
+            && stale_users
                 .as_ref()
-                .is_some_and(|before| before.get(name) != context.auth.users.get(name));
-        if !is_in_doubt && renew_login(&context.auth.users, connection) {
+                .is_some_and(|stale_users| stale_users.get(name) != context.auth.users.get(name));
+        if !may_be_revoked && refresh_login(&context.auth.users, connection) {
             continue;
         }
         // The client that has made the change still gets its reply, here or from the leader.
-        let has_asked = connection.last_command.is_some_and(|spec| spec.has(SYSTEM));
+        let made_change = connection.last_command.is_some_and(|spec| spec.has(SYSTEM));
         if context.system.unconfirmed.iter().any(|reply| reply.conn == connection.id) {
             connection.closing = true;
-        } else if has_asked && connection.is_tunnel_busy() && before.is_none() {
-            let mut nobody = User::new(name, Default::default());
-            nobody.generation = *generation;
-            connection.login.set_user(&Arc::new(nobody));
+        } else if made_change && connection.is_tunnel_busy() && stale_users.is_none() {
+            let mut powerless_user = User::new(name, Default::default());
+            powerless_user.generation = *generation;
+            connection.login.set_user(&Arc::new(powerless_user));
         } else {
-            lost.push(connection.id);
+            to_disconnect.push(connection.id);
         }
     }
-    lost
+    to_disconnect
 }

@@ -2,10 +2,11 @@
 //!
 //! The client first waits until its writes are released (durable and decided) on all cores
 //! (`dispatch/waiting.rs`). Each core then records its shards' released indexes, and reports each
-//! node that reaches them ([`crate::replica::holders`]). A node counts once all cores report it.
+//! node that reaches them ([`crate::replica::durability`]). A node counts once all cores report it.
 //!
-//! These indexes may cover more than the client wrote, never less. Released entries are never lost,
-//! so a count stays true across leader changes.
+//! These indexes may cover more than the client wrote, never less. Decided means that an entry's
+//! whole transaction is committed, so it is never lost, and a count stays true across leader
+//! changes.
 
 use engine::args::Args;
 use engine::number::parse_i64;
@@ -13,11 +14,11 @@ use engine::reply::Reply;
 use replication::group::NodeId;
 
 use crate::connection::Connection;
-use crate::connection::waiting::{Heard, NodeWait, Wanted};
+use crate::connection::waiting::{AckCounts, NodeWait, WaitArgs};
 use crate::context::Context;
-use crate::crossing::inquiries::{Inquiries, Purpose};
+use crate::crossing::fan_outs::{FanOuts, ReplyKind};
+use crate::mesh::core_request::{CoreRequest, CoreResponse, Requester, WatchMode};
 use crate::mesh::message::Message;
-use crate::mesh::question::{Answer, Asker, Question, Watching};
 use crate::replica::Replication;
 use crate::store::Store;
 
@@ -25,30 +26,30 @@ use crate::store::Store;
 pub(crate) fn wait_in_transaction(
     context: &Context,
     store: &Store,
-    inquiries: &mut Inquiries,
+    fan_outs: &mut FanOuts,
     connection: &mut Connection,
     args: Args<'_>,
 ) {
-    match check_wait(context, store, args) {
-        Ok(Wanted { aof, .. }) => {
-            let watching = if aof { Watching::OnceDurable } else { Watching::Once };
-            let purpose = Purpose::Wait { aof };
-            inquiries.ask(Question::Holders(watching), purpose);
+    match parse_wait_args(context, store, args) {
+        Ok(WaitArgs { aof, .. }) => {
+            let mode = if aof { WatchMode::OnceDurable } else { WatchMode::Once };
+            let reply_kind = ReplyKind::Wait { aof };
+            fan_outs.ask(CoreRequest::Holders(mode), reply_kind);
         }
         Err(error) => connection.reply(|reply| reply.error(error)),
     }
 }
 
-pub(crate) fn check_wait(
+pub(crate) fn parse_wait_args(
     context: &Context,
     store: &Store,
     args: Args<'_>,
-) -> Result<Wanted, &'static str> {
+) -> Result<WaitArgs, &'static str> {
     let aof = args.len() == 4;
     if aof {
-        let local = parse_i64(args.at(1));
-        let local = local.ok_or("ERR value is not an integer or out of range")?;
-        if !(0..=1).contains(&local) {
+        let num_local = parse_i64(args.at(1));
+        let num_local = num_local.ok_or("ERR value is not an integer or out of range")?;
+        if !(0..=1).contains(&num_local) {
             return Err("ERR value is out of range, value must between 0 and 1");
         }
     }
@@ -68,7 +69,7 @@ pub(crate) fn check_wait(
     if aof && args.at(1) == b"1" && store.log.is_none() {
         return Err("ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.");
     }
-    Ok(Wanted { aof, nodes, timeout_ms })
+    Ok(WaitArgs { aof, nodes, timeout_ms })
 }
 
 /// Ends a client's wait, and replies with the number of nodes that have its writes.
@@ -79,52 +80,52 @@ pub(crate) fn end_node_wait(
     wait: &NodeWait,
     error: Option<&str>,
 ) {
-    forget_node_wait(context, replication, wait);
+    cancel_node_wait(context, replication, wait);
     if let Some(error) = error {
         context.count_error(error.as_bytes());
     }
-    let (local, others) = wait.heard.count(NodeId(context.node.node), wait.cores);
+    let (is_local_done, replica_count) = wait.acks.count(NodeId(context.node.node), wait.cores);
     connection.reply(|reply| match error {
         Some(error) => reply.error(error),
-        None => write_counts(reply, wait.wanted.aof, local, others),
+        None => write_counts(reply, wait.args.aof, is_local_done, replica_count),
     });
 }
 
-pub(crate) fn forget_node_wait(
+pub(crate) fn cancel_node_wait(
     context: &mut Context,
     replication: &mut Replication,
     wait: &NodeWait,
 ) {
-    let asker = Asker { core: context.id, ticket: wait.ticket };
+    let requester = Requester { core: context.id, ticket: wait.ticket };
     for core in context.cores_with_shards() {
         match core == context.id {
-            true => replication.holders.forget(asker),
-            false => context.outbox.send(core, Message::WaitEnded(asker)),
+            true => replication.holders.forget(requester),
+            false => context.outbox.send(core, Message::WaitEnded(requester)),
         }
     }
 }
 
 /// The reply to a WAIT or WAITAOF that did not block.
-pub(crate) fn write_holders(
+pub(crate) fn write_wait_reply(
     context: &Context,
     reply: &mut Reply<'_>,
     aof: bool,
-    answers: &[Answer],
+    responses: &[CoreResponse],
 ) {
-    let mut heard = Heard::default();
-    for answer in answers {
-        if let Answer::Holders { nodes, first } = answer {
-            heard.note(nodes, *first);
+    let mut acks = AckCounts::default();
+    for response in responses {
+        if let CoreResponse::Holders { nodes, first } = response {
+            acks.record(nodes, *first);
         }
     }
-    let (local, others) = heard.count(NodeId(context.node.node), heard.cores);
-    write_counts(reply, aof, local, others);
+    let (is_local_done, replica_count) = acks.count(NodeId(context.node.node), acks.cores);
+    write_counts(reply, aof, is_local_done, replica_count);
 }
 
-fn write_counts(reply: &mut Reply<'_>, aof: bool, local: bool, others: i64) {
+fn write_counts(reply: &mut Reply<'_>, aof: bool, is_local_done: bool, replica_count: i64) {
     if aof {
         reply.array(2);
-        reply.flag(local);
+        reply.flag(is_local_done);
     }
-    reply.integer(others);
+    reply.integer(replica_count);
 }

@@ -1,5 +1,8 @@
-//! Schedules the archive's cuts (consistent points across all shards) and background steps, on the
-//! coordinator core (ADR 47). Other cores only retain their logs. See `core/archive.rs`.
+//! Schedules the archive (the continuous backup) on the coordinator, core 0 (ADR 47). Other cores
+//! only retain their logs. See `core/archive.rs`.
+//!
+//! A cut is a consistent point across all shards, and a mark is a named cut. A step is one
+//! background run of the archiver. A rehearsal is a test restore.
 
 use std::collections::VecDeque;
 
@@ -15,21 +18,21 @@ use base::machine::io::Output;
 use replication::group::NodeId;
 use replication::ids::{Index, ShardId};
 
-use super::cutting::Cutting;
-use super::departures::Departures;
+use super::cutting::CutState;
+use super::shutdowns::ShutdownTracker;
 use crate::context::Context;
 use crate::mesh::archive::Polled;
-use crate::mesh::cuts::Departure;
+use crate::mesh::core_request::Requester;
+use crate::mesh::cuts::ShutdownStage;
 use crate::mesh::lead::LeaderEpoch;
-use crate::mesh::question::Asker;
-use crate::metrics::archive::ArchiveFigures;
+use crate::metrics::archive::ArchiveStats;
 
-const NO_WRITER: &str = "no leader writes this archive. Every node needs the same --archive";
+const NO_WRITER_ERROR: &str = "no leader writes this archive. Every node needs the same --archive";
 
-const UNCONFIRMED: &str = "only a leader can confirm that the archive is this cluster's. Repeat \
-                           this once there is one";
-const NOT_SHARED: &str = "the archive is empty at this node. Every node needs the same --archive, \
-                          and a directory must be on a volume that they share";
+const UNCONFIRMED_ERROR: &str = "only a leader can confirm that the archive is this cluster's. \
+                           Repeat this once there is one";
+const NOT_SHARED_ERROR: &str = "the archive is empty at this node. Every node needs the same \
+                          --archive, and a directory must be on a volume that they share";
 
 #[derive(Default)]
 pub struct Archiving {
@@ -37,47 +40,50 @@ pub struct Archiving {
     pub archived: Vec<u64>,
     /// When archiving next needs a turn.
     pub due_ns: u64,
-    pub figures: ArchiveFigures,
+    /// The archive's status and statistics.
+    pub figures: ArchiveStats,
     pub poll: Option<Poll>,
-    pub marks: VecDeque<(String, Asker)>,
+    /// Pending ARCHIVE MARK requests.
+    pub marks: VecDeque<(String, Requester)>,
+    /// A base backup was requested.
     pub wants_base: bool,
     /// With per-shard leaders: the cut in progress, and those since the last step.
-    pub cutting: Cutting,
+    pub cutting: CutState,
     pub cuts: WaitingCuts,
-    pub departures: Departures,
+    pub shutdowns: ShutdownTracker,
     /// The cluster has other nodes.
     pub has_peers: bool,
 
     /// The archive that all state here refers to.
     location: String,
-    /// The leader, and the time by which it would have objected to the archive.
+    /// The leader, and the time by which it would have reported a diverged archive.
     leader: Option<(NodeId, u64)>,
     /// A leader's report that the archive has another history is valid until this time.
-    foreign_until_ns: u64,
+    diverged_until_ns: u64,
     /// The step in progress uses a previous archive location.
     is_step_obsolete: bool,
-    /// Consecutive steps without access, and those that have found no archive.
+    /// Consecutive steps that could not access the store, and those that found no archive in it.
     failed_steps: u64,
     empty_steps: u64,
     /// The archiver's state between steps, and the leader epoch of the last step.
-    idle: Option<Box<ArchiveStep>>,
-    lead: Option<LeaderEpoch>,
-    is_stepping: bool,
+    last_step: Option<Box<ArchiveStep>>,
+    leader_epoch: Option<LeaderEpoch>,
+    is_step_running: bool,
     next_step_ns: u64,
     /// With per-shard leaders, the steps of a base backup write no extra log objects.
     next_object_ns: u64,
-    need: Need,
-    rehearsed_ns: u64,
+    backup_need: Need,
+    last_rehearsal_ns: u64,
     next_inspection_ns: u64,
 
     next_cut_ns: u64,
     /// The change count of all shards at the last cut, and the cuts skipped since.
-    changes: Option<u64>,
-    idle_cuts: u64,
+    changes_at_last_cut: Option<u64>,
+    skipped_cuts: u64,
     /// The time of the last cut that this node made.
     cut_time_ms: Option<i64>,
     /// The last cut is stored in the archive, and a later poll has found no change.
-    is_complete: bool,
+    is_up_to_date: bool,
 }
 
 /// A request to all cores, before a step or a cut.
@@ -96,9 +102,9 @@ impl Archiving {
     /// Whether this turn has work for the archive.
     #[inline]
     pub fn is_due(&self, context: &Context) -> bool {
-        let wanted = &context.config.archive.location;
+        let configured = &context.config.archive.location;
         context.now.mono_ns >= self.due_ns
-            || wanted.len() + self.location.len() > 0 && *wanted != self.location
+            || configured.len() + self.location.len() > 0 && *configured != self.location
     }
 
     /// Whether this node lacks access to the archive or its key, or finds another one or none
@@ -108,58 +114,63 @@ impl Archiving {
     }
 
     /// Starts over if the setting `archive` has changed. Returns whether it has.
-    pub fn follow_location(&mut self, context: &Context) -> bool {
+    pub fn reset_if_relocated(&mut self, context: &Context) -> bool {
         let location = &context.config.archive.location;
         if *location == self.location {
             return false;
         }
         if context.is_coordinator() && !self.location.is_empty() {
-            tracing::warn!(from = self.location, to = location, "archive location changed");
+            tracing::warn!(
+                from = self.location,
+                to = location,
+                "archive location changed; earlier restore points stay at the old one"
+            );
         }
-        let Archiving { poll, marks, cutting, departures, is_stepping, figures, .. } =
+        let Archiving { poll, marks, cutting, shutdowns, is_step_running, figures: stats, .. } =
             std::mem::take(self);
-        let ArchiveFigures { rehearses, errors, .. } = figures;
+        let ArchiveStats { rehearses, errors, .. } = stats;
         *self = Archiving {
             location: location.clone(),
-            figures: ArchiveFigures { rehearses, errors, ..ArchiveFigures::default() },
-            cutting: Cutting { made_ns: context.now.mono_ns, kept_ms: None, ..cutting },
-            is_step_obsolete: is_stepping,
-            rehearsed_ns: context.now.mono_ns,
-            is_stepping,
+            figures: ArchiveStats { rehearses, errors, ..ArchiveStats::default() },
+            cutting: CutState { made_ns: context.now.mono_ns, kept_ms: None, ..cutting },
+            is_step_obsolete: is_step_running,
+            last_rehearsal_ns: context.now.mono_ns,
+            is_step_running,
             poll,
             marks,
-            departures,
+            shutdowns,
             ..Archiving::default()
         };
         true
     }
 
     /// Whether this node's log contradicts the archive. Only a leader compares them.
-    pub fn has_other_history(&self) -> bool {
+    pub fn has_diverged(&self) -> bool {
         self.figures.error.as_deref() == Some(OTHER_HISTORY)
     }
 
     /// A leader reports that its log contradicts the archive.
-    pub fn on_other_history(&mut self, context: &Context) {
-        if context.now.mono_ns >= self.foreign_until_ns {
+    pub fn on_divergence_report(&mut self, context: &Context) {
+        if context.now.mono_ns >= self.diverged_until_ns {
             tracing::error!("the leader reports that {OTHER_HISTORY}");
         }
-        self.foreign_until_ns = objection_end_ns(context);
+        self.diverged_until_ns = divergence_deadline_ns(context);
     }
 
-    pub fn note_leader(&mut self, context: &Context, leader: Option<NodeId>) {
+    pub fn set_leader(&mut self, context: &Context, leader: Option<NodeId>) {
         if self.leader.map(|(node, _)| node) != leader {
-            self.leader = leader.map(|node| (node, objection_end_ns(context)));
+            self.leader = leader.map(|node| (node, divergence_deadline_ns(context)));
         }
     }
 
-    /// An error if the archive has another history, or if no leader could tell.
+    /// This cluster's identity as the archive's owner. Fails if the archive contradicts the
+    /// cluster's log, or if there is no leader to check that.
     pub fn owner(&self, context: &Context, has_leader: bool) -> archive::Result<Owner> {
-        if self.has_other_history() || context.now.mono_ns < self.foreign_until_ns {
+        if self.has_diverged() || context.now.mono_ns < self.diverged_until_ns {
             return Err(OTHER_HISTORY.into());
         }
         if self.has_peers && !has_leader {
-            return Err(UNCONFIRMED.into());
+            return Err(UNCONFIRMED_ERROR.into());
         }
         let (cluster, shard_count) = (context.node.cluster, context.shard_count());
         Ok(Owner { cluster, shard_count, copy_id: self.policy(context).copy_id })
@@ -171,66 +182,71 @@ impl Archiving {
         if self.has_peers { Policy { copy_id: String::new(), ..policy } } else { policy }
     }
 
-    pub fn on_stopping(&mut self, context: &Context, node: NodeId, stage: Departure) {
-        if self.departures.nodes.insert(node, (stage, context.now.mono_ns)).is_none() {
-            (self.departures.next_tick_ns, self.due_ns) = (Some(0), 0);
+    pub fn on_node_stopping(&mut self, context: &Context, node: NodeId, stage: ShutdownStage) {
+        if self.shutdowns.stopping_nodes.insert(node, (stage, context.now.mono_ns)).is_none() {
+            (self.shutdowns.next_tick_ns, self.due_ns) = (Some(0), 0);
         }
     }
 
     /// The next cut is made even if nothing has changed.
     pub fn force_cut(&mut self) {
-        (self.changes, self.is_complete) = (None, false);
+        (self.changes_at_last_cut, self.is_up_to_date) = (None, false);
     }
 
     /// Makes a cut and a step due now. Returns whether the archive has every write.
-    pub fn hurry(&mut self) -> bool {
-        if self.lead.is_some() && !self.is_complete {
+    pub fn expedite(&mut self) -> bool {
+        if self.leader_epoch.is_some() && !self.is_up_to_date {
             (self.next_cut_ns, self.next_step_ns, self.next_object_ns) = (0, 0, 0);
-            self.idle_cuts = 0;
+            self.skipped_cuts = 0;
         }
-        self.is_complete
+        self.is_up_to_date
     }
 
-    /// Whether a step and a cut are due. `lead` is `None` at a follower.
-    pub fn take_due(&mut self, context: &Context, lead: Option<LeaderEpoch>) -> (bool, bool) {
+    /// Whether a step and a cut are due. `leader_epoch` is `None` at a follower.
+    pub fn take_due(
+        &mut self,
+        context: &Context,
+        leader_epoch: Option<LeaderEpoch>,
+    ) -> (bool, bool) {
         let (now_ns, cut_ms) = (context.now.mono_ns, context.config.archive.cut_ms);
-        self.figures.is_leader = lead.is_some();
-        let steps = if lead.is_some() { 3 } else { 3 + ARCHIVE_WATCH_STEPS };
-        let usual_ms = cut_ms * ARCHIVE_IDLE_CUTS + steps * context.config.archive.every_ms;
-        self.figures.lag_ms_max = usual_ms.max(LAG_MS_MAX);
-        let is_new = lead != self.lead;
-        let step = !self.is_stepping && (now_ns >= self.next_step_ns || is_new);
-        let cut = now_ns >= self.next_cut_ns;
-        if cut {
+        self.figures.is_leader = leader_epoch.is_some();
+        let steps = if leader_epoch.is_some() { 3 } else { 3 + ARCHIVE_WATCH_STEPS };
+        let expected_lag_ms = cut_ms * ARCHIVE_IDLE_CUTS + steps * context.config.archive.every_ms;
+        self.figures.lag_ms_max = expected_lag_ms.max(LAG_MS_MAX);
+        let is_new_epoch = leader_epoch != self.leader_epoch;
+        let is_step_due = !self.is_step_running && (now_ns >= self.next_step_ns || is_new_epoch);
+        let is_cut_due = now_ns >= self.next_cut_ns;
+        if is_cut_due {
             // Shortly before the next whole second, so that it is the cut for that second.
             let past_ms = (context.now.unix_ms as u64).wrapping_add(cut_ms / 10) % cut_ms;
             self.next_cut_ns = now_ns + (cut_ms - past_ms + cut_ms / 20) * 1_000_000;
         }
         self.due_ns = self.next_cut_ns;
-        if !step && !self.is_stepping {
+        if !is_step_due && !self.is_step_running {
             self.due_ns = self.due_ns.min(self.next_step_ns);
         }
-        (step, cut || !self.marks.is_empty())
+        (is_step_due, is_cut_due || !self.marks.is_empty())
     }
 
     /// Retries shortly, because a core is not serving.
     pub fn pause(&mut self, context: &Context) {
-        self.due_ns = self.departures.wake_ns().min(context.now.mono_ns + short_pause_ns(context));
+        self.due_ns = self.shutdowns.wake_ns().min(context.now.mono_ns + short_pause_ns(context));
     }
 
     /// Whether to take a cut. Unchanged data gets one a minute.
     pub fn wants_cut(&mut self, changes: Option<u64>) -> bool {
-        self.idle_cuts += 1;
-        let has_changed = changes.is_none() || changes != self.changes;
+        self.skipped_cuts += 1;
+        let has_changed = changes.is_none() || changes != self.changes_at_last_cut;
         let stored = &self.figures.catalogue;
         let stored_ms = stored.last_cut.as_ref().map(|cut| cut.point.time_ms);
-        self.is_complete = !has_changed && stored.is_whole() && stored_ms == self.cut_time_ms;
-        has_changed || self.idle_cuts >= ARCHIVE_IDLE_CUTS || self.awaits_cut()
+        self.is_up_to_date = !has_changed && stored.is_whole() && stored_ms == self.cut_time_ms;
+        has_changed || self.skipped_cuts >= ARCHIVE_IDLE_CUTS || self.awaits_cut()
     }
 
     pub fn on_cut(&mut self, context: &Context, changes: u64, time_ms: i64) {
         self.cut_time_ms = Some(time_ms);
-        (self.changes, self.idle_cuts, self.figures.obstacle) = (Some(changes), 0, None);
+        (self.changes_at_last_cut, self.skipped_cuts, self.figures.obstacle) =
+            (Some(changes), 0, None);
         if self.awaits_cut() {
             self.next_step_ns =
                 self.next_step_ns.min(context.now.mono_ns + short_pause_ns(context));
@@ -238,23 +254,24 @@ impl Archiving {
     }
 
     fn awaits_cut(&self) -> bool {
-        self.need == Need::Cut || !self.marks.is_empty()
+        self.backup_need == Need::Cut || !self.marks.is_empty()
     }
 
-    /// `is_first`: this node leads the first shard.
+    /// Starts one background run of the archiver.
     pub fn start_step(
         &mut self,
         context: &mut Context,
-        (lead, is_first): (Option<LeaderEpoch>, bool),
+        (leader_epoch, leads_first_shard): (Option<LeaderEpoch>, bool),
         cores: Vec<CoreView>,
     ) {
         // The setting may have changed during the poll.
         if self.location.is_empty() || self.location != context.config.archive.location {
             return;
         }
-        let last = self.idle.take().filter(|last| last.settings.s3 == context.config.archive.s3);
+        let last =
+            self.last_step.take().filter(|last| last.settings.s3 == context.config.archive.s3);
         let (mut archiver, store) = last.map(|it| (it.archiver, it.store)).unwrap_or_default();
-        if std::mem::replace(&mut self.lead, lead) != lead {
+        if std::mem::replace(&mut self.leader_epoch, leader_epoch) != leader_epoch {
             archiver.reset();
             self.force_cut();
         }
@@ -270,8 +287,9 @@ impl Archiving {
             let pause_ms = (settings.every_ms * ARCHIVE_WATCH_STEPS).min(INSPECTION_MS_MAX);
             self.next_inspection_ns = context.now.mono_ns + pause_ms * 1_000_000;
         }
-        let share = (lead == Some(LeaderEpoch::SPREAD)).then_some(Share { is_first, is_due });
-        let situation = StepInput {
+        let share = (leader_epoch == Some(LeaderEpoch::SPREAD))
+            .then_some(Share { is_first: leads_first_shard, is_due });
+        let input = StepInput {
             share,
             cluster: context.node.cluster,
             shard_count: context.shard_count(),
@@ -281,12 +299,12 @@ impl Archiving {
             policy: self.policy(context),
             is_confirmed: self.has_peers
                 && self.leader.is_some_and(|(_, from_ns)| {
-                    context.now.mono_ns >= from_ns.max(self.foreign_until_ns)
+                    context.now.mono_ns >= from_ns.max(self.diverged_until_ns)
                 }),
             unix_ms: context.now.unix_ms,
             nonce: context.rng.next_u64(),
         };
-        let steps = if lead.is_some() { 1 } else { ARCHIVE_WATCH_STEPS };
+        let steps = if leader_epoch.is_some() { 1 } else { ARCHIVE_WATCH_STEPS };
         self.next_step_ns = context
             .now
             .mono_ns
@@ -294,14 +312,14 @@ impl Archiving {
         if share.is_some() {
             self.next_step_ns = self.next_object_ns;
         }
-        self.is_stepping = true;
+        self.is_step_running = true;
         let step = ArchiveStep {
             archiver,
             store,
             settings,
             encryption: context.config.encryption.clone(),
             directory,
-            situation,
+            situation: input,
             result: Ok(Default::default()),
             has_access: false,
         };
@@ -310,7 +328,7 @@ impl Archiving {
 
     /// Handles a finished step. Returns what the base backup in progress needs next.
     pub fn on_step(&mut self, context: &Context, step: Box<ArchiveStep>) -> Need {
-        (self.is_stepping, self.due_ns) = (false, 0);
+        (self.is_step_running, self.due_ns) = (false, 0);
         if std::mem::take(&mut self.is_step_obsolete) {
             return Need::Nothing;
         }
@@ -321,26 +339,30 @@ impl Archiving {
         let (need, has_more) = step.result.clone().unwrap_or_default();
         let pause_ns = match need {
             _ if has_more => 0,
-            Need::Checkpoint(_) if need != self.need => short_pause_ns(context),
+            Need::Checkpoint(_) if need != self.backup_need => short_pause_ns(context),
             Need::Checkpoint(_) => 10 * short_pause_ns(context),
             _ if !is_healthy => step.settings.every_ms * 1_000_000,
             Need::Nothing | Need::Step | Need::Cut => u64::MAX,
         };
         self.next_step_ns = self.next_step_ns.min(context.now.mono_ns.saturating_add(pause_ns));
-        self.need = need;
-        self.report(&step);
-        self.idle = Some(step);
+        self.backup_need = need;
+        self.record_step_result(&step);
+        self.last_step = Some(step);
         need
     }
 
     pub fn is_rehearsal_due(&self, context: &Context) -> bool {
-        let since_ns = self.rehearsed_ns.max(context.config.started.mono_ns);
-        let passed_ms = context.now.mono_ns.saturating_sub(since_ns) / 1_000_000;
-        context.config.archive.rehearse_every_ms.is_some_and(|every_ms| passed_ms >= every_ms)
+        let since_ns = self.last_rehearsal_ns.max(context.config.started.mono_ns);
+        let elapsed_ms = context.now.mono_ns.saturating_sub(since_ns) / 1_000_000;
+        context.config.archive.rehearse_every_ms.is_some_and(|every_ms| elapsed_ms >= every_ms)
     }
 
     /// Starts a restore rehearsal. False if one is in progress, or if it fails immediately.
-    pub fn start_rehearsal(&mut self, context: &mut Context, lacks: impl Fn(u16) -> bool) -> bool {
+    pub fn start_rehearsal(
+        &mut self,
+        context: &mut Context,
+        is_missing: impl Fn(u16) -> bool,
+    ) -> bool {
         if let Some(error) = self.figures.error.clone().filter(|_| !self.figures.rehearses) {
             self.on_rehearsed(context, Err(error));
             return false;
@@ -348,74 +370,82 @@ impl Archiving {
         // The archive must reach the new checkpoints, but idle data gets only one cut a minute.
         self.force_cut();
         let starts = !std::mem::replace(&mut self.figures.rehearses, true);
-        let least = |shard| if lacks(shard) { u64::MAX } else { self.archived(ShardId(shard)).0 };
-        let least = (0..context.shard_count() as u16).map(least).collect();
-        let order = StorageOperation::Rehearse(least, context.config.archive.clone().into());
-        context.outputs.extend(starts.then_some(Output::Log(order)));
+        let min_index =
+            |shard| if is_missing(shard) { u64::MAX } else { self.archived(ShardId(shard)).0 };
+        let min_index = (0..context.shard_count() as u16).map(min_index).collect();
+        let operation =
+            StorageOperation::Rehearse(min_index, context.config.archive.clone().into());
+        context.outputs.extend(starts.then_some(Output::Log(operation)));
         starts
     }
 
     pub fn on_rehearsed(&mut self, context: &Context, result: Result<(), String>) {
         match &result {
             Ok(()) => tracing::info!("restore rehearsal succeeded: the archive matches this node"),
-            Err(error) => tracing::error!("restore rehearsal failed: {error}"),
+            Err(error) => tracing::error!(
+                "restore rehearsal failed: {error}. Run `quoring-ctl archive verify`"
+            ),
         }
-        (self.figures.rehearses, self.rehearsed_ns) = (false, context.now.mono_ns);
+        (self.figures.rehearses, self.last_rehearsal_ns) = (false, context.now.mono_ns);
         self.figures.rehearsed = Some((context.now.unix_ms / 1000, result));
     }
 
     /// Whether this follower has seen the same outdated cut twice, so no leader is archiving.
-    fn lacks_writer(
+    fn is_writer_missing(
         &self,
-        ArchiveStep { archiver, settings, situation, .. }: &ArchiveStep,
+        ArchiveStep { archiver, settings, situation: input, .. }: &ArchiveStep,
     ) -> bool {
         let age_ms_max = 2 * (settings.cut_ms * ARCHIVE_IDLE_CUTS + settings.every_ms);
         let last = &self.figures.catalogue.last_cut;
-        self.lead.is_none()
+        self.leader_epoch.is_none()
             && archiver.stored.as_ref().is_some_and(|new| new.last_cut == *last)
-            && last.iter().any(|cut| situation.unix_ms - cut.point.time_ms > age_ms_max as i64)
+            && last.iter().any(|cut| input.unix_ms - cut.point.time_ms > age_ms_max as i64)
     }
 
-    fn report(&mut self, step: &ArchiveStep) {
-        let error = step.result.clone().err().or(self.lacks_writer(step).then(|| NO_WRITER.into()));
-        let error = error.or((self.empty_steps > ARCHIVE_WATCH_STEPS).then(|| NOT_SHARED.into()));
-        let figures = &mut self.figures;
+    fn record_step_result(&mut self, step: &ArchiveStep) {
+        let error = step
+            .result
+            .clone()
+            .err()
+            .or(self.is_writer_missing(step).then(|| NO_WRITER_ERROR.into()));
+        let error =
+            error.or((self.empty_steps > ARCHIVE_WATCH_STEPS).then(|| NOT_SHARED_ERROR.into()));
+        let stats = &mut self.figures;
         match &error {
-            _ if error == figures.error => {}
+            _ if error == stats.error => {}
             Some(error) => tracing::error!("archiving failed; retrying: {error}"),
             None => tracing::info!("archiving resumed"),
         }
         let new = step.archiver.stored.clone().unwrap_or_default();
-        if figures.catalogue.shards.is_empty() && new.object == 0 && !new.shards.is_empty() {
+        if stats.catalogue.shards.is_empty() && new.object == 0 && !new.shards.is_empty() {
             tracing::warn!("starting a new archive at {}", step.settings.location);
         }
-        if let Some(base) = new.damaged.iter().find(|it| !figures.catalogue.damaged.contains(it)) {
+        if let Some(base) = new.damaged.iter().find(|it| !stats.catalogue.damaged.contains(it)) {
             let (cause, is_replaced) = (&step.archiver.inspection.last_fault, !new.is_whole());
             tracing::error!(
                 base,
                 cause,
                 is_replaced,
-                "base backup objects are missing from the archive"
+                "base backup objects are missing from the archive. Run `quoring-ctl archive verify`"
             );
-        } else if figures.catalogue.is_whole() && !new.is_whole() {
+        } else if stats.catalogue.is_whole() && !new.is_whole() {
             tracing::error!(
                 "the archive has a gap: the log was truncated before upload; taking \
                              a new base backup"
             );
         }
-        if let Some(base) = new.bases.last().filter(|it| figures.catalogue.bases.last() != Some(it))
-        {
+        if let Some(base) = new.bases.last().filter(|it| stats.catalogue.bases.last() != Some(it)) {
             tracing::info!(
                 name = base.name,
                 bytes = base.bytes,
                 "latest base backup in the archive"
             );
         }
-        log_expiry(&figures.catalogue, &new);
-        figures.errors += u64::from(error.is_some());
-        (figures.catalogue, figures.written, figures.error) = (new, step.archiver.written, error);
-        figures.is_sealed |= step.archiver.is_sealed;
-        figures.makes_base = self.need != Need::Nothing;
+        log_expiry(&stats.catalogue, &new);
+        stats.errors += u64::from(error.is_some());
+        (stats.catalogue, stats.written, stats.error) = (new, step.archiver.written, error);
+        stats.is_sealed |= step.archiver.is_sealed;
+        stats.makes_base = self.backup_need != Need::Nothing;
     }
 }
 
@@ -423,7 +453,11 @@ fn log_expiry(old: &Catalogue, new: &Catalogue) {
     let window = duration_text(new.window_ms);
     if (1..old.window_ms).contains(&new.window_ms) {
         let from = duration_text(old.window_ms);
-        tracing::warn!(from, to = window, "archive retention window shortened");
+        tracing::warn!(
+            from,
+            to = window,
+            "archive retention window shortened; older restore points will be deleted"
+        );
     }
     let Some(oldest) = new.bases.first().map(|base| base.from) else { return };
     let bases = old.bases.iter().filter(|base| base.from.number < oldest.number).count();
@@ -434,7 +468,7 @@ fn log_expiry(old: &Catalogue, new: &Catalogue) {
     }
 }
 
-fn objection_end_ns(context: &Context) -> u64 {
+fn divergence_deadline_ns(context: &Context) -> u64 {
     context.now.mono_ns + OBJECTION_CUTS * context.config.archive.cut_ms * 1_000_000
 }
 

@@ -1,15 +1,17 @@
-//! State of an archive cut (a consistent point) with per-shard leaders. See `core/cuts.rs`.
+//! State of an archive cut (a consistent point across all shards) with per-shard leaders. Each core
+//! briefly withholds replies and sends a note of each shard's log position to the leader of shard
+//! 0. See `core/cuts.rs`.
 
 use replication::group::NodeId;
 
-use crate::mesh::cuts::Note;
+use crate::mesh::cuts::ShardCutPoint;
 
 #[derive(Default)]
-pub struct Cutting {
+pub struct CutState {
     /// This core's part in the newest cut that it knows of.
-    pub part: Option<Part>,
+    pub part: Option<CutParticipation>,
     /// On the coordinator of the first shard's leader.
-    pub attempt: Option<Attempt>,
+    pub attempt: Option<CutAttempt>,
     /// Attempts in a row in which a core was late.
     pub late_count: u32,
     /// When this node last learned of a cut, and the wall clock time of the last cut kept.
@@ -17,26 +19,27 @@ pub struct Cutting {
     pub kept_ms: Option<i64>,
 }
 
-pub struct Part {
+pub struct CutParticipation {
     pub id: u64,
+    /// The node that requested the cut.
     pub asker: NodeId,
-    /// The deadline for holding replies. `None` after the hold is released.
+    /// When this core stops withholding replies at the latest. `None` once they have resumed.
     pub held_until_ns: Option<u64>,
-    pub notes: Vec<Note>,
+    pub notes: Vec<ShardCutPoint>,
 }
 
-pub struct Attempt {
+pub struct CutAttempt {
     pub id: u64,
     pub until_ns: u64,
     /// The attempt began after the oldest pending ARCHIVE MARK was requested.
     pub has_mark: bool,
     /// Per shard: the first note (position report), its sender, and whether it is confirmed.
-    pub notes: Vec<Option<(Note, NodeId, bool)>>,
+    pub notes: Vec<Option<(ShardCutPoint, NodeId, bool)>>,
     /// The wall clock time at which the last note arrived.
     pub time_ms: Option<i64>,
 }
 
-impl Cutting {
+impl CutState {
     #[inline]
     pub fn is_active(&self) -> bool {
         self.part.is_some() || self.attempt.is_some()
@@ -44,33 +47,39 @@ impl Cutting {
 
     #[inline]
     pub fn wake_ns(&self) -> u64 {
-        let held = self.part.as_ref().and_then(|part| part.held_until_ns);
-        held.unwrap_or(u64::MAX).min(self.attempt.as_ref().map_or(u64::MAX, |it| it.until_ns))
+        let pause_deadline_ns = self.part.as_ref().and_then(|part| part.held_until_ns);
+        pause_deadline_ns
+            .unwrap_or(u64::MAX)
+            .min(self.attempt.as_ref().map_or(u64::MAX, |it| it.until_ns))
     }
 }
 
-impl Attempt {
-    pub fn take_notes(&mut self, from: NodeId, notes: &[Note]) {
+impl CutAttempt {
+    /// Records the first note received for each shard.
+    pub fn take_notes(&mut self, from: NodeId, notes: &[ShardCutPoint]) {
         for note in notes {
-            let known = self.notes.get_mut(usize::from(note.shard));
-            known.into_iter().for_each(|known| _ = known.get_or_insert((*note, from, false)));
+            let recorded = self.notes.get_mut(usize::from(note.shard));
+            recorded
+                .into_iter()
+                .for_each(|recorded| _ = recorded.get_or_insert((*note, from, false)));
         }
     }
 
-    /// Only a note that arrived before the hold was released can be confirmed.
-    pub fn confirm(&mut self, from: NodeId, notes: &[Note]) {
+    /// Marks notes as confirmed: their sender withheld replies until all notes had arrived, and has
+    /// committed those entries. Only a note that matches the recorded one counts.
+    pub fn confirm(&mut self, from: NodeId, notes: &[ShardCutPoint]) {
         for note in notes.iter().filter(|_| self.time_ms.is_some()) {
-            if let Some(Some((known, node, is_confirmed))) =
+            if let Some(Some((recorded, node, is_confirmed))) =
                 self.notes.get_mut(usize::from(note.shard))
             {
-                *is_confirmed |= (*known, *node) == (*note, from);
+                *is_confirmed |= (*recorded, *node) == (*note, from);
             }
         }
     }
 
-    /// The shards without a note; after the release, those without a confirmation.
+    /// The shards without a note; once all have one, those without a confirmation.
     pub fn awaited(&self) -> Vec<u16> {
-        let is_done = |note: &Option<(Note, NodeId, bool)>| {
+        let is_done = |note: &Option<(ShardCutPoint, NodeId, bool)>| {
             note.is_some_and(|(.., is_confirmed)| is_confirmed || self.time_ms.is_none())
         };
         (0..).zip(&self.notes).filter(|(_, note)| !is_done(note)).map(|it| it.0).collect()
@@ -80,3 +89,6 @@ impl Attempt {
         self.notes.iter().all(|note| matches!(note, Some((_, _, true))))
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::{CutAttempt as Attempt, CutParticipation as Part, CutState as Cutting};

@@ -1,21 +1,23 @@
-//! Starts, advances, completes and removes checkpoints, one slice per event loop pass.
+//! Starts, advances, completes and removes checkpoints (snapshots of one shard), one slice per
+//! event loop iteration. A checkpoint becomes valid only once its last entry is released:
+//! committed, with its transaction decided.
 
 use base::directory::catalogue::Files;
 use base::directory::orders::StorageOperation;
 use base::limits::{CHECKPOINT_AT_STOP_BYTES_MIN, CHECKPOINT_LOOK_NS, CHECKPOINT_RETRY_NS};
 use base::machine::io::{OsError, Output};
-use replication::buggify::{Point, is_taken};
-use replication::checkpoint::{FileOperation, OfGroup, Outcome};
-use replication::fault::{Fault, is_planted};
-use replication::group::{Base, Group};
+use replication::buggify::{Point, takes_rare_path};
+use replication::checkpoint::{FileOperation, GroupMetadata, Outcome};
+use replication::fault::{Fault, is_injected};
+use replication::group::{Group, SnapshotMeta};
 use replication::ids::{Index, ShardId, Term};
 use replication::log::LogWriter;
 
 use super::Checkpoints;
-use super::round::{MEMORY_GONE, Round};
+use super::round::{ActiveCheckpoint, SHARD_UNLOADED};
 use crate::context::Context;
+use crate::mesh::core_request::Requester;
 use crate::mesh::message::Message;
-use crate::mesh::question::Asker;
 use crate::metrics::stats::CheckpointStats;
 use crate::store::Store;
 
@@ -26,13 +28,13 @@ impl Checkpoints {
         context: &mut Context,
         store: &mut Store,
         groups: GroupsView<'_>,
-    ) -> Option<(u16, Base)> {
-        self.note_own_start(context, store);
-        if self.space.is_short && self.round.is_none() {
+    ) -> Option<(u16, SnapshotMeta)> {
+        self.announce_startup_durable(context, store);
+        if self.space.is_low && self.active.is_none() {
             // Free obsolete checkpoints first, to make room for the next.
             self.remove_old_checkpoint(context, groups);
         }
-        if self.round.is_none() && !self.begin_checkpoint(context, store, groups) {
+        if self.active.is_none() && !self.begin_checkpoint(context, store, groups) {
             self.remove_old_checkpoint(context, groups);
             return None;
         }
@@ -40,45 +42,44 @@ impl Checkpoints {
     }
 
     /// Announces, once, that this core's startup records are durable.
-    fn note_own_start(&mut self, context: &mut Context, store: &Store) {
+    fn announce_startup_durable(&mut self, context: &mut Context, store: &Store) {
         let Some(log) = &store.log else { return };
-        if self.own_started || log.durable() < store.start_lsn {
+        if self.is_startup_durable || log.durable() < store.start_lsn {
             return;
         }
-        self.own_started = true;
+        self.is_startup_durable = true;
         self.on_core_started();
-        let own = context.id;
-        for core in (0..context.config.cores as u16).filter(|core| *core != own) {
+        let local_core = context.id;
+        for core in (0..context.config.cores as u16).filter(|core| *core != local_core) {
             context.outbox.send(core, Message::Started);
         }
     }
 
     pub(crate) fn on_core_started(&mut self) {
-        self.starting -= 1;
+        self.cores_starting -= 1;
         self.may_release = true;
     }
 
     /// Whether all cores' startup records are durable, including those of reassigned shards.
     pub(crate) fn all_started(&self) -> bool {
-        self.starting == 0
+        self.cores_starting == 0
     }
 
     /// Schedules checkpoints for the log volume found at startup.
-    pub(crate) fn note_logged_before(&mut self, context: &Context, store: &Store) {
+    pub(crate) fn schedule_after_recovery(&mut self, context: &Context, store: &Store) {
         for shard in 0..store.shards.count() as u16 {
-            if context.is_home(usize::from(shard)) {
-                self.look_at_logged(shard, context.config.checkpoint_log_bytes);
+            if context.owns_shard(usize::from(shard)) {
+                self.check_log_threshold(shard, context.config.checkpoint_log_bytes);
             }
         }
     }
 
     /// Whether a checkpoint is blocked by an operation whose completion will wake the core.
-    fn awaits_turn_for_checkpoint(&self, receives: bool) -> bool {
-        let checkpoints = &self;
-        checkpoints.starting > 0 && !is_planted(Fault::StartUnawaited)
-            || checkpoints.removing
-            || checkpoints.space.is_reading()
-            || receives
+    fn is_checkpoint_blocked(&self, is_receiving: bool) -> bool {
+        self.cores_starting > 0 && !is_injected(Fault::StartUnawaited)
+            || self.is_removing
+            || self.space.is_verifying()
+            || is_receiving
     }
 
     fn begin_checkpoint(
@@ -88,9 +89,9 @@ impl Checkpoints {
         groups: GroupsView<'_>,
     ) -> bool {
         let Some(shard) = self.next_shard() else { return false };
-        if self.awaits_turn_for_checkpoint(groups.receives)
+        if self.is_checkpoint_blocked(groups.receives)
             || context.now.mono_ns < self.not_before_ns
-            || !store.is_free(shard)
+            || !store.is_available(shard)
         {
             return false;
         }
@@ -109,19 +110,20 @@ impl Checkpoints {
         shard: u16,
         group: Option<&Group>,
     ) -> bool {
-        let Some(held) = store.shards.get_mut(usize::from(shard)) else { return false };
-        if self.stopping || self.space.is_short {
-            held.end_export(&context.settings.encoding);
+        let Some(data) = store.shards.get_mut(usize::from(shard)) else { return false };
+        if self.is_shutting_down || self.space.is_low {
+            data.end_export(&context.settings.encoding);
         }
-        held.end_stalled_export(context.now.unix_ms, &context.settings.encoding);
-        if held.has_export() {
+        data.end_stalled_export(context.now.unix_ms, &context.settings.encoding);
+        if data.has_export() {
             return false;
         }
-        if !held.effects.is_empty() {
-            // A resumed client has written since this turn's entries were closed.
+        if !data.effects.is_empty() {
+            // A resumed client has made changes that are not logged yet, so no index matches the
+            // data.
             return false;
         }
-        let index = Index(held.open_index() - 1);
+        let index = Index(data.open_index() - 1);
         let term = match group {
             None => Term(1),
             Some(group) => match group.term_of(index) {
@@ -130,25 +132,25 @@ impl Checkpoints {
             },
         };
         let ended = store.release.ended(ShardId(shard));
-        let ended = ended.filter(|_| !is_planted(Fault::EndUnsaid));
-        let group = group.map(|group| OfGroup { members: group.members().clone(), ended });
-        self.changes_taken = held.stats.changes;
-        let (began_at, contents) = held.begin_checkpoint();
+        let ended = ended.filter(|_| !is_injected(Fault::EndUnsaid));
+        let group = group.map(|group| GroupMetadata { members: group.members().clone(), ended });
+        self.covered_changes = data.stats.changes;
+        let (began_at, contents) = data.begin_checkpoint();
         debug_assert_eq!(began_at, index.0);
         self.was_due = self.due.contains(&shard);
         self.due.retain(|due| *due != shard);
-        self.begun += 1;
+        self.started_count += 1;
         // Unique across the cores of this process.
-        let number = self.begun * context.config.cores as u64 + u64::from(context.id);
+        let number = self.started_count * context.config.cores as u64 + u64::from(context.id);
         let stamp = self.incarnation.0 << 32 | number;
-        let (at, now_ns) = ((term, index), context.now.mono_ns);
+        let (position, now_ns) = ((term, index), context.now.mono_ns);
         let owner = (context.node, &context.config.encryption.keyring);
-        let round = Round::new(owner, shard, at, stamp, group, &contents, now_ns);
-        self.round = Some(round);
+        let active = ActiveCheckpoint::new(owner, shard, position, stamp, group, &contents, now_ns);
+        self.active = Some(active);
         let logged_bytes = &mut self.logged_bytes[usize::from(shard)];
-        self.logged_taken_bytes = std::mem::take(logged_bytes);
+        self.covered_log_bytes = std::mem::take(logged_bytes);
         let written_bytes = store.log.as_ref().map_or(0, LogWriter::written_bytes);
-        self.growth.note_begun(shard, written_bytes);
+        self.log_growth.note_begun(shard, written_bytes);
         let stats = &mut self.stats;
         stats.in_progress = 1;
         (stats.keys_taken, stats.keys_total) = (0, contents.keys.iter().sum());
@@ -160,42 +162,43 @@ impl Checkpoints {
         context: &mut Context,
         store: &mut Store,
         groups: GroupsView<'_>,
-    ) -> Option<(u16, Base)> {
-        let mut round = self.round.take()?;
-        if let Some(held) = store.shards.get_mut(usize::from(round.shard())) {
-            let rate = self.pace(round.shard(), context.config.checkpoint_bytes_per_second);
-            round.walk(held, &context.settings.encoding, context.now.mono_ns, rate);
+    ) -> Option<(u16, SnapshotMeta)> {
+        let mut active = self.active.take()?;
+        if let Some(data) = store.shards.get_mut(usize::from(active.shard())) {
+            let rate = self.rate_limit(active.shard(), context.config.checkpoint_bytes_per_second);
+            active.walk(data, &context.settings.encoding, context.now.mono_ns, rate);
             // Once the scan is over, keep the total while the file is completed.
-            let taken = held.checkpoint_keys_taken();
-            self.stats.keys_taken = taken.unwrap_or(self.stats.keys_total);
+            let keys_scanned = data.checkpoint_keys_taken();
+            self.stats.keys_taken = keys_scanned.unwrap_or(self.stats.keys_total);
         }
-        let released = store.release.point(ShardId(round.shard())) >= round.index();
+        let is_released = store.release.point(ShardId(active.shard())) >= active.index();
         let members = groups.group.map(Group::members);
-        if released && round.group.as_ref().is_some_and(|group| members != Some(&group.members)) {
-            round.writer.abandon(MEMBERS_CHANGED);
-        } else if is_taken(Point::CheckpointGivenUp) {
-            round.writer.abandon("the simulation wants it so");
-        } else if released || is_planted(Fault::CheckpointUnreleased) {
-            round.writer.on_released();
+        if is_released && active.group.as_ref().is_some_and(|group| members != Some(&group.members))
+        {
+            active.writer.abandon(MEMBERS_CHANGED);
+        } else if takes_rare_path(Point::CheckpointGivenUp) {
+            active.writer.abandon("injected fault");
+        } else if is_released || is_injected(Fault::CheckpointUnreleased) {
+            active.writer.on_released();
         } else if groups.commits_no_more {
-            round.writer.abandon("shutting down with uncommitted entries");
+            active.writer.abandon("shutting down with uncommitted entries");
         }
-        if let Some(operation) = round.writer.poll_operation() {
+        if let Some(operation) = active.writer.poll_operation() {
             context.outputs.push(Output::Log(StorageOperation::Checkpoint(operation)));
         }
         // After an early failure, the scan can be ended only once this core holds the shard.
-        let held = store.shards.get_mut(usize::from(round.shard()));
-        let outcome = round.writer.outcome().cloned();
-        let Some(outcome) = outcome.filter(|_| round.end(held, &context.settings.encoding)) else {
-            self.round = Some(round);
+        let data = store.shards.get_mut(usize::from(active.shard()));
+        let outcome = active.writer.outcome().cloned();
+        let Some(outcome) = outcome.filter(|_| active.end(data, &context.settings.encoding)) else {
+            self.active = Some(active);
             return None;
         };
-        let is_there = matches!(outcome, Outcome::Catalogued { .. });
-        self.end_checkpoint(context, store, round.shard(), round.index(), outcome);
-        let OfGroup { members, ended } = round.group.take().filter(|_| is_there)?;
-        let identity = round.writer.identity();
+        let is_stored = matches!(outcome, Outcome::Catalogued { .. });
+        self.end_checkpoint(context, store, active.shard(), active.index(), outcome);
+        let GroupMetadata { members, ended } = active.group.take().filter(|_| is_stored)?;
+        let identity = active.writer.identity();
         let (index, term) = (identity.index.0, identity.term.0);
-        Some((round.shard(), Base { index, term, members, ended }))
+        Some((active.shard(), SnapshotMeta { index, term, members, ended }))
     }
 
     fn end_checkpoint(
@@ -206,10 +209,10 @@ impl Checkpoints {
         index: Index,
         outcome: Outcome,
     ) {
-        let place = usize::from(shard);
+        let slot = usize::from(shard);
         let stats = &mut self.stats;
         (stats.in_progress, stats.keys_taken, stats.keys_total) = (0, 0, 0);
-        let taken_bytes = std::mem::take(&mut self.logged_taken_bytes);
+        let covered_bytes = std::mem::take(&mut self.covered_log_bytes);
         match outcome {
             Outcome::Catalogued { file_bytes, .. } => {
                 stats.done += 1;
@@ -217,165 +220,167 @@ impl Checkpoints {
                 stats.last_failed = false;
                 stats.last_unix_s = context.now.unix_us / 1_000_000;
                 self.files_mut(shard).add(index, file_bytes);
-                if let Some(held) = store.shards.get_mut(place) {
-                    held.stats.changes_saved = self.changes_taken;
+                if let Some(data) = store.shards.get_mut(slot) {
+                    data.stats.changes_saved = self.covered_changes;
                 }
                 self.may_release = true;
-                self.look_at_space(context, store);
+                self.check_space(context, store);
             }
-            Outcome::Abandoned(why) if why.what == CANCELLED => {
-                return self.on_cancelled(shard, taken_bytes);
+            Outcome::Abandoned(reason) if reason.what == CANCELLED => {
+                return self.on_cancelled(shard, covered_bytes);
             }
-            Outcome::Abandoned(why) => {
-                self.asked_since = false;
+            Outcome::Abandoned(reason) => {
+                self.needs_rerun = false;
                 // The entries logged before this attempt still need a checkpoint.
-                self.logged_bytes[place] += taken_bytes;
-                self.make_due(shard);
-                let is_no_fault = [MEMBERS_CHANGED, MEMORY_GONE].contains(&why.what);
-                if is_no_fault && !self.stopping {
+                self.logged_bytes[slot] += covered_bytes;
+                self.schedule(shard);
+                let core = context.id;
+                let is_benign = [MEMBERS_CHANGED, SHARD_UNLOADED].contains(&reason.what);
+                if is_benign && !self.is_shutting_down {
                     // Not a failure, so requesters keep waiting.
                     self.not_before_ns = context.now.mono_ns + CHECKPOINT_LOOK_NS;
-                    let core = context.id;
-                    return tracing::info!(core, shard, "restarting a checkpoint: {why}");
+                    return tracing::info!(core, shard, "restarting a checkpoint: {reason}");
                 }
                 self.stats.failed += 1;
                 self.stats.last_failed = true;
-                self.asked_failed |= self.asked.contains(&shard);
+                self.has_request_failed |= self.requested.contains(&shard);
                 self.not_before_ns = context.now.mono_ns + CHECKPOINT_RETRY_NS;
-                self.space.lacked_ns = why.lacks_space().then_some(context.now.mono_ns);
-                if self.stopping {
+                self.space.out_of_space_ns = reason.lacks_space().then_some(context.now.mono_ns);
+                if self.is_shutting_down {
                     // The log has all data, so shutdown does not wait for a failing disk.
-                    self.asked.clear();
+                    self.requested.clear();
                 }
-                let next = match self.stopping {
+                let hint = match self.is_shutting_down {
                     true => "",
                     false => "; retrying in a few seconds",
                 };
-                match is_no_fault {
-                    true => {
-                        tracing::info!(core = context.id, shard, "checkpoint skipped ({why}){next}")
-                    }
+                match is_benign {
+                    true => tracing::info!(core, shard, "checkpoint skipped ({reason}){hint}"),
                     false => tracing::error!(
-                        core = context.id,
+                        core,
                         shard,
-                        "a checkpoint failed ({why}); the log cannot be truncated{next}"
+                        "a checkpoint failed ({reason}); the log grows until one succeeds{hint}"
                     ),
                 }
             }
         }
-        self.settle_requests(shard);
+        self.complete_requests(shard);
     }
 
-    fn settle_requests(&mut self, shard: u16) {
-        if !std::mem::take(&mut self.asked_since) {
-            self.asked.retain(|asked| *asked != shard);
+    fn complete_requests(&mut self, shard: u16) {
+        if !std::mem::take(&mut self.needs_rerun) {
+            self.requested.retain(|requested| *requested != shard);
         }
-        if self.asked.is_empty() {
-            let failed = std::mem::take(&mut self.asked_failed);
-            self.answered.extend(self.waiting.drain(..).map(|asker| (asker, failed)));
+        if self.requested.is_empty() {
+            let failed = std::mem::take(&mut self.has_request_failed);
+            self.answered.extend(self.requesters.drain(..).map(|requester| (requester, failed)));
         }
     }
 
     fn remove_old_checkpoint(&mut self, context: &mut Context, groups: GroupsView<'_>) {
-        if self.removing || groups.reads || groups.receives {
+        if self.is_removing || groups.reads || groups.receives {
             return;
         }
         let mut cursor = 0;
-        while let Some(shard) = self.untidy.next(&mut cursor) {
+        while let Some(shard) = self.needs_cleanup.next(&mut cursor) {
             let files = &mut self.files[usize::from(shard)];
-            if let Some(name) = files.take_outdated(ShardId(shard), self.space.is_short) {
-                self.removing = true;
+            if let Some(name) = files.take_outdated(ShardId(shard), self.space.is_low) {
+                self.is_removing = true;
                 let operation = FileOperation::Remove { name };
                 return context.outputs.push(Output::Log(StorageOperation::Checkpoint(operation)));
             }
-            self.untidy.set(shard, false);
+            self.needs_cleanup.set(shard, false);
         }
     }
 
     pub(super) fn files_mut(&mut self, shard: u16) -> &mut Files {
-        self.untidy.set(shard, true);
+        self.needs_cleanup.set(shard, true);
         &mut self.files[usize::from(shard)]
     }
 
     /// Handles the completion of a checkpoint file operation.
-    pub(crate) fn on_checkpoint_done(
+    pub(crate) fn on_file_operation_done(
         &mut self,
         context: &mut Context,
         store: &mut Store,
         result: Result<(), OsError>,
     ) {
-        match &mut self.round {
-            Some(round) if !self.removing => {
-                round.writer.on_done(result.map_err(|e| e.0));
+        match &mut self.active {
+            Some(active) if !self.is_removing => {
+                active.writer.on_done(result.map_err(|e| e.0));
             }
             _ => {
-                self.removing = false;
-                self.look_at_space(context, store);
+                self.is_removing = false;
+                self.check_space(context, store);
                 if let Err(error) = result {
                     let core = context.id;
-                    tracing::warn!(core, "cannot remove an old checkpoint: {error:?}");
+                    tracing::warn!(
+                        core,
+                        "cannot remove an old checkpoint: {error:?}. Check the disk"
+                    );
                 }
             }
         }
     }
 
     /// Requests a checkpoint of one shard, for another node.
-    pub(crate) fn ask_checkpoint_of(&mut self, shard: u16) {
+    pub(crate) fn request_checkpoint(&mut self, shard: u16) {
         (self.is_cancellable, self.was_due) = (false, true);
-        let round = self.round.as_ref().map(Round::shard);
-        if round != Some(shard) && !self.asked.contains(&shard) {
-            self.asked.push_back(shard);
+        let active_shard = self.active.as_ref().map(ActiveCheckpoint::shard);
+        if active_shard != Some(shard) && !self.requested.contains(&shard) {
+            self.requested.push_back(shard);
         }
     }
 
-    /// BGSAVE and SAVE: requests checkpoints of all own shards. `asker` is notified on completion.
-    pub(crate) fn ask_checkpoints(
+    /// BGSAVE and SAVE: requests checkpoints of all local shards. `requester` is notified on
+    /// completion.
+    pub(crate) fn request_all_checkpoints(
         &mut self,
         context: &Context,
         store: &Store,
-        asker: Option<Asker>,
+        requester: Option<Requester>,
     ) -> bool {
         if store.log.is_none() {
             return false;
         }
         for shard in 0..store.shards.count() as u16 {
-            if context.is_home(usize::from(shard)) && !self.asked.contains(&shard) {
-                self.asked.push_back(shard);
+            if context.owns_shard(usize::from(shard)) && !self.requested.contains(&shard) {
+                self.requested.push_back(shard);
             }
         }
-        if let Some(round) = &self.round {
-            let held = store.shards.get(usize::from(round.shard()));
-            let same = held.is_some_and(|held| held.open_index() == round.index().0 + 1);
-            self.asked_since |= !same;
+        if let Some(active) = &self.active {
+            let data = store.shards.get(usize::from(active.shard()));
+            let is_unchanged = data.is_some_and(|data| data.open_index() == active.index().0 + 1);
+            self.needs_rerun |= !is_unchanged;
         }
-        self.waiting.extend(asker);
+        self.requesters.extend(requester);
         self.is_cancellable = false;
-        !self.asked.is_empty()
+        !self.requested.is_empty()
     }
 
     pub(crate) fn begin_background_save(&mut self, context: &Context, store: &Store) {
-        let is_alone = self.asked.is_empty() || self.is_cancellable;
-        self.is_cancellable = self.ask_checkpoints(context, store, None) && is_alone;
+        let is_only_request = self.requested.is_empty() || self.is_cancellable;
+        self.is_cancellable = self.request_all_checkpoints(context, store, None) && is_only_request;
     }
 
     /// Returns whether a BGSAVE was in progress. Checkpoints that are needed anyway continue.
     pub(crate) fn cancel_background_save(&mut self) -> bool {
-        if !self.is_cancellable || self.stopping || self.asked.is_empty() {
+        if !self.is_cancellable || self.is_shutting_down || self.requested.is_empty() {
             return false;
         }
-        self.asked.clear();
-        self.asked_failed = false;
-        if let Some(round) = self.round.as_mut().filter(|_| !self.was_due) {
-            round.writer.abandon(CANCELLED);
+        self.requested.clear();
+        self.has_request_failed = false;
+        if let Some(active) = self.active.as_mut().filter(|_| !self.was_due) {
+            active.writer.abandon(CANCELLED);
         }
         true
     }
 
-    fn on_cancelled(&mut self, shard: u16, taken_bytes: u64) {
-        self.asked_since = false;
-        self.logged_bytes[usize::from(shard)] += taken_bytes;
+    fn on_cancelled(&mut self, shard: u16, covered_bytes: u64) {
+        self.needs_rerun = false;
+        self.logged_bytes[usize::from(shard)] += covered_bytes;
         if self.was_due {
-            self.make_due(shard);
+            self.schedule(shard);
         }
     }
 
@@ -384,31 +389,32 @@ impl Checkpoints {
 
         let stats = self.stats;
         // Count requested checkpoints too, since clients poll this field.
-        let asked = u64::from(!self.asked.is_empty());
-        let in_progress = stats.in_progress.max(asked);
+        let requested = u64::from(!self.requested.is_empty());
+        let in_progress = stats.in_progress.max(requested);
 
         CheckpointStats { log_bytes, in_progress, ..stats }
     }
 
     /// At an orderly shutdown, checkpoints the shards whose log replay would be slow. Returns
     /// whether all are done.
-    pub(crate) fn finish_checkpoints(&mut self, context: &Context, store: &Store) -> bool {
+    pub(crate) fn checkpoint_for_shutdown(&mut self, context: &Context, store: &Store) -> bool {
         if store.log.is_none() {
             return true;
         }
-        // A split writes all data anyway.
-        let splits = || context.host.acquaintances().split().is_some_and(|plan| plan.is_decided);
-        if !std::mem::replace(&mut self.stopping, true) && !splits() {
+        // A shard split rewrites all data at the next start anyway.
+        let is_splitting =
+            || context.host.acquaintances().split().is_some_and(|plan| plan.is_decided);
+        if !std::mem::replace(&mut self.is_shutting_down, true) && !is_splitting() {
             for shard in 0..store.shards.count() as u16 {
                 let logged = self.logged_bytes[usize::from(shard)];
-                let asked = self.asked.contains(&shard);
-                let own = context.is_home(usize::from(shard));
-                if own && logged >= CHECKPOINT_AT_STOP_BYTES_MIN && !asked {
-                    self.asked.push_back(shard);
+                let requested = self.requested.contains(&shard);
+                let is_local = context.owns_shard(usize::from(shard));
+                if is_local && logged >= CHECKPOINT_AT_STOP_BYTES_MIN && !requested {
+                    self.requested.push_back(shard);
                 }
             }
         }
-        self.asked.is_empty() && self.round.is_none()
+        self.requested.is_empty() && self.active.is_none()
     }
 
     /// When the core must wake for checkpoint work, if no event arrives earlier.
@@ -416,19 +422,18 @@ impl Checkpoints {
         &self,
         context: &Context,
         store: &Store,
-        receives: bool,
+        is_receiving: bool,
     ) -> Option<u64> {
-        let checkpoints = &self;
-        match &checkpoints.round {
-            Some(round) => {
-                let here = store.shards.holds(usize::from(round.shard()));
-                round.wake_ns(context.now.mono_ns).filter(|_| here)
+        match &self.active {
+            Some(active) => {
+                let is_available = store.shards.holds(usize::from(active.shard()));
+                active.wake_ns(context.now.mono_ns).filter(|_| is_available)
             }
-            None if self.awaits_turn_for_checkpoint(receives) => None,
+            None if self.is_checkpoint_blocked(is_receiving) => None,
             None => {
-                let next = checkpoints.next_shard()?;
-                let here = store.is_free(next);
-                here.then(|| checkpoints.not_before_ns.max(context.now.mono_ns))
+                let next = self.next_shard()?;
+                let is_available = store.is_available(next);
+                is_available.then(|| self.not_before_ns.max(context.now.mono_ns))
             }
         }
     }

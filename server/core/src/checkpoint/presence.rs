@@ -14,60 +14,66 @@ impl Checkpoints {
     /// Checks that the current segment still exists, at most once a second, while writes occur or
     /// are refused. If it is gone, memory is saved to checkpoints.
     #[inline]
-    pub(crate) fn look_for_log(&mut self, context: &mut Context, store: &mut Store, writes: bool) {
-        if context.now.mono_ns >= self.presence.next_look_ns {
-            self.look_for_log_now(context, store, writes);
+    pub(crate) fn check_log_exists(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        has_writes: bool,
+    ) {
+        if context.now.mono_ns >= self.log_check.next_check_ns {
+            self.check_log_exists_now(context, store, has_writes);
         }
     }
 
     /// Called after each log write; records the log's end the first time.
     #[inline]
-    pub(crate) fn tell_first_reach(&mut self, context: &Context, durable: Lsn) {
-        if !self.presence.reach_told {
-            self.tell_reach(context, durable);
+    pub(crate) fn record_first_log_end(&mut self, context: &Context, durable: Lsn) {
+        if !self.log_check.is_log_end_recorded {
+            self.record_log_end(context, durable);
         }
     }
 
     /// Records the log's end outside the log, at the first write and at shutdown. After a crash,
     /// lost later records are detected only if another record or the next segment refers to them.
-    pub(crate) fn tell_reach(&mut self, context: &Context, durable: Lsn) {
-        self.presence.reach_told = true;
+    pub(crate) fn record_log_end(&mut self, context: &Context, durable: Lsn) {
+        self.log_check.is_log_end_recorded = true;
         // Without sync, a power failure may lose written records.
         if context.config.durability != Durability::Sync {
             return;
         }
         if let Err(error) = context.host.note_reach(&context.config.dir, context.id, durable.0) {
-            tracing::debug!(core = context.id, "newest-*: {error}");
+            tracing::debug!(core = context.id, "cannot record the log's end: {error}");
         }
     }
 
-    fn look_for_log_now(&mut self, context: &mut Context, store: &mut Store, writes: bool) {
-        let presence = &mut self.presence;
+    fn check_log_exists_now(&mut self, context: &mut Context, store: &mut Store, has_writes: bool) {
+        let check = &mut self.log_check;
         let Some(log) = &mut store.log else {
             // There is no log to check.
-            presence.next_look_ns = u64::MAX;
+            check.next_check_ns = u64::MAX;
             return;
         };
-        let is_news = writes || log.written_bytes() != presence.written_bytes || log.is_gone();
-        let Some(segment) = log.current_segment().filter(|_| is_news) else { return };
-        presence.next_look_ns = context.now.mono_ns + SEGMENT_RETRY_NS;
-        presence.written_bytes = log.written_bytes();
+        let should_check =
+            has_writes || log.written_bytes() != check.written_bytes || log.is_gone();
+        let Some(segment) = log.current_segment().filter(|_| should_check) else { return };
+        check.next_check_ns = context.now.mono_ns + SEGMENT_RETRY_NS;
+        check.written_bytes = log.written_bytes();
         let directory = context.config.dir.join(format!("core-{}", context.id));
-        let Ok(found) = context.host.file_number(&segment_path(&directory, segment)) else {
+        let Ok(inode) = context.host.file_number(&segment_path(&directory, segment)) else {
             return;
         };
-        let seen = presence.seen.filter(|(number, _)| *number == segment);
-        let is_there = found.is_some() && seen.is_none_or(|(_, file)| Some(file) == found);
-        if seen.is_none() {
-            presence.seen = found.map(|file| (segment, file));
+        let expected = check.segment_inode.filter(|(number, _)| *number == segment);
+        let exists = inode.is_some() && expected.is_none_or(|(_, file)| Some(file) == inode);
+        if expected.is_none() {
+            check.segment_inode = inode.map(|file| (segment, file));
         }
-        if is_there != log.is_gone() {
+        if exists != log.is_gone() {
             return;
         }
-        log.note_gone(!is_there);
-        context.host.note_removed(!is_there);
+        log.note_gone(!exists);
+        context.host.note_removed(!exists);
         let (core, directory) = (context.id, directory.display());
-        if is_there {
+        if exists {
             tracing::info!(core, %directory, "log files restored; accepting writes again");
             return;
         }
@@ -87,6 +93,6 @@ impl Checkpoints {
             "log files were removed or moved from the data directory: writes are refused. \
              Restore them. If they are lost, {remedy}"
         );
-        self.ask_checkpoints(context, store, None);
+        self.request_all_checkpoints(context, store, None);
     }
 }

@@ -5,35 +5,36 @@ use base::limits::{CHECKPOINT_SLICE_BYTES, CHECKPOINT_SLICES_PER_SECOND_MIN};
 use engine::checkpoint::{Contents, Progress};
 use engine::keyspace::Shard;
 use engine::value::limits::EncodingLimits;
-use replication::checkpoint::{CheckpointIdentity, CheckpointWriter, OfGroup};
+use replication::checkpoint::{CheckpointIdentity, CheckpointWriter, GroupMetadata};
 use replication::cipher::Keyring;
 use replication::ids::{Index, ShardId, Term};
 use replication::log::LogIdentity;
 
-pub struct Round {
+pub struct ActiveCheckpoint {
     pub writer: CheckpointWriter,
     /// The Raft group metadata stored in the file.
-    pub group: Option<OfGroup>,
-    walked: bool,
-    /// The rate limiter's budget, as of `counted_ns`.
-    allowance_bytes: u64,
-    /// Work forced by client writes that is not yet charged to the budget.
+    pub group: Option<GroupMetadata>,
+    is_scan_done: bool,
+    /// The rate limiter's budget, as of `refilled_ns`.
+    budget_bytes: u64,
+    /// Bytes saved ahead of the scan because clients were about to change them, and not yet charged
+    /// to the budget.
     owed_bytes: u64,
-    counted_ns: u64,
+    refilled_ns: u64,
     /// The scan is throttled until this time.
-    waits_until_ns: Option<u64>,
+    throttled_until_ns: Option<u64>,
 }
 
-impl Round {
+impl ActiveCheckpoint {
     pub fn new(
         (node, keyring): (LogIdentity, &Keyring),
         shard: u16,
         (term, index): (Term, Index),
         stamp: u64,
-        group: Option<OfGroup>,
+        group: Option<GroupMetadata>,
         contents: &Contents,
         now_ns: u64,
-    ) -> Round {
+    ) -> ActiveCheckpoint {
         let identity = CheckpointIdentity {
             cluster: node.cluster,
             node: node.node,
@@ -42,14 +43,14 @@ impl Round {
             term,
             stamp,
         };
-        Round {
+        ActiveCheckpoint {
             writer: CheckpointWriter::new(identity, group.as_ref(), &contents.encode(), keyring),
             group,
-            walked: false,
-            allowance_bytes: 0,
+            is_scan_done: false,
+            budget_bytes: 0,
             owed_bytes: 0,
-            counted_ns: now_ns,
-            waits_until_ns: None,
+            refilled_ns: now_ns,
+            throttled_until_ns: None,
         }
     }
 
@@ -67,29 +68,29 @@ impl Round {
 
     /// Scans one slice if the writer has room. `rate` is in bytes per second, 0 for no limit.
     pub fn walk(&mut self, shard: &mut Shard, limits: &EncodingLimits, now_ns: u64, rate: u64) {
-        self.take_blocks(shard);
-        if self.walked || !self.writer.wants_block() {
+        self.write_ready_blocks(shard);
+        if self.is_scan_done || !self.writer.wants_block() {
             return;
         }
         self.owed_bytes += shard.take_checkpoint_forced_bytes() as u64;
-        self.count_allowance(now_ns, rate);
-        if self.allowance_bytes < CHECKPOINT_SLICE_BYTES as u64 {
-            let lacking = CHECKPOINT_SLICE_BYTES as u64 + self.owed_bytes - self.allowance_bytes;
-            let wait_ns = u128::from(lacking) * 1_000_000_000 / u128::from(rate.max(1));
-            self.waits_until_ns = Some(now_ns.saturating_add(wait_ns as u64));
+        self.refill_budget(now_ns, rate);
+        if self.budget_bytes < CHECKPOINT_SLICE_BYTES as u64 {
+            let missing_bytes = CHECKPOINT_SLICE_BYTES as u64 + self.owed_bytes - self.budget_bytes;
+            let wait_ns = u128::from(missing_bytes) * 1_000_000_000 / u128::from(rate.max(1));
+            self.throttled_until_ns = Some(now_ns.saturating_add(wait_ns as u64));
             return;
         }
-        self.waits_until_ns = None;
-        self.allowance_bytes -= CHECKPOINT_SLICE_BYTES as u64;
+        self.throttled_until_ns = None;
+        self.budget_bytes -= CHECKPOINT_SLICE_BYTES as u64;
         let progress = shard.walk_checkpoint(limits, CHECKPOINT_SLICE_BYTES);
-        self.take_blocks(shard);
+        self.write_ready_blocks(shard);
         if progress == Progress::Done && shard.checkpoint_waiting_bytes() == 0 {
-            self.end_walk(shard, limits);
+            self.end_scan(shard, limits);
         }
     }
 
-    fn end_walk(&mut self, shard: &mut Shard, limits: &EncodingLimits) {
-        self.walked = true;
+    fn end_scan(&mut self, shard: &mut Shard, limits: &EncodingLimits) {
+        self.is_scan_done = true;
         if shard.finish_checkpoint(limits) {
             self.writer.end_blocks();
         } else {
@@ -99,56 +100,59 @@ impl Round {
 
     /// Abandons the checkpoint because the shard was unloaded.
     pub fn lose_shard(&mut self) {
-        self.walked = true;
-        self.writer.abandon(MEMORY_GONE);
+        self.is_scan_done = true;
+        self.writer.abandon(SHARD_UNLOADED);
     }
 
     /// Ends the scan once the file is complete or abandoned. False if that must wait for the shard.
     pub fn end(&mut self, shard: Option<&mut Shard>, limits: &EncodingLimits) -> bool {
-        if !self.walked
+        if !self.is_scan_done
             && let Some(shard) = shard
         {
             shard.finish_checkpoint(limits);
-            self.walked = true;
+            self.is_scan_done = true;
         }
-        self.walked
+        self.is_scan_done
     }
 
-    fn take_blocks(&mut self, shard: &mut Shard) {
-        while !self.walked && self.writer.wants_block() {
+    fn write_ready_blocks(&mut self, shard: &mut Shard) {
+        while !self.is_scan_done && self.writer.wants_block() {
             let Some(block) = shard.take_checkpoint_block() else { break };
             self.writer.add_block(&block);
         }
     }
 
-    fn count_allowance(&mut self, now_ns: u64, rate: u64) {
+    fn refill_budget(&mut self, now_ns: u64, rate: u64) {
         let slice = CHECKPOINT_SLICE_BYTES as u64;
-        let passed_ns = now_ns.saturating_sub(self.counted_ns);
-        self.counted_ns = now_ns;
+        let elapsed_ns = now_ns.saturating_sub(self.refilled_ns);
+        self.refilled_ns = now_ns;
         if rate == 0 {
-            (self.allowance_bytes, self.owed_bytes) = (slice, 0);
+            (self.budget_bytes, self.owed_bytes) = (slice, 0);
             return;
         }
         // Cap the burst at a few slices, however long the scan was idle.
-        let most = (rate / CHECKPOINT_SLICES_PER_SECOND_MIN).max(slice);
-        let more = u128::from(rate) * u128::from(passed_ns) / 1_000_000_000;
-        let sum = u128::from(self.allowance_bytes) + more;
+        let max_bytes = (rate / CHECKPOINT_SLICES_PER_SECOND_MIN).max(slice);
+        let earned_bytes = u128::from(rate) * u128::from(elapsed_ns) / 1_000_000_000;
+        let sum = u128::from(self.budget_bytes) + earned_bytes;
         // Work forced by client writes counts against the rate limit too.
         let paid = sum.min(u128::from(self.owed_bytes));
         self.owed_bytes -= paid as u64;
-        self.allowance_bytes = (sum - paid).min(u128::from(most)) as u64;
+        self.budget_bytes = (sum - paid).min(u128::from(max_bytes)) as u64;
     }
 
     /// When the scan can continue; `None` while it waits for the writer, or is finished.
     pub fn wake_ns(&self, now_ns: u64) -> Option<u64> {
-        if self.walked || !self.writer.wants_block() {
+        if self.is_scan_done || !self.writer.wants_block() {
             return None;
         }
-        Some(self.waits_until_ns.unwrap_or(now_ns))
+        Some(self.throttled_until_ns.unwrap_or(now_ns))
     }
 }
 
-pub(super) const MEMORY_GONE: &str = "the shard is being unloaded or reloaded";
+pub(super) const SHARD_UNLOADED: &str = "the shard is being unloaded or reloaded";
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::ActiveCheckpoint as Round;
 
 #[cfg(test)]
 mod tests {
@@ -161,9 +165,17 @@ mod tests {
     const RATE: u64 = 64 << 20;
     const SLICE: u64 = CHECKPOINT_SLICE_BYTES as u64;
 
-    fn round(contents: &Contents, now_ns: u64) -> Round {
+    fn round(contents: &Contents, now_ns: u64) -> ActiveCheckpoint {
         let node = LogIdentity { cluster: 1, node: 1, core: 0 };
-        Round::new((node, &Keyring::default()), 0, (Term(1), Index(1)), 1, None, contents, now_ns)
+        ActiveCheckpoint::new(
+            (node, &Keyring::default()),
+            0,
+            (Term(1), Index(1)),
+            1,
+            None,
+            contents,
+            now_ns,
+        )
     }
 
     /// A shard with 2 MB of keys, and its checkpoint begun.
@@ -182,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_turn_does_one_slice_and_the_rate_says_when_the_next() {
+    fn scans_one_slice_per_turn_at_the_configured_rate() {
         let (mut shard, contents) = begun();
         let mut round = round(&contents, 0);
         let limits = EncodingLimits::default();
@@ -199,39 +211,39 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_used_of_the_rate_is_kept_for_a_short_time() {
+    fn unused_budget_allows_only_a_short_burst() {
         let (_, contents) = begun();
         let mut round = round(&contents, 0);
         // Over a second of turns no more than the rate.
         let mut used = 0;
         for ms in 1..=1_000 {
-            round.count_allowance(ms * 1_000_000, RATE);
-            while round.allowance_bytes >= SLICE {
-                round.allowance_bytes -= SLICE;
+            round.refill_budget(ms * 1_000_000, RATE);
+            while round.budget_bytes >= SLICE {
+                round.budget_bytes -= SLICE;
                 used += SLICE;
             }
         }
         assert!(used <= RATE && used > RATE - 2 * SLICE, "{used} bytes in a second");
-        round.count_allowance(60_000_000_000, RATE);
-        assert_eq!(round.allowance_bytes, RATE / CHECKPOINT_SLICES_PER_SECOND_MIN);
+        round.refill_budget(60_000_000_000, RATE);
+        assert_eq!(round.budget_bytes, RATE / CHECKPOINT_SLICES_PER_SECOND_MIN);
         // A rate so low that this is less than a slice lets one through.
-        round.count_allowance(200_000_000_000, SLICE);
-        assert_eq!(round.allowance_bytes, SLICE);
+        round.refill_budget(200_000_000_000, SLICE);
+        assert_eq!(round.budget_bytes, SLICE);
     }
 
     #[test]
-    fn what_changes_forced_is_paid_for_before_the_walk_goes_on() {
+    fn bytes_forced_by_writes_delay_the_scan() {
         let slice = SLICE;
         let rate = 100 * slice;
         let ns_of = |slices: u64| slices * 10_000_000;
         let mut round = round(&Contents::default(), 0);
         round.owed_bytes = 3 * slice;
-        round.count_allowance(ns_of(2), rate);
-        assert_eq!((round.allowance_bytes, round.owed_bytes), (0, slice));
-        round.count_allowance(ns_of(4), rate);
-        assert_eq!((round.allowance_bytes, round.owed_bytes), (slice, 0));
+        round.refill_budget(ns_of(2), rate);
+        assert_eq!((round.budget_bytes, round.owed_bytes), (0, slice));
+        round.refill_budget(ns_of(4), rate);
+        assert_eq!((round.budget_bytes, round.owed_bytes), (slice, 0));
         round.owed_bytes = 3 * slice;
-        round.count_allowance(ns_of(4), 0);
-        assert_eq!((round.allowance_bytes, round.owed_bytes), (slice, 0), "there is no limit");
+        round.refill_budget(ns_of(4), 0);
+        assert_eq!((round.budget_bytes, round.owed_bytes), (slice, 0), "there is no limit");
     }
 }

@@ -1,13 +1,14 @@
-//! The registration of blocked clients with the shards of their keys.
+//! Registers clients of blocking commands (BLPOP, XREAD and others) in the wait queues of their
+//! keys, and removes them again. The queues live in the keys' shards, which may be on other cores.
 
 use engine::args::OwnedArgs;
 use engine::command::call::Block;
 use engine::command::spec::category::{SORTEDSET, STREAM};
 use engine::command::table::find_command;
 use engine::keyspace::waiters::{Awaited, Waiter};
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 
-use super::waiting_room::{Parked, WaitingRoom};
+use super::waiting_room::{QueuedWork, WaitingRoom};
 use crate::connection::Connection;
 use crate::connection::tunnel::words::write_resolved;
 use crate::connection::waiting::{BlockedCommand, Waiting};
@@ -17,7 +18,7 @@ use crate::store::Store;
 
 impl WaitingRoom {
     /// Blocks a client whose command found no data. This core holds the shards of its keys.
-    pub(crate) fn begin_waiting(
+    pub(crate) fn block_on_keys(
         &mut self,
         context: &mut Context,
         store: &mut Store,
@@ -27,26 +28,31 @@ impl WaitingRoom {
     ) {
         let Ok(spec) = find_command(command.as_args()) else { return };
 
-        if connection.ended && !is_planted(Fault::WaitsAfterEnd) {
+        if connection.ended && !is_injected(Fault::WaitsAfterEnd) {
             // The client disconnected while the command was in flight.
             return connection.closing = true;
         }
-        let resolved = block.resolved.filter(|_| !is_planted(Fault::LastIdUnresolved));
+        let resolved = block.resolved.filter(|_| !is_injected(Fault::LastIdUnresolved));
         let command = resolved.unwrap_or(command);
         if spec.is_read() && connection.is_tunnelled() {
             write_resolved(connection.replies.begin().0, command.as_args());
         }
-        let awaited = match spec.categories & (SORTEDSET | STREAM) {
+        let awaited_type = match spec.categories & (SORTEDSET | STREAM) {
             SORTEDSET => Awaited::ZSet,
             STREAM => Awaited::Stream,
             _ => Awaited::List,
         };
         let ticket = context.next_ticket();
-        let waiter = Waiter { core: context.id, ticket, awaited };
-        for (nth, key) in keys_of(&command, &block.keys).as_args().iter_from(0).enumerate() {
+        let waiter = Waiter { core: context.id, ticket, awaited: awaited_type };
+        for (key_index, key) in keys_of(&command, &block.keys).as_args().iter_from(0).enumerate() {
             let shard = store.shards.shard_of(key);
-            if let Some(held) = store.shards.get_mut(shard) {
-                held.waiters.register(connection.db, key, waiter, block.readings.get(nth).cloned());
+            if let Some(shard_data) = store.shards.get_mut(shard) {
+                shard_data.waiters.register(
+                    connection.db,
+                    key,
+                    waiter,
+                    block.readings.get(key_index).cloned(),
+                );
             }
         }
         let deadline_ns = context.deadline_after(block.timeout_ms);
@@ -55,7 +61,7 @@ impl WaitingRoom {
             ticket,
             keys: block.keys,
             readings: block.readings,
-            awaited,
+            awaited: awaited_type,
             served_by: block.served_by,
             deadline_ns,
             retrying: false,
@@ -64,28 +70,30 @@ impl WaitingRoom {
     }
 
     /// Removes a blocked client from the wait queues of all its keys.
-    pub(crate) fn forget(
+    pub(crate) fn unregister_blocked(
         &mut self,
         context: &mut Context,
         store: &mut Store,
         db: u16,
         blocked: &BlockedCommand,
     ) {
-        let BlockedCommand { ticket, awaited, .. } = *blocked;
-        let waiter = Waiter { core: context.id, ticket, awaited };
+        let BlockedCommand { ticket, awaited: awaited_type, .. } = *blocked;
+        let waiter = Waiter { core: context.id, ticket, awaited: awaited_type };
         for key in keys_of(&blocked.command, &blocked.keys).as_args().iter_from(0) {
             let keys = OwnedArgs::from_words([key]);
             let shard = store.shards.shard_of(key);
-            if store.shards.holds(shard) || context.is_home(shard) {
-                self.on_forget(store, db, &keys, waiter);
+            if store.shards.holds(shard) || context.owns_shard(shard) {
+                self.unregister_waiter(store, db, &keys, waiter);
             } else {
-                context.outbox.send(context.homes()[shard], Message::Forget { db, keys, waiter });
+                context
+                    .outbox
+                    .send(context.shard_owners()[shard], Message::Forget { db, keys, waiter });
             }
         }
     }
 
     /// Unregisters a waiter from these keys, so that the next waiter may be served.
-    pub(crate) fn on_forget(
+    pub(crate) fn unregister_waiter(
         &mut self,
 
         store: &mut Store,
@@ -95,17 +103,18 @@ impl WaitingRoom {
     ) {
         for key in keys.as_args().iter_from(0) {
             let shard = store.shards.shard_of(key);
-            let Some(held) = store.shards.get_mut(shard) else {
+            let Some(shard_data) = store.shards.get_mut(shard) else {
                 let keys = OwnedArgs::from_words([key]);
-                self.park(shard as u16, Parked::Forget { db, keys, waiter });
+                self.park(shard as u16, QueuedWork::Forget { db, keys, waiter });
                 continue;
             };
-            held.waiters.unregister(db, key, waiter);
-            held.waiters.resume(db, key);
+            shard_data.waiters.unregister(db, key, waiter);
+            shard_data.waiters.resume(db, key);
             self.wake_keys(&store.shards, &[shard as u16]);
         }
     }
 
+    /// Unblocks a client with `error`, or with the null reply of a timeout.
     pub(crate) fn end_key_wait(
         &mut self,
         context: &mut Context,
@@ -114,7 +123,7 @@ impl WaitingRoom {
         blocked: &BlockedCommand,
         error: Option<&str>,
     ) {
-        self.forget(context, store, connection.db, blocked);
+        self.unregister_blocked(context, store, connection.db, blocked);
         if let Ok(spec) = find_command(blocked.command.as_args()) {
             context.stats.commands += 1;
             context.measures.calls.begin(spec);

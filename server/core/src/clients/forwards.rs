@@ -10,9 +10,9 @@ use engine::args::ArgRange;
 #[derive(Default)]
 pub struct Forwards {
     /// Scratch buffer for a forwarded command's reply, until its destination is known.
-    pub(crate) reply: Vec<u8>,
+    pub(crate) reply_buffer: Vec<u8>,
 
-    /// Scratch buffer for the arguments of a scatter's part.
+    /// Scratch buffer for one key's arguments of a command that was split across cores.
     pub(crate) ranges: Vec<ArgRange>,
     /// The batch that the last turn could not finish, and the index of its next command.
     pub rest: Option<(Box<ForwardedCommands>, usize)>,
@@ -28,10 +28,10 @@ impl Forwards {
 
     /// Takes back the scratch buffer for replies.
     #[inline]
-    pub(crate) fn keep_buffer(&mut self, mut reply: Vec<u8>) {
+    pub(crate) fn recycle_buffer(&mut self, mut reply: Vec<u8>) {
         if reply.capacity() <= FORWARDED_BYTES_MAX {
             reply.clear();
-            self.reply = reply;
+            self.reply_buffer = reply;
         }
     }
 }

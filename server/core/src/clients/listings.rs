@@ -5,11 +5,12 @@
 use base::machine::io::ConnId;
 
 use crate::connection::filter::ClientFilter;
-use crate::mesh::question::Asker;
+use crate::mesh::core_request::Requester;
 
 /// One core's part of a CLIENT LIST.
 pub struct Listing {
-    pub asker: Asker,
+    /// The core and request to respond to.
+    pub asker: Requester,
     pub filter: ClientFilter,
     /// The calling client, if on this core. Its line was built while its command ran.
     pub asking: Option<ConnId>,

@@ -1,4 +1,7 @@
 //! The MIGRATE commands that are in progress on a core, and its idle connections to their targets.
+//!
+//! An exchange sends the RESTORE commands to the target and reads its replies, outside the event
+//! loop.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -39,7 +42,7 @@ pub struct SentKey {
 }
 
 pub enum Stage {
-    /// The values are serialized. They may be sent once released (durable and decided).
+    /// The values are serialized. They are sent once the writes that they show cannot be lost.
     Packed(Box<Exchange>),
     /// The command runs again when the exchange is over.
     Sent(OwnedArgs),
@@ -51,8 +54,8 @@ impl Migrations {
         if self.running == MIGRATE_SOCKETS_MAX {
             return self.queued.push_back(exchange);
         }
-        let kept = self.idle.iter().rposition(|(_, target, _)| *target == exchange.target);
-        exchange.socket = kept.and_then(|at| self.idle.remove(at)).map(|(.., socket)| socket);
+        let idle_index = self.idle.iter().rposition(|(_, target, _)| *target == exchange.target);
+        exchange.socket = idle_index.and_then(|at| self.idle.remove(at)).map(|(.., socket)| socket);
         self.running += 1;
         if self.socket_count() > MIGRATE_SOCKETS_MAX {
             self.idle.pop_front();
@@ -63,8 +66,8 @@ impl Migrations {
     /// Returns the command to resume, if its client is still connected.
     pub fn on_exchanged(&mut self, context: &mut Context, done: Exchange) -> Option<OwnedArgs> {
         self.running -= 1;
-        let closes_ns = context.now.mono_ns + MIGRATE_IDLE_NS_MAX;
-        self.idle.extend(done.socket.map(|socket| (closes_ns, done.target, socket)));
+        let close_at_ns = context.now.mono_ns + MIGRATE_IDLE_NS_MAX;
+        self.idle.extend(done.socket.map(|socket| (close_at_ns, done.target, socket)));
         if let Some(next) = self.queued.pop_front() {
             self.send(context, next);
         }
@@ -86,6 +89,6 @@ impl Migrations {
     }
 
     pub fn close_idle(&mut self, now_ns: u64) {
-        self.idle.retain(|(closes_ns, ..)| *closes_ns > now_ns);
+        self.idle.retain(|(close_at_ns, ..)| *close_at_ns > now_ns);
     }
 }

@@ -1,14 +1,14 @@
 //! The clients of a core. Nothing here runs a command.
 //!
-//! - [`table`]: their connections. [`ahead`]: pipeline prefetch. [`unread`]: output limits.
+//! - [`table`]: their connections. [`read_ahead`]: pipeline prefetch. [`unread`]: output limits.
 //! - [`waiting_room`]: suspended clients. [`blocking`]: clients blocked on keys.
 //! - [`migrations`]: MIGRATE in progress. [`listings`]: CLIENT LIST in progress.
 
-pub mod ahead;
 pub mod blocking;
 pub mod forwards;
 pub mod listings;
 pub mod migrations;
+pub mod read_ahead;
 pub mod table;
 pub mod unread;
 pub mod waiting_room;
@@ -16,14 +16,14 @@ pub mod waiting_room;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
-use ahead::Ahead;
 use base::limits::SENDS_PER_TURN_MAX;
 use base::machine::io::ConnId;
 use base::machine::tls::{HELLO_BEGIN, TLS_AT_PLAIN_PORT};
+use read_ahead::ReadAhead;
 use table::Connections;
 
 use crate::connection::Connection;
-use crate::connection::query::Query;
+use crate::connection::query::QueryBuffer;
 use crate::connection::watched::Watched;
 use crate::context::Context;
 use crate::metrics::slowlog::SlowCommand;
@@ -41,29 +41,34 @@ pub struct Clients {
     /// CLIENT LIST requests in progress. The first advances by one batch per turn.
     pub listings: VecDeque<listings::Listing>,
     /// The commands of the client that is served now.
-    pub ahead: Ahead,
+    pub ahead: ReadAhead,
     pub migrations: migrations::Migrations,
-    last_client: u64,
+    client_counter: u64,
 }
 
 impl Clients {
     /// Adds a SLOWLOG entry for a client's command that ran on another core.
-    pub(crate) fn on_slow(&mut self, context: &mut Context, conn: ConnId, slow: SlowCommand) {
+    pub(crate) fn on_remote_slow_command(
+        &mut self,
+        context: &mut Context,
+        conn: ConnId,
+        slow: SlowCommand,
+    ) {
         if let Some(connection) = self.connections.get_mut(conn) {
             context.log_slow(connection, slow);
         }
     }
 
     /// Logs that a client was disconnected, and why.
-    pub(crate) fn tell_of_closed(
+    pub(crate) fn log_disconnection(
         &mut self,
         context: &Context,
         client: SocketAddr,
-        why: &'static str,
+        reason: &'static str,
     ) {
-        if self.connections.told_of.admits((client, why), context.now.mono_ns) {
+        if self.connections.told_of.admits((client, reason), context.now.mono_ns) {
             let suppressed = self.connections.told_of.take_left_out();
-            tracing::warn!(%client, suppressed, "client disconnected: {why}");
+            tracing::warn!(%client, suppressed, "client disconnected: {reason}");
         }
     }
 
@@ -76,7 +81,7 @@ impl Clients {
         bytes: &[u8],
     ) {
         if bytes.starts_with(&HELLO_BEGIN) && !connection.is_tunnelled() {
-            self.tell_of_closed(context, connection.peer, TLS_AT_PLAIN_PORT);
+            self.log_disconnection(context, connection.peer, TLS_AT_PLAIN_PORT);
             connection.reply(|reply| reply.error(format!("ERR {TLS_AT_PLAIN_PORT}")));
             (connection.closing, connection.dirty) = (true, true);
             self.dirty.push(connection.id);
@@ -86,11 +91,11 @@ impl Clients {
     /// CLIENT ID. Unique across cores, which interleave their ids, and across nodes, whose ranges
     /// are 2^40 apart. So a client keeps its id wherever its commands run.
     pub(crate) fn next_client_id(&mut self, context: &Context) -> u64 {
-        self.last_client += 1;
+        self.client_counter += 1;
         let node =
             if context.config.cluster.is_some() { context.node.node & NODES_MASK } else { 0 };
         (node << NODE_SHIFT)
-            + (self.last_client - 1) * context.config.cores as u64
+            + (self.client_counter - 1) * context.config.cores as u64
             + u64::from(context.id)
             + 1
     }
@@ -104,44 +109,50 @@ impl Clients {
     ) {
         context.stats.connections_received += 1;
         let client_id = self.next_client_id(context);
-        let login = context.auth.first_login();
+        let login = context.auth.initial_login();
         let mut connection = Connection::new(conn, client_id, peer, local, login, context.now);
         connection.is_sentinel = context.config.discovery.is_sentinel_port(local.port());
-        if context.config.all_ports_of_cores().any(|own| own == (context.id, local.port())) {
-            let own = context.own_shards();
-            connection.scope = Some((own.start, own.end));
+        if context
+            .config
+            .all_ports_of_cores()
+            .any(|local_scope| local_scope == (context.id, local.port()))
+        {
+            let local_scope = context.local_shards();
+            connection.scope = Some((local_scope.start, local_scope.end));
         }
         connection.login.is_proven |=
             connection.is_sentinel && !context.config.discovery.sentinel_auth;
-        // The first cores take the remainder: the runtime prefers them too.
+        // Divide `maxclients` among the cores. The first ones get the remainder, since the runtime
+        // also prefers them for new connections.
         let clients_max = context
             .config
             .maxclients
             .saturating_sub(context.id.into())
             .div_ceil(context.config.cores);
-        let full = self.connections.served() >= clients_max;
-        let closed = context.config.is_closed_to(&context.auth.users, peer.ip());
-        let refused = full || closed || context.lifecycle.is_draining();
-        if refused {
+        let is_full = self.connections.served() >= clients_max;
+        let is_protected = context.config.is_closed_to(&context.auth.users, peer.ip());
+        let is_refused = is_full || is_protected || context.lifecycle.is_draining();
+        if is_refused {
             context.stats.connections_refused += 1;
             connection.closing = true;
         }
         // A stopping server closes silently, since a "max clients" error would mislead operators.
-        if full && !context.lifecycle.is_draining() {
+        if is_full && !context.lifecycle.is_draining() {
             let (out, _) = connection.replies.begin();
             out.extend_from_slice(b"-ERR max number of clients reached\r\n");
-        } else if closed && !context.lifecycle.is_draining() {
+        } else if is_protected && !context.lifecycle.is_draining() {
             context.audit("connection-refused", |line| {
                 line.text("client", peer.to_string()).text("reason", "protected-mode")
             });
-            connection.replies.begin().0.extend_from_slice(PROTECTED);
+            connection.replies.begin().0.extend_from_slice(PROTECTED_MODE_ERROR);
         }
         self.connections.insert(connection);
-        if refused {
+        if is_refused {
             self.mark_dirty(conn);
         }
     }
 
+    /// Schedules a connection for sending at the end of this event loop iteration.
     pub(crate) fn mark_dirty(&mut self, id: ConnId) {
         if let Some(connection) = self.connections.get_mut(id)
             && !connection.dirty
@@ -176,34 +187,39 @@ impl Clients {
             return std::mem::take(&mut self.dirty);
         }
         let (connections, mut sends) = (&mut self.connections, 0);
-        let new = self.dirty.extract_if(backlog.., |conn| {
+        let newly_dirty = self.dirty.extract_if(backlog.., |conn| {
             // A connection without pending output does not count as a send.
             let is_done = connections.get_mut(*conn).is_none_or(|it| it.replies.is_empty());
             sends += usize::from(!is_done);
             is_done || sends <= SENDS_PER_TURN_MAX
         });
-        let mut taken: Vec<ConnId> = new.collect();
-        taken.extend(self.dirty.drain(..backlog.min(SENDS_PER_TURN_MAX)));
+        let mut to_send: Vec<ConnId> = newly_dirty.collect();
+        to_send.extend(self.dirty.drain(..backlog.min(SENDS_PER_TURN_MAX)));
         self.backlog = self.dirty.len();
-        taken
+        to_send
     }
 
     /// Enforces `client-query-buffer-limit`.
     #[inline]
-    pub(crate) fn bound_query(&mut self, context: &mut Context, connection: &mut Connection) {
+    pub(crate) fn enforce_query_limit(
+        &mut self,
+        context: &mut Context,
+        connection: &mut Connection,
+    ) {
         if connection.query_bytes() > context.config.query_bytes_max() {
             context.stats.query_limits_hit += 1;
-            self.tell_of_closed(context, connection.peer, "client-query-buffer-limit reached");
+            self.log_disconnection(context, connection.peer, "client-query-buffer-limit reached");
             connection.closing = true;
-            connection.query = Query::default();
+            connection.query = QueryBuffer::default();
         }
     }
 
-    pub(crate) fn awaits_answers(&mut self, conn: ConnId) -> bool {
+    pub(crate) fn has_pending_replies(&mut self, conn: ConnId) -> bool {
         self.connections.get_mut(conn).is_some_and(|c| c.replies.expected_answers() > 0)
     }
 }
 
+/// Updates the statistics and idle time of a client that has sent `bytes` bytes.
 #[inline]
 pub fn note_received(context: &mut Context, connection: &mut Connection, bytes: usize) {
     context.stats.bytes_in += bytes as u64;
@@ -234,7 +250,10 @@ const NODE_SHIFT: u32 = 40;
 const NODES_MASK: u64 = (1 << 13) - 1;
 
 /// Uses the same error code as Redis.
-const PROTECTED: &[u8] =
+const PROTECTED_MODE_ERROR: &[u8] =
     b"-DENIED No password is set, and protected-mode is on: clients are accepted from this \
       machine only. From there run CONFIG SET requirepass, or start the server again with \
       --protected-mode no if the network itself is closed.\r\n";
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::read_ahead as ahead;

@@ -9,21 +9,21 @@ use base::machine::line_rate::LineRate;
 
 use crate::connection::Connection;
 
-/// A connection is taken out while its commands run, so that they can reach everything else.
+/// A connection is taken out while its commands run, so that they can borrow the rest of the core.
 #[derive(Default)]
 pub struct Connections {
-    places: Vec<Option<Box<Connection>>>,
+    slots: Vec<Option<Box<Connection>>>,
     count: usize,
     /// The number of clients proxied by other nodes.
     tunnelled: usize,
     /// Total memory of the connections, as last measured.
     bytes: usize,
     /// The number of replies of unknown size that the connections await from other cores.
-    unsized_answers: usize,
+    unsized_replies: usize,
     /// Closed connections and their unanswered forwarded commands. Those still run, so a pipeline
     /// always executes as a prefix. The client counts towards `maxclients` meanwhile, so
     /// reconnecting cannot pile up work.
-    departed: HashMap<ConnId, usize>,
+    closed_in_flight: HashMap<ConnId, usize>,
     /// Rate limit for logging forced disconnects.
     pub told_of: LineRate<(SocketAddr, &'static str)>,
 }
@@ -37,7 +37,7 @@ impl Connections {
     /// Clients that count towards `maxclients`: open ones that are not proxied by another node, and
     /// closed ones with commands in flight on other cores.
     pub fn served(&self) -> usize {
-        self.count - self.tunnelled + self.departed.len()
+        self.count - self.tunnelled + self.closed_in_flight.len()
     }
 
     pub fn tunnelled(&self) -> usize {
@@ -53,37 +53,37 @@ impl Connections {
         self.bytes
     }
 
-    /// Whether the pipeline of a connection that is taken out may grow.
+    /// Whether few enough replies are awaited from other cores for a client to pipeline deeper.
     pub fn has_room_for_pipelines(&self) -> bool {
-        self.unsized_answers < DEEP_ANSWERS_MAX
+        self.unsized_replies < DEEP_ANSWERS_MAX
     }
 
     /// Updates a connection's memory usage.
     #[inline]
     pub fn note(&mut self, id: ConnId) {
-        let place = self.places.get_mut(id.index as usize).and_then(Option::as_deref_mut);
-        if let Some(connection) = place {
-            note(&mut self.bytes, connection);
+        let slot = self.slots.get_mut(id.index as usize).and_then(Option::as_deref_mut);
+        if let Some(connection) = slot {
+            update_memory_total(&mut self.bytes, connection);
         }
     }
 
     pub fn insert(&mut self, connection: Connection) {
         let mut connection = connection;
-        note(&mut self.bytes, &mut connection);
+        update_memory_total(&mut self.bytes, &mut connection);
         self.tunnelled += usize::from(connection.is_tunnelled());
         let index = connection.id.index as usize;
-        if self.places.len() <= index {
-            self.places.resize_with(index + 1, || None);
+        if self.slots.len() <= index {
+            self.slots.resize_with(index + 1, || None);
         }
-        assert!(self.places[index].is_none(), "a connection's index is free when it is given");
-        self.places[index] = Some(Box::new(connection));
+        assert!(self.slots[index].is_none(), "a new connection's slot is empty");
+        self.slots[index] = Some(Box::new(connection));
         self.count += 1;
     }
 
     pub fn take(&mut self, id: ConnId) -> Option<Box<Connection>> {
-        let place = self.places.get_mut(id.index as usize)?;
-        if place.as_ref().is_some_and(|connection| connection.id == id) {
-            return place.take();
+        let slot = self.slots.get_mut(id.index as usize)?;
+        if slot.as_ref().is_some_and(|connection| connection.id == id) {
+            return slot.take();
         }
         None
     }
@@ -91,12 +91,12 @@ impl Connections {
     /// Puts back what [`Connections::take`] gave.
     pub fn put_back(&mut self, mut connection: Box<Connection>) {
         let index = connection.id.index as usize;
-        note(&mut self.bytes, &mut connection);
-        let answers = connection.replies.unsized_answers();
-        self.unsized_answers += answers;
-        self.unsized_answers -= std::mem::replace(&mut connection.noted_answers, answers);
-        debug_assert!(self.places[index].is_none());
-        self.places[index] = Some(connection);
+        update_memory_total(&mut self.bytes, &mut connection);
+        let unsized_replies = connection.replies.unsized_answers();
+        self.unsized_replies += unsized_replies;
+        self.unsized_replies -= std::mem::replace(&mut connection.noted_answers, unsized_replies);
+        debug_assert!(self.slots[index].is_none());
+        self.slots[index] = Some(connection);
     }
 
     /// Accounts for closing a connection that was taken out.
@@ -104,54 +104,55 @@ impl Connections {
         self.count -= 1;
         self.tunnelled -= usize::from(connection.is_tunnelled());
         self.bytes -= connection.noted_bytes;
-        self.unsized_answers -= connection.noted_answers;
-        let awaited = connection.replies.awaited_of_cores();
-        if awaited > 0 {
-            self.departed.insert(connection.id, awaited);
+        self.unsized_replies -= connection.noted_answers;
+        let pending = connection.replies.awaited_of_cores();
+        if pending > 0 {
+            self.closed_in_flight.insert(connection.id, pending);
         }
     }
 
     /// Handles another core's reply to a closed connection.
     pub fn on_late_answer(&mut self, id: ConnId) {
-        if let Some(awaited) = self.departed.get_mut(&id) {
-            *awaited -= 1;
-            if *awaited == 0 {
-                self.departed.remove(&id);
+        if let Some(pending) = self.closed_in_flight.get_mut(&id) {
+            *pending -= 1;
+            if *pending == 0 {
+                self.closed_in_flight.remove(&id);
             }
         }
     }
 
     /// Stops waiting for replies to closed connections.
     pub fn forget_departed(&mut self) {
-        self.departed.clear();
+        self.closed_in_flight.clear();
     }
 
     pub fn get(&self, id: ConnId) -> Option<&Connection> {
-        self.places.get(id.index as usize)?.as_deref().filter(|connection| connection.id == id)
+        self.slots.get(id.index as usize)?.as_deref().filter(|connection| connection.id == id)
     }
 
     pub fn get_mut(&mut self, id: ConnId) -> Option<&mut Connection> {
-        let connection = self.places.get_mut(id.index as usize)?.as_deref_mut()?;
+        let connection = self.slots.get_mut(id.index as usize)?.as_deref_mut()?;
         (connection.id == id).then_some(connection)
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &Connection> {
-        self.places.iter().flatten().map(|connection| &**connection)
+        self.slots.iter().flatten().map(|connection| &**connection)
     }
 
     /// The connections in `count` slots from `first` on, and whether more slots follow.
     pub fn piece(&self, first: usize, count: usize) -> (impl Iterator<Item = &Connection>, bool) {
-        let rest = self.places.get(first..).unwrap_or_default();
+        let rest = self.slots.get(first..).unwrap_or_default();
         (rest.iter().take(count).flatten().map(|connection| &**connection), rest.len() > count)
     }
 
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Connection> {
-        self.places.iter_mut().flatten().map(|connection| &mut **connection)
+        self.slots.iter_mut().flatten().map(|connection| &mut **connection)
     }
 }
 
 #[inline]
-fn note(sum: &mut usize, connection: &mut Connection) {
-    let now = connection.memory_bytes();
-    *sum = *sum + now - std::mem::replace(&mut connection.noted_bytes, now);
+fn update_memory_total(total_bytes: &mut usize, connection: &mut Connection) {
+    let current_bytes = connection.memory_bytes();
+    *total_bytes = *total_bytes + current_bytes
+        - std::mem::replace(&mut connection.noted_bytes, current_bytes);
 }

@@ -7,16 +7,20 @@ use base::limits::UNAUTHENTICATED_UNREAD_BYTES_MAX;
 use crate::connection::Connection;
 
 /// The limit for unauthenticated clients.
-pub(crate) const UNAUTHENTICATED: OutputLimit =
+pub(crate) const UNAUTHENTICATED_LIMIT: OutputLimit =
     OutputLimit { hard_bytes: UNAUTHENTICATED_UNREAD_BYTES_MAX, soft_bytes: 0, soft_s: 0 };
 
 /// Whether a client has exceeded its limit. Tracks how long it has been over the soft limit.
-pub(crate) fn is_over(connection: &mut Connection, limit: OutputLimit, now_ns: u64) -> bool {
-    let unread = connection.replies.unsent_bytes() as u64;
-    if limit.hard_bytes > 0 && unread > limit.hard_bytes {
+pub(crate) fn exceeds_output_limit(
+    connection: &mut Connection,
+    limit: OutputLimit,
+    now_ns: u64,
+) -> bool {
+    let unread_bytes = connection.replies.unsent_bytes() as u64;
+    if limit.hard_bytes > 0 && unread_bytes > limit.hard_bytes {
         return true;
     }
-    if limit.soft_bytes == 0 || unread <= limit.soft_bytes {
+    if limit.soft_bytes == 0 || unread_bytes <= limit.soft_bytes {
         connection.soft_limit_since_ns = None;
         return false;
     }

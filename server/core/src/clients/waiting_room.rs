@@ -1,8 +1,11 @@
-//! All waiting clients, by reason and deadline. A line is the queue for a lent-out shard.
+//! All waiting clients, by reason and deadline. Each lent-out shard has a queue of work (`line`).
 //!
-//! A state change never runs a command. It only adds a client, a line or a shard's keys to the
+//! A state change never runs a command. It only adds a client, a queue or a shard's keys to the
 //! ready queue, which is drained after each command and each input. So a woken client runs before
 //! any other client's next command.
+//!
+//! A trip borrows shards from other cores for one operation, by sending a claim for each shard. A
+//! turn is one event loop iteration.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
@@ -16,14 +19,14 @@ use engine::keyspace::{Shard, Shards};
 use super::forwards::Forwards;
 use super::table::Connections;
 use crate::connection::Connection;
-use crate::connection::tunnel::Until;
+use crate::connection::tunnel::TunnelWait;
 use crate::connection::waiting::{BlockedCommand, NodeWait, Waiting};
 use crate::mesh::claims::Claim;
 use crate::mesh::delegation::Delegation;
 use crate::mesh::message::{ForwardedHead, Gather, UnwatchedKey};
 
-/// Work queued for an own shard that is lent to another core.
-pub enum Parked {
+/// Work queued for a local shard that is lent to another core.
+pub enum QueuedWork {
     /// A client of this core; its command is in its connection.
     Client(ConnId),
     /// A client of another core.
@@ -37,7 +40,7 @@ pub enum Parked {
     Claim(Claim),
     /// The shard left while a claim was due, which is granted at this point.
     OverdueClaim,
-    /// Clients that gave up waiting, or watching.
+    /// Removes a client that is no longer blocked from these keys' wait queues.
     Forget {
         db: u16,
         keys: OwnedArgs,
@@ -46,14 +49,14 @@ pub enum Parked {
     Unwatch(Vec<UnwatchedKey>),
 }
 
-impl Parked {
-    pub fn forwarded(from: u16, head: ForwardedHead, args: Args<'_>) -> Parked {
-        Parked::Forwarded { from, head, command: OwnedArgs::copy_of(args) }
+impl QueuedWork {
+    pub fn forwarded(from: u16, head: ForwardedHead, args: Args<'_>) -> QueuedWork {
+        QueuedWork::Forwarded { from, head, command: OwnedArgs::copy_of(args) }
     }
 }
 
 /// An item of the ready queue.
-pub enum Woken {
+pub enum ReadyWork {
     /// A client whose reason to wait may be gone.
     Client(ConnId),
     /// The queue of a shard that has returned.
@@ -69,14 +72,14 @@ pub struct WaitingRoom {
     /// Timeouts of those tickets, soonest first: monotonic nanoseconds and ticket.
     deadlines: BTreeSet<(u64, u64)>,
     paused: Vec<ConnId>,
-    for_leads: Vec<ConnId>,
+    awaiting_leader: Vec<ConnId>,
     /// Delayed logins, by the end of the delay and the client's id.
-    logins: BTreeMap<(u64, u64), ConnId>,
+    delayed_logins: BTreeMap<(u64, u64), ConnId>,
     /// Clients whose wait condition is checked every turn.
     polled: Vec<ConnId>,
     /// Clients whose operations need other cores, until the end of the turn.
     pub unrouted: Vec<ConnId>,
-    /// Claims on own shards that are granted once their shard is free, oldest first.
+    /// Claims on local shards that are granted once their shard is free, oldest first.
     pub claims: Vec<(u16, Claim)>,
     /// Clients that wait for the next trip to borrow shards, with the shards that they need.
     pub for_trip: VecDeque<(ConnId, ShardSet)>,
@@ -85,25 +88,25 @@ pub struct WaitingRoom {
     pub forwards: Forwards,
     /// Shards with more blocked clients to serve than fit into one turn.
     pub resting: Vec<Box<Shard>>,
-    by_shard: Vec<VecDeque<Parked>>,
+    shard_queues: Vec<VecDeque<QueuedWork>>,
     /// Shards with keys whose next client cannot be served until the running trip is over.
-    deferred_keys: ShardSet,
+    deferred_shards: ShardSet,
     /// The ready queue. Shards with keys that serve blocked clients come first.
-    woken_keys: VecDeque<u16>,
-    woken: VecDeque<Woken>,
+    ready_shards: VecDeque<u16>,
+    ready: VecDeque<ReadyWork>,
 }
 
 impl WaitingRoom {
     pub fn new(shard_count: usize) -> WaitingRoom {
         let by_shard = (0..shard_count).map(|_| VecDeque::new()).collect();
-        WaitingRoom { by_shard, ..WaitingRoom::default() }
+        WaitingRoom { shard_queues: by_shard, ..WaitingRoom::default() }
     }
 
     /// Suspends a client. `reason` determines the event that wakes it.
     pub fn enter(&mut self, connection: &mut Connection, reason: Waiting) {
         let conn = connection.id;
         match &reason {
-            Waiting::Shard { shard, .. } => self.park(*shard, Parked::Client(conn)),
+            Waiting::Shard { shard, .. } => self.park(*shard, QueuedWork::Client(conn)),
             Waiting::Trip { needed, .. } => self.for_trip.push_back((conn, needed.clone())),
             Waiting::Key(BlockedCommand { ticket, deadline_ns, .. })
             | Waiting::Nodes(NodeWait { ticket, deadline_ns, .. }) => {
@@ -111,13 +114,13 @@ impl WaitingRoom {
                 self.deadlines.extend(deadline_ns.map(|at_ns| (at_ns, *ticket)));
             }
             Waiting::Pause { .. } => self.paused.push(conn),
-            Waiting::Lead { .. } => self.for_leads.push(conn),
+            Waiting::Lead { .. } => self.awaiting_leader.push(conn),
             Waiting::Login { until_ns, .. } => {
-                self.logins.insert((*until_ns, connection.client_id), conn);
+                self.delayed_logins.insert((*until_ns, connection.client_id), conn);
             }
             Waiting::Release { .. }
             | Waiting::Publishing(_)
-            | Waiting::Tunnel { until: Until::Local, .. } => self.poll(connection),
+            | Waiting::Tunnel { until: TunnelWait::Local, .. } => self.poll(connection),
             // The job identifies the client to wake.
             Waiting::Script | Waiting::Search(_) => {}
             // The awaited replies identify the client to wake.
@@ -142,7 +145,7 @@ impl WaitingRoom {
                 }
             }
             Waiting::Login { until_ns, .. } => {
-                self.logins.remove(&(*until_ns, connection.client_id));
+                self.delayed_logins.remove(&(*until_ns, connection.client_id));
             }
             Waiting::Pause { .. } => self.paused.retain(|conn| *conn != connection.id),
             _ => {}
@@ -157,29 +160,32 @@ impl WaitingRoom {
         }
     }
 
-    pub fn park(&mut self, shard: u16, parked: Parked) {
-        self.line(shard).push_back(parked);
+    pub fn park(&mut self, shard: u16, work: QueuedWork) {
+        self.line(shard).push_back(work);
     }
 
-    pub fn line(&mut self, shard: u16) -> &mut VecDeque<Parked> {
-        &mut self.by_shard[usize::from(shard)]
+    /// The work queued for a shard.
+    pub fn line(&mut self, shard: u16) -> &mut VecDeque<QueuedWork> {
+        &mut self.shard_queues[usize::from(shard)]
     }
 
     /// Whether work is queued for a shard. Later work must queue after it.
     pub fn has_line(&self, shard: u16) -> bool {
-        !self.by_shard[usize::from(shard)].is_empty()
+        !self.shard_queues[usize::from(shard)].is_empty()
     }
 
     pub fn has_claim(&self, shard: u16) -> bool {
-        self.claims.iter().any(|(of, _)| *of == shard)
-            || self.by_shard[usize::from(shard)].iter().any(|it| matches!(it, Parked::Claim(_)))
+        self.claims.iter().any(|(claimed_shard, _)| *claimed_shard == shard)
+            || self.shard_queues[usize::from(shard)]
+                .iter()
+                .any(|it| matches!(it, QueuedWork::Claim(_)))
     }
 
-    /// Whether work is queued that must not wait for a long job.
+    /// Whether a claim or delegated operation is queued. Neither may wait for a long script.
     pub fn has_gathering(&self, shard: u16) -> bool {
-        self.by_shard[usize::from(shard)]
+        self.shard_queues[usize::from(shard)]
             .iter()
-            .any(|it| matches!(it, Parked::Claim(_) | Parked::Delegated(_)))
+            .any(|it| matches!(it, QueuedWork::Claim(_) | QueuedWork::Delegated(_)))
     }
 
     /// Moves clients whose shards a long script holds to `for_script`, and the others back.
@@ -199,9 +205,10 @@ impl WaitingRoom {
             || !self.for_trip.is_empty()
             || !self.for_script.is_empty()
             || !self.resting.is_empty()
-            || self.by_shard.iter().any(|line| !line.is_empty())
+            || self.shard_queues.iter().any(|queue| !queue.is_empty())
     }
 
+    /// The blocked client that has this ticket.
     pub fn holder_of(&self, ticket: u64) -> Option<ConnId> {
         self.tickets.get(&ticket).copied()
     }
@@ -216,7 +223,7 @@ impl WaitingRoom {
     }
 
     pub fn next_deadline_ns(&self) -> Option<u64> {
-        let login = self.logins.first_key_value().map(|(key, _)| key);
+        let login = self.delayed_logins.first_key_value().map(|(key, _)| key);
         self.deadlines.first().into_iter().chain(login).map(|(at_ns, _)| *at_ns).min()
     }
 
@@ -224,9 +231,9 @@ impl WaitingRoom {
     #[inline]
     pub fn wake_logins(&mut self, now_ns: u64) {
         for _ in 0..TOKEN_CHECKS_PER_TURN_MAX {
-            let due = self.logins.first_entry().filter(|it| it.key().0 <= now_ns);
+            let due = self.delayed_logins.first_entry().filter(|it| it.key().0 <= now_ns);
             let Some(first) = due else { break };
-            self.woken.push_back(Woken::Client(first.remove()));
+            self.ready.push_back(ReadyWork::Client(first.remove()));
         }
     }
 
@@ -242,20 +249,20 @@ impl WaitingRoom {
     }
 
     pub fn wake(&mut self, conn: ConnId) {
-        self.woken.push_back(Woken::Client(conn));
+        self.ready.push_back(ReadyWork::Client(conn));
     }
 
     pub fn wake_paused(&mut self) {
-        self.woken.extend(self.paused.drain(..).map(Woken::Client));
+        self.ready.extend(self.paused.drain(..).map(ReadyWork::Client));
     }
 
     /// Wakes work that waits for a shard's leader, after a leader change or periodically.
     pub fn wake_for_leads(&mut self) {
         // A client that was woken for another reason and waits again is listed twice.
-        self.for_leads.sort_unstable_by_key(|conn| (conn.index, conn.generation));
-        self.for_leads.dedup();
-        self.woken.extend(self.for_leads.drain(..).map(Woken::Client));
-        (0..self.by_shard.len() as u16).for_each(|shard| self.wake_line(shard));
+        self.awaiting_leader.sort_unstable_by_key(|conn| (conn.index, conn.generation));
+        self.awaiting_leader.dedup();
+        self.ready.extend(self.awaiting_leader.drain(..).map(ReadyWork::Client));
+        (0..self.shard_queues.len() as u16).for_each(|shard| self.wake_line(shard));
     }
 
     #[inline]
@@ -263,27 +270,31 @@ impl WaitingRoom {
         for conn in self.polled.drain(..) {
             if let Some(connection) = connections.get_mut(conn) {
                 connection.polled = false;
-                self.woken.push_back(Woken::Client(conn));
+                self.ready.push_back(ReadyWork::Client(conn));
             }
         }
     }
 
+    /// Schedules the work queued for a shard.
     pub fn wake_line(&mut self, shard: u16) {
         if self.has_line(shard) {
-            self.woken.push_back(Woken::Line(shard));
+            self.ready.push_back(ReadyWork::Line(shard));
         }
     }
 
     /// A returned trip runs first, since other work may wait for the shards that it holds.
     pub fn wake_trip(&mut self, gather: Box<Gather>) {
-        self.woken.push_front(Woken::Trip(gather));
+        self.ready.push_front(ReadyWork::Trip(gather));
     }
 
     /// Queues each shard in `among` that has data for a blocked client.
     #[inline(always)]
     pub fn wake_keys(&mut self, shards: &Shards, among: &[u16]) {
         for &shard in among {
-            if shards.get(usize::from(shard)).is_some_and(|held| held.waiters.has_ready()) {
+            if shards
+                .get(usize::from(shard))
+                .is_some_and(|shard_data| shard_data.waiters.has_ready())
+            {
                 self.wake_shard(shard);
             }
         }
@@ -291,34 +302,37 @@ impl WaitingRoom {
 
     #[inline(never)]
     fn wake_shard(&mut self, shard: u16) {
-        if !self.woken_keys.contains(&shard) {
-            self.woken_keys.push_back(shard);
+        if !self.ready_shards.contains(&shard) {
+            self.ready_shards.push_back(shard);
         }
     }
 
     pub fn defer_keys(&mut self, shard: u16) {
-        add_shard(&mut self.deferred_keys, shard);
+        add_shard(&mut self.deferred_shards, shard);
     }
 
     pub fn has_deferred_keys(&self) -> bool {
-        !self.deferred_keys.is_empty()
+        !self.deferred_shards.is_empty()
     }
 
     pub fn wake_deferred_keys(&mut self, shards: &Shards) {
-        let deferred = std::mem::take(&mut self.deferred_keys);
+        let deferred = std::mem::take(&mut self.deferred_shards);
         self.wake_keys(shards, &deferred);
     }
 
     #[inline]
     pub fn has_woken(&self) -> bool {
-        self.woken_keys.len() | self.woken.len() != 0
+        self.ready_shards.len() | self.ready.len() != 0
     }
 
     pub fn next_woken_keys(&mut self) -> Option<u16> {
-        self.woken_keys.pop_front()
+        self.ready_shards.pop_front()
     }
 
-    pub fn next_woken(&mut self) -> Option<Woken> {
-        self.woken.pop_front()
+    pub fn next_woken(&mut self) -> Option<ReadyWork> {
+        self.ready.pop_front()
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::{QueuedWork as Parked, ReadyWork as Woken};

@@ -1,4 +1,7 @@
 //! The filters of CLIENT KILL and CLIENT LIST.
+//!
+//! A follower proxies its clients to the leader, so each of the two nodes has only part of such a
+//! client's state.
 
 use std::mem::discriminant;
 use std::net::SocketAddr;
@@ -25,20 +28,20 @@ const FOLLOWER_FLAGS: [char; 5] = ['e', 'r', 'x', 'T', 'N'];
 
 #[derive(Clone, Debug, Default)]
 pub struct ClientFilter {
-    /// A client has to give each condition's expected result. `NOT-` options expect false.
+    /// Each condition with the result that a match requires: false for `NOT-` options.
     conditions: Vec<(Condition, bool)>,
-    /// The asking client, if it is to be spared.
-    spared: Option<u64>,
+    /// The calling client, with SKIPME.
+    skipped_id: Option<u64>,
     /// The follower that has applied this CLIENT KILL to its own clients.
     applied_at: Option<NodeId>,
 }
 
 /// Session flags that few clients set.
 #[derive(Debug, Default)]
-pub struct FilterState {
+pub struct SessionFlags {
     /// READONLY at a replica port. Where leaders are spread it has no effect at other ports, since
     /// some clients send it on every connection (ADR 78).
-    pub reads_copies: bool,
+    pub reads_follower_shards: bool,
     /// CLIENT CAPA redirect.
     pub accepts_redirects: bool,
     /// The client's follower has applied the current CLIENT KILL to its own clients.
@@ -52,7 +55,7 @@ enum Condition {
     Peer(String),
     Local(String),
     Ip(String),
-    Class(Class),
+    ClientType(ClientType),
     User(Vec<u8>),
     Name(Vec<u8>),
     Library(Vec<u8>),
@@ -68,24 +71,24 @@ enum Condition {
 
 /// A kind of client, as TYPE names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Class {
+enum ClientType {
     Normal,
     Master,
     Replica,
     Pubsub,
 }
 
-impl Class {
-    fn of(connection: &Connection) -> Class {
-        if connection.is_subscribed() { Class::Pubsub } else { Class::Normal }
+impl ClientType {
+    fn of(connection: &Connection) -> ClientType {
+        if connection.is_subscribed() { ClientType::Pubsub } else { ClientType::Normal }
     }
 
-    fn parse(text: &[u8]) -> Result<Class, String> {
+    fn parse(text: &[u8]) -> Result<ClientType, String> {
         match text.to_ascii_lowercase().as_slice() {
-            b"normal" => Ok(Class::Normal),
-            b"master" | b"primary" => Ok(Class::Master),
-            b"replica" | b"slave" => Ok(Class::Replica),
-            b"pubsub" => Ok(Class::Pubsub),
+            b"normal" => Ok(ClientType::Normal),
+            b"master" | b"primary" => Ok(ClientType::Master),
+            b"replica" | b"slave" => Ok(ClientType::Replica),
+            b"pubsub" => Ok(ClientType::Pubsub),
             _ => Err(format!("ERR Unknown client type '{}'", String::from_utf8_lossy(text))),
         }
     }
@@ -98,10 +101,10 @@ impl Condition {
         let integer = |name: &str| {
             parse_i64(value).ok_or(format!("ERR {name} is not an integer or out of range"))
         };
-        let seconds = |name| positive(name, integer(name)?);
-        let letters = |kind: &str, known: &[u8]| {
+        let seconds = |name| require_positive(name, integer(name)?);
+        let letters = |kind: &str, allowed: &[u8]| {
             let filter = if option.starts_with("NOT-") { option } else { "provided" };
-            match value.iter().all(|letter| known.contains(letter)) {
+            match value.iter().all(|letter| allowed.contains(letter)) {
                 true => Ok(text.clone()),
                 false => Err(format!("ERR Unknown {kind} found in the {filter} filter: {text}")),
             }
@@ -110,8 +113,8 @@ impl Condition {
             "ADDR" => Condition::Peer(text),
             "LADDR" => Condition::Local(text),
             "IP" => Condition::Ip(text),
-            "TYPE" => Condition::Class(Class::parse(value)?),
-            "USER" => Condition::User(known_user(users, value)?),
+            "TYPE" => Condition::ClientType(ClientType::parse(value)?),
+            "USER" => Condition::User(require_user(users, value)?),
             "NAME" => Condition::Name(value.into()),
             "LIB-NAME" => Condition::Library(value.into()),
             "LIB-VER" => Condition::LibraryVersion(value.into()),
@@ -136,22 +139,22 @@ impl Condition {
         use Condition as C;
         match self {
             C::Ids(_) | C::Peer(_) | C::Local(_) | C::Ip(_) | C::Age(_) => false,
-            C::Class(_) | C::User(_) => false,
+            C::ClientType(_) | C::User(_) => false,
             C::Name(_) | C::Library(_) | C::LibraryVersion(_) => true,
             C::Database(_) | C::Capabilities(_) | C::Idle(_) => true,
             C::Flags(flags) => flags.contains(FOLLOWER_FLAGS),
         }
     }
 
-    fn holds(&self, client: &Connection, now: Now) -> bool {
+    fn matches(&self, client: &Connection, now: Now) -> bool {
         let seconds_since = |ns| now.mono_ns.saturating_sub(ns) / 1_000_000_000;
-        let is_set_to = |own: &[u8], wanted: &[u8]| !own.is_empty() && own == wanted;
+        let is_set_to = |actual: &[u8], wanted: &[u8]| !actual.is_empty() && actual == wanted;
         match self {
             Condition::Ids(ids) => ids.contains(&client.client_id),
             Condition::Peer(address) => *address == client.peer.to_string(),
             Condition::Local(address) => *address == client.local.to_string(),
             Condition::Ip(ip) => *ip == client.peer.ip().to_string(),
-            Condition::Class(class) => *class == Class::of(client),
+            Condition::ClientType(class) => *class == ClientType::of(client),
             Condition::User(name) => *name == client.login.user().name,
             Condition::Name(name) => is_set_to(&client.name, name),
             Condition::Library(name) => is_set_to(&client.library_name, name),
@@ -162,10 +165,10 @@ impl Condition {
                 wanted.chars().all(|flag| flags.contains(flag))
             }
             Condition::Capabilities(wanted) => {
-                wanted.is_empty() || client.filtering.accepts_redirects
+                wanted.is_empty() || client.session_flags.accepts_redirects
             }
-            Condition::Age(least) => seconds_since(client.created_ns) >= *least,
-            Condition::Idle(least) => seconds_since(client.last_active_ns) >= *least,
+            Condition::Age(min_seconds) => seconds_since(client.created_ns) >= *min_seconds,
+            Condition::Idle(min_seconds) => seconds_since(client.last_active_ns) >= *min_seconds,
         }
     }
 }
@@ -177,7 +180,7 @@ impl ClientFilter {
     }
 
     /// Either form of CLIENT KILL.
-    pub(crate) fn of_caller(
+    pub(crate) fn from_kill_command(
         users: &Users,
         caller: &Connection,
         args: Args<'_>,
@@ -186,7 +189,7 @@ impl ClientFilter {
             3 => ClientFilter::of_peer(parse_address(args.at(2)).ok_or("ERR No such client")?),
             _ => ClientFilter::of_kill(users, caller.client_id, args)?,
         };
-        let applied_at = caller.speaker.filter(|_| caller.filtering.has_killed_at_follower);
+        let applied_at = caller.speaker.filter(|_| caller.session_flags.has_killed_at_follower);
         Ok(ClientFilter { applied_at, ..filter })
     }
 
@@ -204,54 +207,64 @@ impl ClientFilter {
     }
 
     fn needs_leader(&self) -> bool {
-        let mut all = self.conditions.iter();
-        all.any(|(it, _)| matches!(it, Condition::Flags(flags) if flags.contains(LEADER_FLAGS)))
+        let mut conditions = self.conditions.iter();
+        conditions
+            .any(|(it, _)| matches!(it, Condition::Flags(flags) if flags.contains(LEADER_FLAGS)))
     }
 
+    /// Whether the client matches all conditions.
     pub fn fits(&self, connection: &Connection, now: Now) -> bool {
-        self.spared != Some(connection.client_id)
-            && self.conditions.iter().all(|(it, expected)| it.holds(connection, now) == *expected)
+        self.skipped_id != Some(connection.client_id)
+            && self.conditions.iter().all(|(it, expected)| it.matches(connection, now) == *expected)
     }
 
-    pub fn of_list(users: &Users, asking: u64, args: Args<'_>) -> Result<ClientFilter, String> {
-        ClientFilter::parse(users, asking, args, false)
+    pub fn of_list(users: &Users, caller_id: u64, args: Args<'_>) -> Result<ClientFilter, String> {
+        ClientFilter::parse(users, caller_id, args, false)
     }
 
-    /// CLIENT KILL with options; `asking` is spared unless SKIPME says no.
-    pub fn of_kill(users: &Users, asking: u64, args: Args<'_>) -> Result<ClientFilter, String> {
-        ClientFilter::parse(users, asking, args, true)
+    /// Parses the options of CLIENT KILL. The caller is skipped unless SKIPME is `no`.
+    pub fn of_kill(users: &Users, caller_id: u64, args: Args<'_>) -> Result<ClientFilter, String> {
+        ClientFilter::parse(users, caller_id, args, true)
     }
 
     /// A repeated option replaces the earlier one. Invalid ids get Redis's errors, not Valkey's.
     fn parse(
         users: &Users,
-        asking: u64,
+        caller_id: u64,
         args: Args<'_>,
-        kills: bool,
+        is_kill: bool,
     ) -> Result<ClientFilter, String> {
-        let mut filter = ClientFilter { spared: kills.then_some(asking), ..Default::default() };
-        let mut words = args.iter_from(2).peekable();
+        let mut filter =
+            ClientFilter { skipped_id: is_kill.then_some(caller_id), ..Default::default() };
+        let mut remaining_args = args.iter_from(2).peekable();
         let parse_id = |text| match parse_i64(text) {
-            id if kills => positive("client-id", id.unwrap_or(0)),
+            id if is_kill => require_positive("client-id", id.unwrap_or(0)),
             Some(id @ 0..) => Ok(id as u64),
             _ => Err("ERR Invalid client ID".into()),
         };
-        while let Some(option) = words.next() {
-            let (option, value) =
-                (String::from_utf8_lossy(option).to_ascii_uppercase(), words.next().ok_or(SYNTAX)?);
+        while let Some(option) = remaining_args.next() {
+            let (option, value) = (
+                String::from_utf8_lossy(option).to_ascii_uppercase(),
+                remaining_args.next().ok_or(SYNTAX)?,
+            );
             let condition = match option.as_str() {
                 "SKIPME" => {
-                    filter.spared = match &value.to_ascii_lowercase()[..] {
-                        b"yes" => Some(asking),
+                    filter.skipped_id = match &value.to_ascii_lowercase()[..] {
+                        b"yes" => Some(caller_id),
                         b"no" => None,
                         _ => return Err(SYNTAX.into()),
                     };
                     continue;
                 }
                 "ID" | "NOT-ID" => {
-                    let more = std::iter::from_fn(|| words.next_if(|it| parse_i64(it).is_some()));
+                    let more_ids =
+                        std::iter::from_fn(|| remaining_args.next_if(|it| parse_i64(it).is_some()));
                     Condition::Ids(
-                        [value].into_iter().chain(more).map(parse_id).collect::<Result<_, _>>()?,
+                        [value]
+                            .into_iter()
+                            .chain(more_ids)
+                            .map(parse_id)
+                            .collect::<Result<_, _>>()?,
                     )
                 }
                 _ => Condition::parse(users, &option, value)?,
@@ -267,30 +280,31 @@ impl ClientFilter {
 }
 
 /// The `flags` field of CLIENT LIST.
-pub(crate) fn flags_of(c: &Connection) -> String {
-    let blocked = matches!(c.waiting, Waiting::Key(_) | Waiting::Nodes(_) | Waiting::Pause { .. });
-    let tracking = c.listening.tracking();
+pub(crate) fn flags_of(connection: &Connection) -> String {
+    let blocked =
+        matches!(connection.waiting, Waiting::Key(_) | Waiting::Nodes(_) | Waiting::Pause { .. });
+    let tracking = connection.listening.tracking();
     let flags = [
-        (c.monitors(), 'O'),
-        (c.is_subscribed(), 'P'),
-        (c.transaction.is_some() && !blocked, 'x'),
+        (connection.monitors(), 'O'),
+        (connection.is_subscribed(), 'P'),
+        (connection.transaction.is_some() && !blocked, 'x'),
         (blocked, 'b'),
         (tracking.is_some(), 't'),
-        (c.listening.is_redirect_broken, 'R'),
+        (connection.listening.is_redirect_broken, 'R'),
         (tracking.is_some_and(|tracking| tracking.mode == Mode::Broadcast), 'B'),
-        (c.reads_replica, 'r'),
-        (c.no_evict, 'e'),
-        (c.no_touch, 'T'),
+        (connection.reads_replica, 'r'),
+        (connection.no_evict, 'e'),
+        (connection.no_touch, 'T'),
     ];
-    let flags: String = flags.iter().filter(|(holds, _)| *holds).map(|(_, flag)| flag).collect();
+    let flags: String = flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).collect();
     if flags.is_empty() { "N".into() } else { flags }
 }
 
-fn positive(name: &str, number: i64) -> Result<u64, String> {
+fn require_positive(name: &str, number: i64) -> Result<u64, String> {
     if number > 0 { Ok(number as u64) } else { Err(format!("ERR {name} should be greater than 0")) }
 }
 
-fn known_user(users: &Users, name: &[u8]) -> Result<Vec<u8>, String> {
+fn require_user(users: &Users, name: &[u8]) -> Result<Vec<u8>, String> {
     let unknown = || format!("ERR No such user '{}'", String::from_utf8_lossy(name));
     users.get(name).map(|user| user.name.clone()).ok_or_else(unknown)
 }

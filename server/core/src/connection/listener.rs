@@ -8,12 +8,12 @@ use engine::keyspace::notices::Client;
 
 use super::subscriptions::Name;
 
-/// The state shared with all cores.
+/// A client's tracking and MONITOR options, shared with all cores.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Listener {
+pub struct ObserverOptions {
     pub tracking: Option<Tracking>,
     pub monitors: bool,
-    /// Of a follower's subscriber: `notify-keyspace-events` of that node.
+    /// For a subscriber proxied by a follower: that node's `notify-keyspace-events`.
     pub classes: Classes,
 }
 
@@ -39,12 +39,13 @@ pub enum Mode {
 
 /// The state kept in the connection.
 #[derive(Debug, Default)]
-pub struct Listening {
-    pub listener: Option<Arc<Listener>>,
+pub struct ObserverState {
+    pub listener: Option<Arc<ObserverOptions>>,
     /// The keys that the current command reads are tracked.
     pub tracks_reads: bool,
-    /// CLIENT CACHING holds for the current command, and for the next.
+    /// CLIENT CACHING applies to the current command.
     pub is_caching_given: bool,
+    /// CLIENT CACHING carries over to the next command.
     pub keeps_caching: bool,
     /// The client gets an unbounded stream, so the pub/sub output limit applies.
     pub is_streamed: bool,
@@ -57,7 +58,7 @@ pub struct Listening {
     pub classes: Classes,
 }
 
-impl Listening {
+impl ObserverState {
     pub fn tracking(&self) -> Option<&Tracking> {
         self.listener.as_ref()?.tracking.as_ref()
     }
@@ -95,3 +96,6 @@ pub fn client_at(core: u16, ConnId { index, generation }: ConnId) -> Client {
 pub fn conn_of(Client { index, generation, .. }: Client) -> ConnId {
     ConnId { index, generation }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::{ObserverOptions as Listener, ObserverState as Listening};

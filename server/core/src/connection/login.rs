@@ -9,13 +9,13 @@ pub struct Login {
     /// Replaced whenever the core's users change.
     user: Arc<User>,
     is_limited: bool,
-    /// False: the user is `default`, and its password has not been given.
+    /// Whether the client has authenticated. If not, the user is `default`.
     pub is_proven: bool,
     /// The delay of its next login is over.
     pub has_waited: bool,
-    /// Its next login waits for an issuer's keys, at most until then.
+    /// The deadline until which the next login waits for a token issuer's public keys.
     pub awaits_keys_until_ns: Option<u64>,
-    /// The end of its token, by the monotonic clock. `u64::MAX` without one.
+    /// When its token expires, by the monotonic clock. `u64::MAX` without one.
     pub expires_ns: u64,
 }
 

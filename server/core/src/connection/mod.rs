@@ -25,20 +25,20 @@ use base::resp::parser::Parser;
 use engine::command::spec::CommandSpec;
 use engine::reply::{Protocol, Reply};
 use engine::table::alloc_size;
-use listener::Listening;
+use listener::ObserverState;
 use login::Login;
-use pieces::Pieces;
-use query::Query;
+use pieces::SplitCommand;
+use query::QueryBuffer;
 use replication::group::NodeId;
 use replies::Replies;
 use subscriptions::{Kind, Subscriptions};
-pub use transaction::{Extent, Transaction};
-use tunnel::{Tunnel, Until};
+pub use transaction::{CostClass, Transaction};
+use tunnel::{Tunnel, TunnelWait};
 use waiting::Waiting;
 use watched::Watched;
 
-/// Names a client of another core that neither tracks keys nor gets pushes.
-pub(crate) const GUEST: ConnId = ConnId { index: u32::MAX, generation: 0 };
+/// The ID of a stand-in for another core's client, which neither tracks keys nor gets pushes.
+pub(crate) const STAND_IN_CONN: ConnId = ConnId { index: u32::MAX, generation: 0 };
 
 /// What CLIENT REPLY asked for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -55,7 +55,7 @@ pub enum ReplyMode {
 /// The options of REPLCONF, and the transfer that SYNC began.
 #[derive(Debug, Default)]
 pub struct SyncState {
-    pub takes_end_mark: bool,
+    pub supports_eof_marker: bool,
     pub is_rdb_only: bool,
     pub omits_keys: bool,
     pub is_running: bool,
@@ -71,11 +71,12 @@ pub struct Connection {
     pub peer: SocketAddr,
     pub local: SocketAddr,
     /// Bytes received but not run.
-    pub query: Query,
+    pub query: QueryBuffer,
     pub parser: Parser,
     pub replies: Replies,
     pub waiting: Waiting,
-    pub pieces: Option<Box<Pieces>>,
+    /// The rest of a command with very many keys or channels, which runs in pieces.
+    pub pieces: Option<Box<SplitCommand>>,
     pub db: u16,
     pub protocol: Protocol,
     pub login: Login,
@@ -85,23 +86,23 @@ pub struct Connection {
     pub subscriptions: Option<Box<Subscriptions>>,
     /// On a follower: the client has subscriptions at the leader.
     pub subscribed_upstream: bool,
-    pub listening: Listening,
+    pub listening: ObserverState,
     pub reply_mode: ReplyMode,
-    /// Per shard of this core, the last entry on which a command without a reply depends, until it
-    /// is known to be released (durable and decided).
+    /// Per local shard, the last log index on which a command without a reply depends. Kept until
+    /// that entry is released (committed, along with the rest of its transaction).
     pub unreleased: Vec<(u16, u64)>,
     pub name: Vec<u8>,
     pub library_name: Vec<u8>,
     pub library_version: Vec<u8>,
     pub no_evict: bool,
     pub no_touch: bool,
-    pub filtering: filter::FilterState,
+    pub session_flags: filter::SessionFlags,
     /// READONLY: reads are answered here where another node leads.
     pub reads_replica: bool,
-    /// CLIENT MAINT_NOTIFICATIONS.
+    /// CLIENT MAINT_NOTIFICATIONS: the client is notified when a shard's leader moves.
     pub hears_moves: bool,
-    /// This node has handed over since it connected. Its next read gets MOVED despite READONLY,
-    /// which some clients send to leaders too.
+    /// This node gave up leadership after the client connected. The client's next read gets MOVED
+    /// despite READONLY, which some clients send to leaders too.
     pub expects_leader: bool,
     /// Connected through the Sentinel port.
     pub is_sentinel: bool,
@@ -133,19 +134,20 @@ pub struct Connection {
     pub runnable: bool,
     /// On the list of connections whose wait condition is polled in each turn.
     pub polled: bool,
-    /// The last error that [`Connection::reply`] wrote since this was taken.
+    /// The last error written by [`Connection::reply`], until a caller takes it.
     pub replied_error: Option<Box<[u8]>>,
     pub receive_paused: bool,
-    /// Since when more is unread than the soft `client-output-buffer-limit` allows.
+    /// When the unsent replies began to exceed the soft `client-output-buffer-limit`.
     pub soft_limit_since_ns: Option<u64>,
-    /// When its socket was last given something to send, or took a part of it.
+    /// When a send to this client last started or made progress.
     pub taken_ns: u64,
     /// Since when complete commands have been waiting to run.
     pub queued_ns: Option<u64>,
-    /// Its operations are not scattered before this time.
-    pub scatters_from_ns: u64,
-    /// Its job was undone for lack of a shard, and has not ended since.
-    pub has_strayed: bool,
+    /// Its multi-key commands are not split across cores before this time.
+    pub no_scatter_until_ns: u64,
+    /// Its script or transaction was rolled back because it needed another shard, and has not
+    /// finished since.
+    pub job_missed_shard: bool,
     pub created_ns: u64,
     pub last_active_ns: u64,
     pub last_command: Option<&'static CommandSpec>,
@@ -175,7 +177,7 @@ impl Connection {
             client_id,
             peer,
             local,
-            query: Query::default(),
+            query: QueryBuffer::default(),
             parser: Parser::default(),
             replies: Replies::default(),
             waiting: Waiting::Nothing,
@@ -187,7 +189,7 @@ impl Connection {
             watched: Watched::default(),
             subscriptions: None,
             subscribed_upstream: false,
-            listening: Listening::default(),
+            listening: ObserverState::default(),
             reply_mode: ReplyMode::On,
             unreleased: Vec::new(),
             name: Vec::new(),
@@ -196,7 +198,7 @@ impl Connection {
             no_evict: false,
             no_touch: false,
             expects_leader: false,
-            filtering: Default::default(),
+            session_flags: Default::default(),
             reads_replica: false,
             hears_moves: false,
             is_sentinel: false,
@@ -218,8 +220,8 @@ impl Connection {
             soft_limit_since_ns: None,
             taken_ns: now.mono_ns,
             queued_ns: None,
-            scatters_from_ns: 0,
-            has_strayed: false,
+            no_scatter_until_ns: 0,
+            job_missed_shard: false,
             created_ns: now.mono_ns,
             last_active_ns: now.mono_ns,
             last_command: None,
@@ -243,7 +245,7 @@ impl Connection {
         self.speaker.is_some()
     }
 
-    /// Whether it came by this core's own port.
+    /// Whether the client connected directly to this core's own port.
     pub fn is_at_core_port(&self) -> bool {
         self.scope.is_some() && !self.is_tunnelled()
     }
@@ -264,7 +266,7 @@ impl Connection {
             || self.blocks_upstream()
     }
 
-    /// Keeps bytes that cannot run yet.
+    /// Buffers input that cannot run yet.
     pub fn keep(&mut self, bytes: &[u8]) {
         self.query.push(bytes, self.parser.bytes_wanted());
     }
@@ -302,32 +304,34 @@ impl Connection {
 
     /// Whether a reply, or a command without one, waits for an entry of `shard` after `released`.
     pub fn rests_on(&self, shard: u16, released: u64) -> bool {
-        let silent = self.unreleased.iter().copied();
-        silent.chain(self.replies.fences()).any(|(of, index)| of == shard && index > released)
+        let silent_fences = self.unreleased.iter().copied();
+        silent_fences
+            .chain(self.replies.fences())
+            .any(|(fence_shard, index)| fence_shard == shard && index > released)
     }
 
     pub fn is_subscribed(&self) -> bool {
         self.subscribed_upstream || self.subscriptions.is_some()
     }
 
-    /// Whether it tracks or monitors at the leader, on a follower.
+    /// On a follower: whether the client uses CLIENT TRACKING or MONITOR at the leader.
     pub fn listens_upstream(&self) -> bool {
-        self.tunnel.as_ref().is_some_and(|tunnel| tunnel.listens.any())
+        self.tunnel.as_ref().is_some_and(|tunnel| tunnel.observer.any())
     }
 
-    /// Whether the leader sends it anything beside replies, on a follower.
+    /// On a follower: whether the leader sends this client pushes as well as replies.
     pub fn hears_upstream(&self) -> bool {
         self.subscribed_upstream || self.listens_upstream()
     }
 
     /// Whether it has sent MONITOR, here or to the leader.
     pub fn monitors(&self) -> bool {
-        self.listening.monitors() || self.tunnel.as_ref().is_some_and(|it| it.listens.monitors)
+        self.listening.monitors() || self.tunnel.as_ref().is_some_and(|it| it.observer.monitors)
     }
 
     /// The number of local subscriptions. Those made through a tunnel are counted by the leader.
     pub fn subscription_count(&self, kind: Kind) -> usize {
-        self.subscriptions.as_ref().map_or(0, |own| own.count(kind))
+        self.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.count(kind))
     }
 
     /// Whether any proxied command is queued or in flight.
@@ -351,11 +355,12 @@ impl Connection {
 
     pub fn memory_bytes(&self) -> usize {
         let queued: usize = self.open_transactions().map(Transaction::memory_bytes).sum();
-        let subscribed = self.subscriptions.as_ref().map_or(0, |own| own.memory_bytes());
-        let passed = self.tunnel.as_ref().map_or(0, |tunnel| tunnel.memory_bytes());
+        let subscribed =
+            self.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.memory_bytes());
+        let proxied = self.tunnel.as_ref().map_or(0, |tunnel| tunnel.memory_bytes());
         alloc_size(self.query.capacity())
             + self.parser.memory_bytes()
-            + passed
+            + proxied
             + subscribed
             + queued
             + self.waiting.memory_bytes()
@@ -399,20 +404,20 @@ impl Connection {
         }
     }
 
-    /// Runs `act` now, and orders its reply after those that the leader still owes.
-    pub fn behind_tunnel(&mut self, act: impl FnOnce(&mut Connection)) {
-        let busy = self.tunnel.as_mut().is_some_and(|tunnel| {
+    /// Runs `action` now, and orders its reply after those that the leader still owes.
+    pub fn behind_tunnel(&mut self, action: impl FnOnce(&mut Connection)) {
+        let is_busy = self.tunnel.as_mut().is_some_and(|tunnel| {
             tunnel.session_stale = true;
             !tunnel.queue.is_empty()
         });
-        if !busy {
-            return act(self);
+        if !is_busy {
+            return action(self);
         }
         let (_, start) = self.replies.begin();
-        act(self);
-        let said = self.replies.take_from(start);
+        action(self);
+        let output = self.replies.take_from(start);
         if let Some(tunnel) = &mut self.tunnel {
-            tunnel.queue.push_said(said);
+            tunnel.queue.push_said(output);
         }
     }
 
@@ -420,13 +425,13 @@ impl Connection {
     pub fn is_tunnel_ready(&self) -> bool {
         let Waiting::Tunnel { until, .. } = self.waiting else { return false };
         match (until, &self.tunnel) {
-            (Until::Local, _) => !self.replies.has_held(),
+            (TunnelWait::Local, _) => !self.replies.has_held(),
             (_, None) => true,
-            (Until::Room, Some(tunnel)) if !tunnel.ended => {
+            (TunnelWait::Room, Some(tunnel)) if !tunnel.is_half_closed => {
                 tunnel.queue.bytes() <= TUNNEL_BYTES_MAX / 2
                     && tunnel.queue.len() <= TUNNEL_COMMANDS_MAX / 2
             }
-            (Until::Room | Until::Empty, Some(tunnel)) => tunnel.queue.is_empty(),
+            (TunnelWait::Room | TunnelWait::Empty, Some(tunnel)) => tunnel.queue.is_empty(),
         }
     }
 

@@ -10,35 +10,35 @@ use super::waiting::Waiting;
 
 /// What is left of such a command.
 #[derive(Debug)]
-pub struct Pieces {
+pub struct SplitCommand {
     pub spec: &'static CommandSpec,
     /// The leader epoch in which the command began.
     pub period: u32,
     command: OwnedArgs,
-    /// The first word that has not run.
-    next: usize,
+    /// The first argument that has not run.
+    next_arg: usize,
 }
 
 impl Connection {
     /// Defers all but the first `names_max` names. Returns the shortened command.
     pub fn first_piece<'a>(
         &mut self,
-        (spec, period): (&'static CommandSpec, u32),
+        (spec, epoch): (&'static CommandSpec, u32),
         args: Args<'a>,
         names_max: usize,
     ) -> Args<'a> {
         if args.len() - 1 <= names_max || self.transaction.is_some() {
             return args;
         }
-        let (command, next) = (OwnedArgs::copy_of(args), 1 + names_max);
-        self.pieces = Some(Box::new(Pieces { spec, period, command, next }));
-        args.head(next)
+        let (command, next_arg) = (OwnedArgs::copy_of(args), 1 + names_max);
+        self.pieces = Some(Box::new(SplitCommand { spec, period: epoch, command, next_arg }));
+        args.head(next_arg)
     }
 
-    /// Schedules another run of an unfinished command without names.
-    pub fn repeat_piece(&mut self, (spec, period): (&'static CommandSpec, u32), args: Args<'_>) {
+    /// Schedules another run of an unfinished command without arguments, such as UNSUBSCRIBE.
+    pub fn repeat_piece(&mut self, (spec, epoch): (&'static CommandSpec, u32), args: Args<'_>) {
         let command = OwnedArgs::copy_of(args);
-        self.pieces = Some(Box::new(Pieces { spec, period, command, next: 1 }));
+        self.pieces = Some(Box::new(SplitCommand { spec, period: epoch, command, next_arg: 1 }));
     }
 
     /// Whether a piece can run.
@@ -51,13 +51,16 @@ impl Connection {
     pub fn take_piece(&mut self, names_max: usize) -> Option<(&'static CommandSpec, OwnedArgs)> {
         let mut pieces = self.pieces.take()?;
         let args = pieces.command.as_args();
-        let names = args.iter_from(pieces.next).take(names_max);
+        let names = args.iter_from(pieces.next_arg).take(names_max);
         let piece = OwnedArgs::from_words([args.at(0)].into_iter().chain(names));
-        let (spec, next) = (pieces.spec, pieces.next.saturating_add(names_max));
-        if next < args.len() {
-            pieces.next = next;
+        let (spec, next_arg) = (pieces.spec, pieces.next_arg.saturating_add(names_max));
+        if next_arg < args.len() {
+            pieces.next_arg = next_arg;
             self.pieces = Some(pieces);
         }
         Some((spec, piece))
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::SplitCommand as Pieces;

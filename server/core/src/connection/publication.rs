@@ -1,4 +1,4 @@
-//! A published message, from its client to the subscribers.
+//! A Pub/Sub message on its way from the publisher to the subscribers.
 
 use engine::args::Args;
 use engine::command::spec::CommandSpec;
@@ -15,14 +15,14 @@ pub struct Publication {
 }
 
 impl Publication {
-    pub(crate) fn of(spec: &CommandSpec, args: Args<'_>) -> Publication {
+    pub(crate) fn from_command(spec: &CommandSpec, args: Args<'_>) -> Publication {
         let kind = if spec.name == "spublish" { Kind::Shard } else { Kind::Channel };
         let (channel, payload) = (args.at(1), args.at(2));
         Publication { kind, channel_len: channel.len(), bytes: [channel, payload].concat() }
     }
 
     /// The last part is the message. Those before it make the channel's name.
-    pub(crate) fn of_parts(parts: &[&[u8]]) -> Publication {
+    pub(crate) fn from_parts(parts: &[&[u8]]) -> Publication {
         let channel_len = parts.iter().rev().skip(1).map(|part| part.len()).sum();
         Publication { kind: Kind::Channel, channel_len, bytes: parts.concat() }
     }

@@ -5,17 +5,17 @@ use base::limits::{IDLE_BUFFER_BYTES_MAX, QUERY_GROWTH, QUERY_SLACK_BYTES};
 use engine::shared::SharedBytes;
 
 #[derive(Debug, Default)]
-pub struct Query {
+pub struct QueryBuffer {
     bytes: Vec<u8>,
     /// Bytes already consumed.
-    used: usize,
+    consumed: usize,
     /// Length and capacity of the buffer, while the runtime receives into it.
     lent: (usize, usize),
 }
 
-impl Query {
+impl QueryBuffer {
     pub fn len(&self) -> usize {
-        self.bytes.len() - self.used
+        self.bytes.len() - self.consumed
     }
 
     pub fn is_empty(&self) -> bool {
@@ -32,34 +32,34 @@ impl Query {
     }
 
     pub fn as_slice(&self) -> &[u8] {
-        &self.bytes[self.used..]
+        &self.bytes[self.consumed..]
     }
 
     /// Appends input. `wanted` is the expected size up to the end of the current argument.
-    pub fn push(&mut self, more: &[u8], wanted: usize) {
-        if self.bytes.capacity() < self.bytes.len() + more.len() {
-            self.make_room(more.len(), wanted);
+    pub fn push(&mut self, input: &[u8], wanted: usize) {
+        if self.bytes.capacity() < self.bytes.len() + input.len() {
+            self.reserve(input.len(), wanted);
         }
-        self.bytes.extend_from_slice(more);
+        self.bytes.extend_from_slice(input);
     }
 
     /// Growth steps are derived from the final size, so that the last allocation fits exactly.
-    fn make_room(&mut self, more: usize, wanted: usize) {
-        self.drop_used();
-        let needed = self.bytes.len() + more;
-        let mut room = if wanted > needed { wanted + QUERY_SLACK_BYTES } else { needed };
-        while room > QUERY_GROWTH * needed.max(IDLE_BUFFER_BYTES_MAX) {
-            room = room.div_ceil(QUERY_GROWTH);
+    fn reserve(&mut self, additional: usize, wanted: usize) {
+        self.compact();
+        let needed = self.bytes.len() + additional;
+        let mut capacity = if wanted > needed { wanted + QUERY_SLACK_BYTES } else { needed };
+        while capacity > QUERY_GROWTH * needed.max(IDLE_BUFFER_BYTES_MAX) {
+            capacity = capacity.div_ceil(QUERY_GROWTH);
         }
         if self.bytes.capacity() < needed {
-            // A command of many long words must not be copied for each.
-            self.bytes.reserve_exact(room.max(2 * self.bytes.capacity()) - self.bytes.len());
+            // A command of many long arguments must not be copied for each.
+            self.bytes.reserve_exact(capacity.max(2 * self.bytes.capacity()) - self.bytes.len());
         }
     }
 
     /// Lends the buffer, with room for more of a command of `wanted` bytes.
     pub fn lend(&mut self, wanted: usize) -> Vec<u8> {
-        self.make_room(1, wanted);
+        self.reserve(1, wanted);
         self.lent = (self.bytes.len(), self.bytes.capacity());
         std::mem::take(&mut self.bytes)
     }
@@ -70,45 +70,49 @@ impl Query {
         if self.is_empty() { *self = buffer.into() } else { self.push(&buffer, 0) }
     }
 
-    /// Lets `run` see the bytes as a block that it may keep. It returns how many have run.
+    /// Passes the input to `run` as a shared block, parts of which it may retain. `run` returns the
+    /// number of bytes consumed.
     pub fn run_shared(&mut self, run: impl FnOnce(&SharedBytes) -> usize) {
-        let (start, end) = (std::mem::take(&mut self.used), self.bytes.len());
+        let (start, end) = (std::mem::take(&mut self.consumed), self.bytes.len());
         let shared = SharedBytes::from(std::mem::take(&mut self.bytes)).slice(start..end);
         let count = run(&shared);
         match shared.try_into_block() {
             Ok(block) => {
-                (self.bytes, self.used) = block;
+                (self.bytes, self.consumed) = block;
                 self.consume(count);
             }
-            Err(kept) => self.bytes = kept[count..].to_vec(),
+            Err(still_shared) => self.bytes = still_shared[count..].to_vec(),
         }
     }
 
     /// The first `count` bytes have run.
     pub fn consume(&mut self, count: usize) {
-        self.used += count;
-        debug_assert!(self.used <= self.bytes.len());
+        self.consumed += count;
+        debug_assert!(self.consumed <= self.bytes.len());
         if self.is_empty() {
             self.bytes.clear();
-            self.used = 0;
+            self.consumed = 0;
             self.bytes.shrink_to(IDLE_BUFFER_BYTES_MAX);
-        } else if self.used > self.bytes.len() / 2 {
-            // Each byte is moved once at most for each that is dropped.
-            self.drop_used();
+        } else if self.consumed > self.bytes.len() / 2 {
+            // Amortized O(1): this moves fewer bytes than it drops.
+            self.compact();
         }
     }
 
-    fn drop_used(&mut self) {
-        self.bytes.drain(..self.used);
-        self.used = 0;
+    fn compact(&mut self) {
+        self.bytes.drain(..self.consumed);
+        self.consumed = 0;
     }
 }
 
-impl From<Vec<u8>> for Query {
-    fn from(bytes: Vec<u8>) -> Query {
-        Query { bytes, ..Query::default() }
+impl From<Vec<u8>> for QueryBuffer {
+    fn from(bytes: Vec<u8>) -> QueryBuffer {
+        QueryBuffer { bytes, ..QueryBuffer::default() }
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::QueryBuffer as Query;
 
 #[cfg(test)]
 mod tests {
@@ -117,7 +121,7 @@ mod tests {
     #[test]
     fn bytes_come_out_as_they_went_in() {
         let mut rng = engine::rng::Rng::new(3);
-        let (mut query, mut model) = (Query::default(), Vec::new());
+        let (mut query, mut model) = (QueryBuffer::default(), Vec::new());
         for step in 0..20_000u32 {
             if rng.below(2) == 0 {
                 let piece = vec![step as u8; rng.below(40) as usize];
@@ -134,9 +138,9 @@ mod tests {
     }
 
     #[test]
-    fn a_long_word_is_hardly_copied_and_its_block_can_be_kept() {
+    fn long_arg_is_rarely_copied_and_can_be_retained() {
         for wanted in [40_000, 1_000_000, 1_100_000, 70_000_000] {
-            let (mut query, mut copied) = (Query::default(), 0);
+            let (mut query, mut copied) = (QueryBuffer::default(), 0);
             query.push(b"head", wanted);
             while query.len() < wanted {
                 let (len, capacity) = (query.len(), query.capacity());
@@ -148,18 +152,18 @@ mod tests {
                 query.take_back(buffer);
             }
             assert!(copied <= wanted / 50, "{copied} of {wanted} bytes");
-            let mut kept = None;
+            let mut still_shared = None;
             query.run_shared(|block| {
-                kept = block.take_over(&block[4..wanted]);
+                still_shared = block.take_over(&block[4..wanted]);
                 wanted
             });
-            assert!(kept.is_some() && query.capacity() <= QUERY_SLACK_BYTES);
+            assert!(still_shared.is_some() && query.capacity() <= QUERY_SLACK_BYTES);
         }
     }
 
     #[test]
-    fn a_command_of_many_long_words_is_not_copied_for_each() {
-        let (mut query, mut grown) = (Query::default(), 0);
+    fn buffer_is_not_copied_for_each_long_arg() {
+        let (mut query, mut grown) = (QueryBuffer::default(), 0);
         for piece in 0..3000 {
             let before = query.capacity();
             query.push(&[b'x'; 10_000], (piece / 4 + 1) * 40_000);
@@ -170,7 +174,7 @@ mod tests {
 
     #[test]
     fn a_long_query_is_not_copied_for_each_piece_of_it() {
-        let mut query = Query::default();
+        let mut query = QueryBuffer::default();
         let mut grown = 0;
         for _ in 0..10_000 {
             let before = query.capacity();

@@ -1,5 +1,8 @@
 //! A connection's replies, in command order. Each is held until its log entries are released
-//! (durable and decided), or until its deferred answer arrives.
+//! (safe from any crash or failover), or until its deferred answer arrives.
+//!
+//! An answer is a reply that is produced later, usually by another core. It fills a slot that was
+//! reserved under a ticket.
 
 use std::collections::VecDeque;
 
@@ -9,7 +12,7 @@ use base::limits::{
 };
 use engine::table::alloc_size;
 
-use super::tunnel::scanner::{Scanner, What};
+use super::tunnel::scanner::{ScanResult, Scanner};
 use std::ops::Range;
 
 mod shared;
@@ -21,7 +24,7 @@ pub use shared::take_long_body;
 pub enum Hold {
     /// Until this entry of this shard is released.
     Release { shard: u16, index: u64 },
-    /// Until another core, a gathering or a blocked command answers under this ticket. `soon`: the
+    /// Until a cross-core or blocked command is answered under this ticket. `soon`: the
     /// answer depends only on the server's own work.
     Answer { ticket: u64, soon: bool },
     /// Waits only for earlier replies.
@@ -29,48 +32,48 @@ pub enum Hold {
 }
 
 /// At this size, replies are sent even if more are imminent.
-const WORTH_A_SEND_BYTES: usize = 16 * 1024;
+const FLUSH_THRESHOLD_BYTES: usize = 16 * 1024;
 
-/// At this size, the consumed prefix of `later` is dropped even if replies are still held.
-const LATER_USED_BYTES_MAX: usize = 64 * 1024;
+/// At this size, the consumed prefix of `held_buffer` is dropped even if replies are still held.
+const HELD_CONSUMED_BYTES_MAX: usize = 64 * 1024;
 
 const EARLY_BYTES_MAX: usize = 4096;
 
-/// A stretch: consecutive replies with one hold. Its bytes are those of `later` from the previous
-/// stretch's end to `end`, followed by `answer`.
+/// Consecutive replies with one hold. Its bytes are those of `held_buffer` from the previous
+/// segment's end to `end`, followed by `answer`.
 #[derive(Debug)]
-struct Held {
+struct Segment {
     hold: Hold,
-    /// Offset since the connection began. Unset in the last stretch, which extends to the end.
+    /// Offset since the connection began. Unset in the last segment, which extends to the end.
     end: u64,
     /// An answer that arrived while earlier replies were still held.
     answer: Vec<u8>,
-    /// In its place, a small one in `Replies::early`.
-    small: Range<u16>,
+    /// The range of a small answer in `Replies::early_buffer`, used instead of `answer`.
+    early_range: Range<u16>,
     /// Discard the answer.
-    silent: bool,
-    /// Another core's answer, whose size nobody knows yet, is to come.
-    forwarded: bool,
+    is_silent: bool,
+    /// Awaits another core's answer, of unknown size.
+    is_forwarded: bool,
     /// That answer is a status or a number.
-    brief: bool,
-    /// The replies of a scattered batch that are to come.
-    batched: u16,
+    is_brief: bool,
+    /// The number of replies in this slot, for a batch of commands split across cores.
+    batch_replies: u16,
 }
 
 /// [`EXPECTED_BRIEF_ANSWERS_MAX`] assumes this size.
-const _: () = assert!(size_of::<Held>() <= 64);
+const _: () = assert!(size_of::<Segment>() <= 64);
 
-impl Held {
-    fn new(hold: Hold, end: u64) -> Held {
-        Held {
+impl Segment {
+    fn new(hold: Hold, end: u64) -> Segment {
+        Segment {
             hold,
             end,
             answer: Vec::new(),
-            small: 0..0,
-            silent: false,
-            forwarded: false,
-            brief: false,
-            batched: 0,
+            early_range: 0..0,
+            is_silent: false,
+            is_forwarded: false,
+            is_brief: false,
+            batch_replies: 0,
         }
     }
 
@@ -78,11 +81,11 @@ impl Held {
         matches!(self.hold, Hold::Answer { ticket: own, .. } if own == ticket)
     }
 
-    /// Whether this stretch is a slot reserved for an answer.
-    fn is_for_an_answer(&self) -> bool {
+    /// Whether this segment is a slot reserved for an answer.
+    fn is_answer_slot(&self) -> bool {
         matches!(self.hold, Hold::Answer { .. })
             || !self.answer.is_empty()
-            || !self.small.is_empty()
+            || !self.early_range.is_empty()
     }
 }
 
@@ -93,42 +96,43 @@ pub struct Part(u64);
 
 /// Replies that are ready, held or being sent.
 ///
-/// Invariant: `later` is empty while nothing is held.
+/// Invariant: `held_buffer` is empty while nothing is held.
 #[derive(Debug, Default)]
 pub struct Replies {
     ready: Vec<u8>,
-    held: VecDeque<Held>,
+    held: VecDeque<Segment>,
     /// The bytes of all held replies, except early answers.
-    later: Vec<u8>,
-    /// How much of `later` has become ready.
-    later_used: usize,
-    /// The position of the first byte of `later`.
-    later_base: u64,
+    held_buffer: Vec<u8>,
+    /// How much of `held_buffer` has become ready.
+    held_consumed: usize,
+    /// The position of the first byte of `held_buffer`.
+    held_base_offset: u64,
     /// Bytes of answers that came early.
     early_bytes: usize,
-    /// The first of those answers, which need no allocation each. Emptied when all have left.
-    early: Vec<u8>,
-    /// Held stretches that have left.
-    popped: u64,
+    /// Holds early answers while they fit, to save allocations. Emptied when all are ready.
+    early_buffer: Vec<u8>,
+    /// The number of segments that have become ready.
+    popped_segments: u64,
     /// Slots still waiting for their answer.
-    expected: usize,
+    pending_slots: usize,
     /// Slots that expect a status or a number.
-    brief: usize,
+    brief_slots: usize,
     /// Slots that expect another core's answer, and the bytes forwarded since that was last zero.
-    forwarded: usize,
+    forwarded_slots: usize,
     forwarded_bytes: usize,
     /// Estimated size of such an answer, from earlier ones.
-    answer_bytes: Option<usize>,
-    /// Such answers to the pipeline in progress.
+    answer_size_estimate: Option<usize>,
+    /// Answers of unknown size received for the current pipeline. Each lets it grow deeper.
     pipeline_answers: usize,
-    /// The stretch after the last answer, numbered like `popped`: the likeliest slot for the next.
-    next_answered: u64,
+    /// The segment after the last answer, numbered like `popped_segments`: the likeliest slot for
+    /// the next.
+    next_slot_hint: u64,
     /// Size of the buffer now being sent; 0 when none is.
     sending_bytes: usize,
     /// A sent buffer, kept for the next replies.
     spare: Vec<u8>,
     /// Large strings to splice into the buffers, and their total size.
-    strings: Option<Box<shared::Strings>>,
+    shared_strings: Option<Box<shared::SharedStrings>>,
     shared_bytes: usize,
 }
 
@@ -136,8 +140,8 @@ impl Replies {
     /// Returns the buffer for the next reply, and the reply's offset in it.
     #[inline(always)]
     pub fn begin(&mut self) -> (&mut Vec<u8>, usize) {
-        if self.held.back().is_some_and(Held::is_for_an_answer) {
-            self.push_held(Hold::Open, self.later.len());
+        if self.held.back().is_some_and(Segment::is_answer_slot) {
+            self.push_segment(Hold::Open, self.held_buffer.len());
         }
         let buffer = self.last_buffer();
         let start = buffer.len();
@@ -152,153 +156,157 @@ impl Replies {
             return start;
         }
         if self.held.is_empty() {
-            self.later.extend_from_slice(&self.ready[start..]);
+            self.held_buffer.extend_from_slice(&self.ready[start..]);
             self.ready.truncate(start);
-            self.push_held(hold, 0);
+            self.push_segment(hold, 0);
             return 0;
         }
-        self.push_held(hold, start);
+        self.push_segment(hold, start);
         start
     }
 
-    /// Begins a part that may have several replies and places for answers, as a transaction has.
+    /// Begins a part that may have several replies and answer slots, as a transaction has.
     pub fn begin_part(&mut self) -> Part {
-        self.push_held(Hold::Open, self.later.len());
-        Part(self.popped + self.held.len() as u64 - 1)
+        self.push_segment(Hold::Open, self.held_buffer.len());
+        Part(self.popped_segments + self.held.len() as u64 - 1)
     }
 
-    /// Everything of a part that began in this turn waits for these entries.
+    /// Adds these holds to all replies of a part, which must have begun in this event loop
+    /// iteration.
     pub fn hold_part(&mut self, part: Part, holds: &[Hold]) {
-        let at = (part.0 - self.popped) as usize;
-        let alone = at + 1 == self.held.len() && !self.held[at].is_for_an_answer();
-        if at > 0 && alone && holds == std::slice::from_ref(&self.held[at - 1].hold) {
-            // The previous stretch has the same hold, so merge them.
+        let index = (part.0 - self.popped_segments) as usize;
+        let is_single_segment = index + 1 == self.held.len() && !self.held[index].is_answer_slot();
+        if index > 0
+            && is_single_segment
+            && holds == std::slice::from_ref(&self.held[index - 1].hold)
+        {
+            // The previous segment has the same hold, so merge them.
             self.held.pop_back();
             return;
         }
         for hold in holds {
-            if self.held[at].hold == Hold::Open {
-                self.held[at].hold = hold.clone();
+            if self.held[index].hold == Hold::Open {
+                self.held[index].hold = hold.clone();
                 continue;
             }
-            let end = self.start_of(at);
-            self.held.insert(at, Held::new(hold.clone(), end));
-            self.strings.iter_mut().for_each(|strings| strings.on_inserted(part.0));
+            let end = self.start_of(index);
+            self.held.insert(index, Segment::new(hold.clone(), end));
+            self.shared_strings.iter_mut().for_each(|strings| strings.on_inserted(part.0));
         }
     }
 
     /// Takes back what was written of a part: CLIENT REPLY OFF and SKIP.
     pub fn discard_part(&mut self, part: Part) {
-        let at = (part.0 - self.popped) as usize;
-        let start = self.start_of(at);
-        self.held.iter_mut().skip(at).for_each(|held| held.end = start);
-        self.later.truncate((start - self.later_base) as usize);
+        let index = (part.0 - self.popped_segments) as usize;
+        let start = self.start_of(index);
+        self.held.iter_mut().skip(index).for_each(|held| held.end = start);
+        self.held_buffer.truncate((start - self.held_base_offset) as usize);
     }
 
-    /// The position at which a stretch begins.
-    fn start_of(&self, at: usize) -> u64 {
-        match at.checked_sub(1) {
-            Some(before) => self.held[before].end,
-            None => self.later_base + self.later_used as u64,
+    /// The position at which a segment begins.
+    fn start_of(&self, index: usize) -> u64 {
+        match index.checked_sub(1) {
+            Some(previous) => self.held[previous].end,
+            None => self.held_base_offset + self.held_consumed as u64,
         }
     }
 
     /// Reserves a slot for the answer with this ticket. For `soon`, see [`Hold::Answer`]. A
     /// `silent` slot preserves the order but stays empty.
     pub fn expect_answer(&mut self, ticket: u64, soon: bool, silent: bool) {
-        self.expected += 1;
-        self.push_held(Hold::Answer { ticket, soon }, self.later.len());
-        if let Some(place) = self.held.back_mut() {
-            place.silent = silent;
+        self.pending_slots += 1;
+        self.push_segment(Hold::Answer { ticket, soon }, self.held_buffer.len());
+        if let Some(slot) = self.held.back_mut() {
+            slot.is_silent = silent;
         }
     }
 
     /// Reserves a slot for a command of `bytes` bytes that is forwarded to another core.
     pub fn expect_forwarded(&mut self, ticket: u64, silent: bool, brief: bool, bytes: usize) {
         self.expect_answer(ticket, true, silent);
-        if let Some(place) = self.held.back_mut() {
-            (place.forwarded, place.brief) = (true, brief);
+        if let Some(slot) = self.held.back_mut() {
+            (slot.is_forwarded, slot.is_brief) = (true, brief);
         }
-        self.brief += usize::from(brief);
-        self.forwarded += 1;
+        self.brief_slots += usize::from(brief);
+        self.forwarded_slots += 1;
         self.forwarded_bytes += bytes;
     }
 
     /// Reserves one slot for the replies to several scattered commands.
     pub fn expect_batch(&mut self, ticket: u64, commands: usize) {
         self.expect_answer(ticket, true, false);
-        if let Some(place) = self.held.back_mut() {
-            place.batched = commands as u16;
+        if let Some(slot) = self.held.back_mut() {
+            slot.batch_replies = commands as u16;
         }
     }
 
     /// How many answers of other cores to forwarded commands are still to come.
     pub fn awaited_of_cores(&self) -> usize {
-        self.forwarded
+        self.forwarded_slots
     }
 
     /// Records another core's answer. `bytes`: its size, if useful for estimating others.
-    fn note_answer(&mut self, bytes: Option<usize>) {
-        self.forwarded -= 1;
-        if self.forwarded == 0 {
+    fn record_answer(&mut self, bytes: Option<usize>) {
+        self.forwarded_slots -= 1;
+        if self.forwarded_slots == 0 {
             self.forwarded_bytes = 0;
         }
         let Some(bytes) = bytes else { return };
         self.pipeline_answers += 1;
-        self.note_answer_size(bytes);
+        self.record_answer_size(bytes);
     }
 
     /// How many answers of unknown size may be awaited at once, judging by earlier ones.
     pub fn unsized_answers_max(&self) -> usize {
-        let answer_bytes = self.answer_bytes.unwrap_or(FIRST_ANSWER_BYTES).max(1);
+        let answer_bytes = self.answer_size_estimate.unwrap_or(FIRST_ANSWER_BYTES).max(1);
         (UNSENT_REPLY_BYTES_MAX / answer_bytes).min(EXPECTED_ANSWERS_MAX)
     }
 
-    pub fn note_answer_size(&mut self, bytes: usize) {
-        let before = self.answer_bytes.unwrap_or(FIRST_ANSWER_BYTES);
-        self.answer_bytes = Some(bytes.max(before - before.saturating_sub(bytes) / 4));
+    pub fn record_answer_size(&mut self, bytes: usize) {
+        let previous = self.answer_size_estimate.unwrap_or(FIRST_ANSWER_BYTES);
+        self.answer_size_estimate = Some(bytes.max(previous - previous.saturating_sub(bytes) / 4));
     }
 
     /// Whether the forwarded commands, or their estimated answers, reach the unsent reply limit.
     pub fn is_owed_plenty(&self) -> bool {
-        let answer_bytes = self.answer_bytes.unwrap_or(FIRST_ANSWER_BYTES);
-        let owed = self.unsent_bytes() + self.unsized_answers() * answer_bytes;
-        let plenty =
-            owed >= UNSENT_REPLY_BYTES_MAX || self.forwarded_bytes > UNSENT_REPLY_BYTES_MAX;
-        self.forwarded > 0 && plenty
+        let answer_bytes = self.answer_size_estimate.unwrap_or(FIRST_ANSWER_BYTES);
+        let owed_bytes = self.unsent_bytes() + self.unsized_answers() * answer_bytes;
+        let is_at_limit =
+            owed_bytes >= UNSENT_REPLY_BYTES_MAX || self.forwarded_bytes > UNSENT_REPLY_BYTES_MAX;
+        self.forwarded_slots > 0 && is_at_limit
     }
 
     /// Fills a slot, to be sent after earlier replies and once `hold` allows. Returns false for an
     /// unknown ticket.
     pub fn answer(&mut self, ticket: u64, hold: Hold, bytes: &[u8]) -> bool {
-        let Some(place) = self.search_order().find(|place| self.held[*place].awaits(ticket)) else {
+        let Some(slot) = self.search_order().find(|slot| self.held[*slot].awaits(ticket)) else {
             return false;
         };
-        self.next_answered = self.popped + place as u64 + 1;
-        self.expected -= 1;
-        let brief = std::mem::take(&mut self.held[place].brief);
-        self.brief -= usize::from(brief);
-        if std::mem::take(&mut self.held[place].forwarded) {
-            self.note_answer((!brief).then_some(bytes.len()));
+        self.next_slot_hint = self.popped_segments + slot as u64 + 1;
+        self.pending_slots -= 1;
+        let brief = std::mem::take(&mut self.held[slot].is_brief);
+        self.brief_slots -= usize::from(brief);
+        if std::mem::take(&mut self.held[slot].is_forwarded) {
+            self.record_answer((!brief).then_some(bytes.len()));
         }
-        let bytes = if self.held[place].silent { b"" } else { bytes };
-        if place == 0 && hold == Hold::Open && self.strings.is_none() {
-            self.pop_held();
+        let bytes = if self.held[slot].is_silent { b"" } else { bytes };
+        if slot == 0 && hold == Hold::Open && self.shared_strings.is_none() {
+            self.pop_segment();
             self.ready.extend_from_slice(bytes);
             self.open(|_| 0);
             return true;
         }
         self.early_bytes += bytes.len();
-        let held = &mut self.held[place];
-        let end = self.early.len() + bytes.len();
+        let held = &mut self.held[slot];
+        let end = self.early_buffer.len() + bytes.len();
         if end <= EARLY_BYTES_MAX {
-            held.small = self.early.len() as u16..end as u16;
-            self.early.extend_from_slice(bytes);
+            held.early_range = self.early_buffer.len() as u16..end as u16;
+            self.early_buffer.extend_from_slice(bytes);
         } else {
             held.answer.extend_from_slice(bytes);
         }
         held.hold = hold;
-        if self.strings.is_some() {
+        if self.shared_strings.is_some() {
             self.open(|_| 0);
         }
         true
@@ -306,13 +314,14 @@ impl Replies {
 
     /// The order in which to search slots for a ticket, given that each core answers in order.
     fn search_order(&self) -> impl Iterator<Item = usize> {
-        let first = (self.next_answered.saturating_sub(self.popped) as usize).min(self.held.len());
+        let first = (self.next_slot_hint.saturating_sub(self.popped_segments) as usize)
+            .min(self.held.len());
         (first..self.held.len()).chain(0..first)
     }
 
-    /// The client has nothing left to run. Its next pipeline may be for other values.
+    /// Resets the pipeline depth of an idle client, whose next replies may be larger.
     pub fn end_pipeline(&mut self) {
-        if self.forwarded == 0 {
+        if self.forwarded_slots == 0 {
             self.pipeline_answers = 0;
         }
     }
@@ -328,24 +337,25 @@ impl Replies {
             match front.hold {
                 Hold::Release { shard, index } if released(shard) < index => break,
                 Hold::Answer { .. } => break,
-                _ => self.pop_held(),
+                _ => self.pop_segment(),
             }
         }
     }
 
     /// Replaces each reply that has not left by an error. Returns how many there were.
     pub fn replace_all(&mut self, error: &str) -> usize {
-        let mut count = self.held.iter().filter(|held| held.forwarded && !held.silent).count();
+        let mut count =
+            self.held.iter().filter(|held| held.is_forwarded && !held.is_silent).count();
         let unanswered = self.held.iter().filter(|held| matches!(held.hold, Hold::Answer { .. }));
-        count += unanswered.map(|held| usize::from(held.batched)).sum::<usize>();
+        count += unanswered.map(|held| usize::from(held.batch_replies)).sum::<usize>();
         while !self.held.is_empty() {
-            self.pop_held();
+            self.pop_segment();
         }
         let (mut scanner, ready) = (Scanner::default(), std::mem::take(&mut self.ready));
         for mut rest in self.splice(ready).parts() {
             while !rest.is_empty() {
-                let (used, what) = scanner.scan(rest);
-                count += usize::from(matches!(what, What::Reply { .. }));
+                let (used, kind) = scanner.scan(rest);
+                count += usize::from(matches!(kind, ScanResult::Reply { .. }));
                 rest = &rest[used..];
             }
         }
@@ -354,56 +364,60 @@ impl Replies {
         count
     }
 
-    /// A new last stretch, which begins at `start` of `later`.
-    fn push_held(&mut self, hold: Hold, start: usize) {
-        let position = self.later_base + start as u64;
+    /// Appends a segment that begins at `start` of `held_buffer`.
+    fn push_segment(&mut self, hold: Hold, start: usize) {
+        let position = self.held_base_offset + start as u64;
         if let Some(last) = self.held.back_mut() {
             last.end = position;
         }
-        self.held.push_back(Held::new(hold, position));
+        self.held.push_back(Segment::new(hold, position));
     }
 
-    /// Moves the first stretch to `ready`.
-    fn pop_held(&mut self) {
+    /// Moves the first segment to `ready`.
+    fn pop_segment(&mut self) {
         let Some(front) = self.held.pop_front() else { return };
-        self.popped += 1;
+        self.popped_segments += 1;
         let end = match self.held.is_empty() {
-            true => self.later.len(),
-            false => (front.end - self.later_base) as usize,
+            true => self.held_buffer.len(),
+            false => (front.end - self.held_base_offset) as usize,
         };
-        if self.ready.is_empty() && self.later_used == 0 && end == self.later.len() {
-            std::mem::swap(&mut self.ready, &mut self.later);
-            self.later_base += end as u64;
+        if self.ready.is_empty() && self.held_consumed == 0 && end == self.held_buffer.len() {
+            std::mem::swap(&mut self.ready, &mut self.held_buffer);
+            self.held_base_offset += end as u64;
         } else {
-            self.ready.extend_from_slice(&self.later[self.later_used..end]);
-            self.later_used = end;
+            self.ready.extend_from_slice(&self.held_buffer[self.held_consumed..end]);
+            self.held_consumed = end;
         }
         if self.early_bytes > 0 {
-            let answer = match front.small.is_empty() {
+            let answer = match front.early_range.is_empty() {
                 true => &front.answer[..],
-                false => &self.early[front.small.start.into()..front.small.end.into()],
+                false => {
+                    &self.early_buffer[front.early_range.start.into()..front.early_range.end.into()]
+                }
             };
             self.ready.extend_from_slice(answer);
             self.early_bytes -= answer.len();
             if self.early_bytes == 0 {
-                self.early.clear();
+                self.early_buffer.clear();
             }
         }
-        if let Some(strings) = &mut self.strings {
-            strings.on_ready(self.popped - 1, self.ready.len());
+        if let Some(strings) = &mut self.shared_strings {
+            strings.on_ready(self.popped_segments - 1, self.ready.len());
         }
-        if self.later_used == self.later.len() || self.later_used > LATER_USED_BYTES_MAX {
-            self.later.drain(..self.later_used);
-            self.later_base += self.later_used as u64;
-            self.later_used = 0;
-            if self.later.is_empty() {
-                self.later.shrink_to(IDLE_BUFFER_BYTES_MAX);
+        if self.held_consumed == self.held_buffer.len()
+            || self.held_consumed > HELD_CONSUMED_BYTES_MAX
+        {
+            self.held_buffer.drain(..self.held_consumed);
+            self.held_base_offset += self.held_consumed as u64;
+            self.held_consumed = 0;
+            if self.held_buffer.is_empty() {
+                self.held_buffer.shrink_to(IDLE_BUFFER_BYTES_MAX);
             }
         }
     }
 
     fn last_buffer(&mut self) -> &mut Vec<u8> {
-        if self.held.is_empty() { &mut self.ready } else { &mut self.later }
+        if self.held.is_empty() { &mut self.ready } else { &mut self.held_buffer }
     }
 
     /// Whether the next reply depends only on the server's own work, not on a client.
@@ -419,36 +433,36 @@ impl Replies {
 
     /// Whether there is enough to be worth a send of its own.
     pub fn is_ready_plenty(&self) -> bool {
-        self.ready.len() >= WORTH_A_SEND_BYTES || self.is_spliced()
+        self.ready.len() >= FLUSH_THRESHOLD_BYTES || self.is_spliced()
     }
 
     /// Whether anything can be sent, without checking for newly released entries.
     pub fn has_ready(&self) -> bool {
-        let opens = self.held.front().is_some_and(|held| held.hold == Hold::Open);
-        !self.ready.is_empty() || opens
+        let is_front_ready = self.held.front().is_some_and(|held| held.hold == Hold::Open);
+        !self.ready.is_empty() || is_front_ready
     }
 
-    /// Places that wait for an answer.
+    /// The number of slots that await an answer.
     pub fn expected_answers(&self) -> usize {
-        self.expected
+        self.pending_slots
     }
 
     /// Answers of other cores that are to come, and may have any size.
     pub fn unsized_answers(&self) -> usize {
-        self.forwarded - self.brief
+        self.forwarded_slots - self.brief_slots
     }
 
     /// Whether so many answers are to come that the client's next commands wait. `may_grow`: the
     /// core has room for a deep pipeline.
     #[inline]
     pub fn expects_many(&self, may_grow: impl FnOnce() -> bool) -> bool {
-        if self.expected < EXPECTED_ANSWERS_MAX {
+        if self.pending_slots < EXPECTED_ANSWERS_MAX {
             return false;
         }
-        let more = if may_grow() { PIPELINE_GROWTH * self.pipeline_answers } else { 0 };
-        self.expected - self.brief >= EXPECTED_ANSWERS_MAX + more
-            || self.expected - self.forwarded >= EXPECTED_ANSWERS_MAX
-            || self.expected >= EXPECTED_BRIEF_ANSWERS_MAX
+        let extra = if may_grow() { PIPELINE_GROWTH * self.pipeline_answers } else { 0 };
+        self.pending_slots - self.brief_slots >= EXPECTED_ANSWERS_MAX + extra
+            || self.pending_slots - self.forwarded_slots >= EXPECTED_ANSWERS_MAX
+            || self.pending_slots >= EXPECTED_BRIEF_ANSWERS_MAX
     }
 
     /// The shard and index of each entry that a reply waits for.
@@ -491,18 +505,18 @@ impl Replies {
 
     /// Bytes that the client has not been sent: for the output buffer limits.
     pub fn unsent_bytes(&self) -> usize {
-        let held = self.later.len() - self.later_used + self.early_bytes;
+        let held = self.held_buffer.len() - self.held_consumed + self.early_bytes;
         self.ready.len() + held + self.shared_bytes + self.sending_bytes
     }
 
     /// Memory usage, counting buffers by capacity.
     pub fn memory_bytes(&self) -> usize {
-        let buffers = [&self.ready, &self.later, &self.spare];
+        let buffers = [&self.ready, &self.held_buffer, &self.spare];
         let buffers: usize = buffers.iter().map(|buffer| alloc_size(buffer.capacity())).sum();
-        let places = alloc_size(self.held.capacity() * size_of::<Held>());
+        let segment_bytes = alloc_size(self.held.capacity() * size_of::<Segment>());
         buffers
-            + places
-            + self.early.capacity()
+            + segment_bytes
+            + self.early_buffer.capacity()
             + self.early_bytes
             + self.shared_bytes
             + alloc_size(self.sending_bytes)

@@ -1,4 +1,4 @@
-//! The subscriptions of a client. Ordered, so that a simulation does the same each time.
+//! A client's Pub/Sub subscriptions. The sets are ordered to keep simulations deterministic.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,21 +18,21 @@ impl Subscriptions {
     /// Returns false if already subscribed.
     pub fn add(&mut self, kind: Kind, name: &Name) -> bool {
         let added = self.names[kind as usize].insert(Name::clone(name));
-        self.bytes += if added { bytes_of(name) } else { 0 };
+        self.bytes += if added { entry_bytes(name) } else { 0 };
         added
     }
 
     /// The name, if it was there.
     pub fn remove(&mut self, kind: Kind, name: &[u8]) -> Option<Name> {
         let name = self.names[kind as usize].take(name)?;
-        self.bytes -= bytes_of(&name);
+        self.bytes -= entry_bytes(&name);
         Some(name)
     }
 
     /// Removes any one subscription of this kind.
     pub fn pop(&mut self, kind: Kind) -> Option<Name> {
         let name = self.names[kind as usize].pop_first()?;
-        self.bytes -= bytes_of(&name);
+        self.bytes -= entry_bytes(&name);
         Some(name)
     }
 
@@ -61,7 +61,7 @@ impl Subscriptions {
     }
 }
 
-fn bytes_of(name: &Name) -> usize {
+fn entry_bytes(name: &Name) -> usize {
     alloc_size(name.len() + 2 * size_of::<usize>()) + ENTRY_BYTES
 }
 

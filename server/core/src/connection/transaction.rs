@@ -14,38 +14,38 @@ use smallvec::SmallVec;
 
 /// How much work a command may do, judging by its arguments.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Extent {
+pub enum CostClass {
     #[default]
     Small,
     /// Proportional to the arguments or to the values of the keys.
-    OfKeys,
+    Proportional,
     /// Not bounded by the keys, or copies values into the log, which may refuse them.
     Unknown,
 }
 
-impl Extent {
-    pub fn of(spec: &CommandSpec, args: Args<'_>) -> Extent {
+impl CostClass {
+    pub fn of(spec: &CommandSpec, args: Args<'_>) -> CostClass {
         match spec.name {
-            _ if !matches!(spec.run, Run::Engine(_)) => Extent::Small,
+            _ if !matches!(spec.run, Run::Engine(_)) => CostClass::Small,
             "ft.drop" | "move" | "restore" | "lcs" | "srandmember" | "hrandfield"
-            | "zrandmember" => Extent::Unknown,
-            _ if spec.group == "json" && json::may_be_large(spec, args) => Extent::Unknown,
-            _ if spec.has(WRITE) && spec.keys.len() > 1 => Extent::Unknown,
-            _ if spec.has(ALL_SHARDS) && !spec.has(WRITE | FAST) => Extent::Unknown,
-            _ if args.len() > LARGE_WORDS_MIN => Extent::OfKeys,
+            | "zrandmember" => CostClass::Unknown,
+            _ if spec.group == "json" && json::may_be_large(spec, args) => CostClass::Unknown,
+            _ if spec.has(WRITE) && spec.keys.len() > 1 => CostClass::Unknown,
+            _ if spec.has(ALL_SHARDS) && !spec.has(WRITE | FAST) => CostClass::Unknown,
+            _ if args.len() > LARGE_WORDS_MIN => CostClass::Proportional,
             // These are refused if there is no memory for their reply.
-            "getex" | "hgetex" | "hgetdel" | "xclaim" => Extent::OfKeys,
-            "set" if !spec.answers_briefly(args) => Extent::OfKeys,
-            "set" | "setex" | "psetex" | "mset" | "del" | "ltrim" => Extent::Small,
+            "getex" | "hgetex" | "hgetdel" | "xclaim" => CostClass::Proportional,
+            "set" if !spec.answers_briefly(args) => CostClass::Proportional,
+            "set" | "setex" | "psetex" | "mset" | "del" | "ltrim" => CostClass::Small,
             "append" | "spop" | "lpop" | "rpop" | "zpopmin" | "zpopmax" if args.len() > 2 => {
-                Extent::OfKeys
+                CostClass::Proportional
             }
-            "xautoclaim" => Extent::OfKeys,
+            "xautoclaim" => CostClass::Proportional,
             "xadd" if (2..args.len()).any(|at| args.is(at, "acked") || args.is(at, "delref")) => {
-                Extent::OfKeys
+                CostClass::Proportional
             }
-            _ if spec.has(FAST) => Extent::Small,
-            _ => Extent::OfKeys,
+            _ if spec.has(FAST) => CostClass::Small,
+            _ => CostClass::Proportional,
         }
     }
 }
@@ -53,12 +53,12 @@ impl Extent {
 /// An upper bound on the zeros with which a command extends a string.
 fn padding_bytes(spec: &CommandSpec, args: Args<'_>) -> usize {
     let number = |text: &[u8]| parse::integer(text).unwrap_or(0).max(0) as usize;
-    let of_bits = |text: &[u8]| {
+    let bit_offset_bytes = |text: &[u8]| {
         text.strip_prefix(b"#").map_or(number(text) / 8, |field| number(field).saturating_mul(8))
     };
     match spec.name {
         "setrange" => number(args.at(2)),
-        "setbit" | "bitfield" => args.iter_from(2).map(of_bits).max().unwrap_or(0),
+        "setbit" | "bitfield" => args.iter_from(2).map(bit_offset_bytes).max().unwrap_or(0),
         _ => 0,
     }
 }
@@ -79,11 +79,12 @@ pub struct Transaction {
     /// Includes WAIT or WAITAOF.
     pub waits: bool,
     pub has_script: bool,
-    /// The greatest among them.
-    pub extent: Extent,
-    /// The sum of the offsets at which strings are written, and the commands that may copy values.
+    /// The highest class of any queued command.
+    pub cost_class: CostClass,
+    /// An upper bound on the zeros that SETRANGE, SETBIT and BITFIELD may add to strings.
     pub padding_bytes: usize,
-    pub copies: usize,
+    /// The number of commands that may copy values: those of [`CostClass::Unknown`].
+    pub copying_commands: usize,
     /// A reply may have any size.
     pub returns_data: bool,
     pub edits_system: bool,
@@ -96,16 +97,18 @@ impl Transaction {
         self.waits |= spec.waits_for_nodes();
         self.has_script |= spec.is_script();
         self.returns_data |= !spec.answers_briefly(args);
-        if let extent @ (Extent::OfKeys | Extent::Unknown) = Extent::of(spec, args) {
-            self.extent = self.extent.max(extent);
-            self.copies += usize::from(extent == Extent::Unknown);
+        if let cost_class @ (CostClass::Proportional | CostClass::Unknown) =
+            CostClass::of(spec, args)
+        {
+            self.cost_class = self.cost_class.max(cost_class);
+            self.copying_commands += usize::from(cost_class == CostClass::Unknown);
             self.padding_bytes = self.padding_bytes.saturating_add(padding_bytes(spec, args));
         }
         self.edits_system |= spec.has(SYSTEM);
         if matches!(spec.run, Run::Server(ServerCommand::Select)) {
             self.db = parse::database(args.at(1)).ok().or(self.db);
         }
-        if !self.specs.iter().any(|known| std::ptr::eq(*known, spec)) {
+        if !self.specs.iter().any(|seen_spec| std::ptr::eq(*seen_spec, spec)) {
             self.specs.push(spec);
         }
         needed.iter().for_each(|shard| add_shard(&mut self.shards, *shard));
@@ -124,16 +127,17 @@ impl Transaction {
     pub fn is_long(&self, large_elements: usize) -> bool {
         // A command takes at least as long as two elements.
         let commands_max = large_elements.div_ceil(2);
-        (1..self.commands.len()).contains(&commands_max) && self.keeps_order()
+        (1..self.commands.len()).contains(&commands_max) && self.can_run_as_job()
     }
 
-    /// Whether running as a job preserves the order. A job defers most server commands to its end.
-    pub fn keeps_order(&self) -> bool {
+    /// Whether running as a job (in slices, with rollback) preserves the order. A job defers most
+    /// server commands to its end.
+    pub fn can_run_as_job(&self) -> bool {
         use ServerCommand::{Eval, Publish, Select};
-        let keeps_place = |spec: &&CommandSpec| {
+        let runs_in_order = |spec: &&CommandSpec| {
             matches!(spec.run, Run::Engine(_) | Run::Server(Eval | Publish | Select))
         };
-        self.specs.iter().all(keeps_place)
+        self.specs.iter().all(runs_in_order)
     }
 
     pub fn memory_bytes(&self) -> usize {

@@ -7,28 +7,28 @@ use engine::keyspace::waiters::{Awaited, Reading};
 use replication::group::NodeId;
 
 use super::publication::Publication;
-use super::tunnel::Until;
+use super::tunnel::TunnelWait;
 
 /// Why a connection's next command does not run yet.
 #[derive(Debug, Default)]
 pub enum Waiting {
     #[default]
     Nothing,
-    /// Its command waits for a shard of this core that is away.
+    /// Its command needs a local shard that is lent out or being reloaded.
     Shard { command: OwnedArgs, shard: u16 },
-    /// Its command waits for a trip that collects its shards.
+    /// Its command waits until its shards are borrowed from their cores.
     Trip { command: OwnedArgs, needed: ShardSet },
-    /// Its command, and perhaps the next ones, are in a scatter.
+    /// Its command, and perhaps the next ones, were split by key and sent to the owning cores.
     Scatter { command: OwnedArgs, needed: ShardSet },
-    /// Its script or transaction is at the owner of its shard.
+    /// Its whole operation was sent to another core to run there.
     Delegation,
-    /// Leaders are spread, and its command waits until a shard has one that serves.
+    /// With per-shard leaders: its command waits until the shard has a serving leader.
     Lead { command: OwnedArgs },
     /// A blocking command waits for a key.
     Key(BlockedCommand),
     /// WAIT waits until nodes have what it wrote.
     Nodes(NodeWait),
-    /// Its command waits until everything before it is released.
+    /// Its command waits until the client's earlier commands are released: safe from any failover.
     Release { command: OwnedArgs },
     /// Its command waits until CLIENT PAUSE is over.
     Pause { command: OwnedArgs },
@@ -37,9 +37,9 @@ pub enum Waiting {
     Login { command: OwnedArgs, until_ns: u64 },
     /// The transaction's publications wait until all earlier writes are released.
     Publishing(Vec<Publication>),
-    /// Its command, if there is one, waits for something between this node and the leader.
-    Tunnel { command: Option<OwnedArgs>, until: Until },
-    /// Its script or large command goes on over several turns.
+    /// It waits for the connection that proxies it to the leader.
+    Tunnel { command: Option<OwnedArgs>, until: TunnelWait },
+    /// Its script or large command runs over several event loop iterations.
     Script,
     /// Its search query, which has this id, runs on all shards.
     Search(u64),
@@ -53,17 +53,17 @@ impl Waiting {
     }
 
     /// This command waits for the tunnel.
-    pub fn for_tunnel(args: Args<'_>, until: Until) -> Waiting {
+    pub fn for_tunnel(args: Args<'_>, until: TunnelWait) -> Waiting {
         Waiting::Tunnel { command: Some(OwnedArgs::copy_of(args)), until }
     }
 
     /// The next command waits for the tunnel.
-    pub fn next_for_tunnel(until: Until) -> Waiting {
+    pub fn next_for_tunnel(until: TunnelWait) -> Waiting {
         Waiting::Tunnel { command: None, until }
     }
 
     /// A command that waits before it is known which node runs it.
-    pub fn postponed(&self) -> Option<&OwnedArgs> {
+    pub fn postponed_command(&self) -> Option<&OwnedArgs> {
         match self {
             Waiting::Pause { command } | Waiting::Login { command, .. } => Some(command),
             _ => None,
@@ -97,7 +97,7 @@ impl Waiting {
 #[derive(Debug)]
 pub struct BlockedCommand {
     pub command: OwnedArgs,
-    /// Under which it is registered with the shards of its keys.
+    /// Identifies this client in the wait queues of its keys.
     pub ticket: u64,
     /// Positions of its keys in `command`.
     pub keys: Vec<usize>,
@@ -113,7 +113,7 @@ pub struct BlockedCommand {
 
 /// The arguments of WAIT or WAITAOF.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Wanted {
+pub(crate) struct WaitArgs {
     /// WAITAOF, which waits for this node's log too.
     pub(crate) aof: bool,
     pub(crate) nodes: i64,
@@ -121,52 +121,55 @@ pub(crate) struct Wanted {
     pub(crate) timeout_ms: u64,
 }
 
-/// A client's wait.
+/// A client that is blocked in WAIT or WAITAOF.
 #[derive(Debug)]
 pub struct NodeWait {
-    /// For when another node comes to lead.
+    /// Kept to resend after a leader change.
     pub command: OwnedArgs,
     pub ticket: u64,
     /// Monotonic nanoseconds; `None` waits for ever.
     pub deadline_ns: Option<u64>,
-    pub(crate) wanted: Wanted,
+    pub(crate) args: WaitArgs,
     /// The cores that are asked.
     pub(crate) cores: usize,
-    pub(crate) heard: Heard,
+    pub(crate) acks: AckCounts,
 }
 
 impl NodeWait {
-    /// For other nodes, which may never have what is waited for.
+    /// Whether it waits for other nodes, which may never catch up.
     pub fn is_for_others(&self) -> bool {
-        self.wanted.nodes > 0
+        self.args.nodes > 0
     }
 }
 
 /// The cores' reports of which nodes have the awaited entries.
 #[derive(Debug, Default)]
-pub struct Heard {
-    /// Cores that have said anything.
+pub struct AckCounts {
+    /// Cores that have reported at least once.
     pub(crate) cores: usize,
     /// Per node: how many cores report it as caught up.
     nodes: Vec<(NodeId, usize)>,
 }
 
-impl Heard {
-    pub(crate) fn note(&mut self, nodes: &[NodeId], first: bool) {
-        self.cores += usize::from(first);
+impl AckCounts {
+    pub(crate) fn record(&mut self, nodes: &[NodeId], is_first_report: bool) {
+        self.cores += usize::from(is_first_report);
         for node in nodes {
-            match self.nodes.iter_mut().find(|(known, _)| known == node) {
+            match self.nodes.iter_mut().find(|(listed, _)| listed == node) {
                 Some((_, cores)) => *cores += 1,
                 None => self.nodes.push((*node, 1)),
             }
         }
     }
 
-    /// Whether this node has all on so many cores, and how many others have.
-    pub(crate) fn count(&self, own: NodeId, cores: usize) -> (bool, i64) {
-        let whole = self.nodes.iter().filter(|(_, on)| *on == cores);
+    /// Whether all `cores` report this node as caught up, and for how many other nodes they do.
+    pub(crate) fn count(&self, local_node: NodeId, cores: usize) -> (bool, i64) {
+        let caught_up = self.nodes.iter().filter(|(_, core_count)| *core_count == cores);
         let (local, others): (Vec<NodeId>, Vec<NodeId>) =
-            whole.map(|(node, _)| *node).partition(|node| *node == own);
+            caught_up.map(|(node, _)| *node).partition(|node| *node == local_node);
         (!local.is_empty(), others.len() as i64)
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::AckCounts as Heard;

@@ -1,4 +1,5 @@
-//! The keys that a client watches. Ordered, so that a simulation does the same each time.
+//! The keys that a client has passed to WATCH. The maps are ordered to keep simulations
+//! deterministic.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ pub struct WatchedKey {
     pub version: u64,
 }
 
-/// What an entry takes in a node of the map, beside the key: nodes are from half to wholly full.
+/// Overhead per key, in a B-tree node that may be half empty.
 const ENTRY_BYTES: usize = (size_of::<Box<[u8]>>() + size_of::<u64>()) * 2;
 
 #[derive(Debug, Default)]
@@ -57,7 +58,7 @@ impl Watched {
         self.by_db.values().flat_map(BTreeMap::keys).map(|key| &**key)
     }
 
-    /// Any of them.
+    /// Removes any one key.
     pub fn pop(&mut self) -> Option<WatchedKey> {
         let mut keys = self.by_db.first_entry()?;
         let (db, (key, version)) = (*keys.key(), keys.get_mut().pop_first()?);
@@ -69,10 +70,10 @@ impl Watched {
         Some(WatchedKey { db, key, version })
     }
 
-    /// All of them; none is left.
+    /// Removes all keys.
     pub fn take(&mut self) -> impl Iterator<Item = WatchedKey> + use<> {
-        let all = std::mem::take(self).by_db.into_iter();
-        all.flat_map(|(db, keys)| {
+        let databases = std::mem::take(self).by_db.into_iter();
+        databases.flat_map(|(db, keys)| {
             keys.into_iter().map(move |(key, version)| WatchedKey { db, key, version })
         })
     }

@@ -6,11 +6,13 @@ use super::Context;
 use crate::connection::Connection;
 
 impl Context {
-    /// An event of the node itself.
+    /// Logs an event that no client caused.
     #[cold]
-    pub(crate) fn audit(&self, event: &str, fields: impl FnOnce(Line) -> Line) {
+    pub(crate) fn audit(&self, event: &str, add_fields: impl FnOnce(Line) -> Line) {
         if let Some(queue) = self.host.audit_queue() {
-            queue.push(fields(Line::new(self.now.unix_us, event).number("node", self.node.node)));
+            queue.push(add_fields(
+                Line::new(self.now.unix_us, event).number("node", self.node.node),
+            ));
         }
     }
 
@@ -19,12 +21,12 @@ impl Context {
         &self,
         event: &str,
         connection: &Connection,
-        fields: impl FnOnce(Line) -> Line,
+        add_fields: impl FnOnce(Line) -> Line,
     ) {
         self.audit(event, |line| {
             let line = line.text("client", connection.peer.to_string());
             let line = line.number("id", connection.client_id);
-            fields(match self.auth.is_unauthenticated(connection) {
+            add_fields(match self.auth.is_unauthenticated(connection) {
                 true => line,
                 false => line.text("user", &connection.login.user().name),
             })

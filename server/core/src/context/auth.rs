@@ -1,4 +1,4 @@
-//! A core's state for authentication: users, tokens, and the record of refusals.
+//! A core's authentication state: ACL users, tokens, failed logins and the ACL LOG.
 
 use base::acl::failures::Failures;
 use base::acl::log::Log;
@@ -32,7 +32,7 @@ impl Auth {
     }
 
     /// The login of a new connection.
-    pub(crate) fn first_login(&self) -> Login {
+    pub(crate) fn initial_login(&self) -> Login {
         Login::new(self.users.default_user(), self.users.is_open())
     }
 }

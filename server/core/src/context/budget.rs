@@ -12,15 +12,15 @@ pub struct Budget {
     commands_left: usize,
     /// The same for commands of other cores, and for the bytes of their answers.
     forwarded_left: usize,
-    answer_bytes_left: usize,
+    reply_bytes_left: usize,
     /// Commands since the clock was last read.
-    unclocked: usize,
-    unclocked_forwarded: usize,
+    commands_since_clock: usize,
+    forwarded_since_clock: usize,
     /// Blocked clients that this turn has served.
     pub served: usize,
     /// The last turn deferred some clients. They run before this turn's new input.
     pub crowded: bool,
-    /// Own shards with parked work that did not fit into the last turn.
+    /// Local shards with queued work that did not fit into the last turn.
     pub parked_left: Vec<u16>,
     /// More keys have expired than the last turn could delete.
     pub more_expired: bool,
@@ -32,32 +32,33 @@ impl Budget {
         self.commands_left == 0
     }
 
-    /// Whether this turn may run more for other cores.
+    /// Whether this turn may run more commands forwarded by other cores.
     pub fn has_room_for_others(&self) -> bool {
-        self.forwarded_left > 0 && self.answer_bytes_left > 0
+        self.forwarded_left > 0 && self.reply_bytes_left > 0
     }
 
     /// Resets the budget at the start of a turn.
     pub fn renew(&mut self) {
         self.commands_left = buggify::limit(Point::TurnShort, COMMANDS_PER_TURN_MAX, 1);
         self.forwarded_left = buggify::limit(Point::TurnShort, COMMANDS_PER_TURN_MAX, 1);
-        (self.answer_bytes_left, self.served) = (ANSWERED_BYTES_PER_TURN_MAX, 0);
+        (self.reply_bytes_left, self.served) = (ANSWERED_BYTES_PER_TURN_MAX, 0);
     }
 
-    /// Charges commands of this core's clients. `turn_ns` reads the clock, and is seldom called.
+    /// Charges commands of this core's clients. `elapsed_ns` reads the clock, and is seldom called.
     #[inline]
-    pub fn spend_own(&mut self, commands: usize, turn_ns: impl FnOnce() -> u64) {
-        spend(&mut self.commands_left, &mut self.unclocked, commands, turn_ns);
+    pub fn spend_own(&mut self, commands: usize, elapsed_ns: impl FnOnce() -> u64) {
+        spend(&mut self.commands_left, &mut self.commands_since_clock, commands, elapsed_ns);
     }
 
     /// As [`Budget::spend_own`] for commands of other cores.
     #[inline]
-    pub fn spend_forwarded(&mut self, commands: usize, turn_ns: impl FnOnce() -> u64) {
-        spend(&mut self.forwarded_left, &mut self.unclocked_forwarded, commands, turn_ns);
+    pub fn spend_forwarded(&mut self, commands: usize, elapsed_ns: impl FnOnce() -> u64) {
+        spend(&mut self.forwarded_left, &mut self.forwarded_since_clock, commands, elapsed_ns);
     }
 
+    /// Charges the bytes of a reply to a forwarded command.
     pub fn spend_answer(&mut self, bytes: usize) {
-        self.answer_bytes_left = self.answer_bytes_left.saturating_sub(bytes);
+        self.reply_bytes_left = self.reply_bytes_left.saturating_sub(bytes);
     }
 
     /// Charges both budgets for work that took as long as `commands` commands.
@@ -66,7 +67,7 @@ impl Budget {
         self.forwarded_left = self.forwarded_left.saturating_sub(commands);
     }
 
-    /// Leaves this turn few commands, so that indexing can catch up.
+    /// Leaves this turn few commands, so that search indexing can catch up.
     #[cold]
     pub fn throttle(&mut self) {
         const COMMANDS_MAX: usize = 8;
@@ -79,7 +80,7 @@ impl Budget {
 #[derive(Default)]
 pub(crate) struct Backpressure {
     is_mesh_full: bool,
-    has_stalled: bool,
+    has_stalled_clients: bool,
 }
 
 impl Backpressure {
@@ -93,12 +94,12 @@ impl Backpressure {
     }
 
     /// Clients must be resumed once there is room.
-    pub fn note_stalled(&mut self) {
-        self.has_stalled = true;
+    pub fn mark_stalled(&mut self) {
+        self.has_stalled_clients = true;
     }
 
     pub fn take_stalled(&mut self) -> bool {
-        std::mem::take(&mut self.has_stalled)
+        std::mem::take(&mut self.has_stalled_clients)
     }
 }
 
@@ -114,7 +115,7 @@ impl Housekeeping {
         self.due_ns
     }
 
-    pub fn note_run(&mut self, now_ns: u64) {
+    pub fn schedule_next(&mut self, now_ns: u64) {
         self.due_ns = now_ns + base::limits::HOUSEKEEPING_PERIOD_NS;
     }
 
@@ -128,14 +129,20 @@ impl Housekeeping {
     }
 }
 
+/// Charges `commands` to a budget, and empties it once the turn has run too long.
 #[inline]
-fn spend(left: &mut usize, unclocked: &mut usize, commands: usize, turn_ns: impl FnOnce() -> u64) {
-    *left = left.saturating_sub(commands);
-    *unclocked += commands;
-    if *unclocked >= COMMANDS_PER_CLOCK_READING {
-        *unclocked = 0;
-        if turn_ns() > TURN_COMMANDS_NS {
-            *left = 0;
+fn spend(
+    remaining: &mut usize,
+    since_clock_read: &mut usize,
+    commands: usize,
+    elapsed_ns: impl FnOnce() -> u64,
+) {
+    *remaining = remaining.saturating_sub(commands);
+    *since_clock_read += commands;
+    if *since_clock_read >= COMMANDS_PER_CLOCK_READING {
+        *since_clock_read = 0;
+        if elapsed_ns() > TURN_COMMANDS_NS {
+            *remaining = 0;
         }
     }
 }

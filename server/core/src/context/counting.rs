@@ -1,4 +1,5 @@
-//! Counting and timing of commands and turns (event loop passes).
+//! Counts and times commands and turns (event loop iterations), for INFO, SLOWLOG, LATENCY and
+//! HOTKEYS.
 
 use base::limits::{COMMAND_NS, TURN_CPU_PERIOD_NS, TURN_WARNED_NS, TURN_WARNING_PERIOD_NS};
 use engine::args::Args;
@@ -7,7 +8,7 @@ use engine::command::spec::flag::{FAST, SKIP_SLOWLOG};
 
 use super::Context;
 use crate::connection::Connection;
-use crate::metrics::hotkeys::{Order, Tracker};
+use crate::metrics::hotkeys::{HotkeysRequest, Tracker};
 use crate::metrics::measure::Timing;
 use crate::metrics::slowlog::{SlowCommand, kept_args};
 use crate::metrics::turns::TurnTimes;
@@ -17,21 +18,22 @@ const FRAMING_BYTES_MAX: usize = 16;
 
 impl Context {
     /// Counts a starting command. Returns its start time if the command is timed.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn start_timing(
         &mut self,
         spec: &'static CommandSpec,
         args: Args<'_>,
     ) -> Option<Timing> {
         self.stats.commands += 1;
-        let sample = self.measures.calls.begin(spec);
-        let times = self.measures.times(spec, args);
-        (times || sample).then(|| Timing { began_ns: self.host.monotonic_ns(), sample: !times })
+        let is_sampled = self.measures.calls.begin(spec);
+        let must_time = self.measures.should_time(spec, args);
+        (must_time || is_sampled)
+            .then(|| Timing { began_ns: self.host.monotonic_ns(), is_sample: !must_time })
     }
 
-    /// As [`Context::note_command`], for a command that may not have been timed.
+    /// As [`Context::record_command`], for a command that may not have been timed.
     #[inline(always)]
-    pub(crate) fn note_outcome(
+    pub(crate) fn record_outcome(
         &mut self,
         timing: Option<Timing>,
         spec: &'static CommandSpec,
@@ -39,16 +41,16 @@ impl Context {
         reply_bytes: usize,
     ) -> Option<SlowCommand> {
         match timing {
-            Some(timing) => self.note_command(timing, spec, args, reply_bytes),
-            None if reply_bytes < self.measures.noted_bytes_min => None,
-            None => self.note_expense((self.host.monotonic_ns(), 0), spec, args, reply_bytes),
+            Some(timing) => self.record_command(timing, spec, args, reply_bytes),
+            None if reply_bytes < self.measures.logged_bytes_min => None,
+            None => self.record_cost((self.host.monotonic_ns(), 0), spec, args, reply_bytes),
         }
     }
 
     /// Records a command's duration. Returns a log entry if the command was slow or large.
     /// `reply_bytes` is 0 if the command has no reply yet.
     #[cold]
-    pub(crate) fn note_command(
+    pub(crate) fn record_command(
         &mut self,
         timing: Timing,
         spec: &'static CommandSpec,
@@ -56,26 +58,27 @@ impl Context {
         reply_bytes: usize,
     ) -> Option<SlowCommand> {
         let ns = self.host.monotonic_ns().saturating_sub(timing.began_ns);
-        self.measures.add_time(spec, timing.sample, ns);
+        self.measures.add_time(spec, timing.is_sample, ns);
         // Charge a slow command as the number of commands that would fit in its time.
-        let meanwhile = (ns / COMMAND_NS) as usize;
-        self.budget.spend_time(meanwhile);
+        let command_equivalents = (ns / COMMAND_NS) as usize;
+        self.budget.spend_time(command_equivalents);
         let unix_s = self.now.unix_us / 1_000_000;
-        if self.measures.tracking {
+        if self.measures.latency_tracking {
             self.measures.histograms.add(spec, ns);
         }
         let event = if spec.has(FAST) { "fast-command" } else { "command" };
         self.measures.note_event(event, ns, unix_s);
         let bytes = reply_bytes.max(args.span_bytes() + (args.len() + 1) * FRAMING_BYTES_MAX);
-        if bytes < self.measures.noted_bytes_min && !self.measures.is_slow(spec, ns) {
+        if bytes < self.measures.logged_bytes_min && !self.measures.is_slow(spec, ns) {
             return None;
         }
-        self.note_expense((timing.began_ns + ns, ns), spec, args, reply_bytes)
+        self.record_cost((timing.began_ns + ns, ns), spec, args, reply_bytes)
     }
 
+    /// Feeds the hot key tracker. Returns a log entry if the command was slow or large.
     #[cold]
     #[inline(never)]
-    fn note_expense(
+    fn record_cost(
         &mut self,
         (ended_ns, ns): (u64, u64),
         spec: &'static CommandSpec,
@@ -92,10 +95,10 @@ impl Context {
                     .then_some(bytes[log])
             });
             match self.measures.hotkeys.as_mut().filter(|it| it.is_active) {
-                Some(tracker) if self.now.mono_ns < tracker.ends_ns => {
+                Some(tracker) if self.now.mono_ns < tracker.deadline_ns => {
                     tracker.add(spec, args, [ns, bytes[0] + bytes[1]])
                 }
-                Some(_) => self.track_hotkeys(&Order::Stop),
+                Some(_) => self.track_hotkeys(&HotkeysRequest::Stop),
                 None => {}
             }
         }
@@ -109,20 +112,20 @@ impl Context {
         Some(SlowCommand { unix_s, ended_ns, duration_us, sizes, command })
     }
 
-    pub(crate) fn track_hotkeys(&mut self, order: &Order) {
+    pub(crate) fn track_hotkeys(&mut self, request: &HotkeysRequest) {
         let tracker = &mut self.measures.hotkeys;
-        match order {
-            Order::Start(session) => {
+        match request {
+            HotkeysRequest::Start(session) => {
                 *tracker = Some(Box::new(Tracker::new(session.clone(), self.rng.next_u64())))
             }
-            Order::Stop => tracker.iter_mut().for_each(|it| it.stop(self.now.mono_ns)),
-            Order::Reset => *tracker = None,
+            HotkeysRequest::Stop => tracker.iter_mut().for_each(|it| it.stop(self.now.mono_ns)),
+            HotkeysRequest::Reset => *tracker = None,
         }
         self.measures.configure(&self.config);
     }
 
     /// Uncounts a command that has to wait. It is counted again when it runs.
-    pub(crate) fn uncount(&mut self, spec: &'static CommandSpec) {
+    pub(crate) fn uncount_command(&mut self, spec: &'static CommandSpec) {
         // CONFIG RESETSTAT may have reset the counter meanwhile.
         self.stats.commands = self.stats.commands.saturating_sub(1);
         self.measures.calls.take_back(spec);
@@ -134,13 +137,14 @@ impl Context {
         self.stats.errors.count(text);
     }
 
+    /// Counts a command that was refused after it was counted as started.
     #[cold]
     pub(crate) fn count_refused(&mut self, spec: &'static CommandSpec, text: &[u8]) {
         self.count_error(text);
         self.measures.calls.refuse(spec);
     }
 
-    /// As [`Context::count_refused`], for a command that was not counted as begun.
+    /// As [`Context::count_refused`], for a command that was never counted as started.
     #[cold]
     pub(crate) fn count_rejected(&mut self, spec: &'static CommandSpec, text: &[u8]) {
         self.count_error(text);
@@ -156,9 +160,9 @@ impl Context {
         }
     }
 
-    /// The commands that run until `Measures::end_waited` have waited since this time.
+    /// The commands that run until `CommandMetrics::end_waited` have waited since this time.
     #[inline]
-    pub(crate) fn begin_waited(&mut self, since_ns: u64) {
+    pub(crate) fn begin_delayed_commands(&mut self, since_ns: u64) {
         self.measures.begin_waited(self.now.mono_ns.saturating_sub(since_ns), self.now.unix_us);
     }
 
@@ -178,13 +182,13 @@ impl Context {
         let ns = ended_ns.saturating_sub(self.now.mono_ns);
         self.turn_meter.times.add(ns);
         if ns > TURN_CPU_PERIOD_NS {
-            self.note_long_turn(ns, ended_ns);
+            self.record_long_turn(ns, ended_ns);
         }
         ended_ns
     }
 
     #[cold]
-    fn note_long_turn(&mut self, ns: u64, ended_ns: u64) {
+    fn record_long_turn(&mut self, ns: u64, ended_ns: u64) {
         let meter = &mut self.turn_meter;
         let cpu_ns = self.host.thread_cpu_ns();
         let used_ns = cpu_ns.saturating_sub(meter.cpu_ns).min(ns);
@@ -194,7 +198,8 @@ impl Context {
             meter.no_warning_before_ns = ended_ns + TURN_WARNING_PERIOD_NS;
             tracing::warn!(
                 core = self.id,
-                "event loop stalled for {} ms ({} ms of CPU time), delaying this core's clients",
+                "event loop stalled for {} ms ({} ms of CPU time), delaying this core's clients. \
+                 Check SLOWLOG and the host's CPU load",
                 ns / 1_000_000,
                 used_ns / 1_000_000
             );
@@ -214,5 +219,5 @@ impl Context {
 fn request_bytes(args: Args<'_>) -> usize {
     let header = |count: usize| count.max(1).ilog10() as usize + "*0\r\n".len();
     header(args.len())
-        + args.iter_from(0).map(|word| header(word.len()) + word.len() + 2).sum::<usize>()
+        + args.iter_from(0).map(|arg| header(arg.len()) + arg.len() + 2).sum::<usize>()
 }

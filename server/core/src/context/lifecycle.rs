@@ -1,4 +1,4 @@
-//! The shutdown of a core, orderly or after a fatal error. No step can be taken back.
+//! A core's shutdown state: draining, stopped or failed. Each transition is final.
 
 #[derive(Default)]
 pub(crate) struct Lifecycle {

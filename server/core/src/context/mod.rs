@@ -27,17 +27,17 @@ use engine::rng::Rng;
 use engine::settings::Settings;
 use lifecycle::Lifecycle;
 use pause::Pause;
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use replication::ids::{Index, ShardId};
 use replication::log::LogIdentity;
 use system::SystemCopy;
 
+use crate::mesh::core_request::CoreRequest;
 use crate::mesh::lead::CoordinatorMessage;
 use crate::mesh::message::Message;
 use crate::mesh::outbox::Outbox;
-use crate::mesh::question::Question;
-use crate::mesh::spread::SpreadNews;
-use crate::metrics::measure::Measures;
+use crate::mesh::spread::SpreadMessage;
+use crate::metrics::measure::CommandMetrics;
 use crate::metrics::stats::CoreStats;
 use crate::metrics::turns::TurnMeter;
 
@@ -49,7 +49,7 @@ pub struct Context {
     /// The engine's part of the configuration, in its own form.
     pub settings: Settings,
     /// The core that owns each shard.
-    homes: Vec<u16>,
+    shard_owners: Vec<u16>,
     pub now: Now,
     pub rng: Rng,
     pub host: Box<dyn Host>,
@@ -59,11 +59,11 @@ pub struct Context {
     pub outputs: Vec<Output<Message, StorageOperation>>,
     pub outbox: Outbox,
     /// Messages from this core to itself, handled when the Raft groups are next driven.
-    own_news: Vec<SpreadNews>,
+    local_updates: Vec<SpreadMessage>,
 
     pub auth: Auth,
     pub stats: CoreStats,
-    pub measures: Measures,
+    pub measures: CommandMetrics,
     turn_meter: TurnMeter,
 
     pub budget: Budget,
@@ -74,6 +74,7 @@ pub struct Context {
     pub(crate) lifecycle: Lifecycle,
 }
 
+/// The core that does node-wide work.
 pub const COORDINATOR: u16 = 0;
 
 impl Context {
@@ -89,18 +90,18 @@ impl Context {
             id,
             node,
             settings: config.engine_settings(),
-            homes: (0..shard_count)
+            shard_owners: (0..shard_count)
                 .map(|shard| home_of(shard, shard_count, config.cores))
                 .collect(),
             now: Now::default(),
             rng: Rng::new(seed),
             host,
-            own_news: Vec::new(),
+            local_updates: Vec::new(),
             last_ticket: 0,
             outputs: Vec::new(),
             outbox: Outbox::new(id, config.cores),
             stats: CoreStats::default(),
-            measures: Measures::new(&config),
+            measures: CommandMetrics::new(&config),
             turn_meter: TurnMeter::default(),
             budget: Budget::default(),
             pause: Pause::default(),
@@ -118,16 +119,16 @@ impl Context {
         bytes / base::limits::LONG_ENTRY_FACTOR >= self.settings.shared_bytes_min
     }
 
-    /// Whether a follower applies these effects on a worker thread. Never during shutdown.
+    /// Whether to apply these effects (logged changes) on a worker thread. Never during shutdown.
     pub(crate) fn is_large_entry(&self, effects: &[u8]) -> bool {
-        let least = self.config.large.command_elements;
-        least > 0
+        let min_elements = self.config.large.command_elements;
+        min_elements > 0
             && !self.lifecycle.is_draining()
-            && engine::effect::apply::has_elements(effects, least)
+            && engine::effect::apply::has_elements(effects, min_elements)
     }
 
     /// Maximum keys or channels watched, subscribed or dropped per client and turn.
-    pub(crate) fn piece_names(&self) -> usize {
+    pub(crate) fn names_per_turn(&self) -> usize {
         match self.config.large.command_elements {
             0 => usize::MAX,
             large => large.div_ceil(base::limits::PIECES_PER_LARGE_COMMAND),
@@ -135,10 +136,11 @@ impl Context {
     }
 
     /// Maximum clients served or listed per turn. Each costs as much as four keys or channels.
-    pub(crate) fn served_max(&self) -> usize {
-        self.piece_names().div_ceil(4)
+    pub(crate) fn clients_per_turn(&self) -> usize {
+        self.names_per_turn().div_ceil(4)
     }
 
+    /// A new ID, unique on this core, that matches a response to its request.
     pub(crate) fn next_ticket(&mut self) -> u64 {
         self.last_ticket += 1;
         self.last_ticket
@@ -148,8 +150,8 @@ impl Context {
         public_id(self.node.cluster)
     }
 
-    pub(crate) fn is_home(&self, shard: usize) -> bool {
-        self.homes[shard] == self.id
+    pub(crate) fn owns_shard(&self, shard: usize) -> bool {
+        self.shard_owners[shard] == self.id
     }
 
     pub(crate) fn is_coordinator(&self) -> bool {
@@ -157,13 +159,13 @@ impl Context {
     }
 
     pub(crate) fn other_cores(&self) -> impl Iterator<Item = u16> + use<> {
-        let own = self.id;
-        (0..self.config.cores as u16).filter(move |core| *core != own)
+        let local_core = self.id;
+        (0..self.config.cores as u16).filter(move |core| *core != local_core)
     }
 
     /// The time of this turn, by the clock that leases are measured by.
     pub(super) fn lease_now_ns(&self) -> u64 {
-        match is_planted(Fault::LeaseByWallClock) {
+        match is_injected(Fault::LeaseByWallClock) {
             true => self.now.unix_us as u64 * 1000,
             false => self.now.mono_ns,
         }
@@ -189,33 +191,33 @@ impl Context {
 
     /// The cores that own shards, in ascending order.
     pub(crate) fn cores_with_shards(&self) -> Vec<u16> {
-        let mut cores = self.homes.clone();
+        let mut cores = self.shard_owners.clone();
         cores.sort_unstable();
         cores.dedup();
         cores
     }
 
-    pub(crate) fn run_beside(&mut self, work: LargeWork) {
+    pub(crate) fn run_on_worker(&mut self, work: LargeWork) {
         self.outputs.push(Output::Log(StorageOperation::RunLarge(work)));
     }
 
-    pub(super) fn tell_others(&mut self, word: &CoordinatorMessage) {
+    pub(super) fn notify_other_cores(&mut self, message: &CoordinatorMessage) {
         for core in self.other_cores() {
-            self.outbox.send(core, Message::Word(Box::new(word.clone())));
+            self.outbox.send(core, Message::Word(Box::new(message.clone())));
         }
     }
 
     /// Broadcasts to the other cores without waiting for answers.
-    pub(crate) fn tell_others_of(&mut self, news: &Question) {
+    pub(crate) fn broadcast_to_cores(&mut self, request: &CoreRequest) {
         let ticket = self.next_ticket();
-        self.ask_others(ticket, news);
+        self.request_from_other_cores(ticket, request);
     }
 
-    pub(crate) fn ask_others(&mut self, ticket: u64, question: &Question) {
-        let (own, cores) = (self.id, self.config.cores as u16);
-        for core in (0..cores).filter(|core| *core != own) {
-            let question = question.clone();
-            self.outbox.send(core, Message::Ask { from: own, ticket, question });
+    pub(crate) fn request_from_other_cores(&mut self, ticket: u64, request: &CoreRequest) {
+        let (local_core, cores) = (self.id, self.config.cores as u16);
+        for core in (0..cores).filter(|core| *core != local_core) {
+            let request = request.clone();
+            self.outbox.send(core, Message::Ask { from: local_core, ticket, question: request });
         }
     }
 
@@ -231,47 +233,47 @@ impl Context {
     pub(crate) fn verify_checkpoint(&mut self, shard: ShardId, index: Index, is_received: bool) {
         let (cluster, directory) = (self.node.cluster, self.config.dir.clone());
         let keyring = self.config.encryption.keyring.clone();
-        let order = VerifyOrder { shard, index, is_received, cluster, keyring, directory };
-        let operation = StorageOperation::VerifyCheckpoint(Box::new(order));
+        let request = VerifyOrder { shard, index, is_received, cluster, keyring, directory };
+        let operation = StorageOperation::VerifyCheckpoint(Box::new(request));
         self.outputs.push(Output::Log(operation));
     }
 
-    pub(crate) fn fail_replica(&mut self, shard: ShardId, why: &str) {
-        let message = format!("replica of shard {}: {why}; shutting down", shard.0);
+    pub(crate) fn fail_replica(&mut self, shard: ShardId, reason: &str) {
+        let message = format!("replica of shard {}: {reason}; shutting down", shard.0);
         self.lifecycle.fail(message);
     }
 
     pub(crate) fn shard_count(&self) -> usize {
-        self.homes.len()
+        self.shard_owners.len()
     }
 
     /// The core that owns a shard.
-    pub(crate) fn home_of(&self, shard: u16) -> u16 {
-        self.homes[usize::from(shard)]
+    pub(crate) fn owner_of(&self, shard: u16) -> u16 {
+        self.shard_owners[usize::from(shard)]
     }
 
-    /// Sends news about shard leaders to any core, including this one.
-    pub(crate) fn send_news(&mut self, core: u16, news: SpreadNews) {
+    /// Sends an update about shard leaders to any core, including this one.
+    pub(crate) fn send_spread_update(&mut self, core: u16, update: SpreadMessage) {
         match core == self.id {
-            true => self.own_news.push(news),
-            false => self.outbox.send(core, Message::Spread(Box::new(news))),
+            true => self.local_updates.push(update),
+            false => self.outbox.send(core, Message::Spread(Box::new(update))),
         }
     }
 
-    pub(crate) fn has_own_news(&self) -> bool {
-        !self.own_news.is_empty()
+    pub(crate) fn has_local_updates(&self) -> bool {
+        !self.local_updates.is_empty()
     }
 
-    pub(crate) fn take_own_news(&mut self) -> Vec<SpreadNews> {
-        std::mem::take(&mut self.own_news)
+    pub(crate) fn take_local_updates(&mut self) -> Vec<SpreadMessage> {
+        std::mem::take(&mut self.local_updates)
     }
 
-    pub(crate) fn own_shards(&self) -> std::ops::Range<u16> {
+    pub(crate) fn local_shards(&self) -> std::ops::Range<u16> {
         shards_of(self.id, self.shard_count(), self.config.cores)
     }
 
     /// The owning core, by shard.
-    pub(crate) fn homes(&self) -> &[u16] {
-        &self.homes
+    pub(crate) fn shard_owners(&self) -> &[u16] {
+        &self.shard_owners
     }
 }

@@ -6,10 +6,10 @@ pub struct Pause {
     /// Monotonic nanoseconds; 0 while there is no pause.
     pub(crate) until_ns: u64,
     /// All commands are paused, not only writes.
-    pub(crate) all: bool,
+    pub(crate) pauses_all: bool,
     is_read_only: bool,
-    /// Either of the two, so that a read tests one flag.
-    freezes: bool,
+    /// Paused or read-only. Cached so that a read tests one flag.
+    is_data_frozen: bool,
 }
 
 impl Pause {
@@ -18,16 +18,16 @@ impl Pause {
         self.until_ns > 0
     }
 
-    /// A standby, or a primary whose archive is sealed.
+    /// True for a standby, and for a former primary whose standby was promoted.
     #[inline]
     pub(crate) fn is_read_only(&self) -> bool {
         self.is_read_only
     }
 
-    /// Whether this node must not change data by itself.
+    /// Whether this node must not expire or evict keys.
     #[inline]
-    pub(crate) fn freezes(&self) -> bool {
-        self.freezes
+    pub(crate) fn is_data_frozen(&self) -> bool {
+        self.is_data_frozen
     }
 
     pub fn ends_ns(&self) -> Option<u64> {
@@ -35,17 +35,17 @@ impl Pause {
     }
 
     /// Overlapping pauses take the later end and the stricter mode, as in Redis.
-    pub(crate) fn extend(&mut self, until_ns: u64, all: bool) {
+    pub(crate) fn extend(&mut self, until_ns: u64, pauses_all: bool) {
         self.until_ns = self.until_ns.max(until_ns);
-        self.all |= all;
-        self.freezes |= self.is_on();
+        self.pauses_all |= pauses_all;
+        self.is_data_frozen |= self.is_on();
     }
 
     pub(crate) fn end(&mut self) {
-        (self.until_ns, self.all, self.freezes) = (0, false, self.is_read_only);
+        (self.until_ns, self.pauses_all, self.is_data_frozen) = (0, false, self.is_read_only);
     }
 
     pub(crate) fn set_read_only(&mut self, is_read_only: bool) {
-        (self.is_read_only, self.freezes) = (is_read_only, is_read_only || self.is_on());
+        (self.is_read_only, self.is_data_frozen) = (is_read_only, is_read_only || self.is_on());
     }
 }

@@ -13,10 +13,11 @@ use crate::mesh::system::Freshness;
 pub struct SystemCopy {
     /// The committed records, as last sent by the coordinator core.
     pub released: Records,
-    /// The first shard's own records, during an operation that may change them.
+    /// Shard 0's records with uncommitted changes, during an operation that may edit them.
     pub draft: Option<Records>,
     pub settings: NodeSettings,
     pub role: Role,
+    /// Tracks whether this copy is up to date, and which revision all nodes have confirmed.
     pub currency: Freshness,
     pub unconfirmed: Vec<Unconfirmed>,
 }
@@ -50,20 +51,20 @@ impl super::Context {
         let catalog = self.settings.catalog.clone();
         self.settings = engine::settings::Settings {
             catalog,
-            backfill_room_bytes: self.settings.backfill_room_bytes,
+            backfill_spare_bytes: self.settings.backfill_spare_bytes,
             ..self.config.engine_settings()
         };
     }
 
     /// Call after the records that commands see have changed.
-    pub(crate) fn follow_catalog(&mut self) {
+    pub(crate) fn refresh_catalog(&mut self) {
         if let Some(catalog) = self.settings.catalog.updated(self.system.records()) {
             self.settings.catalog = catalog.into();
         }
     }
 
-    /// Commands see the released records again. Returns the draft.
+    /// Switches commands back to the committed records. Returns the draft.
     pub(crate) fn close_draft(&mut self) -> Option<Records> {
-        self.system.draft.take().inspect(|_| self.follow_catalog())
+        self.system.draft.take().inspect(|_| self.refresh_catalog())
     }
 }

@@ -1,4 +1,5 @@
-//! A core's state for logins by token.
+//! A core's state for token authentication: the next expiry, and rate limits per turn (event loop
+//! iteration) and for logging.
 
 use base::limits::TOKEN_CHECKS_PER_TURN_MAX;
 use base::machine::line_rate::LineRate;
@@ -9,20 +10,20 @@ pub struct Tokens {
     /// Rate limit for logging refusals, by user and reason.
     pub refusal_lines: LineRate<(Vec<u8>, &'static str)>,
     /// A turn number, and the token checks made in that turn.
-    checks: (u64, usize),
+    turn_checks: (u64, usize),
 }
 
 impl Default for Tokens {
     fn default() -> Tokens {
-        Tokens { next_expiry_ns: u64::MAX, refusal_lines: LineRate::default(), checks: (0, 0) }
+        Tokens { next_expiry_ns: u64::MAX, refusal_lines: LineRate::default(), turn_checks: (0, 0) }
     }
 }
 
 impl Tokens {
     /// Counts a token check. Returns whether it is within the per-turn limit.
     pub fn admit_check(&mut self, turn: u64) -> bool {
-        let before = if self.checks.0 == turn { self.checks.1 } else { 0 };
-        self.checks = (turn, before + 1);
-        before < TOKEN_CHECKS_PER_TURN_MAX
+        let prior_checks = if self.turn_checks.0 == turn { self.turn_checks.1 } else { 0 };
+        self.turn_checks = (turn, prior_checks + 1);
+        prior_checks < TOKEN_CHECKS_PER_TURN_MAX
     }
 }

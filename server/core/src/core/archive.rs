@@ -3,6 +3,9 @@
 //! A cut is a consistent point across all shards, taken by gathering them on one core. It starts
 //! only after every core has answered a poll, so a busy core does not hold up the others' shards.
 //! With per-shard leaders, `cuts` takes them instead, and every node writes to the archive.
+//!
+//! A step is one background run of the archiver. A mark is a cut with a name, requested by a
+//! client. A rehearsal is a test restore.
 
 use archive::archiver::Need;
 use archive::node::CoreView;
@@ -13,257 +16,283 @@ use replication::ids::ShardId;
 use super::{Core, cuts, final_cut};
 use crate::checkpoint::archiving::Poll;
 use crate::context::COORDINATOR;
-use crate::mesh::archive::{ArchiveNews, ArchiveOrder, Polled};
+use crate::mesh::archive::{ArchiveCommand, ArchiveMessage, Polled};
+use crate::mesh::core_request::{CoreResponse, Requester};
 use crate::mesh::cuts::{CutMessage, Step};
 use crate::mesh::events::EventKind;
 use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::message::{Gather, Message};
-use crate::mesh::question::{Answer, Asker};
 
 pub(super) const NOT_SERVING: &str =
     "no cut: this node is not the leader, or a failover is in progress";
 const RELOCATED: &str = "no cut: the archive's location has changed";
-const NO_ROOM: &str = "no cut: the log refuses writes";
-pub(super) const OCCUPIED: &str = "no cut: a long script holds a shard";
-const AWAITS_VERSION: &str = "no cut: the archive needs version 4. Run quoring-ctl raise-version";
+const LOG_FULL: &str = "no cut: the log refuses writes";
+pub(super) const SCRIPT_BUSY: &str = "no cut: a long script holds a shard";
+const VERSION_TOO_OLD: &str = "no cut: the archive needs version 4. Run quoring-ctl raise-version";
 
 #[cold]
 pub(super) fn drive(core: &mut Core) {
-    if core.checkpoints.archiving.follow_location(&core.context) {
+    if core.checkpoints.archiving.reset_if_relocated(&core.context) {
         core.checkpoints.may_release = true;
-        refuse_marks(core, RELOCATED);
+        fail_pending_marks(core, RELOCATED);
     }
-    if core.context.now.mono_ns >= core.checkpoints.archiving.departures.wake_ns() {
+    if core.context.now.mono_ns >= core.checkpoints.archiving.shutdowns.wake_ns() {
         final_cut::tick(core);
     }
     schedule(core);
-    let own = &mut core.checkpoints.archiving;
-    own.due_ns = own.due_ns.min(own.departures.wake_ns());
+    let archiving = &mut core.checkpoints.archiving;
+    archiving.due_ns = archiving.due_ns.min(archiving.shutdowns.wake_ns());
 }
 
+/// On core 0: starts the archiver step or the cut that is due.
 fn schedule(core: &mut Core) {
     let Core { context, checkpoints, replication, gatherings, .. } = core;
-    let own = &mut checkpoints.archiving;
-    own.due_ns = u64::MAX;
-    let is_busy = own.poll.is_some() || gatherings.cut.is_some();
+    let archiving = &mut checkpoints.archiving;
+    archiving.due_ns = u64::MAX;
+    let is_busy = archiving.poll.is_some() || gatherings.cut_trip.is_some();
     if is_busy || !context.config.archive.is_on() || !context.is_coordinator() {
         return;
     }
-    own.has_peers = replication.membership.other_nodes().next().is_some();
-    let lead = (!replication.leadership.has_left_lead()).then_some(replication.leadership.period());
-    let (is_for_step, is_for_cut) = own.take_due(context, lead);
-    own.note_leader(context, replication.leadership.leader(context));
-    if is_for_cut && own.has_other_history() {
-        replication
-            .membership
-            .send_to_all(&mut replication.links, &CutMessage::bare(Step::OtherHistory, 0).encode());
+    archiving.has_peers = replication.membership.other_nodes().next().is_some();
+    let leader_epoch =
+        (!replication.leadership.has_lost_leadership()).then_some(replication.leadership.epoch());
+    let (is_for_step, is_for_cut) = archiving.take_due(context, leader_epoch);
+    archiving.set_leader(context, replication.leadership.leader(context));
+    if is_for_cut && archiving.has_diverged() {
+        replication.membership.send_to_all(
+            &mut replication.links,
+            &CutMessage::bare(Step::HistoryDiverged, 0).encode(),
+        );
     }
-    match lead {
-        Some(period @ LeaderEpoch::SPREAD) => {
+    match leader_epoch {
+        Some(epoch @ LeaderEpoch::SPREAD) => {
             if is_for_step {
-                own.poll =
-                    Some(Poll { period, is_for_step, is_for_cut: false, answers: Vec::new() });
-                tell_all(core, &ArchiveNews::Poll);
+                archiving.poll = Some(Poll {
+                    period: epoch,
+                    is_for_step,
+                    is_for_cut: false,
+                    answers: Vec::new(),
+                });
+                broadcast(core, &ArchiveMessage::Poll);
             }
             if is_for_cut {
                 cuts::begin(core);
             }
         }
-        Some(period) if is_for_step || is_for_cut => {
-            own.poll = Some(Poll { period, is_for_step, is_for_cut, answers: Vec::new() });
-            tell_all(core, &ArchiveNews::Poll);
+        Some(epoch) if is_for_step || is_for_cut => {
+            archiving.poll =
+                Some(Poll { period: epoch, is_for_step, is_for_cut, answers: Vec::new() });
+            broadcast(core, &ArchiveMessage::Poll);
         }
         Some(_) => {}
         None => {
             if is_for_step {
-                own.start_step(context, (None, false), Vec::new());
+                archiving.start_step(context, (None, false), Vec::new());
             }
-            leave_cut_out(core, NOT_SERVING);
+            skip_cut(core, NOT_SERVING);
         }
     }
 }
 
-pub(crate) fn on_order(core: &mut Core, order: &ArchiveOrder, asker: Asker) -> Answer {
-    let own = &mut core.checkpoints.archiving;
-    match order {
+pub(crate) fn on_request(
+    core: &mut Core,
+    request: &ArchiveCommand,
+    requester: Requester,
+) -> CoreResponse {
+    let archiving = &mut core.checkpoints.archiving;
+    match request {
         _ if !core.context.is_coordinator() => {}
-        _ if !core.context.config.archive.is_on() => return Answer::Members(Err(RELOCATED.into())),
-        ArchiveOrder::Rehearse => rehearse(core),
-        ArchiveOrder::Base => own.wants_base = true,
-        ArchiveOrder::Mark(name) => {
-            own.marks.push_back((name.clone(), asker));
-            own.due_ns = 0;
-            return Answer::Later;
+        _ if !core.context.config.archive.is_on() => {
+            return CoreResponse::Members(Err(RELOCATED.into()));
+        }
+        ArchiveCommand::Rehearse => start_restore_rehearsal(core),
+        ArchiveCommand::Base => archiving.wants_base = true,
+        ArchiveCommand::Mark(name) => {
+            archiving.marks.push_back((name.clone(), requester));
+            archiving.due_ns = 0;
+            return CoreResponse::Later;
         }
     }
-    Answer::Done
+    CoreResponse::Done
 }
 
 #[cold]
-pub(super) fn on_news(core: &mut Core, news: ArchiveNews) {
+pub(super) fn on_message(core: &mut Core, message: ArchiveMessage) {
     let Core { context, checkpoints, .. } = core;
-    match news {
-        ArchiveNews::Poll => tell(core, COORDINATOR, ArchiveNews::Polled(answer_poll(core))),
-        ArchiveNews::Polled(answer) => {
-            let whole = checkpoints.archiving.poll.take_if(|poll| {
+    match message {
+        ArchiveMessage::Poll => {
+            send_to_core(core, COORDINATOR, ArchiveMessage::Polled(poll_response(core)))
+        }
+        ArchiveMessage::Polled(answer) => {
+            let completed = checkpoints.archiving.poll.take_if(|poll| {
                 poll.answers.push(answer);
                 poll.answers.len() == context.config.cores
             });
-            whole.into_iter().for_each(|poll| end_poll(core, poll));
+            completed.into_iter().for_each(|poll| finish_poll(core, poll));
         }
-        ArchiveNews::Archived(indexes) => {
+        ArchiveMessage::Archived(indexes) => {
             (checkpoints.archiving.archived, checkpoints.may_release) = (indexes, true);
         }
-        ArchiveNews::CheckpointWanted(_) | ArchiveNews::AllCheckpointsWanted
+        ArchiveMessage::CheckpointWanted(_) | ArchiveMessage::AllCheckpointsWanted
             if context.lifecycle.is_draining() => {}
-        ArchiveNews::AllCheckpointsWanted => {
-            _ = checkpoints.ask_checkpoints(context, &core.store, None)
+        ArchiveMessage::AllCheckpointsWanted => {
+            _ = checkpoints.request_all_checkpoints(context, &core.store, None)
         }
-        ArchiveNews::CheckpointWanted(shard) => checkpoints.ask_checkpoint_of(shard),
-        ArchiveNews::PauseWrites(until_ns) => context.pause.extend(until_ns, false),
-        ArchiveNews::MayStop => final_cut::on_may_stop(core),
+        ArchiveMessage::CheckpointWanted(shard) => checkpoints.request_checkpoint(shard),
+        ArchiveMessage::PauseWrites(until_ns) => context.pause.extend(until_ns, false),
+        ArchiveMessage::AllowShutdown => final_cut::on_shutdown_allowed(core),
     }
 }
 
 #[cold]
-pub(super) fn on_step(core: &mut Core, step: Box<ArchiveStep>) {
+pub(super) fn on_step_done(core: &mut Core, step: Box<ArchiveStep>) {
     if let Need::Checkpoint(shard) = core.checkpoints.archiving.on_step(&core.context, step) {
-        tell(core, core.context.home_of(shard), ArchiveNews::CheckpointWanted(shard));
+        send_to_core(core, core.context.owner_of(shard), ArchiveMessage::CheckpointWanted(shard));
     }
-    super::role::follow_seal(core);
+    super::role::broadcast_seal_change(core);
     // Keep the last cut in the log, so the next archiver can verify that it has the same history.
-    let own = &core.checkpoints.archiving;
-    if let Some(cut) =
-        own.figures.catalogue.last_cut.as_ref().filter(|cut| cut.indexes != own.archived)
+    let archiving = &core.checkpoints.archiving;
+    if let Some(cut) = archiving
+        .figures
+        .catalogue
+        .last_cut
+        .as_ref()
+        .filter(|cut| cut.indexes != archiving.archived)
     {
-        tell_all(core, &ArchiveNews::Archived(cut.indexes.clone()));
+        broadcast(core, &ArchiveMessage::Archived(cut.indexes.clone()));
     }
     let is_on = core.context.config.archive.is_on();
     if is_on && core.checkpoints.archiving.is_rehearsal_due(&core.context) {
-        rehearse(core);
+        start_restore_rehearsal(core);
     }
 }
 
-pub(super) fn on_rehearsed(core: &mut Core, result: Result<(), String>) {
+pub(super) fn on_rehearsal_done(core: &mut Core, result: Result<(), String>) {
     let outcome = if result.is_ok() { "passed" } else { "failed" };
     let action = format!("{outcome} a restore rehearsal");
-    core.replication.events.note(&mut core.context, EventKind::Archive, &action);
+    core.replication.events.record(&mut core.context, EventKind::Archive, &action);
     core.checkpoints.archiving.on_rehearsed(&core.context, result)
 }
 
-fn rehearse(core: &mut Core) {
-    let (own, replication) = (NodeId(core.context.node.node), &core.replication);
-    let all = 0..core.context.shard_count() as u16;
-    let lacking =
-        Vec::from_iter(all.filter(|it| !replication.voters_of(&core.context, *it).contains(&own)));
-    let lacks = |shard| lacking.contains(&shard);
-    if core.checkpoints.archiving.start_rehearsal(&mut core.context, lacks) {
-        tell_all(core, &ArchiveNews::AllCheckpointsWanted);
+fn start_restore_rehearsal(core: &mut Core) {
+    let (local_node, replication) = (NodeId(core.context.node.node), &core.replication);
+    let all_shards = 0..core.context.shard_count() as u16;
+    let missing_shards = Vec::from_iter(
+        all_shards.filter(|it| !replication.voters_of(&core.context, *it).contains(&local_node)),
+    );
+    let is_missing = |shard| missing_shards.contains(&shard);
+    if core.checkpoints.archiving.start_rehearsal(&mut core.context, is_missing) {
+        broadcast(core, &ArchiveMessage::AllCheckpointsWanted);
     }
 }
 
 /// With all shards gathered, logs the cut as a transaction over them.
 #[cold]
-pub(crate) fn on_trip(core: &mut Core, gather: Gather) {
+pub(crate) fn on_shards_gathered(core: &mut Core, gather: Gather) {
     core.checkpoints.archiving.due_ns = 0;
-    let obstacle = match () {
-        () if !core.may_run(&gather) || !core.replication.decides(&core.context) => {
+    let blocker = match () {
+        () if !core.is_trip_valid(&gather)
+            || !core.replication.may_expire_and_evict(&core.context) =>
+        {
             Some(NOT_SERVING)
         }
-        () if gather.collected[0].system.awaits_version => Some(AWAITS_VERSION),
+        () if gather.collected[0].system.awaits_version => Some(VERSION_TOO_OLD),
         () => None,
     };
-    if let Some(why) = obstacle {
-        gather.collected.into_iter().for_each(|shard| core.return_unused(shard));
-        return leave_cut_out(core, why);
+    if let Some(reason) = blocker {
+        gather.collected.into_iter().for_each(|shard| core.return_shard(shard));
+        return skip_cut(core, reason);
     }
-    core.take_in_hand(gather.collected);
-    let (own, all) = (&mut core.checkpoints.archiving, core.store.all_shards());
+    core.attach_shards(gather.collected);
+    let (archiving, all_shards) = (&mut core.checkpoints.archiving, core.store.all_shards());
     let changes = core.store.shards.held().map(|shard| shard.stats.changes).sum();
-    own.on_cut(&core.context, changes, core.context.now.unix_ms);
-    let (mark, asker) = own.marks.pop_front().unzip();
+    archiving.on_cut(&core.context, changes, core.context.now.unix_ms);
+    let (mark, requester) = archiving.marks.pop_front().unzip();
     core.store.shards.log_cut(&mark.unwrap_or_default(), core.context.now.unix_ms);
-    core.store.touch(0);
-    if all.len() > 1 {
-        core.store.transactions.linked = all.clone();
+    core.store.mark_touched(0);
+    if all_shards.len() > 1 {
+        core.store.transactions.linked = all_shards.clone();
     }
-    core.send_home(gather.id, &all);
-    asker.into_iter().for_each(|asker| core.tell_asker(asker, Answer::Done));
+    core.finish_trip(gather.id, &all_shards);
+    requester.into_iter().for_each(|requester| core.send_response(requester, CoreResponse::Done));
 }
 
-fn answer_poll(Core { context, store, replication, .. }: &Core) -> Option<Polled> {
-    let log = store.log.as_ref().filter(|_| replication.decides(context))?;
-    // A leader that was replaced lacks entries that the archive may have.
-    let own = replication.led_shards(context)?.into_iter();
+fn poll_response(Core { context, store, replication, .. }: &Core) -> Option<Polled> {
+    let log = store.log.as_ref().filter(|_| replication.may_expire_and_evict(context))?;
+    // Report only shards led here: a deposed leader may lack entries that are already archived.
+    let led_shards = replication.led_shards(context)?.into_iter();
     let view = CoreView {
         log: replication::log::LogIdentity { core: context.id, ..context.node },
         segment: log.current_segment().unwrap_or(0),
         durable: log.durable(),
         appended: log.appended(),
-        points: own.clone().map(|shard| (shard, store.release.point(ShardId(shard)).0)).collect(),
+        points: led_shards
+            .clone()
+            .map(|shard| (shard, store.release.point(ShardId(shard)).0))
+            .collect(),
     };
-    let changes = own.map(|shard| Some(store.shards.get(shard.into())?.stats.changes)).sum();
+    let changes = led_shards.map(|shard| Some(store.shards.get(shard.into())?.stats.changes)).sum();
     Some(Polled {
         view,
         changes,
-        takes_entries: replication.membership.lack_of_log(store).is_none(),
+        takes_entries: replication.membership.log_shortage(store).is_none(),
     })
 }
 
-fn end_poll(core: &mut Core, Poll { period, is_for_step, is_for_cut, answers }: Poll) {
-    let own = &mut core.checkpoints.archiving;
+fn finish_poll(core: &mut Core, Poll { period: epoch, is_for_step, is_for_cut, answers }: Poll) {
+    let archiving = &mut core.checkpoints.archiving;
     let answers = answers.into_iter().collect::<Option<Vec<Polled>>>();
-    let Some(mut answers) = answers.filter(|_| period == core.replication.leadership.period())
-    else {
-        own.pause(&core.context);
-        if period != LeaderEpoch::SPREAD {
-            leave_cut_out(core, NOT_SERVING);
+    let Some(mut answers) = answers.filter(|_| epoch == core.replication.leadership.epoch()) else {
+        archiving.pause(&core.context);
+        if epoch != LeaderEpoch::SPREAD {
+            skip_cut(core, NOT_SERVING);
         }
         return;
     };
-    own.due_ns = 0;
+    archiving.due_ns = 0;
     answers.sort_by_key(|answer| answer.view.log.core);
     if is_for_step {
         let views = answers.iter().map(|answer| answer.view.clone()).collect();
-        let is_first = core.replication.replicas.executes(0);
-        own.start_step(&mut core.context, (Some(period), is_first), views);
+        let leads_shard_zero = core.replication.replicas.is_executing(0);
+        archiving.start_step(&mut core.context, (Some(epoch), leads_shard_zero), views);
     }
     match () {
-        () if !is_for_cut || !own.wants_cut(answers.iter().map(|it| it.changes).sum()) => {}
-        () if !answers.iter().all(|answer| answer.takes_entries) => leave_cut_out(core, NO_ROOM),
-        () if core.jobs.has_occupations() => leave_cut_out(core, OCCUPIED),
-        () if !core.replication.decides(&core.context) => leave_cut_out(core, NOT_SERVING),
+        () if !is_for_cut || !archiving.wants_cut(answers.iter().map(|it| it.changes).sum()) => {}
+        () if !answers.iter().all(|answer| answer.takes_entries) => skip_cut(core, LOG_FULL),
+        () if core.jobs.has_occupations() => skip_cut(core, SCRIPT_BUSY),
+        () if !core.replication.may_expire_and_evict(&core.context) => skip_cut(core, NOT_SERVING),
         () => {
             core.gatherings.last_id += 1;
-            let id = *core.gatherings.cut.insert(core.gatherings.last_id);
-            core.start_trip(Gather::new(COORDINATOR, id, core.store.all_shards().to_vec(), period));
+            let id = *core.gatherings.cut_trip.insert(core.gatherings.last_id);
+            core.start_trip(Gather::new(COORDINATOR, id, core.store.all_shards().to_vec(), epoch));
         }
     }
 }
 
-pub(super) fn leave_cut_out(core: &mut Core, why: &'static str) {
-    let own = &mut core.checkpoints.archiving;
-    let obstacle = (why != NOT_SERVING && why != OCCUPIED).then_some(why);
-    if obstacle.is_some() && obstacle != own.figures.obstacle {
-        tracing::warn!("the archive falls behind: {why}");
+/// Records why no cut was taken, and fails the pending mark requests.
+pub(super) fn skip_cut(core: &mut Core, reason: &'static str) {
+    let archiving = &mut core.checkpoints.archiving;
+    let blocker = (reason != NOT_SERVING && reason != SCRIPT_BUSY).then_some(reason);
+    if blocker.is_some() && blocker != archiving.figures.obstacle {
+        tracing::warn!("the archive falls behind: {reason}");
     }
-    (own.figures.obstacle, own.figures.obstacle_node) = (obstacle, None);
-    refuse_marks(core, why);
+    (archiving.figures.obstacle, archiving.figures.obstacle_node) = (blocker, None);
+    fail_pending_marks(core, reason);
 }
 
-fn refuse_marks(core: &mut Core, why: &str) {
-    for (_, asker) in std::mem::take(&mut core.checkpoints.archiving.marks) {
-        core.tell_asker(asker, Answer::Members(Err(why.into())));
+fn fail_pending_marks(core: &mut Core, reason: &str) {
+    for (_, requester) in std::mem::take(&mut core.checkpoints.archiving.marks) {
+        core.send_response(requester, CoreResponse::Members(Err(reason.into())));
     }
 }
 
-pub(super) fn tell_all(core: &mut Core, news: &ArchiveNews) {
-    (0..core.context.config.cores as u16).for_each(|to| tell(core, to, news.clone()));
+pub(super) fn broadcast(core: &mut Core, message: &ArchiveMessage) {
+    (0..core.context.config.cores as u16).for_each(|to| send_to_core(core, to, message.clone()));
 }
 
-fn tell(core: &mut Core, to: u16, news: ArchiveNews) {
+fn send_to_core(core: &mut Core, to: u16, message: ArchiveMessage) {
     match to == core.context.id {
-        true => on_news(core, news),
-        false => core.context.outbox.send(to, Message::Archive(Box::new(news))),
+        true => on_message(core, message),
+        false => core.context.outbox.send(to, Message::Archive(Box::new(message))),
     }
 }

@@ -7,118 +7,126 @@
 //! archive.
 
 use archive::limits::{FAILED_STEPS_MAX, FINAL_CUT_LEASE_NS, FINAL_CUT_NS_MAX, FINAL_CUT_TICK_NS};
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use replication::group::NodeId;
 use replication::version::Version;
 
-use super::archive::tell_all;
+use super::archive::broadcast;
 use super::{Core, cuts};
-use crate::checkpoint::departures::FinalCut;
-use crate::mesh::archive::ArchiveNews;
-use crate::mesh::cuts::{CutMessage, Departure, Step};
-use crate::mesh::fitness::Unfit;
+use crate::checkpoint::shutdowns::FinalCut;
+use crate::mesh::archive::ArchiveMessage;
+use crate::mesh::cuts::{CutMessage, ShutdownStage, Step};
+use crate::mesh::fitness::UnfitReason;
 use crate::replica::leadership::Mode;
 
 /// SIGTERM or SHUTDOWN, on every core. A second one does not wait.
-pub(crate) fn on_stop(core: &mut Core, at_once: bool) {
+pub(crate) fn on_shutdown_request(core: &mut Core, is_immediate: bool) {
     let Core { context, checkpoints, replication, .. } = core;
-    let own = &mut checkpoints.archiving;
-    let at_once = own.departures.waits_until_ns.take().is_some() || at_once;
-    if at_once || own.departures.may_stop || !context.config.archive.is_on() {
-        own.departures.may_stop = true;
-        return replication.begin_stop(context, at_once);
+    let archiving = &mut checkpoints.archiving;
+    let is_immediate = archiving.shutdowns.wait_deadline_ns.take().is_some() || is_immediate;
+    if is_immediate || archiving.shutdowns.is_shutdown_allowed || !context.config.archive.is_on() {
+        archiving.shutdowns.is_shutdown_allowed = true;
+        return replication.begin_shutdown(context, is_immediate);
     }
     context.host.note_stop_asked();
-    own.departures.waits_until_ns = Some(context.now.mono_ns + FINAL_CUT_NS_MAX);
-    (own.departures.next_tick_ns, own.due_ns) = (context.is_coordinator().then_some(0), 0);
+    archiving.shutdowns.wait_deadline_ns = Some(context.now.mono_ns + FINAL_CUT_NS_MAX);
+    (archiving.shutdowns.next_tick_ns, archiving.due_ns) =
+        (context.is_coordinator().then_some(0), 0);
 }
 
-/// On the coordinator: lets this node's shutdown proceed.
-pub(super) fn end_wait(core: &mut Core) {
-    if core.checkpoints.archiving.departures.waits_until_ns.is_some() {
-        tell_all(core, &ArchiveNews::MayStop);
+/// On core 0: lets this node's shutdown proceed.
+pub(super) fn allow_shutdown(core: &mut Core) {
+    if core.checkpoints.archiving.shutdowns.wait_deadline_ns.is_some() {
+        broadcast(core, &ArchiveMessage::AllowShutdown);
     }
 }
 
-pub(super) fn on_may_stop(Core { context, checkpoints, replication, .. }: &mut Core) {
-    let departures = &mut checkpoints.archiving.departures;
-    departures.may_stop = true;
-    if departures.waits_until_ns.take().is_some() {
-        replication.begin_stop(context, false);
+pub(super) fn on_shutdown_allowed(Core { context, checkpoints, replication, .. }: &mut Core) {
+    let shutdowns = &mut checkpoints.archiving.shutdowns;
+    shutdowns.is_shutdown_allowed = true;
+    if shutdowns.wait_deadline_ns.take().is_some() {
+        replication.begin_shutdown(context, false);
     }
 }
 
+/// Renews the shutdown announcement, drives the final cut, and allows waiting nodes to shut down.
 pub(super) fn tick(core: &mut Core) {
     if !core.context.is_coordinator() {
-        return on_may_stop(core);
+        return on_shutdown_allowed(core);
     }
-    announce(core);
-    let (now_ns, departures) = (core.context.now.mono_ns, &core.checkpoints.archiving.departures);
-    let is_late = departures.waits_until_ns.is_some_and(|until_ns| now_ns >= until_ns);
-    let goes_on = has_majority(core, |stage| stage.is_none()) && !is_last_writer(core);
+    announce_shutdown(core);
+    let (now_ns, shutdowns) = (core.context.now.mono_ns, &core.checkpoints.archiving.shutdowns);
+    let is_timed_out = shutdowns.wait_deadline_ns.is_some_and(|until_ns| now_ns >= until_ns);
+    let cluster_survives = has_majority(core, |stage| stage.is_none()) && !is_last_archiver(core);
     let can_cut = core.context.config.archive.is_on()
-        && has_majority(core, |stage| matches!(stage, None | Some(Departure::Waiting)));
-    let is_done = drive_final_cut(core, goes_on, can_cut);
-    let makes_cuts = core.replication.serves(0);
-    if makes_cuts && is_done {
-        let waiting = core.checkpoints.archiving.departures.in_stage(Departure::Waiting);
+        && has_majority(core, |stage| matches!(stage, None | Some(ShutdownStage::Waiting)));
+    let is_done = drive_final_cut(core, cluster_survives, can_cut);
+    let is_cut_leader = core.replication.serves(0);
+    if is_cut_leader && is_done {
+        let waiting = core.checkpoints.archiving.shutdowns.nodes_in_stage(ShutdownStage::Waiting);
         for node in waiting.collect::<Vec<_>>() {
             match node.0 == core.context.node.node {
-                true => end_wait(core),
-                false => cuts::answer(core, node, CutMessage::bare(Step::MayStop, 0)),
+                true => allow_shutdown(core),
+                false => cuts::send_to_node(core, node, CutMessage::bare(Step::AllowShutdown, 0)),
             }
         }
-    } else if is_late {
-        warn("timeout");
-        end_wait(core);
-    } else if !can_cut || !makes_cuts && !may_announce(core) {
-        end_wait(core);
+    } else if is_timed_out {
+        warn_archive_incomplete("timeout");
+        allow_shutdown(core);
+    } else if !can_cut || !is_cut_leader && !may_announce(core) {
+        allow_shutdown(core);
     }
 }
 
-/// Renews this node's announcement, and drops those that have run out.
-fn announce(core: &mut Core) {
+/// Renews this node's announcement, and drops those that have expired.
+fn announce_shutdown(core: &mut Core) {
     let Core { context, checkpoints, replication, .. } = core;
-    let (now_ns, departures) = (context.now.mono_ns, &mut checkpoints.archiving.departures);
+    let (now_ns, shutdowns) = (context.now.mono_ns, &mut checkpoints.archiving.shutdowns);
     let stage = match () {
-        () if replication.handover.is_all_quiet(context) => Some(Departure::Left),
-        () if departures.may_stop => Some(Departure::Leaving),
-        () => departures.waits_until_ns.map(|_| Departure::Waiting),
+        () if replication.handover.is_all_quiet(context) => Some(ShutdownStage::Left),
+        () if shutdowns.is_shutdown_allowed => Some(ShutdownStage::Leaving),
+        () => shutdowns.wait_deadline_ns.map(|_| ShutdownStage::Waiting),
     };
-    departures.nodes.retain(|node, (_, heard_ns)| {
-        replication.links.is_linked(*node) && now_ns < *heard_ns + FINAL_CUT_LEASE_NS
+    shutdowns.stopping_nodes.retain(|node, (_, last_seen_ns)| {
+        replication.links.is_linked(*node) && now_ns < *last_seen_ns + FINAL_CUT_LEASE_NS
     });
-    departures.nodes.extend(stage.map(|stage| (NodeId(context.node.node), (stage, now_ns))));
-    departures.next_tick_ns = (!departures.nodes.is_empty()).then_some(now_ns + FINAL_CUT_TICK_NS);
+    shutdowns
+        .stopping_nodes
+        .extend(stage.map(|stage| (NodeId(context.node.node), (stage, now_ns))));
+    shutdowns.next_tick_ns =
+        (!shutdowns.stopping_nodes.is_empty()).then_some(now_ns + FINAL_CUT_TICK_NS);
     if let Some(stage) = stage.filter(|_| may_announce(core)) {
-        cuts::tell_nodes(core, &CutMessage::bare(Step::Stopping(stage), 0));
+        cuts::broadcast_to_nodes(core, &CutMessage::bare(Step::Stopping(stage), 0));
     }
 }
 
 fn may_announce(Core { replication, .. }: &Core) -> bool {
     replication.replicas.is_grouped()
         && replication.roster().version >= Version::SETTINGS
-        && !replication.membership.takes_no_part()
+        && !replication.membership.is_excluded()
 }
 
 /// Whether each shard has a majority among the nodes that are up and whose stage `counts`.
-fn has_majority(core: &Core, counts: impl Fn(Option<Departure>) -> bool) -> bool {
+fn has_majority(core: &Core, counts: impl Fn(Option<ShutdownStage>) -> bool) -> bool {
     let Core { context, checkpoints, replication, .. } = core;
-    let own = NodeId(context.node.node);
+    let local_node = NodeId(context.node.node);
     let is_counted = |node: &&NodeId| {
-        (**node == own || replication.links.is_heard(**node))
-            && counts(checkpoints.archiving.departures.stage_of(**node))
+        (**node == local_node || replication.links.is_heard(**node))
+            && counts(checkpoints.archiving.shutdowns.stage_of(**node))
     };
-    let suffice = |voters: &[NodeId]| 2 * voters.iter().filter(is_counted).count() > voters.len();
-    (0..context.shard_count() as u16).all(|shard| suffice(&replication.voters_of(context, shard)))
+    let has_quorum =
+        |voters: &[NodeId]| 2 * voters.iter().filter(is_counted).count() > voters.len();
+    (0..context.shard_count() as u16)
+        .all(|shard| has_quorum(&replication.voters_of(context, shard)))
 }
 
-/// Whether this leader stops, and all other nodes fail a setting. That happens at the end of a
-/// rolling change to an encrypted archive.
-fn is_last_writer(Core { context, checkpoints, replication, .. }: &Core) -> bool {
-    let own = NodeId(context.node.node);
-    let is_unfit = |(node, _)| replication.membership.unfitness(node) == Some(Unfit::Setting);
-    checkpoints.archiving.departures.stage_of(own).is_some()
+/// Whether this leader is shutting down, and no other node satisfies the cluster settings. That
+/// happens at the end of a rolling change to an encrypted archive.
+fn is_last_archiver(Core { context, checkpoints, replication, .. }: &Core) -> bool {
+    let local_node = NodeId(context.node.node);
+    let is_unfit =
+        |(node, _)| replication.membership.unfit_reason(node) == Some(UnfitReason::Setting);
+    checkpoints.archiving.shutdowns.stage_of(local_node).is_some()
         && !checkpoints.archiving.is_unusable()
         && replication.leadership.mode() != Mode::PerShard
         && replication.serves(0)
@@ -126,32 +134,35 @@ fn is_last_writer(Core { context, checkpoints, replication, .. }: &Core) -> bool
 }
 
 /// Pauses writes until the stopping nodes have left. Returns whether they need not wait any more.
-fn drive_final_cut(core: &mut Core, goes_on: bool, can_cut: bool) -> bool {
-    let (now_ns, own) = (core.context.now.mono_ns, &mut core.checkpoints.archiving);
-    let [is_any_waiting, is_any_leaving] = [Departure::Waiting, Departure::Leaving]
-        .map(|stage| own.departures.in_stage(stage).next().is_some());
-    if goes_on || !is_any_waiting && !is_any_leaving {
-        own.departures.final_cut = None;
-    } else if own.departures.final_cut.is_none() && is_any_waiting && can_cut {
+fn drive_final_cut(core: &mut Core, cluster_survives: bool, can_cut: bool) -> bool {
+    let (now_ns, archiving) = (core.context.now.mono_ns, &mut core.checkpoints.archiving);
+    let [is_any_waiting, is_any_leaving] = [ShutdownStage::Waiting, ShutdownStage::Leaving]
+        .map(|stage| archiving.shutdowns.nodes_in_stage(stage).next().is_some());
+    if cluster_survives || !is_any_waiting && !is_any_leaving {
+        archiving.shutdowns.final_cut = None;
+    } else if archiving.shutdowns.final_cut.is_none() && is_any_waiting && can_cut {
         tracing::info!("pausing writes to complete the archive before shutdown");
-        let errors_max = own.figures.errors + FAILED_STEPS_MAX;
-        own.departures.final_cut =
-            Some(FinalCut { until_ns: now_ns + FINAL_CUT_NS_MAX, errors_max });
-        own.force_cut();
+        let errors_max = archiving.figures.errors + FAILED_STEPS_MAX;
+        archiving.shutdowns.final_cut =
+            Some(FinalCut { deadline_ns: now_ns + FINAL_CUT_NS_MAX, errors_max });
+        archiving.force_cut();
     }
-    let Some(FinalCut { until_ns, errors_max }) = own.departures.final_cut else { return true };
-    let is_complete = !is_any_waiting || own.hurry();
-    // The obstacles of spread leaders may pass within the time limit.
-    let obstacle =
-        own.figures.obstacle.filter(|_| core.replication.leadership.mode() != Mode::PerShard);
-    let error = own.figures.error.as_deref().filter(|_| own.figures.errors >= errors_max);
-    let is_done = is_complete || error.or(obstacle).map(warn).is_some();
-    if now_ns < until_ns && !is_planted(Fault::StopUnpaused) {
-        tell_all(core, &ArchiveNews::PauseWrites(now_ns + FINAL_CUT_LEASE_NS));
+    let Some(FinalCut { deadline_ns: until_ns, errors_max }) = archiving.shutdowns.final_cut else {
+        return true;
+    };
+    let is_complete = !is_any_waiting || archiving.expedite();
+    // With per-shard leaders, what blocks a cut may clear before the deadline.
+    let blocker =
+        archiving.figures.obstacle.filter(|_| core.replication.leadership.mode() != Mode::PerShard);
+    let error =
+        archiving.figures.error.as_deref().filter(|_| archiving.figures.errors >= errors_max);
+    let is_done = is_complete || error.or(blocker).map(warn_archive_incomplete).is_some();
+    if now_ns < until_ns && !is_injected(Fault::StopUnpaused) {
+        broadcast(core, &ArchiveMessage::PauseWrites(now_ns + FINAL_CUT_LEASE_NS));
     }
     is_done
 }
 
-fn warn(cause: &str) {
+fn warn_archive_incomplete(cause: &str) {
     tracing::warn!("the archive may lack the last writes until the next start: {cause}");
 }

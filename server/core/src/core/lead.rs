@@ -1,27 +1,33 @@
-//! The effects on clients of gaining or losing leadership, and of shutdown.
+//! Handles client connections when this node gains or loses Raft leadership, or shuts down.
+//!
+//! A hand-over is a planned leadership transfer. A command is in doubt if it ran but may not
+//! commit. A tunnelled connection is one that a follower proxies to this node. The coordinator is
+//! core 0.
+//!
+//! A leader epoch is one unbroken period in which this node leads all shards.
 
 use base::limits::UNREAD_DRAIN_NS_MAX;
 use base::machine::io::{ConnId, Output};
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use replication::ids::Lsn;
 use replication::log::LogWriter;
 
 use super::{Core, spread, system};
-use crate::admin::sentinel::publish_switch;
+use crate::admin::sentinel::publish_switch_master;
 use crate::connection::Connection;
-use crate::connection::tunnel::Until;
+use crate::connection::tunnel::TunnelWait;
 use crate::connection::waiting::Waiting;
-use crate::mesh::lead::{CoordinatorMessage, Step};
+use crate::mesh::lead::{CoordinatorMessage, HandoverStep};
 use crate::replica::lead::Serving;
-use crate::replica::lead::handover::is_settled;
+use crate::replica::lead::handover::is_fully_decided;
 use crate::replica::shard::Replica;
 
 impl Core {
     /// Drives the Raft groups, whose records join this turn's log write.
-    pub(crate) fn drive_groups(&mut self) {
+    pub(crate) fn drive_raft_groups(&mut self) {
         self.replication.begin_driving(&mut self.context, &mut self.store, &self.checkpoints);
         self.replication.drive_scheduled(&mut self.context, &mut self.store, &mut self.checkpoints);
-        while self.context.lifecycle.failure().is_none() && self.change_primary() {
+        while self.context.lifecycle.failure().is_none() && self.advance_leadership() {
             self.replication.drive_scheduled(
                 &mut self.context,
                 &mut self.store,
@@ -31,64 +37,68 @@ impl Core {
         if self.replication.has_shard_leaders() {
             spread::drive(self);
         }
-        spread::take_own_news(self);
+        spread::process_local_updates(self);
         for shard in self.replication.replicas.take_discarded() {
-            spread::refresh_copy(self, shard);
-            self.turn_back_parked(shard);
+            spread::refresh_replica_readable(self, shard);
+            self.reject_queued_claims(shard);
         }
         self.replication.drive_catch_up(&mut self.context, &mut self.store);
         self.refresh_serving();
     }
 
-    /// Takes the next step that this core's shards take together. Returns whether there was one,
-    /// after which their groups have to be driven again.
-    pub(super) fn change_primary(&mut self) -> bool {
+    /// Takes the next leadership transition for all of this core's shards. Returns whether there
+    /// was one, after which their Raft groups must be driven again.
+    pub(super) fn advance_leadership(&mut self) -> bool {
         if self.replication.must_step_down() {
-            self.end_period(true);
+            self.end_leader_epoch(true);
             self.replication.report_core_status(&mut self.context, &self.store);
             return true;
         }
-        if !self.replication.leadership.is_open() {
-            // The cores of a new leader have all its users before they serve.
+        if !self.replication.leadership.is_epoch_open() {
+            // Distribute the current ACL users to all cores before a new leader serves.
             system::drive(self);
         }
-        let sought = self.replication.report_core_status(&mut self.context, &self.store);
+        let has_progress = self.replication.report_core_status(&mut self.context, &self.store);
         self.context.is_coordinator()
             && self.replication.coordinate(&mut self.context, &mut self.store)
-            || sought
+            || has_progress
     }
 
     /// Passes a coordinator message to `Replication`, and applies its effects on clients.
-    pub(crate) fn on_coordinator_message(&mut self, word: CoordinatorMessage) {
-        let ends = match word {
-            CoordinatorMessage::Ended { period } => self.replication.leadership.is_in(period),
+    pub(crate) fn on_coordinator_message(&mut self, message: CoordinatorMessage) {
+        let ends_epoch = match message {
+            CoordinatorMessage::Ended { period: epoch } => {
+                self.replication.leadership.is_in_epoch(epoch)
+            }
             _ => false,
         };
-        let transfers = matches!(word, CoordinatorMessage::HandOver(Step::Transfer { .. }));
-        self.replication.on_coordinator_message(&mut self.context, &mut self.store, word);
-        if ends {
-            self.end_period(false);
-        } else if transfers {
+        let is_transfer =
+            matches!(message, CoordinatorMessage::HandOver(HandoverStep::Transfer { .. }));
+        self.replication.on_coordinator_message(&mut self.context, &mut self.store, message);
+        if ends_epoch {
+            self.end_leader_epoch(false);
+        } else if is_transfer {
             self.refresh_serving();
         }
     }
 
     /// Ends the leader epoch. Clients are disconnected, since their writes are in doubt and their
     /// reads may show uncommitted data. After a planned hand-over neither applies.
-    pub(super) fn end_period(&mut self, tell: bool) {
+    pub(super) fn end_leader_epoch(&mut self, notify_cores: bool) {
         self.end_reservations();
-        if self.replication.leave_period(&mut self.context, &self.store, tell) {
-            self.dismiss_subscribers();
+        if self.replication.leave_epoch(&mut self.context, &self.store, notify_cores) {
+            self.disconnect_subscribers();
             self.clients.connections.iter_mut().for_each(|c| c.expects_leader = true);
             match self.replication.handover.stops() {
-                true => self.end_waits_of_leader(),
-                false => self.move_waits_of_leader(),
+                true => self.unblock_for_shutdown(),
+                false => self.move_blocked_to_leader(),
             }
         } else {
-            let all = self.clients.connections.iter().filter(|connection| !connection.is_sentinel);
-            let all: Vec<_> = all.map(|connection| connection.id).collect();
-            let clients = all.len();
-            all.into_iter().for_each(|conn| self.close_in_doubt(conn));
+            let affected =
+                self.clients.connections.iter().filter(|connection| !connection.is_sentinel);
+            let affected: Vec<_> = affected.map(|connection| connection.id).collect();
+            let clients = affected.len();
+            affected.into_iter().for_each(|conn| self.close_in_doubt(conn));
             tracing::warn!(
                 core = self.context.id,
                 clients,
@@ -96,17 +106,21 @@ impl Core {
             );
         }
         self.clients.connections.forget_departed();
-        self.replication.follow_again(&mut self.context, &mut self.store, &mut self.checkpoints);
-        self.forget_gatherings();
-        self.pubsub.forget_unreleased();
+        self.replication.revert_to_follower(
+            &mut self.context,
+            &mut self.store,
+            &mut self.checkpoints,
+        );
+        self.drop_gatherings();
+        self.pubsub.drop_unreleased_events();
         // CLIENT UNPAUSE goes to the next leader from now on.
         self.end_pause();
-        self.replication.leave_handover(&mut self.context);
+        self.replication.on_deposed_in_handover(&mut self.context);
         self.refresh_serving();
     }
 
-    /// Cluster clients repeat the commands of a lost connection, writes too. They repeat none that
-    /// got an error.
+    /// Closes a connection whose pending commands have an unknown outcome. In cluster mode they get
+    /// errors first, since cluster clients retry even writes after a plain disconnect.
     pub(super) fn close_in_doubt(&mut self, conn: ConnId) {
         let is_plain =
             |c: &mut Connection| !c.is_tunnelled() && c.tunnel.is_none() && !c.is_subscribed();
@@ -116,21 +130,22 @@ impl Core {
             return self.close_connection(conn);
         }
         let Some(mut connection) = self.clients.connections.take(conn) else { return };
-        self.stop_waiting(&mut connection);
+        self.cancel_wait(&mut connection);
         self.unwatch_all(&mut connection);
-        let error = if is_planted(Fault::DoubtDenied) { "CLUSTERDOWN Try again" } else { IN_DOUBT };
+        let error =
+            if is_injected(Fault::DoubtDenied) { "CLUSTERDOWN Try again" } else { IN_DOUBT };
         for _ in 0..connection.replies.replace_all(error) {
             self.context.count_error(error.as_bytes());
         }
         connection.closing = true;
-        self.settle(connection);
+        self.reschedule_connection(connection);
     }
 
     /// Updates the serving state as of the start of this turn.
     pub(crate) fn refresh_serving(&mut self) {
         if self.replication.replicas.is_grouped() {
-            let now = self.replication.serving_at(&self.context, self.context.lease_now_ns());
-            if self.replication.leadership.set_serving(now) {
+            let serving = self.replication.serving_at(&self.context, self.context.lease_now_ns());
+            if self.replication.leadership.set_serving(serving) {
                 self.on_serving_changed();
             }
         }
@@ -138,58 +153,61 @@ impl Core {
 
     pub(crate) fn on_serving_changed(&mut self) {
         self.replication.system.wake_by(0);
-        if let Some(leaders) = self.replication.note_leader(&self.context) {
-            publish_switch(&self.context, &self.replication, &mut self.clients, leaders);
+        if let Some(leaders) = self.replication.take_leader_change(&self.context) {
+            publish_switch_master(&self.context, &self.replication, &mut self.clients, leaders);
         }
         if matches!(self.replication.leadership.serving(), Serving::AsReplica(_)) {
-            self.dismiss_tunnelled(|_| true);
-            self.replication.spread.forget_moves();
+            self.close_inbound_tunnels(|_| true);
+            self.replication.spread.clear_moves();
         }
         if !self.tunnels.is_empty() {
-            self.tend_all_tunnels();
+            self.advance_all_tunnels();
         }
     }
 
     /// After a hand-over, disconnects subscribers, since publications now go to the new leader. The
     /// disconnect shows them that they may have missed messages.
-    pub(crate) fn dismiss_subscribers(&mut self) {
-        let own = self
+    pub(crate) fn disconnect_subscribers(&mut self) {
+        let direct_clients = self
             .clients
             .connections
             .iter()
             .filter(|c| c.subscriptions.is_some() || c.listening.is_bound_to_leader())
             .filter(|c| !c.is_tunnelled() && !c.is_sentinel);
-        for conn in own.map(|connection| connection.id).collect::<Vec<ConnId>>() {
+        for conn in direct_clients.map(|connection| connection.id).collect::<Vec<ConnId>>() {
             let Some(mut connection) = self.clients.connections.take(conn) else { continue };
             connection.closing = true;
-            self.settle(connection);
+            self.reschedule_connection(connection);
         }
     }
 
     /// After a hand-over, local clients stay connected. Their blocking commands move to the new
     /// leader, and their watched keys count as changed.
-    pub(crate) fn move_waits_of_leader(&mut self) {
-        let own = self.clients.connections.iter().filter(|connection| !connection.is_tunnelled());
-        let waits = own.filter(|c| c.waiting.is_blocked() || !c.watched.is_empty());
-        for conn in waits.map(|connection| connection.id).collect::<Vec<ConnId>>() {
+    pub(crate) fn move_blocked_to_leader(&mut self) {
+        let direct_clients =
+            self.clients.connections.iter().filter(|connection| !connection.is_tunnelled());
+        let affected = direct_clients.filter(|c| c.waiting.is_blocked() || !c.watched.is_empty());
+        for conn in affected.map(|connection| connection.id).collect::<Vec<ConnId>>() {
             let Some(mut connection) = self.clients.connections.take(conn) else { continue };
             if connection.waiting.is_blocked()
-                && let Some(command) = self.stop_waiting(&mut connection)
+                && let Some(command) = self.cancel_wait(&mut connection)
             {
-                self.waiting
-                    .enter(&mut connection, Waiting::for_tunnel(command.as_args(), Until::Local));
+                self.waiting.enter(
+                    &mut connection,
+                    Waiting::for_tunnel(command.as_args(), TunnelWait::Local),
+                );
             }
             if !connection.watched.is_empty() {
                 self.unwatch_all(&mut connection);
                 connection.watch_lost = true;
             }
-            self.settle(connection);
+            self.reschedule_connection(connection);
         }
     }
 
     /// After a hand-over for shutdown, ends the waits of clients that are blocked on keys or in
     /// WAIT, or that watch keys, since they must go to the new leader. Other clients stay for now.
-    pub(super) fn end_waits_of_leader(&mut self) {
+    pub(super) fn unblock_for_shutdown(&mut self) {
         let (mut blocked, mut watching): (Vec<ConnId>, Vec<ConnId>) = Default::default();
         for connection in
             self.clients.connections.iter().filter(|connection| !connection.is_tunnelled())
@@ -201,7 +219,7 @@ impl Core {
             }
         }
         for conn in blocked {
-            self.end_waiting(conn, Some(UNBLOCKED));
+            self.unblock_with_reply(conn, Some(UNBLOCKED));
             if let Some(connection) = self.clients.connections.get_mut(conn) {
                 connection.closing = true;
             }
@@ -210,18 +228,19 @@ impl Core {
         watching.into_iter().for_each(|conn| self.close_connection(conn));
     }
 
-    /// The database has become read-only, so its workers must go to the new primary.
+    /// Unblocks clients waiting on keys after the database became read-only, so that they can move
+    /// to the new primary.
     pub(super) fn unblock_all(&mut self) {
         let blocked =
             self.clients.connections.iter().filter(|it| matches!(it.waiting, Waiting::Key(_)));
         for conn in Vec::from_iter(blocked.map(|connection| connection.id)) {
-            self.end_waiting(conn, Some(UNBLOCKED));
+            self.unblock_with_reply(conn, Some(UNBLOCKED));
             self.clients.mark_dirty(conn);
         }
     }
 
-    /// Ends the turn of a hand-over, once the turn's replies are out.
-    pub(crate) fn end_turn_of_handover(&mut self) {
+    /// Advances a hand-over, after this event loop iteration's replies are sent.
+    pub(crate) fn advance_handover(&mut self) {
         self.replication.handover.on_turn();
         if self.replication.handover.is_idle() {
             return;
@@ -229,11 +248,11 @@ impl Core {
         if self.replication.handover.is_growing() {
             return super::growth::end_turn(self);
         }
-        let drains = self.replication.handover.holds_commands();
+        let is_draining = self.replication.handover.holds_commands();
         // This turn's replies may depend on a lease that has ended.
-        let is_drained = drains && self.clients.dirty.is_empty() && self.is_drained();
+        let is_drained = is_draining && self.clients.dirty.is_empty() && self.is_drained();
         self.replication.drive_handover(&mut self.context, is_drained);
-        if drains && self.replication.handover.awaits_leader() {
+        if is_draining && self.replication.handover.awaits_leader() {
             self.refresh_serving();
         }
     }
@@ -242,18 +261,18 @@ impl Core {
     fn is_drained(&self) -> bool {
         let Core { store, replication, clients, .. } = self;
         // A reply passed to the kernel counts as sent, even if unread.
-        let waits = |replies: &crate::connection::replies::Replies| {
+        let has_pending = |replies: &crate::connection::replies::Replies| {
             replies.awaits_answer_soon() || replies.has_ready() && !replies.is_sending()
         };
         let settled =
-            |shard, replica: &Replica| !replica.is_out && is_settled(store, shard, replica);
+            |shard, replica: &Replica| !replica.is_lent && is_fully_decided(store, shard, replica);
         replication.replicas.iter().all(|(shard, replica)| settled(shard, replica))
-            && !self.has_operations()
-            && !clients.connections.iter().any(|connection| waits(&connection.replies))
+            && !self.has_pending_operations()
+            && !clients.connections.iter().any(|connection| has_pending(&connection.replies))
     }
 
-    /// Whether an operation has begun here that is not released yet.
-    pub(super) fn has_operations(&self) -> bool {
+    /// Whether any operation is still queued, running or waiting to commit.
+    pub(super) fn has_pending_operations(&self) -> bool {
         let Core { store, waiting, gatherings, jobs, .. } = self;
         !store.touched.is_empty()
             || !store.gate.is_idle()
@@ -266,15 +285,15 @@ impl Core {
     }
 
     /// Disconnects clients whose unread replies would block shutdown. Runs a few times a second.
-    pub(crate) fn close_unread_at_stop(&mut self) {
+    pub(crate) fn close_stuck_at_shutdown(&mut self) {
         if !self.context.lifecycle.is_draining() {
             return;
         }
         let (now_ns, since_ns) =
-            (self.context.now.mono_ns, self.replication.handover.stopping_since_ns());
+            (self.context.now.mono_ns, self.replication.handover.shutdown_since_ns());
         let is_stuck = |connection: &&Connection| {
-            let taken_ns = connection.taken_ns.max(since_ns);
-            connection.replies.is_sending() && now_ns >= taken_ns + UNREAD_DRAIN_NS_MAX
+            let last_read_ns = connection.taken_ns.max(since_ns);
+            connection.replies.is_sending() && now_ns >= last_read_ns + UNREAD_DRAIN_NS_MAX
         };
         let stuck: Vec<_> =
             self.clients.connections.iter().filter(is_stuck).map(|c| c.id).collect();
@@ -292,7 +311,7 @@ impl Core {
 
     /// Reports to the coordinator whether this core still owes replies. Runs before the outbox
     /// flush.
-    pub(crate) fn say_if_quiet(&mut self) {
+    pub(crate) fn report_pending_replies(&mut self) {
         if !self.context.lifecycle.is_draining()
             || self.replication.handover.is_all_quiet(&self.context)
         {
@@ -300,16 +319,16 @@ impl Core {
         }
         // Entries that a checkpoint would wait for must commit now, since Raft stops afterwards.
         let settled = |(shard, replica): (u16, &Replica)| {
-            !replica.executes() || is_settled(&self.store, shard, replica)
+            !replica.is_executing() || is_fully_decided(&self.store, shard, replica)
         };
-        let quiet = !self.has_answers()
+        let is_quiet = !self.has_pending_replies()
             && self.clients.dirty.is_empty()
             && self.replication.replicas.iter().all(settled);
-        self.replication.handover.report_quiet(&mut self.context, quiet);
+        self.replication.handover.report_quiet(&mut self.context, is_quiet);
     }
 
     /// Whether any work in flight will produce a reply.
-    fn has_answers(&self) -> bool {
+    fn has_pending_replies(&self) -> bool {
         let Core { context, store, clients, waiting, gatherings, jobs, .. } = self;
         !store.gate.is_idle()
             || !gatherings.is_idle()
@@ -317,7 +336,7 @@ impl Core {
             || !store.reserved.shards.is_empty()
             || !jobs.is_idle()
             || self.replication.replicas.is_applying_large_entry()
-            || self.standby.on_threads > 0
+            || self.standby.batches_on_workers > 0
             || !waiting.for_script.is_empty()
             || !waiting.for_trip.is_empty()
             || !waiting.unrouted.is_empty()
@@ -344,9 +363,9 @@ impl Core {
             }
         }
         if !self.replication.handover.is_all_quiet(&self.context)
-            || self.has_answers()
+            || self.has_pending_replies()
             || self.tunnels.awaits_upstream(&self.context, &self.clients)
-            || !self.checkpoints.finish_checkpoints(&self.context, &self.store)
+            || !self.checkpoints.checkpoint_for_shutdown(&self.context, &self.store)
         {
             return;
         }
@@ -358,7 +377,7 @@ impl Core {
         }
         if let Some(durable) = self.store.log.as_ref().map(LogWriter::durable) {
             // Exclude the final seal record, whose loss is harmless.
-            self.checkpoints.tell_reach(&self.context, Lsn(durable.0.saturating_sub(1)));
+            self.checkpoints.record_log_end(&self.context, Lsn(durable.0.saturating_sub(1)));
         }
         self.context.lifecycle.stop();
         self.context.flush_outbox();

@@ -10,7 +10,7 @@
 //!   the last writes at shutdown.
 //! - `spread`: a leader for each shard. `notices`: notifies clients that such a leader has moved.
 //! - `standby`: follows another database's archive. `role`: primary or standby.
-//! - `growth`: a standalone server becomes a cluster node. [`seen`]: inspection for simulators.
+//! - `growth`: a standalone server becomes a cluster node. [`view`]: inspection for simulators.
 
 pub mod archive;
 mod cuts;
@@ -19,13 +19,13 @@ mod growth;
 pub mod lead;
 mod notices;
 pub(crate) mod role;
-pub mod seen;
 pub(crate) mod settings;
 mod spread;
 pub(crate) mod standby;
 pub mod storage;
 pub mod system;
 pub mod turn;
+pub mod view;
 
 use base::config::Config;
 use base::directory::catalogue::Files;
@@ -37,25 +37,25 @@ use engine::system::Records;
 use replication::group::{GroupStart, NodeId};
 use replication::ids::{Incarnation, Index, ShardId};
 use replication::log::{LogIdentity, LogWriter};
-use replication::release::Release;
+use replication::release::ReleaseTracker;
 use replication::version::Version;
-use seen::Inspection;
+use view::Inspection;
 
 use crate::checkpoint::Checkpoints;
 use crate::clients::Clients;
 use crate::clients::waiting_room::WaitingRoom;
 use crate::context::Context;
+use crate::crossing::fan_outs::FanOuts;
 use crate::crossing::gatherings::Gatherings;
-use crate::crossing::inquiries::Inquiries;
 use crate::crossing::scatters::Scatters;
 use crate::eviction::Memory;
-use crate::eviction::account::Account;
+use crate::eviction::account::MemoryAccount;
 use crate::jobs::LongJobs;
 use crate::links::Links;
-use crate::links::place::Place;
-use crate::mesh::lead::FailoverOrder;
-use crate::mesh::members::MembersOrder;
-use crate::mesh::question::Asker;
+use crate::links::identity::LocalIdentity;
+use crate::mesh::core_request::Requester;
+use crate::mesh::lead::FailoverRequest;
+use crate::mesh::members::MembershipChange;
 use crate::pubsub::Pubsub;
 use crate::replica::Replication;
 use crate::replica::replicas::Replicas;
@@ -75,14 +75,18 @@ pub struct Core {
     pub(crate) clients: Clients,
     pub(crate) waiting: WaitingRoom,
     pub(crate) pubsub: Pubsub,
+    /// Client connections proxied to the leader.
     pub(crate) tunnels: Tunnels,
+    /// Operations that borrow shards from other cores.
     pub(crate) gatherings: Gatherings,
+    /// Multi-key commands that are split by key and sent to the owning cores.
     pub(crate) scatters: Scatters,
     pub(crate) scripts: Scripts,
     pub(crate) jobs: LongJobs,
     pub(crate) searches: Searches,
     pub(crate) standby: crate::standby::Standby,
-    pub(crate) inquiries: Inquiries,
+    /// Requests to all cores that await responses.
+    pub(crate) fan_outs: FanOuts,
 }
 
 /// What a core starts with, after recovery.
@@ -114,15 +118,24 @@ impl Core {
     }
 
     pub fn new(mut start: CoreStart) -> Core {
-        let (cores, count) = (start.config.cores, start.shard_count);
-        let release = release_points(&start);
-        let transactions = Transactions::new(start.id, start.node.node, start.incarnation, count);
+        let (cores, shard_count) = (start.config.cores, start.shard_count);
+        let release = build_release_points(&start);
+        let transactions =
+            Transactions::new(start.id, start.node.node, start.incarnation, shard_count);
         Core {
-            replication: Replication::new(replicas_of(&mut start), links_of(&start), count),
-            checkpoints: checkpoints_of(&mut start),
-            memory: Memory::new(Account::new(count, cores, start.config.maxmemory_bytes)),
+            replication: Replication::new(
+                build_replicas(&mut start),
+                build_links(&start),
+                shard_count,
+            ),
+            checkpoints: build_checkpoints(&mut start),
+            memory: Memory::new(MemoryAccount::new(
+                shard_count,
+                cores,
+                start.config.maxmemory_bytes,
+            )),
             store: Store::new(
-                hold(count, start.hasher, start.shards),
+                build_shards(shard_count, start.hasher, start.shards),
                 start.log,
                 transactions,
                 release,
@@ -131,12 +144,12 @@ impl Core {
                 start.id,
                 start.node,
                 start.config,
-                count,
+                shard_count,
                 start.seed,
                 start.host,
             ),
             clients: Clients::default(),
-            waiting: WaitingRoom::new(count),
+            waiting: WaitingRoom::new(shard_count),
             pubsub: Pubsub::new(cores),
             tunnels: Tunnels::default(),
             gatherings: Gatherings::default(),
@@ -145,30 +158,30 @@ impl Core {
             jobs: LongJobs::default(),
             searches: Default::default(),
             standby: Default::default(),
-            inquiries: Inquiries::default(),
+            fan_outs: FanOuts::default(),
         }
-        .begun(start.system)
+        .initialize(start.system)
     }
 
     /// As FAILOVER, without a client.
-    pub fn order_failover(&mut self, order: FailoverOrder) {
-        self.replication.obey_failover(&mut self.context, order);
+    pub fn order_failover(&mut self, request: FailoverRequest) {
+        self.replication.obey_failover(&mut self.context, request);
     }
 
     /// As NODES with a change, without a client.
-    pub fn order_members(&mut self, order: MembersOrder) -> Result<NodeId, String> {
-        self.replication.obey_members(&self.context, &mut self.store, order)
+    pub fn order_members(&mut self, request: MembershipChange) -> Result<NodeId, String> {
+        self.replication.obey_members(&self.context, &mut self.store, request)
     }
 
     /// As NODES GROW, without a client.
-    pub fn order_growth(&mut self, order: &GrowthOrder) {
-        let asker = Asker { core: self.context.id, ticket: self.context.next_ticket() };
-        self.replication.growth.order_growth(&mut self.context, order, asker);
+    pub fn order_growth(&mut self, request: &GrowthOrder) {
+        let requester = Requester { core: self.context.id, ticket: self.context.next_ticket() };
+        self.replication.growth.start_growth(&mut self.context, request, requester);
     }
 
-    /// Records an event as a flush does, for simulations.
-    pub fn note_event(&mut self, action: &str) {
-        self.replication.events.note(
+    /// Adds a flush event to the cluster's event history, for simulations.
+    pub fn record_event(&mut self, action: &str) {
+        self.replication.events.record(
             &mut self.context,
             crate::mesh::events::EventKind::Flush,
             action,
@@ -176,7 +189,7 @@ impl Core {
     }
 
     /// A step of defragmentation outside its schedule, for simulations.
-    pub fn relocate(
+    pub fn defrag_step(
         &mut self,
         defrag: &mut engine::defrag::Defrag,
         shard: usize,
@@ -185,23 +198,23 @@ impl Core {
         self.store
             .shards
             .get_mut(shard % self.context.shard_count())
-            .is_none_or(|held| defrag.step(held, budget))
+            .is_none_or(|shard_data| defrag.step(shard_data, budget))
     }
 
-    /// For simulations.
+    /// A read-only view of this core, mainly for simulators.
     pub fn see(&self) -> Inspection<'_> {
         Inspection(self)
     }
 }
 
-fn hold(shard_count: usize, hasher: Hasher64, own: Vec<Box<Shard>>) -> Shards {
+fn build_shards(shard_count: usize, hasher: Hasher64, local_shards: Vec<Box<Shard>>) -> Shards {
     let mut shards = Shards::new(shard_count, hasher);
-    own.into_iter().for_each(|shard| shards.put(shard));
+    local_shards.into_iter().for_each(|shard| shards.put(shard));
     shards
 }
 
-fn links_of(start: &CoreStart) -> Links {
-    let place = Place {
+fn build_links(start: &CoreStart) -> Links {
+    let identity = LocalIdentity {
         cluster: start.node.cluster.to_le_bytes(),
         keys: start.config.cluster.as_ref().and_then(|cluster| cluster.keys),
         node: NodeId(start.node.node),
@@ -215,19 +228,19 @@ fn links_of(start: &CoreStart) -> Links {
         encrypts: start.config.has_port_for_nodes() && start.host.link_credential() != Ok(None),
     };
     // The inverted seed keeps these random numbers apart from those of commands.
-    let known = start.host.acquaintances();
-    Links::new(place, known, start.incarnation, !start.seed)
+    let known_peers = start.host.acquaintances();
+    Links::new(identity, known_peers, start.incarnation, !start.seed)
 }
 
 /// The initial checkpoint state, with the log volume that counts towards the next checkpoints.
-fn checkpoints_of(start: &mut CoreStart) -> Checkpoints {
+fn build_checkpoints(start: &mut CoreStart) -> Checkpoints {
     let (files, logged) =
         (std::mem::take(&mut start.checkpoints), std::mem::take(&mut start.logged_bytes));
-    let found_bytes = start.log.as_ref().map_or(0, LogWriter::segments_bytes);
-    Checkpoints::new(start.config.cores, start.incarnation, files, logged, found_bytes)
+    let existing_log_bytes = start.log.as_ref().map_or(0, LogWriter::segments_bytes);
+    Checkpoints::new(start.config.cores, start.incarnation, files, logged, existing_log_bytes)
 }
 
-fn replicas_of(start: &mut CoreStart) -> Replicas {
+fn build_replicas(start: &mut CoreStart) -> Replicas {
     if start.config.cluster.is_none() {
         return Replicas::default();
     }
@@ -235,12 +248,12 @@ fn replicas_of(start: &mut CoreStart) -> Replicas {
     let counts = (start.shard_count, start.config.cores);
     // Recovery has validated these inputs.
     Replicas::new(node, counts, groups, start.config.group_tick_ns(), start.seed)
-        .expect("a group starts from what recovery made of the logs")
+        .expect("the recovered Raft state is valid")
 }
 
-/// Everything that the shards begin with is decided.
-fn release_points(start: &CoreStart) -> Release {
-    let mut release = Release::new(start.shard_count);
+/// Treats all recovered entries as released: final, so replies may show them.
+fn build_release_points(start: &CoreStart) -> ReleaseTracker {
+    let mut release = ReleaseTracker::new(start.shard_count);
     for shard in &start.shards {
         release.resume(ShardId(shard.id()), Index(shard.released()));
     }
@@ -252,3 +265,6 @@ fn release_points(start: &CoreStart) -> Release {
     }
     release
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::view as seen;

@@ -1,5 +1,7 @@
-//! Whether the database is a primary or a standby: the record, its commands, and what clients may
-//! do under it (ADR 84).
+//! The role of the database, primary or standby, and the commands that it allows (ADR 84).
+//!
+//! The role is a replicated record in shard 0. A *seal* is the object that a promoted standby
+//! writes into the old primary's archive, to fence its writes.
 
 use archive::standby::progress::Progress;
 use archive::standby::role::{Mode, Role};
@@ -9,50 +11,53 @@ use engine::command::spec::CommandSpec;
 use engine::error::{CommandError, CommandResult};
 use engine::reply::Reply;
 use engine::system::{SYSTEM_SHARD, Section};
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use replication::version::Version;
 
 use super::{Core, standby, system};
 use crate::connection::Connection;
-use crate::crossing::inquiries::Purpose;
+use crate::crossing::fan_outs::ReplyKind;
+use crate::mesh::core_request::{CoreRequest, CoreResponse};
 use crate::mesh::events::EventKind;
-use crate::mesh::question::{Answer, Question};
-use crate::mesh::standby::StandbyNews;
+use crate::mesh::standby::StandbyMessage;
 use crate::replica::lead::serving::READ_ONLY;
 
 pub(crate) const LOADING: &str = "LOADING Redis is loading the dataset in memory";
 
 impl Core {
     /// As STANDBY SET, without a client.
-    pub fn order_role(&mut self, order: &Role) {
-        let role = self.context.system.role.next(order.mode.clone());
-        if role.revision == order.revision {
+    pub fn set_role(&mut self, requested: &Role) {
+        let role = self.context.system.role.next(requested.mode.clone());
+        if role.revision == requested.revision {
             store_role(self, &role);
         }
     }
 }
 
-/// Applies the released record and the seal to this core.
+/// Applies the committed role and the seal to this core.
 pub(super) fn refresh(core: &mut Core) {
     let Core { context, standby, .. } = core;
-    let flag = &context.config.archive.standby.location;
-    let initial = || (!flag.is_empty()).then(|| Role::initial(flag));
+    let standby_of = &context.config.archive.standby.location;
+    let initial = || (!standby_of.is_empty()).then(|| Role::initial(standby_of));
     let role = Role::of(&context.system.released).or_else(initial).unwrap_or_default();
     context.pause.set_read_only(role.mode != Mode::Primary || standby.is_sealed);
     if role == context.system.role {
         return;
     }
-    let before = std::mem::replace(&mut context.system.role, role);
+    let previous = std::mem::replace(&mut context.system.role, role);
     let role = &context.system.role;
-    if context.is_coordinator() && (describe(&before) != describe(role) || before.revision == 0) {
+    if context.is_coordinator() && (describe(&previous) != describe(role) || previous.revision == 0)
+    {
         tracing::info!("this database is {}", describe(role));
-        if !flag.is_empty() && role.standby().is_none_or(|it| it.source.location != *flag) {
+        if !standby_of.is_empty()
+            && role.standby().is_none_or(|it| it.source.location != *standby_of)
+        {
             tracing::warn!(
-                "--standby-of only sets up a new standby; quoring-ctl follow changes its source"
+                "ignoring --standby-of: the stored role applies. See `quoring-ctl follow`"
             );
         }
     }
-    standby.on_role();
+    standby.on_role_changed();
 }
 
 fn describe(role: &Role) -> String {
@@ -63,23 +68,24 @@ fn describe(role: &Role) -> String {
     }
 }
 
-/// After a step of the archiver.
-pub(super) fn follow_seal(core: &mut Core) {
-    let is_sealed = core.checkpoints.archiving.figures.is_sealed && !is_planted(Fault::SealIgnored);
+/// Notifies all cores if the archiver found that the seal appeared or disappeared.
+pub(super) fn broadcast_seal_change(core: &mut Core) {
+    let is_sealed =
+        core.checkpoints.archiving.figures.is_sealed && !is_injected(Fault::SealIgnored);
     if is_sealed != core.standby.is_sealed {
         let cores = 0..core.context.config.cores as u16;
-        cores.for_each(|to| standby::tell(core, to, StandbyNews::Sealed(is_sealed)));
+        cores.for_each(|to| standby::send_to_core(core, to, StandbyMessage::Sealed(is_sealed)));
     }
 }
 
-/// The first shard's leader keeps the record current. Returns whether a change is outstanding.
-pub(super) fn maintain(core: &mut Core) -> bool {
+/// Updates the role record, if this node leads shard 0. Returns whether a change is outstanding.
+pub(super) fn update_role_record(core: &mut Core) -> bool {
     let Core { context, store, standby, .. } = core;
     let (role, system) = (&context.system.role, &context.system);
     let upstream = store.shards.get(SYSTEM_SHARD.into()).and_then(|it| it.upstream.as_deref());
     let wanted = match role.mode {
         Mode::Primary if standby.is_sealed => role.next(Mode::Sealed),
-        _ if role.revision == 0 && standby.is_checked => role.next(role.mode.clone()),
+        _ if role.revision == 0 && standby.is_source_checked => role.next(role.mode.clone()),
         _ if role.revision == 0 => return false,
         _ => Role {
             is_confirmed: role.is_confirmed
@@ -95,70 +101,73 @@ pub(super) fn maintain(core: &mut Core) -> bool {
     true
 }
 
-/// Replaces the released record, if this core may edit it and no other change is under way.
+/// Replaces the committed role, if this core may edit it and no other change is under way.
 fn store_role(core: &mut Core, role: &Role) {
     let Core { context, store, replication, .. } = core;
     if replication.may_edit_system(context, store)
-        && store.refuse_entries().is_none()
-        && let Some(held) = store.shards.get_mut(SYSTEM_SHARD.into())
-        && held.cluster_version >= Version::SETTINGS.0
-        && Role::of(held.system.records()) == Role::of(&context.system.released)
-        && held.edit_system(&context.settings, Section::Settings, vec![role.edit()]).is_ok()
+        && store.log_full_error().is_none()
+        && let Some(shard_data) = store.shards.get_mut(SYSTEM_SHARD.into())
+        && shard_data.cluster_version >= Version::SETTINGS.0
+        && Role::of(shard_data.system.records()) == Role::of(&context.system.released)
+        && shard_data.edit_system(&context.settings, Section::Settings, vec![role.edit()]).is_ok()
     {
         store.touch_changed(context, &[SYSTEM_SHARD]);
-        note_event(core, role);
+        record_role_change(core, role);
     }
 }
 
-fn note_event(Core { context, replication, .. }: &mut Core, role: &Role) {
+fn record_role_change(Core { context, replication, .. }: &mut Core, role: &Role) {
     if describe(role) != describe(&context.system.role) {
         let action = format!("made the database {}", describe(role));
-        replication.events.note(context, EventKind::Archive, &action);
+        replication.events.record(context, EventKind::Archive, &action);
     }
 }
 
 /// STANDBY STATUS and STANDBY SET.
-pub(crate) fn command(core: &mut Core, connection: &mut Connection, args: Args<'_>) {
+pub(crate) fn standby_command(core: &mut Core, connection: &mut Connection, args: Args<'_>) {
     let Some(json) = args.get(2) else {
-        return core.inquiries.ask(Question::Standby, Purpose::Text);
+        return core.fan_outs.ask(CoreRequest::Standby, ReplyKind::Text);
     };
-    let result = set(core, json);
+    let result = standby_set(core, json);
     connection.reply(|reply| match result {
         Ok(()) => reply.simple("OK"),
         Err(CommandError(text)) => reply.error(text),
     });
 }
 
-fn set(core: &mut Core, json: &[u8]) -> CommandResult {
-    let order: Role = serde_json::from_slice(json)
+fn standby_set(core: &mut Core, json: &[u8]) -> CommandResult {
+    let requested: Role = serde_json::from_slice(json)
         .map_err(|_| CommandError::new("ERR Invalid role. Use quoring-ctl promote or follow"))?;
     let stored = Role::of(core.context.system.records());
-    let role = stored.as_ref().unwrap_or(&core.context.system.role).next(order.mode);
-    let version = core.store.shards.get(SYSTEM_SHARD.into()).map(|held| held.cluster_version);
+    let role = stored.as_ref().unwrap_or(&core.context.system.role).next(requested.mode);
+    let version =
+        core.store.shards.get(SYSTEM_SHARD.into()).map(|shard_data| shard_data.cluster_version);
     if version < Some(Version::SETTINGS.0) {
         return Err(CommandError::new(
             "ERR A standby needs version 8 of the cluster. Run quoring-ctl raise-version",
         ));
-    } else if role.revision != order.revision {
+    } else if role.revision != requested.revision {
         return Err(CommandError::new("TRYAGAIN The role has changed meanwhile"));
     }
     system::edit(core, Section::Settings, vec![role.edit()])?;
-    note_event(core, &role);
+    record_role_change(core, &role);
     Ok(())
 }
 
-pub(crate) fn answer_status(core: &Core) -> Answer {
+pub(crate) fn status_response(core: &Core) -> CoreResponse {
     match core.context.is_coordinator() {
-        true => Answer::Text(serde_json::json!(core.see().standby().status).to_string()),
-        false => Answer::Done,
+        true => {
+            CoreResponse::Text(serde_json::json!(core.see().standby_stats().status).to_string())
+        }
+        false => CoreResponse::Done,
     }
 }
 
 /// The error for a write to a read-only database.
 #[cold]
-pub(crate) fn refuse_write(core: &Core, spec: &CommandSpec) -> Option<CommandError> {
+pub(crate) fn read_only_error(core: &Core, spec: &CommandSpec) -> Option<CommandError> {
     match spec.run {
-        Run::Server(ServerCommand::Standby) => core.store.refuse_entries().map(CommandError::new),
+        Run::Server(ServerCommand::Standby) => core.store.log_full_error().map(CommandError::new),
         _ => Some(CommandError::new(READ_ONLY)),
     }
 }
@@ -166,23 +175,23 @@ pub(crate) fn refuse_write(core: &Core, spec: &CommandSpec) -> Option<CommandErr
 /// Writes an error if the database is read-only, and the command changes data or reads a shard
 /// that is loading.
 #[inline(never)]
-pub(crate) fn refuses_read(
+pub(crate) fn reject_on_standby(
     core: &mut Core,
     spec: &'static CommandSpec,
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> bool {
     let Core { context, store, .. } = core;
-    let loads = |shard: &u16| {
+    let is_loading = |shard: &u16| {
         store.shards.get((*shard).into()).is_some_and(|it| context.system.is_loading(it))
     };
-    let refusal = match spec.full_name {
+    let error = match spec.full_name {
         _ if !context.pause.is_read_only() => return false,
         "debug|reload" | "debug|loadaof" => READ_ONLY,
-        _ if store.shards_needed(spec, args).iter().any(loads) => LOADING,
+        _ if store.shards_needed(spec, args).iter().any(is_loading) => LOADING,
         _ => return false,
     };
-    context.count_refused(spec, refusal.as_bytes());
-    reply.error(refusal);
+    context.count_refused(spec, error.as_bytes());
+    reply.error(error);
     true
 }

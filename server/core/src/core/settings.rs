@@ -1,18 +1,18 @@
 //! Applies settings changed by CONFIG or by the cluster to a core's components (ADR 60).
 
 use base::config::settings::PASSWORD;
-use base::config::shared::{ClusterSettings, RECORD, shown};
+use base::config::shared::{ClusterSettings, RECORD, display_value};
 use base::machine::io::Output;
 use engine::system::Section;
 
 use super::Core;
-use crate::mesh::question::{Answer, Asker, Question};
+use crate::mesh::core_request::{CoreRequest, CoreResponse, Requester};
 use crate::mesh::system::SettingsChange;
 
-/// Applies values that a CONFIG SET has checked. Those of the cluster take precedence.
-pub(crate) fn change(core: &mut Core, values: &[(String, Vec<u8>)]) {
-    let keepalive_s = core.context.config.tcp_keepalive_s;
-    set(core, values);
+/// Applies values validated by CONFIG SET. Cluster-wide settings take precedence.
+pub(crate) fn apply_values(core: &mut Core, values: &[(String, Vec<u8>)]) {
+    let old_keepalive_s = core.context.config.tcp_keepalive_s;
+    set_config_values(core, values);
     let context = &mut core.context;
     for (name, value) in context.system.settings.apply(&mut context.config) {
         if context.is_coordinator() {
@@ -20,74 +20,83 @@ pub(crate) fn change(core: &mut Core, values: &[(String, Vec<u8>)]) {
         }
     }
     context.system.settings.apply_password(&mut context.config, &mut context.auth.users);
-    configure_parts(core, keepalive_s);
+    reconfigure_components(core, old_keepalive_s);
 }
 
-/// A change for the whole cluster. The coordinator answers once it holds everywhere.
-pub(crate) fn on_order(core: &mut Core, change: &SettingsChange, asker: Asker) -> Answer {
-    if asker.core == core.context.id && !change.previewed.is_empty() {
-        let keepalive_s = core.context.config.tcp_keepalive_s;
-        set(core, &change.previewed);
-        configure_parts(core, keepalive_s);
+/// Handles a cluster-wide change. Core 0 responds once it is in effect on every node.
+pub(crate) fn on_change_request(
+    core: &mut Core,
+    change: &SettingsChange,
+    requester: Requester,
+) -> CoreResponse {
+    if requester.core == core.context.id && !change.previewed.is_empty() {
+        let old_keepalive_s = core.context.config.tcp_keepalive_s;
+        set_config_values(core, &change.previewed);
+        reconfigure_components(core, old_keepalive_s);
     }
     if !core.context.is_coordinator() {
-        return Answer::Done;
+        return CoreResponse::Done;
     }
-    core.replication.order_settings(&mut core.context, change.clone(), asker);
-    Answer::Later
+    core.replication.request_settings_change(&mut core.context, change.clone(), requester);
+    CoreResponse::Later
 }
 
-/// Applies the cluster settings in newly released system records.
-pub(super) fn on_records(core: &mut Core) {
+/// Applies the cluster settings in newly committed system records.
+pub(super) fn on_system_records(core: &mut Core) {
     let context = &mut core.context;
     let record = context.system.released.get(Section::Settings, RECORD);
     let Some(record) = record.filter(|_| context.config.has_port_for_nodes()) else { return };
-    let shared = ClusterSettings::decode(Some(record), context.public_id());
-    let before = std::mem::replace(&mut context.system.settings.cluster, shared);
-    let shared = &context.system.settings.cluster;
-    if before == *shared {
+    let cluster_settings = ClusterSettings::decode(Some(record), context.public_id());
+    let previous = std::mem::replace(&mut context.system.settings.cluster, cluster_settings);
+    let cluster_settings = &context.system.settings.cluster;
+    if previous == *cluster_settings {
         return;
     }
     if context.is_coordinator() {
-        let own = context.system.settings.report(&context.config, false);
-        let known = before.drift(&own);
-        for name in shared.drift(&own).into_iter().filter(|name| !known.contains(name)) {
-            let file = shown(name, own.file_value(name));
-            let cluster = shown(name, shared.value(name).unwrap_or_default());
+        let local_report = context.system.settings.report(&context.config, false);
+        let known_drift = previous.drift(&local_report);
+        for name in cluster_settings
+            .drift(&local_report)
+            .into_iter()
+            .filter(|name| !known_drift.contains(name))
+        {
+            let file = display_value(name, local_report.file_value(name));
+            let cluster = display_value(name, cluster_settings.value(name).unwrap_or_default());
             tracing::warn!(
                 name,
                 file,
                 cluster,
-                "this node's configuration differs from the cluster's"
+                "this node's configuration differs from the cluster's. See `quoring-ctl status`"
             );
         }
     }
-    change(core, &[]);
+    apply_values(core, &[]);
 }
 
-/// The coordinator answers the orders that have ended, and passes on the next one.
+/// On core 0: responds to finished change requests, and submits the next one.
 pub(super) fn drive(core: &mut Core) {
-    core.replication.confirm_orders(&mut core.context);
-    while let Some((request, result)) = core.replication.settings.take_settled_order(&core.context)
+    core.replication.confirm_settings_changes(&mut core.context);
+    while let Some((request, result)) =
+        core.replication.settings.take_finished_request(&core.context)
     {
         let values = result.map(|()| request.change.local).unwrap_or_default();
         values.iter().for_each(|(name, value)| core.context.host.note_setting(name, value));
-        change(core, &values);
-        core.context.tell_others_of(&Question::Settings(values));
-        core.tell_asker(request.asker, Answer::Members(result.map_err(Into::into)));
+        apply_values(core, &values);
+        core.context.broadcast_to_cores(&CoreRequest::Settings(values));
+        core.send_response(request.requester, CoreResponse::Members(result.map_err(Into::into)));
     }
     let Core { context, store, checkpoints, replication, .. } = core;
     if replication.shares_settings(context) {
         replication.report_settings(context, checkpoints.archiving.is_unusable());
         replication.store_settings(context, store);
         replication.drive_events(context, store, &checkpoints.archiving.figures);
-        replication.set_unfit_for_setting(context, !replication.settings.are_met());
+        replication.set_unfit_for_setting(context, !replication.settings.are_all_met());
     }
 }
 
-fn set(Core { context, .. }: &mut Core, values: &[(String, Vec<u8>)]) {
+fn set_config_values(Core { context, .. }: &mut Core, values: &[(String, Vec<u8>)]) {
     for (name, value) in values {
-        // The core of the client has checked it.
+        // The client's core has validated the value.
         let _ = context.config.set_bytes(name, value);
         if name == PASSWORD {
             context.auth.users.set_requirepass(context.config.requirepass.as_deref());
@@ -95,9 +104,12 @@ fn set(Core { context, .. }: &mut Core, values: &[(String, Vec<u8>)]) {
     }
 }
 
-fn configure_parts(Core { context, store, memory, pubsub, .. }: &mut Core, keepalive_s: u32) {
+fn reconfigure_components(
+    Core { context, store, memory, pubsub, .. }: &mut Core,
+    old_keepalive_s: u32,
+) {
     let seconds = context.config.tcp_keepalive_s;
-    if seconds != keepalive_s {
+    if seconds != old_keepalive_s {
         context.outputs.push(Output::Keepalive { seconds });
     }
     context.reload_settings();

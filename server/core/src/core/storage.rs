@@ -1,22 +1,26 @@
 //! Turns effects (encoded key changes) into log entries, handles disk completions, expires keys.
+//!
+//! Each shard collects effects in an open entry, normally for one turn (event loop iteration).
+//! Closing the entry appends it to the log or proposes it to Raft. A pinned entry must stay open
+//! for a cross-core transaction.
 
 use base::limits::{EXPIRED_PER_TURN_MAX, LOG_QUEUED_BYTES_MAX, SEGMENT_RETRY_NS};
 use base::placement::ShardSet;
 use bytes::Bytes;
 use engine::limits::DATABASE_COUNT;
 use replication::buggify::{self, Point};
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use replication::ids::{Index, Lsn, ShardId, Term};
 use replication::log::EntryRef;
 
 use super::Core;
-use crate::admin::transaction::end_watches;
+use crate::admin::transaction::drain_ended_watches;
 use crate::checkpoint::drive::GroupsView;
 use crate::completion::LogDone;
-use crate::mesh::question::Answer;
+use crate::mesh::core_request::CoreResponse;
 use crate::mesh::spread::LocalLeadState;
 use crate::replica::shard::Replica;
-use crate::store::lack::tell_lack;
+use crate::store::shortage::log_shortage;
 
 impl Core {
     /// Hands the effects of every touched shard to the log, one entry each.
@@ -24,13 +28,13 @@ impl Core {
         self.store.seal_linked(&self.context);
         let mut touched = std::mem::take(&mut self.store.touched);
         touched.iter().for_each(|shard| self.close_one_entry(*shard));
-        touched.retain(|shard| self.store.is_pinned(*shard));
+        touched.retain(|shard| self.store.is_entry_pinned(*shard));
         match !touched.is_empty() && self.store.has_pinned_effects() {
             true => self.store.gate.close_without_waiters(),
             false => self.store.gate.close(),
         }
         self.store.touched = touched;
-        self.replication.note_closed(&mut self.context, &mut self.store);
+        self.replication.on_entries_closed(&mut self.context, &mut self.store);
     }
 
     /// Closes a shard's entry early, because the shard leaves this core or the entry is full. Other
@@ -40,14 +44,14 @@ impl Core {
             return self.close_one_entry(shard);
         }
         if let Some(transaction) = self.store.seal_linked(&self.context) {
-            for part in &transaction.participants {
-                self.close_one_entry(part.shard.0);
+            for participant in &transaction.participants {
+                self.close_one_entry(participant.shard.0);
             }
         }
     }
 
     /// After an operation, closes these shards' entries if they are large. Entries in a transaction
-    /// with a borrowed shard stay open until the gather ends (`Store::holds_large_entry`).
+    /// with a borrowed shard stay open until the gather ends (`Store::has_large_entry`).
     #[inline(always)]
     pub(crate) fn close_large_entries(&mut self, shards: &[u16]) {
         for &shard in shards {
@@ -59,72 +63,77 @@ impl Core {
 
     #[cold]
     fn close_large_entry(&mut self, shard: u16) {
-        if self.context.is_home(shard.into()) && !self.store.links_foreign(&self.context) {
-            match self.store.is_pinned(shard) {
-                true => self.suspend(shard),
+        if self.context.owns_shard(shard.into()) && !self.store.links_borrowed_shard(&self.context)
+        {
+            match self.store.is_entry_pinned(shard) {
+                true => self.suspend_reserved(shard),
                 false => self.close_entry(shard),
             }
         }
     }
 
-    /// The same for all shards with an open entry, after keys were evicted or have expired.
+    /// Closes the large entries of all changed shards, after keys were evicted or have expired.
     pub(crate) fn close_large_touched(&mut self) {
         let Core { context, store, .. } = self;
         let large =
             store.touched.iter().copied().filter(|shard| store.is_large_entry(context, *shard));
         // A command may be about to run, so no shard is suspended.
-        let large: ShardSet = large.filter(|shard| !store.is_pinned(*shard)).collect();
+        let large: ShardSet = large.filter(|shard| !store.is_entry_pinned(*shard)).collect();
         self.close_large_entries(&large);
     }
 
     fn close_one_entry(&mut self, shard: u16) {
         let Core { context, store, checkpoints, replication, .. } = self;
-        if store.is_pinned(shard) {
+        if store.is_entry_pinned(shard) {
             return;
         }
-        let Some(held) = store.shards.get_mut(usize::from(shard)) else { return };
+        let Some(shard_data) = store.shards.get_mut(usize::from(shard)) else { return };
         let transaction = store.transactions.take(shard);
-        let advances = checkpoints.takes_advance(shard);
-        if held.effects.is_empty() && transaction.is_none() && !advances {
+        let needs_empty_entry = checkpoints.take_empty_entry_request(shard);
+        if shard_data.effects.is_empty() && transaction.is_none() && !needs_empty_entry {
             return;
         }
-        let (id, index) = (ShardId(shard), Index(held.open_index()));
+        let (id, index) = (ShardId(shard), Index(shard_data.open_index()));
         if replication.replicas.is_grouped() {
             return replication.replicas.propose_entry(context, store, id, index, transaction);
         }
-        checkpoints.note_logged(shard, held.effects.len(), context.config.checkpoint_log_bytes);
+        checkpoints.note_logged(
+            shard,
+            shard_data.effects.len(),
+            context.config.checkpoint_log_bytes,
+        );
         let entry = EntryRef {
             shard: id,
             term: Term(1),
             index,
             decided: match store.release.point(id) {
-                _ if is_planted(Fault::MarkedEarly) => Index(index.0 - 1),
-                _ if is_planted(Fault::MarkerForgotten) => Index(0),
+                _ if is_injected(Fault::MarkedEarly) => Index(index.0 - 1),
+                _ if is_injected(Fault::MarkerForgotten) => Index(0),
                 point => point,
             },
             transaction: transaction.as_deref(),
             payload: &[],
         };
-        let effects = held.effects.spliced();
+        let effects = shard_data.effects.spliced();
         let lsn = match &mut store.log {
             Some(log) if effects.has_inserts() || context.is_long_entry(effects.len()) => {
-                let parts = held.effects.take().into_parts();
+                let parts = shard_data.effects.take().into_parts();
                 log.append_shared(entry, parts.into_iter().map(Bytes::from_owner).collect())
             }
             Some(log) => log.append(EntryRef { payload: &effects.buffer, ..entry }),
             None => Lsn(0),
         };
-        held.close_entry();
+        shard_data.close_entry();
         if let Some(transaction) = transaction {
             store.release.begin(id, index, transaction);
         }
         store.gate.add_entry(shard, index.0, lsn);
     }
 
-    /// An operation over several shards begins: none of them may have an open entry that is part
-    /// of another transaction.
-    pub(crate) fn separate(&mut self, needed: &[u16]) {
-        for &shard in needed {
+    /// Closes the open entries that already belong to a transaction. Call before a multi-shard
+    /// operation, since an entry can be in only one.
+    pub(crate) fn close_sealed_entries(&mut self, shards: &[u16]) {
+        for &shard in shards {
             if self.store.transactions.is_open(shard) {
                 self.close_entry(shard);
             }
@@ -132,7 +141,7 @@ impl Core {
     }
 
     /// Advances checkpoints, after the turn's entries are closed.
-    pub(crate) fn do_checkpoints(&mut self) {
+    pub(crate) fn drive_checkpoints(&mut self) {
         if self.store.log.is_none() || self.context.lifecycle.failure().is_some() {
             return;
         }
@@ -147,29 +156,31 @@ impl Core {
                 receives: self.replication.catch_up.is_receiving(),
                 reads: self.replication.replicas.is_rebuilding()
                     || self.replication.replicas.is_sending(),
-                commits_no_more: self.replication.commits_no_more(&self.context, &self.store),
+                commits_no_more: self
+                    .replication
+                    .has_stopped_committing(&self.context, &self.store),
             },
         };
         if let Some((shard, base)) =
             self.checkpoints.drive_checkpoints(&mut self.context, &mut self.store, groups)
         {
-            self.replication.replicas.note_checkpoint(shard, base);
+            self.replication.replicas.on_checkpoint_written(shard, base);
         }
         if std::mem::take(&mut self.checkpoints.may_release) {
             self.replication.release_segments(&self.context, &mut self.store, &self.checkpoints);
         }
-        while let Some((asker, failed)) = self.checkpoints.answered.pop() {
-            self.tell_asker(asker, Answer::Count(failed.into()));
+        while let Some((requester, failed)) = self.checkpoints.answered.pop() {
+            self.send_response(requester, CoreResponse::Count(failed.into()));
         }
     }
 
-    pub(crate) fn on_log_done(&mut self, done: LogDone) {
+    pub(crate) fn on_storage_done(&mut self, done: LogDone) {
         let Core { context, store, checkpoints, replication, waiting, .. } = self;
         if matches!(done, LogDone::SegmentReady { result: Err(_), .. }) {
-            checkpoints.look_at_space(context, store);
+            checkpoints.check_space(context, store);
         }
         let Some(log) = &mut store.log else { return };
-        let lacked = log.lack();
+        let previous_shortage = log.lack();
         let outcome = match done {
             LogDone::Written { id, buffer, result } => {
                 log.on_write_done(id, buffer, result.map_err(|e| e.0))
@@ -180,33 +191,33 @@ impl Core {
             LogDone::SegmentRemoved { number, result } => {
                 if let Err(error) = result {
                     let core = context.id;
-                    tracing::warn!(core, number, "cannot remove a segment: {error:?}");
+                    tracing::warn!(core, number, "cannot remove an old log segment: {error:?}");
                 }
                 return log.on_segment_removed();
             }
             LogDone::Checkpoint { result } if replication.catch_up.is_receiving() => {
-                return replication.on_receiving_done(context, checkpoints, result);
+                return replication.on_receive_io_done(context, checkpoints, result);
             }
             LogDone::Checkpoint { result } => {
-                return checkpoints.on_checkpoint_done(context, store, result);
+                return checkpoints.on_file_operation_done(context, store, result);
             }
-            LogDone::Piece { order, piece } => {
-                return replication.on_piece_read(context, &order, piece);
+            LogDone::Piece { order: request, piece } => {
+                return replication.on_chunk_read(context, &request, piece);
             }
-            LogDone::Verified { order, result } => {
+            LogDone::Verified { order: request, result } => {
                 return replication.on_checkpoint_verified(
                     context,
                     store,
                     checkpoints,
-                    &order,
+                    &request,
                     result,
                 );
             }
-            LogDone::LogPiece { order, bytes } => {
-                return replication.on_log_read(context, store, &order, bytes);
+            LogDone::LogPiece { order: request, bytes } => {
+                return replication.on_log_read(context, store, &request, bytes);
             }
             LogDone::Archived(_)
-            | LogDone::Followed(_)
+            | LogDone::StandbyStepDone(_)
             | LogDone::Rehearsed(_)
             | LogDone::Probed(_)
             | LogDone::Keys { .. }
@@ -214,10 +225,10 @@ impl Core {
             | LogDone::Exchanged(_)
             | LogDone::RanLarge(_)
             | LogDone::GrowthPrepared(_) => {
-                unreachable!("it concerns no log")
+                unreachable!("the caller handles this completion")
             }
             LogDone::LookedUp { found, unknown } => {
-                return replication.on_looked_up(context, found, unknown);
+                return replication.on_names_resolved(context, found, unknown);
             }
             LogDone::Rebuilt { shard, through, result } => {
                 replication.replicas.on_rebuilt(context, store, shard, through, result);
@@ -225,9 +236,9 @@ impl Core {
                 return waiting.wake_line(shard);
             }
         };
-        let lack = log.lack();
-        if lack != lacked {
-            tell_lack(context, lack);
+        let shortage = log.lack();
+        if shortage != previous_shortage {
+            log_shortage(context, shortage);
         }
         self.on_log_outcome(outcome);
     }
@@ -237,36 +248,38 @@ impl Core {
         let Core { context, store, checkpoints, replication, .. } = self;
         match outcome {
             Ok(durable) => {
-                checkpoints.tell_first_reach(context, durable);
-                replication.note_group_writes(context, store, durable);
+                checkpoints.record_first_log_end(context, durable);
+                replication.report_durable_writes(context, store, durable);
                 replication.release_durable(context, store, durable);
             }
             // After a failed write or sync the device's state is unknown, so no more replies may be
             // sent.
-            Err(failed) => {
-                let message = format!("log of core {}: {failed}; shutting down", context.id);
+            Err(error) => {
+                let message = format!("log of core {}: {error}; shutting down", context.id);
                 context.lifecycle.fail(message);
             }
         }
     }
 
-    /// Asks once a second for the segment that could not be made.
-    fn retry_segment(&mut self) {
+    /// Checks the log's files and disk space, and retries a failed segment creation once a second.
+    fn check_log_health(&mut self) {
         let Core { context, store, checkpoints, replication, .. } = self;
-        checkpoints.look_for_log(context, store, false);
-        replication.look_for_answers(context, store);
-        checkpoints.note_fullness(context, store);
+        checkpoints.check_log_exists(context, store, false);
+        replication.check_disk_progress(context, store);
+        checkpoints.track_disk_full(context, store);
         replication.report_disk(context, store);
         let Some(log) = store.log.as_mut().filter(|log| log.lack().is_some()) else { return };
         if context.now.mono_ns >= store.next_segment_retry_ns {
             store.next_segment_retry_ns = context.now.mono_ns + SEGMENT_RETRY_NS;
             log.retry();
-            checkpoints.look_at_space(context, store);
+            checkpoints.check_space(context, store);
             replication.release_segments(context, store, checkpoints);
         }
     }
 
-    pub(crate) fn do_housekeeping(&mut self) {
+    /// Resumes waiting clients, and runs this turn's share of timeouts, eviction, expiry and
+    /// freeing.
+    pub(crate) fn run_housekeeping(&mut self) {
         self.end_pause_if_over();
         self.run_ready();
         self.waiting.wake_logins(self.context.now.mono_ns);
@@ -275,74 +288,76 @@ impl Core {
         }
         self.start_gathering();
         self.run_ready();
-        self.end_overdue_waits();
+        self.expire_wait_timeouts();
         // Evict clients first, so that no keys are evicted to pay for client buffers.
         self.evict_clients();
-        let (decides, replicas) =
-            (self.replication.decides(&self.context), &self.replication.replicas);
+        let (may_write, replicas) =
+            (self.replication.may_expire_and_evict(&self.context), &self.replication.replicas);
 
-        self.checkpoints.keep_log_short(&mut self.context, &mut self.store, |shard| {
+        self.checkpoints.limit_log_growth(&mut self.context, &mut self.store, |shard| {
             let is_served =
                 self.replication.shard_state(shard).is_none_or(|it| it == LocalLeadState::Serves);
-            decides && is_served && replicas.get(shard).is_none_or(Replica::executes)
+            may_write && is_served && replicas.get(shard).is_none_or(Replica::is_executing)
         });
         let Core { context, store, waiting, clients, pubsub, .. } = self;
-        let mut more = store.free_slice(context);
-        end_watches(context, store, waiting, &mut clients.ended_watches);
-        pubsub.end_departures(context);
-        more |= decides
+        let mut has_backlog = store.free_slice(context);
+        drain_ended_watches(context, store, waiting, &mut clients.ended_watches);
+        pubsub.drain_pending_removals(context);
+        has_backlog |= may_write
             && self.memory.evict_slice(
                 &mut self.context,
                 &mut self.store,
                 self.clients.connections.bytes(),
+                self.searches.is_indexing_behind,
             );
         if self.memory.account.limit_bytes() != 0 {
             // Readers of an evicted stream get an error.
             self.waiting.wake_keys(&self.store.shards, &self.store.touched);
             self.close_large_touched();
         }
-        let due = self.context.now.mono_ns >= self.context.housekeeping.due_ns();
-        let expires = decides || is_planted(Fault::FollowerExpires);
-        if expires && (due || self.context.budget.more_expired) {
-            self.expire();
-            more |= self.context.budget.more_expired;
+        let is_due = self.context.now.mono_ns >= self.context.housekeeping.due_ns();
+        let should_expire = may_write || is_injected(Fault::FollowerExpires);
+        if should_expire && (is_due || self.context.budget.more_expired) {
+            self.run_expire_cycle();
+            has_backlog |= self.context.budget.more_expired;
         }
-        if due {
-            self.context.housekeeping.note_run(self.context.now.mono_ns);
-            self.memory.note_all_memory(
+        if is_due {
+            self.context.housekeeping.schedule_next(self.context.now.mono_ns);
+            self.memory.update_all_usage(
                 &self.context,
                 &self.store,
                 self.clients.connections.bytes(),
             );
             self.context.measures.rates.note(self.context.now.mono_ns, &self.context.stats);
-            self.note_roles();
+            self.record_shard_roles();
             self.store.end_stalled_exports(&self.context);
             self.clients.migrations.close_idle(self.context.now.mono_ns);
             self.close_idle_clients();
-            self.watch_silences();
-            self.close_unread_clients();
-            self.close_unread_at_stop();
-            self.retry_segment();
+            self.detect_follower_timeouts();
+            self.enforce_soft_output_limits();
+            self.close_stuck_at_shutdown();
+            self.check_log_health();
         }
         if self.memory.defrag.is_due(self.context.now.mono_ns) {
-            let own_bytes = self.memory.account.used_bytes();
-            self.memory.defrag.drive(&mut self.context, &mut self.store, own_bytes);
+            let used_bytes = self.memory.account.used_bytes();
+            self.memory.defrag.drive(&mut self.context, &mut self.store, used_bytes);
         }
-        self.context.housekeeping.set_backlog(more);
+        self.context.housekeeping.set_backlog(has_backlog);
     }
 
-    /// Idle times count from when this node began to lead a shard.
-    fn note_roles(&mut self) {
-        for shard in self.context.own_shards().map(usize::from) {
-            let leads = self.replication.leadership.leads() && !self.store.shards.is_hidden(shard);
-            if let Some(held) = self.store.shards.get_mut(shard) {
-                held.note_role(leads, self.context.now.unix_ms);
+    /// Records which shards this node leads, since keys' idle times count from when that began.
+    fn record_shard_roles(&mut self) {
+        for shard in self.context.local_shards().map(usize::from) {
+            let is_leader =
+                self.replication.leadership.leads() && !self.store.shards.is_hidden(shard);
+            if let Some(shard_data) = self.store.shards.get_mut(shard) {
+                shard_data.record_role(is_leader, self.context.now.unix_ms);
             }
         }
     }
 
-    /// A slice of expiry; the next turn goes on if there is more.
-    fn expire(&mut self) {
+    /// Runs one timed slice of active expiry. The next turn continues if more keys are due.
+    fn run_expire_cycle(&mut self) {
         let began_ns =
             self.context.measures.records_events().then(|| self.context.host.monotonic_ns());
         self.context.budget.more_expired = self.expire_slice();
@@ -366,10 +381,10 @@ impl Core {
             if self.store.shards.is_unused(shard) {
                 continue;
             }
-            if self.store.is_free(shard) {
+            if self.store.is_available(shard) {
                 budget = self.expire_shard(shard, budget);
-            } else if self.context.is_home(usize::from(shard)) {
-                self.store.note_unexpired(shard);
+            } else if self.context.owns_shard(usize::from(shard)) {
+                self.store.defer_expiry(shard);
             }
         }
         budget == 0
@@ -377,30 +392,34 @@ impl Core {
 
     /// Expiry pauses under log backpressure, and while the log has no room for deletions.
     pub(super) fn may_expire(&self) -> bool {
-        let pressed = self.store.refuse_entries().is_some()
+        let has_backpressure = self.store.log_full_error().is_some()
             || self.pubsub.holds_clients
             || self.store.log.as_ref().is_some_and(|log| log.queued_bytes() > LOG_QUEUED_BYTES_MAX);
-        let decides = self.replication.decides(&self.context) || is_planted(Fault::FollowerExpires);
-        decides && self.context.settings.active_expire && !self.context.pause.freezes() && !pressed
+        let may_write = self.replication.may_expire_and_evict(&self.context)
+            || is_injected(Fault::FollowerExpires);
+        may_write
+            && self.context.settings.active_expire
+            && !self.context.pause.is_data_frozen()
+            && !has_backpressure
     }
 
     /// Expires keys in one shard held by this core. Returns the remaining budget.
     pub(super) fn expire_shard(&mut self, shard: u16, mut budget: usize) -> usize {
         let is_frozen = self.store.is_frozen(shard);
-        let held = self.store.shards.get_mut(usize::from(shard)).filter(|_| !is_frozen);
-        let Some(held) = held else { return budget };
-        let forgets = is_planted(Fault::ExpiryUnlogged) && held.effects.is_empty();
+        let shard_data = self.store.shards.get_mut(usize::from(shard)).filter(|_| !is_frozen);
+        let Some(shard_data) = shard_data else { return budget };
+        let skips_log = is_injected(Fault::ExpiryUnlogged) && shard_data.effects.is_empty();
         for db in 0..DATABASE_COUNT as u16 {
-            budget -= held.expire_slice(db, self.context.now.unix_ms, budget).min(budget);
+            budget -= shard_data.expire_slice(db, self.context.now.unix_ms, budget).min(budget);
         }
-        if forgets {
-            held.effects.clear();
+        if skips_log {
+            shard_data.effects.clear();
         }
-        held.signal_claims(self.context.now.unix_ms);
-        let changed = !held.effects.is_empty();
-        if self.context.is_home(usize::from(shard)) {
+        shard_data.signal_claims(self.context.now.unix_ms);
+        let changed = !shard_data.effects.is_empty();
+        if self.context.owns_shard(usize::from(shard)) {
             if changed {
-                self.store.touch(shard);
+                self.store.mark_touched(shard);
                 self.close_large_entries(&[shard]);
             }
             self.waiting.wake_keys(&self.store.shards, &[shard]);
@@ -408,14 +427,15 @@ impl Core {
         budget
     }
 
-    /// Expires keys in a returned shard, which might be lent out at the end of every turn.
-    pub(crate) fn expire_returned(&mut self, shard: u16) {
-        if let Some(place) = self.store.away.unexpired.iter().position(|away| *away == shard)
+    /// Runs the expiry pass that a shard missed while lent to another core. A shard that is lent
+    /// out at the end of every turn would otherwise never get one.
+    pub(crate) fn expire_returned_shard(&mut self, shard: u16) {
+        if let Some(position) = self.store.away.missed_expiry.iter().position(|lent| *lent == shard)
             && self.may_expire()
         {
-            self.store.away.unexpired.swap_remove(place);
-            let left = self.expire_shard(shard, EXPIRED_PER_TURN_MAX);
-            self.context.budget.more_expired |= left == 0;
+            self.store.away.missed_expiry.swap_remove(position);
+            let remaining = self.expire_shard(shard, EXPIRED_PER_TURN_MAX);
+            self.context.budget.more_expired |= remaining == 0;
         }
     }
 }

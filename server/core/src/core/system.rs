@@ -1,5 +1,8 @@
 //! Edits the system keyspace (users, functions and settings, stored in shard 0), and propagates it
 //! to all cores and nodes (ADR 42).
+//!
+//! A command edits a draft of the records. Once they are released (their whole transaction has
+//! committed), core 0 broadcasts them. The client's reply waits until all nodes have that revision.
 
 use base::config::cluster::NODES_MAX;
 use engine::args::Args;
@@ -8,7 +11,7 @@ use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::DENYOOM;
 use engine::error::{CommandError, CommandResult};
 use engine::system::{Edit, SYSTEM_SHARD, Section};
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use replication::ids::ShardId;
 use replication::version::Version;
 
@@ -20,30 +23,30 @@ use crate::context::system::Unconfirmed;
 use crate::eviction::OUT_OF_MEMORY;
 use crate::mesh::kinds::SCRIPTS;
 use crate::mesh::message::Message;
-use crate::mesh::system::{Freshness, SystemNews};
+use crate::mesh::system::{Freshness, SystemMessage};
 use crate::replica::lead::serving::READ_ONLY;
-use crate::replica::settings::PERIOD_NS;
+use crate::replica::settings::REPORT_INTERVAL_NS;
 
-const PLACE: usize = SYSTEM_SHARD as usize;
+const SYSTEM_SHARD_INDEX: usize = SYSTEM_SHARD as usize;
 
 /// Runs a command with the flag `SYSTEM` as an operation of its own.
 #[cold]
-pub(crate) fn run_alone(
+pub(crate) fn run_system_command(
     core: &mut Core,
     connection: &mut Connection,
     command: ServerCommand,
     spec: &'static CommandSpec,
     args: Args<'_>,
 ) {
-    let lacks_memory = spec.has(DENYOOM) && !core.make_room();
-    let out_of_memory = lacks_memory.then(|| CommandError::new(OUT_OF_MEMORY));
-    if let Some(CommandError(refusal)) = core.refuse_logging(spec).or(out_of_memory) {
-        return connection.reply(|reply| reply.error(refusal));
+    let is_out_of_memory = spec.has(DENYOOM) && !core.evict_if_needed();
+    let out_of_memory = is_out_of_memory.then(|| CommandError::new(OUT_OF_MEMORY));
+    if let Some(CommandError(error)) = core.log_write_error(spec).or(out_of_memory) {
+        return connection.reply(|reply| reply.error(error));
     }
     core.begin_operation(&[SYSTEM_SHARD]);
     let (ticket, part) = (begin_edits(core, connection), connection.replies.begin_part());
     core.run_server_command(connection, command, spec, args, false);
-    core.hold_part(connection, part, &[SYSTEM_SHARD]);
+    core.hold_reply_group(connection, part, &[SYSTEM_SHARD]);
     end_edits(core, connection, ticket);
     core.end_operation(&[SYSTEM_SHARD]);
 }
@@ -57,19 +60,21 @@ pub(crate) fn begin_edits(core: &mut Core, connection: &mut Connection) -> u64 {
     ticket
 }
 
-/// Commands see the first shard's own records from here on.
+/// Lets commands see shard 0's records, including uncommitted changes.
 pub(crate) fn open_draft(Core { context, store, .. }: &mut Core) {
-    context.system.draft = store.shards.get(PLACE).map(|held| held.system.records().clone());
-    context.follow_catalog();
+    context.system.draft =
+        store.shards.get(SYSTEM_SHARD_INDEX).map(|shard_data| shard_data.system.records().clone());
+    context.refresh_catalog();
 }
 
-/// Makes all edits or none, for a command whose row has the flag `SYSTEM`.
+/// Makes all edits or none, for a command whose spec has the flag `SYSTEM`.
 pub fn edit(core: &mut Core, section: Section, edits: Vec<Edit>) -> CommandResult {
-    if core.replication.leadership.has_left_lead() {
+    if core.replication.leadership.has_lost_leadership() {
         return Err(CommandError::new(READ_ONLY));
     }
-    let held = core.store.shards.get_mut(PLACE).expect("the flag has brought the shard");
-    held.edit_system(&core.context.settings, section, edits)?;
+    let shard_data =
+        core.store.shards.get_mut(SYSTEM_SHARD_INDEX).expect("a SYSTEM command holds shard 0");
+    shard_data.edit_system(&core.context.settings, section, edits)?;
     open_draft(core);
     Ok(())
 }
@@ -79,20 +84,23 @@ pub fn edit(core: &mut Core, section: Section, edits: Vec<Edit>) -> CommandResul
 pub(crate) fn end_edits(core: &mut Core, connection: &mut Connection, ticket: u64) {
     let revision = core.context.close_draft().map_or(0, |draft| draft.revision());
     let system = &mut core.context.system;
-    if revision <= system.currency.confirmed || core.replication.leadership.has_left_lead() {
+    if revision <= system.currency.confirmed || core.replication.leadership.has_lost_leadership() {
         return connection.replies.open_answer(ticket);
     }
     system.unconfirmed.push(Unconfirmed { revision, conn: connection.id, ticket });
     core.waiting.enter(connection, Waiting::Answer);
 }
 
-/// The coordinator passes on released records and leases. It runs no command.
+/// On core 0: distributes newly released records, and renews the leases on them.
 #[inline]
 pub(crate) fn drive(core: &mut Core) {
     let Core { context, store, replication, .. } = &*core;
-    let known = context.system.released.revision();
+    let known_revision = context.system.released.revision();
     if replication.system.is_due(context.now.mono_ns)
-        || store.shards.get(PLACE).is_some_and(|held| held.system.records().revision() > known)
+        || store
+            .shards
+            .get(SYSTEM_SHARD_INDEX)
+            .is_some_and(|shard_data| shard_data.system.records().revision() > known_revision)
     {
         publish(core);
     }
@@ -104,10 +112,10 @@ fn publish(core: &mut Core) {
         core.replication.system.disable();
         return;
     }
-    let owes_scripts = share_scripts(core);
-    publish_records(core, owes_scripts);
+    let has_unsent_scripts = share_scripts(core);
+    publish_records(core, has_unsent_scripts);
     if core.replication.replicas.is_grouped() {
-        core.replication.system.wake_by(core.context.now.mono_ns + PERIOD_NS);
+        core.replication.system.wake_by(core.context.now.mono_ns + REPORT_INTERVAL_NS);
         settings::drive(core);
     }
 }
@@ -116,16 +124,20 @@ fn publish(core: &mut Core) {
 fn share_scripts(Core { context, replication, scripts, .. }: &mut Core) -> bool {
     let mut messages = Vec::new();
     for (from, body) in replication.system.take_script_messages() {
-        messages.extend(scripts.on_shared(context, from, &body).map(|receipt| (from, receipt)));
+        messages.extend(
+            scripts.on_sharing_message(context, from, &body).map(|receipt| (from, receipt)),
+        );
     }
-    if !replication.replicas.is_grouped() || is_planted(Fault::ScriptsUnshared) {
+    if !replication.replicas.is_grouped() || is_injected(Fault::ScriptsUnshared) {
         return false;
     }
-    let peers = replication.links.peers_applying(Version::SETTINGS);
-    // Relays grow with the square of the nodes.
-    let relays = peers.len() < NODES_MAX;
+    let peers = replication.links.peers_supporting(Version::SETTINGS);
+    // Relay only in small clusters, since that traffic is quadratic in the node count.
+    let should_relay = peers.len() < NODES_MAX;
     for &peer in &peers {
-        messages.extend(scripts.next_shared(context, peer, relays).map(|body| (peer.0, body)));
+        messages.extend(
+            scripts.next_sharing_message(context, peer, should_relay).map(|body| (peer.0, body)),
+        );
     }
     for (to, mut body) in messages {
         body.push(SCRIPTS);
@@ -133,71 +145,84 @@ fn share_scripts(Core { context, replication, scripts, .. }: &mut Core) -> bool 
     }
     scripts.sharing.retain_peers(|node| replication.links.address_of(node).is_some());
     let leader = replication.leadership.leader(context);
-    scripts.are_owed_to(leader.filter(|leader| peers.iter().any(|(node, _)| node == leader)))
+    scripts
+        .has_unsent_to_leader(leader.filter(|leader| peers.iter().any(|(node, _)| node == leader)))
 }
 
-fn publish_records(core: &mut Core, owes_scripts: bool) {
+fn publish_records(core: &mut Core, has_unsent_scripts: bool) {
     let Core { context, store, replication, .. } = core;
-    users::store_configured(context, store, replication);
-    let own = store.shards.get_mut(PLACE).map(|held| held.released_records().clone());
-    let known = &context.system.released;
-    let newer = (own.into_iter().chain(replication.system.take_offered()))
-        .filter(|records| records.revision() > known.revision())
+    users::store_configured_users(context, store, replication);
+    let local_records = store
+        .shards
+        .get_mut(SYSTEM_SHARD_INDEX)
+        .map(|shard_data| shard_data.released_records().clone());
+    let current = &context.system.released;
+    let newer = (local_records.into_iter().chain(replication.system.take_offered()))
+        .filter(|records| records.revision() > current.revision())
         .max_by_key(|records| records.revision());
-    let currency = replication.drive_leases(context, newer.as_ref().unwrap_or(known));
-    let currency = Freshness { owes_scripts, ..currency };
-    if newer.is_none() && currency == context.system.currency {
+    let freshness = replication.drive_system_leases(context, newer.as_ref().unwrap_or(current));
+    let freshness = Freshness { has_unsent_scripts, ..freshness };
+    if newer.is_none() && freshness == context.system.currency {
         return;
     }
-    let follows = replication.leadership.has_left_lead() || store.shards.is_hidden(PLACE);
-    let is_late = follows && replication.lacks_lease(context);
-    let news = SystemNews { records: newer.unwrap_or_else(|| known.clone()), is_late, currency };
+    let is_follower =
+        replication.leadership.has_lost_leadership() || store.shards.is_hidden(SYSTEM_SHARD_INDEX);
+    let was_stale = is_follower && replication.lacks_system_lease(context);
+    let update = SystemMessage {
+        records: newer.unwrap_or_else(|| current.clone()),
+        is_late: was_stale,
+        currency: freshness,
+    };
     for other in context.other_cores() {
-        context.outbox.send(other, Message::System(Box::new(news.clone())));
+        context.outbox.send(other, Message::System(Box::new(update.clone())));
     }
-    on_news(core, news);
+    on_update(core, update);
 }
 
 #[cold]
-pub(super) fn on_news(core: &mut Core, SystemNews { records, is_late, currency }: SystemNews) {
-    let held_tunnels = core.replication.holds_new_tunnels(&core.context);
-    if held_tunnels {
-        core.replication.spread.note_news();
+pub(super) fn on_update(
+    core: &mut Core,
+    SystemMessage { records, is_late: was_stale, currency: freshness }: SystemMessage,
+) {
+    let were_tunnels_paused = core.replication.delays_new_tunnels(&core.context);
+    if were_tunnels_paused {
+        core.replication.spread.mark_leaders_changed();
     }
-    let is_deaf = is_planted(Fault::RevokedOnOneCore) && !core.context.is_coordinator();
+    let ignores_update = is_injected(Fault::RevokedOnOneCore) && !core.context.is_coordinator();
     let system = &mut core.context.system;
-    system.currency = currency;
-    if records.revision() > system.released.revision() && !is_deaf {
+    system.currency = freshness;
+    if records.revision() > system.released.revision() && !ignores_update {
         system.released = records;
         core.scripts.follow(&core.context);
-        on_records(core, is_late);
+        apply_records(core, was_stale);
     }
     let unconfirmed = &mut core.context.system.unconfirmed;
-    let done: Vec<_> = unconfirmed.extract_if(.., |it| it.revision <= currency.confirmed).collect();
-    for Unconfirmed { conn, ticket, .. } in done {
+    let confirmed: Vec<_> =
+        unconfirmed.extract_if(.., |it| it.revision <= freshness.confirmed).collect();
+    for Unconfirmed { conn, ticket, .. } in confirmed {
         let Some(mut connection) = core.clients.connections.take(conn) else { continue };
         connection.replies.open_answer(ticket);
         if matches!(connection.waiting, Waiting::Answer) {
             connection.waiting = Waiting::Nothing;
         }
-        core.settle(connection);
+        core.reschedule_connection(connection);
         core.clients.mark_dirty(conn);
     }
-    if held_tunnels && !core.tunnels.is_empty() {
-        core.tend_all_tunnels();
+    if were_tunnels_paused && !core.tunnels.is_empty() {
+        core.advance_all_tunnels();
     }
 }
 
 /// Applies new system records. No connection may be taken out of the table during this call.
-pub(super) fn on_records(core: &mut Core, is_late: bool) {
+pub(super) fn apply_records(core: &mut Core, was_stale: bool) {
     let revision = core.context.system.released.revision();
-    tracing::debug!(core = core.context.id, revision, is_late, "system records updated");
-    let before = is_late.then(|| core.context.auth.users.clone());
-    settings::on_records(core);
+    tracing::debug!(core = core.context.id, revision, was_stale, "system records updated");
+    let previous_users = was_stale.then(|| core.context.auth.users.clone());
+    settings::on_system_records(core);
     super::role::refresh(core);
-    core.context.follow_catalog();
+    core.context.refresh_catalog();
     core.searches.is_active |= core.context.settings.catalog.schemas().len() > 0;
-    for conn in users::renew(&mut core.context, &mut core.clients, before) {
+    for conn in users::apply_user_records(&mut core.context, &mut core.clients, previous_users) {
         core.kill_connection(conn);
     }
 }

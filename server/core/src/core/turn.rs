@@ -1,25 +1,27 @@
 //! A turn is one pass of a core's event loop. Inputs are processed as they arrive. Then each
 //! changed shard gets one entry, all entries go into one log write, and the replies whose entries
-//! are released (durable and decided) are sent.
+//! are released (committed, along with the rest of their transactions) are sent.
+//!
+//! The mesh is the set of queues between cores. Links connect this core to other nodes.
 
 use base::directory::orders::StorageOperation;
 use base::limits::MESH_WAITING_MAX;
 use base::machine::io::{ConnId, Input, Machine, Now, Output, Port};
 use engine::system::Records;
-use replication::buggify::{Point, is_taken};
+use replication::buggify::{Point, takes_rare_path};
 use replication::link::channel::Channel;
 
 use super::{Core, archive, spread, standby, system};
 use crate::admin::client::continue_listing;
 use crate::admin::login::log_in_by_certificate;
-use crate::admin::migrate::on_exchanged;
-use crate::admin::tokens::take_expired;
+use crate::admin::migrate::on_exchange_done;
+use crate::admin::tokens::expired_logins;
 use crate::admin::transaction::on_unwatch;
 use crate::completion::LogDone;
+use crate::mesh::core_request::{CoreResponse, Requester};
 use crate::mesh::events::EventKind;
 use crate::mesh::message::Message;
-use crate::mesh::question::{Answer, Asker};
-use crate::replica::members::hanging::awaits_disk;
+use crate::replica::members::hung_disk::has_pending_writes;
 
 impl Machine for Core {
     type Message = Message;
@@ -33,23 +35,23 @@ impl Machine for Core {
             context.config.started = now;
         }
         let is_full = mesh_waiting.iter().any(|waiting| *waiting > MESH_WAITING_MAX);
-        // With groups there is always a next turn.
-        let rarely = replication.replicas.is_grouped() && is_taken(Point::MeshFull);
-        context.backpressure.set_mesh_full(is_full || rarely || self.pubsub.holds_clients);
+        // Inject only with Raft groups, whose ticks guarantee a next turn.
+        let is_injected = replication.replicas.is_grouped() && takes_rare_path(Point::MeshFull);
+        context.backpressure.set_mesh_full(is_full || is_injected || self.pubsub.holds_clients);
         replication.begin_turn(now.mono_ns);
         context.stats.turns += 1;
         context.begin_turn_meter();
         context.budget.renew();
-        if self.searches.is_behind {
+        if self.searches.is_indexing_behind {
             context.budget.throttle();
         }
-        self.close_expired();
+        self.close_expired_logins();
         self.refresh_serving();
-        self.run_rest();
+        self.run_deferred_work();
     }
 
     fn on_end_ahead(&mut self, conn: ConnId) {
-        self.stop_waiting_of_ended(conn);
+        self.unblock_disconnected(conn);
     }
 
     fn on_certified(&mut self, conn: ConnId, names: &[Vec<u8>]) {
@@ -75,16 +77,16 @@ impl Machine for Core {
     fn lend_buffer(&mut self, conn: ConnId) -> Option<(Vec<u8>, usize)> {
         let is_long = self.awaits_long_word(conn);
         let connection = self.clients.connections.get_mut(conn).filter(|_| is_long)?;
-        let (config, wanted) = (&self.context.config, connection.parser.bytes_wanted());
-        // A slow client must not look idle, and one above the limit is closed when it gets there.
-        let is_watched = config.timeout_s > 0 || wanted > config.query_bytes_max();
-        let awaited = if is_watched { 0 } else { wanted - connection.query.len() };
-        Some((connection.query.lend(wanted), awaited))
+        let (config, wanted_bytes) = (&self.context.config, connection.parser.bytes_wanted());
+        // The idle timeout and the query buffer limit both need to see partial reads.
+        let needs_progress = config.timeout_s > 0 || wanted_bytes > config.query_bytes_max();
+        let awaited_bytes = if needs_progress { 0 } else { wanted_bytes - connection.query.len() };
+        Some((connection.query.lend(wanted_bytes), awaited_bytes))
     }
 
     fn on_input(&mut self, input: Input<'_, Message, LogDone>) {
         self.replication.on_input(&self.context);
-        self.close_expired();
+        self.close_expired_logins();
         match input {
             Input::Accepted { conn, port: Port::Client, peer, local } => {
                 self.clients.on_accepted(&mut self.context, conn, peer, local);
@@ -117,34 +119,14 @@ impl Machine for Core {
                 self.replication.links.on_ended(conn);
             }
             Input::Received { conn, bytes } => self.on_received(conn, bytes),
-            Input::Filled { conn, buffer, count } => self.on_filled(conn, buffer, count),
+            Input::Filled { conn, buffer, count } => self.on_buffer_filled(conn, buffer, count),
             Input::ReceiveEnded { conn, .. } => self.on_receive_ended(conn),
             Input::Sent { conn, buffer } => self.on_sent(conn, buffer),
             Input::SentPart { conn } => self.clients.on_sent_part(&self.context, conn),
             Input::SendFailed { conn, .. } => self.on_send_failed(conn),
             Input::Mesh { message, .. } => self.on_message(message),
-            Input::Log(LogDone::Exchanged(exchange)) => {
-                on_exchanged(&mut self.context, &mut self.clients, &mut self.waiting, *exchange);
-            }
-            Input::Log(LogDone::GrowthPrepared(done)) => super::growth::on_prepared(self, *done),
-            Input::Log(LogDone::RanLarge(work)) => self.on_large_run(work),
-            Input::Log(LogDone::Archived(step)) => archive::on_step(self, step),
-            Input::Log(LogDone::Followed(step)) => self.standby.on_step(&self.context, step),
-            Input::Log(LogDone::Rehearsed(result)) => archive::on_rehearsed(self, result),
-            Input::Log(LogDone::Probed(probe)) => self.on_probe(*probe),
-            Input::Log(LogDone::Keys { asker: (core, ticket), result }) => {
-                if result.is_ok() {
-                    let action = "renewed its encryption keys";
-                    self.replication.events.note(&mut self.context, EventKind::Setting, action);
-                }
-                self.tell_asker(Asker { core, ticket }, Answer::Members(result));
-            }
-            Input::Log(LogDone::KeysInspected { asker: (core, ticket), result }) => {
-                let answer = result.map_or_else(|why| Answer::Members(Err(why)), Answer::Text);
-                self.tell_asker(Asker { core, ticket }, answer);
-            }
-            Input::Log(done) => self.on_log_done(done),
-            Input::Shutdown => super::final_cut::on_stop(self, false),
+            Input::Log(done) => self.on_background_done(done),
+            Input::Shutdown => super::final_cut::on_shutdown_request(self, false),
         }
         self.run_ready();
     }
@@ -161,52 +143,86 @@ impl Machine for Core {
             self.grant_claims(None);
         }
         self.send_stage();
-        self.stop_stage();
+        self.shutdown_stage();
         outputs.append(&mut self.context.outputs);
         let ended_ns = self.context.end_turn_meter();
         if !self.store.gate.news.is_empty() || self.context.measures.stages.is_busy() {
-            self.store.time_batches(&mut self.context, ended_ns);
+            self.store.record_batch_times(&mut self.context, ended_ns);
         }
         if self.replication.replicas.is_grouped()
             && let Some(log) = &self.store.log
         {
-            // A log that lacks space does not wait for its disk.
-            let durable = if awaits_disk(log) { log.durable() } else { log.appended() };
-            self.replication.membership.note_log_progress(
+            // Records that wait for disk space must not count as a stalled disk.
+            let durable = if has_pending_writes(log) { log.durable() } else { log.appended() };
+            self.replication.membership.record_log_progress(
                 (self.context.now.mono_ns, ended_ns),
                 durable,
                 log.appended(),
             );
         }
-        self.replication.plan_tick(&self.context, &self.store);
+        self.replication.schedule_next_tick(&self.context, &self.store);
         self.next_wake_ns()
     }
 }
 
 impl Core {
+    /// Handles the result of file I/O, or of a task on another thread.
+    #[inline]
+    fn on_background_done(&mut self, done: LogDone) {
+        match done {
+            LogDone::Exchanged(exchange) => {
+                on_exchange_done(
+                    &mut self.context,
+                    &mut self.clients,
+                    &mut self.waiting,
+                    *exchange,
+                );
+            }
+            LogDone::GrowthPrepared(done) => super::growth::on_prepared(self, *done),
+            LogDone::RanLarge(work) => self.on_worker_done(work),
+            LogDone::Archived(step) => archive::on_step_done(self, step),
+            LogDone::StandbyStepDone(step) => self.standby.on_step_done(&self.context, step),
+            LogDone::Rehearsed(result) => archive::on_rehearsal_done(self, result),
+            LogDone::Probed(probe) => self.on_probe(*probe),
+            LogDone::Keys { asker: (core, ticket), result } => {
+                if result.is_ok() {
+                    let action = "renewed its encryption keys";
+                    self.replication.events.record(&mut self.context, EventKind::Setting, action);
+                }
+                self.send_response(Requester { core, ticket }, CoreResponse::Members(result));
+            }
+            LogDone::KeysInspected { asker: (core, ticket), result } => {
+                let response = result
+                    .map_or_else(|error| CoreResponse::Members(Err(error)), CoreResponse::Text);
+                self.send_response(Requester { core, ticket }, response);
+            }
+            done => self.on_storage_done(done),
+        }
+    }
+
     /// Prepares the first turn.
-    pub(super) fn begun(mut self, records: Records) -> Core {
+    pub(super) fn initialize(mut self, records: Records) -> Core {
         self.context.system.released = records;
         self.scripts.follow(&self.context);
-        system::on_records(&mut self, false);
-        self.replication.begin_membership(&mut self.context);
+        system::apply_records(&mut self, false);
+        self.replication.init_membership(&mut self.context);
         self.refresh_serving();
         self.pubsub.configure(&self.context, &mut self.store.shards);
-        self.checkpoints.note_logged_before(&self.context, &self.store);
+        self.checkpoints.schedule_after_recovery(&self.context, &self.store);
         self
     }
 
     /// Disconnects clients whose tokens have expired. Rereads the clock, since a command may have
     /// arrived while the thread was paused.
     #[inline]
-    fn close_expired(&mut self) {
+    fn close_expired_logins(&mut self) {
         let context = &mut self.context;
         if context.auth.tokens.next_expiry_ns == u64::MAX {
             return;
         }
         let now_ns = context.now.mono_ns.max(context.host.monotonic_ns());
         if now_ns >= context.auth.tokens.next_expiry_ns {
-            let expired = take_expired(context, &self.clients, now_ns);
+            let expired = expired_logins(context, &self.clients, now_ns);
             expired.into_iter().for_each(|conn| self.close_connection(conn));
         }
     }
@@ -215,15 +231,15 @@ impl Core {
     fn run_stage(&mut self) {
         if !self.waiting.resting.is_empty() {
             let shards = std::mem::take(&mut self.waiting.resting);
-            self.on_home(shards, self.context.id, None, None);
+            self.on_shards_returned(shards, self.context.id, None, None);
         }
-        self.resume_pressed();
+        self.resume_stalled_clients();
         self.run_ready();
-        self.run_runnable();
+        self.run_runnable_clients();
         if !self.clients.listings.is_empty()
-            && let Some((asker, answer)) = continue_listing(&self.context, &mut self.clients)
+            && let Some((requester, response)) = continue_listing(&self.context, &mut self.clients)
         {
-            self.tell_asker(asker, answer);
+            self.send_response(requester, response);
         }
         if self.scripts.is_active || self.jobs.is_active {
             self.drive_jobs();
@@ -234,19 +250,20 @@ impl Core {
         if self.checkpoints.archiving.is_due(&self.context) {
             archive::drive(self);
         }
-        self.do_housekeeping();
+        self.run_housekeeping();
     }
 
-    /// Makes entries of the turn's effects, and goes on with the clients that wait for a release.
+    /// Turns this turn's changes into log entries, drives Raft, and resumes clients whose entries
+    /// are released.
     fn commit_stage(&mut self) {
         self.close_entries();
         if self.replication.replicas.is_grouped() {
-            self.drive_groups();
+            self.drive_raft_groups();
         }
         if !self.gatherings.aligning.is_empty() {
             std::mem::take(&mut self.gatherings.aligning)
                 .into_iter()
-                .for_each(|it| self.on_gather(it));
+                .for_each(|it| self.on_shards_collected(it));
         }
         system::drive(self);
         if self.searches.is_active {
@@ -254,20 +271,22 @@ impl Core {
         }
         self.waiting.wake_polled(&mut self.clients.connections);
         self.run_ready();
-        self.pubsub.announce(&mut self.context, &mut self.store, &mut self.clients);
+        self.pubsub.process_notices(&mut self.context, &mut self.store, &mut self.clients);
         self.pubsub.deliver_publications(&mut self.clients);
         self.pubsub.confirm_deliveries(&mut self.context);
-        for (asker, answer) in self.replication.news_of_holders(&self.context, &self.store) {
-            self.tell_asker(asker, answer);
+        for (requester, response) in
+            self.replication.due_watch_responses(&self.context, &self.store)
+        {
+            self.send_response(requester, response);
         }
     }
 
     /// Hands the writes of checkpoint and log to the runtime, and a follower's large entries.
     fn storage_stage(&mut self) {
-        self.do_checkpoints();
+        self.drive_checkpoints();
         self.store.push_log_operations(&mut self.context);
-        // Only now: a checkpoint gets a slice between two large entries.
-        if self.replication.replicas.has_large_next() {
+        // After the checkpoint step, which large entries in a row would otherwise starve.
+        if self.replication.replicas.has_large_entries() {
             self.apply_large_entries();
         }
     }
@@ -279,18 +298,18 @@ impl Core {
         self.store.released_clients.clear();
         self.memory.report_memory(&mut self.context);
         self.drive_tunnels();
-        if !self.pubsub.outgoing.is_empty() || self.pubsub.awaits_links {
+        if !self.pubsub.peer_outbox.is_empty() || self.pubsub.are_links_full {
             spread::send_publications(self);
         }
-        self.say_if_quiet();
+        self.report_pending_replies();
         self.context.flush_outbox();
         self.replication.links.end_turn(&mut self.context.outputs);
         self.send_replies();
     }
 
-    /// Goes on with a hand-over or a stop, which wait until replies are out.
-    fn stop_stage(&mut self) {
-        self.end_turn_of_handover();
+    /// Advances a leadership hand-over or a shutdown. Both wait until replies are sent.
+    fn shutdown_stage(&mut self) {
+        self.advance_handover();
         self.stop_if_drained();
         self.context.flush_outbox();
     }
@@ -301,19 +320,21 @@ impl Core {
         if !self.waiting.forwards.has_run_all() && message.stays_behind_commands() {
             return self.waiting.forwards.behind.push_back(message);
         }
-        self.act_on(message);
+        self.dispatch_message(message);
         self.run_ready();
     }
 
-    fn act_on(&mut self, message: Message) {
+    fn dispatch_message(&mut self, message: Message) {
         let Core {
             context, store, memory, checkpoints, replication, clients, waiting, pubsub, ..
         } = self;
         match message {
-            Message::Parcel(messages) => messages.into_iter().for_each(|one| self.on_message(one)),
-            Message::Run(forwarded) => self.on_run(forwarded, 0),
+            Message::Parcel(messages) => {
+                messages.into_iter().for_each(|inner| self.on_message(inner))
+            }
+            Message::Run(forwarded) => self.on_forwarded_commands(forwarded, 0),
             Message::Answers(answers) => {
-                self.on_answers(&answers);
+                self.on_remote_replies(&answers);
                 self.context.outbox.keep_answers(answers);
             }
             Message::Delegations(delegations) => self.on_delegations(delegations),
@@ -324,9 +345,9 @@ impl Core {
             Message::PartReplies(replies) => self.on_part_replies(replies),
             Message::Claim { claim, shards } => self.on_claim(claim, &shards),
             Message::Grant { id, grant } => self.on_grant(id, grant),
-            Message::Gather(gather) => self.on_gather(gather),
+            Message::Gather(gather) => self.on_shards_collected(gather),
             Message::Home { shards, origin, gathering, transaction } => {
-                self.on_home(shards, origin, gathering, transaction.as_ref());
+                self.on_shards_returned(shards, origin, gathering, transaction.as_ref());
             }
             Message::GroupMessages(messages) => {
                 replication.on_group_messages(context, store, checkpoints, &messages)
@@ -334,50 +355,55 @@ impl Core {
             Message::ShardLoaded { loaded_ns } => replication.floors.on_load(loaded_ns),
             Message::Started => checkpoints.on_core_started(),
             Message::Growth(step) => super::growth::on_step(self, *step),
-            Message::Stand(stand) => replication.leadership.on_core_status(*stand),
-            Message::Word(word) => self.on_coordinator_message(*word),
-            Message::GroupsHave(have) => replication.on_groups_have(context, *have),
-            Message::Followed(followed) => replication.membership.on_followed(*followed),
+            Message::Stand(status) => replication.leadership.on_core_status(*status),
+            Message::Word(coordinator_message) => self.on_coordinator_message(*coordinator_message),
+            Message::GroupsHave(group_state) => replication.on_core_members(context, *group_state),
+            Message::Followed(followed) => replication.membership.on_plan_progress(*followed),
             Message::Disk { from, report } => replication.membership.on_disk_report(from, report),
-            Message::LogLatency { ns } => _ = store.pacing.note_latency(ns),
-            Message::Drained(drained) => replication.handover.note_drained(*drained),
-            Message::Silent { node } => self.let_go_of(node),
+            Message::LogLatency { ns } => _ = store.pacing.record_latency(ns),
+            Message::Drained(drained) => replication.handover.record_drained(*drained),
+            Message::Silent { node } => self.on_follower_timeout(node),
             Message::Quiet { from, quiet } => replication.handover.on_quiet(context, from, quiet),
-            Message::Reports(reports) => replication.on_reports(context, store, &reports),
+            Message::Reports(reports) => replication.on_commit_reports(context, store, &reports),
             Message::Released { gathering } => self.on_gathering_released(gathering),
             Message::Lend(loan) => self.on_loan(*loan),
-            Message::Forget { db, keys, waiter } => waiting.on_forget(store, db, &keys, waiter),
+            Message::Forget { db, keys, waiter } => {
+                waiting.unregister_waiter(store, db, &keys, waiter)
+            }
             Message::Unwatch(keys) => on_unwatch(store, waiting, keys),
-            Message::Slow { conn, slow } => clients.on_slow(context, conn, *slow),
+            Message::Slow { conn, slow } => clients.on_remote_slow_command(context, conn, *slow),
             Message::Memory { from, report } => memory.account.note_other(from, report),
             Message::CheckHeap => {}
-            Message::Ask { from, ticket, question } => self.on_ask(from, ticket, question),
-            Message::Told { ticket, answer } => self.on_told(ticket, answer),
+            Message::Ask { from, ticket, question: request } => {
+                self.on_core_request(from, ticket, request)
+            }
+            Message::Told { ticket, answer: response } => self.on_core_response(ticket, response),
             Message::Published { from, publications } => pubsub.on_published(from, publications),
             Message::Delivered { bytes } => pubsub.on_delivered(bytes),
-            Message::News { from, news } => {
-                pubsub.on_news(context, &mut store.shards, clients, (from, *news))
+            Message::News { from, news: update } => {
+                pubsub.on_update(context, &mut store.shards, clients, (from, *update))
             }
-            Message::Scripts(news) => self.scripts.on_news(context, *news),
-            Message::Jobs(news) => self.jobs.on_news(context, *news),
+            Message::Scripts(update) => self.scripts.on_news(context, *update),
+            Message::Jobs(update) => self.jobs.on_update(context, *update),
             Message::Search(message) => self.on_search_message(*message),
-            Message::System(news) => system::on_news(self, *news),
+            Message::System(update) => system::on_update(self, *update),
             Message::Event(event) => replication.events.enqueue(*event),
-            Message::Archive(news) => archive::on_news(self, *news),
-            Message::Standby(news) => standby::on_news(self, *news),
-            Message::Spread(news) => spread::on_news(self, *news),
-            Message::WaitEnded(asker) => replication.holders.forget(asker),
+            Message::Archive(update) => archive::on_message(self, *update),
+            Message::Standby(update) => standby::on_message(self, *update),
+            Message::Spread(update) => spread::on_message(self, *update),
+            Message::WaitEnded(requester) => replication.holders.forget(requester),
         }
     }
 
     pub(crate) fn on_link_received(&mut self, conn: ConnId, bytes: &[u8]) {
         self.context.stats.link_bytes_in += bytes.len() as u64;
         let incoming = self.replication.links.on_received(conn, bytes);
-        if let Some((conn, question)) = self.replication.links.take_question() {
-            let answer = self.replication.answer_meeting(&self.context, &mut self.store, &question);
-            self.replication.links.answer(conn, answer.encode());
+        if let Some((conn, request)) = self.replication.links.take_question() {
+            let response =
+                self.replication.handle_join_request(&self.context, &mut self.store, &request);
+            self.replication.links.answer(conn, response.encode());
         }
-        let Some(mut incoming) = incoming else { return self.admit_tunnelled() };
+        let Some(mut incoming) = incoming else { return self.accept_tunnel() };
         while let Some((from, message)) = incoming.next_frame() {
             self.replication.route_group_message(
                 &mut self.context,
@@ -392,7 +418,7 @@ impl Core {
 
     /// The next timer deadline, or now if work is left.
     pub(crate) fn next_wake_ns(&self) -> Option<u64> {
-        if self.work_left().is_some() {
+        if self.pending_work().is_some() {
             return Some(self.context.now.mono_ns);
         }
         let sooner = |soonest: u64, at_ns: &Option<u64>| soonest.min(at_ns.unwrap_or(u64::MAX));
@@ -412,8 +438,9 @@ impl Core {
         .filter(|at_ns| *at_ns != u64::MAX)
     }
 
-    /// Work that came up after its stage of this turn. The next turn follows at once then.
-    pub(super) fn work_left(&self) -> Option<&'static str> {
+    /// Names work that arrived after its stage had run. If there is any, the next turn starts at
+    /// once.
+    pub(super) fn pending_work(&self) -> Option<&'static str> {
         let Core {
             context,
             store,
@@ -427,24 +454,24 @@ impl Core {
             ..
         } = self;
         Some(match () {
-            () if !clients.runnable.is_empty() && !replication.holds_commands() => "commands",
+            () if !clients.runnable.is_empty() && !replication.are_commands_paused() => "commands",
             () if waiting.has_woken() || !context.budget.parked_left.is_empty() => "woken clients",
             () if !clients.dirty.is_empty() && !replication.withholds_replies(context) => "replies",
             () if !waiting.resting.is_empty() => "clients to serve",
-            () if store.touched.iter().any(|shard| !store.is_pinned(*shard)) => "changes",
+            () if store.touched.iter().any(|shard| !store.is_entry_pinned(*shard)) => "changes",
             () if self.scatters.is_active
                 && (!waiting.unrouted.is_empty() || self.scatters.needs_pooled_trip()) =>
             {
                 "operations to route"
             }
             () if !waiting.forwards.has_run_all() => "commands of other cores",
-            () if context.has_own_news() => "news of shards",
+            () if context.has_local_updates() => "news of shards",
             () if pubsub.has_rest() => "messages",
             () if tunnels.has_rest() => "tunnels",
             () if !waiting.for_trip.is_empty() && gatherings.can_start(context.now.mono_ns) => {
                 "gatherings"
             }
-            () if checkpoints.space.holds_clients && !self.is_core_pressed() => "space",
+            () if checkpoints.space.are_clients_paused && !self.has_core_backpressure() => "space",
             () if context.housekeeping.has_backlog() || !clients.ended_watches.is_empty() => {
                 "housekeeping"
             }
@@ -457,9 +484,9 @@ impl Core {
     pub(super) fn wake_times_ns(&self) -> [Option<u64>; 10] {
         let Core { context, store, checkpoints, replication, waiting, .. } = self;
         let next_deadline = waiting.next_deadline_ns();
-        let groups = replication.replicas.next_wake_ns();
+        let raft_tick = replication.replicas.next_wake_ns();
         // If a Raft tick comes before the housekeeping, skip the scan of all shards.
-        let idle = groups.is_none_or(|at_ns| at_ns > context.housekeeping.due_ns())
+        let is_idle = raft_tick.is_none_or(|at_ns| at_ns > context.housekeeping.due_ns())
             && store
                 .shards
                 .in_use()
@@ -467,14 +494,13 @@ impl Core {
             && context.config.timeout_s == 0
             && !self.memory.pressed
             && self.clients.migrations.socket_count() == 0
-            && !self.watches_unread()
-            && store
-                .log
-                .as_ref()
-                .is_none_or(|log| log.lack().is_none() && !log.is_gone() && !awaits_disk(log))
+            && !self.has_soft_output_limit()
+            && store.log.as_ref().is_none_or(|log| {
+                log.lack().is_none() && !log.is_gone() && !has_pending_writes(log)
+            })
             && !replication.handover.is_growing()
             && !context.lifecycle.is_draining();
-        let housekeeping = (!idle).then_some(context.housekeeping.due_ns());
+        let housekeeping = (!is_idle).then_some(context.housekeeping.due_ns());
         let (pause, checkpoint) = (
             context.pause.ends_ns(),
             checkpoints.checkpoint_wake_ns(context, store, replication.catch_up.is_receiving()),
@@ -496,7 +522,7 @@ impl Core {
             pause,
             checkpoint,
             links,
-            groups,
+            raft_tick,
             tunnels,
             catch_up,
         ]

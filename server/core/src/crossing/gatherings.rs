@@ -1,4 +1,8 @@
 //! This core's gatherings, or trips: requests that borrow shards for a cross-core command.
+//!
+//! A trip claims each shard from its owner, runs the waiting commands, and returns the shards.
+//! Replies are held until the owners report the writes as released (committed on all shards
+//! involved). At a follower the shards must first be aligned: applied up to a consistent point.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -11,22 +15,23 @@ use crate::mesh::message::{Answers, Gather};
 /// The gatherings that this core started.
 #[derive(Default)]
 pub struct Gatherings {
-    pub(crate) collecting: Option<Trip>,
+    /// The trip that is collecting shards for this core's queued clients.
+    pub(crate) current_trip: Option<Trip>,
     /// Trips of any purpose with unanswered claims, by id.
-    pub(crate) claimed: BTreeMap<u64, Collecting>,
+    pub(crate) awaiting_grants: BTreeMap<u64, PendingGrants>,
     /// The id of the trip that takes a cut (a consistent point across shards).
-    pub(crate) cut: Option<u64>,
+    pub(crate) cut_trip: Option<u64>,
     /// Trips for a single blocked client that is next in line for a key, by trip id.
-    pub(crate) errands: HashMap<u64, (ConnId, ShardSet)>,
-    /// Shards that the operation now running changed or read, and the entry to wait for.
-    pub(crate) foreign: BTreeMap<u16, u64>,
+    pub(crate) wakeup_trips: HashMap<u64, (ConnId, ShardSet)>,
+    /// Per borrowed shard: the log index that must be released before the running trip replies.
+    pub(crate) borrowed_fences: BTreeMap<u16, u64>,
     /// Replies held until every owning core has released the running trip's writes.
-    pub(crate) replies: Vec<(ConnId, u64)>,
-    /// The same for the clients of a pooled trip, by their core.
-    pub(crate) answers: BTreeMap<u16, Box<Answers>>,
+    pub(crate) held_replies: Vec<(ConnId, u64)>,
+    /// Held replies for other cores' clients whose operations share this trip, by core.
+    pub(crate) remote_replies: BTreeMap<u16, Box<Answers>>,
     /// Trips with unreleased writes: their held replies, and how many owning cores have yet to
     /// confirm.
-    pub(crate) unreleased: HashMap<u64, Unreleased>,
+    pub(crate) unreleased: HashMap<u64, UnreleasedTrip>,
     pub(crate) last_id: u64,
     /// An operation is running on shards borrowed from other cores.
     pub(crate) running: bool,
@@ -43,9 +48,10 @@ pub struct Gatherings {
 }
 
 impl Gatherings {
+    /// Records that the running trip's replies depend on entry `index` of `shard`.
     pub fn note_foreign(&mut self, shard: u16, index: u64) {
-        let last = self.foreign.entry(shard).or_insert(0);
-        *last = (*last).max(index);
+        let fence = self.borrowed_fences.entry(shard).or_insert(0);
+        *fence = (*fence).max(index);
     }
 
     /// Marks the start of an operation on borrowed shards. Returns the trip id.
@@ -55,22 +61,23 @@ impl Gatherings {
         self.last_id
     }
 
+    /// Registers a trip that retries one blocked client's command. Returns the trip id.
     pub fn begin_errand(&mut self, conn: ConnId, needed: ShardSet) -> u64 {
         self.last_id += 1;
-        self.errands.insert(self.last_id, (conn, needed));
+        self.wakeup_trips.insert(self.last_id, (conn, needed));
         self.last_id
     }
 
     /// Records that a read found its shards unaligned. Returns whether the wait has timed out.
-    pub fn note_unaligned(&mut self, now_ns: u64) -> bool {
-        let series =
+    pub fn record_unaligned(&mut self, now_ns: u64) -> bool {
+        let streak =
             self.unaligned_ns.filter(|(_, last_ns)| now_ns < last_ns + TUNNEL_PRIMARY_NS_MAX);
-        let first_ns = series.map_or(now_ns, |(first_ns, _)| first_ns);
+        let first_ns = streak.map_or(now_ns, |(first_ns, _)| first_ns);
         self.unaligned_ns = Some((first_ns, now_ns));
         now_ns >= first_ns + TUNNEL_PRIMARY_NS_MAX
     }
 
-    pub fn note_aligned(&mut self, shards: &ShardSet) {
+    pub fn record_aligned(&mut self, shards: &ShardSet) {
         (self.aligned, self.unaligned_ns) = (shards.clone(), None);
     }
 
@@ -79,14 +86,14 @@ impl Gatherings {
     }
 
     pub fn can_start(&self, now_ns: u64) -> bool {
-        self.collecting.is_none() && now_ns >= self.not_before_ns
+        self.current_trip.is_none() && now_ns >= self.not_before_ns
     }
 
     pub fn is_idle(&self) -> bool {
-        self.errands.is_empty()
-            && self.claimed.is_empty()
-            && self.cut.is_none()
-            && self.collecting.is_none()
+        self.wakeup_trips.is_empty()
+            && self.awaiting_grants.is_empty()
+            && self.cut_trip.is_none()
+            && self.current_trip.is_none()
             && self.unreleased.is_empty()
     }
 }
@@ -95,17 +102,17 @@ impl Gatherings {
 pub(crate) struct Trip {
     pub(crate) needed: ShardSet,
     /// The number of operations that were queued when the trip started.
-    pub(crate) departed_with: usize,
+    pub(crate) queued_at_start: usize,
 }
 
-pub(crate) struct Unreleased {
-    pub(crate) homes: usize,
-    pub(crate) answers: BTreeMap<u16, Box<Answers>>,
-    pub(crate) replies: Vec<(ConnId, u64)>,
+pub(crate) struct UnreleasedTrip {
+    pub(crate) pending_owners: usize,
+    pub(crate) remote_replies: BTreeMap<u16, Box<Answers>>,
+    pub(crate) held_replies: Vec<(ConnId, u64)>,
 }
 
-pub(crate) struct Collecting {
+pub(crate) struct PendingGrants {
     /// `None` after a refusal.
     pub(crate) gather: Option<Box<Gather>>,
-    pub(crate) awaited: usize,
+    pub(crate) pending_claims: usize,
 }

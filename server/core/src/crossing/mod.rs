@@ -1,7 +1,11 @@
-//! State of cross-core work: [`gatherings`] borrow shards, [`scatters`] send commands to their
-//! owners after a [`split`] by key, and [`inquiries`] query all cores.
+//! State of work that spans cores. [`gatherings`] borrow other cores' shards for one operation.
+//! [`scatters`] send commands to the owning cores after a [`split`] by key. [`fan_outs`] has the
+//! fan-outs: requests to all cores, as for INFO.
 
+pub mod fan_outs;
 pub mod gatherings;
-pub mod inquiries;
 pub mod scatters;
 pub mod split;
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::fan_outs as inquiries;

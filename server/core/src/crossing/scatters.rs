@@ -1,4 +1,9 @@
-//! The scatters that this core is filling or awaiting, and the coordinator's rounds.
+//! State of scatters: batches of commands that are split into one part per key and sent to the
+//! owning cores. Scatters that write are queued at the coordinator (core 0), which runs them as one
+//! transaction, a round.
+//!
+//! An operation that cannot be split may be delegated to another core. The coordinator pools those
+//! that need several shards into one trip, which borrows the shards once.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,47 +23,47 @@ use crate::mesh::scatter::{Part, PartReplies, Scatter};
 
 #[derive(Default)]
 pub struct Scatters {
-    /// Being filled: one with batches that only read, one with those that write.
-    pub(crate) drafts: [Draft; 2],
-    pub(crate) sent: BTreeMap<u64, Sent>,
+    /// The scatters being built: one for read-only batches, one for batches that write.
+    pub(crate) builders: [ScatterBuilder; 2],
+    pub(crate) sent: BTreeMap<u64, SentScatter>,
     /// Those of `sent` that write, and wait for a round.
     pub(crate) queued_writes: usize,
     /// On the coordinator: the scatters that wait for a round, and the round that is being
     /// prepared.
-    pub(crate) queue: Vec<Arc<Scatter>>,
+    pub(crate) round_queue: Vec<Arc<Scatter>>,
     pub(crate) round: Option<OpenRound>,
     /// Operations of this core's clients that are on other cores now.
     pub(crate) delegated: usize,
-    /// On the coordinator: delegations over several shards, and their trip's id with the number of
-    /// them for which it has claimed shards.
+    /// On the coordinator: delegated operations that need several shards.
     pub(crate) pooled: Vec<Box<Delegation>>,
+    /// The id of the trip for `pooled`, and how many of those operations it has claimed shards for.
     pub(crate) pooled_trip: Option<(u64, usize)>,
-    /// Until then, this core's trips are pooled.
+    /// Until this time, this core delegates to the coordinator instead of starting its own trips.
     pub(crate) pools_until_ns: u64,
     /// Stands in for the client of another core's delegated operation.
-    pub(crate) guest: Option<Box<Connection>>,
+    pub(crate) stand_in_client: Option<Box<Connection>>,
     /// Whether [`Scatters::is_idle`] may be false.
     pub(crate) is_active: bool,
 }
 
 impl Scatters {
     pub fn is_idle(&self) -> bool {
-        self.drafts.iter().all(|draft| draft.layout.batches.is_empty())
+        self.builders.iter().all(|draft| draft.layout.batches.is_empty())
             && self.sent.is_empty()
-            && self.queue.is_empty()
+            && self.round_queue.is_empty()
             && self.round.is_none()
             && self.delegated == 0
             && self.pooled.is_empty()
     }
 
     pub fn enqueue(&mut self, scatter: Arc<Scatter>) {
-        self.queue.push(scatter);
+        self.round_queue.push(scatter);
         self.is_active = true;
     }
 
     /// At the end of a leader epoch, when the clients are disconnected.
-    pub fn forget_clients(&mut self) {
-        (self.drafts, self.queued_writes) = Default::default();
+    pub fn drop_clients(&mut self) {
+        (self.builders, self.queued_writes) = Default::default();
         self.sent.clear();
     }
 
@@ -69,7 +74,7 @@ impl Scatters {
 
 /// Maps the replies of parts back to clients.
 #[derive(Default)]
-pub(crate) struct Layout {
+pub(crate) struct ReplyLayout {
     pub batches: Vec<Batch>,
     pub steps: Vec<Step>,
     /// The core of each part, in the clients' order.
@@ -77,84 +82,100 @@ pub(crate) struct Layout {
 }
 
 #[derive(Default)]
-pub(crate) struct Draft {
+pub(crate) struct ScatterBuilder {
     pub scatter: Scatter,
-    operations: u16,
+    operation_count: u16,
     /// The commands of the last EXEC that are still to be added.
-    queued: usize,
-    pub layout: Layout,
+    exec_remaining: usize,
+    pub layout: ReplyLayout,
 }
 
-pub(crate) struct Sent {
+pub(crate) struct SentScatter {
     pub scatter: Arc<Scatter>,
-    pub layout: Layout,
+    pub layout: ReplyLayout,
     pub replies: Vec<PartReplies>,
     pub owner_count: usize,
 }
 
 pub(crate) struct OpenRound {
     pub id: u64,
-    pub period: LeaderEpoch,
+    pub epoch: LeaderEpoch,
     /// The scatters at the front of the queue whose shards were claimed.
-    pub claimed: usize,
-    /// Claims without an answer.
-    pub awaited: usize,
+    pub claimed_scatters: usize,
+    /// Requests to reserve shards that their owners have not answered yet.
+    pub pending_claims: usize,
     pub reserved: Vec<Participant>,
 }
 
 /// The keys of a command that can be scattered.
 #[derive(Clone, Copy)]
-pub(crate) struct Shape {
+pub(crate) struct KeyLayout {
     pub spec: &'static CommandSpec,
     pub merge: Merge,
     pub first_key: usize,
     pub key_count: usize,
-    /// See [`Part::share_words`].
-    pub share_words: usize,
+    /// The arguments that belong to each key, including the key. 0 if the command is not split.
+    pub args_per_key: usize,
 }
 
-impl Shape {
-    pub fn without_keys(spec: &'static CommandSpec, merge: Merge) -> Shape {
-        Shape { spec, merge, first_key: 0, key_count: 0, share_words: 0 }
+impl KeyLayout {
+    pub fn without_keys(spec: &'static CommandSpec, merge: Merge) -> KeyLayout {
+        KeyLayout { spec, merge, first_key: 0, key_count: 0, args_per_key: 0 }
     }
 
     pub fn key_positions(self) -> impl Iterator<Item = usize> {
-        (0..self.key_count).map(move |nth| self.first_key + nth * self.share_words)
+        (0..self.key_count).map(move |nth| self.first_key + nth * self.args_per_key)
     }
 }
 
-impl Draft {
+impl ScatterBuilder {
     /// Adds a command to the batch that is pushed next.
-    pub fn add(&mut self, shards: &Shards, client: &Connection, shape: Shape, args: Args<'_>) {
-        let Shape { spec, merge, share_words, .. } = shape;
-        self.operations = self.operations.wrapping_add(u16::from(self.queued == 0));
-        self.queued =
-            if let Merge::Exec(count) = merge { count } else { self.queued.saturating_sub(1) };
-        let Scatter { words, parts, .. } = &mut self.scatter;
-        let (words, first) = ((words.push(args), args.len() as u32), parts.len());
-        parts.extend(shape.key_positions().map(|at| Part {
+    pub fn add(
+        &mut self,
+        shards: &Shards,
+        client: &Connection,
+        key_layout: KeyLayout,
+        args: Args<'_>,
+    ) {
+        let KeyLayout { spec, merge, args_per_key, .. } = key_layout;
+        self.operation_count =
+            self.operation_count.wrapping_add(u16::from(self.exec_remaining == 0));
+        self.exec_remaining = if let Merge::Exec(count) = merge {
+            count
+        } else {
+            self.exec_remaining.saturating_sub(1)
+        };
+        let Scatter { args: words, parts, .. } = &mut self.scatter;
+        let (words, first_part) = ((words.push(args), args.len() as u32), parts.len());
+        parts.extend(key_layout.key_positions().map(|position| Part {
             spec,
-            words,
-            key_at: at as u16,
-            share_words: share_words as u8,
-            place: shards.locate_anew(args.at(at)),
-            operation: self.operations,
+            args_ref: words,
+            key_index: position as u16,
+            share_arg_count: args_per_key as u8,
+            key_location: shards.locate_anew(args.at(position)),
+            operation: self.operation_count,
             db: client.db,
             protocol: client.protocol,
             no_touch: client.no_touch,
         }));
-        self.layout.steps.push(Step { spec, words, merge, parts: first..parts.len(), timed: None });
+        self.layout.steps.push(Step {
+            spec,
+            arg_range: words,
+            merge,
+            parts: first_part..parts.len(),
+            timed: None,
+        });
     }
 
     /// Groups the parts by owner.
-    pub fn finish(self, context: &Context) -> Sent {
-        let Draft { mut scatter, mut layout, .. } = self;
+    pub fn finish(self, context: &Context) -> SentScatter {
+        let ScatterBuilder { mut scatter, mut layout, .. } = self;
         let (mut ends, mut last_shards) =
             (vec![0; context.config.cores + 1], vec![u16::MAX; context.config.cores]);
         layout.owners =
-            scatter.parts.iter().map(|part| context.home_of(part.place.shard)).collect();
+            scatter.parts.iter().map(|part| context.owner_of(part.key_location.shard)).collect();
         for (part, owner) in scatter.parts.iter().zip(&layout.owners) {
-            let (owner, shard) = (usize::from(*owner), part.place.shard);
+            let (owner, shard) = (usize::from(*owner), part.key_location.shard);
             ends[owner] += 1;
             if std::mem::replace(&mut last_shards[owner], shard) != shard {
                 add_shard(&mut scatter.shards, shard);
@@ -167,9 +188,9 @@ impl Draft {
             *end -= 1;
             grouped[*end as usize] = *part;
         }
-        (scatter.parts, scatter.starts) = (grouped, ends);
+        (scatter.parts, scatter.part_offsets) = (grouped, ends);
         let owner_count = scatter.owners().count();
-        Sent {
+        SentScatter {
             scatter: Arc::new(scatter),
             layout,
             replies: Vec::with_capacity(owner_count),

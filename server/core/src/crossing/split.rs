@@ -1,4 +1,6 @@
 //! Splits commands into parts by key, and merges the owners' replies.
+//!
+//! A scatter is the message that carries such parts to the cores that own the keys.
 
 use std::ops::Range;
 
@@ -14,20 +16,20 @@ use engine::reply::{Protocol, Reply};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Merge {
     /// The command has one key, and is not split.
-    Whole,
+    Unsplit,
     Array,
     Sum,
     Ok,
-    /// MULTI and the queueing of so many commands. It has no parts.
+    /// The replies to MULTI and to this many queued commands. It has no parts.
     Multi(usize),
     /// The header of EXEC's reply. Its commands are the next steps.
     Exec(usize),
 }
 
 impl Merge {
-    /// For a command that treats each of its keys on its own: also the words for each key.
+    /// For a command whose keys are independent: how to merge replies, and the arguments per key.
     #[inline]
-    pub fn of_separable(spec: &CommandSpec, args: Args<'_>) -> Option<(Merge, usize)> {
+    pub fn for_splittable(spec: &CommandSpec, args: Args<'_>) -> Option<(Merge, usize)> {
         match spec.full_name {
             _ if !matches!(spec.run, Run::Engine(_)) => None,
             "mget" => Some((Merge::Array, 1)),
@@ -41,7 +43,8 @@ impl Merge {
 /// One command of a client.
 pub struct Step {
     pub spec: &'static CommandSpec,
-    pub words: (u32, u32),
+    /// The start and count of its arguments in the scatter's buffer.
+    pub arg_range: (u32, u32),
     pub merge: Merge,
     /// Its parts, in the clients' order.
     pub parts: Range<usize>,
@@ -49,7 +52,7 @@ pub struct Step {
     pub timed: Option<bool>,
 }
 
-/// Consecutive commands of one client. Their replies fill one slot.
+/// Consecutive commands of one client, which share one slot in its reply queue.
 pub struct Batch {
     pub conn: ConnId,
     pub ticket: u64,
@@ -62,10 +65,10 @@ pub struct Batch {
 }
 
 /// The unread replies of each core.
-pub struct Cursors<'a>(pub Vec<&'a [u8]>);
+pub struct ReplyCursors<'a>(pub Vec<&'a [u8]>);
 
-impl<'a> Cursors<'a> {
-    fn next(&mut self, core: u16) -> &'a [u8] {
+impl<'a> ReplyCursors<'a> {
+    fn next_reply(&mut self, core: u16) -> &'a [u8] {
         let unread = &mut self.0[usize::from(core)];
         let (len, rest) = unread.split_first_chunk().expect("each part has a reply");
         let (reply, rest) = rest.split_at(u32::from_le_bytes(*len) as usize);
@@ -79,7 +82,7 @@ impl<'a> Cursors<'a> {
         // These replies are the same in RESP3.
         let mut reply = Reply::new(out, Protocol::Resp2);
         match merge {
-            Merge::Whole => return reply.raw(self.next(owners[0])),
+            Merge::Unsplit => return reply.raw(self.next_reply(owners[0])),
             Merge::Exec(commands) => return reply.array(commands),
             Merge::Multi(commands) => {
                 reply.ok();
@@ -91,7 +94,7 @@ impl<'a> Cursors<'a> {
         }
         let (mut sum, mut bytes, mut error) = (0, 0, None);
         for owner in owners {
-            match self.next(*owner) {
+            match self.next_reply(*owner) {
                 [b'*', b'1', _, _, element @ ..] => {
                     bytes += element.len();
                     reply.raw(if bytes <= REPLY_BYTES_MAX { element } else { b"" });

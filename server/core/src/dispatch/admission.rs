@@ -14,13 +14,13 @@ use engine::command::spec::flag::{
 use engine::command::table::{self, find_command, unknown_or_arity};
 use engine::error::CommandError;
 use engine::reply::Protocol;
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 
 use super::alignment::are_aligned;
-use crate::admin::debug::check_protected;
-use crate::admin::login::wait_before;
+use crate::admin::debug::check_debug_allowed;
+use crate::admin::login::login_delay;
 use crate::admin::pause::is_paused;
-use crate::admin::rights::{Way, check_rights, may_run};
+use crate::admin::permissions::{CheckSite, check_permissions, is_permitted};
 use crate::admin::sentinel;
 use crate::admin::transaction::DISCARDED_BECAUSE;
 use crate::connection::waiting::Waiting;
@@ -49,7 +49,7 @@ impl Core {
         if self.pubsub.observes_commands {
             self.observe_command(connection, args);
         }
-        self.run_words(connection, args);
+        self.check_and_admit(connection, args);
     }
 
     /// Ends a CLIENT CACHING that is used up, and feeds the monitors. EXEC feeds them itself.
@@ -58,35 +58,36 @@ impl Core {
         if session::is_inner(connection, args) {
             return;
         }
-        let spec = self.check(connection, args).ok();
-        let spec = spec.filter(|spec| may_run(connection, spec, args, connection.db));
+        let spec = self.validate_command(connection, args).ok();
+        let spec = spec.filter(|spec| is_permitted(connection, spec, args, connection.db));
         let in_multi = connection.transaction.is_some();
-        let own = &mut connection.listening;
-        own.set_caching(own.is_caching_given && (in_multi || own.keeps_caching));
-        own.keeps_caching = spec.is_some_and(CommandSpec::keeps_caching);
+        let observer = &mut connection.listening;
+        observer.set_caching(observer.is_caching_given && (in_multi || observer.keeps_caching));
+        observer.keeps_caching = spec.is_some_and(CommandSpec::keeps_caching);
         if let Some(spec) = spec.filter(|spec| !in_multi || spec.runs_inside_multi())
             && !matches!(spec.run, Run::Server(ServerCommand::Exec))
         {
-            self.pubsub.show_command(&self.context, connection, spec, args);
+            self.pubsub.feed_client_command(&self.context, connection, spec, args);
         }
     }
 
     /// The rest of [`Core::run_command`], after the CLIENT REPLY mode is updated.
     #[inline]
-    pub(crate) fn run_words(&mut self, connection: &mut Connection, args: Args<'_>) {
-        let spec = match self.check(connection, args) {
+    pub(crate) fn check_and_admit(&mut self, connection: &mut Connection, args: Args<'_>) {
+        let spec = match self.validate_command(connection, args) {
             Ok(spec) => spec,
             Err(_) if session::is_inner(connection, args) => {
-                // Replayed commands may already be queued for the next leader.
+                // An internal proxy command. Its output must follow the replies to any replayed
+                // commands that are already queued for the next leader.
                 let context = &self.context;
-                if is_planted(Fault::ReplayOvertaken) {
+                if is_injected(Fault::ReplayOvertaken) {
                     return session::obey(context, connection, args);
                 }
                 return connection.behind_tunnel(|c| session::obey(context, c, args));
             }
             Err(_) if is_of_a_browser(args.at(0)) => {
                 return connection.behind_tunnel(|connection| {
-                    self.clients.tell_of_closed(
+                    self.clients.log_disconnection(
                         &self.context,
                         connection.peer,
                         "received an HTTP request: possible cross-protocol attack",
@@ -98,55 +99,60 @@ impl Core {
                 if let Ok(spec) = find_command(args) {
                     self.context.measures.calls.reject(spec);
                 }
-                return self.refuse(connection, args, text);
+                return self.reject_command(connection, args, text);
             }
         };
         connection.last_command = Some(spec);
         if (connection.login.is_limited() || spec.has(SHARD_CURSOR | NO_AUTH | INDEX))
-            && !self.screen(connection, spec, args)
+            && !self.run_extra_checks(connection, spec, args)
         {
             return;
         }
         if self.context.pause.is_on()
             && is_paused(&self.context, &self.scripts, connection, spec, args)
         {
-            return self.postpone(connection, args);
+            return self.postpone_for_pause(connection, args);
         }
         match self.replication.leadership.admission() {
             Admission::Local => self.admit(connection, spec, args),
-            Admission::Follower => self.run_as_replica(connection, spec, args),
-            Admission::BySlot => super::spread::run(self, connection, spec, args),
+            Admission::Follower => self.run_as_follower(connection, spec, args),
+            Admission::BySlot => super::spread::admit_by_slot(self, connection, spec, args),
         }
     }
 
-    /// The steps that few commands need: rights, a cursor, a login's delay. False: the
-    /// command does not go on now.
+    /// Checks that few commands need: ACL permissions, scan cursors and login delays. Returns false
+    /// if the command was rejected, rewritten or delayed.
     #[inline(never)]
-    fn screen(
+    fn run_extra_checks(
         &mut self,
         connection: &mut Connection,
         spec: &'static CommandSpec,
         args: Args<'_>,
     ) -> bool {
         if let Err(CommandError(text)) =
-            check_rights(&mut self.context, connection, spec, args, Way::Direct)
+            check_permissions(&mut self.context, connection, spec, args, CheckSite::Direct)
         {
             self.context.measures.calls.reject(spec);
-            self.refuse(connection, args, text);
+            self.reject_command(connection, args, text);
             return false;
         }
         if spec.has(SHARD_CURSOR) {
             connection.export_id = export::read_id(args).or(connection.export_id);
-            if let Some(words) = connection.scope.and_then(|own| first_scan(own, spec, args)) {
-                self.run_words(connection, words.as_args());
+            if let Some(rewritten) =
+                connection.scope.and_then(|scope| scope_initial_scan(scope, spec, args))
+            {
+                self.check_and_admit(connection, rewritten.as_args());
                 return false;
             }
         }
         if deletes_documents(spec, args) {
-            self.run_words(connection, OwnedArgs::from_words([b"FT.DROP", args.at(1)]).as_args());
+            self.check_and_admit(
+                connection,
+                OwnedArgs::from_words([b"FT.DROP", args.at(1)]).as_args(),
+            );
             return false;
         }
-        let Some(delay) = wait_before(&mut self.context, connection, spec, args) else {
+        let Some(delay) = login_delay(&mut self.context, connection, spec, args) else {
             return true;
         };
         self.waiting.enter(connection, delay);
@@ -155,7 +161,7 @@ impl Core {
 
     /// Repeats the checks that may have changed while a command waited for its shards. If it must
     /// not run now, it is refused or postponed.
-    pub(super) fn readmit(
+    pub(super) fn recheck_admission(
         &mut self,
         connection: &mut Connection,
         spec: &'static CommandSpec,
@@ -166,16 +172,16 @@ impl Core {
             return true;
         }
         if let Err(CommandError(text)) =
-            check_rights(&mut self.context, connection, spec, args, Way::Direct)
+            check_permissions(&mut self.context, connection, spec, args, CheckSite::Direct)
         {
             self.context.measures.calls.reject(spec);
-            self.refuse(connection, args, text);
+            self.reject_command(connection, args, text);
             return false;
         }
         let is_paused = self.context.pause.is_on()
             && is_paused(&self.context, &self.scripts, connection, spec, args);
         if is_paused {
-            self.postpone(connection, args);
+            self.postpone_for_pause(connection, args);
         }
         !is_paused
     }
@@ -183,23 +189,23 @@ impl Core {
     /// A command on the Sentinel port. It never reaches a key.
     #[cold]
     pub(super) fn run_as_sentinel(&mut self, connection: &mut Connection, args: Args<'_>) {
-        let result = if sentinel::is_shared(args) {
-            self.check(connection, args).map(|spec| {
-                match wait_before(&mut self.context, connection, spec, args) {
+        let result = if sentinel::is_regular_command(args) {
+            self.validate_command(connection, args).map(|spec| {
+                match login_delay(&mut self.context, connection, spec, args) {
                     Some(delay) => self.waiting.enter(connection, delay),
-                    None => self.run_here(connection, spec, args, &[]),
+                    None => self.run_locally(connection, spec, args, &[]),
                 }
             })
         } else {
             sentinel::run(&mut self.context, &mut self.replication, connection, args)
         };
         if let Err(CommandError(text)) = result {
-            self.refuse(connection, args, text);
+            self.reject_command(connection, args, text);
         }
     }
 
     /// Rejects a command with an error, in reply order, and fails its transaction.
-    pub(crate) fn refuse(
+    pub(crate) fn reject_command(
         &mut self,
         connection: &mut Connection,
         args: Args<'_>,
@@ -224,17 +230,17 @@ impl Core {
             return self.dispatch(connection, spec, args);
         }
         if !spec.runs_inside_multi() {
-            if let Some(CommandError(refusal)) = self.refuse_queueing(spec) {
+            if let Some(CommandError(error)) = self.queueing_error(spec) {
                 if let Some(transaction) = &mut connection.transaction {
                     transaction.failed = true;
                 }
-                self.context.count_error(&refusal);
+                self.context.count_error(&error);
                 self.context.measures.calls.reject(spec);
-                return connection.reply(|reply| reply.error(refusal));
+                return connection.reply(|reply| reply.error(error));
             }
             return self.queue_command(connection, spec, args);
         }
-        if self.must_exec_behind(connection, spec) {
+        if self.must_delay_exec(connection, spec) {
             return self.waiting.enter(connection, Waiting::for_release(args));
         }
         self.dispatch(connection, spec, args);
@@ -252,27 +258,29 @@ impl Core {
         {
             return super::search::start(self, connection, (spec, command), args);
         }
-        let exec = matches!(
+        let is_compound = matches!(
             spec.run,
             Run::Server(ServerCommand::Eval | ServerCommand::Exec | ServerCommand::Watch)
         );
         if self.store.shards.count() == 1 && self.store.shards.holds(0) {
-            return self.run_here(connection, spec, args, &[0]);
+            return self.run_locally(connection, spec, args, &[0]);
         }
-        let only = self.store.only_shard(spec, args).filter(|_| !exec);
-        if let Some(shard) = only.filter(|shard| self.store.shards.holds((*shard).into())) {
-            return self.run_here(connection, spec, args, &[shard]);
+        let single_shard = self.store.single_key_shard(spec, args).filter(|_| !is_compound);
+        if let Some(shard) = single_shard.filter(|shard| self.store.shards.holds((*shard).into())) {
+            return self.run_locally(connection, spec, args, &[shard]);
         }
-        let needed = match only {
+        let needed = match single_shard {
             Some(shard) => ShardSet::from_slice(&[shard]),
-            None if exec => self.shards_of_job(connection, spec, args),
+            None if is_compound => self.initial_job_shards(connection, spec, args),
             None => self.store.shards_needed(spec, args),
         };
         match self.route(&needed) {
-            Route::Here if !are_aligned(self, &needed) => self.gather(connection, needed, args),
-            Route::Here => self.run_here(connection, spec, args, &needed),
+            Route::Here if !are_aligned(self, &needed) => {
+                self.queue_for_routing(connection, needed, args)
+            }
+            Route::Here => self.run_locally(connection, spec, args, &needed),
             Route::Core { core, shard } if connection.scope.is_some() => {
-                self.leave_core_port(connection, (core, shard), spec, args);
+                self.redirect_from_core_port(connection, (core, shard), spec, args);
             }
             Route::Core { core, shard } if may_forward(spec) => {
                 self.forward(connection, (core, shard), spec, args);
@@ -282,15 +290,15 @@ impl Core {
                 self.waiting.enter(connection, Waiting::Shard { command, shard });
             }
             Route::Core { shard, .. } => {
-                self.gather(connection, ShardSet::from_slice(&[shard]), args);
+                self.queue_for_routing(connection, ShardSet::from_slice(&[shard]), args);
             }
-            Route::Gather(needed) => self.gather(connection, needed, args),
+            Route::Gather(needed) => self.queue_for_routing(connection, needed, args),
         }
     }
 
     /// Handles a command on a per-core port whose only shard belongs to another core.
     #[inline(never)]
-    fn leave_core_port(
+    fn redirect_from_core_port(
         &mut self,
         connection: &mut Connection,
         (core, shard): (u16, u16),
@@ -300,32 +308,33 @@ impl Core {
         let Core { context, replication, .. } = self;
         if let Some(text) = redirect_to_core(context, replication, connection, spec, args) {
             self.context.measures.calls.reject(spec);
-            self.refuse(connection, args, text.into_bytes().into());
+            self.reject_command(connection, args, text.into_bytes().into());
         } else if may_forward(spec) && !spec.is_per_endpoint() {
             self.forward(connection, (core, shard), spec, args);
         } else {
-            self.gather(connection, ShardSet::from_slice(&[shard]), args);
+            self.queue_for_routing(connection, ShardSet::from_slice(&[shard]), args);
         }
     }
 
-    /// Runs the next piece of a command with very many names. It was checked as a whole.
+    /// Runs the next chunk of a very long WATCH, SUBSCRIBE or similar, which was checked as a
+    /// whole.
     #[cold]
     pub(super) fn run_piece(&mut self, connection: &mut Connection) {
-        let period = self.replication.leadership.period().0;
+        let epoch = self.replication.leadership.epoch().0;
         // Disconnect if the earlier pieces ran in a different leader epoch.
-        connection.closing |= connection.pieces.as_ref().is_some_and(|it| it.period != period);
+        connection.closing |= connection.pieces.as_ref().is_some_and(|it| it.period != epoch);
         if connection.has_piece()
-            && !self.replication.holds_commands()
-            && let Some((spec, piece)) = connection.take_piece(self.context.piece_names())
+            && !self.replication.are_commands_paused()
+            && let Some((spec, piece)) = connection.take_piece(self.context.names_per_turn())
         {
-            self.context.uncount(spec);
+            self.context.uncount_command(spec);
             self.context.budget.spend_time(piece.as_args().len());
             self.dispatch(connection, spec, piece.as_args());
         }
     }
 
     /// Finds the command and checks what can be checked before it runs.
-    fn check(
+    fn validate_command(
         &self,
         connection: &Connection,
         args: Args<'_>,
@@ -333,13 +342,13 @@ impl Core {
         let spec = match find_command(args) {
             Ok(spec) if spec.arity_fits(args.len()) => spec,
             Ok(spec) if spec.has(PROTECTED) && args.len() > 1 => {
-                check_protected(&self.context, connection)?;
+                check_debug_allowed(&self.context, connection)?;
                 return Err(unknown_or_arity(args));
             }
             Ok(spec) => return Err(engine::error::wrong_arity(spec.full_name)),
             Err(error) => {
                 if table::find(args.at(0)).is_some_and(|parent| parent.has(PROTECTED)) {
-                    check_protected(&self.context, connection)?;
+                    check_debug_allowed(&self.context, connection)?;
                     return Err(unknown_or_arity(args));
                 }
                 return Err(error);
@@ -349,7 +358,7 @@ impl Core {
             return Err(CommandError::new("NOAUTH Authentication required."));
         }
         if spec.has(PROTECTED) {
-            check_protected(&self.context, connection)?;
+            check_debug_allowed(&self.context, connection)?;
         }
         if connection.is_subscribed()
             && connection.protocol == Protocol::Resp2
@@ -358,8 +367,8 @@ impl Core {
             return Err(refused_while_subscribed(spec.full_name));
         }
         if connection.transaction.is_some() && (spec.has(NO_MULTI) || spec.is_subscribe())
-            // An ACL error takes precedence, and is reported by `screen`.
-            && may_run(connection, spec, args, connection.queued_db())
+            // An ACL error takes precedence, and is reported by `run_extra_checks`.
+            && is_permitted(connection, spec, args, connection.queued_db())
         {
             return Err(CommandError::new("ERR Command not allowed inside a transaction"));
         }
@@ -376,27 +385,28 @@ impl Core {
         }
         // A reload from disk is slow, and a gather would hold other shards while waiting for it.
         if self.replication.replicas.is_grouped()
-            && needed.iter().all(|shard| self.context.is_home(usize::from(*shard)))
+            && needed.iter().all(|shard| self.context.owns_shard(usize::from(*shard)))
             && let Some(shard) =
-                needed.iter().find(|shard| self.replication.replicas.lacks_memory(**shard))
+                needed.iter().find(|shard| self.replication.replicas.is_unloaded(**shard))
         {
             return Route::Away(*shard);
         }
         match needed {
-            [shard] if self.context.is_home(usize::from(*shard)) => Route::Away(*shard),
-            [shard] => Route::Core { core: self.context.home_of(*shard), shard: *shard },
+            [shard] if self.context.owns_shard(usize::from(*shard)) => Route::Away(*shard),
+            [shard] => Route::Core { core: self.context.owner_of(*shard), shard: *shard },
             _ => Route::Gather(needed.into()),
         }
     }
 
-    /// Whether a command is an EXEC that has to wait.
-    pub(crate) fn must_exec_behind(&self, connection: &mut Connection, spec: &CommandSpec) -> bool {
-        let waits = connection.transaction.as_ref().is_some_and(|transaction| transaction.waits);
-        let exec = matches!(spec.run, Run::Server(ServerCommand::Exec));
-        waits && exec && connection.has_unreleased(&self.store.released)
+    /// Whether this is an EXEC that includes WAIT, and must wait for the client's earlier writes to
+    /// commit.
+    pub(crate) fn must_delay_exec(&self, connection: &mut Connection, spec: &CommandSpec) -> bool {
+        let has_wait = connection.transaction.as_ref().is_some_and(|transaction| transaction.waits);
+        let is_exec = matches!(spec.run, Run::Server(ServerCommand::Exec));
+        has_wait && is_exec && connection.has_unreleased(&self.store.released)
     }
 
-    /// Sends a command to its shard's core and keeps a place for the answer.
+    /// Sends a command to its shard's core and reserves a slot for the reply.
     pub(crate) fn forward(
         &mut self,
         connection: &mut Connection,
@@ -404,22 +414,25 @@ impl Core {
         spec: &'static CommandSpec,
         args: Args<'_>,
     ) {
-        let key_place = args.get(1).map(|word| self.store.shards.locate(word));
-        let head = ForwardedHead { key_place, ..self.head_of(connection, spec, shard) };
-        connection.expect_forwarded(head.ticket, spec.answers_briefly(args), args.span_bytes());
+        let key_location = args.get(1).map(|arg| self.store.shards.locate(arg));
+        let header = ForwardedHead {
+            key_place: key_location,
+            ..self.forward_header(connection, spec, shard)
+        };
+        connection.expect_forwarded(header.ticket, spec.answers_briefly(args), args.span_bytes());
         self.context.stats.forwarded += 1;
         let now_ns = self.context.now.mono_ns;
         match self.store.shards.received.as_ref().and_then(|it| ArgsBatch::take_over(args, it)) {
-            None => self.context.outbox.add_command(core, head, args, now_ns),
-            Some(words) => {
-                let head = ForwardedHead { words: (0, args.len() as u32), ..head };
-                self.context.outbox.add_batch(core, head, words, now_ns);
+            None => self.context.outbox.add_command(core, header, args, now_ns),
+            Some(batch) => {
+                let header = ForwardedHead { words: (0, args.len() as u32), ..header };
+                self.context.outbox.add_batch(core, header, batch, now_ns);
             }
         }
     }
 
     #[inline]
-    pub(super) fn head_of(
+    pub(super) fn forward_header(
         &mut self,
         connection: &Connection,
         spec: &'static CommandSpec,
@@ -436,9 +449,9 @@ impl Core {
             no_touch: connection.no_touch,
             is_tracked: connection.listening.tracks_reads,
             reads_replica: connection.reads_replica
-                && (connection.filtering.reads_copies
+                && (connection.session_flags.reads_follower_shards
                     || !self.replication.leadership.routes_by_slot()),
-            period: self.replication.leadership.period(),
+            period: self.replication.leadership.epoch(),
             words: (0, 0),
         }
     }
@@ -460,30 +473,30 @@ impl Core {
         &mut self,
         connection: &mut Connection,
         args: Args<'_>,
-        refusal: Cow<'static, [u8]>,
+        error: Cow<'static, [u8]>,
     ) -> Cow<'static, [u8]> {
-        let Some(transaction) = &mut connection.transaction else { return refusal };
+        let Some(transaction) = &mut connection.transaction else { return error };
         transaction.failed = true;
-        let exec = |spec: &CommandSpec| matches!(spec.run, Run::Server(ServerCommand::Exec));
-        if !find_command(args).is_ok_and(|spec| exec(spec) && spec.arity_fits(args.len())) {
-            return refusal;
+        let is_exec = |spec: &CommandSpec| matches!(spec.run, Run::Server(ServerCommand::Exec));
+        if !find_command(args).is_ok_and(|spec| is_exec(spec) && spec.arity_fits(args.len())) {
+            return error;
         }
         connection.transaction = None;
         self.unwatch_all(connection);
-        [DISCARDED_BECAUSE.as_bytes(), &refusal].concat().into()
+        [DISCARDED_BECAUSE.as_bytes(), &error].concat().into()
     }
 
     /// Why a command may not be queued. As in Redis none may while memory is out, since a queue can
     /// take any amount of it, and no write while the disk is full.
-    pub(crate) fn refuse_queueing(&mut self, spec: &CommandSpec) -> Option<CommandError> {
-        if !self.make_room() {
+    pub(crate) fn queueing_error(&mut self, spec: &CommandSpec) -> Option<CommandError> {
+        if !self.evict_if_needed() {
             return Some(CommandError::new(OUT_OF_MEMORY));
         }
-        self.refuse_logging(spec)
+        self.log_write_error(spec)
     }
 
     #[cold]
-    pub(crate) fn postpone(&mut self, connection: &mut Connection, args: Args<'_>) {
+    pub(crate) fn postpone_for_pause(&mut self, connection: &mut Connection, args: Args<'_>) {
         if connection.ended {
             // The client has disconnected, so drop the command.
             return connection.closing = true;
@@ -497,9 +510,13 @@ fn may_forward(spec: &CommandSpec) -> bool {
 }
 
 /// `SCAN 0` at a core's own port, with the cursor of that core's first shard instead.
-fn first_scan((first, end): (u16, u16), spec: &CommandSpec, args: Args<'_>) -> Option<OwnedArgs> {
-    let begins = spec.is_per_endpoint() && args.at(1) == b"0" && (1..end).contains(&first);
-    let cursor = begins.then(|| first.to_string())?;
+fn scope_initial_scan(
+    (first, end): (u16, u16),
+    spec: &CommandSpec,
+    args: Args<'_>,
+) -> Option<OwnedArgs> {
+    let is_initial = spec.is_per_endpoint() && args.at(1) == b"0" && (1..end).contains(&first);
+    let cursor = is_initial.then(|| first.to_string())?;
     Some(OwnedArgs::from_words(
         [args.at(0), cursor.as_bytes()].into_iter().chain(args.iter_from(2)),
     ))

@@ -11,8 +11,8 @@ use engine::error::CommandError;
 use replication::ids::{Index, ShardId};
 
 use crate::core::Core;
-use crate::jobs::job::{Hand, LongJob};
-use crate::mesh::alignment::{Alignment, State};
+use crate::jobs::job::{LongJob, ShardHold};
+use crate::mesh::alignment::{Alignment, AlignmentState};
 use crate::mesh::message::{Gather, Message};
 use crate::replica::lead::Serving;
 
@@ -22,17 +22,21 @@ const CATCHING_UP: &str = "LOADING This follower is catching up, and cannot read
 /// Whether these shards, which are held here, may be read together.
 #[inline]
 pub(super) fn are_aligned(core: &Core, shards: &[u16]) -> bool {
-    shards.len() < 2 || !core.replication.leadership.applies_shards_apart() || compare(core, shards)
+    shards.len() < 2
+        || !core.replication.leadership.needs_read_alignment()
+        || compare_positions(core, shards)
 }
 
 #[inline(never)]
-fn compare(core: &Core, shards: &[u16]) -> bool {
-    if !shards.iter().all(|shard| core.context.is_home((*shard).into())) {
+fn compare_positions(core: &Core, shards: &[u16]) -> bool {
+    if !shards.iter().all(|shard| core.context.owns_shard((*shard).into())) {
         return shards.iter().all(|shard| core.gatherings.aligned.binary_search(shard).is_ok());
     }
     let mut alignment = Alignment::new(core.context.shard_count());
-    shards.iter().for_each(|shard| core.replication.replicas.note_position(*shard, &mut alignment));
-    alignment.state() == State::Aligned
+    shards
+        .iter()
+        .for_each(|shard| core.replication.replicas.add_position_to(*shard, &mut alignment));
+    alignment.state() == AlignmentState::Aligned
 }
 
 /// Whether a command runs on shards that could not be aligned. Counts and scans promise no
@@ -46,7 +50,7 @@ fn is_exempt(core: &Core, spec: &CommandSpec) -> bool {
 /// Whether a client's operation may run with a trip whose shards are not all aligned. If not, it
 /// waits for a later trip or is refused.
 #[cold]
-pub(super) fn admit(core: &mut Core, conn: ConnId, needed: &[u16]) -> bool {
+pub(super) fn admit_unaligned(core: &mut Core, conn: ConnId, needed: &[u16]) -> bool {
     let spec = core.clients.connections.get_mut(conn).and_then(|it| it.last_command);
     // A script may have asked for more shards than it reads. Each of its calls is checked.
     if are_aligned(core, needed)
@@ -55,41 +59,43 @@ pub(super) fn admit(core: &mut Core, conn: ConnId, needed: &[u16]) -> bool {
         return true;
     }
     let now_ns = core.context.now.mono_ns;
-    if !core.gatherings.note_unaligned(now_ns) || !core.refuse_waiting(conn, CATCHING_UP) {
+    if !core.gatherings.record_unaligned(now_ns) || !core.reject_waiting_command(conn, CATCHING_UP)
+    {
         core.gatherings.not_before_ns = now_ns + core.context.config.group_tick_ns();
         core.waiting.for_trip.push_back((conn, needed.into()));
     }
     false
 }
 
-/// Like [`admit`], for the long job that started this trip.
+/// Like [`admit_unaligned`], for the long job that started this trip.
 #[cold]
-pub(super) fn admit_job(core: &mut Core, id: u64) -> bool {
-    let fetches = |long: &LongJob| matches!(long.hand, Hand::Fetches { trip, .. } if trip == id);
-    let Some(place) = core.jobs.jobs.iter().position(fetches) else { return false };
-    let long = &core.jobs.jobs[place];
-    if is_exempt(core, long.spec) {
+pub(super) fn admit_unaligned_job(core: &mut Core, trip_id: u64) -> bool {
+    let started_trip =
+        |job: &LongJob| matches!(job.hand, ShardHold::Fetches { trip, .. } if trip == trip_id);
+    let Some(index) = core.jobs.jobs.iter().position(started_trip) else { return false };
+    let job = &core.jobs.jobs[index];
+    if is_exempt(core, job.spec) {
         return true;
     }
-    if core.context.now.mono_ns >= long.began_ns + TUNNEL_PRIMARY_NS_MAX
-        && let Some(long) = core.jobs.jobs.remove(place)
+    if core.context.now.mono_ns >= job.began_ns + TUNNEL_PRIMARY_NS_MAX
+        && let Some(job) = core.jobs.jobs.remove(index)
     {
-        core.fail_long_job(long, CommandError::new(CATCHING_UP));
+        core.fail_long_job(job, CommandError::new(CATCHING_UP));
     }
     false
 }
 
-/// Takes a trip that has all its shards a step further. Returns it if it goes to its origin now.
+/// Catches up a trip's lagging shards. Returns the trip if it can go to its origin core now.
 #[inline(never)]
 pub(super) fn align(core: &mut Core, mut gather: Box<Gather>) -> Option<Box<Gather>> {
     while !gather.is_turned_back
-        && let Some(State::Behind { shard, target }) =
+        && let Some(AlignmentState::Behind { shard, target }) =
             gather.alignment.as_ref().map(|it| it.state())
     {
         let (now_ns, tick_ns) = (core.context.now.mono_ns, core.context.config.group_tick_ns());
-        let home = core.context.home_of(shard);
-        if home != core.context.id {
-            core.context.outbox.send(home, Message::Gather(gather));
+        let owner = core.context.owner_of(shard);
+        if owner != core.context.id {
+            core.context.outbox.send(owner, Message::Gather(gather));
             return None;
         }
         if apply_through(core, &mut gather, shard, target) {
@@ -104,25 +110,25 @@ pub(super) fn align(core: &mut Core, mut gather: Box<Gather>) -> Option<Box<Gath
     Some(gather)
 }
 
-/// Applies released entries to an own shard of a trip. False while the target is not reached.
+/// Applies fully committed entries to a trip's local shard. False until `target` is reached.
 fn apply_through(core: &mut Core, gather: &mut Gather, shard: u16, target: Index) -> bool {
     let Core { context, store, replication, .. } = core;
-    let is_usable = |place: &usize| {
-        gather.period == replication.leadership.period()
-            && replication.replicas.is_of_this_period(&gather.collected[*place])
+    let is_usable = |index: &usize| {
+        gather.period == replication.leadership.epoch()
+            && replication.replicas.is_from_current_epoch(&gather.collected[*index])
     };
-    let place = gather.collected.iter().position(|held| held.id() == shard).filter(is_usable);
-    let (Some(place), Some(alignment)) = (place, &mut gather.alignment) else {
+    let index = gather.collected.iter().position(|held| held.id() == shard).filter(is_usable);
+    let (Some(index), Some(alignment)) = (index, &mut gather.alignment) else {
         gather.is_turned_back = true;
         return true;
     };
-    store.shards.put(gather.collected.swap_remove(place));
+    store.shards.put(gather.collected.swap_remove(index));
     let mut is_reached = false;
     replication.with_replica(shard, |this, replica| {
         this.replicas.apply_committed(context, store, (ShardId(shard), target), replica);
         is_reached = replica.applied >= target;
     });
-    replication.replicas.note_position(shard, alignment);
-    gather.collected.extend(core.take_out(shard));
+    replication.replicas.add_position_to(shard, alignment);
+    gather.collected.extend(core.detach_shard(shard));
     is_reached
 }

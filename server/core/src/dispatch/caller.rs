@@ -16,7 +16,8 @@ pub struct Caller {
     pub db: u16,
     pub protocol: Protocol,
     pub no_touch: bool,
-    /// See [`Connection::scope`]. No command that it concerns is forwarded.
+    /// The shard range to which keyspace-wide commands are limited ([`Connection::scope`]). Such
+    /// commands are never forwarded.
     pub scope: Option<(u16, u16)>,
     /// The client reads shards that this node may only follow.
     pub reads_replica: bool,
@@ -41,15 +42,16 @@ pub enum Outcome {
 }
 
 impl Caller {
+    /// The caller of a command that another core has forwarded.
     #[inline]
-    pub fn of_head(head: &ForwardedHead) -> Caller {
-        let ForwardedHead { db, protocol, no_touch, .. } = *head;
+    pub fn of_head(header: &ForwardedHead) -> Caller {
+        let ForwardedHead { db, protocol, no_touch, .. } = *header;
         Caller {
             db,
             protocol,
             no_touch,
             scope: None,
-            reads_replica: head.is_replica_read(),
+            reads_replica: header.is_replica_read(),
             lacks_memory: false,
             is_admitted: false,
             is_alone: false,
@@ -58,7 +60,7 @@ impl Caller {
     }
 
     #[inline]
-    pub fn of_part(&Part { db, protocol, no_touch, .. }: &Part) -> Caller {
+    pub fn from_scatter_part(&Part { db, protocol, no_touch, .. }: &Part) -> Caller {
         Caller {
             db,
             protocol,
@@ -78,7 +80,7 @@ impl Caller {
             protocol: connection.protocol,
             no_touch: connection.no_touch,
             scope: connection.scope,
-            reads_replica: connection.filtering.reads_copies,
+            reads_replica: connection.session_flags.reads_follower_shards,
             lacks_memory: false,
             is_admitted: false,
             is_alone: false,
@@ -100,15 +102,19 @@ impl Recipient<'_> {
     pub(super) fn caller(&self) -> Caller {
         match self {
             Recipient::Client(connection) => Caller::of(connection),
-            Recipient::Remote { head, .. } => Caller::of_head(head),
+            Recipient::Remote { head: header, .. } => Caller::of_head(header),
         }
     }
 
-    /// The client's address, and whether its reads are tracked. `own` is this core.
-    pub(super) fn reader(&self, own: u16) -> (Client, bool) {
+    /// The client's address, and whether its reads are tracked.
+    pub(super) fn tracking_client(&self, local_core: u16) -> (Client, bool) {
         match self {
-            Recipient::Client(client) => (client_at(own, client.id), client.listening.tracks_reads),
-            Recipient::Remote { core, head, .. } => (client_at(*core, head.conn), head.is_tracked),
+            Recipient::Client(client) => {
+                (client_at(local_core, client.id), client.listening.tracks_reads)
+            }
+            Recipient::Remote { core, head: header, .. } => {
+                (client_at(*core, header.conn), header.is_tracked)
+            }
         }
     }
 

@@ -1,4 +1,7 @@
 //! Client connection handling: accept, receive, backpressure, send and disconnect.
+//!
+//! A tunnelled client is one that a follower proxies to this node. An upstream is this node's proxy
+//! connection to the leader. A turn is one event loop iteration.
 
 use base::config::output_limits::ClientClass;
 use base::limits::{
@@ -10,20 +13,20 @@ use base::placement::ShardSet;
 use base::resp::parser::ProtocolError;
 use engine::args::Args;
 use engine::reply::Reply;
-use replication::buggify::{Point, is_taken};
-use replication::fault::{Fault, is_planted};
+use replication::buggify::{Point, takes_rare_path};
+use replication::fault::{Fault, is_injected};
 use replication::log::LogWriter;
 
 use crate::admin::transaction::unwatch_keys;
-use crate::clients::ahead::{Ahead, Next, read_ahead};
-use crate::clients::unread::{UNAUTHENTICATED, is_over};
+use crate::clients::read_ahead::{Next, ReadAhead, read_ahead};
+use crate::clients::unread::{UNAUTHENTICATED_LIMIT, exceeds_output_limit};
 use crate::clients::{note_received, note_sending};
-use crate::connection::tunnel::Until;
+use crate::connection::tunnel::TunnelWait;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
-use crate::mesh::question::Question;
-use crate::tunnel::upstream::end_upstream;
+use crate::mesh::core_request::CoreRequest;
+use crate::tunnel::upstream::half_close_upstream;
 
 impl Core {
     pub(crate) fn on_received(&mut self, conn: ConnId, bytes: &[u8]) {
@@ -37,45 +40,45 @@ impl Core {
         if connection.closing || connection.sync.is_running {
             return self.clients.connections.put_back(connection);
         }
-        let first = connection.query.is_empty() && !self.context.budget.crowded;
-        if first && connection.may_run() && !self.is_pressed(&connection) {
-            let used = self.run_commands(&mut connection, bytes);
-            if used < bytes.len() {
-                connection.keep(&bytes[used..]);
+        let has_no_backlog = connection.query.is_empty() && !self.context.budget.crowded;
+        if has_no_backlog && connection.may_run() && !self.has_backpressure(&connection) {
+            let used_bytes = self.run_commands(&mut connection, bytes);
+            if used_bytes < bytes.len() {
+                connection.keep(&bytes[used_bytes..]);
             }
         } else {
             connection.keep(bytes);
         }
-        self.clients.bound_query(&mut self.context, &mut connection);
-        self.settle(connection);
+        self.clients.enforce_query_limit(&mut self.context, &mut connection);
+        self.reschedule_connection(connection);
     }
 
     /// The runtime has received `count` bytes into a client's own buffer.
-    pub(crate) fn on_filled(&mut self, conn: ConnId, buffer: Vec<u8>, count: usize) {
+    pub(crate) fn on_buffer_filled(&mut self, conn: ConnId, buffer: Vec<u8>, count: usize) {
         let Some(mut connection) = self.clients.connections.take(conn) else { return };
         note_received(&mut self.context, &mut connection, count);
         connection.query.take_back(buffer);
-        self.clients.bound_query(&mut self.context, &mut connection);
-        self.settle(connection);
+        self.clients.enforce_query_limit(&mut self.context, &mut connection);
+        self.reschedule_connection(connection);
     }
 
     /// Runs what a connection has already sent, as far as it may now.
-    pub(crate) fn run_query(&mut self, conn: ConnId) {
+    pub(crate) fn run_buffered_input(&mut self, conn: ConnId) {
         let Some(mut connection) = self.clients.connections.take(conn) else { return };
         connection.runnable = false;
         if connection.pieces.is_some() {
             self.run_piece(&mut connection);
-        } else if connection.may_run() && !self.is_pressed(&connection) {
+        } else if connection.may_run() && !self.has_backpressure(&connection) {
             let mut query = std::mem::take(&mut connection.query);
             if let Some(since_ns) = connection.queued_ns.take() {
-                self.context.begin_waited(since_ns);
+                self.context.begin_delayed_commands(since_ns);
             }
             if query.len() >= self.context.settings.shared_bytes_min {
                 query.run_shared(|block| {
                     self.store.shards.received = Some(block.clone());
-                    let used = self.run_commands(&mut connection, block);
+                    let used_bytes = self.run_commands(&mut connection, block);
                     self.store.shards.received = None;
-                    used
+                    used_bytes
                 });
             } else {
                 query.consume(self.run_commands(&mut connection, query.as_slice()));
@@ -85,61 +88,62 @@ impl Core {
             debug_assert!(connection.query.is_empty());
             connection.query = query;
         }
-        self.settle(connection);
+        self.reschedule_connection(connection);
     }
 
     /// Returns a connection to the table, and schedules its pending commands, replies or close.
-    pub(crate) fn settle(&mut self, mut connection: Box<Connection>) {
+    pub(crate) fn reschedule_connection(&mut self, mut connection: Box<Connection>) {
         let conn = connection.id;
-        let has_rest = !connection.query.is_empty() && !connection.closing;
-        let more = has_rest && connection.may_run() && !connection.needs_bytes;
-        self.steer_receive(&mut connection, more);
+        let has_input = !connection.query.is_empty() && !connection.closing;
+        let has_commands = has_input && connection.may_run() && !connection.needs_bytes;
+        self.update_receive_pause(&mut connection, has_commands);
         // Time spent waiting for the client to read does not count as queueing.
-        connection.queued_ns = (more && !connection.must_read())
+        connection.queued_ns = (has_commands && !connection.must_read())
             .then(|| connection.queued_ns.unwrap_or(self.context.now.mono_ns));
         if connection.ended {
-            self.end_session(&mut connection, more);
+            self.handle_end_of_input(&mut connection, has_commands);
         }
-        let send = !connection.dirty && (connection.replies.has_ready() || connection.closing);
-        if send {
+        let should_send =
+            !connection.dirty && (connection.replies.has_ready() || connection.closing);
+        if should_send {
             connection.dirty = true;
         }
-        let run = !connection.runnable
-            && (more && !self.is_pressed(&connection) || connection.has_piece());
-        if run {
+        let should_run = !connection.runnable
+            && (has_commands && !self.has_backpressure(&connection) || connection.has_piece());
+        if should_run {
             connection.runnable = true;
         }
         self.clients.connections.put_back(connection);
-        if send {
+        if should_send {
             self.clients.dirty.push(conn);
         }
-        if run {
+        if should_run {
             self.clients.runnable.push_back(conn);
         }
     }
 
-    /// Applies backpressure to a client's socket. `more`: complete commands are ready to run.
+    /// Applies backpressure to a client's socket. `has_commands`: some are ready to run.
     ///
     /// Receiving continues for a client that has unread replies or is blocked: it may write
     /// everything before reading, and a disconnect must be noticed. `client-query-buffer-limit`
     /// bounds the buffer.
-    fn steer_receive(&mut self, connection: &mut Connection, more: bool) {
+    fn update_receive_pause(&mut self, connection: &mut Connection, has_commands: bool) {
         let conn = connection.id;
-        let pressed = self.is_pressed(connection) || !connection.may_run();
+        let is_stalled = self.has_backpressure(connection) || !connection.may_run();
         // Complete commands are already queued, so receiving more would only use memory.
-        let behind = more && connection.query.len() > WAITING_QUERY_BYTES_MAX;
+        let has_backlog = has_commands && connection.query.len() > WAITING_QUERY_BYTES_MAX;
         let kept_bytes_max = match self.context.auth.is_unauthenticated(connection) {
             true => WAITING_QUERY_BYTES_MAX,
             false => UNSENT_REPLY_BYTES_MAX,
         };
-        let full = behind || pressed && connection.query.len() > kept_bytes_max;
-        let goes_on_by_itself = !connection.must_read() && !connection.waits_for_others();
-        if full && goes_on_by_itself {
+        let is_full = has_backlog || is_stalled && connection.query.len() > kept_bytes_max;
+        let resumes_unaided = !connection.must_read() && !connection.waits_for_others();
+        if is_full && resumes_unaided {
             if !std::mem::replace(&mut connection.receive_paused, true) {
                 self.context.outputs.push(Output::PauseReceive { conn });
             }
         } else if connection.receive_paused
-            && (!goes_on_by_itself || !pressed || connection.query.is_empty())
+            && (!resumes_unaided || !is_stalled || connection.query.is_empty())
         {
             // Resume now: a client with nothing left to run is not resumed later.
             connection.receive_paused = false;
@@ -148,76 +152,78 @@ impl Core {
     }
 
     /// Handles end of input: runs the remaining commands, and closes after the last reply.
-    fn end_session(&mut self, connection: &mut Connection, more: bool) {
-        if connection.may_run() && (!more || is_planted(Fault::DropsAtEnd)) {
+    fn handle_end_of_input(&mut self, connection: &mut Connection, has_commands: bool) {
+        if connection.may_run() && (!has_commands || is_injected(Fault::DropsAtEnd)) {
             match connection.is_tunnel_busy() {
-                true => self.waiting.enter(connection, Waiting::next_for_tunnel(Until::Empty)),
+                true => self.waiting.enter(connection, Waiting::next_for_tunnel(TunnelWait::Empty)),
                 false => connection.closing = true,
             }
         }
-        end_upstream(&mut self.context, connection);
+        half_close_upstream(&mut self.context, connection);
     }
 
-    pub(crate) fn run_runnable(&mut self) {
+    pub(crate) fn run_runnable_clients(&mut self) {
         for _ in 0..self.clients.runnable.len() {
             if self.context.budget.is_spent() {
                 break;
             }
             let Some(conn) = self.clients.runnable.pop_front() else { break };
-            self.run_query(conn);
+            self.run_buffered_input(conn);
         }
         self.context.budget.crowded =
             self.context.budget.is_spent() && !self.clients.runnable.is_empty();
     }
 
     /// Back-pressure: this client must read first, or the log must catch up.
-    fn is_pressed(&mut self, connection: &Connection) -> bool {
-        let core = self.is_core_pressed();
-        if core {
-            self.context.backpressure.note_stalled();
+    fn has_backpressure(&mut self, connection: &Connection) -> bool {
+        let is_core_stalled = self.has_core_backpressure();
+        if is_core_stalled {
+            self.context.backpressure.mark_stalled();
         }
-        self.checkpoints.space.holds_clients |=
-            core && self.checkpoints.waits_for_space(&self.context, &self.store);
-        core || self.context.lifecycle.is_draining()
+        self.checkpoints.space.are_clients_paused |=
+            is_core_stalled && self.checkpoints.waits_for_space(&self.context, &self.store);
+        is_core_stalled
+            || self.context.lifecycle.is_draining()
             || connection.replies.expects_many(|| self.clients.connections.has_room_for_pipelines())
             || connection.replies.is_owed_plenty()
             || connection.must_read()
-            || connection.replies.expected_answers() > 0 && is_taken(Point::ClientSlow)
+            || connection.replies.expected_answers() > 0 && takes_rare_path(Point::ClientSlow)
     }
 
-    #[inline]
-    pub(crate) fn is_core_pressed(&self) -> bool {
+    #[inline(always)]
+    pub(crate) fn has_core_backpressure(&self) -> bool {
         let Core { context, store, memory, checkpoints, replication, .. } = self;
         let queued_bytes = store.log.as_ref().map_or(0, LogWriter::queued_bytes);
         context.backpressure.is_mesh_full()
             || memory.pressed
             || queued_bytes > LOG_QUEUED_BYTES_MAX
             || checkpoints.waits_for_space(context, store)
-            || replication.holds_commands()
+            || replication.are_commands_paused()
     }
 
     /// Runs the whole commands at the start of `bytes`; returns the bytes used.
     fn run_commands(&mut self, connection: &mut Connection, bytes: &[u8]) -> usize {
         let mut ahead = std::mem::take(&mut self.clients.ahead);
-        let mut used = 0;
+        let mut used_bytes = 0;
         let mut commands = 0;
-        while used < bytes.len() && connection.may_run() {
-            let enough =
+        while used_bytes < bytes.len() && connection.may_run() {
+            let is_budget_spent =
                 commands >= COMMANDS_PER_CLIENT_AND_TURN_MAX || self.context.budget.is_spent();
-            if enough || self.is_pressed(connection) {
+            if is_budget_spent || self.has_backpressure(connection) {
                 break;
             }
-            let rest = &bytes[used..];
-            let (read, next) = read_ahead(&self.context, &self.store, connection, &mut ahead, rest);
-            let run = self.run_ahead(connection, &ahead, rest);
-            commands += run + 1;
-            self.context.spend_commands(run + 1);
-            if run < ahead.count() {
-                used += ahead.start_of(run);
+            let rest = &bytes[used_bytes..];
+            let (parsed_bytes, next) =
+                read_ahead(&self.context, &self.store, connection, &mut ahead, rest);
+            let executed = self.run_parsed_commands(connection, &ahead, rest);
+            commands += executed + 1;
+            self.context.spend_commands(executed + 1);
+            if executed < ahead.count() {
+                used_bytes += ahead.start_of(executed);
                 connection.parser.reset();
                 break;
             }
-            used += read;
+            used_bytes += parsed_bytes;
             match next {
                 Next::More => {}
                 // The parser keeps its partial state, whether or not the command may run later.
@@ -225,14 +231,14 @@ impl Core {
                     connection.needs_bytes = true;
                     break;
                 }
-                _ if !self.may_go_on(connection) => connection.parser.reset(),
+                _ if !self.may_continue(connection) => connection.parser.reset(),
                 Next::Broken(_) if connection.is_tunnel_busy() => {
                     connection.parser.reset();
-                    self.waiting.enter(connection, Waiting::next_for_tunnel(Until::Empty));
+                    self.waiting.enter(connection, Waiting::next_for_tunnel(TunnelWait::Empty));
                 }
                 Next::Inline { consumed } => {
                     self.run_inline(connection);
-                    used += consumed;
+                    used_bytes += consumed;
                 }
                 Next::Broken(ProtocolError(text)) => {
                     let (out, _) = connection.replies.begin();
@@ -240,7 +246,7 @@ impl Core {
                     Reply::new(out, connection.protocol).error(&text);
                     self.context.count_error(text.as_bytes());
                     connection.closing = true;
-                    used = bytes.len();
+                    used_bytes = bytes.len();
                 }
             }
         }
@@ -249,18 +255,23 @@ impl Core {
         if connection.reply_mode == ReplyMode::Skipping && connection.may_run() {
             connection.reply_mode = ReplyMode::On;
         }
-        used
+        used_bytes
     }
 
     /// Runs the commands read ahead, as long as the client's next may run; returns how many.
-    fn run_ahead(&mut self, connection: &mut Connection, ahead: &Ahead, bytes: &[u8]) -> usize {
-        for place in 0..ahead.count() {
-            if self.context.budget.is_spent() || !self.may_go_on(connection) {
-                return place;
+    fn run_parsed_commands(
+        &mut self,
+        connection: &mut Connection,
+        ahead: &ReadAhead,
+        bytes: &[u8],
+    ) -> usize {
+        for position in 0..ahead.count() {
+            if self.context.budget.is_spent() || !self.may_continue(connection) {
+                return position;
             }
-            let (args, _) = ahead.get(place, bytes);
-            if let (Some(key), Some(place)) = (args.get(1), ahead.key_place(place)) {
-                self.store.shards.know(key, place);
+            let (args, _) = ahead.get(position, bytes);
+            if let (Some(key), Some(position)) = (args.get(1), ahead.key_place(position)) {
+                self.store.shards.know(key, position);
             }
             self.run_command(connection, args);
             self.store.shards.forget_known();
@@ -271,16 +282,16 @@ impl Core {
 
     fn run_inline(&mut self, connection: &mut Connection) {
         let ranges = std::mem::take(&mut connection.parser.ranges);
-        let words = std::mem::take(&mut connection.parser.inline_words);
-        self.run_command(connection, Args::new(&words, &ranges));
-        connection.parser.inline_words = words;
+        let inline_args = std::mem::take(&mut connection.parser.inline_words);
+        self.run_command(connection, Args::new(&inline_args, &ranges));
+        connection.parser.inline_words = inline_args;
         connection.parser.ranges = ranges;
         connection.parser.reset();
         self.run_ready();
     }
 
-    pub(super) fn may_go_on(&mut self, connection: &Connection) -> bool {
-        connection.may_run() && !self.is_pressed(connection)
+    pub(super) fn may_continue(&mut self, connection: &Connection) -> bool {
+        connection.may_run() && !self.has_backpressure(connection)
     }
 
     pub(crate) fn on_receive_ended(&mut self, conn: ConnId) {
@@ -292,21 +303,21 @@ impl Core {
             Waiting::Nodes(ref wait) if !wait.is_for_others() => {}
             // As in Redis, a disconnect ends a wait. Earlier commands still complete.
             Waiting::Key(_) | Waiting::Nodes(_) | Waiting::Pause { .. } => {
-                self.stop_waiting(&mut connection);
+                self.cancel_wait(&mut connection);
                 connection.closing = true;
             }
             _ => {}
         }
-        self.settle(connection);
+        self.reschedule_connection(connection);
     }
 
     /// Unblocks a disconnected client before this turn's cross-core messages are processed, so that
     /// a later push cannot serve it.
-    pub(crate) fn stop_waiting_of_ended(&mut self, conn: ConnId) {
-        let waits = |connection: &mut Connection| {
+    pub(crate) fn unblock_disconnected(&mut self, conn: ConnId) {
+        let is_waiting = |connection: &mut Connection| {
             matches!(connection.waiting, Waiting::Key(_) | Waiting::Pause { .. })
         };
-        if self.clients.connections.get_mut(conn).is_some_and(waits) {
+        if self.clients.connections.get_mut(conn).is_some_and(is_waiting) {
             self.on_receive_ended(conn);
         }
     }
@@ -328,10 +339,10 @@ impl Core {
             return self.tunnels.on_upstream_sent(&mut self.clients, conn);
         };
         connection.replies.on_sent(buffer);
-        let waits = !connection.query.is_empty();
+        let has_input = !connection.query.is_empty();
         self.clients.connections.note(conn);
         self.clients.mark_dirty(conn);
-        if waits {
+        if has_input {
             self.clients.mark_runnable(conn);
         }
     }
@@ -341,45 +352,45 @@ impl Core {
             return self.on_upstream_ended(conn);
         };
         self.tunnels.end_tunnel(&mut self.context, &mut connection);
-        self.stop_waiting(&mut connection);
+        self.cancel_wait(&mut connection);
         self.unwatch_all(&mut connection);
-        self.pubsub.defer_departure(&self.context, &mut connection);
-        self.pubsub.forget_client(&mut self.context, &mut self.store.shards, &mut connection);
+        self.pubsub.defer_unsubscribe(&self.context, &mut connection);
+        self.pubsub.remove_client(&mut self.context, &mut self.store.shards, &mut connection);
         let migrating = self.clients.migrations.forget(conn);
         unwatch_keys(&mut self.context, &mut self.store, &mut self.waiting, migrating);
         if let Some(transfer) = connection.sync.transfer.take() {
-            super::sync::abandon(&mut self.context, transfer);
+            super::sync::abandon_transfer(&mut self.context, transfer);
         }
         if let Some(id) = connection.export_id {
             self.store.abandon_export(&self.context, id);
             let ticket = self.context.next_ticket();
-            self.context.ask_others(ticket, &Question::AbandonExport(id));
+            self.context.request_from_other_cores(ticket, &CoreRequest::AbandonExport(id));
         }
         self.clients.connections.on_closed(&connection);
         self.context.outputs.push(Output::Close { conn });
     }
 
     /// Resumes clients once backpressure from the log and from other cores has ended.
-    pub(crate) fn resume_pressed(&mut self) {
-        if self.is_core_pressed() || !self.context.backpressure.take_stalled() {
+    pub(crate) fn resume_stalled_clients(&mut self) {
+        if self.has_core_backpressure() || !self.context.backpressure.take_stalled() {
             return;
         }
-        self.checkpoints.space.holds_clients = false;
-        let waiting: Vec<_> = self
+        self.checkpoints.space.are_clients_paused = false;
+        let stalled: Vec<_> = self
             .clients
             .connections
             .iter()
             .filter(|connection| !connection.query.is_empty())
             .map(|connection| connection.id)
             .collect();
-        for conn in waiting {
+        for conn in stalled {
             self.clients.mark_runnable(conn);
         }
         // Also wake other cores' clients that are blocked on keys here.
-        let own = (0..self.store.shards.count() as u16)
-            .filter(|shard| self.context.is_home((*shard).into()));
-        let own: ShardSet = own.collect();
-        self.waiting.wake_keys(&self.store.shards, &own);
+        let local_shards = (0..self.store.shards.count() as u16)
+            .filter(|shard| self.context.owns_shard((*shard).into()));
+        let local_shards: ShardSet = local_shards.collect();
+        self.waiting.wake_keys(&self.store.shards, &local_shards);
     }
 
     pub(crate) fn send_replies(&mut self) {
@@ -390,13 +401,13 @@ impl Core {
         for conn in dirty.drain(..) {
             self.send_reply(conn);
         }
-        // A connection that was closed may have let others go on: they send in the next turn.
+        // Closing a connection may have unblocked others, which send in the next turn.
         dirty.append(&mut self.clients.dirty);
         self.clients.dirty = dirty;
     }
 
     fn send_reply(&mut self, conn: ConnId) {
-        if self.close_if_unread(conn) {
+        if self.enforce_output_limit(conn) {
             return;
         }
         let released = &self.store.released;
@@ -404,7 +415,7 @@ impl Core {
         connection.dirty = false;
         connection.replies.open(|shard| released[usize::from(shard)]);
         if connection.sync.is_running {
-            return super::sync::on_replies(self, conn);
+            return super::sync::intercept_replies(self, conn);
         }
         if connection.awaits_shards() && !connection.replies.is_ready_plenty() {
             // More replies are imminent, so batch them into one send.
@@ -441,25 +452,25 @@ impl Core {
         // A follower keeps an idle client whose tunnel just closes, so it must be told. The client
         // may be idle even though the send of its last reply is not confirmed here yet.
         const DRAINED_BYTES_MAX: usize = 64 << 10;
-        let told = |c: &Connection| {
+        let can_notify_follower = |c: &Connection| {
             c.is_tunnelled()
                 && !c.replies.has_held()
                 && c.replies.unsent_bytes() <= DRAINED_BYTES_MAX
         };
         match self.clients.connections.take(conn) {
-            Some(mut connection) if told(&connection) => {
-                self.stop_waiting(&mut connection);
+            Some(mut connection) if can_notify_follower(&connection) => {
+                self.cancel_wait(&mut connection);
 
                 connection.closing = true;
-                self.settle(connection);
+                self.reschedule_connection(connection);
             }
-            // The messages of a script or transaction that has run are still published.
+            // Close later, so that a finished script or EXEC still publishes its messages.
             Some(mut connection)
                 if matches!(connection.waiting, Waiting::Publishing(_) | Waiting::Delegation)
                     && !connection.replies.is_sending() =>
             {
                 (connection.closing, connection.unheard) = (true, true);
-                self.settle(connection);
+                self.reschedule_connection(connection);
             }
             Some(connection) => {
                 self.clients.connections.put_back(connection);
@@ -483,8 +494,9 @@ impl Core {
             // Proxied clients are timed out by their own node.
             .filter(|c| {
                 let is_owed = c.replies.has_held() || c.runnable;
-                let waits = !matches!(c.waiting, Waiting::Nothing) || is_owed || c.is_subscribed();
-                !waits && !c.monitors() && !c.is_tunnelled() && !c.is_tunnel_busy()
+                let is_waiting =
+                    !matches!(c.waiting, Waiting::Nothing) || is_owed || c.is_subscribed();
+                !is_waiting && !c.monitors() && !c.is_tunnelled() && !c.is_tunnel_busy()
             })
             .filter(|c| now_ns.saturating_sub(c.last_active_ns.max(c.taken_ns)) > limit_ns)
             .map(|c| c.id)
@@ -506,46 +518,46 @@ impl Core {
             && let Some((_, conn, peer)) = by_size.pop()
         {
             self.context.stats.clients_evicted += 1;
-            self.clients.tell_of_closed(&self.context, peer, "maxmemory-clients reached");
+            self.clients.log_disconnection(&self.context, peer, "maxmemory-clients reached");
             self.close_connection(conn);
         }
     }
 
     /// Whether any soft output buffer limit needs periodic checks.
-    pub(crate) fn watches_unread(&self) -> bool {
-        let soft = |class| self.context.config.output_limits.of(class).soft_bytes > 0;
-        soft(ClientClass::Normal)
-            || soft(ClientClass::Pubsub)
+    pub(crate) fn has_soft_output_limit(&self) -> bool {
+        let has_soft_limit = |class| self.context.config.output_limits.of(class).soft_bytes > 0;
+        has_soft_limit(ClientClass::Normal)
+            || has_soft_limit(ClientClass::Pubsub)
                 && (self.pubsub.has_subscribers() || self.pubsub.observes_commands)
     }
 
     /// Disconnects a client over its output buffer limit. Returns whether it did.
     #[inline]
-    pub(crate) fn close_if_unread(&mut self, conn: ConnId) -> bool {
+    pub(crate) fn enforce_output_limit(&mut self, conn: ConnId) -> bool {
         let Some(connection) = self.clients.connections.get_mut(conn) else { return false };
         let class = match connection.subscriptions.is_some() || connection.listening.is_streamed {
             false => ClientClass::Normal,
             true => ClientClass::Pubsub,
         };
-        let (limit, why) = match !self.context.auth.is_unauthenticated(connection) {
+        let (limit, reason) = match !self.context.auth.is_unauthenticated(connection) {
             true => {
                 (self.context.config.output_limits.of(class), "client-output-buffer-limit reached")
             }
-            false => (UNAUTHENTICATED, "output buffer limit exceeded before authentication"),
+            false => (UNAUTHENTICATED_LIMIT, "output buffer limit exceeded before authentication"),
         };
-        if !limit.is_set() || !is_over(connection, limit, self.context.now.mono_ns) {
+        if !limit.is_set() || !exceeds_output_limit(connection, limit, self.context.now.mono_ns) {
             return false;
         }
         let client = connection.peer;
         self.context.stats.output_limits_hit += 1;
-        self.clients.tell_of_closed(&self.context, client, why);
+        self.clients.log_disconnection(&self.context, client, reason);
         self.close_connection(conn);
         true
     }
 
     /// Looks for clients that have been over the soft limit for too long.
-    pub(crate) fn close_unread_clients(&mut self) {
-        if !self.watches_unread() {
+    pub(crate) fn enforce_soft_output_limits(&mut self) {
+        if !self.has_soft_output_limit() {
             return;
         }
         let clients: Vec<ConnId> = self
@@ -556,7 +568,7 @@ impl Core {
             .map(|connection| connection.id)
             .collect();
         for conn in clients {
-            self.close_if_unread(conn);
+            self.enforce_output_limit(conn);
         }
     }
 }

@@ -1,4 +1,6 @@
-//! Commands on one shard of another core: running them at the owner, and taking their answers.
+//! A command on one shard is forwarded to the core that owns it. This file runs such commands at
+//! the owner, within the budget of a turn (event loop iteration), and delivers their replies at the
+//! client's core.
 
 use base::limits::COMMANDS_AHEAD_MAX;
 use base::placement::ShardSet;
@@ -7,7 +9,7 @@ use engine::reply::Reply;
 
 use super::caller::{Outcome, Recipient};
 use super::large;
-use crate::clients::waiting_room::Parked;
+use crate::clients::waiting_room::QueuedWork;
 use crate::connection::replies::Hold;
 use crate::core::Core;
 use crate::mesh::lead::LeaderEpoch;
@@ -16,13 +18,13 @@ use crate::replica::lead::serving::READ_ONLY;
 
 impl Core {
     /// At the start of a turn, runs the work that exceeded the previous turn's budget.
-    pub(crate) fn run_rest(&mut self) {
+    pub(crate) fn run_deferred_work(&mut self) {
         for shard in self.context.budget.parked_left.drain(..) {
             self.waiting.wake_line(shard);
         }
         self.run_ready();
         if let Some((forwarded, first)) = self.waiting.forwards.rest.take() {
-            self.on_run(forwarded, first);
+            self.on_forwarded_commands(forwarded, first);
         }
         while self.waiting.forwards.has_run_all()
             && let Some(message) = self.waiting.forwards.behind.pop_front()
@@ -32,53 +34,61 @@ impl Core {
     }
 
     /// Runs forwarded commands from index `first` on, within the turn's budget.
-    pub(crate) fn on_run(&mut self, forwarded: Box<ForwardedCommands>, first: usize) {
-        let mut at = first;
-        while at < forwarded.heads.len() {
+    pub(crate) fn on_forwarded_commands(
+        &mut self,
+        forwarded: Box<ForwardedCommands>,
+        first: usize,
+    ) {
+        let mut index = first;
+        while index < forwarded.heads.len() {
             if !self.context.budget.has_room_for_others() {
-                self.waiting.forwards.rest = Some((forwarded, at));
+                self.waiting.forwards.rest = Some((forwarded, index));
                 return;
             }
-            let end = forwarded.heads.len().min(at + COMMANDS_AHEAD_MAX);
-            let heads = &forwarded.heads[at..end];
-            self.store.shards.prefetch(heads[0].db, heads.iter().filter_map(|head| head.key_place));
-            let before = at;
-            self.context.begin_waited(forwarded.sent_ns);
+            let end = forwarded.heads.len().min(index + COMMANDS_AHEAD_MAX);
+            let headers = &forwarded.heads[index..end];
+            self.store
+                .shards
+                .prefetch(headers[0].db, headers.iter().filter_map(|header| header.key_place));
+            let batch_start = index;
+            self.context.begin_delayed_commands(forwarded.sent_ns);
             self.store.shards.received = forwarded.words.shared().cloned();
-            for head in heads {
-                let args = forwarded.words.get(head.words.0, head.words.1);
-                self.run_or_park(forwarded.from, head, args);
+            for header in headers {
+                let args = forwarded.words.get(header.words.0, header.words.1);
+                self.run_or_queue(forwarded.from, header, args);
                 self.run_ready();
-                at += 1;
+                index += 1;
                 if !self.context.budget.has_room_for_others() {
                     break;
                 }
             }
             self.store.shards.received = None;
             self.context.measures.end_waited();
-            self.context.spend_forwarded(at - before);
+            self.context.spend_forwarded(index - batch_start);
         }
         self.context.outbox.keep_commands(forwarded);
     }
 
-    fn run_or_park(&mut self, from: u16, head: &ForwardedHead, args: Args<'_>) {
-        if self.store.shards.holds(usize::from(head.shard)) && !self.waiting.has_line(head.shard) {
-            if let (Some(key), Some(place)) = (args.get(1), head.key_place) {
-                self.store.shards.know(key, place);
+    fn run_or_queue(&mut self, from: u16, header: &ForwardedHead, args: Args<'_>) {
+        if self.store.shards.holds(usize::from(header.shard))
+            && !self.waiting.has_line(header.shard)
+        {
+            if let (Some(key), Some(location)) = (args.get(1), header.key_place) {
+                self.store.shards.know(key, location);
             }
-            self.run_forwarded(from, head, args);
+            self.run_forwarded(from, header, args);
             self.store.shards.forget_known();
         } else {
-            let command = Parked::forwarded(from, *head, args);
-            self.waiting.park(head.shard, command);
-            if self.store.is_frozen(head.shard) {
-                self.waiting.wake_line(head.shard);
+            let command = QueuedWork::forwarded(from, *header, args);
+            self.waiting.park(header.shard, command);
+            if self.store.is_frozen(header.shard) {
+                self.waiting.wake_line(header.shard);
             }
         }
     }
 
-    /// The answers to commands that were forwarded.
-    pub(crate) fn on_answers(&mut self, answers: &Answers) {
+    /// Delivers other cores' replies to the clients whose commands were forwarded.
+    pub(crate) fn on_remote_replies(&mut self, answers: &Answers) {
         for (conn, ticket, bytes) in &answers.shared {
             if let Some(connection) = self.clients.connections.get_mut(*conn) {
                 connection.replies.share_answer(*ticket, bytes.clone());
@@ -102,37 +112,38 @@ impl Core {
                 && !connection.replies.is_ready_plenty()
                 && !connection.must_read()
             {
-                // Nothing can be run or sent before that answer.
+                // No input is left and the next reply is imminent, so send them together.
                 self.clients.connections.put_back(connection);
                 continue;
             }
-            self.settle(connection);
+            self.reschedule_connection(connection);
             self.clients.mark_dirty(conn);
         }
     }
 
     /// Runs one command of another core's client: its shard is held here.
-    pub(crate) fn run_forwarded(&mut self, from: u16, head: &ForwardedHead, args: Args<'_>) {
-        if self.replication.must_refuse(&self.context, head) {
-            if self.replication.leadership.routes_by_slot() || head.period == LeaderEpoch::SPREAD {
-                return super::spread::hold_forwarded(self, from, head, args);
+    pub(crate) fn run_forwarded(&mut self, from: u16, header: &ForwardedHead, args: Args<'_>) {
+        if self.replication.must_refuse(&self.context, header) {
+            if self.replication.leadership.routes_by_slot() || header.period == LeaderEpoch::SPREAD
+            {
+                return super::spread::queue_or_redirect(self, from, header, args);
             }
             self.context.count_error(READ_ONLY.as_bytes());
             let mut text = Vec::new();
-            Reply::new(&mut text, head.protocol).error(READ_ONLY);
-            return self.context.outbox.add_answer(from, head, (&text, None));
+            Reply::new(&mut text, header.protocol).error(READ_ONLY);
+            return self.context.outbox.add_answer(from, header, (&text, None));
         }
-        let needed = match head.spec.keys {
-            [] => self.store.shards_in_hand(head.spec, args),
-            _ => ShardSet::from_slice(&[head.shard]),
+        let needed = match header.spec.keys {
+            [] => self.store.held_shards_needed(header.spec, args),
+            _ => ShardSet::from_slice(&[header.shard]),
         };
-        let mut reply = std::mem::take(&mut self.waiting.forwards.reply);
-        let to = Recipient::Remote { core: from, head, buffer: &mut reply };
-        match self.run_operation(to, head.spec, args, &needed) {
+        let mut reply = std::mem::take(&mut self.waiting.forwards.reply_buffer);
+        let recipient = Recipient::Remote { core: from, head: header, buffer: &mut reply };
+        match self.run_operation(recipient, header.spec, args, &needed) {
             Outcome::Answered | Outcome::Shared(_) => {}
             Outcome::Blocked(_) => unreachable!("a command that may block is not forwarded"),
-            Outcome::Large => large::defer_forwarded(self, from, head, args),
+            Outcome::Large => large::offload_forwarded(self, from, header, args),
         }
-        self.waiting.forwards.keep_buffer(reply);
+        self.waiting.forwards.recycle_buffer(reply);
     }
 }

@@ -5,19 +5,19 @@ use engine::args::Args;
 
 use crate::connection::Connection;
 use crate::connection::filter::ClientFilter;
-use crate::connection::tunnel::Until;
-use crate::connection::tunnel::queue::Passed;
+use crate::connection::tunnel::TunnelWait;
+use crate::connection::tunnel::queue::ProxiedCommand;
 use crate::connection::tunnel::words::write_command;
 use crate::connection::waiting::Waiting;
 use crate::core::Core;
-use crate::crossing::inquiries::{Pending, Purpose};
-use crate::mesh::question::{Answer, Question, total_count};
+use crate::crossing::fan_outs::{PendingFanOut, ReplyKind};
+use crate::mesh::core_request::{CoreRequest, CoreResponse, total_count};
 
 /// Disconnects this core's matching clients. The caller's own connection closes after its reply.
 pub(super) fn kill_clients(
     core: &mut Core,
     filter: &ClientFilter,
-    asking: Option<&mut Connection>,
+    caller: Option<&mut Connection>,
 ) -> u64 {
     let (now, mut count, mut victims) = (core.context.now, 0, Vec::new());
     let clients = core.clients.connections.iter();
@@ -32,8 +32,8 @@ pub(super) fn kill_clients(
     for conn in victims {
         core.kill_connection(conn);
     }
-    if let Some(asking) = asking.filter(|asking| filter.fits(asking, now)) {
-        asking.closing = true;
+    if let Some(caller) = caller.filter(|caller| filter.fits(caller, now)) {
+        caller.closing = true;
         count += 1;
     }
     count
@@ -42,49 +42,53 @@ pub(super) fn kill_clients(
 /// Applies the filter on all cores of a follower. The leader decides about the caller itself.
 pub(super) fn begin_at_follower(core: &mut Core, connection: &mut Connection, args: Args<'_>) {
     if connection.is_tunnel_busy() {
-        return core.waiting.enter(connection, Waiting::for_tunnel(args, Until::Empty));
+        return core.waiting.enter(connection, Waiting::for_tunnel(args, TunnelWait::Empty));
     }
     if connection.replies.has_held() {
-        return core.waiting.enter(connection, Waiting::for_tunnel(args, Until::Local));
+        return core.waiting.enter(connection, Waiting::for_tunnel(args, TunnelWait::Local));
     }
     let mut command = Vec::new();
     write_command(&mut command, args.iter_from(0));
-    let Ok(filter) = ClientFilter::of_caller(&core.context.auth.users, connection, args) else {
+    let Ok(filter) = ClientFilter::from_kill_command(&core.context.auth.users, connection, args)
+    else {
         // The leader reports the error, or knows a user that is not here yet.
-        return forward(core, connection, &command, &[]);
+        return forward_to_leader(core, connection, &command, &[]);
     };
-    let answers = vec![Answer::Count(kill_clients(core, &filter, None))];
-    let missing = core.context.config.cores - 1;
-    if missing == 0 {
-        return forward(core, connection, &command, &answers);
+    let responses = vec![CoreResponse::Count(kill_clients(core, &filter, None))];
+    let pending_cores = core.context.config.cores - 1;
+    if pending_cores == 0 {
+        return forward_to_leader(core, connection, &command, &responses);
     }
-    let (ticket, purpose) = (core.context.next_ticket(), Purpose::ForwardKill(command));
-    let pending = Pending { conn: connection.id, purpose, missing, answers };
-    core.inquiries.pending.insert(ticket, pending);
-    core.context.ask_others(ticket, &Question::KillClients(filter));
+    let (ticket, reply_kind) = (core.context.next_ticket(), ReplyKind::ForwardKill(command));
+    let pending =
+        PendingFanOut { conn: connection.id, purpose: reply_kind, pending_cores, responses };
+    core.fan_outs.pending.insert(ticket, pending);
+    core.context.request_from_other_cores(ticket, &CoreRequest::KillClients(filter));
     core.waiting.enter(connection, Waiting::Answer);
 }
 
 /// Sends the command to the leader, once this node's cores have answered.
-pub(super) fn forward(
+pub(super) fn forward_to_leader(
     core: &mut Core,
     connection: &mut Connection,
     command: &[u8],
-    answers: &[Answer],
+    responses: &[CoreResponse],
 ) {
     let Core { context, waiting, tunnels, .. } = core;
     if connection.closing {
         return;
     }
     let (silent, protocol) = (connection.is_silent(), connection.protocol);
-    let passed = Passed { silent, protocol, ..Passed::default() };
-    connection.filtering.has_killed_at_follower = !answers.is_empty();
+    let proxied = ProxiedCommand { silent, protocol, ..ProxiedCommand::default() };
+    connection.session_flags.has_killed_at_follower = !responses.is_empty();
     connection.tunnel.iter_mut().for_each(|tunnel| tunnel.session_stale = true);
-    tunnels.pass(context, waiting, connection, passed, |text| text.extend_from_slice(command));
-    connection.filtering.has_killed_at_follower = false;
+    tunnels.enqueue_for_leader(context, waiting, connection, proxied, |text| {
+        text.extend_from_slice(command)
+    });
+    connection.session_flags.has_killed_at_follower = false;
     if let Some(tunnel) = &mut connection.tunnel {
         tunnel.session_stale = true;
-        tunnel.queue.add_killed(total_count(answers));
+        tunnel.queue.add_killed(total_count(responses));
     }
-    waiting.enter(connection, Waiting::next_for_tunnel(Until::Empty));
+    waiting.enter(connection, Waiting::next_for_tunnel(TunnelWait::Empty));
 }

@@ -19,28 +19,28 @@ use engine::keyspace::{Shards, Space};
 use engine::limits::{UNCHECKED_BYTES_MAX, UNDO_WHOLE_BYTES_MAX};
 use engine::rng::Rng;
 use engine::settings::Settings;
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use replication::ids::ShardId;
 
 use super::caller::Caller;
 use crate::admin::pause::is_paused;
-use crate::clients::waiting_room::Parked;
+use crate::clients::waiting_room::QueuedWork;
 use crate::connection::listener::client_at;
 use crate::connection::replies::take_long_body;
 use crate::connection::waiting::Waiting;
-use crate::connection::{Connection, Extent, Transaction};
+use crate::connection::{Connection, CostClass, Transaction};
 use crate::context::Context;
 use crate::core::Core;
-use crate::jobs::job::{Hand, LongJob, Work};
+use crate::jobs::job::{JobKind, LongJob, ShardHold};
+use crate::mesh::core_request::{CoreResponse, Requester};
 use crate::mesh::message::{ForwardedHead, Message};
-use crate::mesh::question::{Answer, Asker};
 
 /// A large command with its caller.
 pub(super) struct Invocation {
     pub spec: &'static CommandSpec,
-    words: OwnedArgs,
-    who: Caller,
-    /// With whether its reads are tracked.
+    args: OwnedArgs,
+    caller: Caller,
+    /// The client, and whether CLIENT TRACKING applies to its reads.
     client: (Client, bool),
 }
 
@@ -52,32 +52,33 @@ impl Invocation {
         args: Args<'_>,
     ) -> Invocation {
         let client = (client_at(context.id, connection.id), connection.listening.tracks_reads);
-        Invocation { spec, words: OwnedArgs::copy_of(args), who: Caller::of(connection), client }
+        Invocation { spec, args: OwnedArgs::copy_of(args), caller: Caller::of(connection), client }
     }
 }
 
 /// Whether a transaction may hit a large command, the entry size limit or the end of memory. As a
 /// job, it can pause for the first and roll back for the others.
 pub(super) fn needs_job(core: &mut Core, db: u16, transaction: &Transaction) -> bool {
-    let is_unknown = transaction.extent == Extent::Unknown || transaction.db.is_some();
-    if is_unknown && transaction.keeps_order() {
+    let is_unknown = transaction.cost_class == CostClass::Unknown || transaction.db.is_some();
+    if is_unknown && transaction.can_run_as_job() {
         return true;
     }
     let Core { context, store, .. } = core;
     let space = Space::new(&mut store.shards, &context.settings, db, context.now.unix_ms);
-    let weigh = |command: &OwnedArgs| {
+    let element_count = |command: &OwnedArgs| {
         let args = command.as_args();
-        let spec = find_command(args).ok().filter(|it| Extent::of(it, args) > Extent::Small)?;
+        let spec =
+            find_command(args).ok().filter(|it| CostClass::of(it, args) > CostClass::Small)?;
         let values = key_positions(spec, args)?
             .into_iter()
-            .filter_map(|at| space.value_of(args.at(at as usize)));
+            .filter_map(|position| space.value_of(args.at(position as usize)));
         Some(args.len() + values.map(|value| value.elements()).sum::<usize>())
     };
-    let elements: usize = transaction.commands().iter().filter_map(weigh).sum();
+    let elements: usize = transaction.commands().iter().filter_map(element_count).sum();
     let bytes = transaction.padding_bytes.saturating_add(transaction.bytes);
     (1..=elements).contains(&context.config.large.command_elements)
         || transaction.padding_bytes >= UNCHECKED_BYTES_MAX
-        || bytes.saturating_mul(transaction.copies) >= UNCHECKED_BYTES_MAX
+        || bytes.saturating_mul(transaction.copying_commands) >= UNCHECKED_BYTES_MAX
 }
 
 /// Whether a transaction that writes may be refused the memory for a reply, and must be able to
@@ -87,78 +88,85 @@ pub(super) fn may_lack_reply_memory(
     connection: &Connection,
     transaction: &Transaction,
 ) -> bool {
-    /// The size of a reply over that of the packed data.
+    /// The assumed maximum ratio of a reply's size to that of the stored data.
     const EXPANSION_MAX: usize = 8;
-    if !transaction.specs.iter().any(|spec| spec.has(WRITE)) || is_planted(Fault::ExecNotUndone) {
+    if !transaction.specs.iter().any(|spec| spec.has(WRITE)) || is_injected(Fault::ExecNotUndone) {
         return false;
     }
-    if transaction.db.is_some() && transaction.keeps_order() {
+    if transaction.db.is_some() && transaction.can_run_as_job() {
         return true;
     }
     let Core { context, store, .. } = core;
     let space =
         Space::new(&mut store.shards, &context.settings, connection.db, context.now.unix_ms);
-    let bound = |command: &OwnedArgs| {
+    let reply_bytes_max = |command: &OwnedArgs| {
         let args = command.as_args();
         let spec = find_command(args).ok().filter(|it| !it.answers_briefly(args))?;
         if matches!(spec.full_name, "function|list" | "function|dump") {
             return Some(UNCHECKED_BYTES_MAX);
         }
-        let values =
-            key_positions(spec, args)?.into_iter().map(|at| space.value_of(args.at(at as usize)));
+        let values = key_positions(spec, args)?
+            .into_iter()
+            .map(|position| space.value_of(args.at(position as usize)));
         let stored_bytes = values.map(|value| value.map_or(0, |it| it.memory_bytes())).max()?;
         // Each argument may name the same data, which the transaction itself may have written.
         let bytes = stored_bytes + transaction.bytes + transaction.padding_bytes;
         Some(bytes.saturating_mul(args.len().max(EXPANSION_MAX)))
     };
-    let bounds = transaction.commands().iter().filter_map(bound);
+    let bounds = transaction.commands().iter().filter_map(reply_bytes_max);
     bounds.fold(connection.replies.unsent_bytes(), usize::saturating_add) >= UNCHECKED_BYTES_MAX
 }
 
 /// CLIENT PAUSE. Its reply waits for the large writes in progress.
-pub(super) fn pause(core: &mut Core, asker: Asker, until_ns: u64, all: bool) -> Answer {
-    core.context.pause.extend(until_ns, all);
+pub(super) fn pause_clients(
+    core: &mut Core,
+    requester: Requester,
+    until_ns: u64,
+    pauses_all: bool,
+) -> CoreResponse {
+    core.context.pause.extend(until_ns, pauses_all);
     if !core.jobs.has_large_write() {
-        return Answer::Done;
+        return CoreResponse::Done;
     }
-    core.jobs.pausers.push(asker);
-    Answer::Later
+    core.jobs.pause_requesters.push(requester);
+    CoreResponse::Later
 }
 
-pub(super) fn answer_pausers(core: &mut Core) {
+pub(super) fn reply_to_pause_requests(core: &mut Core) {
     let Core { context, jobs, store, gatherings, .. } = core;
-    if jobs.pausers.is_empty() {
+    if jobs.pause_requesters.is_empty() {
         return;
     }
     jobs.is_active = true;
     let is_released = store.touched.is_empty() && store.gate.is_idle() && gatherings.is_idle();
     if is_released && !jobs.has_large_write() || !context.pause.is_on() {
-        for asker in std::mem::take(&mut jobs.pausers) {
-            core.tell_asker(asker, Answer::Done);
+        for requester in std::mem::take(&mut jobs.pause_requesters) {
+            core.send_response(requester, CoreResponse::Done);
         }
     }
 }
 
-/// A command of this core's client gets its shards by a trip of its own.
+/// Queues a local client's large command as a long job, which first borrows its shards.
 #[cold]
-pub(super) fn defer(
+pub(super) fn offload(
     core: &mut Core,
     connection: &mut Connection,
     spec: &'static CommandSpec,
     args: Args<'_>,
     needed: &[u16],
 ) {
-    let mut long = new_job(core, connection.id, spec, args, Work::Command);
-    long.hand = Hand::Wants(needed.into());
-    long.job.accepts_copies = spec.names_keys() && super::spread::is_replica_read(connection, spec);
-    core.jobs.jobs.push_back(long);
+    let mut long_job = new_job(core, connection.id, spec, args, JobKind::Command);
+    long_job.hand = ShardHold::Wants(needed.into());
+    long_job.job.accepts_copies =
+        spec.names_keys() && super::spread::is_replica_read(connection, spec);
+    core.jobs.jobs.push_back(long_job);
     core.waiting.enter(connection, Waiting::Script);
 }
 
 /// The large-command threshold for a woken client. Offloading loses its queue position, which is
 /// acceptable only if running inline could cost the leadership.
 #[inline(never)]
-pub(super) fn woken_bound(core: &Core) -> usize {
+pub(super) fn woken_large_threshold(core: &Core) -> usize {
     if core.replication.replicas.is_grouped() {
         core.context.config.large.huge_elements()
     } else {
@@ -168,37 +176,43 @@ pub(super) fn woken_bound(core: &Core) -> usize {
 
 /// The command of a woken client is admitted anew, with the rest of its timeout.
 #[cold]
-pub(super) fn defer_woken(
+pub(super) fn readmit_woken(
     core: &mut Core,
     connection: &mut Connection,
     spec: &'static CommandSpec,
 ) {
-    core.context.uncount(spec);
-    if let Some(command) = core.stop_waiting(connection) {
+    core.context.uncount_command(spec);
+    if let Some(command) = core.cancel_wait(connection) {
         core.waiting.enter(connection, Waiting::Release { command });
     }
 }
 
 /// Offloads a forwarded command. Takes the shard at once, since later commands may be in flight.
 #[cold]
-pub(super) fn defer_forwarded(core: &mut Core, from: u16, head: &ForwardedHead, args: Args<'_>) {
-    if core.store.is_reserved(head.shard) {
-        core.context.uncount(head.spec);
-        core.waiting.line(head.shard).push_front(Parked::forwarded(from, *head, args));
-        return core.suspend(head.shard);
+pub(super) fn offload_forwarded(
+    core: &mut Core,
+    from: u16,
+    header: &ForwardedHead,
+    args: Args<'_>,
+) {
+    if core.store.is_reserved(header.shard) {
+        core.context.uncount_command(header.spec);
+        core.waiting.line(header.shard).push_front(QueuedWork::forwarded(from, *header, args));
+        return core.suspend_reserved(header.shard);
     }
-    let mut long = new_job(core, head.conn, head.spec, args, Work::Forwarded { from, head: *head });
-    long.job.accepts_copies = head.is_replica_read();
-    core.close_entry(head.shard);
-    long.shards.extend(core.send_away(head.shard));
+    let mut long_job =
+        new_job(core, header.conn, header.spec, args, JobKind::Forwarded { from, head: *header });
+    long_job.job.accepts_copies = header.is_replica_read();
+    core.close_entry(header.shard);
+    long_job.shards.extend(core.lend_shard(header.shard));
     core.gatherings.last_id += 1;
-    long.hand = Hand::Holds {
+    long_job.hand = ShardHold::Holds {
         trip: core.gatherings.last_id,
-        held: ShardSet::from_slice(&[head.shard]),
+        held: ShardSet::from_slice(&[header.shard]),
         since_ns: core.context.now.mono_ns,
         is_announced: false,
     };
-    core.jobs.jobs.push_back(long);
+    core.jobs.jobs.push_back(long_job);
 }
 
 fn new_job(
@@ -206,7 +220,7 @@ fn new_job(
     conn: ConnId,
     spec: &'static CommandSpec,
     args: Args<'_>,
-    work: Work,
+    work: JobKind,
 ) -> LongJob {
     core.jobs.is_active = true;
     let job = core.scripts.new_job(0, false);
@@ -214,62 +228,66 @@ fn new_job(
 }
 
 /// Sends a job that has its shards to a worker thread.
-pub(super) fn start(core: &mut Core, mut long: LongJob) {
-    let (spec, args) = (long.spec, long.command.as_args());
+pub(super) fn start(core: &mut Core, mut long_job: LongJob) {
+    let (spec, args) = (long_job.spec, long_job.command.as_args());
     // The disk may have filled up meanwhile. MIGRATE finds that out when it deletes.
     let is_refused = (matches!(spec.run, Run::Engine(_)) || core.context.pause.is_read_only())
-        && core.refuse_logging(spec).is_some()
-        || long.shards.iter().any(|held| core.context.system.is_loading(held));
+        && core.log_write_error(spec).is_some()
+        || long_job.shards.iter().any(|held| core.context.system.is_loading(held));
     let Core { context, scripts, clients, .. } = core;
-    let command = match long.work {
-        Work::Forwarded { from, head } => {
-            let client = (client_at(from, head.conn), head.is_tracked);
+    let command = match long_job.work {
+        JobKind::Forwarded { from, head: header } => {
+            let client = (client_at(from, header.conn), header.is_tracked);
             Some(Invocation {
                 spec,
-                words: long.command.clone(),
-                who: Caller::of_head(&head),
+                args: long_job.command.clone(),
+                caller: Caller::of_head(&header),
                 client,
             })
         }
-        _ => (clients.connections.get_mut(long.conn))
+        _ => (clients.connections.get_mut(long_job.conn))
             .filter(|it| !context.pause.is_on() || !is_paused(context, scripts, it, spec, args))
             .map(|it| Invocation::of(context, it, spec, args)),
     };
-    let Some(command) = command.filter(|_| !is_refused) else { return repeat(core, long) };
-    (long.job.touched, long.job.unix_ms) = (long.held(), core.context.now.unix_ms);
-    for shard in &mut long.shards {
+    let Some(command) = command.filter(|_| !is_refused) else {
+        return abort_and_requeue(core, long_job);
+    };
+    (long_job.job.touched, long_job.job.unix_ms) = (long_job.held(), core.context.now.unix_ms);
+    for shard in &mut long_job.shards {
         shard.begin_observing();
         shard.begin_undo_log(UNDO_WHOLE_BYTES_MAX);
     }
-    run_beside(core, &mut long, command);
-    core.jobs.jobs.push_back(long);
+    run_on_worker(core, &mut long_job, command);
+    core.jobs.jobs.push_back(long_job);
 }
 
 /// Sends a command of a job to a thread, with the shards that the job has touched.
-pub(super) fn run_beside(core: &mut Core, long: &mut LongJob, command: Invocation) {
-    let Hand::Holds { trip, .. } = long.hand else { unreachable!("it begins with a trip") };
-    let Invocation { spec, words, who, client: (client, is_tracked) } = command;
-    let Caller { db, protocol, no_touch, scope, .. } = who;
+pub(super) fn run_on_worker(core: &mut Core, long_job: &mut LongJob, command: Invocation) {
+    let ShardHold::Holds { trip: trip_id, .. } = long_job.hand else {
+        unreachable!("a job holds its shards before it runs")
+    };
+    let Invocation { spec, args: owned_args, caller, client: (client, is_tracked) } = command;
+    let Caller { db, protocol, no_touch, scope, .. } = caller;
     let mut shards = Shards::new(core.store.shards.count(), core.store.shards.hasher());
-    for mut shard in long.shards.extract_if(.., |it| long.job.touched.contains(&it.id())) {
+    for mut shard in long_job.shards.extract_if(.., |it| long_job.job.touched.contains(&it.id())) {
         shard.notices.is_on |= core.pubsub.observes_keys;
         shards.put(shard);
     }
     let command = LargeCommand {
-        trip,
+        trip: trip_id,
         spec,
-        words,
+        words: owned_args,
         shards,
         settings: Settings {
-            is_in_script: long.job.run.is_some(),
+            is_in_script: long_job.job.run.is_some(),
             is_in_job: true,
             ..core.context.settings.clone()
         },
         db,
         scope: scope.filter(|_| spec.is_per_endpoint()).map(|(first, end)| first..end),
         protocol,
-        now_ms: long.job.unix_ms,
-        keeps_expired: core.keeps_expired(who) && !spec.has(WRITE),
+        now_ms: long_job.job.unix_ms,
+        keeps_expired: core.keeps_expired(caller) && !spec.has(WRITE),
         no_touch: no_touch && !spec.has(TOUCHES),
         elements_max: core.context.config.large.command_elements.wrapping_sub(1),
         observer: (core.pubsub.observes_keys)
@@ -278,132 +296,144 @@ pub(super) fn run_beside(core: &mut Core, long: &mut LongJob, command: Invocatio
         reply: Vec::new(),
         packed: None,
     };
-    core.context.run_beside(LargeWork::Command(Box::new(command)));
-    long.is_on_thread = true;
+    core.context.run_on_worker(LargeWork::Command(Box::new(command)));
+    long_job.is_on_thread = true;
 }
 
 /// Handles a large command's result from the worker thread.
-pub(super) fn on_run(core: &mut Core, mut command: LargeCommand) {
-    let mut long = take_from_thread(core, command.trip, &mut command.shards);
-    if let Some(packed) = command.packed.filter(|_| !core.is_stale(&long)) {
+pub(super) fn on_command_done(core: &mut Core, mut command: LargeCommand) {
+    let mut long_job = take_from_thread(core, command.trip, &mut command.shards);
+    if let Some(packed) = command.packed.filter(|_| !core.is_job_stale(&long_job)) {
         core.jobs.large_commands += 1;
-        return super::migration::resume(core, long, packed);
+        return super::migration::on_values_serialized(core, long_job, packed);
     }
     // No reply means that the command must block: other clients took the elements first.
-    if !long.has_slices() && (core.is_stale(&long) || command.reply.is_empty()) {
-        return repeat(core, long);
+    if !long_job.has_slices() && (core.is_job_stale(&long_job) || command.reply.is_empty()) {
+        return abort_and_requeue(core, long_job);
     }
     core.jobs.large_commands += 1;
     if let Some(text) = command.reply.strip_prefix(b"-") {
         core.context.count_error(text.trim_ascii_end());
         core.context.measures.calls.fail(command.spec);
     }
-    if long.has_slices() {
+    if long_job.has_slices() {
         // Its script counts as long, and takes its shards at once the next time.
-        long.ran_ns += SCRIPT_SLICE_NS_MAX;
-        long.job.large_reply = Some(command.reply);
-        return core.jobs.jobs.push_back(long);
+        long_job.ran_ns += SCRIPT_SLICE_NS_MAX;
+        long_job.job.large_reply = Some(command.reply);
+        return core.jobs.jobs.push_back(long_job);
     }
-    long.job.replies = command.reply;
-    if is_planted(Fault::LargeUnfenced) {
-        long.shards.iter_mut().for_each(|shard| shard.begin_observing());
+    long_job.job.replies = command.reply;
+    if is_injected(Fault::LargeUnfenced) {
+        long_job.shards.iter_mut().for_each(|shard| shard.begin_observing());
     }
-    match long.work {
-        Work::Forwarded { from, head } => answer(core, long, from, &head),
-        _ => match core.clients.connections.take(long.conn) {
-            Some(connection) => core.end_long_job(connection, long),
-            None => core.undo_long_job(&mut long),
+    match long_job.work {
+        JobKind::Forwarded { from, head: header } => {
+            reply_to_forwarded(core, long_job, from, &header)
+        }
+        _ => match core.clients.connections.take(long_job.conn) {
+            Some(connection) => core.end_long_job(connection, long_job),
+            None => core.undo_long_job(&mut long_job),
         },
     }
 }
 
-fn answer(core: &mut Core, mut long: LongJob, from: u16, head: &ForwardedHead) {
-    if let Some(slow) = long.note_time(&mut core.context) {
-        core.context.outbox.send(from, Message::Slow { conn: head.conn, slow: Box::new(slow) });
+fn reply_to_forwarded(core: &mut Core, mut long_job: LongJob, from: u16, header: &ForwardedHead) {
+    if let Some(slow) = long_job.note_time(&mut core.context) {
+        core.context.outbox.send(from, Message::Slow { conn: header.conn, slow: Box::new(slow) });
     }
-    long.shards.iter_mut().for_each(|shard| shard.drop_undo_log());
-    let (trip, held) = core.begin_end_of(&mut long);
-    let body = take_long_body(&mut long.job.replies, core.context.settings.shared_bytes_min);
-    core.hold_answer(from, head, (&long.job.replies, body.as_ref()), &held);
+    long_job.shards.iter_mut().for_each(|shard| shard.drop_undo_log());
+    let (trip_id, held) = core.convert_job_to_trip(&mut long_job);
+    let body = take_long_body(&mut long_job.job.replies, core.context.settings.shared_bytes_min);
+    core.hold_remote_reply(from, header, (&long_job.job.replies, body.as_ref()), &held);
     core.end_operation(&held);
-    core.serve_keys();
-    core.send_home(trip, &held);
+    core.serve_blocked_clients();
+    core.finish_trip(trip_id, &held);
 }
 
 /// Abandons a job, and requeues its command for a new admission.
-pub(super) fn repeat(core: &mut Core, mut long: LongJob) {
-    core.context.uncount(long.spec);
-    let args = long.command.as_args();
-    if let Work::Forwarded { from, head } = long.work {
+pub(super) fn abort_and_requeue(core: &mut Core, mut long_job: LongJob) {
+    core.context.uncount_command(long_job.spec);
+    let args = long_job.command.as_args();
+    if let JobKind::Forwarded { from, head: header } = long_job.work {
         let command = OwnedArgs::copy_of(args);
-        core.waiting.line(head.shard).push_front(Parked::Forwarded { from, head, command });
-    } else if let Some(connection) = core.clients.connections.get_mut(long.conn) {
+        core.waiting.line(header.shard).push_front(QueuedWork::Forwarded {
+            from,
+            head: header,
+            command,
+        });
+    } else if let Some(connection) = core.clients.connections.get_mut(long_job.conn) {
         core.waiting.leave(connection);
         core.waiting.enter(connection, Waiting::for_release(args));
     }
-    core.undo_long_job(&mut long);
+    core.undo_long_job(&mut long_job);
 }
 
 /// Moves an expensive rollback to a worker thread. The job is left without shards.
-pub(super) fn undo_beside(core: &mut Core, long: &mut LongJob) {
-    let Hand::Holds { trip, since_ns, .. } = long.hand else { return };
-    let (held, least) = (long.held(), core.context.config.large.huge_elements());
-    let in_hand = held.iter().filter_map(|shard| core.store.shards.get((*shard).into()));
-    let elements: usize = in_hand.map(|shard| shard.undo_elements(least)).sum();
-    if !(1..=elements).contains(&least) || core.context.lifecycle.is_draining() {
+pub(super) fn undo_on_worker(core: &mut Core, long_job: &mut LongJob) {
+    let ShardHold::Holds { trip: trip_id, since_ns, .. } = long_job.hand else { return };
+    let (held, min_elements) = (long_job.held(), core.context.config.large.huge_elements());
+    let held_shards = held.iter().filter_map(|shard| core.store.shards.get((*shard).into()));
+    let elements: usize = held_shards.map(|shard| shard.undo_elements(min_elements)).sum();
+    if !(1..=elements).contains(&min_elements) || core.context.lifecycle.is_draining() {
         return;
     }
     let mut shards = Shards::new(core.store.shards.count(), core.store.shards.hasher());
     for shard in held.iter().filter_map(|shard| core.store.shards.take((*shard).into())) {
         shards.put(shard);
     }
-    // Announce the shards again, so that no client gets BUSY for a script that has ended.
-    core.vacate(long);
-    let mut undo = new_job(core, long.conn, long.spec, long.command.as_args(), Work::Undo);
-    undo.hand = Hand::Holds { trip, held, since_ns, is_announced: false };
+    // Withdraw the script's hold on the shards, so that no client gets BUSY for a script that has
+    // ended. The undo job announces its own.
+    core.return_job_shards(long_job);
+    let mut undo =
+        new_job(core, long_job.conn, long_job.spec, long_job.command.as_args(), JobKind::Undo);
+    undo.hand = ShardHold::Holds { trip: trip_id, held, since_ns, is_announced: false };
     undo.is_on_thread = true;
     core.jobs.jobs.push_back(undo);
     let settings = core.context.settings.clone();
-    core.context.run_beside(LargeWork::Undo(Box::new(LargeUndo { trip, shards, settings })));
+    core.context.run_on_worker(LargeWork::Undo(Box::new(LargeUndo {
+        trip: trip_id,
+        shards,
+        settings,
+    })));
 }
 
 pub(super) fn on_undone(core: &mut Core, mut undo: LargeUndo) {
-    let mut long = take_from_thread(core, undo.trip, &mut undo.shards);
+    let mut long_job = take_from_thread(core, undo.trip, &mut undo.shards);
     core.jobs.large_commands += 1;
-    core.vacate(&mut long);
+    core.return_job_shards(&mut long_job);
 }
 
 /// The job whose thread has ended, with its shards.
-fn take_from_thread(core: &mut Core, trip: u64, shards: &mut Shards) -> LongJob {
-    let Some(mut long) = core.jobs.take_holder(trip) else {
+fn take_from_thread(core: &mut Core, trip_id: u64, shards: &mut Shards) -> LongJob {
+    let Some(mut long_job) = core.jobs.take_holder(trip_id) else {
         unreachable!("a job stays while it is on its thread");
     };
-    let held = long.held();
-    long.shards.extend(held.iter().filter_map(|shard| shards.take((*shard).into())));
-    (long.is_on_thread, core.jobs.is_active) = (false, true);
-    long
+    let held = long_job.held();
+    long_job.shards.extend(held.iter().filter_map(|shard| shards.take((*shard).into())));
+    (long_job.is_on_thread, core.jobs.is_active) = (false, true);
+    long_job
 }
 
 /// Lends the shards whose next entry is large to worker threads.
 #[cold]
 pub(super) fn apply_entries(core: &mut Core) {
-    for shard in core.replication.replicas.take_large_next() {
+    for shard in core.replication.replicas.take_large_entry_shards() {
         let Some((index, effects)) = core.replication.replicas.next_released(&core.store, shard)
         else {
             continue;
         };
-        let Some(taken) = core.send_away(shard) else { continue };
+        let Some(taken) = core.lend_shard(shard) else { continue };
         let mut shards = Shards::new(core.store.shards.count(), core.store.shards.hasher());
         shards.put(taken);
         let settings = core.context.settings.clone();
         let entry = LargeEntry { shard, index, effects, shards, settings, result: Ok(()) };
-        core.context.run_beside(LargeWork::Entry(Box::new(entry)));
+        core.context.run_on_worker(LargeWork::Entry(Box::new(entry)));
         core.replication.replicas.begin_large_entry();
     }
 }
 
 /// Takes back a shard after a worker thread has applied a large entry.
-pub(super) fn on_applied(core: &mut Core, mut entry: LargeEntry) {
+pub(super) fn on_entry_applied(core: &mut Core, mut entry: LargeEntry) {
     let Core { context, store, replication, .. } = core;
     replication.replicas.end_large_entry();
     let mut shard = entry.shards.take(entry.shard.into()).expect("the thread keeps its shard");
@@ -411,7 +441,7 @@ pub(super) fn on_applied(core: &mut Core, mut entry: LargeEntry) {
         let message = format!("entry {}: {error}", entry.index.0);
         return context.fail_replica(ShardId(entry.shard), &message);
     }
-    replication.replicas.note_applied(store, &mut shard, entry.index);
+    replication.replicas.mark_applied(store, &mut shard, entry.index);
     core.jobs.large_commands += 1;
-    core.return_unused(shard);
+    core.return_shard(shard);
 }

@@ -1,18 +1,20 @@
-//! Drives the scripts and transactions that outlast a turn, and ends them.
+//! Drives long jobs: scripts, transactions and large commands that outlast one event loop
+//! iteration. A long job borrows its shards by a trip (cross-core gather), holds them exclusively
+//! while it runs in time slices, and then commits or is undone.
 
 use super::scripts::BUSY;
-use super::slice::{Halt, Slice};
+use super::slice::{Halt, JobSlice};
 use super::{alignment, large};
 use crate::admin::pause::is_paused;
-use crate::clients::waiting_room::Parked;
+use crate::clients::waiting_room::QueuedWork;
 use crate::connection::Connection;
 use crate::connection::waiting::Waiting;
 use crate::core::Core;
-use crate::jobs::job::{Hand, LongJob};
+use crate::jobs::job::{LongJob, ShardHold};
 use crate::jobs::timer::Timer;
 use crate::mesh::message::Gather;
-use crate::mesh::scripts::JobNews;
-use crate::replica::members::versions::follow_version;
+use crate::mesh::scripts::JobUpdate;
+use crate::replica::members::versions::apply_cluster_version;
 use base::limits::{SCRIPT_GRACE_NS, SCRIPT_SLICE_NS_MAX};
 use base::machine::io::ConnId;
 use base::machine::large::LargeWork;
@@ -32,294 +34,309 @@ impl Core {
         if self.scripts.cache.take_changed() {
             self.replication.system.wake_by(0);
         }
-        self.end_lost_jobs();
+        self.abort_interrupted_jobs();
         while let Some(trip) = self.jobs.next_trip(&self.context, &mut self.gatherings.last_id) {
             self.start_trip(trip);
         }
         self.run_ready();
         self.run_long_job();
         while let Some(occupation) = self.jobs.next_occupation(&self.context) {
-            self.jobs.broadcast(&mut self.context, JobNews::Occupied(occupation));
+            self.jobs.broadcast(&mut self.context, JobUpdate::Occupied(occupation));
         }
         for shard in 0..self.store.shards.count() as u16 {
             if self.waiting.has_gathering(shard) && self.jobs.is_occupied(&[shard]) {
-                self.turn_back_parked(shard);
+                self.reject_queued_claims(shard);
             }
         }
         self.run_ready();
-        // A trip in progress knows its clients by their places in the queue.
-        if self.gatherings.collecting.is_none() {
+        // A trip in progress knows its clients by their positions in the queue.
+        if self.gatherings.current_trip.is_none() {
             self.waiting.set_aside(|needed| self.jobs.is_occupied(needed));
         }
-        self.refuse_busy();
+        self.reject_busy_waiters();
         self.jobs.end_turn(&mut self.context);
         if self.scripts.may_stall() {
             self.replication.warn_of_stall(&self.context);
         }
         self.scripts.end_turn(&self.jobs);
-        large::answer_pausers(self);
+        large::reply_to_pause_requests(self);
         self.jobs.is_active |= !self.waiting.for_script.is_empty();
     }
 
-    pub(super) fn on_script_trip(&mut self, mut gather: Gather) {
-        let is_usable = self.may_run(&gather)
+    pub(super) fn on_job_shards_gathered(&mut self, mut gather: Gather) {
+        let is_usable = self.is_trip_valid(&gather)
             && !gather.has_skipped
-            && (gather.is_aligned() || alignment::admit_job(self, gather.id));
+            && (gather.is_aligned() || alignment::admit_unaligned_job(self, gather.id));
         self.jobs.on_trip(&self.context, &mut gather, is_usable);
-        gather.collected.into_iter().for_each(|shard| self.return_unused(shard));
+        gather.collected.into_iter().for_each(|shard| self.return_shard(shard));
     }
 
     pub(crate) fn apply_large_entries(&mut self) {
         large::apply_entries(self);
     }
 
-    pub(crate) fn on_large_run(&mut self, work: LargeWork) {
+    pub(crate) fn on_worker_done(&mut self, work: LargeWork) {
         match work {
-            LargeWork::Command(command) => large::on_run(self, *command),
+            LargeWork::Command(command) => large::on_command_done(self, *command),
             LargeWork::Rdb(transfer) => super::sync::on_converted(self, transfer),
             LargeWork::Merge(merge) => super::search::on_merged(self, *merge),
-            LargeWork::Batch(batch) => crate::core::standby::on_applied(self, *batch),
+            LargeWork::Batch(batch) => crate::core::standby::on_large_batch_applied(self, *batch),
             LargeWork::Undo(undo) => large::on_undone(self, *undo),
-            LargeWork::Entry(entry) => large::on_applied(self, *entry),
+            LargeWork::Entry(entry) => large::on_entry_applied(self, *entry),
         }
     }
 
     fn run_long_job(&mut self) {
         let began_ns = self.context.host.monotonic_ns();
-        let Some((mut long, slice_ns)) = self.jobs.take_next(began_ns) else { return };
-        if !long.has_slices() {
-            return large::start(self, long);
+        let Some((mut long_job, slice_ns)) = self.jobs.take_next(began_ns) else { return };
+        if !long_job.has_slices() {
+            return large::start(self, long_job);
         }
-        let Some(mut connection) = self.clients.connections.take(long.conn) else {
-            return self.fail_long_job(long, CommandError::new(INTERRUPTED));
+        let Some(mut connection) = self.clients.connections.take(long_job.conn) else {
+            return self.fail_long_job(long_job, CommandError::new(INTERRUPTED));
         };
         if self.context.pause.is_on()
-            && (long.may_write()
+            && (long_job.may_write()
                 || is_paused(
                     &self.context,
                     &self.scripts,
                     &connection,
-                    long.spec,
-                    long.command.as_args(),
+                    long_job.spec,
+                    long_job.command.as_args(),
                 ))
         {
-            return self.postpone_long_job(connection, long);
+            return self.postpone_long_job(connection, long_job);
         }
-        long.shards.drain(..).for_each(|shard| self.store.shards.put(shard));
-        long.job.is_long = true;
-        let (held, timer) = (long.held(), Timer::new(slice_ns));
-        let slice = Slice {
+        long_job.shards.drain(..).for_each(|shard| self.store.shards.put(shard));
+        long_job.job.is_long = true;
+        let (held, timer) = (long_job.held(), Timer::new(slice_ns));
+        let slice = JobSlice {
             core: self,
             connection: &mut connection,
-            job: &mut long.job,
+            job: &mut long_job.job,
             held: Some(&held),
             timer,
             halt: None,
         };
-        let result = slice.run(long.spec, long.command.as_args());
+        let result = slice.run(long_job.spec, long_job.command.as_args());
         let ended_ns = self.context.host.monotonic_ns();
         self.jobs.on_slice_end(ended_ns);
-        long.ran_ns += ended_ns.saturating_sub(began_ns);
-        long.report_if_slow(&self.context, connection.peer);
+        long_job.ran_ns += ended_ns.saturating_sub(began_ns);
+        long_job.report_if_slow(&self.context, connection.peer);
         match result {
-            Ok(()) => return self.end_long_job(connection, long),
-            Err(Halt::Fails(error)) => {
+            Ok(()) => return self.end_long_job(connection, long_job),
+            Err(Halt::Failed(error)) => {
                 self.clients.connections.put_back(connection);
-                return self.fail_long_job(long, error);
+                return self.fail_long_job(long_job, error);
             }
-            Err(Halt::Long) => self.take_back(&mut long),
-            Err(Halt::Large(command)) => {
-                self.take_back(&mut long);
-                large::run_beside(self, &mut long, *command);
+            Err(Halt::OutOfTime) => self.move_shards_to_job(&mut long_job),
+            Err(Halt::LargeCommand(command)) => {
+                self.move_shards_to_job(&mut long_job);
+                large::run_on_worker(self, &mut long_job, *command);
             }
-            Err(Halt::Lacks { shards, can_go_on }) if held.is_empty() => {
-                self.want_shards(&connection, &mut long, shards, can_go_on)
+            Err(Halt::NeedsShards { shards, can_resume }) if held.is_empty() => {
+                self.request_job_shards(&connection, &mut long_job, shards, can_resume)
             }
-            Err(Halt::Lacks { can_go_on, .. }) => {
-                self.scripts.learn(&long.job, |habits| habits.note_run(true));
-                self.want_shards(&connection, &mut long, self.store.all_shards(), can_go_on);
+            Err(Halt::NeedsShards { can_resume, .. }) => {
+                self.scripts.learn(&long_job.job, |hints| hints.record_run(true));
+                self.request_job_shards(
+                    &connection,
+                    &mut long_job,
+                    self.store.all_shards(),
+                    can_resume,
+                );
             }
         }
         self.clients.connections.put_back(connection);
-        self.jobs.jobs.push_back(long);
+        self.jobs.jobs.push_back(long_job);
     }
 
     /// After a slice, moves the job's shards from the store back into the job.
-    pub(super) fn take_back(&mut self, long: &mut LongJob) {
-        let held = long.held().into_iter();
-        long.shards.extend(held.filter_map(|shard| self.store.shards.take(shard.into())));
+    pub(super) fn move_shards_to_job(&mut self, long_job: &mut LongJob) {
+        let held = long_job.held().into_iter();
+        long_job.shards.extend(held.filter_map(|shard| self.store.shards.take(shard.into())));
     }
 
     /// Returns a job's shards unchanged.
-    pub(super) fn vacate(&mut self, long: &mut LongJob) {
-        if let Hand::Holds { trip, is_announced: true, .. } =
-            std::mem::replace(&mut long.hand, Hand::Empty)
+    pub(super) fn return_job_shards(&mut self, long_job: &mut LongJob) {
+        if let ShardHold::Holds { trip, is_announced: true, .. } =
+            std::mem::replace(&mut long_job.hand, ShardHold::Empty)
         {
-            let news = JobNews::Vacated { core: self.context.id, trip };
-            self.jobs.broadcast(&mut self.context, news);
+            let update = JobUpdate::Vacated { core: self.context.id, trip };
+            self.jobs.broadcast(&mut self.context, update);
         }
-        long.shards.drain(..).for_each(|shard| self.return_unused(shard));
+        long_job.shards.drain(..).for_each(|shard| self.return_shard(shard));
     }
 
     /// Completes a long job in the same way as a gathered operation.
-    pub(super) fn end_long_job(&mut self, mut connection: Box<Connection>, mut long: LongJob) {
-        let is_long = long.ran_ns > SCRIPT_SLICE_NS_MAX;
-        self.scripts.learn(&long.job, |habits| habits.is_long = is_long);
-        if let Some(slow) = long.note_time(&mut self.context) {
+    pub(super) fn end_long_job(&mut self, mut connection: Box<Connection>, mut long_job: LongJob) {
+        let is_long = long_job.ran_ns > SCRIPT_SLICE_NS_MAX;
+        self.scripts.learn(&long_job.job, |hints| hints.is_long = is_long);
+        if let Some(slow) = long_job.note_time(&mut self.context) {
             self.context.log_slow(&connection, slow);
         }
-        self.take_back(&mut long);
-        let (trip, held) = self.begin_end_of(&mut long);
+        self.move_shards_to_job(&mut long_job);
+        let (trip, held) = self.convert_job_to_trip(&mut long_job);
         self.waiting.leave(&mut connection);
-        self.await_homes(&mut connection);
-        self.end_job(&mut connection, long.job);
-        self.settle(connection);
-        self.serve_keys();
-        self.send_home(trip, &held);
+        self.hold_reply_for_owners(&mut connection);
+        self.commit_job(&mut connection, long_job.job);
+        self.reschedule_connection(connection);
+        self.serve_blocked_clients();
+        self.finish_trip(trip, &held);
     }
 
     /// Turns a long job's shards into a running trip. Returns the trip's ID and the shards.
-    pub(super) fn begin_end_of(&mut self, long: &mut LongJob) -> (u64, ShardSet) {
-        let held = long.held();
-        self.take_in_hand(std::mem::take(&mut long.shards));
+    pub(super) fn convert_job_to_trip(&mut self, long_job: &mut LongJob) -> (u64, ShardSet) {
+        let held = long_job.held();
+        self.attach_shards(std::mem::take(&mut long_job.shards));
         for (shard, replica) in self.replication.replicas.iter() {
-            follow_version(&self.context, &mut self.store, shard, replica);
+            apply_cluster_version(&self.context, &mut self.store, shard, replica);
         }
-        self.vacate(long);
+        self.return_job_shards(long_job);
         (self.gatherings.begin_run(), held)
     }
 
     /// Whether leadership has changed since a long job began.
-    pub(super) fn is_stale(&self, long: &LongJob) -> bool {
-        let now = (self.replication.leadership.period(), self.replication.leadership.leads());
-        let shards = match &long.hand {
-            Hand::Wants(shards)
-            | Hand::Fetches { wanted: shards, .. }
-            | Hand::Holds { held: shards, .. } => &shards[..],
-            Hand::Empty => &[],
+    pub(super) fn is_job_stale(&self, long_job: &LongJob) -> bool {
+        let leadership_now =
+            (self.replication.leadership.epoch(), self.replication.leadership.leads());
+        let shards = match &long_job.hand {
+            ShardHold::Wants(shards)
+            | ShardHold::Fetches { wanted: shards, .. }
+            | ShardHold::Holds { held: shards, .. } => &shards[..],
+            ShardHold::Empty => &[],
         };
-        let is_lost = |shard: &u16| match long.job.accepts_copies {
-            // A copy must return to its owner before this node can lead it.
+        let is_lost = |shard: &u16| match long_job.job.accepts_copies {
+            // A borrowed follower shard must return to its core before this node can lead it.
             true => {
                 self.store.is_frozen(*shard)
                     && !self.replication.has_readable_copy(&self.context, *shard)
             }
             false => self.store.shards.is_hidden((*shard).into()),
         };
-        (long.period, long.was_leader) != now
+        (long_job.period, long_job.was_leader) != leadership_now
             || shards.iter().any(is_lost)
-            || !long.shards.iter().all(|shard| self.replication.replicas.is_of_this_period(shard))
+            || !long_job
+                .shards
+                .iter()
+                .all(|shard| self.replication.replicas.is_from_current_epoch(shard))
     }
 
-    pub(super) fn undo_long_job(&mut self, long: &mut LongJob) {
-        long.shards.drain(..).for_each(|shard| self.store.shards.put(shard));
-        large::undo_beside(self, long);
-        self.undo(&mut long.job, 0);
-        self.take_back(long);
-        self.vacate(long);
+    pub(super) fn undo_long_job(&mut self, long_job: &mut LongJob) {
+        long_job.shards.drain(..).for_each(|shard| self.store.shards.put(shard));
+        large::undo_on_worker(self, long_job);
+        self.undo_job(&mut long_job.job, 0);
+        self.move_shards_to_job(long_job);
+        self.return_job_shards(long_job);
     }
 
     /// Nothing changes during CLIENT PAUSE: the job starts again after it.
-    fn postpone_long_job(&mut self, mut connection: Box<Connection>, mut long: LongJob) {
-        self.undo_long_job(&mut long);
+    fn postpone_long_job(&mut self, mut connection: Box<Connection>, mut long_job: LongJob) {
+        self.undo_long_job(&mut long_job);
         self.waiting.leave(&mut connection);
-        self.postpone(&mut connection, long.command.as_args());
-        self.settle(connection);
+        self.context.uncount_command(long_job.spec);
+        self.postpone_for_pause(&mut connection, long_job.command.as_args());
+        self.reschedule_connection(connection);
     }
 
-    pub(super) fn fail_long_job(&mut self, mut long: LongJob, CommandError(text): CommandError) {
-        self.undo_long_job(&mut long);
-        self.context.measures.calls.fail(long.spec);
-        if let Some(mut connection) = self.clients.connections.take(long.conn) {
+    pub(super) fn fail_long_job(
+        &mut self,
+        mut long_job: LongJob,
+        CommandError(text): CommandError,
+    ) {
+        self.undo_long_job(&mut long_job);
+        self.context.measures.calls.fail(long_job.spec);
+        if let Some(mut connection) = self.clients.connections.take(long_job.conn) {
             self.waiting.leave(&mut connection);
-            if let Some(slow) = long.note_time(&mut self.context) {
+            if let Some(slow) = long_job.note_time(&mut self.context) {
                 self.context.log_slow(&connection, slow);
             }
-            self.refuse(&mut connection, long.command.as_args(), text);
-            self.settle(connection);
+            self.reject_command(&mut connection, long_job.command.as_args(), text);
+            self.reschedule_connection(connection);
         }
     }
 
-    /// Undoes the long jobs that may not go on.
-    fn end_lost_jobs(&mut self) {
+    /// Undoes the long jobs that were killed, lost leadership, or must yield their shards.
+    fn abort_interrupted_jobs(&mut self) {
         for shard in std::mem::take(&mut self.store.away.recalled) {
             if self.jobs.is_occupied(&[shard]) {
-                self.jobs.broadcast(&mut self.context, JobNews::Recalled(shard));
+                self.jobs.broadcast(&mut self.context, JobUpdate::Recalled(shard));
             }
         }
         let busy = self.jobs.busy_shards(&self.context);
         let Core { context, replication, .. } = &*self;
         let is_ending = context.lifecycle.is_draining() || replication.handover.holds_commands();
         for _ in 0..self.jobs.jobs.len() {
-            let Some(long) = self.jobs.jobs.pop_front() else { break };
-            if long.is_on_thread {
-                self.jobs.jobs.push_back(long);
+            let Some(long_job) = self.jobs.jobs.pop_front() else { break };
+            if long_job.is_on_thread {
+                self.jobs.jobs.push_back(long_job);
                 continue;
             }
-            let is_stale = self.is_stale(&long);
+            let is_stale = self.is_job_stale(&long_job);
             // A large command always terminates. During shutdown it is retried inline.
-            let yields = is_stale || self.context.lifecycle.is_draining() && !long.has_slices();
-            if !long.is_script() && yields {
-                large::repeat(self, long);
+            let must_requeue =
+                is_stale || self.context.lifecycle.is_draining() && !long_job.has_slices();
+            if !long_job.is_script() && must_requeue {
+                large::abort_and_requeue(self, long_job);
                 continue;
             }
-            let why = match &long.hand {
-                _ if long.is_killed
-                    && long.job.callee.as_ref().is_some_and(Callee::is_function) =>
+            let error = match &long_job.hand {
+                _ if long_job.is_killed
+                    && long_job.job.callee.as_ref().is_some_and(Callee::is_function) =>
                 {
                     FUNCTION_KILLED
                 }
-                _ if long.is_killed => KILLED,
-                _ if long.is_script()
+                _ if long_job.is_killed => KILLED,
+                _ if long_job.is_script()
                     && (is_stale
-                        || (is_ending || long.is_recalled)
-                            && self.context.now.mono_ns >= long.began_ns + SCRIPT_GRACE_NS) =>
+                        || (is_ending || long_job.is_recalled)
+                            && self.context.now.mono_ns >= long_job.began_ns + SCRIPT_GRACE_NS) =>
                 {
                     INTERRUPTED
                 }
-                Hand::Wants(wanted) if wanted.iter().any(|shard| busy.contains(shard)) => BUSY,
+                ShardHold::Wants(wanted) if wanted.iter().any(|shard| busy.contains(shard)) => BUSY,
                 _ => {
-                    self.jobs.jobs.push_back(long);
+                    self.jobs.jobs.push_back(long_job);
                     continue;
                 }
             };
-            self.fail_long_job(long, CommandError::new(why));
+            self.fail_long_job(long_job, CommandError::new(error));
         }
     }
 
-    /// `busy-reply-threshold`: the commands that wait for such a script's shards get an error.
-    fn refuse_busy(&mut self) {
+    /// Replies BUSY to commands whose shards a script has held beyond `busy-reply-threshold`.
+    fn reject_busy_waiters(&mut self) {
         for shard in self.jobs.busy_shards(&self.context) {
-            for parked in std::mem::take(self.waiting.line(shard)) {
-                match parked {
-                    Parked::Client(conn) => _ = self.refuse_waiting(conn, BUSY),
-                    Parked::Forwarded { from, head, .. } => {
+            for work in std::mem::take(self.waiting.line(shard)) {
+                match work {
+                    QueuedWork::Client(conn) => _ = self.reject_waiting_command(conn, BUSY),
+                    QueuedWork::Forwarded { from, head: header, .. } => {
                         self.context.count_error(BUSY.as_bytes());
-                        let answer = write_reply(head.protocol, |reply| reply.error(BUSY));
-                        self.context.outbox.add_answer(from, &head, (&answer, None));
+                        let answer = write_reply(header.protocol, |reply| reply.error(BUSY));
+                        self.context.outbox.add_answer(from, &header, (&answer, None));
                     }
                     other => self.waiting.park(shard, other),
                 }
             }
-            let mut aside = std::mem::take(&mut self.waiting.for_script);
-            aside.retain(|(conn, needed)| {
-                !needed.contains(&shard) || !self.refuse_waiting(*conn, BUSY)
+            let mut script_waiters = std::mem::take(&mut self.waiting.for_script);
+            script_waiters.retain(|(conn, needed)| {
+                !needed.contains(&shard) || !self.reject_waiting_command(*conn, BUSY)
             });
-            self.waiting.for_script = aside;
+            self.waiting.for_script = script_waiters;
         }
     }
 
     /// Fails a command that waits for shards. False for a client blocked on a key, which stays.
-    pub(super) fn refuse_waiting(&mut self, conn: ConnId, why: &'static str) -> bool {
+    pub(super) fn reject_waiting_command(&mut self, conn: ConnId, error: &'static str) -> bool {
         let Some(mut connection) = self.clients.connections.take(conn) else { return true };
-        let waits = matches!(connection.waiting, Waiting::Shard { .. } | Waiting::Trip { .. });
-        if waits
+        let is_waiting = matches!(connection.waiting, Waiting::Shard { .. } | Waiting::Trip { .. });
+        if is_waiting
             && let Waiting::Shard { command, .. } | Waiting::Trip { command, .. } =
                 self.waiting.leave(&mut connection)
         {
-            self.refuse(&mut connection, command.as_args(), why.as_bytes().into());
+            self.reject_command(&mut connection, command.as_args(), error.as_bytes().into());
         }
-        self.settle(connection);
-        waits
+        self.reschedule_connection(connection);
+        is_waiting
     }
 }

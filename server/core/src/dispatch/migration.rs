@@ -1,13 +1,14 @@
-//! One run of MIGRATE as an operation. `admin::migrate` has its steps.
+//! Runs MIGRATE on the core that holds its shards. The command runs again after each wait;
+//! `admin::migrate` chooses the next step.
 
-use base::machine::exchange::Packed;
+use base::machine::exchange::RestoreBatch;
 use engine::args::Args;
 use engine::command::spec::CommandSpec;
 use engine::command::table::find_command;
 use engine::error::CommandError;
 
 use super::caller::{Caller, Recipient};
-use crate::admin::migrate::{Step, step};
+use crate::admin::migrate::{MigrateStep, next_step};
 use crate::admin::transaction::unwatch_keys;
 use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
@@ -19,7 +20,7 @@ pub(super) fn migrate(
     connection: &mut Connection,
     spec: &'static CommandSpec,
     args: Args<'_>,
-    packed: Option<Result<Packed, CommandError>>,
+    packed: Option<Result<RestoreBatch, CommandError>>,
 ) {
     if core.context.pause.is_read_only() {
         let watched = core.clients.migrations.forget(connection.id);
@@ -29,22 +30,25 @@ pub(super) fn migrate(
     let needed = core.store.shards_needed(spec, args);
     core.begin_operation(&needed);
     let Core { context, store, replication, clients, waiting, .. } = core;
-    let (migrations, period) = (&mut clients.migrations, replication.leadership.period());
-    let stepped = step(context, store, waiting, migrations, period, connection, (args, packed));
+    let (migrations, epoch) = (&mut clients.migrations, replication.leadership.epoch());
+    let next_step =
+        next_step(context, store, waiting, migrations, epoch, connection, (args, packed));
     let (_, start) = connection.replies.begin();
-    match stepped.unwrap_or_else(|error| Step::Finish(None, Err(error))) {
-        Step::Large => super::large::defer(core, connection, spec, args, &needed),
-        Step::Wait(reason) => {
-            core.context.uncount(spec);
-            // There is no reply to hold, so the fences are noted as for a silent client.
+    match next_step.unwrap_or_else(|error| MigrateStep::Finish(None, Err(error))) {
+        MigrateStep::Large => super::large::offload(core, connection, spec, args, &needed),
+        MigrateStep::Wait(reason) => {
+            core.context.uncount_command(spec);
+            // Values must not leave before the log entries that wrote them are final. With replies
+            // off, `hold_reply` records those entries in the connection, which can wait for them.
             let mode = std::mem::replace(&mut connection.reply_mode, ReplyMode::Off);
             core.hold_reply(connection, start, &needed);
             connection.reply_mode = mode;
             core.waiting.enter(connection, reason);
         }
-        Step::Finish(command, said) => {
-            let deleted = command.map_or(Ok(()), |it| delete(core, connection, it.as_args()));
-            connection.reply(|reply| match deleted.and(said) {
+        MigrateStep::Finish(command, result) => {
+            let deleted =
+                command.map_or(Ok(()), |it| delete_migrated_keys(core, connection, it.as_args()));
+            connection.reply(|reply| match deleted.and(result) {
                 Ok(status) => reply.simple(status),
                 Err(CommandError(text)) => reply.error(text),
             });
@@ -54,31 +58,40 @@ pub(super) fn migrate(
     core.end_operation(&needed);
 }
 
-/// A thread has packed the values. The run goes on with the shards of that job.
-pub(super) fn resume(core: &mut Core, mut long: LongJob, packed: Result<Packed, CommandError>) {
-    let Some(mut connection) = core.clients.connections.take(long.conn) else {
-        return core.undo_long_job(&mut long);
+/// Continues a large MIGRATE with its job's shards, after a worker thread has serialized the
+/// values.
+pub(super) fn on_values_serialized(
+    core: &mut Core,
+    mut long_job: LongJob,
+    packed: Result<RestoreBatch, CommandError>,
+) {
+    let Some(mut connection) = core.clients.connections.take(long_job.conn) else {
+        return core.undo_long_job(&mut long_job);
     };
-    long.shards.iter_mut().for_each(|shard| shard.drop_undo_log());
-    let (trip, held) = core.begin_end_of(&mut long);
-    let (spec, args) = (long.spec, long.command.as_args());
+    long_job.shards.iter_mut().for_each(|shard| shard.drop_undo_log());
+    let (trip, held) = core.convert_job_to_trip(&mut long_job);
+    let (spec, args) = (long_job.spec, long_job.command.as_args());
     core.waiting.leave(&mut connection);
-    core.await_homes(&mut connection);
-    core.context.uncount(spec);
-    core.execute_on_server(&mut connection, spec, args, |core, connection| {
+    core.hold_reply_for_owners(&mut connection);
+    core.context.uncount_command(spec);
+    core.execute_server_command(&mut connection, spec, args, |core, connection| {
         migrate(core, connection, spec, args, Some(packed))
     });
-    core.settle(connection);
-    core.serve_keys();
-    core.send_home(trip, &held);
+    core.reschedule_connection(connection);
+    core.serve_blocked_clients();
+    core.finish_trip(trip, &held);
 }
 
-fn delete(core: &mut Core, connection: &mut Connection, del: Args<'_>) -> Result<(), CommandError> {
-    let spec = find_command(del)?;
-    let who = Caller::of(connection);
-    let (start, _) = core.execute(&mut Recipient::Client(connection), spec, del, who);
+fn delete_migrated_keys(
+    core: &mut Core,
+    connection: &mut Connection,
+    del_args: Args<'_>,
+) -> Result<(), CommandError> {
+    let spec = find_command(del_args)?;
+    let caller = Caller::of(connection);
+    let (start, _) = core.execute(&mut Recipient::Client(connection), spec, del_args, caller);
     match connection.replies.take_from(start).strip_prefix(b"-") {
-        Some(refusal) => Err(CommandError::from_text(refusal.trim_ascii_end().to_vec())),
+        Some(error) => Err(CommandError::from_text(error.trim_ascii_end().to_vec())),
         None => Ok(()),
     }
 }

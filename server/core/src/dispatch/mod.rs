@@ -3,15 +3,19 @@
 //! - [`clients`]: connection handling.
 //! - [`admission`]: checks and routing. [`tunnels`]: proxying from a follower to the leader.
 //! - [`execution`]: engine commands. [`server_commands`]: commands that the server implements.
+//! - `core_requests`: server commands that involve all cores.
 //! - `forwarded`: commands for another core's shard. `routing`: all other cross-core operations.
 //! - `batch`, `scatter`, `rounds`, `parts`: operations that are split by key.
 //! - `delegation`: scripts and transactions on one shard. [`gathering`], `claims`: borrowed shards.
-//! - [`waiting`]: resuming blocked clients.
+//! - `transactions`: EXEC. [`waiting`]: resuming blocked clients.
 //! - `spread`: admission with per-shard leaders. `kill`: CLIENT KILL.
 //! - `users`: ACL changes, and the recheck of a woken command.
 //! - `migration`: MIGRATE, which waits for another server. `sync`: an RDB file for a client.
 //! - `scripts`, `slice`, `long_jobs`: jobs with a script, one time slice, and jobs of many slices.
 //! - `large`: commands and entries that run on a worker thread.
+//!
+//! `alignment` makes multi-shard reads consistent at a follower, `search` runs search queries, and
+//! `statistics` collects a core's part of INFO.
 
 pub mod admission;
 mod alignment;
@@ -19,6 +23,7 @@ mod batch;
 pub mod caller;
 mod claims;
 mod clients;
+mod core_requests;
 mod delegation;
 pub mod execution;
 mod forwarded;
@@ -38,6 +43,7 @@ mod slice;
 mod spread;
 mod statistics;
 mod sync;
+mod transactions;
 pub mod tunnels;
 mod users;
 pub mod waiting;

@@ -1,7 +1,9 @@
-//! Runs the parts of scatters at their owner (ADR 69).
+//! Runs the parts of scatters on the core that owns their keys (ADR 69). A scatter is a batch of
+//! commands split into one part per key. A round is a set of scatters that run as one transaction.
 //!
-//! Invariant: parts run the moment that their message is delivered, or not at all. All owners get
-//! it at the same point of the mesh's order, which is where the operations take effect.
+//! Invariant: parts run the moment that their message is delivered, or not at all. All cores see
+//! messages in one order, so all owners get it at the same point, which is where the operations
+//! take effect.
 
 use std::sync::Arc;
 
@@ -10,13 +12,13 @@ use engine::command::call::reply_too_long;
 use engine::command::spec::flag::{DENYOOM, WRITE};
 use engine::limits::REPLY_BYTES_MAX;
 use engine::reply::Reply;
-use replication::buggify::{Point, is_taken};
-use replication::fault::{Fault, is_planted};
+use replication::buggify::{Point, takes_rare_path};
+use replication::fault::{Fault, is_injected};
 use replication::ids::ShardId;
 use smallvec::SmallVec;
 
 use super::caller::{Caller, Outcome};
-use crate::connection::GUEST;
+use crate::connection::STAND_IN_CONN;
 use crate::connection::listener::client_at;
 use crate::core::Core;
 use crate::mesh::message::Message;
@@ -24,20 +26,20 @@ use crate::mesh::scatter::{PartReplies, Refusal, Round, Scatter};
 use crate::store::gate::Waiter;
 
 impl Core {
-    /// Runs reads that have claimed nothing, unless something is queued for their shards.
+    /// Runs a read-only scatter, which has reserved no shard, unless work is queued for its shards.
     pub(crate) fn on_scatter(&mut self, scatter: &Scatter) {
         let is_ready = |shard: &u16| {
             self.store.shards.holds((*shard).into())
                 && (!self.waiting.has_line(*shard) && self.waiting.forwards.has_run_all()
-                    || is_planted(Fault::ScatterJumpsLine))
+                    || is_injected(Fault::ScatterJumpsLine))
         };
-        let shards = self.own_shards_of(scatter);
-        if scatter.period == self.replication.leadership.period()
+        let shards = self.local_shards_of(scatter);
+        if scatter.epoch == self.replication.leadership.epoch()
             && shards.iter().all(is_ready)
 // The client's forwarded commands have run at this core's time, which must not go back.
 && (!scatter.follows_commands || scatter.unix_ms >= self.context.now.unix_ms)
-            && (self.context.budget.has_room_for_others() || is_planted(Fault::ScatterJumpsLine))
-            && !is_taken(Point::ScatterRefused)
+            && (self.context.budget.has_room_for_others() || is_injected(Fault::ScatterJumpsLine))
+            && !takes_rare_path(Point::ScatterRefused)
         {
             self.run_parts(scatter, scatter.unix_ms);
             return self.end_operation(shards);
@@ -49,60 +51,64 @@ impl Core {
 
     pub(crate) fn on_round(&mut self, round: &Round) {
         // There is one round at a time, so all reservations are for this one, whatever its epoch.
-        let (own, shards) = (self.context.id, self.end_reservations());
-        if round.period != self.replication.leadership.period() {
-            // The next leader voids the other parts.
+        let (local_core, shards) = (self.context.id, self.end_reservations());
+        if round.epoch != self.replication.leadership.epoch() {
+            // The next leader aborts the other parts.
             return self.end_operation(&shards);
         }
         for &shard in &shards {
-            if let Some(whole) =
+            if let Some(transaction) =
                 round.transaction.as_ref().filter(|it| it.index_in(ShardId(shard)).is_some())
             {
-                self.store.transactions.put(shard, Arc::clone(whole));
-                self.store.touch(shard);
+                self.store.transactions.put(shard, Arc::clone(transaction));
+                self.store.mark_touched(shard);
             }
         }
         for scatter in &round.scatters {
-            if !scatter.parts_of(own).is_empty() {
+            if !scatter.parts_of(local_core).is_empty() {
                 self.run_parts(scatter, round.unix_ms);
             }
-            if scatter.origin == own && scatter.writes {
+            if scatter.origin == local_core && scatter.has_writes {
                 super::scatter::on_scheduled(self, scatter.id);
             }
         }
         self.end_operation(&shards);
-        shards.iter().for_each(|shard| self.expire_returned(*shard));
+        shards.iter().for_each(|shard| self.expire_returned_shard(*shard));
         if self.memory.account.limit_bytes() != 0 {
-            let parts = round.scatters.iter().flat_map(|scatter| scatter.parts_of(own));
-            parts.filter(|part| part.spec.has(DENYOOM)).for_each(|_| _ = self.make_room());
+            let parts = round.scatters.iter().flat_map(|scatter| scatter.parts_of(local_core));
+            parts.filter(|part| part.spec.has(DENYOOM)).for_each(|_| _ = self.evict_if_needed());
         }
     }
 
-    fn own_shards_of<'a>(&self, scatter: &'a Scatter) -> &'a [u16] {
-        let before = |core| scatter.shards.partition_point(|it| self.context.home_of(*it) < core);
-        &scatter.shards[before(self.context.id)..before(self.context.id + 1)]
+    fn local_shards_of<'a>(&self, scatter: &'a Scatter) -> &'a [u16] {
+        let start_of =
+            |core| scatter.shards.partition_point(|it| self.context.owner_of(*it) < core);
+        &scatter.shards[start_of(self.context.id)..start_of(self.context.id + 1)]
     }
 
-    /// The replies leave once all that they show is released.
+    /// Runs this core's parts. Their replies are held until the log entries that they reflect are
+    /// committed, along with the rest of those entries' transactions.
     fn run_parts(&mut self, scatter: &Scatter, unix_ms: i64) {
-        let shards = self.own_shards_of(scatter);
+        let shards = self.local_shards_of(scatter);
         shards.iter().for_each(|shard| self.begin_operation(&[*shard]));
         let lookups = |core: &Core| {
             let held = shards.iter().filter_map(|shard| core.store.shards.get((*shard).into()));
             held.fold([0; 2], |[hits, misses], it| [hits + it.stats.hits, misses + it.stats.misses])
         };
-        let (before, began_ns) = (lookups(self), self.context.host.monotonic_ns());
+        let (lookups_before, began_ns) = (lookups(self), self.context.host.monotonic_ns());
         let turn_ms = std::mem::replace(&mut self.context.now.unix_ms, unix_ms);
-        let mut bytes = std::mem::take(&mut self.waiting.forwards.reply);
+        let mut bytes = std::mem::take(&mut self.waiting.forwards.reply_buffer);
         // Reads at an earlier time must not miss a key that other owners would still show.
         let mut held = shards.iter().filter_map(|shard| self.store.shards.get((*shard).into()));
-        let is_late =
-            !scatter.writes && unix_ms < turn_ms && held.any(|it| it.has_expired_since(unix_ms));
+        let has_expired_key = !scatter.has_writes
+            && unix_ms < turn_ms
+            && held.any(|it| it.has_expired_since(unix_ms));
         let mut timed_ns = Vec::new();
-        let is_done = !is_late && self.execute_parts(scatter, began_ns, &mut bytes, &mut timed_ns);
+        let is_done =
+            !has_expired_key && self.execute_parts(scatter, began_ns, &mut bytes, &mut timed_ns);
         let untimed_from_ns = began_ns + timed_ns.iter().map(|(_, ns)| ns).sum::<u64>();
         self.context.now.unix_ms = turn_ms;
-        let after = lookups(self);
+        let lookups_after = lookups(self);
         let replies = PartReplies {
             id: scatter.id,
             from: self.context.id,
@@ -110,27 +116,28 @@ impl Core {
             refusal: (!is_done).then_some(Refusal::NeedsTrip),
             timed_ns,
             elapsed_ns: self.context.host.monotonic_ns().saturating_sub(untimed_from_ns),
-            lookups: [0, 1].map(|at| (after[at] - before[at]) as u32),
+            lookups: [0, 1].map(|at| (lookups_after[at] - lookups_before[at]) as u32),
         };
         self.context.budget.spend_answer(bytes.len());
-        self.waiting.forwards.keep_buffer(bytes);
+        self.waiting.forwards.recycle_buffer(bytes);
 
-        let (mut fences, mut rests_on_open) = (SmallVec::<[(u16, u64); 4]>::new(), false);
+        let (mut fences, mut needs_open_entry) = (SmallVec::<[(u16, u64); 4]>::new(), false);
         for &shard in shards {
             match self.store.fence_of(&self.context, shard) {
-                Some((_, true)) => rests_on_open = true,
+                Some((_, true)) => needs_open_entry = true,
                 Some((index, false)) => fences.push((shard, index)),
                 None => {}
             }
-            // A hand-over relies on the origin to wait for every entry, even an empty one.
-            rests_on_open |= scatter.writes && self.store.transactions.is_open(shard);
+            // Wait even for an empty entry: a leadership transfer relies on the client's core
+            // staying busy until all of the round's entries are committed.
+            needs_open_entry |= scatter.has_writes && self.store.transactions.is_open(shard);
         }
         let waiter = Waiter::Parts { core: scatter.origin, replies };
-        let ready = match (rests_on_open || !fences.is_empty()) && !is_planted(Fault::PartsUnfenced)
-        {
-            true => self.store.gate.wait(waiter, &fences, rests_on_open).err(),
-            false => Some(waiter),
-        };
+        let ready =
+            match (needs_open_entry || !fences.is_empty()) && !is_injected(Fault::PartsUnfenced) {
+                true => self.store.gate.wait(waiter, &fences, needs_open_entry).err(),
+                false => Some(waiter),
+            };
         if let Some(Waiter::Parts { core, replies }) = ready {
             self.context.outbox.send(core, Message::PartReplies(replies));
         }
@@ -145,52 +152,57 @@ impl Core {
         timed_ns: &mut Vec<(u32, u64)>,
     ) -> bool {
         let large_elements =
-            if scatter.writes { 0 } else { self.context.config.large.command_elements };
+            if scatter.has_writes { 0 } else { self.context.config.large.command_elements };
         let mut ranges = std::mem::take(&mut self.waiting.forwards.ranges);
-        let reader = (client_at(scatter.origin, GUEST), false);
-        let (mut operation, mut first) = (0, 0);
-        for (nth, parts) in scatter.parts_of(self.context.id).chunks(COMMANDS_AHEAD_MAX).enumerate()
+        let reader = (client_at(scatter.origin, STAND_IN_CONN), false);
+        let (mut operation, mut operation_start) = (0, 0);
+        for (chunk_index, parts) in
+            scatter.parts_of(self.context.id).chunks(COMMANDS_AHEAD_MAX).enumerate()
         {
-            if nth > 0
-                && !scatter.writes
+            if chunk_index > 0
+                && !scatter.has_writes
                 && self.context.host.monotonic_ns() > began_ns + TURN_COMMANDS_NS
             {
                 return false;
             }
-            self.store.shards.prefetch_each(parts.iter().map(|part| (part.db, part.place)));
+            self.store.shards.prefetch_each(parts.iter().map(|part| (part.db, part.key_location)));
             for part in parts {
                 let (spec, start) = (part.spec, out.len() + size_of::<u32>());
-                let mut args = scatter.words.get(part.words.0, part.words.1);
-                self.store.shards.know(args.at(part.key_at.into()), part.place);
-                if part.share_words > 0 {
-                    args = args.select(part.key_at.into(), part.share_words.into(), &mut ranges);
+                let mut args = scatter.args.get(part.args_ref.0, part.args_ref.1);
+                self.store.shards.know(args.at(part.key_index.into()), part.key_location);
+                if part.share_arg_count > 0 {
+                    args = args.select(
+                        part.key_index.into(),
+                        part.share_arg_count.into(),
+                        &mut ranges,
+                    );
                 }
                 if part.operation != operation {
-                    (operation, first) = (part.operation, start);
+                    (operation, operation_start) = (part.operation, start);
                 }
-                // Room for the length. An error is recognized at the start of a line.
+                // Length placeholder. It ends in CRLF, since errors are found at line starts.
                 out.extend_from_slice(b"\0\0\r\n");
-                let is_timed = part.share_words == 0 && self.context.measures.times(spec, args);
+                let is_timed =
+                    part.share_arg_count == 0 && self.context.measures.should_time(spec, args);
                 let from_ns = is_timed.then(|| self.context.host.monotonic_ns());
-                let who = Caller { large_elements, ..Caller::of_part(part) };
-                let outcome = if start - first > REPLY_BYTES_MAX && !spec.has(WRITE) {
-                    Reply::new(out, who.protocol).error(reply_too_long(start - first).0);
+                let caller = Caller { large_elements, ..Caller::from_scatter_part(part) };
+                let outcome = if start - operation_start > REPLY_BYTES_MAX && !spec.has(WRITE) {
+                    Reply::new(out, caller.protocol)
+                        .error(reply_too_long(start - operation_start).0);
                     Outcome::Answered
                 } else if self.pubsub.observes_keys {
-                    self.call_observed(spec, args, who, reader, out)
+                    self.call_engine_observed(spec, args, caller, reader, out)
                 } else {
-                    self.call_engine(spec, args, who, Reply::new(out, who.protocol))
+                    self.call_engine(spec, args, caller, Reply::new(out, caller.protocol))
                 };
                 self.store.shards.forget_known();
                 if let Some(from_ns) = from_ns {
-                    timed_ns.push((
-                        part.words.0,
-                        self.context.host.monotonic_ns().saturating_sub(from_ns),
-                    ));
+                    let elapsed_ns = self.context.host.monotonic_ns().saturating_sub(from_ns);
+                    timed_ns.push((part.args_ref.0, elapsed_ns));
                 }
                 let len = ((out.len() - start) as u32).to_le_bytes();
                 out[start - len.len()..start].copy_from_slice(&len);
-                if !scatter.writes
+                if !scatter.has_writes
                     && (matches!(outcome, Outcome::Large) || out.len() > SCATTER_REPLY_BYTES_MAX)
                 {
                     return false;

@@ -6,7 +6,7 @@
 //! | a script or transaction on one shard | `delegation`: the owner runs it |
 //! | any other | `gathering`: a trip borrows the shards; under load, `delegation` pools trips |
 //!
-//! The choice is made at the end of the turn, when the rest of the client's pipeline is known.
+//! The choice is made at the end of the event loop iteration, when the client's pipeline is known.
 
 use base::limits::{
     COMMANDS_AHEAD_MAX, CONCURRENT_CLIENTS_MIN, POOLING_NS, SCATTER_BYTES_MAX,
@@ -19,11 +19,11 @@ use engine::command::call::{Run, ServerCommand};
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{ADMIN, BLOCKING};
 use engine::command::table::find_command;
-use replication::buggify::{Point, is_taken};
+use replication::buggify::{Point, takes_rare_path};
 
-use super::batch::{Plan, bytes_max};
+use super::batch::{BatchPlan, scatter_bytes_max};
 use super::{delegation, rounds, scatter};
-use crate::clients::ahead::Ahead;
+use crate::clients::read_ahead::ReadAhead;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
@@ -31,7 +31,12 @@ use crate::crossing::split::Batch;
 
 impl Core {
     /// Suspends a client until its operation has run on the `needed` shards.
-    pub(crate) fn gather(&mut self, connection: &mut Connection, needed: ShardSet, args: Args<'_>) {
+    pub(crate) fn queue_for_routing(
+        &mut self,
+        connection: &mut Connection,
+        needed: ShardSet,
+        args: Args<'_>,
+    ) {
         connection.waiting = Waiting::Trip { command: OwnedArgs::copy_of(args), needed };
         self.waiting.unrouted.push(connection.id);
         self.scatters.is_active = true;
@@ -43,11 +48,11 @@ impl Core {
     pub(crate) fn route_operations(&mut self) {
         let mut unrouted = std::mem::take(&mut self.waiting.unrouted);
         let mut ahead = std::mem::take(&mut self.clients.ahead);
-        let others = (unrouted.len() + self.waiting.for_trip.len()).saturating_sub(1)
+        let concurrent = (unrouted.len() + self.waiting.for_trip.len()).saturating_sub(1)
             + self.scatters.delegated;
-        let is_crowded = others * self.context.config.cores >= CONCURRENT_CLIENTS_MIN
-            || !unrouted.is_empty() && is_taken(Point::NodeCrowded);
-        if is_crowded {
+        let is_contended = concurrent * self.context.config.cores >= CONCURRENT_CLIENTS_MIN
+            || !unrouted.is_empty() && takes_rare_path(Point::NodeCrowded);
+        if is_contended {
             self.scatters.pools_until_ns = self.context.now.mono_ns + POOLING_NS;
         }
         for conn in unrouted.drain(..) {
@@ -55,44 +60,52 @@ impl Core {
             if matches!(connection.waiting, Waiting::Trip { .. })
                 && let Waiting::Trip { command, needed } = self.waiting.leave(&mut connection)
             {
-                let reason =
-                    route(self, &mut connection, (command, needed), &mut ahead, is_crowded);
+                let reason = choose_route(
+                    self,
+                    &mut connection,
+                    (command, needed),
+                    &mut ahead,
+                    is_contended,
+                );
                 self.waiting.enter(&mut connection, reason);
             }
             self.clients.connections.put_back(connection);
         }
         (self.waiting.unrouted, self.clients.ahead) = (unrouted, ahead);
-        scatter::send_drafts(self);
+        scatter::send_pending(self);
         rounds::drive(self);
         delegation::start_pooled_trip(self);
         self.scatters.is_active = !self.scatters.is_idle();
     }
 }
 
-fn route(
+/// Starts a scatter or a delegation if possible. Returns what the client waits for.
+fn choose_route(
     core: &mut Core,
     connection: &mut Connection,
     (command, needed): (OwnedArgs, ShardSet),
-    ahead: &mut Ahead,
-    is_crowded: bool,
+    ahead: &mut ReadAhead,
+    is_contended: bool,
 ) -> Waiting {
     let args = command.as_args();
-    let Some(spec) = find_command(args).ok().filter(|it| may_leave(core, connection, it, &needed))
+    let Some(spec) =
+        find_command(args).ok().filter(|it| may_run_remotely(core, connection, it, &needed))
     else {
         return Waiting::Trip { command, needed };
     };
-    let scatters = !spec.is_script() && may_scatter(core, connection);
+    let can_scatter = !spec.is_script() && may_scatter(core, connection);
     let commands_max = match () {
-        () if core.is_core_pressed() || core.context.lifecycle.is_draining() => 0,
-        () if scatters => SCATTER_COMMANDS_MAX,
-        () if is_crowded && needed.len() == 1 => 0,
+        () if core.has_core_backpressure() || core.context.lifecycle.is_draining() => 0,
+        () if can_scatter => SCATTER_COMMANDS_MAX,
+        () if is_contended && needed.len() == 1 => 0,
         () => COMMANDS_AHEAD_MAX,
     };
     let input = ahead.peek(&core.context, connection, (commands_max, SCATTER_BYTES_MAX));
-    let plan = scatters.then(|| Plan::new(&core.context, connection, (spec, args), (ahead, input)));
+    let plan = can_scatter
+        .then(|| BatchPlan::new(&core.context, connection, (spec, args), (ahead, input)));
     let plan = plan.flatten().filter(|plan| needed.len() > 1 || plan.totals.input_commands > 0);
     let planned = plan.as_ref().map_or(0, |plan| plan.totals.input_commands);
-    let sharers_min = match is_crowded {
+    let sharers_min = match is_contended {
         // A lone pipeline would wait for another core after each operation. A trip serves all of
         // it.
         false => (planned < COMMANDS_AHEAD_MAX).then_some(TRIP_SHARERS_MIN),
@@ -100,13 +113,13 @@ fn route(
         true => (plan.is_none() && needed.len() > 1)
             .then(|| core.context.config.cores.min(COMMANDS_AHEAD_MAX)),
     };
-    let shares_trip = sharers_min.is_some_and(|least| {
-        operations_ahead(core, connection, (ahead, input), planned)
-            .filter(|(begins, _)| *begins)
-            .nth(least - 1)
+    let shares_trip = sharers_min.is_some_and(|min_count| {
+        pipelined_operations(core, connection, (ahead, input), planned)
+            .filter(|(starts_operation, _)| *starts_operation)
+            .nth(min_count - 1)
             .is_some()
     });
-    let plan = plan.filter(|plan| !shares_trip && (!plan.totals.writes || takes_writes(core)));
+    let plan = plan.filter(|plan| !shares_trip && (!plan.totals.writes || accepts_writes(core)));
     let input_bytes = planned.checked_sub(1).map_or(0, |last| ahead.get(last, input).1);
     if let Some(ticket) = plan.map(|plan| add_batch(core, connection, &plan, input_bytes)) {
         connection.replies.expect_batch(ticket, 1 + planned);
@@ -115,10 +128,10 @@ fn route(
         }
         return Waiting::Scatter { command, needed };
     }
-    // Trips of different cores exclude each other, so a crowded node pools them.
+    // Trips of different cores exclude each other, so a contended node pools them.
     if (needed.len() == 1 || core.context.now.mono_ns < core.scatters.pools_until_ns)
         && !shares_trip
-        && delegation::is_possible(core, connection, (spec, args), &needed)
+        && delegation::can_delegate(core, connection, (spec, args), &needed)
     {
         delegation::send(core, connection, (spec, command), needed);
         return Waiting::Delegation;
@@ -126,13 +139,18 @@ fn route(
     Waiting::Trip { command, needed }
 }
 
-/// Whether an operation can do without its connection. Trips handle everything else.
-fn may_leave(core: &Core, connection: &Connection, spec: &CommandSpec, needed: &[u16]) -> bool {
+/// Whether an operation can run on another core, without its connection. If not, it needs a trip.
+fn may_run_remotely(
+    core: &Core,
+    connection: &Connection,
+    spec: &CommandSpec,
+    needed: &[u16],
+) -> bool {
     let is_plain = match &connection.transaction {
         None => spec.is_script() || matches!(spec.run, Run::Engine(_)) && !spec.has(BLOCKING),
-        Some(queued) => {
+        Some(transaction) => {
             matches!(spec.run, Run::Server(ServerCommand::Exec))
-                && !queued.failed
+                && !transaction.failed
                 && connection.watched.is_empty()
                 && !connection.watch_lost
         }
@@ -142,53 +160,59 @@ fn may_leave(core: &Core, connection: &Connection, spec: &CommandSpec, needed: &
         && connection.reply_mode == ReplyMode::On
         && connection.listening.listener.is_none()
         && connection.scope.is_none()
-        && !connection.filtering.reads_copies
+        && !connection.session_flags.reads_follower_shards
         && !(connection.closing || connection.is_tunnel_busy() || connection.replays_own())
         && !core.pubsub.has_monitors()
-        && !core.replication.leadership.has_left_lead()
+        && !core.replication.leadership.has_lost_leadership()
         && !(core.context.pause.is_on() || core.jobs.blocks_node() || core.jobs.is_occupied(needed))
-        && !is_taken(Point::TripPreferred)
+        && !takes_rare_path(Point::TripPreferred)
 }
 
 fn may_scatter(core: &Core, connection: &Connection) -> bool {
     !core.replication.leadership.routes_by_slot()
-        // A standby may refuse a single part.
+        // A read-only standby might refuse only some of a command's parts.
         && !core.context.pause.is_read_only()
-        && core.context.now.mono_ns >= connection.scatters_from_ns
+        && core.context.now.mono_ns >= connection.no_scatter_until_ns
         && core.scatters.sent.len() < SCATTERS_SENT_MAX
-        // A repeated read would announce its misses twice.
+        // A scattered read may be retried, which would emit its key-miss events twice.
         && !(core.pubsub.observes_keys && core.pubsub.wanted_classes().has(Classes::MISS))
 }
 
 /// Owners cannot refuse single parts, so memory and disk are checked beforehand.
-fn takes_writes(core: &mut Core) -> bool {
-    core.checkpoints.look_for_log(&mut core.context, &mut core.store, true);
-    core.replication.membership.lack_of_log(&core.store).is_none() && core.make_room()
+fn accepts_writes(core: &mut Core) -> bool {
+    core.checkpoints.check_log_exists(&mut core.context, &mut core.store, true);
+    core.replication.membership.log_shortage(&core.store).is_none() && core.evict_if_needed()
 }
 
 /// Returns the ticket of the batch's replies.
-fn add_batch(core: &mut Core, connection: &Connection, plan: &Plan<'_>, input_bytes: usize) -> u64 {
-    let (totals, kind) = (plan.totals, usize::from(plan.totals.writes));
-    let open = &core.scatters.drafts[kind].scatter;
-    if open.parts.len() + totals.parts > SCATTER_PARTS_MAX
-        || open.words.bytes() + totals.bytes > bytes_max(&core.context)
+fn add_batch(
+    core: &mut Core,
+    connection: &Connection,
+    plan: &BatchPlan<'_>,
+    input_bytes: usize,
+) -> u64 {
+    let (totals, builder_index) = (plan.totals, usize::from(plan.totals.writes));
+    let current = &core.scatters.builders[builder_index].scatter;
+    if current.parts.len() + totals.parts > SCATTER_PARTS_MAX
+        || current.args.bytes() + totals.bytes > scatter_bytes_max(&core.context)
     {
         scatter::send(core, totals.writes);
     }
-    let (draft, ticket) = (&mut core.scatters.drafts[kind], core.context.next_ticket());
-    let first = draft.layout.steps.len();
+    let (builder, ticket) =
+        (&mut core.scatters.builders[builder_index], core.context.next_ticket());
+    let first = builder.layout.steps.len();
     if first == 0 {
-        draft.scatter.revision = core.context.system.released.revision();
+        builder.scatter.acl_revision = core.context.system.released.revision();
     }
-    draft.scatter.parts.reserve(totals.parts);
-    for (shape, args) in &plan.commands {
-        draft.add(&core.store.shards, connection, *shape, *args);
+    builder.scatter.parts.reserve(totals.parts);
+    for (key_layout, args) in &plan.commands {
+        builder.add(&core.store.shards, connection, *key_layout, *args);
     }
-    draft.scatter.follows_commands |= connection.replies.awaited_of_cores() > 0;
-    draft.layout.batches.push(Batch {
+    builder.scatter.follows_commands |= connection.replies.awaited_of_cores() > 0;
+    builder.layout.batches.push(Batch {
         conn: connection.id,
         ticket,
-        steps: first..draft.layout.steps.len(),
+        steps: first..builder.layout.steps.len(),
         input_bytes,
         input_commands: totals.input_commands,
         unsized_replies: totals.unsized_replies,
@@ -199,20 +223,20 @@ fn add_batch(core: &mut Core, connection: &Connection, plan: &Plan<'_>, input_by
 
 /// The next commands in a client's input that could share a trip, from command `first` on: whether
 /// each begins an operation, and its shards. Commands that can be forwarded are left out.
-pub(super) fn operations_ahead<'a>(
+pub(super) fn pipelined_operations<'a>(
     core: &'a Core,
     connection: &'a Connection,
-    (ahead, input): (&'a Ahead, &'a [u8]),
+    (ahead, input): (&'a ReadAhead, &'a [u8]),
     first: usize,
 ) -> impl Iterator<Item = (bool, ShardSet)> {
-    let commands = (first..ahead.count()).take(COMMANDS_AHEAD_MAX).map_while(move |at| {
-        let (args, _) = ahead.get(at, input);
+    let commands = (first..ahead.count()).take(COMMANDS_AHEAD_MAX).map_while(move |index| {
+        let (args, _) = ahead.get(index, input);
         Some((find_command(args).ok().filter(|spec| may_share_trip(spec, args))?, args))
     });
     let mut in_multi = false;
     commands.filter_map(move |(spec, args)| match spec.run {
         Run::Server(ServerCommand::Eval) => {
-            Some((!in_multi, core.shards_of_job(connection, spec, args)))
+            Some((!in_multi, core.initial_job_shards(connection, spec, args)))
         }
         Run::Server(command) => {
             in_multi = matches!(command, ServerCommand::Multi);

@@ -1,7 +1,9 @@
-//! Scatters at their origin: sending them, and answering their clients (ADR 69).
+//! Sends scatters (batches of commands split by key) from the clients' core, and merges the owners'
+//! replies (ADR 69).
 //!
-//! Reads go straight to the owners. Writes, and reads that an owner has refused, join a round. If
-//! that fails too, nothing has happened, and each client's first operation takes a trip.
+//! Reads go straight to the owning cores. Writes, and reads that an owner has refused, join a
+//! round: a transaction that core 0 coordinates. If that fails too, nothing has happened, and each
+//! client's first operation borrows its shards instead.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,14 +15,14 @@ use crate::connection::replies::Hold;
 use crate::connection::waiting::Waiting;
 use crate::context::COORDINATOR;
 use crate::core::Core;
-use crate::crossing::scatters::Sent;
-use crate::crossing::split::{Batch, Cursors, Merge};
+use crate::crossing::scatters::SentScatter;
+use crate::crossing::split::{Batch, Merge, ReplyCursors};
 use crate::mesh::message::Message;
 use crate::mesh::scatter::{PartReplies, Refusal};
 use crate::metrics::measure::Timing;
 
 /// Sends this turn's scatters. Writes accumulate while earlier ones wait for a round.
-pub(super) fn send_drafts(core: &mut Core) {
+pub(super) fn send_pending(core: &mut Core) {
     send(core, false);
     if core.scatters.queued_writes < SCATTERS_QUEUED_MAX {
         send(core, true);
@@ -29,14 +31,15 @@ pub(super) fn send_drafts(core: &mut Core) {
 
 pub(super) fn send(core: &mut Core, writes: bool) {
     let Core { context, scatters, replication, .. } = core;
-    if scatters.drafts[usize::from(writes)].layout.batches.is_empty() {
+    if scatters.builders[usize::from(writes)].layout.batches.is_empty() {
         return;
     }
-    let mut draft = std::mem::take(&mut scatters.drafts[usize::from(writes)]);
-    let new = &mut draft.scatter;
-    (new.origin, new.id, new.writes) = (context.id, context.next_ticket(), writes);
-    (new.period, new.unix_ms) = (replication.leadership.period(), context.now.unix_ms);
-    let sent = draft.finish(context);
+    let mut builder = std::mem::take(&mut scatters.builders[usize::from(writes)]);
+    let outgoing = &mut builder.scatter;
+    (outgoing.origin, outgoing.id, outgoing.has_writes) =
+        (context.id, context.next_ticket(), writes);
+    (outgoing.epoch, outgoing.unix_ms) = (replication.leadership.epoch(), context.now.unix_ms);
+    let sent = builder.finish(context);
     let scatter = || Arc::clone(&sent.scatter);
     if writes {
         scatters.queued_writes += 1;
@@ -49,30 +52,31 @@ pub(super) fn send(core: &mut Core, writes: bool) {
     scatters.sent.insert(sent.scatter.id, sent);
 }
 
-/// A round includes these writes, so later commands cannot overtake them.
+/// Called once a round includes these writes. Later commands can no longer overtake them, so
+/// clients that expect only small replies resume.
 pub(super) fn on_scheduled(core: &mut Core, id: u64) {
     let Some(mut sent) = core.scatters.sent.remove(&id) else { return };
     core.scatters.queued_writes -= 1;
     count_commands(core, &mut sent);
     for batch in sent.layout.batches.iter().filter(|batch| batch.unsized_replies == 0) {
         if let Some(mut connection) = core.clients.connections.take(batch.conn) {
-            resume(&mut connection, &sent, batch);
-            core.settle(connection);
+            resume_client(&mut connection, &sent, batch);
+            core.reschedule_connection(connection);
         }
     }
     core.scatters.sent.insert(id, sent);
 }
 
-fn count_commands(core: &mut Core, sent: &mut Sent) {
+fn count_commands(core: &mut Core, sent: &mut SentScatter) {
     core.context.stats.scattered += sent.layout.batches.len() as u64;
     for step in &mut sent.layout.steps {
-        let args = sent.scatter.words.get(step.words.0, step.words.1);
-        step.timed = core.context.start_timing(step.spec, args).map(|timing| timing.sample);
+        let args = sent.scatter.args.get(step.arg_range.0, step.arg_range.1);
+        step.timed = core.context.start_timing(step.spec, args).map(|timing| timing.is_sample);
     }
 }
 
 /// Removes a batch from its client's input, and lets the next command run.
-fn resume(connection: &mut Connection, sent: &Sent, batch: &Batch) {
+fn resume_client(connection: &mut Connection, sent: &SentScatter, batch: &Batch) {
     if !matches!(connection.waiting, Waiting::Scatter { .. }) {
         return;
     }
@@ -96,7 +100,12 @@ impl Core {
             return;
         }
         let Some(refusal) = sent.replies.iter().filter_map(|replies| replies.refusal).max() else {
-            return self.scatters.sent.remove(&id).into_iter().for_each(|sent| answer(self, sent));
+            return self
+                .scatters
+                .sent
+                .remove(&id)
+                .into_iter()
+                .for_each(|sent| reply_to_clients(self, sent));
         };
         for PartReplies { lookups: [hits, misses], .. } in sent.replies.drain(..) {
             self.context.stats.repeated_hits += u64::from(hits);
@@ -113,31 +122,31 @@ impl Core {
     #[cold]
     pub(crate) fn on_scatter_rejected(&mut self, id: u64) {
         let Some(sent) = self.scatters.sent.remove(&id) else { return };
-        self.scatters.queued_writes -= usize::from(sent.scatter.writes);
+        self.scatters.queued_writes -= usize::from(sent.scatter.has_writes);
         for batch in sent.layout.batches {
             let Some(mut connection) = self.clients.connections.take(batch.conn) else { continue };
             connection.replies.open_answer(batch.ticket);
-            connection.scatters_from_ns = self.context.now.mono_ns + SCATTER_BACKOFF_NS;
+            connection.no_scatter_until_ns = self.context.now.mono_ns + SCATTER_BACKOFF_NS;
             if let Waiting::Scatter { command, needed } = self.waiting.leave(&mut connection) {
                 self.waiting.enter(&mut connection, Waiting::Trip { command, needed });
             }
-            self.settle(connection);
+            self.reschedule_connection(connection);
         }
     }
 }
 
-fn answer(core: &mut Core, mut sent: Sent) {
-    if !sent.scatter.writes {
+fn reply_to_clients(core: &mut Core, mut sent: SentScatter) {
+    if !sent.scatter.has_writes {
         count_commands(core, &mut sent);
     }
-    let Sent { scatter, layout, replies, .. } = &sent;
-    let mut cursors = Cursors(vec![&[]; core.context.config.cores]);
+    let SentScatter { scatter, layout, replies, .. } = &sent;
+    let mut cursors = ReplyCursors(vec![&[]; core.context.config.cores]);
     replies.iter().for_each(|it| cursors.0[usize::from(it.from)] = &it.bytes);
     let timed_ns: BTreeMap<u32, u64> =
         replies.iter().flat_map(|it| &it.timed_ns).copied().collect();
-    // The other commands are charged their share of the owners' time.
+    // Commands that were not timed individually get a share of the owners' time.
     let part_ns = replies.iter().map(|it| it.elapsed_ns).sum::<u64>() / scatter.parts.len() as u64;
-    let mut out = std::mem::take(&mut core.waiting.forwards.reply);
+    let mut out = std::mem::take(&mut core.waiting.forwards.reply_buffer);
     for batch in &layout.batches {
         let connection = core.clients.connections.take(batch.conn);
         out.clear();
@@ -145,15 +154,17 @@ fn answer(core: &mut Core, mut sent: Sent) {
             let start = out.len();
             cursors.merge(step.merge, &layout.owners[step.parts.clone()], &mut out);
             let bytes = out.len() - start;
-            if step.timed.is_none() && bytes < core.context.measures.noted_bytes_min {
+            if step.timed.is_none() && bytes < core.context.measures.logged_bytes_min {
                 continue;
             }
-            let ns =
-                timed_ns.get(&step.words.0).copied().unwrap_or(part_ns * step.parts.len() as u64);
+            let ns = timed_ns
+                .get(&step.arg_range.0)
+                .copied()
+                .unwrap_or(part_ns * step.parts.len() as u64);
             let began_ns = core.context.host.monotonic_ns().saturating_sub(ns);
-            let args = scatter.words.get(step.words.0, step.words.1);
-            let timing = step.timed.map(|sample| Timing { began_ns, sample });
-            let slow = core.context.note_outcome(timing, step.spec, args, bytes);
+            let args = scatter.args.get(step.arg_range.0, step.arg_range.1);
+            let timing = step.timed.map(|sample| Timing { began_ns, is_sample: sample });
+            let slow = core.context.record_outcome(timing, step.spec, args, bytes);
             if let Some((slow, connection)) = slow.zip(connection.as_ref()) {
                 core.context.log_slow(connection, slow);
             }
@@ -161,13 +172,13 @@ fn answer(core: &mut Core, mut sent: Sent) {
         let Some(mut connection) = connection else { continue };
         connection.replies.answer(batch.ticket, Hold::Open, &out);
         if let Some(bytes) = out.len().checked_div(batch.unsized_replies) {
-            connection.replies.note_answer_size(bytes);
+            connection.replies.record_answer_size(bytes);
         }
-        if !scatter.writes || batch.unsized_replies > 0 {
-            resume(&mut connection, &sent, batch);
+        if !scatter.has_writes || batch.unsized_replies > 0 {
+            resume_client(&mut connection, &sent, batch);
         }
-        core.settle(connection);
+        core.reschedule_connection(connection);
         core.clients.mark_dirty(batch.conn);
     }
-    core.waiting.forwards.keep_buffer(out);
+    core.waiting.forwards.recycle_buffer(out);
 }

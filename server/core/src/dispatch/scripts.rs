@@ -16,61 +16,67 @@ use engine::command::table::find_command;
 use engine::error::CommandError;
 use engine::reply::Reply;
 use engine::system::Section;
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 
 use super::large;
-use super::slice::{Halt, Slice};
+use super::slice::{Halt, JobSlice};
 use crate::connection::replies::take_long_body;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, Transaction};
 use crate::core::{Core, system};
-use crate::jobs::job::{Hand, Job, LongJob, Watches, Work};
+use crate::jobs::job::{Job, JobKind, LongJob, ShardHold, WatchState};
 use crate::jobs::timer::Timer;
 
 pub(super) const BUSY: &str =
     "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
 
 impl Core {
-    pub(super) fn function(&mut self, connection: &mut Connection, name: &str, args: Args<'_>) {
-        let mut said = Vec::new();
-        let reply = &mut Reply::new(&mut said, connection.protocol);
+    pub(super) fn function_command(
+        &mut self,
+        connection: &mut Connection,
+        name: &str,
+        args: Args<'_>,
+    ) {
+        let mut output = Vec::new();
+        let reply = &mut Reply::new(&mut output, connection.protocol);
         let result = match self.scripts.function_command(
             &self.context,
-            &mut self.inquiries,
+            &mut self.fan_outs,
             (name, connection.scope.is_some() || self.replication.leadership.routes_by_slot()),
             args,
             reply,
         ) {
-            Ok(edits) if !edits.is_empty() => system::edit(self, Section::Libraries, edits),
+            Ok(edit_ticket) if !edit_ticket.is_empty() => {
+                system::edit(self, Section::Libraries, edit_ticket)
+            }
             other => other.map(drop),
         };
         connection.reply(|reply| match result {
-            Ok(()) => reply.raw(&said),
+            Ok(()) => reply.raw(&output),
             Err(CommandError(text)) => reply.error(text),
         });
     }
 
     /// The shards with which a job starts.
-    pub(super) fn shards_of_job(
+    pub(super) fn initial_job_shards(
         &self,
         connection: &Connection,
         spec: &CommandSpec,
         args: Args<'_>,
     ) -> ShardSet {
-        // An EXEC that only answers an error. With per-shard leaders its shards may never come.
+        // A failing EXEC needs no shards. With per-shard leaders it might wait for them forever.
         if matches!(spec.run, Run::Server(ServerCommand::Exec))
             && connection.transaction.as_ref().is_none_or(|transaction| transaction.failed)
         {
             return ShardSet::new();
         }
-        let roams = |spec: &CommandSpec, args| {
-            spec.is_script()
-                && self.scripts.find(spec, args).is_some_and(|(_, habits)| habits.roams)
+        let wants_all_shards = |spec: &CommandSpec, args| {
+            spec.is_script() && self.scripts.find(spec, args).is_some_and(|(_, hints)| hints.roams)
         };
         let scripted = connection.transaction.iter().filter(|transaction| transaction.has_script);
         let mut queued = scripted.flat_map(Transaction::commands).map(OwnedArgs::as_args);
-        if roams(spec, args)
-            || queued.any(|args| find_command(args).is_ok_and(|spec| roams(spec, args)))
+        if wants_all_shards(spec, args)
+            || queued.any(|args| find_command(args).is_ok_and(|spec| wants_all_shards(spec, args)))
         {
             return self.store.all_shards();
         }
@@ -96,24 +102,25 @@ impl Core {
         spec: &'static CommandSpec,
         args: Args<'_>,
     ) {
-        let (mut job, has_strayed) =
-            (self.new_job(connection), std::mem::take(&mut connection.has_strayed));
+        let (mut job, missed_shard_before) =
+            (self.new_job(connection), std::mem::take(&mut connection.job_missed_shard));
         job.accepts_copies = super::spread::is_replica_read(connection, spec);
         let timer = Timer::new(SCRIPT_SLICE_NS_MAX);
-        let slice = Slice { core: self, connection, job: &mut job, held: None, timer, halt: None };
-        let (needed, can_go_on) = match slice.run(spec, args) {
+        let slice =
+            JobSlice { core: self, connection, job: &mut job, held: None, timer, halt: None };
+        let (needed, can_resume) = match slice.run(spec, args) {
             Ok(()) => {
                 if self.gatherings.is_running() {
-                    self.learn_shards(connection, &job, (spec, args));
+                    self.update_shard_hint(connection, &job, (spec, args));
                 }
-                return self.end_job(connection, job);
+                return self.commit_job(connection, job);
             }
-            Err(Halt::Fails(CommandError(text))) => {
-                self.undo(&mut job, connection.db);
+            Err(Halt::Failed(CommandError(text))) => {
+                self.undo_job(&mut job, connection.db);
                 let text = self.fail_transaction(connection, args, text);
                 return connection.reply(|reply| reply.error(text));
             }
-            Err(Halt::Lacks { mut shards, .. })
+            Err(Halt::NeedsShards { mut shards, .. })
                 if !self.store.holds_all(&shards)
                     || !job.touched.is_empty()
                         && shards
@@ -121,30 +128,33 @@ impl Core {
                             .chain(&job.touched)
                             .any(|it| self.store.is_reserved(*it)) =>
             {
-                let more = match has_strayed {
+                let extra_shards = match missed_shard_before {
                     true => self.store.all_shards(),
-                    false => self.shards_of_job(connection, spec, args),
+                    false => self.initial_job_shards(connection, spec, args),
                 };
-                more.iter().chain(&job.touched).for_each(|shard| add_shard(&mut shards, *shard));
-                self.undo(&mut job, connection.db);
-                self.context.uncount(spec);
-                connection.has_strayed = true;
+                extra_shards
+                    .iter()
+                    .chain(&job.touched)
+                    .for_each(|shard| add_shard(&mut shards, *shard));
+                self.undo_job(&mut job, connection.db);
+                self.context.uncount_command(spec);
+                connection.job_missed_shard = true;
                 let command = OwnedArgs::copy_of(args);
                 return self.waiting.enter(connection, Waiting::Trip { command, needed: shards });
             }
-            Err(Halt::Lacks { shards, can_go_on }) => (shards, can_go_on),
-            Err(Halt::Long) => (ShardSet::new(), true),
-            Err(Halt::Large(command)) => {
-                self.context.uncount(command.spec);
+            Err(Halt::NeedsShards { shards, can_resume }) => (shards, can_resume),
+            Err(Halt::OutOfTime) => (ShardSet::new(), true),
+            Err(Halt::LargeCommand(command)) => {
+                self.context.uncount_command(command.spec);
                 (ShardSet::new(), false)
             }
         };
-        let mut long = self.new_long_job(connection.id, spec, args, job);
+        let mut long_job = self.new_long_job(connection.id, spec, args, job);
         if connection.transaction.as_ref().is_some_and(|it| !it.has_script) {
-            long.work = Work::Transaction;
+            long_job.work = JobKind::Transaction;
         }
-        self.want_shards(connection, &mut long, needed, can_go_on);
-        self.jobs.jobs.push_back(long);
+        self.request_job_shards(connection, &mut long_job, needed, can_resume);
+        self.jobs.jobs.push_back(long_job);
         self.jobs.is_active = true;
         self.waiting.enter(connection, Waiting::Script);
     }
@@ -153,22 +163,23 @@ impl Core {
     pub(super) fn new_job(&mut self, connection: &Connection) -> Box<Job> {
         // EXEC has already checked memory. A different result now would refuse only a part.
         let mut queued = connection.transaction.iter().flat_map(|transaction| &transaction.specs);
-        let has_room = queued.any(|spec| spec.has(DENYOOM));
-        let lacks_memory = !has_room && self.replication.leadership.leads() && !self.make_room();
-        self.scripts.new_job(connection.db, lacks_memory)
+        let is_memory_checked = queued.any(|spec| spec.has(DENYOOM));
+        let is_out_of_memory =
+            !is_memory_checked && self.replication.leadership.leads() && !self.evict_if_needed();
+        self.scripts.new_job(connection.db, is_out_of_memory)
     }
 
     /// Lets the next runs of a script start with all shards, or again with those of its keys.
     #[inline(never)]
-    pub(super) fn learn_shards(
+    pub(super) fn update_shard_hint(
         &mut self,
         connection: &Connection,
         job: &Job,
         (spec, args): (&CommandSpec, Args<'_>),
     ) {
         let declared = self.declared_shards(connection, spec, args);
-        let has_strayed = job.touched.iter().any(|shard| !declared.contains(shard));
-        self.scripts.learn(job, |habits| habits.note_run(has_strayed));
+        let used_undeclared = job.touched.iter().any(|shard| !declared.contains(shard));
+        self.scripts.learn(job, |hints| hints.record_run(used_undeclared));
     }
 
     pub(super) fn new_long_job(
@@ -179,14 +190,14 @@ impl Core {
         job: Box<Job>,
     ) -> LongJob {
         LongJob {
-            work: Work::Script,
+            work: JobKind::Script,
             conn,
             spec,
             command: OwnedArgs::copy_of(args),
             job,
-            hand: Hand::Empty,
+            hand: ShardHold::Empty,
             shards: Vec::new(),
-            period: self.replication.leadership.period(),
+            period: self.replication.leadership.epoch(),
             was_leader: self.replication.leadership.leads(),
             began_ns: self.context.now.mono_ns,
             ran_ns: 0,
@@ -198,55 +209,58 @@ impl Core {
     }
 
     /// Requests the shards that a long job has touched, needs or declares. It holds none meanwhile.
-    pub(super) fn want_shards(
+    pub(super) fn request_job_shards(
         &mut self,
         connection: &Connection,
-        long: &mut LongJob,
+        long_job: &mut LongJob,
         mut wanted: ShardSet,
-        can_go_on: bool,
+        can_resume: bool,
     ) {
-        long.job.touched.iter().for_each(|shard| add_shard(&mut wanted, *shard));
-        if !can_go_on || !long.job.touched.is_empty() {
-            large::undo_beside(self, long);
-            self.undo(&mut long.job, connection.db);
+        long_job.job.touched.iter().for_each(|shard| add_shard(&mut wanted, *shard));
+        if !can_resume || !long_job.job.touched.is_empty() {
+            large::undo_on_worker(self, long_job);
+            self.undo_job(&mut long_job.job, connection.db);
         }
-        self.take_back(long);
-        if !is_planted(Fault::ScriptWaitsHolding) {
-            self.vacate(long);
+        self.move_shards_to_job(long_job);
+        if !is_injected(Fault::ScriptWaitsHolding) {
+            self.return_job_shards(long_job);
         }
         if !wanted.is_empty() {
-            let named = self.shards_of_job(connection, long.spec, long.command.as_args());
-            named.into_iter().for_each(|shard| add_shard(&mut wanted, shard));
-            long.hand = Hand::Wants(wanted);
+            let initial =
+                self.initial_job_shards(connection, long_job.spec, long_job.command.as_args());
+            initial.into_iter().for_each(|shard| add_shard(&mut wanted, shard));
+            long_job.hand = ShardHold::Wants(wanted);
         }
     }
 
     #[inline]
     pub(super) fn drop_undo_logs(&mut self, shards: &[u16]) {
         for shard in shards {
-            if let Some(held) = self.store.shards.get_mut(usize::from(*shard)) {
-                held.drop_undo_log();
+            if let Some(shard_data) = self.store.shards.get_mut(usize::from(*shard)) {
+                shard_data.drop_undo_log();
             }
         }
     }
 
-    pub(super) fn undo(&mut self, job: &mut Job, db: u16) {
-        for place in job.touched.iter().map(|shard| usize::from(*shard)) {
-            match self.store.shards.get_mut(place) {
-                Some(held) if is_planted(Fault::ScriptHalfSeen) => held.drop_undo_log(),
-                _ => self.store.shards.undo(place, &self.context.settings),
+    pub(super) fn undo_job(&mut self, job: &mut Job, db: u16) {
+        for index in job.touched.iter().map(|shard| usize::from(*shard)) {
+            match self.store.shards.get_mut(index) {
+                Some(shard_data) if is_injected(Fault::ScriptHalfSeen) => {
+                    shard_data.drop_undo_log()
+                }
+                _ => self.store.shards.undo(index, &self.context.settings),
             }
         }
         self.scripts.reset(job, db);
     }
 
-    /// A job has run whole: its effects stay, and its reply waits for their release.
-    pub(super) fn end_job(&mut self, connection: &mut Connection, mut job: Box<Job>) {
+    /// Keeps a finished job's changes, and holds its reply until they commit on all its shards.
+    pub(super) fn commit_job(&mut self, connection: &mut Connection, mut job: Box<Job>) {
         self.drop_undo_logs(&job.touched);
         let linked =
-            is_planted(Fault::ScriptHalfLogged).then(|| self.store.transactions.linked.clone());
+            is_injected(Fault::ScriptHalfLogged).then(|| self.store.transactions.linked.clone());
         match connection.transaction.take() {
-            Some(transaction) => self.end_transaction(connection, &transaction, &job),
+            Some(transaction) => self.finish_exec(connection, &transaction, &job),
             None => {
                 let body = take_long_body(&mut job.replies, self.context.settings.shared_bytes_min);
                 let (out, start) = connection.replies.begin();
@@ -260,8 +274,8 @@ impl Core {
         linked.into_iter().for_each(|before| self.store.transactions.linked = before);
         self.end_operation(&job.touched);
         if !job.publications.is_empty() {
-            self.pubsub.in_transaction = std::mem::take(&mut job.publications);
-            self.pubsub.publish_behind(
+            self.pubsub.transaction_messages = std::mem::take(&mut job.publications);
+            self.pubsub.publish_after_commit(
                 &mut self.context,
                 &self.store,
                 &mut self.waiting,
@@ -271,29 +285,24 @@ impl Core {
         self.scripts.keep(job);
     }
 
-    fn end_transaction(
-        &mut self,
-        connection: &mut Connection,
-        transaction: &Transaction,
-        job: &Job,
-    ) {
+    fn finish_exec(&mut self, connection: &mut Connection, transaction: &Transaction, job: &Job) {
         self.unwatch_all(connection);
         (connection.db, connection.watch_lost) = (job.db, false);
-        let edits = transaction.edits_system.then(|| system::begin_edits(self, connection));
+        let edit_ticket = transaction.edits_system.then(|| system::begin_edits(self, connection));
         let part = connection.replies.begin_part();
         connection.reply(|reply| match job.watches {
-            Watches::Changed => reply.null_array(),
+            WatchState::Changed => reply.null_array(),
             _ => reply.array(job.ends.len()),
         });
         let mut start = 0;
         for (command, &end) in transaction.commands().iter().zip(&job.ends) {
             match &job.replies[start..end] {
-                [] => self.exec_one(connection, command),
+                [] => self.exec_queued_command(connection, command),
                 reply => connection.replies.begin().0.extend_from_slice(reply),
             }
             start = end;
         }
-        self.hold_part(connection, part, &job.touched);
-        edits.into_iter().for_each(|ticket| system::end_edits(self, connection, ticket));
+        self.hold_reply_group(connection, part, &job.touched);
+        edit_ticket.into_iter().for_each(|ticket| system::end_edits(self, connection, ticket));
     }
 }

@@ -5,22 +5,22 @@ use engine::keyspace::shard::ShardStats;
 use engine::limits::DATABASE_COUNT;
 use replication::log::LogWriter;
 
-use crate::admin::answers::sum_of;
-use crate::admin::replication::see_groups;
+use crate::admin::answers::sum_snapshots;
+use crate::admin::replication::collect_raft_status;
 use crate::connection::Connection;
 use crate::core::Core;
-use crate::mesh::question::Answer;
+use crate::mesh::core_request::CoreResponse;
 use crate::metrics::snapshot::{Snapshot, TtlSums};
 use crate::metrics::stats::CheckpointStats;
 
 impl Core {
-    pub(super) fn snapshot(&mut self) -> Snapshot {
+    pub(super) fn stats_snapshot(&mut self) -> Snapshot {
         let Core { context, store, memory, replication, waiting, .. } = self;
-        memory.note_all_memory(context, store, self.clients.connections.bytes());
+        memory.update_all_usage(context, store, self.clients.connections.bytes());
         let (mut effect_bytes, mut unfreed, mut index_bytes, mut is_backfilling) = (0, 0, 0, false);
         let mut shards = ShardStats::default();
         let (mut databases, mut table_bytes) = ([(0, 0); DATABASE_COUNT], [0; DATABASE_COUNT]);
-        for shard in store.figures(context) {
+        for shard in store.shard_summaries(context) {
             add_stats(&mut shards, shard.stats);
             effect_bytes += shard.effect_bytes;
             unfreed += shard.unfreed;
@@ -52,13 +52,13 @@ impl Core {
             counted_bytes: memory.account.own_bytes(),
             room_bytes: memory.account.room_bytes(),
             used_peak_bytes: memory.account.peak_bytes(),
-            empty_bytes: context.own_shards().len() as u64
+            empty_bytes: context.local_shards().len() as u64
                 * Shard::new(0, store.shards.hasher()).memory_bytes() as u64,
             client_bytes: self.clients.connections.bytes() as u64,
             log_bytes: effect_bytes + store.log.as_ref().map_or(0, |log| log.queued_bytes() as u64),
             table_bytes,
             checkpoints: CheckpointStats {
-                refused_for: replication.membership.lack_of_log(store),
+                refused_for: replication.membership.log_shortage(store),
                 disk_hangs: replication.membership.is_disk_hanging(),
                 ..self.checkpoints.checkpoint_stats(store)
             },
@@ -72,42 +72,42 @@ impl Core {
             is_backfilling,
             search_tasks: self.searches.tasks.len(),
             ttls: TtlSums::of(&store.shards, context.now.unix_ms),
-            defrag: memory.defrag.figures(context.now.mono_ns),
+            defrag: memory.defrag.stats(context.now.mono_ns),
             standby: context
                 .is_coordinator()
-                .then(|| self.standby.figures(context, &self.checkpoints.archiving.figures).into()),
+                .then(|| self.standby.stats(context, &self.checkpoints.archiving.figures).into()),
             archive: (context.is_coordinator() && context.config.archive.is_on())
                 .then(|| self.checkpoints.archiving.figures.clone()),
             scripts: self.scripts.figures(context, &self.jobs),
-            groups: see_groups(context, replication),
+            groups: collect_raft_status(context, replication),
         }
     }
 
     pub(super) fn reset_stats(&mut self) {
-        self.memory.defrag.reset_figures();
+        self.memory.defrag.reset_stats();
         self.scripts.reset_figures();
         self.jobs.large_commands = 0;
         self.context.stats = Default::default();
         self.context.measures.reset_counts();
         self.context.reset_turn_times();
-        for shard in self.store.shards.held_mut() {
-            shard.stats = ShardStats::default();
-        }
+        self.store.shards.reset_stats();
+        self.store.away.summaries.iter_mut().for_each(|summary| summary.stats.reset());
     }
 
-    /// The statistics that `Slice::survey` has collected, after those of this core.
-    pub(super) fn snapshots_for_script(&mut self, connection: &Connection) -> Vec<Answer> {
-        let mut answers = vec![Answer::Snapshot(Box::new(self.snapshot()))];
-        answers.append(&mut self.inquiries.prefetched);
+    /// This core's statistics, with those that the script has collected from the other cores.
+    pub(super) fn stats_for_script(&mut self, connection: &Connection) -> Vec<CoreResponse> {
+        let mut responses = vec![CoreResponse::Snapshot(Box::new(self.stats_snapshot()))];
+        responses.append(&mut self.fan_outs.prefetched);
         if connection.is_at_core_port() || self.replication.leadership.routes_by_slot() {
-            return answers;
+            return responses;
         }
-        let mut sum = sum_of(&answers);
+        let mut sum = sum_snapshots(&responses);
         sum.databases = std::array::from_fn(|db| {
-            let parts = self.store.shards.held().map(|shard| shard.database(db as u16));
-            parts.fold((0, 0), |(keys, volatile), it| (keys + it.len(), volatile + it.volatile()))
+            let databases = self.store.shards.held().map(|shard| shard.database(db as u16));
+            databases
+                .fold((0, 0), |(keys, volatile), it| (keys + it.len(), volatile + it.volatile()))
         });
-        vec![Answer::Snapshot(Box::new(sum))]
+        vec![CoreResponse::Snapshot(Box::new(sum))]
     }
 }
 

@@ -10,7 +10,7 @@ use base::machine::large::LargeWork;
 use base::machine::rdb_transfer::{Next, RdbTransfer};
 use engine::args::{Args, OwnedArgs};
 
-use crate::admin::replication::refuse_stream;
+use crate::admin::replication::reject_replication_stream;
 use crate::clients::note_sending;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode};
@@ -20,16 +20,17 @@ use crate::core::Core;
 /// Well below the time for which new checkpoints wait for an export.
 const RETRY_PAUSE_NS: u64 = 50_000_000;
 
-const SPREAD: &str = "ERR leaders are spread, so no node has all keys: use quoring-ctl export";
-const PENDING: &str = "ERR SYNC and PSYNC are invalid with pending output";
+const SPREAD_LEADERS_ERROR: &str =
+    "ERR leaders are spread, so no node has all keys: use quoring-ctl export";
+const PENDING_OUTPUT_ERROR: &str = "ERR SYNC and PSYNC are invalid with pending output";
 
 pub(super) fn command(core: &mut Core, connection: &mut Connection, name: &str, args: Args<'_>) {
     match name {
         "replconf" => replconf(connection, args),
-        "sync" if connection.sync.is_rdb_only && connection.sync.takes_end_mark => {
-            begin(core, connection)
+        "sync" if connection.sync.is_rdb_only && connection.sync.supports_eof_marker => {
+            begin_transfer(core, connection)
         }
-        _ => refuse_stream(connection),
+        _ => reject_replication_stream(connection),
     }
 }
 
@@ -37,45 +38,45 @@ fn replconf(connection: &mut Connection, args: Args<'_>) {
     if args.len().is_multiple_of(2) {
         return connection.reply(|reply| reply.error("ERR syntax error"));
     }
-    for at in (1..args.len()).step_by(2) {
-        let [option, value] = [at, at + 1].map(|at| args.at(at).to_ascii_lowercase());
+    for index in (1..args.len()).step_by(2) {
+        let [option, value] = [index, index + 1].map(|index| args.at(index).to_ascii_lowercase());
         match (&option[..], &value[..]) {
-            (b"capa", name) => connection.sync.takes_end_mark |= name == b"eof",
+            (b"capa", name) => connection.sync.supports_eof_marker |= name == b"eof",
             (b"rdb-only", b"0" | b"1") => connection.sync.is_rdb_only = value == b"1",
             (b"rdb-filter-only", b"functions") => connection.sync.omits_keys = true,
             // Sent by valkey-cli.
             (b"version", _) => {}
-            _ => return refuse_stream(connection),
+            _ => return reject_replication_stream(connection),
         }
     }
     connection.reply_ok();
 }
 
-fn begin(core: &mut Core, connection: &mut Connection) {
+fn begin_transfer(core: &mut Core, connection: &mut Connection) {
     if core.replication.leadership.routes_by_slot() {
-        return connection.reply(|reply| reply.error(SPREAD));
+        return connection.reply(|reply| reply.error(SPREAD_LEADERS_ERROR));
     }
     if connection.replies.has_held()
         || connection.replies.has_ready()
         || connection.is_subscribed()
         || connection.monitors()
     {
-        return connection.reply(|reply| reply.error(PENDING));
+        return connection.reply(|reply| reply.error(PENDING_OUTPUT_ERROR));
     }
-    // Only the leader's shards are of one instant.
-    (connection.reads_replica, connection.filtering.reads_copies, connection.scope) =
+    // Only the leader's shards form a consistent snapshot.
+    (connection.reads_replica, connection.session_flags.reads_follower_shards, connection.scope) =
         (false, false, None);
     (connection.sync.is_running, connection.reply_mode) = (true, ReplyMode::On);
     let (has_keys, hasher) = (!connection.sync.omits_keys, core.store.shards.hasher());
     let transfer = RdbTransfer::new(connection.id, has_keys, hasher);
     // The input buffer is in use now. It is cleared when this first, empty step returns.
     core.waiting.enter(connection, Waiting::Answer);
-    core.context.run_beside(LargeWork::Rdb(Box::new(transfer)));
+    core.context.run_on_worker(LargeWork::Rdb(Box::new(transfer)));
 }
 
 /// Takes the replies that would otherwise go to the client.
 #[cold]
-pub(super) fn on_replies(core: &mut Core, conn: ConnId) {
+pub(super) fn intercept_replies(core: &mut Core, conn: ConnId) {
     let Some(connection) = core.clients.connections.get_mut(conn) else { return };
     if connection.closing || connection.ended {
         return core.close_connection(conn);
@@ -86,8 +87,8 @@ pub(super) fn on_replies(core: &mut Core, conn: ConnId) {
         transfer.input.extend_from_slice(&bytes);
         connection.replies.on_sent(bytes);
     }
-    if let Some(transfer) = connection.sync.transfer.take_if(|it| it.has_whole_reply()) {
-        core.context.run_beside(LargeWork::Rdb(transfer));
+    if let Some(transfer) = connection.sync.transfer.take_if(|it| it.has_complete_reply()) {
+        core.context.run_on_worker(LargeWork::Rdb(transfer));
     }
 }
 
@@ -103,7 +104,7 @@ pub(super) fn on_converted(core: &mut Core, mut transfer: Box<RdbTransfer>) {
         core.close_connection(conn);
     }
     let Some(mut connection) = core.clients.connections.take(conn) else {
-        return abandon(&mut core.context, transfer);
+        return abandon_transfer(&mut core.context, transfer);
     };
     *connection.replies.begin().0 = std::mem::take(&mut transfer.output);
     if let Some(bytes) = connection.replies.take_ready() {
@@ -120,23 +121,25 @@ pub(super) fn on_converted(core: &mut Core, mut transfer: Box<RdbTransfer>) {
         Next::Read(command) => (command.clone(), 0),
         Next::End(result) => {
             match result {
-                Ok(()) => tracing::info!(client = %connection.peer, "RDB transfer complete"),
-                Err(why) => tracing::warn!(client = %connection.peer, "RDB transfer failed: {why}"),
+                Ok(()) => tracing::info!(client = %connection.peer, "RDB download complete"),
+                Err(error) => {
+                    tracing::warn!(client = %connection.peer, "RDB download failed: {error}")
+                }
             }
             (connection.sync.is_running, connection.closing) = (false, true);
-            return core.settle(connection);
+            return core.reschedule_connection(connection);
         }
     };
     let until_ns = core.context.now.mono_ns + pause_ns;
     core.waiting.enter(&mut connection, Waiting::Login { command, until_ns });
     connection.sync.transfer = Some(transfer);
-    core.settle(connection);
+    core.reschedule_connection(connection);
 }
 
 /// Frees a transfer in the background, since it may hold large values.
-pub(super) fn abandon(context: &mut Context, mut transfer: Box<RdbTransfer>) {
+pub(super) fn abandon_transfer(context: &mut Context, mut transfer: Box<RdbTransfer>) {
     if !matches!(std::mem::replace(&mut transfer.next, Next::End(Ok(()))), Next::End(_)) {
-        context.run_beside(LargeWork::Rdb(transfer));
+        context.run_on_worker(LargeWork::Rdb(transfer));
     }
 }
 

@@ -1,4 +1,6 @@
 //! Both ends of a tunnel: the connection by which a follower proxies one client to the leader.
+//!
+//! At the follower that connection is the upstream. At the leader it is a tunnelled client.
 
 use base::machine::io::{ConnId, OsError, Output};
 use engine::args::{Args, OwnedArgs};
@@ -7,30 +9,30 @@ use engine::command::place::Place;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::SETS_REPLY_MODE;
 use engine::command::table::find_command;
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use replication::group::NodeId;
 use replication::link::LinkError;
 use replication::link::channel::Channel;
 
 use crate::connection::Connection;
 use crate::connection::login::Login;
-use crate::connection::query::Query;
-use crate::connection::tunnel::queue::{Kind, Passed, write_transaction};
+use crate::connection::query::QueryBuffer;
+use crate::connection::tunnel::queue::{Kind, ProxiedCommand, write_transaction};
 use crate::connection::tunnel::words::{CLOSE, GO_ON, write_command};
-use crate::connection::tunnel::{Until, Upstream};
+use crate::connection::tunnel::{TunnelWait, Upstream};
 use crate::connection::waiting::Waiting;
 use crate::core::Core;
 use crate::mesh::message::Message;
 use crate::replica::lead::Serving;
-use crate::tunnel::follower::{concerns_tracking, place_of, refuse_in_transaction};
-use crate::tunnel::redirect::{redirect, refuse_unscoped};
+use crate::tunnel::follower::{affects_tracking, execution_site, refuse_in_transaction};
+use crate::tunnel::redirect::{old_leader_scope_error, redirect_to_leader};
 use crate::tunnel::session::session_of;
 use crate::tunnel::upstream::resume_upstream;
 
 impl Core {
     /// Runs a command where another node leads.
     #[cold]
-    pub(crate) fn run_as_replica(
+    pub(crate) fn run_as_follower(
         &mut self,
         connection: &mut Connection,
         spec: &'static CommandSpec,
@@ -40,17 +42,18 @@ impl Core {
             // A proxied command is never proxied again. The sender is notified on close.
             return connection.closing = true;
         }
-        let moved = redirect(&self.context, &self.replication, connection, spec, args);
-        if let Some(text) = moved.as_ref().filter(|_| is_planted(Fault::MovedUnnoted)) {
+        let moved = redirect_to_leader(&self.context, &self.replication, connection, spec, args);
+        if let Some(text) = moved.as_ref().filter(|_| is_injected(Fault::MovedUnnoted)) {
             return connection.behind_tunnel(|c| c.reply(|reply| reply.error(text)));
         }
-        let leaves =
-            self.replication.handover.stops() || self.replication.membership.takes_no_part();
-        let refusal = || leaves.then(|| self.replication.refuse_as_replica(connection, spec))?;
-        let unscoped = || refuse_unscoped(&self.context, &self.replication, connection, spec);
+        let is_leaving =
+            self.replication.handover.stops() || self.replication.membership.is_excluded();
+        let refusal = || is_leaving.then(|| self.replication.follower_error(connection, spec))?;
+        let unscoped =
+            || old_leader_scope_error(&self.context, &self.replication, connection, spec);
         if let Some(text) = moved.or_else(refusal).or_else(unscoped) {
             self.context.measures.calls.reject(spec);
-            return self.refuse(connection, args, text.into_bytes().into());
+            return self.reject_command(connection, args, text.into_bytes().into());
         }
         if connection.transaction.is_some() && !spec.runs_inside_multi() {
             return connection.behind_tunnel(|connection| match spec.has(SETS_REPLY_MODE) {
@@ -59,84 +62,90 @@ impl Core {
             });
         }
         if is_login(spec) && !self.prepare_login(connection) {
-            return self.waiting.enter(connection, Waiting::for_tunnel(args, Until::Empty));
+            return self.waiting.enter(connection, Waiting::for_tunnel(args, TunnelWait::Empty));
         }
-        let is_for_own_scripts = matches!(spec.full_name, "script|kill" | "function|kill")
+        let kills_local_script = matches!(spec.full_name, "script|kill" | "function|kill")
             && self.jobs.kill_at_follower(&mut self.context);
-        let place = match place_of(connection, spec) {
-            _ if is_for_own_scripts => Place::Node,
+        let target = match execution_site(connection, spec) {
+            _ if kills_local_script => Place::Node,
             // Answer locally: the node list matters most when there is no leader.
-            Place::Primary if self.is_about_missing_nodes(spec, args) => Place::Node,
-            place => place,
+            Place::Primary if self.is_leaderless_nodes_query(spec, args) => Place::Node,
+            target => target,
         };
-        if place != Place::Primary
-            && concerns_tracking(connection, spec)
+        if target != Place::Primary
+            && affects_tracking(connection, spec)
             && !connection.replies.has_held()
             && self.replication.leadership.serving() != Serving::AsReplica(None)
         {
             self.tunnels.ping_silently(&mut self.context, &mut self.waiting, connection);
         }
-        match place {
+        match target {
             Place::Session if connection.hears_upstream() => {
-                self.change_in_step(connection, spec, args);
+                self.change_session_in_order(connection, spec, args);
             }
             Place::Session => {
                 connection.behind_tunnel(|connection| self.admit(connection, spec, args));
             }
-            Place::Node => self.run_on_node(connection, spec, args),
+            Place::Node => self.run_without_proxy(connection, spec, args),
             Place::Primary => match spec.run {
-                Run::Server(ServerCommand::Exec) => self.exec_as_replica(connection, spec, args),
+                Run::Server(ServerCommand::Exec) => self.exec_as_follower(connection, spec, args),
                 Run::Server(ServerCommand::ClientCommand) if spec.name == "kill" => {
                     super::kill::begin_at_follower(self, connection, args)
                 }
                 _ => {
-                    self.note_passed_script(spec, args);
+                    self.cache_proxied_script(spec, args);
                     let Core { context, waiting, tunnels, .. } = self;
-                    tunnels.pass_on(context, waiting, connection, spec, args)
+                    tunnels.proxy_command(context, waiting, connection, spec, args)
                 }
             },
         }
     }
 
-    /// Whether a login may run now. It would lift the deadline of a token from commands that still
-    /// wait at the leader. Without a lease its password may be revoked, so it gets a new tunnel.
+    /// Whether a login may run now. It waits for proxied commands if the client's token can expire,
+    /// since it would lift that deadline from them. Without a lease on the ACL users, this node may
+    /// accept a revoked password, so the client must also open a new tunnel.
     fn prepare_login(&mut self, connection: &mut Connection) -> bool {
         let is_open = connection.tunnel.as_ref().is_some_and(|it| it.upstream.conn().is_some());
-        let is_in_doubt = is_open && self.replication.lacks_lease(&self.context);
+        let is_in_doubt = is_open && self.replication.lacks_system_lease(&self.context);
         if connection.is_tunnel_busy() {
             return !is_in_doubt && connection.login.expires_ns == u64::MAX;
         }
         if is_in_doubt {
-            self.tunnels.leave_upstream(&mut self.context, &mut self.waiting, connection, true);
+            self.tunnels.disconnect_upstream(
+                &mut self.context,
+                &mut self.waiting,
+                connection,
+                true,
+            );
         }
         true
     }
 
-    fn note_passed_script(&mut self, spec: &CommandSpec, args: Args<'_>) {
+    fn cache_proxied_script(&mut self, spec: &CommandSpec, args: Args<'_>) {
         if let Run::Server(ServerCommand::Eval | ServerCommand::Script) = spec.run {
             let leader = self.replication.leadership.leader(&self.context);
-            self.scripts.note_passed_on(&mut self.context, leader, spec, args);
+            self.scripts.cache_forwarded_script(&mut self.context, leader, spec, args);
         }
     }
 
-    fn is_about_missing_nodes(&self, spec: &CommandSpec, args: Args<'_>) -> bool {
+    fn is_leaderless_nodes_query(&self, spec: &CommandSpec, args: Args<'_>) -> bool {
         matches!(spec.run, Run::Server(ServerCommand::Nodes))
             && (args.len() == 1 || ["list", "settings", "events"].iter().any(|it| args.is(1, it)))
             && self.replication.leadership.serving() == Serving::AsReplica(None)
     }
 
-    fn run_on_node(
+    fn run_without_proxy(
         &mut self,
         connection: &mut Connection,
         spec: &'static CommandSpec,
         args: Args<'_>,
     ) {
         if connection.is_tunnel_busy() {
-            return self.waiting.enter(connection, Waiting::for_tunnel(args, Until::Empty));
+            return self.waiting.enter(connection, Waiting::for_tunnel(args, TunnelWait::Empty));
         }
-        if let Some(text) = self.replication.refuse_as_stale(&self.context, spec) {
+        if let Some(text) = self.replication.stale_data_error(&self.context, spec) {
             self.context.measures.calls.reject(spec);
-            return self.refuse(connection, args, text.as_bytes().into());
+            return self.reject_command(connection, args, text.as_bytes().into());
         }
         if let Some(tunnel) = &mut connection.tunnel {
             tunnel.session_stale = true;
@@ -146,36 +155,46 @@ impl Core {
 
     /// Changes the session of a client subscribed at the leader. Pushes before the reply must use
     /// the old format and later ones the new, so the reply waits until the leader has the change.
-    fn change_in_step(
+    fn change_session_in_order(
         &mut self,
         connection: &mut Connection,
         spec: &'static CommandSpec,
         args: Args<'_>,
     ) {
         if connection.replies.has_held() {
-            return self.waiting.enter(connection, Waiting::for_tunnel(args, Until::Local));
+            return self.waiting.enter(connection, Waiting::for_tunnel(args, TunnelWait::Local));
         }
         let (_, start) = connection.replies.begin();
         self.admit(connection, spec, args);
-        let said = connection.replies.take_from(start);
-        let told = session_of(connection);
-        if connection.tunnel.as_ref().is_none_or(|tunnel| tunnel.session == told) {
+        let output = connection.replies.take_from(start);
+        let session = session_of(connection);
+        if connection.tunnel.as_ref().is_none_or(|tunnel| tunnel.session == session) {
             return connection.behind_tunnel(|connection| {
-                connection.replies.begin().0.extend_from_slice(&said);
+                connection.replies.begin().0.extend_from_slice(&output);
             });
         }
-        let (harmless, protocol, instead) = (true, connection.protocol, Some(said.into()));
-        let passed = Passed { harmless, protocol, instead, ..Passed::default() };
+        let (is_idempotent, protocol, local_reply) =
+            (true, connection.protocol, Some(output.into()));
+        let proxied = ProxiedCommand {
+            harmless: is_idempotent,
+            protocol,
+            local_reply,
+            ..ProxiedCommand::default()
+        };
         if let Some(tunnel) = &mut connection.tunnel {
             tunnel.session_stale = true;
         }
-        self.tunnels.pass(&mut self.context, &mut self.waiting, connection, passed, |text| {
-            write_command(text, [&b"PING"[..]].into_iter())
-        });
+        self.tunnels.enqueue_for_leader(
+            &mut self.context,
+            &mut self.waiting,
+            connection,
+            proxied,
+            |text| write_command(text, [&b"PING"[..]].into_iter()),
+        );
     }
 
     /// EXEC on a follower: sends the queued commands to the leader along with it.
-    fn exec_as_replica(
+    fn exec_as_follower(
         &mut self,
         connection: &mut Connection,
         spec: &'static CommandSpec,
@@ -194,52 +213,56 @@ impl Core {
                 connection.reply(|reply| reply.null_array());
             });
         }
-        let specs = |command: &OwnedArgs| find_command(command.as_args()).ok();
-        let queued = || transaction.commands().iter().filter_map(specs);
+        let spec_of = |command: &OwnedArgs| find_command(command.as_args()).ok();
+        let queued = || transaction.commands().iter().filter_map(spec_of);
         let watches = connection.tunnel.as_ref().is_some_and(|tunnel| tunnel.queue.watches());
-        let needs_primary = |spec: &CommandSpec| {
+        let needs_leader = |spec: &CommandSpec| {
             // A subscriber's session change must be ordered with its pushes from the leader.
-            place_of(connection, spec) == Place::Primary
+            execution_site(connection, spec) == Place::Primary
                 || connection.hears_upstream() && spec.changes_session()
         };
-        if !watches && !queued().any(needs_primary) {
-            return self.run_on_node(connection, spec, args);
+        if !watches && !queued().any(needs_leader) {
+            return self.run_without_proxy(connection, spec, args);
         }
         if connection.replies.has_held() {
-            return self.waiting.enter(connection, Waiting::for_tunnel(args, Until::Local));
+            return self.waiting.enter(connection, Waiting::for_tunnel(args, TunnelWait::Local));
         }
-        let session =
-            |command: &&OwnedArgs| specs(command).is_some_and(CommandSpec::changes_session);
-        let after: Vec<OwnedArgs> =
-            transaction.commands().iter().filter(session).cloned().collect();
-        let passed = Passed {
+        let changes_session =
+            |command: &&OwnedArgs| spec_of(command).is_some_and(CommandSpec::changes_session);
+        let session_changes: Vec<OwnedArgs> =
+            transaction.commands().iter().filter(changes_session).cloned().collect();
+        let proxied = ProxiedCommand {
             kind: Kind::Exec,
             silent: connection.is_silent(),
             harmless: queued().all(CommandSpec::is_read),
             reads: true,
             hidden: 1 + transaction.commands().len(),
             protocol: connection.protocol,
-            after,
-            ..Passed::default()
+            after: session_changes,
+            ..ProxiedCommand::default()
         };
-        let changes = !passed.after.is_empty();
+        let has_session_changes = !proxied.after.is_empty();
         let Some(transaction) = connection.transaction.take() else { return };
-        self.tunnels.pass(&mut self.context, &mut self.waiting, connection, passed, |text| {
-            write_transaction(text, transaction.commands())
-        });
+        self.tunnels.enqueue_for_leader(
+            &mut self.context,
+            &mut self.waiting,
+            connection,
+            proxied,
+            |text| write_transaction(text, transaction.commands()),
+        );
         for command in transaction.commands() {
-            if let (Some(tunnel), Some(spec)) = (&mut connection.tunnel, specs(command)) {
-                tunnel.listens.note(spec, command.as_args(), true);
-                self.note_passed_script(spec, command.as_args());
+            if let (Some(tunnel), Some(spec)) = (&mut connection.tunnel, spec_of(command)) {
+                tunnel.observer.note(spec, command.as_args(), true);
+                self.cache_proxied_script(spec, command.as_args());
             }
         }
-        if changes {
-            self.waiting.enter(connection, Waiting::next_for_tunnel(Until::Empty));
+        if has_session_changes {
+            self.waiting.enter(connection, Waiting::next_for_tunnel(TunnelWait::Empty));
         }
     }
 
     /// Applies locally the session changes of a transaction that ran at the leader.
-    pub(crate) fn note_session(&mut self, connection: &mut Connection) {
+    pub(crate) fn apply_session_changes(&mut self, connection: &mut Connection) {
         let Some(tunnel) = &mut connection.tunnel else { return };
         let commands = std::mem::take(&mut tunnel.session_changes);
         tunnel.session_stale |= !commands.is_empty();
@@ -259,48 +282,48 @@ impl Core {
             return;
         }
         if self.tunnels.wake_ns.is_some_and(|at_ns| at_ns <= self.context.now.mono_ns) {
-            self.tend_all_tunnels();
+            self.advance_all_tunnels();
         }
         for conn in std::mem::take(&mut self.tunnels.dirty) {
-            self.tend_tunnel(conn);
+            self.advance_tunnel(conn);
         }
 
         let mut paused = std::mem::take(&mut self.tunnels.paused);
         paused.retain(|conn| !resume_upstream(&mut self.context, &mut self.clients, *conn));
         self.tunnels.paused.append(&mut paused);
-        self.tunnels.advance_line(&mut self.clients, self.context.now.mono_ns);
+        self.tunnels.admit_queued_handshakes(&mut self.clients, self.context.now.mono_ns);
     }
 
-    pub(crate) fn tend_all_tunnels(&mut self) {
+    pub(crate) fn advance_all_tunnels(&mut self) {
         self.tunnels.wake_ns = None;
         for conn in self.tunnels.clients.iter().copied().collect::<Vec<_>>() {
-            self.tend_tunnel(conn);
+            self.advance_tunnel(conn);
         }
     }
 
-    fn tend_tunnel(&mut self, conn: ConnId) {
+    fn advance_tunnel(&mut self, conn: ConnId) {
         let Core { context, replication, clients, waiting, tunnels, .. } = self;
         let Some(mut connection) = clients.connections.take(conn) else { return };
         if connection.tunnel.is_some() {
-            tunnels.tend(context, replication, waiting, &mut connection);
+            tunnels.drive_tunnel(context, replication, waiting, &mut connection);
         }
-        self.settle_tunnelled(connection);
+        self.reschedule_proxied(connection);
     }
 
     /// Puts a client back whose tunnel has changed, and wakes it if it has waited for that.
-    fn settle_tunnelled(&mut self, connection: Box<Connection>) {
+    fn reschedule_proxied(&mut self, connection: Box<Connection>) {
         if connection.is_tunnel_ready() {
             self.waiting.wake(connection.id);
         }
-        self.settle(connection);
+        self.reschedule_connection(connection);
     }
 
     /// Handles the result of a dial to the leader.
     pub(crate) fn on_tunnel_connected(&mut self, attempt: u64, result: Result<ConnId, OsError>) {
         let Core { context, replication, clients, waiting, tunnels, .. } = self;
-        let wanted = tunnels.attempts.remove(&attempt);
-        let connection = wanted.and_then(|(conn, _)| clients.connections.take(conn));
-        let (Some((_, node)), Some(mut connection)) = (wanted, connection) else {
+        let pending = tunnels.pending_dials.remove(&attempt);
+        let connection = pending.and_then(|(conn, _)| clients.connections.take(conn));
+        let (Some((_, node)), Some(mut connection)) = (pending, connection) else {
             if let Ok(conn) = result {
                 context.outputs.push(Output::Close { conn });
             }
@@ -308,70 +331,82 @@ impl Core {
         };
         match (&mut connection.tunnel, result) {
             (Some(tunnel), Ok(conn)) if tunnel.upstream.is_connecting(attempt) => {
-                let (own, caller) = replication.links.begin_tunnel(conn, node);
-                let caller = caller.map(Box::new);
-                let call = caller.as_ref().map(|caller| caller.call());
-                tunnel.preface = call.unwrap_or_else(|| own.encode().to_vec());
-                tunnel.welcome.clear();
-                tunnel.upstream = Upstream::Greeting { conn, node, own: Box::new(own), caller };
-                tunnels.by_upstream.insert(conn, connection.id);
+                let (local_hello, authenticator) = replication.links.begin_tunnel(conn, node);
+                let authenticator = authenticator.map(Box::new);
+                let opening = authenticator.as_ref().map(|authenticator| authenticator.call());
+                tunnel.preface = opening.unwrap_or_else(|| local_hello.encode().to_vec());
+                tunnel.handshake_input.clear();
+                tunnel.upstream = Upstream::Handshaking {
+                    conn,
+                    node,
+                    local_hello: Box::new(local_hello),
+                    authenticator,
+                };
+                tunnels.client_by_upstream.insert(conn, connection.id);
             }
             (Some(tunnel), Err(_)) => {
                 tunnel.upstream = Upstream::None;
-                tunnel.put_off(context.now.mono_ns);
+                tunnel.schedule_retry(context.now.mono_ns);
             }
             (_, Ok(conn)) => context.outputs.push(Output::Close { conn }),
             (None, Err(_)) => {}
         }
-        tunnels.tend(context, replication, waiting, &mut connection);
-        self.settle_tunnelled(connection);
+        tunnels.drive_tunnel(context, replication, waiting, &mut connection);
+        self.reschedule_proxied(connection);
     }
 
     /// Handles a completed TLS handshake, if `conn` is a tunnel.
     pub(crate) fn on_upstream_secured(&mut self, conn: ConnId, channel: Channel) {
-        let client = self.tunnels.by_upstream.get(&conn);
+        let client = self.tunnels.client_by_upstream.get(&conn);
         let connection = client.and_then(|client| self.clients.connections.get_mut(*client));
-        let Some(tunnel) = connection.and_then(|of| of.tunnel.as_mut()) else { return };
-        let Upstream::Greeting { node, caller, .. } = &mut tunnel.upstream else { return };
+        let Some(tunnel) = connection.and_then(|it| it.tunnel.as_mut()) else { return };
+        let Upstream::Handshaking { node, authenticator, .. } = &mut tunnel.upstream else {
+            return;
+        };
         if channel.peer.contradicts(self.replication.links.pin_of(*node)) {
             tracing::warn!(
                 "cannot forward a client to the leader: {}",
                 LinkError::OtherKey { node: node.0 }
             );
             self.on_upstream_ended(conn);
-        } else if let Some(caller) = caller {
-            caller.bind(channel.binding);
+        } else if let Some(authenticator) = authenticator {
+            authenticator.bind(channel.binding);
         }
     }
 
     /// Handles bytes from the leader, if `conn` is a tunnel.
     pub(crate) fn on_upstream_received(&mut self, conn: ConnId, bytes: &[u8]) {
-        let Some(client) = self.tunnels.by_upstream.get(&conn).copied() else { return };
+        let Some(client) = self.tunnels.client_by_upstream.get(&conn).copied() else { return };
         let Some(mut connection) = self.clients.connections.take(client) else { return };
         self.tunnels.read_upstream(&mut self.context, &mut self.waiting, &mut connection, bytes);
-        self.note_session(&mut connection);
-        self.tunnels.tend(&mut self.context, &self.replication, &mut self.waiting, &mut connection);
+        self.apply_session_changes(&mut connection);
+        self.tunnels.drive_tunnel(
+            &mut self.context,
+            &self.replication,
+            &mut self.waiting,
+            &mut connection,
+        );
         self.tunnels.pause_upstream(&mut self.context, &mut connection);
-        self.settle_tunnelled(connection);
+        self.reschedule_proxied(connection);
     }
 
     /// Handles a tunnel that the leader closed, or that broke.
     pub(crate) fn on_upstream_ended(&mut self, conn: ConnId) {
         let Core { context, replication, clients, waiting, tunnels, .. } = self;
-        let Some(client) = tunnels.by_upstream.get(&conn).copied() else { return };
+        let Some(client) = tunnels.client_by_upstream.get(&conn).copied() else { return };
         let Some(mut connection) = clients.connections.take(client) else { return };
-        tunnels.leave_upstream(context, waiting, &mut connection, false);
-        tunnels.tend(context, replication, waiting, &mut connection);
-        self.settle_tunnelled(connection);
+        tunnels.disconnect_upstream(context, waiting, &mut connection, false);
+        tunnels.drive_tunnel(context, replication, waiting, &mut connection);
+        self.reschedule_proxied(connection);
     }
 
     /// On the leader: accepts a proxied client that has arrived on the peer port, if any.
-    pub(crate) fn admit_tunnelled(&mut self) {
+    pub(crate) fn accept_tunnel(&mut self) {
         let Core { context, replication, clients, .. } = self;
         let Some(arrival) = replication.links.take_arrival() else { return };
         let conn = arrival.conn;
-        let follows = matches!(replication.leadership.serving(), Serving::AsReplica(_));
-        if follows || context.lifecycle.is_draining() || !replication.replicas.is_grouped() {
+        let is_follower = matches!(replication.leadership.serving(), Serving::AsReplica(_));
+        if is_follower || context.lifecycle.is_draining() || !replication.replicas.is_grouped() {
             return context.outputs.push(Output::Close { conn });
         }
         context.stats.connections_received += 1;
@@ -383,8 +418,10 @@ impl Core {
         let (out, _) = connection.replies.begin();
         out.extend_from_slice(&arrival.answer);
         // Every node bounds its own clients, and may have as many as this one.
-        let each = context.config.maxclients.div_ceil(context.config.cores);
-        if clients.connections.tunnelled() >= each * replication.membership.other_nodes().count() {
+        let per_node_max = context.config.maxclients.div_ceil(context.config.cores);
+        if clients.connections.tunnelled()
+            >= per_node_max * replication.membership.other_nodes().count()
+        {
             context.stats.connections_refused += 1;
             out.extend_from_slice(b"-ERR max number of clients reached\r\n");
             connection.closing = true;
@@ -398,11 +435,14 @@ impl Core {
 
     /// Dismisses these nodes' proxied clients, so that they retry at the current leader. Unanswered
     /// commands have not run. Returns the number of clients.
-    pub(crate) fn dismiss_tunnelled(&mut self, of: impl Fn(NodeId) -> bool) -> usize {
-        let theirs =
-            self.clients.connections.iter().filter(|c| c.speaker.is_some_and(&of) && !c.closing);
-        let theirs: Vec<ConnId> = theirs.map(|connection| connection.id).collect();
-        for &conn in &theirs {
+    pub(crate) fn close_inbound_tunnels(&mut self, is_selected: impl Fn(NodeId) -> bool) -> usize {
+        let proxied = self
+            .clients
+            .connections
+            .iter()
+            .filter(|c| c.speaker.is_some_and(&is_selected) && !c.closing);
+        let proxied: Vec<ConnId> = proxied.map(|connection| connection.id).collect();
+        for &conn in &proxied {
             let Some(mut connection) = self.clients.connections.take(conn) else { continue };
             if connection.replies.has_held() {
                 // A request to all cores is still in flight.
@@ -410,39 +450,43 @@ impl Core {
                 self.close_connection(conn);
                 continue;
             }
-            self.stop_waiting(&mut connection);
+            self.cancel_wait(&mut connection);
             self.unwatch_all(&mut connection);
 
-            connection.query = Query::default();
+            connection.query = QueryBuffer::default();
             connection.farewell = Some(GO_ON);
             connection.closing = true;
-            self.settle(connection);
+            self.reschedule_connection(connection);
         }
-        theirs.len()
+        proxied.len()
     }
 
     /// On the leader: detects unresponsive followers.
-    pub(crate) fn watch_silences(&mut self) {
+    pub(crate) fn detect_follower_timeouts(&mut self) {
         if !self.context.is_coordinator() || !self.replication.replicas.is_grouped() {
             return;
         }
         if !matches!(self.replication.leadership.serving(), Serving::Everything) {
-            return self.tunnels.silences = Default::default();
+            return self.tunnels.follower_liveness = Default::default();
         }
         for (node, _) in self.replication.membership.other_nodes().collect::<Vec<_>>() {
-            let heard_ns = self.replication.links.heard_ns(node);
-            if !self.tunnels.silences.note(node, heard_ns, self.context.now.mono_ns) {
+            let last_seen_ns = self.replication.links.heard_ns(node);
+            if !self.tunnels.follower_liveness.check_timeout(
+                node,
+                last_seen_ns,
+                self.context.now.mono_ns,
+            ) {
                 continue;
             }
             for core in self.context.other_cores() {
                 self.context.outbox.send(core, Message::Silent { node });
             }
-            self.let_go_of(node);
+            self.on_follower_timeout(node);
         }
     }
 
-    pub(crate) fn let_go_of(&mut self, node: NodeId) {
-        let clients = self.dismiss_tunnelled(|speaker| speaker == node);
+    pub(crate) fn on_follower_timeout(&mut self, node: NodeId) {
+        let clients = self.close_inbound_tunnels(|follower| follower == node);
         if clients > 0 {
             tracing::warn!(
                 node = node.0,

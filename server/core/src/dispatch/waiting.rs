@@ -14,11 +14,11 @@ use replication::group::NodeId;
 
 use super::caller::{Outcome, Recipient};
 use crate::admin::transaction::on_unwatch;
-use crate::admin::wait::{end_node_wait, forget_node_wait};
-use crate::clients::waiting_room::{Parked, Woken};
+use crate::admin::wait::{cancel_node_wait, end_node_wait};
+use crate::clients::waiting_room::{QueuedWork, ReadyWork};
 use crate::connection::Connection;
 use crate::connection::timeout::with_rest;
-use crate::connection::tunnel::Until;
+use crate::connection::tunnel::TunnelWait;
 use crate::connection::waiting::Waiting;
 use crate::core::Core;
 use crate::mesh::message::{Gather, Loan, Message};
@@ -28,20 +28,20 @@ const PREFERRED_DEPTH_MAX: usize = 8;
 
 impl Core {
     /// Runs a returned shard's queue, until the shard leaves again or the turn's budget is spent.
-    pub(crate) fn run_parked(&mut self, shard: u16) {
-        let place = usize::from(shard);
-        if !super::spread::clear_line(self, shard) {
+    pub(crate) fn run_shard_queue(&mut self, shard: u16) {
+        let index = usize::from(shard);
+        if !super::spread::reject_unservable(self, shard) {
             return;
         }
-        while self.store.shards.holds(place) {
-            let has_room = match self.waiting.line(shard).front() {
-                Some(Parked::Client(_)) => !self.context.budget.is_spent(),
-                Some(Parked::Forwarded { .. } | Parked::Delegated(_)) => {
+        while self.store.shards.holds(index) {
+            let has_budget = match self.waiting.line(shard).front() {
+                Some(QueuedWork::Client(_)) => !self.context.budget.is_spent(),
+                Some(QueuedWork::Forwarded { .. } | QueuedWork::Delegated(_)) => {
                     self.context.budget.has_room_for_others()
                 }
                 _ => true,
             };
-            if !has_room {
+            if !has_budget {
                 if !self.context.budget.parked_left.contains(&shard) {
                     self.context.budget.parked_left.push(shard);
                 }
@@ -49,69 +49,71 @@ impl Core {
             }
             match self.waiting.line(shard).pop_front() {
                 None => break,
-                Some(Parked::Client(conn)) => {
-                    self.run_waiting(conn);
+                Some(QueuedWork::Client(conn)) => {
+                    self.run_waiting_command(conn);
                     self.context.spend_commands(1);
                 }
-                Some(Parked::Forwarded { from, head, command }) => {
-                    self.run_forwarded(from, &head, command.as_args());
+                Some(QueuedWork::Forwarded { from, head: header, command }) => {
+                    self.run_forwarded(from, &header, command.as_args());
                     self.context.spend_forwarded(1);
                 }
-                Some(Parked::Delegated(delegation)) => {
+                Some(QueuedWork::Delegated(delegation)) => {
                     super::delegation::run(self, delegation, &[shard])
                 }
-                Some(Parked::Claim(claim)) => self.waiting.claims.push((shard, claim)),
-                Some(Parked::OverdueClaim) => self.grant_claims(Some(shard)),
-                Some(Parked::Forget { db, keys, waiter }) => {
-                    self.waiting.on_forget(&mut self.store, db, &keys, waiter);
+                Some(QueuedWork::Claim(claim)) => self.waiting.claims.push((shard, claim)),
+                Some(QueuedWork::OverdueClaim) => self.grant_claims(Some(shard)),
+                Some(QueuedWork::Forget { db, keys, waiter }) => {
+                    self.waiting.unregister_waiter(&mut self.store, db, &keys, waiter);
                 }
-                Some(Parked::Unwatch(keys)) => on_unwatch(&mut self.store, &mut self.waiting, keys),
+                Some(QueuedWork::Unwatch(keys)) => {
+                    on_unwatch(&mut self.store, &mut self.waiting, keys)
+                }
             }
-            self.serve_keys();
+            self.serve_blocked_clients();
         }
     }
 
     /// Runs the command that a client waits with, if its shards are held here now.
-    pub(crate) fn run_waiting(&mut self, conn: ConnId) {
+    pub(crate) fn run_waiting_command(&mut self, conn: ConnId) {
         let Some(mut connection) = self.clients.connections.take(conn) else { return };
         if matches!(connection.waiting, Waiting::Shard { .. })
             && let Waiting::Shard { command, .. } = self.waiting.leave(&mut connection)
         {
             let args = command.as_args();
             if self.replication.leadership.routes_by_slot() {
-                self.run_words(&mut connection, args);
+                self.check_and_admit(&mut connection, args);
             } else if let Ok(spec) = find_command(args)
-                && self.readmit(&mut connection, spec, args)
+                && self.recheck_admission(&mut connection, spec, args)
             {
                 self.dispatch(&mut connection, spec, args);
             }
         }
-        self.settle(connection);
+        self.reschedule_connection(connection);
     }
 
     /// Runs all woken clients. Called after each command and each input; not reentrant.
     #[inline]
     pub(crate) fn run_ready(&mut self) {
         if self.waiting.has_woken() {
-            self.run_woken();
+            self.drain_ready_queue();
         }
     }
 
     #[inline(never)]
-    fn run_woken(&mut self) {
+    fn drain_ready_queue(&mut self) {
         loop {
-            self.serve_keys();
+            self.serve_blocked_clients();
             match self.waiting.next_woken() {
-                Some(Woken::Client(conn)) => self.resume(conn),
-                Some(Woken::Line(shard)) => self.run_parked(shard),
-                Some(Woken::Trip(gather)) => self.run_gathered(*gather),
+                Some(ReadyWork::Client(conn)) => self.resume_client(conn),
+                Some(ReadyWork::Line(shard)) => self.run_shard_queue(shard),
+                Some(ReadyWork::Trip(gather)) => self.run_gathered(*gather),
                 None => return,
             }
         }
     }
 
-    /// Goes on with a client if its reason to wait is gone.
-    fn resume(&mut self, conn: ConnId) {
+    /// Resumes a client if its reason to wait is gone.
+    fn resume_client(&mut self, conn: ConnId) {
         let Some(mut connection) = self.clients.connections.take(conn) else { return };
         match self.may_resume(&mut connection) {
             None => {}
@@ -121,13 +123,13 @@ impl Core {
                 | Waiting::Lead { command }
                 | Waiting::Pause { command }
                 | Waiting::Tunnel { command: Some(command), .. } => {
-                    self.run_words(&mut connection, command.as_args());
+                    self.check_and_admit(&mut connection, command.as_args());
                 }
                 Waiting::Login { command, .. } => {
                     connection.login.has_waited = true;
                     match connection.is_sentinel {
                         true => self.run_as_sentinel(&mut connection, command.as_args()),
-                        false => self.run_words(&mut connection, command.as_args()),
+                        false => self.check_and_admit(&mut connection, command.as_args()),
                     }
                 }
                 Waiting::Publishing(publications) => {
@@ -136,25 +138,25 @@ impl Core {
                 _ => {}
             },
         }
-        self.settle(connection);
+        self.reschedule_connection(connection);
     }
 
-    /// Whether a client goes on now, or in a later turn. `None`: it waits for an event of its own.
+    /// Whether a client resumes now, or in a later turn. `None`: it waits for an event of its own.
     fn may_resume(&self, connection: &mut Connection) -> Option<bool> {
         Some(match connection.waiting {
             Waiting::Login { until_ns, .. } if self.context.now.mono_ns < until_ns => return None,
             Waiting::Login { .. } | Waiting::Pause { .. } | Waiting::Lead { .. } => {
-                !self.replication.holds_commands()
+                !self.replication.are_commands_paused()
             }
             Waiting::Release { .. } => {
                 !connection.has_unreleased(&self.store.released)
-                    && !self.replication.holds_commands()
+                    && !self.replication.are_commands_paused()
             }
             Waiting::Publishing(_) => {
                 !connection.has_unreleased(&self.store.released) && !self.pubsub.is_full()
             }
-            Waiting::Tunnel { .. } if connection.is_tunnel_ready() => !self.is_core_pressed(),
-            Waiting::Tunnel { until: Until::Local, .. } => false,
+            Waiting::Tunnel { .. } if connection.is_tunnel_ready() => !self.has_core_backpressure(),
+            Waiting::Tunnel { until: TunnelWait::Local, .. } => false,
             Waiting::Tunnel { .. }
             | Waiting::Shard { .. }
             | Waiting::Trip { .. }
@@ -171,24 +173,24 @@ impl Core {
 
     /// Serves the clients that wait for keys which received something, first come first served.
     /// What a served client gives to others (BLMOVE) is served in the same loop.
-    pub(crate) fn serve_keys(&mut self) {
+    pub(crate) fn serve_blocked_clients(&mut self) {
         while let Some(shard) = self.waiting.next_woken_keys() {
-            self.serve_shard(shard);
+            self.serve_ready_keys(shard);
         }
     }
 
     /// Keys are served in the order of their changes, so one that must wait holds up the others.
-    fn serve_shard(&mut self, shard: u16) {
-        while let Some(held) = self.store.shards.get_mut(shard.into())
-            && let Some((db, key)) = held.waiters.next_ready()
+    fn serve_ready_keys(&mut self, shard: u16) {
+        while let Some(shard_data) = self.store.shards.get_mut(shard.into())
+            && let Some((db, key)) = shard_data.waiters.next_ready()
             && self.serve_or_defer(shard, db, &key, 0)
         {}
     }
 
     fn serve_or_defer(&mut self, shard: u16, db: u16, key: &[u8], depth: usize) -> bool {
         let is_served = self.serve_key(shard, db, key, depth);
-        if !is_served && let Some(held) = self.store.shards.get_mut(shard.into()) {
-            held.waiters.resume(db, key);
+        if !is_served && let Some(shard_data) = self.store.shards.get_mut(shard.into()) {
+            shard_data.waiters.resume(db, key);
             self.waiting.defer_keys(shard);
         }
         is_served
@@ -207,7 +209,7 @@ impl Core {
         let Waiting::Key(blocked) = &self.clients.connections.get(conn)?.waiting else {
             return None;
         };
-        let earlier = self.store.earlier_key(&self.context, db, blocked, key);
+        let earlier = self.store.earlier_ready_key(&self.context, db, blocked, key);
         let shards = &mut self.store.shards;
         let keys = blocked.keys.iter().map(|at| blocked.command.as_args().at(*at));
         keys.take_while(|other| *other != key).chain(earlier).find_map(|other| {
@@ -222,24 +224,24 @@ impl Core {
 
     /// Returns false if the next waiter cannot be served yet.
     fn serve_key(&mut self, shard: u16, db: u16, key: &[u8], depth: usize) -> bool {
-        if self.replication.leadership.has_left_lead()
-            || self.replication.growth.is_at_rest()
+        if self.replication.leadership.has_lost_leadership()
+            || self.replication.growth.is_quiesced()
             || self.store.is_frozen(shard)
                 && !self.replication.has_readable_copy(&self.context, shard)
         {
             return false;
         }
         let mut last_woken = 0;
-        while let Some(held) = self.store.shards.get_mut(usize::from(shard))
-            && let Some((place, waiter)) =
-                held.next_served(db, key, last_woken, self.context.now.unix_ms)
+        while let Some(shard_data) = self.store.shards.get_mut(usize::from(shard))
+            && let Some((position, waiter)) =
+                shard_data.next_served(db, key, last_woken, self.context.now.unix_ms)
         {
             if depth < PREFERRED_DEPTH_MAX
                 && let Some((other_shard, other)) = self.take_preferred_key(waiter, db, key)
             {
                 // This shard may leave meanwhile, so its key is queued again first.
-                if let Some(held) = self.store.shards.get_mut(shard.into()) {
-                    held.waiters.resume(db, key);
+                if let Some(shard_data) = self.store.shards.get_mut(shard.into()) {
+                    shard_data.waiters.resume(db, key);
                 }
                 let is_served = self.serve_or_defer(other_shard, db, &other, depth + 1);
                 if is_served {
@@ -247,29 +249,30 @@ impl Core {
                 }
                 return is_served;
             }
-            last_woken = place;
+            last_woken = position;
             if self.store.is_reserved(shard) {
-                // The client may need the shard elsewhere, so it is served after the round.
-                if let Some(held) = self.store.shards.get_mut(shard.into()) {
-                    held.waiters.resume(db, key);
+                // Serving may move the shard, which is reserved for a cross-core transaction.
+                if let Some(shard_data) = self.store.shards.get_mut(shard.into()) {
+                    shard_data.waiters.resume(db, key);
                 }
-                self.suspend(shard);
+                self.suspend_reserved(shard);
                 return true;
-            } else if self.has_served_enough() && self.may_lend(shard) {
-                self.rest_shard(shard, db, key);
+            } else if self.is_serve_budget_spent() && self.may_lend(shard) {
+                self.defer_shard_to_next_turn(shard, db, key);
                 return true;
-            } else if self.has_served_enough() && self.gatherings.is_running() {
-                // The trip ends first.
+            } else if self.is_serve_budget_spent() && self.gatherings.is_running() {
+                // Continue after the running trip has returned its shards.
                 return false;
             } else if waiter.core == self.context.id {
-                // A departed client stays queued until the shard's commands resume.
-                let before = self.waiting.blocked_count();
-                if !self.on_wake(waiter.ticket, shard, self.may_lend(shard)) {
+                // A client that has left may still be queued. It does not count as served.
+                let blocked_before = self.waiting.blocked_count();
+                if !self.wake_blocked_client(waiter.ticket, shard, self.may_lend(shard)) {
                     return false;
                 }
-                self.context.budget.served += usize::from(self.waiting.blocked_count() < before);
+                self.context.budget.served +=
+                    usize::from(self.waiting.blocked_count() < blocked_before);
             } else if self.may_lend(shard) {
-                self.lend(shard, db, key, waiter);
+                self.lend_to_waiter(shard, db, key, waiter);
                 return true;
             } else {
                 return false;
@@ -278,28 +281,28 @@ impl Core {
         true
     }
 
-    fn has_served_enough(&self) -> bool {
-        self.context.budget.served >= self.context.served_max()
+    fn is_serve_budget_spent(&self) -> bool {
+        self.context.budget.served >= self.context.clients_per_turn()
     }
 
-    /// This turn has served enough clients. The shard is away until the next one serves more, so no
-    /// other command comes before them.
+    /// Takes the shard out of service until the next event loop iteration serves more blocked
+    /// clients, so that no other command overtakes them.
     #[cold]
-    fn rest_shard(&mut self, shard: u16, db: u16, key: &[u8]) {
+    fn defer_shard_to_next_turn(&mut self, shard: u16, db: u16, key: &[u8]) {
         self.close_entry(shard);
-        if let Some(mut taken) = self.send_away(shard) {
+        if let Some(mut taken) = self.lend_shard(shard) {
             taken.waiters.resume(db, key);
             self.waiting.resting.push(taken);
         }
     }
 
-    /// A key of this shard may serve one of our clients. Returns false if the client needs other
-    /// shards too, and this one may not leave with it now.
-    pub(crate) fn on_wake(&mut self, ticket: u64, shard: u16, may_leave: bool) -> bool {
+    /// Retries a local blocked client after a key in `shard` became ready. Returns false if that
+    /// needs a trip for other shards, and `may_leave` forbids taking this one along.
+    pub(crate) fn wake_blocked_client(&mut self, ticket: u64, shard: u16, may_leave: bool) -> bool {
         let Some(conn) = self.waiting.holder_of(ticket) else { return true };
         let is_limited =
             self.clients.connections.get_mut(conn).is_some_and(|it| it.login.is_limited());
-        if is_limited && super::users::refuse_woken(self, conn) {
+        if is_limited && super::users::reject_if_revoked(self, conn) {
             return true;
         }
         let Some(connection) = self.clients.connections.get_mut(conn) else { return true };
@@ -308,12 +311,12 @@ impl Core {
         let Some(spec) = find_command(args).ok().filter(|_| !blocked.retrying) else { return true };
         let needed = self.store.shards_needed(spec, args);
         if self.store.holds_all(&needed)
-            || self.store.suffices(&self.context, connection.db, blocked)
+            || self.store.can_serve_locally(&self.context, connection.db, blocked)
         {
             self.retry_blocked(conn);
         } else if may_leave {
             blocked.retrying = true;
-            self.take_along(conn, needed, shard);
+            self.start_wakeup_trip(conn, needed, shard);
         } else {
             return false;
         }
@@ -321,7 +324,7 @@ impl Core {
     }
 
     /// Runs a blocked client's command again: its shards are held here. Where it finds nothing
-    /// again, the client keeps its place in line.
+    /// again, the client keeps its queue position.
     pub(crate) fn retry_blocked(&mut self, conn: ConnId) {
         let Some(mut connection) = self.clients.connections.take(conn) else { return };
         if let Waiting::Key(blocked) = &mut connection.waiting {
@@ -332,8 +335,8 @@ impl Core {
             && let needed = self.store.shards_needed(spec, command.as_args())
             && self.store.holds_all(&needed)
         {
-            if needed.iter().any(|shard| !self.context.is_home(usize::from(*shard))) {
-                self.await_homes(&mut connection);
+            if needed.iter().any(|shard| !self.context.owns_shard(usize::from(*shard))) {
+                self.hold_reply_for_owners(&mut connection);
             }
             let chained =
                 self.store.chained_move(&self.context, connection.db, spec, command.as_args());
@@ -341,13 +344,13 @@ impl Core {
             match self.run_operation(to, spec, command.as_args(), &needed) {
                 Outcome::Answered => {
                     if let Some((key, cause)) = chained
-                        && let Some(held) =
+                        && let Some(shard_data) =
                             self.store.shards.get_mut(self.store.shards.shard_of(key))
                     {
-                        held.waiters.note_move(connection.db, key, cause);
+                        shard_data.waiters.record_move(connection.db, key, cause);
                     }
                     if let Waiting::Key(blocked) = self.waiting.leave(&mut connection) {
-                        self.waiting.forget(
+                        self.waiting.unregister_blocked(
                             &mut self.context,
                             &mut self.store,
                             connection.db,
@@ -355,7 +358,7 @@ impl Core {
                         );
                     }
                 }
-                Outcome::Large => super::large::defer_woken(self, &mut connection, spec),
+                Outcome::Large => super::large::readmit_woken(self, &mut connection, spec),
                 Outcome::Blocked(_) | Outcome::Shared(_) => {}
             }
         } else if let Waiting::Key(blocked) = &connection.waiting
@@ -365,11 +368,11 @@ impl Core {
             let signalled = self.store.signal_keys(connection.db, blocked);
             self.waiting.wake_keys(&self.store.shards, &signalled);
         }
-        self.settle(connection);
+        self.reschedule_connection(connection);
     }
 
     /// Ends a wait with a reply: on timeout, on success, or by CLIENT UNBLOCK.
-    pub(crate) fn end_waiting(&mut self, conn: ConnId, error: Option<&str>) -> bool {
+    pub(crate) fn unblock_with_reply(&mut self, conn: ConnId, error: Option<&str>) -> bool {
         let Core { context, store, replication, clients, waiting, .. } = self;
         let Some(mut connection) = clients.connections.take(conn) else { return false };
         if !connection.waiting.is_blocked() {
@@ -385,20 +388,20 @@ impl Core {
             }
             _ => {}
         }
-        self.settle(connection);
+        self.reschedule_connection(connection);
         true
     }
 
     /// Ends a wait without a reply. Returns a blocked command, with what is left of its time.
-    pub(crate) fn stop_waiting(&mut self, connection: &mut Connection) -> Option<OwnedArgs> {
+    pub(crate) fn cancel_wait(&mut self, connection: &mut Connection) -> Option<OwnedArgs> {
         let Core { context, store, replication, waiting, .. } = self;
         match waiting.leave(connection) {
             Waiting::Key(blocked) => {
-                waiting.forget(context, store, connection.db, &blocked);
+                waiting.unregister_blocked(context, store, connection.db, &blocked);
                 Some(with_rest(blocked.command, blocked.deadline_ns, context.now.mono_ns))
             }
             Waiting::Nodes(wait) => {
-                forget_node_wait(context, replication, &wait);
+                cancel_node_wait(context, replication, &wait);
                 Some(with_rest(wait.command, wait.deadline_ns, context.now.mono_ns))
             }
             _ => None,
@@ -408,77 +411,79 @@ impl Core {
     /// Whether a shard may be lent to another core's client: not during a trip or a hand-over.
     pub(super) fn may_lend(&self, shard: u16) -> bool {
         let handover = &self.replication.handover;
-        self.context.is_home(usize::from(shard))
+        self.context.owns_shard(usize::from(shard))
             && !self.gatherings.is_running()
-            // Trips wait for these clients, and growth waits for the trips.
+            // Converting to a cluster waits for trips, which wait for these clients, so keep
+            // lending.
             && (!handover.holds_commands() || handover.is_growing())
     }
 
-    pub(super) fn lend(&mut self, id: u16, db: u16, key: &[u8], waiter: Waiter) {
+    pub(super) fn lend_to_waiter(&mut self, id: u16, db: u16, key: &[u8], waiter: Waiter) {
         // Close the open entry, since its effects belong in this core's log.
         self.close_entry(id);
-        let Some(shard) = self.send_away(id) else { return };
-        let (key, period) = (key.into(), self.replication.leadership.period());
-        let loan = Box::new(Loan { shard, db, key, waiter, period });
+        let Some(shard) = self.lend_shard(id) else { return };
+        let (key, epoch) = (key.into(), self.replication.leadership.epoch());
+        let loan = Box::new(Loan { shard, db, key, waiter, period: epoch });
         self.context.outbox.send(waiter.core, Message::Lend(loan));
     }
 
     /// Serves a blocked client with a shard lent by another core.
     pub(crate) fn on_loan(&mut self, loan: Loan) {
-        let Loan { shard, db, key, waiter, period } = loan;
-        if period != self.replication.leadership.period() {
-            return self.return_unused(shard);
+        let Loan { shard, db, key, waiter, period: epoch } = loan;
+        if epoch != self.replication.leadership.epoch() {
+            return self.return_shard(shard);
         }
         let id = shard.id();
         self.store.shards.put(shard);
         let trip = self.gatherings.begin_run();
-        self.on_wake(waiter.ticket, id, true);
+        self.wake_blocked_client(waiter.ticket, id, true);
         if self.waiting.holder_of(waiter.ticket).is_none()
-            && let Some(held) = self.store.shards.get_mut(usize::from(id))
+            && let Some(shard_data) = self.store.shards.get_mut(usize::from(id))
         {
             // The client was served or has left, so wake the next waiter.
-            held.waiters.unregister(db, &key, waiter);
-            held.waiters.resume(db, &key);
+            shard_data.waiters.unregister(db, &key, waiter);
+            shard_data.waiters.resume(db, &key);
         }
-        self.serve_keys();
-        self.send_home(trip, &[id]);
+        self.serve_blocked_clients();
+        self.finish_trip(trip, &[id]);
     }
 
     /// Starts a trip for a woken client that also needs other cores' shards, as BLMOVE does. The
     /// trip keeps `shard`, so that no other client can take the element meanwhile.
-    pub(super) fn take_along(&mut self, conn: ConnId, needed: ShardSet, shard: u16) {
-        let taken = match self.context.is_home(usize::from(shard)) {
+    pub(super) fn start_wakeup_trip(&mut self, conn: ConnId, needed: ShardSet, shard: u16) {
+        let taken = match self.context.owns_shard(usize::from(shard)) {
             true => {
                 self.close_entry(shard);
-                self.send_away(shard)
+                self.lend_shard(shard)
             }
             false => self.store.shards.take(usize::from(shard)),
         };
         let wanted = needed.iter().copied().filter(|other| *other != shard).collect();
         let id = self.gatherings.begin_errand(conn, needed);
         let mut gather =
-            Gather::new(self.context.id, id, wanted, self.replication.leadership.period());
+            Gather::new(self.context.id, id, wanted, self.replication.leadership.epoch());
         gather.collected.extend(taken);
         self.start_trip(gather);
     }
 
-    /// Ends a [`Core::take_along`] trip: runs the command, or returns the shards and requeues it.
-    pub(super) fn end_errand(&mut self, conn: ConnId, needed: ShardSet, gather: Gather) {
-        if !self.may_run(&gather) {
-            let is_over = gather.period != self.replication.leadership.period();
-            gather.collected.into_iter().for_each(|shard| self.return_unused(shard));
-            if !is_over {
+    /// Ends a [`Core::start_wakeup_trip`] trip: runs the command, or returns the shards and
+    /// requeues it.
+    pub(super) fn finish_wakeup_trip(&mut self, conn: ConnId, needed: ShardSet, gather: Gather) {
+        if !self.is_trip_valid(&gather) {
+            let is_epoch_over = gather.period != self.replication.leadership.epoch();
+            gather.collected.into_iter().for_each(|shard| self.return_shard(shard));
+            if !is_epoch_over {
                 self.waiting.for_trip.push_back((conn, needed));
             }
             return;
         }
-        self.take_in_hand(gather.collected);
+        self.attach_shards(gather.collected);
         self.retry_blocked(conn);
-        self.serve_keys();
-        self.send_home(gather.id, &needed);
+        self.serve_blocked_clients();
+        self.finish_trip(gather.id, &needed);
     }
 
-    pub(crate) fn end_overdue_waits(&mut self) {
+    pub(crate) fn expire_wait_timeouts(&mut self) {
         while let Some(ticket) = self.waiting.take_overdue(self.context.now.mono_ns) {
             let Some(conn) = self.waiting.holder_of(ticket) else { continue };
             let retrying = self.clients.connections.get_mut(conn).is_some_and(|connection| {
@@ -489,21 +494,26 @@ impl Core {
                 self.waiting.defer(ticket, self.context.now.mono_ns + HOUSEKEEPING_PERIOD_NS);
                 break;
             }
-            self.end_waiting(conn, None);
+            self.unblock_with_reply(conn, None);
         }
     }
 
     /// Handles a core's report of additional nodes that satisfy a WAIT or WAITAOF.
-    pub(crate) fn on_holders(&mut self, ticket: u64, nodes: &[NodeId], first: bool) {
+    pub(crate) fn on_wait_progress(
+        &mut self,
+        ticket: u64,
+        nodes: &[NodeId],
+        is_first_report: bool,
+    ) {
         let Some(conn) = self.waiting.holder_of(ticket) else { return };
-        let (own, has_log) = (NodeId(self.context.node.node), self.store.log.is_some());
+        let (local_node, has_log) = (NodeId(self.context.node.node), self.store.log.is_some());
         let Some(connection) = self.clients.connections.get_mut(conn) else { return };
         let Waiting::Nodes(wait) = &mut connection.waiting else { return };
-        wait.heard.note(nodes, first);
-        let (local, others) = wait.heard.count(own, wait.cores);
-        let durable = local || !wait.wanted.aof || !has_log;
-        if wait.heard.cores == wait.cores && durable && others >= wait.wanted.nodes {
-            self.end_waiting(conn, None);
+        wait.acks.record(nodes, is_first_report);
+        let (is_local_done, other_nodes) = wait.acks.count(local_node, wait.cores);
+        let durable = is_local_done || !wait.args.aof || !has_log;
+        if wait.acks.cores == wait.cores && durable && other_nodes >= wait.args.nodes {
+            self.unblock_with_reply(conn, None);
         }
     }
 
@@ -513,7 +523,7 @@ impl Core {
         }
     }
 
-    /// The pause is over: its clients go on in the order in which they came.
+    /// The pause is over: its clients resume in the order in which they came.
     pub(crate) fn end_pause(&mut self) {
         self.context.pause.end();
         self.waiting.wake_paused();

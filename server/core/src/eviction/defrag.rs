@@ -8,12 +8,12 @@ use engine::defrag::{Defrag, DefragCounts};
 
 use crate::context::Context;
 use crate::mesh::message::Message;
-use crate::metrics::defrag::DefragFigures;
+use crate::metrics::defrag::DefragStats;
 use crate::store::Store;
 
 const CHECK_PERIOD_NS: u64 = 1_000_000_000;
 /// A core's buffers, stack and partly filled pages, which do not count as waste.
-const FIXED_BYTES: u64 = 10 << 20;
+const CORE_OVERHEAD_BYTES: u64 = 10 << 20;
 /// The usual slice. After long turns it is longer, to keep the share of time.
 const SLICE_NS: u64 = 200_000;
 const SLICE_NS_MAX: u64 = 1_000_000;
@@ -24,8 +24,8 @@ const STEP_ALLOCATIONS_MAX: usize = 10_000;
 /// Waste that a pass could not remove is retried after this many times its duration, so that futile
 /// passes cost 0.5 %.
 const RETRY_FACTOR: u64 = 200;
-/// Growth of the waste, or data moved by a pass, counts from this part of the used memory.
-const SIGNIFICANT_PART: u64 = 32;
+/// New waste, or data moved by a pass, is significant from used memory divided by this.
+const SIGNIFICANT_DIVISOR: u64 = 32;
 const SIGNIFICANT_BYTES_MIN: u64 = 1 << 20;
 
 #[derive(Default)]
@@ -38,15 +38,15 @@ pub struct Defragmenter {
     /// Calls of [`Heap::trim`] in the current check.
     trims: u64,
     pass: Option<Pass>,
-    history: History,
-    totals: DefragFigures,
+    history: PassHistory,
+    totals: DefragStats,
 }
 
 struct Pass {
     defrag: Defrag,
     /// The shards left to do; the last is in progress.
     shards: Vec<u16>,
-    percent: u64,
+    cpu_percent: u64,
     began_ns: u64,
     last_slice_ns: u64,
     spent_ns: u64,
@@ -54,7 +54,7 @@ struct Pass {
 
 /// Decides whether another pass is worth its cost. Waste may be memory that no pass can move.
 #[derive(Default)]
-struct History {
+struct PassHistory {
     /// The least waste since the last pass began; 0 if that pass moved much.
     floor_bytes: u64,
     /// The core's count of changes when it began.
@@ -62,7 +62,7 @@ struct History {
     retry_ns: u64,
 }
 
-impl History {
+impl PassHistory {
     /// When to start the next pass; `None` if there is no reason.
     fn next_pass_ns(&mut self, wasted: u64, used: u64, changes: u64) -> Option<u64> {
         self.floor_bytes = self.floor_bytes.min(wasted);
@@ -85,7 +85,7 @@ impl History {
 }
 
 fn is_significant(bytes: u64, used: u64) -> bool {
-    bytes >= (used / SIGNIFICANT_PART).max(SIGNIFICANT_BYTES_MIN)
+    bytes >= (used / SIGNIFICANT_DIVISOR).max(SIGNIFICANT_BYTES_MIN)
 }
 
 impl Defragmenter {
@@ -102,38 +102,40 @@ impl Defragmenter {
     }
 
     #[cold]
-    pub fn drive(&mut self, context: &mut Context, store: &mut Store, own_bytes: u64) {
+    pub fn drive(&mut self, context: &mut Context, store: &mut Store, core_bytes: u64) {
         let Some(heap) = context.host.heap() else { return self.due_ns = u64::MAX };
-        heap.note_used(context.id, own_bytes);
-        self.peak_bytes = self.peak_bytes.max(own_bytes);
-        if self.peak_bytes - own_bytes >= SIGNIFICANT_BYTES_MIN {
-            // The others have compared with the old figure, which may have hidden their waste.
-            self.peak_bytes = own_bytes;
-            wake_others(context);
+        heap.note_used(context.id, core_bytes);
+        self.peak_bytes = self.peak_bytes.max(core_bytes);
+        if self.peak_bytes - core_bytes >= SIGNIFICANT_BYTES_MIN {
+            // Other cores computed waste from this core's old, higher usage, and may have missed
+            // some.
+            self.peak_bytes = core_bytes;
+            wake_other_cores(context);
         }
         self.due_ns = context.now.mono_ns + CHECK_PERIOD_NS;
         if self.pass.is_none() {
-            self.check(context, store, heap);
+            self.check_waste(context, store, heap);
         }
         let Some(pass) = &mut self.pass else { return };
         if let Some(next_ns) = pass.run_slice(context, store) {
             return self.due_ns = next_ns;
         }
-        let moved_much = is_significant(pass.defrag.counts.moved_bytes, own_bytes);
+        let moved_much = is_significant(pass.defrag.counts.moved_bytes, core_bytes);
         self.history.on_pass_ended(moved_much, context.now.mono_ns, pass.spent_ns);
         self.totals =
-            DefragFigures { percent: 0, current_ms: 0, ..self.figures(context.now.mono_ns) };
+            DefragStats { cpu_percent: 0, current_ms: 0, ..self.stats(context.now.mono_ns) };
         (self.pass, self.due_ns) = (None, context.now.mono_ns + CHECK_PERIOD_NS / 2);
     }
 
-    fn check(&mut self, context: &mut Context, store: &Store, heap: &dyn Heap) {
+    fn check_waste(&mut self, context: &mut Context, store: &Store, heap: &dyn Heap) {
         let (used, resident) = heap.used_and_resident();
-        let wasted = resident.saturating_sub(used + FIXED_BYTES * context.config.cores as u64);
+        let wasted =
+            resident.saturating_sub(used + CORE_OVERHEAD_BYTES * context.config.cores as u64);
         let changes = store.shards.in_use().map(|shard| shard.stats.changes).sum();
         let (settings, now_ns) = (context.config.defrag, context.now.mono_ns);
         let next_ns = self.history.next_pass_ns(wasted, used, changes);
         let percent = settings.effort(wasted, used).filter(|_| settings.is_on);
-        // Free pages go back even if nothing may be moved. A busy core always has some more.
+        // Return free pages even with defragmentation off. Bounded, as a busy core always has more.
         if self.trims * TRIMMED_BYTES_MIN < wasted && heap.trim() {
             (self.due_ns, self.trims) = (now_ns + TRIM_PERIOD_NS, self.trims + 1);
             return;
@@ -145,36 +147,36 @@ impl Defragmenter {
             return;
         };
         if next_ns == Some(0) {
-            wake_others(context);
+            wake_other_cores(context);
         }
         self.history.on_pass_began(wasted, changes);
         self.pass = Some(Pass {
             defrag: Defrag::new(heap.should_move()),
-            shards: context.own_shards().collect(),
-            percent,
+            shards: context.local_shards().collect(),
+            cpu_percent: percent,
             began_ns: now_ns,
             last_slice_ns: now_ns,
             spent_ns: 0,
         });
     }
 
-    pub fn reset_figures(&mut self) {
-        self.totals = DefragFigures::default();
+    pub fn reset_stats(&mut self) {
+        self.totals = DefragStats::default();
     }
 
-    pub fn figures(&self, now_ns: u64) -> DefragFigures {
-        let mut figures = self.totals;
+    pub fn stats(&self, now_ns: u64) -> DefragStats {
+        let mut stats = self.totals;
         if let Some(pass) = &self.pass {
             let DefragCounts { hits, misses, key_hits, key_misses, .. } = pass.defrag.counts;
             let current_ms = (now_ns - pass.began_ns) / 1_000_000;
-            figures.add(&DefragFigures {
+            stats.add(&DefragStats {
                 counts: [hits, misses, key_hits, key_misses],
-                percent: pass.percent,
+                cpu_percent: pass.cpu_percent,
                 current_ms,
-                total_ms: figures.total_ms + current_ms,
+                total_ms: stats.total_ms + current_ms,
             });
         }
-        figures
+        stats
     }
 }
 
@@ -183,26 +185,26 @@ impl Pass {
     fn run_slice(&mut self, context: &Context, store: &mut Store) -> Option<u64> {
         let settings = context.config.defrag;
         let began_ns = context.host.monotonic_ns();
-        let earned_ns = began_ns.saturating_sub(self.last_slice_ns) * self.percent / 100;
-        // Less the excess of a step, or the slices would grow to their limit.
+        let earned_ns = began_ns.saturating_sub(self.last_slice_ns) * self.cpu_percent / 100;
+        // Deduct a margin for the last step's overrun, or each slice would earn a longer one.
         let allowed_ns = earned_ns.saturating_sub(SLICE_NS).clamp(SLICE_NS, SLICE_NS_MAX);
         let (spent_before_ns, mut spent_ns) = (self.spent_ns, 0);
         while spent_ns < allowed_ns {
             let shard = *self.shards.last().filter(|_| settings.is_on)?;
-            let Some(held) = store.shards.get_mut(shard.into()) else { break };
-            if self.defrag.step(held, settings.step_allocations.min(STEP_ALLOCATIONS_MAX)) {
+            let Some(shard_data) = store.shards.get_mut(shard.into()) else { break };
+            if self.defrag.step(shard_data, settings.step_allocations.min(STEP_ALLOCATIONS_MAX)) {
                 self.shards.pop();
             }
             spent_ns = context.host.monotonic_ns() - began_ns;
             self.spent_ns = spent_before_ns + spent_ns;
         }
         self.last_slice_ns = began_ns;
-        Some(began_ns + spent_ns.clamp(SLICE_NS, 2 * SLICE_NS_MAX) * 100 / self.percent)
+        Some(began_ns + spent_ns.clamp(SLICE_NS, 2 * SLICE_NS_MAX) * 100 / self.cpu_percent)
     }
 }
 
 /// Idle cores may own pages that this core has freed, or data in the pages that it empties.
-fn wake_others(context: &mut Context) {
+fn wake_other_cores(context: &mut Context) {
     for core in context.other_cores() {
         context.outbox.send(core, Message::CheckHeap);
     }
@@ -215,7 +217,7 @@ mod tests {
     #[test]
     fn waste_that_cannot_be_moved_causes_few_passes() {
         const MB: u64 = 1 << 20;
-        let mut history = History::default();
+        let mut history = PassHistory::default();
         assert_eq!(history.next_pass_ns(100 * MB, 320 * MB, 0), Some(0));
         history.on_pass_began(100 * MB, 0);
         history.on_pass_ended(true, 1000, 10);

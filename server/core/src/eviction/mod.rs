@@ -8,7 +8,7 @@
 pub mod account;
 mod defrag;
 
-use account::Account;
+use account::MemoryAccount;
 use base::limits::{
     EVICTED_PER_COMMAND, EVICTED_PER_TURN_MAX, EVICTION_DEBT_BYTES_MIN, FREED_PER_COMMAND_MAX,
 };
@@ -17,26 +17,28 @@ use engine::keyspace::eviction::Evictor;
 use crate::context::Context;
 use crate::mesh::message::Message;
 use crate::store::Store;
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 
 /// Cores compare candidates once less than this part of the limit is free, and at this interval.
-const SURVEY_PART: u64 = 8;
-const SURVEY_PERIOD_NS: u64 = 250_000_000;
+const RANKING_FREE_DIVISOR: u64 = 8;
+const RANKING_PERIOD_NS: u64 = 250_000_000;
 /// How long clients wait for a core that should evict but does not, as during a long script.
 const YIELD_NS_MAX: u64 = 1_000_000_000;
 const KEY_BYTES_ESTIMATE: usize = 64;
+/// Evictions a turn while indexes are behind, and so have not yet shrunk with earlier evictions.
+const EVICTED_UNINDEXED_MAX: usize = 8;
 
 pub struct Memory {
-    pub account: Account,
+    pub account: MemoryAccount,
     pub(crate) defrag: defrag::Defragmenter,
     evictor: Evictor,
-    survey_due_ns: u64,
+    ranking_due_ns: u64,
     /// While clients wait for other cores to evict: the least excess, and when it was reached.
     yielding: Option<(u64, u64)>,
-    /// The size of the borrowed shards on arrival; 0 outside a trip.
+    /// The size of the borrowed shards on arrival; 0 while none is borrowed.
     borrowed_bytes: u64,
     /// Keys that may still be evicted in this turn.
-    left: usize,
+    eviction_budget: usize,
     /// Commands are paused until eviction catches up.
     pub pressed: bool,
 }
@@ -44,27 +46,27 @@ pub struct Memory {
 pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
 impl Memory {
-    pub fn new(account: Account) -> Memory {
+    pub fn new(account: MemoryAccount) -> Memory {
         Memory {
             account,
             evictor: Evictor::default(),
             defrag: defrag::Defragmenter::default(),
-            survey_due_ns: 0,
+            ranking_due_ns: 0,
             yielding: None,
             borrowed_bytes: 0,
-            left: 0,
+            eviction_budget: 0,
             pressed: false,
         }
     }
 
     /// Updates the sizes of the shards that a command used.
     #[inline]
-    pub(crate) fn note_memory(&mut self, context: &Context, store: &Store, needed: &[u16]) {
+    pub(crate) fn update_usage(&mut self, context: &Context, store: &Store, shards: &[u16]) {
         if self.account.limit_bytes() == 0 {
             return;
         }
-        for &shard in needed {
-            self.note_shard(context, store, shard);
+        for &shard in shards {
+            self.update_shard_usage(context, store, shard);
         }
         if self.borrowed_bytes != 0 {
             self.account.borrowed_growth_bytes =
@@ -72,55 +74,56 @@ impl Memory {
         }
     }
 
-    /// Call when a trip's shards have arrived, and when they have left.
-    pub(crate) fn note_borrowed(&mut self, context: &Context, store: &Store) {
+    /// Call when borrowed shards have arrived, and when they have left.
+    pub(crate) fn record_borrowed_size(&mut self, context: &Context, store: &Store) {
         // With eviction, the owners make room afterwards.
-        let counts = self.account.limit_bytes() != 0 && !self.account.any_can_evict();
-        self.borrowed_bytes = if counts { borrowed_bytes(context, store) } else { 0 };
+        let tracks_growth = self.account.limit_bytes() != 0 && !self.account.any_can_evict();
+        self.borrowed_bytes = if tracks_growth { borrowed_bytes(context, store) } else { 0 };
         self.account.borrowed_growth_bytes = 0;
     }
 
     /// Whether writes of about this size may run without a check before each.
-    pub(crate) fn has_room_for(&self, argument_bytes: usize, keys: usize) -> bool {
+    pub(crate) fn has_capacity_for(&self, argument_bytes: usize, keys: usize) -> bool {
         (2 * argument_bytes + KEY_BYTES_ESTIMATE * keys) as u64 <= self.account.free_bytes()
             || self.account.any_can_evict()
     }
 
-    fn note_shard(&mut self, context: &Context, store: &Store, shard: u16) {
-        let place = usize::from(shard);
+    fn update_shard_usage(&mut self, context: &Context, store: &Store, shard: u16) {
+        let index = usize::from(shard);
         // A shard that is lent to another core keeps its last recorded size.
-        if context.is_home(place)
-            && let Some(held) = store.shards.get(place)
+        if context.owns_shard(index)
+            && let Some(shard_data) = store.shards.get(index)
         {
-            self.account.note_shard(place, held.memory_bytes(), held.garbage_bytes());
+            self.account.note_shard(index, shard_data.memory_bytes(), shard_data.garbage_bytes());
         }
     }
 
     /// Updates the sizes of all own shards and of the clients.
-    pub(crate) fn note_all_memory(
+    pub(crate) fn update_all_usage(
         &mut self,
         context: &Context,
         store: &Store,
         client_bytes: usize,
     ) {
-        let (mut led, mut followed_bytes) = (0, 0);
-        for place in (0..store.shards.count()).filter(|place| context.is_home(*place)) {
-            if store.shards.is_hidden(place) {
-                let held = store.shards.get(place).filter(|it| !store.shards.is_unused(it.id()));
-                followed_bytes += held.map_or(0, |held| held.memory_bytes());
-                self.account.note_shard(place, 0, 0);
+        let (mut led_shards, mut followed_bytes) = (0, 0);
+        for index in (0..store.shards.count()).filter(|index| context.owns_shard(*index)) {
+            if store.shards.is_hidden(index) {
+                let shard_data =
+                    store.shards.get(index).filter(|it| !store.shards.is_unused(it.id()));
+                followed_bytes += shard_data.map_or(0, |shard_data| shard_data.memory_bytes());
+                self.account.note_shard(index, 0, 0);
             } else {
-                led += 1;
-                self.note_shard(context, store, place as u16);
+                led_shards += 1;
+                self.update_shard_usage(context, store, index as u16);
             }
         }
-        self.account.note_rest(led, followed_bytes, client_bytes);
+        self.account.note_rest(led_shards, followed_bytes, client_bytes);
     }
 
     /// Evicts before a command that may allocate while over the limit. False means out of memory.
     pub(crate) fn evict_for_command(&mut self, context: &mut Context, store: &mut Store) -> bool {
-        self.left += EVICTED_PER_COMMAND;
-        self.free_some(store);
+        self.eviction_budget += EVICTED_PER_COMMAND;
+        self.free_garbage(store);
         self.evict(context, store, self.account.excess_bytes());
         !self.is_out_of_memory(context, store)
     }
@@ -142,23 +145,25 @@ impl Memory {
         let target = self.account.own_bytes() - self.account.own_garbage_bytes();
         let target = target.saturating_sub(bytes);
         let mut evicted = 0;
-        if !is_planted(Fault::EvictsLocally) {
-            self.evictor.set_rivals(context.settings.eviction.policy, self.account.rival_ranks());
+        if !is_injected(Fault::EvictsLocally) {
+            self.evictor
+                .set_peer_ranks(context.settings.eviction.policy, self.account.other_core_ranks());
         }
-        while self.left > 0 && self.account.own_bytes() - self.account.own_garbage_bytes() > target
+        while self.eviction_budget > 0
+            && self.account.own_bytes() - self.account.own_garbage_bytes() > target
         {
-            self.left -= 1;
-            let gone = self.evictor.evict_one(
+            self.eviction_budget -= 1;
+            let evicted_from = self.evictor.evict_one(
                 &mut store.shards,
-                may_evict_from(context.own_shards(), &store.frozen),
+                may_evict_from(context.local_shards(), &store.frozen),
                 &context.settings.eviction,
                 context.now.unix_ms,
                 &mut context.rng,
             );
-            let Some(shard) = gone else { break };
+            let Some(shard) = evicted_from else { break };
             evicted += 1;
-            self.note_shard(context, store, shard);
-            store.touch(shard);
+            self.update_shard_usage(context, store, shard);
+            store.mark_touched(shard);
 
             if store.is_large_entry(context, shard) {
                 break;
@@ -168,7 +173,7 @@ impl Memory {
     }
 
     /// Frees extra garbage while memory is short.
-    fn free_some(&self, store: &mut Store) {
+    fn free_garbage(&self, store: &mut Store) {
         if self.account.own_garbage_bytes() == 0 {
             return;
         }
@@ -184,56 +189,71 @@ impl Memory {
         context: &mut Context,
         store: &mut Store,
         client_bytes: usize,
+        is_indexing_behind: bool,
     ) -> bool {
         if self.account.limit_bytes() == 0 {
-            (self.left, self.pressed) = (0, false);
+            (self.eviction_budget, self.pressed) = (0, false);
             return false;
         }
-        self.note_all_memory(context, store, client_bytes);
-        self.left = self.left.max(EVICTED_PER_TURN_MAX);
-        let wanted = self.account.own_excess_bytes();
-        let evicted = if wanted > 0 { self.evict(context, store, wanted) } else { 0 };
-        self.left = 0;
+        self.update_all_usage(context, store, client_bytes);
+        self.eviction_budget = self.eviction_budget.max(if is_indexing_behind {
+            EVICTED_UNINDEXED_MAX
+        } else {
+            EVICTED_PER_TURN_MAX
+        });
+        let excess = self.account.own_excess_bytes();
+        let evicted =
+            if excess > 0 { self.evict(context, store, non_index_share(store, excess)) } else { 0 };
+        self.eviction_budget = 0;
         let can_evict = evictable_shards(context, store).next().is_some();
         self.account.note_can_evict(can_evict);
         if can_evict && context.config.cores > 1 {
             self.publish_rank(context, store);
         }
         let debt_max = (self.account.limit_bytes() / 64).max(EVICTION_DEBT_BYTES_MIN);
-        let left = self.account.own_excess_bytes();
-        let was_pressed = self.pressed;
-        let mut yields =
-            left > 0 && can_evict && self.evictor.has_yielded() && may_evict(context, store);
+        let remaining_excess = self.account.own_excess_bytes();
+        let was_paused = self.pressed;
+        let mut yields = remaining_excess > 0
+            && can_evict
+            && self.evictor.has_yielded()
+            && may_evict(context, store);
         let awaits_others = yields && self.account.excess_bytes() > debt_max;
         if self.is_yield_overdue(awaits_others, context.now.mono_ns) {
-            self.account.forget_rival_ranks();
+            self.account.clear_other_core_ranks();
             yields = false;
         }
-        self.pressed =
-            !self.account.is_catching_up() && (evicted > 0 && left > debt_max || awaits_others);
+        self.pressed = !self.account.is_catching_up()
+            && (evicted > 0 && remaining_excess > debt_max || awaits_others);
         // A returning shard, the end of a pause or free disk space restarts eviction by itself.
         // Paused clients need another turn to resume.
-        let goes_on = left > 0
+        let has_more = remaining_excess > 0
             && !yields
             && may_evict(context, store)
             && evictable_shards(context, store).any(|s| store.shards.holds(s.into()));
-        goes_on || was_pressed && !(self.pressed && awaits_others)
+        has_more || was_paused && !(self.pressed && awaits_others)
     }
 
-    /// A core that evicts nothing must still tell the others how good its candidates are.
+    /// A core that evicts nothing must still report how good its candidates are.
     fn publish_rank(&mut self, context: &mut Context, store: &mut Store) {
         let (eviction, now) = (&context.settings.eviction, context.now);
-        let is_due = now.mono_ns >= self.survey_due_ns
-            && self.account.free_bytes() <= self.account.room_bytes() / SURVEY_PART;
+        let is_due = now.mono_ns >= self.ranking_due_ns
+            && self.account.free_bytes() <= self.account.room_bytes() / RANKING_FREE_DIVISOR;
         if is_due {
-            self.survey_due_ns = now.mono_ns + SURVEY_PERIOD_NS;
-            self.evictor.set_rivals(eviction.policy, self.account.rival_ranks());
-            let owns = may_evict_from(context.own_shards(), &store.frozen);
-            self.evictor.survey(&mut store.shards, owns, eviction, now.unix_ms, &mut context.rng);
+            self.ranking_due_ns = now.mono_ns + RANKING_PERIOD_NS;
+            self.evictor.set_peer_ranks(eviction.policy, self.account.other_core_ranks());
+            let is_evictable = may_evict_from(context.local_shards(), &store.frozen);
+            self.evictor.find_candidate(
+                &mut store.shards,
+                is_evictable,
+                eviction,
+                now.unix_ms,
+                &mut context.rng,
+            );
         }
         let (rank, has_yielded) = (self.evictor.rank(), self.evictor.has_yielded());
-        self.account
-            .note_rank(rank, |last| is_due && *last != rank || rank.outdates(last, has_yielded));
+        self.account.record_rank(rank, |last| {
+            is_due && *last != rank || rank.needs_report(last, has_yielded)
+        });
     }
 
     fn is_yield_overdue(&mut self, awaits_others: bool, now_ns: u64) -> bool {
@@ -245,35 +265,42 @@ impl Memory {
     /// Reports this core's usage to the other cores, if it has changed enough.
     pub(crate) fn report_memory(&mut self, context: &mut Context) {
         let Some(report) = self.account.next_report() else { return };
-        let own = context.id;
-        for core in (0..context.config.cores as u16).filter(|core| *core != own) {
-            context.outbox.send(core, Message::Memory { from: own, report });
+        let local_core = context.id;
+        for core in (0..context.config.cores as u16).filter(|core| *core != local_core) {
+            context.outbox.send(core, Message::Memory { from: local_core, report });
         }
     }
 }
 
+/// The part of `bytes` that evicted keys free at once. Their indexes free the rest afterwards.
+fn non_index_share(store: &Store, bytes: u64) -> u64 {
+    let (total, indexes) = (store.shards.in_use())
+        .fold((1, 0), |(total, indexes), it| (total + it.data_bytes(), indexes + it.index_bytes()));
+    bytes - (u128::from(bytes) * indexes as u128 / total as u128) as u64
+}
+
 /// Eviction is suspended while writes are paused or the log has no room for deletions.
 fn may_evict(context: &Context, store: &Store) -> bool {
-    !context.pause.freezes() && store.refuse_entries().is_none()
+    !context.pause.is_data_frozen() && store.log_full_error().is_none()
 }
 
 /// Own shards with keys that the policy may evict. A lent-out shard is assumed to have some.
 fn evictable_shards(context: &Context, store: &Store) -> impl Iterator<Item = u16> {
     let policy = context.settings.eviction.policy;
     (0..store.shards.count() as u16).filter(move |shard| {
-        let held = store.shards.get(usize::from(*shard));
+        let shard_data = store.shards.get(usize::from(*shard));
         policy.evicts()
-            && context.is_home(usize::from(*shard))
+            && context.owns_shard(usize::from(*shard))
             && !store.is_frozen(*shard)
-            && held.is_none_or(|held| held.evictable(policy) > 0)
+            && shard_data.is_none_or(|shard_data| shard_data.evictable(policy) > 0)
     })
 }
 
-fn may_evict_from(own: std::ops::Range<u16>, frozen: &[bool]) -> impl Fn(u16) -> bool {
-    move |shard| own.contains(&shard) && frozen.get(usize::from(shard)) != Some(&true)
+fn may_evict_from(local_shards: std::ops::Range<u16>, frozen: &[bool]) -> impl Fn(u16) -> bool {
+    move |shard| local_shards.contains(&shard) && frozen.get(usize::from(shard)) != Some(&true)
 }
 
 fn borrowed_bytes(context: &Context, store: &Store) -> u64 {
-    let borrowed = store.shards.in_use().filter(|shard| !context.is_home(shard.id().into()));
+    let borrowed = store.shards.in_use().filter(|shard| !context.owns_shard(shard.id().into()));
     borrowed.map(|shard| shard.data_bytes() as u64).sum()
 }

@@ -11,9 +11,9 @@ use lua::{Callee, Run};
 
 use crate::connection::publication::Publication;
 use crate::context::Context;
+use crate::mesh::core_request::CoreResponse;
 use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::message::ForwardedHead;
-use crate::mesh::question::Answer;
 use crate::mesh::scripts::Flags;
 use crate::metrics::measure::Timing;
 use crate::metrics::slowlog::SlowCommand;
@@ -37,12 +37,12 @@ pub struct Job {
     /// The replies so far, and for EXEC the end of each. A command without one runs at the end.
     pub replies: Vec<u8>,
     pub ends: Vec<usize>,
-    pub watches: Watches,
+    pub watches: WatchState,
     /// The client's database after the commands so far.
     pub db: u16,
 
     /// The script that runs, or ran last.
-    pub script: Option<Running>,
+    pub script: Option<RunningScript>,
     pub callee: Option<Callee>,
     pub run: Option<Box<Run>>,
     /// The last error of a command, which is not counted again if the script ends with it.
@@ -54,38 +54,39 @@ pub struct Job {
     /// Commands since the job's memory was measured, and the highest result.
     pub unmeasured_commands: usize,
     pub memory_bytes: usize,
-    pub survey: Option<Box<Survey>>,
+    pub stats_request: Option<Box<CoreStatsRequest>>,
 }
 
 /// The statistics of the other cores, for a script that calls INFO.
-pub struct Survey {
+pub struct CoreStatsRequest {
     pub ticket: u64,
-    pub missing: usize,
-    pub answers: Vec<Answer>,
+    pub pending_cores: usize,
+    pub responses: Vec<CoreResponse>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub enum Watches {
+pub enum WatchState {
     #[default]
     Unchecked,
+    /// No watched key has changed.
     Hold,
     Changed,
 }
 
 #[derive(Clone, Copy)]
-pub struct Running {
+pub struct RunningScript {
     pub flags: Flags,
     pub db: u16,
 }
 
 /// A job that spans several turns (event loop passes).
 pub struct LongJob {
-    pub work: Work,
+    pub work: JobKind,
     pub conn: ConnId,
     pub spec: &'static CommandSpec,
     pub command: OwnedArgs,
     pub job: Box<Job>,
-    pub hand: Hand,
+    pub hand: ShardHold,
     /// The shards that the job holds. No other command can access them between time slices.
     pub shards: Vec<Box<Shard>>,
     pub period: LeaderEpoch,
@@ -93,6 +94,7 @@ pub struct LongJob {
     pub began_ns: u64,
     pub ran_ns: u64,
     pub is_killed: bool,
+    /// The owner of one of the job's shards needs it back.
     pub is_recalled: bool,
     /// The job has been logged as slow.
     pub is_reported: bool,
@@ -101,7 +103,7 @@ pub struct LongJob {
 }
 
 #[derive(Clone, Copy)]
-pub enum Work {
+pub enum JobKind {
     Script,
     /// A long EXEC without a script. It runs in time slices like a script, but always terminates.
     Transaction,
@@ -117,22 +119,31 @@ pub enum Work {
 }
 
 /// A long job's hold on its shards. It gets all at once, so it never waits while holding any.
-pub enum Hand {
+pub enum ShardHold {
     Empty,
     Wants(ShardSet),
-    Fetches { trip: u64, wanted: ShardSet },
-    Holds { trip: u64, held: ShardSet, since_ns: u64, is_announced: bool },
+    /// The trip (request to borrow shards) with this id is in flight.
+    Fetches {
+        trip: u64,
+        wanted: ShardSet,
+    },
+    Holds {
+        trip: u64,
+        held: ShardSet,
+        since_ns: u64,
+        is_announced: bool,
+    },
 }
 
 impl LongJob {
     pub fn can_run(&self) -> bool {
-        matches!(self.hand, Hand::Empty | Hand::Holds { .. })
+        matches!(self.hand, ShardHold::Empty | ShardHold::Holds { .. })
             && !self.is_on_thread
-            && self.job.survey.as_ref().is_none_or(|survey| survey.missing == 0)
+            && self.job.stats_request.as_ref().is_none_or(|request| request.pending_cores == 0)
     }
 
     pub fn is_script(&self) -> bool {
-        matches!(self.work, Work::Script)
+        matches!(self.work, JobKind::Script)
     }
 
     /// Uses the flags from the script's start, since a function may have been replaced meanwhile.
@@ -140,8 +151,9 @@ impl LongJob {
         self.job.has_written || self.job.script.is_some_and(|script| !script.flags.no_writes)
     }
 
+    /// Whether the job runs in time slices on its core, rather than on a worker thread.
     pub fn has_slices(&self) -> bool {
-        matches!(self.work, Work::Script | Work::Transaction)
+        matches!(self.work, JobKind::Script | JobKind::Transaction)
     }
 
     pub fn report_if_slow(&mut self, context: &Context, client: SocketAddr) {
@@ -160,11 +172,16 @@ impl LongJob {
 
     /// Records the finished job's duration. Returns a SLOWLOG entry if the job was slow.
     pub fn note_time(&self, context: &mut Context) -> Option<SlowCommand> {
-        let timing = Timing { began_ns: self.began_ns, sample: false };
-        context.note_command(timing, self.spec, self.command.as_args(), self.job.replies.len())
+        let timing = Timing { began_ns: self.began_ns, is_sample: false };
+        context.record_command(timing, self.spec, self.command.as_args(), self.job.replies.len())
     }
 
     pub fn held(&self) -> ShardSet {
-        if let Hand::Holds { held, .. } = &self.hand { held.clone() } else { ShardSet::new() }
+        if let ShardHold::Holds { held, .. } = &self.hand { held.clone() } else { ShardSet::new() }
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::{
+    JobKind as Work, RunningScript as Running, ShardHold as Hand, WatchState as Watches,
+};

@@ -6,27 +6,29 @@ use std::net::{IpAddr, SocketAddr};
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Addresses {
-    known: SocketAddr,
+    /// From the membership or the configuration.
+    configured: SocketAddr,
     /// The address last reached, if different.
-    found: Option<SocketAddr>,
+    reached: Option<SocketAddr>,
     /// The source of the last incoming connection, if different.
-    seen: Option<IpAddr>,
+    last_source: Option<IpAddr>,
     /// The address gossiped by another node, if different.
-    heard: Option<SocketAddr>,
+    gossiped: Option<SocketAddr>,
 }
 
 impl Addresses {
-    pub fn new(known: SocketAddr) -> Addresses {
-        Addresses { known, found: None, seen: None, heard: None }
+    pub fn new(configured: SocketAddr) -> Addresses {
+        Addresses { configured, reached: None, last_source: None, gossiped: None }
     }
 
+    /// The address last reached, or else the configured one.
     pub fn best(&self) -> SocketAddr {
-        self.found.unwrap_or(self.known)
+        self.reached.unwrap_or(self.configured)
     }
 
     /// The address from which it has connected. A change of its port cannot be seen.
-    pub fn seen(&self) -> Option<SocketAddr> {
-        self.seen.map(|ip| SocketAddr::new(ip, self.known.port()))
+    pub fn last_source(&self) -> Option<SocketAddr> {
+        self.last_source.map(|ip| SocketAddr::new(ip, self.configured.port()))
     }
 
     /// Whether the address is attributed to this node, and not merely worth a try.
@@ -34,51 +36,51 @@ impl Addresses {
         self.all(std::iter::empty()).contains(&address)
     }
 
-    /// All that it may have, the likeliest first.
-    pub fn all(&self, named: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
-        let mut all = vec![self.best()];
-        let others = [Some(self.known), self.seen(), self.heard];
-        for other in others.into_iter().flatten().chain(named) {
-            if !all.contains(&other) {
-                all.push(other);
+    /// All candidate addresses, the likeliest first.
+    pub fn all(&self, seeds: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
+        let mut candidates = vec![self.best()];
+        let others = [Some(self.configured), self.last_source(), self.gossiped];
+        for other in others.into_iter().flatten().chain(seeds) {
+            if !candidates.contains(&other) {
+                candidates.push(other);
             }
         }
-        all
+        candidates
     }
 
-    /// As [`Addresses::all`], with the addresses that names lead to now. If the node was at none of
+    /// As [`Addresses::all`], with the addresses resolved by DNS. If the node was at none of
     /// these it has probably moved, and a connect to an abandoned address takes seconds to fail.
-    pub fn in_order(&self, looked_up: &[SocketAddr], named: &[SocketAddr]) -> Vec<SocketAddr> {
-        let mut all = self.all(looked_up.iter().chain(named).copied());
-        if !looked_up.contains(&self.best()) {
-            all.sort_by_key(|address| !looked_up.contains(address));
+    pub fn in_order(&self, resolved: &[SocketAddr], seeds: &[SocketAddr]) -> Vec<SocketAddr> {
+        let mut candidates = self.all(resolved.iter().chain(seeds).copied());
+        if !resolved.contains(&self.best()) {
+            candidates.sort_by_key(|address| !resolved.contains(address));
         }
-        all
+        candidates
     }
 
-    /// Sets the known address. Returns whether the best candidate changed.
+    /// Sets the configured address. Returns whether the best candidate changed.
     pub fn know(&mut self, address: SocketAddr) -> bool {
-        if self.known == address {
+        if self.configured == address {
             return false;
         }
-        let is_news = self.best() != address;
+        let has_changed = self.best() != address;
         *self = Addresses::new(address);
-        is_news
+        has_changed
     }
 
     pub fn on_reached(&mut self, address: SocketAddr) {
-        self.found = (address != self.known).then_some(address);
+        self.reached = (address != self.configured).then_some(address);
     }
 
     /// Records an incoming connection's source. Returns whether the peer may have moved.
     pub fn see(&mut self, ip: IpAddr) -> bool {
-        self.seen = (ip != self.best().ip().to_canonical()).then_some(ip);
-        self.seen.is_some()
+        self.last_source = (ip != self.best().ip().to_canonical()).then_some(ip);
+        self.last_source.is_some()
     }
 
     /// Records an address gossiped by another node.
     pub fn hear(&mut self, address: SocketAddr) {
-        self.heard = (address != self.known).then_some(address);
+        self.gossiped = (address != self.configured).then_some(address);
     }
 }
 
@@ -91,31 +93,31 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_moved_is_looked_for_where_it_may_be() {
+    fn a_moved_peer_is_tried_at_all_candidate_addresses() {
         let mut addresses = Addresses::new(at(1, 7));
-        let all =
-            |addresses: &Addresses, named: &[SocketAddr]| addresses.all(named.iter().copied());
+        let candidates =
+            |addresses: &Addresses, seeds: &[SocketAddr]| addresses.all(seeds.iter().copied());
         assert!(!addresses.see(at(1, 0).ip()) && !addresses.know(at(1, 7)));
-        assert_eq!(all(&addresses, &[at(1, 7)]), [at(1, 7)]);
+        assert_eq!(candidates(&addresses, &[at(1, 7)]), [at(1, 7)]);
         assert!(addresses.see(at(2, 0).ip()));
         addresses.hear(at(3, 8));
-        assert_eq!(all(&addresses, &[at(4, 9)]), [at(1, 7), at(2, 7), at(3, 8), at(4, 9)]);
+        assert_eq!(candidates(&addresses, &[at(4, 9)]), [at(1, 7), at(2, 7), at(3, 8), at(4, 9)]);
         addresses.on_reached(at(3, 8));
         assert_eq!(addresses.best(), at(3, 8));
-        assert_eq!(all(&addresses, &[]), [at(3, 8), at(1, 7), at(2, 7)]);
+        assert_eq!(candidates(&addresses, &[]), [at(3, 8), at(1, 7), at(2, 7)]);
         // The cluster has it there too by now: nothing changes.
         assert!(!addresses.know(at(3, 8)));
-        assert_eq!(all(&addresses, &[]), [at(3, 8)]);
+        assert_eq!(candidates(&addresses, &[]), [at(3, 8)]);
         assert!(addresses.know(at(5, 7)));
         assert_eq!(addresses, Addresses::new(at(5, 7)));
     }
 
     #[test]
-    fn addresses_of_names_come_first_once_none_leads_to_the_old_one() {
-        let [old, new, other, named] = [1, 2, 3, 4].map(|last| ([10, 0, 0, last], 7).into());
+    fn dns_results_come_first_if_they_omit_the_old_address() {
+        let [old, new, other, seeds] = [1, 2, 3, 4].map(|last| ([10, 0, 0, last], 7).into());
         let addresses = Addresses::new(old);
-        assert_eq!(addresses.in_order(&[new, other], &[named]), [new, other, old, named]);
-        assert_eq!(addresses.in_order(&[other, old], &[named]), [old, other, named]);
-        assert!(addresses.contains(old) && !addresses.contains(named));
+        assert_eq!(addresses.in_order(&[new, other], &[seeds]), [new, other, old, seeds]);
+        assert_eq!(addresses.in_order(&[other, old], &[seeds]), [old, other, seeds]);
+        assert!(addresses.contains(old) && !addresses.contains(seeds));
     }
 }

@@ -11,17 +11,17 @@ use base::machine::io::ConnId;
 use replication::group::NodeId;
 use replication::link::channel::Channel;
 use replication::link::frame::FrameReader;
-use replication::link::hello::{Agreed, DirectoryId, Hello};
+use replication::link::hello::{DirectoryId, Hello, LinkParameters};
 use replication::link::outbox::Outbox;
 use replication::link::proof::{Caller, Exchange, Key, PROOF_BYTES};
-use replication::link::start::Start;
+use replication::link::start::StartId;
 
 pub struct Connection {
     id: ConnId,
     /// For the log.
     pub address: SocketAddr,
     pub stage: Stage,
-    pub trust: Trust,
+    pub trust: AuthState,
     /// `None` for plaintext, or during the TLS handshake.
     pub channel: Option<Channel>,
     /// This side's token proof, to be sent before anything else.
@@ -30,33 +30,30 @@ pub struct Connection {
     pub received: Vec<u8>,
     /// Listed in `Links::dirty`.
     pub dirty: bool,
-    since_ns: u64,
-    to_say: Option<Vec<u8>>,
-    sending: Sending,
+    opened_ns: u64,
+    pending_handshake: Option<Vec<u8>>,
+    in_flight: SendInFlight,
 }
 
 pub enum Stage {
     /// Outgoing, with the hello that this side sends.
-    Dialled {
-        own: Hello,
-    },
+    Dialled { own: Hello },
     /// Incoming, awaiting the peer's hello.
     Accepted,
     /// To be handed to another core.
-    Leaving {
-        to: u16,
-    },
+    Leaving { to: u16 },
     /// Closed after one response: the peer was rejected, or is not a member yet.
     Refused,
-    Standing(Standing),
+    /// The handshake is complete, and the link carries messages.
+    Standing(EstablishedLink),
 }
 
 /// Progress of mutual authentication by the cluster token.
-pub enum Trust {
+pub enum AuthState {
     /// Not started.
-    Open,
+    NotStarted,
     /// This side dialled.
-    Calls(Box<Caller>),
+    Dialling(Box<Caller>),
     /// The peer dialled and got this side's greeting. Its proof comes next.
     Greeted(Box<Exchange>),
     /// Both sides have the token from which this key is derived.
@@ -64,23 +61,23 @@ pub enum Trust {
 }
 
 /// An established link.
-pub struct Standing {
+pub struct EstablishedLink {
     pub node: NodeId,
     pub link: u16,
     /// `None` while lent out to read the received frames.
     pub reader: Option<FrameReader>,
     pub outbox: Outbox,
     /// The directory and start ID of a peer that dialled in, until its first message.
-    pub announced: Option<(DirectoryId, Start)>,
-    /// When bytes came last.
-    pub heard_ns: u64,
+    pub announced: Option<(DirectoryId, StartId)>,
+    /// When data was last received.
+    pub last_received_ns: u64,
     /// When a part of a long message came last, and when one left.
     pub long_in_ns: Option<u64>,
     pub long_out_ns: Option<u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Sending {
+enum SendInFlight {
     Nothing,
     Hello,
     Frames,
@@ -98,19 +95,24 @@ impl Connection {
     pub fn dialled(
         id: ConnId,
         address: SocketAddr,
-        own: Hello,
+        local_hello: Hello,
         caller: Option<Caller>,
         now_ns: u64,
     ) -> Connection {
         let fresh = Connection::accepted(id, address, now_ns);
-        let (trust, first) = match caller {
+        let (trust, first_message) = match caller {
             Some(caller) => {
                 let call = caller.call();
-                (Trust::Calls(Box::new(caller)), call)
+                (AuthState::Dialling(Box::new(caller)), call)
             }
-            None => (Trust::Open, own.encode().to_vec()),
+            None => (AuthState::NotStarted, local_hello.encode().to_vec()),
         };
-        Connection { stage: Stage::Dialled { own }, trust, to_say: Some(first), ..fresh }
+        Connection {
+            stage: Stage::Dialled { own: local_hello },
+            trust,
+            pending_handshake: Some(first_message),
+            ..fresh
+        }
     }
 
     pub fn accepted(id: ConnId, address: SocketAddr, now_ns: u64) -> Connection {
@@ -118,46 +120,50 @@ impl Connection {
             id,
             address,
             stage: Stage::Accepted,
-            trust: Trust::Open,
+            trust: AuthState::NotStarted,
             channel: None,
             proof: None,
             received: Vec::new(),
             dirty: false,
-            since_ns: now_ns,
-            to_say: None,
-            sending: Sending::Nothing,
+            opened_ns: now_ns,
+            pending_handshake: None,
+            in_flight: SendInFlight::Nothing,
         }
     }
 
     /// The peer and link number; unknown for an incoming connection until its hello.
     pub fn link(&self) -> Option<(NodeId, u16)> {
         match &self.stage {
-            Stage::Dialled { own } => Some((NodeId(own.to_node), own.link)),
-            Stage::Standing(standing) => Some((standing.node, standing.link)),
+            Stage::Dialled { own: local_hello } => {
+                Some((NodeId(local_hello.to_node), local_hello.link))
+            }
+            Stage::Standing(established) => Some((established.node, established.link)),
             Stage::Accepted | Stage::Leaving { .. } | Stage::Refused => None,
         }
     }
 
     /// Queues a handshake message.
     pub fn say(&mut self, bytes: &[u8]) {
-        let mut all = self.proof.take().map_or(Vec::new(), |proof| proof.to_vec());
-        all.extend_from_slice(bytes);
-        self.to_say = Some(all);
+        let mut message = self.proof.take().map_or(Vec::new(), |proof| proof.to_vec());
+        message.extend_from_slice(bytes);
+        self.pending_handshake = Some(message);
     }
 
     /// Whether input must wait for a send in flight, since the connection may move to another core.
     pub fn defers(&self) -> bool {
-        matches!(self.trust, Trust::Greeted(_)) && self.sending != Sending::Nothing
+        matches!(self.trust, AuthState::Greeted(_)) && self.in_flight != SendInFlight::Nothing
     }
 
     /// Handles a completed send. Returns whether more is queued.
     pub fn on_sent(&mut self, buffer: Vec<u8>) -> bool {
-        let sent = std::mem::replace(&mut self.sending, Sending::Nothing);
-        let Stage::Standing(standing) = &mut self.stage else { return self.to_say.is_some() };
-        if sent == Sending::Frames {
-            standing.outbox.on_sent(buffer);
+        let sent = std::mem::replace(&mut self.in_flight, SendInFlight::Nothing);
+        let Stage::Standing(established) = &mut self.stage else {
+            return self.pending_handshake.is_some();
+        };
+        if sent == SendInFlight::Frames {
+            established.outbox.on_sent(buffer);
         }
-        self.to_say.is_some() || standing.outbox.bytes() > 0
+        self.pending_handshake.is_some() || established.outbox.bytes() > 0
     }
 
     /// The next output. Only one send is in flight at a time.
@@ -166,20 +172,20 @@ impl Connection {
         if let Stage::Leaving { to } = self.stage {
             return Flush::HandOver { to, bytes: std::mem::take(&mut self.received) };
         }
-        if self.sending != Sending::Nothing {
+        if self.in_flight != SendInFlight::Nothing {
             return Flush::Nothing;
         }
-        if let Some(bytes) = self.to_say.take() {
-            self.sending = Sending::Hello;
-            // Frames may wait behind it.
+        if let Some(bytes) = self.pending_handshake.take() {
+            self.in_flight = SendInFlight::Hello;
+            // Ask for the completion event, since frames may be queued after the handshake.
             return Flush::Send { bytes, await_sent: true };
         }
-        let Stage::Standing(standing) = &mut self.stage else { return Flush::Nothing };
-        let Some(bytes) = standing.outbox.take() else { return Flush::Nothing };
-        self.sending = Sending::Frames;
+        let Stage::Standing(established) = &mut self.stage else { return Flush::Nothing };
+        let Some(bytes) = established.outbox.take() else { return Flush::Nothing };
+        self.in_flight = SendInFlight::Frames;
         // Further messages come in a later turn, when this send's completion is or will be
         // reported.
-        Flush::Send { bytes, await_sent: standing.outbox.has_unframed() }
+        Flush::Send { bytes, await_sent: established.outbox.has_unframed() }
     }
 
     pub fn awaits_hello(&self) -> bool {
@@ -189,48 +195,50 @@ impl Connection {
 
 /// The connections of one core with other nodes, found by index and generation.
 #[derive(Default)]
-pub struct Table {
-    places: Vec<Option<Box<Connection>>>,
-    hellos_awaited: usize,
+pub struct ConnectionTable {
+    slots: Vec<Option<Box<Connection>>>,
+    handshake_count: usize,
 }
 
-impl Table {
+impl ConnectionTable {
     #[inline]
     pub fn has(&self, conn: ConnId) -> bool {
-        let place = self.places.get(conn.index as usize);
-        place.and_then(Option::as_ref).is_some_and(|connection| connection.id == conn)
+        let slot = self.slots.get(conn.index as usize);
+        slot.and_then(Option::as_ref).is_some_and(|connection| connection.id == conn)
     }
 
     pub fn get_mut(&mut self, conn: ConnId) -> Option<&mut Connection> {
-        let connection = self.places.get_mut(conn.index as usize)?.as_deref_mut()?;
+        let connection = self.slots.get_mut(conn.index as usize)?.as_deref_mut()?;
         (connection.id == conn).then_some(connection)
     }
 
-    /// When bytes came last by a link.
-    pub fn heard_ns(&self, conn: ConnId) -> Option<u64> {
-        let connection = self.places.get(conn.index as usize)?.as_deref()?;
+    /// When an established link last received data.
+    pub fn last_received_ns(&self, conn: ConnId) -> Option<u64> {
+        let connection = self.slots.get(conn.index as usize)?.as_deref()?;
         match &connection.stage {
-            Stage::Standing(standing) if connection.id == conn => Some(standing.heard_ns),
+            Stage::Standing(established) if connection.id == conn => {
+                Some(established.last_received_ns)
+            }
             _ => None,
         }
     }
 
     pub fn insert(&mut self, connection: Connection) {
         let index = connection.id.index as usize;
-        if self.places.len() <= index {
-            self.places.resize_with(index + 1, || None);
+        if self.slots.len() <= index {
+            self.slots.resize_with(index + 1, || None);
         }
-        assert!(self.places[index].is_none(), "a connection's index is free when it is given");
-        self.hellos_awaited += 1;
-        self.places[index] = Some(Box::new(connection));
+        assert!(self.slots[index].is_none(), "connection index is already in use");
+        self.handshake_count += 1;
+        self.slots[index] = Some(Box::new(connection));
     }
 
     pub fn remove(&mut self, conn: ConnId) -> Option<Box<Connection>> {
         if !self.has(conn) {
             return None;
         }
-        let connection = self.places[conn.index as usize].take()?;
-        self.hellos_awaited -= usize::from(connection.awaits_hello());
+        let connection = self.slots[conn.index as usize].take()?;
+        self.handshake_count -= usize::from(connection.awaits_hello());
         Some(connection)
     }
 
@@ -240,85 +248,86 @@ impl Table {
     }
 
     /// Sends a final response, after which the connection is closed.
-    pub fn refuse(&mut self, conn: ConnId, answer: Vec<u8>) {
+    pub fn refuse(&mut self, conn: ConnId, response: Vec<u8>) {
         if let Some(connection) = self.get_mut(conn) {
             connection.stage = Stage::Refused;
-            connection.say(&answer);
+            connection.say(&response);
         }
     }
 
     /// Marks a connection for hand-over to another core.
-    pub fn leave(&mut self, conn: ConnId, to: u16) {
+    pub fn mark_for_handover(&mut self, conn: ConnId, to: u16) {
         if let Some(connection) = self.get_mut(conn) {
             connection.stage = Stage::Leaving { to };
         }
     }
 
-    /// Establishes a link. `answer`: this side's hello has yet to be sent.
-    pub fn stand(
+    /// Establishes a link. `must_respond`: this side's hello has yet to be sent.
+    pub fn establish(
         &mut self,
         conn: ConnId,
-        other: &Hello,
-        own: &Hello,
-        agreed: Agreed,
-        answer: bool,
+        peer_hello: &Hello,
+        local_hello: &Hello,
+        agreed: LinkParameters,
+        must_respond: bool,
     ) {
         let Some(connection) = self.get_mut(conn) else { return };
-        assert!(connection.awaits_hello(), "a link begins once");
+        assert!(connection.awaits_hello(), "the link is already established");
         let reader = Some(FrameReader::new(agreed.receive_seed));
         let outbox = Outbox::new(agreed.send_seed, agreed.version);
-        let (link, heard_ns) = (own.link, connection.since_ns);
-        let announced = answer.then_some((other.directory, other.start));
-        let node = NodeId(other.node);
-        let standing = Standing {
+        let (link, last_received_ns) = (local_hello.link, connection.opened_ns);
+        let announced = must_respond.then_some((peer_hello.directory, peer_hello.start));
+        let node = NodeId(peer_hello.node);
+        let established = EstablishedLink {
             node,
             link,
             reader,
             outbox,
             announced,
-            heard_ns,
+            last_received_ns,
             long_in_ns: None,
             long_out_ns: None,
         };
-        connection.stage = Stage::Standing(standing);
-        if answer {
-            connection.say(&own.encode());
+        connection.stage = Stage::Standing(established);
+        if must_respond {
+            connection.say(&local_hello.encode());
         }
-        self.hellos_awaited -= 1;
+        self.handshake_count -= 1;
     }
 
     /// The number of connections still in their handshake.
-    pub fn hellos_awaited(&self) -> usize {
-        self.hellos_awaited
+    pub fn pending_handshakes(&self) -> usize {
+        self.handshake_count
     }
 
     /// The unidentified incoming connection to evict: the oldest from the address that has the
     /// most. A flood from one machine therefore displaces only its own connections.
-    pub fn most_silent(&self) -> Option<ConnId> {
-        let silent =
-            || self.awaited().filter(|connection| matches!(connection.stage, Stage::Accepted));
-        let mut of_address: HashMap<IpAddr, usize> = HashMap::new();
-        silent().for_each(|one| *of_address.entry(one.address.ip()).or_default() += 1);
-        let rank = |one: &&Connection| {
-            let since = (one.since_ns, one.id.index);
-            (Reverse(of_address[&one.address.ip()]), since)
+    pub fn eviction_candidate(&self) -> Option<ConnId> {
+        let pending =
+            || self.in_handshake().filter(|connection| matches!(connection.stage, Stage::Accepted));
+        let mut count_by_ip: HashMap<IpAddr, usize> = HashMap::new();
+        pending()
+            .for_each(|candidate| *count_by_ip.entry(candidate.address.ip()).or_default() += 1);
+        let rank = |candidate: &&Connection| {
+            let since = (candidate.opened_ns, candidate.id.index);
+            (Reverse(count_by_ip[&candidate.address.ip()]), since)
         };
-        silent().min_by_key(rank).map(|connection| connection.id)
+        pending().min_by_key(rank).map(|connection| connection.id)
     }
 
     /// Start time of the oldest pending handshake.
-    pub fn hello_since_ns(&self) -> Option<u64> {
-        self.awaited().map(|connection| connection.since_ns).min()
+    pub fn oldest_handshake_ns(&self) -> Option<u64> {
+        self.in_handshake().map(|connection| connection.opened_ns).min()
     }
 
     /// Pending handshakes that began at or before `since_ns`.
-    pub fn silent_since(&self, since_ns: u64) -> Vec<ConnId> {
-        let silent = self.awaited().filter(|connection| connection.since_ns <= since_ns);
-        silent.map(|connection| connection.id).collect()
+    pub fn handshakes_begun_by(&self, since_ns: u64) -> Vec<ConnId> {
+        let pending = self.in_handshake().filter(|connection| connection.opened_ns <= since_ns);
+        pending.map(|connection| connection.id).collect()
     }
 
-    fn awaited(&self) -> impl Iterator<Item = &Connection> {
-        let all = self.places.iter().flatten().map(|connection| &**connection);
+    fn in_handshake(&self) -> impl Iterator<Item = &Connection> {
+        let all = self.slots.iter().flatten().map(|connection| &**connection);
         all.filter(|connection| connection.awaits_hello())
     }
 }

@@ -1,4 +1,5 @@
-//! Another node: where it is, how many cores it has, and this core's links with it.
+//! A peer node: its addresses, its core count, and this core's links (connections) to it. A route
+//! is the state of one link: due to be dialled, connecting, in its handshake, or established.
 
 use std::net::SocketAddr;
 
@@ -9,11 +10,11 @@ use replication::ids::ShardId;
 use replication::link::backoff::Backoff;
 use replication::link::channel::Credential;
 use replication::link::hello::CORE_UNKNOWN;
-use replication::link::start::Start;
+use replication::link::start::StartId;
 use replication::version::Versions;
 
 use super::addresses::Addresses;
-use super::place::Place;
+use super::identity::LocalIdentity;
 
 pub struct Peer {
     pub addresses: Addresses,
@@ -21,8 +22,8 @@ pub struct Peer {
     pub cores: Option<u16>,
     /// The cluster versions that the peer supports, as of its latest link.
     pub applied: Versions,
-    /// The peer's start ID, as of its latest link.
-    pub start: Start,
+    /// The ID of the peer's process start, as of its latest link.
+    pub start: StartId,
     /// The peer proved the newest token on its latest link.
     pub has_newest_token: bool,
     /// The TLS credential of the latest link; `None` for plaintext.
@@ -45,56 +46,57 @@ pub struct Peer {
 /// link broke, or two processes run as one node.
 #[derive(Clone, Copy, Default)]
 pub struct DuplicateCheck {
-    start: Start,
+    start: StartId,
     /// When the old process was last seen alive during such an attempt, and how many times.
-    at_ns: u64,
-    heard: u8,
+    last_alive_ns: u64,
+    alive_count: u8,
 }
 
 impl DuplicateCheck {
     /// Signs of life required from the old process. A dead process's buffered data arrives in one
     /// read, or in a few if this process is paused in between.
-    const HEARD_MIN: u8 = 3;
+    const LIVENESS_READS_MIN: u8 = 3;
 
-    /// Records an attempt by `start`. `heard_ns`: the connected process's last traffic. Returns
-    /// whether that process is certainly alive.
-    pub fn on_came(&mut self, start: Start, heard_ns: u64, now_ns: u64) -> bool {
+    /// Records an attempt by `start`. Returns whether the connected process, whose last traffic
+    /// came at `last_received_ns`, is certainly alive.
+    pub fn on_attempt(&mut self, start: StartId, last_received_ns: u64, now_ns: u64) -> bool {
         if self.start != start {
-            *self = DuplicateCheck { start, at_ns: now_ns, heard: 0 };
-        } else if (self.at_ns + GOSSIP_NS / 2..=now_ns).contains(&heard_ns) {
+            *self = DuplicateCheck { start, last_alive_ns: now_ns, alive_count: 0 };
+        } else if (self.last_alive_ns + GOSSIP_NS / 2..=now_ns).contains(&last_received_ns) {
             // The range excludes future times, which predate a backward step of the clock.
-            (self.at_ns, self.heard) = (now_ns, self.heard.saturating_add(1));
+            (self.last_alive_ns, self.alive_count) = (now_ns, self.alive_count.saturating_add(1));
         }
-        self.heard >= DuplicateCheck::HEARD_MIN
+        self.alive_count >= DuplicateCheck::LIVENESS_READS_MIN
     }
 }
 
 /// One of the links between the two nodes, that ends at this core.
 pub struct Route {
     pub link: u16,
-    state: State,
+    state: RouteState,
     /// It is up to this side to connect.
-    dials: bool,
+    is_dialler: bool,
     backoff: Backoff,
     /// Addresses that have failed since the last backoff.
     pub tried: usize,
     /// This attempt is plaintext, because the peer closed the previous TLS attempt.
     pub is_plain: bool,
-    restart: Restart,
+    restart: RotationRestart,
 }
 
-/// A round through a node's addresses may take seconds for each abandoned one. It begins anew when
-/// the node asks from the likeliest address. Only once, so that the last address is tried too.
+/// Rotating through a peer's addresses may take seconds for each dead one. The rotation restarts
+/// when the peer dials in from the likeliest address. Only once, so that the last address is tried
+/// too.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Restart {
+enum RotationRestart {
     Unused,
-    /// If the try in progress fails.
+    /// Restart if the attempt in progress fails.
     Wanted,
     Used,
 }
 
 #[derive(Clone, Copy)]
-enum State {
+enum RouteState {
     /// To be connected at this time.
     Due {
         at_ns: u64,
@@ -103,10 +105,10 @@ enum State {
         attempt: u64,
     },
     /// Connected, with the handshake in progress.
-    Greeting {
+    Handshaking {
         conn: ConnId,
     },
-    Standing {
+    Established {
         conn: ConnId,
     },
 }
@@ -118,7 +120,7 @@ pub fn core_of(link: u16, cores: Option<u16>) -> u16 {
 
 impl Peer {
     pub fn new(address: SocketAddr) -> Peer {
-        let (applied, start) = (Versions::UNSAID, Start::UNSAID);
+        let (applied, start) = (Versions::UNSAID, StartId::UNSAID);
         let (duplicate_check, addresses) = (DuplicateCheck::default(), Addresses::new(address));
         Peer {
             addresses,
@@ -148,7 +150,7 @@ impl Peer {
     /// Gives up the connects in progress, and begins with the likeliest address.
     pub fn dial_anew(&mut self, now_ns: u64) {
         for route in self.routes.iter_mut().filter(|route| route.conn().is_none()) {
-            route.state = State::Due { at_ns: now_ns };
+            route.state = RouteState::Due { at_ns: now_ns };
             route.backoff = Backoff::default();
             (route.tried, route.is_plain) = (0, false);
         }
@@ -157,73 +159,75 @@ impl Peer {
     /// Ends the backoff of all links.
     pub fn hurry(&mut self, now_ns: u64) {
         for route in self.routes.iter_mut().filter(|route| route.due_ns().is_some()) {
-            route.state = State::Due { at_ns: now_ns };
+            route.state = RouteState::Due { at_ns: now_ns };
         }
     }
 
     /// Restarts the address rotation, after the peer called from its likeliest address.
     pub fn restart_rounds(&mut self, now_ns: u64) {
-        let may_restart = |route: &&mut Route| !route.stands() && route.restart == Restart::Unused;
+        let may_restart =
+            |route: &&mut Route| !route.stands() && route.restart == RotationRestart::Unused;
         for route in self.routes.iter_mut().filter(may_restart) {
             match route.state {
-                State::Due { .. } | State::Connecting { .. } if route.tried > 0 => {
-                    route.restart_round(now_ns);
+                RouteState::Due { .. } | RouteState::Connecting { .. } if route.tried > 0 => {
+                    route.restart_rotation(now_ns);
                 }
-                State::Due { .. } => {}
-                _ => route.restart = Restart::Wanted,
+                RouteState::Due { .. } => {}
+                _ => route.restart = RotationRestart::Wanted,
             }
         }
     }
 
-    /// It has asked from a new address, at this position of a round. Rounds whose likeliest address
-    /// has failed go on there.
-    pub fn skip_to(&mut self, position: usize, now_ns: u64) {
+    /// The peer has dialled in from a new address, at this position of the rotation. Routes whose
+    /// likeliest address has failed continue there.
+    pub fn skip_to_address(&mut self, position: usize, now_ns: u64) {
         for route in self.routes.iter_mut().filter(|it| it.conn().is_none() && it.tried > 0) {
-            route.state = State::Due { at_ns: now_ns };
+            route.state = RouteState::Due { at_ns: now_ns };
             (route.tried, route.is_plain) = (position, false);
         }
     }
 
-    /// Whether it is where it is known to be, or where it came from, is to be tried.
+    /// Schedules a dial that tests the peer's known address, then its source address.
     pub fn probe(&mut self, now_ns: u64) {
-        let state = State::Due { at_ns: now_ns };
+        let state = RouteState::Due { at_ns: now_ns };
         self.probe.get_or_insert_with(|| Route::new(0, state, true));
     }
 
     /// Makes this side responsible for dialling and redialling a link.
     pub fn dial(&mut self, link: u16, now_ns: u64) {
-        let Err(place) = self.routes.binary_search_by_key(&link, |route| route.link) else {
+        let Err(index) = self.routes.binary_search_by_key(&link, |route| route.link) else {
             return;
         };
-        let state = State::Due { at_ns: now_ns };
-        self.routes.insert(place, Route::new(link, state, true));
+        let state = RouteState::Due { at_ns: now_ns };
+        self.routes.insert(index, Route::new(link, state, true));
     }
 
     /// Dials once although the peer is the dialler, to get its handshake response.
     pub fn ask(&mut self, link: u16, now_ns: u64) {
-        if let Err(place) = self.routes.binary_search_by_key(&link, |route| route.link) {
-            let state = State::Due { at_ns: now_ns };
-            self.routes.insert(place, Route::new(link, state, false));
+        if let Err(index) = self.routes.binary_search_by_key(&link, |route| route.link) {
+            let state = RouteState::Due { at_ns: now_ns };
+            self.routes.insert(index, Route::new(link, state, false));
         }
     }
 
-    /// Handles a failed dial. A one-off dial ends after all `addresses` were tried. A probe repeats
+    /// Handles a failed dial. A one-off dial ends after all addresses were tried. A probe repeats
     /// while the peer is connected, since no other node may know its address.
     pub fn on_failed(
         &mut self,
-        (link, probes): (u16, bool),
-        addresses: usize,
+        (link, is_probe): (u16, bool),
+        address_count: usize,
         now_ns: u64,
-        chance: u64,
+        jitter: u64,
     ) {
-        if probes {
+        if is_probe {
             let is_linked = self.is_linked();
-            self.probe.take_if(|probe| !(probe.on_failed(addresses, now_ns, chance) && is_linked));
+            self.probe
+                .take_if(|probe| !(probe.on_failed(address_count, now_ns, jitter) && is_linked));
             return;
         }
-        let Some(place) = self.routes.iter().position(|route| route.link == link) else { return };
-        if !self.routes[place].on_failed(addresses, now_ns, chance) {
-            self.routes.remove(place);
+        let Some(index) = self.routes.iter().position(|route| route.link == link) else { return };
+        if !self.routes[index].on_failed(address_count, now_ns, jitter) {
+            self.routes.remove(index);
         }
     }
 
@@ -231,7 +235,7 @@ impl Peer {
     pub fn retry_plain(&mut self, conn: ConnId, now_ns: u64) {
         let mut routes = self.routes.iter_mut().chain(&mut self.probe);
         if let Some(route) = routes.find(|route| route.conn() == Some(conn) && !route.is_plain) {
-            (route.state, route.is_plain) = (State::Due { at_ns: now_ns }, true);
+            (route.state, route.is_plain) = (RouteState::Due { at_ns: now_ns }, true);
         }
     }
 
@@ -241,22 +245,22 @@ impl Peer {
 
     /// Assigns a connection to a link. Returns the replaced one, and whether it was established.
     pub fn on_linked(&mut self, link: u16, conn: ConnId, now_ns: u64) -> Option<(ConnId, bool)> {
-        let state = State::Standing { conn };
+        let state = RouteState::Established { conn };
         self.told = false;
         if link == 0 {
             (self.doubted_ns, self.is_rechecked) = (None, false);
         }
         match self.routes.binary_search_by_key(&link, |route| route.link) {
-            Ok(place) => {
-                let route = &mut self.routes[place];
+            Ok(index) => {
+                let route = &mut self.routes[index];
                 route.backoff.on_made(now_ns);
-                (route.tried, route.is_plain, route.restart) = (0, false, Restart::Unused);
-                let stood = route.stands();
-                let before = std::mem::replace(&mut route.state, state).conn()?;
-                (before != conn).then_some((before, stood))
+                (route.tried, route.is_plain, route.restart) = (0, false, RotationRestart::Unused);
+                let was_established = route.stands();
+                let replaced = std::mem::replace(&mut route.state, state).conn()?;
+                (replaced != conn).then_some((replaced, was_established))
             }
-            Err(place) => {
-                self.routes.insert(place, Route::new(link, state, false));
+            Err(index) => {
+                self.routes.insert(index, Route::new(link, state, false));
                 None
             }
         }
@@ -267,22 +271,27 @@ impl Peer {
     pub fn on_broken(
         &mut self,
         (link, conn): (u16, ConnId),
-        addresses: usize,
+        address_count: usize,
         now_ns: u64,
-        chance: u64,
+        jitter: u64,
     ) -> Option<bool> {
         if self.probe.as_ref().is_some_and(|probe| probe.conn() == Some(conn)) {
-            self.on_failed((link, true), addresses, now_ns, chance);
+            self.on_failed((link, true), address_count, now_ns, jitter);
             return None;
         }
         let route = self.routes.iter().find(|route| route.link == link)?;
         if route.conn() != Some(conn) {
             return None;
         }
-        let stood = route.stands();
+        let was_established = route.stands();
         // An established link is redialled at the same address, after a backoff.
-        self.on_failed((link, false), if stood { 1 } else { addresses }, now_ns, chance);
-        Some(stood)
+        self.on_failed(
+            (link, false),
+            if was_established { 1 } else { address_count },
+            now_ns,
+            jitter,
+        );
+        Some(was_established)
     }
 
     /// Ends a probe or one-off dial that got its response.
@@ -293,8 +302,8 @@ impl Peer {
 
     /// Removes the links numbered `links` and above.
     pub fn cut_routes(&mut self, links: u16) -> Vec<Route> {
-        let left = self.routes.partition_point(|route| route.link < links);
-        self.routes.split_off(left)
+        let kept = self.routes.partition_point(|route| route.link < links);
+        self.routes.split_off(kept)
     }
 
     pub fn is_linked(&self) -> bool {
@@ -303,46 +312,49 @@ impl Peer {
 
     /// The link for a shard's messages: preferably one that ends at the peer's core that owns the
     /// shard, otherwise one chosen by shard number.
-    pub fn choose(&self, shard: ShardId, place: &Place) -> Option<ConnId> {
+    pub fn choose(&self, shard: ShardId, identity: &LocalIdentity) -> Option<ConnId> {
         let shard = usize::from(shard.0);
-        let mut standing = self.routes.iter().filter(|route| route.stands());
-        let count = standing.clone().count();
+        let mut established = self.routes.iter().filter(|route| route.stands());
+        let count = established.clone().count();
         if count <= 1 {
-            return standing.next()?.conn();
+            return established.next()?.conn();
         }
-        let home = self.cores.map(|cores| home_of(shard, place.shard_count, usize::from(cores)));
-        let direct = standing.clone().find(|route| Some(core_of(route.link, self.cores)) == home);
-        direct.or_else(|| standing.nth(shard % count))?.conn()
+        let owner =
+            self.cores.map(|cores| home_of(shard, identity.shard_count, usize::from(cores)));
+        let direct =
+            established.clone().find(|route| Some(core_of(route.link, self.cores)) == owner);
+        direct.or_else(|| established.nth(shard % count))?.conn()
     }
 }
 
 impl Route {
-    fn new(link: u16, state: State, dials: bool) -> Route {
-        let (backoff, restart) = (Backoff::default(), Restart::Unused);
-        Route { link, state, dials, backoff, tried: 0, is_plain: false, restart }
+    fn new(link: u16, state: RouteState, is_dialler: bool) -> Route {
+        let (backoff, restart) = (Backoff::default(), RotationRestart::Unused);
+        Route { link, state, is_dialler, backoff, tried: 0, is_plain: false, restart }
     }
 
-    fn restart_round(&mut self, now_ns: u64) {
-        self.state = State::Due { at_ns: now_ns };
-        (self.tried, self.is_plain, self.restart) = (0, false, Restart::Used);
+    fn restart_rotation(&mut self, now_ns: u64) {
+        self.state = RouteState::Due { at_ns: now_ns };
+        (self.tried, self.is_plain, self.restart) = (0, false, RotationRestart::Used);
     }
 
     pub fn conn(&self) -> Option<ConnId> {
         self.state.conn()
     }
 
+    /// Whether the link is established.
     pub fn stands(&self) -> bool {
-        matches!(self.state, State::Standing { .. })
+        matches!(self.state, RouteState::Established { .. })
     }
 
     pub fn is_connecting(&self, attempt: u64) -> bool {
-        matches!(self.state, State::Connecting { attempt: own } if own == attempt)
+        matches!(self.state, RouteState::Connecting { attempt: own } if own == attempt)
     }
 
     /// When to connect, if that is to come.
     pub fn due_ns(&self) -> Option<u64> {
         match self.state {
-            State::Due { at_ns } => Some(at_ns),
+            RouteState::Due { at_ns } => Some(at_ns),
             _ => None,
         }
     }
@@ -352,37 +364,37 @@ impl Route {
     }
 
     pub fn on_dialled(&mut self, attempt: u64) {
-        self.state = State::Connecting { attempt };
+        self.state = RouteState::Connecting { attempt };
     }
 
     pub fn on_connected(&mut self, conn: ConnId) {
-        self.state = State::Greeting { conn };
+        self.state = RouteState::Handshaking { conn };
     }
 
     /// Schedules the next address at once, or the first after a backoff. Returns whether to retry.
-    fn on_failed(&mut self, addresses: usize, now_ns: u64, chance: u64) -> bool {
-        if self.restart == Restart::Wanted && addresses > 1 {
-            self.restart_round(now_ns);
+    fn on_failed(&mut self, address_count: usize, now_ns: u64, jitter: u64) -> bool {
+        if self.restart == RotationRestart::Wanted && address_count > 1 {
+            self.restart_rotation(now_ns);
             return true;
         }
         (self.tried, self.is_plain) = (self.tried + 1, false);
-        if self.tried < addresses {
-            self.state = State::Due { at_ns: now_ns };
+        if self.tried < address_count {
+            self.state = RouteState::Due { at_ns: now_ns };
             return true;
         }
-        (self.tried, self.restart) = (0, Restart::Unused);
-        if self.dials {
-            self.state = State::Due { at_ns: self.backoff.on_failed(now_ns, chance) };
+        (self.tried, self.restart) = (0, RotationRestart::Unused);
+        if self.is_dialler {
+            self.state = RouteState::Due { at_ns: self.backoff.on_failed(now_ns, jitter) };
         }
-        self.dials
+        self.is_dialler
     }
 }
 
-impl State {
+impl RouteState {
     fn conn(self) -> Option<ConnId> {
         match self {
-            State::Greeting { conn } | State::Standing { conn } => Some(conn),
-            State::Due { .. } | State::Connecting { .. } => None,
+            RouteState::Handshaking { conn } | RouteState::Established { conn } => Some(conn),
+            RouteState::Due { .. } | RouteState::Connecting { .. } => None,
         }
     }
 }

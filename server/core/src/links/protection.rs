@@ -5,41 +5,41 @@
 //! cluster version admits such binaries.
 
 use base::machine::io::ConnId;
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use replication::group::NodeId;
 use replication::group::roster::Roster;
 use replication::link::LinkError;
 use replication::link::channel::{Channel, Credential, Fingerprint};
 use replication::link::hello::Hello;
-use replication::link::meeting::Question;
+use replication::link::join_protocol::JoinRequest;
 use replication::link::proof::Caller;
-use replication::version::{NotApplied, Version, Versions};
+use replication::version::{UnsupportedVersion, Version, Versions};
 
 use super::Links;
-use super::connection::{Stage, Trust};
+use super::connection::{AuthState, Stage};
 
 impl Links {
-    /// Pins the roster's node keys, and closes links established earlier with other keys.
+    /// Pins the node keys in the roster (member list), and closes links that use other keys.
     pub fn set_pins(&mut self, roster: &Roster) {
-        // A node that joins goes through earlier rosters, whose leader may have had another key.
-        if roster.get(self.place.node).is_none() {
+        // A joining node replays rosters from before it joined, whose keys may be outdated.
+        if roster.get(self.identity.node).is_none() {
             return;
         }
-        self.pins = roster.nodes.iter().filter_map(|of| Some((of.node, of.key?))).collect();
+        self.pinned_keys = roster.nodes.iter().filter_map(|it| Some((it.node, it.key?))).collect();
         let routes = self.peers.iter().flat_map(|(node, peer)| {
             peer.routes.iter().filter(|route| route.stands()).map(|route| (*node, route.conn()))
         });
         for (node, conn) in
             routes.filter_map(|(node, conn)| Some((node, conn?))).collect::<Vec<_>>()
         {
-            if self.channel_of(conn).is_some_and(|of| of.peer.contradicts(self.pin_of(node))) {
-                self.give_up_for(conn, LinkError::OtherKey { node: node.0 });
+            if self.channel_of(conn).is_some_and(|it| it.peer.contradicts(self.pin_of(node))) {
+                self.close_with_error(conn, LinkError::OtherKey { node: node.0 });
             }
         }
     }
 
     pub fn pin_of(&self, node: NodeId) -> Option<Fingerprint> {
-        self.pins.get(&node).copied()
+        self.pinned_keys.get(&node).copied()
     }
 
     /// A peer's TLS credential; `None` if it is disconnected or uses plaintext.
@@ -59,91 +59,101 @@ impl Links {
 
     /// Handles a completed TLS handshake.
     pub fn on_secured(&mut self, conn: ConnId, channel: Channel) {
-        let Some(connection) = self.table.get_mut(conn) else { return };
+        let Some(connection) = self.connections.get_mut(conn) else { return };
         connection.channel = Some(channel);
-        if let Trust::Calls(caller) = &mut connection.trust {
+        if let AuthState::Dialling(caller) = &mut connection.trust {
             caller.bind(channel.binding);
         }
     }
 
     /// Starts a proxied client's connection, with the same protection as the link to that node.
     pub fn begin_tunnel(&mut self, conn: ConnId, node: NodeId) -> (Hello, Option<Caller>) {
-        let own = self.client_hello(node);
-        let is_older = self.is_linked(node) && self.credential_of(node).is_none();
-        (own, self.begin_dial(conn, &own, is_older))
+        let local_hello = self.client_hello(node);
+        let peer_lacks_tls = self.is_linked(node) && self.credential_of(node).is_none();
+        (local_hello, self.begin_dial(conn, &local_hello, peer_lacks_tls))
     }
 
-    /// `is_older`: the other side is taken for a program that cannot encrypt.
+    /// Chooses TLS or plaintext for an outgoing connection, and starts authentication if it needs
+    /// any.
     pub(super) fn begin_dial(
         &mut self,
         conn: ConnId,
-        own: &Hello,
-        is_older: bool,
+        local_hello: &Hello,
+        peer_lacks_tls: bool,
     ) -> Option<Caller> {
-        let is_plain = !self.place.encrypts || is_older && self.required < Version::CLOSED;
+        let is_plain =
+            !self.identity.encrypts || peer_lacks_tls && self.required_version < Version::CLOSED;
         self.plain_dial = is_plain.then_some(conn);
-        // Older programs know each other by the id, where that is a hash of the token.
-        (!is_plain || self.place.keys.is_some()).then(|| self.caller(own))
+        // In plaintext, a cluster ID that is a hash of the token suffices, as older binaries
+        // expect.
+        (!is_plain || self.identity.keys.is_some()).then(|| self.begin_authentication(local_hello))
     }
 
-    /// An older program ends a connection that begins with TLS. So the same address is tried again
-    /// at once, without.
-    pub(super) fn fall_back(&mut self, conn: ConnId) {
-        let may_be_older = self.place.encrypts && self.required < Version::CLOSED;
-        let connection = self.table.get_mut(conn).filter(|_| may_be_older);
-        let Some(connection) = connection.filter(|of| of.channel.is_none()) else { return };
-        let Stage::Dialled { own } = connection.stage else { return };
-        if let Some(peer) = self.peers.get_mut(&NodeId(own.to_node)) {
+    /// An older binary closes a connection that begins with TLS, so the same address is retried at
+    /// once in plaintext.
+    pub(super) fn fall_back_to_plaintext(&mut self, conn: ConnId) {
+        let may_lack_tls = self.identity.encrypts && self.required_version < Version::CLOSED;
+        let connection = self.connections.get_mut(conn).filter(|_| may_lack_tls);
+        let Some(connection) = connection.filter(|it| it.channel.is_none()) else { return };
+        let Stage::Dialled { own: local_hello } = connection.stage else { return };
+        if let Some(peer) = self.peers.get_mut(&NodeId(local_hello.to_node)) {
             peer.retry_plain(conn, self.now_ns);
         }
     }
 
     pub(super) fn channel_of(&mut self, conn: ConnId) -> Option<Channel> {
-        self.table.get_mut(conn)?.channel
+        self.connections.get_mut(conn)?.channel
     }
 
     /// Checks encryption and key pins. Must run before a hello is acted on.
-    pub(super) fn check_channel(&mut self, conn: ConnId, other: &Hello) -> Result<(), LinkError> {
-        let node = other.node;
+    pub(super) fn check_channel(
+        &mut self,
+        conn: ConnId,
+        peer_hello: &Hello,
+    ) -> Result<(), LinkError> {
+        let node = peer_hello.node;
         let Some(channel) = self.channel_of(conn) else {
-            if !self.refuses_plain(other.applied) {
+            if !self.requires_tls(peer_hello.applied) {
                 return Ok(());
             }
-            NotApplied::check(other.applied, self.required)
+            UnsupportedVersion::check(peer_hello.applied, self.required_version)
                 .map_err(|error| LinkError::CannotApply { node, error })?;
             return Err(LinkError::Plain { node: Some(node) });
         };
-        let is_other = channel.peer.contradicts(self.pin_of(NodeId(node)));
-        if !is_other || other.cluster != self.place.cluster {
+        let has_wrong_key = channel.peer.contradicts(self.pin_of(NodeId(node)));
+        if !has_wrong_key || peer_hello.cluster != self.identity.cluster {
             return Ok(());
         }
-        // A wiped node has lost its key with the rest.
-        match self.known_peers.known(node).is_none_or(|known| known == other.directory) {
+        // A wiped node has a new key too. Report the changed directory, which is the cause.
+        match self.known_peers.known(node).is_none_or(|directory| directory == peer_hello.directory)
+        {
             true => Err(LinkError::OtherKey { node }),
-            false if is_planted(Fault::DirectoriesUnchecked) => Ok(()),
+            false if is_injected(Fault::DirectoriesUnchecked) => Ok(()),
             false => Err(LinkError::OtherDirectory { node }),
         }
     }
 
     /// Why a non-member's request on this connection is refused, if it is.
-    pub(super) fn why_unanswered(
+    pub(super) fn plaintext_refusal(
         &mut self,
         conn: ConnId,
-        question: Option<&Question>,
+        request: Option<&JoinRequest>,
     ) -> Option<String> {
-        let applied = question.map_or(Versions::UNSAID, |question| question.applied);
-        if self.channel_of(conn).is_some() || !self.refuses_plain(applied) {
+        let supported = request.map_or(Versions::UNSAID, |request| request.applied);
+        if self.channel_of(conn).is_some() || !self.requires_tls(supported) {
             return None;
         }
-        let (address, error) = (self.table.get_mut(conn)?.address, LinkError::Plain { node: None });
-        let lacks = question.and_then(|question| question.lacks_version(self.required));
-        let why = lacks.unwrap_or_else(|| error.to_string());
+        let (address, error) =
+            (self.connections.get_mut(conn)?.address, LinkError::Plain { node: None });
+        let version_error =
+            request.and_then(|request| request.lacks_version(self.required_version));
+        let reason = version_error.unwrap_or_else(|| error.to_string());
         self.stats.on_refused(address, error, self.now_ns);
-        Some(why)
+        Some(reason)
     }
 
-    /// `applied`: the versions that the peer supports.
-    fn refuses_plain(&self, applied: Versions) -> bool {
-        self.place.encrypts && self.required.max(applied.most) >= Version::CLOSED
+    /// `supported`: the versions that the peer supports.
+    fn requires_tls(&self, supported: Versions) -> bool {
+        self.identity.encrypts && self.required_version.max(supported.most) >= Version::CLOSED
     }
 }

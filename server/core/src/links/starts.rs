@@ -1,14 +1,16 @@
 //! Detects copied or outdated data directories by their start ID, which changes with each process
 //! start (`docs/adr/0024`). Such a directory lacks the node's later votes and acknowledged entries,
 //! and two processes must never both be accepted as one node.
+//!
+//! Such a second process is called a twin.
 
 use base::limits::LINK_SILENCE_NS_MAX;
 use base::machine::io::ConnId;
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use replication::group::NodeId;
 use replication::link::LinkError;
 use replication::link::hello::{DirectoryId, Hello};
-use replication::link::start::Start;
+use replication::link::start::StartId;
 
 use super::Links;
 use super::connection::Stage;
@@ -16,96 +18,109 @@ use super::peer::Route;
 
 impl Links {
     /// Records the data directory that the membership lists for a node.
-    pub(super) fn meet(&self, node: NodeId, directory: DirectoryId) -> std::io::Result<()> {
-        self.known_peers.meet(node.0, directory, Start::UNSAID).map(drop)
+    pub(super) fn record_directory(
+        &self,
+        node: NodeId,
+        directory: DirectoryId,
+    ) -> std::io::Result<()> {
+        self.known_peers.meet(node.0, directory, StartId::UNSAID).map(drop)
     }
 
     /// Whether a node is this one, or has ever accepted this node's directory.
-    pub fn has_met(&self, node: NodeId) -> bool {
-        node == self.place.node || self.known_peers.known(node.0).is_some()
+    pub fn is_accepted_by(&self, node: NodeId) -> bool {
+        node == self.identity.node || self.known_peers.known(node.0).is_some()
     }
 
     /// Checks that a peer has the latest state of its original directory, and knows no start of
     /// this node that the local directory lacks. A new start ID is persisted before any of the
-    /// peer's messages count; if `accepted`, only after the peer has seen this node's hello.
+    /// peer's messages count; if `is_incoming`, only after the peer has seen this node's hello.
     pub(super) fn check_directory(
         &mut self,
-        other: &Hello,
-        accepted: bool,
+        peer_hello: &Hello,
+        is_incoming: bool,
     ) -> Result<(), LinkError> {
         // Ignore a start ID that the peer recorded for a different directory.
-        let knows_this = other.known_by.is_none_or(|known| known == self.known_peers.own());
-        let lacks = knows_this && self.known_peers.lacks_start(other.known_start);
-        if lacks && !is_planted(Fault::StartsUnchecked) {
-            return Err(LinkError::StartedSince { node: other.node });
+        let knows_local_directory =
+            peer_hello.known_by.is_none_or(|recorded| recorded == self.known_peers.own());
+        let is_local_outdated =
+            knows_local_directory && self.known_peers.lacks_start(peer_hello.known_start);
+        if is_local_outdated && !is_injected(Fault::StartsUnchecked) {
+            return Err(LinkError::StartedSince { node: peer_hello.node });
         }
-        let Hello { node, directory, start, .. } = *other;
-        let same = self.known_peers.known(node).is_none_or(|known| known == directory);
-        if !same && !is_planted(Fault::DirectoriesUnchecked) {
+        let Hello { node, directory, start, .. } = *peer_hello;
+        let is_same_directory =
+            self.known_peers.known(node).is_none_or(|recorded| recorded == directory);
+        if !is_same_directory && !is_injected(Fault::DirectoriesUnchecked) {
             return Err(LinkError::OtherDirectory { node });
         }
         // Starts of another directory say nothing of this one.
-        if same {
-            self.check_start(other)?;
+        if is_same_directory {
+            self.check_start(peer_hello)?;
         }
-        if accepted && self.known_peers.known(node) == Some(directory) {
+        if is_incoming && self.known_peers.known(node) == Some(directory) {
             self.known_peers.announced().add(node, start);
             return Ok(());
         }
-        self.note_start(node, directory, start)
+        self.persist_start(node, directory, start)
     }
 
     /// Persists the start ID of a peer that dialled in, on its first message.
     pub(super) fn on_first_message(&mut self, conn: ConnId) -> Result<(), LinkError> {
-        let Some(Stage::Standing(standing)) = self.table.get_mut(conn).map(|c| &mut c.stage) else {
+        let Some(Stage::Standing(established)) =
+            self.connections.get_mut(conn).map(|c| &mut c.stage)
+        else {
             return Ok(());
         };
-        let Some((directory, start)) = standing.announced.take() else { return Ok(()) };
-        let node = standing.node.0;
-        self.note_start(node, directory, start)
+        let Some((directory, start)) = established.announced.take() else { return Ok(()) };
+        let node = established.node.0;
+        self.persist_start(node, directory, start)
     }
 
-    fn note_start(
+    fn persist_start(
         &mut self,
         node: u64,
         directory: DirectoryId,
-        start: Start,
+        start: StartId,
     ) -> Result<(), LinkError> {
         match self.known_peers.meet(node, directory, start) {
-            Ok(known) if known == directory || is_planted(Fault::DirectoriesUnchecked) => Ok(()),
+            Ok(recorded) if recorded == directory || is_injected(Fault::DirectoriesUnchecked) => {
+                Ok(())
+            }
             Ok(_) => Err(LinkError::OtherDirectory { node }),
             Err(error) => {
-                tracing::error!("cannot update node.toml: {error}");
+                tracing::error!("cannot update node.toml: {error}. Check the disk");
                 Err(LinkError::NotNoted { node })
             }
         }
     }
 
-    fn check_start(&mut self, other: &Hello) -> Result<(), LinkError> {
-        let Hello { node, start, .. } = *other;
-        let known = self.known_peers.known_start(node);
-        if start.is_behind(known) && !is_planted(Fault::StartsUnchecked) {
+    fn check_start(&mut self, peer_hello: &Hello) -> Result<(), LinkError> {
+        let Hello { node, start, .. } = *peer_hello;
+        let recorded = self.known_peers.known_start(node);
+        if start.is_behind(recorded) && !is_injected(Fault::StartsUnchecked) {
             return Err(LinkError::EarlierStart { node });
         }
-        if start == known || is_planted(Fault::TwinsTaken) {
+        if start == recorded || is_injected(Fault::TwinsTaken) {
             return Ok(());
         }
         // The coordinator gets traffic from every live peer, so it decides for all cores.
-        if self.place.core > 0 && self.known_peers.announced().has(node, start) {
+        if self.identity.core > 0 && self.known_peers.announced().has(node, start) {
             return Ok(());
         }
-        if self.place.core > 0 && start.is_said() {
+        if self.identity.core > 0 && start.is_said() {
             return Err(LinkError::PerhapsTwin { node });
         }
-        let heard_ns = self.heard_ns(NodeId(node));
+        let last_received_ns = self.heard_ns(NodeId(node));
         let now_ns = self.now_ns;
         let Some(peer) = self.peers.get_mut(&NodeId(node)) else { return Ok(()) };
-        let Some(heard_ns) = heard_ns.filter(|_| peer.start != start) else { return Ok(()) };
-        if now_ns > heard_ns + LINK_SILENCE_NS_MAX {
+        let Some(last_received_ns) = last_received_ns.filter(|_| peer.start != start) else {
+            return Ok(());
+        };
+        if now_ns > last_received_ns + LINK_SILENCE_NS_MAX {
             return Ok(());
         }
         // A peer may restart before its old link is known to be broken.
-        match peer.duplicate_check.on_came(start, heard_ns, now_ns) {
+        match peer.duplicate_check.on_attempt(start, last_received_ns, now_ns) {
             true => Err(LinkError::Twin { node }),
             false => Err(LinkError::PerhapsTwin { node }),
         }
@@ -123,18 +138,22 @@ impl Links {
     pub fn break_all(&mut self) {
         let routes = self.peers.values().flat_map(|peer| &peer.routes);
         let conns: Vec<_> = routes.filter(|route| route.stands()).filter_map(Route::conn).collect();
-        conns.into_iter().for_each(|conn| self.give_up(conn));
+        conns.into_iter().for_each(|conn| self.close_connection(conn));
     }
 
     /// Checks that a proxied client comes from the peer's current or most recent process.
-    pub(super) fn check_client_start(&self, other: &Hello) -> Result<(), LinkError> {
-        let Hello { node, start, directory, .. } = *other;
-        let known = self.known_peers.known_start(node);
-        let same = self.known_peers.known(node) == Some(directory);
-        let is_last = start == known || self.known_peers.announced().has(node, start);
-        match !same || is_last || !start.is_said() || is_planted(Fault::StartsUnchecked) {
+    pub(super) fn check_client_start(&self, peer_hello: &Hello) -> Result<(), LinkError> {
+        let Hello { node, start, directory, .. } = *peer_hello;
+        let recorded = self.known_peers.known_start(node);
+        let is_same_directory = self.known_peers.known(node) == Some(directory);
+        let is_latest = start == recorded || self.known_peers.announced().has(node, start);
+        match !is_same_directory
+            || is_latest
+            || !start.is_said()
+            || is_injected(Fault::StartsUnchecked)
+        {
             true => Ok(()),
-            false if start.is_behind(known) => Err(LinkError::EarlierStart { node }),
+            false if start.is_behind(recorded) => Err(LinkError::EarlierStart { node }),
             false => Err(LinkError::PerhapsTwin { node }),
         }
     }

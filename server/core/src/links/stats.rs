@@ -1,4 +1,5 @@
-//! A core's link counters, and rate-limited logging of link events.
+//! Counters for a core's links (connections to other nodes), and rate-limited logging of link
+//! events.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -10,7 +11,7 @@ use replication::link::channel::Credential;
 
 #[derive(Clone, Debug, Default)]
 pub struct LinkStats {
-    /// Links in use now.
+    /// Links that are currently established.
     pub standing: usize,
     /// Ever made, broken, and replaced by a newer connection of the same link.
     pub made: u64,
@@ -30,7 +31,7 @@ pub struct LinkStats {
     pub dropped_full: u64,
     pub dropped_pressed: u64,
     last_error: Option<LinkError>,
-    refusals: LineRate<(IpAddr, LinkError)>,
+    rejection_log_limiter: LineRate<(IpAddr, LinkError)>,
 }
 
 impl LinkStats {
@@ -60,13 +61,13 @@ impl LinkStats {
         node: NodeId,
         address: SocketAddr,
         link: u16,
-        shown: Option<Credential>,
+        credential: Option<Credential>,
     ) {
         self.standing += 1;
         self.made += 1;
         if link == 0 {
             tracing::info!(
-                node = node.0, %address, protection = Credential::name(shown),
+                node = node.0, %address, protection = Credential::name(credential),
                 "peer connected"
             );
         }
@@ -84,11 +85,11 @@ impl LinkStats {
         &mut self,
         node: NodeId,
         address: SocketAddr,
-        (link, told): (u16, &mut bool),
+        (link, is_logged): (u16, &mut bool),
         error: OsError,
     ) {
         self.unreachable += 1;
-        if link == 0 && !std::mem::replace(told, true) {
+        if link == 0 && !std::mem::replace(is_logged, true) {
             let error = std::io::Error::from_raw_os_error(error.0);
             tracing::warn!(node = node.0, %address, %error, "peer unreachable; retrying");
         }
@@ -97,8 +98,8 @@ impl LinkStats {
     /// Logs once per address and reason, not on every retry.
     pub fn on_refused(&mut self, address: SocketAddr, error: LinkError, now_ns: u64) {
         self.refused += 1;
-        if self.refusals.admits((address.ip(), error.clone()), now_ns) {
-            let suppressed = self.refusals.take_left_out();
+        if self.rejection_log_limiter.admits((address.ip(), error.clone()), now_ns) {
+            let suppressed = self.rejection_log_limiter.take_left_out();
             if error.needs_operator() {
                 tracing::error!(%address, suppressed, "peer connection rejected: {error}");
             } else if error.is_passing() {

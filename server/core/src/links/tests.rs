@@ -7,22 +7,22 @@ mod protection;
 
 use base::limits::{GOSSIP_NS, LINK_HELLO_NS_MAX, LINK_SILENCE_NS_MAX};
 use base::machine::io::OsError;
-use base::machine::known_peers::Remembered;
+use base::machine::known_peers::InMemoryPeers;
 use net::{Net, address_of};
 use replication::ids::ShardId;
 use replication::link::LINK_BYTES_MAX;
 use replication::link::frame::{Frame, FrameWriter};
 use replication::link::hello::{DirectoryId, FIRST_BYTES, Notice};
-use replication::link::meeting::Answer;
-use replication::link::start::Start;
-use replication::version::{NotApplied, Version, Versions};
+use replication::link::join_protocol::JoinResponse;
+use replication::link::start::StartId;
+use replication::version::{UnsupportedVersion, Version, Versions};
 
 use super::*;
 
 const CLUSTER: [u8; 16] = [9; 16];
 
-fn place(node: u64, core: u16, cores: u16) -> Place {
-    Place {
+fn place(node: u64, core: u16, cores: u16) -> LocalIdentity {
+    LocalIdentity {
         cluster: CLUSTER,
         keys: None,
         node: NodeId(node),
@@ -43,7 +43,7 @@ fn directory_of(node: u64) -> DirectoryId {
 
 /// A core of a node that knows of nodes 1 to 3.
 fn links(node: u64, core: u16, cores: u16) -> Links {
-    let known_peers = Arc::new(Remembered::new(directory_of(node)));
+    let known_peers = Arc::new(InMemoryPeers::new(directory_of(node)));
     let mut links = Links::new(place(node, core, cores), known_peers, Incarnation(1), 5);
     links.set_peers(&[1, 2, 3].map(|node| (NodeId(node), address_of(node))));
     links
@@ -121,8 +121,8 @@ fn who_asks_with_another_token_is_told_so() {
     for core in 0..2 {
         let mut links = links(2, core, 2);
         links.begin_turn(2 * LINK_HELLO_NS_MAX);
-        let question = Question {
-            means: Default::default(),
+        let question = JoinRequest {
+            capabilities: Default::default(),
             cluster: [8; 16],
             directory: directory_of(4),
             shards: 0,
@@ -137,7 +137,9 @@ fn who_asks_with_another_token_is_told_so() {
             Output::Send { bytes, .. } => Some(bytes),
             _ => None,
         });
-        let Some(Answer::Wait(why)) = Answer::decode(&said.unwrap()) else { panic!("no reason") };
+        let Some(JoinResponse::Wait(why)) = JoinResponse::decode(&said.unwrap()) else {
+            panic!("no reason")
+        };
         assert!(why.starts_with("node 2 was started with another --cluster-token"), "{why}");
         assert_eq!(links.stats.last_error(), Some(&LinkError::OtherCluster { node: None }));
     }
@@ -225,7 +227,7 @@ fn who_does_not_apply_what_was_said_has_no_link() {
     links.require(Version(1));
     assert_eq!(links.applied_by(NodeId(1)), Some(of(1)));
     links.require(Version(2));
-    let lacks = NotApplied { version: Version(2), applied: of(1) };
+    let lacks = UnsupportedVersion { version: Version(2), applied: of(1) };
     let refusal = LinkError::CannotApply { node: 1, error: lacks };
     assert_eq!(links.stats.last_error(), Some(&refusal));
     assert!(!links.is_linked(NodeId(1)) && !links.send(NodeId(1), ShardId(0), b"x"));
@@ -234,7 +236,7 @@ fn who_does_not_apply_what_was_said_has_no_link() {
     assert_eq!(links.applied_by(NodeId(1)), None, "it may come with another program");
     // The old peer retries and gets the reason; so does one that requires too new a version.
     let newer = Hello { version: Version(4), ..program(4) };
-    let more = NotApplied { version: Version(4), applied: of(3) };
+    let more = UnsupportedVersion { version: Version(4), applied: of(3) };
     let cases = [(program(1), refusal), (newer, LinkError::MustApply { node: 1, error: more })];
     for (index, (hello, error)) in (1..).zip(cases) {
         let outputs = greeted(&mut links, index, &hello);
@@ -402,7 +404,7 @@ fn a_connection_of_a_client_is_no_link() {
     greeted(&mut links, 0, &for_client(3));
     assert!(links.take_arrival().is_none(), "a node that was never met");
     let known_peers = links.known_peers.clone();
-    known_peers.meet(3, directory_of(3), Start::UNSAID).unwrap();
+    known_peers.meet(3, directory_of(3), StartId::UNSAID).unwrap();
     let strangers = [
         Hello { cluster: [8; 16], ..for_client(3) },
         Hello { directory: DirectoryId([9; 16]), ..for_client(3) },
@@ -427,7 +429,7 @@ fn a_connection_of_a_client_is_no_link() {
 #[test]
 fn a_second_process_of_a_node_is_refused_while_the_first_one_is_heard() {
     let mut links = links(2, 0, 1);
-    let of_start = |count, chance| Hello { start: Start { count, chance }, ..hello_of(1) };
+    let of_start = |count, chance| Hello { start: StartId { count, chance }, ..hello_of(1) };
     greeted(&mut links, 0, &of_start(5, 1));
     assert!(links.is_linked(NodeId(1)));
     let notice_of = |outputs: &[Out]| {
@@ -453,10 +455,10 @@ fn a_second_process_of_a_node_is_refused_while_the_first_one_is_heard() {
     assert_eq!(notice_of(&greeted(&mut links, 7, &of_start(6, 2))), Some(Notice::None));
     assert!(links.has(conn(7)) && !links.has(conn(0)));
     // The start ID is recorded at the first message, after the peer has seen this node's hello.
-    assert_eq!(links.known_peers.known_start(1), Start { count: 5, chance: 1 });
+    assert_eq!(links.known_peers.known_start(1), StartId { count: 5, chance: 1 });
     let incoming = links.on_received(conn(7), b"a");
     incoming.into_iter().for_each(|incoming| links.on_read(incoming));
-    assert_eq!(links.known_peers.known_start(1), Start { count: 6, chance: 2 });
+    assert_eq!(links.known_peers.known_start(1), StartId { count: 6, chance: 2 });
     // An old copy of the directory stays outdated, however often it is started.
     for (index, (count, chance)) in (8..).zip([(5, 1), (6, 3), (2, 9)]) {
         greeted(&mut links, index, &of_start(count, chance));
@@ -464,10 +466,10 @@ fn a_second_process_of_a_node_is_refused_while_the_first_one_is_heard() {
     }
     // The peer knows a start of this node, earlier or later, that the local directory lacks.
     for (index, count) in (20..).zip([2, 4]) {
-        let copy = (0..3).fold(Remembered::new(directory_of(2)), |copy, _| copy.begin(4));
+        let copy = (0..3).fold(InMemoryPeers::new(directory_of(2)), |copy, _| copy.begin(4));
         links.known_peers = Arc::new(copy);
         links.told_out = None;
-        let known_start = Start { count, chance: 9 }.into();
+        let known_start = StartId { count, chance: 9 }.into();
         greeted(&mut links, index, &Hello { known_start, ..of_start(6, 2) });
         assert_eq!(links.told_out, Some(crate::mesh::members::Out::Outdated));
         assert!(links.known_peers.is_outdated());
@@ -478,7 +480,7 @@ fn a_second_process_of_a_node_is_refused_while_the_first_one_is_heard() {
 #[test]
 fn a_clock_that_is_set_back_makes_no_second_process() {
     let mut links = links(2, 0, 1);
-    let of_start = |count| Hello { start: Start { count, chance: 1 }, ..hello_of(1) };
+    let of_start = |count| Hello { start: StartId { count, chance: 1 }, ..hello_of(1) };
     links.begin_turn(10 * GOSSIP_NS);
     greeted(&mut links, 0, &of_start(5));
     links.begin_turn(8 * GOSSIP_NS);

@@ -1,5 +1,5 @@
-//! Sending messages to peers. With older versions heartbeats queue behind a large message, so its
-//! progress counts as a sign of life.
+//! Sends messages to peers over links (established connections). With older versions heartbeats
+//! queue behind a large message, so its progress counts as a sign of life.
 
 use base::limits::LINK_LONG_BYTES_MIN;
 use base::machine::io::ConnId;
@@ -11,45 +11,47 @@ use replication::link::frame::Frame;
 use replication::link::outbox::Outbox;
 
 use super::Links;
-use super::connection::{Stage, Standing};
+use super::connection::{EstablishedLink, Stage};
 
 impl Links {
     /// Queues a message for a peer's replica of a shard. A shard always uses the same link while
     /// the set of links is unchanged. Returns false if it is dropped: no link, or a full queue.
     pub fn send(&mut self, to: NodeId, shard: ShardId, payload: &[u8]) -> bool {
-        self.queue(to, shard, |outbox| outbox.push(Frame { shard, payload }))
+        self.enqueue(to, shard, |outbox| outbox.push(Frame { shard, payload }))
     }
 
-    /// As [`Links::send`] for a message that may pass others.
+    /// As [`Links::send`] for a message that may overtake others.
     pub fn send_unordered(&mut self, to: NodeId, shard: ShardId, payload: &[u8]) -> bool {
-        self.queue(to, shard, |outbox| outbox.push_unordered(Frame { shard, payload }))
+        self.enqueue(to, shard, |outbox| outbox.push_unordered(Frame { shard, payload }))
     }
 
     /// As [`Links::send`] for a long message, which is not copied as a whole.
     pub fn send_pieces(&mut self, to: NodeId, shard: ShardId, pieces: &[Bytes]) -> bool {
-        // In the simulators short messages count as long. They are to leave in parts too.
+        // The simulators send short messages this way. Split those too, to exercise reassembly.
         let bytes: usize = pieces.iter().map(Bytes::len).sum();
-        self.queue(to, shard, |outbox| {
+        self.enqueue(to, shard, |outbox| {
             outbox.part_bytes = if bytes < PART_BYTES { bytes / 2 + 1 } else { PART_BYTES };
             outbox.push_pieces(shard, pieces)
         })
     }
 
-    fn queue(
+    fn enqueue(
         &mut self,
         to: NodeId,
         shard: ShardId,
         push: impl FnOnce(&mut Outbox) -> bool,
     ) -> bool {
-        let Some(conn) = self.peers.get(&to).and_then(|peer| peer.choose(shard, &self.place))
+        let Some(conn) = self.peers.get(&to).and_then(|peer| peer.choose(shard, &self.identity))
         else {
             self.stats.dropped_unlinked += 1;
             return false;
         };
-        let Some(Stage::Standing(standing)) = self.table.get_mut(conn).map(|c| &mut c.stage) else {
-            unreachable!("a route in use has its connection");
+        let Some(Stage::Standing(established)) =
+            self.connections.get_mut(conn).map(|c| &mut c.stage)
+        else {
+            unreachable!("an established route must have a connection");
         };
-        if !push(&mut standing.outbox) {
+        if !push(&mut established.outbox) {
             self.stats.dropped_full += 1;
             return false;
         }
@@ -65,7 +67,7 @@ impl Links {
 
     /// Records the progress of a partial send.
     pub fn on_sent_part(&mut self, conn: ConnId) {
-        if let Some(Stage::Standing(link)) = self.table.get_mut(conn).map(|it| &mut it.stage)
+        if let Some(Stage::Standing(link)) = self.connections.get_mut(conn).map(|it| &mut it.stage)
             && link.outbox.in_flight_bytes() >= LINK_LONG_BYTES_MIN
         {
             link.long_out_ns = Some(self.now_ns);
@@ -80,10 +82,10 @@ impl Links {
         link.map_or((false, false), |it| (is_recent(it.long_in_ns), is_recent(it.long_out_ns)))
     }
 
-    fn link_of(&mut self, node: NodeId, shard: ShardId) -> Option<&Standing> {
-        let conn = self.peers.get(&node)?.choose(shard, &self.place)?;
-        match &self.table.get_mut(conn)?.stage {
-            Stage::Standing(standing) => Some(standing),
+    fn link_of(&mut self, node: NodeId, shard: ShardId) -> Option<&EstablishedLink> {
+        let conn = self.peers.get(&node)?.choose(shard, &self.identity)?;
+        match &self.connections.get_mut(conn)?.stage {
+            Stage::Standing(established) => Some(established),
             _ => None,
         }
     }

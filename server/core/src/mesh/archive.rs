@@ -1,9 +1,12 @@
-//! The messages between the coordinator and the others about the archive.
+//! Messages between the coordinator (core 0) and the other cores about the archive, the continuous
+//! backup of logs and checkpoints. A cut is a consistent point across all shards to which the
+//! archive can restore.
 
 use archive::node::CoreView;
 
 #[derive(Clone, Debug)]
-pub enum ArchiveNews {
+pub enum ArchiveMessage {
+    /// Requests the state of the receiver's shards, which it returns in `Polled`.
     Poll,
     /// `None` from a core that does not lead.
     Polled(Option<Polled>),
@@ -11,9 +14,10 @@ pub enum ArchiveNews {
     Archived(Vec<u64>),
     CheckpointWanted(u16),
     AllCheckpointsWanted,
-    /// Writes wait for the final cut, until then.
+    /// Pauses writes until this time, for the last cut before shutdown.
     PauseWrites(u64),
-    MayStop,
+    /// Shutdown need not wait for the archive any longer.
+    AllowShutdown,
 }
 
 #[derive(Clone, Debug)]
@@ -21,13 +25,19 @@ pub struct Polled {
     pub view: CoreView,
     /// The change count of the core's shards, unless one is lent out.
     pub changes: Option<u64>,
+    /// The core's log accepts new entries.
     pub takes_entries: bool,
 }
 
 /// ARCHIVE and its subcommands.
 #[derive(Clone, Debug)]
-pub enum ArchiveOrder {
+pub enum ArchiveCommand {
+    /// Takes a cut with this name, as a restore point.
     Mark(String),
+    /// Takes a base backup: a checkpoint of every shard.
     Base,
     Rehearse,
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::{ArchiveCommand as ArchiveOrder, ArchiveMessage as ArchiveNews};

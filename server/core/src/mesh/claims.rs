@@ -1,7 +1,10 @@
-//! Claims: requests for exclusive use of shards (ADR 69).
+//! Claims: one core's requests for exclusive use of shards that other cores own (ADR 69). A trip
+//! borrows shards to run one operation. A round only reserves them, and their owners run the
+//! commands.
 //!
-//! All claims of a trip or a round leave in one turn. The mesh delivers turns in one order
-//! everywhere, and each shard grants its claims in that order, so they cannot deadlock.
+//! All claims of a trip or a round are sent in one turn (event loop iteration). The mesh (the
+//! queues between cores) delivers turns in one order everywhere, and each shard grants its claims
+//! in that order, so they cannot deadlock.
 
 use engine::keyspace::Shard;
 
@@ -10,18 +13,21 @@ use super::lead::LeaderEpoch;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Claim {
+    /// The requesting core.
     pub origin: u16,
     /// The trip or round.
     pub id: u64,
-    pub period: LeaderEpoch,
+    pub epoch: LeaderEpoch,
     pub kind: ClaimKind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClaimKind {
-    /// The shard is lent to the origin. `is_alone`: the trip has no other.
-    Borrow { is_alone: bool, accepts_copy: bool },
-    /// The shard stays with its owner, and keeps its entry open for a round.
+    /// The shard is lent to the origin. `is_only_shard`: the trip needs no other. `accepts_copy`: a
+    /// follower replica will do.
+    Borrow { is_only_shard: bool, accepts_copy: bool },
+    /// The shard stays with its owner, which keeps the log entry that it is filling open for a
+    /// round's writes.
     Reserve,
     /// The origin has the shard already. Refused if an earlier claim waits for it.
     Keep,

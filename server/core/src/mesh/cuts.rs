@@ -12,31 +12,36 @@ use super::kinds::CUT;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// To all cores: hold replies, for so many milliseconds at most, and note the shards.
+    /// To all cores: withhold replies for at most this many milliseconds, and record each shard's
+    /// index.
     Hold(u8),
+    /// The response to `Hold`, with the recorded indexes in `notes`.
     Noted,
-    /// To all cores: all shards are noted, or the cut is given up.
+    /// To all cores: send the withheld replies. Every shard's index is recorded, or the cut is
+    /// abandoned.
     Release,
     /// Replies were held until the release, and the noted entries are committed.
     Confirmed,
-    Declined(Reason),
-    /// To all nodes. Without notes: nothing has changed, so the cut is left out.
+    Declined(DeclineReason),
+    /// To all nodes: the cut is complete. `mark` is its name from ARCHIVE MARK, if any. Empty
+    /// `notes` mean that nothing has changed, so the cut is skipped.
     Made {
         time_ms: i64,
         since_ms: Option<i64>,
         mark: String,
     },
-    /// From version 8 on, with leaders together too. To all nodes: the sender is stopping.
-    Stopping(Departure),
-    /// The receiver's stop need not wait for the archive any more.
-    MayStop,
+    /// To all nodes: the sender is shutting down. Sent from cluster version 8 on, under a single
+    /// leader too.
+    Stopping(ShutdownStage),
+    /// The receiver's shutdown need not wait for the archive any more.
+    AllowShutdown,
     /// To all nodes, with each cut: the archive has writes that this cluster lacks.
-    OtherHistory,
+    HistoryDiverged,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Departure {
-    /// It stays until it gets [`Step::MayStop`].
+pub enum ShutdownStage {
+    /// It stays until it gets [`Step::AllowShutdown`].
     Waiting,
     Leaving,
     /// It takes no part in its groups any more.
@@ -44,15 +49,16 @@ pub enum Departure {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reason {
+pub enum DeclineReason {
     Late,
     LeadEnds,
     Occupied,
     NoArchive,
 }
 
+/// One shard's log index and key count at the cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Note {
+pub struct ShardCutPoint {
     pub shard: u16,
     pub index: u64,
     pub keys: u64,
@@ -62,32 +68,33 @@ pub struct Note {
 pub struct CutMessage {
     pub step: Step,
     pub id: u64,
-    pub notes: Vec<Note>,
+    pub notes: Vec<ShardCutPoint>,
 }
 
 impl CutMessage {
+    /// A message without notes.
     pub fn bare(step: Step, id: u64) -> CutMessage {
         CutMessage { step, id, notes: Vec::new() }
     }
 
     pub fn encode(&self) -> Vec<u8> {
         let (step, number) = match self.step {
-            Step::Hold(most_ms) => (0, most_ms),
+            Step::Hold(max_ms) => (0, max_ms),
             Step::Noted => (1, 0),
             Step::Release => (2, 0),
             Step::Confirmed => (3, 0),
             Step::Declined(reason) => (4, reason as u8),
             Step::Made { since_ms, .. } => (5, since_ms.is_some().into()),
             Step::Stopping(stage) => (6, stage as u8),
-            Step::MayStop => (7, 0),
-            Step::OtherHistory => (8, 0),
+            Step::AllowShutdown => (7, 0),
+            Step::HistoryDiverged => (8, 0),
         };
         let mut out = [&[step][..], &self.id.to_le_bytes(), &[number]].concat();
         if let Step::Made { time_ms, since_ms, mark } = &self.step {
             out.extend([*time_ms, since_ms.unwrap_or(0)].into_iter().flat_map(i64::to_le_bytes));
             out.extend((mark.len() as u16).to_le_bytes().iter().chain(mark.as_bytes()));
         }
-        for Note { shard, index, keys } in &self.notes {
+        for ShardCutPoint { shard, index, keys } in &self.notes {
             out.extend(shard.to_le_bytes());
             out.extend([index, keys].into_iter().flat_map(|number| number.to_le_bytes()));
         }
@@ -98,8 +105,13 @@ impl CutMessage {
     pub fn decode(mut body: &[u8]) -> Option<CutMessage> {
         let rest = &mut body;
         let ([step], id, [number]) = (take(rest)?, u64::from_le_bytes(take(rest)?), take(rest)?);
-        let reasons = [Reason::Late, Reason::LeadEnds, Reason::Occupied, Reason::NoArchive];
-        let stages = [Departure::Waiting, Departure::Leaving, Departure::Left];
+        let reasons = [
+            DeclineReason::Late,
+            DeclineReason::LeadEnds,
+            DeclineReason::Occupied,
+            DeclineReason::NoArchive,
+        ];
+        let stages = [ShutdownStage::Waiting, ShutdownStage::Leaving, ShutdownStage::Left];
         let step = match step {
             0 => Step::Hold(number),
             1 => Step::Noted,
@@ -113,19 +125,22 @@ impl CutMessage {
                 Step::Made { time_ms, since_ms: (number != 0).then_some(since_ms), mark }
             }
             6 => Step::Stopping(*stages.get(usize::from(number))?),
-            7 => Step::MayStop,
-            8 => Step::OtherHistory,
+            7 => Step::AllowShutdown,
+            8 => Step::HistoryDiverged,
             _ => return None,
         };
         let mut notes = Vec::new();
         while !rest.is_empty() {
             let shard = u16::from_le_bytes(take(rest)?);
             let [index, keys] = [take(rest)?, take(rest)?].map(u64::from_le_bytes);
-            notes.push(Note { shard, index, keys });
+            notes.push(ShardCutPoint { shard, index, keys });
         }
         Some(CutMessage { step, id, notes })
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::{DeclineReason as Reason, ShardCutPoint as Note};
 
 #[cfg(test)]
 mod tests {
@@ -133,12 +148,13 @@ mod tests {
 
     #[test]
     fn each_step_is_read_back() {
-        let declined = Step::Declined(Reason::NoArchive);
+        let declined = Step::Declined(DeclineReason::NoArchive);
         let made = Step::Made { time_ms: 7, since_ms: Some(6), mark: "é".into() };
-        let plain = [Step::Hold(80), Step::Noted, Step::Release, Step::Confirmed, Step::MayStop];
-        let others = [declined, made, Step::Stopping(Departure::Left), Step::OtherHistory];
+        let plain =
+            [Step::Hold(80), Step::Noted, Step::Release, Step::Confirmed, Step::AllowShutdown];
+        let others = [declined, made, Step::Stopping(ShutdownStage::Left), Step::HistoryDiverged];
         for step in plain.into_iter().chain(others) {
-            let notes = vec![Note { shard: 0x0102, index: 3, keys: 4 }];
+            let notes = vec![ShardCutPoint { shard: 0x0102, index: 3, keys: 4 }];
             let message = CutMessage { step, id: 5, notes };
             let bytes = message.encode();
             let body = bytes.strip_suffix(&[CUT]).unwrap();

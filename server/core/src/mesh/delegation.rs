@@ -1,4 +1,5 @@
-//! An operation that runs whole on another core (ADR 69).
+//! Delegation: the client's core sends a whole script or transaction to another core to execute,
+//! instead of borrowing that core's shards (ADR 69).
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,12 +12,13 @@ use super::message::ForwardedHead;
 use crate::connection::Transaction;
 use crate::connection::publication::Publication;
 
-/// Travels to that core and back. The reply follows separately, once it is released.
+/// Sent to the executing core and back. The reply follows separately, once its writes are
+/// committed.
 pub struct Delegation {
     pub origin: u16,
     pub head: ForwardedHead,
-    /// One shard: its owner runs the operation. Several: the coordinator does.
-    pub needed: ShardSet,
+    /// With one shard, its owner runs the operation. With several, the coordinator (core 0) does.
+    pub needed_shards: ShardSet,
     /// The client has forwarded commands that may not have run yet.
     pub follows_commands: bool,
     pub command: OwnedArgs,
@@ -24,22 +26,22 @@ pub struct Delegation {
     // The client, for ACL checks and logs.
     pub user: Arc<User>,
     /// The revision of the users that `user` is from.
-    pub revision: u64,
+    pub acl_revision: u64,
     pub client_id: u64,
     pub addresses: (SocketAddr, SocketAddr),
-    pub name: Vec<u8>,
-    /// `None` on the way out.
-    pub result: Option<Delegated>,
+    pub client_name: Vec<u8>,
+    /// `None` until the executing core sends the delegation back.
+    pub result: Option<DelegationResult>,
 }
 
-pub enum Delegated {
+pub enum DelegationResult {
     /// Nothing has changed. The operation runs at its client's core instead.
     NotRun,
     /// As `NotRun`, because a script needed these shards.
-    Strayed(ShardSet),
+    NeedsOtherShards(ShardSet),
     Done {
         publications: Vec<Publication>,
-        commands: u64,
-        touched: ShardSet,
+        command_count: u64,
+        touched_shards: ShardSet,
     },
 }

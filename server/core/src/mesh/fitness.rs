@@ -1,4 +1,5 @@
-//! Cross-core messages about the fitness of nodes to lead.
+//! Cross-core messages about whether nodes are healthy enough to lead. Each core reports the state
+//! of its disk to the coordinator (core 0), which ranks all nodes.
 
 use std::collections::BTreeMap;
 
@@ -6,16 +7,16 @@ use replication::group::NodeId;
 
 /// A reason why a node should not lead, from the mildest to the gravest. Nodes send the numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Unfit {
+pub enum UnfitReason {
     SlowDisk = 1,
     Setting = 2,
     Isolated = 3,
     DiskFull = 4,
 }
 
-impl Unfit {
-    pub fn from_code(code: u8) -> Option<Unfit> {
-        [Unfit::SlowDisk, Unfit::Setting, Unfit::Isolated, Unfit::DiskFull]
+impl UnfitReason {
+    pub fn from_code(code: u8) -> Option<UnfitReason> {
+        [UnfitReason::SlowDisk, UnfitReason::Setting, UnfitReason::Isolated, UnfitReason::DiskFull]
             .into_iter()
             .find(|it| *it as u8 == code)
     }
@@ -23,21 +24,21 @@ impl Unfit {
     /// The name shown in INFO.
     pub fn name(self) -> &'static str {
         match self {
-            Unfit::SlowDisk => "slow_disk",
-            Unfit::Setting => "setting",
-            Unfit::Isolated => "isolated",
-            Unfit::DiskFull => "disk_full",
+            UnfitReason::SlowDisk => "slow_disk",
+            UnfitReason::Setting => "setting",
+            UnfitReason::Isolated => "isolated",
+            UnfitReason::DiskFull => "disk_full",
         }
     }
 }
 
-impl std::fmt::Display for Unfit {
+impl std::fmt::Display for UnfitReason {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Unfit::SlowDisk => "its disk is far slower than those of the other nodes",
-            Unfit::Setting => "it cannot honour a setting of the cluster",
-            Unfit::Isolated => "it does not reach the leader of shard 0",
-            Unfit::DiskFull => "its log cannot grow",
+            UnfitReason::SlowDisk => "its disk is far slower than those of the other nodes",
+            UnfitReason::Setting => "it cannot honour a setting of the cluster",
+            UnfitReason::Isolated => "it does not reach the leader of shard 0",
+            UnfitReason::DiskFull => "its log cannot grow",
         })
     }
 }
@@ -52,10 +53,13 @@ pub struct DiskReport {
 
 /// The coordinator's view of all nodes, its own included.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Ranking {
-    pub unfit: BTreeMap<NodeId, Unfit>,
+pub struct FitnessRanking {
+    pub unfit: BTreeMap<NodeId, UnfitReason>,
     /// The reason of the fittest node that can lead, if even that one is unfit.
-    pub best: Option<Unfit>,
+    pub mildest_reason: Option<UnfitReason>,
     /// No majority has space, so writes that may grow are refused.
-    pub lacks_space: bool,
+    pub is_quorum_disk_full: bool,
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::UnfitReason as Unfit;

@@ -1,16 +1,18 @@
-//! Cross-core messages that convert a standalone server into a cluster's first node.
+//! Cross-core messages for NODES GROW, which converts a running standalone server into a cluster's
+//! first node. The coordinator (core 0) pauses commands, waits until all cores are idle, and
+//! bootstraps the cluster.
 
 use base::machine::founding::Founding;
 
 #[derive(Clone, Copy, Debug)]
 pub enum GrowthStep {
-    /// From the coordinator: commands wait.
+    /// From the coordinator: pause commands.
     Hold { attempt: u32 },
     /// From each core to all: nothing is in progress there.
     Idle(IdleReport),
-    /// From the coordinator: the server stays alone, and commands go on.
+    /// From the coordinator: the attempt failed, so commands resume in standalone mode.
     Resume,
-    /// From the coordinator: the directory is a node's now.
+    /// From the coordinator: the cluster is bootstrapped on disk, so start the Raft groups.
     Founded(Founding),
 }
 

@@ -4,7 +4,7 @@
 //! | --- | --- | --- |
 //! | 0 | Raft message | as encoded by the `raft` crate |
 //! | 1 | checkpoint chunk | index, file length, stamp, offset: u64 each; the data |
-//! | 2 | checkpoint transfer progress | index u64; next offset, `NAMED` (done) or `DAMAGED`: u64 |
+//! | 2 | checkpoint transfer progress | index u64; next offset, or a `TRANSFER_*` result: u64 |
 //! | 3 | the receiver was removed from the cluster | none |
 //! | 4 | current membership, for a node that was offline | roster |
 //! | 5 | join request, relayed to the leader | the new node's directory id and address |
@@ -28,36 +28,39 @@
 //! | 24 | cached scripts, or their receipt | see `script/sharing.rs` |
 //! | 25 | query for the shard's commit index | a time u64; in the response also the index u64 |
 //! | 27 | a node's events, for the history | JSON |
-//! | 28 | the sender's fitness to lead | `Unfit` or 0: u8; its log's latency in µs: u32 |
+//! | 28 | the sender's fitness to lead | `UnfitReason` or 0: u8; its log's latency in µs: u32 |
 //! | 29 | the core of the shard's leader may stall | none |
 //! | 30 | the sender's health | unheard peers: u64 each; `SyncState` u8; is locating a peer u8 |
 //! | 31 | the offset of the sender's replica ports, if any, sent before kind 9 | u16 |
+//!
+//! Kinds 32 and 33 carry a search request and its result.
 
+/// A Raft message.
 pub const OF_GROUP: u8 = 0;
-pub(crate) const PIECE: u8 = 1;
-pub(crate) const PROGRESS: u8 = 2;
+pub(crate) const CHECKPOINT_CHUNK: u8 = 1;
+pub(crate) const TRANSFER_PROGRESS: u8 = 2;
 pub(crate) const REMOVED: u8 = 3;
 pub(crate) const ROSTER: u8 = 4;
 pub(crate) const JOIN: u8 = 5;
-pub(crate) const FULL: u8 = 6;
-pub(crate) const MOVED: u8 = 7;
-pub(crate) const CLIENTS: u8 = 8;
+pub(crate) const DISK_FULL: u8 = 6;
+pub(crate) const ADDRESS_CHANGED: u8 = 7;
+pub(crate) const CLIENT_ENDPOINT: u8 = 8;
 pub(crate) const ANNOUNCEMENT: u8 = 9;
 pub(crate) const HAND_OVER: u8 = 10;
 pub(crate) const SYSTEM_REPORT: u8 = 11;
 pub(crate) const SYSTEM_LEASE: u8 = 12;
-pub(crate) const SYSTEM_PIECE: u8 = 13;
+pub(crate) const SYSTEM_CHUNK: u8 = 13;
 pub(crate) const TLS_PORT: u8 = 15;
 pub(crate) const CORE_PORTS: u8 = 16;
-pub(crate) const REPORTS: u8 = 17;
-pub(crate) const GOAL: u8 = 18;
+pub(crate) const SHARD_REPORTS: u8 = 17;
+pub(crate) const TARGET_PLACEMENT: u8 = 18;
 pub(crate) const PUBLISHED: u8 = 19;
-pub(crate) const READY: u8 = 20;
+pub(crate) const FOLLOWER_READY: u8 = 20;
 pub(crate) const CUT: u8 = 21;
-pub(crate) const SPLIT: u8 = 22;
+pub(crate) const SPLIT_VOTE: u8 = 22;
 pub(crate) const SETTINGS: u8 = 23;
 pub(crate) const SCRIPTS: u8 = 24;
-pub(crate) const FLOOR: u8 = 25;
+pub(crate) const COMMIT_INDEX_QUERY: u8 = 25;
 pub(crate) const EVENTS: u8 = 27;
 pub(crate) const FITNESS: u8 = 28;
 pub(crate) const STALL_WARNING: u8 = 29;
@@ -65,5 +68,7 @@ pub(crate) const HEALTH: u8 = 30;
 pub(crate) const REPLICA_PORT: u8 = 31;
 pub(crate) const SEARCH_REQUEST: u8 = 32;
 pub(crate) const SEARCH_RESULT: u8 = 33;
-pub(crate) const NAMED: u64 = u64::MAX;
-pub(crate) const DAMAGED: u64 = u64::MAX - 1;
+/// In place of an offset in kind 2: the receiver has stored the checkpoint, or does not need it.
+pub(crate) const TRANSFER_DONE: u64 = u64::MAX;
+/// In place of an offset in kind 2: the received file failed verification.
+pub(crate) const TRANSFER_CORRUPT: u64 = u64::MAX - 1;

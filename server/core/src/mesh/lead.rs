@@ -1,10 +1,11 @@
-//! Cross-core messages for taking up leadership. Each core reports its status to the coordinator
-//! (core 0), which orders the next step ([`crate::replica::lead::coordinator`]).
+//! Cross-core messages for gaining and transferring leadership when one node leads all shards. Each
+//! core reports its status to the coordinator (core 0), which decides the next step
+//! ([`crate::replica::lead::coordinator`]). Fields named `period` hold a [`LeaderEpoch`].
 
 use replication::group::NodeId;
-use replication::release::takeover::Log;
+use replication::release::takeover::TakeoverLog;
 
-use super::members::{ClusterView, Out, Plan};
+use super::members::{ClusterView, ExclusionReason, MembershipPlan};
 
 /// Counts this node's leadership periods since startup: odd while it is the single leader, even
 /// otherwise. Cores advance at different moments, so work on another core's shard is valid only if
@@ -16,6 +17,7 @@ impl LeaderEpoch {
     /// The constant epoch used with per-shard leaders.
     pub const SPREAD: LeaderEpoch = LeaderEpoch(u32::MAX - 1);
 
+    /// Whether this node is the single leader in this epoch.
     pub fn is_primary(self) -> bool {
         self.0 % 2 == 1
     }
@@ -31,20 +33,20 @@ pub struct CoreStatus {
     pub from: u16,
     pub period: LeaderEpoch,
     /// Set if the core leads all its groups and their entries are committed.
-    pub ready: Option<Ready>,
-    /// Until when it holds the leases of all its groups, in this period.
+    pub ready: Option<ReadyReport>,
+    /// Until when it holds the leases of all its groups, in this epoch.
     pub leased_until_ns: u64,
 }
 
 #[derive(Clone, Debug)]
-pub struct Ready {
-    /// Identifies this state of the logs. Orders that refer to another number are stale.
+pub struct ReadyReport {
+    /// Identifies this state of the logs. Messages that refer to another number are stale.
     pub number: u64,
     /// Everything is applied.
     pub is_caught_up: bool,
     /// A split is requested, and every node has every entry.
     pub is_everywhere: bool,
-    pub logs: Vec<(u16, Log)>,
+    pub logs: Vec<(u16, TakeoverLog)>,
 }
 
 /// The coordinator's view of the leader of shard 0, which will soon lead all shards.
@@ -62,7 +64,8 @@ pub struct Lead {
 /// Messages from the coordinator to the other cores. Any core may send `Ended`.
 #[derive(Clone, Debug)]
 pub enum CoordinatorMessage {
-    /// Resolve open transactions. `cuts` has the first entry to void in each shard.
+    /// Resolve the cross-shard transactions that the previous leader left open, if the logs still
+    /// match report `number`. `cuts` has the first log entry to abort in each shard.
     Settle {
         number: u64,
         cuts: Vec<Option<replication::ids::Index>>,
@@ -76,6 +79,7 @@ pub enum CoordinatorMessage {
     Open {
         period: LeaderEpoch,
     },
+    /// A core has left this epoch, so all must.
     Ended {
         period: LeaderEpoch,
     },
@@ -85,16 +89,17 @@ pub enum CoordinatorMessage {
         until_ns: u64,
     },
     Lead(Lead),
+    /// The coordinator's view of the cluster has changed.
     Around(Box<ClusterView>),
     /// The target membership of the groups.
-    Plan(Box<Plan>),
+    Plan(Box<MembershipPlan>),
     /// The coordinator has connected to this peer, so the other cores can reach it too.
     Linked(NodeId),
     /// This node was removed from the cluster. Any core may send this.
     Removed,
     /// This node is excluded from the cluster.
-    Out(Out),
-    HandOver(Step),
+    Out(ExclusionReason),
+    HandOver(HandoverStep),
     /// During shutdown: no core owes a reply.
     AllQuiet,
     /// A peer has this many shards. Any core may send this.
@@ -104,8 +109,8 @@ pub enum CoordinatorMessage {
 
 /// A hand-over step ordered by the coordinator.
 #[derive(Clone, Debug)]
-pub enum Step {
-    /// Clients' commands wait from now on.
+pub enum HandoverStep {
+    /// Pause client commands. `hold` identifies this pause.
     Hold { hold: u32 },
     /// The hand-over was abandoned: resume commands.
     Resume { why: &'static str },
@@ -119,14 +124,14 @@ pub enum Step {
 #[derive(Clone, Debug)]
 pub struct Drained {
     pub(crate) from: u16,
-    pub(crate) hold: u32,
+    pub(crate) pause_id: u32,
     /// Followers that are caught up in all of the core's shards.
-    pub(crate) ready: Vec<NodeId>,
+    pub(crate) caught_up: Vec<NodeId>,
 }
 
 /// What FAILOVER asks of every core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FailoverOrder {
+pub enum FailoverRequest {
     /// The target (`None` for any), and the time it is given to catch up.
     Begin {
         to: Option<NodeId>,
@@ -136,4 +141,7 @@ pub enum FailoverOrder {
 }
 
 #[doc(hidden)] // Names of version 0.2.
-pub use self::{CoordinatorMessage as Word, CoreStatus as Stand, LeaderEpoch as Period};
+pub use self::{
+    CoordinatorMessage as Word, CoreStatus as Stand, FailoverRequest as FailoverOrder,
+    HandoverStep as Step, LeaderEpoch as Period, ReadyReport as Ready,
+};

@@ -1,14 +1,16 @@
-//! Messages between a node's cores about the members of the cluster.
+//! Cross-core messages about cluster membership: the view that the coordinator (core 0) broadcasts,
+//! requested changes and their progress, and the addresses that nodes announce for clients. The
+//! roster is the replicated member list.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use replication::group::roster::{Known, Roster};
+use replication::group::roster::{Roster, RosterEntry};
 use replication::group::{Members, NodeId};
 use replication::link::hello::DirectoryId;
 use replication::version::Version;
 
-use super::kinds::{ANNOUNCEMENT, CLIENTS};
+use super::kinds::{ANNOUNCEMENT, CLIENT_ENDPOINT};
 use super::lead::LeaderEpoch;
 
 /// The coordinator core's view of the cluster.
@@ -17,23 +19,23 @@ pub struct ClusterView {
     /// The member list, from shard 0's group or the configuration.
     pub(crate) roster: Roster,
     /// A newer roster, gossiped by a peer.
-    pub(crate) heard: Roster,
+    pub(crate) gossiped_roster: Roster,
     pub(crate) peers: BTreeMap<NodeId, SocketAddr>,
-    pub(crate) endpoints: Entrances,
-    pub(crate) outlook: Outlook,
-    pub(crate) ranking: super::fitness::Ranking,
+    pub(crate) endpoints: ClientEndpoints,
+    pub(crate) discovery: DiscoveryView,
+    pub(crate) ranking: super::fitness::FitnessRanking,
     /// Addresses resolved from peer names, not yet matched to nodes.
-    pub(crate) named: Vec<SocketAddr>,
-    pub(crate) removed: bool,
+    pub(crate) resolved_addresses: Vec<SocketAddr>,
+    pub(crate) is_removed: bool,
 }
 
 /// The nodes of a core's groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct GroupsHave {
+pub struct CoreMembers {
     pub from: u16,
-    pub(crate) nodes: Vec<Known>,
+    pub(crate) nodes: Vec<RosterEntry>,
     /// All of the groups have removed this node.
-    pub(crate) without_own: bool,
+    pub(crate) is_removed: bool,
     pub(crate) state: SyncState,
 }
 
@@ -49,7 +51,7 @@ pub enum SyncState {
 
 /// Why a node is excluded although it is a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Out {
+pub enum ExclusionReason {
     /// Its data directory lacks entries that it had acknowledged.
     Outdated,
     /// Another process runs as the node.
@@ -60,19 +62,21 @@ pub enum Out {
     Wiped,
 }
 
-impl Out {
+impl ExclusionReason {
     /// The error returned to clients.
     pub fn refusal(self) -> &'static str {
         match self {
-            Out::Outdated => {
+            ExclusionReason::Outdated => {
                 "READONLY The data directory of this node is older than its acknowledged \
                  writes; the node is excluded from the cluster"
             }
-            Out::Twin => {
+            ExclusionReason::Twin => {
                 "READONLY Another process runs as this node of the cluster; this one is excluded"
             }
-            Out::LeftBehind => "READONLY This node was excluded from the cluster by force-quorum",
-            Out::Wiped => {
+            ExclusionReason::LeftBehind => {
+                "READONLY This node was excluded from the cluster by force-quorum"
+            }
+            ExclusionReason::Wiped => {
                 "READONLY The other nodes know this one by another data directory; it is \
                  excluded from the cluster"
             }
@@ -82,37 +86,39 @@ impl Out {
 
 /// The target membership of all groups, taken from shard 0's. Valid for one leader epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Plan {
-    pub(crate) period: LeaderEpoch,
+pub struct MembershipPlan {
+    pub(crate) epoch: LeaderEpoch,
     pub(crate) number: u64,
     pub(crate) members: Members,
-    /// A learner of the first group that is to vote in all others before it does there.
-    pub(crate) voting: Option<NodeId>,
+    /// A learner that is being promoted. It becomes a voter in all other groups first, and in shard
+    /// 0's last.
+    pub(crate) promoting: Option<NodeId>,
 }
 
-impl Plan {
+impl MembershipPlan {
     /// The target members of a group other than shard 0's, where a learner may already vote.
-    pub(crate) fn goal_of_other(&self, own: &Members) -> Members {
-        let voting = |node: &&NodeId| own.voters.contains(node) || self.voting == Some(**node);
-        let ahead = self.members.learners.iter().filter(voting);
-        ahead.fold(self.members.clone(), |goal, node| with_voter(&goal, *node))
+    pub(crate) fn target_for_group(&self, current: &Members) -> Members {
+        let should_vote =
+            |node: &&NodeId| current.voters.contains(node) || self.promoting == Some(**node);
+        let promoted = self.members.learners.iter().filter(should_vote);
+        promoted.fold(self.members.clone(), |target, node| with_voter(&target, *node))
     }
 }
 
-/// A core's progress on a [`Plan`].
+/// A core's progress on a [`MembershipPlan`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Followed {
+pub struct PlanProgress {
     pub from: u16,
-    pub(crate) period: LeaderEpoch,
+    pub(crate) epoch: LeaderEpoch,
     /// The last plan that all of the core's groups match.
-    pub(crate) number: u64,
+    pub(crate) plan_number: u64,
     /// Nodes that are nearly caught up in all of the core's groups.
-    pub(crate) near: Vec<NodeId>,
+    pub(crate) nearly_caught_up: Vec<NodeId>,
 }
 
 /// What an operator, or a node that joins, asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MembersOrder {
+pub enum MembershipChange {
     Add {
         address: SocketAddr,
         directory: DirectoryId,
@@ -120,6 +126,7 @@ pub enum MembersOrder {
     Remove(NodeId),
     /// Remove a dead node at once, although shards without a majority still count on it.
     Forget(NodeId),
+    /// Keep the node from leading.
     Drain(NodeId),
     Undrain(NodeId),
     /// Raise the cluster version; by default to the newest that the leader supports.
@@ -128,11 +135,12 @@ pub enum MembersOrder {
     Move(NodeId, SocketAddr),
     /// Use per-shard leaders with this many replicas; 0 keeps the number (initially three).
     Spread(u8),
+    /// Return to a single leader for all shards.
     Together,
     Balance(bool),
     /// Split into this many shards.
     Split(u16),
-    /// A replica of a shard goes to another node; without `from`, its lead does.
+    /// A replica of a shard goes to another node; without `from`, its leadership does.
     MoveShard {
         shard: u16,
         from: Option<NodeId>,
@@ -158,22 +166,22 @@ impl ClientEndpoint {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut message = self.port.to_le_bytes().to_vec();
         message.extend_from_slice(self.name.as_deref().unwrap_or_default().as_bytes());
-        message.push(CLIENTS);
+        message.push(CLIENT_ENDPOINT);
         message
     }
 
     pub(crate) fn decode(body: &[u8]) -> Option<ClientEndpoint> {
         let (port, name) = body.split_first_chunk()?;
         let name = std::str::from_utf8(name).ok()?;
-        let is_name = |c: char| c.is_ascii_alphanumeric() || ".-_:".contains(c);
-        let is_known = name.len() <= NAME_BYTES_MAX && name.chars().all(is_name);
+        let is_name_char = |c: char| c.is_ascii_alphanumeric() || ".-_:".contains(c);
+        let is_valid = name.len() <= NAME_BYTES_MAX && name.chars().all(is_name_char);
         let name = (!name.is_empty()).then(|| name.to_owned());
-        is_known.then_some(ClientEndpoint { name, port: u16::from_le_bytes(*port) })
+        is_valid.then_some(ClientEndpoint { name, port: u16::from_le_bytes(*port) })
     }
 }
 
 /// The client address of each node.
-pub type Entrances = BTreeMap<NodeId, ClientEndpoint>;
+pub type ClientEndpoints = BTreeMap<NodeId, ClientEndpoint>;
 
 /// A node as cluster and Sentinel clients see it. Bytes: flags u8 (1: `cluster-enabled`, 2: a
 /// TLS port, 4: no plain port, 8: ports of cores, 16: replica ports), the Sentinel port u16, the
@@ -219,52 +227,57 @@ impl Announcement {
 
 /// The coordinator's knowledge for cluster and Sentinel clients. Empty on a node that has none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Outlook {
+pub struct DiscoveryView {
     pub(crate) announcements: BTreeMap<NodeId, Announcement>,
     pub(crate) replica_offsets: BTreeMap<NodeId, u16>,
     pub(crate) tls_ports: BTreeMap<NodeId, u16>,
     pub(crate) core_ports: BTreeMap<NodeId, base::placement::CorePorts>,
     /// Other nodes that are linked and not silent.
-    pub(crate) heard: BTreeSet<NodeId>,
+    pub(crate) responsive: BTreeSet<NodeId>,
     /// With per-shard leaders: nodes that stop or lack space, this one included.
-    pub(crate) shunned: BTreeSet<NodeId>,
+    pub(crate) ineligible: BTreeSet<NodeId>,
     /// With per-shard leaders: the most shards that a node holds.
-    pub(crate) held_max: u16,
-    /// This node and `heard` form a majority of the voters.
+    pub(crate) max_shards_per_node: u16,
+    /// This node and `responsive` form a majority of the voters.
     pub(crate) has_majority: bool,
     /// Rises with the term of the first shard.
     pub(crate) epoch: u64,
 }
 
+/// `members` with `node` promoted to voter.
 pub(crate) fn with_voter(members: &Members, node: NodeId) -> Members {
-    let mut with = members.clone();
-    with.learners.retain(|learner| *learner != node);
-    with.voters.push(node);
-    with
+    let mut updated = members.clone();
+    updated.learners.retain(|learner| *learner != node);
+    updated.voters.push(node);
+    updated
 }
 
-impl MembersOrder {
+impl MembershipChange {
     /// For the log.
     pub fn name(self) -> &'static str {
         match self {
-            MembersOrder::Add { .. } => "add",
-            MembersOrder::Remove(_) => "remove",
-            MembersOrder::Forget(_) => "forget",
-            MembersOrder::Drain(_) => "drain",
-            MembersOrder::Undrain(_) => "undrain",
-            MembersOrder::Move(..) => "move",
-            MembersOrder::Raise(_) => "raise-version",
-            MembersOrder::Spread(_) => "spread",
-            MembersOrder::Together => "together",
-            MembersOrder::Balance(_) => "balance",
-            MembersOrder::Split(_) => "split",
-            MembersOrder::MoveShard { .. } => "move-shard",
+            MembershipChange::Add { .. } => "add",
+            MembershipChange::Remove(_) => "remove",
+            MembershipChange::Forget(_) => "forget",
+            MembershipChange::Drain(_) => "drain",
+            MembershipChange::Undrain(_) => "undrain",
+            MembershipChange::Move(..) => "move",
+            MembershipChange::Raise(_) => "raise-version",
+            MembershipChange::Spread(_) => "spread",
+            MembershipChange::Together => "together",
+            MembershipChange::Balance(_) => "balance",
+            MembershipChange::Split(_) => "split",
+            MembershipChange::MoveShard { .. } => "move-shard",
         }
     }
 }
 
 #[doc(hidden)] // Names of version 0.2.
-pub use self::ClusterView as Around;
+pub use self::{
+    ClientEndpoints as Entrances, ClusterView as Around, CoreMembers as GroupsHave,
+    DiscoveryView as Outlook, ExclusionReason as Out, MembershipChange as MembersOrder,
+    MembershipPlan as Plan, PlanProgress as Followed,
+};
 
 // Released under this name.
 #[doc(hidden)]
@@ -292,12 +305,12 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_is_said_and_read() {
+    fn an_endpoint_round_trips() {
         for name in [None, Some("db-1.example".into()), Some("fd00::1".into())] {
             let endpoint = ClientEndpoint { name, port: 6379 };
             let message = endpoint.encode();
             let (kind, body) = message.split_last().unwrap();
-            assert_eq!((*kind, ClientEndpoint::decode(body)), (CLIENTS, Some(endpoint)));
+            assert_eq!((*kind, ClientEndpoint::decode(body)), (CLIENT_ENDPOINT, Some(endpoint)));
         }
         for wrong in [&b"\x01"[..], b"\x01\x02a b", b"\x01\x02a\r\nslave1:x", b"\x01\x02\xff"] {
             assert_eq!(ClientEndpoint::decode(wrong), None, "{wrong:?}");

@@ -1,6 +1,9 @@
-//! Messages between the cores of one node. Only pointers and small values move. A gathering borrows
-//! shards from their homes (owning cores) to run a cross-core command. An entry is released once it
-//! is durable and decided.
+//! Messages between the cores of one node. Only pointers and small values move.
+//!
+//! A gathering borrows shards from their owning cores to run one operation. A scatter instead
+//! splits operations by key and runs them at the owners; a round runs several scatters as one
+//! transaction. An entry is released once it is committed and its transaction is decided, so that
+//! clients may see it. A ticket matches a reply to its request.
 
 use std::sync::Arc;
 
@@ -13,21 +16,21 @@ use engine::reply::Protocol;
 use engine::shared::SharedBytes;
 use replication::group::NodeId;
 use replication::ids::ShardId;
-use replication::release::{Report, Transaction};
+use replication::release::{CommitReport, Transaction};
 
-use super::alignment::{Alignment, State};
-use super::archive::ArchiveNews;
+use super::alignment::{Alignment, AlignmentState};
+use super::archive::ArchiveMessage;
 use super::claims::{Claim, Grant};
+use super::core_request::{CoreRequest, CoreResponse, Requester};
 use super::delegation::Delegation;
 use super::growth::GrowthStep;
 use super::lead::{CoordinatorMessage, CoreStatus, Drained, LeaderEpoch};
-use super::members::{Followed, GroupsHave};
-use super::news::News;
-use super::question::{Answer, Asker, Question};
+use super::members::{CoreMembers, PlanProgress};
+use super::notifications::TrackingMessage;
 use super::scatter::{PartReplies, Round, Scatter};
-use super::scripts::{JobNews, ScriptNews};
-use super::spread::SpreadNews;
-use super::system::SystemNews;
+use super::scripts::{JobUpdate, ScriptMessage};
+use super::spread::SpreadMessage;
+use super::system::SystemMessage;
 use crate::connection::publication::Publication;
 use crate::metrics::slowlog::SlowCommand;
 use base::placement::ShardSet;
@@ -77,14 +80,16 @@ pub enum Message {
     },
     /// Messages of other nodes for groups of the receiver's shards.
     GroupMessages(Box<GroupMessages>),
-    /// A core's status report, and the coordinator's next order.
+    /// A core's leadership status, for the coordinator (core 0).
     Stand(Box<CoreStatus>),
+    /// The coordinator's next leadership step, or a broadcast from any core.
     Word(Box<CoordinatorMessage>),
     /// A standalone server becomes a node.
     Growth(Box<GrowthStep>),
-    /// The members of the sender's groups, and its progress on the membership plan.
-    GroupsHave(Box<GroupsHave>),
-    Followed(Box<Followed>),
+    /// The members of the sender's Raft groups.
+    GroupsHave(Box<CoreMembers>),
+    /// The sender's progress on the membership plan.
+    Followed(Box<PlanProgress>),
     /// The sender has nothing in progress that would keep this node from handing over the
     /// leadership.
     Drained(Box<Drained>),
@@ -101,14 +106,14 @@ pub enum Message {
     Silent {
         node: NodeId,
     },
-    /// Whether the sender, which stops, has answered all its clients.
+    /// During shutdown: whether the sender has answered all its clients.
     Quiet {
         from: u16,
         quiet: bool,
     },
     /// The sender's parts of transactions are committed.
-    Reports(Vec<Report>),
-    /// What a gathering left in the sender's shards is released.
+    Reports(Vec<CommitReport>),
+    /// The gathering's writes to the sender's shards are released.
     Released {
         gathering: u64,
     },
@@ -138,11 +143,12 @@ pub enum Message {
     Ask {
         from: u16,
         ticket: u64,
-        question: Question,
+        question: CoreRequest,
     },
+    /// The response to an `Ask`.
     Told {
         ticket: u64,
-        answer: Answer,
+        answer: CoreResponse,
     },
     /// Pub/sub messages for the receiver's subscribers. `Delivered` acknowledges them.
     Published {
@@ -155,19 +161,19 @@ pub enum Message {
     /// Client tracking and MONITOR events.
     News {
         from: u16,
-        news: Box<News>,
+        news: Box<TrackingMessage>,
     },
     /// Cancels the watch of a WAIT or WAITAOF.
-    WaitEnded(Asker),
-    Scripts(Box<ScriptNews>),
-    Jobs(Box<JobNews>),
+    WaitEnded(Requester),
+    Scripts(Box<ScriptMessage>),
+    Jobs(Box<JobUpdate>),
     Search(Box<super::search::SearchMessage>),
-    System(Box<SystemNews>),
+    System(Box<SystemMessage>),
     /// For the coordinator.
     Event(Box<super::events::ClusterEvent>),
-    Archive(Box<ArchiveNews>),
-    Standby(Box<super::standby::StandbyNews>),
-    Spread(Box<SpreadNews>),
+    Archive(Box<ArchiveMessage>),
+    Standby(Box<super::standby::StandbyMessage>),
+    Spread(Box<SpreadMessage>),
 }
 
 impl Message {
@@ -196,10 +202,11 @@ pub struct ForwardedCommands {
     /// The beginning of the turn that forwarded them.
     pub sent_ns: u64,
     pub heads: Vec<ForwardedHead>,
+    /// The arguments of all commands.
     pub words: ArgsBatch,
 }
 
-/// One forwarded command, without its words.
+/// One forwarded command, without its arguments.
 #[derive(Clone, Copy)]
 pub struct ForwardedHead {
     pub spec: &'static CommandSpec,
@@ -218,7 +225,7 @@ pub struct ForwardedHead {
     pub reads_replica: bool,
     /// The sender's leader epoch.
     pub period: LeaderEpoch,
-    /// Its words in the batch: number of the command and how many they are.
+    /// Locates its arguments in the batch: the command's number, and the argument count.
     pub words: (u32, u32),
 }
 
@@ -271,6 +278,7 @@ impl Answers {
     }
 }
 
+/// The state of a gathering: the shards that core `origin` still needs, and those it has borrowed.
 pub struct Gather {
     pub origin: u16,
     pub id: u64,
@@ -312,7 +320,7 @@ impl Gather {
 
     /// Whether its shards may be read together.
     pub fn is_aligned(&self) -> bool {
-        self.alignment.as_ref().is_none_or(|alignment| alignment.state() == State::Aligned)
+        self.alignment.as_ref().is_none_or(|alignment| alignment.state() == AlignmentState::Aligned)
     }
 }
 

@@ -1,6 +1,7 @@
-//! Messages between the cores of a node, as plain data, and the queue for sending them.
+//! The mesh: messages between the cores of a node, as plain data, and the queue for sending them.
 //!
-//! - [`message`]: the enum, with [`question`], [`lead`], [`members`], [`growth`] and [`news`].
+//! - [`message`]: the enum, with [`core_request`], [`lead`], [`members`], [`growth`] and
+//!   [`notifications`].
 //! - [`claims`], [`scatter`], [`delegation`]: operations on other cores' shards.
 //! - [`outbox`]: batching and ordering.
 //! - [`kinds`]: type tags of the messages between nodes.
@@ -8,6 +9,7 @@
 pub mod alignment;
 pub mod archive;
 pub mod claims;
+pub mod core_request;
 pub mod cuts;
 pub mod delegation;
 pub mod events;
@@ -17,12 +19,14 @@ pub mod kinds;
 pub mod lead;
 pub mod members;
 pub mod message;
-pub mod news;
+pub mod notifications;
 pub mod outbox;
-pub mod question;
 pub mod scatter;
 pub mod scripts;
 pub mod search;
 pub mod spread;
 pub mod standby;
 pub mod system;
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::{core_request as question, notifications as news};

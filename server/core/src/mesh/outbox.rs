@@ -1,4 +1,4 @@
-//! A core's outgoing cross-core messages: one parcel per destination per turn (event loop pass).
+//! A core's outgoing cross-core messages: one parcel (bundle) per receiver per event loop turn.
 //!
 //! Commands, replies, commit reports, publications and Raft messages are batched.
 //!
@@ -12,7 +12,7 @@ use base::machine::io::Output;
 use engine::args::{Args, ArgsBatch};
 use replication::group::NodeId;
 use replication::ids::ShardId;
-use replication::release::Report;
+use replication::release::CommitReport;
 
 use super::delegation::Delegation;
 use super::message::{
@@ -21,7 +21,7 @@ use super::message::{
 use crate::connection::publication::Publication;
 
 pub struct Outbox {
-    own: u16,
+    local_core: u16,
     by_core: Vec<Batches>,
     /// The cores that get anything in this turn.
     receivers: Vec<u16>,
@@ -39,18 +39,18 @@ struct Batches {
     commands: Option<Box<ForwardedCommands>>,
     delegations: Vec<Box<Delegation>>,
     answers: Option<Box<Answers>>,
-    reports: Vec<Report>,
+    reports: Vec<CommitReport>,
     publications: Vec<Arc<Publication>>,
-    of_groups: Option<Box<GroupMessages>>,
+    raft_messages: Option<Box<GroupMessages>>,
     /// Index of the parcel that is still open.
-    parcel: Option<usize>,
+    open_parcel: Option<usize>,
     is_receiver: bool,
 }
 
 impl Outbox {
-    pub fn new(own: u16, cores: usize) -> Outbox {
+    pub fn new(local_core: u16, cores: usize) -> Outbox {
         Outbox {
-            own,
+            local_core,
             by_core: (0..cores).map(|_| Batches::default()).collect(),
             receivers: Vec::new(),
             parcels: Vec::new(),
@@ -60,16 +60,16 @@ impl Outbox {
     }
 
     pub fn send(&mut self, to: u16, message: Message) {
-        self.open(to);
+        self.mark_receiver(to);
         self.close_batches(to);
-        self.pack(to, message);
+        self.add_to_parcel(to, message);
     }
 
     pub fn add_command(&mut self, to: u16, mut head: ForwardedHead, args: Args<'_>, now_ns: u64) {
-        self.open(to);
-        let open = &mut self.by_core[usize::from(to)].commands;
-        let batch = open.get_or_insert_with(|| self.spare_commands.pop().unwrap_or_default());
-        (batch.from, batch.sent_ns) = (self.own, now_ns);
+        self.mark_receiver(to);
+        let open_batch = &mut self.by_core[usize::from(to)].commands;
+        let batch = open_batch.get_or_insert_with(|| self.spare_commands.pop().unwrap_or_default());
+        (batch.from, batch.sent_ns) = (self.local_core, now_ns);
         head.words = (batch.words.push(args), args.len() as u32);
         batch.heads.push(head);
         if batch.words.bytes() > FORWARDED_BYTES_MAX {
@@ -77,19 +77,20 @@ impl Outbox {
         }
     }
 
-    /// A batch of one command that was not copied.
-    pub fn add_batch(&mut self, to: u16, head: ForwardedHead, words: ArgsBatch, sent_ns: u64) {
+    /// Forwards one command in a parcel of its own, taking `args` without a copy.
+    pub fn add_batch(&mut self, to: u16, head: ForwardedHead, args: ArgsBatch, sent_ns: u64) {
         self.close_parcel(to);
-        self.open(to);
-        let batch = ForwardedCommands { from: self.own, sent_ns, heads: vec![head], words };
+        self.mark_receiver(to);
+        let batch =
+            ForwardedCommands { from: self.local_core, sent_ns, heads: vec![head], words: args };
         self.by_core[usize::from(to)].commands = Some(Box::new(batch));
         self.close_parcel(to);
     }
 
     pub fn add_answer(&mut self, to: u16, head: &ForwardedHead, answer: AnswerRef<'_>) {
-        self.open(to);
-        let open = &mut self.by_core[usize::from(to)].answers;
-        let batch = open.get_or_insert_with(|| self.spare_answers.pop().unwrap_or_default());
+        self.mark_receiver(to);
+        let open_batch = &mut self.by_core[usize::from(to)].answers;
+        let batch = open_batch.get_or_insert_with(|| self.spare_answers.pop().unwrap_or_default());
         batch.push(head.conn, head.ticket, answer);
         if batch.bytes() > FORWARDED_BYTES_MAX {
             self.close_parcel(to);
@@ -97,23 +98,23 @@ impl Outbox {
     }
 
     pub fn add_delegation(&mut self, to: u16, delegation: Box<Delegation>) {
-        self.open(to);
+        self.mark_receiver(to);
         self.by_core[usize::from(to)].delegations.push(delegation);
     }
 
-    pub fn add_report(&mut self, to: u16, report: Report) {
-        self.open(to);
+    pub fn add_report(&mut self, to: u16, report: CommitReport) {
+        self.mark_receiver(to);
         self.by_core[usize::from(to)].reports.push(report);
     }
 
     pub fn add_publication(&mut self, to: u16, publication: Arc<Publication>) {
-        self.open(to);
+        self.mark_receiver(to);
         self.by_core[usize::from(to)].publications.push(publication);
     }
 
     pub fn add_group_message(&mut self, to: u16, from: NodeId, shard: ShardId, message: &[u8]) {
-        self.open(to);
-        let batch = self.by_core[usize::from(to)].of_groups.get_or_insert_default();
+        self.mark_receiver(to);
+        let batch = self.by_core[usize::from(to)].raft_messages.get_or_insert_default();
         batch.push(from, shard, message);
         if batch.bytes() > FORWARDED_BYTES_MAX {
             self.close_parcel(to);
@@ -137,7 +138,7 @@ impl Outbox {
 
     /// Keeps a received batch for its buffers.
     pub fn keep_commands(&mut self, mut batch: Box<ForwardedCommands>) {
-        if self.keeps(batch.words.bytes(), self.spare_commands.len()) {
+        if self.should_recycle(batch.words.bytes(), self.spare_commands.len()) {
             batch.heads.clear();
             batch.words.clear();
             self.spare_commands.push(batch);
@@ -145,7 +146,7 @@ impl Outbox {
     }
 
     pub fn keep_answers(&mut self, mut batch: Box<Answers>) {
-        if self.keeps(batch.bytes(), self.spare_answers.len()) {
+        if self.should_recycle(batch.bytes(), self.spare_answers.len()) {
             batch.clear();
             self.spare_answers.push(batch);
         }
@@ -153,58 +154,59 @@ impl Outbox {
 
     fn close_parcel(&mut self, to: u16) {
         self.close_batches(to);
-        self.by_core[usize::from(to)].parcel = None;
+        self.by_core[usize::from(to)].open_parcel = None;
     }
 
-    /// A core receives many small batches while it is busy, and sends as many afterwards.
-    fn keeps(&self, bytes: usize, spares: usize) -> bool {
+    /// Whether to keep a batch's buffers for reuse. More small ones are kept, since a core receives
+    /// many while it is busy, and sends as many afterwards.
+    fn should_recycle(&self, bytes: usize, spare_count: usize) -> bool {
         let per_core = if bytes <= FORWARDED_BYTES_MAX / 256 { 8 } else { 1 };
-        bytes <= FORWARDED_BYTES_MAX / 4 && spares < per_core * self.by_core.len()
+        bytes <= FORWARDED_BYTES_MAX / 4 && spare_count < per_core * self.by_core.len()
     }
 
     #[inline]
-    fn open(&mut self, to: u16) {
+    fn mark_receiver(&mut self, to: u16) {
         if !std::mem::replace(&mut self.by_core[usize::from(to)].is_receiver, true) {
             self.receivers.push(to);
         }
     }
 
     fn close_batches(&mut self, to: u16) {
-        let place = usize::from(to);
-        if let Some(commands) = self.by_core[place].commands.take() {
-            self.pack(to, Message::Run(commands));
+        let core = usize::from(to);
+        if let Some(commands) = self.by_core[core].commands.take() {
+            self.add_to_parcel(to, Message::Run(commands));
         }
-        if !self.by_core[place].delegations.is_empty() {
-            let delegations = std::mem::take(&mut self.by_core[place].delegations);
-            self.pack(to, Message::Delegations(delegations));
+        if !self.by_core[core].delegations.is_empty() {
+            let delegations = std::mem::take(&mut self.by_core[core].delegations);
+            self.add_to_parcel(to, Message::Delegations(delegations));
         }
-        if let Some(answers) = self.by_core[place].answers.take() {
-            self.pack(to, Message::Answers(answers));
+        if let Some(answers) = self.by_core[core].answers.take() {
+            self.add_to_parcel(to, Message::Answers(answers));
         }
-        if !self.by_core[place].reports.is_empty() {
-            let reports = std::mem::take(&mut self.by_core[place].reports);
-            self.pack(to, Message::Reports(reports));
+        if !self.by_core[core].reports.is_empty() {
+            let reports = std::mem::take(&mut self.by_core[core].reports);
+            self.add_to_parcel(to, Message::Reports(reports));
         }
-        if !self.by_core[place].publications.is_empty() {
-            let publications = std::mem::take(&mut self.by_core[place].publications);
-            self.pack(to, Message::Published { from: self.own, publications });
+        if !self.by_core[core].publications.is_empty() {
+            let publications = std::mem::take(&mut self.by_core[core].publications);
+            self.add_to_parcel(to, Message::Published { from: self.local_core, publications });
         }
-        if let Some(messages) = self.by_core[place].of_groups.take() {
-            self.pack(to, Message::GroupMessages(messages));
+        if let Some(messages) = self.by_core[core].raft_messages.take() {
+            self.add_to_parcel(to, Message::GroupMessages(messages));
         }
     }
 
-    /// A single message travels as it is.
-    fn pack(&mut self, to: u16, message: Message) {
-        let open = &mut self.by_core[usize::from(to)].parcel;
-        let Some(at) = *open else {
-            *open = Some(self.parcels.len());
+    /// Appends to the receiver's open parcel. A single message is sent unwrapped.
+    fn add_to_parcel(&mut self, to: u16, message: Message) {
+        let open_parcel = &mut self.by_core[usize::from(to)].open_parcel;
+        let Some(index) = *open_parcel else {
+            *open_parcel = Some(self.parcels.len());
             return self.parcels.push((to, message));
         };
-        match &mut self.parcels[at].1 {
+        match &mut self.parcels[index].1 {
             Message::Parcel(messages) => {
                 messages.push(message);
-                open.take_if(|_| messages.len() >= PARCEL_MESSAGES_MAX);
+                open_parcel.take_if(|_| messages.len() >= PARCEL_MESSAGES_MAX);
             }
             single => {
                 let mut messages = Vec::with_capacity(4);

@@ -1,4 +1,6 @@
-//! Operations that are split by key and run at the owners of their shards (ADR 69).
+//! A scatter is a batch of multi-key operations, split by key into parts that run on the cores that
+//! own the keys (ADR 69). A round runs the scatters of several cores as one transaction. An
+//! operation that cannot run this way takes a trip: it borrows its shards instead.
 
 use std::sync::Arc;
 
@@ -16,29 +18,29 @@ use super::lead::LeaderEpoch;
 pub struct Scatter {
     pub origin: u16,
     pub id: u64,
-    pub period: LeaderEpoch,
+    pub epoch: LeaderEpoch,
     pub unix_ms: i64,
     /// The revision of the users with which its first operation was admitted.
-    pub revision: u64,
-    pub writes: bool,
+    pub acl_revision: u64,
+    pub has_writes: bool,
     /// One of the clients has forwarded commands that may not have run yet.
     pub follows_commands: bool,
     pub shards: ShardSet,
-    pub words: ArgsBatch,
+    pub args: ArgsBatch,
     /// Grouped by owner, and otherwise in the clients' order.
     pub parts: Vec<Part>,
-    /// Where each core's parts begin, and where the last end.
-    pub starts: Vec<u32>,
+    /// By core: the index in `parts` of its first part. One more element marks the end.
+    pub part_offsets: Vec<u32>,
 }
 
 impl Scatter {
     pub fn parts_of(&self, core: u16) -> &[Part] {
         let core = usize::from(core);
-        &self.parts[self.starts[core] as usize..self.starts[core + 1] as usize]
+        &self.parts[self.part_offsets[core] as usize..self.part_offsets[core + 1] as usize]
     }
 
     pub fn owners(&self) -> impl Iterator<Item = u16> {
-        (0..self.starts.len() as u16 - 1).filter(|core| !self.parts_of(*core).is_empty())
+        (0..self.part_offsets.len() as u16 - 1).filter(|core| !self.parts_of(*core).is_empty())
     }
 }
 
@@ -46,12 +48,12 @@ impl Scatter {
 #[derive(Clone, Copy)]
 pub struct Part {
     pub spec: &'static CommandSpec,
-    /// The client's command in [`Scatter::words`].
-    pub words: (u32, u32),
-    pub key_at: u16,
+    /// The client's command in [`Scatter::args`].
+    pub args_ref: (u32, u32),
+    pub key_index: u16,
     /// The arguments from the key on that make up the share. 0: the whole command.
-    pub share_words: u8,
-    pub place: KeyPlace,
+    pub share_arg_count: u8,
+    pub key_location: KeyPlace,
     /// The number of its operation within the scatter.
     pub operation: u16,
     pub db: u16,
@@ -61,7 +63,7 @@ pub struct Part {
 
 /// Scatters whose shards are reserved. Every owner runs its parts on receipt, in this order.
 pub struct Round {
-    pub period: LeaderEpoch,
+    pub epoch: LeaderEpoch,
     pub unix_ms: i64,
     pub scatters: Vec<Arc<Scatter>>,
     pub transaction: Option<Arc<Transaction>>,
@@ -75,8 +77,9 @@ pub struct PartReplies {
     /// Each reply follows its length, a `u32`.
     pub bytes: Vec<u8>,
     pub refusal: Option<Refusal>,
-    /// The times of whole commands that are always timed, by their words, and of all other parts.
+    /// The durations of commands that are always timed, by their number in [`Scatter::args`].
     pub timed_ns: Vec<(u32, u64)>,
+    /// The total duration of all other parts.
     pub elapsed_ns: u64,
     /// Keyspace hits and misses, which do not count if the reads are repeated.
     pub lookups: [u32; 2],
@@ -87,6 +90,7 @@ pub struct PartReplies {
 pub enum Refusal {
     /// A shard is in use, so the reads join a round.
     Busy,
-    /// The reads are too much work for one turn, or a key has expired since their time.
+    /// The reads are too much work for one event loop iteration, or a key has expired since
+    /// [`Scatter::unix_ms`].
     NeedsTrip,
 }

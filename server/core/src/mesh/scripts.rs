@@ -1,4 +1,6 @@
-//! Cross-core messages about cached scripts and long-running jobs.
+//! Cross-core messages about cached scripts and long-running jobs. A job is a script, a long EXEC
+//! or a large command. It borrows its shards (a trip) and may occupy them for many event loop
+//! iterations.
 
 use std::sync::Arc;
 
@@ -8,10 +10,10 @@ use lua::{Bytecode, Sha};
 use replication::group::NodeId;
 
 #[derive(Clone, Debug)]
-pub enum ScriptNews {
+pub enum ScriptMessage {
     Cached {
         script: Arc<Script>,
-        load: Load,
+        load: ScriptLoad,
     },
     /// Flushes scripts up to this stamp on all nodes. `None` flushes all, on this node only.
     Flushed {
@@ -21,14 +23,15 @@ pub enum ScriptNews {
 
 /// The state of long jobs, which all cores track.
 #[derive(Clone, Debug)]
-pub enum JobNews {
+pub enum JobUpdate {
     Blocking {
         core: u16,
         blocks: bool,
     },
     Occupied(Occupation),
-    /// The home of an occupied shard needs it back.
+    /// The owner of an occupied shard needs it back.
     Recalled(u16),
+    /// The job of this trip no longer occupies its shards.
     Vacated {
         core: u16,
         trip: u64,
@@ -37,16 +40,16 @@ pub enum JobNews {
 
 /// The arrival of a script in the cache.
 #[derive(Clone, Copy, Debug)]
-pub struct Load {
+pub struct ScriptLoad {
     /// Orders loads and flushes among nodes: microseconds since 1970, and above every known stamp.
     pub stamp: u64,
     /// It came by SCRIPT LOAD, and is never evicted.
     pub is_pinned: bool,
-    pub source: Source,
+    pub origin: ScriptOrigin,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Source {
+pub enum ScriptOrigin {
     Client,
     /// From the peer on which a client loaded it.
     Node(NodeId),
@@ -79,7 +82,7 @@ impl std::fmt::Debug for Script {
     }
 }
 
-/// The first line of a script.
+/// The flags from a script's shebang line.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Flags {
     pub has_shebang: bool,
@@ -103,10 +106,13 @@ impl Flags {
     }
 }
 
-/// A call that has outlasted its turn.
+/// A function call that has run for longer than one event loop iteration.
 #[derive(Clone, Debug)]
 pub struct RunningFunction {
     pub name: Vec<u8>,
     pub command: OwnedArgs,
     pub duration_ms: u64,
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::ScriptMessage as ScriptNews;

@@ -11,7 +11,7 @@ use super::kinds::SEARCH_RESULT;
 use super::lead::LeaderEpoch;
 
 /// The error with which a node asks another to send its request again.
-pub const REFUSAL: &str = "TRYAGAIN the node does not run this query";
+pub const RETRY_ERROR: &str = "TRYAGAIN the node does not run this query";
 
 pub enum SearchMessage {
     /// Each shard of the receiver answers with a `Result`.
@@ -33,7 +33,7 @@ pub enum SearchMessage {
     Cursor {
         origin: u16,
         id: u64,
-        order: CursorOrder,
+        request: CursorRequest,
     },
     Reply {
         id: u64,
@@ -49,7 +49,7 @@ pub struct Query {
     pub command: Arc<OwnedArgs>,
     /// The result of the first pass, if the request has two.
     pub statistics: Vec<f64>,
-    pub period: LeaderEpoch,
+    pub epoch: LeaderEpoch,
     pub reads_replica: bool,
     pub deadline_ns: u64,
 }
@@ -60,10 +60,10 @@ pub enum Failure {
     Retry,
 }
 
-pub struct CursorOrder {
+pub struct CursorRequest {
     pub cursor: i64,
-    /// The id of the index for which the client's rights were checked.
-    pub index: u64,
+    /// The id of the index for which the client's permissions were checked.
+    pub index_id: u64,
     pub protocol: Protocol,
     pub count: Option<usize>,
     pub is_deletion: bool,

@@ -7,13 +7,16 @@
 //! | reports | stopping u8, the zone's length u8, the zone; then any number of reports |
 //! | a report | shard u16, over u8; term, index, revision, keys, bytes, load; voters, learners |
 //! | a goal | revision u64, leader u64 (0: any), voters |
+//!
+//! A goal is a shard's target placement. The coordinator is core 0; a shard's owner is the core
+//! that runs its Raft group.
 
 use base::machine::io::ConnId;
 use replication::group::NodeId;
 use replication::group::roster::take;
 
 use super::cuts::CutMessage;
-use super::kinds::{GOAL, REPORTS};
+use super::kinds::{SHARD_REPORTS, TARGET_PLACEMENT};
 
 /// This node's leadership state for a shard, as announced by the owning core.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -27,20 +30,22 @@ pub enum LocalLeadState {
 
 /// A node has served a shard in a term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Claim {
+pub struct LeaderClaim {
     pub node: NodeId,
     pub term: u64,
+    /// The node has stopped serving in that term.
     pub is_over: bool,
 }
 
 /// A leader's status report for its shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Report {
+pub struct ShardReport {
     pub shard: u16,
-    pub claim: Claim,
-    /// This entry and the one before are committed, of the claim's term, and have these members.
+    pub claim: LeaderClaim,
+    /// A log index. The entries at `index` and `index - 1` are committed, were written in the term
+    /// of `claim`, and have the reported membership.
     pub index: u64,
-    /// Of the group's roster.
+    /// The revision of the group's roster (its replicated member list).
     pub revision: u64,
     pub keys: u64,
     pub bytes: u64,
@@ -52,7 +57,7 @@ pub struct Report {
 
 /// A node's own status, sent with its reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Status {
+pub struct NodeStatus {
     pub is_stopping: bool,
     pub zone: String,
 }
@@ -68,21 +73,21 @@ pub struct Goal {
     pub leader: Option<NodeId>,
 }
 
-pub enum SpreadNews {
-    /// From a shard's home to all cores.
+pub enum SpreadMessage {
+    /// From a shard's owner to all cores: this node's leadership state for the shard.
     Here(u16, LocalLeadState),
     /// Likewise: whether this node's follower copy may be read.
-    Copy(u16, bool),
-    /// From a shard's home to the coordinator.
-    Reports(Vec<Report>),
+    ReplicaReadable(u16, bool),
+    /// From a shard's owner to the coordinator.
+    Reports(Vec<ShardReport>),
     /// From the coordinator to all.
-    Claims(Vec<(u16, Claim)>),
+    Claims(Vec<(u16, LeaderClaim)>),
     /// From the coordinator of a node with replica ports: shards whose voters have changed.
     Voters(Vec<(u16, Vec<NodeId>)>),
-    /// From the coordinator to the home of shards whose groups lack this node.
-    Outside(Vec<Report>),
+    /// From the coordinator to the owner of shards of which this node is not a member.
+    Outside(Vec<ShardReport>),
     Goal(Goal),
-    /// With the node that has sent it.
+    /// A step of an archive cut (a consistent point across all shards), with its sender.
     Cut(NodeId, CutMessage),
     /// A forwarded command was not run: its client is to ask that node.
     Moved {
@@ -91,17 +96,17 @@ pub enum SpreadNews {
         slot: u16,
         to: NodeId,
     },
-    /// From the coordinator to all: the size to which each shard may grow on a loan.
+    /// From the coordinator to all: the size to which each shard may grow by using spare memory.
     Allowances(Vec<u64>),
     /// Some pub/sub messages from a peer were lost.
     MessagesLost,
-    /// A gathering's writes to a shard may never commit.
+    /// The writes of an operation that borrowed a shard may never commit.
     InDoubt {
         gathering: u64,
     },
 }
 
-impl Report {
+impl ShardReport {
     pub fn members(&self) -> impl Iterator<Item = NodeId> {
         self.voters.iter().chain(&self.learners).copied()
     }
@@ -121,17 +126,17 @@ impl Report {
         let numbers =
             [self.claim.term, self.index, self.revision, self.keys, self.bytes, self.load];
         out.extend(numbers.into_iter().flat_map(u64::to_le_bytes));
-        put_nodes(&self.voters, out);
-        put_nodes(&self.learners, out);
+        write_nodes(&self.voters, out);
+        write_nodes(&self.learners, out);
     }
 
-    fn decode(node: NodeId, rest: &mut &[u8]) -> Option<Report> {
+    fn decode(node: NodeId, rest: &mut &[u8]) -> Option<ShardReport> {
         let (shard, [is_over]) = (u16::from_le_bytes(take(rest)?), take(rest)?);
-        let claim = Claim { node, term: take_number(rest)?, is_over: is_over != 0 };
-        let [index, revision, keys, bytes, load] = [(); 5].map(|()| take_number(rest));
-        let (voters, learners) = (take_nodes(rest)?, take_nodes(rest)?);
-        let is_sound = voters.contains(&node) && !learners.iter().any(|it| voters.contains(it));
-        is_sound.then_some(Report {
+        let claim = LeaderClaim { node, term: read_u64(rest)?, is_over: is_over != 0 };
+        let [index, revision, keys, bytes, load] = [(); 5].map(|()| read_u64(rest));
+        let (voters, learners) = (read_nodes(rest)?, read_nodes(rest)?);
+        let is_valid = voters.contains(&node) && !learners.iter().any(|it| voters.contains(it));
+        is_valid.then_some(ShardReport {
             shard,
             claim,
             index: index.filter(|index| *index > 1)?,
@@ -145,26 +150,26 @@ impl Report {
     }
 }
 
-impl Status {
-    pub fn encode<'r>(&self, reports: impl Iterator<Item = &'r Report>) -> Vec<u8> {
+impl NodeStatus {
+    pub fn encode<'r>(&self, reports: impl Iterator<Item = &'r ShardReport>) -> Vec<u8> {
         let mut out = vec![self.is_stopping.into(), self.zone.len() as u8];
         out.extend(self.zone.as_bytes());
         reports.for_each(|report| report.encode(&mut out));
-        out.push(REPORTS);
+        out.push(SHARD_REPORTS);
         out
     }
 
     /// The sender's status, and its reports.
-    pub fn decode(from: NodeId, mut body: &[u8]) -> Option<(Status, Vec<Report>)> {
+    pub fn decode(from: NodeId, mut body: &[u8]) -> Option<(NodeStatus, Vec<ShardReport>)> {
         let [is_stopping, length] = take(&mut body)?;
         let (zone, mut rest) = body.split_at_checked(length.into())?;
         let zone = String::from_utf8(zone.to_vec()).ok()?;
         let mut reports = Vec::new();
         while !rest.is_empty() {
-            reports.push(Report::decode(from, &mut rest)?);
+            reports.push(ShardReport::decode(from, &mut rest)?);
         }
-        let is_word = zone.bytes().all(|byte| byte.is_ascii_graphic());
-        is_word.then_some((Status { is_stopping: is_stopping != 0, zone }, reports))
+        let is_printable = zone.bytes().all(|byte| byte.is_ascii_graphic());
+        is_printable.then_some((NodeStatus { is_stopping: is_stopping != 0, zone }, reports))
     }
 }
 
@@ -172,36 +177,38 @@ impl Goal {
     pub fn encode(&self) -> Vec<u8> {
         let numbers = [self.revision, self.leader.map_or(0, |node| node.0)];
         let mut out: Vec<u8> = numbers.into_iter().flat_map(u64::to_le_bytes).collect();
-        put_nodes(&self.voters, &mut out);
-        out.push(GOAL);
+        write_nodes(&self.voters, &mut out);
+        out.push(TARGET_PLACEMENT);
         out
     }
 
     pub fn decode(shard: u16, mut body: &[u8]) -> Option<Goal> {
         let rest = &mut body;
-        let (revision, leader, voters) =
-            (take_number(rest)?, take_number(rest)?, take_nodes(rest)?);
+        let (revision, leader, voters) = (read_u64(rest)?, read_u64(rest)?, read_nodes(rest)?);
         let leader = (leader != 0).then_some(NodeId(leader));
         (!voters.is_empty() && rest.is_empty()).then_some(Goal { shard, revision, voters, leader })
     }
 }
 
-fn take_number(rest: &mut &[u8]) -> Option<u64> {
+fn read_u64(rest: &mut &[u8]) -> Option<u64> {
     take(rest).map(u64::from_le_bytes)
 }
 
-fn put_nodes(nodes: &[NodeId], out: &mut Vec<u8>) {
+fn write_nodes(nodes: &[NodeId], out: &mut Vec<u8>) {
     out.push(u8::try_from(nodes.len()).expect("a group has few members"));
     out.extend(nodes.iter().flat_map(|node| node.0.to_le_bytes()));
 }
 
-fn take_nodes(rest: &mut &[u8]) -> Option<Vec<NodeId>> {
+fn read_nodes(rest: &mut &[u8]) -> Option<Vec<NodeId>> {
     let [count] = take(rest)?;
-    (0..count).map(|_| take_number(rest).filter(|number| *number > 0).map(NodeId)).collect()
+    (0..count).map(|_| read_u64(rest).filter(|number| *number > 0).map(NodeId)).collect()
 }
 
 #[doc(hidden)] // Names of version 0.2.
-pub use self::LocalLeadState as Here;
+pub use self::{
+    LeaderClaim as Claim, LocalLeadState as Here, NodeStatus as Status, ShardReport as Report,
+    SpreadMessage as SpreadNews,
+};
 
 #[cfg(test)]
 mod tests {
@@ -210,9 +217,9 @@ mod tests {
     #[test]
     fn reports_and_goals_are_read_back_whole_or_not_at_all() {
         let (node, other) = (NodeId(2), NodeId(0x0103));
-        let report = Report {
+        let report = ShardReport {
             shard: 0x0405,
-            claim: Claim { node, term: 7, is_over: true },
+            claim: LeaderClaim { node, term: 7, is_over: true },
             index: 8,
             revision: 9,
             keys: 10,
@@ -221,17 +228,17 @@ mod tests {
             voters: vec![node],
             learners: vec![other],
         };
-        let status = Status { is_stopping: true, zone: "a".into() };
+        let status = NodeStatus { is_stopping: true, zone: "a".into() };
         let message = status.encode([&report].into_iter());
         assert!(message.starts_with(b"\x01\x01a\x05\x04\x01\x07\0\0\0\0\0\0\0\x08"));
-        let body = message.strip_suffix(&[REPORTS]).unwrap();
-        assert_eq!(Status::decode(node, body), Some((status, vec![report])));
-        assert_eq!(Status::decode(other, body), None, "a learner leads nothing");
-        assert!((4..body.len()).all(|end| Status::decode(node, &body[..end]).is_none()));
+        let body = message.strip_suffix(&[SHARD_REPORTS]).unwrap();
+        assert_eq!(NodeStatus::decode(node, body), Some((status, vec![report])));
+        assert_eq!(NodeStatus::decode(other, body), None, "a learner leads nothing");
+        assert!((4..body.len()).all(|end| NodeStatus::decode(node, &body[..end]).is_none()));
 
         let goal = Goal { shard: 3, revision: 1, voters: vec![node, other], leader: Some(other) };
         let message = goal.encode();
-        let body = message.strip_suffix(&[GOAL]).unwrap();
+        let body = message.strip_suffix(&[TARGET_PLACEMENT]).unwrap();
         assert_eq!(Goal::decode(3, body), Some(goal));
         assert!((0..body.len()).all(|end| Goal::decode(3, &body[..end]).is_none()));
     }

@@ -1,10 +1,11 @@
-//! The messages between the coordinator and the other cores of a standby.
+//! Messages between the coordinator (core 0) and the other cores of a standby, a database that
+//! replays another database's archive.
 
 use archive::standby::Batch;
 use archive::standby::follower::ShardState;
 
 #[derive(Debug)]
-pub enum StandbyNews {
+pub enum StandbyMessage {
     /// Apply these, then report.
     Batches(Vec<Batch>),
     Report(Report),
@@ -15,8 +16,8 @@ pub enum StandbyNews {
 #[derive(Debug, Default)]
 pub struct Report {
     /// The shards that the node leads, as committed.
-    pub led: Vec<ShardState>,
-    pub followed: Vec<ShardState>,
+    pub leader_shards: Vec<ShardState>,
+    pub follower_shards: Vec<ShardState>,
     /// Shards that differed from the source.
     pub mismatches: u64,
 }

@@ -1,18 +1,20 @@
-//! The coordinator core's updates about the system keyspace (users, functions and settings).
+//! Updates that the coordinator (core 0) sends to the other cores about the system keyspace: the
+//! replicated users, functions and settings.
 
 use std::collections::BTreeMap;
 
 use engine::system::Records;
 
 #[derive(Clone, Debug)]
-pub struct SystemNews {
+pub struct SystemMessage {
     pub records: Records,
     /// This node had no lease, so clients may have authenticated against outdated users.
     pub is_late: bool,
     pub currency: Freshness,
 }
 
-/// How current this node's copy of the system keyspace is.
+/// How current this node's copy of the system keyspace is. A lease is the leader's promise not to
+/// acknowledge a change before the lease holder has it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Freshness {
     /// At a leader: every node has this revision, or has no lease.
@@ -22,14 +24,14 @@ pub struct Freshness {
     /// At a follower: newer records are on their way.
     pub is_behind: bool,
     /// At a follower: its cached scripts are still on their way to a new leader.
-    pub owes_scripts: bool,
+    pub has_unsent_scripts: bool,
 }
 
 /// A CONFIG SET or CONFIG RESET with cluster settings.
 #[derive(Clone, Debug, Default)]
 pub struct SettingsChange {
     /// For the cluster. `None` resets a setting.
-    pub order: BTreeMap<String, Option<String>>,
+    pub cluster: BTreeMap<String, Option<String>>,
     /// For this node, once the cluster has confirmed its part.
     pub local: Vec<(String, Vec<u8>)>,
     /// For the client's core at once, so that the rest of its transaction sees them.
@@ -39,3 +41,6 @@ pub struct SettingsChange {
 // Released under this name.
 #[doc(hidden)]
 pub use self::Freshness as Currency;
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::SystemMessage as SystemNews;

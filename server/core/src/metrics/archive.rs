@@ -4,12 +4,15 @@ use archive::archiver::Written;
 use archive::catalogue::{Catalogue, End};
 
 #[derive(Clone, Debug, Default)]
-pub struct ArchiveFigures {
+pub struct ArchiveStats {
     pub catalogue: Catalogue,
     pub written: Written,
     pub is_leader: bool,
+    /// A promoted standby has fenced this archive against further writes.
     pub is_sealed: bool,
+    /// A base backup is in progress.
     pub makes_base: bool,
+    /// A rehearsal (test restore) is in progress.
     pub rehearses: bool,
     /// The end time and result of the last restore rehearsal.
     pub rehearsed: Option<(i64, Result<(), String>)>,
@@ -24,7 +27,7 @@ pub struct ArchiveFigures {
     pub lag_ms_max: u64,
 }
 
-impl ArchiveFigures {
+impl ArchiveStats {
     pub fn gaps(&self) -> usize {
         self.catalogue.ranges.iter().filter(|range| range.end == End::Gap).count()
             + self.catalogue.damaged.len()
@@ -32,7 +35,7 @@ impl ArchiveFigures {
 
     /// Times are seconds since 1970, or -1.
     pub fn info(&self, now_ms: i64) -> String {
-        let ArchiveFigures { catalogue, written, errors, .. } = self;
+        let ArchiveStats { catalogue, written, errors, .. } = self;
         let node = self.obstacle_node.map_or(String::new(), |node| format!(" (node {node})"));
         let error = self.error.clone().or(self.obstacle.map(|why| format!("{why}{node}")));
         let restorable = catalogue.restorable();
@@ -46,7 +49,7 @@ impl ArchiveFigures {
         let listed: Vec<String> =
             ranges.clone().map(|(from, to)| format!("{}..{to}", from.min(to))).collect();
         let lag_s = restorable.last().map_or(-1, |it| (now_ms - it.last.time_ms).max(0) / 1000);
-        // A cut from the future would hide any lag.
+        // Use the absolute difference: a timestamp in the future would otherwise hide any lag.
         let is_behind =
             restorable.last().is_none_or(|it| now_ms.abs_diff(it.last.time_ms) > self.lag_ms_max);
         format!(
@@ -76,6 +79,7 @@ impl ArchiveFigures {
             Some((time, Ok(()))) => ("ok", *time, ""),
             Some((time, Err(error))) => ("failed", *time, error.as_str()),
         };
+        let error = error.replace(char::is_control, " ");
         format!(
             "archive_rehearsal_in_progress:{}\r\narchive_rehearsal_status:{status}\r\n\
              archive_rehearsal_time:{time}\r\narchive_rehearsal_error:{error}\r\n",
@@ -83,6 +87,9 @@ impl ArchiveFigures {
         )
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::ArchiveStats as ArchiveFigures;
 
 #[cfg(test)]
 mod tests {
@@ -94,7 +101,7 @@ mod tests {
     fn damaged_bases_are_not_restorable_and_an_old_cut_is_behind() {
         let point = |number| Point { number, time_ms: number as i64 * 1000, ..Point::default() };
         let base = |n: u64| Base { name: n.to_string(), first_object: 0, bytes: 0, from: point(n) };
-        let mut figures = ArchiveFigures { lag_ms_max: 5000, ..ArchiveFigures::default() };
+        let mut figures = ArchiveStats { lag_ms_max: 5000, ..ArchiveStats::default() };
         figures.catalogue.bases = vec![base(10), base(20), base(30)];
         figures.catalogue.ranges.push(Range { first: point(10), last: point(40), end: End::Open });
         for (damaged, now_s, ranges, behind) in [

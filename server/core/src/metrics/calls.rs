@@ -13,7 +13,7 @@ use engine::command::spec::CommandSpec;
 pub(super) const SAMPLED_EVERY: u64 = 64;
 
 /// Table slots: a power of two, at least twice the number of commands and subcommands.
-const PLACES: usize = 1024;
+const TABLE_SLOTS: usize = 1024;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CallCounts {
@@ -22,8 +22,8 @@ pub struct CallCounts {
     pub rejected: u64,
     pub failed: u64,
     /// Calls timed because they may be slow, and their total time.
-    heavy: u64,
-    heavy_ns: u64,
+    timed: u64,
+    timed_ns: u64,
     sampled: u64,
     sampled_ns: u64,
 }
@@ -31,20 +31,20 @@ pub struct CallCounts {
 impl CallCounts {
     /// The estimated total time of all calls, in microseconds.
     pub fn usec(&self) -> u64 {
-        let light = u128::from(self.calls.saturating_sub(self.heavy));
-        let light_ns = match self.sampled {
+        let untimed = u128::from(self.calls.saturating_sub(self.timed));
+        let untimed_ns = match self.sampled {
             0 => 0,
-            sampled => u128::from(self.sampled_ns) * light / u128::from(sampled),
+            sampled => u128::from(self.sampled_ns) * untimed / u128::from(sampled),
         };
-        ((u128::from(self.heavy_ns) + light_ns) / 1_000) as u64
+        ((u128::from(self.timed_ns) + untimed_ns) / 1_000) as u64
     }
 
     pub fn add(&mut self, other: &CallCounts) {
         self.calls += other.calls;
         self.rejected += other.rejected;
         self.failed += other.failed;
-        self.heavy += other.heavy;
-        self.heavy_ns += other.heavy_ns;
+        self.timed += other.timed;
+        self.timed_ns += other.timed_ns;
         self.sampled += other.sampled;
         self.sampled_ns += other.sampled_ns;
     }
@@ -55,38 +55,38 @@ pub struct Calls(Box<[(Option<&'static CommandSpec>, CallCounts)]>);
 
 impl Default for Calls {
     fn default() -> Calls {
-        Calls(vec![(None, CallCounts::default()); PLACES].into())
+        Calls(vec![(None, CallCounts::default()); TABLE_SLOTS].into())
     }
 }
 
 impl Calls {
     #[inline]
-    fn of(&mut self, spec: &'static CommandSpec) -> &mut CallCounts {
+    fn counts_mut(&mut self, spec: &'static CommandSpec) -> &mut CallCounts {
         let address = std::ptr::from_ref(spec) as usize;
-        let mut at = (address >> 3).wrapping_mul(0x9E37_79B9) >> 16;
+        let mut index = (address >> 3).wrapping_mul(0x9E37_79B9) >> 16;
         loop {
-            at %= PLACES;
-            let known = self.0[at].0;
-            if known.is_none_or(|known| std::ptr::eq(known, spec)) {
-                let place = &mut self.0[at];
-                place.0 = Some(spec);
-                return &mut place.1;
+            index %= TABLE_SLOTS;
+            let occupant = self.0[index].0;
+            if occupant.is_none_or(|occupant| std::ptr::eq(occupant, spec)) {
+                let slot = &mut self.0[index];
+                slot.0 = Some(spec);
+                return &mut slot.1;
             }
-            at += 1;
+            index += 1;
         }
     }
 
     /// Counts a call. Returns whether to time it as a sample.
     #[inline]
     pub fn begin(&mut self, spec: &'static CommandSpec) -> bool {
-        let counts = self.of(spec);
+        let counts = self.counts_mut(spec);
         counts.calls += 1;
         counts.calls % SAMPLED_EVERY == 1
     }
 
     /// Uncounts a call that has to wait. It is counted again when it runs.
     pub fn take_back(&mut self, spec: &'static CommandSpec) {
-        let counts = self.of(spec);
+        let counts = self.counts_mut(spec);
         counts.calls = counts.calls.saturating_sub(1);
     }
 
@@ -98,27 +98,27 @@ impl Calls {
 
     /// Counts a command that was rejected before `begin`.
     pub fn reject(&mut self, spec: &'static CommandSpec) {
-        self.of(spec).rejected += 1;
+        self.counts_mut(spec).rejected += 1;
     }
 
     pub fn fail(&mut self, spec: &'static CommandSpec) {
-        self.of(spec).failed += 1;
+        self.counts_mut(spec).failed += 1;
     }
 
-    pub fn add_time(&mut self, spec: &'static CommandSpec, sample: bool, ns: u64) {
-        let counts = self.of(spec);
-        let (number, sum_ns) = match sample {
+    pub fn add_time(&mut self, spec: &'static CommandSpec, is_sample: bool, ns: u64) {
+        let counts = self.counts_mut(spec);
+        let (count, sum_ns) = match is_sample {
             true => (&mut counts.sampled, &mut counts.sampled_ns),
-            false => (&mut counts.heavy, &mut counts.heavy_ns),
+            false => (&mut counts.timed, &mut counts.timed_ns),
         };
-        *number += 1;
+        *count += 1;
         *sum_ns += ns;
     }
 
     /// By full name.
     pub fn all(&self) -> BTreeMap<String, CallCounts> {
-        let known = self.0.iter().filter(|(_, c)| c.calls + c.rejected + c.failed > 0);
-        known.filter_map(|(spec, counts)| Some(((*spec)?.full_name.into(), *counts))).collect()
+        let used = self.0.iter().filter(|(_, c)| c.calls + c.rejected + c.failed > 0);
+        used.filter_map(|(spec, counts)| Some(((*spec)?.full_name.into(), *counts))).collect()
     }
 }
 
@@ -147,14 +147,14 @@ mod tests {
     }
 
     #[test]
-    fn every_command_has_a_place_of_its_own() {
+    fn every_command_has_its_own_slot() {
         let mut calls = Calls::default();
         let mut count = 0;
         for spec in table::all().flat_map(|spec| spec.subcommands.iter().chain([spec])) {
             calls.begin(spec);
             count += 1;
         }
-        assert!(count * 2 <= PLACES, "{count}");
+        assert!(count * 2 <= TABLE_SLOTS, "{count}");
         let all = calls.all();
         assert_eq!(all.len(), count);
         assert!(all.values().all(|counts| counts.calls == 1));
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn time_is_that_of_what_was_timed_and_the_mean_of_samples() {
+    fn untimed_calls_are_estimated_from_samples() {
         let (mut calls, get) = (Calls::default(), spec("get"));
         let mut sampled = 0;
         for _ in 0..640 {
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_or_is_refused_is_no_call() {
+    fn waiting_and_rejected_commands_are_not_calls() {
         let (mut calls, blpop) = (Calls::default(), spec("blpop"));
         calls.begin(blpop);
         calls.take_back(blpop);

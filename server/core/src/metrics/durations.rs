@@ -32,7 +32,7 @@ impl Durations {
     }
 
     pub fn merge(&mut self, other: &Durations) {
-        self.buckets.iter_mut().zip(&other.buckets).for_each(|(sum, more)| *sum += more);
+        self.buckets.iter_mut().zip(&other.buckets).for_each(|(sum, count)| *sum += count);
         self.sum_ns += other.sum_ns;
     }
 }

@@ -7,9 +7,9 @@ const CODES_MAX: usize = 128;
 const OVERFLOW: &str = "ERRORSTATS_OVERFLOW";
 
 /// The server's own codes, which are always counted by name.
-const OWN_CODES: &str = "BUSY BUSYGROUP BUSYKEY CLUSTERDOWN ERR EXECABORT INVALIDOBJ IOERR MISCONF \
-    MASTERDOWN MOVED NOAUTH NOGROUP NOPERM NOPROTO NOSCRIPT NOTBUSY OOM READONLY UNBLOCKED \
-    UNKILLABLE WRONGPASS WRONGTYPE";
+const BUILTIN_CODES: &str = "BUSY BUSYGROUP BUSYKEY CLUSTERDOWN ERR EXECABORT INVALIDOBJ IOERR \
+    MISCONF MASTERDOWN MOVED NOAUTH NOGROUP NOPERM NOPROTO NOSCRIPT NOTBUSY OOM READONLY UNBLOCKED \
+    UNKILLABLE WRONGPASS WRONGTYPE CROSSSLOT INPROG LOADING NOGOODSLAVE TRYAGAIN";
 
 /// Redis looks for the space after a code within this many bytes.
 const CODE_BYTES_MAX: usize = 31;
@@ -23,11 +23,11 @@ impl ErrorCounts {
         let end = text.iter().take(CODE_BYTES_MAX).position(|byte| *byte == b' ');
         let code = end.map_or(&b"ERR"[..], |end| &text[..end]);
         let code = &*String::from_utf8_lossy(code);
-        if let Some(known) = self.0.get_mut(code) {
-            return *known += 1;
+        if let Some(count) = self.0.get_mut(code) {
+            return *count += 1;
         }
-        let has_room = self.0.len() < CODES_MAX || is_own_code(code);
-        *self.0.entry(if has_room { code } else { OVERFLOW }.into()).or_default() += 1;
+        let has_capacity = self.0.len() < CODES_MAX || is_builtin_code(code);
+        *self.0.entry(if has_capacity { code } else { OVERFLOW }.into()).or_default() += 1;
     }
 
     pub fn add(&mut self, other: &ErrorCounts) {
@@ -49,8 +49,8 @@ impl ErrorCounts {
     }
 }
 
-pub(super) fn is_own_code(code: &str) -> bool {
-    OWN_CODES.split(' ').any(|own| own == code)
+pub(super) fn is_builtin_code(code: &str) -> bool {
+    BUILTIN_CODES.split(' ').any(|builtin| builtin == code)
 }
 
 #[cfg(test)]

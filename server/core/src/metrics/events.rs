@@ -47,10 +47,11 @@ impl Events {
 
     /// Removes and returns the named events, or all if `names` is empty.
     pub fn reset(&mut self, names: &[String]) -> Vec<(&'static str, Event)> {
-        let gone = |name: &str| names.is_empty() || names.iter().any(|wanted| wanted == name);
-        let forgotten = self.0.iter().filter(|(name, _)| gone(name));
-        let forgotten = forgotten.map(|(name, event)| (*name, event.clone())).collect();
-        self.0.retain(|name, _| !gone(name));
-        forgotten
+        let is_selected =
+            |name: &str| names.is_empty() || names.iter().any(|wanted| wanted == name);
+        let removed = self.0.iter().filter(|(name, _)| is_selected(name));
+        let removed = removed.map(|(name, event)| (*name, event.clone())).collect();
+        self.0.retain(|name, _| !is_selected(name));
+        removed
     }
 }

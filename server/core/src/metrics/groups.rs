@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use replication::group::NodeId;
-use replication::group::fetch::CatchUpWay;
+use replication::group::fetch::CatchUpSource;
 use replication::version::Version;
 
 /// Totals over the groups of one core, or of all cores.
 #[derive(Clone, Debug, Default)]
-pub struct GroupsSeen {
+pub struct RaftGroupStats {
     /// Log indexes, summed over the groups.
     pub(crate) last: u64,
     pub(crate) committed: u64,
@@ -16,42 +16,43 @@ pub struct GroupsSeen {
     /// Per node: the sum of its match indexes.
     pub(crate) matched: BTreeMap<u64, u64>,
     /// Per node: the number of groups in which it votes.
-    pub(crate) votes: BTreeMap<u64, usize>,
+    pub(crate) voter_counts: BTreeMap<u64, usize>,
     /// Per follower: the catch-up method and totals.
-    pub(crate) ways: BTreeMap<u64, CatchUpWay>,
-    pub(crate) caught: BTreeMap<u64, Caught>,
-    /// Unresponsive peers, according to the coordinator.
-    pub(crate) silent: BTreeSet<u64>,
+    pub(crate) catch_up_methods: BTreeMap<u64, CatchUpSource>,
+    pub(crate) catch_up_stats: BTreeMap<u64, CatchUpStats>,
+    /// Unresponsive peers, according to the coordinator (core 0).
+    pub(crate) unresponsive: BTreeSet<u64>,
     /// Nodes that vote and have caught up, according to the coordinator.
     pub(crate) synced: BTreeSet<NodeId>,
     /// One INFO line per shard.
-    pub(crate) shards: BTreeMap<u16, String>,
+    pub(crate) shard_lines: BTreeMap<u16, String>,
     /// The state of a leadership transfer and the last result, from the coordinator core.
     pub(crate) failover: Option<(&'static str, &'static str)>,
     /// The lowest cluster version among the groups.
     pub(crate) version: Option<Version>,
 }
 
-impl GroupsSeen {
-    pub fn add(&mut self, other: &GroupsSeen) {
+impl RaftGroupStats {
+    pub fn add(&mut self, other: &RaftGroupStats) {
         self.last += other.last;
         self.committed += other.committed;
         self.applied += other.applied;
         for (node, matched) in &other.matched {
             *self.matched.entry(*node).or_default() += matched;
         }
-        for (node, votes) in &other.votes {
-            *self.votes.entry(*node).or_default() += votes;
+        for (node, votes) in &other.voter_counts {
+            *self.voter_counts.entry(*node).or_default() += votes;
         }
-        for (node, way) in &other.ways {
-            let known = self.ways.entry(*node).or_default();
-            *known = (*known).max(*way);
+        for (node, method) in &other.catch_up_methods {
+            let current = self.catch_up_methods.entry(*node).or_default();
+            *current = (*current).max(*method);
         }
-        for (node, caught) in &other.caught {
-            self.caught.entry(*node).or_default().add(caught);
+        for (node, stats) in &other.catch_up_stats {
+            self.catch_up_stats.entry(*node).or_default().add(stats);
         }
-        self.shards.extend(other.shards.iter().map(|(shard, line)| (*shard, line.clone())));
-        self.silent.extend(&other.silent);
+        self.shard_lines
+            .extend(other.shard_lines.iter().map(|(shard, line)| (*shard, line.clone())));
+        self.unresponsive.extend(&other.unresponsive);
         self.synced.extend(&other.synced);
         self.failover = self.failover.or(other.failover);
         self.version = self.version.into_iter().chain(other.version).min();
@@ -62,7 +63,7 @@ impl GroupsSeen {
     }
 
     pub(crate) fn votes_in_all(&self, node: NodeId) -> bool {
-        self.votes.get(&node.0) == Some(&self.shards.len())
+        self.voter_counts.get(&node.0) == Some(&self.shard_lines.len())
     }
 
     /// How many entries a node lacks, as known to the leader.
@@ -74,16 +75,19 @@ impl GroupsSeen {
 
 /// Catch-up data sent to a node.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Caught {
+pub struct CatchUpStats {
     pub log_bytes: u64,
     pub checkpoint_bytes: u64,
     pub checkpoints: u64,
 }
 
-impl Caught {
-    pub fn add(&mut self, other: &Caught) {
+impl CatchUpStats {
+    pub fn add(&mut self, other: &CatchUpStats) {
         self.log_bytes += other.log_bytes;
         self.checkpoint_bytes += other.checkpoint_bytes;
         self.checkpoints += other.checkpoints;
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::{CatchUpStats as Caught, RaftGroupStats as GroupsSeen};

@@ -29,18 +29,18 @@ impl Histogram {
     }
 
     fn percentile_ns(&self, percent: f64) -> u64 {
-        let wanted = (self.calls as f64 * percent / 100.0).round() as u64;
-        let mut seen = 0;
+        let rank = (self.calls as f64 * percent / 100.0).round() as u64;
+        let mut cumulative = 0;
         let reached = self.by_ns.iter().find(|(_, calls)| {
-            seen += **calls;
-            seen >= wanted
+            cumulative += **calls;
+            cumulative >= rank
         });
         reached.map_or(0, |(ns, _)| *ns)
     }
 
     pub(crate) fn merge(&mut self, other: &Histogram) {
         self.calls += other.calls;
-        self.buckets.iter_mut().zip(&other.buckets).for_each(|(sum, more)| *sum += more);
+        self.buckets.iter_mut().zip(&other.buckets).for_each(|(sum, count)| *sum += count);
         for (ns, calls) in &other.by_ns {
             *self.by_ns.entry(*ns).or_default() += calls;
         }
@@ -60,9 +60,9 @@ pub struct Histograms(HashMap<usize, (String, Histogram)>);
 impl Histograms {
     pub fn add(&mut self, spec: &'static CommandSpec, ns: u64) {
         let key = std::ptr::from_ref(spec) as usize;
-        let place =
+        let entry =
             self.0.entry(key).or_insert_with(|| (spec.full_name.into(), Default::default()));
-        place.1.add(ns);
+        entry.1.add(ns);
     }
 
     pub fn all(&self) -> Vec<(String, Histogram)> {
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentiles_of_merged_cores_are_within_a_thirty_second() {
+    fn merged_percentiles_are_within_rounding_error() {
         let (mut odd, mut even) = (Histogram::default(), Histogram::default());
         (1..=1_000).for_each(|us| if us % 2 == 1 { &mut odd } else { &mut even }.add(us * 1_000));
         odd.merge(&even);
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn buckets_end_where_redis_s_do() {
+    fn bucket_bounds_match_redis() {
         // From a reply of Redis 7.0.15, and from the page of LATENCY HISTOGRAM.
         let ends: Vec<u64> = (0..17).map(|bucket| bucket_end_ns(bucket) / 1_000).collect();
         assert_eq!(ends[..8], [1, 2, 4, 8, 16, 33, 66, 132]);

@@ -19,7 +19,7 @@ const KEYS_MAX: usize = 1024;
 const KEY_BYTES_MAX: usize = 1024;
 
 #[derive(Clone, Debug)]
-pub enum Order {
+pub enum HotkeysRequest {
     Start(Arc<Session>),
     Stop,
     Reset,
@@ -42,7 +42,7 @@ pub struct Session {
 pub struct Tracker {
     pub session: Arc<Session>,
     pub is_active: bool,
-    pub ends_ns: u64,
+    pub deadline_ns: u64,
     /// Sums over all commands with keys, over those in the selected slots, and over the samples.
     pub totals: [[u64; 2]; 3],
     pub keys: [HeavyKeys; 2],
@@ -51,14 +51,14 @@ pub struct Tracker {
 
 impl Tracker {
     pub fn new(session: Arc<Session>, seed: u64) -> Tracker {
-        let ends_ns =
+        let deadline_ns =
             session.duration_s.map_or(u64::MAX, |s| session.began.mono_ns + s * 1_000_000_000);
         let (totals, keys) = Default::default();
-        Tracker { session, is_active: true, ends_ns, totals, keys, rng: Rng::new(seed) }
+        Tracker { session, is_active: true, deadline_ns, totals, keys, rng: Rng::new(seed) }
     }
 
     pub fn stop(&mut self, now_ns: u64) {
-        (self.is_active, self.ends_ns) = (false, self.ends_ns.min(now_ns));
+        (self.is_active, self.deadline_ns) = (false, self.deadline_ns.min(now_ns));
     }
 
     /// Divides a command's cost evenly among its keys.
@@ -70,8 +70,8 @@ impl Tracker {
         let is_selected = slots.is_empty() || slots.binary_search(&slot_of(first)).is_ok();
         let is_sampled = is_selected && self.rng.below(*sample_ratio) == 0;
         for (metric, cost) in cost.into_iter().enumerate() {
-            for (total, counts) in self.totals.iter_mut().zip([true, is_selected, is_sampled]) {
-                total[metric] += cost * u64::from(counts);
+            for (total, is_counted) in self.totals.iter_mut().zip([true, is_selected, is_sampled]) {
+                total[metric] += cost * u64::from(is_counted);
             }
             if is_sampled && metrics[metric] {
                 keys.clone()
@@ -107,6 +107,9 @@ impl HeavyKeys {
         }
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::HotkeysRequest as Order;
 
 #[cfg(test)]
 mod tests {

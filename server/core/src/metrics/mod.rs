@@ -1,11 +1,11 @@
-//! A core's statistics. They never affect behaviour.
+//! A core's statistics, for INFO, SLOWLOG, LATENCY and the metrics port.
 //!
 //! - [`stats`], [`rates`], [`calls`], [`errors`], [`turns`], [`groups`]: counters. [`snapshot`]:
 //!   all at one moment.
 //! - [`measure`]: timing, for [`slowlog`], [`events`] and [`histogram`]. [`redact`]: secrets.
 //! - [`hotkeys`]: time and traffic by key.
 //! - [`stages`]: write latency by stage. [`stage_times`]: its histograms.
-//! - [`memory_figures`]: memory, as INFO and MEMORY show it.
+//! - [`memory_stats`]: memory, as INFO and MEMORY show it.
 //! - For the metrics port: [`probe`] queries a core, [`prometheus`] converts INFO, and
 //!   [`durations`] has the histograms of commands.
 
@@ -19,7 +19,7 @@ pub mod groups;
 pub mod histogram;
 pub mod hotkeys;
 pub mod measure;
-pub mod memory_figures;
+pub mod memory_stats;
 pub mod probe;
 pub mod prometheus;
 pub mod rates;
@@ -32,3 +32,6 @@ pub mod stages;
 pub mod standby;
 pub mod stats;
 pub mod turns;
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::memory_stats as memory_figures;

@@ -3,24 +3,27 @@
 use super::snapshot::Snapshot;
 
 pub struct Probe {
-    pub asked: Asked,
+    pub asked: ProbeRequest,
     /// Called once, on the core's thread. Must not block.
-    pub reply: Box<dyn FnOnce(Told) + Send>,
+    pub reply: Box<dyn FnOnce(ProbeResponse) + Send>,
 }
 
-pub enum Asked {
+pub enum ProbeRequest {
     Readiness,
-    /// Answered with [`Told::Readiness`].
+    /// Whether the node has caught up. Answered with [`ProbeResponse::Readiness`].
     Synced,
     Snapshot,
     /// All sections of INFO, for this sum of the cores' snapshots.
     Info(Box<Snapshot>),
 }
 
-pub enum Told {
+pub enum ProbeResponse {
     /// Why the node fails the probe, if it does.
     Readiness(Option<&'static str>),
     Snapshot(Box<Snapshot>),
     /// The text, and the sum that was given.
     Info(String, Box<Snapshot>),
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::{ProbeRequest as Asked, ProbeResponse as Told};

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use super::stats::CoreStats;
 
-const SPAN_NS: u64 = 1_600_000_000;
+const WINDOW_NS: u64 = 1_600_000_000;
 
 /// Commands, client bytes in and out, and peer bytes in and out.
 type Counts = [u64; 5];
@@ -22,22 +22,24 @@ pub struct Rates {
 impl Rates {
     /// Takes a sample. Called several times a second while the core is active.
     pub fn note(&mut self, now_ns: u64, stats: &CoreStats) {
-        // Keep one sample older than the span, for a core that is idle between queries.
-        while self.samples.get(1).is_some_and(|(at_ns, _)| now_ns - at_ns > SPAN_NS) {
+        // Keep one sample older than the window, for a core that is idle between queries.
+        while self.samples.get(1).is_some_and(|(at_ns, _)| now_ns - at_ns > WINDOW_NS) {
             self.samples.pop_front();
         }
         self.samples.push_back((now_ns, counts(stats)));
     }
 
     pub fn per_second(&self, now_ns: u64, stats: &CoreStats) -> PerSecond {
-        let recent = self.samples.iter().find(|(at_ns, _)| now_ns - at_ns <= SPAN_NS);
-        let Some((at_ns, before)) = recent.or(self.samples.back()) else {
+        let recent = self.samples.iter().find(|(at_ns, _)| now_ns - at_ns <= WINDOW_NS);
+        let Some((at_ns, previous)) = recent.or(self.samples.back()) else {
             return PerSecond::default();
         };
         let seconds = (now_ns - at_ns).max(1_000_000) as f64 / 1e9;
-        let now = counts(stats);
+        let current = counts(stats);
         // CONFIG RESETSTAT may have reset the counters.
-        PerSecond(std::array::from_fn(|at| now[at].saturating_sub(before[at]) as f64 / seconds))
+        PerSecond(std::array::from_fn(|index| {
+            current[index].saturating_sub(previous[index]) as f64 / seconds
+        }))
     }
 }
 
@@ -50,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rates_are_of_the_last_moments() {
+    fn rates_cover_only_the_recent_window() {
         let mut rates = Rates::default();
         let mut stats = CoreStats::default();
         let second = 1_000_000_000;

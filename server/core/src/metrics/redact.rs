@@ -16,25 +16,29 @@ const SECRET_SETTINGS: &[&str] = &[
     "tls-client-key-file-pass",
 ];
 
-pub fn is_secret(spec: &CommandSpec, args: Args<'_>, at: usize) -> bool {
+pub fn is_secret(spec: &CommandSpec, args: Args<'_>, index: usize) -> bool {
     match spec.run {
-        Run::Server(ServerCommand::Auth) => at > 0,
+        Run::Server(ServerCommand::Auth) => index > 0,
         Run::Server(ServerCommand::Hello) => {
-            (at.saturating_sub(2)..at).any(|before| before >= 1 && args.is(before, "auth"))
+            (index.saturating_sub(2)..index).any(|earlier| earlier >= 1 && args.is(earlier, "auth"))
         }
         Run::Server(ServerCommand::Nodes) => {
-            at > 1 && (args.is(1, "grow") || args.is(1, "restore"))
+            index > 1 && (args.is(1, "grow") || args.is(1, "restore"))
         }
-        Run::Server(ServerCommand::NodeToken) => at > 1,
+        Run::Server(ServerCommand::NodeToken) => index > 1,
         Run::Server(ServerCommand::Migrate) => {
-            at > 6 && (args.is(at - 1, "auth") || (at - 2..at).any(|at| args.is(at, "auth2")))
+            index > 6
+                && (args.is(index - 1, "auth")
+                    || (index - 2..index).any(|index| args.is(index, "auth2")))
         }
         Run::Server(ServerCommand::Config) if spec.name == "set" => {
-            at >= 3 && at % 2 == 1 && SECRET_SETTINGS.iter().any(|name| args.is(at - 1, name))
+            index >= 3
+                && index % 2 == 1
+                && SECRET_SETTINGS.iter().any(|name| args.is(index - 1, name))
         }
-        _ if matches!(spec.full_name, "acl|setuser" | "acl|getuser" | "acl|deluser") => at > 1,
+        _ if matches!(spec.full_name, "acl|setuser" | "acl|getuser" | "acl|deluser") => index > 1,
         // The tested command may itself contain secrets.
-        _ if spec.full_name == "acl|dryrun" => at > 3,
+        _ if spec.full_name == "acl|dryrun" => index > 3,
         _ => false,
     }
 }

@@ -1,9 +1,9 @@
 //! Script statistics for INFO.
 
-use super::memory_figures::human;
+use super::memory_stats::human_bytes;
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct ScriptFigures {
+pub struct ScriptStats {
     pub cached: usize,
     pub cached_bytes: usize,
     /// The number of libraries, of their functions, and of their bytes.
@@ -12,15 +12,17 @@ pub struct ScriptFigures {
     pub sandbox_bytes: usize,
     /// The part of the sandbox that function libraries use.
     pub function_bytes: usize,
+    /// Running scripts that have outlasted one time slice.
     pub long: usize,
+    /// Attempts that were rolled back.
     pub undone: u64,
     pub busy_shards: usize,
     pub large_commands: u64,
 }
 
-impl ScriptFigures {
-    /// All cores cache the same scripts, and know the same busy shards.
-    pub fn add(&mut self, other: &ScriptFigures) {
+impl ScriptStats {
+    /// Merges another core's statistics. Values that all cores duplicate take the maximum.
+    pub fn add(&mut self, other: &ScriptStats) {
         self.cached = self.cached.max(other.cached);
         self.cached_bytes = self.cached_bytes.max(other.cached_bytes);
         self.libraries = self.libraries.max(other.libraries);
@@ -34,12 +36,12 @@ impl ScriptFigures {
     }
 
     pub fn info_memory(&self) -> String {
-        let ScriptFigures { cached, cached_bytes, sandbox_bytes, function_bytes, .. } = *self;
+        let ScriptStats { cached, cached_bytes, sandbox_bytes, function_bytes, .. } = *self;
         let eval_bytes = sandbox_bytes.saturating_sub(function_bytes);
-        let eval = human(eval_bytes as u64);
+        let eval = human_bytes(eval_bytes as u64);
         let [libraries, functions, library_bytes] = self.libraries;
         let all_bytes = cached_bytes + library_bytes;
-        let (cache, sandbox) = (human(all_bytes as u64), human(sandbox_bytes as u64));
+        let (cache, sandbox) = (human_bytes(all_bytes as u64), human_bytes(sandbox_bytes as u64));
         format!(
             "used_memory_lua:{eval_bytes}\r\nused_memory_vm_eval:{eval_bytes}\r\n\
              used_memory_lua_human:{eval}\r\nused_memory_scripts_eval:{cached_bytes}\r\n\
@@ -52,10 +54,13 @@ impl ScriptFigures {
     }
 
     pub fn info_stats(&self) -> String {
-        let ScriptFigures { evicted, long, undone, busy_shards, large_commands, .. } = self;
+        let ScriptStats { evicted, long, undone, busy_shards, large_commands, .. } = self;
         format!(
             "evicted_scripts:{evicted}\r\nlong_scripts:{long}\r\nundone_scripts:{undone}\r\n\
              busy_shards:{busy_shards}\r\nlarge_commands:{large_commands}\r\n"
         )
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::ScriptStats as ScriptFigures;

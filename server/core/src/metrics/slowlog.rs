@@ -9,9 +9,9 @@ use super::redact::is_secret;
 use crate::connection::Connection;
 
 /// Arguments kept per command, and bytes per argument, as in Redis.
-const WORDS_MAX: usize = 32;
+const ARGS_MAX: usize = 32;
 
-const WORD_BYTES_MAX: usize = 128;
+const ARG_BYTES_MAX: usize = 128;
 
 /// A slow or large command, without its client's details yet.
 pub struct SlowCommand {
@@ -34,7 +34,7 @@ pub struct SlowEntry {
     pub(crate) amount: u64,
     pub(crate) command: OwnedArgs,
     pub(crate) address: String,
-    pub(crate) name: Vec<u8>,
+    pub(crate) client_name: Vec<u8>,
 }
 
 /// Newest first.
@@ -42,7 +42,7 @@ pub struct SlowEntry {
 pub struct Slowlog {
     entries: VecDeque<SlowEntry>,
     entries_max: usize,
-    pushed: u64,
+    total_pushed: u64,
 }
 
 impl Slowlog {
@@ -65,15 +65,15 @@ impl Slowlog {
     ) {
         let SlowCommand { unix_s, ended_ns, .. } = *slow;
         self.entries.push_front(SlowEntry {
-            id: self.pushed * cores as u64 + u64::from(core),
+            id: self.total_pushed * cores as u64 + u64::from(core),
             unix_s,
             ended_ns,
             amount,
             command: slow.command.clone(),
             address: client.peer.to_string(),
-            name: client.name.clone(),
+            client_name: client.name.clone(),
         });
-        self.pushed += 1;
+        self.total_pushed += 1;
         self.entries.truncate(self.entries_max);
     }
 
@@ -96,19 +96,19 @@ impl Slowlog {
 
 /// Truncates a command's arguments for SLOWLOG, and redacts secrets.
 pub fn kept_args(spec: &CommandSpec, args: Args<'_>) -> OwnedArgs {
-    let shown = if args.len() > WORDS_MAX { WORDS_MAX - 1 } else { args.len() };
+    let shown = if args.len() > ARGS_MAX { ARGS_MAX - 1 } else { args.len() };
     let mut kept = OwnedArgs::default();
-    for at in 0..shown {
-        let word = args.at(at);
-        if is_secret(spec, args, at) {
+    for index in 0..shown {
+        let arg = args.at(index);
+        if is_secret(spec, args, index) {
             kept.push(b"(redacted)");
-        } else if word.len() > WORD_BYTES_MAX {
-            let more = word.len() - WORD_BYTES_MAX;
-            let mut cut = word[..WORD_BYTES_MAX].to_vec();
-            cut.extend_from_slice(format!("... ({more} more bytes)").as_bytes());
-            kept.push(&cut);
+        } else if arg.len() > ARG_BYTES_MAX {
+            let omitted = arg.len() - ARG_BYTES_MAX;
+            let mut truncated = arg[..ARG_BYTES_MAX].to_vec();
+            truncated.extend_from_slice(format!("... ({omitted} more bytes)").as_bytes());
+            kept.push(&truncated);
         } else {
-            kept.push(word);
+            kept.push(arg);
         }
     }
     if shown < args.len() {
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn long_commands_are_cut_as_redis_cuts_them() {
+    fn long_commands_are_truncated_as_in_redis() {
         let member = [b'x'; 129];
         assert_eq!(kept(&[b"SET", b"k", &member])[2], "x".repeat(128) + "... (1 more bytes)");
         let words = |n: usize| {

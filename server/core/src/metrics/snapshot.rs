@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use engine::keyspace::shard::ShardStats;
 use engine::limits::DATABASE_COUNT;
 
-use super::archive::ArchiveFigures;
+use super::archive::ArchiveStats;
 use super::calls::CallCounts;
 use super::durations::Durations;
-use super::groups::GroupsSeen;
+use super::groups::RaftGroupStats;
 use super::histogram::Histogram;
 use super::rates::PerSecond;
-use super::scripts::ScriptFigures;
-use super::stage_times::StageFigures;
+use super::scripts::ScriptStats;
+use super::stage_times::StageStats;
 use super::stats::{CheckpointStats, CoreStats};
 use super::turns::TurnTimes;
 
@@ -34,7 +34,7 @@ pub struct Snapshot {
     pub databases: [(usize, usize); DATABASE_COUNT],
     pub log_records: u64,
     pub log_durable: u64,
-    /// Bytes of log writes begun, and of the effects in them.
+    /// Bytes of log writes begun, and of the effects (encoded key changes) in them.
     pub log_written_bytes: u64,
     pub log_payload_bytes: u64,
     /// Current and peak memory of data and clients.
@@ -51,7 +51,7 @@ pub struct Snapshot {
     pub table_bytes: [u64; DATABASE_COUNT],
     pub checkpoints: CheckpointStats,
     pub turns: TurnTimes,
-    pub stages: StageFigures,
+    pub stages: StageStats,
     pub calls: BTreeMap<String, CallCounts>,
     pub histograms: BTreeMap<String, Histogram>,
     pub durations: BTreeMap<&'static str, Durations>,
@@ -61,11 +61,11 @@ pub struct Snapshot {
     pub is_backfilling: bool,
     pub search_tasks: usize,
     pub ttls: TtlSums,
-    pub defrag: super::defrag::DefragFigures,
-    pub groups: GroupsSeen,
-    pub scripts: ScriptFigures,
-    pub standby: Option<Box<super::standby::StandbyFigures>>,
-    pub archive: Option<ArchiveFigures>,
+    pub defrag: super::defrag::DefragStats,
+    pub groups: RaftGroupStats,
+    pub scripts: ScriptStats,
+    pub standby: Option<Box<super::standby::StandbyStats>>,
+    pub archive: Option<ArchiveStats>,
 }
 
 /// By database: a number of keys, and the estimated sum of their TTLs in milliseconds.
@@ -98,8 +98,8 @@ impl TtlSums {
 impl Snapshot {
     pub fn add(&mut self, other: &Snapshot) {
         self.stats.add(&other.stats);
-        for (sum, more) in self.per_second.0.iter_mut().zip(other.per_second.0) {
-            *sum += more;
+        for (sum, addend) in self.per_second.0.iter_mut().zip(other.per_second.0) {
+            *sum += addend;
         }
         let (a, b) = (&mut self.shards, &other.shards);
         a.hits += b.hits;
@@ -140,12 +140,12 @@ impl Snapshot {
         self.standby = self.standby.take().or_else(|| other.standby.clone());
         self.archive = self.archive.take().or_else(|| other.archive.clone());
         self.scripts.add(&other.scripts);
-        for (sum, more) in self.table_bytes.iter_mut().zip(&other.table_bytes) {
-            *sum += more;
+        for (sum, addend) in self.table_bytes.iter_mut().zip(&other.table_bytes) {
+            *sum += addend;
         }
-        for (sum, more) in self.databases.iter_mut().zip(&other.databases) {
-            sum.0 += more.0;
-            sum.1 += more.1;
+        for (sum, addend) in self.databases.iter_mut().zip(&other.databases) {
+            sum.0 += addend.0;
+            sum.1 += addend.1;
         }
     }
 

@@ -1,6 +1,6 @@
 //! Histograms of write latency by stage, for INFO and the metrics port. Recording never allocates.
 
-use super::turns::{BUCKET_COUNT, PARTS, bucket_of, end_of_ns, percentile_ns};
+use super::turns::{BUCKET_COUNT, SUB_BUCKETS, bucket_bound_ns, bucket_of, percentile_ns};
 
 pub const STAGE_COUNT: usize = 5;
 
@@ -32,22 +32,22 @@ impl Default for StageTimes {
 impl StageTimes {
     /// The ends of all buckets except the last, and the batches in each.
     pub fn by_powers(&self) -> (Vec<u64>, Vec<u64>) {
-        let ends = (1..=SHOWN_POWERS).map(|power| end_of_ns(power * PARTS - 1) + 1);
-        let (shown, beyond) = self.buckets.split_at(SHOWN_POWERS * PARTS);
-        let counts = shown.chunks(PARTS).chain([beyond]).map(|part| part.iter().sum());
-        (ends.collect(), counts.collect())
+        let bounds = (1..=SHOWN_POWERS).map(|power| bucket_bound_ns(power * SUB_BUCKETS - 1) + 1);
+        let (shown, overflow) = self.buckets.split_at(SHOWN_POWERS * SUB_BUCKETS);
+        let counts = shown.chunks(SUB_BUCKETS).chain([overflow]).map(|part| part.iter().sum());
+        (bounds.collect(), counts.collect())
     }
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct StageFigures {
+pub struct StageStats {
     pub times: [StageTimes; STAGE_COUNT],
     /// How long the oldest batch has waited in each of these stages; 0 if there is none.
     pub log_wait_ns: u64,
     pub quorum_wait_ns: u64,
 }
 
-impl StageFigures {
+impl StageStats {
     #[inline]
     pub(super) fn add(&mut self, stages_ns: &[u64; STAGE_COUNT]) {
         for (times, ns) in self.times.iter_mut().zip(stages_ns) {
@@ -57,11 +57,11 @@ impl StageFigures {
         }
     }
 
-    pub fn merge(&mut self, other: &StageFigures) {
-        for (times, more) in self.times.iter_mut().zip(&other.times) {
-            times.buckets.iter_mut().zip(&more.buckets).for_each(|(sum, more)| *sum += more);
-            times.sum_ns = times.sum_ns.wrapping_add(more.sum_ns);
-            times.longest_ns = times.longest_ns.max(more.longest_ns);
+    pub fn merge(&mut self, other: &StageStats) {
+        for (times, addend) in self.times.iter_mut().zip(&other.times) {
+            times.buckets.iter_mut().zip(&addend.buckets).for_each(|(sum, addend)| *sum += addend);
+            times.sum_ns = times.sum_ns.wrapping_add(addend.sum_ns);
+            times.longest_ns = times.longest_ns.max(addend.longest_ns);
         }
         self.log_wait_ns = self.log_wait_ns.max(other.log_wait_ns);
         self.quorum_wait_ns = self.quorum_wait_ns.max(other.quorum_wait_ns);
@@ -87,3 +87,6 @@ impl StageFigures {
         text + &format!("stage_log_wait_ms:{log_ms}\r\nstage_quorum_wait_ms:{quorum_ms}\r\n")
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::StageStats as StageFigures;

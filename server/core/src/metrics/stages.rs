@@ -2,6 +2,9 @@
 //!
 //! The writes of a turn (event loop pass) go through the last four stages as one batch. So batches
 //! are timed from the start and end of turns, without extra clock reads (`docs/adr/0052`).
+//!
+//! A batch ends when it is released: its entries and the rest of their transactions are committed.
+//! Until then the commit gate holds its replies.
 
 use std::collections::VecDeque;
 
@@ -9,14 +12,14 @@ use engine::args::Args;
 use engine::command::spec::{Begin, CommandSpec, Find, KeySpec};
 use replication::ids::Lsn;
 
-use super::stage_times::{STAGE_COUNT, StageFigures};
+use super::stage_times::{STAGE_COUNT, StageStats};
 
 /// Bytes that are kept of a key.
 const KEY_BYTES_MAX: usize = 64;
 
 /// A state change of a batch in the commit gate. Batches are numbered in closing order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BatchNews {
+pub enum BatchEvent {
     Closed(u64),
     /// `is_awaited`: a client or another core has waited for it.
     Released {
@@ -52,7 +55,7 @@ impl Sample {
     pub fn key(&self) -> Vec<u8> {
         match self.key_len.saturating_sub(KEY_BYTES_MAX) {
             0 => self.key[..self.key_len].to_vec(),
-            more => [&self.key[..], format!("... ({more} more bytes)").as_bytes()].concat(),
+            omitted => [&self.key[..], format!("... ({omitted} more bytes)").as_bytes()].concat(),
         }
     }
 
@@ -61,10 +64,10 @@ impl Sample {
         (self.writes, self.name, self.key_len, self.queue_ns, self.slow_ns) = (0, "", 0, 0, None);
     }
 
-    fn take_command(&mut self, spec: &'static CommandSpec, args: Args<'_>, queue_ns: u64) {
+    fn set_command(&mut self, spec: &'static CommandSpec, args: Args<'_>, queue_ns: u64) {
         let key = match spec.keys.first() {
-            Some(KeySpec { begin: Begin::Index(at), find: Find::Range { .. }, .. }) => {
-                args.get(*at).unwrap_or_default()
+            Some(KeySpec { begin: Begin::Index(index), find: Find::Range { .. }, .. }) => {
+                args.get(*index).unwrap_or_default()
             }
             _ => &[],
         };
@@ -76,7 +79,7 @@ impl Sample {
 
 /// The stage times of a finished batch, or of a turn with a slow command and no batch.
 #[derive(Clone, Copy, Debug)]
-pub struct Passage {
+pub struct BatchTiming {
     pub stages_ns: [u64; STAGE_COUNT],
     pub outcome: Outcome,
 }
@@ -90,9 +93,9 @@ pub enum Outcome {
 
 /// An entry of SLOWLOG STAGES.
 #[derive(Clone, Debug)]
-pub struct SlowPassage {
+pub struct SlowBatch {
     pub sample: Sample,
-    pub passage: Passage,
+    pub passage: BatchTiming,
     pub core: u16,
     pub unix_s: i64,
     /// Monotonic time, to order the entries of all cores.
@@ -109,7 +112,7 @@ pub struct TurnEnd {
 }
 
 /// A batch in progress.
-struct Pending {
+struct PendingBatch {
     number: u64,
     lsn: Lsn,
     sample: Sample,
@@ -121,144 +124,152 @@ struct Pending {
 #[derive(Default)]
 pub struct Stages {
     /// The queueing delay of the commands now running.
-    pub(crate) waited_ns: u64,
-    open: Sample,
+    pub(crate) queue_delay_ns: u64,
+    open_sample: Sample,
     /// One per batch in the commit gate, oldest first.
-    pending: VecDeque<Pending>,
+    pending: VecDeque<PendingBatch>,
     /// The log's durable position, as last seen.
     durable: Lsn,
-    pub(crate) figures: StageFigures,
+    pub(crate) stats: StageStats,
 }
 
 impl Stages {
     /// Counts a write. The batch's sample is its first write, or a later one that queued longer.
     #[inline]
     pub fn note_write(&mut self, spec: &'static CommandSpec, args: Args<'_>) {
-        self.open.writes += 1;
-        if self.open.writes == 1 || self.waited_ns > self.open.queue_ns {
+        self.open_sample.writes += 1;
+        if self.open_sample.writes == 1 || self.queue_delay_ns > self.open_sample.queue_ns {
             self.sample_write(spec, args);
         }
     }
 
     /// The turn's slowest SLOWLOG command takes precedence as the sample.
     pub fn note_slow(&mut self, spec: &'static CommandSpec, args: Args<'_>, ns: u64) {
-        if self.open.slow_ns < Some(ns) {
-            self.open.slow_ns = Some(ns);
-            self.open.take_command(spec, args, self.waited_ns);
+        if self.open_sample.slow_ns < Some(ns) {
+            self.open_sample.slow_ns = Some(ns);
+            self.open_sample.set_command(spec, args, self.queue_delay_ns);
         }
     }
 
     /// Whether `end_turn` has work even if no batch changed state.
     #[inline]
     pub fn is_busy(&self) -> bool {
-        !self.open.name.is_empty() || !self.pending.is_empty()
+        !self.open_sample.name.is_empty() || !self.pending.is_empty()
     }
 
-    /// Records the turn's batch changes, and calls `ended` for each finished batch.
+    /// Records the turn's batch changes, and calls `on_finished` for each finished batch.
     #[inline]
     pub fn end_turn(
         &mut self,
         turn: TurnEnd,
-        news: &[BatchNews],
-        mut ended: impl FnMut(&Sample, Passage),
+        events: &[BatchEvent],
+        mut on_finished: impl FnMut(&Sample, BatchTiming),
     ) {
         // A long script or a large command has run for more than its last turn.
         let run_ns =
-            turn.ended_ns.saturating_sub(turn.began_ns).max(self.open.slow_ns.unwrap_or(0));
-        let at_once = [self.open.queue_ns, run_ns, 0, 0, 0];
-        if let [BatchNews::Closed(_), BatchNews::Released { is_awaited, .. }] = *news
+            turn.ended_ns.saturating_sub(turn.began_ns).max(self.open_sample.slow_ns.unwrap_or(0));
+        let immediate_ns = [self.open_sample.queue_ns, run_ns, 0, 0, 0];
+        if let [BatchEvent::Closed(_), BatchEvent::Released { is_awaited, .. }] = *events
             && self.pending.is_empty()
         {
             // Fast path: the usual turn when replies do not wait for the log.
-            if is_awaited || !self.open.name.is_empty() {
-                self.figures.add(&at_once);
-                ended(&self.open, Passage { stages_ns: at_once, outcome: Outcome::Released });
+            if is_awaited || !self.open_sample.name.is_empty() {
+                self.stats.add(&immediate_ns);
+                on_finished(
+                    &self.open_sample,
+                    BatchTiming { stages_ns: immediate_ns, outcome: Outcome::Released },
+                );
             }
-            return self.open.clear();
+            return self.open_sample.clear();
         }
         if self.durable != turn.durable {
             self.durable = turn.durable;
-            self.note_durable(turn.began_ns);
+            self.mark_durable(turn.began_ns);
         }
-        for news in news {
-            match *news {
-                BatchNews::Closed(number) => {
-                    let (lsn, sample, closed_ns) = (turn.appended, self.open, turn.ended_ns);
+        for events in events {
+            match *events {
+                BatchEvent::Closed(number) => {
+                    let (lsn, sample, closed_ns) = (turn.appended, self.open_sample, turn.ended_ns);
                     let durable_ns = (lsn <= turn.durable).then_some(closed_ns);
-                    let batch = Pending { number, lsn, sample, run_ns, closed_ns, durable_ns };
+                    let batch = PendingBatch { number, lsn, sample, run_ns, closed_ns, durable_ns };
                     self.pending.push_back(batch);
-                    self.open.clear();
+                    self.open_sample.clear();
                 }
-                BatchNews::Released { number, is_awaited } => {
-                    self.release(turn, number, is_awaited, &mut ended);
+                BatchEvent::Released { number, is_awaited } => {
+                    self.on_released(turn, number, is_awaited, &mut on_finished);
                 }
-                BatchNews::AllDropped => {
+                BatchEvent::AllDropped => {
                     let dropped = self.pending.drain(..);
-                    dropped.for_each(|it| ended(&it.sample, it.end(turn, Outcome::Dropped)));
+                    dropped
+                        .for_each(|it| on_finished(&it.sample, it.timing(turn, Outcome::Dropped)));
                 }
             }
         }
-        if self.open.slow_ns.is_some() {
-            ended(&self.open, Passage { stages_ns: at_once, outcome: Outcome::NoChange });
+        if self.open_sample.slow_ns.is_some() {
+            on_finished(
+                &self.open_sample,
+                BatchTiming { stages_ns: immediate_ns, outcome: Outcome::NoChange },
+            );
         }
-        self.open.clear();
+        self.open_sample.clear();
     }
 
     /// The histograms, and for how long the oldest batches have been in the log and at the quorum.
-    pub fn figures_at(&self, now_ns: u64) -> StageFigures {
+    pub fn figures_at(&self, now_ns: u64) -> StageStats {
         let age_ns = |since_ns: Option<u64>| since_ns.map_or(0, |ns| now_ns.saturating_sub(ns));
-        let in_log = self.pending.get(self.first_in_log());
-        StageFigures {
+        let in_log = self.pending.get(self.first_not_durable());
+        StageStats {
             log_wait_ns: age_ns(in_log.map(|batch| batch.closed_ns)),
             quorum_wait_ns: age_ns(self.pending.front().and_then(|batch| batch.durable_ns)),
-            ..self.figures.clone()
+            ..self.stats.clone()
         }
     }
 
     #[inline(never)]
     fn sample_write(&mut self, spec: &'static CommandSpec, args: Args<'_>) {
-        if self.open.slow_ns.is_none() {
-            self.open.take_command(spec, args, self.waited_ns);
+        if self.open_sample.slow_ns.is_none() {
+            self.open_sample.set_command(spec, args, self.queue_delay_ns);
         }
     }
 
-    fn note_durable(&mut self, now_ns: u64) {
-        let mut at = self.first_in_log();
-        while let Some(batch) = self.pending.get_mut(at).filter(|it| it.lsn <= self.durable) {
+    fn mark_durable(&mut self, now_ns: u64) {
+        let mut index = self.first_not_durable();
+        while let Some(batch) = self.pending.get_mut(index).filter(|it| it.lsn <= self.durable) {
             batch.durable_ns = Some(now_ns);
-            at += 1;
+            index += 1;
         }
     }
 
     /// A batch without waiters, such as one of expired keys, is not counted.
     #[inline]
-    fn release(
+    fn on_released(
         &mut self,
         turn: TurnEnd,
         number: u64,
         is_awaited: bool,
-        ended: &mut impl FnMut(&Sample, Passage),
+        on_finished: &mut impl FnMut(&Sample, BatchTiming),
     ) {
         let is_first = self.pending.front().is_some_and(|batch| batch.number == number);
-        let at = if is_first { 0 } else { self.pending.partition_point(|it| it.number < number) };
-        let Some(batch) = self.pending.get(at) else { return };
+        let index =
+            if is_first { 0 } else { self.pending.partition_point(|it| it.number < number) };
+        let Some(batch) = self.pending.get(index) else { return };
         if is_awaited || !batch.sample.name.is_empty() {
-            let passage = batch.end(turn, Outcome::Released);
-            self.figures.add(&passage.stages_ns);
-            ended(&batch.sample, passage);
+            let timing = batch.timing(turn, Outcome::Released);
+            self.stats.add(&timing.stages_ns);
+            on_finished(&batch.sample, timing);
         }
-        let _ = if is_first { self.pending.pop_front() } else { self.pending.remove(at) };
+        let _ = if is_first { self.pending.pop_front() } else { self.pending.remove(index) };
     }
 
     /// The index of the first batch that is not durable. Batches become durable in order.
-    fn first_in_log(&self) -> usize {
+    fn first_not_durable(&self) -> usize {
         self.pending.partition_point(|batch| batch.durable_ns.is_some())
     }
 }
 
-impl Pending {
+impl PendingBatch {
     /// If the batch ends before it is locally durable, its whole wait counts as the log stage.
-    fn end(&self, turn: TurnEnd, outcome: Outcome) -> Passage {
+    fn timing(&self, turn: TurnEnd, outcome: Outcome) -> BatchTiming {
         let released_ns = turn.began_ns.max(self.closed_ns);
         let durable_ns = self.durable_ns.unwrap_or(released_ns).clamp(self.closed_ns, released_ns);
         let stages_ns = [
@@ -268,9 +279,12 @@ impl Pending {
             released_ns - durable_ns,
             turn.ended_ns.saturating_sub(released_ns),
         ];
-        Passage { stages_ns, outcome }
+        BatchTiming { stages_ns, outcome }
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::{BatchEvent as BatchNews, BatchTiming as Passage, SlowBatch as SlowPassage};
 
 #[cfg(test)]
 mod tests {
@@ -278,10 +292,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn batches_that_end_out_of_order_or_never_have_their_own_times() {
-        let (mut stages, mut ended) = (Stages::default(), Vec::new());
+    fn reordered_and_dropped_batches_are_timed_separately() {
+        let (mut stages, mut on_finished) = (Stages::default(), Vec::new());
         let released = |number, is_awaited| Released { number, is_awaited };
-        for (began_ns, appended, durable, news) in [
+        for (began_ns, appended, durable, events) in [
             (100, 1, 0, vec![Closed(1)]),
             (200, 2, 0, vec![Closed(2)]),
             (300, 3, 1, vec![Closed(3)]),
@@ -292,7 +306,7 @@ mod tests {
         ] {
             let (appended, durable) = (Lsn(appended), Lsn(durable));
             let turn = TurnEnd { began_ns, ended_ns: began_ns + 10, appended, durable };
-            stages.end_turn(turn, &news, |_, it| ended.push((it.stages_ns, it.outcome)));
+            stages.end_turn(turn, &events, |_, it| on_finished.push((it.stages_ns, it.outcome)));
         }
         let expected = [
             ([0, 10, 190, 0, 10], Outcome::Released),
@@ -300,7 +314,7 @@ mod tests {
             ([0, 10, 0, 0, 0], Outcome::Released),
             ([0, 10, 290, 0, 10], Outcome::Dropped),
         ];
-        assert_eq!(ended, expected);
+        assert_eq!(on_finished, expected);
         assert!(!stages.is_busy());
     }
 }

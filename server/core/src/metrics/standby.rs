@@ -5,20 +5,20 @@ use archive::standby::promotion::Status;
 use archive::standby::role::Mode;
 
 #[derive(Clone, Debug, Default)]
-pub struct StandbyFigures {
+pub struct StandbyStats {
     pub status: Status,
-    /// The oldest cut among this node's shards.
+    /// The source's time up to which all of this node's shards have applied its changes.
     pub time_ms: Option<i64>,
     pub is_loading: bool,
     pub applied_bytes: u64,
-    /// Shards loaded from a base.
-    pub loads: u64,
+    /// Shards loaded from a base backup.
+    pub shard_loads: u64,
     pub mismatches: u64,
 }
 
-impl StandbyFigures {
+impl StandbyStats {
     pub fn info(&self, now_ms: i64) -> String {
-        let StandbyFigures { status, applied_bytes, loads, mismatches, .. } = self;
+        let StandbyStats { status, applied_bytes, shard_loads, mismatches, .. } = self;
         let Some(standby) = status.role.standby() else {
             let is_sealed = status.is_sealed || status.role.mode == Mode::Sealed;
             let role = if is_sealed { "sealed" } else { "primary" };
@@ -31,17 +31,17 @@ impl StandbyFigures {
             () => "following",
         };
         let lag_ms = self.time_ms.map(|time_ms| (now_ms - time_ms).max(0) as u64);
-        let line = |text: &str| text.replace(char::is_control, " ");
+        let single_line = |text: &str| text.replace(char::is_control, " ");
         format!(
             "# Standby\r\nstandby_role:standby\r\nstandby_source:{}\r\nstandby_status:{state}\r\n\
              standby_lag_seconds:{}\r\nstandby_delay_seconds:{}\r\nstandby_behind:{}\r\n\
-             standby_applied_bytes:{applied_bytes}\r\nstandby_shard_loads:{loads}\r\n\
+             standby_applied_bytes:{applied_bytes}\r\nstandby_shard_loads:{shard_loads}\r\n\
              standby_mismatches:{mismatches}\r\nstandby_last_error:{}\r\n",
-            line(&standby.source.location),
+            single_line(&standby.source.location),
             lag_ms.map_or(-1.0, |ms| ms as f64 / 1000.0),
             status.delay_ms / 1000,
             u8::from(lag_ms.is_none_or(|ms| ms > status.delay_ms + LAG_MS_MAX)),
-            line(status.error.as_deref().unwrap_or_default()),
+            single_line(status.error.as_deref().unwrap_or_default()),
         )
     }
 }

@@ -1,12 +1,13 @@
 //! The counters of a core, for INFO. Summed over the cores.
 
 use base::acl::check::Reason;
-use replication::log::Lack;
+use replication::log::Shortage;
 
 use super::errors::ErrorCounts;
 
 #[derive(Clone, Debug, Default)]
 pub struct CoreStats {
+    /// Event loop iterations.
     pub turns: u64,
     pub commands: u64,
     pub errors: ErrorCounts,
@@ -33,10 +34,10 @@ pub struct CoreStats {
     /// Those of `gathered` that ran at their owners: split by key, or whole.
     pub scattered: u64,
     pub delegated: u64,
-    /// Keyspace lookups of scattered reads that were repeated.
+    /// Hits and misses of split reads that had to be retried. INFO subtracts them.
     pub repeated_hits: u64,
     pub repeated_misses: u64,
-    /// Parcels sent through the mesh.
+    /// Batches of messages sent between cores.
     pub mesh_messages: u64,
     /// Messages of other nodes for shards that have no group here.
     pub group_messages_unknown: u64,
@@ -95,7 +96,7 @@ pub struct CheckpointStats {
     /// Bytes of the log's segments.
     pub log_bytes: u64,
     /// The missing resource for which writes are refused.
-    pub refused_for: Option<Lack>,
+    pub refused_for: Option<Shortage>,
     /// The disk has been unresponsive for a long time.
     pub disk_hangs: bool,
 }

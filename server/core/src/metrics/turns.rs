@@ -9,22 +9,22 @@
 use base::limits::TURN_LONG_NS;
 
 /// Four buckets per power of two, so a bucket's bound overstates by at most 25 %.
-const PARTS_BITS: u32 = 2;
-pub(super) const PARTS: usize = 1 << PARTS_BITS;
+const SUB_BUCKET_BITS: u32 = 2;
+pub(super) const SUB_BUCKETS: usize = 1 << SUB_BUCKET_BITS;
 
 /// The smallest power of two, 1,024 ns. Shorter times are rounded up to it.
 const FIRST_BITS: u32 = 10;
 
 /// Powers of two: the last bucket begins at two minutes.
 const POWERS: usize = 28;
-pub(super) const BUCKET_COUNT: usize = POWERS * PARTS;
+pub(super) const BUCKET_COUNT: usize = POWERS * SUB_BUCKETS;
 
 /// Turn counts; element `n` has the turns whose smallest upper bound is 2^n µs.
 type Powers = [u64; POWERS];
 
 #[derive(Clone, Debug)]
 pub struct TurnTimes {
-    buckets: [u64; POWERS * PARTS],
+    buckets: [u64; POWERS * SUB_BUCKETS],
     /// Coarser histograms for display, by elapsed time and by CPU time. A turn of up to a
     /// millisecond counts its elapsed time as CPU time.
     powers: Powers,
@@ -40,7 +40,7 @@ pub struct TurnTimes {
 
 impl Default for TurnTimes {
     fn default() -> Self {
-        let buckets = [0; POWERS * PARTS];
+        let buckets = [0; POWERS * SUB_BUCKETS];
         let (powers, powers_cpu) = ([0; POWERS], [0; POWERS]);
         let (longest_ns, long, longest_cpu_ns, long_cpu) = (0, 0, 0, 0);
         TurnTimes {
@@ -76,7 +76,7 @@ impl TurnTimes {
     }
 
     pub fn merge(&mut self, other: &TurnTimes) {
-        let add = |(sum, more): (&mut u64, &u64)| *sum += more;
+        let add = |(sum, addend): (&mut u64, &u64)| *sum += addend;
         self.buckets.iter_mut().zip(&other.buckets).for_each(add);
         self.powers.iter_mut().zip(&other.powers).for_each(add);
         self.powers_cpu.iter_mut().zip(&other.powers_cpu).for_each(add);
@@ -116,8 +116,8 @@ impl TurnTimes {
             self.longest_cpu_ns / 1_000,
             self.long,
             self.long_cpu,
-            histogram(&self.powers),
-            histogram(&self.powers_cpu)
+            format_histogram(&self.powers),
+            format_histogram(&self.powers_cpu)
         )
     }
 }
@@ -125,22 +125,22 @@ impl TurnTimes {
 /// The upper bound of the bucket that contains a percentile.
 pub(super) fn percentile_ns(buckets: &[u64; BUCKET_COUNT], per_million: u64) -> u64 {
     let count: u64 = buckets.iter().sum();
-    let wanted = (u128::from(count) * u128::from(per_million)).div_ceil(1_000_000);
-    let mut seen = 0;
+    let rank = (u128::from(count) * u128::from(per_million)).div_ceil(1_000_000);
+    let mut cumulative = 0;
     let reached = buckets.iter().position(|times| {
-        seen += u128::from(*times);
-        seen >= wanted
+        cumulative += u128::from(*times);
+        cumulative >= rank
     });
-    reached.map_or(u64::MAX, end_of_ns)
+    reached.map_or(u64::MAX, bucket_bound_ns)
 }
 
 /// `2=7,4=1`: seven turns took one microsecond, one took two or three. From the shortest turn to
 /// the longest.
-fn histogram(powers: &Powers) -> String {
+fn format_histogram(powers: &Powers) -> String {
     let first = powers.iter().position(|turns| *turns > 0).unwrap_or(POWERS);
     let end = powers.iter().rposition(|turns| *turns > 0).map_or(first, |last| last + 1);
-    let part = |power: usize| format!("{}={}", 1_u64 << power, powers[power]);
-    (first..end).map(part).collect::<Vec<_>>().join(",")
+    let format_bucket = |power: usize| format!("{}={}", 1_u64 << power, powers[power]);
+    (first..end).map(format_bucket).collect::<Vec<_>>().join(",")
 }
 
 /// The smallest `n` for which a time is below 2^n µs. The last bucket is unbounded.
@@ -154,17 +154,18 @@ fn power_of(ns: u64) -> usize {
 pub(super) fn bucket_of(ns: u64) -> usize {
     let ns = ns.max(1 << FIRST_BITS);
     let power = ns.ilog2();
-    let part = (ns >> (power - PARTS_BITS)) as usize % PARTS;
-    ((power - FIRST_BITS) as usize * PARTS + part).min(POWERS * PARTS - 1)
+    let sub_bucket = (ns >> (power - SUB_BUCKET_BITS)) as usize % SUB_BUCKETS;
+    ((power - FIRST_BITS) as usize * SUB_BUCKETS + sub_bucket).min(POWERS * SUB_BUCKETS - 1)
 }
 
 /// A bucket's inclusive upper bound. The last bucket is unbounded.
-pub(super) fn end_of_ns(bucket: usize) -> u64 {
-    if bucket + 1 == POWERS * PARTS {
+pub(super) fn bucket_bound_ns(bucket: usize) -> u64 {
+    if bucket + 1 == POWERS * SUB_BUCKETS {
         return u64::MAX;
     }
-    let (power, part) = ((bucket / PARTS) as u32 + FIRST_BITS, (bucket % PARTS) as u64);
-    ((PARTS as u64 + part + 1) << (power - PARTS_BITS)) - 1
+    let (power, sub_bucket) =
+        ((bucket / SUB_BUCKETS) as u32 + FIRST_BITS, (bucket % SUB_BUCKETS) as u64);
+    ((SUB_BUCKETS as u64 + sub_bucket + 1) << (power - SUB_BUCKET_BITS)) - 1
 }
 
 #[derive(Default)]
@@ -183,13 +184,13 @@ mod tests {
 
     #[test]
     fn buckets_follow_each_other_without_a_gap() {
-        for bucket in 0..POWERS * PARTS - 1 {
-            let end = end_of_ns(bucket);
+        for bucket in 0..POWERS * SUB_BUCKETS - 1 {
+            let end = bucket_bound_ns(bucket);
             assert_eq!((bucket_of(end), bucket_of(end + 1)), (bucket, bucket + 1));
-            let begin = if bucket == 0 { 1_024 } else { end_of_ns(bucket - 1) + 1 };
+            let begin = if bucket == 0 { 1_024 } else { bucket_bound_ns(bucket - 1) + 1 };
             assert!(end - begin < begin / 4, "{begin} to {end}");
         }
-        assert_eq!((bucket_of(0), bucket_of(u64::MAX)), (0, POWERS * PARTS - 1));
+        assert_eq!((bucket_of(0), bucket_of(u64::MAX)), (0, POWERS * SUB_BUCKETS - 1));
     }
 
     #[test]
@@ -222,12 +223,12 @@ mod tests {
     }
 
     #[test]
-    fn powers_are_of_whole_microseconds() {
+    fn display_buckets_use_whole_microseconds() {
         for (ns, below) in [(0, 1), (999, 1), (1_000, 2), (1_999, 2), (2_000, 4), (1_024_000, 2048)]
         {
             assert_eq!(1 << power_of(ns), below, "{ns}");
         }
         assert_eq!(power_of(u64::MAX), POWERS - 1);
-        assert_eq!(histogram(&[0; POWERS]), "");
+        assert_eq!(format_histogram(&[0; POWERS]), "");
     }
 }

@@ -15,7 +15,7 @@ pub struct Channels<T> {
     len: usize,
 }
 
-/// Deterministic across processes. Each further collision takes billions of tries to find.
+/// Unseeded, to be deterministic. Hash flooding is costly: each collision takes billions of tries.
 fn hash(name: &[u8]) -> u64 {
     let mut hasher = DefaultHasher::new();
     hasher.write(name);
@@ -32,28 +32,28 @@ impl<T: Default> Channels<T> {
     }
 
     pub fn get_key_value(&self, name: &[u8]) -> Option<(&Name, &T)> {
-        let mut found = self.by_hash.get(&hash(name))?.iter();
-        found.find(|(own, _)| **own == *name).map(|(own, value)| (own, value))
+        let mut bucket = self.by_hash.get(&hash(name))?.iter();
+        bucket.find(|(key, _)| **key == *name).map(|(key, value)| (key, value))
     }
 
     pub fn get_or_insert(&mut self, name: Name) -> &mut T {
-        let same = self.by_hash.entry(hash(&name)).or_default();
-        let place = same.iter().position(|(own, _)| *own == name).unwrap_or_else(|| {
+        let bucket = self.by_hash.entry(hash(&name)).or_default();
+        let index = bucket.iter().position(|(key, _)| *key == name).unwrap_or_else(|| {
             self.len += 1;
-            same.push((name, T::default()));
-            same.len() - 1
+            bucket.push((name, T::default()));
+            bucket.len() - 1
         });
-        &mut same[place].1
+        &mut bucket[index].1
     }
 
     /// Changes a channel. It is removed if `change` returns false.
     pub fn retain_one(&mut self, name: &[u8], mut change: impl FnMut(&mut T) -> bool) {
-        let Entry::Occupied(mut same) = self.by_hash.entry(hash(name)) else { return };
-        let before = same.get().len();
-        same.get_mut().retain(|(own, value)| **own != *name || change(value));
-        self.len -= before - same.get().len();
-        if same.get().is_empty() {
-            same.remove();
+        let Entry::Occupied(mut bucket) = self.by_hash.entry(hash(name)) else { return };
+        let len_before = bucket.get().len();
+        bucket.get_mut().retain(|(key, value)| **key != *name || change(value));
+        self.len -= len_before - bucket.get().len();
+        if bucket.get().is_empty() {
+            bucket.remove();
         }
     }
 

@@ -13,8 +13,13 @@ use crate::connection::subscriptions::Kind;
 const SHORT_FRAME_BYTES: usize = 8;
 
 impl Pubsub {
-    pub(crate) fn pubsub_command(&self, connection: &mut Connection, sub: &str, args: Args<'_>) {
-        match sub {
+    pub(crate) fn pubsub_command(
+        &self,
+        connection: &mut Connection,
+        subcommand: &str,
+        args: Args<'_>,
+    ) {
+        match subcommand {
             "channels" => self.list_channels(connection, Kind::Channel, args),
             "shardchannels" => self.list_channels(connection, Kind::Shard, args),
             "numsub" => self.count_subscribers(connection, Kind::Channel, args),
@@ -37,10 +42,10 @@ impl Pubsub {
             reply.make_room(
                 names.iter().map(|name| name.len() + SHORT_FRAME_BYTES).sum::<usize>() + 32,
             );
-            for some in names.chunks(PREFETCHED_KEYS_MAX) {
+            for chunk in names.chunks(PREFETCHED_KEYS_MAX) {
                 // Prefetch the names, so that their cache misses overlap.
-                std::hint::black_box(some.iter().filter_map(|name| name.first()).max());
-                some.iter().for_each(|name| reply.bulk(name));
+                std::hint::black_box(chunk.iter().filter_map(|name| name.first()).max());
+                chunk.iter().for_each(|name| reply.bulk(name));
             }
         });
     }

@@ -30,52 +30,60 @@ use crate::connection::tunnel::words::PUSH;
 pub struct Delivery {
     publication: Arc<Publication>,
     /// The publisher's core.
-    from: u16,
-    number: u64,
+    from_core: u16,
+    sequence: u64,
     /// The matching channel and patterns that have subscribers on this core.
     topics: SmallVec<[(Kind, Name); 1]>,
     /// Progress in this window: the topics completed, and the last client served of the next topic.
-    done: usize,
-    after: Option<ConnId>,
+    topics_done: usize,
+    last_served: Option<ConnId>,
     /// The connection index of the first subscriber after the windows already served.
     next_index: Option<u32>,
 }
 
 /// A batch of messages that is delivered window by window.
 #[derive(Default)]
-pub(super) struct Round {
+pub(super) struct DeliveryRound {
     /// Indexes of connections.
     window: Range<u32>,
     /// Messages at the front of the queue still to deliver to this window; 0 between rounds.
-    left: usize,
+    remaining: usize,
     /// Messages delivered to this window that have subscribers in later windows.
-    later: Vec<Delivery>,
+    unfinished: Vec<Delivery>,
 }
 
 impl Pubsub {
-    pub(super) fn begin_delivery(&mut self, from: u16, publication: Arc<Publication>) {
-        self.last_number += 1;
+    pub(super) fn enqueue_delivery(&mut self, from: u16, publication: Arc<Publication>) {
+        self.last_sequence += 1;
         let (kind, channel) = (publication.kind, publication.channel());
         let topics = self.directory.own_topics(kind, channel).collect();
-        let number = self.last_number;
-        let (done, after, next_index) = (0, None, None);
-        let delivery = Delivery { publication, from, number, topics, done, after, next_index };
+        let sequence = self.last_sequence;
+        let (topics_done, last_served, next_index) = (0, None, None);
+        let delivery = Delivery {
+            publication,
+            from_core: from,
+            sequence,
+            topics,
+            topics_done,
+            last_served,
+            next_index,
+        };
         self.deliveries.push_back(delivery);
     }
 }
 
 /// The delivery budget left in this turn.
-pub(super) struct Allowance {
+pub(super) struct DeliveryBudget {
     clients: usize,
     bytes: usize,
     window_clients: u32,
 }
 
-impl Allowance {
-    pub fn of_a_turn() -> Allowance {
-        let usual = (DELIVERED_BYTES_PER_TURN_MAX, DELIVERY_WINDOW_CLIENTS);
-        let (bytes, window_clients) = buggify::limit(Point::DeliversLittle, usual, (1, 2));
-        Allowance { clients: DELIVERED_CLIENTS_PER_TURN_MAX, bytes, window_clients }
+impl DeliveryBudget {
+    pub fn per_turn() -> DeliveryBudget {
+        let defaults = (DELIVERED_BYTES_PER_TURN_MAX, DELIVERY_WINDOW_CLIENTS);
+        let (bytes, window_clients) = buggify::limit(Point::DeliversLittle, defaults, (1, 2));
+        DeliveryBudget { clients: DELIVERED_CLIENTS_PER_TURN_MAX, bytes, window_clients }
     }
 
     pub fn is_spent(&self) -> bool {
@@ -83,13 +91,13 @@ impl Allowance {
     }
 
     /// A client that already has output pending does not count against the client limit.
-    fn allows(&self, alone: bool) -> bool {
-        self.bytes > 0 && (self.clients > 0 || !alone)
+    fn allows(&self, needs_send: bool) -> bool {
+        self.bytes > 0 && (self.clients > 0 || !needs_send)
     }
 
-    /// Charges one message. `alone`: the client has no other output in this turn.
-    pub fn spend(&mut self, bytes: usize, alone: bool) {
-        self.clients -= usize::from(alone);
+    /// Charges one message. `needs_send`: the client has no other output in this turn.
+    pub fn spend(&mut self, bytes: usize, needs_send: bool) {
+        self.clients -= usize::from(needs_send);
         self.bytes = self.bytes.saturating_sub(bytes.max(DELIVERY_BYTES_MIN));
     }
 }
@@ -97,29 +105,30 @@ impl Allowance {
 impl Pubsub {
     /// Delivers queued messages to subscribers, within the turn's budget.
     pub(crate) fn deliver_publications(&mut self, clients: &mut Clients) {
-        let mut allowance = Allowance::of_a_turn();
+        let mut budget = DeliveryBudget::per_turn();
         if self.deliveries.is_empty() {
             return;
         }
-        while allowance.bytes > 0
+        while budget.bytes > 0
             && let Some(mut delivery) = self.deliveries.pop_front()
         {
-            if self.round.left == 0 {
-                self.round.left = DELIVERY_ROUND_MESSAGES_MAX.min(1 + self.deliveries.len());
-                self.round.window = 0..allowance.window_clients;
+            if self.round.remaining == 0 {
+                self.round.remaining = DELIVERY_ROUND_MESSAGES_MAX.min(1 + self.deliveries.len());
+                self.round.window = 0..budget.window_clients;
             }
-            if !self.deliver(clients, &mut delivery, &mut allowance) {
+            if !self.deliver(clients, &mut delivery, &mut budget) {
                 self.deliveries.push_front(delivery);
                 break;
             }
             if delivery.next_index.is_some() {
-                self.round.later.push(delivery);
+                self.round.unfinished.push(delivery);
             } else {
-                self.delivered_bytes[usize::from(delivery.from)] += delivery.publication.bytes();
+                self.delivered_bytes[usize::from(delivery.from_core)] +=
+                    delivery.publication.bytes();
             }
-            self.round.left -= 1;
-            if self.round.left == 0 {
-                self.move_window(allowance.window_clients);
+            self.round.remaining -= 1;
+            if self.round.remaining == 0 {
+                self.advance_window(budget.window_clients);
             }
         }
         self.encoded.iter_mut().for_each(|encoded| {
@@ -129,11 +138,11 @@ impl Pubsub {
     }
 
     /// The messages with further subscribers go back to the front of the queue.
-    fn move_window(&mut self, window_clients: u32) {
-        let Round { window, left, later } = &mut self.round;
-        let Some(first) = later.iter().filter_map(|it| it.next_index).min() else { return };
-        (*window, *left) = (first..first.saturating_add(window_clients), later.len());
-        later.drain(..).rev().for_each(|delivery| self.deliveries.push_front(delivery));
+    fn advance_window(&mut self, window_clients: u32) {
+        let DeliveryRound { window, remaining, unfinished } = &mut self.round;
+        let Some(first) = unfinished.iter().filter_map(|it| it.next_index).min() else { return };
+        (*window, *remaining) = (first..first.saturating_add(window_clients), unfinished.len());
+        unfinished.drain(..).rev().for_each(|delivery| self.deliveries.push_front(delivery));
     }
 
     /// Continues delivering a message to the current window. False if the budget ran out.
@@ -141,52 +150,52 @@ impl Pubsub {
         &mut self,
         clients: &mut Clients,
         delivery: &mut Delivery,
-        allowance: &mut Allowance,
+        budget: &mut DeliveryBudget,
     ) -> bool {
         let window = self.round.window.clone();
         delivery.next_index.take_if(|index| *index < window.end);
-        if delivery.done == 0 && delivery.next_index.is_some() {
+        if delivery.topics_done == 0 && delivery.next_index.is_some() {
             return true;
         }
-        while let Some((kind, name)) = delivery.topics.get(delivery.done) {
+        while let Some((kind, name)) = delivery.topics.get(delivery.topics_done) {
             self.encoded.iter_mut().for_each(Vec::clear);
             // The subscribers may have left since the message was queued.
             let topic = self.directory.topic(*kind, name);
             let first = Bound::Included(ConnId { index: window.start, generation: 0 });
-            let begin = delivery.after.map_or(first, Bound::Excluded);
-            let own =
+            let begin = delivery.last_served.map_or(first, Bound::Excluded);
+            let subscribers =
                 topic.into_iter().flat_map(|topic| topic.own.range((begin, Bound::Unbounded)));
-            for (conn, since) in own {
+            for (conn, subscribed_at) in subscribers {
                 if conn.index >= window.end {
                     let next_index = delivery.next_index.get_or_insert(conn.index);
                     *next_index = conn.index.min(*next_index);
                     break;
                 }
                 let Some(connection) = clients.connections.get_mut(*conn) else { continue };
-                if *since >= delivery.number || connection.closing {
+                if *subscribed_at >= delivery.sequence || connection.closing {
                     continue;
                 }
-                if !allowance.allows(!connection.dirty) {
+                if !budget.allows(!connection.dirty) {
                     return false;
                 }
-                delivery.after = Some(*conn);
-                let place = usize::from(connection.protocol == Protocol::Resp3);
-                let encoded = &mut self.encoded[place];
+                delivery.last_served = Some(*conn);
+                let protocol_index = usize::from(connection.protocol == Protocol::Resp3);
+                let encoded = &mut self.encoded[protocol_index];
                 if encoded.is_empty() {
                     encode(encoded, connection.protocol, (*kind, name), &delivery.publication);
                 }
                 begin_push(connection).extend_from_slice(encoded);
-                let alone = !std::mem::replace(&mut connection.dirty, true);
-                if alone {
+                let needs_send = !std::mem::replace(&mut connection.dirty, true);
+                if needs_send {
                     clients.dirty.push(*conn);
                 }
                 clients.connections.note(*conn);
-                allowance.spend(encoded.len(), alone);
+                budget.spend(encoded.len(), needs_send);
             }
-            delivery.done += 1;
-            delivery.after = None;
+            delivery.topics_done += 1;
+            delivery.last_served = None;
         }
-        delivery.done = 0;
+        delivery.topics_done = 0;
         true
     }
 }

@@ -13,7 +13,7 @@ use crate::connection::subscriptions::{Kind, Name};
 
 /// The subscriber to add or remove.
 #[derive(Clone, Copy, Debug)]
-pub enum Who {
+pub enum Subscriber {
     /// A client of this core, and the sequence number of the last message before it subscribed.
     Own(ConnId, u64),
     /// A client of another core.
@@ -23,42 +23,48 @@ pub enum Who {
 /// The subscribers of one name.
 #[derive(Debug, Default)]
 pub struct Topic {
+    /// This core's subscribers, each with the sequence number of the last message before it
+    /// subscribed.
     pub own: BTreeMap<ConnId, u64>,
     /// Subscriber counts of the other cores, where not zero.
-    elsewhere: SmallVec<[(u16, u64); 2]>,
+    other_cores: SmallVec<[(u16, u64); 2]>,
 }
 
 impl Topic {
     pub fn count(&self) -> u64 {
-        self.own.len() as u64 + self.elsewhere.iter().map(|(_, count)| count).sum::<u64>()
+        self.own.len() as u64 + self.other_cores.iter().map(|(_, count)| count).sum::<u64>()
     }
 
     fn is_empty(&self) -> bool {
-        self.own.is_empty() && self.elsewhere.is_empty()
+        self.own.is_empty() && self.other_cores.is_empty()
     }
 
-    fn add(&mut self, who: Who) {
-        match who {
-            Who::Own(conn, since) => {
+    fn add(&mut self, subscriber: Subscriber) {
+        match subscriber {
+            Subscriber::Own(conn, since) => {
                 self.own.insert(conn, since);
             }
-            Who::Core(core) => match self.elsewhere.iter_mut().find(|(of, _)| *of == core) {
-                Some((_, count)) => *count += 1,
-                None => self.elsewhere.push((core, 1)),
-            },
+            Subscriber::Core(core) => {
+                match self.other_cores.iter_mut().find(|(listed_core, _)| *listed_core == core) {
+                    Some((_, count)) => *count += 1,
+                    None => self.other_cores.push((core, 1)),
+                }
+            }
         }
     }
 
-    fn remove(&mut self, who: Who) {
-        match who {
-            Who::Own(conn, _) => {
+    fn remove(&mut self, subscriber: Subscriber) {
+        match subscriber {
+            Subscriber::Own(conn, _) => {
                 self.own.remove(&conn);
             }
-            Who::Core(core) => {
-                if let Some((_, count)) = self.elsewhere.iter_mut().find(|(of, _)| *of == core) {
+            Subscriber::Core(core) => {
+                if let Some((_, count)) =
+                    self.other_cores.iter_mut().find(|(listed_core, _)| *listed_core == core)
+                {
                     *count -= 1;
                 }
-                self.elsewhere.retain(|(_, count)| *count > 0);
+                self.other_cores.retain(|(_, count)| *count > 0);
             }
         }
     }
@@ -71,25 +77,26 @@ const SORTED_MAX: usize = 1024;
 #[derive(Default)]
 pub struct Directory {
     channels: Channels<Topic>,
-    shards: Channels<Topic>,
+    shard_channels: Channels<Topic>,
     patterns: BTreeMap<Name, Topic>,
 }
 
 /// The recipients of a message.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Reach {
+pub struct Recipients {
     /// Matching subscriptions. A client counts once per subscription.
     pub count: u64,
     /// Other cores with a matching subscription.
     pub cores: SmallVec<[u16; 4]>,
+    /// Whether this core has a matching subscription.
     pub own: bool,
 }
 
-impl Reach {
+impl Recipients {
     fn add(&mut self, topic: &Topic) {
         self.count += topic.count();
         self.own |= !topic.own.is_empty();
-        for (core, _) in &topic.elsewhere {
+        for (core, _) in &topic.other_cores {
             if !self.cores.contains(core) {
                 self.cores.push(*core);
             }
@@ -101,65 +108,66 @@ impl Directory {
     pub fn topic(&self, kind: Kind, name: &[u8]) -> Option<&Topic> {
         match kind {
             Kind::Pattern => self.patterns.get(name),
-            _ => self.of_kind(kind).get_key_value(name).map(|(_, topic)| topic),
+            _ => self.channels_of_kind(kind).get_key_value(name).map(|(_, topic)| topic),
         }
     }
 
-    pub fn add(&mut self, kind: Kind, name: &Name, who: Who) {
+    pub fn add(&mut self, kind: Kind, name: &Name, subscriber: Subscriber) {
         let name = Name::clone(name);
         let topic = match kind {
             Kind::Channel => self.channels.get_or_insert(name),
             Kind::Pattern => self.patterns.entry(name).or_default(),
-            Kind::Shard => self.shards.get_or_insert(name),
+            Kind::Shard => self.shard_channels.get_or_insert(name),
         };
-        topic.add(who);
+        topic.add(subscriber);
     }
 
-    pub fn remove(&mut self, kind: Kind, name: &[u8], who: Who) {
-        let stays = |topic: &mut Topic| {
-            topic.remove(who);
+    pub fn remove(&mut self, kind: Kind, name: &[u8], subscriber: Subscriber) {
+        let remove_and_keep = |topic: &mut Topic| {
+            topic.remove(subscriber);
             !topic.is_empty()
         };
         match kind {
-            Kind::Channel => self.channels.retain_one(name, stays),
-            Kind::Shard => self.shards.retain_one(name, stays),
-            Kind::Pattern if self.patterns.get_mut(name).is_none_or(stays) => {}
+            Kind::Channel => self.channels.retain_one(name, remove_and_keep),
+            Kind::Shard => self.shard_channels.retain_one(name, remove_and_keep),
+            Kind::Pattern if self.patterns.get_mut(name).is_none_or(remove_and_keep) => {}
             Kind::Pattern => drop(self.patterns.remove(name)),
         }
     }
 
     /// The recipients of a message to this channel. Patterns do not match shard channels.
-    pub fn reach(&self, kind: Kind, channel: &[u8]) -> Reach {
-        let mut reach = Reach::default();
+    pub fn reach(&self, kind: Kind, channel: &[u8]) -> Recipients {
+        let mut recipients = Recipients::default();
         if let Some(topic) = self.topic(kind, channel) {
-            reach.add(topic);
+            recipients.add(topic);
         }
         if kind == Kind::Channel {
-            self.patterns_of(channel).for_each(|(_, topic)| reach.add(topic));
+            self.matching_patterns(channel).for_each(|(_, topic)| recipients.add(topic));
         }
-        reach
+        recipients
     }
 
     /// The patterns that match a channel.
-    fn patterns_of(&self, channel: &[u8]) -> impl Iterator<Item = (&Name, &Topic)> {
+    fn matching_patterns(&self, channel: &[u8]) -> impl Iterator<Item = (&Name, &Topic)> {
         self.patterns.iter().filter(move |(pattern, _)| glob::matches(pattern, channel))
     }
 
     /// The channel and the matching patterns, where they have subscribers on this core.
     pub fn own_topics(&self, kind: Kind, channel: &[u8]) -> impl Iterator<Item = (Kind, Name)> {
-        let named = match kind {
-            Kind::Shard => self.shards.get_key_value(channel),
+        let exact = match kind {
+            Kind::Shard => self.shard_channels.get_key_value(channel),
             _ => self.channels.get_key_value(channel),
         };
-        let patterns = (kind == Kind::Channel).then(|| self.patterns_of(channel));
+        let patterns = (kind == Kind::Channel).then(|| self.matching_patterns(channel));
         let patterns = patterns.into_iter().flatten().map(|found| (Kind::Pattern, found));
-        let all = named.map(|found| (kind, found)).into_iter().chain(patterns);
-        all.filter(|(_, (_, topic))| !topic.own.is_empty())
+        let topics = exact.map(|found| (kind, found)).into_iter().chain(patterns);
+        topics
+            .filter(|(_, (_, topic))| !topic.own.is_empty())
             .map(|(kind, (name, _))| (kind, Name::clone(name)))
     }
 
     pub fn is_empty(&self) -> bool {
-        self.channels.is_empty() && self.patterns.is_empty() && self.shards.is_empty()
+        self.channels.is_empty() && self.patterns.is_empty() && self.shard_channels.is_empty()
     }
 
     pub fn pattern_count(&self) -> usize {
@@ -167,23 +175,28 @@ impl Directory {
     }
 
     pub fn channel_count(&self, kind: Kind) -> usize {
-        self.of_kind(kind).len()
+        self.channels_of_kind(kind).len()
     }
 
     /// Subscribed channels that match `pattern`. Pattern subscriptions do not count.
     pub fn channels_like(&self, kind: Kind, pattern: Option<&[u8]>) -> Vec<&Name> {
-        let fits = |name: &&Name| pattern.is_none_or(|pattern| glob::matches(pattern, name));
-        let mut names: Vec<&Name> = self.of_kind(kind).names().filter(fits).collect();
+        let matches_pattern =
+            |name: &&Name| pattern.is_none_or(|pattern| glob::matches(pattern, name));
+        let mut names: Vec<&Name> =
+            self.channels_of_kind(kind).names().filter(matches_pattern).collect();
         if names.len() <= SORTED_MAX {
             names.sort();
         }
         names
     }
 
-    fn of_kind(&self, kind: Kind) -> &Channels<Topic> {
-        if kind == Kind::Shard { &self.shards } else { &self.channels }
+    fn channels_of_kind(&self, kind: Kind) -> &Channels<Topic> {
+        if kind == Kind::Shard { &self.shard_channels } else { &self.channels }
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::{Recipients as Reach, Subscriber as Who};
 
 #[cfg(test)]
 mod tests {
@@ -194,36 +207,42 @@ mod tests {
     }
 
     #[test]
-    fn who_listens_is_known_until_nobody_does() {
+    fn topic_is_removed_with_its_last_subscriber() {
         let mut directory = Directory::default();
-        let (news, all): (Name, Name) = (b"news"[..].into(), b"n*"[..].into());
-        directory.add(Kind::Channel, &news, Who::Own(conn(1), 0));
-        directory.add(Kind::Channel, &news, Who::Core(2));
-        directory.add(Kind::Channel, &news, Who::Core(2));
-        directory.add(Kind::Pattern, &all, Who::Core(1));
-        let reach = directory.reach(Kind::Channel, b"news");
-        assert_eq!(reach, Reach { count: 4, cores: SmallVec::from_slice(&[2, 1]), own: true });
-        assert_eq!(directory.reach(Kind::Shard, b"news"), Reach::default());
+        let (news, topics): (Name, Name) = (b"news"[..].into(), b"n*"[..].into());
+        directory.add(Kind::Channel, &news, Subscriber::Own(conn(1), 0));
+        directory.add(Kind::Channel, &news, Subscriber::Core(2));
+        directory.add(Kind::Channel, &news, Subscriber::Core(2));
+        directory.add(Kind::Pattern, &topics, Subscriber::Core(1));
+        let recipients = directory.reach(Kind::Channel, b"news");
+        assert_eq!(
+            recipients,
+            Recipients { count: 4, cores: SmallVec::from_slice(&[2, 1]), own: true }
+        );
+        assert_eq!(directory.reach(Kind::Shard, b"news"), Recipients::default());
         assert_eq!(directory.channels_like(Kind::Channel, Some(b"*s")), [&news]);
         assert_eq!(directory.reach(Kind::Channel, b"nobody").count, 1);
-        directory.remove(Kind::Channel, b"news", Who::Own(conn(1), 0));
-        directory.remove(Kind::Channel, b"news", Who::Core(2));
-        let reach = directory.reach(Kind::Channel, b"news");
-        assert_eq!(reach, Reach { count: 2, cores: SmallVec::from_slice(&[2, 1]), own: false });
-        directory.remove(Kind::Channel, b"news", Who::Core(2));
-        directory.remove(Kind::Pattern, b"n*", Who::Core(1));
+        directory.remove(Kind::Channel, b"news", Subscriber::Own(conn(1), 0));
+        directory.remove(Kind::Channel, b"news", Subscriber::Core(2));
+        let recipients = directory.reach(Kind::Channel, b"news");
+        assert_eq!(
+            recipients,
+            Recipients { count: 2, cores: SmallVec::from_slice(&[2, 1]), own: false }
+        );
+        directory.remove(Kind::Channel, b"news", Subscriber::Core(2));
+        directory.remove(Kind::Pattern, b"n*", Subscriber::Core(1));
         assert_eq!(directory.channel_count(Kind::Channel) + directory.pattern_count(), 0);
     }
 
     #[test]
-    fn many_channels_come_and_go() {
+    fn adds_and_removes_many_channels() {
         for kind in [Kind::Channel, Kind::Shard] {
             let mut directory = Directory::default();
             let names: Vec<Name> = (0u32..100_000).map(|n| n.to_be_bytes()[..].into()).collect();
-            let who = Who::Own(conn(1), 0);
-            names.iter().for_each(|name| directory.add(kind, name, who));
+            let subscriber = Subscriber::Own(conn(1), 0);
+            names.iter().for_each(|name| directory.add(kind, name, subscriber));
             assert_eq!(directory.channel_count(kind), names.len());
-            names.iter().skip(1).for_each(|name| directory.remove(kind, name, who));
+            names.iter().skip(1).for_each(|name| directory.remove(kind, name, subscriber));
             assert_eq!(directory.channels_like(kind, None), [&names[0]]);
             assert_eq!(directory.channel_count(kind), 1);
         }

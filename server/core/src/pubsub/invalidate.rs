@@ -8,35 +8,39 @@ use std::sync::Arc;
 use base::limits::{TRACKED_BYTES_MAX, UNTRACKED_PER_TURN_MAX};
 use engine::hash::Hasher64;
 use engine::keyspace::notices::Client;
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 
 use super::Pubsub;
-use super::tracked::{Readers, Tables, Tracked};
+use super::tracked::{Readers, TrackingTable, TrackingTables};
 use crate::connection::listener::Mode;
 use crate::connection::subscriptions::Name;
 use crate::context::Context;
-use crate::mesh::news::News;
+use crate::mesh::notifications::TrackingMessage;
 
 impl Pubsub {
     pub(super) fn on_read(&mut self, shard: u16, hasher: &Hasher64, key: &[u8], reader: Client) {
-        let tracks = |client| self.listeners.tracking(client).is_some();
-        if tracks(reader) {
+        let is_tracking = |client| self.listeners.tracking(client).is_some();
+        if is_tracking(reader) {
             let table = self.tables.by_shard.entry(shard);
-            table.or_insert_with(|| Tracked::new(hasher.clone())).add(key, reader, tracks);
-            self.tables.reads += 1;
+            table.or_insert_with(|| TrackingTable::new(hasher.clone())).add(
+                key,
+                reader,
+                is_tracking,
+            );
+            self.tables.reads_since_trim += 1;
         }
     }
 
-    /// A follower records no changes, so what is read from its copy must not stay cached.
-    pub(super) fn on_copy_read(&mut self, key: &[u8], reader: Client) {
+    /// Invalidates a key read from a follower shard at once, since its changes are not tracked.
+    pub(super) fn on_follower_read(&mut self, key: &[u8], reader: Client) {
         if let Some(tracking) = self.listeners.tracking(reader) {
             self.pushes.invalidate(reader, tracking, Some(Arc::new([key.into()])));
         }
     }
 
     pub(super) fn on_change(&mut self, shard: u16, key: &[u8], writer: Option<Client>) {
-        for prefix in self.listeners.prefixes_of(key) {
-            let keys = self.tables.broadcast.entry(Name::clone(prefix)).or_default();
+        for prefix in self.listeners.matching_prefixes(key) {
+            let keys = self.tables.bcast_changes.entry(Name::clone(prefix)).or_default();
             keys.entry(key.into()).or_insert(writer).take_if(|first| Some(*first) != writer);
         }
         if let Some(readers) = self.tables.by_shard.get_mut(&shard).and_then(|it| it.remove(key)) {
@@ -48,7 +52,7 @@ impl Pubsub {
     pub(super) fn on_flush(&mut self, context: &mut Context, shard: u16) {
         self.tables.discarded.extend(self.tables.by_shard.remove(&shard));
         if shard == 0 || self.spans_nodes {
-            super::tell_others(context, || News::Flushed);
+            super::notify_other_cores(context, || TrackingMessage::Flushed);
             self.invalidate_everything(context.id);
         }
     }
@@ -61,14 +65,15 @@ impl Pubsub {
     }
 
     /// Sends BCAST invalidations, one per prefix and client.
-    pub(super) fn broadcast_changes(&mut self) {
-        for (prefix, changed) in std::mem::take(&mut self.tables.broadcast) {
-            let all: Arc<[Name]> = changed.keys().cloned().collect();
-            for (client, tracking) in self.listeners.trackers_of(&prefix) {
-                let of_others = changed.iter().filter(|(_, writer)| **writer != Some(client));
+    pub(super) fn send_bcast_invalidations(&mut self) {
+        for (prefix, changed) in std::mem::take(&mut self.tables.bcast_changes) {
+            let all_keys: Arc<[Name]> = changed.keys().cloned().collect();
+            for (client, tracking) in self.listeners.trackers_for_prefix(&prefix) {
+                let changed_by_others =
+                    changed.iter().filter(|(_, writer)| **writer != Some(client));
                 let keys = match tracking.no_loop {
-                    true => of_others.map(|(key, _)| Name::clone(key)).collect(),
-                    false => Arc::clone(&all),
+                    true => changed_by_others.map(|(key, _)| Name::clone(key)).collect(),
+                    false => Arc::clone(&all_keys),
                 };
                 if !keys.is_empty() {
                     self.pushes.invalidate(client, tracking, Some(keys));
@@ -78,14 +83,16 @@ impl Pubsub {
     }
 
     /// Invalidates keys of tables that are over their share. Returns whether work is left.
-    pub(super) fn trim_tables(&mut self, context: &mut Context) -> bool {
-        let Tables { by_shard, discarded, reads, .. } = &mut self.tables;
+    pub(super) fn trim_tracking_tables(&mut self, context: &mut Context) -> bool {
+        let TrackingTables { by_shard, discarded, reads_since_trim: reads, .. } = &mut self.tables;
         let (budget, mut removed) = (UNTRACKED_PER_TURN_MAX + std::mem::take(reads), Vec::new());
         discarded.pop_if(|table| table.free_slice(budget));
         for (shard, table) in by_shard {
             let keys_max = match context.config.tracked_keys_max {
                 0 => usize::MAX,
-                all => all.saturating_sub(usize::from(*shard)).div_ceil(context.shard_count()),
+                total_max => {
+                    total_max.saturating_sub(usize::from(*shard)).div_ceil(context.shard_count())
+                }
             };
             let bytes_max = TRACKED_BYTES_MAX / context.shard_count();
             while (table.key_count() > keys_max || table.bytes() > bytes_max)
@@ -96,7 +103,7 @@ impl Pubsub {
             }
         }
         let has_more = removed.len() == budget || !discarded.is_empty();
-        if !is_planted(Fault::UntrackedSilently) {
+        if !is_injected(Fault::UntrackedSilently) {
             removed.into_iter().for_each(|readers| self.invalidate(readers, None));
         }
         has_more

@@ -38,18 +38,18 @@ use std::collections::VecDeque;
 
 use base::limits::PUBLISHED_BYTES_MAX;
 use base::machine::io::ConnId;
-use deliver::{Delivery, Round};
+use deliver::{Delivery, DeliveryRound};
 use directory::Directory;
 use engine::classes::Classes;
-use listeners::Listeners;
-use queues::{Pushes, Unreleased};
-use tracked::Tables;
+use listeners::Observers;
+use queues::{Pushes, UnreleasedEvents};
+use tracked::TrackingTables;
 
 use crate::connection::publication::Publication;
 use crate::connection::subscriptions::Subscriptions;
 use crate::context::Context;
 use crate::mesh::message::Message;
-use crate::mesh::news::News;
+use crate::mesh::notifications::TrackingMessage;
 
 /// One core's pub/sub state.
 #[derive(Default)]
@@ -59,42 +59,44 @@ pub struct Pubsub {
     pub directory: Directory,
     /// Messages queued for this core's subscribers, in arrival order.
     deliveries: VecDeque<Delivery>,
-    round: Round,
+    round: DeliveryRound,
     /// Subscriptions of disconnected clients that are still to be removed from the directory.
-    departed: Vec<(ConnId, Box<Subscriptions>)>,
+    pending_removals: Vec<(ConnId, Box<Subscriptions>)>,
     /// Message sequence number, so that no client gets a message from before it subscribed.
-    last_number: u64,
+    last_sequence: u64,
     /// Bytes that were published here and are not delivered on every core.
     undelivered_bytes: usize,
     /// Backpressure ended in this turn; waiting publishers resume in the next.
-    has_room_again: bool,
+    backlog_cleared: bool,
     /// Messages published by the running transaction.
-    pub(crate) in_transaction: Vec<Publication>,
+    pub(crate) transaction_messages: Vec<Publication>,
     /// By core: bytes of its publications that this turn has delivered here.
     delivered_bytes: Vec<usize>,
     /// Reused buffers for the message being delivered, in RESP2 and RESP3.
     encoded: [Vec<u8>; 2],
 
-    /// This turn's messages for other nodes. `awaits_links`: the links to them are full.
-    pub(crate) outgoing: Vec<u8>,
-    pub(crate) awaits_links: bool,
+    /// This turn's messages for other nodes. `are_links_full`: the links to them are full.
+    pub(crate) peer_outbox: Vec<u8>,
+    pub(crate) are_links_full: bool,
 
-    pub listeners: Listeners,
-    pub tables: Tables,
+    pub listeners: Observers,
+    pub tables: TrackingTables,
     /// The keyspace events that are published.
-    classes: Classes,
-    unreleased: Unreleased,
+    event_classes: Classes,
+    unreleased_events: UnreleasedEvents,
     pushes: Pushes,
     /// This turn's lines for monitors.
-    monitored: Vec<u8>,
-    /// Whether commands take the slower, observed path: at their shards, and at the client's core.
+    monitor_lines: Vec<u8>,
+    /// Shards record key accesses, for tracking or keyspace notifications.
     pub observes_keys: bool,
+    /// Each command is inspected at its client's core, for tracking or MONITOR.
     pub observes_commands: bool,
     /// Whether [`announce`] has to run, and whether it needs a turn even on an idle core.
-    is_announcing: bool,
-    has_unannounced: bool,
-    /// Cores with a delivery backlog, and whether the last `announce` saw any.
-    congested: Vec<u16>,
+    has_notice_work: bool,
+    needs_notice_turn: bool,
+    /// Cores with a delivery backlog.
+    congested_cores: Vec<u16>,
+    /// Client commands are paused, because some core has a delivery backlog.
     pub holds_clients: bool,
 }
 
@@ -105,7 +107,7 @@ impl Pubsub {
 
     /// Whether publishers have to wait because of a delivery backlog.
     pub fn is_full(&self) -> bool {
-        self.undelivered_bytes + self.outgoing.len() > PUBLISHED_BYTES_MAX || self.awaits_links
+        self.undelivered_bytes + self.peer_outbox.len() > PUBLISHED_BYTES_MAX || self.are_links_full
     }
 
     /// Whether any client of this node has a subscription.
@@ -116,9 +118,9 @@ impl Pubsub {
     /// Whether work is left for another turn.
     pub fn has_rest(&self) -> bool {
         !self.deliveries.is_empty()
-            || self.has_room_again
-            || self.has_unannounced
-            || !self.departed.is_empty()
+            || self.backlog_cleared
+            || self.needs_notice_turn
+            || !self.pending_removals.is_empty()
     }
 
     pub(crate) fn set_spans_nodes(&mut self, spans_nodes: bool) {
@@ -130,8 +132,10 @@ impl Pubsub {
     }
 }
 
-fn tell_others(context: &mut Context, news: impl Fn() -> News) {
+fn notify_other_cores(context: &mut Context, make_update: impl Fn() -> TrackingMessage) {
     for core in context.other_cores() {
-        context.outbox.send(core, Message::News { from: context.id, news: Box::new(news()) });
+        context
+            .outbox
+            .send(core, Message::News { from: context.id, news: Box::new(make_update()) });
     }
 }

@@ -14,7 +14,7 @@ use engine::keyspace::Shards;
 use super::Pubsub;
 use crate::connection::Connection;
 use crate::context::Context;
-use crate::mesh::news::Body;
+use crate::mesh::notifications::PushBody;
 use crate::metrics::redact::is_secret;
 
 /// The sender of a command.
@@ -25,7 +25,7 @@ pub enum Origin {
 }
 
 impl Pubsub {
-    pub(crate) fn monitor(
+    pub(crate) fn monitor_command(
         &mut self,
         context: &mut Context,
         shards: &mut Shards,
@@ -33,10 +33,10 @@ impl Pubsub {
         in_exec: bool,
     ) {
         if in_exec {
-            let refusal = "ERR MONITOR isn't allowed for DENY BLOCKING client";
-            return connection.reply(|reply| reply.error(refusal));
+            let error = "ERR MONITOR isn't allowed for DENY BLOCKING client";
+            return connection.reply(|reply| reply.error(error));
         }
-        self.change_listener(context, shards, connection, |listener| listener.monitors = true);
+        self.update_observer(context, shards, connection, |listener| listener.monitors = true);
         connection.reply_ok();
     }
 
@@ -51,31 +51,31 @@ impl Pubsub {
         args: Args<'_>,
     ) {
         if !self.listeners.monitors.is_empty() && !spec.has(ADMIN) {
-            write_line(&mut self.monitored, context.now.unix_us, origin, db, spec, args);
-            self.want_stage();
+            write_line(&mut self.monitor_lines, context.now.unix_us, origin, db, spec, args);
+            self.schedule_notices();
         }
     }
 
     /// `feed_monitors` for a command of this core's client.
     #[inline]
-    pub(crate) fn show_command(
+    pub(crate) fn feed_client_command(
         &mut self,
         context: &Context,
-        of: &Connection,
+        connection: &Connection,
         spec: &CommandSpec,
         args: Args<'_>,
     ) {
-        self.feed_monitors(context, Origin::Client(of.peer), of.db, spec, args);
+        self.feed_monitors(context, Origin::Client(connection.peer), connection.db, spec, args);
     }
 
     /// Queues the buffered lines for the current monitors.
-    pub(super) fn push_commands(&mut self) {
-        if self.monitored.is_empty() {
+    pub(super) fn flush_monitor_lines(&mut self) {
+        if self.monitor_lines.is_empty() {
             return;
         }
-        let lines: Arc<[u8]> = std::mem::take(&mut self.monitored).into();
+        let lines: Arc<[u8]> = std::mem::take(&mut self.monitor_lines).into();
         for monitor in &self.listeners.monitors {
-            self.pushes.add(*monitor, Body::Commands(Arc::clone(&lines)), lines.len());
+            self.pushes.add(*monitor, PushBody::Commands(Arc::clone(&lines)), lines.len());
         }
     }
 }
@@ -100,20 +100,20 @@ fn write_line(
     };
     let (seconds, micros) = (unix_us / 1_000_000, unix_us % 1_000_000);
     out.extend(format!("+{seconds}.{micros:06} [{db} {origin}]").bytes());
-    let mut room = MONITORED_BYTES_MAX;
-    for at in 0..args.len() {
-        if room == 0 {
-            out.extend(format!(" \"... ({} more arguments)\"", args.len() - at).bytes());
+    let mut remaining_bytes = MONITORED_BYTES_MAX;
+    for index in 0..args.len() {
+        if remaining_bytes == 0 {
+            out.extend(format!(" \"... ({} more arguments)\"", args.len() - index).bytes());
             break;
         }
-        let word = if is_secret(spec, args, at) { b"(redacted)" } else { args.at(at) };
+        let arg = if is_secret(spec, args, index) { b"(redacted)" } else { args.at(index) };
         out.extend_from_slice(b" \"");
-        word.iter().take(room).for_each(|byte| write_escaped(out, *byte));
-        if word.len() > room {
-            out.extend(format!("... ({} more bytes)", word.len() - room).bytes());
+        arg.iter().take(remaining_bytes).for_each(|byte| write_escaped(out, *byte));
+        if arg.len() > remaining_bytes {
+            out.extend(format!("... ({} more bytes)", arg.len() - remaining_bytes).bytes());
         }
         out.push(b'"');
-        room = room.saturating_sub(word.len().max(1));
+        remaining_bytes = remaining_bytes.saturating_sub(arg.len().max(1));
     }
     out.extend_from_slice(b"\r\n");
 }

@@ -9,84 +9,87 @@ use base::limits::ANNOUNCED_BYTES_MAX;
 use engine::reply::Reply;
 
 use super::deliver::begin_push;
-use super::{Pubsub, tell_others};
+use super::{Pubsub, notify_other_cores};
 use crate::connection::Connection;
 use crate::connection::publication::Publication;
 use crate::connection::subscriptions::{Kind, Name};
 use crate::context::Context;
-use crate::mesh::news::News;
-use crate::mesh::question::Question;
+use crate::mesh::core_request::CoreRequest;
+use crate::mesh::notifications::TrackingMessage;
 
 impl Pubsub {
     /// Publishes a client's message. Returns the number of matching subscriptions on this node.
-    pub(super) fn send_everywhere(
+    pub(super) fn publish_to_cluster(
         &mut self,
         context: &mut Context,
         publication: Publication,
     ) -> u64 {
         if self.spans_nodes && publication.kind == Kind::Channel {
             let parts = [publication.channel(), publication.payload()];
-            self.outgoing.extend(parts.iter().flat_map(|part| (part.len() as u32).to_le_bytes()));
-            parts.iter().for_each(|part| self.outgoing.extend_from_slice(part));
+            self.peer_outbox
+                .extend(parts.iter().flat_map(|part| (part.len() as u32).to_le_bytes()));
+            parts.iter().for_each(|part| self.peer_outbox.extend_from_slice(part));
         }
-        self.send_publication(context, publication)
+        self.publish_on_node(context, publication)
     }
 
     /// Publishers wait while the links to other nodes have a backlog.
     pub(crate) fn set_links_busy(&mut self, are_busy: bool) {
-        self.has_room_again |= !are_busy;
-        self.awaits_links = are_busy;
+        self.backlog_cleared |= !are_busy;
+        self.are_links_full = are_busy;
     }
 
     /// Handles messages from another node. Remote publishers cannot be paused, so messages are
     /// dropped under a backlog. Returns false if any were lost.
-    pub(crate) fn on_node_published(&mut self, context: &mut Context, mut rest: &[u8]) -> bool {
-        let is_notice = rest.is_empty();
+    pub(crate) fn on_peer_publications(&mut self, context: &mut Context, mut rest: &[u8]) -> bool {
+        let is_loss_marker = rest.is_empty();
         while let Some((channel, payload)) = take_publication(&mut rest) {
             if self.undelivered_bytes > 4 * ANNOUNCED_BYTES_MAX {
                 return false;
             }
-            self.send_publication(context, Publication::of_parts(&[channel, payload]));
+            self.publish_on_node(context, Publication::from_parts(&[channel, payload]));
         }
-        !is_notice
+        !is_loss_marker
     }
 
     /// Handles losing a shard's leadership. Drops its unreleased events, which may be rolled back,
     /// and invalidates client caches, since this node no longer tracks the shard's keys.
-    pub(crate) fn forget_shard(&mut self, context: &mut Context, shard: u16, released: &[u64]) {
+    pub(crate) fn on_shard_lost(&mut self, context: &mut Context, shard: u16, released: &[u64]) {
         self.publish_released(context, released);
-        let dropped = self.unreleased.queues.remove(&shard).unwrap_or_default();
-        self.unreleased.bytes -= dropped.iter().map(|(_, it)| it.bytes()).sum::<usize>();
+        let dropped = self.unreleased_events.queues.remove(&shard).unwrap_or_default();
+        self.unreleased_events.bytes -= dropped.iter().map(|(_, it)| it.bytes()).sum::<usize>();
         self.tables.discarded.extend(self.tables.by_shard.remove(&shard));
         if self.listeners.tracker_count() > 0 {
-            tell_others(context, || News::Flushed);
+            notify_other_cores(context, || TrackingMessage::Flushed);
             self.invalidate_everything(context.id);
-            self.want_stage();
+            self.schedule_notices();
         }
     }
 
     /// Unsubscribes a client from shard channels that have moved, and notifies it.
-    pub(crate) fn end_shard_channels(
+    pub(crate) fn unsubscribe_moved_channels(
         &mut self,
         context: &mut Context,
         connection: &mut Connection,
         has_moved: impl Fn(&[u8]) -> bool,
     ) {
-        let Some(mut own) = connection.subscriptions.take() else { return };
+        let Some(mut subscriptions) = connection.subscriptions.take() else { return };
         let names: Vec<Name> =
-            own.names(Kind::Shard).iter().filter(|it| has_moved(it)).cloned().collect();
+            subscriptions.names(Kind::Shard).iter().filter(|it| has_moved(it)).cloned().collect();
         for name in &names {
-            own.remove(Kind::Shard, name);
+            subscriptions.remove(Kind::Shard, name);
             let protocol = connection.protocol;
             let mut reply = Reply::new(begin_push(connection), protocol);
             reply.push(3);
             reply.bulk(b"sunsubscribe");
             reply.bulk(name);
-            reply.count(own.shown_count(Kind::Shard));
+            reply.count(subscriptions.shown_count(Kind::Shard));
         }
-        connection.subscriptions = (!own.is_empty()).then_some(own);
-        if let Some(change) = self.change_own(context, connection.id, Kind::Shard, false, names) {
-            context.tell_others_of(&Question::Subscriptions(change));
+        connection.subscriptions = (!subscriptions.is_empty()).then_some(subscriptions);
+        if let Some(change) =
+            self.update_directory(context, connection.id, Kind::Shard, false, names)
+        {
+            context.broadcast_to_cores(&CoreRequest::Subscriptions(change));
         }
     }
 }

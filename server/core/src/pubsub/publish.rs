@@ -1,11 +1,11 @@
 //! PUBLISH and SPUBLISH. A message is delivered only after its client's earlier writes are released
-//! (durable and decided), so subscribers can read them and they cannot be lost.
+//! (committed on all their shards), so subscribers can read them and they cannot be lost.
 
 use std::sync::Arc;
 
 use engine::args::Args;
 use engine::command::spec::CommandSpec;
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 
 use super::Pubsub;
 use crate::clients::waiting_room::WaitingRoom;
@@ -26,11 +26,11 @@ impl Pubsub {
         spec: &'static CommandSpec,
         args: Args<'_>,
     ) {
-        if is_heard_too_early(store, connection) || self.is_full() {
-            context.uncount(spec);
+        if must_await_commit(store, connection) || self.is_full() {
+            context.uncount_command(spec);
             return waiting.enter(connection, Waiting::for_release(args));
         }
-        let count = self.send_everywhere(context, Publication::of(spec, args));
+        let count = self.publish_to_cluster(context, Publication::from_command(spec, args));
         connection.reply(|reply| reply.integer(count as i64));
     }
 
@@ -41,26 +41,26 @@ impl Pubsub {
         spec: &'static CommandSpec,
         args: Args<'_>,
     ) {
-        let publication = Publication::of(spec, args);
-        let reach = self.directory.reach(publication.kind, publication.channel());
-        self.in_transaction.push(publication);
-        connection.reply(|reply| reply.integer(reach.count as i64));
+        let publication = Publication::from_command(spec, args);
+        let recipients = self.directory.reach(publication.kind, publication.channel());
+        self.transaction_messages.push(publication);
+        connection.reply(|reply| reply.integer(recipients.count as i64));
     }
 
     /// Publishes a finished transaction's messages. The client waits until its writes are released
     /// and there is no backlog.
-    pub(crate) fn publish_behind(
+    pub(crate) fn publish_after_commit(
         &mut self,
         context: &mut Context,
         store: &Store,
         waiting: &mut WaitingRoom,
         connection: &mut Connection,
     ) {
-        let publications = std::mem::take(&mut self.in_transaction);
+        let publications = std::mem::take(&mut self.transaction_messages);
         if publications.is_empty() {
             return;
         }
-        if is_heard_too_early(store, connection) || self.is_full() {
+        if must_await_commit(store, connection) || self.is_full() {
             waiting.enter(connection, Waiting::Publishing(publications));
         } else {
             self.send_publications(context, publications);
@@ -73,51 +73,51 @@ impl Pubsub {
         publications: Vec<Publication>,
     ) {
         for publication in publications {
-            self.send_everywhere(context, publication);
+            self.publish_to_cluster(context, publication);
         }
     }
 
     /// Sends a message to all cores with subscribers. Returns the number of matching subscriptions.
-    pub(super) fn send_publication(
+    pub(super) fn publish_on_node(
         &mut self,
         context: &mut Context,
         publication: Publication,
     ) -> u64 {
-        let reach = self.directory.reach(publication.kind, publication.channel());
-        if reach.count == 0 {
+        let recipients = self.directory.reach(publication.kind, publication.channel());
+        if recipients.count == 0 {
             return 0;
         }
         let publication = Arc::new(publication);
-        for core in &reach.cores {
+        for core in &recipients.cores {
             self.undelivered_bytes += publication.bytes();
             context.outbox.add_publication(*core, Arc::clone(&publication));
         }
-        if reach.own {
+        if recipients.own {
             self.undelivered_bytes += publication.bytes();
-            self.begin_delivery(context.id, publication);
+            self.enqueue_delivery(context.id, publication);
         }
-        reach.count
+        recipients.count
     }
 
     /// Queues messages from another core for this core's subscribers.
     pub(crate) fn on_published(&mut self, from: u16, publications: Vec<Arc<Publication>>) {
         for publication in publications {
-            self.begin_delivery(from, publication);
+            self.enqueue_delivery(from, publication);
         }
     }
 
     /// Records that a core has delivered `bytes` of the messages published here.
     pub(crate) fn on_delivered(&mut self, bytes: usize) {
         self.undelivered_bytes -= bytes;
-        self.has_unannounced |= self.holds_clients;
+        self.needs_notice_turn |= self.holds_clients;
     }
 
     /// Reports the bytes delivered in this turn to the publishers' cores.
     pub(crate) fn confirm_deliveries(&mut self, context: &mut Context) {
         let was_full = self.is_full();
         for core in 0..context.config.cores as u16 {
-            let place = usize::from(core);
-            let delivered_bytes = std::mem::take(&mut self.delivered_bytes[place]);
+            let index = usize::from(core);
+            let delivered_bytes = std::mem::take(&mut self.delivered_bytes[index]);
             if delivered_bytes == 0 {
                 continue;
             }
@@ -127,10 +127,10 @@ impl Pubsub {
                 context.outbox.send(core, Message::Delivered { bytes: delivered_bytes });
             }
         }
-        self.has_room_again = was_full && !self.is_full();
+        self.backlog_cleared = was_full && !self.is_full();
     }
 }
 
-fn is_heard_too_early(store: &Store, connection: &mut Connection) -> bool {
-    connection.has_unreleased(&store.released) && !is_planted(Fault::HeardUnreleased)
+fn must_await_commit(store: &Store, connection: &mut Connection) -> bool {
+    connection.has_unreleased(&store.released) && !is_injected(Fault::HeardUnreleased)
 }

@@ -1,4 +1,5 @@
-//! The queues of events and pushes that have not reached their clients.
+//! Queues of keyspace events that wait for their writes to commit, and of pushes (invalidations and
+//! MONITOR lines) that have not reached their clients.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -9,10 +10,10 @@ use engine::keyspace::notices::Client;
 use crate::connection::listener::Tracking;
 use crate::connection::publication::Publication;
 use crate::connection::subscriptions::Name;
-use crate::mesh::news::{Body, Push};
+use crate::mesh::notifications::{Push, PushBody};
 
 #[derive(Default)]
-pub(super) struct Unreleased {
+pub(super) struct UnreleasedEvents {
     /// By shard; each with the index of the entry that it waits for.
     pub queues: BTreeMap<u16, VecDeque<(u64, Publication)>>,
     pub bytes: usize,
@@ -31,7 +32,7 @@ impl Pushes {
         self.outgoing.is_empty() && self.incoming.is_empty()
     }
 
-    pub fn add(&mut self, to: Client, body: Body, bytes: usize) {
+    pub fn add(&mut self, to: Client, body: PushBody, bytes: usize) {
         let push = Push { to, body, bytes: bytes + DELIVERY_BYTES_MIN };
         self.outgoing.entry(to.core).or_default().push(push);
     }
@@ -40,7 +41,7 @@ impl Pushes {
         let to = tracking.redirect.map_or(tracker, |(_, target)| target);
         let names = keys.as_deref().unwrap_or_default();
         let bytes = size_of_val(names) + names.iter().map(|key| key.len()).sum::<usize>();
-        self.add(to, Body::Invalidate { tracker, keys }, bytes);
+        self.add(to, PushBody::Invalidate { tracker, keys }, bytes);
     }
 
     pub fn receive(&mut self, from: u16, pushes: Vec<Push>) {

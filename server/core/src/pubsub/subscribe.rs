@@ -9,12 +9,12 @@ use engine::error::CommandError;
 use engine::reply::Reply;
 
 use super::Pubsub;
-use super::directory::Who;
+use super::directory::Subscriber;
 use crate::connection::Connection;
 use crate::connection::subscriptions::{Kind, Name, Subscriptions};
 use crate::connection::tunnel::words::{PUSH, SUBSCRIBED, UNSUBSCRIBED};
 use crate::context::Context;
-use crate::mesh::question::{Change, Question};
+use crate::mesh::core_request::{CoreRequest, SubscriptionChange};
 
 pub fn refused_while_subscribed(full_name: &str) -> CommandError {
     CommandError::from_text(format!(
@@ -30,107 +30,124 @@ impl Pubsub {
         &mut self,
         context: &Context,
         connection: &mut Connection,
-        (spec, period): (&'static CommandSpec, u32),
+        (spec, epoch): (&'static CommandSpec, u32),
         args: Args<'_>,
-    ) -> (Option<Question>, Vec<u8>) {
+    ) -> (Option<CoreRequest>, Vec<u8>) {
         // Commands on the Sentinel port take another path, and are not split across turns.
-        let names_max = if connection.is_sentinel { usize::MAX } else { context.piece_names() };
-        let args = connection.first_piece((spec, period), args, names_max);
-        let (kind, comes) = meaning_of(spec.name);
-        let mut own = connection.subscriptions.take().unwrap_or_default();
-        let mut saying = Confirmations { connection, verb: spec.name, kind, text: Vec::new() };
-        let changed = match (comes, args.len()) {
-            (true, _) => add_all(&mut own, &mut saying, args),
-            (false, 1) => remove_any(&mut own, &mut saying, names_max),
-            (false, _) => remove_named(&mut own, &mut saying, args),
+        let names_max = if connection.is_sentinel { usize::MAX } else { context.names_per_turn() };
+        let args = connection.first_piece((spec, epoch), args, names_max);
+        let (kind, is_subscribe) = classify_command(spec.name);
+        let mut subscriptions = connection.subscriptions.take().unwrap_or_default();
+        let mut confirmations =
+            Confirmations { connection, command_name: spec.name, kind, text: Vec::new() };
+        let changed = match (is_subscribe, args.len()) {
+            (true, _) => add_all(&mut subscriptions, &mut confirmations, args),
+            (false, 1) => remove_any(&mut subscriptions, &mut confirmations, names_max),
+            (false, _) => remove_named(&mut subscriptions, &mut confirmations, args),
         };
-        let mut text = saying.text;
-        if args.len() == 1 && own.count(kind) > 0 {
-            connection.repeat_piece((spec, period), args);
+        let mut text = confirmations.text;
+        if args.len() == 1 && subscriptions.count(kind) > 0 {
+            connection.repeat_piece((spec, epoch), args);
         }
         if connection.is_tunnelled() && connection.pieces.is_none() {
-            text.extend_from_slice(if own.is_empty() { UNSUBSCRIBED } else { SUBSCRIBED });
+            text.extend_from_slice(if subscriptions.is_empty() {
+                UNSUBSCRIBED
+            } else {
+                SUBSCRIBED
+            });
         }
-        connection.subscriptions = (!own.is_empty()).then_some(own);
+        connection.subscriptions = (!subscriptions.is_empty()).then_some(subscriptions);
         // Sentinel channels are separate from ordinary channels.
         let changed = if connection.is_sentinel { Vec::new() } else { changed };
-        let change = self.change_own(context, connection.id, kind, comes, changed);
-        (change.map(Question::Subscriptions), text)
+        let change = self.update_directory(context, connection.id, kind, is_subscribe, changed);
+        (change.map(CoreRequest::Subscriptions), text)
     }
 
     /// Ends all subscriptions, on disconnect or RESET.
     pub(crate) fn unsubscribe_all(&mut self, context: &mut Context, connection: &mut Connection) {
-        if let Some(mut own) = connection.subscriptions.take().filter(|_| !connection.is_sentinel) {
-            self.forget_names(context, (connection.id, &mut own), usize::MAX);
+        if let Some(mut subscriptions) =
+            connection.subscriptions.take().filter(|_| !connection.is_sentinel)
+        {
+            self.remove_subscriptions(context, (connection.id, &mut subscriptions), usize::MAX);
         }
     }
 
     /// On disconnect, spreads the removal of very many subscriptions over the next turns.
-    pub(crate) fn defer_departure(&mut self, context: &Context, connection: &mut Connection) {
-        let may_defer = !connection.is_sentinel && self.departed.len() < DEFERRED_ENDS_MAX;
-        let has_many = |own: &mut Box<Subscriptions>| {
-            may_defer && Kind::ALL.iter().any(|kind| own.count(*kind) > context.piece_names())
+    pub(crate) fn defer_unsubscribe(&mut self, context: &Context, connection: &mut Connection) {
+        let may_defer = !connection.is_sentinel && self.pending_removals.len() < DEFERRED_ENDS_MAX;
+        let has_many = |subscriptions: &mut Box<Subscriptions>| {
+            may_defer
+                && Kind::ALL
+                    .iter()
+                    .any(|kind| subscriptions.count(*kind) > context.names_per_turn())
         };
-        let own = connection.subscriptions.take_if(has_many);
-        self.departed.extend(own.map(|own| (connection.id, own)));
+        let subscriptions = connection.subscriptions.take_if(has_many);
+        self.pending_removals
+            .extend(subscriptions.map(|subscriptions| (connection.id, subscriptions)));
     }
 
     /// Removes one batch of a disconnected client's subscriptions.
     #[inline]
-    pub(crate) fn end_departures(&mut self, context: &mut Context) {
-        let Some((conn, mut own)) = self.departed.pop() else { return };
-        self.forget_names(context, (conn, &mut own), context.piece_names());
-        self.departed.extend((!own.is_empty()).then_some((conn, own)));
+    pub(crate) fn drain_pending_removals(&mut self, context: &mut Context) {
+        let Some((conn, mut subscriptions)) = self.pending_removals.pop() else { return };
+        self.remove_subscriptions(context, (conn, &mut subscriptions), context.names_per_turn());
+        self.pending_removals.extend((!subscriptions.is_empty()).then_some((conn, subscriptions)));
     }
 
     /// Ends up to `names_max` subscriptions of each kind, without a confirmation.
-    fn forget_names(
+    fn remove_subscriptions(
         &mut self,
         context: &mut Context,
-        (conn, own): (ConnId, &mut Subscriptions),
+        (conn, subscriptions): (ConnId, &mut Subscriptions),
         names_max: usize,
     ) {
         for kind in Kind::ALL {
-            let names = std::iter::from_fn(|| own.pop(kind)).take(names_max).collect();
-            if let Some(change) = self.change_own(context, conn, kind, false, names) {
-                context.tell_others_of(&Question::Subscriptions(change));
+            let names = std::iter::from_fn(|| subscriptions.pop(kind)).take(names_max).collect();
+            if let Some(change) = self.update_directory(context, conn, kind, false, names) {
+                context.broadcast_to_cores(&CoreRequest::Subscriptions(change));
             }
         }
     }
 
     /// Updates this core's directory. Returns the change to send to the other cores, if any.
-    pub(super) fn change_own(
+    pub(super) fn update_directory(
         &mut self,
         context: &Context,
         conn: ConnId,
         kind: Kind,
-        comes: bool,
+        is_subscribe: bool,
         names: Vec<Name>,
-    ) -> Option<Change> {
-        let who = Who::Own(conn, self.last_number);
+    ) -> Option<SubscriptionChange> {
+        let subscriber = Subscriber::Own(conn, self.last_sequence);
         for name in &names {
-            match comes {
-                true => self.directory.add(kind, name, who),
-                false => self.directory.remove(kind, name, who),
+            match is_subscribe {
+                true => self.directory.add(kind, name, subscriber),
+                false => self.directory.remove(kind, name, subscriber),
             }
         }
-        let told = context.config.cores > 1 && !names.is_empty();
-        told.then(|| Change { core: context.id, kind, comes, names: names.into() })
+        let should_broadcast = context.config.cores > 1 && !names.is_empty();
+        should_broadcast.then(|| SubscriptionChange {
+            core: context.id,
+            kind,
+            comes: is_subscribe,
+            names: names.into(),
+        })
     }
 
     /// Applies another core's subscription changes.
-    pub(crate) fn note_subscriptions(&mut self, change: &Change) {
-        let who = Who::Core(change.core);
+    pub(crate) fn apply_remote_change(&mut self, change: &SubscriptionChange) {
+        let subscriber = Subscriber::Core(change.core);
         for name in change.names.iter() {
             match change.comes {
-                true => self.directory.add(change.kind, name, who),
-                false => self.directory.remove(change.kind, name, who),
+                true => self.directory.add(change.kind, name, subscriber),
+                false => self.directory.remove(change.kind, name, subscriber),
             }
         }
     }
 }
 
-fn meaning_of(name: &str) -> (Kind, bool) {
+/// The kind of subscription that a command concerns, and whether it subscribes.
+fn classify_command(name: &str) -> (Kind, bool) {
     match name {
         "subscribe" => (Kind::Channel, true),
         "unsubscribe" => (Kind::Channel, false),
@@ -141,46 +158,50 @@ fn meaning_of(name: &str) -> (Kind, bool) {
     }
 }
 
-fn add_all(own: &mut Subscriptions, saying: &mut Confirmations<'_>, args: Args<'_>) -> Vec<Name> {
+fn add_all(
+    subscriptions: &mut Subscriptions,
+    confirmations: &mut Confirmations<'_>,
+    args: Args<'_>,
+) -> Vec<Name> {
     let mut added = Vec::new();
-    for word in args.iter_from(1) {
-        let name = Name::from(word);
-        if own.add(saying.kind, &name) {
+    for arg in args.iter_from(1) {
+        let name = Name::from(arg);
+        if subscriptions.add(confirmations.kind, &name) {
             added.push(name);
         }
-        saying.confirm(Some(word), own);
+        confirmations.confirm(Some(arg), subscriptions);
     }
     added
 }
 
 fn remove_named(
-    own: &mut Subscriptions,
-    saying: &mut Confirmations<'_>,
+    subscriptions: &mut Subscriptions,
+    confirmations: &mut Confirmations<'_>,
     args: Args<'_>,
 ) -> Vec<Name> {
     let mut removed = Vec::new();
-    for word in args.iter_from(1) {
-        removed.extend(own.remove(saying.kind, word));
-        saying.confirm(Some(word), own);
+    for arg in args.iter_from(1) {
+        removed.extend(subscriptions.remove(confirmations.kind, arg));
+        confirmations.confirm(Some(arg), subscriptions);
     }
     removed
 }
 
 /// UNSUBSCRIBE without names. With no subscription, it still confirms once, with a null name.
 fn remove_any(
-    own: &mut Subscriptions,
-    saying: &mut Confirmations<'_>,
+    subscriptions: &mut Subscriptions,
+    confirmations: &mut Confirmations<'_>,
     names_max: usize,
 ) -> Vec<Name> {
     let mut removed = Vec::new();
     while removed.len() < names_max
-        && let Some(name) = own.pop(saying.kind)
+        && let Some(name) = subscriptions.pop(confirmations.kind)
     {
-        saying.confirm(Some(&name), own);
+        confirmations.confirm(Some(&name), subscriptions);
         removed.push(name);
     }
     if removed.is_empty() {
-        saying.confirm(None, own);
+        confirmations.confirm(None, subscriptions);
     }
     removed
 }
@@ -188,20 +209,20 @@ fn remove_any(
 /// Builds the confirmations for a client, one per name.
 struct Confirmations<'a> {
     connection: &'a Connection,
-    verb: &'static str,
+    command_name: &'static str,
     kind: Kind,
     text: Vec<u8>,
 }
 
 impl Confirmations<'_> {
-    fn confirm(&mut self, name: Option<&[u8]>, own: &Subscriptions) {
+    fn confirm(&mut self, name: Option<&[u8]>, subscriptions: &Subscriptions) {
         if self.connection.is_tunnelled() {
             self.text.extend_from_slice(PUSH);
         }
         let mut reply = Reply::new(&mut self.text, self.connection.protocol);
         reply.push(3);
-        reply.bulk(self.verb.as_bytes());
+        reply.bulk(self.command_name.as_bytes());
         reply.bulk_or_null(name);
-        reply.count(own.shown_count(self.kind));
+        reply.count(subscriptions.shown_count(self.kind));
     }
 }

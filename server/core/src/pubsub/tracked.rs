@@ -12,17 +12,17 @@ use crate::connection::subscriptions::Name;
 
 /// The tables of a core's own shards.
 #[derive(Default)]
-pub struct Tables {
-    pub(super) by_shard: BTreeMap<u16, Tracked>,
+pub struct TrackingTables {
+    pub(super) by_shard: BTreeMap<u16, TrackingTable>,
     /// Dropped tables, to be freed incrementally.
-    pub(super) discarded: Vec<Tracked>,
+    pub(super) discarded: Vec<TrackingTable>,
     /// By BCAST prefix: the keys that this turn changed, each with its writer if it had only one.
-    pub(super) broadcast: BTreeMap<Name, BTreeMap<Name, Option<Client>>>,
+    pub(super) bcast_changes: BTreeMap<Name, BTreeMap<Name, Option<Client>>>,
     /// Reads since the tables were last trimmed.
-    pub(super) reads: usize,
+    pub(super) reads_since_trim: usize,
 }
 
-impl Tables {
+impl TrackingTables {
     /// Keys, and pairs of a key and a reader.
     pub fn counts(&self) -> (usize, usize) {
         let tables = self.by_shard.values();
@@ -34,7 +34,7 @@ impl Tables {
     }
 }
 
-pub(super) struct Tracked {
+pub(super) struct TrackingTable {
     table: Table<TrackedKey>,
     /// Pairs of a key and a reader.
     pub items: usize,
@@ -56,9 +56,9 @@ impl Entry for TrackedKey {
     }
 }
 
-impl Tracked {
-    pub fn new(hasher: Hasher64) -> Tracked {
-        Tracked { table: Table::new(hasher), items: 0, key_bytes: 0 }
+impl TrackingTable {
+    pub fn new(hasher: Hasher64) -> TrackingTable {
+        TrackingTable { table: Table::new(hasher), items: 0, key_bytes: 0 }
     }
 
     pub fn key_count(&self) -> usize {
@@ -75,7 +75,7 @@ impl Tracked {
         let hash = self.table.hash(key);
         let Some(TrackedKey(readers)) = self.table.get_mut(hash, key) else {
             self.items += 1;
-            self.key_bytes += bytes_of(key);
+            self.key_bytes += entry_bytes(key);
             let readers = Readers { key: key.into(), clients: [reader].into() };
             return self.table.insert(hash, TrackedKey(Box::new(readers)));
         };
@@ -94,7 +94,7 @@ impl Tracked {
     pub fn remove(&mut self, key: &[u8]) -> Option<Readers> {
         let TrackedKey(readers) = self.table.remove(self.table.hash(key), key)?;
         self.items -= readers.clients.len();
-        self.key_bytes -= bytes_of(key);
+        self.key_bytes -= entry_bytes(key);
         Some(*readers)
     }
 
@@ -109,6 +109,9 @@ impl Tracked {
     }
 }
 
-fn bytes_of(key: &[u8]) -> usize {
+fn entry_bytes(key: &[u8]) -> usize {
     alloc_size(size_of::<Readers>()) + alloc_size(key.len() + 2 * size_of::<usize>())
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::TrackingTables as Tables;

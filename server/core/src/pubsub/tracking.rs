@@ -9,35 +9,35 @@ use engine::keyspace::Shards;
 use super::Pubsub;
 use crate::clients::Clients;
 use crate::connection::Connection;
-use crate::connection::listener::{Listening, Mode, Tracking, client_at};
+use crate::connection::listener::{Mode, ObserverState, Tracking, client_at};
 use crate::connection::subscriptions::Name;
 use crate::connection::tunnel::words::TARGETED;
 use crate::context::Context;
-use crate::crossing::inquiries::{Inquiries, Pending, Purpose};
-use crate::mesh::question::{Answer, Question};
+use crate::crossing::fan_outs::{FanOuts, PendingFanOut, ReplyKind};
+use crate::mesh::core_request::{CoreRequest, CoreResponse};
 
 impl Pubsub {
     pub(crate) fn tracking_command(
         &mut self,
-        (context, shards, inquiries): (&mut Context, &mut Shards, &mut Inquiries),
+        (context, shards, fan_outs): (&mut Context, &mut Shards, &mut FanOuts),
         connection: &mut Connection,
         name: &str,
         args: Args<'_>,
         in_exec: bool,
     ) {
-        let own = &mut connection.listening;
+        let state = &mut connection.listening;
         let result = match name {
             "trackinginfo" => return tracking_info(connection),
             "getredir" => {
-                let id = own.redirect_id();
+                let id = state.redirect_id();
                 return connection.reply(|reply| reply.integer(id));
             }
-            "caching" => caching(own, args),
-            _ => match parse_tracking(args, own.tracking()) {
+            "caching" => client_caching(state, args),
+            _ => match parse_tracking(args, state.tracking()) {
                 Ok((Some(tracking), Some(id))) => {
-                    own.awaits_target = true;
-                    let purpose = Purpose::Redirect { tracking, id, in_exec };
-                    return inquiries.ask(Question::RedirectTarget(id), purpose);
+                    state.awaits_target = true;
+                    let reply_kind = ReplyKind::Redirect { tracking, id, in_exec };
+                    return fan_outs.ask(CoreRequest::RedirectTarget(id), reply_kind);
                 }
                 parsed => parsed.map(|(tracking, _)| {
                     self.set_tracking(context, shards, connection, tracking);
@@ -51,25 +51,26 @@ impl Pubsub {
     }
 
     /// Called once all cores have answered a request. Starts tracking if it was a REDIRECT lookup.
-    pub(crate) fn on_answered(
+    pub(crate) fn on_fan_out_complete(
         &mut self,
         context: &mut Context,
         shards: &mut Shards,
         connection: &mut Connection,
-        pending: &mut Pending,
+        pending: &mut PendingFanOut,
     ) {
-        let Purpose::Redirect { tracking, id, in_exec } = &mut pending.purpose else { return };
+        let ReplyKind::Redirect { tracking, id, in_exec } = &mut pending.purpose else { return };
         connection.listening.awaits_target = false;
-        let found = pending.answers.iter().find(|answer| matches!(answer, Answer::Client(_)));
-        let Some(Answer::Client(target)) = found else { return };
+        let found =
+            pending.responses.iter().find(|response| matches!(response, CoreResponse::Client(_)));
+        let Some(CoreResponse::Client(target)) = found else { return };
         let tracking = Tracking { redirect: Some((*id, *target)), ..std::mem::take(tracking) };
         if *in_exec && context.config.cores > 1 {
             // The rest of the transaction has run meanwhile, and its reads were not tracked.
             self.pushes.invalidate(client_at(context.id, connection.id), &tracking, None);
-            self.want_stage();
+            self.schedule_notices();
         }
         self.set_tracking(context, shards, connection, Some(tracking));
-        pending.purpose = Purpose::Ok;
+        pending.purpose = ReplyKind::Ok;
     }
 
     pub(crate) fn info_clients(&self) -> String {
@@ -93,32 +94,32 @@ impl Pubsub {
         tracking: Option<Tracking>,
     ) {
         connection.listening.is_redirect_broken = false;
-        self.change_listener(context, shards, connection, |listener| listener.tracking = tracking);
+        self.update_observer(context, shards, connection, |listener| listener.tracking = tracking);
     }
 }
 
 pub(crate) const NO_TARGET: &str = "ERR The client ID you want redirect to does not exist";
 
 /// Looks for the target of a redirection among this core's clients, and marks it.
-pub(crate) fn find_target(
+pub(crate) fn find_redirect_target(
     core: u16,
     clients: &mut Clients,
-    asking: Option<&mut Connection>,
+    caller: Option<&mut Connection>,
     id: u64,
-) -> Answer {
-    if let Some(own) = asking.filter(|asking| asking.client_id == id) {
-        own.listening.is_target = true;
-        return Answer::Client(client_at(core, own.id));
+) -> CoreResponse {
+    if let Some(client) = caller.filter(|caller| caller.client_id == id) {
+        client.listening.is_target = true;
+        return CoreResponse::Client(client_at(core, client.id));
     }
     let found = clients.connections.iter_mut().find(|it| it.client_id == id && !it.closing);
-    let Some(target) = found else { return Answer::Done };
+    let Some(target) = found else { return CoreResponse::Done };
     let conn = target.id;
     (target.listening.is_target, target.listening.is_streamed) = (true, true);
     if target.is_tunnelled() && !target.is_subscribed() {
         target.replies.begin().0.extend_from_slice(TARGETED);
         clients.mark_dirty(conn);
     }
-    Answer::Client(client_at(core, conn))
+    CoreResponse::Client(client_at(core, conn))
 }
 
 #[derive(Default)]
@@ -136,19 +137,19 @@ fn parse_tracking(
     args: Args<'_>,
     old: Option<&Tracking>,
 ) -> Result<(Option<Tracking>, Option<u64>), CommandError> {
-    let (mut options, mut words) = (Options::default(), args.iter_from(3));
-    while let Some(word) = words.next() {
-        match word.to_ascii_lowercase().as_slice() {
+    let (mut options, mut remaining_args) = (Options::default(), args.iter_from(3));
+    while let Some(option) = remaining_args.next() {
+        match option.to_ascii_lowercase().as_slice() {
             b"bcast" => options.broadcast = true,
             b"optin" => options.opt_in = true,
             b"optout" => options.opt_out = true,
             b"noloop" => options.no_loop = true,
-            b"prefix" => options.prefixes.push(words.next().ok_or(SYNTAX)?),
+            b"prefix" => options.prefixes.push(remaining_args.next().ok_or(SYNTAX)?),
             b"redirect" => {
-                let id = integer(words.next().ok_or(SYNTAX)?)?;
+                let id = integer(remaining_args.next().ok_or(SYNTAX)?)?;
                 if options.redirect.replace(id as u64).is_some() {
-                    let refusal = "ERR A client can only redirect to a single other client";
-                    return Err(CommandError::new(refusal));
+                    let error = "ERR A client can only redirect to a single other client";
+                    return Err(CommandError::new(error));
                 }
             }
             _ => return Err(SYNTAX),
@@ -203,8 +204,8 @@ fn check_prefixes(old: &[Name], new: &[&[u8]]) -> CommandResult {
              {TRACKING_PREFIX_BYTES_MAX} bytes together, and this one would have {count} of {bytes}"
         )));
     }
-    for (at, prefix) in new.iter().enumerate() {
-        let mut others = old().chain(given(at + 1));
+    for (index, prefix) in new.iter().enumerate() {
+        let mut others = old().chain(given(index + 1));
         let overlap =
             others.find(|(other, _)| other.starts_with(prefix) || prefix.starts_with(other));
         if let Some((other, kind)) = overlap {
@@ -217,9 +218,9 @@ fn check_prefixes(old: &[Name], new: &[&[u8]]) -> CommandResult {
     Ok(())
 }
 
-fn caching(own: &mut Listening, args: Args<'_>) -> CommandResult {
+fn client_caching(state: &mut ObserverState, args: Args<'_>) -> CommandResult {
     let (yes, no) = (args.is(2, "yes"), args.is(2, "no"));
-    Err(CommandError::new(match own.tracking().map(|tracking| tracking.mode) {
+    Err(CommandError::new(match state.tracking().map(|tracking| tracking.mode) {
         None => {
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN \
              or OPTOUT mode enabled"
@@ -231,7 +232,7 @@ fn caching(own: &mut Listening, args: Args<'_>) -> CommandResult {
             "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode."
         }
         Some(_) if yes || no => {
-            own.set_caching(true);
+            state.set_caching(true);
             return Ok(());
         }
         Some(_) => return Err(SYNTAX),
@@ -239,20 +240,20 @@ fn caching(own: &mut Listening, args: Args<'_>) -> CommandResult {
 }
 
 fn tracking_info(connection: &mut Connection) {
-    let own = &connection.listening;
-    let Tracking { mode, no_loop, prefixes, .. } = own.tracking().cloned().unwrap_or_default();
+    let state = &connection.listening;
+    let Tracking { mode, no_loop, prefixes, .. } = state.tracking().cloned().unwrap_or_default();
     let flags = [
-        (own.tracking().is_some(), "on"),
-        (own.tracking().is_none(), "off"),
+        (state.tracking().is_some(), "on"),
+        (state.tracking().is_none(), "off"),
         (mode == Mode::Broadcast, "bcast"),
         (mode == Mode::OptIn, "optin"),
-        (mode == Mode::OptIn && own.is_caching_given, "caching-yes"),
+        (mode == Mode::OptIn && state.is_caching_given, "caching-yes"),
         (mode == Mode::OptOut, "optout"),
-        (mode == Mode::OptOut && own.is_caching_given, "caching-no"),
+        (mode == Mode::OptOut && state.is_caching_given, "caching-no"),
         (no_loop, "noloop"),
-        (own.is_redirect_broken, "broken_redirect"),
+        (state.is_redirect_broken, "broken_redirect"),
     ];
-    let (flags, redirect) = (flags.iter().filter(|(holds, _)| *holds), own.redirect_id());
+    let (flags, redirect) = (flags.iter().filter(|(is_set, _)| *is_set), state.redirect_id());
     connection.reply(|reply| {
         reply.map(3);
         reply.bulk(b"flags");

@@ -1,7 +1,7 @@
 //! Consistent multi-shard reads at a follower (ADR 65): each shard's applied index, and its floor,
 //! which is the leader's commit index as queried after a checkpoint was loaded.
 
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use replication::group::NodeId;
 use replication::ids::{Index, ShardId};
 use replication::version::Version;
@@ -12,36 +12,36 @@ use super::replicas::Replicas;
 use super::shard::Replica;
 use crate::context::Context;
 use crate::links::Links;
-use crate::mesh::alignment::{Alignment, Floor, Position};
-use crate::mesh::kinds::FLOOR;
+use crate::mesh::alignment::{Alignment, Floor, ShardPosition};
+use crate::mesh::kinds::COMMIT_INDEX_QUERY;
 use crate::mesh::message::Message;
 
 impl Replication {
     /// Queries the leader on each tick, until all of this core's shards have their floors.
-    pub(super) fn ask_for_floors(&mut self, context: &Context) {
-        let FloorQueries { loaded_ns, next_ns } = self.floors;
+    pub(super) fn request_floors(&mut self, context: &Context) {
+        let FloorQueries { loaded_ns, next_query_ns: next_ns } = self.floors;
         if context.now.mono_ns < next_ns
             || context.shard_count() == 1
-            || !self.leadership.applies_shards_apart()
+            || !self.leadership.needs_read_alignment()
         {
             return;
         }
-        self.floors.next_ns = u64::MAX;
+        self.floors.next_query_ns = u64::MAX;
         for (shard, replica) in (0..).zip(&mut self.replicas.by_shard) {
             let Some(replica) = replica else { continue };
             let floor = &mut replica.dependencies.floor;
             if floor.loaded_ns >= loaded_ns {
                 continue;
             }
-            self.floors.next_ns = context.now.mono_ns + context.config.group_tick_ns();
+            self.floors.next_query_ns = context.now.mono_ns + context.config.group_tick_ns();
             let Some(leader) = replica.group.leader() else { continue };
-            let Some(applied) = self.links.applied_by(leader) else { continue };
-            if applied.most.min(context.config.applied.most) < Version::SETTINGS {
+            let Some(leader_versions) = self.links.applied_by(leader) else { continue };
+            if leader_versions.most.min(context.config.applied.most) < Version::SETTINGS {
                 // An older leader does not answer.
                 *floor = Floor { loaded_ns, index: replica.group.committed() };
             } else if leader.0 != context.node.node {
-                let question = [&loaded_ns.to_le_bytes()[..], &[FLOOR]].concat();
-                self.links.send(leader, ShardId(shard), &question);
+                let request = [&loaded_ns.to_le_bytes()[..], &[COMMIT_INDEX_QUERY]].concat();
+                self.links.send(leader, ShardId(shard), &request);
             }
         }
     }
@@ -49,7 +49,7 @@ impl Replication {
 
 impl FloorQueries {
     /// A checkpoint of the leader replaces a shard. All shards need new floors.
-    pub(super) fn note_loaded(&mut self, context: &mut Context, replica: &mut Replica) {
+    pub(super) fn on_checkpoint_loaded(&mut self, context: &mut Context, replica: &mut Replica) {
         let loaded_ns = context.now.mono_ns.max(self.loaded_ns + 1);
         replica.dependencies = Dependencies { loaded_ns, ..Default::default() };
         self.on_load(loaded_ns);
@@ -61,19 +61,26 @@ impl FloorQueries {
 
 impl Replicas {
     /// Adds the current position and dependencies of one of this core's shards to `alignment`.
-    pub(crate) fn note_position(&self, shard: u16, alignment: &mut Alignment) {
+    pub(crate) fn add_position_to(&self, shard: u16, alignment: &mut Alignment) {
         let Some(replica) = self.get(shard) else { return };
-        let (own, applied) = (&replica.dependencies, replica.applied);
-        let loaded_ns = if is_planted(Fault::CheckpointUnaligned) { 0 } else { own.loaded_ns };
-        alignment.note(Position { shard, applied, floor: own.floor }, loaded_ns);
-        own.required.iter().enumerate().for_each(|(other, index)| alignment.require(other, *index));
-        let recent = own.recent.iter().take_while(|(index, _)| *index <= applied);
+        let (dependencies, applied) = (&replica.dependencies, replica.applied);
+        let loaded_ns =
+            if is_injected(Fault::CheckpointUnaligned) { 0 } else { dependencies.loaded_ns };
+        alignment
+            .set_position(ShardPosition { shard, applied, floor: dependencies.floor }, loaded_ns);
+        dependencies
+            .required
+            .iter()
+            .enumerate()
+            .for_each(|(other, index)| alignment.require(other, *index));
+        let recent = dependencies.recent.iter().take_while(|(index, _)| *index <= applied);
         for part in recent.flat_map(|(_, transaction)| &transaction.participants) {
             alignment.require(part.shard.0.into(), part.index);
         }
     }
 }
 
+/// Answers a floor query as the leader, or records the response as a follower.
 pub(super) fn on_floor_message(
     links: &mut Links,
     replicas: &mut Replicas,
@@ -84,9 +91,9 @@ pub(super) fn on_floor_message(
     let now_ns = context.now.mono_ns.max(context.host.monotonic_ns());
     match (replicas.get_mut(shard.0), body.as_chunks::<8>().0) {
         (Some(replica), [loaded_ns]) => {
-            if replica.executes() && now_ns < replica.group.leased_until_ns() {
+            if replica.is_executing() && now_ns < replica.group.leased_until_ns() {
                 let index = replica.group.committed().0.to_le_bytes();
-                links.send(from, shard, &[&loaded_ns[..], &index, &[FLOOR]].concat());
+                links.send(from, shard, &[&loaded_ns[..], &index, &[COMMIT_INDEX_QUERY]].concat());
             }
         }
         (Some(replica), &[loaded_ns, index]) => {

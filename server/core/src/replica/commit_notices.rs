@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use base::limits::COMMITTED_UNTOLD_NS_MAX;
-use replication::buggify::{Point, is_taken};
+use replication::buggify::{Point, takes_rare_path};
 #[cfg(doc)]
 use replication::group::Group;
 
@@ -13,48 +13,48 @@ pub struct CommitNotices {
     /// Per shard: since when its commit index has been unsent.
     since_ns: Vec<Option<u64>>,
     /// Start times and shards, oldest first. An item is stale if its time differs from `since_ns`.
-    waiting: VecDeque<(u64, u16)>,
+    queue: VecDeque<(u64, u16)>,
 }
 
 impl CommitNotices {
     pub fn new(shard_count: usize) -> CommitNotices {
-        CommitNotices { since_ns: vec![None; shard_count], waiting: VecDeque::new() }
+        CommitNotices { since_ns: vec![None; shard_count], queue: VecDeque::new() }
     }
 
     /// Records whether a shard's group has an unsent commit index.
-    pub(super) fn note(&mut self, shard: u16, is_untold: bool, now_ns: u64) {
+    pub(super) fn set_unsent(&mut self, shard: u16, is_unsent: bool, now_ns: u64) {
         let since_ns = &mut self.since_ns[usize::from(shard)];
-        match is_untold && !is_taken(Point::CommittedToldLate) {
+        match is_unsent && !takes_rare_path(Point::CommittedToldLate) {
             false => *since_ns = None,
             true if since_ns.is_some() => {}
             true => {
                 *since_ns = Some(now_ns);
-                self.waiting.push_back((now_ns, shard));
+                self.queue.push_back((now_ns, shard));
             }
         }
-        self.drop_told();
+        self.drop_stale();
     }
 
     /// Drops stale items, so that they cause no wake-up.
-    fn drop_told(&mut self) {
-        while let Some((since_ns, shard)) = self.waiting.front()
+    fn drop_stale(&mut self) {
+        while let Some((since_ns, shard)) = self.queue.front()
             && self.since_ns[usize::from(*shard)] != Some(*since_ns)
         {
-            self.waiting.pop_front();
+            self.queue.pop_front();
         }
     }
 
     /// Takes a shard whose commit notice is due.
     pub(super) fn take_due(&mut self, now_ns: u64) -> Option<u16> {
         self.wake_ns().filter(|wake_ns| now_ns >= *wake_ns)?;
-        let (_, shard) = self.waiting.pop_front()?;
+        let (_, shard) = self.queue.pop_front()?;
         self.since_ns[usize::from(shard)] = None;
-        self.drop_told();
+        self.drop_stale();
         Some(shard)
     }
 
     pub fn wake_ns(&self) -> Option<u64> {
-        self.waiting.front().map(|(since_ns, _)| since_ns + COMMITTED_UNTOLD_NS_MAX)
+        self.queue.front().map(|(since_ns, _)| since_ns + COMMITTED_UNTOLD_NS_MAX)
     }
 }
 
@@ -63,26 +63,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_stays_untold_is_due() {
+    fn notice_is_due_only_while_the_commit_index_is_unsent() {
         const LATER: u64 = COMMITTED_UNTOLD_NS_MAX;
         let mut commit_notices = CommitNotices::new(3);
-        commit_notices.note(0, true, 10);
-        commit_notices.note(1, true, 20);
-        commit_notices.note(0, true, 25);
+        commit_notices.set_unsent(0, true, 10);
+        commit_notices.set_unsent(1, true, 20);
+        commit_notices.set_unsent(0, true, 25);
         assert_eq!(commit_notices.wake_ns(), Some(10 + LATER), "the first one counts");
-        commit_notices.note(0, false, 30);
+        commit_notices.set_unsent(0, false, 30);
         assert_eq!(commit_notices.wake_ns(), Some(20 + LATER));
-        commit_notices.note(0, true, 40);
+        commit_notices.set_unsent(0, true, 40);
         assert_eq!(commit_notices.take_due(19 + LATER), None);
         assert_eq!(commit_notices.take_due(40 + LATER), Some(1));
         assert_eq!(commit_notices.take_due(40 + LATER), Some(0));
         assert_eq!((commit_notices.take_due(u64::MAX), commit_notices.wake_ns()), (None, None));
-        commit_notices.note(1, true, 50);
+        commit_notices.set_unsent(1, true, 50);
         assert_eq!(commit_notices.take_due(50 + LATER), Some(1), "and again");
-        commit_notices.note(0, true, 60);
-        commit_notices.note(1, true, 70);
-        commit_notices.note(1, false, 80);
-        commit_notices.note(1, true, 90);
+        commit_notices.set_unsent(0, true, 60);
+        commit_notices.set_unsent(1, true, 70);
+        commit_notices.set_unsent(1, false, 80);
+        commit_notices.set_unsent(1, true, 90);
         assert_eq!(commit_notices.take_due(80 + LATER), Some(0));
         assert_eq!(commit_notices.take_due(80 + LATER), None, "it was told at 80");
         assert_eq!(commit_notices.wake_ns(), Some(90 + LATER));

@@ -9,16 +9,17 @@ use replication::release::Transaction;
 
 use crate::mesh::alignment::Floor;
 
-/// The time of the load at a start, the same on all cores.
-const START_NS: u64 = 1;
+/// The nominal load time of shards recovered at startup, the same on all cores.
+const STARTUP_LOAD_NS: u64 = 1;
 
 #[derive(Default)]
 pub struct Dependencies {
     /// Transactions by their index in this shard. Those that are applied move into `required`.
     pub(super) recent: VecDeque<(Index, Arc<Transaction>)>,
-    /// By shard.
+    /// By shard: the index that it must have applied.
     pub(super) required: Vec<Index>,
-    /// The time at which the shard was loaded without its transactions; 0 if all are known.
+    /// When the shard was last loaded from disk, which loses the list of its transactions; 0 if all
+    /// are known.
     pub(super) loaded_ns: u64,
     pub(super) floor: Floor,
 }
@@ -27,30 +28,35 @@ pub struct Dependencies {
 pub struct FloorQueries {
     /// The newest load of any shard of this node.
     pub(super) loaded_ns: u64,
-    pub(super) next_ns: u64,
+    pub(super) next_query_ns: u64,
 }
 
 impl Dependencies {
     pub fn recovered(applied: Index) -> Dependencies {
-        Dependencies { loaded_ns: if applied.0 > 0 { START_NS } else { 0 }, ..Default::default() }
+        Dependencies {
+            loaded_ns: if applied.0 > 0 { STARTUP_LOAD_NS } else { 0 },
+            ..Default::default()
+        }
     }
 
+    /// Records the transaction of entry `index`, after folding those up to `applied` into
+    /// `required`.
     pub fn push(&mut self, applied: Index, index: Index, transaction: Arc<Transaction>) {
         while self.recent.front().is_some_and(|(index, _)| *index <= applied)
-            && let Some((_, done)) = self.recent.pop_front()
+            && let Some((_, applied_transaction)) = self.recent.pop_front()
         {
-            for part in done.participants.iter().rev() {
-                let place = usize::from(part.shard.0);
-                if place >= self.required.len() {
-                    self.required.resize(place + 1, Index(0));
+            for part in applied_transaction.participants.iter().rev() {
+                let shard = usize::from(part.shard.0);
+                if shard >= self.required.len() {
+                    self.required.resize(shard + 1, Index(0));
                 }
-                self.required[place] = part.index;
+                self.required[shard] = part.index;
             }
         }
         self.recent.push_back((index, transaction));
     }
 
-    /// Forgets the entries from `from` on, which are void or will be delivered again.
+    /// Drops the entries from `from` on, which are aborted or will be delivered again.
     pub fn truncate(&mut self, from: Index) {
         self.recent.truncate(self.recent.partition_point(|(index, _)| *index < from));
     }
@@ -63,12 +69,12 @@ impl Dependencies {
 
 impl Default for FloorQueries {
     fn default() -> FloorQueries {
-        FloorQueries { loaded_ns: START_NS, next_ns: 0 }
+        FloorQueries { loaded_ns: STARTUP_LOAD_NS, next_query_ns: 0 }
     }
 }
 
 impl FloorQueries {
     pub fn on_load(&mut self, loaded_ns: u64) {
-        (self.loaded_ns, self.next_ns) = (self.loaded_ns.max(loaded_ns), 0);
+        (self.loaded_ns, self.next_query_ns) = (self.loaded_ns.max(loaded_ns), 0);
     }
 }

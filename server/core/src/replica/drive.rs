@@ -1,19 +1,20 @@
-//! Drives a core's Raft groups in each turn (event loop pass): messages, durable writes, ticks.
+//! Drives a core's Raft groups, one per shard, in each turn (event loop iteration): delivers peer
+//! messages, reports durable writes, ticks the groups and processes their output.
 
 use base::limits::GROUP_HEARTBEAT_TICKS;
-use replication::buggify::{Point, is_taken};
-use replication::fault::{Fault, is_planted};
+use replication::buggify::{Point, takes_rare_path};
+use replication::fault::{Fault, is_injected};
 use replication::group::{Entry, NodeId, Role};
 use replication::ids::{Index, Lsn, ShardId};
 use replication::link::frame::Received;
 use replication::log::LogWriter;
 
 use super::Replication;
-use super::catchup::log::log_follows_sent;
-use super::catchup::transfer::offer_checkpoint;
+use super::catchup::log::log_covers_transfers;
+use super::catchup::transfer::ensure_checkpoint;
 use super::lead::Handover;
 use super::lead::Serving;
-use super::lead::standing::change_standing;
+use super::lead::transitions::advance_replica_state;
 use super::members::Membership;
 use super::replicas::Replicas;
 use super::shard::Replica;
@@ -23,7 +24,7 @@ use crate::links::Links;
 use crate::mesh::kinds::OF_GROUP;
 use crate::mesh::message::GroupMessages;
 use crate::replica::leadership::Mode;
-use crate::replica::members::peers::unmet_founder;
+use crate::replica::members::peers::awaited_founder;
 use crate::store::Store;
 
 impl Replication {
@@ -38,7 +39,7 @@ impl Replication {
         Received { shard: ShardId(shard), payload: message, block }: Received<'_>,
     ) {
         let Some((&OF_GROUP, bytes)) = message.split_last() else {
-            return self.on_transfer_message(
+            return self.on_non_raft_message(
                 context,
                 store,
                 checkpoints,
@@ -47,7 +48,7 @@ impl Replication {
                 message,
             );
         };
-        if is_group_silent(&self.membership, &self.handover, context) {
+        if is_raft_stopped(&self.membership, &self.handover, context) {
             return;
         }
         let Some(replica) = self.replicas.get_mut(shard) else {
@@ -55,12 +56,13 @@ impl Replication {
             return;
         };
 
-        // A serving shard accepts no checkpoint until its clients have been notified.
-        let is_served = replica.executes();
-        let is_here = |index| checkpoints.has(shard, index) && !is_served;
+        // A deposed leader must stop serving the shard and notify its clients before a checkpoint
+        // may replace it.
+        let is_serving = replica.is_executing();
+        let can_install = |index| checkpoints.has(shard, index) && !is_serving;
         let result = match block {
-            Some(block) => replica.group.receive_shared(&block.slice_ref(bytes), is_here),
-            None => replica.group.receive(bytes, is_here),
+            Some(block) => replica.group.receive_shared(&block.slice_ref(bytes), can_install),
+            None => replica.group.receive(bytes, can_install),
         };
         if let Err(error) = result {
             context.stats.group_messages_unknown += 1;
@@ -68,40 +70,42 @@ impl Replication {
                 core = context.id,
                 shard,
                 node = from.0,
-                "Raft message rejected: {error}"
+                "dropped an invalid Raft message from a peer: {error}"
             );
         }
         if let Some(loss) = replica.group.loss() {
-            self.membership.on_loss(&mut self.links, context, ShardId(shard), loss);
+            self.membership.on_log_loss(&mut self.links, context, ShardId(shard), loss);
         }
     }
 
     /// Reports durable writes to the groups, which unblocks their messages. A follower with a large
     /// apply backlog delays this, so the leader's in-flight limit provides backpressure.
-    pub(crate) fn note_group_writes(&mut self, context: &Context, store: &Store, durable: Lsn) {
+    pub(crate) fn report_durable_writes(&mut self, context: &Context, store: &Store, durable: Lsn) {
         let pending_max = context.config.catch_up_memory_bytes;
         self.for_each_writing(|this, shard, replica| {
-            // Do not delay if the backlog is waiting for a later entry that decides a transaction.
-            let applies = |next: &Entry| next.index <= store.release.point(shard);
-            let much = replica.pending_bytes > pending_max;
-            if much
-                && (replica.pending.front().is_some_and(applies)
-                    || is_planted(Fault::FullAwaitsMarker))
-                || is_taken(Point::DurableToldLate)
+            // Delay only if the backlog can be applied now. If it waits for the outcome of a
+            // cross-shard transaction, the leader must be able to send the entry that has it.
+            let can_apply = |next: &Entry| next.index <= store.release.point(shard);
+            let has_backlog = replica.pending_bytes > pending_max;
+            if has_backlog
+                && (replica.pending.front().is_some_and(can_apply)
+                    || is_injected(Fault::FullAwaitsMarker))
+                || takes_rare_path(Point::DurableToldLate)
             {
                 return true;
             }
-            let mut last = None;
-            while let Some((_, number)) = replica.writes.front().filter(|(lsn, _)| *lsn <= durable)
+            let mut last_durable = None;
+            while let Some((_, number)) =
+                replica.unsynced_writes.front().filter(|(lsn, _)| *lsn <= durable)
             {
-                last = Some(*number);
-                replica.writes.pop_front();
+                last_durable = Some(*number);
+                replica.unsynced_writes.pop_front();
             }
-            if let Some(number) = last {
+            if let Some(number) = last_durable {
                 replica.group.on_durable(number);
                 this.replicas.schedule(shard.0);
             }
-            !replica.writes.is_empty()
+            !replica.unsynced_writes.is_empty()
         });
     }
 
@@ -113,13 +117,13 @@ impl Replication {
         checkpoints: &Checkpoints,
     ) {
         let durable = store.log.as_ref().map(LogWriter::durable);
-        durable.into_iter().for_each(|durable| self.note_group_writes(context, store, durable));
+        durable.into_iter().for_each(|durable| self.report_durable_writes(context, store, durable));
         if context.now.mono_ns >= self.replicas.clock.wake_ns() {
             self.tick_groups(context, store, checkpoints);
-        } else if !store.away.unchanged.is_empty() {
-            self.retry_members(context, store);
+        } else if !store.away.deferred_changes.is_empty() {
+            self.retry_member_changes(context, store);
         }
-        self.tell_committed(context);
+        self.send_commit_notices(context);
         self.replicas.applied_bytes = 0;
     }
 
@@ -134,7 +138,7 @@ impl Replication {
         while let Some(shard) = self.replicas.scheduled.next(&mut cursor) {
             let Some(mut replica) = self.replicas.take_scheduled(shard) else { continue };
             self.drive_group(context, store, checkpoints, ShardId(shard), &mut replica);
-            let ticks = counting_ticks(context, &replica);
+            let ticks = skippable_ticks(context, &replica);
             self.replicas.put_driven(shard, replica, ticks, self.leadership.mode());
             store.shards.set_unused(shard, !self.replicas.awake.has(shard));
         }
@@ -149,30 +153,30 @@ impl Replication {
         replica: &mut Replica,
     ) {
         loop {
-            let mut worked = false;
-            if is_taken(Point::GroupPolledLate) {
+            let mut made_progress = false;
+            if takes_rare_path(Point::GroupPolledLate) {
                 self.replicas.schedule(shard.0);
                 return;
             }
             while let Some(work) = replica.group.poll() {
-                self.carry_out(context, store, checkpoints, shard, replica, work);
-                worked = true;
+                self.process_raft_work(context, store, checkpoints, shard, replica, work);
+                made_progress = true;
             }
             self.replicas.apply_committed(context, store, (shard, Index(u64::MAX)), replica);
-            worked |= change_standing(context, store, shard, replica);
-            if !worked || context.lifecycle.failure().is_some() {
+            made_progress |= advance_replica_state(context, store, shard, replica);
+            if !made_progress || context.lifecycle.failure().is_some() {
                 break;
             }
         }
         let memory_bytes = context.config.catch_up_memory_bytes;
         // The follower will need the entries after a checkpoint that is in transfer.
-        if log_follows_sent(context, store, shard, replica) {
+        if log_covers_transfers(context, store, shard, replica) {
             replica.group.forget_beyond(memory_bytes, replica.applied);
             replica.retention.free_old(&mut replica.group, replica.applied, context.now.mono_ns);
         }
-        self.catch_up.note_wanted_entries(&self.links, context, store, shard, replica);
-        offer_checkpoint(context, checkpoints, shard, replica);
-        self.replicas.note_untold(context, shard.0, replica.group.has_untold());
+        self.catch_up.position_readers(&self.links, context, store, shard, replica);
+        ensure_checkpoint(context, checkpoints, shard, replica);
+        self.replicas.set_commit_notice_due(context, shard.0, replica.group.has_untold());
     }
 
     pub(crate) fn route_group_message(
@@ -183,13 +187,13 @@ impl Replication {
         from: NodeId,
         message: Received<'_>,
     ) {
-        match context.homes().get(usize::from(message.shard.0)) {
-            Some(home) if *home != context.id => {
+        match context.shard_owners().get(usize::from(message.shard.0)) {
+            Some(owner) if *owner != context.id => {
                 // Raft retransmits, so drop the message to keep the cross-core queue bounded.
                 if context.backpressure.is_mesh_full() {
                     self.links.stats.dropped_pressed += 1;
                 } else {
-                    context.outbox.add_group_message(*home, from, message.shard, message.payload);
+                    context.outbox.add_group_message(*owner, from, message.shard, message.payload);
                 }
             }
             // This includes unknown shards, which `on_group_message` counts.
@@ -211,7 +215,7 @@ impl Replication {
         }
     }
 
-    /// Ticks this core's groups, skipping those that would only advance counters. A silent node
+    /// Ticks this core's groups, skipping those that would only advance counters. A stopped node
     /// ticks no group, except the ones that a removed node still leads, so that it steps down.
     pub(crate) fn tick_groups(
         &mut self,
@@ -219,88 +223,96 @@ impl Replication {
         store: &mut Store,
         checkpoints: &Checkpoints,
     ) {
-        let (silent, removed) =
-            (is_group_silent(&self.membership, &self.handover, context), self.membership.removed);
-        let steady = self.is_steady(context);
+        let (is_stopped, is_removed) = (
+            is_raft_stopped(&self.membership, &self.handover, context),
+            self.membership.is_removed,
+        );
+        let is_steady = self.is_steady(context);
         let mut cursor = 0;
         while let Some(shard) = self.replicas.awake.next(&mut cursor) {
-            let (clock, place) = (&self.replicas.clock, usize::from(shard));
-            if steady && !self.replicas.scheduled.has(shard) && clock.due[place] > clock.ticks + 1 {
+            let (clock, index) = (&self.replicas.clock, usize::from(shard));
+            if is_steady
+                && !self.replicas.scheduled.has(shard)
+                && clock.due_tick[index] > clock.ticks + 1
+            {
                 continue;
             }
             self.with_replica(shard, |this, replica| {
-                if !silent {
-                    this.replicas.clock.heard[place] += 1;
+                if !is_stopped {
+                    this.replicas.clock.applied_tick[index] += 1;
                     match replica.group.leader() {
                         Some(leader) if !this.links.is_linked(leader) => {
                             replica.group.on_leader_unlinked()
                         }
-                        Some(leader) if this.stall_warnings.excuses(context, leader, shard) => {
+                        Some(leader)
+                            if this.stall_warnings.is_stall_expected(context, leader, shard) =>
+                        {
                             replica.group.excuse_leader()
                         }
                         _ => {}
                     }
-                    excuse_silence(&mut this.links, context, ShardId(shard), replica);
+                    extend_peer_timeouts(&mut this.links, context, ShardId(shard), replica);
                 }
                 // Without ticks, a newly started replica neither votes nor campaigns.
-                let abstains = unmet_founder(&this.links, context, replica).is_some();
-                if !silent && !abstains || removed && replica.group.role() == Role::Leader {
+                let abstains = awaited_founder(&this.links, context, replica).is_some();
+                if !is_stopped && !abstains || is_removed && replica.group.role() == Role::Leader {
                     replica.group.tick(context.lease_now_ns());
                 }
-                this.tend_transfers(context, store, checkpoints, ShardId(shard), replica);
+                this.check_transfers(context, store, checkpoints, ShardId(shard), replica);
             });
         }
         let clock = &mut self.replicas.clock;
-        (clock.last_ns, clock.planned) = (context.now.mono_ns, 1);
-        clock.ticks += u64::from(!silent);
-        let looks = clock.looks();
-        self.tend_catch_up(context, store, checkpoints);
-        if !silent {
+        (clock.last_tick_ns, clock.ticks_until_wake) = (context.now.mono_ns, 1);
+        clock.ticks += u64::from(!is_stopped);
+        let is_check_due = clock.take_periodic_check();
+        self.drop_idle_readers(context, store, checkpoints);
+        if !is_stopped {
             // No client is served until one node leads all shards.
-            if (looks || !steady) && self.leadership.mode() != Mode::PerShard {
-                self.unspread_groups();
-                self.gather_leads(context, store);
+            if (is_check_due || !is_steady) && self.leadership.mode() != Mode::PerShard {
+                self.propose_single_leader();
+                self.colocate_leaders(context, store);
             }
-            self.mark_decided(store);
-            self.ask_for_floors(context);
+            self.propose_due_markers(store);
+            self.request_floors(context);
         }
         self.spread.has_ticked = true;
-        self.drive_spread_stop(context);
-        self.drive_members(context, store, looks);
+        self.drive_per_shard_shutdown(context);
+        self.drive_members(context, store, is_check_due);
     }
 
     /// Whether the node is in a steady state, with no timed operation in progress. Otherwise no
     /// tick may be skipped, since work can become due without any change in a group.
     fn is_steady(&self, context: &Context) -> bool {
-        let serves = match self.leadership.serving() {
+        let is_role_stable = match self.leadership.serving() {
             Serving::Everything => true,
             Serving::AsReplica(leader) => leader.is_some_and(|node| self.links.is_linked(node)),
             Serving::Waits => false,
         };
-        let quiet = self.handover.is_idle() && !self.catch_up.is_receiving();
-        let quiet = quiet
+        let is_idle = self.handover.is_idle() && !self.catch_up.is_receiving();
+        let is_idle = is_idle
             && !(self.leadership.mode() == Mode::PerShard
-                && self.handover.has_holds(&self.replicas, &self.spread));
-        serves && quiet && !is_group_silent(&self.membership, &self.handover, context)
+                && self.handover.has_paused_shards(&self.replicas, &self.spread));
+        is_role_stable && is_idle && !is_raft_stopped(&self.membership, &self.handover, context)
     }
 
-    /// At the end of a turn, chooses the tick at which the core wakes next.
-    pub(crate) fn plan_tick(&mut self, context: &Context, store: &Store) {
-        let steady = self.is_steady(context);
+    /// At the end of a turn, chooses the tick at which the core wakes next. None is skipped while a
+    /// shard may need a marker, the log entry that tells followers which transactions are complete.
+    pub(crate) fn schedule_next_tick(&mut self, context: &Context, store: &Store) {
+        let is_steady = self.is_steady(context);
         let Replicas { clock, scheduled, awake, .. } = &mut self.replicas;
         let soonest = awake.iter().map(|shard| match scheduled.has(shard) {
             true => 1,
-            false => clock.due[usize::from(shard)].saturating_sub(clock.ticks).max(1),
+            false => clock.due_tick[usize::from(shard)].saturating_sub(clock.ticks).max(1),
         });
-        let next_look = clock.looked + GROUP_HEARTBEAT_TICKS as u64;
-        let most = next_look.saturating_sub(clock.ticks).max(1);
-        let soonest = if steady { soonest.fold(most, u64::min) } else { 1 };
-        let marks =
+        let next_check = clock.last_check_tick + GROUP_HEARTBEAT_TICKS as u64;
+        let max_ticks = next_check.saturating_sub(clock.ticks).max(1);
+        let soonest = if is_steady { soonest.fold(max_ticks, u64::min) } else { 1 };
+        let needs_marker =
             soonest > 1 && awake.iter().any(|it| store.release.may_lack_marker(ShardId(it)));
-        clock.planned = if marks { 1 } else { soonest };
+        clock.ticks_until_wake = if needs_marker { 1 } else { soonest };
     }
 
-    pub(crate) fn tell_committed(&mut self, context: &Context) {
+    pub(crate) fn send_commit_notices(&mut self, context: &Context) {
         while let Some(shard) = self.replicas.commit_notices.take_due(context.now.mono_ns) {
             self.with_replica(shard, |_, replica| replica.group.tell_committed());
         }
@@ -312,23 +324,28 @@ impl Replication {
 }
 
 impl Replicas {
-    pub(crate) fn note_untold(&mut self, context: &Context, shard: u16, is_untold: bool) {
-        self.commit_notices.note(shard, is_untold, context.now.mono_ns);
+    pub(crate) fn set_commit_notice_due(&mut self, context: &Context, shard: u16, is_unsent: bool) {
+        self.commit_notices.set_unsent(shard, is_unsent, context.now.mono_ns);
     }
 }
 
 /// Whether this node has stopped participating in Raft: it was removed, or is about to exit.
-pub(crate) fn is_group_silent(
+pub(crate) fn is_raft_stopped(
     membership: &Membership,
     handover: &Handover,
     context: &Context,
 ) -> bool {
-    membership.removed || handover.is_all_quiet(context)
+    membership.is_removed || handover.is_all_quiet(context)
 }
 
 /// A large message can delay heartbeats and their responses. While one is in flight, and for an
 /// election timeout afterwards, the peer counts as active.
-fn excuse_silence(links: &mut Links, context: &Context, shard: ShardId, replica: &mut Replica) {
+fn extend_peer_timeouts(
+    links: &mut Links,
+    context: &Context,
+    shard: ShardId,
+    replica: &mut Replica,
+) {
     let (group, within_ns) = (&mut replica.group, context.config.election_timeout_ns());
     match group.leader() {
         Some(_) if group.role() == Role::Leader => {
@@ -340,11 +357,11 @@ fn excuse_silence(links: &mut Links, context: &Context, shard: ShardId, replica:
 }
 
 /// How many ticks may pass before a group must be driven.
-pub(crate) fn counting_ticks(context: &Context, replica: &Replica) -> u64 {
-    let is_tended = replica.checkpoint_lacked_ns.is_some()
-        || !replica.sending.is_empty()
-        || !replica.pins.is_empty();
-    match is_tended {
+pub(crate) fn skippable_ticks(context: &Context, replica: &Replica) -> u64 {
+    let has_transfer = replica.checkpoint_needed_ns.is_some()
+        || !replica.transfers.is_empty()
+        || !replica.log_pinned_by.is_empty();
+    match has_transfer {
         true => 0,
         false => replica.group.counting_ticks(context.lease_now_ns()) as u64,
     }

@@ -1,9 +1,11 @@
-//! This node's role: how the cluster is led, and what that allows a core to do for clients.
+//! This node's role as one core sees it: standalone, under a single leader, or with a leader per
+//! shard, and what that allows the core to do for clients. The coordinator (core 0) keeps the cores
+//! in step.
 //!
-//! Other parts ask these questions instead of testing the mode. `lead/serving.rs` has those that
+//! Other code uses these predicates instead of testing the mode. `lead/serving.rs` has those that
 //! also depend on leases.
 
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use replication::group::NodeId;
 
 use super::lead::{Coordinator, Serving, Told};
@@ -38,22 +40,22 @@ pub struct Leadership {
     /// What clients may do in this turn. With a leader per shard it describes shard 0.
     serving: Serving,
     /// The leader, as the coordinator has announced it.
-    pub(super) lead: Lead,
+    pub(super) leader_view: Lead,
 
     // The leader epoch, which the cores of a single leader enter and leave together (ADR 16).
-    pub(super) period: LeaderEpoch,
-    /// All cores have entered the period.
-    pub(super) is_open: bool,
-    /// Leadership was transferred in this period, so its leases are void.
+    pub(super) epoch: LeaderEpoch,
+    /// All cores have entered the epoch.
+    pub(super) is_epoch_open: bool,
+    /// Leadership was transferred in this epoch, so its leases are invalid.
     pub(super) handed_over: bool,
-    /// The period must end, because the mode or the number of shards changes.
-    pub(super) resigns: bool,
-    /// The latest period that any core has ended.
-    pub(super) ended: LeaderEpoch,
+    /// The epoch must end, because the mode or the number of shards changes.
+    pub(super) must_resign: bool,
+    /// The latest epoch that any core has ended.
+    pub(super) last_ended_epoch: LeaderEpoch,
     /// All cores hold their leases until then, according to the coordinator.
     pub(super) others_leased_until_ns: u64,
     /// This core's last report to the coordinator.
-    pub(super) told: Told,
+    pub(super) last_report: Told,
     pub(super) coordinator: Coordinator,
 }
 
@@ -107,46 +109,47 @@ impl Leadership {
         match self.serving {
             Serving::AsReplica(leader) => leader,
             Serving::Everything => Some(NodeId(context.node.node)),
-            Serving::Waits => self.lead.leader,
+            Serving::Waits => self.leader_view.leader,
         }
     }
 
-    /// A core's work on another core's shard is valid only if both are in the same period.
+    /// A core's work on another core's shard is valid only if both are in the same epoch.
     #[inline]
-    pub(crate) fn period(&self) -> LeaderEpoch {
+    pub(crate) fn epoch(&self) -> LeaderEpoch {
         match self.mode {
             Mode::PerShard => LeaderEpoch::SPREAD,
-            Mode::Standalone | Mode::Single => self.period,
+            Mode::Standalone | Mode::Single => self.epoch,
         }
     }
 
     /// Whether this core is part of a node that leads all shards of a cluster.
     pub(crate) fn is_single_leader(&self) -> bool {
-        self.period.is_primary()
+        self.epoch.is_primary()
     }
 
     /// Whether all cores have entered the leader epoch.
-    pub(crate) fn is_open(&self) -> bool {
-        self.is_open
+    pub(crate) fn is_epoch_open(&self) -> bool {
+        self.is_epoch_open
     }
 
-    pub(crate) fn is_in(&self, period: LeaderEpoch) -> bool {
-        self.period == period
+    pub(crate) fn is_in_epoch(&self, epoch: LeaderEpoch) -> bool {
+        self.epoch == epoch
     }
 
     pub(crate) fn is_handing_over(&self) -> bool {
-        self.lead.is_handing_over
+        self.leader_view.is_handing_over
     }
 
     /// Whether the whole node must stop executing, because it has lost or transferred leadership.
-    pub(crate) fn has_left_lead(&self) -> bool {
-        self.mode == Mode::Single && (!self.period.is_primary() || self.handed_over)
+    pub(crate) fn has_lost_leadership(&self) -> bool {
+        self.mode == Mode::Single && (!self.epoch.is_primary() || self.handed_over)
     }
 
-    /// Whether a read of several shards could see part of a transaction, and needs an alignment.
+    /// Whether a read of several shards must check that it sees no partial transaction. A follower
+    /// applies each shard's log independently.
     #[inline]
-    pub(crate) fn applies_shards_apart(&self) -> bool {
-        self.mode == Mode::Single && !self.period.is_primary() && !is_planted(Fault::ReadsUnaligned)
+    pub(crate) fn needs_read_alignment(&self) -> bool {
+        self.mode == Mode::Single && !self.epoch.is_primary() && !is_injected(Fault::ReadsUnaligned)
     }
 
     /// Names the set of shards whose leadership is lost together with this one's.
@@ -159,7 +162,7 @@ impl Leadership {
 
     pub(super) fn others_leased_until_ns(&self, context: &Context) -> u64 {
         match context.is_coordinator() {
-            true => self.coordinator.others_leased_until_ns(self.period),
+            true => self.coordinator.others_leased_until_ns(self.epoch),
             false => self.others_leased_until_ns,
         }
     }

@@ -8,7 +8,7 @@
 //! - [`leadership`]: the role of this node. Read first.
 //! - [`shard`]: one replica. [`replicas`]: all of a core. [`drive`]: their event loop, timed by
 //!   `clock` and `commit_notices`. [`work`]: writes, messages and entries to apply.
-//! - [`release`]: making committed entries visible. [`holders`]: the nodes that store them.
+//! - [`release`]: making committed entries visible. [`durability`]: the nodes that store them.
 //! - [`lead`]: failover and hand-over. [`members`]: the nodes. [`catchup`]: lagging followers.
 //! - [`system`]: followers' leases on users and libraries. [`spread`]: a leader for each shard.
 //! - [`settings`]: cluster-wide settings. [`dependencies`]: consistent reads at followers.
@@ -20,11 +20,12 @@ mod clock;
 mod commit_notices;
 pub mod dependencies;
 pub mod drive;
+pub mod durability;
 pub mod events;
-pub mod holders;
 pub mod lead;
 pub mod leadership;
 pub mod members;
+mod peer_messages;
 pub mod release;
 pub mod replicas;
 mod retention;
@@ -38,7 +39,7 @@ pub mod work;
 
 use catchup::CatchUp;
 use dependencies::FloorQueries;
-use holders::Holders;
+use durability::DurabilityWatches;
 use lead::{Growth, Handover};
 use leadership::{Leadership, Mode};
 use members::Membership;
@@ -56,16 +57,20 @@ use crate::links::Links;
 pub struct Replication {
     pub leadership: Leadership,
     pub replicas: Replicas,
+    /// Connections to other nodes.
     pub links: Links,
     pub catch_up: CatchUp,
     pub handover: Handover,
     pub membership: Membership,
-    pub holders: Holders,
+    /// Watches for WAIT and WAITAOF.
+    pub holders: DurabilityWatches,
     pub system: SystemLeases,
     pub settings: SettingsExchange,
     pub events: events::EventRecorder,
     pub floors: FloorQueries,
+    /// The conversion of a standalone server into a cluster.
     pub growth: Growth,
+    /// The state for running with a leader per shard.
     pub spread: Spread,
     stall_warnings: StallWarnings,
 }
@@ -82,7 +87,7 @@ impl Replication {
             catch_up: CatchUp::default(),
             handover: Handover::default(),
             membership: Membership::default(),
-            holders: Holders::default(),
+            holders: DurabilityWatches::default(),
             system: SystemLeases::default(),
             settings: SettingsExchange::default(),
             events: events::EventRecorder::default(),
@@ -93,32 +98,33 @@ impl Replication {
         }
     }
 
-    pub(crate) fn with_replica(&mut self, shard: u16, act: impl FnOnce(&mut Self, &mut Replica)) {
+    /// Calls `visit` for one replica, which is taken out of `replicas` during the call.
+    pub(crate) fn with_replica(&mut self, shard: u16, visit: impl FnOnce(&mut Self, &mut Replica)) {
         let Some(mut replica) = self.replicas.take(shard) else { return };
-        act(self, &mut replica);
+        visit(self, &mut replica);
         self.replicas.put(shard, replica);
     }
 
-    /// Calls `act` for each replica, which is taken out of `replicas` during the call.
+    /// Calls `visit` for each replica, which is taken out of `replicas` during the call.
     pub(crate) fn for_each_replica(
         &mut self,
-        mut act: impl FnMut(&mut Self, ShardId, &mut Replica),
+        mut visit: impl FnMut(&mut Self, ShardId, &mut Replica),
     ) {
         for shard in 0..self.replicas.by_shard.len() as u16 {
-            self.with_replica(shard, |this, replica| act(this, ShardId(shard), replica));
+            self.with_replica(shard, |this, replica| visit(this, ShardId(shard), replica));
         }
     }
 
-    /// Calls `act` for each replica with log writes in flight, taking it out meanwhile. `act`
+    /// Calls `visit` for each replica with log writes in flight, taking it out meanwhile. `visit`
     /// returns whether any remain, and must schedule the replica if it changes it.
     pub(crate) fn for_each_writing(
         &mut self,
-        mut act: impl FnMut(&mut Self, ShardId, &mut Replica) -> bool,
+        mut visit: impl FnMut(&mut Self, ShardId, &mut Replica) -> bool,
     ) {
         let mut cursor = 0;
         while let Some(shard) = self.replicas.writing.next(&mut cursor) {
-            let Some(mut replica) = self.replicas.lift(shard.into()) else { continue };
-            let is_writing = act(self, ShardId(shard), &mut replica);
+            let Some(mut replica) = self.replicas.take_and_tick(shard.into()) else { continue };
+            let is_writing = visit(self, ShardId(shard), &mut replica);
             self.replicas.writing.set(shard, is_writing);
             self.replicas.by_shard[usize::from(shard)] = Some(replica);
         }
@@ -129,3 +135,6 @@ impl Replication {
         self.leadership.mode() == Mode::PerShard
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::durability as holders;

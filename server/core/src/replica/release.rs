@@ -1,12 +1,16 @@
 //! Releases entries, that is, makes them visible to clients once they are committed and their
 //! cross-shard transactions are decided. Triggered by durable writes and other cores' reports.
+//!
+//! A transaction has one entry (part) in each of its shards, and each commits separately. It is
+//! decided once all parts are known to be committed, or it is aborted. `store.gate` keeps the
+//! replies that wait for a release.
 
 use std::sync::Arc;
 
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use replication::group::payload::{encode_in_place, encode_parts};
 use replication::ids::{Index, Lsn, ShardId};
-use replication::release::{Report, Transaction};
+use replication::release::{CommitReport, Transaction};
 
 use super::Replication;
 use super::members::versions::emitted_version;
@@ -15,17 +19,18 @@ use crate::context::Context;
 use crate::store::Store;
 
 impl Replication {
-    /// Entries were closed. Replies do not wait for them with `--durability interval` and `none`.
-    pub(crate) fn note_closed(&mut self, context: &mut Context, store: &mut Store) {
+    /// Called once this event loop iteration's entries are complete. With `--durability interval`
+    /// and `none`, they are released at once.
+    pub(crate) fn on_entries_closed(&mut self, context: &mut Context, store: &mut Store) {
         if self.replicas.is_grouped() {
             // In a cluster, the Raft groups determine what is committed.
             let release = &mut store.release;
             store.gate.on_durable(Lsn(0), |shard, index| {
-                if is_planted(Fault::AnswersUncommitted) {
+                if is_injected(Fault::AnswersUncommitted) {
                     release.commit(ShardId(shard), Index(index));
                 }
             });
-            if is_planted(Fault::AnswersUncommitted) {
+            if is_injected(Fault::AnswersUncommitted) {
                 self.release_decided(context, store);
             }
             return;
@@ -40,14 +45,14 @@ impl Replication {
         store.gate.tell_all(&mut store.told, |shard, index| {
             let last = &mut released[usize::from(shard)];
             *last = index.max(*last);
-            if let Some(held) = shards.get_mut(usize::from(shard)) {
-                held.release_up_to(index);
+            if let Some(data) = shards.get_mut(usize::from(shard)) {
+                data.release_up_to(index);
             }
         });
         store.notify_waiters(context);
     }
 
-    /// The log is durable up to here.
+    /// Commits and releases the entries up to log position `durable`.
     pub(crate) fn release_durable(
         &mut self,
         context: &mut Context,
@@ -59,11 +64,11 @@ impl Replication {
     }
 
     /// Other cores have committed their parts of transactions.
-    pub(crate) fn on_reports(
+    pub(crate) fn on_commit_reports(
         &mut self,
         context: &mut Context,
         store: &mut Store,
-        reports: &[Report],
+        reports: &[CommitReport],
     ) {
         for report in reports {
             store.release.on_report(*report);
@@ -74,15 +79,15 @@ impl Replication {
     /// Releases newly decided entries, and reports commits to the other participants' cores.
     pub(crate) fn release_decided(&mut self, context: &mut Context, store: &mut Store) {
         while let Some(report) = store.release.poll_report() {
-            let home = context.home_of(report.to.0);
-            if home == context.id {
+            let owner = context.owner_of(report.to.0);
+            if owner == context.id {
                 store.release.on_report(report);
             } else {
-                context.outbox.add_report(home, report);
+                context.outbox.add_report(owner, report);
             }
         }
         while let Some((shard, Index(index))) = store.release.poll_advanced() {
-            if !self.replicas.executes(shard.0) {
+            if !self.replicas.is_executing(shard.0) {
                 // On a follower, entries become visible as they are applied.
                 continue;
             }
@@ -90,7 +95,7 @@ impl Replication {
             if let Some(replica) = self.replicas.get_mut(shard.0) {
                 replica.applied = Index(index);
             }
-            if !self.spread.holds_replies {
+            if !self.spread.are_replies_paused {
                 release_through(store, shard.0, index);
             }
         }
@@ -100,9 +105,11 @@ impl Replication {
     }
 
     /// Releases the entries held back during a cut (a consistent point for the archive).
-    pub(crate) fn end_reply_hold(&mut self, context: &mut Context, store: &mut Store) {
-        if std::mem::take(&mut self.spread.holds_replies) {
-            for (shard, _) in self.replicas.iter_awake().filter(|(_, replica)| replica.executes()) {
+    pub(crate) fn resume_replies(&mut self, context: &mut Context, store: &mut Store) {
+        if std::mem::take(&mut self.spread.are_replies_paused) {
+            for (shard, _) in
+                self.replicas.iter_awake().filter(|(_, replica)| replica.is_executing())
+            {
                 release_through(store, shard, store.release.point(ShardId(shard)).0);
             }
             self.release_decided(context, store);
@@ -122,26 +129,27 @@ impl Replicas {
     ) {
         let Some(replica) = self.get(shard.0) else { return };
         let (version, decided) = (emitted_version(context, replica), store.release.point(shard));
-        let Some(held) = store.shards.get_mut(usize::from(shard.0)) else { return };
+        let Some(data) = store.shards.get_mut(usize::from(shard.0)) else { return };
         let Some(replica) = self.get_mut(shard.0) else { return };
-        let (effects, at) = (held.effects.spliced(), (index, decided));
-        let (payload, taken) = if context.is_long_entry(effects.len()) && !effects.has_inserts() {
-            let (length, effects) = (effects.len(), held.effects.take().buffer);
-            let payload = encode_in_place(transaction.as_deref(), at, effects, version);
-            (payload.clone(), Some(payload.slice(payload.len() - length..)))
-        } else {
-            (encode_parts(transaction.as_deref(), at, effects.parts(), version), None)
-        };
+        let (effects, indexes) = (data.effects.spliced(), (index, decided));
+        let (payload, taken_effects) =
+            if context.is_long_entry(effects.len()) && !effects.has_inserts() {
+                let (length, effects) = (effects.len(), data.effects.take().buffer);
+                let payload = encode_in_place(transaction.as_deref(), indexes, effects, version);
+                (payload.clone(), Some(payload.slice(payload.len() - length..)))
+            } else {
+                (encode_parts(transaction.as_deref(), indexes, effects.parts(), version), None)
+            };
         if replica.propose(index, payload) {
-            held.close_entry();
+            data.close_entry();
             if let Some(transaction) = transaction {
                 replica.dependencies.push(decided, index, Arc::clone(&transaction));
                 store.release.begin(shard, index, transaction);
             }
             store.release.note_marked(shard, decided);
-        } else if let Some(effects) = taken {
-            // Leftover effects mark the in-memory state as ahead of the log.
-            held.effects.put_back(effects.to_vec());
+        } else if let Some(effects) = taken_effects {
+            // Put the unlogged changes back: they show that the shard is ahead of its log.
+            data.effects.put_back(effects.to_vec());
         }
         // Even if the proposal failed: waiting clients must get a reply or be disconnected.
         store.gate.add_entry(shard.0, index.0, Lsn(0));
@@ -150,10 +158,10 @@ impl Replicas {
 
 #[inline]
 fn release_through(store: &mut Store, shard: u16, index: u64) {
-    let place = usize::from(shard);
-    store.released[place] = store.released[place].max(index);
-    // An entry released before it was durable may have successors by now.
-    if let Some(held) = store.shards.get_mut(place) {
-        held.release_up_to(index);
+    let position = usize::from(shard);
+    store.released[position] = store.released[position].max(index);
+    // With relaxed durability, later entries may already be released when this one is durable.
+    if let Some(data) = store.shards.get_mut(position) {
+        data.release_up_to(index);
     }
 }

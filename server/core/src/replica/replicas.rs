@@ -15,7 +15,7 @@ use super::clock::Clock;
 use super::commit_notices::CommitNotices;
 use super::dependencies::Dependencies;
 use super::leadership::Mode;
-use super::shard::{Replica, Standing};
+use super::shard::{Replica, ReplicaState};
 
 #[derive(Default)]
 pub struct Replicas {
@@ -38,23 +38,23 @@ pub struct Replicas {
     /// which is taken out while its group is driven.
     executing: Vec<bool>,
     /// Cached summary, cleared whenever a replica may have changed.
-    overall: Cell<Option<Overall>>,
+    summary: Cell<Option<ReplicaSummary>>,
     /// Bytes of entries that this turn has applied, of all shards.
     pub(super) applied_bytes: usize,
     /// Shards whose next entry is large, and how many such entries threads apply now.
-    pub(super) large_next: Vec<u16>,
-    applying: usize,
+    pub(super) large_entry_shards: Vec<u16>,
+    large_entries_in_flight: usize,
     /// Shards whose memory was thrown away in this turn.
-    pub(super) thrown_away: Vec<u16>,
+    pub(super) discarded: Vec<u16>,
 }
 
 /// A summary of all replicas of a core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Overall {
+pub(crate) struct ReplicaSummary {
     /// All replicas lead and execute commands.
-    pub serves: bool,
+    pub all_serving: bool,
     /// At least one replica can no longer serve.
-    pub has_lost: bool,
+    pub any_deposed: bool,
     /// When the first of the leases ends; zero where one is missing.
     pub leased_until_ns: u64,
     /// The most bytes that a leader has appended and not committed.
@@ -73,27 +73,28 @@ impl Replicas {
         by_shard.resize_with(shard_count, || None);
         for (shard, start) in groups {
             let applied = start.applied;
-            let patience_ticks = if shard == 0 { 0 } else { GROUP_ELECTION_TICKS };
-            let config = GroupConfig { tick_ns, patience_ticks, ..CONFIG };
+            let campaign_delay_ticks = if shard == 0 { 0 } else { GROUP_ELECTION_TICKS };
+            let config =
+                GroupConfig { tick_ns, patience_ticks: campaign_delay_ticks, ..BASE_GROUP_CONFIG };
             let group = Group::new(node, config, start, seed ^ u64::from(shard) << 32)?;
             by_shard[usize::from(shard)] = Some(Box::new(Replica {
                 group,
-                standing: Standing::Following,
-                writes: VecDeque::new(),
+                state: ReplicaState::Following,
+                unsynced_writes: VecDeque::new(),
                 applied,
                 applied_ns: 0,
                 pending: VecDeque::new(),
                 pending_bytes: 0,
                 retention: Default::default(),
                 dependencies: Dependencies::recovered(applied),
-                refused: false,
-                is_out: false,
+                append_failed: false,
+                is_lent: false,
                 aside: None,
-                offered: None,
-                checkpoint_lacked_ns: None,
-                sending: Vec::new(),
-                pins: Vec::new(),
-                voids: 0,
+                offered_checkpoint: None,
+                checkpoint_needed_ns: None,
+                transfers: Vec::new(),
+                log_pinned_by: Vec::new(),
+                abort_count: 0,
                 lag: Default::default(),
             }));
         }
@@ -124,14 +125,14 @@ impl Replicas {
     }
 
     /// Whether the shard executes commands here, so that its memory may be ahead of the commit.
-    pub(crate) fn executes(&self, shard: u16) -> bool {
+    pub(crate) fn is_executing(&self, shard: u16) -> bool {
         self.executing.get(usize::from(shard)).is_none_or(|executing| *executing)
     }
 
     /// Records that an operation has borrowed or returned a shard.
-    pub(crate) fn note_out(&mut self, shard: u16, is_out: bool) {
+    pub(crate) fn set_borrowed(&mut self, shard: u16, is_lent: bool) {
         if let Some(replica) = self.get_mut(shard) {
-            replica.is_out = is_out;
+            replica.is_lent = is_lent;
         }
     }
 
@@ -149,19 +150,20 @@ impl Replicas {
             self.schedule(shard);
         }
         let replica = self.by_shard.get_mut(usize::from(shard))?.as_deref_mut()?;
-        replica.group.pass(self.clock.hear(usize::from(shard)));
+        replica.group.pass(self.clock.take_pending_ticks(usize::from(shard)));
         Some(replica)
     }
 
     /// Takes a replica out, to be put back at once.
     pub(crate) fn take(&mut self, shard: u16) -> Option<Box<Replica>> {
-        self.overall.set(None);
-        self.lift(usize::from(shard))
+        self.summary.set(None);
+        self.take_and_tick(usize::from(shard))
     }
 
-    pub(super) fn lift(&mut self, shard: usize) -> Option<Box<Replica>> {
+    /// Takes a replica out and applies its skipped ticks, without clearing the cached summary.
+    pub(super) fn take_and_tick(&mut self, shard: usize) -> Option<Box<Replica>> {
         let mut replica = self.by_shard.get_mut(shard)?.take()?;
-        replica.group.pass(self.clock.hear(shard));
+        replica.group.pass(self.clock.take_pending_ticks(shard));
         Some(replica)
     }
 
@@ -180,13 +182,13 @@ impl Replicas {
     pub(crate) fn put_driven(&mut self, shard: u16, replica: Box<Replica>, ticks: u64, mode: Mode) {
         let is_per_shard = mode == Mode::PerShard;
         self.driven.extend(is_per_shard.then_some(shard));
-        let is_scheduled = self.scheduled.has(shard) || replica.waits();
+        let is_scheduled = self.scheduled.has(shard) || replica.is_waiting();
         self.scheduled.set(shard, is_scheduled);
         self.awake.set(shard, is_scheduled || !is_per_shard || !replica.is_dormant());
         let shard = usize::from(shard);
         self.clock.set_due(shard, ticks);
         self.by_shard[shard] = Some(replica);
-        self.overall.set(None);
+        self.summary.set(None);
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (u16, &Replica)> {
@@ -201,7 +203,7 @@ impl Replicas {
 
     /// Counts the ticks that have passed since the last turn.
     pub fn count_ticks(&mut self, now_ns: u64) {
-        self.clock.count(now_ns);
+        self.clock.count_elapsed(now_ns);
     }
 
     /// When the next tick or commit notice is due.
@@ -212,13 +214,13 @@ impl Replicas {
 
     /// Whether checkpoints are on their way to other nodes.
     pub fn is_sending(&self) -> bool {
-        self.iter_awake().any(|(_, replica)| !replica.sending.is_empty())
+        self.iter_awake().any(|(_, replica)| !replica.transfers.is_empty())
     }
 
     /// Whether a shard is being reloaded from disk, or may have to be.
-    pub(crate) fn lacks_memory(&self, shard: u16) -> bool {
-        let standing = self.get(shard).map(|replica| replica.standing);
-        matches!(standing, Some(Standing::Aside | Standing::Rebuilding { .. }))
+    pub(crate) fn is_unloaded(&self, shard: u16) -> bool {
+        let state = self.get(shard).map(|replica| replica.state);
+        matches!(state, Some(ReplicaState::Aside | ReplicaState::Rebuilding { .. }))
     }
 
     /// Whether any shard is being reloaded, in which case no file may be deleted.
@@ -227,43 +229,45 @@ impl Replicas {
     }
 
     pub(crate) fn rebuilding(&self) -> impl Iterator<Item = (u16, &Replica)> {
-        self.iter_awake().filter(|(_, it)| matches!(it.standing, Standing::Rebuilding { .. }))
+        self.iter_awake().filter(|(_, it)| matches!(it.state, ReplicaState::Rebuilding { .. }))
     }
 
     /// A shard's group is to be driven in this turn, or in the next one.
     pub(crate) fn schedule(&mut self, shard: u16) {
         self.scheduled.set(shard, true);
         self.awake.set(shard, true);
-        self.overall.set(None);
+        self.summary.set(None);
     }
 
     /// Records that a shard's group has a log write in flight.
-    pub(crate) fn note_write(&mut self, shard: u16) {
+    pub(crate) fn mark_writing(&mut self, shard: u16) {
         self.writing.set(shard, true);
     }
 
-    pub(crate) fn overall(&self) -> Overall {
-        self.overall.get().unwrap_or_else(|| {
-            let overall = self.look_at_all();
-            self.overall.set(Some(overall));
-            overall
+    pub(crate) fn summary(&self) -> ReplicaSummary {
+        self.summary.get().unwrap_or_else(|| {
+            let summary = self.compute_summary();
+            self.summary.set(Some(summary));
+            summary
         })
     }
 
-    fn look_at_all(&self) -> Overall {
-        let none = Overall {
-            serves: true,
-            has_lost: false,
+    fn compute_summary(&self) -> ReplicaSummary {
+        let initial = ReplicaSummary {
+            all_serving: true,
+            any_deposed: false,
             leased_until_ns: u64::MAX,
             uncommitted_bytes: 0,
         };
-        self.iter_awake().fold(none, |all, (_, replica)| {
+        self.iter_awake().fold(initial, |summary, (_, replica)| {
             let group = &replica.group;
-            Overall {
-                serves: all.serves && replica.executes() && group.role() == Role::Leader,
-                has_lost: all.has_lost || replica.has_lost(),
-                leased_until_ns: all.leased_until_ns.min(group.leased_until_ns()),
-                uncommitted_bytes: all.uncommitted_bytes.max(group.uncommitted_bytes()),
+            ReplicaSummary {
+                all_serving: summary.all_serving
+                    && replica.is_executing()
+                    && group.role() == Role::Leader,
+                any_deposed: summary.any_deposed || replica.has_lost_leadership(),
+                leased_until_ns: summary.leased_until_ns.min(group.leased_until_ns()),
+                uncommitted_bytes: summary.uncommitted_bytes.max(group.uncommitted_bytes()),
             }
         })
     }
@@ -273,27 +277,27 @@ impl Replicas {
     }
 
     pub(crate) fn take_discarded(&mut self) -> Vec<u16> {
-        std::mem::take(&mut self.thrown_away)
+        std::mem::take(&mut self.discarded)
     }
 
-    pub(crate) fn has_large_next(&self) -> bool {
-        !self.large_next.is_empty()
+    pub(crate) fn has_large_entries(&self) -> bool {
+        !self.large_entry_shards.is_empty()
     }
 
-    pub(crate) fn take_large_next(&mut self) -> Vec<u16> {
-        std::mem::take(&mut self.large_next)
+    pub(crate) fn take_large_entry_shards(&mut self) -> Vec<u16> {
+        std::mem::take(&mut self.large_entry_shards)
     }
 
     pub(crate) fn begin_large_entry(&mut self) {
-        self.applying += 1;
+        self.large_entries_in_flight += 1;
     }
 
     pub(crate) fn end_large_entry(&mut self) {
-        self.applying -= 1;
+        self.large_entries_in_flight -= 1;
     }
 
     pub(crate) fn is_applying_large_entry(&self) -> bool {
-        self.applying > 0
+        self.large_entries_in_flight > 0
     }
 }
 
@@ -301,21 +305,22 @@ impl Replica {
     /// Whether only other nodes host the shard. It needs no ticks until a message arrives.
     fn is_dormant(&self) -> bool {
         self.group.is_bystander()
-            && self.standing == Standing::Following
-            && self.writes.is_empty()
-            && self.sending.is_empty()
-            && self.pins.is_empty()
+            && self.state == ReplicaState::Following
+            && self.unsynced_writes.is_empty()
+            && self.transfers.is_empty()
+            && self.log_pinned_by.is_empty()
     }
 
-    /// Whether the replica waits for an external event: other shards' decisions, or a durable
-    /// write.
-    fn waits(&self) -> bool {
-        let awaits_memory = matches!(self.standing, Standing::Aside | Standing::Rebuilding { .. });
-        !self.pending.is_empty() || awaits_memory
+    /// Whether the replica waits for something outside its group: the outcome of a cross-shard
+    /// transaction, or a durable write.
+    fn is_waiting(&self) -> bool {
+        let is_unloaded =
+            matches!(self.state, ReplicaState::Aside | ReplicaState::Rebuilding { .. });
+        !self.pending.is_empty() || is_unloaded
     }
 }
 
-const CONFIG: GroupConfig = GroupConfig {
+const BASE_GROUP_CONFIG: GroupConfig = GroupConfig {
     // Set from the configuration.
     tick_ns: 0,
     heartbeat_ticks: GROUP_HEARTBEAT_TICKS,

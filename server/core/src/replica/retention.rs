@@ -7,16 +7,16 @@ use replication::ids::Index;
 const PERIOD_NS: u64 = 1_000_000_000;
 /// This much stays regardless of age.
 const KEPT_BYTES_MIN: usize = 512 << 10;
-/// Freed in one turn. Heartbeats give an idle replica enough turns.
+/// The limit per call. Heartbeats cause enough calls for an idle replica.
 const FREED_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Default)]
 pub(crate) struct Retention {
-    due_ns: u64,
+    period_end_ns: u64,
     /// The applied index at the start of this period.
-    recent: Index,
+    applied_at_period_start: Index,
     /// Entries up to here may go.
-    expired: Index,
+    expired_through: Index,
 }
 
 impl Retention {
@@ -25,15 +25,16 @@ impl Retention {
         if group.kept_bytes() <= KEPT_BYTES_MIN {
             return;
         }
-        if now_ns >= self.due_ns {
-            self.due_ns = now_ns + PERIOD_NS;
+        if now_ns >= self.period_end_ns {
+            self.period_end_ns = now_ns + PERIOD_NS;
             let matched =
                 group.progress().map(|(_, index)| index).filter(|_| group.role() == Role::Leader);
-            self.expired = matched.fold(std::mem::replace(&mut self.recent, applied), Index::min);
+            self.expired_through = matched
+                .fold(std::mem::replace(&mut self.applied_at_period_start, applied), Index::min);
         }
-        if self.expired > group.memory_behind() {
+        if self.expired_through > group.memory_behind() {
             let bytes_max = group.kept_bytes().saturating_sub(FREED_BYTES_MAX).max(KEPT_BYTES_MIN);
-            group.forget_beyond(bytes_max, self.expired.min(applied));
+            group.forget_beyond(bytes_max, self.expired_through.min(applied));
         }
     }
 }

@@ -1,20 +1,23 @@
-//! The replica of one shard on this node.
+//! The replica of one shard on this node: its Raft group, its role, and the committed entries that
+//! wait to be applied. An entry is released (visible to clients) once it is committed and its
+//! cross-shard transaction, if any, is decided.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 use engine::keyspace::Shard;
-use replication::group::{Base, Entry, Group, NodeId};
+use replication::group::{Entry, Group, NodeId, SnapshotMeta};
 use replication::ids::{Index, Lsn, Term};
 
-use super::catchup::Sending;
+use super::catchup::OutgoingTransfer;
 use super::dependencies::Dependencies;
 
 pub struct Replica {
     pub(crate) group: Group,
-    pub(crate) standing: Standing,
-    /// Numbers of the group's writes, with the last record of each, that are not durable yet.
-    pub(crate) writes: VecDeque<(Lsn, u64)>,
+    pub(crate) state: ReplicaState,
+    /// The group's writes that are not durable yet: the LSN of each one's last record, and its
+    /// `Work::number`.
+    pub(crate) unsynced_writes: VecDeque<(Lsn, u64)>,
     /// The last released entry that is reflected in memory.
     pub(crate) applied: Index,
     /// Start time of the last turn that applied an entry.
@@ -25,22 +28,22 @@ pub struct Replica {
     pub(crate) retention: super::retention::Retention,
     pub(crate) dependencies: Dependencies,
     /// An entry that was executed could not be appended.
-    pub(crate) refused: bool,
+    pub(crate) append_failed: bool,
     /// An operation has borrowed the shard. It is always returned, whatever happens to the replica,
     /// and no second copy is loaded until then.
-    pub(crate) is_out: bool,
-    /// With [`Standing::Aside`].
+    pub(crate) is_lent: bool,
+    /// With [`ReplicaState::Aside`].
     pub(crate) aside: Option<Box<Aside>>,
     /// The newest checkpoint that was made since the start.
-    pub(crate) offered: Option<Base>,
+    pub(crate) offered_checkpoint: Option<SnapshotMeta>,
     /// Since when a follower has needed a checkpoint that does not exist yet.
-    pub(crate) checkpoint_lacked_ns: Option<u64>,
+    pub(crate) checkpoint_needed_ns: Option<u64>,
     /// Checkpoints on their way to other nodes.
-    pub(crate) sending: Vec<Sending>,
+    pub(crate) transfers: Vec<OutgoingTransfer>,
     /// Followers that were sent a checkpoint and still need the log after it.
-    pub(crate) pins: Vec<NodeId>,
-    /// Times that entries were voided.
-    pub(crate) voids: u64,
+    pub(crate) log_pinned_by: Vec<NodeId>,
+    /// How often entries of incomplete transactions were aborted.
+    pub(crate) abort_count: u64,
     pub(crate) lag: Lag,
 }
 
@@ -54,33 +57,34 @@ pub(crate) struct Lag {
 
 impl Replica {
     /// Whether the replica executes commands, so that memory may be ahead of the commit index.
-    pub(crate) fn executes(&self) -> bool {
-        matches!(self.standing, Standing::Serving { .. })
+    pub(crate) fn is_executing(&self) -> bool {
+        matches!(self.state, ReplicaState::Serving { .. })
     }
 
     /// Proposes an executed entry, which must get `index`. False means the node must stop serving.
     pub(crate) fn propose(&mut self, index: Index, payload: Bytes) -> bool {
-        let appended = match self.refused {
+        let appended = match self.append_failed {
             // The payload encodes its own index.
-            false if self.executes() && self.group.last().0 + 1 == index.0 => {
+            false if self.is_executing() && self.group.last().0 + 1 == index.0 => {
                 self.group.propose(payload).ok()
             }
             _ => None,
         };
-        self.refused |= appended != Some(index);
-        !self.refused
+        self.append_failed |= appended != Some(index);
+        !self.append_failed
     }
 
     /// Drops the pending entries up to `last`, which memory already reflects.
     pub(crate) fn drop_pending_through(&mut self, last: Index) {
-        let behind = self.pending.partition_point(|entry| entry.index <= last);
-        let dropped: usize = self.pending.drain(..behind).map(|entry| bytes_of(&entry)).sum();
-        self.pending_bytes -= dropped;
+        let count = self.pending.partition_point(|entry| entry.index <= last);
+        let dropped_bytes: usize =
+            self.pending.drain(..count).map(|entry| entry_bytes(&entry)).sum();
+        self.pending_bytes -= dropped_bytes;
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum ReplicaState {
     /// Memory reflects the applied entries.
     Following,
     /// Leader, but this or another shard has yet to commit an entry of its term and apply the log.
@@ -91,25 +95,27 @@ pub enum Standing {
     Away,
     /// No longer serving. Memory has uncommitted entries and is kept: see [`super::lead::aside`].
     Aside,
-    /// Memory was discarded, and is reloaded once the log is durable up to `after`.
+    /// Memory was discarded, and is reloaded once the log is durable up to `after`. `ordered`: the
+    /// reload has been requested.
     Rebuilding { after: Lsn, ordered: bool },
 }
 
-/// A deposed leader's in-memory shard, unreadable until its entries are decided.
+/// A deposed leader's in-memory shard, hidden from clients until all its entries are released.
 pub struct Aside {
     pub(crate) shard: Box<Shard>,
-    /// The last entry that it has. A log with an entry of this index and term has all before it.
-    pub(crate) last: Index,
+    /// The last entry that `shard` reflects. By Raft's log matching, a log with this index and
+    /// `term` also has all of the shard's earlier entries.
+    pub(crate) last_index: Index,
     pub(crate) term: Term,
-    /// Some of its entries are voided.
-    pub(crate) is_voided: bool,
-    pub(crate) until_ns: u64,
+    /// Some of its entries belong to aborted transactions.
+    pub(crate) has_aborted_entries: bool,
+    pub(crate) deadline_ns: u64,
 }
 
 impl Aside {
-    /// Entries from there on are voided.
+    /// Records that the entries from `from` on are aborted.
     pub fn void(&mut self, from: Index) {
-        self.is_voided |= from <= self.last;
+        self.has_aborted_entries |= from <= self.last_index;
     }
 
     pub fn into_shard(self) -> Box<Shard> {
@@ -117,6 +123,9 @@ impl Aside {
     }
 }
 
-pub(crate) fn bytes_of(entry: &Entry) -> usize {
+pub(crate) fn entry_bytes(entry: &Entry) -> usize {
     entry.payload.len() + size_of::<Entry>()
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::ReplicaState as Standing;

@@ -1,7 +1,7 @@
 //! A leader's warning that one of its cores may stall, so that followers start no election.
 //!
 //! Lua cannot pause while it resizes a table, which takes most of a second for millions of strings.
-//! A warning only delays elections. It extends no lease, and is void once the link is closed.
+//! A warning only delays elections. It extends no lease, and expires once the link is closed.
 
 use std::collections::BTreeMap;
 
@@ -15,12 +15,12 @@ use crate::links::Links;
 use crate::mesh::kinds::STALL_WARNING;
 
 /// A script near its memory limit of 1 GiB stalls its core for about a second.
-const VALID_NS: u64 = 5_000_000_000;
-const REPEAT_NS: u64 = VALID_NS / 50;
+const WARNING_TTL_NS: u64 = 5_000_000_000;
+const RESEND_INTERVAL_NS: u64 = WARNING_TTL_NS / 50;
 
 #[derive(Default)]
 pub(super) struct StallWarnings {
-    next_ns: u64,
+    next_send_ns: u64,
     /// By shard: the node that has warned, and when the warning expires.
     received: BTreeMap<u16, (NodeId, u64)>,
 }
@@ -28,11 +28,11 @@ pub(super) struct StallWarnings {
 impl StallWarnings {
     /// Warns the followers of the shards that this core leads.
     pub fn send(&mut self, links: &mut Links, replicas: &Replicas, context: &Context) {
-        if context.now.mono_ns < self.next_ns {
+        if context.now.mono_ns < self.next_send_ns {
             return;
         }
-        self.next_ns = context.now.mono_ns + REPEAT_NS;
-        let peers = links.peers_applying(Version::SETTINGS);
+        self.next_send_ns = context.now.mono_ns + RESEND_INTERVAL_NS;
+        let peers = links.peers_supporting(Version::SETTINGS);
         for (shard, replica) in replicas.iter().filter(|(_, it)| it.group.role() == Role::Leader) {
             for (node, _) in peers.iter().filter(|(it, _)| replica.group.members().contains(*it)) {
                 links.send_unordered(*node, ShardId(shard), &[STALL_WARNING]);
@@ -41,11 +41,11 @@ impl StallWarnings {
     }
 
     pub fn on_received(&mut self, context: &Context, from: NodeId, shard: ShardId) {
-        self.received.insert(shard.0, (from, context.now.mono_ns + VALID_NS));
+        self.received.insert(shard.0, (from, context.now.mono_ns + WARNING_TTL_NS));
     }
 
     /// Whether the silence of a shard's leader is expected.
-    pub fn excuses(&self, context: &Context, leader: NodeId, shard: u16) -> bool {
+    pub fn is_stall_expected(&self, context: &Context, leader: NodeId, shard: u16) -> bool {
         self.received
             .get(&shard)
             .is_some_and(|(from, until_ns)| *from == leader && context.now.mono_ns < *until_ns)

@@ -1,9 +1,11 @@
-//! Followers' leases on their copies of the system keyspace (ADR 42). They live on the coordinator.
+//! Followers' leases on their copies of the system keyspace: users, functions and settings (ADR
+//! 42). Managed by the coordinator (core 0).
 //!
 //! A follower reports its revision. The leader answers with a lease, or with its own records: a
-//! follower needs neither its disk nor the first shard's keys to know the users.
+//! follower needs neither its disk nor shard 0's keys to know the users.
 //!
-//! Invariant: a revision is confirmed only when no node holds a lease without it.
+//! Invariant: a revision is confirmed, so that its change may be acknowledged to the client, only
+//! when every node with a valid lease has it.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +13,7 @@ use base::limits::{SYSTEM_LEASE_TIMEOUTS, SYSTEM_PIECE_BYTES};
 use engine::command::call::{Run, ServerCommand};
 use engine::command::spec::CommandSpec;
 use engine::system::{Records, SYSTEM_SHARD};
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use replication::group::NodeId;
 use replication::group::lease::lease_ns;
 use replication::ids::{ShardId, Term};
@@ -24,7 +26,7 @@ use super::settings_exchange::SettingsExchange;
 use super::spread::Spread;
 use crate::context::Context;
 use crate::links::Links;
-use crate::mesh::kinds::{SCRIPTS, SETTINGS, SYSTEM_LEASE, SYSTEM_PIECE, SYSTEM_REPORT};
+use crate::mesh::kinds::{SCRIPTS, SETTINGS, SYSTEM_CHUNK, SYSTEM_LEASE, SYSTEM_REPORT};
 use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::system::Freshness;
 use crate::replica::leadership::Mode;
@@ -32,36 +34,37 @@ use crate::store::Store;
 
 #[derive(Default)]
 pub struct SystemLeases {
-    /// Before this time [`Replication::drive_leases`] has nothing to do.
+    /// Before this time [`Replication::drive_system_leases`] has nothing to do.
     due_ns: u64,
-    /// Released records of the leader, or of the first shard as it left for another core.
+    /// Committed records to adopt: received from the leader, or copied from shard 0 as it was lent
+    /// to another core.
     offered: Option<Records>,
     /// Messages of this turn about cached scripts.
-    scripts: Vec<(NodeId, Vec<u8>)>,
-    currency: Freshness,
+    script_messages: Vec<(NodeId, Vec<u8>)>,
+    freshness: Freshness,
 
     // As a follower.
     /// The receiver and revision of the last report, and the time for the next.
     reported: Option<(NodeId, u64)>,
     next_report_ns: u64,
-    /// A revision, and its pieces so far.
+    /// A revision, and its records received so far.
     partial: (u64, Records),
 
     // As the leader.
     /// This leader's epoch and term, and when all leases granted by earlier leaders expire.
-    inherited: Option<((LeaderEpoch, Term), u64)>,
+    inherited_leases: Option<((LeaderEpoch, Term), u64)>,
     /// The revision that is confirmed next. A lease needs it.
-    wanted: u64,
-    holders: BTreeMap<NodeId, Holder>,
-    unanswered: BTreeMap<NodeId, Report>,
+    target_revision: u64,
+    granted: BTreeMap<NodeId, GrantedLease>,
+    pending_reports: BTreeMap<NodeId, RevisionReport>,
 }
 
-struct Holder {
+struct GrantedLease {
     revision: u64,
     until_ns: u64,
 }
 
-struct Report {
+struct RevisionReport {
     revision: u64,
     /// By the follower's clock.
     sent_ns: u64,
@@ -75,24 +78,24 @@ fn reads_data(spec: &CommandSpec) -> bool {
 
 impl Replication {
     /// Whether this follower's users may be older than a change that was answered.
-    pub(crate) fn lacks_lease(&self, context: &Context) -> bool {
+    pub(crate) fn lacks_system_lease(&self, context: &Context) -> bool {
         // The thread may have been paused since this turn read the clock.
         context.now.mono_ns.max(context.host.monotonic_ns())
             >= context.system.currency.leased_until_ns
             && !self
                 .leadership
                 .leader(context)
-                .is_some_and(|leader| is_too_old(&self.links, context, leader))
+                .is_some_and(|leader| predates_leases(&self.links, context, leader))
     }
 
     /// Whether to delay proxying new clients: they may have authenticated against outdated users,
     /// or need scripts that the leader lacks.
-    pub(crate) fn holds_new_tunnels(&self, context: &Context) -> bool {
-        context.system.currency.owes_scripts || self.lacks_lease(context)
+    pub(crate) fn delays_new_tunnels(&self, context: &Context) -> bool {
+        context.system.currency.has_unsent_scripts || self.lacks_system_lease(context)
     }
 
     /// The error for a command that this follower may not answer itself without a lease.
-    pub(crate) fn refuse_as_stale(
+    pub(crate) fn stale_data_error(
         &self,
         context: &Context,
         spec: &CommandSpec,
@@ -105,110 +108,129 @@ impl Replication {
             () if context.system.currency.is_behind || self.has_just_joined(context) => {
                 "LOADING This node is loading its users"
             }
-            () if self.is_unaccepted(context) && reads_data(spec) => {
+            () if self.awaits_founder_approval(context) && reads_data(spec) => {
                 "LOADING This node has no data, and waits until the other nodes accept it"
             }
             () => return None,
         };
-        let tells_state = matches!(spec.run, Run::Server(Cluster | Info | Nodes | Role));
-        (!tells_state && self.lacks_lease(context)).then_some(refusal)
+        let is_introspection = matches!(spec.run, Run::Server(Cluster | Info | Nodes | Role));
+        (!is_introspection && self.lacks_system_lease(context)).then_some(refusal)
     }
 
     /// Whether the coordinator may change the system keyspace without a client's command.
     pub(crate) fn may_edit_system(&self, context: &Context, store: &Store) -> bool {
-        self.decides(context) && !self.leadership.has_left_lead() && !store.is_frozen(SYSTEM_SHARD)
+        self.may_expire_and_evict(context)
+            && !self.leadership.has_lost_leadership()
+            && !store.is_frozen(SYSTEM_SHARD)
     }
 
-    /// Such a node may have keys before it knows the cluster's password.
+    /// Whether this node has joined and has no system records yet. It may then have keys before it
+    /// knows the cluster's password.
     fn has_just_joined(&self, context: &Context) -> bool {
         let has_joined = context.config.cluster.iter().any(|it| !it.founders.contains(&it.node));
         has_joined && context.system.released.revision() == 0 && self.shares_settings(context)
     }
 
-    /// Reports, grants and confirms. All cores get `records` before these messages leave.
-    pub(crate) fn drive_leases(&mut self, context: &Context, records: &Records) -> Freshness {
+    /// A follower reports its revision; the leader grants leases and confirms revisions. All cores
+    /// get `records` before these messages leave.
+    pub(crate) fn drive_system_leases(
+        &mut self,
+        context: &Context,
+        records: &Records,
+    ) -> Freshness {
         self.system.due_ns = u64::MAX;
         if self.system.partial.0 <= records.revision() {
             self.system.partial = Default::default();
         }
         match self.leadership.serving() {
-            _ if !self.replicas.is_grouped() => self.system.currency.confirmed = records.revision(),
+            _ if !self.replicas.is_grouped() => {
+                self.system.freshness.confirmed = records.revision()
+            }
             Serving::Everything => self.grant_and_confirm(context, records),
             Serving::AsReplica(Some(leader)) => {
-                self.system.report(&mut self.links, context, leader, records.revision())
+                self.system.report_revision(&mut self.links, context, leader, records.revision())
             }
             Serving::AsReplica(None) | Serving::Waits => self.system.partial = Default::default(),
         }
-        // An election in the first shard may outlast the leases, and should move no other lead.
-        let is_long = self.spread.unleased_ns(context) > Some(duration_ns(context));
-        self.set_isolated(self.leadership.mode() == Mode::PerShard && is_long);
-        Freshness { is_behind: self.system.partial.0 != 0, ..self.system.currency }
+        // An election in the first shard may outlast the leases, and should move no other leader.
+        let is_long_expired =
+            self.spread.time_without_lease_ns(context) > Some(lease_duration_ns(context));
+        self.set_isolated(self.leadership.mode() == Mode::PerShard && is_long_expired);
+        Freshness { is_behind: self.system.partial.0 != 0, ..self.system.freshness }
     }
 
     fn grant_and_confirm(&mut self, context: &Context, records: &Records) {
         let term = self.replicas.get(SYSTEM_SHARD).map(|first| first.group.term());
-        let period = (self.leadership.period(), term.unwrap_or(Term(0)));
+        let epoch = (self.leadership.epoch(), term.unwrap_or(Term(0)));
         // The thread may have been paused since this turn read the clock. A lease runs from the
         // time of its report, and only a node that still leads may grant it.
         let now_ns = context.now.mono_ns;
-        let until_ns = now_ns.max(context.host.monotonic_ns()) + duration_ns(context);
-        let leads = self.holds_lease(context, SYSTEM_SHARD);
+        let until_ns = now_ns.max(context.host.monotonic_ns()) + lease_duration_ns(context);
+        let is_leader = self.holds_lease(context, SYSTEM_SHARD);
         // This node may lose shard 0 and keep leading others, so it needs a lease too.
-        let own_ns = now_ns + lease_ns(duration_ns(context));
-        let is_due = own_ns >= self.system.currency.leased_until_ns + duration_ns(context) / 8;
+        let local_until_ns = now_ns + lease_ns(lease_duration_ns(context));
+        let is_due = local_until_ns
+            >= self.system.freshness.leased_until_ns + lease_duration_ns(context) / 8;
         if self.leadership.mode() == Mode::PerShard {
-            self.system.due_ns = now_ns + duration_ns(context) / 8;
-            if leads && is_due {
-                self.system.currency.leased_until_ns = own_ns;
+            self.system.due_ns = now_ns + lease_duration_ns(context) / 8;
+            if is_leader && is_due {
+                self.system.freshness.leased_until_ns = local_until_ns;
             }
         }
-        let own = &mut self.system;
-        if own.inherited.is_none_or(|(of, _)| of != period) {
-            (own.inherited, own.wanted) = (Some((period, until_ns)), records.revision());
-            own.holders.clear();
+        let leases = &mut self.system;
+        if leases.inherited_leases.is_none_or(|(granted_in, _)| granted_in != epoch) {
+            (leases.inherited_leases, leases.target_revision) =
+                (Some((epoch, until_ns)), records.revision());
+            leases.granted.clear();
         }
-        for (node, report) in std::mem::take(&mut own.unanswered).into_iter().filter(|_| leads) {
-            if report.revision >= self.system.wanted {
-                self.system.holders.insert(node, Holder { revision: report.revision, until_ns });
+        for (node, report) in
+            std::mem::take(&mut leases.pending_reports).into_iter().filter(|_| is_leader)
+        {
+            if report.revision >= self.system.target_revision {
+                self.system
+                    .granted
+                    .insert(node, GrantedLease { revision: report.revision, until_ns });
                 send_system(&mut self.links, node, SYSTEM_LEASE, &[report.sent_ns], &[]);
                 continue;
             }
-            let goes_on = report.partial_revision == records.revision();
-            let (first, mut piece) = (if goes_on { report.partial_count } else { 0 }, Vec::new());
-            records.write_from(first as usize, SYSTEM_PIECE_BYTES, &mut piece);
-            send_system(&mut self.links, node, SYSTEM_PIECE, &[records.revision(), first], &piece);
+            let is_resumed = report.partial_revision == records.revision();
+            let (first, mut chunk) =
+                (if is_resumed { report.partial_count } else { 0 }, Vec::new());
+            records.write_from(first as usize, SYSTEM_PIECE_BYTES, &mut chunk);
+            send_system(&mut self.links, node, SYSTEM_CHUNK, &[records.revision(), first], &chunk);
         }
-        while self.system.currency.confirmed < records.revision() {
-            let (last_ns, own) =
+        while self.system.freshness.confirmed < records.revision() {
+            let (expiry_ns, leases) =
                 (self.system.last_outdated_lease_ns(&self.membership), &mut self.system);
-            if now_ns < last_ns && !is_planted(Fault::RevokedUnconfirmed) {
-                own.due_ns = own.due_ns.min(last_ns);
+            if now_ns < expiry_ns && !is_injected(Fault::RevokedUnconfirmed) {
+                leases.due_ns = leases.due_ns.min(expiry_ns);
                 return;
             }
-            own.currency.confirmed = std::mem::replace(&mut own.wanted, records.revision());
+            leases.freshness.confirmed =
+                std::mem::replace(&mut leases.target_revision, records.revision());
         }
     }
 }
 
 impl Spread {
     /// With spread leaders: the time for which this node has had no lease, if it has none. Its own
-    /// shards take no writes then, since a right or a function may have been revoked.
+    /// shards take no writes then, since a permission or function may have been revoked.
     #[inline]
-    pub(crate) fn unleased_ns(&self, context: &Context) -> Option<u64> {
+    pub(crate) fn time_without_lease_ns(&self, context: &Context) -> Option<u64> {
         let since_ns = context.system.currency.leased_until_ns.max(context.config.started.mono_ns);
-        self.checked_ns.checked_sub(since_ns)
+        self.lease_check_ns.checked_sub(since_ns)
     }
 }
 
 /// Whether either node's version predates leases, in which case there are no system records.
-fn is_too_old(links: &Links, context: &Context, node: NodeId) -> bool {
-    let programs = [Some(context.config.applied), links.applied_by(node)];
-    programs.into_iter().flatten().any(|applied| applied.most < Version::SYSTEM)
+fn predates_leases(links: &Links, context: &Context, node: NodeId) -> bool {
+    let version_ranges = [Some(context.config.applied), links.applied_by(node)];
+    version_ranges.into_iter().flatten().any(|supported| supported.most < Version::SYSTEM)
 }
 
-fn send_system(links: &mut Links, to: NodeId, kind: u8, numbers: &[u64], piece: &[u8]) {
+fn send_system(links: &mut Links, to: NodeId, kind: u8, numbers: &[u64], chunk: &[u8]) {
     let mut message: Vec<u8> = numbers.iter().flat_map(|number| number.to_le_bytes()).collect();
-    message.extend(piece.iter().chain([&kind]));
+    message.extend(chunk.iter().chain([&kind]));
     links.send(to, ShardId(SYSTEM_SHARD), &message);
 }
 
@@ -220,21 +242,21 @@ impl SystemLeases {
         }
     }
 
-    fn on_piece(&mut self, revision: u64, first: u64, piece: &[u8]) {
-        if first == 0 && revision > self.partial.0 {
+    fn on_chunk(&mut self, revision: u64, first_record: u64, chunk: &[u8]) {
+        if first_record == 0 && revision > self.partial.0 {
             self.partial = (revision, Records::default());
         }
         // A report that was repeated is answered twice.
-        if (revision, first) != (self.partial.0, self.partial.1.count() as u64) {
+        if (revision, first_record) != (self.partial.0, self.partial.1.count() as u64) {
             return;
         }
-        if self.partial.1.read(piece).is_none() {
+        if self.partial.1.read(chunk).is_none() {
             self.partial = Default::default();
             return;
         }
         if self.partial.1.revision() == revision {
-            let (_, whole) = std::mem::take(&mut self.partial);
-            self.offer(&whole);
+            let (_, complete) = std::mem::take(&mut self.partial);
+            self.offer(&complete);
         }
         self.next_report_ns = 0;
     }
@@ -257,7 +279,7 @@ impl SystemLeases {
     }
 
     pub(crate) fn take_script_messages(&mut self) -> Vec<(NodeId, Vec<u8>)> {
-        std::mem::take(&mut self.scripts)
+        std::mem::take(&mut self.script_messages)
     }
 
     pub(super) fn on_system_message(
@@ -274,29 +296,39 @@ impl SystemLeases {
             (SYSTEM_REPORT, &[a, b, c, d]) => {
                 let [revision, sent_ns, partial_revision, partial_count] =
                     [a, b, c, d].map(u64::from_le_bytes);
-                self.unanswered
-                    .insert(from, Report { revision, sent_ns, partial_revision, partial_count });
+                self.pending_reports.insert(
+                    from,
+                    RevisionReport { revision, sent_ns, partial_revision, partial_count },
+                );
             }
             (SYSTEM_LEASE, &[sent_ns]) => {
                 let sent_ns = u64::from_le_bytes(sent_ns).min(context.now.mono_ns);
-                self.currency.leased_until_ns = sent_ns + lease_ns(duration_ns(context));
-                self.next_report_ns = sent_ns + duration_ns(context) / 4;
+                self.freshness.leased_until_ns = sent_ns + lease_ns(lease_duration_ns(context));
+                self.next_report_ns = sent_ns + lease_duration_ns(context) / 4;
             }
-            (SYSTEM_PIECE, &[revision, first, ..]) => {
-                self.on_piece(u64::from_le_bytes(revision), u64::from_le_bytes(first), &body[16..])
+            (SYSTEM_CHUNK, &[revision, first, ..]) => {
+                self.on_chunk(u64::from_le_bytes(revision), u64::from_le_bytes(first), &body[16..])
             }
             (SETTINGS, _) => settings.on_settings_message(context, from, body),
-            (SCRIPTS, _) if context.is_coordinator() => self.scripts.push((from, body.to_vec())),
+            (SCRIPTS, _) if context.is_coordinator() => {
+                self.script_messages.push((from, body.to_vec()))
+            }
             _ => context.stats.group_messages_unknown += 1,
         }
     }
 
-    fn report(&mut self, links: &mut Links, context: &Context, leader: NodeId, revision: u64) {
-        let (now_ns, is_too_old) = (context.now.mono_ns, is_too_old(links, context, leader));
-        self.unanswered.clear();
+    fn report_revision(
+        &mut self,
+        links: &mut Links,
+        context: &Context,
+        leader: NodeId,
+        revision: u64,
+    ) {
+        let (now_ns, is_too_old) = (context.now.mono_ns, predates_leases(links, context, leader));
+        self.pending_reports.clear();
         if self.reported != Some((leader, revision)) || now_ns >= self.next_report_ns {
             self.reported = Some((leader, revision));
-            self.next_report_ns = now_ns + duration_ns(context) / 8;
+            self.next_report_ns = now_ns + lease_duration_ns(context) / 8;
             let numbers = [revision, now_ns, self.partial.0, self.partial.1.count() as u64];
             if !is_too_old {
                 send_system(links, leader, SYSTEM_REPORT, &numbers, &[]);
@@ -307,14 +339,15 @@ impl SystemLeases {
 
     /// The end of the last lease whose holder may lack the wanted revision.
     fn last_outdated_lease_ns(&self, membership: &Membership) -> u64 {
-        let SystemLeases { inherited, wanted, holders, .. } = self;
-        let is_any_unheard = membership.other_nodes().any(|(node, _)| !holders.contains_key(&node));
-        let inherited = inherited.filter(|_| is_any_unheard).map(|(_, until_ns)| until_ns);
-        let outdated = holders.values().filter(|holder| holder.revision < *wanted);
+        let SystemLeases { inherited_leases: inherited, target_revision, granted, .. } = self;
+        let has_unreported_peer =
+            membership.other_nodes().any(|(node, _)| !granted.contains_key(&node));
+        let inherited = inherited.filter(|_| has_unreported_peer).map(|(_, until_ns)| until_ns);
+        let outdated = granted.values().filter(|holder| holder.revision < *target_revision);
         outdated.map(|holder| holder.until_ns).chain(inherited).max().unwrap_or(0)
     }
 }
 
-fn duration_ns(context: &Context) -> u64 {
+fn lease_duration_ns(context: &Context) -> u64 {
     SYSTEM_LEASE_TIMEOUTS * context.config.election_timeout_ms * 1_000_000
 }

@@ -1,5 +1,9 @@
-//! The work that a group asks for: records for the core's log, messages for the other nodes, and
-//! committed entries for the shard's memory.
+//! Processes the output of a Raft group (like raft-rs's `Ready`): records for the core's log,
+//! messages for other nodes, and committed entries for the shard's memory.
+//!
+//! A follower applies an entry's effects (logged changes) once it is released: committed, with its
+//! cross-shard transaction, if any, decided. A void entry aborts the entries of incomplete
+//! transactions.
 
 use std::sync::Arc;
 
@@ -8,26 +12,26 @@ use bytes::Bytes;
 use engine::effect::apply::apply_batch;
 use engine::keyspace::Shard;
 use replication::buggify::{self, Point};
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use replication::group::payload::{content, decided, to_record};
 use replication::group::{Entry, Envelope, Work};
 use replication::ids::{Index, ShardId};
-use replication::release::Release;
+use replication::release::ReleaseTracker;
 use replication::release::resolve::Content;
 
 use super::Replication;
 use super::catchup::CatchUp;
 use super::replicas::Replicas;
-use super::shard::{Replica, bytes_of};
+use super::shard::{Replica, entry_bytes};
 use crate::checkpoint::Checkpoints;
 use crate::context::Context;
 use crate::links::Links;
 use crate::mesh::kinds::OF_GROUP;
-use crate::replica::members::versions::takes_versions;
+use crate::replica::members::versions::accept_versions;
 use crate::store::Store;
 
 impl Replication {
-    pub(crate) fn carry_out(
+    pub(crate) fn process_raft_work(
         &mut self,
         context: &mut Context,
         store: &mut Store,
@@ -36,15 +40,15 @@ impl Replication {
         replica: &mut Replica,
         mut work: Work,
     ) {
-        if !takes_versions(&mut self.links, context, shard, replica, &work) {
+        if !accept_versions(&mut self.links, context, shard, replica, &work) {
             return;
         }
         if let Some(base) = &work.install {
-            self.install(context, store, checkpoints, shard, replica, base);
-            self.floors.note_loaded(context, replica);
+            self.install_checkpoint(context, store, checkpoints, shard, replica, base);
+            self.floors.on_checkpoint_loaded(context, replica);
         }
-        self.membership.changed |= !work.members.is_empty() || work.install.is_some();
-        self.write_work(context, store, checkpoints, shard, replica, &work);
+        self.membership.members_changed |= !work.members.is_empty() || work.install.is_some();
+        self.append_work_to_log(context, store, checkpoints, shard, replica, &work);
         for envelope in work.messages.drain(..) {
             send_envelope(&mut self.links, &mut self.catch_up, context, shard, replica, envelope);
         }
@@ -54,13 +58,13 @@ impl Replication {
                 log.append_members(shard, (*term, *index), members, false);
             }
         }
-        if is_planted(Fault::AppliesUncommitted) {
-            self.take_committed(context, store, shard, replica, work.entries);
+        if is_injected(Fault::AppliesUncommitted) {
+            self.handle_committed(context, store, shard, replica, work.entries);
         }
-        self.take_committed(context, store, shard, replica, work.committed);
+        self.handle_committed(context, store, shard, replica, work.committed);
     }
 
-    fn write_work(
+    fn append_work_to_log(
         &mut self,
         context: &mut Context,
         store: &mut Store,
@@ -75,28 +79,28 @@ impl Replication {
         }
         let decided = store.release.point(shard);
         for entry in &work.entries {
-            let decided = match is_planted(Fault::DecidedAhead) {
+            let decided = match is_injected(Fault::DecidedAhead) {
                 false => decided,
                 true => Index(entry.index.0 - 1),
             };
             let Some(record) = to_record(entry, shard, decided) else {
                 return context.fail_replica(shard, "an entry of another node is malformed");
             };
-            let least_bytes = context.config.checkpoint_log_bytes;
-            checkpoints.note_logged(shard.0, record.payload.len(), least_bytes);
+            let min_bytes = context.config.checkpoint_log_bytes;
+            checkpoints.note_logged(shard.0, record.payload.len(), min_bytes);
             match context.is_long_entry(record.payload.len()) {
                 true => log.append_shared_group_entry(record, &entry.payload),
                 false => log.append_group_entry(record),
             };
         }
         if work.must_write() {
-            replica.writes.push_back((log.appended(), work.number));
-            self.replicas.note_write(shard.0);
+            replica.unsynced_writes.push_back((log.appended(), work.number));
+            self.replicas.mark_writing(shard.0);
         }
     }
 
     /// Processes newly committed entries, and releases those that are decided.
-    pub(crate) fn take_committed(
+    pub(crate) fn handle_committed(
         &mut self,
         context: &mut Context,
         store: &mut Store,
@@ -105,24 +109,24 @@ impl Replication {
         committed: Vec<Entry>,
     ) {
         let Some(last) = committed.last().map(|entry| entry.index) else { return };
-        let executed = replica.executes();
-        let mut marked = Index(0);
-        if !executed {
+        let is_executing = replica.is_executing();
+        let mut decided_through = Index(0);
+        if !is_executing {
             let applied = replica.applied;
             for entry in committed.into_iter().filter(|entry| entry.index > applied) {
-                marked = marked.max(decided(&entry));
-                if !take_entry(store, shard, replica, entry) {
+                decided_through = decided_through.max(decided(&entry));
+                if !queue_for_apply(store, shard, replica, entry) {
                     return context.fail_replica(shard, "a committed entry is malformed");
                 }
             }
         }
         store.release.commit(shard, last);
-        store.release.note_marked(shard, marked);
-        if marked > store.release.point(shard) {
-            store.release.decide_through(shard, marked);
+        store.release.note_marked(shard, decided_through);
+        if decided_through > store.release.point(shard) {
+            store.release.decide_through(shard, decided_through);
         }
         self.release_decided(context, store);
-        if executed {
+        if is_executing {
             replica.applied = store.release.point(shard);
         }
     }
@@ -141,48 +145,48 @@ impl Replicas {
         if replica.pending.is_empty() {
             return;
         }
-        let point = store.release.point(shard).min(through);
-        let place = usize::from(shard.0);
+        let released = store.release.point(shard).min(through);
+        let position = usize::from(shard.0);
         let bytes_max = buggify::limit(Point::AppliesLittle, APPLIED_BYTES_PER_TURN_MAX, 1);
         while (self.applied_bytes < bytes_max || replica.applied_ns != context.now.mono_ns)
-            && store.shards.holds(place)
-            && let Some(next) = replica.pending.front().filter(|entry| entry.index <= point)
+            && store.shards.holds(position)
+            && let Some(next) = replica.pending.front().filter(|entry| entry.index <= released)
         {
             if effects_of(next, shard).is_some_and(|effects| context.is_large_entry(effects)) {
-                self.large_next.push(shard.0);
+                self.large_entry_shards.push(shard.0);
                 break;
             }
             let Some(entry) = replica.pending.pop_front() else { break };
-            self.applied_bytes += bytes_of(&entry);
+            self.applied_bytes += entry_bytes(&entry);
             replica.applied_ns = context.now.mono_ns;
-            replica.pending_bytes -= bytes_of(&entry);
+            replica.pending_bytes -= entry_bytes(&entry);
             if let Err(message) = apply_entry(context, store, shard, &entry) {
                 return context.fail_replica(shard, &message);
             }
             replica.applied = entry.index;
         }
-        if let Some(held) = store.shards.get_mut(place) {
-            held.resume_after(replica.applied.0);
-            store.released[place] = replica.applied.0;
+        if let Some(data) = store.shards.get_mut(position) {
+            data.resume_after(replica.applied.0);
+            store.released[position] = replica.applied.0;
         }
-        let more = replica.pending.front().is_some_and(|entry| entry.index <= point);
-        if more && store.shards.holds(place) {
+        let has_more = replica.pending.front().is_some_and(|entry| entry.index <= released);
+        if has_more && store.shards.holds(position) {
             context.housekeeping.set_backlog(true);
         }
     }
 
     /// The index and effects of a shard's next released entry. It stays pending until
-    /// [`Self::note_applied`], so that this node does not appear caught up too early.
+    /// [`Self::mark_applied`], so that this node does not appear caught up too early.
     pub(crate) fn next_released(&self, store: &Store, shard: u16) -> Option<(Index, Bytes)> {
-        let point = store.release.point(ShardId(shard));
-        let next = self.get(shard)?.pending.front().filter(|it| it.index <= point)?;
+        let released = store.release.point(ShardId(shard));
+        let next = self.get(shard)?.pending.front().filter(|it| it.index <= released)?;
         Some((next.index, next.payload.slice_ref(effects_of(next, ShardId(shard))?)))
     }
 
     /// Records that a worker thread applied an entry, just before the shard returns to this core.
-    pub(crate) fn note_applied(&mut self, store: &mut Store, shard: &mut Shard, index: Index) {
+    pub(crate) fn mark_applied(&mut self, store: &mut Store, shard: &mut Shard, index: Index) {
         // If a checkpoint arrived meanwhile, this copy of the shard is discarded.
-        if self.lacks_memory(shard.id()) || is_planted(Fault::LargeEntryRepeated) {
+        if self.is_unloaded(shard.id()) || is_injected(Fault::LargeEntryRepeated) {
             return;
         }
         let Some(replica) = self.get_mut(shard.id()) else { return };
@@ -221,12 +225,12 @@ fn effects_of(entry: &Entry, shard: ShardId) -> Option<&[u8]> {
     if let Content::Entry { payload, .. } = content(entry, shard)? { Some(payload) } else { None }
 }
 
-/// A committed entry that was not executed here will be applied once it is decided. False if it
-/// is malformed.
-fn take_entry(store: &mut Store, shard: ShardId, replica: &mut Replica, entry: Entry) -> bool {
-    let Some(said) = content(&entry, shard) else { return false };
-    note_end(&mut store.release, shard, &entry);
-    match said {
+/// Queues a committed entry that was not executed here, to be applied once it is released. Returns
+/// false if it is malformed.
+fn queue_for_apply(store: &mut Store, shard: ShardId, replica: &mut Replica, entry: Entry) -> bool {
+    let Some(decoded) = content(&entry, shard) else { return false };
+    track_epoch_boundary(&mut store.release, shard, &entry);
+    match decoded {
         Content::Entry { transaction: Some(transaction), .. } => {
             let transaction = Arc::new(transaction);
             replica.dependencies.push(replica.applied, entry.index, Arc::clone(&transaction));
@@ -235,12 +239,12 @@ fn take_entry(store: &mut Store, shard: ShardId, replica: &mut Replica, entry: E
         Content::Void { from } if from > store.release.point(shard) => {
             store.release.void(shard, from, entry.index);
             replica.dependencies.truncate(from);
-            replica.voids += 1;
+            replica.abort_count += 1;
             replica.aside.iter_mut().for_each(|aside| aside.void(from));
             while replica.pending.back().is_some_and(|last| last.index >= from)
                 && let Some(last) = replica.pending.pop_back()
             {
-                replica.pending_bytes -= bytes_of(&last);
+                replica.pending_bytes -= entry_bytes(&last);
             }
         }
         Content::Void { .. } => return false,
@@ -249,7 +253,7 @@ fn take_entry(store: &mut Store, shard: ShardId, replica: &mut Replica, entry: E
         | Content::Members { .. }
         | Content::Marker => {}
     }
-    replica.pending_bytes += bytes_of(&entry);
+    replica.pending_bytes += entry_bytes(&entry);
     replica.pending.push_back(entry);
     true
 }
@@ -278,12 +282,14 @@ fn apply_entry(
     }
 }
 
-/// Records whether a committed entry starts or ends a log range that can contain transactions.
-pub(crate) fn note_end(release: &mut Release, shard: ShardId, entry: &Entry) {
+/// Updates the shard's `ended` index, from which its log has no valid transaction parts. A void or
+/// a new leader's first entry sets it. A marker, the entry with which a leader starts serving,
+/// clears it.
+pub(crate) fn track_epoch_boundary(release: &mut ReleaseTracker, shard: ShardId, entry: &Entry) {
     match content(entry, shard) {
         Some(Content::Marker) => release.note_served(shard),
         Some(Content::Void { from }) => release.note_ended(shard, from),
-        Some(said) if said.begins_term() && !is_planted(Fault::FirstEntryIgnored) => {
+        Some(decoded) if decoded.begins_term() && !is_injected(Fault::FirstEntryIgnored) => {
             release.note_ended(shard, entry.index);
         }
         _ => {}

@@ -7,11 +7,11 @@ use base::limits::SCRIPTS_UNPINNED_MAX;
 use base::machine::io::Now;
 use lua::{Function, Sha};
 
-use crate::mesh::scripts::{Load, Script};
+use crate::mesh::scripts::{Script, ScriptLoad};
 
 #[derive(Default)]
 pub struct Cache {
-    scripts: BTreeMap<Sha, Cached>,
+    scripts: BTreeMap<Sha, CachedScript>,
     /// Evictable scripts, in eviction order.
     unpinned: VecDeque<Sha>,
     /// Functions of removed scripts, for the sandbox to free.
@@ -20,39 +20,43 @@ pub struct Cache {
     pub(super) evicted: u64,
     /// Sequence number of loads and flushes. Other nodes receive them in this order.
     position: u64,
-    noticed: u64,
+    reported_position: u64,
     by_position: BTreeMap<u64, Sha>,
     last_flush: (u64, u64),
     last_stamp: u64,
 }
 
-pub struct Cached {
+pub struct CachedScript {
     pub script: Arc<Script>,
     /// Set at the script's first run on this core.
     pub(super) function: Option<Function>,
     /// The script has run since eviction last considered it.
     pub(super) was_used: bool,
-    pub habits: Habits,
-    pub(super) load: Load,
+    pub habits: RunHints,
+    pub(super) load: ScriptLoad,
     pub(super) position: u64,
 }
 
 /// Scheduling hints from earlier runs of a script or function.
 #[derive(Clone, Copy, Default)]
-pub struct Habits {
+pub struct RunHints {
     /// Recent runs needed shards outside their declared keys, so the next starts with all shards.
     pub roams: bool,
-    strays: u8,
+    undeclared_score: u8,
     /// The last run took more than one time slice, so the next starts as a long job.
     pub is_long: bool,
 }
 
-impl Habits {
-    /// A script roams from its third stray in a row, and stops after eight runs without one.
-    pub fn note_run(&mut self, has_strayed: bool) {
-        self.strays =
-            if has_strayed { (self.strays + 4).min(16) } else { self.strays.saturating_sub(1) };
-        self.roams = self.strays > 8;
+impl RunHints {
+    /// Sets `roams` after three runs in a row that used undeclared shards. Eight runs without clear
+    /// it.
+    pub fn record_run(&mut self, used_undeclared: bool) {
+        self.undeclared_score = if used_undeclared {
+            (self.undeclared_score + 4).min(16)
+        } else {
+            self.undeclared_score.saturating_sub(1)
+        };
+        self.roams = self.undeclared_score > 8;
     }
 }
 
@@ -61,17 +65,17 @@ impl Cache {
         self.scripts.len()
     }
 
-    pub fn get(&self, sha: &Sha) -> Option<&Cached> {
+    pub fn get(&self, sha: &Sha) -> Option<&CachedScript> {
         self.scripts.get(sha)
     }
 
-    pub fn get_mut(&mut self, sha: &Sha) -> Option<&mut Cached> {
+    pub fn get_mut(&mut self, sha: &Sha) -> Option<&mut CachedScript> {
         self.scripts.get_mut(sha)
     }
 
     /// Whether a load or flush has happened since the last call.
     pub fn take_changed(&mut self) -> bool {
-        std::mem::replace(&mut self.noticed, self.position) != self.position
+        std::mem::replace(&mut self.reported_position, self.position) != self.position
     }
 
     pub(super) fn position(&self) -> u64 {
@@ -84,45 +88,54 @@ impl Cache {
     }
 
     /// The scripts that were loaded after a position, in order.
-    pub(super) fn since(&self, position: u64) -> impl Iterator<Item = &Cached> {
+    pub(super) fn loaded_since(&self, position: u64) -> impl Iterator<Item = &CachedScript> {
         self.by_position.range(position + 1..).filter_map(|(_, sha)| self.scripts.get(sha))
     }
 
+    /// A hybrid timestamp, which orders loads and flushes across nodes.
     pub(super) fn next_stamp(&self, now: Now) -> u64 {
         self.last_stamp.saturating_add(1).max(now.unix_us.max(0) as u64)
     }
 
-    /// Returns the scripts that eviction has spared, because this core uses them.
-    pub(super) fn insert(&mut self, script: Arc<Script>, mut load: Load) -> Vec<Arc<Script>> {
+    /// Caches a script. Returns those that eviction spared because this core uses them.
+    pub(super) fn insert(&mut self, script: Arc<Script>, mut load: ScriptLoad) -> Vec<Arc<Script>> {
         let (sha, mut spared) = (script.sha, Vec::new());
-        let known = self.get(&sha).map(|cached| (cached.load, cached.position));
-        let adds_nothing =
-            |(old, _): (Load, u64)| old.stamp >= load.stamp && (old.is_pinned || !load.is_pinned);
-        if load.stamp <= self.last_flush.1 || known.is_some_and(adds_nothing) {
+        let existing = self.get(&sha).map(|cached| (cached.load, cached.position));
+        let is_redundant = |(old, _): (ScriptLoad, u64)| {
+            old.stamp >= load.stamp && (old.is_pinned || !load.is_pinned)
+        };
+        if load.stamp <= self.last_flush.1 || existing.is_some_and(is_redundant) {
             return spared;
         }
-        if let Some((old, position)) = known {
+        if let Some((old, position)) = existing {
             (load.is_pinned, load.stamp) =
                 (load.is_pinned || old.is_pinned, load.stamp.max(old.stamp));
             self.unpinned.retain(|other| *other != sha);
             self.by_position.remove(&position);
         } else {
-            self.bytes += bytes_of(&script);
+            self.bytes += entry_bytes(&script);
         }
         if !load.is_pinned {
-            self.make_room(&mut spared);
+            self.evict_unpinned(&mut spared);
             self.unpinned.push_back(sha);
         }
         (self.position, self.last_stamp) = (self.position + 1, self.last_stamp.max(load.stamp));
-        let (position, habits) = (self.position, Habits::default());
+        let (position, hints) = (self.position, RunHints::default());
         self.by_position.insert(position, sha);
         (self.scripts.entry(sha))
             .and_modify(|cached| (cached.load, cached.position) = (load, position))
-            .or_insert(Cached { script, function: None, was_used: false, habits, load, position });
+            .or_insert(CachedScript {
+                script,
+                function: None,
+                was_used: false,
+                habits: hints,
+                load,
+                position,
+            });
         spared
     }
 
-    /// Removes the scripts up to a stamp, or all.
+    /// Removes the scripts loaded at or before the timestamp `stamp`, or all for `None`.
     pub(super) fn flush(&mut self, stamp: Option<u64>) {
         let old = self.scripts.values().filter(|it| stamp.is_none_or(|last| it.load.stamp <= last));
         for sha in old.map(|cached| cached.script.sha).collect::<Vec<_>>() {
@@ -135,7 +148,7 @@ impl Cache {
         }
     }
 
-    fn make_room(&mut self, spared: &mut Vec<Arc<Script>>) {
+    fn evict_unpinned(&mut self, spared: &mut Vec<Arc<Script>>) {
         while self.unpinned.len() >= SCRIPTS_UNPINNED_MAX
             && let Some(sha) = self.unpinned.pop_front()
         {
@@ -152,13 +165,16 @@ impl Cache {
 
     fn remove(&mut self, sha: &Sha) {
         if let Some(cached) = self.scripts.remove(sha) {
-            self.bytes -= bytes_of(&cached.script);
+            self.bytes -= entry_bytes(&cached.script);
             self.by_position.remove(&cached.position);
             self.retired.extend(cached.function);
         }
     }
 }
 
-fn bytes_of(script: &Script) -> usize {
-    size_of::<(Script, Sha, Cached)>() + script.source.len() + script.code.bytes()
+fn entry_bytes(script: &Script) -> usize {
+    size_of::<(Script, Sha, CachedScript)>() + script.source.len() + script.code.bytes()
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::{CachedScript as Cached, RunHints as Habits};

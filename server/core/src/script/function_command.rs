@@ -12,15 +12,15 @@ use engine::system::library::Library;
 use engine::system::{Bytes, Edit};
 
 use super::Scripts;
-use super::source::refusal;
-use super::top_level::{TopLevel, check, split_head};
+use super::source::error_with_detail;
+use super::top_level::{TopLevelHost, check, split_head};
 use crate::context::Context;
-use crate::crossing::inquiries::{Inquiries, Purpose};
-use crate::mesh::question::{Answer, Question};
+use crate::crossing::fan_outs::{FanOuts, ReplyKind};
+use crate::mesh::core_request::{CoreRequest, CoreResponse};
 
 /// How existing libraries are treated.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Policy {
+enum RestorePolicy {
     Append,
     Replace,
     Flush,
@@ -34,7 +34,7 @@ impl Scripts {
     pub fn function_command(
         &mut self,
         context: &Context,
-        inquiries: &mut Inquiries,
+        fan_outs: &mut FanOuts,
         (name, may_repeat): (&str, bool),
         args: Args<'_>,
         reply: &mut Reply<'_>,
@@ -45,23 +45,23 @@ impl Scripts {
             "restore" => return self.restore(context, args, may_repeat).inspect(|_| reply.ok()),
             "flush" => return self.flush(context, args).inspect(|_| reply.ok()),
             "delete" => {
-                let is_there = self.libraries.records.contains_key(args.at(2));
-                check(is_there || may_repeat, "ERR Library not found")?;
+                let is_loaded = self.libraries.records.contains_key(args.at(2));
+                check(is_loaded || may_repeat, "ERR Library not found")?;
                 reply.ok();
-                return Ok(is_there.then(|| (args.at(2).into(), None)).into_iter().collect());
+                return Ok(is_loaded.then(|| (args.at(2).into(), None)).into_iter().collect());
             }
             "list" => self.list(args, reply)?,
             "dump" => reply.bulk(&libraries::dump(context.system.records())),
-            "kill" => inquiries.ask(Question::KillScripts, Purpose::KillScripts),
-            _ => inquiries.ask(Question::RunningFunction, Purpose::FunctionStats),
+            "kill" => fan_outs.ask(CoreRequest::KillScripts, ReplyKind::KillScripts),
+            _ => fan_outs.ask(CoreRequest::RunningFunction, ReplyKind::FunctionStats),
         }
         Ok(Vec::new())
     }
 
     /// FUNCTION STATS names the call that has run longest.
-    pub fn write_stats(&self, reply: &mut Reply<'_>, answers: &[Answer]) {
-        let running = answers.iter().filter_map(|answer| match answer {
-            Answer::Function(running) => Some(running),
+    pub fn write_stats(&self, reply: &mut Reply<'_>, responses: &[CoreResponse]) {
+        let running = responses.iter().filter_map(|answer| match answer {
+            CoreResponse::Function(running) => Some(running),
             _ => None,
         });
         reply.map(2);
@@ -70,9 +70,9 @@ impl Scripts {
             None => reply.null(),
             Some(running) => {
                 reply.map(3);
-                [b"name", &running.name[..], b"command"].iter().for_each(|word| reply.bulk(word));
+                [b"name", &running.name[..], b"command"].iter().for_each(|field| reply.bulk(field));
                 reply.array(running.command.as_args().len());
-                running.command.as_args().iter_from(0).for_each(|word| reply.bulk(word));
+                running.command.as_args().iter_from(0).for_each(|field| reply.bulk(field));
                 reply.bulk(b"duration_ms");
                 reply.integer(running.duration_ms as i64);
             }
@@ -95,16 +95,16 @@ impl Scripts {
         reply: &mut Reply<'_>,
     ) -> Result<Vec<Edit>, CommandError> {
         let last = args.len() - 1;
-        if let Some(at) = (2..last).find(|at| !args.is(*at, "replace")) {
-            return Err(refusal("Unknown option given: ", args.at(at)));
+        if let Some(index) = (2..last).find(|index| !args.is(*index, "replace")) {
+            return Err(error_with_detail("Unknown option given: ", args.at(index)));
         }
         let (name, _) = split_head(args.at(last))?;
         let is_repeated = may_repeat && self.has_source(args.at(last));
         if last == 2 && !is_repeated && self.libraries.records.contains_key(&name) {
-            return Err(exists("Library ", &[b"'", &name[..], b"'"].concat()));
+            return Err(already_exists_error("Library ", &[b"'", &name[..], b"'"].concat()));
         }
         reply.bulk(&name);
-        self.plan(context, [args.at(last)], Policy::Replace)
+        self.plan_library_edits(context, [args.at(last)], RestorePolicy::Replace)
     }
 
     fn restore(
@@ -114,10 +114,10 @@ impl Scripts {
         may_repeat: bool,
     ) -> Result<Vec<Edit>, CommandError> {
         let policy = match args.len() {
-            3 => Policy::Append,
-            4 if args.is(3, "append") => Policy::Append,
-            4 if args.is(3, "replace") => Policy::Replace,
-            4 if args.is(3, "flush") => Policy::Flush,
+            3 => RestorePolicy::Append,
+            4 if args.is(3, "append") => RestorePolicy::Append,
+            4 if args.is(3, "replace") => RestorePolicy::Replace,
+            4 if args.is(3, "flush") => RestorePolicy::Flush,
             4 => {
                 return Err(CommandError::new(
                     "ERR Wrong restore policy given, value should be either FLUSH, APPEND or \
@@ -127,10 +127,10 @@ impl Scripts {
             _ => return Err(unknown_or_arity(args)),
         };
         let mut sources = libraries::sources(args.at(2))?;
-        if may_repeat && policy == Policy::Append {
+        if may_repeat && policy == RestorePolicy::Append {
             sources.retain(|source| !self.has_source(source));
         }
-        self.plan(context, sources.iter().map(|source| &source[..]), policy)
+        self.plan_library_edits(context, sources.iter().map(|source| &source[..]), policy)
     }
 
     /// Whether a library with exactly this source is loaded.
@@ -146,25 +146,25 @@ impl Scripts {
             3 if !args.is(2, "sync") && !args.is(2, "async") => {
                 Err(CommandError::new("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"))
             }
-            _ => self.plan(context, [], Policy::Flush),
+            _ => self.plan_library_edits(context, [], RestorePolicy::Flush),
         }
     }
 
     /// Runs each library's top-level code to get its functions, and checks all names.
-    fn plan<'a>(
+    fn plan_library_edits<'a>(
         &mut self,
         context: &Context,
         sources: impl IntoIterator<Item = &'a [u8]>,
-        policy: Policy,
+        policy: RestorePolicy,
     ) -> Result<Vec<Edit>, CommandError> {
-        let mut host = TopLevel::new(context, &mut self.log);
+        let mut host = TopLevelHost::new(context, &mut self.log);
         let (mut edits, mut declared) = (BTreeMap::<Bytes, Option<Bytes>>::new(), Vec::new());
         for source in sources {
             let (name, _) = split_head(source)?;
             if edits.contains_key(&name)
-                || policy == Policy::Append && self.libraries.records.contains_key(&name)
+                || policy == RestorePolicy::Append && self.libraries.records.contains_key(&name)
             {
-                return Err(exists("Library ", &name));
+                return Err(already_exists_error("Library ", &name));
             }
             let sandbox = self.sandbox.get_or_insert_default();
             let (functions, loaded): (Vec<_>, Vec<_>) =
@@ -175,37 +175,38 @@ impl Scripts {
             edits.insert(name, Some(library.encode().into()));
             declared.extend(library.functions.into_iter().map(|function| function.name));
         }
-        for name in self.libraries.records.keys().filter(|_| policy == Policy::Flush) {
+        for name in self.libraries.records.keys().filter(|_| policy == RestorePolicy::Flush) {
             edits.entry(name.clone()).or_default();
         }
         let mut seen = BTreeSet::new();
         for name in declared {
-            let stays =
+            let conflicts =
                 self.libraries.get(&name).is_some_and(|old| !edits.contains_key(&old.library));
-            if stays || !seen.insert(name.to_ascii_lowercase()) {
-                return Err(exists("Function ", &name));
+            if conflicts || !seen.insert(name.to_ascii_lowercase()) {
+                return Err(already_exists_error("Function ", &name));
             }
         }
         Ok(edits.into_iter().collect())
     }
 
     fn list(&self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-        let (mut words, mut with_code, mut pattern) = (args.iter_from(2), false, None);
-        while let Some(word) = words.next() {
-            if !with_code && word.eq_ignore_ascii_case(b"withcode") {
+        let (mut options, mut with_code, mut pattern) = (args.iter_from(2), false, None);
+        while let Some(option) = options.next() {
+            if !with_code && option.eq_ignore_ascii_case(b"withcode") {
                 with_code = true;
-            } else if pattern.is_none() && word.eq_ignore_ascii_case(b"libraryname") {
-                pattern = words.next().map(<[u8]>::to_ascii_lowercase);
+            } else if pattern.is_none() && option.eq_ignore_ascii_case(b"libraryname") {
+                pattern = options.next().map(<[u8]>::to_ascii_lowercase);
                 check(pattern.is_some(), "ERR library name argument was not given")?;
             } else {
-                return Err(refusal("Unknown argument ", word));
+                return Err(error_with_detail("Unknown argument ", option));
             }
         }
-        let fits =
+        let matches_pattern =
             |name: &[u8]| pattern.as_ref().is_none_or(|it| matches(it, &name.to_ascii_lowercase()));
-        let listed: Vec<_> = (self.libraries.records.iter().filter(|(name, _)| fits(name)))
-            .filter_map(|(name, record)| Some((name, Library::decode(record)?)))
-            .collect();
+        let listed: Vec<_> =
+            (self.libraries.records.iter().filter(|(name, _)| matches_pattern(name)))
+                .filter_map(|(name, record)| Some((name, Library::decode(record)?)))
+                .collect();
         reply.array(listed.len());
         listed.iter().for_each(|(name, library)| write_library(reply, name, library, with_code));
         Ok(())
@@ -216,11 +217,11 @@ fn write_library(reply: &mut Reply<'_>, name: &[u8], library: &Library<'_>, with
     reply.map(3 + usize::from(with_code));
     [b"library_name", name, b"engine", b"LUA", b"functions"]
         .iter()
-        .for_each(|word| reply.bulk(word));
+        .for_each(|field| reply.bulk(field));
     reply.array(library.functions.len());
     for function in &library.functions {
         reply.map(3);
-        [b"name", &function.name[..], b"description"].iter().for_each(|word| reply.bulk(word));
+        [b"name", &function.name[..], b"description"].iter().for_each(|field| reply.bulk(field));
         reply.bulk_or_null(function.description.as_deref());
         reply.bulk(b"flags");
         reply.set(function.flag_names().count());
@@ -232,6 +233,6 @@ fn write_library(reply: &mut Reply<'_>, name: &[u8], library: &Library<'_>, with
     }
 }
 
-fn exists(kind: &str, name: &[u8]) -> CommandError {
-    refusal(kind, &[name, b" already exists"].concat())
+fn already_exists_error(kind: &str, name: &[u8]) -> CommandError {
+    error_with_detail(kind, &[name, b" already exists"].concat())
 }

@@ -11,8 +11,8 @@ use engine::system::{Bytes, Records, Section, Table};
 use lua::{Function, Sandbox};
 use smallvec::SmallVec;
 
-use super::cache::Habits;
-use super::top_level::TopLevel;
+use super::cache::RunHints;
+use super::top_level::TopLevelHost;
 use crate::mesh::scripts::Flags;
 
 pub(super) const NOT_FOUND: CommandError = CommandError::new("ERR Function not found");
@@ -30,7 +30,7 @@ pub struct Callable {
     pub name: Bytes,
     pub library: Bytes,
     pub flags: Flags,
-    pub habits: Habits,
+    pub habits: RunHints,
     pub(super) function: Option<Function>,
 }
 
@@ -59,17 +59,17 @@ impl Libraries {
             return;
         }
         let old = std::mem::replace(&mut self.records, Arc::clone(new));
-        for declared in only_in(&old, new).flat_map(|(_, library)| library.functions) {
-            let gone = self.functions.remove(&declared.name.to_ascii_lowercase());
-            self.retired.extend(gone.and_then(|callable| callable.function));
+        for declared in libraries_only_in(&old, new).flat_map(|(_, library)| library.functions) {
+            let removed = self.functions.remove(&declared.name.to_ascii_lowercase());
+            self.retired.extend(removed.and_then(|callable| callable.function));
         }
-        for (library, Library { functions, .. }) in only_in(new, &old) {
+        for (library, Library { functions, .. }) in libraries_only_in(new, &old) {
             for declared in functions {
                 let mut flags = Flags { has_shebang: true, ..Flags::default() };
                 declared.flag_names().for_each(|name| _ = flags.set(name.as_bytes()));
                 let (name, library) = (declared.name[..].into(), Arc::clone(library));
                 let callable =
-                    Callable { name, library, flags, habits: Habits::default(), function: None };
+                    Callable { name, library, flags, habits: RunHints::default(), function: None };
                 self.functions.insert(declared.name.to_ascii_lowercase(), callable);
             }
         }
@@ -77,18 +77,18 @@ impl Libraries {
 
     /// Runs the top level of a function's library.
     #[cold]
-    pub(super) fn open(
+    pub(super) fn instantiate(
         &mut self,
         name: &[u8],
         sandbox: &mut Sandbox,
-        mut host: TopLevel<'_>,
+        mut host: TopLevelHost<'_>,
     ) -> Result<&Callable, CommandError> {
         let library = Arc::clone(&self.get(name).ok_or(NOT_FOUND)?.library);
         let record = self.records.get(&library).and_then(|record| Library::decode(record));
         for (declared, function) in host.run(sandbox, record.ok_or(NOT_FOUND)?.source)? {
             match self.get_mut(&declared.name) {
-                Some(own) if own.library == library && own.function.is_none() => {
-                    own.function = Some(function)
+                Some(callable) if callable.library == library && callable.function.is_none() => {
+                    callable.function = Some(function)
                 }
                 _ => sandbox.unload(function),
             }
@@ -97,8 +97,11 @@ impl Libraries {
     }
 }
 
-fn only_in<'a>(one: &'a Table, other: &'a Table) -> impl Iterator<Item = (&'a Bytes, Library<'a>)> {
-    one.difference(other).filter_map(|(name, record)| Some((name, Library::decode(record)?)))
+fn libraries_only_in<'a>(
+    table: &'a Table,
+    other: &'a Table,
+) -> impl Iterator<Item = (&'a Bytes, Library<'a>)> {
+    table.difference(other).filter_map(|(name, record)| Some((name, Library::decode(record)?)))
 }
 
 fn lower_case(name: &[u8]) -> SmallVec<[u8; 64]> {

@@ -4,7 +4,7 @@ use base::limits::SCRIPT_LOG_LINES_PER_S_MAX;
 
 use crate::context::Context;
 
-/// The second of the last line, and the lines in it.
+/// The current second, and the number of lines logged in it.
 #[derive(Default)]
 pub struct Log(u64, u32);
 
@@ -15,13 +15,13 @@ impl Log {
         *self = Log(second, lines.saturating_add(u32::from(level >= 2)));
         let text = String::from_utf8_lossy(text);
         match level {
-            0 | 1 => tracing::debug!("script: {text:?}"),
+            0 | 1 => tracing::debug!("redis.log from a script: {text:?}"),
             _ if lines > SCRIPT_LOG_LINES_PER_S_MAX => {}
             _ if lines == SCRIPT_LOG_LINES_PER_S_MAX => {
                 tracing::warn!("script log rate limit reached; dropping lines for this second")
             }
-            2 => tracing::info!("script: {text:?}"),
-            _ => tracing::warn!("script: {text:?}"),
+            2 => tracing::info!("redis.log from a script: {text:?}"),
+            _ => tracing::warn!("redis.log from a script: {text:?}"),
         }
     }
 }

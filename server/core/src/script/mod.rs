@@ -18,7 +18,7 @@ pub mod top_level;
 use std::sync::Arc;
 
 use base::limits::IDLE_BUFFER_BYTES_MAX;
-use cache::{Cache, Habits};
+use cache::{Cache, RunHints};
 use engine::args::Args;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::READONLY;
@@ -28,16 +28,16 @@ use log::Log;
 pub use lua::functions as offline;
 use lua::{Callee, Sandbox, Sha, sha_of};
 use source::{count_keys, parse_sha, split_shebang};
-use top_level::TopLevel;
+use top_level::TopLevelHost;
 
 use crate::context::Context;
 use crate::jobs::LongJobs;
-use crate::jobs::job::{Job, Running};
+use crate::jobs::job::{Job, RunningScript};
 #[doc(hidden)] // Former paths.
 pub use crate::jobs::{self as long_jobs, job, timer};
 use crate::mesh::message::Message;
-use crate::mesh::scripts::{Flags, Load, Script, ScriptNews, Source};
-use crate::metrics::scripts::ScriptFigures;
+use crate::mesh::scripts::{Flags, Script, ScriptLoad, ScriptMessage, ScriptOrigin};
+use crate::metrics::scripts::ScriptStats;
 
 /// In a smaller heap no table takes longer than about 30 ms to resize.
 const STALLING_HEAP_BYTES_MIN: usize = 16 << 20;
@@ -53,8 +53,8 @@ pub struct Scripts {
     pub sandbox: Option<Box<Sandbox>>,
     /// `end_turn` has work to do.
     pub is_active: bool,
-    spare: Option<Box<Job>>,
-    undone: u64,
+    spare_job: Option<Box<Job>>,
+    undone_jobs: u64,
     pub log: Log,
 }
 
@@ -67,24 +67,24 @@ impl Scripts {
     }
 
     /// Flags and hints of the cached script or function that a command calls.
-    pub fn find(&self, spec: &CommandSpec, args: Args<'_>) -> Option<(Flags, Habits)> {
+    pub fn find(&self, spec: &CommandSpec, args: Args<'_>) -> Option<(Flags, RunHints)> {
         match calls_function(spec) {
-            true => self.libraries.get(args.at(1)).map(|known| (known.flags, known.habits)),
+            true => self.libraries.get(args.at(1)).map(|entry| (entry.flags, entry.habits)),
             false => self
                 .cache
-                .get(&name_of(spec, args)?)
-                .map(|known| (known.script.flags, known.habits)),
+                .get(&script_sha(spec, args)?)
+                .map(|entry| (entry.script.flags, entry.habits)),
         }
     }
 
-    /// As [`Scripts::find`], for a run on another core. The script stays in this core's cache.
-    pub fn note_use(&mut self, spec: &CommandSpec, args: Args<'_>) -> Option<&mut Habits> {
+    /// Protects a script that runs on another core from eviction here. Returns its hints.
+    pub fn mark_used(&mut self, spec: &CommandSpec, args: Args<'_>) -> Option<&mut RunHints> {
         if calls_function(spec) {
-            return self.libraries.get_mut(args.at(1)).map(|known| &mut known.habits);
+            return self.libraries.get_mut(args.at(1)).map(|entry| &mut entry.habits);
         }
-        let known = self.cache.get_mut(&name_of(spec, args)?)?;
-        known.was_used = true;
-        Some(&mut known.habits)
+        let entry = self.cache.get_mut(&script_sha(spec, args)?)?;
+        entry.was_used = true;
+        Some(&mut entry.habits)
     }
 
     /// Synchronizes the libraries with the system keyspace.
@@ -102,9 +102,9 @@ impl Scripts {
             }
     }
 
-    pub fn new_job(&mut self, db: u16, lacks_memory: bool) -> Box<Job> {
-        let mut job = self.spare.take().unwrap_or_default();
-        (job.db, job.lacks_memory) = (db, lacks_memory);
+    pub fn new_job(&mut self, db: u16, is_out_of_memory: bool) -> Box<Job> {
+        let mut job = self.spare_job.take().unwrap_or_default();
+        (job.db, job.lacks_memory) = (db, is_out_of_memory);
         job
     }
 
@@ -117,31 +117,34 @@ impl Scripts {
         (spec, args): (&CommandSpec, Args<'_>),
         admit: impl FnOnce(&Context, Flags) -> CommandResult,
     ) -> Result<bool, CommandError> {
-        let (callee, function, mut flags, habits, key_count);
+        let (callee, function, mut flags, hints, key_count);
         if calls_function(spec) {
             self.libraries.follow(context.system.records());
-            let mut known = self.libraries.get(args.at(1)).ok_or(NOT_FOUND)?;
+            let mut entry = self.libraries.get(args.at(1)).ok_or(NOT_FOUND)?;
             key_count = count_keys(args, CommandError::new("ERR Bad number of keys provided"))?;
-            if known.function.is_none() {
-                let host = TopLevel::new(context, &mut self.log);
-                known =
-                    self.libraries.open(args.at(1), self.sandbox.get_or_insert_default(), host)?;
+            if entry.function.is_none() {
+                let host = TopLevelHost::new(context, &mut self.log);
+                entry = self.libraries.instantiate(
+                    args.at(1),
+                    self.sandbox.get_or_insert_default(),
+                    host,
+                )?;
             }
-            (callee, flags, habits) =
-                (Callee::Function(known.name.clone()), known.flags, known.habits);
-            function = known.function.as_ref().ok_or(NOT_FOUND)?;
+            (callee, flags, hints) =
+                (Callee::Function(entry.name.clone()), entry.flags, entry.habits);
+            function = entry.function.as_ref().ok_or(NOT_FOUND)?;
         } else {
-            let sha = name_of(spec, args).ok_or(NO_SCRIPT)?;
+            let sha = script_sha(spec, args).ok_or(NO_SCRIPT)?;
             key_count = count_keys(args, NOT_AN_INTEGER)?;
             if has_source(spec) && self.cache.get(&sha).is_none() {
                 let script = Arc::new(source::compile(sha, args.at(1))?);
-                self.tell(context, self.loaded(context, script, false, Source::Client));
+                self.tell(context, self.load_update(context, script, false, ScriptOrigin::Client));
             }
-            let known = self.cache.get_mut(&sha).ok_or(NO_SCRIPT)?;
-            (callee, flags, habits) = (Callee::Script(sha), known.script.flags, known.habits);
-            known.was_used = known.function.is_some();
-            let load = || self.sandbox.get_or_insert_default().load(&known.script.code);
-            function = known.function.get_or_insert_with(load);
+            let entry = self.cache.get_mut(&sha).ok_or(NO_SCRIPT)?;
+            (callee, flags, hints) = (Callee::Script(sha), entry.script.flags, entry.habits);
+            entry.was_used = entry.function.is_some();
+            let load = || self.sandbox.get_or_insert_default().load(&entry.script.code);
+            function = entry.function.get_or_insert_with(load);
         }
         if spec.has(READONLY) && flags.has_shebang && !flags.no_writes {
             return Err(CommandError::new(
@@ -154,25 +157,25 @@ impl Scripts {
         sandbox.set_version(context.config.discovery.version);
         let run = sandbox.start(function, &callee, args.tail(3), key_count);
         job.run = Some(run.ok_or(CommandError::new("ERR not enough memory"))?);
-        job.script = Some(Running { flags, db: job.db });
+        job.script = Some(RunningScript { flags, db: job.db });
         job.callee = Some(callee);
-        Ok(habits.is_long)
+        Ok(hints.is_long)
     }
 
     /// Updates the hints of the script that a job ran last.
-    pub fn learn(&mut self, job: &Job, note: impl FnOnce(&mut Habits)) {
-        let habits = job.callee.as_ref().and_then(|callee| match callee {
+    pub fn learn(&mut self, job: &Job, update: impl FnOnce(&mut RunHints)) {
+        let hints = job.callee.as_ref().and_then(|callee| match callee {
             Callee::Script(sha) => Some(&mut self.cache.get_mut(sha)?.habits),
             Callee::Function(name) => Some(&mut self.libraries.get_mut(name)?.habits),
         });
-        if let Some(habits) = habits {
-            note(habits);
+        if let Some(hints) = hints {
+            update(hints);
         }
     }
 
     /// Resets a job after an attempt was undone.
     pub fn reset(&mut self, job: &mut Job, db: u16) {
-        self.undone += u64::from(!job.touched.is_empty());
+        self.undone_jobs += u64::from(!job.touched.is_empty());
         if let (Some(sandbox), Some(run)) = (&mut self.sandbox, job.run.take()) {
             sandbox.abandon(*run);
         }
@@ -191,50 +194,55 @@ impl Scripts {
         replies.clear();
         if replies.capacity() <= IDLE_BUFFER_BYTES_MAX {
             *job = Job { replies, ..Job::default() };
-            self.spare = Some(job);
+            self.spare_job = Some(job);
         }
         self.is_active |= self.has_garbage();
     }
 
     /// Applies a cache update on this core and sends it to all other cores.
-    pub fn tell(&mut self, context: &mut Context, news: ScriptNews) {
+    pub fn tell(&mut self, context: &mut Context, update: ScriptMessage) {
         for core in context.other_cores() {
-            context.outbox.send(core, Message::Scripts(Box::new(news.clone())));
+            context.outbox.send(core, Message::Scripts(Box::new(update.clone())));
         }
-        self.on_news(context, news);
+        self.on_news(context, update);
     }
 
-    pub fn on_news(&mut self, context: &mut Context, news: ScriptNews) {
+    /// Applies a cache update, from any core.
+    pub fn on_news(&mut self, context: &mut Context, update: ScriptMessage) {
         self.is_active = true;
-        match news {
-            ScriptNews::Cached { script, load } => {
+        match update {
+            ScriptMessage::Cached { script, load } => {
                 let spared = self.cache.insert(script, load);
                 // Share these scripts again: other nodes do not see their use, and evict them now.
                 for script in if context.config.is_member() { spared } else { Vec::new() } {
                     if self.cache.get(&script.sha).is_some() {
-                        self.tell(context, self.loaded(context, script, false, Source::Client));
+                        self.tell(
+                            context,
+                            self.load_update(context, script, false, ScriptOrigin::Client),
+                        );
                     }
                 }
             }
-            ScriptNews::Flushed { stamp } => self.cache.flush(stamp),
+            ScriptMessage::Flushed { stamp } => self.cache.flush(stamp),
         }
     }
 
     /// Frees removed functions and runs one step of Lua garbage collection.
     pub fn end_turn(&mut self, jobs: &LongJobs) {
-        let collects = jobs.is_idle() && self.has_garbage();
+        let should_collect = jobs.is_idle() && self.has_garbage();
         if let Some(sandbox) = &mut self.sandbox {
             let retired = self.cache.retired.drain(..).chain(self.libraries.retired.drain(..));
             retired.for_each(|function| sandbox.unload(function));
-            if collects {
+            if should_collect {
                 sandbox.collect_slice();
             }
         }
         self.is_active = self.has_garbage();
     }
 
-    pub fn figures(&self, context: &Context, jobs: &LongJobs) -> ScriptFigures {
-        ScriptFigures {
+    /// Script statistics for INFO.
+    pub fn figures(&self, context: &Context, jobs: &LongJobs) -> ScriptStats {
+        ScriptStats {
             cached: self.cache.count(),
             cached_bytes: self.cache.bytes,
             libraries: [
@@ -247,24 +255,24 @@ impl Scripts {
             function_bytes: self.sandbox.as_ref().map_or(0, |sandbox| sandbox.function_bytes()),
             long: jobs.script_count(),
             large_commands: jobs.large_commands,
-            undone: self.undone,
+            undone: self.undone_jobs,
             busy_shards: jobs.busy_shards(context).len(),
         }
     }
 
     pub fn reset_figures(&mut self) {
-        (self.cache.evicted, self.undone) = (0, 0);
+        (self.cache.evicted, self.undone_jobs) = (0, 0);
     }
 
-    fn loaded(
+    fn load_update(
         &self,
         context: &Context,
         script: Arc<Script>,
         is_pinned: bool,
-        source: Source,
-    ) -> ScriptNews {
+        source: ScriptOrigin,
+    ) -> ScriptMessage {
         let stamp = self.cache.next_stamp(context.now);
-        ScriptNews::Cached { script, load: Load { stamp, is_pinned, source } }
+        ScriptMessage::Cached { script, load: ScriptLoad { stamp, is_pinned, origin: source } }
     }
 
     pub(crate) fn has_garbage(&self) -> bool {
@@ -294,6 +302,6 @@ fn has_source(spec: &CommandSpec) -> bool {
     !spec.name.starts_with("evalsha")
 }
 
-fn name_of(spec: &CommandSpec, args: Args<'_>) -> Option<Sha> {
+fn script_sha(spec: &CommandSpec, args: Args<'_>) -> Option<Sha> {
     if has_source(spec) { Some(sha_of(args.at(1))) } else { parse_sha(args.at(1)) }
 }

@@ -1,20 +1,23 @@
 //! Copies cached scripts to the other nodes, so that EVALSHA survives a leader change (ADR 61).
-//! Runs on the coordinator core, and does no I/O.
+//! Runs on core 0, and does no I/O.
 //!
 //! | message | bytes, little-endian |
 //! | --- | --- |
 //! | scripts | position u64, last flush u64; for each: stamp u64, flags u8, length u32, source |
 //! | receipt | position u64 |
+//!
+//! A position is the sequence number of a load or flush in the sender's cache. A stamp is the
+//! timestamp that orders loads and flushes across nodes.
 
 use std::collections::BTreeMap;
 
 use replication::group::NodeId;
 use replication::group::roster::take;
-use replication::link::start::Start;
+use replication::link::start::StartId;
 
 use super::Scripts;
 use crate::context::Context;
-use crate::mesh::scripts::{Load, ScriptNews, Source};
+use crate::mesh::scripts::{ScriptLoad, ScriptMessage, ScriptOrigin};
 
 /// Source bytes per message. The receiver compiles them in one turn, in about 3 ms.
 const MESSAGE_BYTES: usize = 32 << 10;
@@ -28,17 +31,17 @@ const RELAYED: u8 = 2;
 pub struct Sharing {
     peers: BTreeMap<NodeId, Peer>,
     /// The leader, and the cache's position when it became known.
-    owed: Option<(NodeId, u64)>,
+    leader_target: Option<(NodeId, u64)>,
 }
 
 struct Peer {
     /// Identifies the peer's process, since a restart empties its cache.
-    start: Start,
+    start: StartId,
     /// The cache position when this process was first seen. The peer gets all scripts up to here.
     first_seen: u64,
-    received: u64,
+    acked: u64,
     /// The position of the message in flight, and when to resend it.
-    sent: Option<(u64, u64)>,
+    in_flight: Option<(u64, u64)>,
 }
 
 impl Sharing {
@@ -50,53 +53,55 @@ impl Sharing {
 impl Scripts {
     /// The next message for a linked node. `relays`: it also gets the scripts of third nodes, in
     /// case its link to them is cut.
-    pub fn next_shared(
+    pub fn next_sharing_message(
         &mut self,
         context: &Context,
-        (node, start): (NodeId, Start),
+        (node, start): (NodeId, StartId),
         relays: bool,
     ) -> Option<Vec<u8>> {
         let (cache, now_ns) = (&self.cache, context.now.mono_ns);
-        let new = || Peer { start, first_seen: cache.position(), received: 0, sent: None };
-        let peer = self.sharing.peers.entry(node).or_insert_with(new);
+        let new_peer = || Peer { start, first_seen: cache.position(), acked: 0, in_flight: None };
+        let peer = self.sharing.peers.entry(node).or_insert_with(new_peer);
         if peer.start != start {
-            *peer = new();
+            *peer = new_peer();
         }
-        if peer.received == cache.position() || peer.sent.is_some_and(|it| now_ns < it.1) {
+        if peer.acked == cache.position() || peer.in_flight.is_some_and(|it| now_ns < it.1) {
             return None;
         }
-        let (mut body, mut through) = (Vec::new(), cache.position());
-        for cached in cache.since(peer.received) {
+        let (mut body, mut last_position) = (Vec::new(), cache.position());
+        for cached in cache.loaded_since(peer.acked) {
             if body.len() >= MESSAGE_BYTES {
-                through = cached.position - 1;
+                last_position = cached.position - 1;
                 break;
             }
-            let (Load { stamp, is_pinned, source }, text) = (cached.load, &cached.script.source);
+            let (ScriptLoad { stamp, is_pinned, origin: source }, text) =
+                (cached.load, &cached.script.source);
             let is_wanted = match source {
-                Source::Client => true,
-                Source::Node(from) => relays && from != node,
-                Source::Relay => false,
+                ScriptOrigin::Client => true,
+                ScriptOrigin::Node(from) => relays && from != node,
+                ScriptOrigin::Relay => false,
             };
             if (is_wanted || cached.position <= peer.first_seen) && text.len() <= SOURCE_BYTES_MAX {
                 body.extend(stamp.to_le_bytes());
                 body.push(
-                    u8::from(is_pinned) * PINNED + u8::from(source != Source::Client) * RELAYED,
+                    u8::from(is_pinned) * PINNED
+                        + u8::from(source != ScriptOrigin::Client) * RELAYED,
                 );
                 body.extend((text.len() as u32).to_le_bytes());
                 body.extend_from_slice(text);
             }
         }
         let (flush_position, flush_stamp) = cache.last_flush();
-        if body.is_empty() && flush_position <= peer.received {
-            (peer.received, peer.sent) = (through, None);
+        if body.is_empty() && flush_position <= peer.acked {
+            (peer.acked, peer.in_flight) = (last_position, None);
             return None;
         }
-        peer.sent = Some((through, now_ns + context.config.election_timeout_ns()));
-        Some([&through.to_le_bytes()[..], &flush_stamp.to_le_bytes(), &body].concat())
+        peer.in_flight = Some((last_position, now_ns + context.config.election_timeout_ns()));
+        Some([&last_position.to_le_bytes()[..], &flush_stamp.to_le_bytes(), &body].concat())
     }
 
     /// Handles a message from another node. Returns the receipt to send, if any.
-    pub fn on_shared(
+    pub fn on_sharing_message(
         &mut self,
         context: &mut Context,
         from: NodeId,
@@ -104,36 +109,37 @@ impl Scripts {
     ) -> Option<Vec<u8>> {
         let rest = &mut message;
         let position = u64::from_le_bytes(take(rest)?);
-        let Some(flushed) = take(rest).map(u64::from_le_bytes) else {
+        let Some(flush_stamp) = take(rest).map(u64::from_le_bytes) else {
             let peer = self.sharing.peers.get_mut(&from)?;
-            let (sent, _) = peer.sent?;
-            if (peer.received + 1..=sent).contains(&position) {
-                (peer.received, peer.sent) = (position, None);
+            let (sent, _) = peer.in_flight?;
+            if (peer.acked + 1..=sent).contains(&position) {
+                (peer.acked, peer.in_flight) = (position, None);
             }
             return None;
         };
-        if flushed > self.cache.last_flush().1 {
-            self.tell(context, ScriptNews::Flushed { stamp: Some(flushed) });
+        if flush_stamp > self.cache.last_flush().1 {
+            self.tell(context, ScriptMessage::Flushed { stamp: Some(flush_stamp) });
         }
         while !rest.is_empty() {
             let (stamp, [flags]) = (u64::from_le_bytes(take(rest)?), take(rest)?);
             let length = u32::from_le_bytes(take(rest)?) as usize;
-            let source = if flags & RELAYED == 0 { Source::Node(from) } else { Source::Relay };
-            let load = Load { stamp, is_pinned: flags & PINNED != 0, source };
+            let source =
+                if flags & RELAYED == 0 { ScriptOrigin::Node(from) } else { ScriptOrigin::Relay };
+            let load = ScriptLoad { stamp, is_pinned: flags & PINNED != 0, origin: source };
             // Skip scripts that the sender's version compiles but this one does not.
             if let Ok(script) = self.compile(rest.split_off(..length)?) {
-                self.tell(context, ScriptNews::Cached { script, load });
+                self.tell(context, ScriptMessage::Cached { script, load });
             }
         }
         Some(position.to_le_bytes().into())
     }
 
     /// Whether a new leader may still lack scripts that this node's clients rely on.
-    pub fn are_owed_to(&mut self, leader: Option<NodeId>) -> bool {
-        let Sharing { peers, owed } = &mut self.sharing;
-        owed.take_if(|(node, _)| Some(*node) != leader);
+    pub fn has_unsent_to_leader(&mut self, leader: Option<NodeId>) -> bool {
+        let Sharing { peers, leader_target } = &mut self.sharing;
+        leader_target.take_if(|(node, _)| Some(*node) != leader);
         let Some(leader) = leader else { return false };
-        let (_, position) = *owed.get_or_insert((leader, self.cache.position()));
-        peers.get(&leader).is_some_and(|peer| peer.received < position.max(peer.first_seen))
+        let (_, position) = *leader_target.get_or_insert((leader, self.cache.position()));
+        peers.get(&leader).is_some_and(|peer| peer.acked < position.max(peer.first_seen))
     }
 }

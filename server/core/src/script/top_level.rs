@@ -13,15 +13,15 @@ use crate::context::Context;
 use crate::jobs::timer::Timer;
 
 /// The sandbox host for the libraries that one command loads. They share one `script-stall-limit`.
-pub(super) struct TopLevel<'a> {
+pub(super) struct TopLevelHost<'a> {
     context: &'a Context,
     log: &'a mut Log,
     timer: Timer,
 }
 
-impl<'a> TopLevel<'a> {
-    pub fn new(context: &'a Context, log: &'a mut Log) -> TopLevel<'a> {
-        TopLevel { context, log, timer: Timer::new(0) }
+impl<'a> TopLevelHost<'a> {
+    pub fn new(context: &'a Context, log: &'a mut Log) -> TopLevelHost<'a> {
+        TopLevelHost { context, log, timer: Timer::new(0) }
     }
 
     pub fn run(
@@ -34,7 +34,7 @@ impl<'a> TopLevel<'a> {
     }
 }
 
-impl Host for TopLevel<'_> {
+impl Host for TopLevelHost<'_> {
     /// Top-level code cannot call commands.
     fn call(&mut self, _: Args<'_>, _: Protocol, _: &mut Vec<u8>, _: bool) -> Pace {
         Pace::Stop

@@ -8,20 +8,20 @@ use search::limits::RESULT_BYTES_MAX;
 use search::request::{CursorOptions, Request};
 
 use crate::context::Context;
-use crate::mesh::search::{CursorOrder, Failure};
+use crate::mesh::search::{CursorRequest, Failure};
 
-/// For each core. Redis has this limit for each index.
+/// The limit on open cursors per core. Redis has the same limit per index.
 const CURSORS_MAX: usize = 128;
 
-/// The cursors of all cores together hold at most one of these parts.
-const MAXMEMORY_PARTS: usize = 10;
+/// The cursors of all cores together use at most `maxmemory` divided by this.
+const MAXMEMORY_DIVISOR: usize = 10;
 
 #[derive(Default)]
-pub struct Cursors(BTreeMap<i64, Open>);
+pub struct Cursors(BTreeMap<i64, OpenCursor>);
 
-struct Open {
+struct OpenCursor {
     records: Cursor,
-    index: u64,
+    index_id: u64,
     options: CursorOptions,
     expires_ns: u64,
 }
@@ -31,7 +31,7 @@ pub fn core_of(context: &Context, cursor: i64) -> u16 {
 }
 
 impl Cursors {
-    /// Returns the first reply.
+    /// Opens a cursor over `records`, and returns the reply with its first rows.
     pub fn open(
         &mut self,
         context: &mut Context,
@@ -44,18 +44,21 @@ impl Cursors {
         // JavaScript clients need ids below 2^53.
         let cursor = ((1 + context.rng.below(1 << 40)) * context.config.cores as u64
             + u64::from(context.id)) as i64;
-        let order = CursorOrder {
+        let first_read = CursorRequest {
             cursor,
-            index: request.schema.id,
+            index_id: request.schema.id,
             protocol: records.protocol,
             count: None,
             is_deletion: false,
         };
-        self.0.insert(cursor, Open { records, index: order.index, options, expires_ns: 0 });
-        let reply = self.obey(&order, context.now.mono_ns)?;
+        self.0.insert(
+            cursor,
+            OpenCursor { records, index_id: first_read.index_id, options, expires_ns: 0 },
+        );
+        let reply = self.handle_request(&first_read, context.now.mono_ns)?;
         let bytes: usize = self.0.values().map(|it| it.records.memory_bytes()).sum();
         let share =
-            Some(context.config.maxmemory_bytes as usize / MAXMEMORY_PARTS).filter(|it| *it > 0);
+            Some(context.config.maxmemory_bytes as usize / MAXMEMORY_DIVISOR).filter(|it| *it > 0);
         let limit = share.unwrap_or(usize::MAX).min(RESULT_BYTES_MAX) / context.config.cores;
         // A cursor that has ended with its first reply holds nothing.
         if bytes > limit && self.0.remove(&cursor).is_some() {
@@ -68,25 +71,29 @@ impl Cursors {
         Ok(reply)
     }
 
-    pub fn obey(&mut self, order: &CursorOrder, now_ns: u64) -> Result<Vec<u8>, Failure> {
-        let open = self.0.get_mut(&order.cursor).filter(|it| it.index == order.index);
-        let open = open.ok_or(if order.is_deletion {
+    pub fn handle_request(
+        &mut self,
+        request: &CursorRequest,
+        now_ns: u64,
+    ) -> Result<Vec<u8>, Failure> {
+        let open = self.0.get_mut(&request.cursor).filter(|it| it.index_id == request.index_id);
+        let open = open.ok_or(if request.is_deletion {
             "Cursor does not exist"
         } else {
             "Cursor not found"
         })?;
         let mut bytes = Vec::new();
-        let mut reply = Reply::new(&mut bytes, order.protocol);
-        open.options.count = order.count.unwrap_or(open.options.count);
+        let mut reply = Reply::new(&mut bytes, request.protocol);
+        open.options.count = request.count.unwrap_or(open.options.count);
         open.expires_ns = now_ns + open.options.idle_ms * 1_000_000;
-        if order.is_deletion {
+        if request.is_deletion {
             reply.ok();
-        } else if order.protocol != open.records.protocol {
+        } else if request.protocol != open.records.protocol {
             return Err("The cursor was opened with another protocol version".into());
-        } else if open.records.read(&mut reply, order.cursor, open.options.count) {
+        } else if open.records.read(&mut reply, request.cursor, open.options.count) {
             return Ok(bytes);
         }
-        self.0.remove(&order.cursor);
+        self.0.remove(&request.cursor);
         Ok(bytes)
     }
 

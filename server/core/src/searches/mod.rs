@@ -18,9 +18,10 @@ use search::scan::Cutoff;
 use crate::context::Context;
 use crate::mesh::message::Message;
 use crate::mesh::search::{Query, SearchMessage};
-use crate::replica::shard::Standing;
+use crate::replica::shard::ReplicaState;
 
-/// The estimated time that a turn gives to changed keys, and again to queries.
+/// The estimated time that a turn (event loop iteration) gives to indexing changed keys, and again
+/// to queries.
 pub const SLICE_NS: usize = 1_000_000;
 
 /// The period of timeouts and retries.
@@ -29,32 +30,32 @@ pub const TICK_NS: u64 = 10_000_000;
 /// The queries of a core's clients that run at once. Each has a task in every shard.
 pub const QUERIES_MAX: usize = 1024;
 
-/// A backfill pauses this part above `maxmemory`. Writes may overshoot as far, and a full server
-/// must be able to rebuild its indexes after a restart.
-pub const OVERSHOOT_PARTS: u64 = 64;
+/// A backfill pauses once usage exceeds `maxmemory` by one part in this many. Writes may overshoot
+/// as far, and a full server must be able to rebuild its indexes after a restart.
+pub const OVERSHOOT_DIVISOR: u64 = 64;
 
 #[derive(Default)]
 pub(crate) struct Searches {
     /// An index has existed. Until then, turns skip all of this.
     pub is_active: bool,
     /// Writes come faster than they are indexed.
-    pub is_behind: bool,
+    pub is_indexing_behind: bool,
     /// The last turn's budget was not enough.
     pub has_more: bool,
-    /// A backfill waits for memory.
-    pub lacks_room: bool,
-    pub pending: BTreeMap<u64, Pending>,
+    /// A backfill (the indexing of existing keys) waits for memory.
+    pub backfill_needs_memory: bool,
+    pub pending: BTreeMap<u64, PendingQuery>,
     pub tasks: VecDeque<Task>,
     pub cursors: cursors::Cursors,
     /// Messages from this core to itself.
-    pub own: VecDeque<SearchMessage>,
+    pub local_messages: VecDeque<SearchMessage>,
     pub next_tick_ns: u64,
     /// The shard that gets the budget first.
     pub first_shard: usize,
 }
 
 /// A command of this core's client.
-pub struct Pending {
+pub struct PendingQuery {
     pub conn: ConnId,
     pub spec: &'static CommandSpec,
     pub protocol: Protocol,
@@ -62,7 +63,7 @@ pub struct Pending {
     /// `None` for FT.CURSOR.
     pub query: Option<Arc<Query>>,
     /// The shards that have not answered, and the results of the others.
-    pub missing: usize,
+    pub pending_shards: usize,
     pub partial: Partial,
 }
 
@@ -73,14 +74,14 @@ pub struct Task {
     pub shard: u16,
     pub query: Arc<Query>,
     /// Set once another node was asked.
-    pub call: Option<Call>,
-    /// The replica's state for which `scan` and `held` are valid.
-    pub standing: Option<Standing>,
+    pub remote_call: Option<Call>,
+    /// The replica's state for which `scan` and `held_result` are valid.
+    pub replica_state: Option<ReplicaState>,
     pub scan: ShardQuery,
     /// Shared by the query's tasks on this core.
     pub cutoff: Rc<RefCell<Cutoff>>,
-    /// A result, and the entry that it waits for.
-    pub held: Option<(Partial, u64)>,
+    /// A result, and the index of the log entry that must be final before it is sent.
+    pub held_result: Option<(Partial, u64)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -95,9 +96,9 @@ pub struct Call {
     pub id: u64,
     pub node: NodeId,
     pub sent_ns: u64,
-    pub pause_ns: u64,
+    pub backoff_ns: u64,
     /// The request was sent, and not refused since.
-    pub is_open: bool,
+    pub is_outstanding: bool,
 }
 
 impl Searches {
@@ -105,8 +106,11 @@ impl Searches {
     pub fn wake_ns(&self) -> u64 {
         match () {
             () if !self.is_active => u64::MAX,
-            () if self.has_more || !self.own.is_empty() => 0,
-            () if self.lacks_room || !self.pending.is_empty() || !self.tasks.is_empty() => {
+            () if self.has_more || !self.local_messages.is_empty() => 0,
+            () if self.backfill_needs_memory
+                || !self.pending.is_empty()
+                || !self.tasks.is_empty() =>
+            {
                 self.next_tick_ns
             }
             () => self.cursors.next_expiry_ns().unwrap_or(u64::MAX),
@@ -116,13 +120,13 @@ impl Searches {
     pub fn send(&mut self, context: &mut Context, to: u16, message: SearchMessage) {
         self.is_active = true;
         match to == context.id {
-            true => self.own.push_back(message),
+            true => self.local_messages.push_back(message),
             false => context.outbox.send(to, Message::Search(Box::new(message))),
         }
     }
 }
 
-pub fn too_many() -> String {
+pub fn too_many_queries_error() -> String {
     format!(
         "TRYAGAIN too many search queries are running: the limit is {QUERIES_MAX} for each core"
     )

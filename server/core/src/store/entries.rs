@@ -1,4 +1,8 @@
-//! The shards' open log entries, and fences: the entries that a reply must wait for.
+//! Tracks each shard's open log entry, which collects its effects (logged changes) during one event
+//! loop iteration. Linked entries commit as one transaction.
+//!
+//! A fence is the entry that must be released before a reply may be sent. An entry is released once
+//! it is committed and decided: the other entries of its transaction have committed too.
 
 use std::sync::Arc;
 
@@ -7,7 +11,7 @@ use base::directory::orders::StorageOperation;
 use base::machine::io::Output;
 use base::placement::{ShardSet, add_shard};
 use engine::keyspace::Shard;
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use replication::ids::{Index, Lsn, ShardId};
 use replication::release::{Participant, Transaction};
 
@@ -19,46 +23,49 @@ use crate::metrics::stages::TurnEnd;
 use replication::log::writer::LogOperation;
 
 impl Store {
-    /// Marks an own shard as having content for its open entry.
-    pub(crate) fn touch(&mut self, shard: u16) {
+    /// Schedules a local shard's open entry to be closed at the end of this iteration.
+    pub(crate) fn mark_touched(&mut self, shard: u16) {
         if !self.touched.contains(&shard) {
             self.touched.push(shard);
         }
     }
 
     /// The entry that must be released before a shard's reads or writes may be shown, and whether
-    /// that is the open entry. Marks a changed own shard as touched.
+    /// that is the open entry. Marks a changed local shard as touched.
     pub(crate) fn fence_of(&mut self, context: &Context, shard: u16) -> Option<(u64, bool)> {
-        let held = self.shards.get_mut(usize::from(shard))?;
-        let (changed, wrote) = (!held.effects.is_empty(), held.wrote());
-        let (open_index, observed) = (held.open_index(), held.observed());
-        if changed && context.is_home(usize::from(shard)) {
-            self.touch(shard);
+        let shard_data = self.shards.get_mut(usize::from(shard))?;
+        let (changed, wrote) = (!shard_data.effects.is_empty(), shard_data.wrote());
+        let (open_index, observed) = (shard_data.open_index(), shard_data.observed());
+        if changed && context.owns_shard(usize::from(shard)) {
+            self.mark_touched(shard);
         }
-        let observed = if is_planted(Fault::ReadUnreleased) { 0 } else { observed };
+        let observed = if is_injected(Fault::ReadUnreleased) { 0 } else { observed };
         let index = if wrote { open_index } else { observed };
         (index > 0).then_some((index, index == open_index))
     }
 
     /// Records changes that have no reply to fence, such as expired keys.
-    pub(crate) fn touch_changed(&mut self, context: &Context, needed: &[u16]) {
-        for &shard in needed {
-            let held = self.shards.get(usize::from(shard));
-            if held.is_some_and(|held| !held.effects.is_empty()) && context.is_home(shard.into()) {
-                self.touch(shard);
+    pub(crate) fn touch_changed(&mut self, context: &Context, shards: &[u16]) {
+        for &shard in shards {
+            let shard_data = self.shards.get(usize::from(shard));
+            if shard_data.is_some_and(|shard_data| !shard_data.effects.is_empty())
+                && context.owns_shard(shard.into())
+            {
+                self.mark_touched(shard);
             }
         }
     }
 
     #[inline]
     pub(crate) fn is_large_entry(&self, context: &Context, shard: u16) -> bool {
-        let held = self.shards.get(usize::from(shard));
-        held.is_some_and(|held| held.effects.len() > context.config.entry.closed_bytes)
+        let shard_data = self.shards.get(usize::from(shard));
+        shard_data
+            .is_some_and(|shard_data| shard_data.effects.len() > context.config.entry.closed_bytes)
     }
 
     /// Whether open entries should be closed before an operation on these shards. Includes the
     /// shards that a script may have linked with them.
-    pub(crate) fn holds_large_entry(&self, context: &Context, shards: &[u16]) -> bool {
+    pub(crate) fn has_large_entry(&self, context: &Context, shards: &[u16]) -> bool {
         shards
             .iter()
             .chain(&self.transactions.linked)
@@ -66,22 +73,25 @@ impl Store {
     }
 
     /// Makes a multi-shard operation's writes atomic with each other and with its unreleased reads.
-    pub(crate) fn link(&mut self, needed: &[u16]) {
-        if self.log.is_none() || self.shards.are_spread() || is_planted(Fault::LinkForgotten) {
+    pub(crate) fn link_entries(&mut self, shards: &[u16]) {
+        if self.log.is_none() || self.shards.are_spread() || is_injected(Fault::LinkForgotten) {
             return;
         }
         let mut wrote = false;
-        let mut concerned = ShardSet::new();
-        // Only a scan reaches a reserved shard beside others, and at most expires keys.
-        for &shard in needed.iter().filter(|shard| !self.is_reserved(**shard)) {
-            let Some(held) = self.shards.get(usize::from(shard)) else { continue };
-            wrote |= held.wrote();
-            if held.wrote() || held.observed() > 0 && !is_planted(Fault::WitnessForgotten) {
-                concerned.push(shard);
+        let mut participants = ShardSet::new();
+        // A shard reserved for a cross-core transaction must not join another. Only a scan uses it
+        // together with other shards, and at most expires keys there.
+        for &shard in shards.iter().filter(|shard| !self.is_reserved(**shard)) {
+            let Some(shard_data) = self.shards.get(usize::from(shard)) else { continue };
+            wrote |= shard_data.wrote();
+            if shard_data.wrote()
+                || shard_data.observed() > 0 && !is_injected(Fault::WitnessForgotten)
+            {
+                participants.push(shard);
             }
         }
-        if wrote && concerned.len() > 1 {
-            concerned.iter().for_each(|shard| add_shard(&mut self.transactions.linked, *shard));
+        if wrote && participants.len() > 1 {
+            participants.iter().for_each(|shard| add_shard(&mut self.transactions.linked, *shard));
         }
     }
 
@@ -91,32 +101,33 @@ impl Store {
             return None;
         }
         let linked = std::mem::take(&mut self.transactions.linked);
-        let part = |shard: &u16| {
-            let held = self.shards.get(usize::from(*shard)).expect("linked shards are in hand");
-            Participant { shard: ShardId(*shard), index: Index(held.open_index()) }
+        let participant = |shard: &u16| {
+            let shard_data =
+                self.shards.get(usize::from(*shard)).expect("linked shards are on this core");
+            Participant { shard: ShardId(*shard), index: Index(shard_data.open_index()) }
         };
-        let participants: Box<[Participant]> = linked.iter().map(part).collect();
+        let participants: Box<[Participant]> = linked.iter().map(participant).collect();
         let id = self.transactions.next_id();
         let transaction = Arc::new(Transaction { id, participants });
         for shard in linked {
-            if context.is_home(usize::from(shard)) {
+            if context.owns_shard(usize::from(shard)) {
                 self.transactions.put(shard, Arc::clone(&transaction));
-                self.touch(shard);
+                self.mark_touched(shard);
             }
         }
         Some(transaction)
     }
 
     /// Whether a borrowed shard is linked. If so, the entries must be sealed before it is returned.
-    pub(crate) fn links_foreign(&self, context: &Context) -> bool {
-        self.transactions.linked.iter().any(|shard| !context.is_home(usize::from(*shard)))
+    pub(crate) fn links_borrowed_shard(&self, context: &Context) -> bool {
+        self.transactions.linked.iter().any(|shard| !context.owns_shard(usize::from(*shard)))
     }
 
     /// Whether replies wait until their entries are durable.
     pub(crate) fn waits_for_log(&self, context: &Context) -> bool {
         self.log.is_some()
             && context.config.durability == Durability::Sync
-            && !is_planted(Fault::ReplyBeforeSync)
+            && !is_injected(Fault::ReplyBeforeSync)
     }
 
     pub(crate) fn commit_durable(&mut self, durable: Lsn) {
@@ -146,7 +157,7 @@ impl Store {
 
     /// Records stage times for the batches that advanced in this turn.
     #[inline(never)]
-    pub(crate) fn time_batches(&mut self, context: &mut Context, ended_ns: u64) {
+    pub(crate) fn record_batch_times(&mut self, context: &mut Context, ended_ns: u64) {
         let (appended, durable) =
             self.log.as_ref().map_or((Lsn(0), Lsn(0)), |log| (log.appended(), log.durable()));
         // A simulator's clock may not run within a turn.
@@ -160,7 +171,8 @@ impl Store {
     pub(crate) fn push_log_operations(&mut self, context: &mut Context) {
         let Some(log) = &mut self.log else { return };
         if context.config.cores > 2
-            && let Some(ns) = self.pacing.steer(log, context.now.mono_ns, context.config.cores)
+            && let Some(ns) =
+                self.pacing.pace_writes(log, context.now.mono_ns, context.config.cores)
         {
             context
                 .other_cores()
@@ -179,10 +191,11 @@ impl Store {
     }
 
     /// Whether a shard's memory may contain unreleased changes.
-    pub(crate) fn is_ahead(&self, shard: ShardId) -> bool {
-        let ahead = |held: &Shard| {
-            held.open_index() > self.release.point(shard).0 + 1 || !held.effects.is_empty()
+    pub(crate) fn has_unreleased_changes(&self, shard: ShardId) -> bool {
+        let has_unreleased = |shard_data: &Shard| {
+            shard_data.open_index() > self.release.point(shard).0 + 1
+                || !shard_data.effects.is_empty()
         };
-        self.shards.get(usize::from(shard.0)).is_none_or(ahead)
+        self.shards.get(usize::from(shard.0)).is_none_or(has_unreleased)
     }
 }

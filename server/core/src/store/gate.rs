@@ -1,14 +1,18 @@
-//! The commit gate: holds replies until their entries are released (durable and decided).
+//! The commit gate: holds replies until their log entries are released, meaning that they and the
+//! other entries of their transactions are committed.
+//!
+//! Entries closed in one turn (event loop iteration) form a batch, which moves from open to closed
+//! to durable. A fence is the `(shard, index)` of an entry that a reply depends on.
 
 use std::collections::VecDeque;
 
 use base::machine::io::ConnId;
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use replication::ids::Lsn;
 
 use crate::mesh::message::{AnswerRef, Answers};
 use crate::mesh::scatter::PartReplies;
-use crate::metrics::stages::BatchNews;
+use crate::metrics::stages::BatchEvent;
 
 /// A recipient to notify when entries are released.
 #[derive(Debug, PartialEq, Eq)]
@@ -19,7 +23,7 @@ pub enum Waiter {
     Answers { core: u16, answers: Box<Answers> },
     /// A gathering (cross-core command) of another core that used a shard of this core.
     Gathering { core: u16, id: u64 },
-    /// The origin of a scatter.
+    /// Replies for the core that sent a scatter (multi-key commands split by key).
     Parts { core: u16, replies: PartReplies },
 }
 
@@ -39,7 +43,7 @@ struct Batch {
     /// Replies for other cores' connections, batched by [`Destination`].
     answers: Vec<(Destination, Box<Answers>)>,
     /// The waiters were notified without waiting for durability.
-    told: bool,
+    is_notified: bool,
 }
 
 #[derive(Debug, Default)]
@@ -52,7 +56,7 @@ pub struct Gate {
     spare: Vec<Batch>,
     last_number: u64,
     /// This turn's batch state changes, consumed by the stage timing at its end.
-    pub news: Vec<BatchNews>,
+    pub news: Vec<BatchEvent>,
 }
 
 impl Gate {
@@ -78,7 +82,7 @@ impl Gate {
     /// flight, so that the reply can be sent immediately.
     pub fn wait_with_answer(
         &mut self,
-        core: Destination,
+        destination: Destination,
         (conn, ticket): (ConnId, u64),
         answer: AnswerRef<'_>,
         fences: &[(u16, u64)],
@@ -86,14 +90,14 @@ impl Gate {
     ) -> bool {
         let Some(batch) = self.last_batch(open_has_effects) else { return false };
         fences.iter().for_each(|fence| batch.add_fence(*fence));
-        let place = match batch.answers.iter().position(|(to, _)| *to == core) {
-            Some(place) => place,
+        let position = match batch.answers.iter().position(|(target, _)| *target == destination) {
+            Some(position) => position,
             None => {
-                batch.answers.push((core, Box::default()));
+                batch.answers.push((destination, Box::default()));
                 batch.answers.len() - 1
             }
         };
-        batch.answers[place].1.push(conn, ticket, answer);
+        batch.answers[position].1.push(conn, ticket, answer);
         true
     }
 
@@ -120,7 +124,7 @@ impl Gate {
         }
         self.last_number += 1;
         self.open.number = self.last_number;
-        self.news.push(BatchNews::Closed(self.last_number));
+        self.news.push(BatchEvent::Closed(self.last_number));
         let fresh = self.spare.pop().unwrap_or_default();
         self.closed.push_back(std::mem::replace(&mut self.open, fresh));
     }
@@ -147,19 +151,19 @@ impl Gate {
 
     /// Collects the waiters of every durable batch that is fully released. `released` gives a
     /// shard's highest released index.
-    pub fn tell_released(&mut self, tell: &mut Vec<Waiter>, released: impl Fn(u16) -> u64) {
-        let mut at = 0;
-        while let Some(batch) = self.durable.get(at) {
-            let mut needs = batch.entries.iter().chain(&batch.fences);
-            if needs.any(|(shard, index)| released(*shard) < *index) {
-                at += 1;
+    pub fn tell_released(&mut self, to_notify: &mut Vec<Waiter>, released: impl Fn(u16) -> u64) {
+        let mut position = 0;
+        while let Some(batch) = self.durable.get(position) {
+            let mut required = batch.entries.iter().chain(&batch.fences);
+            if required.any(|(shard, index)| released(*shard) < *index) {
+                position += 1;
                 continue;
             }
-            let Some(mut batch) = self.durable.remove(at) else { break };
-            if !batch.told {
-                self.news.push(batch.news_of_release());
+            let Some(mut batch) = self.durable.remove(position) else { break };
+            if !batch.is_notified {
+                self.news.push(batch.release_event());
             }
-            batch.tell(tell);
+            batch.drain_waiters(to_notify);
             batch.clear();
             if self.spare.len() < SPARE_BATCHES_MAX {
                 self.spare.push(batch);
@@ -168,25 +172,25 @@ impl Gate {
     }
 
     /// Notifies the waiters of all closed batches, durable or not, after `release` for each entry.
-    pub fn tell_all(&mut self, tell: &mut Vec<Waiter>, mut release: impl FnMut(u16, u64)) {
+    pub fn tell_all(&mut self, to_notify: &mut Vec<Waiter>, mut release: impl FnMut(u16, u64)) {
         for batch in self.durable.iter_mut().chain(&mut self.closed) {
-            if std::mem::replace(&mut batch.told, true) {
+            if std::mem::replace(&mut batch.is_notified, true) {
                 continue;
             }
             batch.entries.iter().for_each(|(shard, index)| release(*shard, *index));
-            self.news.push(batch.news_of_release());
-            batch.tell(tell);
+            self.news.push(batch.release_event());
+            batch.drain_waiters(to_notify);
         }
     }
 
     /// Drops all batches, after their waiters have been disconnected.
     pub fn forget_all(&mut self) {
-        self.news.push(BatchNews::AllDropped);
+        self.news.push(BatchEvent::AllDropped);
         *self = Gate { news: std::mem::take(&mut self.news), ..Gate::default() };
     }
 
-    /// A shard's entries after `released` may never be committed. Returns the answers and the
-    /// gatherings that may depend on them. Connections know their own fences.
+    /// Drops a shard's entries after `released`, which may never commit. Returns the waiters on
+    /// other cores that may depend on them. Local connections track their own fences.
     pub fn forget_shard(&mut self, shard: u16, released: u64) -> Vec<Waiter> {
         let is_lost = |entry: &(u16, u64)| entry.0 == shard && entry.1 > released;
         let mut in_doubt = Vec::new();
@@ -196,8 +200,10 @@ impl Gate {
             }
             batch.entries.retain(|entry| !is_lost(entry));
             batch.fences.retain(|fence| !is_lost(fence));
-            let is_kept = is_planted(Fault::ShardAnswersKept);
-            let answers = batch.answers.extract_if(.., |((_, of), _)| *of == shard && !is_kept);
+            let is_kept = is_injected(Fault::ShardAnswersKept);
+            let answers = batch
+                .answers
+                .extract_if(.., |((_, answer_shard), _)| *answer_shard == shard && !is_kept);
             in_doubt.extend(answers.map(|((core, _), answers)| Waiter::Answers { core, answers }));
             in_doubt
                 .extend(batch.waiters.extract_if(.., |it| matches!(it, Waiter::Gathering { .. })));
@@ -218,22 +224,22 @@ impl Batch {
         }
     }
 
-    fn news_of_release(&self) -> BatchNews {
+    fn release_event(&self) -> BatchEvent {
         let is_awaited = !self.waiters.is_empty() || !self.answers.is_empty();
-        BatchNews::Released { number: self.number, is_awaited }
+        BatchEvent::Released { number: self.number, is_awaited }
     }
 
-    fn tell(&mut self, tell: &mut Vec<Waiter>) {
-        tell.append(&mut self.waiters);
+    fn drain_waiters(&mut self, to_notify: &mut Vec<Waiter>) {
+        to_notify.append(&mut self.waiters);
         let answers = self.answers.drain(..);
-        tell.extend(answers.map(|((core, _), answers)| Waiter::Answers { core, answers }));
+        to_notify.extend(answers.map(|((core, _), answers)| Waiter::Answers { core, answers }));
     }
 
     fn clear(&mut self) {
         debug_assert!(self.waiters.is_empty() && self.answers.is_empty());
         self.entries.clear();
         self.fences.clear();
-        self.told = false;
+        self.is_notified = false;
     }
 }
 
@@ -249,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn waiters_are_told_after_their_entries_are_released_and_in_order() {
+    fn waiters_are_notified_in_order_after_release() {
         let mut gate = Gate::default();
         assert_eq!(gate.wait(conn(0), &[(0, 1)], false), Err(conn(0)));
         gate.wait(conn(1), &[], true).unwrap();
@@ -299,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_wait_for_the_log_is_told_once() {
+    fn early_notified_waiters_are_not_notified_again() {
         let mut gate = Gate::default();
         gate.wait(conn(1), &[], true).unwrap();
         gate.add_entry(0, 1, Lsn(1));

@@ -1,4 +1,7 @@
 //! Determines the shards that a command needs, and whether a blocked command can be served.
+//!
+//! A core holds the shards that it owns or has borrowed, except those lent out. A held shard is
+//! available unless it is reserved for a cross-core transaction.
 
 use base::placement::{ShardSet, add_shard};
 use engine::args::{Args, OwnedArgs};
@@ -15,19 +18,19 @@ use crate::connection::Connection;
 use crate::connection::waiting::{BlockedCommand, Waiting};
 use crate::context::Context;
 use engine::keyspace::waiters::Cause;
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 
 impl Store {
     /// The shard of a command that has one key.
     #[inline(always)]
-    pub(crate) fn only_shard(&self, spec: &CommandSpec, args: Args<'_>) -> Option<u16> {
-        let at = single_key_at(spec).filter(|at| *at < args.len())?;
-        (!needs_all_shards(spec, args)).then(|| self.shards.shard_of(args.at(at)) as u16)
+    pub(crate) fn single_key_shard(&self, spec: &CommandSpec, args: Args<'_>) -> Option<u16> {
+        let position = single_key_position(spec).filter(|position| *position < args.len())?;
+        (!needs_all_shards(spec, args)).then(|| self.shards.shard_of(args.at(position)) as u16)
     }
 
     pub(crate) fn shards_needed(&self, spec: &CommandSpec, args: Args<'_>) -> ShardSet {
         let mut needed = ShardSet::new();
-        if let Some(shard) = self.only_shard(spec, args) {
+        if let Some(shard) = self.single_key_shard(spec, args) {
             needed.push(shard);
             return needed;
         }
@@ -61,12 +64,12 @@ impl Store {
     pub(crate) fn holds_all(&self, needed: &[u16]) -> bool {
         match needed {
             [shard] => self.shards.holds(usize::from(*shard)),
-            _ => needed.iter().all(|shard| self.is_free(*shard)),
+            _ => needed.iter().all(|shard| self.is_available(*shard)),
         }
     }
 
     /// The held shards of an already routed command. A scan continues into further held shards.
-    pub(crate) fn shards_in_hand(&self, spec: &CommandSpec, args: Args<'_>) -> ShardSet {
+    pub(crate) fn held_shards_needed(&self, spec: &CommandSpec, args: Args<'_>) -> ShardSet {
         let mut needed = self.shards_needed(spec, args);
         needed.retain(|shard| self.shards.holds(usize::from(*shard)));
         needed
@@ -98,52 +101,56 @@ impl Store {
     /// A woken reader found nothing, so the next waiters on its keys are resumed.
     pub(crate) fn signal_keys(&mut self, db: u16, blocked: &BlockedCommand) -> ShardSet {
         let mut signalled = ShardSet::new();
-        for key in blocked.keys.iter().map(|at| blocked.command.as_args().at(*at)) {
-            if let Some(held) = self.shards.get_mut(self.shards.shard_of(key)) {
-                held.waiters.resume(db, key);
-                add_shard(&mut signalled, held.id());
+        for key in blocked.keys.iter().map(|position| blocked.command.as_args().at(*position)) {
+            if let Some(shard_data) = self.shards.get_mut(self.shards.shard_of(key)) {
+                shard_data.waiters.resume(db, key);
+                add_shard(&mut signalled, shard_data.id());
             }
         }
         signalled
     }
 
-    /// The shard of a key if it is free, and the key's value.
-    fn look_at(
+    /// A key's shard and value. `None` if the shard is not available.
+    fn peek_value(
         &self,
         context: &Context,
         db: u16,
         key: &[u8],
     ) -> Option<(&Shard, Option<ValueRef<'_>>)> {
-        let held =
+        let shard_data =
             self.shards.get(self.shards.shard_of(key)).filter(|it| !self.is_reserved(it.id()))?;
-        Some((held, held.live_value(db, self.shards.hash(key), key, context.now.unix_ms)))
+        Some((
+            shard_data,
+            shard_data.live_value(db, self.shards.hash(key), key, context.now.unix_ms),
+        ))
     }
 
     /// Another key of a blocked command that would have served it before `key` was filled, had the
     /// waiters run on one thread.
-    pub(crate) fn earlier_key<'a>(
+    pub(crate) fn earlier_ready_key<'a>(
         &self,
         context: &Context,
         db: u16,
         blocked: &'a BlockedCommand,
         key: &[u8],
     ) -> Option<&'a [u8]> {
-        if blocked.keys.len() < 2 || is_planted(Fault::ChainOvertakes) {
+        if blocked.keys.len() < 2 || is_injected(Fault::ChainOvertakes) {
             return None;
         }
         let cause_of = |key| {
-            let (held, value) = self.look_at(context, db, key)?;
+            let (shard_data, value) = self.peek_value(context, db, key)?;
             blocked
                 .awaited
                 .is_served(None, value, context.now.unix_ms)
-                .then(|| held.cause_of(db, key))?
+                .then(|| shard_data.cause_of(db, key))?
         };
-        let late = cause_of(key).filter(|cause| cause.is_late())?;
-        let mut keys = blocked.keys.iter().map(|at| blocked.command.as_args().at(*at));
-        keys.find(|other| cause_of(other).is_some_and(|cause| cause.precedes(late)))
+        let late_cause = cause_of(key).filter(|cause| cause.may_be_preceded())?;
+        let mut keys = blocked.keys.iter().map(|position| blocked.command.as_args().at(*position));
+        keys.find(|other| cause_of(other).is_some_and(|cause| cause.precedes(late_cause)))
     }
 
-    /// For a woken move that will create its destination: that key, and what woke the move.
+    /// For a woken BLMOVE or BRPOPLPUSH that will create its destination, and so may wake further
+    /// clients: that key, and the write that woke this command.
     pub(crate) fn chained_move<'a>(
         &self,
         context: &Context,
@@ -152,15 +159,15 @@ impl Store {
         args: Args<'a>,
     ) -> Option<(&'a [u8], Cause)> {
         let destination = matches!(spec.name, "blmove" | "brpoplpush").then(|| args.at(2))?;
-        self.look_at(context, db, destination)
-            .filter(|(held, value)| value.is_none() && !held.waiters.is_empty())?;
-        let (source, _) = self.look_at(context, db, args.at(1))?;
+        self.peek_value(context, db, destination)
+            .filter(|(shard_data, value)| value.is_none() && !shard_data.waiters.is_empty())?;
+        let (source, _) = self.peek_value(context, db, args.at(1))?;
         Some((destination, source.cause_of(db, args.at(1))?))
     }
 
     /// Rewrites a command that blocks on any of several keys to name only the keys held by this
     /// core. `None` if the command needs other shards.
-    pub(super) fn command_in_hand(
+    pub(super) fn narrow_to_held_keys(
         &self,
         context: &Context,
         db: u16,
@@ -168,18 +175,19 @@ impl Store {
     ) -> Option<OwnedArgs> {
         let ServedBy::AnyKey { count_at } = blocked.served_by else { return None };
         let args = blocked.command.as_args();
-        let is_here = |at: &usize| {
-            self.is_free(self.shards.shard_of(args.at(*at)) as u16)
-                && self.earlier_key(context, db, blocked, args.at(*at)).is_none()
+        let is_local = |position: &usize| {
+            self.is_available(self.shards.shard_of(args.at(*position)) as u16)
+                && self.earlier_ready_key(context, db, blocked, args.at(*position)).is_none()
         };
-        let here = blocked.keys.iter().filter(|at| is_here(at)).count();
-        let count = here.to_string();
-        let words = (0..args.len()).filter_map(|at| match blocked.keys.contains(&at) {
-            true => is_here(&at).then(|| args.at(at)),
-            false if count_at == Some(at) => Some(count.as_bytes()),
-            false => Some(args.at(at)),
-        });
-        (here > 0).then(|| OwnedArgs::from_words(words))
+        let local_keys = blocked.keys.iter().filter(|position| is_local(position)).count();
+        let count = local_keys.to_string();
+        let kept_args =
+            (0..args.len()).filter_map(|position| match blocked.keys.contains(&position) {
+                true => is_local(&position).then(|| args.at(position)),
+                false if count_at == Some(position) => Some(count.as_bytes()),
+                false => Some(args.at(position)),
+            });
+        (local_keys > 0).then(|| OwnedArgs::from_words(kept_args))
     }
 
     /// The command of a blocked client, unless another client was served since it was woken.
@@ -189,50 +197,55 @@ impl Store {
         connection: &Connection,
     ) -> Option<OwnedArgs> {
         let Waiting::Key(blocked) = &connection.waiting else { return None };
-        let keys = blocked.keys.iter().map(|at| blocked.command.as_args().at(*at));
-        let serves = |(nth, key)| {
-            self.look_at(context, connection.db, key).is_some_and(|(_, value)| {
+        let keys = blocked.keys.iter().map(|position| blocked.command.as_args().at(*position));
+        let can_serve = |(nth, key)| {
+            self.peek_value(context, connection.db, key).is_some_and(|(_, value)| {
                 blocked.awaited.is_served(blocked.readings.get(nth), value, context.now.unix_ms)
             })
         };
-        keys.enumerate().any(serves).then(|| {
-            self.command_in_hand(context, connection.db, blocked)
+        keys.enumerate().any(can_serve).then(|| {
+            self.narrow_to_held_keys(context, connection.db, blocked)
                 .unwrap_or_else(|| blocked.command.clone())
         })
     }
 
     /// Whether the shards held here suffice for a blocked command. A pop takes from its first
     /// non-empty key, so no earlier key may be on another core.
-    pub(crate) fn suffices(&self, context: &Context, db: u16, blocked: &BlockedCommand) -> bool {
-        let serves = |at: &usize| {
-            let key = blocked.command.as_args().at(*at);
-            let (held, value) = self.look_at(context, db, key)?;
-            if value.is_some() && held.cause_of(db, key).is_some_and(Cause::is_late) {
-                // One of its other keys may be due first.
+    pub(crate) fn can_serve_locally(
+        &self,
+        context: &Context,
+        db: u16,
+        blocked: &BlockedCommand,
+    ) -> bool {
+        let can_serve = |position: &usize| {
+            let key = blocked.command.as_args().at(*position);
+            let (shard_data, value) = self.peek_value(context, db, key)?;
+            if value.is_some() && shard_data.cause_of(db, key).is_some_and(Cause::may_be_preceded) {
+                // Another of the command's keys may have been filled earlier.
                 return None;
             }
             Some(blocked.awaited.is_served(None, value, context.now.unix_ms))
         };
-        let mut before_served =
-            blocked.keys.iter().map(serves).take_while(|seen| *seen != Some(true));
+        let mut earlier_keys =
+            blocked.keys.iter().map(can_serve).take_while(|is_ready| *is_ready != Some(true));
         blocked.served_by != ServedBy::Everything
-            && (!blocked.readings.is_empty() || before_served.all(|seen| seen.is_some()))
+            && (!blocked.readings.is_empty() || earlier_keys.all(|is_ready| is_ready.is_some()))
     }
 
     /// Whether blocked clients of other cores must be served first, once these shards are returned.
-    pub(crate) fn owes_waiters(&self, shards: &[u16]) -> bool {
-        let held = shards.iter().filter_map(|shard| self.shards.get(usize::from(*shard)));
-        held.into_iter().any(|held| held.waiters.has_ready())
+    pub(crate) fn has_ready_waiters(&self, shards: &[u16]) -> bool {
+        let shard_data = shards.iter().filter_map(|shard| self.shards.get(usize::from(*shard)));
+        shard_data.into_iter().any(|shard_data| shard_data.waiters.has_ready())
     }
 }
 
 /// The key's position, for the usual command that always has exactly one key.
-pub(crate) fn single_key_at(spec: &CommandSpec) -> Option<usize> {
+pub(crate) fn single_key_position(spec: &CommandSpec) -> Option<usize> {
     match spec.keys {
-        [KeySpec { begin: Begin::Index(at), find: Find::Range { last: 0, .. }, .. }]
+        [KeySpec { begin: Begin::Index(position), find: Find::Range { last: 0, .. }, .. }]
             if !spec.has(PUBSUB) =>
         {
-            Some(*at)
+            Some(*position)
         }
         _ => None,
     }

@@ -2,29 +2,29 @@
 //!
 //! Invariant: a reply shows only released entries, which no crash or failover can undo.
 //!
-//! - [`keys`]: the shards of a command. [`away`]: shards lent to other cores.
+//! - [`keys`]: the shards of a command. [`lent`]: shards lent to other cores.
 //! - [`entries`]: open entries and fences. [`transaction`]: entries that commit atomically.
-//! - [`reserved`]: entries that stay open for a round. `pacing`: pauses between log writes.
-//! - [`gate`]: the waiters of each log write. [`lack`]: a log that cannot grow.
+//! - [`reserved`]: entries that stay open for a cross-core transaction. `pacing`: write delays.
+//! - [`gate`]: the waiters of each log write. [`shortage`]: a log that cannot grow.
 
-pub mod away;
 pub mod entries;
 pub mod gate;
 pub mod keys;
-pub mod lack;
+pub mod lent;
 mod pacing;
 pub mod reserved;
+pub mod shortage;
 pub mod transaction;
 
-use away::{Away, Figures};
 use base::limits::FREED_PER_TURN_MAX;
 use base::machine::io::ConnId;
 use engine::keyspace::{Shard, Shards};
 use gate::{Gate, Waiter};
+use lent::{LentShards, ShardSummary};
 use replication::buggify::{self, Point};
 use replication::ids::Lsn;
 use replication::log::LogWriter;
-use replication::release::Release;
+use replication::release::ReleaseTracker;
 use transaction::Transactions;
 
 use crate::context::Context;
@@ -36,7 +36,8 @@ pub struct Store {
     /// Highest released index of each own shard. Duplicated here, since the shard may be lent out
     /// when its log write completes.
     pub released: Vec<u64>,
-    pub away: Away,
+    /// State kept for shards that are lent to other cores.
+    pub away: LentShards,
     pub reserved: reserved::Reserved,
     /// Per shard: whether changes are forbidden now. Empty with a single leader.
     pub frozen: Vec<bool>,
@@ -45,7 +46,7 @@ pub struct Store {
     /// Discarded shards, to be freed incrementally.
     pub graves: Vec<Box<Shard>>,
 
-    /// Own shards whose entry has effects, in the order in which they were first touched.
+    /// Local shards whose open entry has changes, in the order of their first change.
     pub touched: Vec<u16>,
     pub transactions: Transactions,
     /// `None` with `--durability none`.
@@ -55,10 +56,10 @@ pub struct Store {
     pub(crate) pacing: pacing::Pacing,
     pub next_segment_retry_ns: u64,
 
-    /// The release point of each own shard.
-    pub release: Release,
+    /// Tracks up to which index each local shard's entries are released.
+    pub release: ReleaseTracker,
     pub gate: Gate,
-    /// Waiters that the gate has let through, until they are notified.
+    /// Waiters whose entries are released, and that are still to be notified.
     pub told: Vec<Waiter>,
     /// Clients with replies that this turn has released.
     pub released_clients: Vec<ConnId>,
@@ -69,13 +70,13 @@ impl Store {
         shards: Shards,
         log: Option<LogWriter>,
         transactions: Transactions,
-        release: Release,
+        release: ReleaseTracker,
     ) -> Store {
         let released = |shard| shards.get(shard).map_or(0, Shard::released);
         Store {
             released: (0..shards.count()).map(released).collect(),
             shards,
-            away: Away::default(),
+            away: LentShards::default(),
             reserved: Default::default(),
             frozen: Vec::new(),
             abandoned_export: None,
@@ -94,28 +95,28 @@ impl Store {
     }
 
     /// Statistics of this core's own shards, including lent-out ones.
-    pub(crate) fn figures(&self, context: &Context) -> impl Iterator<Item = Figures> {
-        let own = (0..self.shards.count()).filter(|shard| context.is_home(*shard));
-        own.filter_map(|shard| {
-            let away = || self.away.figures.get(shard).cloned();
-            let mut figures = self.shards.get(shard).map(Figures::of).or_else(away)?;
+    pub(crate) fn shard_summaries(&self, context: &Context) -> impl Iterator<Item = ShardSummary> {
+        let local_shards = (0..self.shards.count()).filter(|shard| context.owns_shard(*shard));
+        local_shards.filter_map(|shard| {
+            let cached = || self.away.summaries.get(shard).cloned();
+            let mut summary = self.shards.get(shard).map(ShardSummary::of).or_else(cached)?;
             if self.shards.is_hidden(shard) {
                 // The shard's leader counts these keys.
-                figures.databases.iter_mut().for_each(|db| (db.0, db.1) = (0, 0));
+                summary.databases.iter_mut().for_each(|db| (db.0, db.1) = (0, 0));
             }
-            Some(figures)
+            Some(summary)
         })
     }
 
-    pub(crate) fn set_spread(&mut self, is_spread: bool) {
-        let count = if is_spread { self.shards.count() } else { 0 };
+    pub(crate) fn set_per_shard_leaders(&mut self, is_per_shard: bool) {
+        let count = if is_per_shard { self.shards.count() } else { 0 };
         (self.frozen, self.shards.hidden) = (vec![true; count], vec![true; count]);
     }
 
     /// Used only with per-shard leaders.
-    pub(crate) fn set_access(&mut self, shard: u16, here: LocalLeadState) {
-        self.frozen[usize::from(shard)] = here != LocalLeadState::Serves;
-        self.shards.hidden[usize::from(shard)] = here == LocalLeadState::No;
+    pub(crate) fn set_access(&mut self, shard: u16, state: LocalLeadState) {
+        self.frozen[usize::from(shard)] = state != LocalLeadState::Serves;
+        self.shards.hidden[usize::from(shard)] = state == LocalLeadState::No;
     }
 
     pub(crate) fn is_frozen(&self, shard: u16) -> bool {
@@ -123,15 +124,16 @@ impl Store {
     }
 
     /// Schedules an expiry pass for when this shard returns.
-    pub(super) fn note_unexpired(&mut self, shard: u16) {
-        if !self.away.unexpired.contains(&shard) {
-            self.away.unexpired.push(shard);
+    pub(super) fn defer_expiry(&mut self, shard: u16) {
+        if !self.away.missed_expiry.contains(&shard) {
+            self.away.missed_expiry.push(shard);
         }
     }
 
     /// As `Waiters::key_counts`, over the shards of this core.
     pub(crate) fn blocking_keys(&self, context: &Context) -> [usize; 2] {
-        [0, 1].map(|at| self.figures(context).map(|shard| shard.blocking_keys[at]).sum())
+        [0, 1]
+            .map(|kind| self.shard_summaries(context).map(|shard| shard.blocking_keys[kind]).sum())
     }
 
     pub(crate) fn abandon_export(&mut self, context: &Context, id: i64) {
@@ -148,7 +150,8 @@ impl Store {
         });
     }
 
-    pub(super) fn bury(&mut self, context: &Context, mut shard: Box<Shard>) {
+    /// Queues a shard to be freed incrementally.
+    pub(super) fn discard_shard(&mut self, context: &Context, mut shard: Box<Shard>) {
         shard.bury(&context.settings.encoding);
         self.graves.push(shard);
     }
@@ -167,3 +170,6 @@ impl Store {
         budget == 0
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::{lent as away, shortage as lack};

@@ -9,51 +9,53 @@ use replication::log::writer::LogWriter;
 #[derive(Default)]
 pub struct Pacing {
     /// The write that is being timed, and its start.
-    timed: Option<(u64, u64)>,
+    timed_write: Option<(u64, u64)>,
     /// The shortest latency so far, which is taken for that of an idle device.
-    idle_ns: Option<u64>,
-    mean_ns: u64,
+    idle_latency_ns: Option<u64>,
+    mean_latency_ns: u64,
     is_congested: bool,
-    resumes_ns: u64,
+    resume_at_ns: u64,
 }
 
 impl Pacing {
-    /// Tells the log whether to hold back small writes. Returns a new shortest latency, which the
-    /// other cores need: theirs may all have been measured in a queue.
+    /// Sets whether the log delays small writes. Returns a new minimum latency to share with the
+    /// other cores, which may never have measured an idle device.
     #[inline(never)]
-    pub fn steer(&mut self, log: &mut LogWriter, now_ns: u64, cores: usize) -> Option<u64> {
-        let before_ns = self.idle_ns.unwrap_or(u64::MAX);
-        if let Some((_, began_ns)) = self.timed.take_if(|(id, _)| *id <= log.ended_writes()) {
+    pub fn pace_writes(&mut self, log: &mut LogWriter, now_ns: u64, cores: usize) -> Option<u64> {
+        let previous_idle_ns = self.idle_latency_ns.unwrap_or(u64::MAX);
+        if let Some((_, began_ns)) = self.timed_write.take_if(|(id, _)| *id <= log.ended_writes()) {
             let pause_ns = self.pause_after(now_ns.saturating_sub(began_ns), cores);
-            // Without a backlog, a pause would gather nothing.
-            self.resumes_ns = if log.queued_bytes() > 0 { now_ns + pause_ns } else { 0 };
+            // Without a backlog, a pause would batch nothing.
+            self.resume_at_ns = if log.queued_bytes() > 0 { now_ns + pause_ns } else { 0 };
         }
         log.hold_small_writes(
-            self.is_congested && self.timed.is_some() || now_ns < self.resumes_ns,
+            self.is_congested && self.timed_write.is_some() || now_ns < self.resume_at_ns,
         );
-        self.idle_ns.filter(|ns| *ns < before_ns - before_ns / 8)
+        self.idle_latency_ns.filter(|ns| *ns < previous_idle_ns - previous_idle_ns / 8)
     }
 
-    pub fn note_latency(&mut self, ns: u64) -> u64 {
-        *self.idle_ns.insert(self.idle_ns.map_or(ns, |it| it.min(ns)))
+    /// Returns the shortest latency so far.
+    pub fn record_latency(&mut self, ns: u64) -> u64 {
+        *self.idle_latency_ns.insert(self.idle_latency_ns.map_or(ns, |it| it.min(ns)))
     }
 
     pub fn on_write(&mut self, id: u64, now_ns: u64) {
-        self.timed.get_or_insert((id, now_ns));
+        self.timed_write.get_or_insert((id, now_ns));
     }
 
     pub fn wake_ns(&self, now_ns: u64) -> Option<u64> {
-        (now_ns < self.resumes_ns).then_some(self.resumes_ns)
+        (now_ns < self.resume_at_ns).then_some(self.resume_at_ns)
     }
 
     fn pause_after(&mut self, latency_ns: u64, cores: usize) -> u64 {
-        let idle_ns = self.note_latency(latency_ns);
+        let idle_ns = self.record_latency(latency_ns);
         // The other cores cannot cause more delay than this. Pauses do not help against the rest.
-        let own_ns = (cores as u64 - 1) * idle_ns;
-        self.mean_ns = (7 * self.mean_ns + latency_ns.min(idle_ns + 2 * own_ns)) / 8;
-        let queued_ns = self.mean_ns.saturating_sub(LOG_QUEUEING_FACTOR * idle_ns);
+        let max_contention_ns = (cores as u64 - 1) * idle_ns;
+        self.mean_latency_ns =
+            (7 * self.mean_latency_ns + latency_ns.min(idle_ns + 2 * max_contention_ns)) / 8;
+        let queued_ns = self.mean_latency_ns.saturating_sub(LOG_QUEUEING_FACTOR * idle_ns);
         self.is_congested = queued_ns > 0;
-        (2 * queued_ns).min(own_ns).min(LOG_PAUSE_NS_MAX)
+        (2 * queued_ns).min(max_contention_ns).min(LOG_PAUSE_NS_MAX)
     }
 }
 
@@ -69,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_queue_of_many_cores_causes_pauses() {
+    fn pauses_only_when_many_cores_congest_the_device() {
         assert_eq!(pause(16, &[5_000_000]), 0, "a slow device");
         assert_eq!(pause(16, &[100_000, 250_000]), 0, "flushes that overlap");
         assert_eq!(pause(2, &[100_000, 5_000_000]), 0, "another program's writes");

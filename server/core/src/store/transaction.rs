@@ -13,26 +13,26 @@ use replication::release::Transaction;
 
 /// The transactions of a core's open entries.
 pub struct Transactions {
-    /// Per own shard: the sealed transaction that its open entry belongs to.
+    /// Per local shard: its open entry's transaction, once the participants are final.
     open: Vec<Option<Arc<Transaction>>>,
     /// Shards held here whose open entries will be one transaction.
     pub(crate) linked: ShardSet,
     node: u64,
     incarnation: Incarnation,
     core: CoreId,
-    last: u64,
+    last_counter: u64,
 }
 
 impl Transactions {
-    /// `incarnation` makes transaction ids unique across restarts.
-    pub fn new(core: u16, node: u64, incarnation: Incarnation, shards: usize) -> Transactions {
+    /// `incarnation` identifies this process start, so transaction ids are unique across restarts.
+    pub fn new(core: u16, node: u64, incarnation: Incarnation, shard_count: usize) -> Transactions {
         Transactions {
-            open: vec![None; shards],
+            open: vec![None; shard_count],
             linked: ShardSet::new(),
             node,
             incarnation,
             core: CoreId(core),
-            last: 0,
+            last_counter: 0,
         }
     }
 
@@ -54,15 +54,15 @@ impl Transactions {
         self.linked.clear();
     }
 
-    /// Records that an own shard's open entry belongs to `transaction`.
+    /// Records that a local shard's open entry belongs to `transaction`.
     pub fn put(&mut self, shard: u16, transaction: Arc<Transaction>) {
-        let before = self.open[usize::from(shard)].replace(transaction);
-        assert!(before.is_none(), "an entry belongs to one transaction");
+        let previous = self.open[usize::from(shard)].replace(transaction);
+        assert!(previous.is_none(), "an entry belongs to one transaction");
     }
 
     pub(crate) fn next_id(&mut self) -> TransactionId {
-        self.last += 1;
-        let Transactions { node, incarnation, core, last, .. } = *self;
+        self.last_counter += 1;
+        let Transactions { node, incarnation, core, last_counter: last, .. } = *self;
         TransactionId { node, incarnation, core, counter: last }
     }
 }

@@ -7,12 +7,12 @@
 //! - [`follower`]: proxying commands. [`session`]: transferring session state.
 //! - [`upstream`]: the connection to the leader. [`silence`]: hung followers.
 //! - [`redirect`]: cluster clients are redirected instead.
-//! - `greetings`: limits concurrent handshakes.
+//! - `handshakes`: limits concurrent handshakes.
 //!
 //! Per-client state is in `connection::tunnel`, and event handling in `dispatch::tunnels`.
 
 pub mod follower;
-mod greetings;
+mod handshakes;
 pub mod redirect;
 pub mod session;
 pub mod silence;
@@ -29,8 +29,8 @@ pub struct Tunnels {
     /// Clients that have a tunnel.
     pub(crate) clients: BTreeSet<ConnId>,
     /// Maps each connection to the leader to its client.
-    pub(crate) by_upstream: HashMap<ConnId, ConnId>,
-    pub(crate) attempts: HashMap<u64, (ConnId, NodeId)>,
+    pub(crate) client_by_upstream: HashMap<ConnId, ConnId>,
+    pub(crate) pending_dials: HashMap<u64, (ConnId, NodeId)>,
     last_attempt: u64,
     /// Clients whose tunnels have pending work, and those paused because of unread replies.
     pub(crate) dirty: Vec<ConnId>,
@@ -38,9 +38,9 @@ pub struct Tunnels {
     /// The next timer deadline.
     pub(crate) wake_ns: Option<u64>,
     /// The shutdown deadline for commands in flight.
-    drained_by_ns: Option<u64>,
-    greetings: greetings::Greetings,
-    pub(crate) silences: silence::Silences,
+    drain_deadline_ns: Option<u64>,
+    handshakes: handshakes::HandshakeLimiter,
+    pub(crate) follower_liveness: silence::FollowerLiveness,
 }
 
 /// Attempts to connect are numbered from here on, apart from those of links.
@@ -55,7 +55,7 @@ impl Tunnels {
         self.clients.is_empty()
     }
 
-    fn note_wake(&mut self, at_ns: u64) {
+    fn wake_by(&mut self, at_ns: u64) {
         self.wake_ns = Some(self.wake_ns.map_or(at_ns, |wake_ns| wake_ns.min(at_ns)));
     }
 

@@ -1,4 +1,7 @@
 //! Internal commands that transfer a proxied client's session state from follower to leader.
+//!
+//! A follower that becomes leader replays its queued commands locally, and uses the same internal
+//! commands to restore each one's session.
 
 use std::net::SocketAddr;
 
@@ -8,18 +11,19 @@ use engine::args::Args;
 use engine::classes::Classes;
 use engine::number::parse_i64;
 use engine::reply::Protocol;
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 
 use crate::connection::tunnel::words::{CLIENT, END, MODE, SAY, SESSION, write_command};
 use crate::connection::{Connection, ReplyMode};
 use crate::context::Context;
 
+/// Encodes the client's ID, addresses and age, sent once per connection to the leader.
 pub fn write_client(out: &mut Vec<u8>, connection: &Connection, now: Now) {
     let (id, peer) = (connection.client_id.to_string(), connection.peer.to_string());
     let local = connection.local.to_string();
     let age_ms = (now.mono_ns.saturating_sub(connection.created_ns) / 1_000_000).to_string();
-    let words = [CLIENT, id.as_bytes(), peer.as_bytes(), local.as_bytes(), age_ms.as_bytes()];
-    write_command(out, words.into_iter());
+    let args = [CLIENT, id.as_bytes(), peer.as_bytes(), local.as_bytes(), age_ms.as_bytes()];
+    write_command(out, args.into_iter());
 }
 
 /// Encodes the session state for the client's next command.
@@ -30,12 +34,12 @@ pub fn session_of(connection: &Connection) -> Vec<u8> {
     let flags = [
         (connection.no_evict, b'e'),
         (connection.no_touch, b't'),
-        (connection.filtering.accepts_redirects, b'r'),
-        (connection.filtering.has_killed_at_follower, b'k'),
+        (connection.session_flags.accepts_redirects, b'r'),
+        (connection.session_flags.has_killed_at_follower, b'k'),
     ];
     let flags: Vec<u8> = flags.iter().filter_map(|&(is_set, it)| is_set.then_some(it)).collect();
     let flags: &[u8] = if flags.is_empty() { b"-" } else { &flags };
-    // The scope comes first, where older versions ignore it.
+    // The scope (a per-core port's shard range) comes first, where older versions ignore it.
     let scope = connection.scope.map_or(String::new(), |(first, end)| format!("{first}:{end}:"));
     let classes = match connection.listening.classes {
         Classes(0) => String::new(),
@@ -43,16 +47,17 @@ pub fn session_of(connection: &Connection) -> Vec<u8> {
     };
     let flags = &[scope.as_bytes(), flags, classes.as_bytes()].concat();
     let (name, version) = (&connection.library_name[..], &connection.library_version[..]);
-    let words = [SESSION, db.as_bytes(), protocol, &connection.name, name, version, flags];
-    let (user, mut words) = (connection.login.user(), words.to_vec());
+    let args = [SESSION, db.as_bytes(), protocol, &connection.name, name, version, flags];
+    let (user, mut args) = (connection.login.user(), args.to_vec());
     let generation = user.generation.to_string();
     if user.name != DEFAULT || connection.login.is_limited() {
-        words.extend([&user.name, generation.as_bytes()]);
+        args.extend([&user.name, generation.as_bytes()]);
     }
-    write_command(&mut out, words.into_iter());
+    write_command(&mut out, args.into_iter());
     out
 }
 
+/// Encodes the end of a replay, which restores the client's reply mode and open transaction.
 pub fn write_end(out: &mut Vec<u8>, mode: ReplyMode) {
     let mode: &[u8] = match mode {
         ReplyMode::On | ReplyMode::Skipping => b"on",
@@ -69,7 +74,7 @@ pub fn is_inner(connection: &Connection, args: Args<'_>) -> bool {
 
 /// Executes an internal command.
 pub fn obey(context: &Context, connection: &mut Connection, args: Args<'_>) {
-    let done = match (args.at(0), args.len()) {
+    let result = match (args.at(0), args.len()) {
         (CLIENT, 5) if connection.is_tunnelled() => set_client(connection, args, context.now),
         (SESSION, 7 | 9) => set_session(context, connection, args),
         (MODE, 2) if connection.replays_own() => {
@@ -82,9 +87,9 @@ pub fn obey(context: &Context, connection: &mut Connection, args: Args<'_>) {
             Some(())
         }
         (END, 2) if connection.replays_own() => {
-            let open = connection.replays.pop().flatten();
-            if !is_planted(Fault::WaitingQueued) {
-                connection.transaction = open;
+            let transaction = connection.replays.pop().flatten();
+            if !is_injected(Fault::WaitingQueued) {
+                connection.transaction = transaction;
             }
             connection.reply_mode = match args.at(1) {
                 b"off" => ReplyMode::Off,
@@ -96,17 +101,18 @@ pub fn obey(context: &Context, connection: &mut Connection, args: Args<'_>) {
         _ => None,
     };
     connection.commands_total -= 1;
-    if done.is_none() {
+    if result.is_none() {
         // The command is unknown, perhaps from another version, or its user was deleted.
         connection.closing = true;
     }
 }
 
 fn set_client(connection: &mut Connection, args: Args<'_>, now: Now) -> Option<()> {
-    let address = |at: usize| -> Option<SocketAddr> {
-        std::str::from_utf8(args.at(at)).ok().and_then(|text| text.parse().ok())
+    let address = |index: usize| -> Option<SocketAddr> {
+        std::str::from_utf8(args.at(index)).ok().and_then(|text| text.parse().ok())
     };
-    let number = |at: usize| parse_i64(args.at(at)).and_then(|number| u64::try_from(number).ok());
+    let number =
+        |index: usize| parse_i64(args.at(index)).and_then(|number| u64::try_from(number).ok());
     connection.client_id = number(1)?;
     connection.peer = address(2)?;
     connection.local = address(3)?;
@@ -126,8 +132,8 @@ fn set_session(context: &Context, connection: &mut Connection, args: Args<'_>) -
     connection.library_version = args.at(5).to_vec();
     connection.no_evict = args.at(6).contains(&b'e');
     connection.no_touch = args.at(6).contains(&b't');
-    connection.filtering.accepts_redirects = args.at(6).contains(&b'r');
-    connection.filtering.has_killed_at_follower = args.at(6).contains(&b'k');
+    connection.session_flags.accepts_redirects = args.at(6).contains(&b'r');
+    connection.session_flags.has_killed_at_follower = args.at(6).contains(&b'k');
     let number = |text| parse_i64(text).and_then(|number| u16::try_from(number).ok());
     connection.scope = match args.at(6).split(|byte| *byte == b':').collect::<Vec<_>>()[..] {
         [first, end, _] => Some((number(first)?, number(end)?.min(context.shard_count() as u16))),

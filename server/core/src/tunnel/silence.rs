@@ -11,25 +11,38 @@ use replication::group::NodeId;
 
 /// Peer activity, tracked while this node leads.
 #[derive(Default)]
-pub struct Silences {
-    nodes: BTreeMap<NodeId, Heard>,
+pub struct FollowerLiveness {
+    nodes: BTreeMap<NodeId, PeerActivity>,
 }
 
-struct Heard {
+struct PeerActivity {
     /// The peer's last traffic, or when tracking began.
-    at_ns: u64,
+    last_seen_ns: u64,
     /// The peer's clients have been dismissed since then.
-    let_go: bool,
+    is_dismissed: bool,
 }
 
-impl Silences {
+impl FollowerLiveness {
     /// Records a peer's last traffic. Returns whether to dismiss its clients now.
-    pub(crate) fn note(&mut self, node: NodeId, heard_ns: Option<u64>, now_ns: u64) -> bool {
-        let heard = self.nodes.entry(node).or_insert(Heard { at_ns: now_ns, let_go: false });
-        if let Some(at_ns) = heard_ns.filter(|at_ns| *at_ns > heard.at_ns) {
-            *heard = Heard { at_ns, let_go: false };
+    pub(crate) fn check_timeout(
+        &mut self,
+        node: NodeId,
+        last_received_ns: Option<u64>,
+        now_ns: u64,
+    ) -> bool {
+        let activity = self
+            .nodes
+            .entry(node)
+            .or_insert(PeerActivity { last_seen_ns: now_ns, is_dismissed: false });
+        if let Some(last_seen_ns) =
+            last_received_ns.filter(|last_seen_ns| *last_seen_ns > activity.last_seen_ns)
+        {
+            *activity = PeerActivity { last_seen_ns, is_dismissed: false };
         }
-        let silent = now_ns.saturating_sub(heard.at_ns) > TUNNEL_SILENCE_NS_MAX;
-        silent && !std::mem::replace(&mut heard.let_go, true)
+        let has_timed_out = now_ns.saturating_sub(activity.last_seen_ns) > TUNNEL_SILENCE_NS_MAX;
+        has_timed_out && !std::mem::replace(&mut activity.is_dismissed, true)
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::FollowerLiveness as Silences;

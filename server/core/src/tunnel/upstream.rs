@@ -1,4 +1,4 @@
-//! A proxied client's connection to the leader: connecting, sending, failure and reconnecting.
+//! A tunnel (a proxied client's connection to the leader): connecting, sending and reconnecting.
 //!
 //! Commands are sent after the leader's hello. If the connection then breaks, their outcome is
 //! unknown and the client is disconnected, unless only reads were in flight. Those get an error and
@@ -11,35 +11,35 @@ use base::limits::{
 };
 use base::machine::io::{ConnId, Output};
 use replication::buggify::{self, Point};
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use replication::link::hello::HELLO_BYTES;
 
-use super::follower::refuse_passed;
+use super::follower::fail_proxied_commands;
 use super::session::{session_of, write_client, write_end};
 use super::{ATTEMPTS_FROM, Tunnels};
 use crate::clients::Clients;
 use crate::clients::waiting_room::WaitingRoom;
-use crate::connection::tunnel::scanner::What;
+use crate::connection::tunnel::scanner::ScanResult;
 use crate::connection::tunnel::words::{
     CLOSE_LETTER, GO_ON_LETTER, PUSH_LETTER, RESOLVED_LETTER, SUBSCRIBED_LETTER, TARGETED_LETTER,
     UNSUBSCRIBED_LETTER, write_command, write_mode,
 };
-use crate::connection::tunnel::{Tunnel, Until, Upstream};
+use crate::connection::tunnel::{Tunnel, TunnelWait, Upstream};
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode};
 use crate::context::Context;
 use crate::replica::Replication;
 use crate::replica::lead::Serving;
 
-const NO_PRIMARY: &str = "CLUSTERDOWN No primary was found in time. The command did not run; \
+const NO_LEADER_ERROR: &str = "CLUSTERDOWN No primary was found in time. The command did not run; \
                           use READONLY to read this node's copy";
 
-const PRIMARY_LOST: &str = "CLUSTERDOWN The primary was lost while this command read from it. It \
-                            was not retried";
+const LEADER_LOST_ERROR: &str = "CLUSTERDOWN The primary was lost while this command read from it. \
+                            It was not retried";
 
 impl Tunnels {
     /// Advances a tunnel's state machine.
-    pub(crate) fn tend(
+    pub(crate) fn drive_tunnel(
         &mut self,
         context: &mut Context,
         replication: &Replication,
@@ -52,27 +52,28 @@ impl Tunnels {
             Serving::Everything => return self.retire_tunnel(context, waiting, connection),
         };
         let Some(tunnel) = &mut connection.tunnel else { return };
-        tunnel.marked = false;
-        let waits = leader.is_none() || tunnel.failures > 0;
-        if connection.ended && waits && tunnel.queue.will_wait_for_key() {
+        tunnel.is_scheduled = false;
+        let has_no_leader = leader.is_none() || tunnel.failures > 0;
+        if connection.ended && has_no_leader && tunnel.queue.will_wait_for_key() {
             // A blocked client has disconnected or half-closed. End the wait, as the leader would.
-            return self.close_behind(context, waiting, connection);
+            return self.close_after_replies(context, waiting, connection);
         }
         tunnel.queue.begin_wait(context.now.mono_ns);
-        if let Upstream::Open { node, .. } | Upstream::Greeting { node, .. } = tunnel.upstream {
-            // A cache must not outlive its leader, even where this node knows of no other.
-            let strays = leader.map_or(tunnel.listens.any(), |leader| leader != node);
-            if !strays {
-                tunnel.strays_since_ns = None;
-            } else if !self.await_farewell(context, waiting, connection) {
+        if let Upstream::Open { node, .. } | Upstream::Handshaking { node, .. } = tunnel.upstream {
+            // A client-side cache needs the leader's invalidations, so no leader counts as a
+            // change.
+            let has_leader_changed = leader.map_or(tunnel.observer.any(), |leader| leader != node);
+            if !has_leader_changed {
+                tunnel.stale_leader_since_ns = None;
+            } else if !self.drain_old_leader(context, waiting, connection) {
                 return;
             }
         }
-        self.await_primary(context, waiting, connection);
+        self.check_leader_timeout(context, waiting, connection);
         let Some(tunnel) = &mut connection.tunnel else { return };
         let now_ns = context.now.mono_ns;
         match tunnel.upstream {
-            Upstream::None if replication.holds_new_tunnels(context) => {}
+            Upstream::None if replication.delays_new_tunnels(context) => {}
             // No new connection is opened during shutdown.
             Upstream::None if !tunnel.queue.is_empty() && !context.lifecycle.is_draining() => {
                 let Some((leader, address)) =
@@ -81,18 +82,18 @@ impl Tunnels {
                     return;
                 };
                 if now_ns < tunnel.retry_ns {
-                    return self.note_wake(tunnel.retry_ns);
+                    return self.wake_by(tunnel.retry_ns);
                 }
-                if !self.greetings.admits(connection.id, tunnel, leader) {
+                if !self.handshakes.try_acquire(connection.id, tunnel, leader) {
                     return;
                 }
                 self.last_attempt += 1;
                 let attempt = ATTEMPTS_FROM + self.last_attempt;
                 tunnel.upstream = Upstream::Connecting { attempt };
-                self.attempts.insert(attempt, (connection.id, leader));
+                self.pending_dials.insert(attempt, (connection.id, leader));
                 context.outputs.push(Output::Connect { attempt, address });
             }
-            Upstream::Greeting { conn, .. } => send_upstream(context, tunnel, conn, false),
+            Upstream::Handshaking { conn, .. } => send_upstream(context, tunnel, conn, false),
             Upstream::Open { conn, .. }
                 if !context.lifecycle.is_draining() || tunnel.queue.is_under_way() =>
             {
@@ -103,7 +104,7 @@ impl Tunnels {
     }
 
     /// Enforces the timeout for finding a leader.
-    fn await_primary(
+    fn check_leader_timeout(
         &mut self,
         context: &mut Context,
         waiting: &mut WaitingRoom,
@@ -115,20 +116,20 @@ impl Tunnels {
             tunnel.waits_since_ns = None;
             return;
         }
-        self.greetings.excuse_wait(tunnel);
-        let until_ns = *tunnel.waits_since_ns.get_or_insert(now_ns) + TUNNEL_PRIMARY_NS_MAX;
-        if now_ns < until_ns {
-            return self.note_wake(until_ns);
+        self.handshakes.extend_timeout(tunnel);
+        let deadline_ns = *tunnel.waits_since_ns.get_or_insert(now_ns) + TUNNEL_PRIMARY_NS_MAX;
+        if now_ns < deadline_ns {
+            return self.wake_by(deadline_ns);
         }
         tunnel.waits_since_ns = None;
-        refuse_passed(context, connection, NO_PRIMARY);
+        fail_proxied_commands(context, connection, NO_LEADER_ERROR);
         // Abandon a handshake that is still pending, so that it can be retried.
-        self.leave_upstream(context, waiting, connection, true);
+        self.disconnect_upstream(context, waiting, connection, true);
     }
 
     /// Waits for a former leader's last replies. Returns false once the commands, and perhaps the
     /// client, are given up.
-    fn await_farewell(
+    fn drain_old_leader(
         &mut self,
         context: &mut Context,
         waiting: &mut WaitingRoom,
@@ -137,15 +138,16 @@ impl Tunnels {
         let now_ns = context.now.mono_ns;
         let Some(tunnel) = &mut connection.tunnel else { return false };
         if !tunnel.queue.is_under_way() {
-            self.leave_upstream(context, waiting, connection, true);
+            self.disconnect_upstream(context, waiting, connection, true);
             return true;
         }
-        let until_ns = *tunnel.strays_since_ns.get_or_insert(now_ns) + TUNNEL_FAREWELL_NS_MAX;
-        if now_ns < until_ns {
-            self.note_wake(until_ns);
+        let deadline_ns =
+            *tunnel.stale_leader_since_ns.get_or_insert(now_ns) + TUNNEL_FAREWELL_NS_MAX;
+        if now_ns < deadline_ns {
+            self.wake_by(deadline_ns);
             return true;
         }
-        self.leave_upstream(context, waiting, connection, false);
+        self.disconnect_upstream(context, waiting, connection, false);
         connection.tunnel.is_some()
     }
 
@@ -156,29 +158,31 @@ impl Tunnels {
         waiting: &mut WaitingRoom,
         connection: &mut Connection,
     ) {
-        // A postponed command must not overtake those that were passed on before it.
+        // A postponed command must not overtake those that were proxied before it.
         if connection.is_tunnel_busy()
-            && let Some(command) = connection.waiting.postponed().cloned()
+            && let Some(command) = connection.waiting.postponed_command().cloned()
         {
             waiting.leave(connection);
-            waiting
-                .enter(connection, Waiting::Tunnel { command: Some(command), until: Until::Empty });
+            waiting.enter(
+                connection,
+                Waiting::Tunnel { command: Some(command), until: TunnelWait::Empty },
+            );
         }
         let Some(tunnel) = &connection.tunnel else { return };
         if tunnel.queue.is_under_way() {
             if matches!(connection.waiting, Waiting::Nothing) {
-                waiting.enter(connection, Waiting::next_for_tunnel(Until::Empty));
+                waiting.enter(connection, Waiting::next_for_tunnel(TunnelWait::Empty));
             }
-            self.await_farewell(context, waiting, connection);
+            self.drain_old_leader(context, waiting, connection);
             if connection.tunnel.as_ref().is_none_or(|tunnel| tunnel.queue.is_under_way()) {
                 return;
             }
         } else {
-            self.leave_upstream(context, waiting, connection, true);
+            self.disconnect_upstream(context, waiting, connection, true);
         }
         let Some(tunnel) = &mut connection.tunnel else { return };
         tunnel.queue.shorten_wait(context.now.mono_ns);
-        let mut text = tunnel.queue.unroll();
+        let mut replay = tunnel.queue.unroll();
         let next = match std::mem::take(&mut connection.waiting) {
             Waiting::Tunnel { command, .. } => command,
             other => {
@@ -187,26 +191,26 @@ impl Tunnels {
             }
         };
         if !tunnel.queue.is_empty() || next.is_some() {
-            connection.replays.push(match is_planted(Fault::WaitingQueued) {
+            connection.replays.push(match is_injected(Fault::WaitingQueued) {
                 true => None,
                 false => connection.transaction.take(),
             });
-            text.extend_from_slice(&session_of(connection));
-            let skips = connection.reply_mode == ReplyMode::Skipping;
-            if skips {
-                write_mode(&mut text, false);
+            replay.extend_from_slice(&session_of(connection));
+            let is_skipping = connection.reply_mode == ReplyMode::Skipping;
+            if is_skipping {
+                write_mode(&mut replay, false);
             } else {
-                write_end(&mut text, connection.reply_mode);
+                write_end(&mut replay, connection.reply_mode);
             }
             if let Some(command) = next {
-                write_command(&mut text, command.as_args().iter_from(0));
+                write_command(&mut replay, command.as_args().iter_from(0));
             }
-            if skips {
-                write_end(&mut text, ReplyMode::On);
+            if is_skipping {
+                write_end(&mut replay, ReplyMode::On);
             }
             connection.reply_mode = ReplyMode::On;
-            text.extend_from_slice(connection.query.as_slice());
-            connection.query = text.into();
+            replay.extend_from_slice(connection.query.as_slice());
+            connection.query = replay.into();
             connection.parser.reset();
             connection.needs_bytes = false;
         }
@@ -220,12 +224,12 @@ impl Tunnels {
         connection: &mut Connection,
         bytes: &[u8],
     ) {
-        let welcome;
+        let handshake;
         let mut bytes = bytes;
         if let Some(tunnel) = &mut connection.tunnel
-            && let Upstream::Greeting { conn, node, .. } = tunnel.upstream
+            && let Upstream::Handshaking { conn, node, .. } = tunnel.upstream
         {
-            match tunnel.read_welcome(bytes) {
+            match tunnel.read_handshake(bytes) {
                 Ok(true) => {}
                 Ok(false) => return,
                 Err(error) => {
@@ -233,23 +237,23 @@ impl Tunnels {
                         node = node.0,
                         "the leader rejected a forwarded client: {error}"
                     );
-                    return self.leave_upstream(context, waiting, connection, true);
+                    return self.disconnect_upstream(context, waiting, connection, true);
                 }
             }
             tunnel.upstream = Upstream::Open { conn, node };
-            welcome = std::mem::take(&mut tunnel.welcome);
-            bytes = &welcome[HELLO_BYTES..];
+            handshake = std::mem::take(&mut tunnel.handshake_input);
+            bytes = &handshake[HELLO_BYTES..];
             let mut preface = std::mem::take(&mut tunnel.preface);
             write_client(&mut preface, connection, context.now);
             let Some(tunnel) = &mut connection.tunnel else { return };
             preface.extend_from_slice(tunnel.queue.session());
             tunnel.preface = preface;
         }
-        while !bytes.is_empty() && self.read_one(context, waiting, connection, &mut bytes) {}
+        while !bytes.is_empty() && self.read_next_item(context, waiting, connection, &mut bytes) {}
     }
 
     /// Processes one unit of the leader's output. Returns false to stop reading.
-    fn read_one(
+    fn read_next_item(
         &mut self,
         context: &mut Context,
         waiting: &mut WaitingRoom,
@@ -257,57 +261,59 @@ impl Tunnels {
         bytes: &mut &[u8],
     ) -> bool {
         let Some(tunnel) = &mut connection.tunnel else { return false };
-        let (used, what) = tunnel.scanner.scan(bytes);
-        let (piece, rest) = bytes.split_at(used);
+        let (used, item) = tunnel.scanner.scan(bytes);
+        let (chunk, rest) = bytes.split_at(used);
         *bytes = rest;
         let (out, _) = connection.replies.begin();
-        match what {
-            What::Part | What::Reply { .. } if !tunnel.queue.on_piece(piece, out) => {
+        match item {
+            ScanResult::Part | ScanResult::Reply { .. } if !tunnel.queue.on_piece(chunk, out) => {
                 // An unsolicited reply is the leader's reason for refusing the connection.
-                out.extend_from_slice(piece);
-                self.close_behind(context, waiting, connection);
+                out.extend_from_slice(chunk);
+                self.close_after_replies(context, waiting, connection);
                 return false;
             }
-            What::Part => {}
-            What::Reply { array } => {
-                tunnel.note_answered();
+            ScanResult::Part => {}
+            ScanResult::Reply { array } => {
+                tunnel.reset_backoff();
                 tunnel.session_changes.extend(tunnel.queue.on_reply_end(array, out));
             }
-            What::Push if !tunnel.scanner.is_between() => tunnel.message.extend_from_slice(piece),
-            What::Inner(Some(RESOLVED_LETTER)) => tunnel.is_resolving = true,
-            What::Push if tunnel.is_resolving => tunnel.finish_resolving(piece),
-            What::Push => {
-                out.append(&mut std::mem::take(&mut tunnel.message));
-                out.extend_from_slice(piece);
+            ScanResult::Push if !tunnel.scanner.is_between() => {
+                tunnel.partial_push.extend_from_slice(chunk)
+            }
+            ScanResult::Inner(Some(RESOLVED_LETTER)) => tunnel.is_resolving = true,
+            ScanResult::Push if tunnel.is_resolving => tunnel.finish_resolving(chunk),
+            ScanResult::Push => {
+                out.append(&mut std::mem::take(&mut tunnel.partial_push));
+                out.extend_from_slice(chunk);
                 if !connection.subscribed_upstream {
                     // This may be one of several confirmations, which a retry must not duplicate.
                     tunnel.queue.note_begun();
                 }
             }
-            What::Inner(None | Some(PUSH_LETTER)) => {}
-            What::Inner(Some(TARGETED_LETTER)) => tunnel.listens.is_target = true,
-            What::Inner(Some(letter @ (SUBSCRIBED_LETTER | UNSUBSCRIBED_LETTER)))
+            ScanResult::Inner(None | Some(PUSH_LETTER)) => {}
+            ScanResult::Inner(Some(TARGETED_LETTER)) => tunnel.observer.is_target = true,
+            ScanResult::Inner(Some(letter @ (SUBSCRIBED_LETTER | UNSUBSCRIBED_LETTER)))
                 if tunnel.queue.is_asked() =>
             {
-                tunnel.note_answered();
+                tunnel.reset_backoff();
                 tunnel.queue.on_reply_end(false, out);
                 connection.subscribed_upstream = letter == SUBSCRIBED_LETTER;
             }
-            What::Inner(Some(GO_ON_LETTER)) => {
-                self.leave_upstream(context, waiting, connection, true);
+            ScanResult::Inner(Some(GO_ON_LETTER)) => {
+                self.disconnect_upstream(context, waiting, connection, true);
                 return false;
             }
-            What::Inner(Some(CLOSE_LETTER)) if tunnel.has_done_all() => {
-                self.leave_upstream(context, waiting, connection, true);
+            ScanResult::Inner(Some(CLOSE_LETTER)) if tunnel.is_drained() => {
+                self.disconnect_upstream(context, waiting, connection, true);
                 return false;
             }
-            What::Inner(Some(CLOSE_LETTER)) => {
-                self.close_behind(context, waiting, connection);
+            ScanResult::Inner(Some(CLOSE_LETTER)) => {
+                self.close_after_replies(context, waiting, connection);
                 return false;
             }
-            What::Inner(Some(_)) | What::Broken => {
-                tracing::error!("cannot parse replies from the leader");
-                self.leave_upstream(context, waiting, connection, false);
+            ScanResult::Inner(Some(_)) | ScanResult::Broken => {
+                tracing::error!("cannot parse replies from the leader; closing the connection");
+                self.disconnect_upstream(context, waiting, connection, false);
                 return false;
             }
         }
@@ -315,7 +321,7 @@ impl Tunnels {
     }
 
     /// Disconnects the client after its buffered replies are sent.
-    fn close_behind(
+    fn close_after_replies(
         &mut self,
         context: &mut Context,
         waiting: &mut WaitingRoom,
@@ -333,7 +339,7 @@ impl Tunnels {
         }
         let Some(tunnel) = &mut connection.tunnel else { return };
         if let Some(conn) = tunnel.upstream.conn()
-            && !std::mem::replace(&mut tunnel.paused, true)
+            && !std::mem::replace(&mut tunnel.is_receive_paused, true)
         {
             context.outputs.push(Output::PauseReceive { conn });
             self.paused.push(connection.id);
@@ -341,53 +347,53 @@ impl Tunnels {
     }
 
     pub(crate) fn on_upstream_sent(&mut self, clients: &mut Clients, conn: ConnId) {
-        let Some(client) = self.by_upstream.get(&conn).copied() else { return };
+        let Some(client) = self.client_by_upstream.get(&conn).copied() else { return };
         if let Some(connection) = clients.connections.get_mut(client)
             && let Some(tunnel) = &mut connection.tunnel
         {
-            tunnel.sending = false;
-            if !std::mem::replace(&mut tunnel.marked, true) {
+            tunnel.is_sending = false;
+            if !std::mem::replace(&mut tunnel.is_scheduled, true) {
                 self.dirty.push(client);
             }
         }
     }
 
-    /// Closes the connection to the leader. `told`: unanswered commands are known not to have run.
-    pub(crate) fn leave_upstream(
+    /// Closes the connection to the leader. `known_not_run`: no unanswered command has run there.
+    pub(crate) fn disconnect_upstream(
         &mut self,
         context: &mut Context,
         waiting: &mut WaitingRoom,
         connection: &mut Connection,
-        told: bool,
+        known_not_run: bool,
     ) {
         let Some(tunnel) = &mut connection.tunnel else { return };
-        self.close(&tunnel.upstream, &mut context.outputs);
-        let under_way = tunnel.queue.is_under_way();
-        let sure = told || !under_way || is_planted(Fault::TunnelRepeats);
-        let has_listened = tunnel.listens.any() && tunnel.node().is_some();
-        tunnel.forget_upstream();
-        if connection.subscribed_upstream || has_listened && !is_planted(Fault::CacheOutlivesLeader)
+        self.close_upstream(&tunnel.upstream, &mut context.outputs);
+        let has_in_flight = tunnel.queue.is_under_way();
+        let is_outcome_known = known_not_run || !has_in_flight || is_injected(Fault::TunnelRepeats);
+        let had_pushes = tunnel.observer.any() && tunnel.node().is_some();
+        tunnel.reset_upstream();
+        if connection.subscribed_upstream || had_pushes && !is_injected(Fault::CacheOutlivesLeader)
         {
             tracing::info!(
                 client = %connection.peer,
                 "subscriber disconnected: the leader changed"
             );
-            return self.close_behind(context, waiting, connection);
+            return self.close_after_replies(context, waiting, connection);
         }
         let Some(tunnel) = &mut connection.tunnel else { return };
-        if !sure && !tunnel.queue.may_repeat() {
+        if !is_outcome_known && !tunnel.queue.may_repeat() {
             tracing::warn!(
                 client = %connection.peer,
                 "client disconnected: the leader was lost, and the outcome of its commands is \
                  unknown"
             );
-            return self.close_behind(context, waiting, connection);
+            return self.close_after_replies(context, waiting, connection);
         }
-        if !sure {
-            tunnel.queue.give_up_reads(PRIMARY_LOST);
+        if !is_outcome_known {
+            tunnel.queue.give_up_reads(LEADER_LOST_ERROR);
         }
         connection.watch_lost |= tunnel.queue.rewind();
-        tunnel.put_off(context.now.mono_ns);
+        tunnel.schedule_retry(context.now.mono_ns);
     }
 
     /// RESET: ends the client's subscriptions at the leader. No command may be in flight.
@@ -404,57 +410,57 @@ impl Tunnels {
     pub(crate) fn end_tunnel(&mut self, context: &mut Context, connection: &mut Connection) {
         let Some(tunnel) = connection.tunnel.take() else { return };
         self.clients.remove(&connection.id);
-        self.close(&tunnel.upstream, &mut context.outputs);
+        self.close_upstream(&tunnel.upstream, &mut context.outputs);
     }
 
     /// Whether shutdown should still wait, briefly, for replies from the leader.
     pub(crate) fn awaits_upstream(&mut self, context: &Context, clients: &Clients) -> bool {
         let now_ns = context.now.mono_ns;
-        let until_ns = *self.drained_by_ns.get_or_insert(now_ns + TUNNEL_DRAIN_NS_MAX);
-        let awaits = now_ns < until_ns
+        let deadline_ns = *self.drain_deadline_ns.get_or_insert(now_ns + TUNNEL_DRAIN_NS_MAX);
+        let must_wait = now_ns < deadline_ns
             && clients.connections.iter().any(|connection| {
                 let queue = connection.tunnel.as_ref().map(|tunnel| &tunnel.queue);
                 queue.is_some_and(|queue| queue.is_under_way() && !queue.has_blocking())
             });
-        if awaits {
-            self.note_wake(until_ns);
+        if must_wait {
+            self.wake_by(deadline_ns);
         }
-        awaits
+        must_wait
     }
 }
 
 /// Passes a client's half-close on to the leader after its commands, which may be blocked or paused
 /// there. Remaining commands use a new connection later, unless they depend on this one.
-pub(crate) fn end_upstream(context: &mut Context, connection: &mut Connection) {
+pub(crate) fn half_close_upstream(context: &mut Context, connection: &mut Connection) {
     let Waiting::Tunnel { command, .. } = &connection.waiting else { return };
-    let more = command.is_some() || !connection.query.is_empty();
-    let hears = connection.hears_upstream();
+    let has_more = command.is_some() || !connection.query.is_empty();
+    let is_subscribed = connection.hears_upstream();
     let Some(tunnel) = &mut connection.tunnel else { return };
     if let Upstream::Open { conn, .. } = tunnel.upstream
         && !tunnel.queue.is_empty()
         && tunnel.queue.is_sent()
-        && !(more && (hears || tunnel.queue.binds_connection()))
-        && !std::mem::replace(&mut tunnel.ended, true)
+        && !(has_more && (is_subscribed || tunnel.queue.binds_connection()))
+        && !std::mem::replace(&mut tunnel.is_half_closed, true)
     {
         context.outputs.push(Output::EndSend { conn });
     }
 }
 
 /// One send at a time.
-fn send_upstream(context: &mut Context, tunnel: &mut Tunnel, conn: ConnId, commands: bool) {
-    if tunnel.sending {
+fn send_upstream(context: &mut Context, tunnel: &mut Tunnel, conn: ConnId, include_commands: bool) {
+    if tunnel.is_sending {
         return;
     }
     let mut bytes = std::mem::take(&mut tunnel.preface);
-    if commands {
+    if include_commands {
         tunnel.queue.shorten_wait(context.now.mono_ns);
-        let most = buggify::limit(Point::TunnelSendsLittle, TUNNEL_SEND_BYTES_MAX, 1);
-        let more = tunnel.queue.take_unsent(most);
-        if bytes.is_empty() { bytes = more } else { bytes.extend_from_slice(&more) }
+        let max_bytes = buggify::limit(Point::TunnelSendsLittle, TUNNEL_SEND_BYTES_MAX, 1);
+        let unsent = tunnel.queue.take_unsent(max_bytes);
+        if bytes.is_empty() { bytes = unsent } else { bytes.extend_from_slice(&unsent) }
     }
     if !bytes.is_empty() {
-        tunnel.sending = true;
-        let await_sent = commands && !tunnel.queue.is_sent();
+        tunnel.is_sending = true;
+        let await_sent = include_commands && !tunnel.queue.is_sent();
         context.outputs.push(Output::Send { conn, bytes, await_sent });
     }
 }
@@ -468,13 +474,13 @@ pub(crate) fn resume_upstream(
     let Some(connection) = clients.connections.get_mut(client) else { return true };
     let unsent_bytes = connection.replies.unsent_bytes();
     let Some(tunnel) = &mut connection.tunnel else { return true };
-    if !tunnel.paused {
+    if !tunnel.is_receive_paused {
         return true;
     }
     if unsent_bytes > UNSENT_REPLY_BYTES_MAX {
         return false;
     }
-    tunnel.paused = false;
+    tunnel.is_receive_paused = false;
     if let Some(conn) = tunnel.upstream.conn() {
         context.outputs.push(Output::ResumeReceive { conn });
     }
@@ -482,12 +488,16 @@ pub(crate) fn resume_upstream(
 }
 
 impl Tunnels {
-    pub(super) fn close<M, L>(&mut self, upstream: &Upstream, outputs: &mut Vec<Output<M, L>>) {
+    pub(super) fn close_upstream<M, L>(
+        &mut self,
+        upstream: &Upstream,
+        outputs: &mut Vec<Output<M, L>>,
+    ) {
         if let Upstream::Connecting { attempt } = upstream {
-            self.attempts.remove(attempt);
+            self.pending_dials.remove(attempt);
         }
         if let Some(conn) = upstream.conn() {
-            self.by_upstream.remove(&conn);
+            self.client_by_upstream.remove(&conn);
             outputs.push(Output::Close { conn });
         }
     }

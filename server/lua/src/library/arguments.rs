@@ -45,7 +45,7 @@ impl<'a> Frame<'a> {
     }
 
     /// Pushes one result.
-    pub fn give(&mut self, value: Value<'_>) -> Results {
+    pub fn return_value(&mut self, value: Value<'_>) -> Results {
         if let Value::Bytes(bytes) = value {
             self.check_room(bytes.len())?;
         }

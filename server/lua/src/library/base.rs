@@ -12,7 +12,7 @@ pub static FUNCTIONS: Functions = &[
     (c"clock", clock),
     (c"collectgarbage", collectgarbage),
     // Redis loads no binary code either, so only the signature is of any use.
-    (c"dump", |frame| frame.give(Value::Bytes(b"\x1bLua"))),
+    (c"dump", |frame| frame.return_value(Value::Bytes(b"\x1bLua"))),
     (c"loadstring", loadstring),
     (c"random", random),
     (c"randomseed", randomseed),
@@ -23,12 +23,12 @@ pub static FUNCTIONS: Functions = &[
 
 fn clock(frame: &mut Frame<'_>) -> Results {
     let seconds = frame.host.clock_s();
-    frame.give(Value::Number(seconds))
+    frame.return_value(Value::Number(seconds))
 }
 
 /// All scripts of a core share the collector, so a script may not control it.
 fn collectgarbage(frame: &mut Frame<'_>) -> Results {
-    frame.give(match frame.stack.argument(1) {
+    frame.return_value(match frame.stack.argument(1) {
         Value::Bytes(b"count") => Value::Number(frame.used_bytes() as f64 / 1024.0),
         Value::Bytes(b"step") => Value::Boolean(true),
         _ => Value::Number(0.0),
@@ -63,7 +63,7 @@ fn random(frame: &mut Frame<'_>) -> Results {
     frame.session.random = Some(state);
     let fraction = ((state >> 17) % i32::MAX as u64) as f64 / f64::from(i32::MAX);
     let (low, high) = match frame.stack.arguments() {
-        0 => return frame.give(Value::Number(fraction)),
+        0 => return frame.return_value(Value::Number(fraction)),
         1 => (1.0, frame.number(1)?.trunc()),
         2 => (frame.number(1)?.trunc(), frame.number(2)?.trunc()),
         _ => return Err("wrong number of arguments".into()),
@@ -71,7 +71,7 @@ fn random(frame: &mut Frame<'_>) -> Results {
     if low > high {
         return Err(frame.bad_argument(frame.stack.arguments(), "interval is empty"));
     }
-    frame.give(Value::Number((fraction * (high - low + 1.0)).floor() + low))
+    frame.return_value(Value::Number((fraction * (high - low + 1.0)).floor() + low))
 }
 
 fn randomseed(frame: &mut Frame<'_>) -> Results {
@@ -91,25 +91,27 @@ fn rep(frame: &mut Frame<'_>) -> Results {
     frame.check_room(len)?;
     let step = piece.repeat(count.min(STEP_BYTES / piece.len().max(1) + 1));
     let mut out = Vec::with_capacity(len);
-    while let left @ 1.. = len - out.len() {
+    while let remaining @ 1.. = len - out.len() {
         frame.tick()?;
-        frame.append(&mut out, &step[..left.min(step.len())])?;
+        frame.append(&mut out, &step[..remaining.min(step.len())])?;
     }
-    frame.give(Value::Bytes(&out))
+    frame.return_value(Value::Bytes(&out))
 }
 
-/// Luau's positions have 32 bits, and scripts give huge ones for the end of a string.
+/// `string.sub` with 64-bit positions. Luau's have 32 bits, and scripts pass huge ones to mean the
+/// end of a string.
 fn sub(frame: &mut Frame<'_>) -> Results {
     let text = frame.bytes(1)?;
     let len = text.len() as i64;
     let [first, last] = [frame.number(2)? as i64, frame.integer_or(3, -1)?]
         .map(|at| if at < 0 { at + len + 1 } else { at });
-    frame.give(Value::Bytes(
+    frame.return_value(Value::Bytes(
         text.get(first.max(1) as usize - 1..last.clamp(0, len) as usize).unwrap_or_default(),
     ))
 }
 
+/// Translates a Luau error message to Lua 5.1's wording.
 fn reword(frame: &mut Frame<'_>) -> Results {
     let Value::Bytes(error) = frame.stack.argument(1) else { return Ok(1) };
-    wording::reword(error).map_or(Ok(1), |text| frame.give(Value::Bytes(text.as_bytes())))
+    wording::reword(error).map_or(Ok(1), |text| frame.return_value(Value::Bytes(text.as_bytes())))
 }

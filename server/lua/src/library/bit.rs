@@ -5,9 +5,9 @@ use crate::stack::{At, Value};
 use crate::state::{Exit, Frame};
 
 pub static FUNCTIONS: Functions = &[
-    (c"tobit", |frame| give(frame, bits(frame, 1)?)),
-    (c"bnot", |frame| give(frame, !bits(frame, 1)?)),
-    (c"bswap", |frame| give(frame, bits(frame, 1)?.swap_bytes())),
+    (c"tobit", |frame| push_result(frame, bits(frame, 1)?)),
+    (c"bnot", |frame| push_result(frame, !bits(frame, 1)?)),
+    (c"bswap", |frame| push_result(frame, bits(frame, 1)?.swap_bytes())),
     (c"band", |frame| fold(frame, |a, b| a & b)),
     (c"bor", |frame| fold(frame, |a, b| a | b)),
     (c"bxor", |frame| fold(frame, |a, b| a ^ b)),
@@ -24,8 +24,8 @@ fn bits(frame: &Frame<'_>, at: At) -> Result<u32, Exit> {
     Ok((frame.number(at)? + (3u64 << 51) as f64).to_bits() as u32)
 }
 
-fn give(frame: &mut Frame<'_>, bits: u32) -> Results {
-    frame.give(Value::Number(f64::from(bits as i32)))
+fn push_result(frame: &mut Frame<'_>, bits: u32) -> Results {
+    frame.return_value(Value::Number(f64::from(bits as i32)))
 }
 
 fn fold(frame: &mut Frame<'_>, combine: fn(u32, u32) -> u32) -> Results {
@@ -33,16 +33,16 @@ fn fold(frame: &mut Frame<'_>, combine: fn(u32, u32) -> u32) -> Results {
     for at in 2..=frame.stack.arguments() {
         result = combine(result, bits(frame, at)?);
     }
-    give(frame, result)
+    push_result(frame, result)
 }
 
 fn shift(frame: &mut Frame<'_>, by: fn(u32, u32) -> u32) -> Results {
-    give(frame, by(bits(frame, 1)?, bits(frame, 2)?))
+    push_result(frame, by(bits(frame, 1)?, bits(frame, 2)?))
 }
 
 fn tohex(frame: &mut Frame<'_>) -> Results {
     let value = bits(frame, 1)?;
     let digits = if frame.stack.arguments() < 2 { 8 } else { bits(frame, 2)? as i32 };
     let text = if digits < 0 { format!("{value:08X}") } else { format!("{value:08x}") };
-    frame.give(Value::Bytes(&text.as_bytes()[8 - digits.unsigned_abs().min(8) as usize..]))
+    frame.return_value(Value::Bytes(&text.as_bytes()[8 - digits.unsigned_abs().min(8) as usize..]))
 }

@@ -18,24 +18,35 @@ const INT_MAX: i64 = i32::MAX as i64;
 pub static FUNCTIONS: Functions = &[
     (c"encode", encode),
     (c"decode", decode),
-    (c"encode_max_depth", |frame| count(frame, 1, 1..=INT_MAX, |json| &mut json.encode_depth_max)),
-    (c"decode_max_depth", |frame| count(frame, 1, 1..=INT_MAX, |json| &mut json.decode_depth_max)),
-    (c"encode_number_precision", |frame| count(frame, 1, 1..=14, |json| &mut json.precision)),
-    (c"encode_keep_buffer", |frame| switch(frame, |json| &mut json.keeps_buffer)),
-    (c"encode_invalid_numbers", |frame| switch(frame, |json| &mut json.encodes_invalid)),
-    (c"decode_invalid_numbers", |frame| switch(frame, |json| &mut json.decodes_invalid)),
-    (c"decode_array_with_array_mt", |frame| switch(frame, |json| &mut json.marks_arrays)),
+    (c"encode_max_depth", |frame| {
+        integer_setting(frame, 1, 1..=INT_MAX, |json| &mut json.encode_depth_max)
+    }),
+    (c"decode_max_depth", |frame| {
+        integer_setting(frame, 1, 1..=INT_MAX, |json| &mut json.decode_depth_max)
+    }),
+    (c"encode_number_precision", |frame| {
+        integer_setting(frame, 1, 1..=14, |json| &mut json.precision)
+    }),
+    (c"encode_keep_buffer", |frame| boolean_setting(frame, |json| &mut json.keeps_buffer)),
+    (c"encode_invalid_numbers", |frame| boolean_setting(frame, |json| &mut json.encodes_invalid)),
+    (c"decode_invalid_numbers", |frame| boolean_setting(frame, |json| &mut json.decodes_invalid)),
+    (c"decode_array_with_array_mt", |frame| boolean_setting(frame, |json| &mut json.marks_arrays)),
     (c"encode_sparse_array", |frame| {
-        switch(frame, |json| &mut json.converts_sparse)?;
-        count(frame, 2, 0..=INT_MAX, |json| &mut json.sparse_ratio)?;
-        count(frame, 3, 0..=INT_MAX, |json| &mut json.sparse_safe)?;
+        boolean_setting(frame, |json| &mut json.converts_sparse)?;
+        integer_setting(frame, 2, 0..=INT_MAX, |json| &mut json.sparse_ratio)?;
+        integer_setting(frame, 3, 0..=INT_MAX, |json| &mut json.sparse_safe)?;
         Ok(3)
     }),
 ];
 
 type Setting = fn(&mut JsonSettings) -> &mut usize;
 
-fn count(frame: &mut Frame<'_>, at: At, range: RangeInclusive<i64>, setting: Setting) -> Results {
+fn integer_setting(
+    frame: &mut Frame<'_>,
+    at: At,
+    range: RangeInclusive<i64>,
+    setting: Setting,
+) -> Results {
     let current = *setting(&mut frame.session.json);
     let wanted = frame.integer_or(at, current as i64)?;
     if !range.contains(&wanted) {
@@ -43,10 +54,10 @@ fn count(frame: &mut Frame<'_>, at: At, range: RangeInclusive<i64>, setting: Set
         return Err(frame.bad_argument(1, &why));
     }
     *setting(&mut frame.session.json) = wanted as usize;
-    frame.give(Value::Number(wanted as f64))
+    frame.return_value(Value::Number(wanted as f64))
 }
 
-fn switch(frame: &mut Frame<'_>, setting: Setting) -> Results {
+fn boolean_setting(frame: &mut Frame<'_>, setting: Setting) -> Results {
     let wanted = match frame.stack.argument(1) {
         Value::Nil => *setting(&mut frame.session.json),
         Value::Boolean(false) | Value::Bytes(b"off") => 0,
@@ -55,7 +66,11 @@ fn switch(frame: &mut Frame<'_>, setting: Setting) -> Results {
         _ => return Err(frame.bad_argument(1, "invalid option")),
     };
     *setting(&mut frame.session.json) = wanted;
-    frame.give(if wanted == 2 { Value::Bytes(b"null") } else { Value::Boolean(wanted == 1) })
+    frame.return_value(if wanted == 2 {
+        Value::Bytes(b"null")
+    } else {
+        Value::Boolean(wanted == 1)
+    })
 }
 
 fn encode(frame: &mut Frame<'_>) -> Results {
@@ -64,10 +79,10 @@ fn encode(frame: &mut Frame<'_>) -> Results {
     }
     let mut out = Vec::with_capacity(128);
     write(frame, 1, 1, &mut out)?;
-    frame.give(Value::Bytes(&out))
+    frame.return_value(Value::Bytes(&out))
 }
 
-fn refusal(frame: &Frame<'_>, at: At, why: &str) -> Exit {
+fn encode_error(frame: &Frame<'_>, at: At, why: &str) -> Exit {
     format!("Cannot serialise {}: {why}", frame.stack.type_name(at)).into()
 }
 
@@ -78,7 +93,7 @@ fn write(frame: &mut Frame<'_>, at: At, depth: usize, out: &mut Vec<u8>) -> Resu
         Value::Nil | Value::Null => frame.append(out, b"null"),
         Value::Boolean(flag) => frame.append(out, if flag { b"true" } else { b"false" }),
         Value::Number(number) => match encodes_invalid {
-            0 if !number.is_finite() => Err(refusal(frame, at, "must not be NaN or Inf")),
+            0 if !number.is_finite() => Err(encode_error(frame, at, "must not be NaN or Inf")),
             1 if number.is_nan() => frame.append(out, b"nan"),
             2 if !number.is_finite() => frame.append(out, b"null"),
             _ => with_number(number, precision, |text| frame.append(out, text.as_bytes())),
@@ -91,7 +106,7 @@ fn write(frame: &mut Frame<'_>, at: At, depth: usize, out: &mut Vec<u8>) -> Resu
             Some(len) => write_array(frame, at, len, depth + 1, out),
             None => write_object(frame, at, depth + 1, out),
         },
-        Value::Other => Err(refusal(frame, at, "type not supported")),
+        Value::Other => Err(encode_error(frame, at, "type not supported")),
     }
 }
 
@@ -128,7 +143,7 @@ fn array_len(frame: &mut Frame<'_>, table: At) -> Result<Option<usize>, Exit> {
         })),
         Some(last) if sparse_ratio > 0 && last > sparse_safe.max(shape.count * sparse_ratio) => {
             match converts_sparse {
-                0 => Err(refusal(frame, table, "excessively sparse array")),
+                0 => Err(encode_error(frame, table, "excessively sparse array")),
                 _ => Ok(None),
             }
         }
@@ -166,7 +181,7 @@ fn write_object(
         let quote = match frame.stack.get(key) {
             Value::Bytes(_) => None,
             Value::Number(_) => Some(b'"'),
-            _ => return Err(refusal(frame, key, "table key must be a number or string")),
+            _ => return Err(encode_error(frame, key, "table key must be a number or string")),
         };
         out.extend(quote);
         write(frame, key, depth, out)?;

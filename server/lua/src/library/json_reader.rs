@@ -32,11 +32,11 @@ pub fn decode(frame: &mut Frame<'_>) -> Results {
 
 #[derive(PartialEq)]
 enum Token<'a> {
-    Sign(u8),
+    Punct(u8),
     Text(Cow<'a, [u8]>),
-    Plain(Value<'static>),
+    Scalar(Value<'static>),
     End,
-    Broken(&'static str),
+    Invalid(&'static str),
 }
 
 struct Reader<'a> {
@@ -51,17 +51,17 @@ impl<'a> Reader<'a> {
     fn push_value(&mut self, frame: &mut Frame<'_>, token: Token<'a>, depth: usize) -> Results {
         frame.tick()?;
         match token {
-            Token::Text(text) => frame.give(Value::Bytes(&text)),
-            Token::Plain(value) => frame.give(value),
-            Token::Sign(b'[' | b'{')
+            Token::Text(text) => frame.return_value(Value::Bytes(&text)),
+            Token::Scalar(value) => frame.return_value(value),
+            Token::Punct(b'[' | b'{')
                 if depth > frame.session.json.decode_depth_max.min(DEPTH_MAX) =>
             {
                 let at = self.at;
                 Err(format!("Found too many nested data structures ({depth}) at character {at}")
                     .into())
             }
-            Token::Sign(b'[') => self.push_array(frame, depth + 1),
-            Token::Sign(b'{') => self.push_object(frame, depth + 1),
+            Token::Punct(b'[') => self.push_array(frame, depth + 1),
+            Token::Punct(b'{') => self.push_object(frame, depth + 1),
             other => Err(self.expected("value", &other)),
         }
     }
@@ -73,7 +73,7 @@ impl<'a> Reader<'a> {
             frame.stack.set_metatable(table);
         }
         let (mut next, mut len) =
-            (Some(self.next()).filter(|first| *first != Token::Sign(b']')), 0);
+            (Some(self.next()).filter(|first| *first != Token::Punct(b']')), 0);
         while let Some(token) = next {
             self.push_value(frame, token, depth)?;
             len += 1;
@@ -85,14 +85,14 @@ impl<'a> Reader<'a> {
 
     fn push_object(&mut self, frame: &mut Frame<'_>, depth: usize) -> Results {
         let table = frame.stack.push(Value::Table);
-        let mut next = Some(self.next()).filter(|first| *first != Token::Sign(b'}'));
+        let mut next = Some(self.next()).filter(|first| *first != Token::Punct(b'}'));
         while let Some(token) = next {
             let Token::Text(key) = token else {
                 return Err(self.expected("object key string", &token));
             };
-            frame.give(Value::Bytes(&key))?;
+            frame.return_value(Value::Bytes(&key))?;
             let value = match self.next() {
-                Token::Sign(b':') => self.next(),
+                Token::Punct(b':') => self.next(),
                 other => return Err(self.expected("colon", &other)),
             };
             self.push_value(frame, value, depth)?;
@@ -104,26 +104,26 @@ impl<'a> Reader<'a> {
 
     fn next_member(&mut self, end: u8, wanted: &str) -> Result<Option<Token<'a>>, Exit> {
         match self.next() {
-            Token::Sign(b',') => Ok(Some(self.next())),
-            Token::Sign(sign) if sign == end => Ok(None),
+            Token::Punct(b',') => Ok(Some(self.next())),
+            Token::Punct(punct) if punct == end => Ok(None),
             other => Err(self.expected(wanted, &other)),
         }
     }
 
     fn expected(&self, wanted: &str, found: &Token<'_>) -> Exit {
         let found = match found {
-            Token::Sign(b'{') => "T_OBJ_BEGIN",
-            Token::Sign(b'}') => "T_OBJ_END",
-            Token::Sign(b'[') => "T_ARR_BEGIN",
-            Token::Sign(b']') => "T_ARR_END",
-            Token::Sign(b':') => "T_COLON",
-            Token::Sign(_) => "T_COMMA",
+            Token::Punct(b'{') => "T_OBJ_BEGIN",
+            Token::Punct(b'}') => "T_OBJ_END",
+            Token::Punct(b'[') => "T_ARR_BEGIN",
+            Token::Punct(b']') => "T_ARR_END",
+            Token::Punct(b':') => "T_COLON",
+            Token::Punct(_) => "T_COMMA",
             Token::Text(_) => "T_STRING",
-            Token::Plain(Value::Number(_)) => "T_NUMBER",
-            Token::Plain(Value::Boolean(_)) => "T_BOOLEAN",
-            Token::Plain(_) => "T_NULL",
+            Token::Scalar(Value::Number(_)) => "T_NUMBER",
+            Token::Scalar(Value::Boolean(_)) => "T_BOOLEAN",
+            Token::Scalar(_) => "T_NULL",
             Token::End => "T_END",
-            Token::Broken(why) => why,
+            Token::Invalid(why) => why,
         };
         format!("Expected {wanted} but found {found} at character {}", self.token_at + 1).into()
     }
@@ -137,22 +137,22 @@ impl<'a> Reader<'a> {
         self.token_at = self.at;
         let (token, len) = match self.rest() {
             [] | [0, ..] => (Token::End, 0),
-            [sign @ (b'{' | b'}' | b'[' | b']' | b':' | b','), ..] => (Token::Sign(*sign), 1),
+            [punct @ (b'{' | b'}' | b'[' | b']' | b':' | b','), ..] => (Token::Punct(*punct), 1),
             [b'"', ..] => {
                 return self.read_text().map(Token::Text).unwrap_or_else(|why| {
                     self.token_at = self.at;
-                    Token::Broken(why)
+                    Token::Invalid(why)
                 });
             }
-            rest if rest.starts_with(b"true") => (Token::Plain(Value::Boolean(true)), 4),
-            rest if rest.starts_with(b"false") => (Token::Plain(Value::Boolean(false)), 5),
-            rest if rest.starts_with(b"null") => (Token::Plain(Value::Null), 4),
+            rest if rest.starts_with(b"true") => (Token::Scalar(Value::Boolean(true)), 4),
+            rest if rest.starts_with(b"false") => (Token::Scalar(Value::Boolean(false)), 5),
+            rest if rest.starts_with(b"null") => (Token::Scalar(Value::Null), 4),
             rest => match read_number(rest).filter(|_| self.is_lenient || is_strict(rest)) {
-                Some((number, len)) => (Token::Plain(Value::Number(number)), len),
+                Some((number, len)) => (Token::Scalar(Value::Number(number)), len),
                 None if matches!(rest[0], b'-' | b'+' | b'0') => {
-                    (Token::Broken("invalid number"), 0)
+                    (Token::Invalid("invalid number"), 0)
                 }
-                None => (Token::Broken("invalid token"), 0),
+                None => (Token::Invalid("invalid token"), 0),
             },
         };
         self.at += len;
@@ -221,10 +221,10 @@ fn read_number(text: &[u8]) -> Option<(f64, usize)> {
     };
     if begins(&"0x") && text.get(start + 2).is_some_and(u8::is_ascii_hexdigit) {
         let nibbles = text[start + 2..].iter().map_while(|digit| char::from(*digit).to_digit(16));
-        let (size, end) = nibbles.fold((0.0, start + 2), |(size, end), nibble| {
-            (size * 16.0 + f64::from(nibble), end + 1)
+        let (magnitude, end) = nibbles.fold((0.0, start + 2), |(magnitude, end), nibble| {
+            (magnitude * 16.0 + f64::from(nibble), end + 1)
         });
-        return Some((if text[0] == b'-' { -size } else { size }, end));
+        return Some((if text[0] == b'-' { -magnitude } else { magnitude }, end));
     }
     let end = match ["infinity", "inf", "nan"].into_iter().find(begins) {
         Some(word) => start + word.len(),

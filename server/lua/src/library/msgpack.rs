@@ -24,7 +24,7 @@ fn pack(frame: &mut Frame<'_>) -> Results {
     for at in 1..=frame.stack.arguments() {
         write(frame, at, 0, &mut out)?;
     }
-    frame.give(Value::Bytes(&out))
+    frame.return_value(Value::Bytes(&out))
 }
 
 fn write(frame: &mut Frame<'_>, at: At, depth: usize, out: &mut Vec<u8>) -> Result<(), Exit> {
@@ -72,10 +72,10 @@ fn write_table(
     Ok(())
 }
 
-/// The markers from `first` on stand for `1 << least` bytes, twice as many, and so on.
-fn write_sized(first: u8, least: u8, value: u64, out: &mut Vec<u8>) {
-    let class = (least..3).find(|class| value >> (8 << class) == 0).unwrap_or(3);
-    write_marked(first + class - least, class, value, out);
+/// The markers from `first` on stand for `1 << class_min` bytes, twice as many, and so on.
+fn write_sized(first: u8, class_min: u8, value: u64, out: &mut Vec<u8>) {
+    let class = (class_min..3).find(|class| value >> (8 << class) == 0).unwrap_or(3);
+    write_marked(first + class - class_min, class, value, out);
 }
 
 fn write_marked(marker: u8, class: u8, bits: u64, out: &mut Vec<u8>) {
@@ -85,17 +85,17 @@ fn write_marked(marker: u8, class: u8, bits: u64, out: &mut Vec<u8>) {
 
 fn write_number(number: f64, out: &mut Vec<u8>) {
     match number as i64 {
-        whole if whole as f64 != number || whole == i64::MAX => match number as f32 {
+        integer if integer as f64 != number || integer == i64::MAX => match number as f32 {
             short if f64::from(short) == number => {
                 write_marked(0xca, 2, short.to_bits().into(), out)
             }
             _ => write_marked(0xcb, 3, number.to_bits(), out),
         },
-        whole @ -32..128 => out.push(whole as u8),
-        whole @ 128.. => write_sized(0xcc, 0, whole as u64, out),
-        whole => {
-            let class = (0..3).find(|class| whole >> ((8 << class) - 1) == -1).unwrap_or(3);
-            write_marked(0xd0 + class, class, whole as u64, out);
+        integer @ -32..128 => out.push(integer as u8),
+        integer @ 128.. => write_sized(0xcc, 0, integer as u64, out),
+        integer => {
+            let class = (0..3).find(|class| integer >> ((8 << class) - 1) == -1).unwrap_or(3);
+            write_marked(0xd0 + class, class, integer as u64, out);
         }
     }
 }
@@ -122,13 +122,13 @@ fn unpack(frame: &mut Frame<'_>, limit: i64, offset: i64) -> Results {
         read(frame, &mut rest, 0)?;
         count += 1;
     }
-    if let Some(place) = next_offset {
+    if let Some(slot) = next_offset {
         frame.stack.push(Value::Number(if rest.is_empty() {
             -1.0
         } else {
             (len - rest.len()) as f64
         }));
-        frame.stack.replace(place);
+        frame.stack.replace(slot);
     }
     Ok(frame.stack.top() - frame.stack.arguments())
 }
@@ -148,7 +148,7 @@ fn read(frame: &mut Frame<'_>, rest: &mut &[u8], depth: usize) -> Results {
     let (is_map, count) = match marker {
         0x80..=0x9f => (marker < 0x90, u64::from(marker & 15)),
         0xdc..=0xdf => (marker >= 0xde, take_bits(rest, 1 + (marker & 1))?),
-        _ => return frame.give(read_scalar(marker, rest)?),
+        _ => return frame.return_value(read_scalar(marker, rest)?),
     };
     if depth >= DEPTH_MAX {
         return Err("stack overflow (too many nested tables)".into());

@@ -23,9 +23,9 @@ pub static FUNCTIONS: Functions = &[
     (c"set_repl", set_repl),
     (c"acl_check_cmd", acl_check_cmd),
     // A no-op: effects replication is always on.
-    (c"replicate_commands", |frame| frame.give(Value::Boolean(true))),
+    (c"replicate_commands", |frame| frame.return_value(Value::Boolean(true))),
     // As in Redis outside its debugger.
-    (c"breakpoint", |frame| frame.give(Value::Boolean(false))),
+    (c"breakpoint", |frame| frame.return_value(Value::Boolean(false))),
     (c"debug", |_| Ok(0)),
 ];
 
@@ -46,7 +46,7 @@ fn raise(frame: &mut Frame<'_>, text: &str) -> Exit {
 }
 
 fn call(frame: &mut Frame<'_>) -> Results {
-    if frame.session.unread.is_none() {
+    if frame.session.paused_reply.is_none() {
         run_command(frame)?;
     }
     let reply = std::mem::take(&mut frame.session.reply);
@@ -57,12 +57,12 @@ fn call(frame: &mut Frame<'_>) -> Results {
 }
 
 fn run_command(frame: &mut Frame<'_>) -> Result<(), Exit> {
-    collect_words(frame)?;
+    collect_args(frame)?;
     let mut reply = std::mem::take(&mut frame.session.reply);
     reply.clear();
-    let (words, protocol) = (frame.session.words.as_args(), frame.session.protocol);
-    let pace = frame.host.call(words, protocol, &mut reply, frame.can_pause);
-    frame.spend(TICKS_PER_COMMAND + ((words.span_bytes() + reply.len()) / BYTES_PER_TICK) as i32);
+    let (args, protocol) = (frame.session.args.as_args(), frame.session.protocol);
+    let pace = frame.host.call(args, protocol, &mut reply, frame.can_pause);
+    frame.spend(TICKS_PER_COMMAND + ((args.span_bytes() + reply.len()) / BYTES_PER_TICK) as i32);
     frame.session.reply = reply;
     match pace {
         Pace::Go => Ok(()),
@@ -78,25 +78,25 @@ fn pcall(frame: &mut Frame<'_>) -> Results {
     }
 }
 
-fn collect_words(frame: &mut Frame<'_>) -> Result<(), Exit> {
+fn collect_args(frame: &mut Frame<'_>) -> Result<(), Exit> {
     if frame.stack.arguments() == 0 {
         return Err(raise(frame, "Please specify at least one argument for this redis lib call"));
     }
-    frame.session.words.clear();
+    frame.session.args.clear();
     for at in 1..=frame.stack.arguments() {
-        let words = &mut frame.session.words;
+        let args = &mut frame.session.args;
         match frame.stack.argument(at) {
-            Value::Bytes(word) => {
-                let before = words.bytes();
-                frame.check_buffer(before, before + word.len())?;
-                frame.session.words.push(word);
+            Value::Bytes(arg) => {
+                let before = args.bytes();
+                frame.check_buffer(before, before + arg.len())?;
+                frame.session.args.push(arg);
             }
             Value::Number(number)
                 if number.abs() <= (1u64 << 62) as f64 && number as i64 as f64 == number =>
             {
-                words.push(itoa::Buffer::new().format(number as i64).as_bytes());
+                args.push(itoa::Buffer::new().format(number as i64).as_bytes());
             }
-            Value::Number(number) => words.push(format_double(number).as_bytes()),
+            Value::Number(number) => args.push(format_double(number).as_bytes()),
             _ => {
                 return Err(raise(
                     frame,
@@ -143,13 +143,9 @@ fn log(frame: &mut Frame<'_>) -> Results {
         Some(_) => return Err(raise(frame, "Invalid log level.")),
         None => return Err(raise(frame, "First argument must be a number (log level).")),
     };
-    let words = (2..=frame.stack.arguments()).filter_map(|at| frame.stack.coerce_to_bytes(at));
-    let line: Vec<u8> = words
-        .flat_map(|word| b" ".iter().chain(word))
-        .skip(1)
-        .take(LINE_BYTES_MAX)
-        .copied()
-        .collect();
+    let args = (2..=frame.stack.arguments()).filter_map(|at| frame.stack.coerce_to_bytes(at));
+    let line: Vec<u8> =
+        args.flat_map(|arg| b" ".iter().chain(arg)).skip(1).take(LINE_BYTES_MAX).copied().collect();
     frame.host.log(level, &line);
     Ok(0)
 }
@@ -169,7 +165,7 @@ fn sha1hex(frame: &mut Frame<'_>) -> Results {
         return Err(raise(frame, "wrong number of arguments"));
     }
     let sha = sha_of(frame.bytes(1).unwrap_or_default());
-    frame.give(Value::Bytes(&sha))
+    frame.return_value(Value::Bytes(&sha))
 }
 
 /// Validates as Redis does, but has no effect: every write is logged and replicated.
@@ -185,12 +181,12 @@ fn set_repl(frame: &mut Frame<'_>) -> Results {
 }
 
 fn acl_check_cmd(frame: &mut Frame<'_>) -> Results {
-    collect_words(frame)?;
-    let args = frame.session.words.as_args();
+    collect_args(frame)?;
+    let args = frame.session.args.as_args();
     match find_command(args) {
         Ok(spec) if spec.arity_fits(args.len()) => {
             let may_run = frame.host.may_run(spec, args);
-            frame.give(Value::Boolean(may_run))
+            frame.return_value(Value::Boolean(may_run))
         }
         Ok(_) => Err(raise(frame, "Wrong number of args for redis.acl_check_cmd()")),
         Err(_) => Err(raise(frame, "Invalid command passed to redis.acl_check_cmd()")),

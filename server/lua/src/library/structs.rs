@@ -47,7 +47,7 @@ impl<'a> Format<'a> {
                     }
                 },
                 _ => {
-                    self.obey(frame, letter)?;
+                    self.apply_option(frame, letter)?;
                     continue;
                 }
             };
@@ -61,7 +61,7 @@ impl<'a> Format<'a> {
         Ok(None)
     }
 
-    fn obey(&mut self, frame: &Frame<'_>, letter: u8) -> Result<(), Exit> {
+    fn apply_option(&mut self, frame: &Frame<'_>, letter: u8) -> Result<(), Exit> {
         match letter {
             b' ' => {}
             b'<' | b'>' => self.is_big_endian = letter == b'>',
@@ -95,8 +95,8 @@ fn pack(frame: &mut Frame<'_>) -> Results {
         match letter {
             b'x' => continue,
             b'c' | b's' => {
-                let whole = frame.bytes(at)?;
-                let part = if size == 0 { Some(whole) } else { whole.get(..size) };
+                let string = frame.bytes(at)?;
+                let part = if size == 0 { Some(string) } else { string.get(..size) };
                 frame.append(
                     &mut out,
                     part.ok_or_else(|| frame.bad_argument(at + 1, "string too short"))?,
@@ -119,7 +119,7 @@ fn pack(frame: &mut Frame<'_>) -> Results {
         }
         at += 1;
     }
-    frame.give(Value::Bytes(&out))
+    frame.return_value(Value::Bytes(&out))
 }
 
 fn unpack(frame: &mut Frame<'_>) -> Results {
@@ -141,11 +141,11 @@ fn unpack(frame: &mut Frame<'_>) -> Results {
         let bytes = rest.and_then(|rest| rest.get(..size));
         let bytes = bytes.ok_or_else(|| frame.bad_argument(2, "data string too short"))?;
         offset += padding + size;
-        frame.give(match letter {
+        frame.return_value(match letter {
             b'x' => continue,
             b'c' => Value::Bytes(bytes),
             b's' => Value::Bytes(&bytes[..size - 1]),
-            _ => Value::Number(number_of(letter, bytes, format.is_big_endian)),
+            _ => Value::Number(decode_number(letter, bytes, format.is_big_endian)),
         })?;
     }
     Ok(frame.stack.push(Value::Number(offset as f64 + 1.0)) - frame.stack.arguments())
@@ -163,7 +163,7 @@ fn take_size(frame: &mut Frame<'_>) -> Result<usize, Exit> {
     }
 }
 
-fn number_of(letter: u8, bytes: &[u8], is_big_endian: bool) -> f64 {
+fn decode_number(letter: u8, bytes: &[u8], is_big_endian: bool) -> f64 {
     let shift_in = |bits: u64, byte: &u8| bits << 8 | u64::from(*byte);
     let bits = if is_big_endian {
         bytes.iter().fold(0, shift_in)
@@ -188,5 +188,5 @@ fn size(frame: &mut Frame<'_>) -> Results {
             _ => total += padding + size,
         }
     }
-    frame.give(Value::Number(total as f64))
+    frame.return_value(Value::Number(total as f64))
 }

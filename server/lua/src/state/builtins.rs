@@ -36,7 +36,7 @@ pub(super) unsafe fn install(lua: *mut ffi::lua_State) {
     }
 }
 
-unsafe fn original(lua: *mut ffi::lua_State) -> c_int {
+unsafe fn call_original(lua: *mut ffi::lua_State) -> c_int {
     // SAFETY: `install` has set the upvalue, and no original has upvalues of its own.
     unsafe {
         ffi::lua_tocfunction(lua, ffi::lua_upvalueindex(1)).map_or(0, |function| function(lua))
@@ -69,7 +69,7 @@ unsafe extern "C-unwind" fn running(lua: *mut ffi::lua_State) -> c_int {
             ffi::lua_pushnil(lua);
             return 1;
         }
-        original(lua)
+        call_original(lua)
     }
 }
 
@@ -90,7 +90,7 @@ unsafe extern "C-unwind" fn byte(lua: *mut ffi::lua_State) -> c_int {
     unsafe {
         clamp_position(lua, 2);
         clamp_position(lua, 3);
-        original(lua)
+        call_original(lua)
     }
 }
 
@@ -98,7 +98,7 @@ unsafe extern "C-unwind" fn search(lua: *mut ffi::lua_State) -> c_int {
     // SAFETY: Luau calls this as an adapter.
     unsafe {
         clamp_position(lua, 3);
-        original(lua)
+        call_original(lua)
     }
 }
 
@@ -146,7 +146,7 @@ unsafe extern "C-unwind" fn insert(lua: *mut ffi::lua_State) -> c_int {
                 ffi::lua_rawseti_(lua, 1, at + 1);
             }
         }
-        original(lua)
+        call_original(lua)
     }
 }
 
@@ -168,7 +168,7 @@ unsafe extern "C-unwind" fn sort(lua: *mut ffi::lua_State) -> c_int {
             ffi::lua_settop(lua, 1);
             ffi::lua_pushcclosurek(lua, less, c"less".as_ptr(), 0, None);
         }
-        original(lua)
+        call_original(lua)
     }
 }
 

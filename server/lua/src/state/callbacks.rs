@@ -65,14 +65,15 @@ pub(super) unsafe extern "C-unwind" fn interrupt(lua: *mut ffi::lua_State, colle
         if collector_state >= 0 || !shared.in_lua.get() {
             return;
         }
-        let is_due = shared.is_due();
-        if !is_due && !shared.owes_pause.get() {
+        let is_due = shared.is_poll_due();
+        if !is_due && !shared.is_pause_pending.get() {
             return;
         }
         let Some(mut running) = shared.running.get() else { return };
         let can_yield = running.as_ref().thread == lua && ffi::lua_isyieldable(lua) != 0;
         let can_pause = can_yield || shared.is_on_fiber();
-        match if is_due { shared.ask(running.as_mut().host, can_pause) } else { Pace::Pause } {
+        match if is_due { shared.poll_host(running.as_mut().host, can_pause) } else { Pace::Pause }
+        {
             Pace::Pause if can_yield => ffi::lua_break(lua),
             Pace::Pause if can_pause && !shared.suspend() => stop(lua, shared, false),
             Pace::Go | Pace::Pause => 0,
@@ -97,7 +98,7 @@ unsafe fn stop(lua: *mut ffi::lua_State, shared: &Shared, can_yield: bool) -> c_
 }
 
 /// The C function of every [`Native`].
-pub(super) unsafe extern "C-unwind" fn enter(lua: *mut ffi::lua_State) -> c_int {
+pub(super) unsafe extern "C-unwind" fn call_native(lua: *mut ffi::lua_State) -> c_int {
     // SAFETY: `new` has set the upvalue. A native calls no other, so `Running` is borrowed once.
     // The frame and the error's text are dropped before anything jumps.
     unsafe {
@@ -137,12 +138,12 @@ pub(super) unsafe extern "C-unwind" fn enter(lua: *mut ffi::lua_State) -> c_int 
     }
 }
 
-pub(super) unsafe extern "C-unwind" fn enter_again(
+pub(super) unsafe extern "C-unwind" fn resume_native(
     lua: *mut ffi::lua_State,
     _status: c_int,
 ) -> c_int {
     // SAFETY: a native that pauses finds its frame as it has left it.
-    unsafe { enter(lua) }
+    unsafe { call_native(lua) }
 }
 
 /// Takes the place of Luau's `luai_num2str` when the program is linked. So `..`, `tostring` and

@@ -66,7 +66,7 @@ impl Shared {
         let Some(mut coroutine) = thread.fiber.take().and_then(|mut it| it.0.take()).or_else(start)
         else {
             self.is_stopped.set(true);
-            self.is_exhausted.set(true);
+            self.is_out_of_memory.set(true);
             return ffi::LUA_BREAK;
         };
         let result = coroutine.resume(());

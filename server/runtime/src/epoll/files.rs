@@ -26,20 +26,20 @@ pub struct FileThreads {
 }
 
 struct Shared {
-    calls: Mutex<Calls>,
+    calls: Mutex<CallQueue>,
     /// Signals a queued call, or shutdown.
-    more: Condvar,
+    work_available: Condvar,
     done: Mutex<Vec<Completion>>,
     /// Signalled when `done` becomes non-empty.
     event: OwnedFd,
 }
 
 #[derive(Default)]
-struct Calls {
+struct CallQueue {
     waiting: VecDeque<Request>,
     /// Threads that are idle or still starting.
     idle_threads: usize,
-    ending: bool,
+    is_shutting_down: bool,
 }
 
 struct Request {
@@ -55,7 +55,7 @@ impl FileThreads {
     pub fn new() -> Result<FileThreads, Errno> {
         let shared = Shared {
             calls: Mutex::default(),
-            more: Condvar::new(),
+            work_available: Condvar::new(),
             done: Mutex::default(),
             event: eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?,
         };
@@ -72,13 +72,13 @@ impl FileThreads {
     /// # Safety
     /// What the call points at stays in place, unchanged, until its completion was taken
     /// or this value was dropped.
-    pub unsafe fn give(&mut self, call: FileCall, token: Token) -> bool {
+    pub unsafe fn submit(&mut self, call: FileCall, token: Token) -> bool {
         let mut calls = lock(&self.shared.calls);
         calls.waiting.push_back(Request { call, token });
         let has_thread = calls.waiting.len() <= calls.idle_threads;
         drop(calls);
         if has_thread {
-            self.shared.more.notify_one();
+            self.shared.work_available.notify_one();
             return true;
         }
         if let Err(error) = self.add_thread() {
@@ -103,7 +103,7 @@ impl FileThreads {
         let spawned = Builder::new()
             .name(format!("{}-file", core.name().unwrap_or("core")))
             .stack_size(FILE_STACK_BYTES)
-            .spawn(move || shared.make_calls());
+            .spawn(move || shared.run_worker());
         match spawned {
             Ok(thread) => self.threads.push(thread),
             Err(error) => {
@@ -117,8 +117,8 @@ impl FileThreads {
 
 impl Drop for FileThreads {
     fn drop(&mut self) {
-        lock(&self.shared.calls).ending = true;
-        self.shared.more.notify_all();
+        lock(&self.shared.calls).is_shutting_down = true;
+        self.shared.work_available.notify_all();
         for thread in self.threads.drain(..) {
             // Workers do not panic.
             let _ = thread.join();
@@ -128,11 +128,11 @@ impl Drop for FileThreads {
 
 impl Shared {
     /// A worker thread's main loop.
-    fn make_calls(&self) {
+    fn run_worker(&self) {
         // Do not compete with the core for its CPU.
         let _ = processors::unpin_thread();
         while let Some(Request { call, token }) = self.next_call() {
-            // SAFETY: by the promise given to `give`.
+            // SAFETY: guaranteed by the caller of `submit`.
             let result = match unsafe { call.perform() } {
                 Ok(result) => result as i32,
                 Err(OsError(errno)) => -errno,
@@ -154,14 +154,14 @@ impl Shared {
     fn next_call(&self) -> Option<Request> {
         let mut calls = lock(&self.calls);
         loop {
-            if calls.ending {
+            if calls.is_shutting_down {
                 return None;
             }
-            if let Some(order) = calls.waiting.pop_front() {
+            if let Some(request) = calls.waiting.pop_front() {
                 calls.idle_threads -= 1;
-                return Some(order);
+                return Some(request);
             }
-            calls = self.more.wait(calls).unwrap_or_else(PoisonError::into_inner);
+            calls = self.work_available.wait(calls).unwrap_or_else(PoisonError::into_inner);
         }
     }
 }

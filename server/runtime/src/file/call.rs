@@ -177,7 +177,7 @@ unsafe impl LogBuffer for replication::log::BlockBuffer {
 ///
 /// # Safety
 /// `fd` is the result of an open operation and nothing else owns it.
-pub(super) unsafe fn own(fd: u32) -> OwnedFd {
+pub(super) unsafe fn into_owned_fd(fd: u32) -> OwnedFd {
     // SAFETY: the caller's promise.
     unsafe { OwnedFd::from_raw_fd(fd as RawFd) }
 }

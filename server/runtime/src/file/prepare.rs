@@ -11,7 +11,7 @@ use std::path::Path;
 
 use base::machine::io::OsError;
 
-use super::call::{FileCall, own, path_for_kernel};
+use super::call::{FileCall, into_owned_fd, path_for_kernel};
 use crate::config::LogSync;
 use crate::disk::{self, AlignedBytes};
 use crate::limits::{BLOCK_BYTES, ZERO_SLICE_BYTES};
@@ -48,20 +48,21 @@ pub struct Pace {
 }
 
 impl Pace {
-    pub fn new(asked: &PrepareSegment, written_bytes: u64) -> Pace {
-        let (size_bytes, within_bytes) = (asked.size_bytes, asked.within_bytes);
+    pub fn new(request: &PrepareSegment, written_bytes: u64) -> Pace {
+        let (size_bytes, within_bytes) = (request.size_bytes, request.within_bytes);
         Pace { size_bytes, within_bytes, written_before: written_bytes }
     }
 
     /// Whether zero-filling may continue at `offset`.
     fn allows(self, offset: u64, written_bytes: u64) -> bool {
-        let since = u128::from(written_bytes - self.written_before);
-        u128::from(offset) * u128::from(self.within_bytes) <= u128::from(self.size_bytes) * since
+        let written_since = u128::from(written_bytes - self.written_before);
+        u128::from(offset) * u128::from(self.within_bytes)
+            <= u128::from(self.size_bytes) * written_since
     }
 }
 
 pub struct Prepare {
-    asked: PrepareSegment,
+    request: PrepareSegment,
     pace: Pace,
     step: Step,
     slice: AlignedBytes,
@@ -69,8 +70,8 @@ pub struct Prepare {
     temporary_path: CString,
     final_path: CString,
     /// The marker's old and new paths.
-    told_paths: Option<(CString, CString)>,
-    is_told: bool,
+    marker_paths: Option<(CString, CString)>,
+    is_marker_updated: bool,
     direct: bool,
     sync: LogSync,
     temporary: Option<OwnedFd>,
@@ -79,27 +80,27 @@ pub struct Prepare {
 
 impl Prepare {
     pub fn new(
-        asked: PrepareSegment,
+        request: PrepareSegment,
         pace: Pace,
         directory: &Path,
         newest: Option<&NewestFile>,
         direct: bool,
         sync: LogSync,
     ) -> Result<Self, OsError> {
-        let fits = asked.header.len() as u64 <= asked.size_bytes
-            && asked.header.len() <= ZERO_SLICE_BYTES
-            && asked.size_bytes > 0
-            && asked.size_bytes.is_multiple_of(BLOCK_BYTES as u64);
+        let fits = request.header.len() as u64 <= request.size_bytes
+            && request.header.len() <= ZERO_SLICE_BYTES
+            && request.size_bytes > 0
+            && request.size_bytes.is_multiple_of(BLOCK_BYTES as u64);
         if !fits {
             return Err(OsError(libc::EINVAL));
         }
-        let mut slice = AlignedBytes::zeroed(ZERO_SLICE_BYTES.min(asked.size_bytes as usize));
-        slice.as_mut()[..asked.header.len()].copy_from_slice(&asked.header);
-        let old_path = match asked.recycle {
+        let mut slice = AlignedBytes::zeroed(ZERO_SLICE_BYTES.min(request.size_bytes as usize));
+        slice.as_mut()[..request.header.len()].copy_from_slice(&request.header);
+        let old_path = match request.recycle {
             Some(old) => Some(path_for_kernel(&disk::segment_path(directory, old))?),
             None => None,
         };
-        let told_paths = match newest.map(|file| file.paths_to(asked.number)) {
+        let marker_paths = match newest.map(|file| file.paths_to(request.number)) {
             Some((from, to)) => Some((path_for_kernel(&from)?, path_for_kernel(&to)?)),
             None => None,
         };
@@ -107,15 +108,15 @@ impl Prepare {
             step: if old_path.is_some() { Step::TakeOld } else { Step::OpenTemporary },
             slice,
             old_path,
-            temporary_path: path_for_kernel(&disk::temporary_path(directory, asked.number))?,
-            final_path: path_for_kernel(&disk::segment_path(directory, asked.number))?,
-            told_paths,
-            is_told: false,
+            temporary_path: path_for_kernel(&disk::temporary_path(directory, request.number))?,
+            final_path: path_for_kernel(&disk::segment_path(directory, request.number))?,
+            marker_paths,
+            is_marker_updated: false,
             direct,
             sync,
             temporary: None,
             outcome: Err(OsError(libc::EIO)),
-            asked,
+            request,
             pace,
         })
     }
@@ -130,7 +131,7 @@ impl Prepare {
 
     /// The current step's system call.
     pub fn call(&self, directory: RawFd) -> FileCall {
-        let here = libc::AT_FDCWD;
+        let cwd = libc::AT_FDCWD;
         let file = self.temporary.as_ref().map_or(-1, |fd| fd.as_raw_fd());
         match self.step {
             Step::TakeOld => FileCall::rename(self.old_path.as_ref(), Some(&self.temporary_path)),
@@ -139,12 +140,12 @@ impl Prepare {
                 if self.direct {
                     flags |= libc::O_DIRECT;
                 }
-                if self.asked.recycle.is_none() {
+                if self.request.recycle.is_none() {
                     flags |= libc::O_CREAT | libc::O_TRUNC;
                 }
-                FileCall::Open { directory: here, path: self.temporary_path.as_ptr(), flags }
+                FileCall::Open { directory: cwd, path: self.temporary_path.as_ptr(), flags }
             }
-            Step::Allocate => FileCall::Allocate { file, size_bytes: self.asked.size_bytes },
+            Step::Allocate => FileCall::Allocate { file, size_bytes: self.request.size_bytes },
             Step::Fill { offset } => {
                 let bytes = &self.slice.as_ref()[..self.fill_bytes(offset)];
                 let (len, bytes) = (bytes.len() as u32, bytes.as_ptr());
@@ -154,12 +155,12 @@ impl Prepare {
             Step::Rename => FileCall::rename(Some(&self.temporary_path), Some(&self.final_path)),
             Step::SyncDirectory => FileCall::Sync { file: directory },
             Step::Tell => {
-                let (from, to) = self.told_paths.as_ref().map(|(from, to)| (from, to)).unzip();
+                let (from, to) = self.marker_paths.as_ref().map(|(from, to)| (from, to)).unzip();
                 FileCall::rename(from, to)
             }
             Step::OpenFinal => {
                 let flags = disk::writing_flags(self.direct, self.sync);
-                FileCall::Open { directory: here, path: self.final_path.as_ptr(), flags }
+                FileCall::Open { directory: cwd, path: self.final_path.as_ptr(), flags }
             }
             Step::Done => unreachable!("nothing is due any more"),
         }
@@ -172,8 +173,8 @@ impl Prepare {
             // Zero-filling allocates too, with more fragmentation.
             (Step::Allocate, Err(OsError(libc::EOPNOTSUPP))) => 0,
             // A failure only weakens the next recovery's checks.
-            (Step::Tell, told) => {
-                self.is_told = told.is_ok();
+            (Step::Tell, renamed) => {
+                self.is_marker_updated = renamed.is_ok();
                 0
             }
             (_, Ok(value)) => value,
@@ -187,8 +188,8 @@ impl Prepare {
             Step::TakeOld => Step::OpenTemporary,
             Step::OpenTemporary => {
                 // SAFETY: the ring just opened it for this step.
-                self.temporary = Some(unsafe { own(value) });
-                match self.asked.recycle {
+                self.temporary = Some(unsafe { into_owned_fd(value) });
+                match self.request.recycle {
                     None => Step::Allocate,
                     Some(_) => Step::Fill { offset: 0 },
                 }
@@ -197,11 +198,11 @@ impl Prepare {
             Step::Fill { offset } => self.advance_fill(offset, value as usize),
             Step::Sync => Step::Rename,
             Step::Rename => Step::SyncDirectory,
-            Step::SyncDirectory if self.told_paths.is_some() => Step::Tell,
+            Step::SyncDirectory if self.marker_paths.is_some() => Step::Tell,
             Step::SyncDirectory | Step::Tell => Step::OpenFinal,
             Step::OpenFinal => {
                 // SAFETY: the ring just opened it for this step.
-                let file = unsafe { own(value) };
+                let file = unsafe { into_owned_fd(value) };
                 disk::lock_for_writing(&file);
                 self.outcome = Ok(file);
                 Step::Done
@@ -213,7 +214,7 @@ impl Prepare {
 
     /// Whether the newest-segment marker was updated.
     pub fn is_told(&self) -> bool {
-        self.is_told
+        self.is_marker_updated
     }
 
     /// Returns the new segment's number, the recycled number, and the descriptor.
@@ -223,7 +224,7 @@ impl Prepare {
             // start-up removes it.
             let _ = rustix::fs::unlink(&self.temporary_path);
         }
-        (self.asked.number, self.asked.recycle, self.outcome)
+        (self.request.number, self.request.recycle, self.outcome)
     }
 
     fn advance_fill(&mut self, offset: u64, written_bytes: usize) -> Step {
@@ -232,11 +233,11 @@ impl Prepare {
             return Step::Done;
         }
         if offset == 0 {
-            let header_len = self.asked.header.len();
+            let header_len = self.request.header.len();
             self.slice.as_mut()[..header_len].fill(0);
         }
         let next = offset + written_bytes as u64;
-        if next < self.asked.size_bytes && self.asked.recycle.is_none() {
+        if next < self.request.size_bytes && self.request.recycle.is_none() {
             Step::Fill { offset: next }
         } else {
             Step::Sync
@@ -245,11 +246,11 @@ impl Prepare {
 
     /// How much is written at `offset`.
     fn fill_bytes(&self, offset: u64) -> usize {
-        if self.asked.recycle.is_some() {
-            return self.asked.header.len().next_multiple_of(BLOCK_BYTES).max(BLOCK_BYTES);
+        if self.request.recycle.is_some() {
+            return self.request.header.len().next_multiple_of(BLOCK_BYTES).max(BLOCK_BYTES);
         }
-        let left = self.asked.size_bytes - offset;
-        self.slice.as_ref().len().min(usize::try_from(left).unwrap_or(usize::MAX))
+        let remaining = self.request.size_bytes - offset;
+        self.slice.as_ref().len().min(usize::try_from(remaining).unwrap_or(usize::MAX))
     }
 }
 
@@ -261,7 +262,7 @@ pub struct PrepareSegment {
     /// A multiple of 4 KiB.
     pub size_bytes: u64,
     /// An obsolete segment of the same size to reuse. Only its header is rewritten; the log's
-    /// checksum chain and incarnation identify the stale records.
+    /// checksum chain and incarnation (startup number) identify the stale records.
     pub recycle: Option<u64>,
     /// Spreads zero-filling over this many bytes of log writes, to leave them disk bandwidth. 0: no
     /// pacing.
@@ -273,18 +274,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn zeros_are_in_step_with_writes() {
-        let asked = |within_bytes| PrepareSegment {
+    fn zero_fill_is_paced_by_log_writes() {
+        let request = |within_bytes| PrepareSegment {
             number: 2,
             header: Vec::new(),
             size_bytes: 1000,
             recycle: None,
             within_bytes,
         };
-        let pace = Pace::new(&asked(500), 70);
+        let pace = Pace::new(&request(500), 70);
         assert!(pace.allows(0, 70), "the first slice has the header and waits for nothing");
         assert!(!pace.allows(1, 70) && pace.allows(200, 170) && !pace.allows(201, 170));
         assert!(pace.allows(1000, 570), "all of it");
-        assert!(Pace::new(&asked(0), 70).allows(1000, 70), "at once");
+        assert!(Pace::new(&request(0), 70).allows(1000, 70), "at once");
     }
 }

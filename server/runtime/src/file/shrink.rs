@@ -1,7 +1,7 @@
 //! Frees the blocks of a large deleted file gradually, on a background thread.
 //!
-//! Freeing gigabytes at once holds up every write on a volume that is mounted with `discard`: long
-//! enough to cost leases. The file is unlinked at once, so a crash changes nothing.
+//! Freeing gigabytes at once stalls every write on a volume that is mounted with `discard`, long
+//! enough for leader leases to expire. The file is unlinked at once, so a crash changes nothing.
 //!
 //! JUSTIFICATION: `std` and `rustix` take no lease on a file.
 #![allow(unsafe_code)]
@@ -22,12 +22,12 @@ const STEP_BYTES: u64 = 4 << 20;
 /// Queue capacity. Further files are freed at once.
 const WAITING_MAX: usize = 16;
 /// Required free space, as a multiple of the file's size, so that no write waits for its blocks.
-const FREE_TIMES_MIN: u64 = 4;
+const FREE_SPACE_FACTOR_MIN: u64 = 4;
 /// Timeout for the file to be unlinked.
 const REMOVAL_WAIT: Duration = Duration::from_secs(1);
 
 /// Call before unlinking: the thread keeps the file open, so the unlink frees nothing.
-pub fn take_over(directory: BorrowedFd<'_>, name: &CStr) {
+pub fn free_gradually(directory: BorrowedFd<'_>, name: &CStr) {
     static THREAD: LazyLock<SyncSender<File>> = LazyLock::new(|| {
         let (sender, files) = sync_channel(WAITING_MAX);
         let run = move || {
@@ -40,14 +40,14 @@ pub fn take_over(directory: BorrowedFd<'_>, name: &CStr) {
     });
     let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let opened = openat(directory, name, flags, Mode::empty()).map(File::from);
-    if let Some(file) = opened.ok().filter(|file| is_worth_it(file).unwrap_or(false)) {
+    if let Some(file) = opened.ok().filter(|file| should_shrink(file).unwrap_or(false)) {
         let _ = THREAD.try_send(file);
     }
 }
 
-fn is_worth_it(file: &File) -> io::Result<bool> {
+fn should_shrink(file: &File) -> io::Result<bool> {
     let (bytes, volume) = (file.metadata()?.len(), fstatvfs(file)?);
-    Ok(bytes > 2 * STEP_BYTES && volume.f_bavail * volume.f_frsize >= FREE_TIMES_MIN * bytes)
+    Ok(bytes > 2 * STEP_BYTES && volume.f_bavail * volume.f_frsize >= FREE_SPACE_FACTOR_MIN * bytes)
 }
 
 /// Leaves a file intact if it has another link or is open elsewhere.
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_file_that_nobody_else_has_is_cut() {
+    fn shrinks_only_unshared_files() {
         let (folder, bytes) = (tempfile::tempdir().unwrap(), 3 * STEP_BYTES + 1);
         let (path, link) = (folder.path().join("file"), folder.path().join("link"));
         let left_with = |other: &dyn Fn() -> Option<File>| {

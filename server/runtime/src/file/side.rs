@@ -10,7 +10,7 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 
 use base::machine::io::OsError;
 
-use super::call::{FileCall, LogBuffer, name_for_kernel, own};
+use super::call::{FileCall, LogBuffer, into_owned_fd, name_for_kernel};
 use crate::limits::BLOCK_BYTES;
 
 /// A side file request: one file at a time in `LogConfig::side_directory`, one operation at a time.
@@ -48,12 +48,12 @@ pub struct SideFile {
     file: Option<OwnedFd>,
     /// Invariant: `file` changes only while this is false or by `advance`, so that no call
     /// finds its descriptor closed.
-    under_way: bool,
+    in_flight: bool,
 }
 
 impl SideFile {
     pub fn new(directory: OwnedFd, direct: bool) -> Self {
-        Self { directory, direct, file: None, under_way: false }
+        Self { directory, direct, file: None, in_flight: false }
     }
 
     /// Starts an operation, or fails at once.
@@ -61,7 +61,7 @@ impl SideFile {
         &mut self,
         operation: SideOperation<B>,
     ) -> Result<SidePending<B>, OsError> {
-        assert!(!self.under_way, "one side operation at a time");
+        assert!(!self.in_flight, "one side operation at a time");
         let open = self.file.as_ref().map(AsRawFd::as_raw_fd).ok_or(OsError(libc::EBADF));
         let pending = match operation {
             SideOperation::Create { name } => {
@@ -85,11 +85,11 @@ impl SideFile {
                 // Close first, so that the blocks are freed outside the event loop.
                 self.file = None;
                 let name = name_for_kernel(&name)?;
-                super::shrink::take_over(self.directory.as_fd(), &name);
+                super::shrink::free_gradually(self.directory.as_fd(), &name);
                 SidePending::Remove { name }
             }
         };
-        self.under_way = true;
+        self.in_flight = true;
         Ok(pending)
     }
 
@@ -128,10 +128,10 @@ impl SideFile {
         if matches!(result, Err(OsError(libc::EINTR | libc::EAGAIN))) && !is_sync {
             return None;
         }
-        let ended = match (&mut *pending, result) {
+        let outcome = match (&mut *pending, result) {
             (SidePending::Create { .. }, Ok(fd)) => {
                 // SAFETY: the ring just opened it for this operation.
-                self.file = Some(unsafe { own(fd) });
+                self.file = Some(unsafe { into_owned_fd(fd) });
                 Ok(())
             }
             (SidePending::Write { len, done_bytes, .. }, Ok(bytes)) => {
@@ -155,7 +155,7 @@ impl SideFile {
         if matches!(pending, SidePending::Rename { .. }) {
             self.file = None;
         }
-        self.under_way = false;
-        Some(ended)
+        self.in_flight = false;
+        Some(outcome)
     }
 }

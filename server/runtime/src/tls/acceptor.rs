@@ -5,7 +5,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use base::machine::tls::{ClientAuth, TlsFigures, TlsSettings, UserField};
+use base::machine::tls::{ClientAuth, TlsSettings, TlsStats, UserField};
 use rustls::pki_types::UnixTime;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
@@ -23,7 +23,7 @@ use super::x509::Fields;
 pub struct Acceptor {
     /// Locked for a moment only.
     policy: Mutex<Arc<Policy>>,
-    figures: Mutex<TlsFigures>,
+    stats: Mutex<TlsStats>,
 }
 
 /// TLS settings with their loaded certificates and keys.
@@ -34,7 +34,7 @@ pub(super) struct Policy {
     verifier: Arc<dyn ClientCertVerifier>,
     config: Arc<ServerConfig>,
     /// Set if peers use certificates. A standalone server starts in spite of an error here.
-    pub of_nodes: Option<Result<Arc<Rules>, TlsError>>,
+    pub peer_rules: Option<Result<Arc<Rules>, TlsError>>,
 }
 
 impl Acceptor {
@@ -46,10 +46,10 @@ impl Acceptor {
             tracing::warn!("{why}");
         }
         let policy = Mutex::new(Arc::new(policy));
-        let acceptor = Arc::new(Acceptor { policy, figures: Mutex::default() });
+        let acceptor = Arc::new(Acceptor { policy, stats: Mutex::default() });
         let watched = Arc::downgrade(&acceptor);
         let thread = std::thread::Builder::new().name("tls-reload".into());
-        thread.spawn(move || watch(&watched)).map_err(unusable)?;
+        thread.spawn(move || watch(&watched)).map_err(setup_error)?;
         Ok(acceptor)
     }
 
@@ -62,19 +62,19 @@ impl Acceptor {
     pub fn change(&self, edit: &dyn Fn(&mut TlsSettings)) -> Result<(), TlsError> {
         let changed = self.replace(edit);
         if let Err(why) = &changed {
-            lock(&self.figures).failed_reloads += 1;
+            lock(&self.stats).failed_reloads += 1;
             tracing::warn!("TLS reload failed; keeping the previous configuration: {why}");
         }
         changed
     }
 
-    pub fn figures(&self) -> TlsFigures {
+    pub fn figures(&self) -> TlsStats {
         let expires_unix_s = self.policy().fields().expires_unix_s;
-        TlsFigures { expires_unix_s, ..*lock(&self.figures) }
+        TlsStats { expires_unix_s, ..*lock(&self.stats) }
     }
 
-    pub(super) fn count(&self, count: impl FnOnce(&mut TlsFigures)) {
-        count(&mut lock(&self.figures));
+    pub(super) fn update_stats(&self, update: impl FnOnce(&mut TlsStats)) {
+        update(&mut lock(&self.stats));
     }
 
     pub(super) fn policy(&self) -> Arc<Policy> {
@@ -87,8 +87,8 @@ impl Acceptor {
             let mut settings = old.settings.clone();
             edit(&mut settings);
             let new = Policy::load(settings)?;
-            if let Some(Err(why)) = &new.of_nodes
-                && !matches!(old.of_nodes, Some(Err(_)))
+            if let Some(Err(why)) = &new.peer_rules
+                && !matches!(old.peer_rules, Some(Err(_)))
             {
                 return Err(why.clone());
             }
@@ -98,10 +98,10 @@ impl Acceptor {
             {
                 return Ok(());
             }
-            let mut present = lock(&self.policy);
+            let mut current = lock(&self.policy);
             // Retry after a concurrent change, so that it is not lost.
-            if Arc::ptr_eq(&present, &old) {
-                *present = Arc::new(new);
+            if Arc::ptr_eq(&current, &old) {
+                *current = Arc::new(new);
                 break;
             }
         }
@@ -117,16 +117,20 @@ impl Policy {
 
     /// Validates an established session. Returns the user names in its certificate.
     pub fn admit(&self, session: &Session) -> Result<Vec<Vec<u8>>, TlsError> {
-        let Some((own, others)) = session.peer_chain().split_first() else { return Ok(Vec::new()) };
+        let Some((leaf, intermediates)) = session.peer_chain().split_first() else {
+            return Ok(Vec::new());
+        };
         // Each resumption yields a new ticket, so repeated resumptions could outlive the
         // certificate.
         if session.is_resumed() {
-            let verified = self.verifier.verify_client_cert(own, others, UnixTime::now());
+            let verified = self.verifier.verify_client_cert(leaf, intermediates, UnixTime::now());
             verified.map_err(|error| explain(&error, "client"))?;
         }
-        Ok(match (self.settings.user_field, Fields::of(own)) {
-            (UserField::CommonName, Some(of)) => Vec::from_iter(of.common_name().map(Vec::from)),
-            (UserField::Uri, Some(of)) => of.uris().map(Vec::from).collect(),
+        Ok(match (self.settings.user_field, Fields::of(leaf)) {
+            (UserField::CommonName, Some(fields)) => {
+                Vec::from_iter(fields.common_name().map(Vec::from))
+            }
+            (UserField::Uri, Some(fields)) => fields.uris().map(Vec::from).collect(),
             _ => Vec::new(),
         })
     }
@@ -141,7 +145,7 @@ impl Policy {
         let authorities = Arc::new(read_authorities(ca_file, ca_directory)?);
         let provider = Arc::new(provider(&settings)?);
         // As in Redis, do not send the CA list to clients.
-        let asks =
+        let verifier_builder =
             WebPkiClientVerifier::builder_with_provider(authorities.clone(), provider.clone())
                 .clear_root_hint_subjects();
         let verifier = match settings.client_auth {
@@ -151,24 +155,34 @@ impl Policy {
                            tls-auth-clients no";
                 return Err(TlsError(why.into()));
             }
-            ClientAuth::Yes => asks.build().map_err(unusable)?,
-            ClientAuth::Optional => asks.allow_unauthenticated().build().map_err(unusable)?,
+            ClientAuth::Yes => verifier_builder.build().map_err(setup_error)?,
+            ClientAuth::Optional => {
+                verifier_builder.allow_unauthenticated().build().map_err(setup_error)?
+            }
         };
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .map_err(unusable)?
+            .map_err(setup_error)?
             .with_client_cert_verifier(verifier.clone())
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity.clone())));
         config.ignore_client_order = settings.prefers_own_ciphers;
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         if settings.resumes_sessions && settings.session_timeout_s > 0 {
-            config.ticketer = Arc::new(Tickets::new(settings.session_timeout_s).map_err(unusable)?);
+            config.ticketer =
+                Arc::new(Tickets::new(settings.session_timeout_s).map_err(setup_error)?);
             config.send_tls13_tickets = 1;
         }
-        let of_nodes = || Rules::of_certificate(identity.clone(), authorities.clone());
-        let of_nodes = settings.covers_nodes().then(|| of_nodes().map(Arc::new));
-        Ok(Policy { settings, identity, authorities, verifier, config: Arc::new(config), of_nodes })
+        let peer_rules = || Rules::from_certificate(identity.clone(), authorities.clone());
+        let peer_rules = settings.covers_nodes().then(|| peer_rules().map(Arc::new));
+        Ok(Policy {
+            settings,
+            identity,
+            authorities,
+            verifier,
+            config: Arc::new(config),
+            peer_rules,
+        })
     }
 
     fn fields(&self) -> Fields<'_> {
@@ -200,7 +214,7 @@ fn watch(acceptor: &Weak<Acceptor>) {
     }
 }
 
-fn unusable(why: impl std::fmt::Display) -> TlsError {
+fn setup_error(why: impl std::fmt::Display) -> TlsError {
     TlsError(format!("cannot set up TLS: {why}"))
 }
 

@@ -44,7 +44,9 @@ impl Connector {
             .with_safe_default_protocol_versions()
             .map_err(|error| explain(&error, "server"))?;
         let builder = if is_insecure {
-            builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyServer(schemes)))
+            builder
+                .dangerous()
+                .with_custom_certificate_verifier(Arc::new(InsecureVerifier(schemes)))
         } else {
             let certificates = match (ca_file.as_str(), ca_directory.as_str()) {
                 ("", "") => system_certificates(),
@@ -71,19 +73,19 @@ impl Connector {
             .map_err(|_| TlsError(format!("'{name}' cannot be the name in a certificate")))?;
         let connection = ClientConnection::new(self.config.clone(), name);
         let connection = connection.map_err(|error| explain(&error, "server"))?;
-        Ok(Box::new(Secured(StreamOwned::new(connection, socket))))
+        Ok(Box::new(TlsStream(StreamOwned::new(connection, socket))))
     }
 }
 
-struct Secured(StreamOwned<ClientConnection, TcpStream>);
+struct TlsStream(StreamOwned<ClientConnection, TcpStream>);
 
-impl Read for Secured {
+impl Read for TlsStream {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.0.read(buffer).map_err(explain_io)
     }
 }
 
-impl Write for Secured {
+impl Write for TlsStream {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.write(bytes).map_err(explain_io)
     }
@@ -93,7 +95,7 @@ impl Write for Secured {
     }
 }
 
-impl Drop for Secured {
+impl Drop for TlsStream {
     fn drop(&mut self) {
         let StreamOwned { conn, sock } = &mut self.0;
         conn.send_close_notify();
@@ -114,9 +116,9 @@ fn explain_io(error: io::Error) -> io::Error {
 
 /// A signature by an unverified key proves nothing, so none is checked.
 #[derive(Debug)]
-struct AnyServer(Vec<SignatureScheme>);
+struct InsecureVerifier(Vec<SignatureScheme>);
 
-impl ServerCertVerifier for AnyServer {
+impl ServerCertVerifier for InsecureVerifier {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

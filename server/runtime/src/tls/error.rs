@@ -58,7 +58,7 @@ pub(super) fn explain(error: &Error, peer: &str) -> TlsError {
 }
 
 /// Explains a TLS error on a peer connection.
-pub(super) fn explain_of_node(error: &Error) -> TlsError {
+pub(super) fn explain_peer_error(error: &Error) -> TlsError {
     TlsError(match error {
         Error::DecryptError | Error::AlertReceived(Alert::BadRecordMac) => {
             "a TLS record was corrupted in transit; reconnecting. If this repeats, check the \

@@ -91,23 +91,25 @@ pub fn read_key(path: &Path, password: &str) -> Result<PrivateKeyDer<'static>, T
             "{path} {cause}: convert the key with `openssl pkcs8 -topk8 -in {path} -out NAME.key`"
         ))
     };
-    let (no_key, old) = ("has no whole private key in PEM form", "has an obsolete encryption");
+    let (no_key, obsolete) = ("has no whole private key in PEM form", "has an obsolete encryption");
     if text.contains("Proc-Type:") {
-        return Err(convert(old));
+        return Err(convert(obsolete));
     }
     if !text.contains(ENCRYPTED) {
         return PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|_| convert(no_key));
     }
     // The PEM reader skips the label of encrypted keys.
     let text = text.replace(ENCRYPTED, "PRIVATE KEY");
-    let sealed =
+    let encrypted =
         PrivatePkcs8KeyDer::from_pem_slice(text.as_bytes()).map_err(|_| convert(no_key))?;
-    let sealed = EncryptedPrivateKeyInfoRef::try_from(sealed.secret_pkcs8_der()).ok();
-    let sealed = sealed.ok_or_else(|| convert(old))?;
-    if !is_affordable(&sealed.encryption_algorithm.pbes2().ok_or_else(|| convert(old))?.kdf) {
+    let encrypted = EncryptedPrivateKeyInfoRef::try_from(encrypted.secret_pkcs8_der()).ok();
+    let encrypted = encrypted.ok_or_else(|| convert(obsolete))?;
+    if !is_kdf_cost_bounded(
+        &encrypted.encryption_algorithm.pbes2().ok_or_else(|| convert(obsolete))?.kdf,
+    ) {
         return Err(convert("is corrupt, or its key derivation cost is too high"));
     }
-    let key = sealed.decrypt(password).map_err(|_| {
+    let key = encrypted.decrypt(password).map_err(|_| {
         TlsError(format!(
             "the passphrase of {path} (tls-key-file-pass) is missing or wrong: give it, or \
              decrypt the key with `openssl pkey -in {path} -out NAME.key`"
@@ -117,7 +119,7 @@ pub fn read_key(path: &Path, password: &str) -> Result<PrivateKeyDer<'static>, T
 }
 
 /// Bounds the key derivation cost: `pkcs8` has no limit, and panics on an scrypt cost of 0.
-fn is_affordable(derivation: &Kdf) -> bool {
+fn is_kdf_cost_bounded(derivation: &Kdf) -> bool {
     if let Some(scrypt) = derivation.scrypt() {
         let factor = u64::from(scrypt.block_size) * u64::from(scrypt.parallelization);
         return (1..=SCRYPT_BLOCKS_MAX).contains(&scrypt.cost_parameter.saturating_mul(factor));

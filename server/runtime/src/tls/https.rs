@@ -79,16 +79,16 @@ impl<In: Transport> Connector<In> for Https {
         session.complete_io(&mut socket)?;
         let sizes = details.config;
         let buffers = LazyBuffers::new(sizes.input_buffer_size(), sizes.output_buffer_size());
-        Ok(Some(Box::new(Secured { tls: StreamOwned::new(session, socket), buffers })))
+        Ok(Some(Box::new(TlsTransport { tls: StreamOwned::new(session, socket), buffers })))
     }
 }
 
-struct Secured {
+struct TlsTransport {
     tls: StreamOwned<ClientConnection, TransportAdapter>,
     buffers: LazyBuffers,
 }
 
-impl Transport for Secured {
+impl Transport for TlsTransport {
     fn is_tls(&self) -> bool {
         true
     }
@@ -114,7 +114,7 @@ impl Transport for Secured {
     }
 }
 
-impl std::fmt::Debug for Secured {
+impl std::fmt::Debug for TlsTransport {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.tls.conn.fmt(f)
     }

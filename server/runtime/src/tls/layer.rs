@@ -25,22 +25,22 @@ pub struct Layer<M: Machine> {
     machine: M,
     acceptor: Arc<Acceptor>,
     ports: Vec<u16>,
-    wires: Wires,
+    connections: TlsConnections,
     handshakes: Handshakes,
     /// Connections waiting for encryption budget.
-    sendable: VecDeque<ConnId>,
+    send_queue: VecDeque<ConnId>,
     /// This layer's outputs, emitted before the machine's at the next end of a turn.
-    orders: Outputs<M>,
+    layer_outputs: Outputs<M>,
     /// The machine's outputs; empty between turns.
-    of_machine: Outputs<M>,
-    told: LineRate<(IpAddr, TlsError)>,
+    machine_outputs: Outputs<M>,
+    log_limiter: LineRate<(IpAddr, TlsError)>,
     now_ns: u64,
     turn: u64,
 }
 
 /// TLS connections by connection index.
 #[derive(Default)]
-struct Wires(Vec<Option<Box<Wire>>>);
+struct TlsConnections(Vec<Option<Box<Wire>>>);
 
 /// The unfinished handshakes. A refused client counts until it is closed.
 #[derive(Default)]
@@ -64,7 +64,7 @@ impl<M: Machine> Machine for Layer<M> {
     }
 
     fn awaits_long_word(&mut self, conn: ConnId) -> bool {
-        self.wires.get(conn).is_none() && self.machine.awaits_long_word(conn)
+        self.connections.get(conn).is_none() && self.machine.awaits_long_word(conn)
     }
 
     fn lend_buffer(&mut self, conn: ConnId) -> Option<(Vec<u8>, usize)> {
@@ -72,8 +72,8 @@ impl<M: Machine> Machine for Layer<M> {
     }
 
     fn on_end_ahead(&mut self, conn: ConnId) {
-        let is_open = |wire: &mut Wire| wire.handshake.is_none() && !wire.is_broken;
-        if self.wires.get(conn).is_none_or(is_open) {
+        let is_open = |tls_conn: &mut Wire| tls_conn.handshake.is_none() && !tls_conn.is_broken;
+        if self.connections.get(conn).is_none_or(is_open) {
             self.machine.on_end_ahead(conn);
         }
     }
@@ -89,9 +89,11 @@ impl<M: Machine> Machine for Layer<M> {
             | Input::ReceiveEnded { conn, .. }
             | Input::Sent { conn, .. }
             | Input::SentPart { conn }
-            | Input::SendFailed { conn, .. } => match self.wires.get(conn) {
+            | Input::SendFailed { conn, .. } => match self.connections.get(conn) {
                 None => self.machine.on_input(input),
-                Some(wire) if wire.handshake.is_some() => self.on_handshake_input(conn, input),
+                Some(tls_conn) if tls_conn.handshake.is_some() => {
+                    self.on_handshake_input(conn, input)
+                }
                 Some(_) => self.on_session_input(conn, input),
             },
             input => self.machine.on_input(input),
@@ -101,20 +103,20 @@ impl<M: Machine> Machine for Layer<M> {
     fn end_turn(&mut self, outputs: &mut Outputs<M>) -> Option<u64> {
         if !self.handshakes.by_deadline.is_empty() {
             self.step_handshakes();
-            self.bound_handshakes();
+            self.evict_handshakes();
         }
-        for order in self.orders.drain(..) {
-            if let Output::Close { conn } = order {
-                self.wires.0[conn.index as usize] = None;
+        for layer_output in self.layer_outputs.drain(..) {
+            if let Output::Close { conn } = layer_output {
+                self.connections.0[conn.index as usize] = None;
             }
-            outputs.push(order);
+            outputs.push(layer_output);
         }
-        let mut of_machine = std::mem::take(&mut self.of_machine);
-        let wake_ns = self.machine.end_turn(&mut of_machine);
-        outputs.extend(of_machine.drain(..).filter_map(|output| self.translate(output)));
-        self.of_machine = of_machine;
-        self.seal_slices(outputs);
-        if self.sendable.len() + self.orders.len() + self.handshakes.ready.len() > 0 {
+        let mut machine_outputs = std::mem::take(&mut self.machine_outputs);
+        let wake_ns = self.machine.end_turn(&mut machine_outputs);
+        outputs.extend(machine_outputs.drain(..).filter_map(|output| self.translate(output)));
+        self.machine_outputs = machine_outputs;
+        self.encrypt_queued(outputs);
+        if self.send_queue.len() + self.layer_outputs.len() + self.handshakes.ready.len() > 0 {
             return Some(self.now_ns);
         }
         let deadline_ns = self.handshakes.by_deadline.first().map(|(at_ns, _)| *at_ns);
@@ -134,12 +136,12 @@ impl<M: Machine> Layer<M> {
             machine,
             acceptor,
             ports,
-            wires: Wires::default(),
+            connections: TlsConnections::default(),
             handshakes: Handshakes { count_max: handshakes_max, ..Handshakes::default() },
-            sendable: VecDeque::new(),
-            orders: Vec::new(),
-            of_machine: Vec::new(),
-            told: LineRate::default(),
+            send_queue: VecDeque::new(),
+            layer_outputs: Vec::new(),
+            machine_outputs: Vec::new(),
+            log_limiter: LineRate::default(),
             now_ns: 0,
             turn: 0,
         }
@@ -148,24 +150,24 @@ impl<M: Machine> Layer<M> {
     fn on_accepted(&mut self, conn: ConnId, peer: SocketAddr, local: SocketAddr) {
         let (policy, index) = (self.acceptor.policy(), conn.index as usize);
         let deadline_ns = self.now_ns + policy.settings.handshake_timeout_ms * 1_000_000;
-        self.wires.0.resize_with(self.wires.0.len().max(index + 1), || None);
+        self.connections.0.resize_with(self.connections.0.len().max(index + 1), || None);
         match Wire::accept(conn, (peer, local), policy, deadline_ns) {
-            Ok(wire) => {
-                self.wires.0[index] = Some(wire);
+            Ok(tls_conn) => {
+                self.connections.0[index] = Some(tls_conn);
                 self.handshakes.by_deadline.insert((deadline_ns, conn));
             }
             Err(why) => {
-                self.tell(peer, why);
-                self.orders.push(Output::Close { conn });
+                self.log_disconnect(peer, why);
+                self.layer_outputs.push(Output::Close { conn });
             }
         }
     }
 
     fn on_handshake_input(&mut self, conn: ConnId, input: Input<'_, M::Message, M::LogDone>) {
-        let Some(wire) = self.wires.get(conn) else { return };
-        let Some(handshake) = &mut wire.handshake else { return };
+        let Some(tls_conn) = self.connections.get(conn) else { return };
+        let Some(handshake) = &mut tls_conn.handshake else { return };
         match input {
-            Input::Received { bytes, .. } if !wire.is_broken => {
+            Input::Received { bytes, .. } if !tls_conn.is_broken => {
                 if handshake.unread.is_empty() {
                     self.handshakes.ready.push_back(conn);
                 }
@@ -175,41 +177,43 @@ impl<M: Machine> Layer<M> {
                 // Only pause: the excess may be commands after the handshake.
                 if handshake.received_bytes > HANDSHAKE_BYTES_MAX && !handshake.is_paused {
                     handshake.is_paused = true;
-                    self.orders.push(Output::PauseReceive { conn });
+                    self.layer_outputs.push(Output::PauseReceive { conn });
                 }
             }
             Input::Sent { buffer, .. } => {
-                wire.on_sent(buffer);
-                self.orders.extend(wire.next_send());
+                tls_conn.on_sent(buffer);
+                self.layer_outputs.extend(tls_conn.next_send());
             }
-            Input::ReceiveEnded { .. } if !handshake.unread.is_empty() => wire.has_ended = true,
+            Input::ReceiveEnded { .. } if !handshake.unread.is_empty() => tls_conn.has_ended = true,
             Input::ReceiveEnded { .. } | Input::SendFailed { .. } => self.abandon(conn),
             _ => {}
         }
     }
 
     fn on_session_input(&mut self, conn: ConnId, input: Input<'_, M::Message, M::LogDone>) {
-        let (Some(wire), machine) = (self.wires.get(conn), &mut self.machine) else { return };
+        let (Some(tls_conn), machine) = (self.connections.get(conn), &mut self.machine) else {
+            return;
+        };
         match input {
-            Input::Sent { buffer, .. } => match wire.on_sent(buffer) {
+            Input::Sent { buffer, .. } => match tls_conn.on_sent(buffer) {
                 Some(buffer) => machine.on_input(Input::Sent { conn, buffer }),
-                None if wire.slice_bytes() > 0 => {
+                None if tls_conn.slice_bytes() > 0 => {
                     machine.on_input(Input::SentPart { conn });
-                    self.sendable.push_back(conn);
+                    self.send_queue.push_back(conn);
                 }
                 None => {}
             },
-            _ if wire.is_broken => {}
-            Input::Received { .. } | Input::ReceiveEnded { .. } if wire.has_ended => {}
+            _ if tls_conn.is_broken => {}
+            Input::Received { .. } | Input::ReceiveEnded { .. } if tls_conn.has_ended => {}
             Input::Received { bytes, .. } => {
                 let deliver = |bytes: &[u8]| machine.on_input(Input::Received { conn, bytes });
-                if let Err(why) = wire.session.receive(bytes, deliver) {
-                    wire.shut();
+                if let Err(why) = tls_conn.session.receive(bytes, deliver) {
+                    tls_conn.shut();
                     machine.on_input(Input::SendFailed { conn, error: OsError(libc::EPROTO) });
-                    let peer = wire.peer;
-                    self.tell(peer, why);
-                } else if wire.session.has_peer_ended() {
-                    wire.has_ended = true;
+                    let peer = tls_conn.peer;
+                    self.log_disconnect(peer, why);
+                } else if tls_conn.session.has_peer_ended() {
+                    tls_conn.has_ended = true;
                     machine.on_input(Input::ReceiveEnded { conn, error: None });
                 }
             }
@@ -224,11 +228,11 @@ impl<M: Machine> Layer<M> {
         }
         for _ in 0..2 * self.acceptor.policy().settings.handshakes_per_turn {
             let Some(conn) = self.handshakes.ready.pop_front() else { break };
-            let Some(wire) = self.wires.get(conn) else { continue };
-            let has_ended = wire.has_ended;
-            match wire.step() {
+            let Some(tls_conn) = self.connections.get(conn) else { continue };
+            let has_ended = tls_conn.has_ended;
+            match tls_conn.step() {
                 Ok(Some(admitted)) => self.admit(conn, &admitted),
-                Ok(None) => self.orders.extend(wire.next_send()),
+                Ok(None) => self.layer_outputs.extend(tls_conn.next_send()),
                 Err(why) => self.refuse(conn, why),
             }
             if has_ended {
@@ -238,7 +242,7 @@ impl<M: Machine> Layer<M> {
     }
 
     /// Drops expired or excess handshakes, oldest first, so idle connections cannot block others.
-    fn bound_handshakes(&mut self) {
+    fn evict_handshakes(&mut self) {
         while let Some(&(deadline_ns, conn)) = self.handshakes.by_deadline.first() {
             let Handshakes { by_deadline, received_bytes, count_max, .. } = &self.handshakes;
             let why = if by_deadline.len() > *count_max || *received_bytes > HANDSHAKES_BYTES_MAX {
@@ -254,16 +258,16 @@ impl<M: Machine> Layer<M> {
     }
 
     fn admit(&mut self, conn: ConnId, admitted: &Admitted) {
-        let Some(wire) = self.wires.get(conn) else { return };
-        let Some(handshake) = self.handshakes.remove(wire) else { return };
-        self.acceptor.count(|figures| {
-            figures.handshakes += 1;
-            figures.resumed += u64::from(wire.session.is_resumed());
+        let Some(tls_conn) = self.connections.get(conn) else { return };
+        let Some(handshake) = self.handshakes.remove(tls_conn) else { return };
+        self.acceptor.update_stats(|stats| {
+            stats.handshakes += 1;
+            stats.resumed += u64::from(tls_conn.session.is_resumed());
         });
-        self.orders.extend(handshake.is_paused.then_some(Output::ResumeReceive { conn }));
+        self.layer_outputs.extend(handshake.is_paused.then_some(Output::ResumeReceive { conn }));
         // The session ticket is sent with the first reply, if this turn has one.
-        self.sendable.push_back(conn);
-        let (peer, local) = (wire.peer, handshake.local);
+        self.send_queue.push_back(conn);
+        let (peer, local) = (tls_conn.peer, handshake.local);
         self.machine.on_input(Input::Accepted { conn, port: Port::Client, peer, local });
         if !admitted.names.is_empty() {
             self.machine.on_certified(conn, &admitted.names);
@@ -271,31 +275,39 @@ impl<M: Machine> Layer<M> {
         if !admitted.plain.is_empty() {
             self.machine.on_input(Input::Received { conn, bytes: &admitted.plain });
         }
-        wire.has_ended |= wire.session.has_peer_ended();
-        if wire.has_ended {
+        tls_conn.has_ended |= tls_conn.session.has_peer_ended();
+        if tls_conn.has_ended {
             self.machine.on_input(Input::ReceiveEnded { conn, error: None });
         }
     }
 
-    /// Sends an alert and lets the client close, since a reset could overtake the alert.
+    /// Sends a TLS alert and lets the client close. Closing here could cause a TCP reset, which may
+    /// overtake the alert.
     fn refuse(&mut self, conn: ConnId, why: TlsError) {
-        let Some(wire) = self.wires.get(conn).filter(|wire| !wire.is_broken) else { return };
-        wire.shut();
-        if let Some(alert) = wire.next_send() {
-            self.orders.extend([alert, Output::EndSend { conn }, Output::ResumeReceive { conn }]);
+        let Some(tls_conn) = self.connections.get(conn).filter(|tls_conn| !tls_conn.is_broken)
+        else {
+            return;
+        };
+        tls_conn.shut();
+        if let Some(alert) = tls_conn.next_send() {
+            self.layer_outputs.extend([
+                alert,
+                Output::EndSend { conn },
+                Output::ResumeReceive { conn },
+            ]);
         }
-        let peer = wire.peer;
-        self.acceptor.count(|figures| figures.refused += 1);
-        self.tell(peer, why);
+        let peer = tls_conn.peer;
+        self.acceptor.update_stats(|stats| stats.refused += 1);
+        self.log_disconnect(peer, why);
     }
 
     /// Closes a connection if its handshake is still pending.
     fn abandon(&mut self, conn: ConnId) {
-        if let Some(wire) = self.wires.get(conn)
-            && self.handshakes.remove(wire).is_some()
+        if let Some(tls_conn) = self.connections.get(conn)
+            && self.handshakes.remove(tls_conn).is_some()
         {
-            wire.shut();
-            self.orders.push(Output::Close { conn });
+            tls_conn.shut();
+            self.layer_outputs.push(Output::Close { conn });
         }
     }
 
@@ -309,60 +321,60 @@ impl<M: Machine> Layer<M> {
             Output::Close { conn } => conn,
             _ => return Some(output),
         };
-        let Some(wire) = self.wires.get(conn) else { return Some(output) };
+        let Some(tls_conn) = self.connections.get(conn) else { return Some(output) };
         if let Ok((bytes, await_sent)) = output.into_send() {
-            wire.begin_send(bytes, await_sent, self.turn);
-            if wire.slice_bytes() > SEAL_AT_ONCE_BYTES_MAX {
-                self.sendable.push_back(conn);
+            tls_conn.begin_send(bytes, await_sent, self.turn);
+            if tls_conn.slice_bytes() > SEAL_AT_ONCE_BYTES_MAX {
+                self.send_queue.push_back(conn);
                 return None;
             }
         } else {
             // Close in the next turn, so that `close_notify` can be sent.
-            wire.shut();
-            self.orders.push(Output::Close { conn });
+            tls_conn.shut();
+            self.layer_outputs.push(Output::Close { conn });
         }
-        wire.next_send()
+        tls_conn.next_send()
     }
 
-    fn seal_slices(&mut self, outputs: &mut Outputs<M>) {
+    fn encrypt_queued(&mut self, outputs: &mut Outputs<M>) {
         let mut sealed_bytes = 0;
         while sealed_bytes < SEAL_TURN_BYTES_MAX
-            && let Some(conn) = self.sendable.pop_front()
+            && let Some(conn) = self.send_queue.pop_front()
         {
-            if let Some(wire) = self.wires.get(conn) {
-                wire.await_if_late(self.turn);
-                sealed_bytes += wire.slice_bytes();
-                outputs.extend(wire.next_send());
+            if let Some(tls_conn) = self.connections.get(conn) {
+                tls_conn.await_if_late(self.turn);
+                sealed_bytes += tls_conn.slice_bytes();
+                outputs.extend(tls_conn.next_send());
             }
         }
     }
 
-    fn tell(&mut self, client: SocketAddr, why: TlsError) {
-        if self.told.admits((client.ip(), why.clone()), self.now_ns) {
+    fn log_disconnect(&mut self, client: SocketAddr, why: TlsError) {
+        if self.log_limiter.admits((client.ip(), why.clone()), self.now_ns) {
             tracing::warn!(
-                %client, suppressed = self.told.take_left_out(),
+                %client, suppressed = self.log_limiter.take_left_out(),
                 "client disconnected: {why}"
             );
         }
     }
 }
 
-impl Wires {
+impl TlsConnections {
     fn get(&mut self, conn: ConnId) -> Option<&mut Wire> {
-        self.0.get_mut(conn.index as usize)?.as_deref_mut().filter(|wire| wire.conn == conn)
+        self.0.get_mut(conn.index as usize)?.as_deref_mut().filter(|tls_conn| tls_conn.conn == conn)
     }
 }
 
 impl Handshakes {
-    fn remove(&mut self, wire: &mut Wire) -> Option<Box<Handshake>> {
-        let handshake = wire.handshake.take()?;
-        self.by_deadline.remove(&(handshake.deadline_ns, wire.conn));
+    fn remove(&mut self, tls_conn: &mut Wire) -> Option<Box<Handshake>> {
+        let handshake = tls_conn.handshake.take()?;
+        self.by_deadline.remove(&(handshake.deadline_ns, tls_conn.conn));
         self.received_bytes -= handshake.received_bytes;
         // The oldest is near the front, so the search is short.
         if !handshake.unread.is_empty()
-            && let Some(place) = self.ready.iter().position(|conn| *conn == wire.conn)
+            && let Some(position) = self.ready.iter().position(|conn| *conn == tls_conn.conn)
         {
-            self.ready.remove(place);
+            self.ready.remove(position);
         }
         Some(handshake)
     }

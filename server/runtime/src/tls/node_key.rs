@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn key_is_made_once_kept_secret_and_refused_when_cut() {
+    fn key_is_stable_private_and_refused_if_truncated() {
         let [one, other] = [0; 2].map(|_| tempfile::tempdir().unwrap());
         let load = |folder: &tempfile::TempDir| load_or_create(folder.path()).map(|key| key.1);
         let made = load(&one).unwrap();

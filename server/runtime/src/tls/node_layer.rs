@@ -28,24 +28,24 @@ type Out<M> = Output<<M as Machine>::Message, <M as Machine>::LogOperation>;
 type In<'a, M> = Input<'a, <M as Machine>::Message, <M as Machine>::LogDone>;
 
 /// Prefix of a socket's handover data. The session's channel binding follows.
-const PARKED: &[u8; 8] = b"QUORPARK";
+const HANDOVER_MAGIC: &[u8; 8] = b"QUORPARK";
 
 pub struct NodeLayer<M: Machine> {
     machine: M,
     /// `None`: the layer does nothing.
     tls: Option<Arc<NodeTls>>,
     /// By connection index. Empty until the first peer connection.
-    lines: Vec<Option<Box<Line>>>,
+    peer_conns: Vec<Option<Box<PeerConn>>>,
     /// Connects in flight, with their attempt ids.
     dials: Vec<(u64, SocketAddr)>,
     /// Handshakes with work to do, and sends waiting for encryption budget.
-    ready: VecDeque<ConnId>,
-    sendable: VecDeque<ConnId>,
+    ready_handshakes: VecDeque<ConnId>,
+    send_queue: VecDeque<ConnId>,
     /// This layer's outputs, emitted before the machine's at the next end of a turn.
-    orders: Vec<Out<M>>,
+    layer_outputs: Vec<Out<M>>,
     /// The machine's outputs; empty between turns.
-    of_machine: Vec<Out<M>>,
-    told: LineRate<(IpAddr, TlsError)>,
+    machine_outputs: Vec<Out<M>>,
+    log_limiter: LineRate<(IpAddr, TlsError)>,
     now_ns: u64,
     turn: u64,
     /// Bytes encrypted in this turn.
@@ -53,15 +53,15 @@ pub struct NodeLayer<M: Machine> {
 }
 
 /// A peer connection.
-struct Line {
+struct PeerConn {
     conn: ConnId,
     peer: SocketAddr,
-    /// `None` until an accepted connection has sent its first byte.
+    /// The TLS state. `None` until an accepted connection has sent its first byte.
     wire: Option<Wire>,
     handshake: Option<Handshake>,
     channel: Option<Channel>,
     /// Shut down the write side after the pending bytes.
-    ends_send: bool,
+    shutdown_after_send: bool,
 }
 
 struct Handshake {
@@ -83,7 +83,7 @@ impl<M: Machine> Machine for NodeLayer<M> {
     }
 
     fn awaits_long_word(&mut self, conn: ConnId) -> bool {
-        line_of(&mut self.lines, conn).is_none() && self.machine.awaits_long_word(conn)
+        find_peer_conn(&mut self.peer_conns, conn).is_none() && self.machine.awaits_long_word(conn)
     }
 
     fn lend_buffer(&mut self, conn: ConnId) -> Option<(Vec<u8>, usize)> {
@@ -100,26 +100,28 @@ impl<M: Machine> Machine for NodeLayer<M> {
 
     #[inline]
     fn on_input(&mut self, input: In<'_, M>) {
-        let is_own = match input {
+        let is_peer_input = match input {
             Input::Received { conn, .. }
             | Input::Sent { conn, .. }
-            | Input::ReceiveEnded { conn, .. } => line_of(&mut self.lines, conn).is_some(),
+            | Input::ReceiveEnded { conn, .. } => {
+                find_peer_conn(&mut self.peer_conns, conn).is_some()
+            }
             Input::Accepted { port: Port::Peer, .. } | Input::Connected { .. } => {
                 self.tls.is_some()
             }
             _ => false,
         };
-        if is_own { self.on_own_input(input) } else { self.machine.on_input(input) }
+        if is_peer_input { self.on_peer_input(input) } else { self.machine.on_input(input) }
     }
 
     #[inline]
     fn end_turn(&mut self, outputs: &mut Vec<Out<M>>) -> Option<u64> {
-        if !self.lines.is_empty() {
-            return self.end_turn_with_lines(outputs);
+        if !self.peer_conns.is_empty() {
+            return self.end_turn_with_peers(outputs);
         }
         let wake_ns = self.machine.end_turn(outputs);
         if self.tls.as_deref().is_some_and(NodeTls::is_prepared) {
-            outputs.iter().for_each(|output| self.note_dial(output));
+            outputs.iter().for_each(|output| self.record_dial(output));
         }
         wake_ns
     }
@@ -130,13 +132,13 @@ impl<M: Machine> NodeLayer<M> {
         NodeLayer {
             machine,
             tls,
-            lines: Vec::new(),
+            peer_conns: Vec::new(),
             dials: Vec::new(),
-            ready: VecDeque::new(),
-            sendable: VecDeque::new(),
-            orders: Vec::new(),
-            of_machine: Vec::new(),
-            told: LineRate::default(),
+            ready_handshakes: VecDeque::new(),
+            send_queue: VecDeque::new(),
+            layer_outputs: Vec::new(),
+            machine_outputs: Vec::new(),
+            log_limiter: LineRate::default(),
             now_ns: 0,
             turn: 0,
             sealed_bytes: 0,
@@ -144,21 +146,21 @@ impl<M: Machine> NodeLayer<M> {
     }
 
     #[inline(never)]
-    fn on_own_input(&mut self, input: In<'_, M>) {
+    fn on_peer_input(&mut self, input: In<'_, M>) {
         match input {
             Input::Accepted { conn, peer, .. } => {
                 self.insert(conn, peer);
                 self.machine.on_input(input);
             }
             Input::Connected { attempt, result } => {
-                let place = self.dials.iter().position(|(own, _)| *own == attempt);
-                let address = place.map(|place| self.dials.swap_remove(place).1);
+                let position = self.dials.iter().position(|(id, _)| *id == attempt);
+                let address = position.map(|position| self.dials.swap_remove(position).1);
                 self.machine.on_input(input);
                 if let Some(conn) = result.ok().filter(|conn| !self.machine.stays_plain(*conn)) {
                     let address = address.expect("a node has its key before it connects");
                     self.insert(conn, address);
                     self.begin_handshake(conn, |rules| rules.connect(address));
-                    self.ready.push_back(conn);
+                    self.ready_handshakes.push_back(conn);
                 }
             }
             Input::Received { conn, bytes } => self.on_received(conn, bytes),
@@ -174,10 +176,16 @@ impl<M: Machine> NodeLayer<M> {
 
     fn insert(&mut self, conn: ConnId, peer: SocketAddr) {
         let index = conn.index as usize;
-        self.lines.resize_with(self.lines.len().max(index + 1), || None);
-        let line =
-            Line { conn, peer, wire: None, handshake: None, channel: None, ends_send: false };
-        self.lines[index] = Some(Box::new(line));
+        self.peer_conns.resize_with(self.peer_conns.len().max(index + 1), || None);
+        let peer_conn = PeerConn {
+            conn,
+            peer,
+            wire: None,
+            handshake: None,
+            channel: None,
+            shutdown_after_send: false,
+        };
+        self.peer_conns[index] = Some(Box::new(peer_conn));
     }
 
     fn begin_handshake(
@@ -185,11 +193,15 @@ impl<M: Machine> NodeLayer<M> {
         conn: ConnId,
         begin: impl FnOnce(&Rules) -> Result<super::Session, TlsError>,
     ) {
-        let (Some(tls), Some(line)) = (&self.tls, line_of(&mut self.lines, conn)) else { return };
+        let (Some(tls), Some(peer_conn)) = (&self.tls, find_peer_conn(&mut self.peer_conns, conn))
+        else {
+            return;
+        };
         match tls.rules().and_then(|rules| Ok((begin(&rules)?, rules))) {
             Ok((session, rules)) => {
-                line.wire = Some(Wire::new(conn, line.peer, session));
-                line.handshake = Some(Handshake { rules, unread: Vec::new(), received_bytes: 0 });
+                peer_conn.wire = Some(Wire::new(conn, peer_conn.peer, session));
+                peer_conn.handshake =
+                    Some(Handshake { rules, unread: Vec::new(), received_bytes: 0 });
             }
             Err(why) => self.fail(conn, why),
         }
@@ -197,13 +209,13 @@ impl<M: Machine> NodeLayer<M> {
 
     fn on_received(&mut self, conn: ConnId, bytes: &[u8]) {
         let machine = &mut self.machine;
-        let Some(line) = line_of(&mut self.lines, conn) else { return };
-        match (&mut line.wire, &mut line.handshake) {
+        let Some(peer_conn) = find_peer_conn(&mut self.peer_conns, conn) else { return };
+        match (&mut peer_conn.wire, &mut peer_conn.handshake) {
             (None, _) => self.on_first_bytes(conn, bytes),
             (Some(wire), _) if wire.is_broken => {}
             (Some(_), Some(handshake)) => {
                 if handshake.unread.is_empty() {
-                    self.ready.push_back(conn);
+                    self.ready_handshakes.push_back(conn);
                 }
                 handshake.unread.extend_from_slice(bytes);
                 handshake.received_bytes += bytes.len();
@@ -224,37 +236,39 @@ impl<M: Machine> NodeLayer<M> {
     fn on_first_bytes(&mut self, conn: ConnId, bytes: &[u8]) {
         if bytes.first() == HELLO_BEGIN.first() {
             self.begin_handshake(conn, Rules::accept);
-            if line_of(&mut self.lines, conn).is_some_and(|line| line.wire.is_some()) {
+            if find_peer_conn(&mut self.peer_conns, conn)
+                .is_some_and(|peer_conn| peer_conn.wire.is_some())
+            {
                 self.on_received(conn, bytes);
             }
             return;
         }
-        let claimed = bytes.strip_prefix(PARKED).and_then(|rest| {
+        let claimed = bytes.strip_prefix(HANDOVER_MAGIC).and_then(|rest| {
             let (binding, rest) = rest.split_first_chunk()?;
             Some((self.tls.as_ref()?.claim(Binding(*binding))?, rest))
         });
         let Some((Parked { mut wire, channel, plain, .. }, rest)) = claimed else {
-            self.lines[conn.index as usize] = None;
+            self.peer_conns[conn.index as usize] = None;
             return self.machine.on_input(Input::Received { conn, bytes });
         };
-        let Some(line) = line_of(&mut self.lines, conn) else { return };
+        let Some(peer_conn) = find_peer_conn(&mut self.peer_conns, conn) else { return };
         wire.conn = conn;
-        (line.wire, line.channel) = (Some(wire), Some(channel));
+        (peer_conn.wire, peer_conn.channel) = (Some(wire), Some(channel));
         self.machine.on_secured(conn, channel);
         self.machine.on_input(Input::Received { conn, bytes: &plain });
         self.on_received(conn, rest);
     }
 
     fn on_sent(&mut self, conn: ConnId, buffer: Vec<u8>) {
-        let Some(line) = line_of(&mut self.lines, conn) else { return };
-        let Some(wire) = &mut line.wire else { return };
+        let Some(peer_conn) = find_peer_conn(&mut self.peer_conns, conn) else { return };
+        let Some(wire) = &mut peer_conn.wire else { return };
         let done = wire.on_sent(buffer);
         if wire.has_unsent() {
-            self.sendable.push_back(conn);
+            self.send_queue.push_back(conn);
         }
         match done {
             Some(buffer) => self.machine.on_input(Input::Sent { conn, buffer }),
-            None if line.channel.is_some() && wire.slice_bytes() > 0 => {
+            None if peer_conn.channel.is_some() && wire.slice_bytes() > 0 => {
                 self.machine.on_input(Input::SentPart { conn });
             }
             None => {}
@@ -262,8 +276,10 @@ impl<M: Machine> NodeLayer<M> {
     }
 
     fn step_handshake(&mut self, conn: ConnId) {
-        let Some(line) = line_of(&mut self.lines, conn) else { return };
-        let (Some(wire), Some(handshake)) = (&mut line.wire, &mut line.handshake) else { return };
+        let Some(peer_conn) = find_peer_conn(&mut self.peer_conns, conn) else { return };
+        let (Some(wire), Some(handshake)) = (&mut peer_conn.wire, &mut peer_conn.handshake) else {
+            return;
+        };
         let (unread, mut plain) = (std::mem::take(&mut handshake.unread), Vec::new());
         let read = wire.session.receive(&unread, |bytes| plain.extend_from_slice(bytes));
         let admit = || handshake.rules.admit(&wire.session);
@@ -272,61 +288,62 @@ impl<M: Machine> NodeLayer<M> {
             Ok(None) => wire.flush(),
             Ok(Some(channel)) => {
                 // The final handshake messages go out with the first data.
-                (line.handshake, line.channel) = (None, Some(channel));
+                (peer_conn.handshake, peer_conn.channel) = (None, Some(channel));
                 self.machine.on_secured(conn, channel);
                 if !plain.is_empty() {
                     self.machine.on_input(Input::Received { conn, bytes: &plain });
                 }
             }
         }
-        self.sendable.push_back(conn);
+        self.send_queue.push_back(conn);
     }
 
     /// Reports a socket failure to the machine, which closes the connection.
     fn fail(&mut self, conn: ConnId, why: TlsError) {
-        let Some(line) = line_of(&mut self.lines, conn) else { return };
-        line.handshake = None;
-        if let Some(wire) = &mut line.wire {
+        let Some(peer_conn) = find_peer_conn(&mut self.peer_conns, conn) else { return };
+        peer_conn.handshake = None;
+        if let Some(wire) = &mut peer_conn.wire {
             wire.shut();
-            self.orders.extend(wire.next_send());
+            self.layer_outputs.extend(wire.next_send());
         }
-        let address = line.peer;
-        if self.told.admits((address.ip(), why.clone()), self.now_ns) {
-            let suppressed = self.told.take_left_out();
+        let address = peer_conn.peer;
+        if self.log_limiter.admits((address.ip(), why.clone()), self.now_ns) {
+            let suppressed = self.log_limiter.take_left_out();
             tracing::error!(%address, suppressed, "peer connection rejected: {why}");
         }
         self.machine.on_input(Input::SendFailed { conn, error: OsError(libc::EPROTO) });
     }
 
     #[inline(never)]
-    fn end_turn_with_lines(&mut self, outputs: &mut Vec<Out<M>>) -> Option<u64> {
+    fn end_turn_with_peers(&mut self, outputs: &mut Vec<Out<M>>) -> Option<u64> {
         (self.turn, self.sealed_bytes) = (self.turn + 1, 0);
         let mut steps = 0;
         while steps < NODE_HANDSHAKE_STEPS_MAX
-            && let Some(conn) = self.ready.pop_front()
+            && let Some(conn) = self.ready_handshakes.pop_front()
         {
-            steps += usize::from(line_of(&mut self.lines, conn).is_some());
+            steps += usize::from(find_peer_conn(&mut self.peer_conns, conn).is_some());
             self.step_handshake(conn);
         }
-        outputs.append(&mut self.orders);
-        let mut of_machine = std::mem::take(&mut self.of_machine);
-        let wake_ns = self.machine.end_turn(&mut of_machine);
-        for output in of_machine.drain(..) {
+        outputs.append(&mut self.layer_outputs);
+        let mut machine_outputs = std::mem::take(&mut self.machine_outputs);
+        let wake_ns = self.machine.end_turn(&mut machine_outputs);
+        for output in machine_outputs.drain(..) {
             self.translate(output, outputs);
         }
-        self.of_machine = of_machine;
+        self.machine_outputs = machine_outputs;
         while self.sealed_bytes < SEAL_TURN_BYTES_MAX
-            && let Some(conn) = self.sendable.pop_front()
+            && let Some(conn) = self.send_queue.pop_front()
         {
-            if let Some(line) = line_of(&mut self.lines, conn) {
-                self.sealed_bytes += line.send(self.turn, outputs);
+            if let Some(peer_conn) = find_peer_conn(&mut self.peer_conns, conn) {
+                self.sealed_bytes += peer_conn.send(self.turn, outputs);
             }
         }
-        let has_rest = self.ready.len() + self.sendable.len() + self.orders.len() > 0;
-        if has_rest { Some(self.now_ns) } else { wake_ns }
+        let has_more_work =
+            self.ready_handshakes.len() + self.send_queue.len() + self.layer_outputs.len() > 0;
+        if has_more_work { Some(self.now_ns) } else { wake_ns }
     }
 
-    fn note_dial(&mut self, output: &Out<M>) {
+    fn record_dial(&mut self, output: &Out<M>) {
         if let (Output::Connect { attempt, address }, Some(_)) = (output, &self.tls) {
             self.dials.push((*attempt, *address));
         }
@@ -340,26 +357,29 @@ impl<M: Machine> NodeLayer<M> {
         | Output::EndSend { conn }
         | Output::HandOver { conn, .. }) = output
         else {
-            self.note_dial(&output);
+            self.record_dial(&output);
             return outputs.push(output);
         };
-        let Some(line) = line_of(&mut self.lines, conn) else { return outputs.push(output) };
-        match (output.into_send(), &mut line.wire) {
+        let Some(peer_conn) = find_peer_conn(&mut self.peer_conns, conn) else {
+            return outputs.push(output);
+        };
+        match (output.into_send(), &mut peer_conn.wire) {
             (Ok((bytes, await_sent)), Some(wire)) => {
                 // Keep the output order, so that log entries are sent before replies.
-                let has_room = self.sealed_bytes < SEAL_TURN_BYTES_MAX && self.sendable.is_empty();
-                let goes_now = has_room || bytes.len() <= SEAL_AT_ONCE_BYTES_MAX;
+                let has_budget =
+                    self.sealed_bytes < SEAL_TURN_BYTES_MAX && self.send_queue.is_empty();
+                let sends_now = has_budget || bytes.len() <= SEAL_AT_ONCE_BYTES_MAX;
                 wire.begin_send(bytes, await_sent, self.turn);
-                match goes_now {
-                    true => self.sealed_bytes += line.send(self.turn, outputs),
-                    false => self.sendable.push_back(conn),
+                match sends_now {
+                    true => self.sealed_bytes += peer_conn.send(self.turn, outputs),
+                    false => self.send_queue.push_back(conn),
                 }
             }
             // Without a session, drop the bytes: never send plaintext.
             (Ok(_), None) => {}
             (Err(Output::EndSend { .. }), _) => {
-                line.ends_send = true;
-                self.sendable.push_back(conn);
+                peer_conn.shutdown_after_send = true;
+                self.send_queue.push_back(conn);
             }
             (Err(Output::HandOver { to, bytes, .. }), _) => {
                 outputs.push(self.park(conn, to, bytes))
@@ -367,36 +387,37 @@ impl<M: Machine> NodeLayer<M> {
             (Err(close), wire) => {
                 // Close a failed session in the next turn, after its alert is sent.
                 let is_broken = wire.as_ref().is_some_and(|wire| wire.is_broken);
-                self.lines[conn.index as usize] = None;
-                if is_broken { self.orders.push(close) } else { outputs.push(close) }
+                self.peer_conns[conn.index as usize] = None;
+                if is_broken { self.layer_outputs.push(close) } else { outputs.push(close) }
             }
         }
     }
 
     /// Stores the session for the target core, which looks it up by the handover data.
     fn park(&mut self, conn: ConnId, to: u16, plain: Vec<u8>) -> Out<M> {
-        let line = self.lines[conn.index as usize].take();
-        let session = line.and_then(|line| line.wire.zip(line.channel));
+        let peer_conn = self.peer_conns[conn.index as usize].take();
+        let session = peer_conn.and_then(|peer_conn| peer_conn.wire.zip(peer_conn.channel));
         let session = session.filter(|(wire, _)| !wire.is_sending && !wire.is_broken);
         let (Some(tls), Some((wire, channel))) = (&self.tls, session) else {
             return Output::Close { conn };
         };
         tls.park(Parked { wire, channel, plain, since_ns: self.now_ns });
-        Output::HandOver { conn, to, bytes: [&PARKED[..], &channel.binding.0].concat() }
+        Output::HandOver { conn, to, bytes: [&HANDOVER_MAGIC[..], &channel.binding.0].concat() }
     }
 }
 
-impl Line {
+impl PeerConn {
     /// Starts the next send if the socket is idle. Returns the number of bytes encrypted.
     fn send<M, L>(&mut self, turn: u64, outputs: &mut Vec<Output<M, L>>) -> usize {
-        let Some(wire) = self.wire.as_mut().filter(|wire| !wire.is_sending || self.ends_send)
+        let Some(wire) =
+            self.wire.as_mut().filter(|wire| !wire.is_sending || self.shutdown_after_send)
         else {
             return 0;
         };
         wire.await_if_late(turn);
         let sealed_bytes = wire.slice_bytes();
         outputs.extend(wire.next_send());
-        if !wire.has_unsent() && std::mem::take(&mut self.ends_send) {
+        if !wire.has_unsent() && std::mem::take(&mut self.shutdown_after_send) {
             outputs.push(Output::EndSend { conn: self.conn });
         }
         sealed_bytes
@@ -404,8 +425,11 @@ impl Line {
 }
 
 #[inline]
-fn line_of(lines: &mut [Option<Box<Line>>], conn: ConnId) -> Option<&mut Line> {
-    lines.get_mut(conn.index as usize)?.as_deref_mut().filter(|line| line.conn == conn)
+fn find_peer_conn(peer_conns: &mut [Option<Box<PeerConn>>], conn: ConnId) -> Option<&mut PeerConn> {
+    peer_conns
+        .get_mut(conn.index as usize)?
+        .as_deref_mut()
+        .filter(|peer_conn| peer_conn.conn == conn)
 }
 
 impl<M: Drives> Drives for NodeLayer<M> {

@@ -30,13 +30,14 @@ use rustls::{
 };
 
 use super::acceptor::lock;
-use super::error::{TlsError, explain_of_node};
+use super::error::{TlsError, explain_peer_error};
 use super::session::Session;
 use super::tickets::Tickets;
 use crate::limits::{NODE_TICKET_ADDRESSES_MAX, NODE_TICKET_S, NODE_TICKETS_MAX};
 
 /// A peer TLS configuration, using either node keys or certificates.
 pub struct Rules {
+    /// The credential that this node presents.
     pub own: Credential,
     verifier: Arc<Verifier>,
     server: Arc<ServerConfig>,
@@ -45,12 +46,12 @@ pub struct Rules {
 
 impl Rules {
     /// Raw public keys (RFC 7250).
-    pub(super) fn of_key(key: CertifiedKey, own: Fingerprint) -> Result<Rules, TlsError> {
-        let rules = Rules::build(Arc::new(key), Credential::Key(own), None);
-        rules.map_err(|error| explain_of_node(&error))
+    pub(super) fn from_key(key: CertifiedKey, fingerprint: Fingerprint) -> Result<Rules, TlsError> {
+        let rules = Rules::build(Arc::new(key), Credential::Key(fingerprint), None);
+        rules.map_err(|error| explain_peer_error(&error))
     }
 
-    pub(super) fn of_certificate(
+    pub(super) fn from_certificate(
         identity: Arc<CertifiedKey>,
         authorities: Arc<RootCertStore>,
     ) -> Result<Rules, TlsError> {
@@ -60,11 +61,11 @@ impl Rules {
             return Err(TlsError(why.into()));
         }
         let rules = Rules::build(identity, Credential::Certificate, Some(authorities));
-        rules.map_err(|error| explain_of_node(&error))
+        rules.map_err(|error| explain_peer_error(&error))
     }
 
     pub fn accept(&self) -> Result<Session, TlsError> {
-        Session::of_node(ServerConnection::new(self.server.clone()).map(Into::into))
+        Session::for_peer(ServerConnection::new(self.server.clone()).map(Into::into))
     }
 
     pub fn connect(&self, address: SocketAddr) -> Result<Session, TlsError> {
@@ -72,21 +73,21 @@ impl Rules {
         let ip = address.ip().to_string().replace([':', '.'], "-");
         let name = ServerName::try_from(format!("at{ip}p{}", address.port()));
         let name = name.unwrap_or_else(|_| address.ip().into());
-        Session::of_node(ClientConnection::new(self.client.clone(), name).map(Into::into))
+        Session::for_peer(ClientConnection::new(self.client.clone(), name).map(Into::into))
     }
 
     /// Validates an established session.
     pub fn admit(&self, session: &Session) -> Result<Channel, TlsError> {
-        let shown = session.peer_chain().split_first();
-        let (own, others) =
-            shown.ok_or_else(|| explain_of_node(&Error::NoCertificatesPresented))?;
+        let chain = session.peer_chain().split_first();
+        let (leaf, intermediates) =
+            chain.ok_or_else(|| explain_peer_error(&Error::NoCertificatesPresented))?;
         // Each resumption yields new tickets, so repeated resumptions could outlive a certificate.
         if session.is_resumed() {
-            let verified = self.verifier.verify(own, others, UnixTime::now());
-            verified.map_err(|error| explain_of_node(&error))?;
+            let verified = self.verifier.verify(leaf, intermediates, UnixTime::now());
+            verified.map_err(|error| explain_peer_error(&error))?;
         }
         let peer = match self.own {
-            Credential::Key(_) => Credential::Key(Fingerprint::of(own)),
+            Credential::Key(_) => Credential::Key(Fingerprint::of(leaf)),
             Credential::Certificate => Credential::Certificate,
         };
         Ok(Channel { binding: session.binding()?, peer })
@@ -94,7 +95,7 @@ impl Rules {
 
     fn build(
         identity: Arc<CertifiedKey>,
-        own: Credential,
+        credential: Credential,
         authorities: Option<Arc<RootCertStore>>,
     ) -> Result<Rules, Error> {
         let provider = Arc::new(CryptoProvider {
@@ -112,20 +113,27 @@ impl Rules {
             .dangerous()
             .with_custom_certificate_verifier(verifier.clone());
         let (mut server, mut client) = if verifier.authorities.is_some() {
-            let shown = Arc::new(SingleCertAndKey::from(identity));
-            (server.with_cert_resolver(shown.clone()), client.with_client_cert_resolver(shown))
+            let resolver = Arc::new(SingleCertAndKey::from(identity));
+            (
+                server.with_cert_resolver(resolver.clone()),
+                client.with_client_cert_resolver(resolver),
+            )
         } else {
-            let called = Arc::new(AlwaysResolvesServerRawPublicKeys::new(identity.clone()));
-            let caller = Arc::new(AlwaysResolvesClientRawPublicKeys::new(identity));
-            (server.with_cert_resolver(called), client.with_client_cert_resolver(caller))
+            let server_resolver =
+                Arc::new(AlwaysResolvesServerRawPublicKeys::new(identity.clone()));
+            let client_resolver = Arc::new(AlwaysResolvesClientRawPublicKeys::new(identity));
+            (
+                server.with_cert_resolver(server_resolver),
+                client.with_client_cert_resolver(client_resolver),
+            )
         };
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.ticketer = Arc::new(Tickets::new(NODE_TICKET_S)?);
         // A connection consumes one ticket, so the cache grows to cover concurrent connects.
         server.send_tls13_tickets = 2;
-        client.resumption = Resumption::store(Arc::new(Stock::default()));
+        client.resumption = Resumption::store(Arc::new(TicketCache::default()));
         client.enable_sni = false;
-        Ok(Rules { own, verifier, server: Arc::new(server), client: Arc::new(client) })
+        Ok(Rules { own: credential, verifier, server: Arc::new(server), client: Arc::new(client) })
     }
 }
 
@@ -141,25 +149,31 @@ impl Verifier {
     /// No name is checked, as in Redis: nodes move, and are reached by address.
     fn verify(
         &self,
-        own: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Error> {
         let Some(authorities) = &self.authorities else { return Ok(()) };
-        let (own, all) = (ParsedCertificate::try_from(own)?, self.algorithms.all);
-        verify_server_cert_signed_by_trust_anchor(&own, authorities, others, now, all)
+        let (leaf, algorithms) = (ParsedCertificate::try_from(leaf)?, self.algorithms.all);
+        verify_server_cert_signed_by_trust_anchor(
+            &leaf,
+            authorities,
+            intermediates,
+            now,
+            algorithms,
+        )
     }
 
     fn verify_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         if self.authorities.is_some() {
-            return verify_tls13_signature(message, shown, signed, &self.algorithms);
+            return verify_tls13_signature(message, certificate, signed, &self.algorithms);
         }
-        let key = shown.as_ref().into();
+        let key = certificate.as_ref().into();
         verify_tls13_signature_with_raw_key(message, &key, signed, &self.algorithms)
     }
 }
@@ -198,13 +212,13 @@ macro_rules! signatures {
 impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
-        own: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         _: &ServerName<'_>,
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.verify(own, others, now).map(|()| ServerCertVerified::assertion())
+        self.verify(leaf, intermediates, now).map(|()| ServerCertVerified::assertion())
     }
 
     signatures!();
@@ -217,11 +231,11 @@ impl ClientCertVerifier for Verifier {
 
     fn verify_client_cert(
         &self,
-        own: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.verify(own, others, now).map(|()| ClientCertVerified::assertion())
+        self.verify(leaf, intermediates, now).map(|()| ClientCertVerified::assertion())
     }
 
     signatures!();
@@ -230,21 +244,21 @@ impl ClientCertVerifier for Verifier {
 /// Peer session tickets, shared by all cores. `rustls` keeps only eight per server: too few for the
 /// proxy connections after a failover.
 #[derive(Default)]
-struct Stock(Mutex<HashMap<ServerName<'static>, VecDeque<Tls13ClientSessionValue>>>);
+struct TicketCache(Mutex<HashMap<ServerName<'static>, VecDeque<Tls13ClientSessionValue>>>);
 
-impl std::fmt::Debug for Stock {
+impl std::fmt::Debug for TicketCache {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Stock(secret)")
+        f.write_str("TicketCache(secret)")
     }
 }
 
-impl ClientSessionStore for Stock {
+impl ClientSessionStore for TicketCache {
     fn insert_tls13_ticket(&self, name: ServerName<'static>, ticket: Tls13ClientSessionValue) {
-        let mut all = lock(&self.0);
-        if all.len() >= NODE_TICKET_ADDRESSES_MAX && !all.contains_key(&name) {
-            all.clear();
+        let mut cache = lock(&self.0);
+        if cache.len() >= NODE_TICKET_ADDRESSES_MAX && !cache.contains_key(&name) {
+            cache.clear();
         }
-        let tickets = all.entry(name).or_default();
+        let tickets = cache.entry(name).or_default();
         tickets.truncate(NODE_TICKETS_MAX - 1);
         tickets.push_front(ticket);
     }

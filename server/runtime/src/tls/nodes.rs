@@ -19,8 +19,8 @@ pub struct NodeTls {
     /// Holds the configured certificate and the current settings.
     acceptor: Option<Arc<Acceptor>>,
     /// Peer certificates were required at startup, but none was configured.
-    lacks_certificate: bool,
-    of_key: OnceLock<Arc<Rules>>,
+    is_certificate_missing: bool,
+    key_rules: OnceLock<Arc<Rules>>,
     parked: Mutex<HashMap<Binding, Parked>>,
 }
 
@@ -40,48 +40,49 @@ impl NodeTls {
         acceptor: Option<Arc<Acceptor>>,
         wants_certificate: bool,
     ) -> NodeTls {
-        let lacks_certificate = wants_certificate && acceptor.is_none();
-        let (of_key, parked) = (OnceLock::new(), Mutex::default());
-        NodeTls { directory, acceptor, lacks_certificate, of_key, parked }
+        let is_certificate_missing = wants_certificate && acceptor.is_none();
+        let (key_rules, parked) = (OnceLock::new(), Mutex::default());
+        NodeTls { directory, acceptor, is_certificate_missing, key_rules, parked }
     }
 
     /// Loads or creates the node key. Blocks. Call after locking the directory and before
     /// contacting peers.
     pub fn prepare(&self) -> Result<Credential, TlsError> {
-        if self.lacks_certificate {
+        if self.is_certificate_missing {
             let why = "tls-cluster and tls-replication need tls-cert-file, tls-key-file and \
                        tls-ca-cert-file. Without these settings nodes encrypt by keys of their own";
             return Err(TlsError(why.into()));
         }
         if !self.is_prepared() {
             let (key, fingerprint) = node_key::load_or_create(&self.directory)?;
-            let rules = Arc::new(Rules::of_key(key, fingerprint)?);
-            self.of_key.get_or_init(|| rules);
+            let rules = Arc::new(Rules::from_key(key, fingerprint)?);
+            self.key_rules.get_or_init(|| rules);
         }
         Ok(self.rules()?.own)
     }
 
     pub fn is_prepared(&self) -> bool {
-        self.of_key.get().is_some()
+        self.key_rules.get().is_some()
     }
 
     /// The TLS policy for a new connection.
     pub fn rules(&self) -> Result<Arc<Rules>, TlsError> {
-        let of_certificate = self.acceptor.as_ref().and_then(|tls| tls.policy().of_nodes.clone());
-        let of_key = || {
-            self.of_key
+        let certificate_rules =
+            self.acceptor.as_ref().and_then(|tls| tls.policy().peer_rules.clone());
+        let key_rules = || {
+            self.key_rules
                 .get()
                 .cloned()
                 .ok_or(TlsError("node key not loaded: this server is not a cluster member".into()))
         };
-        of_certificate.unwrap_or_else(of_key)
+        certificate_rules.unwrap_or_else(key_rules)
     }
 
     /// Also drops expired sessions: a socket that fails in transit never claims its own.
     pub(super) fn park(&self, parked: Parked) {
-        let mut all = lock(&self.parked);
-        all.retain(|_, other| other.since_ns + PARKED_NS_MAX > parked.since_ns);
-        all.insert(parked.channel.binding, parked);
+        let mut sessions = lock(&self.parked);
+        sessions.retain(|_, other| other.since_ns + PARKED_NS_MAX > parked.since_ns);
+        sessions.insert(parked.channel.binding, parked);
     }
 
     pub(super) fn claim(&self, binding: Binding) -> Option<Parked> {

@@ -58,15 +58,15 @@ pub(super) fn certificates_at(path: &Path) -> Result<Vec<CertificateDer<'static>
 impl ServerCertVerifier for ServerTrust {
     fn verify_server_cert(
         &self,
-        own: &CertificateDer<'_>,
+        leaf: &CertificateDer<'_>,
         chain: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let ServerTrust { roots, certificates, algorithms } = self;
-        let (parsed, now_s) = (ParsedCertificate::try_from(own)?, now.as_secs() as i64);
-        let trusted = Fields::of(own).filter(|_| certificates.iter().any(|it| **it == **own));
+        let (parsed, now_s) = (ParsedCertificate::try_from(leaf)?, now.as_secs() as i64);
+        let trusted = Fields::of(leaf).filter(|_| certificates.iter().any(|it| **it == **leaf));
         match &trusted {
             Some(fields) if now_s < fields.begins_unix_s => Err(CertificateError::NotValidYet)?,
             Some(fields) if now_s > fields.expires_unix_s => Err(CertificateError::Expired)?,
@@ -79,8 +79,8 @@ impl ServerCertVerifier for ServerTrust {
                 algorithms.all,
             )?,
         }
-        let only_name = trusted.filter(|it| !it.has_alt_names()).and_then(|it| it.common_name());
-        if !only_name.is_some_and(|only| only.eq_ignore_ascii_case(name.to_str().as_bytes())) {
+        let common_name = trusted.filter(|it| !it.has_alt_names()).and_then(|it| it.common_name());
+        if !common_name.is_some_and(|only| only.eq_ignore_ascii_case(name.to_str().as_bytes())) {
             verify_server_name(&parsed, name)?;
         }
         Ok(ServerCertVerified::assertion())

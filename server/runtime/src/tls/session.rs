@@ -8,7 +8,7 @@ use replication::link::channel::Binding;
 use rustls::pki_types::CertificateDer;
 use rustls::{Connection, HandshakeKind, ServerConfig, ServerConnection};
 
-use super::error::{TlsError, explain, explain_of_node};
+use super::error::{TlsError, explain, explain_peer_error};
 
 /// Sent in the clear, so that a client without TLS can show it.
 const USE_TLS: &[u8] = b"-ERR This port speaks TLS. Connect with rediss:// or --tls\r\n";
@@ -43,10 +43,12 @@ impl Session {
     }
 
     /// Either end of a connection with another node.
-    pub(super) fn of_node(made: Result<Connection, rustls::Error>) -> Result<Session, TlsError> {
-        let mut connection = made.map_err(|error| explain_of_node(&error))?;
+    pub(super) fn for_peer(
+        created: Result<Connection, rustls::Error>,
+    ) -> Result<Session, TlsError> {
+        let mut connection = created.map_err(|error| explain_peer_error(&error))?;
         connection.set_buffer_limit(None);
-        Ok(Session { connection, state: State::Open, explain: explain_of_node })
+        Ok(Session { connection, state: State::Open, explain: explain_peer_error })
     }
 
     /// Takes any number of bytes, and calls `on_plain` for each whole record of data.
@@ -66,14 +68,14 @@ impl Session {
         while !bytes.is_empty() && self.state == State::Open {
             let read = self.connection.read_tls(&mut bytes);
             read.map_err(|error| TlsError(format!("a TLS message is too long: {error}")))?;
-            let news = self.connection.process_new_packets().map_err(|e| (self.explain)(&e))?;
+            let io_state = self.connection.process_new_packets().map_err(|e| (self.explain)(&e))?;
             let mut reader = self.connection.reader();
             while let Ok(plain @ [_, ..]) = reader.fill_buf() {
                 let len = plain.len();
                 on_plain(plain);
                 reader.consume(len);
             }
-            if news.peer_has_closed() {
+            if io_state.peer_has_closed() {
                 self.state = State::Ended;
             }
         }

@@ -8,15 +8,15 @@ use rustls::crypto::{CryptoProvider, SupportedKxGroup};
 use super::error::TlsError;
 
 /// A suite with its name, followed by the keywords that select it.
-type Row = (&'static str, &'static SupportedCipherSuite);
+type NamedSuite = (&'static str, &'static SupportedCipherSuite);
 
-static OF_TLS13: &[Row] = &[
+static TLS13_SUITES: &[NamedSuite] = &[
     ("TLS_AES_256_GCM_SHA384", &suite::TLS13_AES_256_GCM_SHA384),
     ("TLS_CHACHA20_POLY1305_SHA256", &suite::TLS13_CHACHA20_POLY1305_SHA256),
     ("TLS_AES_128_GCM_SHA256", &suite::TLS13_AES_128_GCM_SHA256),
 ];
 
-static OF_TLS12: &[Row] = &[
+static TLS12_SUITES: &[NamedSuite] = &[
     (
         "ECDHE-ECDSA-AES256-GCM-SHA384 ECDSA aECDSA AES AESGCM AES256",
         &suite::TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,
@@ -43,7 +43,7 @@ static OF_TLS12: &[Row] = &[
     ),
 ];
 
-const KEYWORDS_OF_ALL: &str = "ALL DEFAULT HIGH TLSv1.2 ECDH ECDHE EECDH kECDHE kEECDH";
+const MATCH_ALL_KEYWORDS: &str = "ALL DEFAULT HIGH TLSv1.2 ECDH ECDHE EECDH kECDHE kEECDH";
 
 /// The algorithms that the settings allow. A version without a suite is disabled.
 pub fn provider(settings: &TlsSettings) -> Result<CryptoProvider, TlsError> {
@@ -51,13 +51,13 @@ pub fn provider(settings: &TlsSettings) -> Result<CryptoProvider, TlsError> {
     let unknown = || TlsError("tls-protocols must name TLSv1.2, TLSv1.3 or both".into());
     let mut cipher_suites = Vec::new();
     for version in protocols.unwrap_or("TLSv1.3 TLSv1.2").split_whitespace() {
-        let rows = match version.to_ascii_lowercase().as_str() {
-            "tlsv1.3" => select("tls-ciphersuites", &settings.ciphersuites, OF_TLS13)?,
-            "tlsv1.2" => select("tls-ciphers", &settings.ciphers, OF_TLS12)?,
+        let suites = match version.to_ascii_lowercase().as_str() {
+            "tlsv1.3" => select("tls-ciphersuites", &settings.ciphersuites, TLS13_SUITES)?,
+            "tlsv1.2" => select("tls-ciphers", &settings.ciphers, TLS12_SUITES)?,
             "tlsv1" | "tlsv1.1" => continue,
             _ => return Err(unknown()),
         };
-        cipher_suites.extend(rows.into_iter().map(|(_, suite)| *suite));
+        cipher_suites.extend(suites.into_iter().map(|(_, suite)| *suite));
     }
     if cipher_suites.is_empty() {
         return Err(unknown());
@@ -66,8 +66,8 @@ pub fn provider(settings: &TlsSettings) -> Result<CryptoProvider, TlsError> {
         "" => DEFAULT_KX_GROUPS.to_vec(),
         list => list.split(':').map(find_group).collect::<Result<_, _>>()?,
     };
-    let rest = rustls::crypto::aws_lc_rs::default_provider();
-    Ok(CryptoProvider { cipher_suites, kx_groups, ..rest })
+    let defaults = rustls::crypto::aws_lc_rs::default_provider();
+    Ok(CryptoProvider { cipher_suites, kx_groups, ..defaults })
 }
 
 fn find_group(name: &str) -> Result<&'static dyn SupportedKxGroup, TlsError> {
@@ -83,33 +83,34 @@ fn find_group(name: &str) -> Result<&'static dyn SupportedKxGroup, TlsError> {
 }
 
 /// Evaluates a cipher list of OpenSSL. An unknown word selects nothing, as there.
-fn select(setting: &str, list: &str, rows: &[Row]) -> Result<Vec<Row>, TlsError> {
-    let (mut allowed, mut chosen) = (rows.to_vec(), Vec::new());
+fn select(setting: &str, list: &str, suites: &[NamedSuite]) -> Result<Vec<NamedSuite>, TlsError> {
+    let (mut allowed, mut chosen) = (suites.to_vec(), Vec::new());
     for term in if list.is_empty() { "ALL" } else { list }.split([':', ',', ' ', '@']) {
-        let fits = |row: &Row| {
-            let has = |word| row.0.split(' ').chain(KEYWORDS_OF_ALL.split(' ')).any(|k| k == word);
+        let is_match = |entry: &NamedSuite| {
+            let has =
+                |word| entry.0.split(' ').chain(MATCH_ALL_KEYWORDS.split(' ')).any(|k| k == word);
             term.trim_start_matches(['!', '-', '+']).split('+').all(has)
         };
         match term.chars().next() {
-            Some('+') => chosen.sort_by_key(fits),
+            Some('+') => chosen.sort_by_key(is_match),
             Some(sign @ ('!' | '-')) => {
-                chosen.retain(|row| !fits(row));
-                allowed.retain(|row| sign == '-' || !fits(row));
+                chosen.retain(|entry| !is_match(entry));
+                allowed.retain(|entry| sign == '-' || !is_match(entry));
             }
             _ => {
-                let new = allowed.iter().filter(|row| fits(row) && !chosen.contains(row));
+                let new = allowed.iter().filter(|entry| is_match(entry) && !chosen.contains(entry));
                 chosen.extend(new.collect::<Vec<_>>());
             }
         }
     }
     match chosen.is_empty() {
-        true => Err(TlsError(format!("{setting} must allow one of {}", names(rows)))),
+        true => Err(TlsError(format!("{setting} must allow one of {}", names(suites)))),
         false => Ok(chosen),
     }
 }
 
-fn names(rows: &[Row]) -> String {
-    rows.iter().filter_map(|row| row.0.split(' ').next()).collect::<Vec<_>>().join(":")
+fn names(suites: &[NamedSuite]) -> String {
+    suites.iter().filter_map(|entry| entry.0.split(' ').next()).collect::<Vec<_>>().join(":")
 }
 
 #[cfg(test)]
@@ -119,7 +120,7 @@ mod tests {
     #[test]
     #[ignore = "needs openssl"]
     fn cipher_lists_select_as_openssl_does() {
-        let known = names(OF_TLS12);
+        let known = names(TLS12_SUITES);
         for list in [
             "DEFAULT:!MEDIUM",
             "HIGH:!aNULL:!MD5:!RSA:!SHA256",
@@ -133,7 +134,7 @@ mod tests {
             let real = std::process::Command::new("openssl").args(["ciphers", list]).output();
             let real = String::from_utf8(real.unwrap().stdout).unwrap();
             let real = real.trim().split(':').filter(|name| known.split(':').any(|k| k == *name));
-            let chosen = select("", list, OF_TLS12).unwrap_or_default();
+            let chosen = select("", list, TLS12_SUITES).unwrap_or_default();
             assert_eq!(names(&chosen), real.collect::<Vec<_>>().join(":"), "{list}");
         }
     }

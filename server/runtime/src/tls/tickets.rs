@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ticket_holds_at_its_issuer_until_its_time_is_over() {
+    fn ticket_is_valid_at_its_issuer_until_expiry() {
         let [lasting, brief] = [300, 0].map(|lifetime_s| Tickets::new(lifetime_s).unwrap());
         let ticket = lasting.encrypt(b"session").unwrap();
         assert_eq!(lasting.decrypt(&ticket).unwrap(), b"session");

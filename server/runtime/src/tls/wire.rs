@@ -13,7 +13,7 @@ use crate::limits::{HANDSHAKE_BYTES_MAX, SEAL_SLICE_BYTES, SEALED_SPARE_BYTES_MA
 
 /// Plaintext size of a full record, and its maximum encryption overhead.
 const RECORD_BYTES: usize = 16 << 10;
-const RECORD_MORE_BYTES: usize = 29;
+const RECORD_OVERHEAD_BYTES: usize = 29;
 
 pub struct Wire {
     pub conn: ConnId,
@@ -28,12 +28,13 @@ pub struct Wire {
     /// A send is in flight.
     pub is_sending: bool,
     /// Records that wait for the socket.
-    sealed: Vec<u8>,
+    ciphertext: Vec<u8>,
     /// The pending plaintext send, if any.
     plain: Spliced,
-    plain_used: usize,
+    plain_offset: usize,
     await_sent: bool,
-    begun_turn: u64,
+    /// The event loop iteration in which the pending send was requested.
+    send_start_turn: u64,
 }
 
 pub struct Handshake {
@@ -79,11 +80,11 @@ impl Wire {
             has_ended: false,
             is_broken: false,
             is_sending: false,
-            sealed: Vec::new(),
+            ciphertext: Vec::new(),
             plain: Spliced::default(),
-            plain_used: 0,
+            plain_offset: 0,
             await_sent: false,
-            begun_turn: 0,
+            send_start_turn: 0,
         }
     }
 
@@ -105,20 +106,20 @@ impl Wire {
 
     /// Queues pending handshake messages for sending.
     pub fn flush(&mut self) {
-        self.session.flush(&mut self.sealed);
+        self.session.flush(&mut self.ciphertext);
     }
 
     pub fn begin_send(&mut self, plain: Spliced, await_sent: bool, turn: u64) {
-        assert!(self.plain.is_empty(), "one send a connection at a time: the machine sees to it");
+        assert!(self.plain.is_empty(), "a send is already in flight on this connection");
         if !self.is_broken {
-            (self.plain, self.plain_used, self.await_sent) = (plain, 0, await_sent);
-            self.begun_turn = turn;
+            (self.plain, self.plain_offset, self.await_sent) = (plain, 0, await_sent);
+            self.send_start_turn = turn;
         }
     }
 
     /// Requests a completion for a delayed send, since newer replies may be waiting for it.
     pub fn await_if_late(&mut self, turn: u64) {
-        self.await_sent |= turn != self.begun_turn && !self.plain.is_empty();
+        self.await_sent |= turn != self.send_start_turn && !self.plain.is_empty();
     }
 
     /// Plaintext bytes that the next send would encrypt; 0 during the handshake.
@@ -126,11 +127,11 @@ impl Wire {
         if !self.session.is_established() {
             return 0;
         }
-        (self.plain.len() - self.plain_used).min(SEAL_SLICE_BYTES)
+        (self.plain.len() - self.plain_offset).min(SEAL_SLICE_BYTES)
     }
 
     pub fn has_unsent(&self) -> bool {
-        self.slice_bytes() > 0 || !self.sealed.is_empty()
+        self.slice_bytes() > 0 || !self.ciphertext.is_empty()
     }
 
     /// Encrypts the next slice, unless a send is in flight.
@@ -140,15 +141,15 @@ impl Wire {
         }
         let len = self.slice_bytes();
         if len > 0 {
-            let range = self.plain_used..self.plain_used + len;
+            let range = self.plain_offset..self.plain_offset + len;
             // Each part may end with a short record.
-            self.sealed.reserve(len + (len.div_ceil(RECORD_BYTES) + 2) * RECORD_MORE_BYTES);
+            self.ciphertext.reserve(len + (len.div_ceil(RECORD_BYTES) + 2) * RECORD_OVERHEAD_BYTES);
             for part in self.plain.parts_in(range) {
-                self.session.send(part, &mut self.sealed);
+                self.session.send(part, &mut self.ciphertext);
             }
-            self.plain_used += len;
+            self.plain_offset += len;
         }
-        let bytes = std::mem::take(&mut self.sealed);
+        let bytes = std::mem::take(&mut self.ciphertext);
         self.is_sending = !bytes.is_empty();
         let await_sent = self.await_sent || self.has_unsent();
         self.is_sending.then_some(Output::Send { conn: self.conn, bytes, await_sent })
@@ -157,23 +158,23 @@ impl Wire {
     /// Returns the plaintext buffer once it is fully sent.
     pub fn on_sent(&mut self, mut buffer: Vec<u8>) -> Option<Vec<u8>> {
         self.is_sending = false;
-        let goes_on = self.plain_used < self.plain.len();
-        if self.sealed.is_empty() && (goes_on || buffer.capacity() <= SEALED_SPARE_BYTES_MAX) {
+        let has_more = self.plain_offset < self.plain.len();
+        if self.ciphertext.is_empty() && (has_more || buffer.capacity() <= SEALED_SPARE_BYTES_MAX) {
             buffer.clear();
-            self.sealed = buffer;
+            self.ciphertext = buffer;
         }
-        if goes_on || self.plain.is_empty() {
+        if has_more || self.plain.is_empty() {
             return None;
         }
-        self.plain_used = 0;
+        self.plain_offset = 0;
         Some(std::mem::take(&mut self.plain).buffer)
     }
 
     /// Replaces the pending plaintext with an alert or `close_notify`.
     pub fn shut(&mut self) {
-        (self.plain, self.plain_used, self.await_sent) = (Spliced::default(), 0, false);
+        (self.plain, self.plain_offset, self.await_sent) = (Spliced::default(), 0, false);
         if !std::mem::replace(&mut self.is_broken, true) {
-            self.session.close(&mut self.sealed);
+            self.session.close(&mut self.ciphertext);
         }
     }
 }

@@ -5,7 +5,7 @@ use engine::keyspace::Shard;
 use engine::keyspace::digest::{Digest, digest_of_database};
 use engine::rng::Rng;
 use replication::ids::{CoreId, Incarnation, Term, TransactionId};
-use replication::release::resolve::{Content, Placed};
+use replication::release::resolve::{Content, PositionedRecord};
 use replication::release::{Participant, Transaction};
 
 use super::*;
@@ -14,7 +14,7 @@ use crate::replay::{EntryStream, apply_in_order, bases_of, empty_shards, take_in
 const SHARDS: usize = 5;
 const LOGS: usize = 3;
 
-type Entry = Placed<Vec<u8>>;
+type Entry = PositionedRecord<Vec<u8>>;
 
 struct Entries(VecDeque<Entry>);
 
@@ -69,7 +69,7 @@ impl Made {
         self.next[shard] += 1;
         let content = Content::Entry { transaction, payload };
         let decided = Index(index.0 - 1);
-        self.logs[self.home[shard]].push(Placed {
+        self.logs[self.home[shard]].push(PositionedRecord {
             incarnation: Incarnation(self.start),
             shard: ShardId(shard as u16),
             index,
@@ -128,7 +128,7 @@ impl Made {
     }
 
     fn streams(&self) -> Vec<Entries> {
-        let copy = |entry: &Entry| Placed { content: entry.content.clone(), ..*entry };
+        let copy = |entry: &Entry| PositionedRecord { content: entry.content.clone(), ..*entry };
         self.logs.iter().map(|log| Entries(log.iter().map(copy).collect())).collect()
     }
 

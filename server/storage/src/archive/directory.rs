@@ -18,37 +18,38 @@ use archive::store::ObjectStore;
 const DRAFTS: &str = "drafts";
 
 /// Older temporary files are considered abandoned.
-const DRAFT_AGE_MAX: Duration = Duration::from_secs(3600);
+const TEMP_FILE_AGE_MAX: Duration = Duration::from_secs(3600);
 
 pub struct Directory(PathBuf);
 
 impl Directory {
     pub fn open(root: &Path, may_create: bool) -> Result<Directory> {
-        let drafts = root.join(DRAFTS);
+        let temp_dir = root.join(DRAFTS);
         if may_create {
             DirBuilder::new()
                 .recursive(true)
                 .mode(0o700)
-                .create(&drafts)
+                .create(&temp_dir)
                 .map_err(failure("create", root))?;
-            close_to_others(root);
-            for draft in fs::read_dir(&drafts).map_err(failure("list", &drafts))?.flatten() {
-                let age = draft.metadata().and_then(|it| it.modified()).map(|at| at.elapsed());
-                if matches!(age, Ok(Ok(age)) if age > DRAFT_AGE_MAX) {
+            remove_world_access(root);
+            for temp_file in fs::read_dir(&temp_dir).map_err(failure("list", &temp_dir))?.flatten()
+            {
+                let age = temp_file.metadata().and_then(|it| it.modified()).map(|at| at.elapsed());
+                if matches!(age, Ok(Ok(age)) if age > TEMP_FILE_AGE_MAX) {
                     // Another node may have removed it.
-                    let _ = fs::remove_file(draft.path());
+                    let _ = fs::remove_file(temp_file.path());
                 }
             }
         }
         fs::read_dir(root).map(|_| Directory(root.into())).map_err(failure("open", root))
     }
 
-    fn link(&self, draft: &Path, name: &str, bytes: &[u8]) -> io::Result<bool> {
-        let mut file = File::options().write(true).create_new(true).mode(0o600).open(draft)?;
-        let (path, drafts) = (self.0.join(name), fs::metadata(self.0.join(DRAFTS))?);
+    fn write_and_link(&self, temp_file: &Path, name: &str, bytes: &[u8]) -> io::Result<bool> {
+        let mut file = File::options().write(true).create_new(true).mode(0o600).open(temp_file)?;
+        let (path, temp_dir) = (self.0.join(name), fs::metadata(self.0.join(DRAFTS))?);
         // Files written by a tool running as root must stay accessible to the server.
-        let owner = (file.metadata()?.uid() == 0 && drafts.uid() != 0)
-            .then_some((Some(drafts.uid()), Some(drafts.gid())));
+        let owner = (file.metadata()?.uid() == 0 && temp_dir.uid() != 0)
+            .then_some((Some(temp_dir.uid()), Some(temp_dir.gid())));
         owner.map_or(Ok(()), |(user, group)| fchown(&file, user, group))?;
         file.write_all(bytes)?;
         file.sync_all()?;
@@ -56,12 +57,14 @@ impl Directory {
         let mut folder = self.0.clone();
         for part in Path::new(name).parent().into_iter().flatten() {
             folder.push(part);
-            let made = DirBuilder::new().mode(0o700).create(&folder);
-            if let Some((user, group)) = except(ErrorKind::AlreadyExists, made)?.and(owner) {
+            let created = DirBuilder::new().mode(0o700).create(&folder);
+            if let Some((user, group)) = ignore_error(ErrorKind::AlreadyExists, created)?.and(owner)
+            {
                 lchown(&folder, user, group)?;
             }
         }
-        let is_new = except(ErrorKind::AlreadyExists, fs::hard_link(draft, &path))?.is_some();
+        let is_new =
+            ignore_error(ErrorKind::AlreadyExists, fs::hard_link(temp_file, &path))?.is_some();
         for folder in Path::new(name).ancestors().skip(1) {
             File::open(self.0.join(folder))?.sync_all()?;
         }
@@ -69,7 +72,8 @@ impl Directory {
     }
 
     fn walk(&self, folder: &str, names: &mut Vec<String>) -> io::Result<()> {
-        let Some(entries) = except(ErrorKind::NotFound, fs::read_dir(self.0.join(folder)))? else {
+        let Some(entries) = ignore_error(ErrorKind::NotFound, fs::read_dir(self.0.join(folder)))?
+        else {
             return fs::metadata(&self.0).map(drop);
         };
         for entry in entries {
@@ -94,10 +98,11 @@ impl Directory {
 
 impl ObjectStore for Directory {
     fn create(&self, name: &str, bytes: &[u8]) -> Result<bool> {
-        let draft = self.0.join(DRAFTS).join(format!("{:016x}", RandomState::new().hash_one(name)));
-        let (path, linked) = (self.path(name)?, self.link(&draft, name, bytes));
+        let temp_file =
+            self.0.join(DRAFTS).join(format!("{:016x}", RandomState::new().hash_one(name)));
+        let (path, linked) = (self.path(name)?, self.write_and_link(&temp_file, name, bytes));
         // On failure, a later `open` removes the file.
-        let _ = fs::remove_file(draft);
+        let _ = fs::remove_file(temp_file);
         linked.map_err(failure("write", &path)).map_err(|error| {
             match self.0.join(DRAFTS).exists() {
                 true => error,
@@ -113,22 +118,23 @@ impl ObjectStore for Directory {
             let mut bytes = Vec::with_capacity(len as usize);
             file.take(len).read_to_end(&mut bytes).map(|_| bytes)
         };
-        except(ErrorKind::NotFound, File::open(&path).and_then(read))
+        ignore_error(ErrorKind::NotFound, File::open(&path).and_then(read))
             .map_err(failure("read", &path))
     }
 
-    fn list(&self, prefix: &str, after: &str, most: usize) -> Result<Vec<String>> {
+    fn list(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<String>> {
         let mut names = Vec::new();
         self.walk(prefix, &mut names).map_err(failure("list", &self.0.join(prefix)))?;
         names.retain(|name| name.as_str() > after);
         names.sort_unstable();
-        names.truncate(most);
+        names.truncate(limit);
         Ok(names)
     }
 
     fn delete(&self, name: &str) -> Result<()> {
         let path = self.path(name)?;
-        except(ErrorKind::NotFound, fs::remove_file(&path)).map_err(failure("remove", &path))?;
+        ignore_error(ErrorKind::NotFound, fs::remove_file(&path))
+            .map_err(failure("remove", &path))?;
         if let Some((folder, _)) = name.rsplit_once('/').filter(|(folder, _)| folder.contains('/'))
         {
             // Fails until the base backup's last part is deleted.
@@ -139,24 +145,27 @@ impl ObjectStore for Directory {
 }
 
 /// Earlier releases left the modes of these folders to the umask.
-fn close_to_others(root: &Path) {
+fn remove_world_access(root: &Path) {
     for folder in ["log", "base", "keys", "holds"].map(|name| root.join(name)) {
-        let mode = fs::metadata(&folder).map_or(0, |found| found.mode());
+        let mode = fs::metadata(&folder).map_or(0, |metadata| metadata.mode());
         if mode & 0o007 != 0
             && let Err(error) = fs::set_permissions(&folder, Permissions::from_mode(mode & !0o007))
         {
-            tracing::warn!("every user of this machine may read {}: {error}", folder.display());
+            tracing::warn!(
+                "cannot restrict access to the archive {}: {error}. Run chmod o= on it",
+                folder.display()
+            );
         }
     }
 }
 
-fn except<T>(expected: ErrorKind, result: io::Result<T>) -> io::Result<Option<T>> {
+fn ignore_error<T>(expected: ErrorKind, result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == expected => Ok(None),
         other => other.map(Some),
     }
 }
 
-fn failure(act: &str, path: &Path) -> impl FnOnce(io::Error) -> String {
-    move |error| format!("cannot {act} {}: {error}", path.display())
+fn failure(action: &str, path: &Path) -> impl FnOnce(io::Error) -> String {
+    move |error| format!("cannot {action} {}: {error}", path.display())
 }

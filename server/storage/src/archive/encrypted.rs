@@ -1,5 +1,5 @@
 //! An encrypted archive is a layer around its store. The archive holds its own data keys, wrapped,
-//! so a restore needs the key-encrypting key and nothing of any node.
+//! so a restore needs the key-encrypting key (KEK) and nothing of any node.
 //!
 //! Invariant: a key is in the store before an object that needs it.
 //! Invariant: reading writes nothing, so a node adds no key to an archive that is not its own.
@@ -21,40 +21,48 @@ use crate::keys::wrapper::{Wrapped, Wrapper};
 const HEAD_BYTES: usize = archive::object::MAGIC_ENCRYPTED.len() + LABEL_BYTES;
 const KEYS: &str = "keys/";
 
-/// Nine nodes with a key a day for thirty years.
+/// Enough for nine nodes that rotate their keys daily for thirty years.
 const KEY_OBJECTS_MAX: usize = 100_000;
 
 /// AWS KMS gives at most 6 KiB.
 const KEY_OBJECT_BYTES_MAX: u64 = 16 << 10;
 
 /// Retry interval for switching to a new key-encrypting key. Attempts may stall the archiver.
-const FOLLOW_PAUSE: Duration = Duration::from_secs(600);
+const KEK_SWITCH_RETRY: Duration = Duration::from_secs(600);
 
 /// The data keys of one archive.
 pub struct ArchiveKeys {
     store: Arc<dyn ObjectStore>,
     wrapper: Wrapper,
-    /// Keys unwrapped from the store. Without `own`, the last one encrypts.
+    /// Keys unwrapped from the store. Without `node_keys`, the last one encrypts.
     fetched: Keyring,
     /// A node's keys, and its directory, where the newest is wrapped already.
-    own: Option<(Keyring, PathBuf)>,
+    node_keys: Option<(Keyring, PathBuf)>,
     /// The node's key that is known to be in the store.
     stored: Mutex<Option<KeyId>>,
     /// The keys that objects are known to need.
     used: Mutex<BTreeSet<KeyId>>,
     /// The last key-encrypting key switched to, and the time of a failed attempt.
-    followed: Mutex<(String, Option<Instant>)>,
+    last_kek_switch: Mutex<(String, Option<Instant>)>,
 }
 
 impl ArchiveKeys {
     pub fn new(
         store: Arc<dyn ObjectStore>,
         wrapper: Wrapper,
-        own: Option<(Keyring, PathBuf)>,
+        node_keys: Option<(Keyring, PathBuf)>,
     ) -> Result<Arc<ArchiveKeys>> {
         let fetched = Keyring::new(random_bytes()?, []);
-        let (stored, used, followed) = Default::default();
-        Ok(Arc::new(ArchiveKeys { store, wrapper, fetched, own, stored, used, followed }))
+        let (stored, used, last_switch) = Default::default();
+        Ok(Arc::new(ArchiveKeys {
+            store,
+            wrapper,
+            fetched,
+            node_keys,
+            stored,
+            used,
+            last_kek_switch: last_switch,
+        }))
     }
 
     /// The key-encrypting key that an archive needs. `None` if it is not encrypted.
@@ -65,7 +73,7 @@ impl ArchiveKeys {
 
     /// Adds encryption to `store`: the archive itself, or a cache of it.
     pub fn around(self: &Arc<Self>, store: Arc<dyn ObjectStore>) -> Arc<dyn ObjectStore> {
-        Arc::new(Encrypted { store, keys: Arc::clone(self) })
+        Arc::new(EncryptedStore { store, keys: Arc::clone(self) })
     }
 
     /// Rewraps all keys with the current key-encrypting key, and calls `commit`. If either fails,
@@ -95,10 +103,10 @@ impl ArchiveKeys {
     }
 
     /// Restores deleted keys that objects still need.
-    fn replace_missing(&self) -> Result<()> {
+    fn restore_missing_keys(&self) -> Result<()> {
         let (stored, used) = (self.names_by_key()?, self.used().clone());
         for id in used.into_iter().filter(|id| !stored.contains_key(id)) {
-            self.wrap_anew(id)?;
+            self.wrap_and_store(id)?;
             tracing::warn!("the data key {id} was missing from the archive, and is stored again");
         }
         Ok(())
@@ -106,34 +114,42 @@ impl ArchiveKeys {
 
     /// Wraps all keys with the directory's new key-encrypting key, since the operator may soon
     /// destroy the previous one. Keeps the old objects, which other nodes need.
-    fn follow_directory(&self) {
-        let Some((_, directory)) = &self.own else { return };
-        let Some(by) = KeysFile::load(directory).ok().flatten().map(|file| file.newest.by) else {
+    fn switch_to_node_kek(&self) {
+        let Some((_, directory)) = &self.node_keys else { return };
+        let Some(kek_name) = KeysFile::load(directory).ok().flatten().map(|file| file.newest.by)
+        else {
             return;
         };
-        let mut followed = self.followed.lock().unwrap_or_else(PoisonError::into_inner);
-        if followed.0 == by && followed.1.is_none_or(|failed| failed.elapsed() < FOLLOW_PAUSE) {
+        let mut last_switch = self.last_kek_switch.lock().unwrap_or_else(PoisonError::into_inner);
+        if last_switch.0 == kek_name
+            && last_switch.1.is_none_or(|failed| failed.elapsed() < KEK_SWITCH_RETRY)
+        {
             return;
         }
         // The next request reports an unreachable store.
         let Ok(mut by_key) = self.names_by_key() else { return };
-        by_key.retain(|id, names| !names.iter().any(|name| name.starts_with(&prefix(*id, &by))));
-        let errors: Vec<_> = by_key.keys().filter_map(|id| self.wrap_anew(*id).err()).collect();
+        by_key.retain(|id, names| {
+            !names.iter().any(|name| name.starts_with(&prefix(*id, &kek_name)))
+        });
+        let errors: Vec<_> =
+            by_key.keys().filter_map(|id| self.wrap_and_store(*id).err()).collect();
         if let Some(error) = errors.first() {
             let count = errors.len();
-            tracing::error!("{count} data keys of the archive do not open with {by}. {error}");
+            tracing::error!(
+                "{count} data keys of the archive do not open with {kek_name}. {error}"
+            );
         }
-        *followed = (by, errors.first().map(|_| Instant::now()));
+        *last_switch = (kek_name, errors.first().map(|_| Instant::now()));
     }
 
-    fn wrap_anew(&self, id: KeyId) -> Result<()> {
+    fn wrap_and_store(&self, id: KeyId) -> Result<()> {
         self.put(id, &self.wrap(id)?).map(drop)
     }
 
     fn wrap(&self, id: KeyId) -> Result<Wrapped> {
-        let own = self.own.as_ref().map_or(Vec::new(), |(keyring, _)| keyring.keys());
-        let known = own.into_iter().chain(self.fetched.keys()).find(|key| key.id == id);
-        self.wrapper.wrap(&known.map_or_else(|| self.fetch(id), Ok)?)
+        let node_keys = self.node_keys.as_ref().map_or(Vec::new(), |(keyring, _)| keyring.keys());
+        let cached = node_keys.into_iter().chain(self.fetched.keys()).find(|key| key.id == id);
+        self.wrapper.wrap(&cached.map_or_else(|| self.fetch(id), Ok)?)
     }
 
     fn names_by_key(&self) -> Result<BTreeMap<KeyId, Vec<String>>> {
@@ -147,12 +163,12 @@ impl ArchiveKeys {
         Ok(by_key)
     }
 
-    fn begin(&self, name: &str) -> Result<Cipher> {
-        let keyring = self.own.as_ref().map_or(&self.fetched, |(keyring, _)| keyring);
+    fn cipher_for_write(&self, name: &str) -> Result<Cipher> {
+        let keyring = self.node_keys.as_ref().map_or(&self.fetched, |(keyring, _)| keyring);
         let cipher = keyring.begin(&purpose(name)).ok_or("the archive has no data key")?;
         let (id, mut stored) = (cipher.label().key, self.stored());
-        if let Some((_, directory)) = self.own.as_ref().filter(|_| *stored != Some(id)) {
-            if self.names_of(id)?.is_empty() {
+        if let Some((_, directory)) = self.node_keys.as_ref().filter(|_| *stored != Some(id)) {
+            if self.list_key_objects(id)?.is_empty() {
                 let wrapped = KeysFile::load(directory).ok().flatten().map(|file| file.newest);
                 let key = keyring.keys().into_iter().find(|key| key.id == id);
                 let wrap = || self.wrapper.wrap(&key.expect("a keyring never loses its keys"));
@@ -164,24 +180,24 @@ impl ArchiveKeys {
         Ok(cipher)
     }
 
-    fn cipher(&self, label: Label, name: &str) -> Result<Cipher> {
-        let of = |keyring: &Keyring| keyring.cipher(label, &purpose(name));
-        if let Some(Ok(cipher)) = self.own.as_ref().map(|(keyring, _)| of(keyring)) {
+    fn cipher_for_read(&self, label: Label, name: &str) -> Result<Cipher> {
+        let cipher_from = |keyring: &Keyring| keyring.cipher(label, &purpose(name));
+        if let Some(Ok(cipher)) = self.node_keys.as_ref().map(|(keyring, _)| cipher_from(keyring)) {
             return Ok(cipher);
         }
         // Only one of several concurrent readers calls the key service.
-        let _alone = self.stored();
-        if of(&self.fetched).is_err() {
+        let _guard = self.stored();
+        if cipher_from(&self.fetched).is_err() {
             self.fetched.add(self.fetch(label.key)?);
         }
-        of(&self.fetched).map_err(|error| error.to_string())
+        cipher_from(&self.fetched).map_err(|error| error.to_string())
     }
 
     /// A rewrap may remove an object between the listing and the read, so it lists twice.
     fn fetch(&self, id: KeyId) -> Result<DataKey> {
         let mut error = format!("Its data key is missing: there is no object below {KEYS}{id}/");
         for _ in 0..2 {
-            for name in self.names_of(id)? {
+            for name in self.list_key_objects(id)? {
                 match fetch_wrapped(&*self.store, &name).and_then(|it| self.wrapper.unwrap(&it)) {
                     Ok((key, _)) if key.id == id => return Ok(key),
                     Ok(_) => error = format!("{name} holds another data key"),
@@ -192,7 +208,7 @@ impl ArchiveKeys {
         Err(error)
     }
 
-    fn names_of(&self, id: KeyId) -> Result<Vec<String>> {
+    fn list_key_objects(&self, id: KeyId) -> Result<Vec<String>> {
         self.store.list(&format!("{KEYS}{id}/"), "", 100)
     }
 
@@ -213,12 +229,12 @@ impl ArchiveKeys {
     }
 }
 
-struct Encrypted {
+struct EncryptedStore {
     store: Arc<dyn ObjectStore>,
     keys: Arc<ArchiveKeys>,
 }
 
-impl ObjectStore for Encrypted {
+impl ObjectStore for EncryptedStore {
     /// Empty objects stay empty: only their names matter.
     fn create(&self, name: &str, bytes: &[u8]) -> Result<bool> {
         if name == archive::seal::SEAL {
@@ -226,7 +242,7 @@ impl ObjectStore for Encrypted {
         }
         let mut stored = Vec::new();
         if !bytes.is_empty() {
-            let cipher = self.keys.begin(name)?;
+            let cipher = self.keys.cipher_for_write(name)?;
             stored.extend(archive::object::MAGIC_ENCRYPTED.iter().chain(&cipher.label().encode()));
             chunks::encrypt(&cipher, 0, bytes, true, &mut stored);
         }
@@ -254,7 +270,7 @@ impl ObjectStore for Encrypted {
         };
         let head = stored.strip_prefix(archive::object::MAGIC_ENCRYPTED).and_then(Label::split);
         let (label, rest) = head.ok_or_else(|| damage(0, CipherError::Changed))?;
-        let cipher = self.keys.cipher(label, name);
+        let cipher = self.keys.cipher_for_read(label, name);
         let cipher = cipher.map_err(|error| format!("the object {name} is encrypted. {error}"))?;
         self.keys.used().insert(label.key);
         let part = part_bytes.and_then(|bytes| rest.get(..usize::try_from(bytes).ok()?));
@@ -266,9 +282,9 @@ impl ObjectStore for Encrypted {
     }
 
     /// A restarting writer lists first. Recheck the key: the store may be emptied or replaced.
-    fn list(&self, prefix: &str, after: &str, most: usize) -> Result<Vec<String>> {
+    fn list(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<String>> {
         *self.keys.stored() = None;
-        self.store.list(prefix, after, most)
+        self.store.list(prefix, after, limit)
     }
 
     fn preferred_object_bytes(&self) -> usize {
@@ -276,8 +292,8 @@ impl ObjectStore for Encrypted {
     }
 
     fn maintain(&self, is_thorough: bool) -> Result<()> {
-        self.keys.follow_directory();
-        if is_thorough { self.keys.replace_missing() } else { Ok(()) }
+        self.keys.switch_to_node_kek();
+        if is_thorough { self.keys.restore_missing_keys() } else { Ok(()) }
     }
 
     fn delete(&self, name: &str) -> Result<()> {

@@ -23,7 +23,7 @@ impl Files {
         Files { directory, buffer: Vec::new() }
     }
 
-    fn of_core(&self, core: u16) -> PathBuf {
+    fn core_directory(&self, core: u16) -> PathBuf {
         self.directory.join(format!("core-{core}"))
     }
 
@@ -41,12 +41,12 @@ impl Files {
 
 impl NodeFiles for Files {
     fn segments(&mut self, core: u16) -> Result<Vec<(u64, u64)>> {
-        let files = list_segments(&self.of_core(core)).map_err(|error| error.to_string())?;
+        let files = list_segments(&self.core_directory(core)).map_err(|error| error.to_string())?;
         Ok(files.iter().map(|file| (file.number, file.size_bytes)).collect())
     }
 
     fn read_log(&mut self, core: u16, segment: u64, offset: u64, into: &mut [u8]) -> Result<()> {
-        let path = segment_path(&self.of_core(core), segment);
+        let path = segment_path(&self.core_directory(core), segment);
         self.read_directly(&path, offset, into)
             .map_err(|error| format!("cannot read {}: {error}", path.display()))
     }
@@ -54,11 +54,13 @@ impl NodeFiles for Files {
     fn open_checkpoint(
         &mut self,
         shard: ShardId,
-        least: Index,
+        min_index: Index,
     ) -> Result<Option<(Index, OpenCheckpoint)>> {
         let folder = self.directory.join(DIRECTORY);
         let files = list_files(&folder).map_err(|error| error.to_string())?;
-        let Some((index, name)) = newest_checkpoint(files, shard, least) else { return Ok(None) };
+        let Some((index, name)) = newest_checkpoint(files, shard, min_index) else {
+            return Ok(None);
+        };
         let file = FileSource::open(&folder.join(name)).map_err(|error| error.to_string())?;
         Ok(Some((index, Box::new(file))))
     }

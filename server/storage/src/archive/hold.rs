@@ -14,16 +14,16 @@ pub struct Hold(Option<(Sender<()>, JoinHandle<()>)>);
 
 impl Hold {
     pub fn take(store: &Arc<dyn ObjectStore>, base: &Base) -> Result<Hold> {
-        let ((sender, ended), own, held) = (channel(), Arc::clone(store), base.clone());
-        let mut name = write(&*own, &held)?;
+        let ((sender, ended), thread_store, held) = (channel(), Arc::clone(store), base.clone());
+        let mut name = write(&*thread_store, &held)?;
         // A hold that cannot be deleted expires.
         let renewer = std::thread::spawn(move || {
             let pause = Duration::from_millis(HOLD_MS as u64 / 6);
             while ended.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
-                let _ = write(&*own, &held)
-                    .and_then(|new| own.delete(&std::mem::replace(&mut name, new)));
+                let _ = write(&*thread_store, &held)
+                    .and_then(|new| thread_store.delete(&std::mem::replace(&mut name, new)));
             }
-            let _ = own.delete(&name);
+            let _ = thread_store.delete(&name);
         });
         let hold = Hold(Some((sender, renewer)));
         match Catalogue::fetch(&**store)?.is_some_and(|newest| newest.bases.contains(base)) {

@@ -43,7 +43,7 @@ pub fn open(settings: &Archive, may_create: bool) -> Result<Arc<dyn ObjectStore>
 }
 
 /// The archive of the node with this directory, encrypted if the node is.
-fn open_own(
+fn open_for_node(
     settings: &Archive,
     encryption: &Encryption,
     directory: &Path,
@@ -51,20 +51,20 @@ fn open_own(
 ) -> Result<Arc<dyn ObjectStore>> {
     let store = open(settings, may_create)?;
     let Some(wrapper) = Wrapper::of(encryption) else { return Ok(store) };
-    let own = (encryption.keyring.clone(), directory.into());
-    Ok(ArchiveKeys::new(Arc::clone(&store), wrapper, Some(own))?.around(store))
+    let node_keys = (encryption.keyring.clone(), directory.into());
+    Ok(ArchiveKeys::new(Arc::clone(&store), wrapper, Some(node_keys))?.around(store))
 }
 
 /// Rewraps the data keys of a node's archive, together with `commit` or not at all.
 pub(super) fn rewrap(
-    order: &KeysOrder,
+    request: &KeysOrder,
     wrapper: Wrapper,
     commit: impl FnOnce() -> Result<()>,
 ) -> Result<()> {
     let open_keys = || {
-        let (owner, store) = (order.owner.clone()?, open(&order.archive, false)?);
-        let own = (order.encryption.keyring.clone(), order.directory.clone());
-        let keys = ArchiveKeys::new(Arc::clone(&store), wrapper, Some(own))?;
+        let (owner, store) = (request.owner.clone()?, open(&request.archive, false)?);
+        let node_keys = (request.encryption.keyring.clone(), request.directory.clone());
+        let keys = ArchiveKeys::new(Arc::clone(&store), wrapper, Some(node_keys))?;
         let newest = Catalogue::fetch(&*keys.around(store))?;
         newest.map_or(Ok(()), |newest| newest.check_owner(&owner)).map(|()| keys)
     };
@@ -102,7 +102,7 @@ fn open_url(settings: &Archive) -> Result<Option<S3>> {
     let url = settings.location.trim().split_once(':').filter(|(scheme, _)| !scheme.contains('/'));
     let Some((scheme, rest)) = url else { return Ok(None) };
     match rest.strip_prefix("//").filter(|_| scheme.eq_ignore_ascii_case("s3")) {
-        Some(place) => S3::open(place, &settings.s3).map(Some),
+        Some(location) => S3::open(location, &settings.s3).map(Some),
         None => {
             Err("an archive is s3://BUCKET/PREFIX or a directory. An S3 server's address goes \
                      into --archive-endpoint, and a directory with a colon begins with ./"
@@ -114,7 +114,7 @@ fn open_url(settings: &Archive) -> Result<Option<S3>> {
 pub fn run(step: &mut ArchiveStep) {
     // On failure, this thread shares the first core's CPU.
     let _ = runtime::processors::unpin_thread();
-    let open = || open_own(&step.settings, &step.encryption, &step.directory, true);
+    let open = || open_for_node(&step.settings, &step.encryption, &step.directory, true);
     match step.store.take().map_or_else(open, Ok) {
         Ok(store) => {
             let policy = &mut step.situation.policy;

@@ -27,7 +27,7 @@ use replication::ids::{Index, ShardId};
 use runtime::secrets::forbid_core_dumps;
 use rustix::process::{Signal, set_parent_process_death_signal, setpriority_process};
 
-use super::{Files, Hold, open_own, random_hasher};
+use super::{Files, Hold, open_for_node, random_hasher};
 use crate::keys::unlock;
 
 /// Passed to the child: the index that each shard's checkpoint must reach. `u64::MAX` stands for a
@@ -41,16 +41,17 @@ const LOCATION_VARIABLE: &str = "QUORING_REHEARSAL_ARCHIVE";
 const WAIT_S_MAX: [u32; 2] = [3600, 900];
 
 /// Runs the child process and waits for it.
-pub fn spawn(least: &[u64], archive: &Archive) -> Result<()> {
+pub fn spawn(min_indexes: &[u64], archive: &Archive) -> Result<()> {
     let _ = runtime::processors::unpin_thread();
-    let least: Vec<String> = least.iter().map(u64::to_string).collect();
+    let min_indexes: Vec<String> = min_indexes.iter().map(u64::to_string).collect();
     let S3Settings { endpoint, region, path_style, sse, sse_kms_key_id, .. } = &archive.s3;
     let location =
         serde_json::json!([archive.location, endpoint, region, path_style, sse, sse_kms_key_id])
             .to_string();
     let mut command = Command::new("/proc/self/exe");
     command.arg0("quoring-rehearsal").args(std::env::args_os().skip(1)).stdin(Stdio::null());
-    let output = command.env(VARIABLE, least.join(" ")).env(LOCATION_VARIABLE, location).output();
+    let output =
+        command.env(VARIABLE, min_indexes.join(" ")).env(LOCATION_VARIABLE, location).output();
     let output = output.map_err(|error| format!("cannot start the rehearsal process: {error}"))?;
     match (output.status.code(), String::from_utf8_lossy(&output.stderr).lines().last()) {
         (Some(0), _) => Ok(()),
@@ -60,7 +61,7 @@ pub fn spawn(least: &[u64], archive: &Archive) -> Result<()> {
 }
 
 /// The child process's entry point.
-pub fn run(config: &Config, least: &str) -> Result<()> {
+pub fn run(config: &Config, min_index: &str) -> Result<()> {
     // Best effort: yield CPU to the server, and be the OOM killer's first choice.
     let _ = (setpriority_process(None, 19), std::fs::write("/proc/self/oom_score_adj", "1000"));
     let _ = set_parent_process_death_signal(Some(Signal::KILL));
@@ -75,25 +76,26 @@ pub fn run(config: &Config, least: &str) -> Result<()> {
             serde_json::from_str(&text).map_err(|error| format!("{LOCATION_VARIABLE}: {error}"))?;
     }
     // Without the node's data keys: the archive must have all that a restore needs.
-    let store = open_own(&archive, &config.encryption, &config.dir, false)?;
+    let store = open_for_node(&archive, &config.encryption, &config.dir, false)?;
     let mut files = Files::new(config.dir.clone());
     let catalogue = Catalogue::fetch(&*store)?.filter(Catalogue::is_whole).unwrap_or_default();
     let mut plan =
         Plan::find(&*store, &catalogue, &Target::Latest)?.ok_or("the archive awaits a base")?;
     let _hold = Hold::take(&store, &plan.base)?;
-    let (settings, mut least) = (Settings::default(), least.split(' ').flat_map(str::parse::<u64>));
+    let (settings, mut min_index) =
+        (Settings::default(), min_index.split(' ').flat_map(str::parse::<u64>));
     for (shard, image) in (0..).zip(plan.images.clone()) {
-        let least = Index(least.next().unwrap_or(0).max(image.index));
-        if least == Index(u64::MAX) {
+        let min_index = Index(min_index.next().unwrap_or(0).max(image.index));
+        if min_index == Index(u64::MAX) {
             continue;
         }
-        let own = wait(WAIT_S_MAX[0], || files.open_checkpoint(ShardId(shard), least))?;
+        let local = poll_until(WAIT_S_MAX[0], || files.open_checkpoint(ShardId(shard), min_index))?;
         let (Index(index), file) =
-            own.ok_or(format!("no checkpoint of shard {shard} was received"))?;
+            local.ok_or(format!("no checkpoint of shard {shard} was received"))?;
         let reaches = |newest: &Catalogue| {
             newest.shards.get(usize::from(shard)).is_some_and(|it| it.index >= index)
         };
-        let newest = wait(WAIT_S_MAX[1], || Ok(Catalogue::fetch(&*store)?.filter(reaches)))?;
+        let newest = poll_until(WAIT_S_MAX[1], || Ok(Catalogue::fetch(&*store)?.filter(reaches)))?;
         let newest = newest.ok_or(format!("the archive lacks entry {index} of shard {shard}"))?;
         if newest
             .ranges
@@ -106,23 +108,23 @@ pub fn run(config: &Config, least: &str) -> Result<()> {
         let mut replay = Replay::new(&plan, shard, &settings, random_hasher());
         replay.through = index;
         let restored = summary(&*replay.run(&*store)?);
-        let own = load(
+        let local = load(
             file,
             &unlock(&config.dir, &config.encryption)?,
             plan.images.len(),
             random_hasher(),
         )
         .map_err(|error| format!("this node's checkpoint of shard {shard}: {error}"))?;
-        if own.is_some_and(|own| restored != summary(&own)) {
+        if local.is_some_and(|local| restored != summary(&local)) {
             return Err(format!("shard {shard} is restored with other data than this node has"));
         }
     }
     Ok(())
 }
 
-fn wait<T>(seconds: u32, mut look: impl FnMut() -> Result<Option<T>>) -> Result<Option<T>> {
+fn poll_until<T>(seconds: u32, mut poll: impl FnMut() -> Result<Option<T>>) -> Result<Option<T>> {
     for _ in 0..2 * seconds {
-        if let Some(found) = look()? {
+        if let Some(found) = poll()? {
             return Ok(Some(found));
         }
         std::thread::sleep(Duration::from_millis(500));
@@ -138,12 +140,13 @@ fn load(
     hasher: Hasher64,
 ) -> std::result::Result<Option<Box<Shard>>, Box<dyn std::error::Error>> {
     let mut reader = CheckpointReader::open(file, keyring)?;
-    let (found, limits) = (reader.summary(), Settings::default().encoding);
-    if found.group.members.is_vacant {
+    let (metadata, limits) = (reader.summary(), Settings::default().encoding);
+    if metadata.group.members.is_vacant {
         return Ok(None);
     }
-    let (shard, contents) = (found.identity.shard.0, Contents::decode(&found.contents)?);
-    let mut loader = Loader::new(shard, shard_count, hasher, limits, contents, found.payload_bytes);
+    let (shard, contents) = (metadata.identity.shard.0, Contents::decode(&metadata.contents)?);
+    let mut loader =
+        Loader::new(shard, shard_count, hasher, limits, contents, metadata.payload_bytes);
     while let Some(block) = reader.next_payload()? {
         loader.load(block)?;
     }

@@ -16,13 +16,13 @@ pub fn run(step: &mut StandbyStep) {
     let open = || open_readable(&step.settings, &step.encryption);
     let store = step.store.take().map_or_else(open, Ok);
     step.output = step.follower.step(store.as_deref().map_err(String::clone), &step.input);
-    // An archive that was empty may have become an encrypted one.
+    // Reopen the store after an error: an archive that was empty may have become an encrypted one.
     step.store = store.ok().filter(|_| step.output.error.is_none());
 }
 
 pub fn shard_count(config: &Config) -> Result<usize> {
     let source = Source { location: config.archive.standby.location.clone(), ..Source::default() };
-    let settings = config.archive.of_source(&source);
+    let settings = config.archive.for_source(&source);
     let newest = Catalogue::fetch(&*open_readable(&settings, &config.encryption)?)?;
     Ok(newest.ok_or("there is no archive")?.shards.len())
 }
@@ -30,6 +30,7 @@ pub fn shard_count(config: &Config) -> Result<usize> {
 /// Fails for the data of a primary that was never a standby.
 pub fn check_empty(shards: &Shards) -> Result<()> {
     let has_role = shards.get(0).is_some_and(|first| Role::of(first.system.records()).is_some());
-    let has_own = shards.held().any(|shard| shard.upstream.is_none() && shard.key_count() > 0);
-    if has_own && !has_role { Err(HAS_OWN_DATA.into()) } else { Ok(()) }
+    let has_local_data =
+        shards.held().any(|shard| shard.upstream.is_none() && shard.key_count() > 0);
+    if has_local_data && !has_role { Err(HAS_OWN_DATA.into()) } else { Ok(()) }
 }

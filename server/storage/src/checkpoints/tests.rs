@@ -4,7 +4,7 @@ use replication::checkpoint::CheckpointIdentity;
 use replication::checkpoint::file::Encoder;
 use replication::ids::Term;
 use replication::link::hello::DirectoryId;
-use replication::link::start::{Start, Starts};
+use replication::link::start::{StartHistory, StartId};
 use replication::version::Version;
 
 use super::*;
@@ -52,8 +52,8 @@ const IDENTITY: Identity = Identity {
     epoch: 0,
     lost: Vec::new(),
     origin: Origin {
-        start: Start::UNSAID,
-        starts: Starts::NONE,
+        start: StartId::UNSAID,
+        starts: StartHistory::NONE,
         met: BTreeMap::new(),
         born_ns: None,
         outdated: false,

@@ -10,7 +10,7 @@ use super::Url;
 pub(super) struct Proxies {
     pub http: Option<Proxy>,
     pub https: Option<Proxy>,
-    exceptions: String,
+    no_proxy: String,
 }
 
 impl Proxies {
@@ -21,7 +21,7 @@ impl Proxies {
             let proxy = Proxy::new(get(name).or_else(|| get("all_proxy"))?.trim()).ok()?;
             matches!(proxy.protocol(), ProxyProtocol::Http | ProxyProtocol::Https).then_some(proxy)
         });
-        Proxies { http, https, exceptions: get("no_proxy").unwrap_or_default().to_lowercase() }
+        Proxies { http, https, no_proxy: get("no_proxy").unwrap_or_default().to_lowercase() }
     }
 
     pub fn choose(&self, url: &Url) -> Option<&Proxy> {
@@ -31,12 +31,12 @@ impl Proxies {
         let names = [host, host.trim_matches(['[', ']']), &format!("{host}:{port}")];
         let covers = |entry: &str| {
             let domain = entry.trim_start_matches(['*', '.']);
-            let mut fronts = names.iter().filter_map(|name| name.strip_suffix(domain));
-            fronts.any(|front| front.is_empty() || front.ends_with('.'))
+            let mut prefixes = names.iter().filter_map(|name| name.strip_suffix(domain));
+            prefixes.any(|prefix| prefix.is_empty() || prefix.ends_with('.'))
                 || entry.strip_prefix('*').is_some_and(|end| host.ends_with(end))
                 || entry.ends_with(['*', '.']) && host.starts_with(entry.trim_end_matches('*'))
         };
-        let mut entries = self.exceptions.split([',', ' ']).filter(|entry| !entry.is_empty());
+        let mut entries = self.no_proxy.split([',', ' ']).filter(|entry| !entry.is_empty());
         proxy.as_ref().filter(|_| !entries.any(covers))
     }
 }

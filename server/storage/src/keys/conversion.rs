@@ -36,11 +36,11 @@ const COMMITTED: &str = "encryption-committed";
 
 /// Refuses a directory with encrypted files, or with a damaged log.
 pub fn check_plain(directory: &Path, identity: &Identity) -> Result<(), StartError> {
-    let (none, folder) = (Keyring::default(), directory.join(DIRECTORY));
+    let (no_keys, folder) = (Keyring::default(), directory.join(DIRECTORY));
     for (name, _) in list_files(&folder)?.iter().filter(|(name, _)| parse_name(name).is_some()) {
         let path = folder.join(name);
         if let Err(FileError::Cipher { error, .. }) =
-            PlainFile::open(FileSource::open(&path)?, &none)
+            PlainFile::open(FileSource::open(&path)?, &no_keys)
         {
             return Err(format!("{}: {error}", path.display()).into());
         }
@@ -49,7 +49,7 @@ pub fn check_plain(directory: &Path, identity: &Identity) -> Result<(), StartErr
     await_writes(&cores)?;
     (0..)
         .zip(&cores)
-        .try_for_each(|(core, path)| read_log(path, identity.log(core), &none).map(drop))
+        .try_for_each(|(core, path)| read_log(path, identity.log(core), &no_keys).map(drop))
 }
 
 /// Checks free space first, since the conversion is irreversible.
@@ -110,24 +110,24 @@ fn encrypt_checkpoint(path: &Path, keyring: &Keyring) -> Result<(), StartError> 
     if PlainFile::open(FileSource::open(path)?, keyring).is_ok_and(|file| file.is_encrypted()) {
         return Ok(());
     }
-    let (reader, successor) = (FileReader::open(path)?, with_suffix(path, ".new"));
-    let (mut file, mut encryptor) = (create(&successor)?, FileEncryptor::new(keyring));
+    let (reader, replacement) = (FileReader::open(path)?, with_suffix(path, ".new"));
+    let (mut file, mut encryptor) = (create(&replacement)?, FileEncryptor::new(keyring));
     for offset in (0..reader.size_bytes()).step_by(WRITE_BYTES) {
-        let left = reader.size_bytes() - offset;
-        let mut pages = vec![0; left.min(WRITE_BYTES as u64) as usize];
+        let remaining = reader.size_bytes() - offset;
+        let mut pages = vec![0; remaining.min(WRITE_BYTES as u64) as usize];
         reader.read_at(offset, &mut pages)?;
         pages.resize(pages.len().next_multiple_of(BLOCK_BYTES), 0);
-        file.write_all(encryptor.write(&pages, left <= WRITE_BYTES as u64).1.bytes())?;
+        file.write_all(encryptor.write(&pages, remaining <= WRITE_BYTES as u64).1.bytes())?;
     }
     file.sync_all()?;
-    Ok(fs::rename(successor, path)?)
+    Ok(fs::rename(replacement, path)?)
 }
 
 /// Records are chained by checksum, so all segments are replaced together.
 fn encrypt_log(path: &Path, log: LogIdentity, keyring: &Keyring) -> Result<(), StartError> {
     let committed = path.join(COMMITTED);
     if !committed.exists() {
-        successors(path)?.iter().try_for_each(|name| remove_file(&path.join(name)))?;
+        list_replacements(path)?.iter().try_for_each(|name| remove_file(&path.join(name)))?;
         let tail = read_log(path, log, keyring)?;
         remove_leftovers(path)?;
         tail.leftovers.iter().try_for_each(|number| remove_file(&segment_path(path, *number)))?;
@@ -135,14 +135,14 @@ fn encrypt_log(path: &Path, log: LogIdentity, keyring: &Keyring) -> Result<(), S
         let mut copy = LogCopy::new(log, keyring, &tail);
         for file in source.files().to_vec().iter().filter(|file| file.number <= tail.newest) {
             let mut out = create(&with_suffix(&file.path, SUFFIX))?;
-            copy.segment(&mut source, (file.number, file.size_bytes), &mut out)?;
+            copy.copy_segment(&mut source, (file.number, file.size_bytes), &mut out)?;
             out.sync_all()?;
         }
         sync(path)?;
         create(&committed)?;
         sync(path)?;
     }
-    for name in successors(path)? {
+    for name in list_replacements(path)? {
         fs::rename(path.join(&name), path.join(name.trim_end_matches(SUFFIX)))?;
     }
     sync(path)?;
@@ -171,7 +171,7 @@ impl<'t> LogCopy<'t> {
     }
 
     /// Copies one segment, growing it if needed.
-    fn segment(
+    fn copy_segment(
         &mut self,
         source: &mut SegmentFiles,
         (number, size_bytes): (u64, u64),
@@ -180,13 +180,13 @@ impl<'t> LogCopy<'t> {
         self.bytes = vec![0; BLOCK_BYTES];
         let (log, mut copied) = (self.log, Ok(()));
         walk_segment(source, &log, (number, size_bytes), BLOCK_BYTES as u64, &mut |stored| {
-            if copied.is_ok() && self.continues(&stored) {
-                copied = self.copy(&stored);
+            if copied.is_ok() && self.continues_chain(&stored) {
+                copied = self.copy_record(&stored);
             }
         })?;
         copied?;
         if number == self.tail.segment {
-            self.end()?;
+            self.finish_log()?;
         }
         let len = self.bytes.len().next_multiple_of(BLOCK_BYTES).max(size_bytes as usize);
         self.bytes.resize(len, 0);
@@ -195,7 +195,7 @@ impl<'t> LogCopy<'t> {
         Ok(out.write_all(&self.bytes)?)
     }
 
-    fn continues(&self, Stored { header, .. }: &Stored<'_>) -> bool {
+    fn continues_chain(&self, Stored { header, .. }: &Stored<'_>) -> bool {
         let follows = |(last, crc, _): (RecordHeader, u32, u32)| {
             (header.lsn.0, header.previous_crc) == (last.lsn.0 + 1, crc)
                 && header.incarnation >= last.incarnation
@@ -203,7 +203,7 @@ impl<'t> LogCopy<'t> {
         header.lsn <= self.tail.last_lsn && self.last.is_none_or(follows)
     }
 
-    fn copy(&mut self, stored: &Stored<'_>) -> Result<(), StartError> {
+    fn copy_record(&mut self, stored: &Stored<'_>) -> Result<(), StartError> {
         if stored.offset.is_multiple_of(BLOCK_BYTES as u64) {
             self.bytes.resize(self.bytes.len().next_multiple_of(BLOCK_BYTES), 0);
         }
@@ -217,8 +217,9 @@ impl<'t> LogCopy<'t> {
         Ok(())
     }
 
-    /// Appends a seal to preserve the last incarnation (startup number) if only a torn tail had it.
-    fn end(&mut self) -> Result<(), StartError> {
+    /// If the last incarnation (startup number) occurs only in a torn tail, which is not copied,
+    /// appends an empty `Seal` record to preserve it.
+    fn finish_log(&mut self) -> Result<(), StartError> {
         let (lsn, incarnation) = (self.tail.last_lsn, self.tail.incarnation);
         if self.last.map_or((Lsn(0), 0), |(last, crc, _)| (last.lsn, crc))
             != (lsn, self.tail.last_crc)
@@ -255,7 +256,7 @@ fn read_log(path: &Path, log: LogIdentity, keyring: &Keyring) -> Result<Tail, St
     read.map_err(|error| format!("{}/{error}", path.display()).into())
 }
 
-fn successors(path: &Path) -> Result<Vec<String>, StartError> {
+fn list_replacements(path: &Path) -> Result<Vec<String>, StartError> {
     let names = list_files(path)?.into_iter().map(|(name, _)| name);
     Ok(names.filter(|name| name.ends_with(SUFFIX)).collect())
 }

@@ -43,15 +43,20 @@ pub struct Opened {
 }
 
 impl KeysFile {
-    pub fn new(keys: &[DataKey], wrapper: &Wrapper, is_whole: bool) -> Result<KeysFile, String> {
+    pub fn new(
+        keys: &[DataKey],
+        wrapper: &Wrapper,
+        fully_encrypted: bool,
+    ) -> Result<KeysFile, String> {
         if keys.len() > KEYS_MAX {
             return Err(format!("a directory has at most {KEYS_MAX} data keys"));
         }
         let newest = wrapper.wrap(keys.last().ok_or("there is no data key")?)?;
-        let list = encrypt_list(keys, is_whole)?;
+        let list = encrypt_list(keys, fully_encrypted)?;
         Ok(KeysFile { format: FORMAT, serial: 0, list, check: String::new(), newest })
     }
 
+    /// Records that every file of the directory is encrypted.
     pub fn mark_whole(&mut self, keys: &[DataKey]) -> Result<(), String> {
         encrypt_list(keys, true).map(|list| self.list = list)
     }
@@ -68,16 +73,16 @@ impl KeysFile {
 
     /// `None` if the directory has neither copy.
     pub fn load(directory: &Path) -> Result<Option<KeysFile>, String> {
-        let (mut sound, mut faults) = (Vec::new(), Vec::new());
+        let (mut valid, mut faults) = (Vec::new(), Vec::new());
         for path in NAMES.map(|name| directory.join(name)) {
             match read_bounded(&path, FILE_BYTES_MAX).map(|bytes| KeysFile::parse(&bytes)) {
-                Ok(Ok(file)) => sound.push(file),
+                Ok(Ok(file)) => valid.push(file),
                 Ok(Err(fault)) => faults.push(format!("{} {fault}", path.display())),
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 Err(error) => faults.push(format!("cannot read {}: {error}", path.display())),
             }
         }
-        match sound.into_iter().max_by_key(|file| file.serial) {
+        match valid.into_iter().max_by_key(|file| file.serial) {
             None if !faults.is_empty() => Err(faults.join("; ")),
             found => Ok(found),
         }
@@ -107,7 +112,7 @@ impl KeysFile {
         let text = toml::to_string(self).map_err(|error| error.to_string())?;
         let read = |name: &str| read_bounded(&directory.join(name), FILE_BYTES_MAX);
         let mut names = NAMES.to_vec();
-        names.retain(|name| !read(name).is_ok_and(|there| there == text.as_bytes()));
+        names.retain(|name| !read(name).is_ok_and(|on_disk| on_disk == text.as_bytes()));
         for name in &names {
             write_whole(directory, name, |_| Ok(text.clone())).map_err(|error| {
                 format!("cannot write {name} of {}: {error}", directory.display())
@@ -118,8 +123,8 @@ impl KeysFile {
 
     fn check(&self) -> String {
         let KeysFile { format, serial, list, newest: Wrapped { id, by, wrapped }, .. } = self;
-        let said = format!("{format} {serial} {list} {id} {by} {wrapped}");
-        format!("{:08x}", crc32c::crc32c(said.as_bytes()))
+        let text = format!("{format} {serial} {list} {id} {by} {wrapped}");
+        format!("{:08x}", crc32c::crc32c(text.as_bytes()))
     }
 }
 
@@ -132,9 +137,9 @@ pub(super) fn remove(directory: &Path) -> Result<(), String> {
     NAMES.into_iter().try_for_each(remove).map_err(|error| error.to_string())
 }
 
-fn encrypt_list(keys: &[DataKey], is_whole: bool) -> Result<String, String> {
+fn encrypt_list(keys: &[DataKey], fully_encrypted: bool) -> Result<String, String> {
     let list: Vec<u8> =
-        [is_whole.into()].into_iter().chain(keys.iter().flat_map(encode_key)).collect();
+        [fully_encrypted.into()].into_iter().chain(keys.iter().flat_map(encode_key)).collect();
     let cipher = Keyring::new(random_bytes()?, keys.last().cloned()).begin(PURPOSE);
     Ok(BASE64_STANDARD.encode(cipher.ok_or("there is no data key")?.encrypt_once(&list)))
 }

@@ -21,14 +21,20 @@ pub struct Kms {
 impl Kms {
     pub fn new(key: &str, instance_metadata: &str) -> Result<Kms, String> {
         let environment = Environment::read()?;
-        let of_arn = key.strip_prefix("arn:").and_then(|rest| rest.split(':').nth(2));
+        let arn_region = key.strip_prefix("arn:").and_then(|rest| rest.split(':').nth(2));
         let variables = ["AWS_REGION", "AWS_DEFAULT_REGION"];
-        let region = environment.choose(of_arn.unwrap_or_default(), &variables, "region");
+        let region = environment.choose(arn_region.unwrap_or_default(), &variables, "region");
         let is_word = |it: &&str| it.chars().all(|it| it.is_ascii_alphanumeric() || it == '-');
         let region = region.filter(is_word).ok_or("set AWS_REGION, or give the key's ARN")?;
-        let usual = environment.aws_endpoint("kms", region);
-        let endpoint = environment.endpoint("", "kms").unwrap_or(&usual);
+        let default_endpoint = environment.aws_endpoint("kms", region);
+        let endpoint = environment.endpoint("", "kms").unwrap_or(&default_endpoint);
         let endpoint = Url::parse("AWS_ENDPOINT_URL_KMS", endpoint)?;
+        if !endpoint.is_secure && !endpoint.is_loopback() {
+            tracing::warn!(
+                "{} is reached without TLS: the network sees the keys. Use an https:// address",
+                endpoint.host
+            );
+        }
         let ca_file = environment.choose("", &["AWS_CA_BUNDLE"], "ca_bundle");
         let client = Client::new(ca_file, endpoint.is_secure).map_err(reword)?;
         let credentials = Credentials::new(region, instance_metadata.into());
@@ -37,22 +43,22 @@ impl Kms {
 
     /// The key is named for Decrypt too, so that stored data cannot select another key. Returns the
     /// field's bytes, and the key's ARN.
-    fn ask(
+    fn call(
         &self,
-        act: &str,
-        (given, bytes): (&str, &[u8]),
+        action: &str,
+        (input_field, bytes): (&str, &[u8]),
         field: &str,
     ) -> Result<(Vec<u8>, Option<String>), String> {
         let body = json!({
             "KeyId": self.key,
             "EncryptionContext": { "quoring": "data key" },
-            given: BASE64_STANDARD.encode(bytes),
+            input_field: BASE64_STANDARD.encode(bytes),
         });
         let body = body.to_string();
         let request =
             Request { body: body.as_bytes(), ..Request::new("POST", self.endpoint.clone()) }
                 .with("content-type", "application/x-amz-json-1.1")
-                .with("x-amz-target", &format!("TrentService.{act}"));
+                .with("x-amz-target", &format!("TrentService.{action}"));
         let signed = || {
             let keys = self.credentials.current(&self.client)?;
             Ok(sign_for("kms", &request, &keys, &self.region, Timestamp::now()))
@@ -64,11 +70,11 @@ impl Kms {
 
 impl Provider for Kms {
     fn wrap(&self, secret: &[u8]) -> Result<(Vec<u8>, Option<String>), String> {
-        self.ask("Encrypt", ("Plaintext", secret), "CiphertextBlob")
+        self.call("Encrypt", ("Plaintext", secret), "CiphertextBlob")
     }
 
     fn unwrap(&self, wrapped: &[u8]) -> Result<Vec<u8>, String> {
-        self.ask("Decrypt", ("CiphertextBlob", wrapped), "Plaintext").map(|(secret, _)| secret)
+        self.call("Decrypt", ("CiphertextBlob", wrapped), "Plaintext").map(|(secret, _)| secret)
     }
 }
 

@@ -15,7 +15,7 @@ use super::provider::{Provider, one_line};
 const TEXT_BYTES_MAX: usize = 64 << 10;
 
 /// Enough for a cloud's command-line tool.
-const COMMAND_MAX: Duration = Duration::from_secs(30);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
 const PURPOSE: &[&[u8]] = &[b"wrap"];
 const REMEDY: &str = "A key is 32 bytes, raw or in hexadecimal or Base64: openssl rand -hex 32";
@@ -32,22 +32,22 @@ impl LocalKeys {
     }
 
     pub fn of_command(line: &str) -> Result<LocalKeys, String> {
-        let output = output_of(line, TEXT_BYTES_MAX, COMMAND_MAX);
+        let output = output_of(line, TEXT_BYTES_MAX, COMMAND_TIMEOUT);
         LocalKeys::parse(&output.map_err(|error| one_line(&error))?)
     }
 
     pub fn parse(bytes: &[u8]) -> Result<LocalKeys, String> {
         // 32 printable characters are a password or half a hex key, not a raw key.
-        let is_typed =
+        let is_printable =
             bytes.iter().all(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace());
-        if let Some(raw) = bytes.try_into().ok().filter(|_| !is_typed) {
-            return Ok(LocalKeys(vec![named(raw)]));
+        if let Some(raw) = bytes.try_into().ok().filter(|_| !is_printable) {
+            return Ok(LocalKeys(vec![fingerprinted_key(raw)]));
         }
         let text = decode_text(bytes);
         let lines = text.lines().map(str::trim).zip(1..);
         let lines = lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
         let key = |(line, number): (&str, usize)| {
-            decode_line(line).map(named).ok_or_else(|| {
+            decode_line(line).map(fingerprinted_key).ok_or_else(|| {
                 format!("line {number}, of {} bytes, is not a key. {REMEDY}", line.len())
             })
         };
@@ -83,7 +83,7 @@ impl Provider for LocalKeys {
 }
 
 /// Uses the key's fingerprint as its id.
-fn named(bytes: [u8; 32]) -> DataKey {
+fn fingerprinted_key(bytes: [u8; 32]) -> DataKey {
     let digest = Sha256::new_with_prefix(b"fingerprint").chain_update(bytes).finalize();
     DataKey {
         id: KeyId(u64::from_be_bytes(std::array::from_fn(|at| digest[at]))),
@@ -110,8 +110,8 @@ fn decode_line(line: &str) -> Option<[u8; 32]> {
     let bytes = match digits.filter(|digits| digits.len() == 64) {
         Some(digits) => digits.chunks(2).map(|pair| (pair[0] * 16 + pair[1]) as u8).collect(),
         None => {
-            let usual = line.trim_end_matches('=').replace('-', "+").replace('_', "/");
-            BASE64_STANDARD_NO_PAD.decode(usual).ok()?
+            let standard = line.trim_end_matches('=').replace('-', "+").replace('_', "/");
+            BASE64_STANDARD_NO_PAD.decode(standard).ok()?
         }
     };
     bytes.try_into().ok()

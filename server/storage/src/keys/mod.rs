@@ -31,13 +31,13 @@ use super::identity::Identity;
 use super::orders::KeysOrder;
 
 /// Interval between checks of the key files and the newest key's age.
-const LOOK_PAUSE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Retry interval for a failed rotation.
 const RETRY_PAUSE: Duration = Duration::from_secs(60);
 
 /// The directory of the running server, and its `keys.toml`. Locked while that is replaced.
-static OWN: Mutex<Option<(DirectoryId, KeysFile)>> = Mutex::new(None);
+static ACTIVE_KEYS: Mutex<Option<(DirectoryId, KeysFile)>> = Mutex::new(None);
 
 /// Opens a locked directory's keys at startup, and encrypts any plaintext files.
 pub fn open(
@@ -45,13 +45,13 @@ pub fn open(
     identity: &Identity,
     settings: &Encryption,
 ) -> Result<Keyring, StartError> {
-    let found = KeysFile::load(directory)?;
-    let Some(wrapper) = wrapper_for(directory, found.as_ref(), settings)? else {
+    let existing = KeysFile::load(directory)?;
+    let Some(wrapper) = wrapper_for(directory, existing.as_ref(), settings)? else {
         return Ok(Keyring::default());
     };
     wrapper.warn_of_place(directory);
-    let (keyring, is_whole) = match found {
-        Some(found) => reopen(directory, &found, &wrapper)?,
+    let (keyring, fully_encrypted) = match existing {
+        Some(existing) => reopen(directory, &existing, &wrapper)?,
         None => {
             // A lost `keys.toml` is not replaced by a new one.
             conversion::check_plain(directory, identity)?;
@@ -60,12 +60,12 @@ pub fn open(
         }
     };
     let mut file = KeysFile::load(directory)?.ok_or("keys.toml is missing")?;
-    if !is_whole {
+    if !fully_encrypted {
         conversion::encrypt_directory(directory, identity, &keyring)?;
         file.mark_whole(&keyring.keys())?;
         file.store(directory)?;
     }
-    *own() = Some((identity.directory, file));
+    *lock_active_keys() = Some((identity.directory, file));
     Ok(keyring)
 }
 
@@ -85,10 +85,10 @@ pub fn begin_node(directory: &Path, settings: &Encryption) -> Result<Keyring, St
 
 /// Unwraps the keys without changing any file.
 pub fn unlock(directory: &Path, settings: &Encryption) -> Result<Keyring, String> {
-    let found = KeysFile::load(directory)?;
-    let wrapper = wrapper_for(directory, found.as_ref(), settings)?;
-    let Some((found, wrapper)) = found.zip(wrapper) else { return Ok(Keyring::default()) };
-    let opened = found.open(&wrapper).map_err(|error| refusal(directory, &error))?;
+    let existing = KeysFile::load(directory)?;
+    let wrapper = wrapper_for(directory, existing.as_ref(), settings)?;
+    let Some((existing, wrapper)) = existing.zip(wrapper) else { return Ok(Keyring::default()) };
+    let opened = existing.open(&wrapper).map_err(|error| refusal(directory, &error))?;
     match opened.is_whole {
         true => Ok(Keyring::new(random_bytes()?, opened.keys)),
         false => Err(format!(
@@ -98,12 +98,12 @@ pub fn unlock(directory: &Path, settings: &Encryption) -> Result<Keyring, String
     }
 }
 
-/// ENCRYPTION ROTATE and REWRAP.
-pub fn obey(order: &KeysOrder) -> Result<(), String> {
+/// Executes ENCRYPTION ROTATE or REWRAP.
+pub fn obey(request: &KeysOrder) -> Result<(), String> {
     let _ = runtime::processors::unpin_thread();
-    let commit = || replace(&order.directory, &order.encryption, order.rotates);
-    match Wrapper::of(&order.encryption).filter(|_| !order.rotates && order.archive.is_on()) {
-        Some(wrapper) => super::archive::rewrap(order, wrapper, commit),
+    let commit = || rewrite_keys_file(&request.directory, &request.encryption, request.rotates);
+    match Wrapper::of(&request.encryption).filter(|_| !request.rotates && request.archive.is_on()) {
+        Some(wrapper) => super::archive::rewrap(request, wrapper, commit),
         None => commit(),
     }
 }
@@ -112,7 +112,8 @@ pub fn obey(order: &KeysOrder) -> Result<(), String> {
 pub fn inspect(settings: &Encryption) -> Result<String, String> {
     let _ = runtime::processors::unpin_thread();
     let offered = offered_key(settings)?;
-    let stored = own().as_ref().ok_or("the directory is not encrypted")?.1.newest.by.clone();
+    let stored =
+        lock_active_keys().as_ref().ok_or("the directory is not encrypted")?.1.newest.by.clone();
     Ok(format!("stored_key:{}\r\noffered_key:{offered}\r\n", key_name(&stored)))
 }
 
@@ -123,21 +124,26 @@ pub fn offered_key(settings: &Encryption) -> Result<String, String> {
 }
 
 /// Omits the path or command, which may differ between nodes that have the same key.
-fn key_name(by: &str) -> &str {
-    by.strip_suffix(')').and_then(|it| it.rsplit_once(" (")).map_or(by, |(_, name)| name)
+fn key_name(wrapped_by: &str) -> &str {
+    wrapped_by
+        .strip_suffix(')')
+        .and_then(|it| it.rsplit_once(" ("))
+        .map_or(wrapped_by, |(_, name)| name)
 }
 
 /// Restores deleted key files, rotates the data key, and renews Vault's token. Never returns.
 pub fn tend(directory: &Path, settings: &Encryption) {
-    if let Some(KeySource::Vault(place)) = settings.key.clone() {
+    if let Some(KeySource::Vault(location)) = settings.key.clone() {
         let thread = std::thread::Builder::new().name("vault-token".into());
-        if let Err(error) = thread.spawn(move || vault::keep_token_alive(&place)) {
-            tracing::error!("cannot start the renewal of the Vault token: {error}");
+        if let Err(error) = thread.spawn(move || vault::keep_token_alive(&location)) {
+            tracing::error!(
+                "cannot start the renewal of the Vault token: {error}. The token may expire"
+            );
         }
     }
     let mut failed: Option<(Instant, String)> = None;
     loop {
-        std::thread::sleep(LOOK_PAUSE);
+        std::thread::sleep(POLL_INTERVAL);
         put_back(directory);
         let age_ms = |key: DataKey| now_s().abs_diff(key.made_s).saturating_mul(1000);
         let age_ms = settings.keyring.newest().map(age_ms);
@@ -145,7 +151,7 @@ pub fn tend(directory: &Path, settings: &Encryption) {
         if !is_due || failed.as_ref().is_some_and(|(at, _)| at.elapsed() < RETRY_PAUSE) {
             continue;
         }
-        let error = replace(directory, settings, true).err();
+        let error = rewrite_keys_file(directory, settings, true).err();
         if let Some(error) = error.as_ref().filter(|it| failed.iter().all(|(_, last)| last != *it))
         {
             tracing::error!("the data key cannot be rotated, and stays in use: {error}");
@@ -156,20 +162,22 @@ pub fn tend(directory: &Path, settings: &Encryption) {
 
 /// Writes `keys.toml` and its copy again if one was removed. The data would be lost without them.
 pub fn put_back(directory: &Path) {
-    let own = own();
-    let Some((id, file)) = own.as_ref().filter(|_| file::is_missing(directory)) else { return };
+    let active = lock_active_keys();
+    let Some((id, file)) = active.as_ref().filter(|_| file::is_missing(directory)) else { return };
     // A failure is retried at the next check.
-    if let Ok(names) = check_own(directory, *id).and_then(|()| file.complete_copies(directory)) {
-        tracing::warn!("{} had been removed, and is rewritten", names.join(" and "));
+    if let Ok(names) =
+        check_directory_id(directory, *id).and_then(|()| file.complete_copies(directory))
+    {
+        tracing::warn!("restored missing encryption key files: {}", names.join(" and "));
     }
 }
 
-fn own() -> MutexGuard<'static, Option<(DirectoryId, KeysFile)>> {
-    OWN.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock_active_keys() -> MutexGuard<'static, Option<(DirectoryId, KeysFile)>> {
+    ACTIVE_KEYS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Guards against overwriting the keys of another directory now at the same path.
-fn check_own(directory: &Path, id: DirectoryId) -> Result<(), String> {
+fn check_directory_id(directory: &Path, id: DirectoryId) -> Result<(), String> {
     match Identity::load(directory)?.directory == id {
         true => Ok(()),
         false => Err(format!("{} is not this server's directory any more", directory.display())),
@@ -177,17 +185,21 @@ fn check_own(directory: &Path, id: DirectoryId) -> Result<(), String> {
 }
 
 /// Stores the keys under the current key-encrypting key, adding a data key if `rotates`.
-fn replace(directory: &Path, settings: &Encryption, rotates: bool) -> Result<(), String> {
-    let mut own = own();
-    let (id, stored) = own.as_mut().ok_or("the directory is not encrypted")?;
+fn rewrite_keys_file(directory: &Path, settings: &Encryption, rotates: bool) -> Result<(), String> {
+    let mut active = lock_active_keys();
+    let (id, stored) = active.as_mut().ok_or("the directory is not encrypted")?;
     let wrapper = Wrapper::of(settings).ok_or("there is no --encryption-key")?;
     let mut keys = settings.keyring.keys();
     keys.extend(rotates.then(new_key).transpose()?);
     let mut file = KeysFile::new(&keys, &wrapper, true)?;
-    check_own(directory, *id)?;
+    check_directory_id(directory, *id)?;
     file.store(directory)?;
     keys.pop().into_iter().for_each(|key| settings.keyring.add(key));
-    let what = if rotates { "data key rotated" } else { "data keys rewrapped" };
+    let what = if rotates {
+        "data key rotated"
+    } else {
+        "data keys rewrapped with the new encryption key"
+    };
     tracing::info!(data_key = file.newest.id, wrapped_by = file.newest.by, "{what}");
     *stored = file;
     Ok(())
@@ -195,12 +207,12 @@ fn replace(directory: &Path, settings: &Encryption, rotates: bool) -> Result<(),
 
 fn reopen(
     directory: &Path,
-    found: &KeysFile,
+    existing: &KeysFile,
     wrapper: &Wrapper,
 ) -> Result<(Keyring, bool), String> {
-    let opened = found.open(wrapper).map_err(|error| refusal(directory, &error))?;
+    let opened = existing.open(wrapper).map_err(|error| refusal(directory, &error))?;
     if opened.is_current {
-        for name in found.complete_copies(directory)? {
+        for name in existing.complete_copies(directory)? {
             tracing::warn!(
                 "{name} was missing, corrupt or older than its second copy: it is rewritten"
             );
@@ -208,26 +220,32 @@ fn reopen(
     } else {
         let mut file = KeysFile::new(&opened.keys, wrapper, opened.is_whole)?;
         file.store(directory)?;
-        tracing::info!(wrapped_by = file.newest.by, "data keys rewrapped");
+        tracing::info!(
+            wrapped_by = file.newest.by,
+            "data keys rewrapped with the new encryption key"
+        );
     }
     Ok((Keyring::new(random_bytes()?, opened.keys), opened.is_whole))
 }
 
-fn create(directory: &Path, wrapper: &Wrapper, is_whole: bool) -> Result<Keyring, String> {
+fn create(directory: &Path, wrapper: &Wrapper, fully_encrypted: bool) -> Result<Keyring, String> {
     let keys = [new_key()?];
-    KeysFile::new(&keys, wrapper, is_whole)?.store(directory)?;
+    KeysFile::new(&keys, wrapper, fully_encrypted)?.store(directory)?;
     Ok(Keyring::new(random_bytes()?, keys))
 }
 
 fn wrapper_for(
     directory: &Path,
-    found: Option<&KeysFile>,
+    existing: Option<&KeysFile>,
     settings: &Encryption,
 ) -> Result<Option<Wrapper>, String> {
-    match (Wrapper::of(settings), found) {
-        (None, Some(found)) => Err(refusal(
+    match (Wrapper::of(settings), existing) {
+        (None, Some(existing)) => Err(refusal(
             directory,
-            &format!("It needs the key {}: give --encryption-key", found.newest.by.escape_debug()),
+            &format!(
+                "It needs the key {}: give --encryption-key",
+                existing.newest.by.escape_debug()
+            ),
         )),
         (wrapper, _) => Ok(wrapper),
     }

@@ -26,19 +26,22 @@ pub struct Vault {
 }
 
 impl Vault {
-    /// `place` is `MOUNT/KEY`, optionally prefixed by a URL.
-    pub fn new(place: &str) -> Result<Vault, String> {
-        let (server, path) = if place.contains("://") {
-            let url = Url::parse("its address", place)?;
+    /// `location` is `MOUNT/KEY`, optionally prefixed by a URL.
+    pub fn new(location: &str) -> Result<Vault, String> {
+        let (server, path) = if location.contains("://") {
+            let url = Url::parse("its address", location)?;
             let path = url.path.trim_start_matches("/v1/").to_owned();
             (Url { path: String::new(), ..url }, path)
         } else {
             let address = variable("ADDR").ok_or("set VAULT_ADDR, or give vault:URL/MOUNT/KEY")?;
-            (Url::parse("VAULT_ADDR", &address)?, place.to_owned())
+            (Url::parse("VAULT_ADDR", &address)?, location.to_owned())
         };
         let (mount, key) = path.trim_matches('/').rsplit_once('/').ok_or("it lacks MOUNT/KEY")?;
         if !server.is_secure && !server.is_loopback() {
-            tracing::warn!("{} is reached without TLS: the network sees the keys", server.host);
+            tracing::warn!(
+                "{} is reached without TLS: the network sees the keys. Use an https:// address",
+                server.host
+            );
         }
         let ca_path = variable("CACERT").or_else(|| variable("CAPATH"));
         let mut tls =
@@ -55,9 +58,9 @@ impl Vault {
         Ok(Vault { client, server, mount, key: key.into(), token: read_token()? })
     }
 
-    fn ask(&self, act: &str, question: &Value, field: &str) -> Result<String, String> {
-        let path = format!("{}/{act}/{}", self.mount, self.key);
-        read_reply(&self.send("POST", &path, &question.to_string())?, field, !self.token.is_empty())
+    fn call_transit(&self, action: &str, payload: &Value, field: &str) -> Result<String, String> {
+        let path = format!("{}/{action}/{}", self.mount, self.key);
+        read_reply(&self.send("POST", &path, &payload.to_string())?, field, !self.token.is_empty())
     }
 
     /// Returns the time until the next renewal, and a warning if the token is bound to end.
@@ -66,12 +69,14 @@ impl Vault {
         if self.token.is_empty() {
             return Ok((RENEWAL_PAUSE_MAX, None));
         }
-        let call = |method, act: &str, body| {
-            let reply = self.send(method, &format!("auth/token/{act}"), body)?;
+        let call = |method, action: &str, body| {
+            let reply = self.send(method, &format!("auth/token/{action}"), body)?;
             let document = serde_json::from_slice::<Value>(&reply.body).ok();
             document.filter(|_| reply.status == 200).ok_or_else(|| {
                 let status = reply.status;
-                format!("{act} fails (HTTP {status}). It must be valid and have the default policy")
+                format!(
+                    "{action} fails (HTTP {status}). It must be valid and have the default policy"
+                )
             })
         };
         let token = &call("GET", "lookup-self", "")?["data"];
@@ -87,8 +92,8 @@ impl Vault {
         }
         let is_periodic = number("period") > 0 && number("explicit_max_ttl") == 0;
         // An agent replaces the token in a file before its end.
-        let ends = number("ttl") > 0 && !is_periodic && variable("TOKEN").is_some();
-        Ok((pause, ends.then_some(ENDS)))
+        let will_expire = number("ttl") > 0 && !is_periodic && variable("TOKEN").is_some();
+        Ok((pause, will_expire.then_some(ENDS)))
     }
 
     fn send(&self, method: &'static str, path: &str, body: &str) -> Result<Reply, String> {
@@ -107,8 +112,8 @@ impl Vault {
 
 impl Provider for Vault {
     fn wrap(&self, secret: &[u8]) -> Result<(Vec<u8>, Option<String>), String> {
-        let question = json!({ "plaintext": BASE64_STANDARD.encode(secret) });
-        let text = self.ask("encrypt", &question, "ciphertext")?;
+        let payload = json!({ "plaintext": BASE64_STANDARD.encode(secret) });
+        let text = self.call_transit("encrypt", &payload, "ciphertext")?;
         // The form is `vault:v1:…`.
         let version = text.split(':').nth(1).map(one_line);
         Ok((text.into_bytes(), version))
@@ -121,17 +126,17 @@ impl Provider for Vault {
     }
 
     fn unwrap(&self, wrapped: &[u8]) -> Result<Vec<u8>, String> {
-        let question = json!({ "ciphertext": String::from_utf8_lossy(wrapped) });
-        let answer = self.ask("decrypt", &question, "plaintext")?;
+        let payload = json!({ "ciphertext": String::from_utf8_lossy(wrapped) });
+        let answer = self.call_transit("decrypt", &payload, "plaintext")?;
         BASE64_STANDARD.decode(answer).map_err(|_| "its reply is not Base64".into())
     }
 }
 
 /// Renews the token after each third of its life, since use does not extend it. Never returns.
-pub fn keep_token_alive(place: &str) {
+pub fn keep_token_alive(location: &str) {
     let (mut last_warning, mut failures) = (None, 0);
     loop {
-        let outcome = Vault::new(place).and_then(|vault| vault.renew_token());
+        let outcome = Vault::new(location).and_then(|vault| vault.renew_token());
         failures = if outcome.is_ok() { 0 } else { failures + 1 };
         let (pause, warning) = match outcome {
             Ok((pause, warning)) => (pause, warning.map(String::from)),
@@ -148,19 +153,19 @@ pub fn keep_token_alive(place: &str) {
 /// A field of the reply's data, or the reason of the refusal.
 pub fn read_reply(reply: &Reply, field: &str, has_token: bool) -> Result<String, String> {
     let document: Value = serde_json::from_slice(&reply.body).unwrap_or_default();
-    let said = one_line(document["errors"][0].as_str().unwrap_or("an unexpected reply"));
+    let message = one_line(document["errors"][0].as_str().unwrap_or("an unexpected reply"));
     let remedy = match reply.status {
         403 if !has_token => ". Set VAULT_TOKEN or VAULT_TOKEN_FILE",
         403 => ". The key must exist, and a valid token needs `update` on its paths",
         _ => "",
     };
     let answer = document["data"][field].as_str().filter(|_| reply.status == 200);
-    answer.map(String::from).ok_or_else(|| format!("{said} (HTTP {}){remedy}", reply.status))
+    answer.map(String::from).ok_or_else(|| format!("{message} (HTTP {}){remedy}", reply.status))
 }
 
 fn variable(name: &str) -> Option<String> {
-    let of = |product| std::env::var(format!("{product}_{name}")).ok();
-    ["BAO", "VAULT"].into_iter().filter_map(of).find(|value| !value.trim().is_empty())
+    let read_var = |product| std::env::var(format!("{product}_{name}")).ok();
+    ["BAO", "VAULT"].into_iter().filter_map(read_var).find(|value| !value.trim().is_empty())
 }
 
 /// Empty if no token is configured.
@@ -168,8 +173,9 @@ fn read_token() -> Result<String, String> {
     if let Some(token) = variable("TOKEN") {
         return Ok(token.trim().into());
     }
-    let usual = || Some(std::env::home_dir()?.join(".vault-token")).filter(|path| path.exists());
-    let Some(path) = variable("TOKEN_FILE").map(PathBuf::from).or_else(usual) else {
+    let default_path =
+        || Some(std::env::home_dir()?.join(".vault-token")).filter(|path| path.exists());
+    let Some(path) = variable("TOKEN_FILE").map(PathBuf::from).or_else(default_path) else {
         return Ok(String::new());
     };
     let bytes = read_bounded(&path, TOKEN_BYTES_MAX);

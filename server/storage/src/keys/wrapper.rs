@@ -61,11 +61,11 @@ impl Wrapper {
     pub fn unwrap(&self, stored: &Wrapped) -> Result<(DataKey, bool), String> {
         let wrapped = BASE64_STANDARD.decode(&stored.wrapped).unwrap_or_default();
         let mut text = format!("It needs the key {}", stored.by.escape_debug());
-        for (place, source) in [&self.key].into_iter().chain(&self.previous).enumerate() {
+        for (position, source) in [&self.key].into_iter().chain(&self.previous).enumerate() {
             let unwrap = |provider: Box<dyn Provider>| {
                 let key = decode_key(&provider.unwrap(&wrapped)?);
                 let key = key.filter(|key| key.id.to_string() == stored.id);
-                let is_current = place == 0 && provider.is_current(&wrapped, &stored.by);
+                let is_current = position == 0 && provider.is_current(&wrapped, &stored.by);
                 Ok((key.ok_or("it unwraps another data key")?, is_current))
             };
             match self.provider(source).and_then(unwrap) {
@@ -83,13 +83,16 @@ impl Wrapper {
         let KeySource::File(file) = &self.key else { return };
         let Ok(path) = std::fs::canonicalize(file) else { return };
         if directory.canonicalize().is_ok_and(|directory| path.starts_with(directory)) {
-            tracing::warn!("{file} lies in the data directory: each copy of it has the key");
+            tracing::warn!(
+                "{file} lies in the data directory: each copy of it has the key. Move the file \
+                 elsewhere"
+            );
         }
         if path
             .metadata()
             .is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o004 != 0)
         {
-            tracing::warn!("every user of this machine may read the key: chmod 600 {file}");
+            tracing::warn!("the encryption key file is world-readable: chmod 600 {file}");
         }
     }
 
@@ -97,7 +100,7 @@ impl Wrapper {
         Ok(match source {
             KeySource::File(path) => Box::new(LocalKeys::of_file(path.as_ref())?),
             KeySource::Command(line) => Box::new(LocalKeys::of_command(line)?),
-            KeySource::Vault(place) => Box::new(Vault::new(place)?),
+            KeySource::Vault(location) => Box::new(Vault::new(location)?),
             KeySource::AwsKms(key) => Box::new(Kms::new(key, &self.instance_metadata)?),
         })
     }

@@ -1,4 +1,6 @@
 //! Reads the intact part of a damaged core log, and truncates the log for a repair.
+//!
+//! A step is a record's metadata without its payload; see `fit`.
 
 use std::cmp::Ordering;
 use std::fs::{File, OpenOptions};
@@ -59,34 +61,37 @@ impl CoreLog {
         let files = list_segments(&directory)?;
         let mut steps = Vec::new();
         let mut source = SegmentFiles::of(files.clone());
-        let read =
-            recover(&mut source, identity, &keyring, &mut |entry| note(&entry, bases, &mut steps));
+        let read = recover(&mut source, identity, &keyring, &mut |entry| {
+            record_step(&entry, bases, &mut steps)
+        });
         let broken = match read {
             Ok(tail) => {
                 let log = CoreLog { directory, identity, keyring, files, tail, damage: Vec::new() };
                 return Ok((log, Steps::new(steps)));
             }
-            Err(error) => Broken::of(error).map_err(|e| format!("{}/{e}", directory.display()))?,
+            Err(error) => {
+                BrokenSegment::of(error).map_err(|e| format!("{}/{e}", directory.display()))?
+            }
         };
-        let mut rows = find_rows(&files, identity, broken.number)?;
-        while let Some(files) = rows.pop() {
+        let mut runs = find_contiguous_runs(&files, identity, broken.number)?;
+        while let Some(files) = runs.pop() {
             steps.clear();
             let mut source = SegmentFiles::of(files.clone());
-            let read = &mut |entry: Entry<'_>| note(&entry, bases, &mut steps);
+            let read = &mut |entry: Entry<'_>| record_step(&entry, bases, &mut steps);
             let tail = read_chain(&mut source, identity, &keyring, read);
             let tail = tail.map_err(|error| format!("{}/{error}", directory.display()))?;
-            if !rows.is_empty() && !goes_on(&steps, bases) {
+            if !runs.is_empty() && !follows_checkpoints(&steps, bases) {
                 continue;
             }
-            let mut damage = vec![Damage::End(broken.why())];
+            let mut damage = vec![Damage::End(broken.describe())];
             if broken.number < files[0].number {
                 // Segments covered by checkpoints are not required.
-                let Broken { file, is_missing, .. } = broken;
+                let BrokenSegment { file, is_missing, .. } = broken;
                 damage = vec![Damage::Before { file, is_missing }];
                 if let Err(error @ RecoveryError::Corrupt { .. }) =
                     recover(&mut source, identity, &keyring, &mut |_| Ok(()))
                 {
-                    damage.push(Damage::End(Broken::of(error)?.why()));
+                    damage.push(Damage::End(BrokenSegment::of(error)?.describe()));
                 }
             }
             return Ok((
@@ -94,7 +99,8 @@ impl CoreLog {
                 Steps::new(steps),
             ));
         }
-        let (files, tail, damage) = (Vec::new(), Tail::default(), vec![Damage::End(broken.why())]);
+        let (files, tail, damage) =
+            (Vec::new(), Tail::default(), vec![Damage::End(broken.describe())]);
         Ok((CoreLog { directory, identity, keyring, files, tail, damage }, Steps::new(Vec::new())))
     }
 
@@ -103,14 +109,14 @@ impl CoreLog {
         if steps.kept == steps.all.len() {
             return Ok(End { segment: self.tail.segment, offset: self.tail.last_end });
         }
-        let mut left = steps.kept;
+        let mut remaining = steps.kept;
         let mut source = SegmentFiles::of(self.files.clone());
         let read = read_chain(&mut source, self.identity, &self.keyring, &mut |entry| {
-            let counts = Step::of(&entry).is_some();
-            if counts && left == 0 {
+            let is_step = Step::of(&entry).is_some();
+            if is_step && remaining == 0 {
                 return Err(String::new());
             }
-            left -= usize::from(counts);
+            remaining -= usize::from(is_step);
             Ok(())
         });
         match read {
@@ -124,7 +130,7 @@ impl CoreLog {
     }
 
     /// Removes the data after `end`, and the segments before the readable ones.
-    pub fn cut(&self, end: End) -> Result<(), StartError> {
+    pub fn truncate_at(&self, end: End) -> Result<(), StartError> {
         let first = self.files.first().map_or(0, |file| file.number);
         for file in list_segments(&self.directory)?.iter().filter(|file| file.number < first) {
             remove_file(&file.path)?;
@@ -179,16 +185,16 @@ impl CoreLog {
 }
 
 /// A segment at which recovery fails.
-struct Broken {
+struct BrokenSegment {
     file: String,
     number: u64,
     is_missing: bool,
     offset: u64,
 }
 
-impl Broken {
+impl BrokenSegment {
     /// Returns errors that cannot be repaired unchanged.
-    fn of(error: RecoveryError) -> Result<Broken, RecoveryError> {
+    fn of(error: RecoveryError) -> Result<BrokenSegment, RecoveryError> {
         let (file, offset, is_missing) = match error {
             RecoveryError::Corrupt { file, offset, .. } => (file, offset, false),
             RecoveryError::DamagedHeader { file } => (file, 0, false),
@@ -196,10 +202,10 @@ impl Broken {
             error => return Err(error),
         };
         let number = number_of(&file).unwrap_or_default();
-        Ok(Broken { file, number, is_missing, offset })
+        Ok(BrokenSegment { file, number, is_missing, offset })
     }
 
-    fn why(&self) -> String {
+    fn describe(&self) -> String {
         match self.offset {
             _ if self.is_missing => format!("{} is missing", self.file),
             0 => format!("{} is empty or corrupt", self.file),
@@ -208,7 +214,7 @@ impl Broken {
     }
 }
 
-fn note(entry: &Entry<'_>, bases: &[Index], steps: &mut Vec<Step>) -> Result<(), String> {
+fn record_step(entry: &Entry<'_>, bases: &[Index], steps: &mut Vec<Step>) -> Result<(), String> {
     if usize::from(entry.shard.0) >= bases.len() {
         return Err(format!("there is no shard {} in this directory", entry.shard.0));
     }
@@ -217,7 +223,7 @@ fn note(entry: &Entry<'_>, bases: &[Index], steps: &mut Vec<Step>) -> Result<(),
 }
 
 /// Whether the first entry of each shard follows its checkpoint.
-fn goes_on(steps: &[Step], bases: &[Index]) -> bool {
+fn follows_checkpoints(steps: &[Step], bases: &[Index]) -> bool {
     let mut seen = vec![false; bases.len()];
     steps.iter().all(|step| {
         let shard = usize::from(step.shard.0);
@@ -227,12 +233,12 @@ fn goes_on(steps: &[Step], bases: &[Index]) -> bool {
 
 /// Groups readable segments into contiguous runs; the `broken` one ends its run. Omits preallocated
 /// segments after the last written one, which are empty or hold stale records.
-fn find_rows(
+fn find_contiguous_runs(
     files: &[SegmentFile],
     identity: LogIdentity,
     broken: u64,
 ) -> Result<Vec<Vec<SegmentFile>>, StartError> {
-    let mut begun = Vec::new();
+    let mut readable = Vec::new();
     for file in files.iter().filter(|file| file.size_bytes > BLOCK_BYTES as u64) {
         let reader = FileReader::open(&file.path)?;
         let len = file.size_bytes.min((BLOCK_BYTES + RECORD_BYTES_MAX) as u64);
@@ -241,26 +247,26 @@ fn find_rows(
         let (block, records) = bytes.split_at(BLOCK_BYTES);
         if SegmentHeader::decode(block).is_ok_and(|header| header.size_bytes == file.size_bytes) {
             let first = RecordHeader::read(records, identity.checksum_start());
-            begun.push((file, first.ok().map(|(header, ..)| header.lsn)));
+            readable.push((file, first.ok().map(|(header, ..)| header.lsn)));
         }
     }
-    let last = begun.iter().filter_map(|(_, lsn)| *lsn).max();
-    let end = begun.iter().rposition(|(_, lsn)| lsn.is_some() && *lsn == last);
-    begun.truncate(end.map_or(0, |end| end + 1));
-    let mut rows: Vec<Vec<SegmentFile>> = Vec::new();
-    for (file, _) in begun {
-        match rows.last_mut() {
-            Some(row)
-                if row.last().is_some_and(|last| {
+    let last = readable.iter().filter_map(|(_, lsn)| *lsn).max();
+    let end = readable.iter().rposition(|(_, lsn)| lsn.is_some() && *lsn == last);
+    readable.truncate(end.map_or(0, |end| end + 1));
+    let mut runs: Vec<Vec<SegmentFile>> = Vec::new();
+    for (file, _) in readable {
+        match runs.last_mut() {
+            Some(run)
+                if run.last().is_some_and(|last| {
                     last.number + 1 == file.number && last.number != broken
                 }) =>
             {
-                row.push(file.clone());
+                run.push(file.clone());
             }
-            _ => rows.push(vec![file.clone()]),
+            _ => runs.push(vec![file.clone()]),
         }
     }
-    Ok(rows)
+    Ok(runs)
 }
 
 /// The file keeps its length, with zeros after the offset.

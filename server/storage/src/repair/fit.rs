@@ -57,9 +57,9 @@ impl Steps {
     }
 
     /// Counts the dropped entries that no checkpoint covers.
-    pub fn given_up(&self, bases: &[Index]) -> usize {
-        let goes = |step: &&Step| step.index > bases[usize::from(step.shard.0)];
-        self.all[self.kept..].iter().filter(goes).count()
+    pub fn lost_entry_count(&self, bases: &[Index]) -> usize {
+        let is_uncovered = |step: &&Step| step.index > bases[usize::from(step.shard.0)];
+        self.all[self.kept..].iter().filter(is_uncovered).count()
     }
 }
 
@@ -73,19 +73,19 @@ pub enum Unfit {
 }
 
 /// The position of a live entry.
-struct Place {
+struct EntryPosition {
     index: Index,
     log: usize,
-    at: usize,
+    step: usize,
 }
 
-/// Truncates the logs until they are consistent. `bases`: each shard's checkpoint index. `alone`: a
-/// standalone server, whose indexes never repeat.
-pub fn fit(logs: &mut [Steps], bases: &[Index], alone: bool) -> Result<(), Unfit> {
+/// Truncates the logs until they are consistent. `bases`: each shard's checkpoint index. On a
+/// `standalone` server, indexes never repeat.
+pub fn fit(logs: &mut [Steps], bases: &[Index], standalone: bool) -> Result<(), Unfit> {
     loop {
         let before: usize = logs.iter().map(|log| log.kept).sum();
-        let lines = line_up(logs, bases, alone)?;
-        let too_new = cut_halves(logs, &lines, bases);
+        let histories = build_shard_histories(logs, bases, standalone)?;
+        let too_new = truncate_partial_txns(logs, &histories, bases);
         if logs.iter().map(|log| log.kept).sum::<usize>() == before {
             return if too_new.is_empty() { Ok(()) } else { Err(Unfit::TooNew(too_new)) };
         }
@@ -94,35 +94,43 @@ pub fn fit(logs: &mut [Steps], bases: &[Index], alone: bool) -> Result<(), Unfit
 
 /// Lists each shard's live entries in order, including truncated ones that a checkpoint covers.
 /// Truncates a log at an entry that follows a gap in its shard.
-fn line_up(logs: &mut [Steps], bases: &[Index], alone: bool) -> Result<Vec<Vec<Place>>, Unfit> {
-    let mut lines: Vec<Vec<Place>> = bases.iter().map(|_| Vec::new()).collect();
+fn build_shard_histories(
+    logs: &mut [Steps],
+    bases: &[Index],
+    standalone: bool,
+) -> Result<Vec<Vec<EntryPosition>>, Unfit> {
+    let mut histories: Vec<Vec<EntryPosition>> = bases.iter().map(|_| Vec::new()).collect();
     let mut next = vec![0; logs.len()];
     loop {
         // Process earlier incarnations (startups) first, across all logs.
-        let waiting = logs.iter().zip(&next).filter_map(|(log, at)| log.all.get(*at));
-        let Some(start) = waiting.map(|step| step.incarnation).min() else { return Ok(lines) };
+        let waiting =
+            logs.iter().zip(&next).filter_map(|(log, step_index)| log.all.get(*step_index));
+        let Some(incarnation) = waiting.map(|step| step.incarnation).min() else {
+            return Ok(histories);
+        };
         for (log, steps) in logs.iter_mut().enumerate() {
             while let Some(step) = steps.all.get(next[log])
-                && step.incarnation == start
+                && step.incarnation == incarnation
             {
-                let at = next[log];
+                let step_index = next[log];
                 next[log] += 1;
-                let (line, base) = {
+                let (history, base) = {
                     let shard = usize::from(step.shard.0);
-                    (&mut lines[shard], bases[shard])
+                    (&mut histories[shard], bases[shard])
                 };
                 if step.index > base {
-                    let last = line.last().map_or(Index(0), |place| place.index);
+                    let last = history.last().map_or(Index(0), |position| position.index);
                     let expected = last.max(base).0 + 1;
-                    let follows = step.index.0 == expected || !alone && step.index.0 < expected;
-                    if at < steps.kept && !follows {
+                    let follows =
+                        step.index.0 == expected || !standalone && step.index.0 < expected;
+                    if step_index < steps.kept && !follows {
                         if expected == 1 {
                             let (shard, first) = (step.shard, step.index);
                             return Err(Unfit::Headless { shard, first });
                         }
-                        steps.kept = at;
+                        steps.kept = step_index;
                     }
-                    if at >= steps.kept {
+                    if step_index >= steps.kept {
                         continue;
                     }
                 }
@@ -131,10 +139,10 @@ fn line_up(logs: &mut [Steps], bases: &[Index], alone: bool) -> Result<Vec<Vec<P
                     What::Void { from } => from,
                     What::Installed => Index(0),
                 };
-                while line.last().is_some_and(|place| place.index >= from) {
-                    line.pop();
+                while history.last().is_some_and(|position| position.index >= from) {
+                    history.pop();
                 }
-                line.push(Place { index: step.index, log, at });
+                history.push(EntryPosition { index: step.index, log, step: step_index });
             }
         }
     }
@@ -142,50 +150,56 @@ fn line_up(logs: &mut [Steps], bases: &[Index], alone: bool) -> Result<Vec<Vec<P
 
 /// Truncates each log before the first entry whose transaction is incomplete. Returns the shards
 /// whose checkpoints have such an entry.
-fn cut_halves(logs: &mut [Steps], lines: &[Vec<Place>], bases: &[Index]) -> BTreeSet<ShardId> {
+fn truncate_partial_txns(
+    logs: &mut [Steps],
+    histories: &[Vec<EntryPosition>],
+    bases: &[Index],
+) -> BTreeSet<ShardId> {
     let mut too_new = BTreeSet::new();
-    for (line, base) in lines.iter().zip(bases) {
-        for Place { index, log, at } in line {
-            let step = &logs[*log].all[*at];
+    for (history, base) in histories.iter().zip(bases) {
+        for EntryPosition { index, log, step: step_index } in history {
+            let step = &logs[*log].all[*step_index];
             let What::Entry(Some(transaction)) = &step.what else { continue };
             let covered = index <= base;
-            if !covered && *at >= logs[*log].kept {
+            if !covered && *step_index >= logs[*log].kept {
                 continue;
             }
-            let has = |part: &Participant| {
-                part.shard == step.shard || has_part(logs, lines, bases, part, &transaction.id)
+            let is_present = |part: &Participant| {
+                part.shard == step.shard
+                    || has_participant(logs, histories, bases, part, &transaction.id)
             };
-            if transaction.participants.iter().all(has) {
+            if transaction.participants.iter().all(is_present) {
                 continue;
             }
             if covered {
                 too_new.insert(step.shard);
             } else {
-                logs[*log].kept = *at;
+                logs[*log].kept = *step_index;
             }
         }
     }
     too_new
 }
 
-fn has_part(
+fn has_participant(
     logs: &[Steps],
-    lines: &[Vec<Place>],
+    histories: &[Vec<EntryPosition>],
     bases: &[Index],
     part: &Participant,
     id: &TransactionId,
 ) -> bool {
     let shard = usize::from(part.shard.0);
-    let Some(line) = lines.get(shard) else { return false };
+    let Some(history) = histories.get(shard) else { return false };
     if part.index <= bases[shard] {
         return true;
     }
-    let Ok(found) = line.binary_search_by_key(&part.index, |place| place.index) else {
+    let Ok(found) = history.binary_search_by_key(&part.index, |position| position.index) else {
         return false;
     };
-    let Place { log, at, .. } = line[found];
-    let same = matches!(&logs[log].all[at].what, What::Entry(Some(other)) if other.id == *id);
-    same && at < logs[log].kept
+    let EntryPosition { log, step: step_index, .. } = history[found];
+    let same =
+        matches!(&logs[log].all[step_index].what, What::Entry(Some(other)) if other.id == *id);
+    same && step_index < logs[log].kept
 }
 
 #[cfg(test)]

@@ -22,9 +22,9 @@ pub struct Salvage {
     logs: Vec<CoreLog>,
     steps: Vec<Steps>,
     /// Each log's truncation point, if any.
-    ends: Vec<Option<End>>,
+    truncate_at: Vec<Option<End>>,
     /// Each shard's checkpoint index.
-    covered: Vec<Index>,
+    checkpoint_indexes: Vec<Index>,
     bases: Bases,
     /// Checkpoints that have a part of a transaction of which the rest is lost.
     too_new: Vec<String>,
@@ -40,34 +40,48 @@ impl Salvage {
         let mut too_new = Vec::new();
         loop {
             let checkpoints = inspect_checkpoints_but(directory, identity, &too_new)?;
-            let covered: Vec<_> = checkpoints.iter().map(|shard| Index(shard.base.index)).collect();
+            let checkpoint_indexes: Vec<_> =
+                checkpoints.iter().map(|shard| Index(shard.base.index)).collect();
             let bases = checkpoints.into_iter().map(|shard| shard.base);
             let bases = Bases::new(identity, Versions::OWN, bases);
             let (mut logs, mut steps) = (Vec::new(), Vec::new());
             for (core, path) in (0..).zip(cores) {
-                let (log, found) =
-                    CoreLog::read(path, identity.log(core), &identity.keyring, &covered)?;
+                let (log, log_steps) = CoreLog::read(
+                    path,
+                    identity.log(core),
+                    &identity.keyring,
+                    &checkpoint_indexes,
+                )?;
                 logs.push(log);
-                steps.push(found);
+                steps.push(log_steps);
             }
             let tails: Vec<_> = logs.iter().map(|log| log.tail.clone()).collect();
             check_released(&tails, &bases).map_err(|error| explain(error, &too_new))?;
-            match fit(&mut steps, &covered, !identity.is_grouped()) {
+            match fit(&mut steps, &checkpoint_indexes, !identity.is_grouped()) {
                 Ok(()) => {
-                    check_begun(&too_new, &covered, &steps)?;
-                    let ends = logs.iter().zip(&steps).map(|(log, steps)| {
-                        let stays = log.damage.is_empty() && steps.kept == steps.all.len();
-                        (!stays).then(|| log.end(steps)).transpose()
+                    check_logs_reach_start(&too_new, &checkpoint_indexes, &steps)?;
+                    let truncate_at = logs.iter().zip(&steps).map(|(log, steps)| {
+                        let is_intact = log.damage.is_empty() && steps.kept == steps.all.len();
+                        (!is_intact).then(|| log.end(steps)).transpose()
                     });
-                    let ends = ends.collect::<Result<_, _>>()?;
-                    return Ok(Salvage { logs, steps, ends, covered, bases, too_new });
+                    let truncate_at = truncate_at.collect::<Result<_, _>>()?;
+                    return Ok(Salvage {
+                        logs,
+                        steps,
+                        truncate_at,
+                        checkpoint_indexes,
+                        bases,
+                        too_new,
+                    });
                 }
                 Err(Unfit::Headless { shard, first }) => {
-                    return Err(explain(lacks_beginning(shard, first), &too_new));
+                    return Err(explain(missing_prefix_error(shard, first), &too_new));
                 }
-                Err(Unfit::TooNew(shards)) => too_new.extend(
-                    shards.iter().map(|shard| file_name_of(*shard, covered[usize::from(shard.0)])),
-                ),
+                Err(Unfit::TooNew(shards)) => {
+                    too_new.extend(shards.iter().map(|shard| {
+                        file_name_of(*shard, checkpoint_indexes[usize::from(shard.0)])
+                    }))
+                }
             }
         }
     }
@@ -77,29 +91,29 @@ impl Salvage {
     }
 
     /// Whether this core's log will be truncated.
-    pub fn is_cut(&self, core: u16) -> bool {
-        self.ends.get(usize::from(core)).is_some_and(Option::is_some)
+    pub fn will_truncate(&self, core: u16) -> bool {
+        self.truncate_at.get(usize::from(core)).is_some_and(Option::is_some)
     }
 
     /// Describes each loss in a phrase.
-    pub fn costs(&self) -> Vec<String> {
+    pub fn losses(&self) -> Vec<String> {
         let too_new = self.too_new.iter().map(|name| {
             format!(
                 "what {DIRECTORY}/{name} has beyond the one before and the log: it has a part of a \
                  transaction of which the rest is lost"
             )
         });
-        let mut costs: Vec<_> = too_new.collect();
+        let mut losses: Vec<_> = too_new.collect();
         for (core, ((log, steps), end)) in
-            self.logs.iter().zip(&self.steps).zip(&self.ends).enumerate()
+            self.logs.iter().zip(&self.steps).zip(&self.truncate_at).enumerate()
         {
             let Some(End { segment, offset }) = end else { continue };
-            let behind = match segment {
+            let after = match segment {
                 0 => String::new(),
                 _ => format!(" after byte {offset} of {}", file_name(*segment)),
             };
-            costs.extend(log.damage.iter().map(|damage| match damage {
-                Damage::End(why) => format!("what the log of core {core} had{behind} ({why})"),
+            losses.extend(log.damage.iter().map(|damage| match damage {
+                Damage::End(why) => format!("what the log of core {core} had{after} ({why})"),
                 Damage::Before { file, is_missing: false } => {
                     format!("what {file} of core {core} had that no checkpoint has")
                 }
@@ -108,15 +122,15 @@ impl Salvage {
                      and the log's last records are lost, which released it"
                 ),
             }));
-            let count = steps.given_up(&self.covered);
+            let count = steps.lost_entry_count(&self.checkpoint_indexes);
             if count > 0 {
-                costs.push(format!(
-                    "{count} entries that the log of core {core} has{behind}, where transactions \
+                losses.push(format!(
+                    "{count} entries that the log of core {core} has{after}, where transactions \
                      lack what is lost"
                 ));
             }
         }
-        costs
+        losses
     }
 
     /// If interrupted, leaves a directory that startup rejects and that can be repaired again.
@@ -124,11 +138,13 @@ impl Salvage {
         for name in &self.too_new {
             remove_file(&directory.join(DIRECTORY).join(name))?;
         }
-        let cut = || self.logs.iter().zip(&self.ends).filter_map(|(log, end)| Some((log, (*end)?)));
-        for (log, end) in cut() {
-            log.cut(end)?;
+        let truncations = || {
+            self.logs.iter().zip(&self.truncate_at).filter_map(|(log, end)| Some((log, (*end)?)))
+        };
+        for (log, end) in truncations() {
+            log.truncate_at(end)?;
         }
-        for (log, _) in cut() {
+        for (log, _) in truncations() {
             log.renew_release(&self.released())?;
         }
         let cores: Vec<_> = self.logs.iter().map(|log| log.directory.clone()).collect();
@@ -137,7 +153,7 @@ impl Salvage {
 
     /// The index up to which each shard needs no log.
     fn released(&self) -> Vec<(ShardId, Index)> {
-        let mut released = self.covered.clone();
+        let mut released = self.checkpoint_indexes.clone();
         for steps in &self.steps {
             for step in &steps.all[..steps.kept] {
                 let shard = &mut released[usize::from(step.shard.0)];
@@ -150,19 +166,23 @@ impl Salvage {
 }
 
 /// A shard whose checkpoints are all too new must have everything in the logs.
-fn check_begun(too_new: &[String], covered: &[Index], steps: &[Steps]) -> Result<(), StartError> {
+fn check_logs_reach_start(
+    too_new: &[String],
+    checkpoint_indexes: &[Index],
+    steps: &[Steps],
+) -> Result<(), StartError> {
     for (shard, _) in too_new.iter().filter_map(|name| parse_name(name)) {
         let mut all = steps.iter().flat_map(|steps| &steps.all);
-        if covered[usize::from(shard.0)].0 == 0
+        if checkpoint_indexes[usize::from(shard.0)].0 == 0
             && !all.any(|step| step.shard == shard && step.index.0 == 1)
         {
-            return Err(explain(lacks_beginning(shard, Index(2)), too_new));
+            return Err(explain(missing_prefix_error(shard, Index(2)), too_new));
         }
     }
     Ok(())
 }
 
-fn lacks_beginning(shard: ShardId, first: Index) -> StartError {
+fn missing_prefix_error(shard: ShardId, first: Index) -> StartError {
     format!(
         "entries 1 to {} of shard {} are in no log and in no valid checkpoint; restore the \
          directory from a backup",

@@ -57,14 +57,14 @@ impl Step {
 
 impl Disk for RealDisk {
     fn run(&mut self, step: Step) -> io::Result<()> {
-        self.carry_out(&step).map_err(|error| {
+        self.execute(&step).map_err(|error| {
             io::Error::new(error.kind(), format!("{}: {error}", step.path().display()))
         })
     }
 }
 
 impl RealDisk {
-    fn carry_out(&mut self, step: &Step) -> io::Result<()> {
+    fn execute(&mut self, step: &Step) -> io::Result<()> {
         match step {
             Step::MakeFolder(path) => fs::create_dir(path),
             Step::Create(path) => {

@@ -13,7 +13,7 @@ use engine::checkpoint::packer::Packer;
 use engine::keyspace::Shards;
 use engine::slot::{first_slot_of, shard_of_slot};
 use replication::checkpoint::catalogue::file_name;
-use replication::checkpoint::{CheckpointIdentity, CheckpointWriter, FileOperation, OfGroup};
+use replication::checkpoint::{CheckpointIdentity, CheckpointWriter, FileOperation, GroupMetadata};
 use replication::group::Members;
 use replication::ids::{Incarnation, Index, Lsn, ShardId, Term};
 use replication::log::BlockBuffer;
@@ -42,12 +42,12 @@ const FRAME_BYTES: u64 = 4 * BLOCK_BYTES as u64;
 /// An estimate of the new files' size. A shard seldom takes more than its checkpoint plus later
 /// entries, or than its memory.
 pub fn bytes_for(old: &Recovered, shard_count: usize) -> u64 {
-    let of_shards = old.shards.held().zip(&old.files).zip(&old.replayed.bytes).map(
+    let shard_bytes = old.shards.held().zip(&old.files).zip(&old.replayed.bytes).map(
         |((shard, files), logged_bytes)| {
             (files.newest_bytes() + logged_bytes).min(shard.data_bytes() as u64)
         },
     );
-    of_shards.sum::<u64>() + bytes_beside_data(shard_count)
+    shard_bytes.sum::<u64>() + bytes_beside_data(shard_count)
 }
 
 pub fn bytes_beside_data(shard_count: usize) -> u64 {
@@ -62,7 +62,7 @@ pub fn write_checkpoints(
     members: Option<&Members>,
     mut old: Shards,
 ) -> io::Result<()> {
-    let group = members.map(|members| OfGroup { members: members.clone(), ended: None });
+    let group = members.map(|members| GroupMetadata { members: members.clone(), ended: None });
     let (folder, count) = (draft.join(DIRECTORY), identity.shards);
     disk.run(Step::MakeFolder(folder.clone()))?;
     let contents = Packer::foresee(count, old.held());
@@ -73,18 +73,18 @@ pub fn write_checkpoints(
     for first in (0..count).step_by(SPLIT_SHARDS_AT_ONCE) {
         let wanted = first..count.min(first + SPLIT_SHARDS_AT_ONCE);
         let begin = |shard: usize| {
-            NewFile::new(&folder, identity, (shard, group.as_ref()), &contents[shard])
+            NewCheckpoint::new(&folder, identity, (shard, group.as_ref()), &contents[shard])
         };
         let mut files: Vec<_> = wanted.clone().map(begin).collect();
-        let (mut packer, mut told_keys) = (Packer::of_range(count, wanted.clone()), 0);
-        for source in sources(&wanted, count, old.count()) {
+        let (mut packer, mut reported_keys) = (Packer::of_range(count, wanted.clone()), 0);
+        for source in source_shards(&wanted, count, old.count()) {
             let shard = old.get_mut(source).expect("a start holds all shards");
             packer.stream_shard(shard, |packer| {
                 let parts = &mut packer.shards[wanted.clone()];
                 let keys: u64 = parts.iter().flat_map(|(contents, _)| contents.keys).sum();
-                progress.add((keys - std::mem::replace(&mut told_keys, keys)) * key_bytes);
+                progress.add((keys - std::mem::replace(&mut reported_keys, keys)) * key_bytes);
                 let mut pairs = files.iter_mut().zip(parts);
-                pairs.try_for_each(|(file, (_, blocks))| file.take_blocks(disk, blocks))
+                pairs.try_for_each(|(file, (_, blocks))| file.write_blocks(disk, blocks))
             })?;
         }
         for (file, (_, blocks)) in files.into_iter().zip(&mut packer.shards[wanted]) {
@@ -133,27 +133,27 @@ pub fn write_log(
 }
 
 /// The old shards that have slots of these new ones.
-fn sources(new: &Range<usize>, new_count: usize, old_count: usize) -> Range<usize> {
+fn source_shards(new: &Range<usize>, new_count: usize, old_count: usize) -> Range<usize> {
     let (first, last) =
         (first_slot_of(new.start, new_count), first_slot_of(new.end, new_count) - 1);
     shard_of_slot(first, old_count)..shard_of_slot(last, old_count) + 1
 }
 
 /// A new checkpoint. It needs no temporary name, since an unfinished draft is never read.
-struct NewFile {
+struct NewCheckpoint {
     path: PathBuf,
     writer: CheckpointWriter,
 }
 
-impl NewFile {
+impl NewCheckpoint {
     fn new(
         folder: &Path,
         identity: &Identity,
-        (shard, group): (usize, Option<&OfGroup>),
+        (shard, group): (usize, Option<&GroupMetadata>),
         contents: &Contents,
-    ) -> NewFile {
+    ) -> NewCheckpoint {
         let (Identity { cluster, node, .. }, shard) = (identity, ShardId(shard as u16));
-        let of_file = CheckpointIdentity {
+        let file_identity = CheckpointIdentity {
             cluster: *cluster,
             node: *node,
             shard,
@@ -161,26 +161,27 @@ impl NewFile {
             term: Term(1),
             stamp: shard.0.into(),
         };
-        let writer = CheckpointWriter::new(of_file, group, &contents.encode(), &identity.keyring);
-        NewFile { path: folder.join(file_name(shard, INDEX)), writer }
+        let writer =
+            CheckpointWriter::new(file_identity, group, &contents.encode(), &identity.keyring);
+        NewCheckpoint { path: folder.join(file_name(shard, INDEX)), writer }
     }
 
-    fn take_blocks(&mut self, disk: &mut dyn Disk, blocks: &mut Output) -> io::Result<()> {
+    fn write_blocks(&mut self, disk: &mut dyn Disk, blocks: &mut Output) -> io::Result<()> {
         while let Some(block) = blocks.take() {
             self.writer.add_block(&block);
-            self.carry_out(disk)?;
+            self.run_file_operations(disk)?;
         }
         Ok(())
     }
 
     fn finish(mut self, disk: &mut dyn Disk, blocks: &mut Output) -> io::Result<()> {
         blocks.seal();
-        self.take_blocks(disk, blocks)?;
+        self.write_blocks(disk, blocks)?;
         self.writer.end_blocks();
-        self.carry_out(disk)
+        self.run_file_operations(disk)
     }
 
-    fn carry_out(&mut self, disk: &mut dyn Disk) -> io::Result<()> {
+    fn run_file_operations(&mut self, disk: &mut dyn Disk) -> io::Result<()> {
         while let Some(operation) = self.writer.poll_operation() {
             let path = self.path.clone();
             disk.run(match operation {

@@ -8,6 +8,9 @@
 //! are whole and on stable storage before the mark is there.
 //!
 //! - [`disk`]: the steps that change files. [`draft`]: the new files. [`summary`]: their check.
+//!
+//! The folder of the new files is the draft. The mark is a placeholder `node.toml` that commits the
+//! split.
 
 pub mod disk;
 pub mod draft;
@@ -66,12 +69,12 @@ impl Split<'_> {
         let new = prepared.map_err(|error| {
             // The next startup removes any leftovers.
             let _ = disk.run(Step::RemoveFolder(draft.clone()));
-            let (shown, has) = (directory.display(), self.identity.shards);
-            let way = match is_agreed {
+            let (shown, old_count) = (directory.display(), self.identity.shards);
+            let remedy = match is_agreed {
                 true => "The cluster has decided on the split: the next start tries again".into(),
-                false => format!("To serve them meanwhile, start with --shards {has}"),
+                false => format!("To serve them meanwhile, start with --shards {old_count}"),
             };
-            format!("cannot split the shards of {shown}: {error}. Its data are as before. {way}")
+            format!("cannot split the shards of {shown}: {error}. Its data are as before. {remedy}")
         })?;
         let marked = disk.run(Step::Rename(draft.join(MARK_FILE), directory.join(FILE)));
         let replaced = marked.map_err(Into::into).and_then(|()| replace_files(disk, directory));
@@ -85,7 +88,7 @@ impl Split<'_> {
         old: Recovered,
         on_freed: fn(),
     ) -> Result<(Identity, Recovered), StartError> {
-        check_room(self.directory, draft::bytes_for(&old, self.shard_count))?;
+        check_free_space(self.directory, draft::bytes_for(&old, self.shard_count))?;
         let members = self.identity.decided_split().map(|plan| &plan.members);
         // A new id keeps old files and archives from being mistaken for the new shards'. A cluster
         // keeps its id, by which its nodes recognize each other.
@@ -127,12 +130,12 @@ pub fn check_ahead(directory: &Path, shard_count: usize, memory_bytes: u64) -> R
             stored_bytes += files.flat_map(|it| it.metadata()).map(|it| it.len()).sum::<u64>();
         }
         let data_bytes = stored_bytes.min(memory_bytes);
-        check_room(directory, data_bytes + draft::bytes_beside_data(shard_count))
+        check_free_space(directory, data_bytes + draft::bytes_beside_data(shard_count))
     };
     check().map_err(|error: StartError| error.to_string())
 }
 
-fn check_room(directory: &Path, needed_bytes: u64) -> Result<(), StartError> {
+fn check_free_space(directory: &Path, needed_bytes: u64) -> Result<(), StartError> {
     let free_bytes = volume_of(directory)?.available_bytes;
     if free_bytes >= needed_bytes {
         return Ok(());

@@ -12,13 +12,13 @@ const TURN_NS: u64 = 5_000_000;
 /// Election timeouts in which a copy elects itself, and the time for its first objects.
 const COPY_TIMEOUTS: u64 = 3;
 const COPY_NS: u64 = 1_000_000_000;
-const LOOK_NS: u64 = 200_000_000;
+const POLL_NS: u64 = 200_000_000;
 /// Inspections come every five seconds at most, and a failed checkpoint is repeated within ten.
-const LOOKS_MAX: usize = 200;
+const POLLS_MAX: usize = 200;
 
 impl World {
-    pub fn make_archive_slips(&mut self) -> Result<(), String> {
-        if !self.plan.archives || !self.plan.archive_slips || self.plan.upgrades {
+    pub fn make_archive_mistakes(&mut self) -> Result<(), String> {
+        if !self.plan.archives || !self.plan.archive_mistakes || self.plan.upgrades {
             return Ok(());
         }
         self.members().into_iter().try_for_each(|machine| self.run_detached_copy(machine))?;
@@ -61,8 +61,8 @@ impl World {
 
     fn delete_bases(&mut self) -> Result<(), String> {
         self.hosts.store().inner.objects().retain(|name, _| !name.starts_with("base/"));
-        for _ in 0..LOOKS_MAX {
-            self.run_for(LOOK_NS)?;
+        for _ in 0..POLLS_MAX {
+            self.run_for(POLL_NS)?;
             let store = &self.hosts.store().inner;
             if let Some(catalogue) = Catalogue::fetch(store)?.filter(Catalogue::is_whole)
                 && find_missing(store, &catalogue, catalogue.bases.len() - 1)?.is_none()
@@ -81,12 +81,13 @@ mod tests {
     use super::super::bounds::MS;
     use super::super::plan::Plan;
     use super::*;
-    use crate::sim::node::Waiting;
+    use crate::sim::node::QueuedInput;
 
     /// Three nodes without faults, whose archive is up to date.
     fn archived(seed: u64) -> Result<World, String> {
         let plan = Plan { nodes: 3, kinds: 0, operations: 50, ..super::super::tests::plan(seed) };
-        let mut world = World::new(Plan { archives: true, archive_slips: true, cores: 2, ..plan })?;
+        let mut world =
+            World::new(Plan { archives: true, archive_mistakes: true, cores: 2, ..plan })?;
         world.hosts.store().end_faults();
         world.run_until(20_000 * MS, "the operations", |world| world.left == 0)?;
         world.calm_down()?;
@@ -102,7 +103,7 @@ mod tests {
         let (mut told, mut down) = (0, [false; 3]);
         while down.contains(&false) {
             if told < 3 && world.now_ns >= began_ns + told * pause_ns {
-                world.add_to_all(((seed / 3 + told) % 3) as usize, || Waiting::Shutdown);
+                world.add_to_all(((seed / 3 + told) % 3) as usize, || QueuedInput::Shutdown);
                 told += 1;
             }
             world.step()?;
@@ -133,7 +134,7 @@ mod tests {
     fn copies_write_nothing_and_a_deleted_base_is_replaced() {
         let faults =
             [(Fault::CopyContinuesArchive, "a copy"), (Fault::ArchiveUninspected, "not replaced")];
-        check(|seed| archived(seed)?.make_archive_slips(), 6, &faults);
+        check(|seed| archived(seed)?.make_archive_mistakes(), 6, &faults);
     }
 
     #[test]

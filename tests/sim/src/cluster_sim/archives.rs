@@ -20,28 +20,28 @@ use super::operation::{LISTS, PAIRS, REGISTERS};
 use super::spread::with_tags;
 use super::world::World;
 
-const LOOK_NS: u64 = 200_000_000;
+const POLL_NS: u64 = 200_000_000;
 /// A checkpoint that failed is tried again within ten seconds.
-const LOOKS_MAX: usize = 300;
+const POLLS_MAX: usize = 300;
 
 pub fn settings(plan: &super::plan::Plan) -> Archive {
     let mut rng = Rng::new(plan.seed ^ 0xa5c1);
-    let mut any = |values: [u64; 3]| values[rng.below(3) as usize];
+    let mut pick = |values: [u64; 3]| values[rng.below(3) as usize];
     let policy = Policy {
-        window_ms: any([2_000, u64::MAX, u64::MAX]),
-        base_every_ms: any([300, 2_000, u64::MAX]),
-        object_bytes: any([300, 3_000, 1 << 20]) as usize,
+        window_ms: pick([2_000, u64::MAX, u64::MAX]),
+        base_every_ms: pick([300, 2_000, u64::MAX]),
+        object_bytes: pick([300, 3_000, 1 << 20]) as usize,
         parent: String::new(),
         copy_id: String::new(),
     };
-    let (every_ms, log_bytes) = (any([50, 150, 400]), any([0, 1 << 30, 1 << 30]));
+    let (every_ms, log_bytes) = (pick([50, 150, 400]), pick([0, 1 << 30, 1 << 30]));
     Archive {
         location: "simulated".into(),
         policy,
         every_ms,
         log_bytes,
         // Cuts of spread leaders are exchanges of messages, which may overlap.
-        cut_ms: if plan.spreads { any([10, 10, 100]) } else { 100 },
+        cut_ms: if plan.spreads { pick([10, 10, 100]) } else { 100 },
         ..Archive::default()
     }
 }
@@ -75,14 +75,14 @@ impl World {
     /// Runs until the latest cut (restore point) has all of the nodes' entries.
     pub fn await_archive(&mut self) -> Result<(), String> {
         // A cluster of older programs makes no cuts.
-        let mut looks = 0..LOOKS_MAX;
+        let mut polls = 0..POLLS_MAX;
         while self.plan.archives && !self.plan.upgrades && !self.is_archived()? {
-            if looks.next().is_none() {
+            if polls.next().is_none() {
                 let nodes = self.machines.iter().filter_map(|machine| machine.node());
-                let figures: Vec<_> = nodes.map(|node| node.core(0).see().archive()).collect();
-                return Err(format!("the archive stays behind: {figures:?}"));
+                let stats: Vec<_> = nodes.map(|node| node.core(0).see().archive()).collect();
+                return Err(format!("the archive stays behind: {stats:?}"));
             }
-            self.run_for(LOOK_NS)?;
+            self.run_for(POLL_NS)?;
         }
         Ok(())
     }
@@ -106,7 +106,7 @@ impl World {
             if self
                 .digests
                 .get(&(id, *index))
-                .is_some_and(|had| *had != digest_of_database(&shard, 0))
+                .is_some_and(|expected| *expected != digest_of_database(&shard, 0))
             {
                 return Err(format!("shard {id} is restored with other data than it had"));
             }

@@ -53,14 +53,14 @@ impl World {
         while self.now_ns < until_ns && !self.caches().all(Cache::is_audited) {
             self.step()?;
         }
-        if let Some(missed) = self.missed() {
-            self.run_until(AUDIT_NS_MAX, &missed, |world| world.missed().is_none())?;
+        if let Some(missed) = self.missed_update() {
+            self.run_until(AUDIT_NS_MAX, &missed, |world| world.missed_update().is_none())?;
         }
         self.outcome.compared = self.caches().map(|cache| cache.compared).sum();
         Ok(())
     }
 
-    fn missed(&self) -> Option<String> {
+    fn missed_update(&self) -> Option<String> {
         self.caches().find_map(Cache::missed)
     }
 

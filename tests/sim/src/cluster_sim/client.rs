@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use super::holders::Since;
+use super::holders::WaitBaseline;
 use super::operation::Operation;
 use super::rights::Actor;
 use crate::sim::cache::Cache;
 use crate::sim::client::{Reply, parse};
 
 /// An operation in flight.
-pub struct Asked {
+pub struct PendingOperation {
     /// Index in the history. `None` for a reader's initial READONLY.
     pub record: Option<usize>,
     pub operation: Option<Operation>,
@@ -17,11 +17,11 @@ pub struct Asked {
     /// The second of two steps was taken.
     pub second: bool,
     /// For WAIT: the cluster's state when it was sent.
-    pub since: Option<Since>,
+    pub since: Option<WaitBaseline>,
 }
 
-impl Asked {
-    fn is_over(&self) -> bool {
+impl PendingOperation {
+    fn is_complete(&self) -> bool {
         let count = self.operation.map_or(1, |operation| operation.reply_count());
         let refused = self.operation.is_some_and(|operation| operation.is_over(&self.replies));
         self.replies.len() == count || refused
@@ -46,15 +46,15 @@ pub struct Client {
     pub writes_percent: u64,
     /// ID of the latest connection, unique across clients.
     pub connection: u64,
-    pub asked: VecDeque<Asked>,
+    pub asked: VecDeque<PendingOperation>,
     /// Prescribed operations, each retried until answered.
     pub script: VecDeque<Operation>,
     pub scripted: bool,
     /// The client never times out.
     pub patient: bool,
-    /// The client is only a subscriber. `heard` has the values received.
+    /// The client is only a subscriber. `received_values` has the values received.
     pub listens: bool,
-    heard: BTreeSet<u64>,
+    received_values: BTreeSet<u64>,
     /// If set, the listener runs this caching client.
     pub cache: Option<Cache>,
     pub actor: Option<Actor>,
@@ -71,18 +71,20 @@ impl Client {
 
     /// After a reconnect, another node may deliver a message again.
     pub fn forget_heard(&mut self) {
-        self.heard.clear();
+        self.received_values.clear();
     }
 
     /// Parses a subscriber's input into `(list, value)` messages. Returns `None` on an error reply,
     /// which is not a test failure.
     pub fn on_bytes_heard(&mut self, bytes: &[u8]) -> Result<Option<Vec<(u64, u64)>>, String> {
         self.received.extend_from_slice(bytes);
-        let (mut used, mut told) = (0, Vec::new());
+        let (mut used, mut messages) = (0, Vec::new());
         while let Some((reply, len)) = parse(&self.received[used..])? {
             used += len;
             match message_of(&reply) {
-                Some((list, value)) if self.heard.insert(value) => told.push((list, value)),
+                Some((list, value)) if self.received_values.insert(value) => {
+                    messages.push((list, value))
+                }
                 Some((list, value)) => return Err(format!("heard twice: {value} of list {list}")),
                 None if matches!(reply, Reply::Error(_)) => return Ok(None),
                 None if is_confirmation(&reply) => {}
@@ -90,18 +92,18 @@ impl Client {
             }
         }
         self.received.drain(..used);
-        Ok(Some(told))
+        Ok(Some(messages))
     }
 
     /// Takes bytes of a node; returns the operations that they complete.
-    pub fn on_bytes(&mut self, bytes: &[u8]) -> Result<Vec<Asked>, String> {
+    pub fn on_bytes(&mut self, bytes: &[u8]) -> Result<Vec<PendingOperation>, String> {
         self.received.extend_from_slice(bytes);
         let (mut used, mut done) = (0, Vec::new());
         while let Some((reply, len)) = parse(&self.received[used..])? {
             used += len;
-            let asked = self.asked.front_mut().ok_or_else(|| format!("unasked: {reply:?}"))?;
-            asked.replies.push(reply);
-            if asked.is_over() {
+            let pending = self.asked.front_mut().ok_or_else(|| format!("unasked: {reply:?}"))?;
+            pending.replies.push(reply);
+            if pending.is_complete() {
                 done.extend(self.asked.pop_front());
             }
         }
@@ -112,14 +114,14 @@ impl Client {
 
     /// Returns the second request of a two-step operation, once.
     pub fn second_step(&mut self) -> Option<Vec<u8>> {
-        let asked = self.asked.front_mut().filter(|asked| !asked.second)?;
-        let bytes = asked.operation?.encode_second(&asked.replies)?;
-        asked.second = true;
+        let pending = self.asked.front_mut().filter(|pending| !pending.second)?;
+        let bytes = pending.operation?.encode_second(&pending.replies)?;
+        pending.second = true;
         Some(bytes)
     }
 
     /// Resets the connection. Returns the operations in flight, whose outcome is unknown.
-    pub fn forget(&mut self) -> VecDeque<Asked> {
+    pub fn forget(&mut self) -> VecDeque<PendingOperation> {
         self.wire = None;
         self.moved_to = None;
         self.received.clear();
@@ -144,3 +146,6 @@ fn is_confirmation(reply: &Reply) -> bool {
     let Reply::Many(parts) = reply else { return false };
     matches!(&parts[..], [Reply::Bulk(kind), _, Reply::Integer(_)] if kind == b"subscribe")
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::PendingOperation as Asked;

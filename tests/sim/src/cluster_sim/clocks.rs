@@ -11,13 +11,13 @@ const AHEAD_NS_BITS: u64 = 42;
 /// Largest backward jump, which delays all timers equally.
 const BACK_NS_MAX: u64 = 3_000_000_000;
 /// Outlasts a leader lease, and a paused turn that holds an old clock reading.
-const LEASES_OVER_NS: u64 = 5_000_000_000;
+const LEASE_EXPIRY_NS: u64 = 5_000_000_000;
 
 impl World {
     pub fn leap_wall_clock(&mut self, machine: usize) {
         let bits = self.rng.below(WALL_MS_BITS);
-        let far_ms = self.rng.below(1 << bits) as i64;
-        let ahead_ms = if self.rng.below(2) == 0 { far_ms } else { -far_ms };
+        let distance_ms = self.rng.below(1 << bits) as i64;
+        let ahead_ms = if self.rng.below(2) == 0 { distance_ms } else { -distance_ms };
         self.outcome.wall_leaps += 1;
         self.history.note(self.now_ns, || {
             format!("the wall clock of node {} is {ahead_ms} ms ahead", machine + 1)
@@ -26,8 +26,8 @@ impl World {
     }
 
     pub fn leap_clock(&mut self, machine: usize) {
-        let back = self.rng.below(2) == 0;
-        let by_ns = match back {
+        let is_backward = self.rng.below(2) == 0;
+        let by_ns = match is_backward {
             true => -(self.rng.below(BACK_NS_MAX) as i64),
             false => {
                 let bits = self.rng.below(AHEAD_NS_BITS);
@@ -38,9 +38,9 @@ impl World {
         self.history.note(self.now_ns, || {
             format!("the monotonic clock of node {} leaps by {by_ns} ns", machine + 1)
         });
-        let leapt_ns = self.machines[machine].leap_clock(by_ns);
+        let jumped_ns = self.machines[machine].leap_clock(by_ns);
         // A slow clock takes longer to regain its old value.
-        let until_ns = self.now_ns + leapt_ns.min(0).unsigned_abs() * 2 + LEASES_OVER_NS;
+        let until_ns = self.now_ns + jumped_ns.min(0).unsigned_abs() * 2 + LEASE_EXPIRY_NS;
         self.history.distrust_leases(self.now_ns, until_ns);
         for core in 0..self.machines[machine].running_cores() {
             self.schedule_turn(machine, core, self.now_ns);

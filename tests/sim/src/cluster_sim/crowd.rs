@@ -1,24 +1,24 @@
-//! Many nodes with spread leaders: a zone is lost, all start at once, and machines join.
+//! A large cluster with a leader per shard: a zone is lost, all nodes restart, and machines join.
 //!
 //! `simulate --crowd` prints the figures of `docs/operate/scaling.md`.
 
-use server::replica::shard::Standing;
+use server::replica::shard::ReplicaState;
 
 use super::plan::Plan;
 use super::planted::plan;
 use super::world::World;
 
 const MS: u64 = 1_000_000;
-const FOUNDERS: u16 = 3;
+const INITIAL_NODES: u16 = 3;
 const PLACED_NS_MAX: u64 = 600_000 * MS;
 const SERVED_NS_MAX: u64 = 3_000 * MS;
 
 /// By shard: the machine that serves it, and in which term.
-fn served(world: &World) -> Option<Vec<(usize, u64)>> {
+fn serving_leaders(world: &World) -> Option<Vec<(usize, u64)>> {
     let leader_of = |shard| {
         world.machines.iter().find_map(|machine| {
             match machine.node()?.core(machine.home_of(shard)).see().replica(shard)?.standing {
-                Standing::Serving { term } => Some((machine.number, term.0)),
+                ReplicaState::Serving { term } => Some((machine.number, term.0)),
                 _ => None,
             }
         })
@@ -30,10 +30,10 @@ fn served(world: &World) -> Option<Vec<(usize, u64)>> {
 fn await_state(
     world: &mut World,
     (every_ns, within_ns): (u64, u64),
-    holds: impl Fn(&World) -> bool,
+    condition: impl Fn(&World) -> bool,
 ) -> Result<u64, String> {
     let began_ns = world.now_ns;
-    while !holds(world) {
+    while !condition(world) {
         if world.now_ns > began_ns + within_ns {
             return Err(format!("not within {} ms", within_ns / MS));
         }
@@ -42,38 +42,39 @@ fn await_state(
     Ok((world.now_ns - began_ns) / MS)
 }
 
-/// Returns the fewest and the most leads of any node.
-fn await_balance(world: &mut World, what: &str) -> Result<(usize, usize), String> {
+/// Waits for stable placement. Returns the minimum and maximum number of shards that a node leads.
+fn await_balance(world: &mut World, phase: &str) -> Result<(usize, usize), String> {
     let began_ns = world.now_ns;
     loop {
         await_state(world, (200 * MS, PLACED_NS_MAX), World::is_placed)
-            .map_err(|it| format!("{what}: {it}"))?;
-        let (before, took_ms) = (served(world), (world.now_ns - began_ns) / MS);
+            .map_err(|it| format!("{phase}: {it}"))?;
+        let (before, took_ms) = (serving_leaders(world), (world.now_ns - began_ns) / MS);
         world.run_for(1_000 * MS)?;
         let Some(leaders) =
-            served(world).filter(|now| Some(now) == before.as_ref() && world.is_placed())
+            serving_leaders(world).filter(|now| Some(now) == before.as_ref() && world.is_placed())
         else {
             continue;
         };
         let count = |machine| leaders.iter().filter(|(leader, _)| *leader == machine).count();
         let counts = || (0..world.machines.len()).map(count);
         let range = (counts().min().unwrap_or(0), counts().max().unwrap_or(0));
-        println!("{what}: balanced after {took_ms} ms, with {range:?} leads a node");
+        println!("{phase}: balanced after {took_ms} ms, with {range:?} leads a node");
         return Ok(range);
     }
 }
 
 fn await_service(
     world: &mut World,
-    what: &str,
+    phase: &str,
     before: &[(usize, u64)],
 ) -> Result<Vec<(usize, u64)>, String> {
-    let took_ms = await_state(world, (10 * MS, SERVED_NS_MAX), |world| served(world).is_some());
-    let took_ms = took_ms.map_err(|it| format!("{what}: {it}"))?;
-    let after = served(world).unwrap_or_default();
+    let took_ms =
+        await_state(world, (10 * MS, SERVED_NS_MAX), |world| serving_leaders(world).is_some());
+    let took_ms = took_ms.map_err(|it| format!("{phase}: {it}"))?;
+    let after = serving_leaders(world).unwrap_or_default();
     let terms: Vec<u64> = after.iter().zip(before).map(|(now, then)| now.1 - then.1).collect();
     let (moved, sum) = (terms.iter().filter(|it| **it > 0).count(), terms.iter().sum::<u64>());
-    println!("{what}: all served after {took_ms} ms; {moved} shards had {sum} elections");
+    println!("{phase}: all served after {took_ms} ms; {moved} shards had {sum} elections");
     Ok(after)
 }
 
@@ -95,11 +96,12 @@ fn link_bytes(world: &World) -> Vec<u64> {
 }
 
 pub fn run([nodes, joining, shards, cores]: [u16; 4]) -> Result<(), String> {
-    let plan = Plan { nodes: FOUNDERS.into(), shards, cores, kinds: 0, operations: 300, ..plan(2) };
+    let plan =
+        Plan { nodes: INITIAL_NODES.into(), shards, cores, kinds: 0, operations: 300, ..plan(2) };
     let mut world = World::new(plan.spread())?;
     world.keep_spread();
     await_state(&mut world, (50 * MS, PLACED_NS_MAX), World::is_placed)?;
-    join(&mut world, nodes - FOUNDERS)?;
+    join(&mut world, nodes - INITIAL_NODES)?;
     await_balance(&mut world, "spread")?;
     let before = link_bytes(&world);
     world.run_for(1_000 * MS)?;
@@ -112,25 +114,25 @@ pub fn run([nodes, joining, shards, cores]: [u16; 4]) -> Result<(), String> {
         sent[sent.len() - 1]
     );
 
-    let before = served(&world).ok_or("a shard is not served")?;
+    let before = serving_leaders(&world).ok_or("a shard is not served")?;
     (0..world.machines.len()).step_by(3).for_each(|it| world.stop(it, true, 5_000 * MS));
     let after = await_service(&mut world, "a zone loses power", &before)?;
-    let stayed =
+    let kept_leader =
         |(now, then): (&(usize, u64), &(usize, u64))| then.0.is_multiple_of(3) || now == then;
-    if !after.iter().zip(&before).all(stayed) {
+    if !after.iter().zip(&before).all(kept_leader) {
         return Err("a shard of another zone has had an election".into());
     }
     world.run_for(5_000 * MS)?;
     await_balance(&mut world, "the zone is back")?;
 
-    let before = served(&world).ok_or("a shard is not served")?;
+    let before = serving_leaders(&world).ok_or("a shard is not served")?;
     world.start_all_again()?;
     await_service(&mut world, "all start at once", &before)?;
 
     join(&mut world, joining)?;
-    let (fewest, most) = await_balance(&mut world, "machines have joined")?;
-    if fewest == 0 || most > fewest + 1 + most / 8 {
-        return Err(format!("nodes lead {fewest} to {most} shards"));
+    let (min_led, max_led) = await_balance(&mut world, "machines have joined")?;
+    if min_led == 0 || max_led > min_led + 1 + max_led / 8 {
+        return Err(format!("nodes lead {min_led} to {max_led} shards"));
     }
     world.audit_slots()?;
     world.history.check()

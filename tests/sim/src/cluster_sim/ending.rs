@@ -20,13 +20,14 @@ const CHECKPOINTS_NS_MAX: u64 = 60_000_000_000;
 const OPERATIONS_AFTER: usize = 30;
 /// Every operation may go to a node that was removed while down, which looks for a leader for three
 /// seconds each time.
-const ANSWERS_NS_MAX: u64 = OPERATIONS_AFTER as u64 * 4_000_000_000;
+const ALL_REPLIES_NS_MAX: u64 = OPERATIONS_AFTER as u64 * 4_000_000_000;
 /// Latency limit in a healthy cluster: shorter than an election.
-const ANSWER_NS_MAX: u64 = 300_000_000;
+const LATENCY_NS_MAX: u64 = 300_000_000;
 /// If the leader changed address, peers may try the old one until the connect times out.
-const ANSWER_OF_MOVED_NS_MAX: u64 = 5_000_000_000;
+const LATENCY_AFTER_MOVE_NS_MAX: u64 = 5_000_000_000;
 
 impl World {
+    /// Runs the workload under faults, ends the faults, and makes all final checks.
     pub fn live(&mut self) -> Result<(), String> {
         while (self.left > 0 || self.is_growing || self.is_healing || self.splits_into.is_some())
             && self.now_ns < FAULTS_NS_MAX
@@ -37,7 +38,7 @@ impl World {
         self.calm_down()?;
         self.hosts.store().end_faults();
         self.outcome.virtual_ns = self.now_ns;
-        self.go_on_in_peace()?;
+        self.run_without_faults()?;
         for machine in &self.machines {
             let node = machine.node();
             self.outcome.checkpoints += node.map_or(0, |node| node.disk.files.named());
@@ -52,59 +53,60 @@ impl World {
         self.history.check()
     }
 
-    fn go_on_in_peace(&mut self) -> Result<(), String> {
+    fn run_without_faults(&mut self) -> Result<(), String> {
         self.run_until(MEMBERS_NS_MAX, "the split", |world| world.splits_into.is_none())?;
         self.left = OPERATIONS_AFTER;
         self.wake_clients();
         self.run_until(PROGRESS_NS_MAX, "a write", |world| world.written_ns.is_some())?;
-        self.run_until(SETTLE_NS_MAX, "the last operations", World::is_quiet)?;
+        self.run_until(SETTLE_NS_MAX, "the last operations", World::are_clients_done)?;
         self.run_until(2 * MEMBERS_NS_MAX, "healing", |world| !world.is_healing)?;
         if self.plan.spreads {
             self.end_spread()?;
         }
         self.run_until(MEMBERS_NS_MAX, "members", World::are_members_settled)?;
-        self.run_until(SETTLE_NS_MAX, "equal replicas", World::are_equal)?;
+        self.run_until(SETTLE_NS_MAX, "equal replicas", World::are_replicas_equal)?;
         self.run_until(CHECKPOINTS_NS_MAX, "checkpoints again", World::are_checkpoints_well)?;
         // Another node may have begun to join during that wait.
         self.run_until(MEMBERS_NS_MAX, "members that came last", World::are_members_settled)?;
-        self.run_until(SETTLE_NS_MAX, "their replicas", World::are_equal)?;
+        self.run_until(SETTLE_NS_MAX, "their replicas", World::are_replicas_equal)?;
         self.check_versions()?;
-        let hold_ns = self.history.leases_hold_ns();
-        self.run_until(SETTLE_NS_MAX, "leases", |world| world.now_ns >= hold_ns)?;
+        let leases_valid_ns = self.history.leases_hold_ns();
+        self.run_until(SETTLE_NS_MAX, "leases", |world| world.now_ns >= leases_valid_ns)?;
         self.audit()?;
         self.audit_caches()?;
         for machine in &self.machines {
             let Some(node) = machine.node() else { continue };
-            let seen = (0..node.cores()).map(|core| node.core(core).see().checkpoints_received());
-            self.outcome.received += seen.sum::<u64>();
+            let received =
+                (0..node.cores()).map(|core| node.core(core).see().checkpoints_received());
+            self.outcome.received += received.sum::<u64>();
             let read = (0..node.cores()).map(|core| node.core(core).see().bytes_from_log());
             self.outcome.log_bytes += read.sum::<u64>();
-            let gone = (0..node.cores()).map(|core| node.core(core).see().keys_gone().0);
-            self.outcome.expired += gone.sum::<u64>();
+            let expired = (0..node.cores()).map(|core| node.core(core).see().keys_gone().0);
+            self.outcome.expired += expired.sum::<u64>();
         }
         self.start_all_again()?;
         // A corrupt node may be detected only at this restart.
         self.run_until(MEMBERS_NS_MAX, "members after a start", World::are_members_settled)?;
-        self.run_until(SETTLE_NS_MAX, "equal replicas after a start", World::are_equal)?;
+        self.run_until(SETTLE_NS_MAX, "equal replicas after a start", World::are_replicas_equal)?;
         self.check_versions()?;
         self.audit()?;
-        self.answer_all()?;
+        self.check_prompt_replies()?;
         self.audit_events()?;
         self.audit_archive()?;
-        self.make_archive_slips()
+        self.make_archive_mistakes()
     }
 
     pub fn start_all_again(&mut self) -> Result<(), String> {
         self.history.note(self.now_ns, || "all start again".into());
         for machine in 0..self.machines.len() {
-            let back_ns = self.rng.below(1_000_000);
-            self.stop(machine, machine % 2 == 0, back_ns);
+            let downtime_ns = self.rng.below(1_000_000);
+            self.stop(machine, machine % 2 == 0, downtime_ns);
         }
         self.run_for(2_000_000)
     }
 
     /// Checks that every member answers requests promptly.
-    fn answer_all(&mut self) -> Result<(), String> {
+    fn check_prompt_replies(&mut self) -> Result<(), String> {
         self.history.note(self.now_ns, || "all is to be answered".into());
         let since_ns = self.now_ns + 1;
         self.patient = true;
@@ -112,11 +114,12 @@ impl World {
         self.left = OPERATIONS_AFTER;
         // Some clients still hold connections to a dead process.
         (0..self.clients.len()).for_each(|client| self.drop_client(client));
-        self.run_until(ANSWERS_NS_MAX, "answers to all", World::is_quiet)?;
+        self.run_until(ALL_REPLIES_NS_MAX, "answers to all", World::are_clients_done)?;
         // Members only: a node removed while down keeps looking for a leader.
-        let within_ns = if self.outcome.moves > 0 { ANSWER_OF_MOVED_NS_MAX } else { ANSWER_NS_MAX };
+        let within_ns =
+            if self.outcome.moves > 0 { LATENCY_AFTER_MOVE_NS_MAX } else { LATENCY_NS_MAX };
         self.history.check_answers(&self.members(), since_ns, within_ns)?;
-        self.run_until(SETTLE_NS_MAX, "equal replicas in the end", World::are_equal)
+        self.run_until(SETTLE_NS_MAX, "equal replicas in the end", World::are_replicas_equal)
     }
 
     pub fn wake_clients(&mut self) {
@@ -125,36 +128,39 @@ impl World {
         }
     }
 
-    fn is_quiet(&self) -> bool {
+    fn are_clients_done(&self) -> bool {
         self.left == 0 && self.clients.iter().all(|client| client.asked.is_empty())
     }
 
     /// Whether all members are up, have applied their whole logs, and are equal. Comparing data is
     /// slow, so logs are compared first.
-    fn are_equal(&self) -> bool {
-        self.is_same_of_all(|node, core, shard| {
-            let seen = node.core(core).see().replica(shard)?;
-            let settled = seen.applied == seen.last && seen.committed == seen.last;
-            settled.then_some((seen.term, seen.last))
-        }) && self.is_same_of_all(|node, core, shard| node.core(core).see().memory(shard))
+    fn are_replicas_equal(&self) -> bool {
+        self.do_members_agree(|node, core, shard| {
+            let replica = node.core(core).see().replica(shard)?;
+            let settled = replica.applied == replica.last && replica.committed == replica.last;
+            settled.then_some((replica.term, replica.last))
+        }) && self.do_members_agree(|node, core, shard| node.core(core).see().memory(shard))
     }
 
-    /// Whether `of` returns a value for each shard, the same on all members.
-    fn is_same_of_all<T: PartialEq>(&self, of: impl Fn(&Node, u16, u16) -> Option<T>) -> bool {
+    /// Whether `inspect` returns a value for each shard, the same on all members.
+    fn do_members_agree<T: PartialEq>(
+        &self,
+        inspect: impl Fn(&Node, u16, u16) -> Option<T>,
+    ) -> bool {
         let members = self.members();
-        let mut seen = members.iter().map(|machine| &self.machines[*machine]).map(|machine| {
+        let mut values = members.iter().map(|machine| &self.machines[*machine]).map(|machine| {
             let node = machine.node()?;
-            let shards = self.shards().map(|shard| of(node, machine.home_of(shard), shard));
+            let shards = self.shards().map(|shard| inspect(node, machine.home_of(shard), shard));
             shards.collect::<Option<Vec<_>>>()
         });
-        let first = seen.next().flatten();
-        first.is_some() && seen.all(|other| other == first)
+        let first = values.next().flatten();
+        first.is_some() && values.all(|other| other == first)
     }
 
     /// Reads all keys from the leader.
     fn audit(&mut self) -> Result<(), String> {
-        let several = self.transactions.audit().into_iter().map(Operation::Transaction);
-        self.read_all(Operation::audit().into_iter().chain(several).collect())
+        let multi_key = self.transactions.audit().into_iter().map(Operation::Transaction);
+        self.read_all(Operation::audit().into_iter().chain(multi_key).collect())
     }
 
     /// Like `audit`, with single-slot reads only.

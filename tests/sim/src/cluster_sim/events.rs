@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use super::world::World;
-use crate::sim::node::Waiting;
+use crate::sim::node::QueuedInput;
 
 const RECORDED_NS_MAX: u64 = 15_000_000_000;
 
@@ -14,7 +14,7 @@ impl World {
         let (name, core) = (format!("probe {}/{machine}/", self.now_ns), Cell::new(0));
         if self.plan.events {
             self.add_to_all(machine, || {
-                Waiting::Event(format!("{name}{}", core.replace(core.get() + 1)))
+                QueuedInput::Event(format!("{name}{}", core.replace(core.get() + 1)))
             });
         }
         name + "0"

@@ -27,39 +27,40 @@ fn fill_leader(seed: u64) -> Result<(), String> {
     write_for(&mut world, 1_500 * MS, |_| false)?;
     let full = leader(&world);
     world.machines[full].disk_full_until_ns = u64::MAX;
-    let leads_other = |world: &World| {
+    let has_new_leader = |world: &World| {
         let last = world.leaders.values().next_back();
         last.is_some_and(|machine| *machine != full)
     };
-    if !write_for(&mut world, 30_000 * MS, leads_other)? {
+    if !write_for(&mut world, 30_000 * MS, has_new_leader)? {
         return Err("the lead stays where no space is".into());
     }
     let changes = world.leaders.len();
     write_for(&mut world, 5_000 * MS, |_| false)?;
-    if world.leaders.len() > changes + 2 || !leads_other(&world) {
+    if world.leaders.len() > changes + 2 || !has_new_leader(&world) {
         return Err("the lead goes back and forth".into());
     }
     world.machines[full].disk_full_until_ns = 0;
     world.live()
 }
 
-fn fill_all() -> Result<(), String> {
-    (0..SEEDS).try_for_each(|seed| fill_leader(seed).map_err(|what| format!("seed {seed}: {what}")))
+fn run_all_seeds() -> Result<(), String> {
+    (0..SEEDS)
+        .try_for_each(|seed| fill_leader(seed).map_err(|error| format!("seed {seed}: {error}")))
 }
 
 #[test]
 #[ignore = "a long search"]
 fn a_leader_without_space_hands_over_once() {
-    fill_all().unwrap();
+    run_all_seeds().unwrap();
     plant(Some(Fault::FullKeepsLead));
-    let verdict = catch_unwind(AssertUnwindSafe(fill_all));
+    let result = catch_unwind(AssertUnwindSafe(run_all_seeds));
     plant(None);
-    assert!(!matches!(verdict, Ok(Ok(()))), "it is not found");
+    assert!(!matches!(result, Ok(Ok(()))), "it is not found");
 }
 
 #[test]
 fn refusals_name_the_full_nodes() {
-    let refusal = |words: &[&str]| {
+    let refusal = |args: &[&str]| {
         let mut world =
             World::new(Plan { nodes: 3, shards: 2, cores: 1, kinds: 0, ..plan(0) }).unwrap();
         write_for(&mut world, 1_500 * MS, |_| false).unwrap();
@@ -68,13 +69,13 @@ fn refusals_name_the_full_nodes() {
         write_for(&mut world, 10_000 * MS, |_| false).unwrap();
         world.drop_client(0);
         connect(&mut world, 0, first);
-        ask(&mut world, 0, words, 1);
+        ask(&mut world, 0, args, 1);
         // The world reports any answer except OK.
         (world.run_for(1_000 * MS).unwrap_err(), others(first))
     };
-    let (said, full) = refusal(&["SET", "other", "1"]);
+    let (error, full) = refusal(&["SET", "other", "1"]);
     let expected = format!("disk is full at node {} and node {}.", full[0] + 1, full[1] + 1);
-    assert!(said.contains(&expected), "{said}");
-    let (said, full) = refusal(&["FAILOVER"]);
-    assert!(said.contains(&format!("node {} is unfit to lead", full[0] + 1)), "{said}");
+    assert!(error.contains(&expected), "{error}");
+    let (error, full) = refusal(&["FAILOVER"]);
+    assert!(error.contains(&format!("node {} is unfit to lead", full[0] + 1)), "{error}");
 }

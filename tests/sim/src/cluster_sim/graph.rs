@@ -62,157 +62,163 @@ pub struct ClientOp {
 }
 
 impl ClientOp {
-    fn put_to(&self, object: Object) -> Option<u64> {
-        self.puts.iter().find(|(to, _)| *to == object).map(|(_, what)| *what)
+    fn appended_to(&self, object: Object) -> Option<u64> {
+        self.puts.iter().find(|(to, _)| *to == object).map(|(_, element)| *element)
     }
 
     fn reads(&self) -> impl Iterator<Item = (Object, &Vec<u64>)> {
-        self.sights.iter().filter_map(|(object, sight)| match sight {
-            Observation::All(all) => Some((*object, all)),
+        self.sights.iter().filter_map(|(object, observation)| match observation {
+            Observation::All(elements) => Some((*object, elements)),
             _ => None,
         })
     }
 }
 
 pub fn check(mut ops: Vec<ClientOp>) -> Result<(), String> {
-    let makers = makers_of(&ops);
-    attribute_copies(&mut ops, &makers);
+    let writers = index_writers(&ops);
+    attribute_copies(&mut ops, &writers);
     let ops = &ops[..];
-    let done = find_done(ops, &makers)?;
+    let applied = find_applied(ops, &writers)?;
     let mut graph = Graph { edges: vec![Vec::new(); ops.len()] };
-    let objects: BTreeSet<Object> = makers.keys().map(|(object, _)| *object).collect();
+    let objects: BTreeSet<Object> = writers.keys().map(|(object, _)| *object).collect();
     let read = ops.iter().flat_map(|op| op.reads().map(|(object, _)| object));
     for object in objects.into_iter().chain(read).collect::<BTreeSet<_>>() {
-        let steps = Steps::of(object, ops)?;
-        graph.add_object(object, &steps, ops, &done, &makers);
+        let order = VersionOrder::of(object, ops)?;
+        graph.add_object_edges(object, &order, ops, &applied, &writers);
     }
-    graph.add_glimpses(ops, &done, &makers);
-    graph.add_time(ops, &done);
+    graph.add_presence_edges(ops, &applied, &writers);
+    graph.add_real_time_edges(ops, &applied);
     match graph.shortest_cycle(ops.len()) {
-        Some(cycle) => Err(tell(&cycle, ops)),
+        Some(cycle) => Err(describe_cycle(&cycle, ops)),
         None => Ok(()),
     }
 }
 
-fn makers_of(ops: &[ClientOp]) -> BTreeMap<(Object, u64), usize> {
+fn index_writers(ops: &[ClientOp]) -> BTreeMap<(Object, u64), usize> {
     let numbered = ops.iter().enumerate();
     numbered.flat_map(|(number, op)| op.puts.iter().map(move |put| (*put, number))).collect()
 }
 
 /// Treats a copy's contents as a read of the source by the COPY that made it.
-fn attribute_copies(ops: &mut [ClientOp], makers: &BTreeMap<(Object, u64), usize>) {
+fn attribute_copies(ops: &mut [ClientOp], writers: &BTreeMap<(Object, u64), usize>) {
     let mut attributed = BTreeSet::new();
     for reader in 0..ops.len() {
-        for place in 0..ops[reader].sights.len() {
-            let (object, sight) = &mut ops[reader].sights[place];
-            let Observation::Copied { number, of, all } = sight else { continue };
-            let (object, number, of, all) = (*object, *number, *of, std::mem::take(all));
-            let seen = if all.is_empty() { Vec::new() } else { vec![number] };
-            *sight = Observation::All(seen);
-            let maker = makers.get(&(object, number)).filter(|_| !all.is_empty());
-            if let Some(maker) = maker
-                && attributed.insert((object, all.clone()))
+        for index in 0..ops[reader].sights.len() {
+            let (object, observation) = &mut ops[reader].sights[index];
+            let Observation::Copied { number, of, all: elements } = observation else { continue };
+            let (object, number, of, elements) = (*object, *number, *of, std::mem::take(elements));
+            let seen = if elements.is_empty() { Vec::new() } else { vec![number] };
+            *observation = Observation::All(seen);
+            let writer = writers.get(&(object, number)).filter(|_| !elements.is_empty());
+            if let Some(writer) = writer
+                && attributed.insert((object, elements.clone()))
             {
-                ops[*maker].sights.push((of, Observation::All(all)));
+                ops[*writer].sights.push((of, Observation::All(elements)));
             }
         }
     }
 }
 
 /// Marks the operations that took effect: those acknowledged, or with an observed write.
-fn find_done(
+fn find_applied(
     ops: &[ClientOp],
-    makers: &BTreeMap<(Object, u64), usize>,
+    writers: &BTreeMap<(Object, u64), usize>,
 ) -> Result<Vec<bool>, String> {
-    let mut done: Vec<bool> =
+    let mut applied: Vec<bool> =
         ops.iter().map(|op| matches!(op.fate, OpStatus::Done { .. })).collect();
     for op in ops {
-        for (object, sight) in &op.sights {
-            let seen = match sight {
-                Observation::All(all) => &all[..],
-                Observation::Has(what) => std::slice::from_ref(what),
+        for (object, observation) in &op.sights {
+            let seen = match observation {
+                Observation::All(elements) => &elements[..],
+                Observation::Has(element) => std::slice::from_ref(element),
                 _ => continue,
             };
-            for what in seen {
-                let maker = makers.get(&(*object, *what)).copied();
-                let maker = maker.ok_or_else(|| {
-                    format!("{what} is in {object:?}, which nobody put there: {}", op.name)
+            for element in seen {
+                let writer = writers.get(&(*object, *element)).copied();
+                let writer = writer.ok_or_else(|| {
+                    format!("{element} is in {object:?}, which nobody put there: {}", op.name)
                 })?;
-                if ops[maker].fate == OpStatus::Refused {
-                    let (who, refused) = (&op.name, &ops[maker].name);
-                    return Err(format!("{who} saw in {object:?} what was refused: {refused}"));
+                if ops[writer].fate == OpStatus::Refused {
+                    let (reader, refused) = (&op.name, &ops[writer].name);
+                    return Err(format!("{reader} saw in {object:?} what was refused: {refused}"));
                 }
-                done[maker] = true;
+                applied[writer] = true;
             }
             if seen.iter().collect::<BTreeSet<_>>().len() < seen.len() {
                 return Err(format!("something is twice in {object:?}: {seen:?}: {}", op.name));
             }
         }
     }
-    Ok(done)
+    Ok(applied)
 }
 
 /// An object's version order. Each block holds the elements added between two known states.
-struct Steps {
+struct VersionOrder {
     blocks: Vec<Vec<u64>>,
     /// Maps an element count to the index of that state.
     states: BTreeMap<usize, usize>,
 }
 
-impl Steps {
-    fn of(object: Object, ops: &[ClientOp]) -> Result<Steps, String> {
+impl VersionOrder {
+    fn of(object: Object, ops: &[ClientOp]) -> Result<VersionOrder, String> {
         let mut seen: Vec<(Vec<u64>, &ClientOp)> = Vec::new();
         for op in ops {
-            for (_, all) in op.reads().filter(|(of, _)| *of == object) {
+            for (_, elements) in op.reads().filter(|(of, _)| *of == object) {
                 // A read that includes its own write also reveals the state before it.
-                let before = without_own(object, op, all)?;
-                seen.extend((before.len() < all.len()).then_some((before, op)));
-                seen.push((all.clone(), op));
+                let before = without_own_write(object, op, elements)?;
+                seen.extend((before.len() < elements.len()).then_some((before, op)));
+                seen.push((elements.clone(), op));
             }
         }
-        seen.sort_by_key(|(all, _)| all.len());
+        seen.sort_by_key(|(elements, _)| elements.len());
         let (mut blocks, mut states) = (Vec::new(), BTreeMap::from([(0, 0)]));
         let mut last: Option<(&[u64], &ClientOp)> = None;
-        for (all, op) in &seen {
-            let (less, other) = last.unwrap_or((&[], op));
-            let more: Vec<u64> = all.iter().copied().filter(|what| !less.contains(what)).collect();
-            let is_longer = less.len() + more.len() == all.len();
-            if !is_longer || object.is_ordered() && !all.starts_with(less) {
+        for (elements, op) in &seen {
+            let (previous, other) = last.unwrap_or((&[], op));
+            let added: Vec<u64> =
+                elements.iter().copied().filter(|element| !previous.contains(element)).collect();
+            let is_superset = previous.len() + added.len() == elements.len();
+            if !is_superset || object.is_ordered() && !elements.starts_with(previous) {
                 return Err(format!(
-                    "{object:?} was {less:?} and {all:?}, of which neither can become the other: \
-                     {} and {}",
+                    "{object:?} was {previous:?} and {elements:?}, of which neither can become the \
+                     other: {} and {}",
                     other.name, op.name
                 ));
             }
-            last = Some((all, op));
-            let parts = if object.is_ordered() { 1 } else { more.len().max(1) };
-            for part in more.chunks(parts) {
+            last = Some((elements, op));
+            let parts = if object.is_ordered() { 1 } else { added.len().max(1) };
+            for part in added.chunks(parts) {
                 blocks.push(part.to_vec());
                 let so_far = blocks.iter().map(Vec::len).sum();
                 states.insert(so_far, blocks.len());
             }
         }
-        let steps = Steps { blocks, states };
+        let order = VersionOrder { blocks, states };
         if object.is_ordered() {
-            steps.check_lengths(object, ops)?;
+            order.check_lengths(object, ops)?;
         }
-        Ok(steps)
+        Ok(order)
     }
 
     /// Checks that each element is at the position that its push returned.
     fn check_lengths(&self, object: Object, ops: &[ClientOp]) -> Result<(), String> {
-        let all = self.blocks.concat();
+        let elements = self.blocks.concat();
         for op in ops {
-            for (of, sight) in &op.sights {
-                let (Observation::Length(length), Some(put)) = (sight, op.put_to(object)) else {
+            for (of, observation) in &op.sights {
+                let (Observation::Length(length), Some(put)) =
+                    (observation, op.appended_to(object))
+                else {
                     continue;
                 };
-                let place = all.iter().position(|what| *what == put);
-                let told = *length as usize;
-                let right = place.map_or(told > all.len(), |place| place + 1 == told);
-                if *of == object && !right {
+                let index = elements.iter().position(|element| *element == put);
+                let reported = *length as usize;
+                let is_valid =
+                    index.map_or(reported > elements.len(), |index| index + 1 == reported);
+                if *of == object && !is_valid {
                     let name = &op.name;
-                    return Err(format!("{object:?} was to be {told} long, but {all:?}: {name}"));
+                    return Err(format!(
+                        "{object:?} was to be {reported} long, but {elements:?}: {name}"
+                    ));
                 }
             }
         }
@@ -220,32 +226,38 @@ impl Steps {
     }
 }
 
-/// Returns `all` without the operation's own write.
-fn without_own(object: Object, op: &ClientOp, all: &[u64]) -> Result<Vec<u64>, String> {
-    let own = op.put_to(object);
-    let before: Vec<u64> = all.iter().copied().filter(|what| Some(*what) != own).collect();
-    if object.is_ordered() && !all.starts_with(&before) {
-        return Err(format!("something came behind its own in {object:?}: {all:?}: {}", op.name));
+/// Returns `elements` without the operation's own write.
+fn without_own_write(object: Object, op: &ClientOp, elements: &[u64]) -> Result<Vec<u64>, String> {
+    let own_write = op.appended_to(object);
+    let before: Vec<u64> =
+        elements.iter().copied().filter(|element| Some(*element) != own_write).collect();
+    if object.is_ordered() && !elements.starts_with(&before) {
+        return Err(format!(
+            "something came behind its own in {object:?}: {elements:?}: {}",
+            op.name
+        ));
     }
     Ok(before)
 }
 
 /// The kind of a dependency edge.
 #[derive(Clone, Copy, Debug)]
-enum Why {
+enum Dependency {
     Seen(Object),
     Unseen(Object),
     Next(Object),
     Time,
 }
 
-impl fmt::Display for Why {
+impl fmt::Display for Dependency {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Why::Seen(object) => write!(f, "what that put in {object:?} was seen by"),
-            Why::Unseen(object) => write!(f, "that had not seen what was put in {object:?} by"),
-            Why::Next(object) => write!(f, "in {object:?} comes behind it"),
-            Why::Time => write!(f, "it was answered before there was asked for"),
+            Dependency::Seen(object) => write!(f, "what that put in {object:?} was seen by"),
+            Dependency::Unseen(object) => {
+                write!(f, "that had not seen what was put in {object:?} by")
+            }
+            Dependency::Next(object) => write!(f, "in {object:?} comes behind it"),
+            Dependency::Time => write!(f, "it was answered before there was asked for"),
         }
     }
 }
@@ -253,12 +265,12 @@ impl fmt::Display for Why {
 /// The dependency graph. The first nodes are the operations. The rest are object states and points
 /// in time, which stand in for many-to-many edges.
 struct Graph {
-    edges: Vec<Vec<(usize, Why)>>,
+    edges: Vec<Vec<(usize, Dependency)>>,
 }
 
 impl Graph {
-    fn add(&mut self, from: usize, to: usize, why: Why) {
-        self.edges[from].push((to, why));
+    fn add_edge(&mut self, from: usize, to: usize, dependency: Dependency) {
+        self.edges[from].push((to, dependency));
     }
 
     fn add_node(&mut self) -> usize {
@@ -266,62 +278,65 @@ impl Graph {
         self.edges.len() - 1
     }
 
-    fn add_object(
+    fn add_object_edges(
         &mut self,
         object: Object,
-        steps: &Steps,
+        order: &VersionOrder,
         ops: &[ClientOp],
-        done: &[bool],
-        makers: &BTreeMap<(Object, u64), usize>,
+        applied: &[bool],
+        writers: &BTreeMap<(Object, u64), usize>,
     ) {
-        let states: Vec<usize> = (0..=steps.blocks.len()).map(|_| self.add_node()).collect();
-        let seen: BTreeSet<u64> = steps.blocks.iter().flatten().copied().collect();
+        let states: Vec<usize> = (0..=order.blocks.len()).map(|_| self.add_node()).collect();
+        let seen: BTreeSet<u64> = order.blocks.iter().flatten().copied().collect();
         // Writes that no read observed come after all reads.
-        let rest = makers
-            .iter()
-            .filter(|((of, what), maker)| *of == object && done[**maker] && !seen.contains(what));
-        let rest: Vec<usize> = rest.map(|(_, maker)| *maker).collect();
-        let named = |block: &Vec<u64>| block.iter().map(|what| makers[&(object, *what)]).collect();
-        let mut blocks: Vec<Vec<usize>> = steps.blocks.iter().map(named).collect();
-        blocks.push(rest);
-        for (place, block) in blocks.iter().enumerate() {
-            for maker in block {
-                self.add(states[place], *maker, Why::Next(object));
-                if let Some(next) = states.get(place + 1) {
-                    self.add(*maker, *next, Why::Next(object));
+        let unobserved = writers.iter().filter(|((of, element), writer)| {
+            *of == object && applied[**writer] && !seen.contains(element)
+        });
+        let unobserved: Vec<usize> = unobserved.map(|(_, writer)| *writer).collect();
+        let writers_of =
+            |block: &Vec<u64>| block.iter().map(|element| writers[&(object, *element)]).collect();
+        let mut blocks: Vec<Vec<usize>> = order.blocks.iter().map(writers_of).collect();
+        blocks.push(unobserved);
+        for (index, block) in blocks.iter().enumerate() {
+            for writer in block {
+                self.add_edge(states[index], *writer, Dependency::Next(object));
+                if let Some(next) = states.get(index + 1) {
+                    self.add_edge(*writer, *next, Dependency::Next(object));
                 }
             }
         }
         for (number, op) in ops.iter().enumerate() {
-            for (_, all) in op.reads().filter(|(of, _)| *of == object) {
-                let own = op.put_to(object).filter(|own| all.contains(own));
-                let place = steps.states[&(all.len() - usize::from(own.is_some()))];
-                self.add(states[place], number, Why::Seen(object));
-                for maker in blocks[place].iter().filter(|maker| **maker != number) {
-                    self.add(number, *maker, Why::Unseen(object));
+            for (_, elements) in op.reads().filter(|(of, _)| *of == object) {
+                let own_write =
+                    op.appended_to(object).filter(|own_write| elements.contains(own_write));
+                let index = order.states[&(elements.len() - usize::from(own_write.is_some()))];
+                self.add_edge(states[index], number, Dependency::Seen(object));
+                for writer in blocks[index].iter().filter(|writer| **writer != number) {
+                    self.add_edge(number, *writer, Dependency::Unseen(object));
                 }
             }
         }
     }
 
     /// Adds edges for replies that show one element as present or absent.
-    fn add_glimpses(
+    fn add_presence_edges(
         &mut self,
         ops: &[ClientOp],
-        done: &[bool],
-        makers: &BTreeMap<(Object, u64), usize>,
+        applied: &[bool],
+        writers: &BTreeMap<(Object, u64), usize>,
     ) {
         for (number, op) in ops.iter().enumerate() {
-            for (object, sight) in &op.sights {
-                let maker = |what| makers.get(&(*object, what)).filter(|maker| done[**maker]);
-                match sight {
-                    Observation::Has(what) => {
-                        let maker = maker(*what).expect("what was seen was done");
-                        self.add(*maker, number, Why::Seen(*object));
+            for (object, observation) in &op.sights {
+                let writer =
+                    |element| writers.get(&(*object, element)).filter(|writer| applied[**writer]);
+                match observation {
+                    Observation::Has(element) => {
+                        let writer = writer(*element).expect("what was seen was done");
+                        self.add_edge(*writer, number, Dependency::Seen(*object));
                     }
-                    Observation::Lacks(what) => {
-                        if let Some(maker) = maker(*what) {
-                            self.add(number, *maker, Why::Unseen(*object));
+                    Observation::Lacks(element) => {
+                        if let Some(writer) = writer(*element) {
+                            self.add_edge(number, *writer, Dependency::Unseen(*object));
                         }
                     }
                     _ => {}
@@ -331,7 +346,7 @@ impl Graph {
     }
 
     /// Adds real-time edges: replies form a chain, and each precedes all later requests.
-    fn add_time(&mut self, ops: &[ClientOp], done: &[bool]) {
+    fn add_real_time_edges(&mut self, ops: &[ClientOp], applied: &[bool]) {
         let answers = ops.iter().enumerate().filter_map(|(number, op)| match op.fate {
             OpStatus::Done { at_ns } => Some((at_ns, number)),
             _ => None,
@@ -339,40 +354,41 @@ impl Graph {
         let mut answers: Vec<(u64, usize)> = answers.collect();
         answers.sort_unstable();
         let moments: Vec<usize> = answers.iter().map(|_| self.add_node()).collect();
-        for (place, (_, number)) in answers.iter().enumerate() {
-            self.add(*number, moments[place], Why::Time);
-            if place > 0 {
-                self.add(moments[place - 1], moments[place], Why::Time);
+        for (index, (_, number)) in answers.iter().enumerate() {
+            self.add_edge(*number, moments[index], Dependency::Time);
+            if index > 0 {
+                self.add_edge(moments[index - 1], moments[index], Dependency::Time);
             }
         }
-        for (number, op) in ops.iter().enumerate().filter(|(number, _)| done[*number]) {
+        for (number, op) in ops.iter().enumerate().filter(|(number, _)| applied[*number]) {
             let before = answers.partition_point(|(at_ns, _)| *at_ns < op.asked_ns);
             if before > 0 {
-                self.add(moments[before - 1], number, Why::Time);
+                self.add_edge(moments[before - 1], number, Dependency::Time);
             }
         }
     }
 
     /// Marks the nodes in a cycle or reachable from one.
-    fn knotted(&self) -> Vec<bool> {
-        let mut before = vec![0; self.edges.len()];
-        self.edges.iter().flatten().for_each(|(to, _)| before[*to] += 1);
-        let mut free: Vec<usize> = (0..before.len()).filter(|node| before[*node] == 0).collect();
+    fn cycle_candidates(&self) -> Vec<bool> {
+        let mut in_degrees = vec![0; self.edges.len()];
+        self.edges.iter().flatten().for_each(|(to, _)| in_degrees[*to] += 1);
+        let mut free: Vec<usize> =
+            (0..in_degrees.len()).filter(|node| in_degrees[*node] == 0).collect();
         while let Some(node) = free.pop() {
             for (to, _) in &self.edges[node] {
-                before[*to] -= 1;
-                free.extend((before[*to] == 0).then_some(*to));
+                in_degrees[*to] -= 1;
+                free.extend((in_degrees[*to] == 0).then_some(*to));
             }
         }
-        before.into_iter().map(|left| left > 0).collect()
+        in_degrees.into_iter().map(|in_degree| in_degree > 0).collect()
     }
 
     /// Returns a cycle's operations, each with its incoming edge. Every cycle has an operation:
     /// states connect only through operations, and points in time only lead forward.
-    fn shortest_cycle(&self, ops: usize) -> Option<Vec<(usize, Why)>> {
-        let knotted = self.knotted();
-        let begins = (0..ops).filter(|op| knotted[*op]);
-        let cycles = begins.filter_map(|op| self.way_back(op, &knotted));
+    fn shortest_cycle(&self, ops: usize) -> Option<Vec<(usize, Dependency)>> {
+        let candidates = self.cycle_candidates();
+        let starts = (0..ops).filter(|op| candidates[*op]);
+        let cycles = starts.filter_map(|op| self.cycle_through(op, &candidates));
         let cycles = cycles.map(|mut cycle| {
             cycle.retain(|(node, _)| *node < ops);
             cycle
@@ -380,38 +396,38 @@ impl Graph {
         cycles.min_by_key(Vec::len)
     }
 
-    fn way_back(&self, begin: usize, knotted: &[bool]) -> Option<Vec<(usize, Why)>> {
-        let mut from: BTreeMap<usize, (usize, Why)> = BTreeMap::new();
-        let mut next = VecDeque::from([begin]);
+    fn cycle_through(&self, start: usize, candidates: &[bool]) -> Option<Vec<(usize, Dependency)>> {
+        let mut from: BTreeMap<usize, (usize, Dependency)> = BTreeMap::new();
+        let mut next = VecDeque::from([start]);
         while let Some(node) = next.pop_front() {
-            for (to, why) in self.edges[node].iter().filter(|(to, _)| knotted[*to]) {
+            for (to, dependency) in self.edges[node].iter().filter(|(to, _)| candidates[*to]) {
                 if !from.contains_key(to) {
-                    from.insert(*to, (node, *why));
+                    from.insert(*to, (node, *dependency));
                     next.push_back(*to);
                 }
             }
-            if let Some(&(mut node, why)) = from.get(&begin) {
-                let mut way = vec![(begin, why)];
-                while node != begin {
-                    let (before, why) = from[&node];
-                    way.push((node, why));
+            if let Some(&(mut node, dependency)) = from.get(&start) {
+                let mut path = vec![(start, dependency)];
+                while node != start {
+                    let (before, dependency) = from[&node];
+                    path.push((node, dependency));
                     node = before;
                 }
-                way.reverse();
-                return Some(way);
+                path.reverse();
+                return Some(path);
             }
         }
         None
     }
 }
 
-fn tell(cycle: &[(usize, Why)], ops: &[ClientOp]) -> String {
+fn describe_cycle(cycle: &[(usize, Dependency)], ops: &[ClientOp]) -> String {
     let (first, _) = cycle[cycle.len() - 1];
-    let mut told = format!("no order is possible:\n    {}", ops[first].name);
-    for (number, why) in cycle {
-        told += &format!("\n  {why}\n    {}", ops[*number].name);
+    let mut text = format!("no order is possible:\n    {}", ops[first].name);
+    for (number, dependency) in cycle {
+        text += &format!("\n  {dependency}\n    {}", ops[*number].name);
     }
-    told
+    text
 }
 
 // Released under these names.

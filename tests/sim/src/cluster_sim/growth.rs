@@ -27,14 +27,16 @@ pub fn check(steps: &[Step]) -> Result<(), String> {
 
 /// Maps each size to the write that produced it, if known from the write's reply or from its
 /// element's position in a read.
-fn lengths_of_growth(steps: &[Step]) -> Result<BTreeMap<u64, &Step>, String> {
-    let seen = steps.iter().filter_map(|step| step.elements.as_ref()).max_by_key(|all| all.len());
-    let places = seen.into_iter().flatten().zip(1..);
-    let places: BTreeMap<u64, u64> = places.map(|(element, place)| (*element, place)).collect();
+fn writes_by_length(steps: &[Step]) -> Result<BTreeMap<u64, &Step>, String> {
+    let longest_read =
+        steps.iter().filter_map(|step| step.elements.as_ref()).max_by_key(|all| all.len());
+    let positions = longest_read.into_iter().flatten().zip(1..);
+    let positions: BTreeMap<u64, u64> =
+        positions.map(|(element, position)| (*element, position)).collect();
     let mut by_length = BTreeMap::new();
     for step in steps.iter().filter(|step| step.grows) {
         let length = match step.answered_ns {
-            u64::MAX => step.element.and_then(|element| places.get(&element).copied()),
+            u64::MAX => step.element.and_then(|element| positions.get(&element).copied()),
             _ => Some(step.length),
         };
         if let Some(other) = length.and_then(|length| by_length.insert(length, step)) {
@@ -45,22 +47,23 @@ fn lengths_of_growth(steps: &[Step]) -> Result<BTreeMap<u64, &Step>, String> {
 }
 
 fn check_lengths(steps: &[Step]) -> Result<(), String> {
-    let by_length = lengths_of_growth(steps)?;
+    let by_length = writes_by_length(steps)?;
     let answered = || steps.iter().filter(|step| step.answered_ns < u64::MAX);
     // The largest size returned up to each reply. Follower reads count: they show committed data.
-    let mut known: Vec<&Step> = answered().collect();
-    known.sort_by_key(|step| step.answered_ns);
-    let mut longest = Vec::with_capacity(known.len());
-    for step in &known {
+    let mut by_reply_time: Vec<&Step> = answered().collect();
+    by_reply_time.sort_by_key(|step| step.answered_ns);
+    let mut longest = Vec::with_capacity(by_reply_time.len());
+    for step in &by_reply_time {
         longest.push(step.length.max(longest.last().copied().unwrap_or(0)));
     }
-    let looks = answered().filter(|step| !step.grows && !step.stale);
-    let placed = looks.map(|step| (step.length, step));
-    for (length, step) in placed.chain(by_length.iter().map(|(length, step)| (*length, *step))) {
-        let before = known.partition_point(|other| other.answered_ns < step.asked_ns);
-        let least = before.checked_sub(1).map_or(0, |place| longest[place]);
-        if length < least + u64::from(step.grows) {
-            return Err(format!("{step:?} is {length} though it was {least} long before"));
+    let reads = answered().filter(|step| !step.grows && !step.stale);
+    let positioned = reads.map(|step| (step.length, step));
+    for (length, step) in positioned.chain(by_length.iter().map(|(length, step)| (*length, *step)))
+    {
+        let before = by_reply_time.partition_point(|other| other.answered_ns < step.asked_ns);
+        let min_length = before.checked_sub(1).map_or(0, |position| longest[position]);
+        if length < min_length + u64::from(step.grows) {
+            return Err(format!("{step:?} is {length} though it was {min_length} long before"));
         }
     }
     check_causes(steps, &by_length)
@@ -76,12 +79,12 @@ fn check_causes(steps: &[Step], by_length: &BTreeMap<u64, &Step>) -> Result<(), 
         let last = before.filter(|before| before.asked_ns > step.asked_ns).unwrap_or(step);
         latest.insert(*length, (count, last));
     }
-    let placed: BTreeSet<*const Step> =
+    let positioned: BTreeSet<*const Step> =
         by_length.values().map(|step| std::ptr::from_ref(*step)).collect();
     let others =
-        steps.iter().filter(|step| step.grows && !placed.contains(&std::ptr::from_ref(*step)));
-    let mut begun: Vec<u64> = others.map(|step| step.asked_ns).collect();
-    begun.sort_unstable();
+        steps.iter().filter(|step| step.grows && !positioned.contains(&std::ptr::from_ref(*step)));
+    let mut sent_times: Vec<u64> = others.map(|step| step.asked_ns).collect();
+    sent_times.sort_unstable();
     let longest = steps.iter().filter_map(|step| Some(step.elements.as_ref()?.len())).max();
     for step in steps.iter().filter(|step| step.answered_ns < u64::MAX) {
         let up_to = latest.range(..=step.length).next_back();
@@ -89,7 +92,7 @@ fn check_causes(steps: &[Step], by_length: &BTreeMap<u64, &Step>) -> Result<(), 
         if let Some(last) = last.filter(|last| last.asked_ns > step.answered_ns) {
             return Err(format!("{step:?} has what was asked for later: {last:?}"));
         }
-        let others = begun.partition_point(|asked_ns| *asked_ns <= step.answered_ns);
+        let others = sent_times.partition_point(|sent_ns| *sent_ns <= step.answered_ns);
         // Within the longest list read, every position has a known writer.
         let others = if longest.is_some_and(|all| all as u64 >= step.length) { 0 } else { others };
         if count + (others as u64) < step.length {
@@ -100,9 +103,9 @@ fn check_causes(steps: &[Step], by_length: &BTreeMap<u64, &Step>) -> Result<(), 
 }
 
 fn check_elements(steps: &[Step]) -> Result<(), String> {
-    let looks = || steps.iter().filter_map(|step| Some((step, step.elements.as_ref()?)));
-    let Some((_, all)) = looks().max_by_key(|(_, elements)| elements.len()) else { return Ok(()) };
-    for (step, elements) in looks() {
+    let reads = || steps.iter().filter_map(|step| Some((step, step.elements.as_ref()?)));
+    let Some((_, all)) = reads().max_by_key(|(_, elements)| elements.len()) else { return Ok(()) };
+    for (step, elements) in reads() {
         if !all.starts_with(elements) {
             let same = all.iter().zip(elements).take_while(|(a, b)| a == b).count();
             return Err(format!("elements differ from {same} on: {step:?}, later {all:?}"));
@@ -114,21 +117,21 @@ fn check_elements(steps: &[Step]) -> Result<(), String> {
     let pushes = steps.iter().filter(|step| step.grows);
     let pushes: BTreeMap<u64, &Step> =
         pushes.filter_map(|step| Some((step.element?, step))).collect();
-    for (place, element) in all.iter().enumerate() {
+    for (position, element) in all.iter().enumerate() {
         let Some(push) = pushes.get(element) else {
             return Err(format!("{element} is there, which nobody pushed or which was refused"));
         };
-        let early = looks()
-            .find(|(look, elements)| elements.len() > place && look.answered_ns < push.asked_ns);
-        if let Some((look, _)) = early {
-            return Err(format!("{element} was seen before it was pushed: {look:?}"));
+        let early = reads()
+            .find(|(read, elements)| elements.len() > position && read.answered_ns < push.asked_ns);
+        if let Some((read, _)) = early {
+            return Err(format!("{element} was seen before it was pushed: {read:?}"));
         }
     }
     for push in pushes.values().filter(|push| push.answered_ns < u64::MAX) {
-        let Some(place) = (push.length as usize).checked_sub(1) else {
+        let Some(position) = (push.length as usize).checked_sub(1) else {
             return Err(format!("{push:?} has left nothing there"));
         };
-        if all.get(place).is_some_and(|element| Some(*element) != push.element) {
+        if all.get(position).is_some_and(|element| Some(*element) != push.element) {
             return Err(format!("{push:?} is not at its place: {all:?}"));
         }
     }

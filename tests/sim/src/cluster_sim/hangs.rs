@@ -11,16 +11,16 @@ use super::world::World;
 const SEEDS: u64 = 6;
 const HANGS_NS: u64 = 30_000 * MS;
 /// Time for the leader to step down and a successor to be elected.
-const NEXT_NS_MAX: u64 = 6_000 * MS;
+const FAILOVER_NS_MAX: u64 = 6_000 * MS;
 
-fn hang(seed: u64) -> Result<(), String> {
+fn hang_leader_disk(seed: u64) -> Result<(), String> {
     let (nodes, shards, cores, kinds) = (3, 3, 2, 0);
     let operations = 5_000;
     let mut world = World::new(Plan { nodes, shards, cores, kinds, operations, ..plan(seed) })?;
     world.run_for(1_500 * MS)?;
     let before = leader(&world);
     world.machines[before].disk_stands_until_ns = world.now_ns + HANGS_NS;
-    world.run_until(NEXT_NS_MAX, "another leader", |world| leader(world) != before)?;
+    world.run_until(FAILOVER_NS_MAX, "another leader", |world| leader(world) != before)?;
     world.run_for(1_000 * MS)?;
     if leader(&world) == before {
         return Err("it leads again".into());
@@ -33,11 +33,11 @@ fn hang(seed: u64) -> Result<(), String> {
 #[ignore = "a long search"]
 fn a_primary_whose_disk_hangs_gives_up_the_lead() {
     for seed in 0..SEEDS {
-        hang(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
+        hang_leader_disk(seed).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
     }
 }
 
-fn quiet_world(seed: u64, shards: u16) -> World {
+fn fault_free_world(seed: u64, shards: u16) -> World {
     let plan = Plan { nodes: 3, shards, cores: 2, clients: 2, kinds: 0, ..plan(seed) };
     let mut world = World::new(plan).unwrap();
     world.run_for(2_000 * MS).unwrap();
@@ -58,7 +58,7 @@ fn stall(world: &mut World, machines: &[usize], stall_ms: u64, for_ms: u64) {
 #[test]
 fn slow_leader_hands_over_once() {
     for (seed, stall_ms) in [(0, 2_000), (1, 200)] {
-        let mut world = quiet_world(seed, 2);
+        let mut world = fault_free_world(seed, 2);
         let slow = leader(&world);
         stall(&mut world, &[slow], stall_ms, 24_000);
         assert_ne!(leader(&world), slow);
@@ -69,7 +69,7 @@ fn slow_leader_hands_over_once() {
 
 #[test]
 fn lead_stays_when_all_disks_are_slow() {
-    let mut world = quiet_world(0, 2);
+    let mut world = fault_free_world(0, 2);
     let terms = world.leaders.len();
     stall(&mut world, &[0, 1, 2], 1_000, 24_000);
     assert_eq!(world.leaders.len(), terms);
@@ -79,7 +79,7 @@ fn lead_stays_when_all_disks_are_slow() {
 #[test]
 fn lead_outlasts_a_long_write_at_all_followers_but_not_a_hang() {
     let keeps_lead = |stall_ms| {
-        let mut world = quiet_world(0, 1);
+        let mut world = fault_free_world(0, 1);
         let (before, terms) = (leader(&world), world.leaders.len());
         stall(&mut world, &others(before), stall_ms, stall_ms);
         let first = world.machines[before].node().unwrap().core(0).see().replica(0).unwrap();

@@ -5,7 +5,7 @@ use replication::group::NodeId;
 use replication::group::roster::Duty;
 use replication::ids::Index;
 use server::config::healing::Healing;
-use server::mesh::members::MembersOrder;
+use server::mesh::members::MembershipChange;
 
 use super::plan::{Plan, Trouble};
 use super::world::{Event, World};
@@ -27,6 +27,7 @@ enum Newcomer {
     Impostor,
 }
 
+/// The loss or impersonation of one node, tracked until the cluster has dealt with it.
 #[derive(Clone)]
 pub struct Incident {
     victim: usize,
@@ -36,22 +37,22 @@ pub struct Incident {
     /// By shard: the victim's commit index at the start.
     committed: Vec<Index>,
     /// The victim has been out of the leader's reach.
-    was_unheard: bool,
-    is_condemned: bool,
+    was_unreachable: bool,
+    is_being_removed: bool,
 }
 
 pub fn settings(plan: &Plan, machine: usize) -> Healing {
-    let usual =
+    let base =
         Healing { is_enabled: plan.heals, node_name: format!("m{machine}"), ..Healing::default() };
     match plan.loses_node {
-        true => Healing { dead_node_timeout_ms: Some(DEAD_NODE_TIMEOUT_MS), ..usual },
-        false => usual,
+        true => Healing { dead_node_timeout_ms: Some(DEAD_NODE_TIMEOUT_MS), ..base },
+        false => base,
     }
 }
 
 impl World {
     /// A second lost directory could cost the majority, and the checks assume a fixed cluster size.
-    pub fn bears_with_loss(&self, kind: Trouble) -> bool {
+    pub fn allows_fault_with_loss(&self, kind: Trouble) -> bool {
         use Trouble::{Join, Move, OldDirectory, Remove, Rot, Wipe};
         !self.plan.loses_node || !matches!(kind, Join | Move | OldDirectory | Remove | Rot | Wipe)
     }
@@ -78,11 +79,13 @@ impl World {
 
     fn begin_incident(&mut self) -> Option<Incident> {
         let victim = self.rng.below(self.plan.nodes) as usize;
-        let leader = self.see(self.newest_leader()?, 0)?;
-        let has_begun = |machine| self.see(machine, 0).is_some_and(|it| it.knows_names());
+        let leader = self.inspect(self.newest_leader()?, 0)?;
+        let has_begun =
+            |machine| self.inspect(machine, 0).is_some_and(|it| it.has_all_node_names());
         let is_ready = leader.roster().layout.is_spread() == self.plan.spreads;
         (is_ready && self.members().into_iter().all(has_begun)).then_some(())?;
-        let committed = self.shards().map(|it| Some(self.see(victim, it)?.replica(it)?.committed));
+        let committed =
+            self.shards().map(|it| Some(self.inspect(victim, it)?.replica(it)?.committed));
         let committed = committed.collect::<Option<_>>()?;
         let kinds = [Newcomer::Successor, Newcomer::Successor, Newcomer::Spare, Newcomer::Impostor];
         let kind = kinds[self.rng.below(4) as usize];
@@ -91,15 +94,15 @@ impl World {
             self.machines[victim].is_lost = true;
             self.stop(victim, true, 1);
         }
-        let (began_ns, was_unheard, is_condemned) = (self.now_ns, false, false);
+        let (began_ns, was_unreachable, is_being_removed) = (self.now_ns, false, false);
         Some(Incident {
             victim,
             kind,
             newcomer: None,
             began_ns,
             committed,
-            was_unheard,
-            is_condemned,
+            was_unreachable,
+            is_being_removed,
         })
     }
 
@@ -123,7 +126,7 @@ impl World {
             self.joining = None;
             return true;
         } else if kind == Newcomer::Spare && self.needs_operator(victim) {
-            self.order(MembersOrder::Remove(node_of(victim)));
+            self.order(MembershipChange::Remove(node_of(victim)));
         }
         false
     }
@@ -132,7 +135,7 @@ impl World {
     fn needs_operator(&self, victim: usize) -> bool {
         let is_evacuated = |shard| {
             let mut views =
-                self.members().into_iter().filter_map(|it| self.see(it, shard)?.members(shard));
+                self.members().into_iter().filter_map(|it| self.inspect(it, shard)?.members(shard));
             views.any(|members| !members.is_vacant && !members.contains(node_of(victim)))
         };
         self.calm
@@ -143,21 +146,23 @@ impl World {
 
     fn check_removal(&self, incident: &mut Incident) -> Result<(), String> {
         let (victim, node) = (incident.victim, node_of(incident.victim));
-        let hears = |it| it == victim || self.see(it, 0).is_some_and(|leader| leader.hears(node));
+        let reaches_victim = |it| {
+            it == victim || self.inspect(it, 0).is_some_and(|leader| leader.is_peer_alive(node))
+        };
         let Some(roster) = self.roster() else { return Ok(()) };
-        if roster.get(node).is_some_and(|known| known.duty != Duty::Leaving) {
-            incident.was_unheard |= !self.newest_leader().is_some_and(hears);
+        if roster.get(node).is_some_and(|member| member.duty != Duty::Leaving) {
+            incident.was_unreachable |= !self.newest_leader().is_some_and(reaches_victim);
             return Ok(());
         }
-        if std::mem::replace(&mut incident.is_condemned, true) {
+        if std::mem::replace(&mut incident.is_being_removed, true) {
             return Ok(());
         }
-        if incident.kind == Newcomer::Impostor && !incident.was_unheard {
+        if incident.kind == Newcomer::Impostor && !incident.was_unreachable {
             return Err(format!("node {} is removed although it was always heard", node.0));
         }
         for (shard, committed) in self.shards().zip(&incident.committed) {
             // The disk of a node that is down cannot be inspected.
-            let has_copy = |machine: &usize| match self.see(*machine, shard) {
+            let has_copy = |machine: &usize| match self.inspect(*machine, shard) {
                 Some(core) => {
                     core.replica(shard).is_some_and(|it| it.last >= *committed)
                         && core.members(shard).is_some_and(|it| !it.is_vacant)

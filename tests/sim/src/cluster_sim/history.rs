@@ -10,7 +10,7 @@ use super::register::{self, Access};
 
 /// The result that a reply carries.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Seen {
+pub enum Observed {
     Written,
     Value(Option<u64>),
     Length(u64),
@@ -21,14 +21,14 @@ pub enum Seen {
 
 /// An operation's outcome, as its client knows it.
 #[derive(Clone, Debug)]
-pub enum Ending {
+pub enum Completion {
     /// No reply. A write may take effect at any later time, at most once.
     Unknown,
     /// Rejected without effect.
     Refused,
     Done {
         at_ns: u64,
-        seen: Seen,
+        seen: Observed,
     },
 }
 
@@ -45,7 +45,7 @@ pub struct Record {
     pub stale: bool,
     /// The node closed the connection without a reply, or reported the outcome as in doubt.
     pub cut: bool,
-    pub ending: Ending,
+    pub ending: Completion,
 }
 
 /// Trace lines kept for a failure report.
@@ -64,9 +64,9 @@ pub fn last_lines() -> String {
 pub struct History {
     records: Vec<Record>,
     /// Intervals in which a clock jump makes leader leases unreliable.
-    leaseless: Vec<(u64, u64)>,
+    unreliable_leases: Vec<(u64, u64)>,
     /// Messages that subscribers received: list, value and time.
-    heard: Vec<(u64, u64, u64)>,
+    delivered: Vec<(u64, u64, u64)>,
     /// If set, a write may have been refused while the commands sent with it ran.
     pub disks_were_full: bool,
 }
@@ -75,7 +75,7 @@ pub struct History {
 enum Key {
     Register(u64),
     /// A register with a TTL.
-    Ending(u64),
+    Expiring(u64),
     Pair(u64),
     Counter(u64),
     Tally,
@@ -88,12 +88,13 @@ impl History {
         LINES.with_borrow_mut(VecDeque::clear);
         History {
             records: Vec::new(),
-            leaseless: Vec::new(),
-            heard: Vec::new(),
+            unreliable_leases: Vec::new(),
+            delivered: Vec::new(),
             disks_were_full: false,
         }
     }
 
+    /// Appends a line to the trace.
     pub fn note(&mut self, now_ns: u64, line: impl FnOnce() -> String) {
         LINES.with_borrow_mut(|lines| {
             if lines.len() == LINES_MAX {
@@ -107,12 +108,12 @@ impl History {
     }
 
     pub fn distrust_leases(&mut self, from_ns: u64, until_ns: u64) {
-        self.leaseless.push((from_ns, until_ns));
+        self.unreliable_leases.push((from_ns, until_ns));
     }
 
     /// The time from which leases are reliable again.
     pub fn leases_hold_ns(&self) -> u64 {
-        self.leaseless.iter().map(|(_, until_ns)| *until_ns).max().unwrap_or(0)
+        self.unreliable_leases.iter().map(|(_, until_ns)| *until_ns).max().unwrap_or(0)
     }
 
     /// Downgrades reads that overlap an unreliable lease to follower reads, and exempts such
@@ -120,17 +121,17 @@ impl History {
     pub fn doubt_reads(&mut self) -> usize {
         let mut doubtful = 0;
         for record in &mut self.records {
-            let Ending::Done { at_ns, .. } = record.ending else { continue };
-            let over =
+            let Completion::Done { at_ns, .. } = record.ending else { continue };
+            let overlaps =
                 |(from_ns, until_ns): &(u64, u64)| *from_ns <= at_ns && record.asked_ns < *until_ns;
             let reads = !record.operation.writes()
                 && !record.stale
                 && !matches!(record.operation, Operation::Wait { .. });
-            if reads && self.leaseless.iter().any(over) {
+            if reads && self.unreliable_leases.iter().any(overlaps) {
                 record.stale = true;
                 doubtful += 1;
                 if matches!(record.operation, Operation::Transaction(_)) {
-                    record.ending = Ending::Unknown;
+                    record.ending = Completion::Unknown;
                 }
             }
         }
@@ -143,7 +144,7 @@ impl History {
         self.records.len() - 1
     }
 
-    pub fn end(&mut self, number: usize, ending: Ending) {
+    pub fn end(&mut self, number: usize, ending: Completion) {
         self.records[number].ending = ending;
     }
 
@@ -155,27 +156,30 @@ impl History {
     /// were graceful, and covers only append-only objects.
     pub fn check_cut_off(&self) -> Result<(), String> {
         let found = self.records.iter().filter_map(|record| match &record.ending {
-            Ending::Done { seen: Seen::Elements(elements), .. } => Some(elements),
+            Completion::Done { seen: Observed::Elements(elements), .. } => Some(elements),
             _ => None,
         });
         let found: BTreeSet<u64> = found.flatten().copied().collect();
-        let sights = self.records.iter().filter_map(|record| match &record.ending {
-            Ending::Done { seen: Seen::Sights(sights), .. } => Some(sights),
+        let observations = self.records.iter().filter_map(|record| match &record.ending {
+            Completion::Done { seen: Observed::Sights(observations), .. } => Some(observations),
             _ => None,
         });
-        let put: BTreeSet<(Object, u64)> = sights
+        let put: BTreeSet<(Object, u64)> = observations
             .flatten()
-            .filter_map(|(object, sight)| match sight {
-                Observation::All(all) => Some(all.iter().map(move |what| (*object, *what))),
+            .filter_map(|(object, observation)| match observation {
+                Observation::All(all) => Some(all.iter().map(move |element| (*object, *element))),
                 _ => None,
             })
             .flatten()
             .collect();
         // An element that several operations wrote proves nothing about any one.
-        let mut tried: BTreeMap<(Object, u64), usize> = BTreeMap::new();
+        let mut write_counts: BTreeMap<(Object, u64), usize> = BTreeMap::new();
         for record in &self.records {
-            if let Operation::Transaction(one) = record.operation {
-                one.puts().into_iter().for_each(|what| *tried.entry(what).or_default() += 1);
+            if let Operation::Transaction(transaction) = record.operation {
+                transaction
+                    .puts()
+                    .into_iter()
+                    .for_each(|element| *write_counts.entry(element).or_default() += 1);
             }
         }
         let done =
@@ -183,9 +187,10 @@ impl History {
                 Operation::Push { value, .. } | Operation::Tell { value, .. } => {
                     found.contains(&value)
                 }
-                Operation::Transaction(one) => {
-                    one.puts().iter().any(|what| put.contains(what) && tried[what] == 1)
-                }
+                Operation::Transaction(transaction) => transaction
+                    .puts()
+                    .iter()
+                    .any(|element| put.contains(element) && write_counts[element] == 1),
                 _ => false,
             });
         done.map_or(Ok(()), |done| Err(format!("done, but its client was cut off: {done:?}")))
@@ -198,13 +203,13 @@ impl History {
         since_ns: u64,
         within_ns: u64,
     ) -> Result<(), String> {
-        let of_them =
+        let is_addressed =
             |record: &&Record| record.node.is_some_and(|node| machines.contains(&(node - 1)));
-        let asked = self.records.iter().filter(|record| record.asked_ns >= since_ns);
-        let late = asked.filter(of_them).find(|record| match record.ending {
-            Ending::Unknown => true,
-            Ending::Refused => false,
-            Ending::Done { at_ns, .. } => at_ns > record.asked_ns + within_ns,
+        let requests = self.records.iter().filter(|record| record.asked_ns >= since_ns);
+        let late = requests.filter(is_addressed).find(|record| match record.ending {
+            Completion::Unknown => true,
+            Completion::Refused => false,
+            Completion::Done { at_ns, .. } => at_ns > record.asked_ns + within_ns,
         });
         late.map_or(Ok(()), |late| {
             Err(format!("not answered within {} ms: {late:?}", within_ns / 1_000_000))
@@ -218,17 +223,19 @@ impl History {
     /// Checks causality: a state that holds `values` must hold every push acknowledged before any
     /// of their writes was sent.
     pub fn check_causes(&self, values: &BTreeSet<u64>) -> Result<(), String> {
-        let is_there = |record: &&Record| match record.operation {
+        let is_present = |record: &&Record| match record.operation {
             Operation::Set { value, .. }
             | Operation::Push { value, .. }
             | Operation::Tell { value, .. } => values.contains(&value),
             _ => false,
         };
-        let newest = self.records.iter().filter(is_there).max_by_key(|record| record.asked_ns);
-        let Some(newest) = newest.filter(|_| self.leaseless.is_empty()) else { return Ok(()) };
+        let newest = self.records.iter().filter(is_present).max_by_key(|record| record.asked_ns);
+        let Some(newest) = newest.filter(|_| self.unreliable_leases.is_empty()) else {
+            return Ok(());
+        };
         let pushes =
             self.records.iter().filter(|it| matches!(it.operation, Operation::Push { .. }));
-        match pushes.filter(|it| answered_ns(it) < newest.asked_ns).find(|it| !is_there(it)) {
+        match pushes.filter(|it| answered_ns(it) < newest.asked_ns).find(|it| !is_present(it)) {
             Some(cause) => Err(format!("{newest:?} is there without {cause:?}")),
             None => Ok(()),
         }
@@ -236,31 +243,33 @@ impl History {
 
     /// Records that a subscriber was notified of a push.
     pub fn hear(&mut self, list: u64, value: u64, at_ns: u64) {
-        self.heard.push((list, value, at_ns));
+        self.delivered.push((list, value, at_ns));
     }
 
     /// Checks that a published push appears in every later non-stale read. PUBLISH can succeed
     /// after its push was refused (full disk, or no leader yet), so only acknowledged pushes count,
     /// and unanswered transactions if no disk was full.
-    fn check_heard(&self) -> Result<(), String> {
-        let sure = |record: &Record| match (record.operation, &record.ending) {
-            (Operation::Tell { value, .. }, Ending::Done { .. }) => Some(value),
-            (Operation::Tell { value, transaction: true, .. }, Ending::Unknown) => {
+    fn check_published(&self) -> Result<(), String> {
+        let certain = |record: &Record| match (record.operation, &record.ending) {
+            (Operation::Tell { value, .. }, Completion::Done { .. }) => Some(value),
+            (Operation::Tell { value, transaction: true, .. }, Completion::Unknown) => {
                 (!self.disks_were_full).then_some(value)
             }
             _ => None,
         };
-        let sure: BTreeSet<u64> = self.records.iter().filter_map(sure).collect();
-        let mut heard = self.heard.clone();
-        heard.retain(|(_, value, _)| sure.contains(value));
-        heard.sort_by_key(|(.., at_ns)| *at_ns);
+        let certain: BTreeSet<u64> = self.records.iter().filter_map(certain).collect();
+        let mut delivered = self.delivered.clone();
+        delivered.retain(|(_, value, _)| certain.contains(value));
+        delivered.sort_by_key(|(.., at_ns)| *at_ns);
         for record in self.records.iter().filter(|record| !record.stale) {
             let Operation::Range { key } = record.operation else { continue };
-            let Ending::Done { seen: Seen::Elements(found), .. } = &record.ending else { continue };
+            let Completion::Done { seen: Observed::Elements(found), .. } = &record.ending else {
+                continue;
+            };
             let found: BTreeSet<u64> = found.iter().copied().collect();
-            let mut before = heard.iter().take_while(|(.., at_ns)| *at_ns < record.asked_ns);
-            let lacks = before.find(|(list, value, _)| *list == key && !found.contains(value));
-            if let Some((_, value, at_ns)) = lacks {
+            let mut before = delivered.iter().take_while(|(.., at_ns)| *at_ns < record.asked_ns);
+            let missing = before.find(|(list, value, _)| *list == key && !found.contains(value));
+            if let Some((_, value, at_ns)) = missing {
                 let at_ms = *at_ns as f64 / 1e6;
                 return Err(format!(
                     "{value} was heard at {at_ms:.6} ms, and is not in {record:?}"
@@ -272,39 +281,39 @@ impl History {
 
     /// Checks the whole history: published pushes, each key, then multi-key operations.
     pub fn check(&self) -> Result<(), String> {
-        self.check_heard()?;
+        self.check_published()?;
         let mut by_key: BTreeMap<Key, Vec<&Record>> = BTreeMap::new();
-        let counts = |record: &&Record| match record.ending {
-            Ending::Refused => false,
+        let is_relevant = |record: &&Record| match record.ending {
+            Completion::Refused => false,
             // A key with a TTL may expire at any time, since clocks differ.
-            Ending::Done { seen: Seen::Value(None), .. } => {
+            Completion::Done { seen: Observed::Value(None), .. } => {
                 !matches!(record.operation, Operation::GetWhile { .. })
             }
-            Ending::Unknown => record.operation.writes(),
-            Ending::Done { .. } => true,
+            Completion::Unknown => record.operation.writes(),
+            Completion::Done { .. } => true,
         };
-        for record in self.records.iter().filter(counts) {
+        for record in self.records.iter().filter(is_relevant) {
             let Some(key) = key_of(&record.operation) else { continue };
             by_key.entry(key).or_default().push(record);
         }
         for (key, records) in by_key {
-            let verdict = match key {
-                Key::Register(_) | Key::Ending(_) | Key::Pair(_) => check_register(&records),
+            let result = match key {
+                Key::Register(_) | Key::Expiring(_) | Key::Pair(_) => check_register(&records),
                 Key::Counter(_) | Key::Tally | Key::Documents | Key::List(_) => {
                     check_growth(&records)
                 }
             };
-            verdict.map_err(|what| format!("{key:?}: {what}"))?;
+            result.map_err(|error| format!("{key:?}: {error}"))?;
         }
-        let several = graph::check(self.records.iter().filter_map(op).collect());
-        several.map_err(|what| format!("several keys: {what}"))
+        let multi_key = graph::check(self.records.iter().filter_map(to_client_op).collect());
+        multi_key.map_err(|error| format!("several keys: {error}"))
     }
 }
 
 fn key_of(operation: &Operation) -> Option<Key> {
     Some(match *operation {
         Operation::Set { key, .. } | Operation::Get { key } => Key::Register(key),
-        Operation::SetFor { key, .. } | Operation::GetWhile { key } => Key::Ending(key),
+        Operation::SetFor { key, .. } | Operation::GetWhile { key } => Key::Expiring(key),
         Operation::Increment { key }
         | Operation::WatchIncrement { key }
         | Operation::Count { key } => Key::Counter(key),
@@ -320,12 +329,12 @@ fn key_of(operation: &Operation) -> Option<Key> {
 
 fn answered_ns(record: &Record) -> u64 {
     match record.ending {
-        Ending::Done { at_ns, .. } => at_ns,
-        Ending::Unknown | Ending::Refused => u64::MAX,
+        Completion::Done { at_ns, .. } => at_ns,
+        Completion::Unknown | Completion::Refused => u64::MAX,
     }
 }
 
-fn access(record: &Record) -> Access {
+fn to_access(record: &Record) -> Access {
     let value = match (record.operation, &record.ending) {
         (
             Operation::Set { value, .. }
@@ -333,7 +342,7 @@ fn access(record: &Record) -> Access {
             | Operation::SetPair { value, .. },
             _,
         ) => Some(value),
-        (_, Ending::Done { seen: Seen::Value(value), .. }) => *value,
+        (_, Completion::Done { seen: Observed::Value(value), .. }) => *value,
         _ => None,
     };
     Access {
@@ -346,17 +355,17 @@ fn access(record: &Record) -> Access {
 
 fn check_register(records: &[&Record]) -> Result<(), String> {
     let mut current: Vec<Access> =
-        records.iter().filter(|record| !record.stale).map(|record| access(record)).collect();
-    let shown = records.iter().filter(|record| record.stale).map(|record| access(record));
+        records.iter().filter(|record| !record.stale).map(|record| to_access(record)).collect();
+    let stale_reads = records.iter().filter(|record| record.stale).map(|record| to_access(record));
     // A write is complete once a follower has returned its value.
-    let mut shown_ns: BTreeMap<u64, u64> = BTreeMap::new();
-    for read in shown {
+    let mut first_read_ns: BTreeMap<u64, u64> = BTreeMap::new();
+    for read in stale_reads {
         let Some(value) = read.value else { continue };
-        let first_ns = shown_ns.entry(value).or_insert(u64::MAX);
+        let first_ns = first_read_ns.entry(value).or_insert(u64::MAX);
         *first_ns = read.answered_ns.min(*first_ns);
     }
     for write in current.iter_mut().filter(|access| access.writes) {
-        let first_ns = write.value.and_then(|value| shown_ns.get(&value).copied());
+        let first_ns = write.value.and_then(|value| first_read_ns.get(&value).copied());
         write.answered_ns = write.answered_ns.min(first_ns.unwrap_or(u64::MAX));
     }
     register::check(&current)?;
@@ -365,14 +374,14 @@ fn check_register(records: &[&Record]) -> Result<(), String> {
         writes.filter_map(|access| Some((access.value?, access))).collect();
     let mut last: BTreeMap<u64, Access> = BTreeMap::new();
     for record in records.iter().filter(|record| record.stale) {
-        let read = access(record);
+        let read = to_access(record);
         let written = match read.value {
             Some(value) => {
-                let known = writes.get(&value).ok_or(format!("{read:?}: nobody wrote that"))?;
-                if known.asked_ns > read.answered_ns {
-                    return Err(format!("{read:?}: written later, {known:?}"));
+                let source = writes.get(&value).ok_or(format!("{read:?}: nobody wrote that"))?;
+                if source.asked_ns > read.answered_ns {
+                    return Err(format!("{read:?}: written later, {source:?}"));
                 }
-                **known
+                **source
             }
             None => Access { asked_ns: 0, answered_ns: 0, ..read },
         };
@@ -388,7 +397,7 @@ fn check_register(records: &[&Record]) -> Result<(), String> {
 }
 
 fn check_growth(records: &[&Record]) -> Result<(), String> {
-    let steps: Vec<Step> = records.iter().map(|record| step(record)).collect();
+    let steps: Vec<Step> = records.iter().map(|record| to_step(record)).collect();
     growth::check(&steps)?;
     let mut last: BTreeMap<u64, &Step> = BTreeMap::new();
     for (record, step) in records.iter().zip(&steps).filter(|(record, _)| record.stale) {
@@ -401,10 +410,10 @@ fn check_growth(records: &[&Record]) -> Result<(), String> {
     Ok(())
 }
 
-fn step(record: &Record) -> Step {
+fn to_step(record: &Record) -> Step {
     let (length, elements) = match &record.ending {
-        Ending::Done { seen: Seen::Length(length), .. } => (*length, None),
-        Ending::Done { seen: Seen::Elements(elements), .. } => {
+        Completion::Done { seen: Observed::Length(length), .. } => (*length, None),
+        Completion::Done { seen: Observed::Elements(elements), .. } => {
             (elements.len() as u64, Some(elements.clone()))
         }
         _ => (0, None),
@@ -425,18 +434,18 @@ fn step(record: &Record) -> Step {
 }
 
 /// Converts a multi-key operation for the graph checker.
-fn op(record: &Record) -> Option<ClientOp> {
+fn to_client_op(record: &Record) -> Option<ClientOp> {
     let Operation::Transaction(transaction) = record.operation else { return None };
-    let (fate, sights, until) = match &record.ending {
-        Ending::Done { at_ns, seen: Seen::Sights(sights) } => {
+    let (status, observations, until) = match &record.ending {
+        Completion::Done { at_ns, seen: Observed::Sights(observations) } => {
             let until = format!("{:.6} ms", *at_ns as f64 / 1e6);
-            (OpStatus::Done { at_ns: *at_ns }, sights.clone(), until)
+            (OpStatus::Done { at_ns: *at_ns }, observations.clone(), until)
         }
-        Ending::Refused => (OpStatus::Refused, Vec::new(), "refused".into()),
+        Completion::Refused => (OpStatus::Refused, Vec::new(), "refused".into()),
         _ => (OpStatus::Unknown, Vec::new(), "never answered".into()),
     };
-    let puts = match fate {
-        OpStatus::Done { .. } => transaction.puts_having_seen(&sights),
+    let puts = match status {
+        OpStatus::Done { .. } => transaction.puts_having_seen(&observations),
         _ => transaction.puts(),
     };
     let connection = record.connection;
@@ -444,5 +453,8 @@ fn op(record: &Record) -> Option<ClientOp> {
     let asked_ms = record.asked_ns as f64 / 1e6;
     let name =
         format!("connection {connection}{node}, {asked_ms:.6} ms to {until}: {transaction:?}");
-    Some(ClientOp { name, asked_ns: record.asked_ns, fate, puts, sights })
+    Some(ClientOp { name, asked_ns: record.asked_ns, fate: status, puts, sights: observations })
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::{Completion as Ending, Observed as Seen};

@@ -7,88 +7,102 @@
 //! the leader also waits for its own disk. Earlier writes of the same pipeline must be stored too,
 //! but are not checked.
 
-use server::core::seen::Seen;
-use server::replica::shard::Standing;
+use server::core::view::ReplicaView;
+use server::replica::shard::ReplicaState;
 
-use super::client::Asked;
+use super::client::PendingOperation;
 use super::operation::Operation;
 use super::world::World;
 use crate::sim::client::Reply;
 
 /// The cluster's state when a WAIT was sent.
-pub struct Since {
+pub struct WaitBaseline {
     /// By shard: the last entry that the leader had released or, without a leader, that any node
     /// had applied.
     released: Vec<u64>,
-    primary: Option<Primary>,
+    leader: Option<Leader>,
 }
 
 /// The serving leader, and its term in each shard.
 #[derive(PartialEq, Eq)]
-struct Primary {
+struct Leader {
     machine: usize,
     terms: Vec<u64>,
 }
 
 impl World {
-    pub fn since(&self, operation: Operation) -> Option<Since> {
+    /// Captures the cluster's state if `operation` is a WAIT.
+    pub fn since(&self, operation: Operation) -> Option<WaitBaseline> {
         let Operation::Wait { .. } = operation else { return None };
         let released = |shard| {
-            let seen = self.machines.iter().filter_map(|machine| {
+            let replica = self.machines.iter().filter_map(|machine| {
                 let core = machine.node()?.core(machine.home_of(shard));
                 core.see().replica(shard)
             });
-            let serves = |seen: &Seen| matches!(seen.standing, Standing::Serving { .. });
+            let serves =
+                |replica: &ReplicaView| matches!(replica.standing, ReplicaState::Serving { .. });
             // Prefer the serving leader.
-            seen.map(|seen| (serves(&seen), seen.applied.0)).max().map_or(0, |(_, last)| last)
+            replica
+                .map(|replica| (serves(&replica), replica.applied.0))
+                .max()
+                .map_or(0, |(_, last)| last)
         };
-        Some(Since { released: self.shards().map(released).collect(), primary: self.primary() })
+        Some(WaitBaseline {
+            released: self.shards().map(released).collect(),
+            leader: self.serving_leader(),
+        })
     }
 
     /// The node that serves all shards, if there is exactly one.
-    fn primary(&self) -> Option<Primary> {
+    fn serving_leader(&self) -> Option<Leader> {
         let mut serving = self.machines.iter().filter_map(|machine| {
             let node = machine.node()?;
             let terms = self.shards().map(|shard| {
-                let seen = node.core(machine.home_of(shard)).see().replica(shard)?;
-                match seen.standing {
-                    Standing::Serving { term } => Some(term.0),
+                let replica = node.core(machine.home_of(shard)).see().replica(shard)?;
+                match replica.standing {
+                    ReplicaState::Serving { term } => Some(term.0),
                     _ => None,
                 }
             });
-            Some(Primary { machine: machine.number, terms: terms.collect::<Option<_>>()? })
+            Some(Leader { machine: machine.number, terms: terms.collect::<Option<_>>()? })
         });
         serving.next().filter(|_| serving.next().is_none())
     }
 
     /// Checks that at least as many disks hold the entries as WAIT reported.
-    pub fn check_holders(&mut self, asked: &Asked) -> Result<(), String> {
-        let (Some(since), [Reply::Integer(told)]) = (&asked.since, &asked.replies[..]) else {
+    pub fn check_holders(&mut self, pending: &PendingOperation) -> Result<(), String> {
+        let (Some(baseline), [Reply::Integer(reported)]) = (&pending.since, &pending.replies[..])
+        else {
             return Ok(());
         };
         self.outcome.held += 1;
-        self.outcome.holders += *told as usize;
+        self.outcome.holders += *reported as usize;
         // The leader does not count itself.
-        let primary = since.primary.as_ref().filter(|then| self.primary().as_ref() == Some(then));
-        let own = primary.map(|primary| primary.machine);
-        let mut have = Vec::new();
-        for machine in self.machines.iter().filter(|machine| Some(machine.number) != own) {
+        let leader =
+            baseline.leader.as_ref().filter(|then| self.serving_leader().as_ref() == Some(then));
+        let leader_machine = leader.map(|leader| leader.machine);
+        let mut holders = Vec::new();
+        for machine in self.machines.iter().filter(|machine| Some(machine.number) != leader_machine)
+        {
             let last = machine.durable_entries();
             let has_all = last.is_none_or(|last| {
-                last.iter().zip(&since.released).all(|(last, released)| last >= released)
+                last.iter().zip(&baseline.released).all(|(last, released)| last >= released)
             });
             if has_all {
-                have.push(machine.number + 1);
+                holders.push(machine.number + 1);
             }
         }
-        if *told > have.len() as i64 {
+        if *reported > holders.len() as i64 {
             return Err(format!(
-                "WAIT said {told}, but beside {:?} only the disks of {have:?} have {:?}{}",
-                own.map(|machine| machine + 1),
-                since.released,
+                "WAIT said {reported}, but beside {:?} only the disks of {holders:?} have {:?}{}",
+                leader_machine.map(|machine| machine + 1),
+                baseline.released,
                 self.sight()
             ));
         }
         Ok(())
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::WaitBaseline as Since;

@@ -1,11 +1,11 @@
 //! Converts a standalone server into the run's cluster, while faults are injected.
 
 use server::machine::founding::GrowthOrder;
-use server::replica::shard::Standing;
+use server::replica::shard::ReplicaState;
 
 use super::plan::Trouble;
 use super::world::{Event, World};
-use crate::sim::node::Waiting;
+use crate::sim::node::QueuedInput;
 
 /// Between two steps of the operator.
 const STEP_NS_MAX: u64 = 400_000_000;
@@ -21,7 +21,7 @@ impl World {
         self.after(delay_ns, Event::Grow);
     }
 
-    /// The operator repeats the order, and starts machines, until all of them vote.
+    /// The operator repeats the command, and starts machines, until all of them vote.
     pub fn grow(&mut self) {
         let count = self.plan.nodes as usize;
         let first = self.machines[0].node().and_then(|node| node.core(0).see().members(0));
@@ -32,7 +32,11 @@ impl World {
         self.allow_operations(STEP_OPERATIONS);
         let address = self.machines[0].address();
         let (advertise, peer_port) = (Some(address.ip().to_string()), Some(address.port()));
-        self.add(0, 0, Waiting::Grow(GrowthOrder { token: String::new(), advertise, peer_port }));
+        self.add(
+            0,
+            0,
+            QueuedInput::Grow(GrowthOrder { token: String::new(), advertise, peer_port }),
+        );
         if self.machines.len() < count {
             self.begin_join();
         }
@@ -40,7 +44,7 @@ impl World {
         self.after(delay_ns, Event::Grow);
     }
 
-    /// A lone server would answer all operations of a run before the others have joined.
+    /// A standalone server would answer all operations of a run before the others have joined.
     pub fn allow_operations(&mut self, count: usize) {
         if !self.calm {
             self.left = self.left.max(count);
@@ -48,12 +52,13 @@ impl World {
         }
     }
 
-    /// A cluster that is still growing has no copy to spare, and its operator changes nothing else.
+    /// Whether this fault may be injected now. A cluster that is still growing has no copy to
+    /// spare, and its operator changes nothing else.
     pub fn bears(&self, kind: Trouble) -> bool {
         use Trouble::{Move, OldDirectory, Remove, Rot, Wipe};
         (!self.is_growing || !matches!(kind, Move | OldDirectory | Remove | Rot | Wipe))
             && self.bears_in_split(kind)
-            && self.bears_with_loss(kind)
+            && self.allows_fault_with_loss(kind)
     }
 
     /// Runs after each turn. Random faults rarely hit the brief conversion, so this cuts power.
@@ -68,20 +73,20 @@ impl World {
             return Err("the second node votes, and there is no third".into());
         }
         let is_changing = first.is_growing()
-            || first.replica(0).is_some_and(|seen| {
-                seen.term.0 == 2 && !matches!(seen.standing, Standing::Serving { .. })
+            || first.replica(0).is_some_and(|replica| {
+                replica.term.0 == 2 && !matches!(replica.standing, ReplicaState::Serving { .. })
             });
-        let turns = match first.replica(0) {
+        let one_in = match first.replica(0) {
             _ if has_grown => 3,
             _ if is_changing => 30,
-            // These leave voids in the lone server's logs.
+            // These leave aborted entries in the standalone server's logs.
             None => 150,
             Some(_) => return Ok(()),
         };
-        if !self.calm && self.rng.below(turns) == 0 {
+        if !self.calm && self.rng.below(one_in) == 0 {
             self.history.note(self.now_ns, || "power is cut while node 1 grows".into());
-            let back_ns = self.rng.below(DOWN_NS_MAX);
-            self.stop(0, false, back_ns);
+            let downtime_ns = self.rng.below(DOWN_NS_MAX);
+            self.stop(0, false, downtime_ns);
         }
         Ok(())
     }

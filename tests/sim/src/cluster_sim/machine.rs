@@ -18,12 +18,12 @@ use server::config::Config;
 use server::config::cluster::Cluster;
 use server::config::discovery::Discovery;
 use server::machine::io::ConnId;
-use server::machine::known_peers::{KnownPeers, Remembered};
+use server::machine::known_peers::{InMemoryPeers, KnownPeers};
 use server::placement::home_of;
 use server::storage::identity::owed_ms;
 
 use super::plan::Plan;
-use super::spoiling::Spoiling;
+use super::spoiling::CheckpointFaults;
 use crate::sim::disk::Disk;
 use crate::sim::hosts::Hosts;
 use crate::sim::node::{Known, Node, TurnClock};
@@ -33,13 +33,13 @@ use crate::sim::recovery::recover_disk;
 const PEER_PORT: u16 = 20_000;
 /// Clock rates differ by at most 4.8 %; the lease tolerates 5 %.
 const SLOWEST_PER_MILLE: u64 = 976;
-const SPREAD_PER_MILLE: u64 = 48;
+const RATE_RANGE_PER_MILLE: u64 = 48;
 
 /// Log retained for followers: none, little, or all.
 const CATCH_UP_LOG_BYTES: [u64; 4] = [0, 2 * SEGMENT_BYTES_MIN, 1 << 30, 1 << 30];
 
 /// More than a run writes.
-const ROOMY_SEGMENT_BYTES: u64 = 8 << 20;
+const LARGE_SEGMENT_BYTES: u64 = 8 << 20;
 
 pub enum State {
     Up(Box<Node>),
@@ -83,19 +83,20 @@ pub struct Machine {
     /// The current process has received SIGTERM.
     pub told_to_stop: bool,
     /// Number of address changes.
-    moves: u8,
+    address_changes: u8,
     hosts: Hosts,
-    known: Known,
+    /// The directory's small files: its ID, its boot count, and what it knows of peers.
+    metadata: Known,
     /// The real directory, while the node runs with an empty or stale one.
-    set_aside: Option<(Box<Disk>, Known, u64)>,
+    original_directory: Option<(Box<Disk>, Known, u64)>,
     /// An earlier copy of the directory.
-    copy: Option<(Box<Disk>, Known, u64)>,
+    stale_copy: Option<(Box<Disk>, Known, u64)>,
     /// The election timeout recorded in the directory, and whether this boot has waited it out.
-    took_part_with_ms: u64,
+    recorded_timeout_ms: u64,
     has_waited: bool,
     pub disk_slow_until_ns: u64,
     /// The node is wiped, and has a marker file outside its directory.
-    pub is_marked: bool,
+    pub has_marker_file: bool,
     pub disk_full_until_ns: u64,
     /// Disk operations stall until then.
     pub disk_stands_until_ns: u64,
@@ -104,7 +105,7 @@ pub struct Machine {
     /// The next disk operation to end fails.
     pub disk_fails: bool,
     /// Injected checkpoint I/O errors.
-    pub spoiling: Option<Spoiling>,
+    pub spoiling: Option<CheckpointFaults>,
     /// By core and file: when an operation failed last, in this start.
     pub spoilt: BTreeMap<(u16, String), u64>,
     /// The disk has flipped bits. `is_lost` is set once that prevents a start.
@@ -123,8 +124,14 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// `roomy`: its log keeps everything, however many checkpoints there are.
-    pub fn new(number: usize, plan: &Plan, roomy: bool, hosts: &Hosts, rng: &mut Rng) -> Machine {
+    /// `keeps_whole_log`: its log keeps everything, however many checkpoints there are.
+    pub fn new(
+        number: usize,
+        plan: &Plan,
+        keeps_whole_log: bool,
+        hosts: &Hosts,
+        rng: &mut Rng,
+    ) -> Machine {
         let (count, shards) = (plan.nodes, usize::from(plan.shards));
         let nodes = (1..=count).map(|n| (NodeId(n), address_of(n, 0))).collect();
         let node = NodeId(number as u64 + 1);
@@ -132,26 +139,26 @@ impl Machine {
         if plan.named {
             let named = cluster.nodes.iter().map(|(id, at)| (*id, name_of(*at)));
             cluster.names = named.collect();
-            let own = address_of(node.0, 0);
-            hosts.set(name_of(own), own);
+            let address = address_of(node.0, 0);
+            hosts.set(name_of(address), address);
             // A joining node is not among the founders.
             if node.0 > count {
-                cluster.names.push((node, name_of(own)));
+                cluster.names.push((node, name_of(address)));
             }
         }
         // A separate generator, so that other draws are unaffected.
         let mut catch_up = Rng::new(plan.seed ^ (number as u64) << 32 ^ 0xca7c_00b5);
-        let any = |rng: &mut Rng, values: [u64; 4]| values[rng.below(4) as usize];
+        let pick = |rng: &mut Rng, values: [u64; 4]| values[rng.below(4) as usize];
         let all_encrypt = harness::encryption::is_on();
-        let proves = plan.proves || harness::encryption::covers_links();
-        let keys = proves.then_some(Key([7; 32]).into());
+        let authenticates = plan.proves || harness::encryption::covers_links();
+        let keys = authenticates.then_some(Key([7; 32]).into());
         let config = Config {
-            catch_up_log_bytes: any(&mut catch_up, CATCH_UP_LOG_BYTES),
-            catch_up_bytes_per_second: any(&mut catch_up, [0, 1 << 20, 4 << 20, 64 << 20]),
+            catch_up_log_bytes: pick(&mut catch_up, CATCH_UP_LOG_BYTES),
+            catch_up_bytes_per_second: pick(&mut catch_up, [0, 1 << 20, 4 << 20, 64 << 20]),
             cores: 1,
             shards: Some(shards),
-            log_segment_bytes: match roomy {
-                true => ROOMY_SEGMENT_BYTES,
+            log_segment_bytes: match keeps_whole_log {
+                true => LARGE_SEGMENT_BYTES,
                 false => SEGMENT_BYTES_MIN * (1 + rng.below(3)),
             },
             log_writes_in_flight: 1 + rng.below(3) as usize,
@@ -173,7 +180,8 @@ impl Machine {
             },
             ..Config::default()
         };
-        let mut config = if plan.forgetful { forgetful(config, &mut catch_up) } else { config };
+        let mut config =
+            if plan.forgetful { with_short_retention(config, &mut catch_up) } else { config };
         config.serves_stale_data = !plan.rights || plan.probes_leaders_only();
         super::probes::configure(&mut config, plan, number);
         config.access.omits_events = !plan.events;
@@ -198,7 +206,7 @@ impl Machine {
         }
         Machine {
             credential: None,
-            encrypts: proves,
+            encrypts: authenticates,
             barred_behind: None,
             number,
             config,
@@ -213,15 +221,15 @@ impl Machine {
             versions: vec![(0, Version(1)); shards],
             deaf_when_handing_over: false,
             told_to_stop: false,
-            moves: 0,
+            address_changes: 0,
             hosts: hosts.clone(),
-            known: new_directory(rng),
-            set_aside: None,
-            copy: None,
-            took_part_with_ms: plan.election_timeout_ms,
+            metadata: new_directory(rng),
+            original_directory: None,
+            stale_copy: None,
+            recorded_timeout_ms: plan.election_timeout_ms,
             has_waited: false,
             disk_slow_until_ns: 0,
-            is_marked: false,
+            has_marker_file: false,
             disk_full_until_ns: 0,
             disk_stands_until_ns: 0,
             memory_stands_until_ns: 0,
@@ -232,7 +240,7 @@ impl Machine {
             spins: 0,
             is_lost: false,
             clock: TurnClock::default(),
-            rate_per_mille: SLOWEST_PER_MILLE + rng.below(SPREAD_PER_MILLE),
+            rate_per_mille: SLOWEST_PER_MILLE + rng.below(RATE_RANGE_PER_MILLE),
             offset_ns: 1 + rng.below(1 << 40),
             wall_ahead_ms: 0,
             has_leapt: false,
@@ -301,7 +309,7 @@ impl Machine {
     /// The delay owed before booting with this election timeout. Returned once per boot.
     pub fn waits_ns(&mut self, election_timeout_ms: u64) -> u64 {
         self.config.election_timeout_ms = election_timeout_ms;
-        let owed_ms = owed_ms(self.took_part_with_ms, election_timeout_ms);
+        let owed_ms = owed_ms(self.recorded_timeout_ms, election_timeout_ms);
         if self.is_up() || owed_ms == 0 || std::mem::replace(&mut self.has_waited, true) {
             return 0;
         }
@@ -316,23 +324,23 @@ impl Machine {
             self.config.cores = 1 + rng.below(u64::from(cores_max)) as usize;
         }
         let mut disk = std::mem::take(&mut **disk);
-        if let Some(plan) = self.known.split().filter(|plan| plan.is_decided) {
+        if let Some(plan) = self.metadata.split().filter(|plan| plan.is_decided) {
             let shards = plan.shards;
             disk = super::split::split_disk(&self.config, disk, plan)?;
-            self.known.note_split(None).map_err(|error| error.to_string())?;
+            self.metadata.note_split(None).map_err(|error| error.to_string())?;
             self.set_shards(shards);
         }
-        self.known = Arc::new(self.known.begin(self.start));
+        self.metadata = Arc::new(self.metadata.begin(self.start));
         let encrypts = self.encrypts && self.config.applied.most >= Version::CLOSED;
         // A key is lost and copied with its directory.
-        let key = if self.barred_behind.is_some() { &b"other"[..] } else { &self.known.own().0 };
+        let key = if self.barred_behind.is_some() { &b"other"[..] } else { &self.metadata.own().0 };
         self.credential = encrypts.then(|| Credential::Key(Fingerprint::of(key)));
         let started = Node::start_among_peers(
             &self.config,
             disk,
             rng,
             self.clock.clone(),
-            self.known.clone(),
+            self.metadata.clone(),
             self.credential,
         );
         let mut node = match started {
@@ -350,7 +358,7 @@ impl Machine {
         }
         self.state = State::Up(Box::new(node));
         self.start += 1;
-        self.took_part_with_ms = self.config.election_timeout_ms;
+        self.recorded_timeout_ms = self.config.election_timeout_ms;
         self.has_waited = false;
         self.slots.clear();
         self.turns = vec![None; self.config.cores];
@@ -375,7 +383,7 @@ impl Machine {
     /// Each shard's last index after a power cut now, or `None` if recovery would fail. For a wiped
     /// node, reads the original directory.
     pub fn durable_entries(&self) -> Option<Vec<u64>> {
-        let disk = match (&self.set_aside, &self.state) {
+        let disk = match (&self.original_directory, &self.state) {
             (Some((disk, ..)), _) | (None, State::Down(disk)) => disk,
             (None, State::Up(node)) => &node.disk,
         };
@@ -390,96 +398,101 @@ impl Machine {
     /// The directory of a node that is down is lost: it will start with an empty one.
     pub fn wipe(&mut self, rng: &mut Rng) {
         if let State::Down(disk) = &mut self.state {
-            let known = std::mem::replace(&mut self.known, new_directory(rng));
-            self.set_aside = Some((std::mem::take(disk), known, self.took_part_with_ms));
+            let metadata = std::mem::replace(&mut self.metadata, new_directory(rng));
+            self.original_directory =
+                Some((std::mem::take(disk), metadata, self.recorded_timeout_ms));
         }
     }
 
     /// Copies the directory, unless a copy of it exists. Returns whether it copied.
     pub fn keep_copy(&mut self) -> bool {
-        let is_own = |(_, known, _): &(_, Known, _)| known.own() == self.known.own();
+        let is_same_directory =
+            |(_, metadata, _): &(_, Known, _)| metadata.own() == self.metadata.own();
         if let State::Up(node) = &self.state
-            && !self.copy.as_ref().is_some_and(is_own)
+            && !self.stale_copy.as_ref().is_some_and(is_same_directory)
         {
             let disk = Box::new(node.disk.durable());
-            self.copy = Some((disk, Arc::new(self.known.copied()), self.took_part_with_ms));
+            self.stale_copy =
+                Some((disk, Arc::new(self.metadata.copied()), self.recorded_timeout_ms));
             return true;
         }
         false
     }
 
     pub fn has_copy(&self) -> bool {
-        self.copy.is_some()
+        self.stale_copy.is_some()
     }
 
     /// Whether `other` has seen a boot of this node that is newer than the copy.
     pub fn has_started_since_copy(&self, other: &Machine) -> bool {
-        let seen = other.known.known_start(self.number as u64 + 1);
-        let is_later =
-            |known: &Known| known.own() == self.known.own() && seen.count > known.start().count;
-        self.copy.as_ref().is_some_and(|(_, known, _)| is_later(known))
+        let seen = other.metadata.known_start(self.number as u64 + 1);
+        let is_later = |metadata: &Known| {
+            metadata.own() == self.metadata.own() && seen.count > metadata.start().count
+        };
+        self.stale_copy.as_ref().is_some_and(|(_, metadata, _)| is_later(metadata))
     }
 
     /// Swaps the copy in for a stopped node. The copy may have booted before without reaching a
     /// peer.
     pub fn put_back_copy(&mut self) {
         let mut rng = Rng::new(u64::from(self.start) ^ 0x0C09_1E50);
-        if let (State::Down(disk), Some((copy, known, with_ms))) =
-            (&mut self.state, self.copy.take())
+        if let (State::Down(disk), Some((copy, metadata, timeout_ms))) =
+            (&mut self.state, self.stale_copy.take())
         {
-            let chances = (0..rng.below(4)).map(|_| rng.next_u64() as u32);
-            let known = chances.fold(known, |known, chance| Arc::new(known.begin(chance)));
-            let own = (std::mem::replace(disk, copy), std::mem::replace(&mut self.known, known));
-            self.set_aside = Some((own.0, own.1, self.took_part_with_ms));
-            self.took_part_with_ms = with_ms;
+            let nonces = (0..rng.below(4)).map(|_| rng.next_u64() as u32);
+            let metadata = nonces.fold(metadata, |metadata, nonce| Arc::new(metadata.begin(nonce)));
+            let original =
+                (std::mem::replace(disk, copy), std::mem::replace(&mut self.metadata, metadata));
+            self.original_directory = Some((original.0, original.1, self.recorded_timeout_ms));
+            self.recorded_timeout_ms = timeout_ms;
         }
     }
 
     /// Adopts the cluster recorded in a standalone server's directory. Returns true the first time.
     pub fn note_growth(&mut self) -> bool {
-        let founding = self.known.founding().filter(|_| self.config.cluster.is_none());
+        let founding = self.metadata.founding().filter(|_| self.config.cluster.is_none());
         let Some(founding) = founding else { return false };
         self.config.cluster = Some(Cluster::grown(0x51, NodeId(1), founding));
         true
     }
 
     pub fn directory(&self) -> DirectoryId {
-        self.known.own()
+        self.metadata.own()
     }
 
     /// Gives a new machine the name of the machine `namesake`.
     pub fn join_as(&mut self, namesake: usize) {
         let name = format!("m{namesake}");
-        self.known = Arc::new(Remembered::new(self.directory().with_name(&name)));
+        self.metadata = Arc::new(InMemoryPeers::new(self.directory().with_name(&name)));
         self.config.discovery.healing.node_name = name;
     }
 
     /// The peer address.
     pub fn address(&self) -> SocketAddr {
-        address_of(self.number as u64 + 1, self.moves)
+        address_of(self.number as u64 + 1, self.address_changes)
     }
 
     /// Changes the address. The host name resolves to the new one at once.
     pub fn move_on(&mut self) {
-        self.moves += 1;
+        self.address_changes += 1;
         self.hosts.set(name_of(self.address()), self.address());
     }
 
     pub fn has_met(&self, machine: usize) -> bool {
-        self.known.known(machine as u64 + 1).is_some()
+        self.metadata.known(machine as u64 + 1).is_some()
     }
 
     pub fn is_wiped(&self) -> bool {
-        self.set_aside.is_some()
+        self.original_directory.is_some()
     }
 
     /// Restores a stopped node's original directory.
     pub fn restore(&mut self) {
-        self.is_marked = false;
+        self.has_marker_file = false;
         self.barred_behind = None;
-        if let Some((disk, known, took_part_with_ms)) = self.set_aside.take() {
-            (self.state, self.known) = (State::Down(disk), known);
-            (self.took_part_with_ms, self.has_waited) = (took_part_with_ms, false);
+        if let Some((disk, metadata, timeout_ms)) = self.original_directory.take() {
+            (self.state, self.metadata) = (State::Down(disk), metadata);
+            (self.recorded_timeout_ms, self.has_waited) = (timeout_ms, false);
         }
     }
 
@@ -511,15 +524,15 @@ impl Machine {
     /// Allocates a connection ID in the lowest free slot.
     pub fn take_slot(&mut self, core: u16) -> ConnId {
         let free = self.slots.iter().position(|slot| slot.wire.is_none());
-        let place = free.unwrap_or_else(|| {
+        let index = free.unwrap_or_else(|| {
             self.slots.push(Slot::default());
             self.slots.len() - 1
         });
-        let slot = &mut self.slots[place];
+        let slot = &mut self.slots[index];
         slot.generation += 1;
         slot.wire = Some(0);
         slot.core = core;
-        ConnId { index: place as u32, generation: slot.generation }
+        ConnId { index: index as u32, generation: slot.generation }
     }
 
     pub fn core_of(&self, conn: ConnId) -> u16 {
@@ -550,7 +563,7 @@ fn name_of(address: SocketAddr) -> String {
 }
 
 /// Configures little log retention and frequent checkpoints.
-fn forgetful(config: Config, rng: &mut Rng) -> Config {
+fn with_short_retention(config: Config, rng: &mut Rng) -> Config {
     Config {
         catch_up_log_bytes: 0,
         catch_up_bytes_per_second: 4 << 20,
@@ -564,5 +577,5 @@ fn forgetful(config: Config, rng: &mut Rng) -> Config {
 
 fn new_directory(rng: &mut Rng) -> Known {
     let half = [rng.next_u64().to_le_bytes(), rng.next_u64().to_le_bytes()];
-    Arc::new(Remembered::new(DirectoryId(std::array::from_fn(|at| half[at / 8][at % 8]))))
+    Arc::new(InMemoryPeers::new(DirectoryId(std::array::from_fn(|at| half[at / 8][at % 8]))))
 }

@@ -1,18 +1,18 @@
 //! Simulates an operator's membership changes through the current leader: machines join with an
 //! empty disk, are removed while still running, and are drained.
 
-use replication::group::roster::{Duty, Known, Roster};
+use replication::group::roster::{Duty, Roster, RosterEntry};
 use replication::group::{NodeId, Role};
 use server::config::cluster::{Cluster, NODES_MAX};
-use server::mesh::members::MembersOrder;
+use server::mesh::members::MembershipChange;
 
 use super::machine::Machine;
 use super::world::{Event, World};
-use crate::sim::node::Waiting;
+use crate::sim::node::QueuedInput;
 
 /// Includes removed machines.
 const MACHINES_MAX: usize = 12;
-const ASK_NS_MAX: u64 = 200_000_000;
+const RETRY_NS_MAX: u64 = 200_000_000;
 
 impl World {
     /// The members, according to the newest leader of shard 0.
@@ -20,22 +20,22 @@ impl World {
         let newest = self.newest_leader().and_then(|machine| self.machines[machine].node());
         let Some(node) = newest else { return Vec::new() };
         let nodes = node.core(0).see().roster().nodes.iter();
-        nodes.map(|known| known.node.0 as usize - 1).collect()
+        nodes.map(|member| member.node.0 as usize - 1).collect()
     }
 
     pub fn newest_leader(&self) -> Option<usize> {
         let term = |machine: &Machine| {
-            let seen = machine.node()?.core(0).see().replica(0)?;
-            (seen.role == Role::Leader && machine.shards() == self.plan.shards)
-                .then_some((seen.term, machine.number))
+            let replica = machine.node()?.core(0).see().replica(0)?;
+            (replica.role == Role::Leader && machine.shards() == self.plan.shards)
+                .then_some((replica.term, machine.number))
         };
         self.machines.iter().filter_map(term).max().map(|(_, number)| number)
     }
 
     /// A new machine asks to join until it gets a node ID.
     pub fn begin_join(&mut self) {
-        let crowded = self.members().len() + 1 >= NODES_MAX;
-        if self.joining.is_some() || crowded || self.machines.len() >= MACHINES_MAX {
+        let is_full = self.members().len() + 1 >= NODES_MAX;
+        if self.joining.is_some() || is_full || self.machines.len() >= MACHINES_MAX {
             return;
         }
         self.add_machine();
@@ -68,15 +68,16 @@ impl World {
             }
             let config = &mut self.machines[number].config;
             // Keep the configured host names.
-            let names = config.cluster.take().map(|told| told.names).unwrap_or_default();
+            let names =
+                config.cluster.take().map(|configured| configured.names).unwrap_or_default();
             config.cluster = Some(Cluster { names, ..cluster });
             self.joining = None;
             self.outcome.joined += 1;
             return self.boot(number);
         }
         let address = self.machines[number].address();
-        self.order(MembersOrder::Add { address, directory });
-        let delay_ns = self.rng.below(ASK_NS_MAX);
+        self.order(MembershipChange::Add { address, directory });
+        let delay_ns = self.rng.below(RETRY_NS_MAX);
         self.after(delay_ns, Event::Admit);
         Ok(())
     }
@@ -84,12 +85,12 @@ impl World {
     pub fn remove_member(&mut self, machine: usize) {
         let members = self.members();
         // Keep enough replicas, and a majority of uncorrupted ones.
-        let sound = self.machines.iter().all(|machine| !machine.is_rotten);
+        let all_intact = self.machines.iter().all(|machine| !machine.is_rotten);
         // A node still joining would rejoin with an ID that does not match its machine.
         let has_joined = members.contains(&machine) && self.joining != Some(machine);
-        if sound && members.len() > 2 && has_joined {
+        if all_intact && members.len() > 2 && has_joined {
             self.outcome.removed += 1;
-            self.order(MembersOrder::Remove(NodeId(machine as u64 + 1)));
+            self.order(MembershipChange::Remove(NodeId(machine as u64 + 1)));
         }
     }
 
@@ -97,15 +98,15 @@ impl World {
     /// needs an operator). Skips a sole member, which has no peer to find it.
     pub fn move_member(&mut self, machine: usize) {
         let members = self.members();
-        let is_sought = members.len() > 1 && members.contains(&machine);
-        if !is_sought || !self.plan.named && !self.are_addresses_known() {
+        let has_peers = members.len() > 1 && members.contains(&machine);
+        if !has_peers || !self.plan.named && !self.are_addresses_known() {
             return;
         }
         self.outcome.moves += 1;
         let all = self.plan.named && self.rng.below(2) == 0;
         for machine in members.into_iter().filter(|member| all || *member == machine) {
-            let back_ns = self.back_ns();
-            self.stop(machine, false, back_ns);
+            let downtime_ns = self.back_ns();
+            self.stop(machine, false, downtime_ns);
             self.machines[machine].move_on();
         }
     }
@@ -113,30 +114,35 @@ impl World {
     /// Whether the newest leader knows every node's current address.
     fn are_addresses_known(&self) -> bool {
         let newest = self.newest_leader().and_then(|machine| self.machines[machine].node());
-        newest.is_some_and(|node| self.are_there(node.core(0).see().roster()))
+        newest.is_some_and(|node| self.has_current_addresses(node.core(0).see().roster()))
     }
 
-    fn are_there(&self, roster: &Roster) -> bool {
-        let at = |known: &Known| self.machines[known.node.0 as usize - 1].address();
-        roster.nodes.iter().all(|known| known.address == at(known))
+    fn has_current_addresses(&self, roster: &Roster) -> bool {
+        let address_of = |member: &RosterEntry| self.machines[member.node.0 as usize - 1].address();
+        roster.nodes.iter().all(|member| member.address == address_of(member))
     }
 
     pub fn drain_member(&mut self, machine: usize) {
         self.outcome.drained += 1;
         let node = NodeId(machine as u64 + 1);
-        let back = self.rng.below(2) == 0;
-        self.order(if back { MembersOrder::Undrain(node) } else { MembersOrder::Drain(node) });
+        let undrains = self.rng.below(2) == 0;
+        self.order(if undrains {
+            MembershipChange::Undrain(node)
+        } else {
+            MembershipChange::Drain(node)
+        });
     }
 
-    pub fn order(&mut self, order: MembersOrder) {
+    /// Sends a membership command to the newest leader, if there is one.
+    pub fn order(&mut self, command: MembershipChange) {
         if let Some(leader) = self.newest_leader() {
-            self.history.note(self.now_ns, || match order {
-                MembersOrder::Add { address, .. } => {
+            self.history.note(self.now_ns, || match command {
+                MembershipChange::Add { address, .. } => {
                     format!("node {} is told to add {address}", leader + 1)
                 }
-                order => format!("node {} is told: {order:?}", leader + 1),
+                command => format!("node {} is told: {command:?}", leader + 1),
             });
-            self.add(leader, 0, Waiting::Members(order));
+            self.add(leader, 0, QueuedInput::Members(command));
         }
     }
 
@@ -152,14 +158,15 @@ impl World {
             && self.to_replace == 0
             && !self.is_growing
             && goal.learners.is_empty()
-            && self.are_there(&goal.roster)
-            && goal.roster.nodes.iter().all(|known| known.duty != Duty::Leaving);
+            && self.has_current_addresses(&goal.roster)
+            && goal.roster.nodes.iter().all(|member| member.duty != Duty::Leaving);
         settled
             && members.iter().all(|machine| {
                 let Some(node) = self.machines[*machine].node() else { return false };
-                let home = &self.machines[*machine];
-                let of_group = |shard| node.core(home.home_of(shard)).see().members(shard);
-                self.shards().all(|shard| of_group(shard).is_some_and(|own| own.is_as(goal)))
+                let host = &self.machines[*machine];
+                let group_members = |shard| node.core(host.home_of(shard)).see().members(shard);
+                self.shards()
+                    .all(|shard| group_members(shard).is_some_and(|group| group.is_as(goal)))
             })
     }
 }

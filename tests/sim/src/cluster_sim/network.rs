@@ -1,4 +1,6 @@
 //! Network events: connects, fragmented delivery, and closes that the peer may or may not notice.
+//!
+//! A wire is a simulated TCP connection with ends 0 and 1. A parcel is data or a close in transit.
 
 use std::net::SocketAddr;
 
@@ -8,23 +10,23 @@ use server::machine::io::{ConnId, OsError};
 use super::machine::Machine;
 use super::wires::{End, Parcel};
 use super::world::{Event, World};
-use crate::sim::node::{ECONNREFUSED, Waiting};
+use crate::sim::node::{ECONNREFUSED, QueuedInput};
 
 const ETIMEDOUT: i32 = 110;
 
 impl World {
     /// Network latency: usually short, occasionally long.
     pub fn delay_ns(&mut self) -> u64 {
-        let most_ns = if self.rng.below(50) == 0 { 30_000_000 } else { 200_000 };
-        10_000 + self.rng.below(most_ns)
+        let max_ns = if self.rng.below(50) == 0 { 30_000_000 } else { 200_000 };
+        10_000 + self.rng.below(max_ns)
     }
 
     pub fn find_wire(&mut self, machine: usize, conn: ConnId) -> Option<(u64, usize)> {
         let start = self.machines[machine].start;
         let wire = self.machines[machine].wire_of(conn)?;
-        let own = End::Node { machine, start, conn };
+        let local_end = End::Node { machine, start, conn };
         let ends = self.wires.get_mut(wire)?.ends;
-        let end = ends.iter().position(|end| *end == own)?;
+        let end = ends.iter().position(|end| *end == local_end)?;
         Some((wire, end))
     }
 
@@ -48,13 +50,13 @@ impl World {
         self.machines[machine].free_slot(conn);
         let (conn, other) = self.new_end((machine, to));
         self.machines[machine].set_wire(conn, wire);
-        let Some(own) = self.wires.get_mut(wire) else { return };
-        own.ends[end] = other;
-        let from = own.machine(1 - end).unwrap_or(machine);
+        let Some(connection) = self.wires.get_mut(wire) else { return };
+        connection.ends[end] = other;
+        let from = connection.machine(1 - end).unwrap_or(machine);
         let ip = self.machines[from].address().ip();
-        self.add(machine, to, Waiting::AcceptedPeer(conn, ip));
+        self.add(machine, to, QueuedInput::AcceptedPeer(conn, ip));
         self.secure(wire, (machine, to, conn), from);
-        self.add(machine, to, Waiting::Received(conn, bytes));
+        self.add(machine, to, QueuedInput::Received(conn, bytes));
     }
 
     pub fn on_dial(
@@ -69,26 +71,26 @@ impl World {
         }
         let (to, from) = (Machine::at(address), self.machines[machine].address().ip());
         let cut = &self.wires.cut;
-        let is_gone = self.machines[to].address() != address;
-        if is_gone || cut.contains(&(machine, to)) || cut.contains(&(to, machine)) {
+        let has_moved = self.machines[to].address() != address;
+        if has_moved || cut.contains(&(machine, to)) || cut.contains(&(to, machine)) {
             let delay_ns = 500_000_000 + self.rng.below(2_000_000_000);
             return self.after(delay_ns, Event::DialFailed { machine, core, start, attempt });
         }
         if !self.machines[to].is_up() {
             return self.fail_dial((machine, core), attempt, ECONNREFUSED);
         }
-        let by = self.any_core(to);
+        let peer_core = self.any_core(to);
         let (conn, end) = self.new_end((machine, core));
-        let (there, other) = self.new_end((to, by));
+        let (peer_conn, other) = self.new_end((to, peer_core));
         let wire = self.wires.join([end, other]);
         self.machines[machine].set_wire(conn, wire);
-        self.machines[to].set_wire(there, wire);
-        self.add(to, by, Waiting::AcceptedPeer(there, from));
-        self.secure(wire, (to, by, there), machine);
+        self.machines[to].set_wire(peer_conn, wire);
+        self.add(to, peer_core, QueuedInput::AcceptedPeer(peer_conn, from));
+        self.secure(wire, (to, peer_core, peer_conn), machine);
         if self.machines[machine].credential.is_some() && self.machines[to].credential.is_none() {
-            return self.add(machine, core, Waiting::ConnectedToOlder(attempt, conn));
+            return self.add(machine, core, QueuedInput::ConnectedToOlder(attempt, conn));
         }
-        self.add(machine, core, Waiting::Connected(attempt, Ok(conn)));
+        self.add(machine, core, QueuedInput::Connected(attempt, Ok(conn)));
         self.secure(wire, (machine, core, conn), to);
     }
 
@@ -98,7 +100,7 @@ impl World {
         let both = self.machines[machine].credential.zip(self.machines[other].credential);
         let Some((_, peer)) = both else { return };
         let binding = Binding(std::array::from_fn(|at| wire.to_le_bytes()[at % 8]));
-        self.add(machine, core, Waiting::Secured(conn, Channel { binding, peer }));
+        self.add(machine, core, QueuedInput::Secured(conn, Channel { binding, peer }));
     }
 
     pub fn on_dial_failed(&mut self, caller: (usize, u16), start: u32, attempt: u64) {
@@ -108,13 +110,13 @@ impl World {
     }
 
     fn fail_dial(&mut self, (machine, core): (usize, u16), attempt: u64, errno: i32) {
-        self.add(machine, core, Waiting::Connected(attempt, Err(OsError(errno))));
+        self.add(machine, core, QueuedInput::Connected(attempt, Err(OsError(errno))));
     }
 
     /// Sends bytes in random fragments.
     pub fn send_bytes(&mut self, wire: u64, end: usize, bytes: Vec<u8>, took_ns: u64) {
-        let Some(own) = self.wires.get_mut(wire) else { return };
-        own.sending[end] = true;
+        let Some(connection) = self.wires.get_mut(wire) else { return };
+        connection.sending[end] = true;
         let mut rest = &bytes[..];
         while !rest.is_empty() {
             let len = match self.rng.below(4) {
@@ -137,31 +139,32 @@ impl World {
     fn send_parcel_after(&mut self, wire: u64, to: usize, parcel: Parcel, took_ns: u64) {
         let delay_ns = took_ns + self.delay_ns();
         let now_ns = self.now_ns;
-        let Some(own) = self.wires.get_mut(wire) else { return };
-        let way = &mut own.ways[to];
-        way.until_ns = way.until_ns.max(now_ns + delay_ns) + 1;
-        let at_ns = way.until_ns;
+        let Some(connection) = self.wires.get_mut(wire) else { return };
+        let direction = &mut connection.ways[to];
+        direction.until_ns = direction.until_ns.max(now_ns + delay_ns) + 1;
+        let at_ns = direction.until_ns;
         self.at(at_ns, Event::Arrive { wire, to, parcel });
     }
 
     pub fn on_arrive(&mut self, wire: u64, to: usize, parcel: Parcel) -> Result<(), String> {
         let held = self.wires.is_held(wire, to);
-        let Some(own) = self.wires.get_mut(wire) else { return Ok(()) };
-        if own.broken || !own.alive[to] {
+        let Some(connection) = self.wires.get_mut(wire) else { return Ok(()) };
+        if connection.broken || !connection.alive[to] {
             return Ok(());
         }
-        if held || !own.ways[to].held.is_empty() {
-            own.ways[to].held.push_back(parcel);
+        if held || !connection.ways[to].held.is_empty() {
+            connection.ways[to].held.push_back(parcel);
             return Ok(());
         }
-        self.hand(wire, to, parcel)
+        self.deliver(wire, to, parcel)
     }
 
-    fn hand(&mut self, wire: u64, to: usize, parcel: Parcel) -> Result<(), String> {
-        let Some(own) = self.wires.get_mut(wire).filter(|own| own.alive[to]) else {
+    fn deliver(&mut self, wire: u64, to: usize, parcel: Parcel) -> Result<(), String> {
+        let Some(connection) = self.wires.get_mut(wire).filter(|connection| connection.alive[to])
+        else {
             return Ok(());
         };
-        match (own.ends[to], parcel) {
+        match (connection.ends[to], parcel) {
             (End::Client(client), Parcel::Bytes(bytes)) => {
                 self.on_client_bytes(client, wire, &bytes)?;
             }
@@ -169,26 +172,27 @@ impl World {
             (End::Client(_), Parcel::Ended) => {}
             (End::Client(client), Parcel::Gone) => self.on_client_dropped(client, wire),
             (End::Node { machine, conn, .. }, Parcel::Bytes(bytes)) => {
-                self.add_for(machine, conn, Waiting::Received(conn, bytes));
+                self.add_for(machine, conn, QueuedInput::Received(conn, bytes));
             }
             (End::Node { machine, conn, .. }, Parcel::Ended | Parcel::Gone) => {
-                self.add_for(machine, conn, Waiting::Ended(conn));
+                self.add_for(machine, conn, QueuedInput::Ended(conn));
             }
         }
         Ok(())
     }
 
+    /// Completes a send: returns the buffer to the sender, or reports the failure.
     pub fn on_taken(&mut self, wire: u64, end: usize, bytes: Vec<u8>) {
-        let Some(own) = self.wires.get_mut(wire) else { return };
-        if !own.alive[end] {
+        let Some(connection) = self.wires.get_mut(wire) else { return };
+        if !connection.alive[end] {
             return;
         }
-        own.sending[end] = false;
+        connection.sending[end] = false;
         // Every send must complete or fail: a stopping node waits for it.
-        let broken = own.broken;
-        if let End::Node { machine, conn, .. } = own.ends[end] {
-            let failed = Waiting::SendFailed(conn);
-            let input = if broken { failed } else { Waiting::Sent(conn, bytes) };
+        let broken = connection.broken;
+        if let End::Node { machine, conn, .. } = connection.ends[end] {
+            let failed = QueuedInput::SendFailed(conn);
+            let input = if broken { failed } else { QueuedInput::Sent(conn, bytes) };
             self.add_for(machine, conn, input);
         }
     }
@@ -201,25 +205,32 @@ impl World {
 
     /// Breaks a connection. Each end notices after its own delay.
     pub fn break_wire(&mut self, wire: u64) {
-        let Some(own) = self.wires.get_mut(wire).filter(|own| !own.broken) else { return };
-        own.broken = true;
+        let Some(connection) = self.wires.get_mut(wire).filter(|connection| !connection.broken)
+        else {
+            return;
+        };
+        connection.broken = true;
         self.outcome.wires_broken += 1;
         for end in 0..2 {
-            let most_ns = if self.rng.below(4) == 0 { 3_000_000_000 } else { 1_000_000 };
-            let delay_ns = self.rng.below(most_ns);
+            let max_ns = if self.rng.below(4) == 0 { 3_000_000_000 } else { 1_000_000 };
+            let delay_ns = self.rng.below(max_ns);
             self.after(delay_ns, Event::Broken { wire, end });
         }
     }
 
     pub fn on_broken(&mut self, wire: u64, end: usize) {
-        let Some(own) = self.wires.get_mut(wire).filter(|own| own.alive[end]) else { return };
-        own.broken = true;
-        let sending = own.sending[end];
-        match own.ends[end] {
+        let Some(connection) = self.wires.get_mut(wire).filter(|connection| connection.alive[end])
+        else {
+            return;
+        };
+        connection.broken = true;
+        let sending = connection.sending[end];
+        match connection.ends[end] {
             End::Client(client) => self.on_client_dropped(client, wire),
             End::Node { machine, conn, .. } => {
                 let failed = sending && self.rng.below(2) == 0;
-                let input = if failed { Waiting::SendFailed(conn) } else { Waiting::Ended(conn) };
+                let input =
+                    if failed { QueuedInput::SendFailed(conn) } else { QueuedInput::Ended(conn) };
                 self.add_for(machine, conn, input);
             }
         }
@@ -236,10 +247,10 @@ impl World {
         for wire in self.wires.ids() {
             for to in 0..2 {
                 while !self.wires.is_held(wire, to)
-                    && let Some(own) = self.wires.get_mut(wire)
-                    && let Some(parcel) = own.ways[to].held.pop_front()
+                    && let Some(connection) = self.wires.get_mut(wire)
+                    && let Some(parcel) = connection.ways[to].held.pop_front()
                 {
-                    self.hand(wire, to, parcel)?;
+                    self.deliver(wire, to, parcel)?;
                 }
             }
         }
@@ -247,8 +258,8 @@ impl World {
     }
 
     pub fn unstall(&mut self, wire: u64) -> Result<(), String> {
-        if let Some(own) = self.wires.get_mut(wire) {
-            own.stalled = false;
+        if let Some(connection) = self.wires.get_mut(wire) {
+            connection.stalled = false;
         }
         self.let_go()
     }

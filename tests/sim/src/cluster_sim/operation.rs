@@ -4,7 +4,7 @@ use engine::rng::Rng;
 use harness::client::encode;
 
 use super::documents;
-use super::history::Seen;
+use super::history::Observed;
 use super::transaction::Transaction;
 use crate::sim::client::Reply;
 use crate::sim::tally;
@@ -70,6 +70,7 @@ pub enum Operation {
         value: u64,
         ms: u64,
     },
+    /// GET of a key that `SetFor` writes.
     GetWhile {
         key: u64,
     },
@@ -130,7 +131,7 @@ impl Operation {
     /// `is_tagged`: see [`super::spread::with_tags`].
     pub fn encode(&self, rng: &mut Rng, is_tagged: bool) -> Vec<u8> {
         let filler = "x".repeat(rng.below(FILLER_BYTES_MAX) as usize);
-        let words = match *self {
+        let commands = match *self {
             Operation::Set { key, value } => format!("SET r{key} {value}:{filler}"),
             Operation::Get { key } => format!("GET r{key}"),
             Operation::Increment { key } => format!("INCR c{key}"),
@@ -161,9 +162,9 @@ impl Operation {
             Operation::Documents { value } => documents::commands(value),
             Operation::Transaction(transaction) => transaction.words(),
         };
-        let words = if is_tagged { super::spread::with_tags(&words) } else { words };
-        let command = |words: &str| encode(&words.split(' ').collect::<Vec<_>>());
-        words.split(';').flat_map(command).collect()
+        let commands = if is_tagged { super::spread::with_tags(&commands) } else { commands };
+        let command = |commands: &str| encode(&commands.split(' ').collect::<Vec<_>>());
+        commands.split(';').flat_map(command).collect()
     }
 
     pub fn reply_count(&self) -> usize {
@@ -185,70 +186,77 @@ impl Operation {
         let (Operation::WatchIncrement { key }, [Reply::Simple(_), read]) = (self, replies) else {
             return None;
         };
-        let next = value(read).ok()?.unwrap_or(0) + 1;
+        let next = parse_value(read).ok()?.unwrap_or(0) + 1;
         let (key, next) = (format!("c{key}"), next.to_string());
-        let words: [&[&str]; 3] = [&["MULTI"], &["SET", &key, &next], &["EXEC"]];
-        Some(words.into_iter().flat_map(encode).collect())
+        let commands: [&[&str]; 3] = [&["MULTI"], &["SET", &key, &next], &["EXEC"]];
+        Some(commands.into_iter().flat_map(encode).collect())
     }
 
     /// Whether a two-step operation ended early because its first step was refused.
     pub fn is_over(&self, replies: &[Reply]) -> bool {
-        let refused = |reply: &Reply| matches!(reply, Reply::Error(_));
+        let is_error = |reply: &Reply| matches!(reply, Reply::Error(_));
         matches!(self, Operation::WatchIncrement { .. })
             && replies.len() == 2
-            && replies.iter().any(refused)
+            && replies.iter().any(is_error)
     }
 
     /// Parses the result. The caller has already handled refusals.
-    pub fn read(&self, replies: &[Reply]) -> Result<Seen, String> {
+    pub fn read(&self, replies: &[Reply]) -> Result<Observed, String> {
         let reply = replies.last().ok_or("no reply")?;
         let before = replies.get(1).unwrap_or(reply);
-        let wrong = || Err(format!("{self:?} was answered {reply:?}"));
+        let unexpected = || Err(format!("{self:?} was answered {reply:?}"));
         match (self, reply) {
             (Operation::Set { .. } | Operation::SetFor { .. }, Reply::Simple(_)) => {
-                Ok(Seen::Written)
+                Ok(Observed::Written)
             }
-            (Operation::SetPair { transaction: false, .. }, Reply::Simple(_)) => Ok(Seen::Written),
+            (Operation::SetPair { transaction: false, .. }, Reply::Simple(_)) => {
+                Ok(Observed::Written)
+            }
             (Operation::SetPair { transaction: true, .. }, Reply::Many(parts)) => {
                 let all = parts.iter().all(|part| matches!(part, Reply::Simple(_)));
-                if all && parts.len() == 2 { Ok(Seen::Written) } else { wrong() }
+                if all && parts.len() == 2 { Ok(Observed::Written) } else { unexpected() }
             }
             (Operation::Get { .. } | Operation::GetWhile { .. }, _) => {
-                Ok(Seen::Value(value(reply)?))
+                Ok(Observed::Value(parse_value(reply)?))
             }
             (
                 Operation::Increment { .. } | Operation::Push { .. } | Operation::Wait { .. },
                 Reply::Integer(length),
-            ) => Ok(Seen::Length(*length as u64)),
+            ) => Ok(Observed::Length(*length as u64)),
             (Operation::Tell { transaction: true, .. }, Reply::Many(parts)) => match parts[..] {
-                [Reply::Integer(length), Reply::Integer(_)] => Ok(Seen::Length(length as u64)),
-                _ => wrong(),
+                [Reply::Integer(length), Reply::Integer(_)] => Ok(Observed::Length(length as u64)),
+                _ => unexpected(),
             },
             (Operation::Tell { .. }, _) => match replies {
-                [Reply::Integer(length), _] => Ok(Seen::Length(*length as u64)),
-                _ => wrong(),
+                [Reply::Integer(length), _] => Ok(Observed::Length(*length as u64)),
+                _ => unexpected(),
             },
             (Operation::WatchIncrement { .. }, Reply::Many(parts)) if parts.len() == 1 => {
-                Ok(Seen::Length(value(before)?.unwrap_or(0) + 1))
+                Ok(Observed::Length(parse_value(before)?.unwrap_or(0) + 1))
             }
-            (Operation::Tally { .. }, _) => tally::count(reply).map(Seen::Length),
-            (Operation::Documents { .. }, _) => documents::count(reply).map(Seen::Length),
-            (Operation::Count { .. }, _) => Ok(Seen::Length(value(reply)?.unwrap_or(0))),
+            (Operation::Tally { .. }, _) => tally::count(reply).map(Observed::Length),
+            (Operation::Documents { .. }, _) => documents::count(reply).map(Observed::Length),
+            (Operation::Count { .. }, _) => Ok(Observed::Length(parse_value(reply)?.unwrap_or(0))),
             (Operation::Range { .. }, Reply::Many(items)) => {
-                let elements = items.iter().map(|item| value(item)?.ok_or("no element".into()));
-                Ok(Seen::Elements(elements.collect::<Result<_, String>>()?))
+                let elements =
+                    items.iter().map(|item| parse_value(item)?.ok_or("no element".into()));
+                Ok(Observed::Elements(elements.collect::<Result<_, String>>()?))
             }
             (Operation::GetPair { .. }, Reply::Many(halves)) => match &halves[..] {
-                [left, right] if value(left)? == value(right)? => Ok(Seen::Value(value(left)?)),
+                [left, right] if parse_value(left)? == parse_value(right)? => {
+                    Ok(Observed::Value(parse_value(left)?))
+                }
                 _ => Err(format!("half a pair: {reply:?}")),
             },
-            (Operation::Transaction(transaction), _) => Ok(Seen::Sights(transaction.read(reply)?)),
-            _ => wrong(),
+            (Operation::Transaction(transaction), _) => {
+                Ok(Observed::Sights(transaction.read(reply)?))
+            }
+            _ => unexpected(),
         }
     }
 }
 
-fn value(reply: &Reply) -> Result<Option<u64>, String> {
+fn parse_value(reply: &Reply) -> Result<Option<u64>, String> {
     match reply {
         Reply::Null => Ok(None),
         Reply::Bulk(bytes) => {
@@ -270,12 +278,12 @@ pub fn refusal(replies: &[Reply]) -> Result<Option<&str>, String> {
         // Only the PUBLISH was refused: the leader stepped down after the push.
         return Ok(None);
     }
-    let refused = |reply: &Reply| matches!(reply, Reply::Error(_));
-    let refused_and_told = |parts: &[Reply]| matches!(parts, [Reply::Error(_), Reply::Integer(_)]);
-    let within = replies.iter().find_map(|reply| match reply {
+    let is_error = |reply: &Reply| matches!(reply, Reply::Error(_));
+    let only_published = |parts: &[Reply]| matches!(parts, [Reply::Error(_), Reply::Integer(_)]);
+    let first_error = replies.iter().find_map(|reply| match reply {
         Reply::Error(text) => Some(text.as_str()),
         Reply::Many(parts)
-            if !parts.is_empty() && parts.iter().all(refused) || refused_and_told(parts) =>
+            if !parts.is_empty() && parts.iter().all(is_error) || only_published(parts) =>
         {
             match &parts[0] {
                 Reply::Error(text) => Some(text.as_str()),
@@ -290,14 +298,14 @@ pub fn refusal(replies: &[Reply]) -> Result<Option<&str>, String> {
     {
         return Ok(Some(WATCHED));
     }
-    let Some(first) = within else { return Ok(None) };
+    let Some(first) = first_error else { return Ok(None) };
     if first.starts_with("MOVED ")
         && replies.len() > 2
         && let Some(Reply::Many(parts)) = replies.last()
     {
         return Err(format!("a transaction ran without its redirected commands: {parts:?}"));
     }
-    let known = [
+    let is_expected = [
         "READONLY ",
         "MISCONF ",
         "EXECABORT ",
@@ -315,7 +323,7 @@ pub fn refusal(replies: &[Reply]) -> Result<Option<&str>, String> {
     ]
     .iter()
     .any(|word| first.starts_with(word));
-    if known { Ok(Some(first)) } else { Err(format!("an error nobody expects: {first}")) }
+    if is_expected { Ok(Some(first)) } else { Err(format!("an error nobody expects: {first}")) }
 }
 
 /// Refuses a multi-shard read. Valid only after READONLY.

@@ -89,7 +89,7 @@ counts! {
     drained: usize = "drained",
     healed: usize = "lost nodes replaced",
     splits: usize = "splits of the shards",
-    /// The operator's looks at a cluster with spread leaders; replicas without data in the end.
+    /// Operator steps that found per-shard leaders; replicas without data at the end.
     spread: usize = "looks at spread leaders",
     vacant: usize = "vacant replicas",
     /// Election timeout changes, and starts that waited out the old timeout.

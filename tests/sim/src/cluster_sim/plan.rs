@@ -44,7 +44,7 @@ pub struct Plan {
     /// The nodes archive, and every cut is restored.
     pub archives: bool,
     /// An operator then starts copies against that archive, and deletes its bases.
-    pub archive_slips: bool,
+    pub archive_mistakes: bool,
     /// Three nodes in four encrypt their files, each with keys of its own.
     pub encrypts: bool,
     /// Clients use `sim::tally`, unless older binaries take part.
@@ -67,7 +67,7 @@ pub struct Plan {
     pub named: bool,
     /// Clients pause in the middle of the operations that follow another one in a pipeline.
     pub hesitates: bool,
-    /// The first machine begins as a lone server and grows. The others join it.
+    /// The first machine begins as a standalone server and grows. The others join it.
     pub grows: bool,
     /// An operator spreads the leaders, moves shards, and brings the leaders together again.
     pub spreads: bool,
@@ -169,7 +169,8 @@ impl Plan {
         Rng::new(seed ^ 0x0510_0de5).below(4) == 0
     }
 
-    /// Rights are tried without READONLY, at nodes with the default `replica-serve-stale-data`.
+    /// Permissions are probed without READONLY, at nodes with the default
+    /// `replica-serve-stale-data`.
     pub fn probes_leaders_only(&self) -> bool {
         self.spreads && self.seed.is_multiple_of(2)
     }

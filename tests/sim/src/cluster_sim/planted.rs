@@ -94,7 +94,7 @@ planted! {
 }
 
 /// The number of fault kinds when the first seeds here were found.
-const KINDS_KEPT: usize = 17;
+const ORIGINAL_FAULT_KINDS: usize = 17;
 
 /// The base plan for tests, with most options of [`Plan`] off.
 pub fn plan(seed: u64) -> Plan {
@@ -108,7 +108,7 @@ pub fn plan(seed: u64) -> Plan {
         cores,
         clients: 6,
         operations: 250,
-        kinds: KINDS_KEPT,
+        kinds: ORIGINAL_FAULT_KINDS,
         only: None,
         election_timeout_ms: ELECTION_TIMEOUT_MS,
         retimed: false,
@@ -123,7 +123,7 @@ pub fn plan(seed: u64) -> Plan {
         searches: false,
         events: false,
         archives: false,
-        archive_slips: false,
+        archive_mistakes: false,
         encrypts: false,
         tallies: false,
         documents: false,
@@ -146,20 +146,20 @@ pub fn plan(seed: u64) -> Plan {
 
 /// A plan that exposes `fault` quickly.
 fn plan_to_find(fault: Fault, seed: u64) -> Plan {
-    let usual = plan(seed);
-    let longer = Plan { nodes: 3, operations: 400, ..usual };
+    let base = plan(seed);
+    let longer = Plan { nodes: 3, operations: 400, ..base };
     match fault {
         // A leader must be replaced while paused within a turn.
         Fault::RepliesUnleased => {
             let (only, election_timeout_ms) = (Some(Trouble::PauseInTurn), 60);
-            let small = Plan { nodes: 3, shards: 1, cores: 1, operations: 800, ..usual };
+            let small = Plan { nodes: 3, shards: 1, cores: 1, operations: 800, ..base };
             Plan { only, election_timeout_ms, ..small }
         }
-        Fault::DirectoriesUnchecked => Plan { only: Some(Trouble::Wipe), ..usual },
+        Fault::DirectoriesUnchecked => Plan { only: Some(Trouble::Wipe), ..base },
         Fault::StartsUnchecked => Plan { only: Some(Trouble::OldDirectory), ..longer },
         Fault::WatchForgotten => {
             let only = Some(Trouble::Failover);
-            Plan { only, buggify: true, nodes: 3, operations: 1_200, clients: 12, ..usual }
+            Plan { only, buggify: true, nodes: 3, operations: 1_200, clients: 12, ..base }
         }
         // Parts of one transaction on several shards.
         Fault::EndForgotten | Fault::OpenTaken => {
@@ -177,23 +177,23 @@ fn plan_to_find(fault: Fault, seed: u64) -> Plan {
         }
         Fault::EmitsUnraised | Fault::VersionsUnchecked => Plan { upgrades: true, ..longer },
         Fault::ReceivedUnchecked => Plan { buggify: true, ..longer },
-        Fault::MovedUnnoted | Fault::DoubtDenied => Plan { redirects: true, ..usual },
+        Fault::MovedUnnoted | Fault::DoubtDenied => Plan { redirects: true, ..base },
         Fault::MovedToOwnCore => {
-            Plan { seed: 2 * seed + 1, redirects: true, shards: 3, cores: 3, ..usual }
+            Plan { seed: 2 * seed + 1, redirects: true, shards: 3, cores: 3, ..base }
         }
-        Fault::HoldersAssumed => Plan { waits: true, ..usual },
-        Fault::HeardUnreleased => Plan { tells: true, ..usual },
+        Fault::HoldersAssumed => Plan { waits: true, ..base },
+        Fault::HeardUnreleased => Plan { tells: true, ..base },
         // The source must be lost and the copy survive, so they need separate cores.
         Fault::WitnessForgotten => {
             let (only, cores) = (Some(Trouble::PowerCut), 2);
             let wide = Plan { shards: 3, cores, only, buggify: true, ..longer };
             Plan { transactions_percent: 100, ..wide }
         }
-        Fault::CheckpointUnsynced => Plan { only: Some(Trouble::PowerCut), ..usual },
-        Fault::HandoverUndrained => Plan { only: Some(Trouble::Failover), ..usual },
+        Fault::CheckpointUnsynced => Plan { only: Some(Trouble::PowerCut), ..base },
+        Fault::HandoverUndrained => Plan { only: Some(Trouble::Failover), ..base },
         // No faults.
         Fault::FollowerExpires => {
-            Plan { only: Some(Trouble::PartitionsEnd), ending_keys: true, ..usual }
+            Plan { only: Some(Trouble::PartitionsEnd), ending_keys: true, ..base }
         }
         Fault::RemovesAnyway => Plan { only: Some(Trouble::Remove), buggify: true, ..longer },
         Fault::WaitingQueued => {
@@ -202,7 +202,7 @@ fn plan_to_find(fault: Fault, seed: u64) -> Plan {
             Plan { transactions_percent: 75, hesitates: true, ..wide }
         }
         Fault::ReplayOvertaken => {
-            Plan { only: Some(Trouble::Failover), cores: 2, buggify: true, ..usual }
+            Plan { only: Some(Trouble::Failover), cores: 2, buggify: true, ..base }
         }
         Fault::LeavesAlone => {
             let wide = Plan { shards: 5, cores: 3, clients: 24, buggify: true, ..longer };
@@ -216,30 +216,30 @@ fn plan_to_find(fault: Fault, seed: u64) -> Plan {
             let (seed, only) = (7 * seed + 2, Some(Trouble::Isolation));
             Plan { seed, only, shards: 1, cores: 1, transactions_percent: 100, ..longer }
         }
-        Fault::LargeEntryRepeated => Plan { seed: 7 * seed + 2, nodes: 3, shards: 1, ..usual },
-        Fault::OwnEntryUncounted => Plan { shards: 3, cores: 1, ..usual },
+        Fault::LargeEntryRepeated => Plan { seed: 7 * seed + 2, nodes: 3, shards: 1, ..base },
+        Fault::OwnEntryUncounted => Plan { shards: 3, cores: 1, ..base },
         Fault::FirstEntryIgnored => {
-            let wide = Plan { shards: 3, cores: 1, buggify: true, ..usual };
+            let wide = Plan { shards: 3, cores: 1, buggify: true, ..base };
             Plan { transactions_percent: 75, ..wide }
         }
-        _ => plan_of_forgetful(fault, Plan { forgetful: true, ..usual }),
+        _ => short_retention_plan(fault, Plan { forgetful: true, ..base }),
     }
 }
 
 /// Like `plan_to_find`, for bugs that need checkpoint transfers.
-fn plan_of_forgetful(fault: Fault, usual: Plan) -> Plan {
-    let killed = Plan { only: Some(Trouble::Kill), nodes: 3, cores: 1, ..usual };
+fn short_retention_plan(fault: Fault, base: Plan) -> Plan {
+    let killed = Plan { only: Some(Trouble::Kill), nodes: 3, cores: 1, ..base };
     match fault {
         // Shards have different leaders for a while.
         Fault::SendsOnlyServing => Plan { shards: 3, ..killed },
         Fault::PiecesMixed => Plan { shards: 1, operations: 500, ..killed },
         // One shard learns an outcome from a checkpoint before another shard knows it.
         Fault::FullAwaitsMarker => Plan { shards: 3, transactions_percent: 100, ..killed },
-        Fault::MarkerUnsaid => Plan { shards: 3, cores: 1, transactions_percent: 75, ..usual },
+        Fault::MarkerUnsaid => Plan { shards: 3, cores: 1, transactions_percent: 75, ..base },
         Fault::OutIgnored => {
             // A shard is rebuilt only if its in-memory state cannot be kept.
             let only = Some(Trouble::PauseInTurn);
-            Plan { nodes: 3, shards: 3, cores: 3, transactions_percent: 75, only, ..usual }
+            Plan { nodes: 3, shards: 3, cores: 3, transactions_percent: 75, only, ..base }
         }
         Fault::RevokedUnconfirmed | Fault::RevokedOnOneCore | Fault::TokenOutlivesExpiry => {
             Plan { rights: true, only: Some(Trouble::Partition), shards: 1, cores: 2, ..killed }
@@ -267,46 +267,46 @@ fn plan_of_forgetful(fault: Fault, usual: Plan) -> Plan {
         }
         Fault::VotesUnmet | Fault::MembershipUnmarked => {
             let grows = fault == Fault::MembershipUnmarked;
-            Plan { nodes: 3, grows, wipes_many: true, only: Some(Trouble::Wipe), ..usual }
+            Plan { nodes: 3, grows, wipes_many: true, only: Some(Trouble::Wipe), ..base }
         }
         Fault::LivingNodeReplaced | Fault::ReplacedTooEarly => {
-            Plan { only: Some(Trouble::Partition), ..usual }.with_loss()
+            Plan { only: Some(Trouble::Partition), ..base }.with_loss()
         }
         Fault::DeadReplicasKept => {
-            Plan { nodes: 4, only: Some(Trouble::Partition), ..usual }.with_loss().spread()
+            Plan { nodes: 4, only: Some(Trouble::Partition), ..base }.with_loss().spread()
         }
         Fault::PinsUnchecked => Plan { proves: true, only: Some(Trouble::OtherKey), ..killed },
         // Only fields of hashes expire.
         Fault::ExpiryUnlogged => Plan { tallies: true, ..killed },
         Fault::JsonEditUnlogged | Fault::BloomEditUnlogged => Plan { documents: true, ..killed },
-        _ => Plan { forgetful: false, ..usual },
+        _ => Plan { forgetful: false, ..base },
     }
 }
 
-fn plan_of_spread(fault: Fault, usual: Plan) -> Plan {
+fn multi_leader_plan(fault: Fault, base: Plan) -> Plan {
     if fault == Fault::SplitUnawaited {
-        return Plan { nodes: 3, only: Some(Trouble::Partition), ..usual }.split();
+        return Plan { nodes: 3, only: Some(Trouble::Partition), ..base }.split();
     }
-    let usual =
-        Plan { nodes: 3, shards: 2, cores: 2, operations: 600, clients: 12, ..usual }.spread();
+    let base =
+        Plan { nodes: 3, shards: 2, cores: 2, operations: 600, clients: 12, ..base }.spread();
     match fault {
         Fault::ReadsWithoutCopy => {
-            Plan { nodes: 5, probes: true, only: Some(Trouble::PartitionsEnd), ..usual }
+            Plan { nodes: 5, probes: true, only: Some(Trouble::PartitionsEnd), ..base }
         }
-        Fault::VacantTakesEntries => Plan { nodes: 5, only: Some(Trouble::PartitionsEnd), ..usual },
+        Fault::VacantTakesEntries => Plan { nodes: 5, only: Some(Trouble::PartitionsEnd), ..base },
         Fault::SpreadUnsettled => Plan {
             shards: 3,
             only: Some(Trouble::PowerCut),
             buggify: true,
             transactions_percent: 75,
-            ..usual
+            ..base
         },
         Fault::CutUnheld => {
             let (only, transactions_percent) = (Some(Trouble::PartitionsEnd), 0);
-            let busy = Plan { clients: 60, operations: 4_000, transactions_percent, ..usual };
+            let busy = Plan { clients: 60, operations: 4_000, transactions_percent, ..base };
             Plan { archives: true, shards: 5, cores: 1, only, ..busy }
         }
-        _ => Plan { only: Some(Trouble::Isolation), ..usual },
+        _ => Plan { only: Some(Trouble::Isolation), ..base },
     }
 }
 
@@ -322,14 +322,14 @@ pub fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
             ..plan(seed)
         },
         false if fault == Fault::SearchPartial => {
-            Plan { searches: true, ..plan_of_spread(fault, plan(seed)) }
+            Plan { searches: true, ..multi_leader_plan(fault, plan(seed)) }
         }
         false if matches!(fault, Fault::FollowerUnindexed | Fault::SearchUnfenced) => {
             Plan { searches: true, only: Some(Trouble::Isolation), ..plan(seed) }
         }
         false if fault == Fault::EventRepeated => Plan { events: true, ..plan(seed) },
         false if Fault::OF_SPREAD.contains(&fault) || fault == Fault::ReadsWithoutCopy => {
-            plan_of_spread(fault, plan(seed))
+            multi_leader_plan(fault, plan(seed))
         }
         false => plan_to_find(fault, seed),
     };

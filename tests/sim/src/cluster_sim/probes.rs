@@ -11,7 +11,7 @@ use crate::sim::client::Reply;
 
 const ACCOUNTS: u64 = 6;
 const SETTING: &str = "slowlog-max-len";
-/// Ordered values lie above those of the nodes' configurations.
+/// Values for CONFIG SET lie above those of the nodes' configurations.
 const FIRST_VALUE: u64 = 1000;
 const READ_ALL: &str =
     "local\tr={}for\ti=0,5\tdo\tr[i+1]=redis.call('GET','account'..i)end\treturn(r)";
@@ -25,16 +25,16 @@ pub enum Probe {
     /// Loads a script, and calls it by its SHA for as long as its connection lasts.
     Script,
     /// Changes a setting at any node.
-    Orders,
+    SetsConfig,
     /// Reads that setting in a transaction with a write.
-    Setting,
+    ReadsConfig,
     Search(Role),
 }
 
 impl Probe {
     pub const ALL: [Probe; 8] = {
-        use Probe::{Orders, Script, Setting, Sums, Transfers};
-        [Transfers, Sums, Sums, Script, Script, Orders, Setting, Setting]
+        use Probe::{ReadsConfig, Script, SetsConfig, Sums, Transfers};
+        [Transfers, Sums, Sums, Script, Script, SetsConfig, ReadsConfig, ReadsConfig]
     };
 
     pub fn of_searches() -> [Probe; 6] {
@@ -43,15 +43,15 @@ impl Probe {
     }
 
     pub fn think_ns_max(self) -> u64 {
-        if self == Probe::Orders { 1_500_000_000 } else { 120_000_000 }
+        if self == Probe::SetsConfig { 1_500_000_000 } else { 120_000_000 }
     }
 }
 
 #[derive(Default)]
 pub struct Probes {
     searches: Searches,
-    ordered: u64,
-    /// Ascending. An order without an answer may take effect at any later time.
+    last_value_sent: u64,
+    /// Ascending. An unanswered CONFIG SET may take effect at any later time.
     confirmed: Vec<u64>,
 }
 
@@ -66,7 +66,7 @@ pub fn configure(config: &mut Config, plan: &Plan, machine: usize) {
 
 impl World {
     /// The next commands, and a number for their check.
-    pub fn probe_lines(
+    pub fn probe_commands(
         &mut self,
         probe: Probe,
         connection: u64,
@@ -93,14 +93,20 @@ impl World {
                 (0, text)
             }
             // Lone servers and older clusters have no cluster settings.
-            Probe::Orders if self.is_growing || self.plan.upgrades => (0, "PING".into()),
-            Probe::Orders => {
-                self.probes.ordered = FIRST_VALUE.max(self.probes.ordered + 1);
-                (self.probes.ordered, format!("CONFIG SET {SETTING} {}", self.probes.ordered))
+            Probe::SetsConfig if self.is_growing || self.plan.upgrades => (0, "PING".into()),
+            Probe::SetsConfig => {
+                self.probes.last_value_sent = FIRST_VALUE.max(self.probes.last_value_sent + 1);
+                (
+                    self.probes.last_value_sent,
+                    format!("CONFIG SET {SETTING} {}", self.probes.last_value_sent),
+                )
             }
-            Probe::Setting => {
-                let least = self.probes.confirmed.last().copied().unwrap_or(0);
-                (least, format!("MULTI;SET probe{} 1;CONFIG GET {SETTING};EXEC", connection % 8))
+            Probe::ReadsConfig => {
+                let min_value = self.probes.confirmed.last().copied().unwrap_or(0);
+                (
+                    min_value,
+                    format!("MULTI;SET probe{} 1;CONFIG GET {SETTING};EXEC", connection % 8),
+                )
             }
         };
         (number, text.split(';').map(String::from).collect())
@@ -110,7 +116,7 @@ impl World {
     pub fn check_probe(
         &mut self,
         probe: Probe,
-        (number, asked_ns): (u64, u64),
+        (number, sent_ns): (u64, u64),
         reply: &Reply,
     ) -> Result<bool, String> {
         match (probe, reply) {
@@ -126,13 +132,13 @@ impl World {
                 role,
                 number,
                 reply,
-                asked_ns >= self.history.leases_hold_ns(),
+                sent_ns >= self.history.leases_hold_ns(),
             )?,
-            (Probe::Orders, _) if number > 0 => self.probes.confirmed.push(number),
-            (Probe::Setting, _) => {
+            (Probe::SetsConfig, _) if number > 0 => self.probes.confirmed.push(number),
+            (Probe::ReadsConfig, _) => {
                 let value = sum(reply) as u64;
                 let is_replaced = value < FIRST_VALUE || self.probes.confirmed.contains(&value);
-                if value < number && is_replaced && asked_ns >= self.history.leases_hold_ns() {
+                if value < number && is_replaced && sent_ns >= self.history.leases_hold_ns() {
                     return Err(format!("{SETTING} was set to {number}; a write ran with {value}"));
                 }
             }

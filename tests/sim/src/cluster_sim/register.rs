@@ -21,72 +21,73 @@ pub struct Access {
 
 /// All operations with one value.
 #[derive(Clone, Copy, Debug)]
-struct Cluster {
+struct ValueSpan {
     value: Option<u64>,
-    first_answer_ns: u64,
-    last_question_ns: u64,
+    first_reply_ns: u64,
+    last_request_ns: u64,
     written_from_ns: Option<u64>,
     reads: usize,
 }
 
-impl Cluster {
-    fn lasts(&self) -> bool {
-        self.first_answer_ns < self.last_question_ns
+impl ValueSpan {
+    fn is_interval(&self) -> bool {
+        self.first_reply_ns < self.last_request_ns
     }
 }
 
 pub fn check(accesses: &[Access]) -> Result<(), String> {
-    let mut clusters = collect(accesses);
+    let mut spans = group_by_value(accesses);
     // An unanswered write that was never read constrains nothing.
-    clusters.retain(|cluster| cluster.reads > 0 || cluster.first_answer_ns < u64::MAX);
+    spans.retain(|span| span.reads > 0 || span.first_reply_ns < u64::MAX);
     for access in accesses.iter().filter(|access| !access.writes) {
-        let cluster = clusters.iter().find(|cluster| cluster.value == access.value);
-        let written = cluster.and_then(|cluster| cluster.written_from_ns);
+        let span = spans.iter().find(|span| span.value == access.value);
+        let written = span.and_then(|span| span.written_from_ns);
         if written.is_none_or(|from_ns| access.answered_ns < from_ns) {
             return Err(format!("{access:?} reads what nobody had written"));
         }
     }
-    let mut lasting: Vec<Cluster> = clusters.iter().copied().filter(Cluster::lasts).collect();
-    lasting.sort_by_key(|cluster| cluster.first_answer_ns);
-    for two in lasting.windows(2) {
-        if two[1].first_answer_ns < two[0].last_question_ns {
-            return Err(format!("both were there for sure: {:?} and {:?}", two[0], two[1]));
+    let mut intervals: Vec<ValueSpan> =
+        spans.iter().copied().filter(ValueSpan::is_interval).collect();
+    intervals.sort_by_key(|span| span.first_reply_ns);
+    for pair in intervals.windows(2) {
+        if pair[1].first_reply_ns < pair[0].last_request_ns {
+            return Err(format!("both were there for sure: {:?} and {:?}", pair[0], pair[1]));
         }
     }
-    for moment in clusters.iter().filter(|cluster| !cluster.lasts()) {
-        let (from_ns, to_ns) = (moment.last_question_ns, moment.first_answer_ns);
-        let around = lasting
+    for moment in spans.iter().filter(|span| !span.is_interval()) {
+        let (from_ns, to_ns) = (moment.last_request_ns, moment.first_reply_ns);
+        let enclosing = intervals
             .iter()
-            .find(|other| other.first_answer_ns < from_ns && to_ns < other.last_question_ns);
-        if let Some(around) = around {
-            return Err(format!("{moment:?} was while another was there for sure: {around:?}"));
+            .find(|other| other.first_reply_ns < from_ns && to_ns < other.last_request_ns);
+        if let Some(enclosing) = enclosing {
+            return Err(format!("{moment:?} was while another was there for sure: {enclosing:?}"));
         }
     }
     Ok(())
 }
 
-fn collect(accesses: &[Access]) -> Vec<Cluster> {
-    let nothing = Cluster {
+fn group_by_value(accesses: &[Access]) -> Vec<ValueSpan> {
+    let initial = ValueSpan {
         value: None,
-        first_answer_ns: 0,
-        last_question_ns: 0,
+        first_reply_ns: 0,
+        last_request_ns: 0,
         written_from_ns: Some(0),
         reads: 0,
     };
-    let mut clusters = BTreeMap::from([(None, nothing)]);
+    let mut spans = BTreeMap::from([(None, initial)]);
     for access in accesses {
-        let cluster = clusters.entry(access.value).or_insert(Cluster {
+        let span = spans.entry(access.value).or_insert(ValueSpan {
             value: access.value,
-            first_answer_ns: u64::MAX,
+            first_reply_ns: u64::MAX,
             written_from_ns: None,
-            ..nothing
+            ..initial
         });
-        cluster.first_answer_ns = cluster.first_answer_ns.min(access.answered_ns);
-        cluster.last_question_ns = cluster.last_question_ns.max(access.asked_ns);
+        span.first_reply_ns = span.first_reply_ns.min(access.answered_ns);
+        span.last_request_ns = span.last_request_ns.max(access.asked_ns);
         if access.writes {
-            cluster.written_from_ns = Some(access.asked_ns);
+            span.written_from_ns = Some(access.asked_ns);
         }
-        cluster.reads += usize::from(!access.writes);
+        span.reads += usize::from(!access.writes);
     }
-    clusters.into_values().collect()
+    spans.into_values().collect()
 }

@@ -1,6 +1,7 @@
-//! An operator grants and revokes numbered rights, each a user and a library. Probes try them.
+//! Checks that permission changes reach every node. An operator creates and revokes numbered
+//! grants, each an ACL user and a function library. Probing clients try to use them.
 //!
-//! A right never works once its revocation is acknowledged, and always works while granted. This
+//! A grant never works once its revocation is acknowledged, and always works while in force. This
 //! holds at partitioned nodes too, either by `replica-serve-stale-data no` or without READONLY.
 //! Every third user logs in by a short-lived JWT, and no command of it runs after the token
 //! expires.
@@ -15,26 +16,27 @@ use crate::sim::client::{Reply, parse};
 
 const PROBES: usize = 3;
 const THINK_NS_MAX: u64 = 120_000_000;
-const PATIENCE_NS: u64 = 3_000_000_000;
+const TIMEOUT_NS: u64 = 3_000_000_000;
 const TOKEN_MS: u64 = 120;
 /// A token has expired by then on the slowest clock.
-const TOKEN_OVER_NS: u64 = TOKEN_MS * 1_250_000;
+const TOKEN_EXPIRED_NS: u64 = TOKEN_MS * 1_250_000;
 
 #[derive(Default)]
 pub struct Rights {
-    last: u64,
+    last_grant: u64,
     /// The acknowledged grant, and whether its revocation was sent.
     granted: Option<(u64, bool)>,
     /// Acknowledged revocations.
     revoked: Vec<u64>,
 }
 
+/// A client that acts as the operator or as a probe.
 #[derive(Default)]
 pub struct Actor {
     is_operator: bool,
-    /// If set, the actor runs this probe instead of checking rights.
+    /// If set, the actor runs this probe instead of checking grants.
     probe: Option<Probe>,
-    /// The right whose user is logged in on this connection.
+    /// The grant whose user is logged in on this connection.
     user: Option<u64>,
     /// The time at which its token was made.
     token_ns: Option<u64>,
@@ -44,9 +46,9 @@ pub struct Actor {
 
 /// Commands in flight.
 struct Step {
-    right: u64,
+    grant: u64,
     was_revoked: bool,
-    asked_ns: u64,
+    sent_ns: u64,
     reply_count: usize,
     replies: Vec<Reply>,
 }
@@ -79,14 +81,16 @@ impl World {
         else {
             return;
         };
-        if step.as_ref().is_some_and(|step| self.now_ns >= step.asked_ns + PATIENCE_NS) {
+        if step.as_ref().is_some_and(|step| self.now_ns >= step.sent_ns + TIMEOUT_NS) {
             return self.drop_client(client);
         }
         if step.is_some() || self.left == 0 || !self.connect_client(client) {
             return;
         }
-        let (right, lines) = match probe {
-            Some(probe) => self.probe_lines(probe, self.clients[client].connection, user.is_none()),
+        let (grant, lines) = match probe {
+            Some(probe) => {
+                self.probe_commands(probe, self.clients[client].connection, user.is_none())
+            }
             None if is_operator => self.next_change(),
             None => self.next_probe(client, user),
         };
@@ -94,11 +98,11 @@ impl World {
         let Client { wire: Some(wire), actor: Some(actor), .. } = &mut self.clients[client] else {
             return;
         };
-        let (was_revoked, reply_count) = (self.rights.revoked.contains(&right), lines.len());
+        let (was_revoked, reply_count) = (self.rights.revoked.contains(&grant), lines.len());
         actor.step = Some(Step {
-            right,
+            grant,
             was_revoked,
-            asked_ns: self.now_ns,
+            sent_ns: self.now_ns,
             reply_count,
             replies: Vec::new(),
         });
@@ -106,14 +110,14 @@ impl World {
         let wire = *wire;
         self.send_bytes(wire, 0, bytes.collect(), 0);
         if is_operator {
-            self.after(PATIENCE_NS, Event::Step { client });
+            self.after(TIMEOUT_NS, Event::Step { client });
         }
     }
 
     /// A grant in doubt is never used. A revocation in doubt is repeated.
     fn next_change(&mut self) -> (u64, Vec<String>) {
-        self.rights.last += u64::from(self.rights.granted.is_none());
-        let n = self.rights.last;
+        self.rights.last_grant += u64::from(self.rights.granted.is_none());
+        let n = self.rights.last_grant;
         let mut lines = match &mut self.rights.granted {
             None => vec![
                 format!(
@@ -125,8 +129,8 @@ impl World {
                      flags={{'no-writes'}},callback=function()return(redis.call('GET','none'))end}}"
                 ),
             ],
-            Some((_, is_ending)) => {
-                *is_ending = true;
+            Some((_, is_revoking)) => {
+                *is_revoking = true;
                 let user = match self.rng.below(3) {
                     0 => format!("ACL SETUSER u{n} -get"),
                     1 => format!("ACL SETUSER u{n} resetkeys"),
@@ -147,8 +151,8 @@ impl World {
 
     /// The last command reads a key that is absent.
     fn next_probe(&mut self, client: usize, user: Option<u64>) -> (u64, Vec<String>) {
-        let known = [self.rights.granted.map(|(n, _)| n), self.rights.revoked.last().copied()];
-        let n = user.or(known[self.rng.below(2) as usize]).unwrap_or(0);
+        let candidates = [self.rights.granted.map(|(n, _)| n), self.rights.revoked.last().copied()];
+        let n = user.or(candidates[self.rng.below(2) as usize]).unwrap_or(0);
         let reads_replica = self.rng.below(2) == 0 && !self.plan.probes_leaders_only();
         let mut lines = vec![if reads_replica { "READONLY" } else { "READWRITE" }.to_owned()];
         if client.is_multiple_of(PROBES) {
@@ -184,11 +188,11 @@ impl World {
         let Some(step) = actor.step.take_if(|step| step.replies.len() >= step.reply_count) else {
             return Ok(());
         };
-        let (error, n) = (first_error(&step.replies), step.right);
+        let (error, n) = (first_error(&step.replies), step.grant);
         if let (Some(probe), Some(last)) = (actor.probe, step.replies.last()) {
             actor.user = Some(n);
             let think_ns = self.rng.below(probe.think_ns_max());
-            match self.check_probe(probe, (n, step.asked_ns), last)? {
+            match self.check_probe(probe, (n, step.sent_ns), last)? {
                 true => self.after(think_ns, Event::Step { client }),
                 false => self.drop_client(client),
             }
@@ -203,11 +207,11 @@ impl World {
             actor.user = Some(n);
             self.outcome.revoked_tried += usize::from(step.was_revoked);
             // After a clock jump, the lease on the users may last too long.
-            let is_certain = step.asked_ns >= self.history.leases_hold_ns();
+            let is_certain = step.sent_ns >= self.history.leases_hold_ns();
             if step.was_revoked && error.is_none() && is_certain {
                 return Err(format!("right {n} was taken away, and works for client {client}"));
             }
-            let has_expired = actor.token_ns.is_some_and(|ns| step.asked_ns > ns + TOKEN_OVER_NS);
+            let has_expired = actor.token_ns.is_some_and(|ns| step.sent_ns > ns + TOKEN_EXPIRED_NS);
             if has_expired && self.outcome.wall_leaps + self.outcome.leaps == 0 {
                 return Err(format!("the token of client {client} has expired, and it is served"));
             }
@@ -229,8 +233,8 @@ impl World {
     }
 }
 
-fn has_token(right: u64) -> bool {
-    right % 3 == 1
+fn has_token(grant: u64) -> bool {
+    grant % 3 == 1
 }
 
 fn first_error(replies: &[Reply]) -> Option<&str> {

@@ -3,59 +3,60 @@
 //! and an operator replaces it. Its data must never diverge from the other nodes'.
 
 use replication::group::NodeId;
-use server::mesh::members::MembersOrder;
+use server::mesh::members::MembershipChange;
 
 use super::machine::State;
 use super::world::{Event, World};
 
 /// The operator notices a refused start within this time.
 const NOTICED_NS_MAX: u64 = 1_000_000_000;
-const ASK_NS_MAX: u64 = 200_000_000;
+const RETRY_NS_MAX: u64 = 200_000_000;
 
 impl World {
     /// Flips a bit in a checkpoint, or in a log record that later records mark durable. A majority
     /// of the disks stays intact.
     pub fn rot(&mut self, machine: usize) {
-        let rotten = self.machines.iter().filter(|machine| machine.is_rotten).count();
-        let most = match self.plan.spreads {
+        let corrupt = self.machines.iter().filter(|machine| machine.is_rotten).count();
+        let max_corrupt = match self.plan.spreads {
             // A shard has three replicas, and those of a server that has grown may still be coming.
             true => usize::from(!self.plan.grows),
             false => (self.plan.nodes as usize - 1) / 2,
         };
-        let own = &mut self.machines[machine];
-        let may = own.is_rotten || rotten < most && self.outcome.removed == 0;
-        if !may || own.is_wiped() || own.is_lost {
+        let target = &mut self.machines[machine];
+        let is_allowed = target.is_rotten || corrupt < max_corrupt && self.outcome.removed == 0;
+        if !is_allowed || target.is_wiped() || target.is_lost {
             return;
         }
         // A damaged log stops its archiver, and moves would wait for that.
-        let of_log = self.rng.below(2) == 0 && !(self.plan.spreads && self.plan.archives);
-        let disk = match &mut own.state {
+        let hits_log = self.rng.below(2) == 0 && !(self.plan.spreads && self.plan.archives);
+        let disk = match &mut target.state {
             State::Up(node) => &mut node.disk,
             State::Down(disk) => disk,
         };
-        let what = match of_log {
+        let location = match hits_log {
             true => disk.acknowledged_bit(&mut self.rng).map(|bit| {
                 disk.flip(bit);
                 format!("{bit:?}")
             }),
             false => disk.files.rot(&mut self.rng),
         };
-        let Some(what) = what else { return };
-        own.is_rotten = true;
-        self.outcome.rotten_logs += usize::from(of_log);
-        self.outcome.rotten_checkpoints += usize::from(!of_log);
-        self.history.note(self.now_ns, || format!("a bit of node {} flips: {what}", machine + 1));
+        let Some(location) = location else { return };
+        target.is_rotten = true;
+        self.outcome.rotten_logs += usize::from(hits_log);
+        self.outcome.rotten_checkpoints += usize::from(!hits_log);
+        self.history
+            .note(self.now_ns, || format!("a bit of node {} flips: {location}", machine + 1));
     }
 
     /// Handles a corrupt node's refused start. The error must locate the corruption.
-    pub fn lose_rotten(&mut self, machine: usize, why: &str) -> Result<(), String> {
-        let in_file = why.contains(" at offset ") && why.contains(".log");
+    pub fn lose_rotten(&mut self, machine: usize, error: &str) -> Result<(), String> {
+        let in_file = error.contains(" at offset ") && error.contains(".log");
         // Startup reports corrupt checkpoints before it reads the logs.
-        let in_checkpoint = why.contains("no valid checkpoint") || why.contains(".ckpt");
+        let in_checkpoint = error.contains("no valid checkpoint") || error.contains(".ckpt");
         if !in_file && !in_checkpoint {
-            return Err(format!("a start is refused, and does not say where: {why}"));
+            return Err(format!("a start is refused, and does not say where: {error}"));
         }
-        self.history.note(self.now_ns, || why.to_owned());
+        self.history.note(self.now_ns, || error.to_owned());
         self.outcome.rot_refused += 1;
         self.machines[machine].is_lost = true;
         self.to_replace += 1;
@@ -72,8 +73,8 @@ impl World {
             self.to_replace -= 1;
             return self.begin_join();
         }
-        self.order(MembersOrder::Remove(NodeId(machine as u64 + 1)));
-        let delay_ns = self.rng.below(ASK_NS_MAX);
+        self.order(MembershipChange::Remove(NodeId(machine as u64 + 1)));
+        let delay_ns = self.rng.below(RETRY_NS_MAX);
         self.after(delay_ns, Event::Replace { machine });
     }
 }

@@ -23,7 +23,8 @@ const NAMES: [[&str; 2]; KEYS] = [
 ];
 const HYBRID_END: &str = "LOAD 2 @__key @n PARAMS 2 q";
 /// It needs a shard that it has not named, so its first attempt is undone.
-const STRAY: &str = "redis.call('HSET',KEYS[1],'p',ARGV[3],'n',ARGV[2])redis.call('DEL',ARGV[1])";
+const UNDECLARED_KEY_SCRIPT: &str =
+    "redis.call('HSET',KEYS[1],'p',ARGV[3],'n',ARGV[2])redis.call('DEL',ARGV[1])";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
@@ -35,6 +36,7 @@ pub enum Role {
 
 #[derive(Default)]
 pub struct Searches {
+    /// By counter: the highest value that any client has seen.
     floors: [i64; KEYS],
     /// For each step, its parameter and the floors at its start.
     steps: Vec<(i64, [i64; KEYS])>,
@@ -47,12 +49,12 @@ impl Searches {
         let (parameter, text) = match role {
             Role::Increments => (a as i64, format!("HINCRBY counter{a} n 1")),
             Role::Queries => {
-                let (least, setup) = (self.floors[a], if is_new { DEFINITIONS } else { "" });
+                let (floor, setup) = (self.floors[a], if is_new { DEFINITIONS } else { "" });
                 let query = match b {
-                    0 => format!("FT.HYBRID counters SEARCH @n>={least} VSIM @v $q {HYBRID_END} 0"),
-                    _ => format!("FT.SEARCH counters @n>={least}"),
+                    0 => format!("FT.HYBRID counters SEARCH @n>={floor} VSIM @v $q {HYBRID_END} 0"),
+                    _ => format!("FT.SEARCH counters @n>={floor}"),
                 };
-                (least, format!("{setup}{query}"))
+                (floor, format!("{setup}{query}"))
             }
             Role::Changes => (
                 0,
@@ -60,7 +62,10 @@ impl Searches {
                     0 => format!("DEL item{a}"),
                     1 => format!("RENAME item{a} item{b}"),
                     2 => format!("PEXPIRE item{a} {}", rng.below(300)),
-                    3 => format!("EVAL {STRAY} 1 item{a} item{b} {b} {}", NAMES[b][0]),
+                    3 => format!(
+                        "EVAL {UNDECLARED_KEY_SCRIPT} 1 item{a} item{b} {b} {}",
+                        NAMES[b][0]
+                    ),
                     _ => format!("HSET item{a} p {} n {b}", NAMES[b][0]),
                 },
             ),
@@ -96,7 +101,7 @@ impl Searches {
         is_current: bool,
     ) -> Result<(), String> {
         let (parameter, floors) = self.steps[step as usize];
-        let holds = match (role, reply) {
+        let is_valid = match (role, reply) {
             (Role::Increments, Reply::Integer(value)) => {
                 let key = parameter as usize;
                 self.floors[key] = self.floors[key].max(*value);
@@ -118,7 +123,7 @@ impl Searches {
             }
             (role, _) => role == Role::Changes,
         };
-        if holds {
+        if is_valid {
             Ok(())
         } else {
             Err(format!("search: {role:?} of {parameter} after {floors:?} got {reply:?}"))

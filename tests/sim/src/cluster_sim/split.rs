@@ -10,7 +10,7 @@ use replication::log::BlockBuffer;
 use replication::version::Version;
 use server::config::Config;
 use server::machine::split::SplitPlan;
-use server::mesh::members::MembersOrder;
+use server::mesh::members::MembershipChange;
 use server::storage::identity::Identity;
 use server::storage::newest::next_incarnation;
 use server::storage::split::disk::{self, Step};
@@ -25,7 +25,7 @@ const STEP_NS_MAX: u64 = 600_000_000;
 const STEP_OPERATIONS: usize = 15;
 
 impl World {
-    /// The operator repeats the order until all nodes have the new shards.
+    /// The operator repeats the command until all nodes have the new shards.
     pub fn split(&mut self) {
         let Some(count) = self.splits_into else { return };
         let members = self.members();
@@ -35,13 +35,14 @@ impl World {
             return self.allow_operations(self.plan.operations / 2);
         }
         self.allow_operations(STEP_OPERATIONS);
-        self.order(MembersOrder::Raise(Some(Version::WIDE)));
-        self.order(MembersOrder::Split(count));
+        self.order(MembershipChange::Raise(Some(Version::WIDE)));
+        self.order(MembershipChange::Split(count));
         let delay_ns = self.rng.below(STEP_NS_MAX);
         self.after(delay_ns, Event::Split);
     }
 
-    /// A directory that is set aside would keep its shards.
+    /// Whether this fault may be injected now. A directory set aside during a split would keep its
+    /// old shards.
     pub fn bears_in_split(&self, kind: Trouble) -> bool {
         self.splits_into.is_none()
             || !matches!(kind, Trouble::OldDirectory | Trouble::Rot | Trouble::Wipe)
@@ -61,19 +62,19 @@ impl World {
 
     /// Runs after each turn. Random faults rarely hit the brief split, so this injects some.
     pub fn look_at_split(&mut self, machine: usize) {
-        let own = &self.machines[machine];
-        let first = own.node().and_then(|node| node.core(0).see().members(0));
-        let turns = match first.map(|members| members.roster.layout.split) {
+        let host = &self.machines[machine];
+        let first = host.node().and_then(|node| node.core(0).see().members(0));
+        let one_in = match first.map(|members| members.roster.layout.split) {
             _ if self.calm || self.splits_into.is_none() => return,
             Some(Split::Asked(_)) => 300,
             Some(Split::Decided(_)) => 40,
             _ => return,
         };
-        if self.rng.below(turns) == 0 {
+        if self.rng.below(one_in) == 0 {
             let victim = self.rng.below(self.machines.len() as u64) as usize;
             self.history.note(self.now_ns, || format!("node {} loses power", victim + 1));
-            let back_ns = self.back_ns();
-            self.stop(victim, true, back_ns);
+            let downtime_ns = self.back_ns();
+            self.stop(victim, true, downtime_ns);
         }
     }
 }
@@ -114,7 +115,7 @@ impl disk::Disk for NewDisk {
         match step {
             Step::Create(_) => self.0.push((name, Vec::new())),
             Step::Append(_, bytes) => {
-                let file = self.0.iter_mut().find(|(known, _)| *known == name);
+                let file = self.0.iter_mut().find(|(file_name, _)| *file_name == name);
                 file.ok_or(io::ErrorKind::NotFound)?.1.extend(bytes);
             }
             _ => {}

@@ -5,13 +5,13 @@ use super::machine::Machine;
 use super::nodes::{EIO, ENOSPC};
 use super::world::World;
 
-const SPOILS_NS_MAX: u64 = 20_000_000_000;
+const DURATION_NS_MAX: u64 = 20_000_000_000;
 /// Shortest retry delay: one second, less clock drift.
 const RETRY_NS_MIN: u64 = 950_000_000;
 
 /// A period of injected checkpoint I/O errors.
 #[derive(Clone, Copy, Debug)]
-pub struct Spoiling {
+pub struct CheckpointFaults {
     until_ns: u64,
     errno: i32,
     /// Share of operations that fail.
@@ -20,10 +20,10 @@ pub struct Spoiling {
 
 impl World {
     pub fn spoil_checkpoints(&mut self, machine: usize) {
-        let until_ns = self.now_ns + self.rng.below(SPOILS_NS_MAX);
+        let until_ns = self.now_ns + self.rng.below(DURATION_NS_MAX);
         let errno = if self.rng.below(2) == 0 { EIO } else { ENOSPC };
         let percent = [20, 60, 100][self.rng.below(3) as usize];
-        self.machines[machine].spoiling = Some(Spoiling { until_ns, errno, percent });
+        self.machines[machine].spoiling = Some(CheckpointFaults { until_ns, errno, percent });
     }
 
     /// The errno to inject into a checkpoint operation, if any.
@@ -33,35 +33,34 @@ impl World {
         core: u16,
         operation: u64,
     ) -> Result<Option<i32>, String> {
-        self.look_at_retry(machine, core, operation)?;
-        let own = &mut self.machines[machine];
-        let Some(spoiling) = own.spoiling.filter(|spoiling| spoiling.until_ns > self.now_ns) else {
+        self.check_retry_delay(machine, core, operation)?;
+        let host = &mut self.machines[machine];
+        let Some(faults) = host.spoiling.filter(|faults| faults.until_ns > self.now_ns) else {
             return Ok(None);
         };
-        let Some(node) = own.node() else { return Ok(None) };
-        if !node.disk.is_about_checkpoint(core, operation)
-            || self.rng.below(100) >= spoiling.percent
+        let Some(node) = host.node() else { return Ok(None) };
+        if !node.disk.is_about_checkpoint(core, operation) || self.rng.below(100) >= faults.percent
         {
             return Ok(None);
         }
         self.outcome.spoilt += 1;
         if let Some((name, _)) = node.disk.checkpoint_made(core, operation) {
-            own.spoilt.insert((core, name), self.now_ns);
+            host.spoilt.insert((core, name), self.now_ns);
         }
-        Ok(Some(spoiling.errno))
+        Ok(Some(faults.errno))
     }
 
     /// Checks that a failed checkpoint file is not recreated too soon.
-    fn look_at_retry(&self, machine: usize, core: u16, operation: u64) -> Result<(), String> {
-        let own = &self.machines[machine];
-        let Some(node) = own.node() else { return Ok(()) };
+    fn check_retry_delay(&self, machine: usize, core: u16, operation: u64) -> Result<(), String> {
+        let host = &self.machines[machine];
+        let Some(node) = host.node() else { return Ok(()) };
         let Some((name, true)) = node.disk.checkpoint_made(core, operation) else { return Ok(()) };
-        let failed = own.spoilt.get(&(core, name.clone()));
+        let failed = host.spoilt.get(&(core, name.clone()));
         match failed.map(|failed_ns| self.now_ns - failed_ns) {
-            Some(passed_ns) if passed_ns < RETRY_NS_MIN && !own.has_leapt => Err(format!(
+            Some(elapsed_ns) if elapsed_ns < RETRY_NS_MIN && !host.has_leapt => Err(format!(
                 "core {core} of node {} makes {name} again {} ms after it failed",
                 machine + 1,
-                passed_ns / 1_000_000
+                elapsed_ns / 1_000_000
             )),
             _ => Ok(()),
         }
@@ -79,6 +78,9 @@ impl World {
         self.outcome.spoilt == 0 || !members.iter().any(|number| failed(&self.machines[*number]))
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::CheckpointFaults as Spoiling;
 
 #[cfg(test)]
 mod tests {
@@ -108,8 +110,8 @@ mod tests {
         world.run_for(1_000_000_000)?;
         world.stop(2, false, 2_000_000_000);
         let until_ns = world.now_ns + SPOILT_NS;
-        let spoiling = Spoiling { until_ns, errno: ENOSPC, percent: 100 };
-        world.machines[2].spoiling = Some(spoiling);
+        let faults = CheckpointFaults { until_ns, errno: ENOSPC, percent: 100 };
+        world.machines[2].spoiling = Some(faults);
         while world.now_ns < until_ns {
             world.left = world.left.max(100);
             world.step()?;

@@ -4,9 +4,9 @@ use engine::rng::Rng;
 use replication::group::roster::{Duty, Leaders, Roster};
 use replication::group::{Members, NodeId};
 use server::config::cluster::NODES_MAX;
-use server::core::seen::Inspection;
-use server::mesh::members::MembersOrder;
-use server::replica::shard::Standing;
+use server::core::view::Inspection;
+use server::mesh::members::MembershipChange;
+use server::replica::shard::ReplicaState;
 
 use super::world::{Event, World};
 
@@ -17,95 +17,98 @@ const PLACED_NS_MAX: u64 = 120_000_000_000;
 /// What the operator wants.
 pub struct Operator {
     rng: Rng,
-    wants_together: bool,
-    /// Random orders have ended; the operator only pursues its goal.
+    wants_single_leader: bool,
+    /// Random commands have ended; the operator only pursues its goal.
     is_steady: bool,
 }
 
 impl Operator {
     pub fn new(seed: u64) -> Operator {
-        Operator { rng: Rng::new(seed ^ 0x5B2E_AD00), wants_together: false, is_steady: false }
+        Operator { rng: Rng::new(seed ^ 0x5B2E_AD00), wants_single_leader: false, is_steady: false }
     }
 }
 
 impl World {
+    /// Takes one step of the operator, and schedules the next.
     pub fn operate(&mut self) {
         if self.splits_into.is_some() {
             return self.after(PERIOD_NS, Event::Operate);
         }
         let (shards, machines) = (u64::from(self.plan.shards), self.machines.len() as u64);
         let layout = self.roster().map(|roster| roster.layout).unwrap_or_default();
-        let crowd = self.roster().and_then(|roster| Some(roster.nodes.get(NODES_MAX)?.node));
-        let Operator { rng, wants_together, is_steady } = &mut self.operator;
-        let is_free = !self.calm && !*is_steady;
-        let is_reached = *wants_together == (layout.leaders == Leaders::Together);
-        *wants_together ^=
-            is_free && is_reached && rng.below(if *wants_together { 2 } else { 12 }) == 0;
+        let excess_node = self.roster().and_then(|roster| Some(roster.nodes.get(NODES_MAX)?.node));
+        let Operator { rng, wants_single_leader, is_steady } = &mut self.operator;
+        let acts_randomly = !self.calm && !*is_steady;
+        let is_reached = *wants_single_leader == (layout.leaders == Leaders::Together);
+        *wants_single_leader ^= acts_randomly
+            && is_reached
+            && rng.below(if *wants_single_leader { 2 } else { 12 }) == 0;
         let (shard, [from, to]) =
             (rng.below(shards) as u16, [(); 2].map(|()| NodeId(1 + rng.below(machines))));
-        let order = match (layout.is_spread(), rng.below(8)) {
-            (true, _) if *wants_together && *is_steady && crowd.is_some() => {
-                crowd.map(MembersOrder::Remove)
+        let command = match (layout.is_spread(), rng.below(8)) {
+            (true, _) if *wants_single_leader && *is_steady && excess_node.is_some() => {
+                excess_node.map(MembershipChange::Remove)
             }
-            (true, _) if *wants_together && usize::from(layout.replicas) < NODES_MAX => {
-                Some(MembersOrder::Spread(NODES_MAX as u8))
+            (true, _) if *wants_single_leader && usize::from(layout.replicas) < NODES_MAX => {
+                Some(MembershipChange::Spread(NODES_MAX as u8))
             }
-            _ if *wants_together => Some(MembersOrder::Together),
-            (false, _) => Some(MembersOrder::Spread(3)),
-            _ if !is_free => (!layout.is_balanced).then_some(MembersOrder::Balance(true)),
-            (true, 0) => Some(MembersOrder::Spread(3 + u8::from(rng.below(4) == 0))),
-            (true, 1) => Some(MembersOrder::Balance(rng.below(2) == 0)),
-            (true, 2 | 3) => Some(MembersOrder::MoveShard { shard, from: None, to }),
-            (true, _) => Some(MembersOrder::MoveShard { shard, from: Some(from), to }),
+            _ if *wants_single_leader => Some(MembershipChange::Together),
+            (false, _) => Some(MembershipChange::Spread(3)),
+            _ if !acts_randomly => (!layout.is_balanced).then_some(MembershipChange::Balance(true)),
+            (true, 0) => Some(MembershipChange::Spread(3 + u8::from(rng.below(4) == 0))),
+            (true, 1) => Some(MembershipChange::Balance(rng.below(2) == 0)),
+            (true, 2 | 3) => Some(MembershipChange::MoveShard { shard, from: None, to }),
+            (true, _) => Some(MembershipChange::MoveShard { shard, from: Some(from), to }),
         };
         let delay_ns = rng.below(PERIOD_NS);
-        let is_done = order == Some(MembersOrder::Together) && layout.leaders == Leaders::Together;
+        let is_done =
+            command == Some(MembershipChange::Together) && layout.leaders == Leaders::Together;
         self.outcome.spread += usize::from(layout.is_spread());
-        order.into_iter().filter(|_| !is_done).for_each(|order| self.order(order));
+        command.into_iter().filter(|_| !is_done).for_each(|command| self.order(command));
         self.after(delay_ns, Event::Operate);
     }
 
     pub fn roster(&self) -> Option<&Roster> {
-        Some(self.see(self.newest_leader()?, 0)?.roster())
+        Some(self.inspect(self.newest_leader()?, 0)?.roster())
     }
 
-    pub fn see(&self, machine: usize, shard: u16) -> Option<Inspection<'_>> {
+    pub fn inspect(&self, machine: usize, shard: u16) -> Option<Inspection<'_>> {
         let machine = &self.machines[machine];
         Some(machine.node()?.core(machine.home_of(shard)).see())
     }
 
     /// The operator spreads the leaders, and leaves the rest to the balancer.
     pub fn keep_spread(&mut self) {
-        (self.operator.is_steady, self.operator.wants_together) = (true, false);
+        (self.operator.is_steady, self.operator.wants_single_leader) = (true, false);
     }
 
     /// After the faults: awaits placement and reads all shards, repeats that after a full restart,
     /// then returns to one leader.
     pub fn end_spread(&mut self) -> Result<(), String> {
         self.keep_spread();
-        for is_again in [false, true] {
+        for has_restarted in [false, true] {
             self.run_until(PLACED_NS_MAX, "shards in their places", World::is_placed)?;
-            let hold_ns = self.history.leases_hold_ns();
-            self.run_until(PLACED_NS_MAX, "leases", |world| world.now_ns >= hold_ns)?;
+            let leases_valid_ns = self.history.leases_hold_ns();
+            self.run_until(PLACED_NS_MAX, "leases", |world| world.now_ns >= leases_valid_ns)?;
             self.audit_slots()?;
             self.await_archive()?;
-            if !is_again {
-                let seen =
+            if !has_restarted {
+                let replicas =
                     self.members().into_iter().flat_map(|at| self.shards().map(move |it| (at, it)));
-                let vacant = seen
+                let vacant = replicas
                     .filter(|(at, it)| self.members_at(*at, *it).is_some_and(|it| it.is_vacant));
                 self.outcome.vacant += vacant.count();
                 self.start_all_again()?;
             }
         }
-        self.operator.wants_together = true;
+        self.operator.wants_single_leader = true;
         self.run_until(PLACED_NS_MAX, "leaders together", |world| {
             world.roster().is_some_and(|roster| roster.layout.leaders == Leaders::Together)
         })
     }
 
     fn members_at(&self, machine: usize, shard: u16) -> Option<&Members> {
-        self.see(machine, shard)?.members(shard)
+        self.inspect(machine, shard)?.members(shard)
     }
 
     /// Whether membership is stable and each shard is placed as the roster specifies.
@@ -115,9 +118,9 @@ impl World {
         else {
             return false;
         };
-        let stays = roster.nodes.iter().all(|known| known.duty != Duty::Leaving);
+        let none_leaving = roster.nodes.iter().all(|member| member.duty != Duty::Leaving);
         let is_full = roster.nodes.len() >= NODES_MAX;
-        stays
+        none_leaving
             && (self.joining.is_none() || is_full)
             && self.to_replace == 0
             && self.shards().all(|shard| self.is_shard_placed(roster, shard).is_some())
@@ -125,24 +128,27 @@ impl World {
 
     /// `Some` if the shard's replicas are equal, and no other node has its data.
     fn is_shard_placed(&self, roster: &Roster, shard: u16) -> Option<()> {
-        let all = self.members();
+        let machines = self.members();
         let serves = |machine: &usize| {
-            let seen = self.see(*machine, shard).and_then(|it| it.replica(shard));
-            seen.is_some_and(|seen| matches!(seen.standing, Standing::Serving { .. }))
+            let replica = self.inspect(*machine, shard).and_then(|it| it.replica(shard));
+            replica.is_some_and(|replica| matches!(replica.standing, ReplicaState::Serving { .. }))
         };
-        let leader = self.see(all.iter().copied().find(serves)?, shard)?;
+        let leader = self.inspect(machines.iter().copied().find(serves)?, shard)?;
         let (members, last) = (leader.members(shard)?, leader.replica(shard)?.last);
-        let wanted =
-            if shard == 0 { all.len() } else { all.len().min(roster.layout.replicas.into()) };
-        let is_moving = self.see(self.newest_leader()?, 0)?.is_moving(shard);
-        let is_whole = members.voters.len() == wanted && members.learners.is_empty();
-        (is_whole && members.roster == *roster && !is_moving).then_some(())?;
-        all.iter().try_for_each(|machine| {
-            let own = self.see(*machine, shard)?;
-            let seen = own.replica(shard)?;
+        let wanted = if shard == 0 {
+            machines.len()
+        } else {
+            machines.len().min(roster.layout.replicas.into())
+        };
+        let is_moving = self.inspect(self.newest_leader()?, 0)?.is_moving(shard);
+        let is_complete = members.voters.len() == wanted && members.learners.is_empty();
+        (is_complete && members.roster == *roster && !is_moving).then_some(())?;
+        machines.iter().try_for_each(|machine| {
+            let core = self.inspect(*machine, shard)?;
+            let replica = core.replica(shard)?;
             match members.contains(NodeId(*machine as u64 + 1)) {
-                true => seen.applied == last && !own.members(shard)?.is_vacant,
-                false => seen.last.0 == 0 || own.members(shard)?.is_vacant,
+                true => replica.applied == last && !core.members(shard)?.is_vacant,
+                false => replica.last.0 == 0 || core.members(shard)?.is_vacant,
             }
             .then_some(())
         })

@@ -20,22 +20,22 @@ use super::outcome::Outcome;
 use super::plan::{Plan, Trouble};
 use super::world::World;
 use crate::sim::hosts::Hosts;
-use crate::sim::node::Waiting;
+use crate::sim::node::QueuedInput;
 
 const TICK_NS: u64 = 10_000_000;
 /// A promotion gets this long under faults. Then the faults cease, and it must finish.
 const FAULTY_TICKS: u64 = 600;
-const CALM_TICKS: u64 = 9_000;
+const FAULT_FREE_TICKS: u64 = 9_000;
 const SWITCHES: usize = 2;
 
-type Next<'a> = &'a dyn Fn(&Status, &Status) -> archive::Result<Step>;
+type NextStep<'a> = &'a dyn Fn(&Status, &Status) -> archive::Result<Step>;
 
 struct Pair {
     primary: World,
     standby: World,
     now_ns: u64,
     rng: Rng,
-    /// The standby's shards when its promotion was ordered.
+    /// The standby's shards when its promotion was requested.
     promoted: Vec<(Stage, Option<Digest>)>,
 }
 
@@ -49,7 +49,7 @@ pub fn run(plan: Plan) -> Result<Outcome, String> {
     if plan.buggify {
         buggify::begin(plan.seed);
     }
-    let [first, second] = Hosts::of_regions();
+    let [first, second] = Hosts::for_two_regions();
     let primary = World::with_hosts(plan, first)?;
     let standby = World::with_hosts(Plan { seed: plan.seed ^ 0x57A4_DB00, ..plan }, second)?;
     let mut pair =
@@ -57,7 +57,7 @@ pub fn run(plan: Plan) -> Result<Outcome, String> {
     for _ in 0..SWITCHES {
         pair.switch()?;
     }
-    pair.force()?;
+    pair.force_promotion()?;
     let Pair { mut primary, standby, .. } = pair;
     primary.outcome.add(&standby.outcome);
     primary.history.disks_were_full = primary.outcome.disks_full > 0;
@@ -68,14 +68,16 @@ impl Pair {
     fn switch(&mut self) -> Result<(), String> {
         (0..self.rng.below(300)).try_for_each(|_| self.tick())?;
         let (ticks, cancels) = (self.rng.below(60), self.rng.below(2) == 0);
-        let cancel = |own: &Status, primary: &Status| Ok(promotion::cancel(own, primary));
+        let cancel = |standby_status: &Status, primary: &Status| {
+            Ok(promotion::cancel(standby_status, primary))
+        };
         if self.drive(&promotion::planned, ticks)?.is_some() && cancels {
             self.drive(&cancel, ticks)?;
         }
         // As with `quoring-ctl`, a switch that stalls is cancelled and repeated.
         if self.drive(&promotion::planned, FAULTY_TICKS)?.is_some() {
-            self.finish(&cancel)?;
-            self.finish(&promotion::planned)?;
+            self.drive_to_completion(&cancel)?;
+            self.drive_to_completion(&promotion::planned)?;
         }
         let Pair { primary, standby, .. } = self;
         primary.left = 0;
@@ -89,24 +91,30 @@ impl Pair {
         Ok(())
     }
 
-    fn force(&mut self) -> Result<(), String> {
+    fn force_promotion(&mut self) -> Result<(), String> {
         let handed_over = self.promoted.clone();
         (0..self.rng.below(300)).try_for_each(|_| self.tick())?;
         let force = Force { until_ms: None, is_offline: false };
         // The store slows down when the promotion has begun, and leaders are at different cuts.
-        let until_apart = |own: &Status, _: &Status| match promotion::forced(own, force)? {
-            Step::AtStandby(role) if role.standby().is_some_and(|it| it.until_cut.is_some()) => {
-                let is_apart = own.shards.iter().any(|it| it.1.reach != own.shards[0].1.reach);
-                Ok(if is_apart { Step::Done } else { Step::Wait(String::new()) })
-            }
-            step => Ok(step),
-        };
+        let until_apart =
+            |standby_status: &Status, _: &Status| match promotion::forced(standby_status, force)? {
+                Step::AtStandby(role)
+                    if role.standby().is_some_and(|it| it.until_cut.is_some()) =>
+                {
+                    let is_apart = standby_status
+                        .shards
+                        .iter()
+                        .any(|it| it.1.reach != standby_status.shards[0].1.reach);
+                    Ok(if is_apart { Step::Done } else { Step::Wait(String::new()) })
+                }
+                step => Ok(step),
+            };
         if self.primary.plan.spreads && self.drive(&until_apart, FAULTY_TICKS)?.is_none() {
             self.primary.hosts.store().is_congested.store(true, Relaxed);
-            self.drive(&|own, _| promotion::forced(own, force), 200)?;
+            self.drive(&|standby_status, _| promotion::forced(standby_status, force), 200)?;
             self.primary.hosts.store().is_congested.store(false, Relaxed);
         }
-        self.finish(&|own, _| promotion::forced(own, force))?;
+        self.drive_to_completion(&|standby_status, _| promotion::forced(standby_status, force))?;
         let store = &self.primary.hosts.store().inner;
         let seal = Seal::fetch(store)?.ok_or("the archive is not sealed")?;
         let catalogue = Catalogue::fetch(store)?.unwrap_or_default();
@@ -116,16 +124,16 @@ impl Pair {
         for (shard, (stage, digest)) in restored.iter().flat_map(|it| it.held()).zip(&self.promoted)
         {
             // Just after a switch, the archive may still lack what the old primary has.
-            let wanted = match stage {
+            let expected = match stage {
                 Stage::Seek => handed_over[usize::from(shard.id())].1,
                 _ => Some(digest_of_database(shard, 0)),
             };
-            if *digest != wanted {
+            if *digest != expected {
                 return Err(format!("promoted shard {} differs from cut {}", shard.id(), seal.cut));
             }
         }
-        self.calm_down()?;
-        self.finish(&|_, primary| match primary.role.mode {
+        self.end_faults()?;
+        self.drive_to_completion(&|_, primary| match primary.role.mode {
             Mode::Sealed if primary.role.is_confirmed => Ok(Step::Done),
             _ => Ok(Step::Wait("the seal".into())),
         })?;
@@ -135,17 +143,17 @@ impl Pair {
         self.primary.written_ns.map_or(Ok(()), |_| Err("a sealed primary takes a write".into()))
     }
 
-    fn finish(&mut self, next: Next<'_>) -> Result<(), String> {
+    fn drive_to_completion(&mut self, next: NextStep<'_>) -> Result<(), String> {
         if self.drive(next, FAULTY_TICKS)?.is_none() {
             return Ok(());
         }
-        self.calm_down()?;
-        let Some(awaited) = self.drive(next, CALM_TICKS)? else { return Ok(()) };
+        self.end_faults()?;
+        let Some(awaited) = self.drive(next, FAULT_FREE_TICKS)? else { return Ok(()) };
         let statuses = [&self.standby, &self.primary].map(status);
         Err(format!("waited in vain for {awaited}: {statuses:?}"))
     }
 
-    fn calm_down(&mut self) -> Result<(), String> {
+    fn end_faults(&mut self) -> Result<(), String> {
         for world in [&mut self.primary, &mut self.standby].into_iter().filter(|it| !it.calm) {
             world.calm_down()?;
             world.hosts.store().end_faults();
@@ -154,32 +162,41 @@ impl Pair {
     }
 
     /// Acts as `quoring-ctl promote`. Returns what it still awaits.
-    fn drive(&mut self, next: Next<'_>, ticks: u64) -> Result<Option<String>, String> {
-        let (mut awaited, mut ordered) = ("a leader".to_owned(), None);
+    fn drive(&mut self, next: NextStep<'_>, ticks: u64) -> Result<Option<String>, String> {
+        let (mut awaited, mut sent_revision) = ("a leader".to_owned(), None);
         for _ in 0..ticks {
-            let seen = status(&self.standby).zip(status(&self.primary));
-            let digests = Vec::from_iter(self.standby.shards().map(|it| newest(&self.standby, it)));
-            // The state changes while an order is under way.
+            let statuses = status(&self.standby).zip(status(&self.primary));
+            let digests =
+                Vec::from_iter(self.standby.shards().map(|it| newest_digest(&self.standby, it)));
+            // The state changes while a command is in flight.
             self.tick()?;
-            let Some(((at_standby, own), (at_primary, primary))) = seen else { continue };
-            let (world, machine, role) = match next(&own, &primary) {
+            let Some(((at_standby, standby_status), (at_primary, primary))) = statuses else {
+                continue;
+            };
+            let (world, machine, role) = match next(&standby_status, &primary) {
                 Ok(Step::Done) => return Ok(None),
                 Ok(Step::AtStandby(role)) => {
-                    // A repeated order may follow the promotion, after which keys expire.
-                    if role.mode == Mode::Primary && ordered.replace(role.revision) != ordered {
-                        self.promoted =
-                            own.shards.iter().map(|it| it.1.stage).zip(digests).collect();
+                    // A repeated command may follow the promotion, after which keys expire.
+                    if role.mode == Mode::Primary
+                        && sent_revision.replace(role.revision) != sent_revision
+                    {
+                        self.promoted = standby_status
+                            .shards
+                            .iter()
+                            .map(|it| it.1.stage)
+                            .zip(digests)
+                            .collect();
                     }
                     (&mut self.standby, at_standby, role)
                 }
                 Ok(Step::AtPrimary(role)) => (&mut self.primary, at_primary, role),
-                Ok(Step::Wait(what)) | Err(what) => {
-                    awaited = what;
+                Ok(Step::Wait(reason)) | Err(reason) => {
+                    awaited = reason;
                     continue;
                 }
             };
             world.history.note(world.now_ns, || format!("order: {role:?}"));
-            world.add_to_all(machine, || Waiting::Role(role.clone()));
+            world.add_to_all(machine, || QueuedInput::Role(role.clone()));
         }
         Ok(Some(awaited))
     }
@@ -192,28 +209,29 @@ impl Pair {
         }
         self.primary.run_to(self.now_ns).map_err(|error| format!("primary: {error}"))?;
         self.standby.run_to(self.now_ns).map_err(|error| format!("standby: {error}"))?;
-        self.compare()
+        self.check_standby_data()
     }
 
     /// A shard of the standby has what the primary had at its position.
-    fn compare(&mut self) -> Result<(), String> {
+    fn check_standby_data(&mut self) -> Result<(), String> {
         let machine = self.rng.below(self.standby.machines.len() as u64) as usize;
-        let Some(figures) = self.standby.see(machine, 0).map(|it| it.standby()) else {
+        let Some(stats) = self.standby.inspect(machine, 0).map(|it| it.standby_stats()) else {
             return Ok(());
         };
-        if figures.mismatches > 0 {
+        if stats.mismatches > 0 {
             return Err("the standby reports that it differs from its source".into());
         }
         // The other shards of a follower may be ahead of its role.
-        let Some(role) = figures.status.role.standby().filter(|it| !it.is_promoting()) else {
+        let Some(role) = stats.status.role.standby().filter(|it| !it.is_promoting()) else {
             return Ok(());
         };
-        let Some(seen) = self.standby.see(machine, 0) else { return Ok(()) };
-        let follows =
-            seen.upstream(0).filter(|it| it.stage == Stage::Follow && it.epoch >= role.since);
-        if let Some((progress, (_, digest))) = follows.zip(seen.memory(0))
-            && let Some(had) = self.primary.digests.get(&(0, progress.index))
-            && *had != digest
+        let Some(core) = self.standby.inspect(machine, 0) else { return Ok(()) };
+        let follows = core
+            .standby_progress(0)
+            .filter(|it| it.stage == Stage::Follow && it.epoch >= role.since);
+        if let Some((progress, (_, digest))) = follows.zip(core.memory(0))
+            && let Some(expected) = self.primary.digests.get(&(0, progress.index))
+            && *expected != digest
         {
             return Err(format!("the standby differs from the primary at {progress:?}"));
         }
@@ -225,13 +243,14 @@ impl Pair {
 fn status(world: &World) -> Option<(usize, Status)> {
     let leader =
         |shard| world.leaders.range((shard, 0)..(shard + 1, 0)).next_back().map(|it| *it.1);
-    let of = |shard| Some(world.see(leader(shard)?, 0)?.standby().status);
-    let first = of(0)
-        .filter(|_| leader(0).and_then(|at| world.see(at, 0)).is_some_and(|it| it.serves()))?;
-    Some((leader(0)?, world.shards().skip(1).filter_map(of).fold(first, Status::merge)))
+    let status_of = |shard| Some(world.inspect(leader(shard)?, 0)?.standby_stats().status);
+    let first = status_of(0).filter(|_| {
+        leader(0).and_then(|at| world.inspect(at, 0)).is_some_and(|it| it.may_edit_system())
+    })?;
+    Some((leader(0)?, world.shards().skip(1).filter_map(status_of).fold(first, Status::merge)))
 }
 
-fn newest(world: &World, shard: u16) -> Option<Digest> {
+fn newest_digest(world: &World, shard: u16) -> Option<Digest> {
     world.digests.range((shard, 0)..(shard + 1, 0)).next_back().map(|(_, digest)| *digest)
 }
 

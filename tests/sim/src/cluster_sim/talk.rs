@@ -6,24 +6,24 @@ use harness::client::encode;
 use server::core::lead::IN_DOUBT;
 use server::placement::home_of;
 
-use super::client::Asked;
-use super::history::{Ending, Record, Seen};
+use super::client::PendingOperation;
+use super::history::{Completion, Observed, Record};
 use super::operation::{LISTS, Operation, UNALIGNED, WATCHED, refusal};
 use super::wires::{End, Parcel};
 use super::world::{Event, World};
 use crate::sim::client::Reply;
-use crate::sim::node::Waiting;
+use crate::sim::node::QueuedInput;
 
 /// Scales of client timeouts: one short, one longer than an election.
-const PATIENCE_NS_MAX: [u64; 2] = [150_000_000, 1_000_000_000];
+const TIMEOUT_NS_MAX: [u64; 2] = [150_000_000, 1_000_000_000];
 const PIPELINE_MAX: u64 = 3;
 /// About as long as a hand-over.
-const HESITATION_NS: u64 = 20_000_000;
+const MID_REQUEST_PAUSE_NS: u64 = 20_000_000;
 /// Longer than some client timeouts. A WAIT timeout of 0 blocks forever.
 const WAIT_MS_MAX: u64 = 400;
 /// The number of keys with a TTL, and the longest TTL.
-const ENDING_KEYS: u64 = 8;
-const KEY_MS_MAX: u64 = 2_000;
+const EXPIRING_KEYS: u64 = 8;
+const TTL_MS_MAX: u64 = 2_000;
 /// Follower reads per connection.
 const READS_MAX: u64 = 30;
 /// Between the ports of a machine's cores: more than there are machines.
@@ -31,18 +31,19 @@ pub const PORT_STEP: u16 = 100;
 
 impl World {
     pub fn client_step(&mut self, client: usize) {
-        let own = &self.clients[client];
-        if own.actor.is_some() {
+        let state = &self.clients[client];
+        if state.actor.is_some() {
             return self.actor_step(client);
         }
-        if own.cache.is_some() {
+        if state.cache.is_some() {
             return self.cache_step(client);
         }
-        if own.listens {
-            return self.listen(client);
+        if state.listens {
+            return self.subscribe(client);
         }
-        let script = !own.script.is_empty();
-        if !own.asked.is_empty() || self.left == 0 && !script || !self.connect_client(client) {
+        let has_script = !state.script.is_empty();
+        if !state.asked.is_empty() || self.left == 0 && !has_script || !self.connect_client(client)
+        {
             return;
         }
         if self.clients[client].reads_left == 0 || self.clients[client].ended {
@@ -50,20 +51,20 @@ impl World {
         }
         let pipeline = if self.rng.below(3) == 0 { self.rng.below(PIPELINE_MAX) } else { 0 };
         for _ in 0..=pipeline {
-            let own = &mut self.clients[client];
-            let operation = match own.script.pop_front() {
+            let state = &mut self.clients[client];
+            let operation = match state.script.pop_front() {
                 Some(operation) => operation,
-                None if script || self.left == 0 => break,
+                None if has_script || self.left == 0 => break,
                 None => {
                     // Follower reads do not count: they succeed even without a leader.
-                    let reader = own.reader;
+                    let reader = state.reader;
                     self.left -= usize::from(!reader);
-                    own.reads_left -= u64::from(reader && own.reads_left > 0);
+                    state.reads_left -= u64::from(reader && state.reads_left > 0);
                     self.last_value += 1;
-                    let writes = if reader { 0 } else { own.writes_percent };
+                    let writes = if reader { 0 } else { state.writes_percent };
                     let operation = Operation::random(&mut self.rng, self.last_value, writes);
                     // Followers promise order within a shard, not over several.
-                    let several = match reader {
+                    let multi_key = match reader {
                         true => None,
                         false => self.transactions.draw(self.last_value, writes),
                     };
@@ -82,37 +83,37 @@ impl World {
                         {
                             Operation::Documents { value: self.last_value }
                         }
-                        operation => several.map_or(operation, Operation::Transaction),
+                        operation => multi_key.map_or(operation, Operation::Transaction),
                     }
                 }
             };
-            self.ask(client, operation);
+            self.send_operation(client, operation);
             if matches!(operation, Operation::WatchIncrement { .. }) {
                 // Further operations would land between its two steps.
-                return self.await_answers(client);
+                return self.schedule_timeout(client);
             }
         }
-        self.ask_for_nodes(client);
-        self.ask_for_a_while(client);
-        self.tell(client);
-        self.end_side(client);
-        self.await_answers(client);
+        self.maybe_send_wait(client);
+        self.maybe_use_expiring_key(client);
+        self.maybe_publish(client);
+        self.maybe_half_close(client);
+        self.schedule_timeout(client);
     }
 
     /// Sometimes half-closes the connection with replies pending.
-    fn end_side(&mut self, client: usize) {
-        let own = &mut self.clients[client];
+    fn maybe_half_close(&mut self, client: usize) {
+        let state = &mut self.clients[client];
         // A separate generator, so that other draws are unaffected.
-        let drawn = Rng::new(self.plan.seed ^ own.connection << 32).below(4);
-        if let Some(wire) = own.wire.filter(|_| self.plan.ends && drawn == 0) {
-            own.ended = true;
+        let drawn = Rng::new(self.plan.seed ^ state.connection << 32).below(4);
+        if let Some(wire) = state.wire.filter(|_| self.plan.ends && drawn == 0) {
+            state.ended = true;
             self.outcome.ended += 1;
             self.send_parcel(wire, 1, Parcel::Ended);
         }
     }
 
     /// Reconnects and resubscribes a disconnected listener.
-    fn listen(&mut self, client: usize) {
+    fn subscribe(&mut self, client: usize) {
         if self.clients[client].wire.is_some() || !self.connect_client(client) {
             return;
         }
@@ -120,17 +121,17 @@ impl World {
             self.clients[client].forget_heard();
         }
         let lists: Vec<String> = (0..LISTS).map(|list| format!("l{list}")).collect();
-        let words: Vec<&str> =
+        let args: Vec<&str> =
             std::iter::once("SUBSCRIBE").chain(lists.iter().map(String::as_str)).collect();
         if let Some(wire) = self.clients[client].wire {
-            self.send_bytes(wire, 0, encode(&words), 0);
+            self.send_bytes(wire, 0, encode(&args), 0);
         }
     }
 
     /// Records a subscriber's messages. Returns false if it must try another node.
-    fn on_heard(&mut self, client: usize, bytes: &[u8]) -> Result<bool, String> {
-        let Some(told) = self.clients[client].on_bytes_heard(bytes)? else { return Ok(false) };
-        for (list, value) in told {
+    fn on_subscriber_bytes(&mut self, client: usize, bytes: &[u8]) -> Result<bool, String> {
+        let Some(messages) = self.clients[client].on_bytes_heard(bytes)? else { return Ok(false) };
+        for (list, value) in messages {
             self.outcome.heard += 1;
             self.history.hear(list, value, self.now_ns);
             self.history.note(self.now_ns, || format!("client {client} hears {value} of l{list}"));
@@ -138,39 +139,39 @@ impl World {
         Ok(true)
     }
 
-    fn await_answers(&mut self, client: usize) {
-        let own = &self.clients[client];
-        if own.patient {
+    fn schedule_timeout(&mut self, client: usize) {
+        let state = &self.clients[client];
+        if state.patient {
             return;
         }
-        let (connection, answers) = (own.connection, own.answers);
-        let most_ns = PATIENCE_NS_MAX[self.rng.below(2) as usize];
-        let delay_ns = most_ns / 4 + self.rng.below(most_ns);
+        let (connection, answers) = (state.connection, state.answers);
+        let max_ns = TIMEOUT_NS_MAX[self.rng.below(2) as usize];
+        let delay_ns = max_ns / 4 + self.rng.below(max_ns);
         self.after(delay_ns, Event::Patience { client, connection, answers });
     }
 
     /// Sometimes sends WAIT.
-    fn ask_for_nodes(&mut self, client: usize) {
-        let own = &self.clients[client];
+    fn maybe_send_wait(&mut self, client: usize) {
+        let state = &self.clients[client];
         // A script must end with nothing in flight, and a WAIT for too many nodes may block
         // forever.
-        let asks = self.plan.waits && !own.reader && !own.scripted && !self.patient;
-        if asks && self.rng.below(3) == 0 {
+        let is_enabled = self.plan.waits && !state.reader && !state.scripted && !self.patient;
+        if is_enabled && self.rng.below(3) == 0 {
             let nodes = 1 + self.rng.below(self.plan.nodes);
             let timeout_ms = self.rng.below(WAIT_MS_MAX);
-            self.ask(client, Operation::Wait { nodes, timeout_ms });
+            self.send_operation(client, Operation::Wait { nodes, timeout_ms });
         }
     }
 
     /// Sometimes writes or reads a key with a TTL.
-    fn ask_for_a_while(&mut self, client: usize) {
-        let own = &self.clients[client];
-        let asks = self.plan.ending_keys && !own.reader && !own.scripted;
-        if asks && self.rng.below(2) == 0 {
-            let (key, writes) = (self.rng.below(ENDING_KEYS), self.rng.below(2) == 0);
+    fn maybe_use_expiring_key(&mut self, client: usize) {
+        let state = &self.clients[client];
+        let is_enabled = self.plan.ending_keys && !state.reader && !state.scripted;
+        if is_enabled && self.rng.below(2) == 0 {
+            let (key, writes) = (self.rng.below(EXPIRING_KEYS), self.rng.below(2) == 0);
             self.last_value += 1;
-            let (value, ms) = (self.last_value, 1 + self.rng.below(KEY_MS_MAX));
-            self.ask(
+            let (value, ms) = (self.last_value, 1 + self.rng.below(TTL_MS_MAX));
+            self.send_operation(
                 client,
                 match writes {
                     true => Operation::SetFor { key, value, ms },
@@ -181,23 +182,23 @@ impl World {
     }
 
     /// Sometimes pushes a value and publishes it.
-    fn tell(&mut self, client: usize) {
-        let own = &self.clients[client];
-        let tells = self.plan.tells && !own.reader && !own.scripted;
-        if tells && self.rng.below(2) == 0 {
+    fn maybe_publish(&mut self, client: usize) {
+        let state = &self.clients[client];
+        let is_enabled = self.plan.tells && !state.reader && !state.scripted;
+        if is_enabled && self.rng.below(2) == 0 {
             self.last_value += 1;
             let (key, value) = (self.rng.below(LISTS), self.last_value);
             // In a pipeline the message would go out although the push is redirected.
             let transaction = self.rng.below(2) == 0 || self.plan.redirects;
-            self.ask(client, Operation::Tell { key, value, transaction });
+            self.send_operation(client, Operation::Tell { key, value, transaction });
         }
     }
 
-    fn ask(&mut self, client: usize, operation: Operation) {
+    fn send_operation(&mut self, client: usize, operation: Operation) {
         let (now_ns, since) = (self.now_ns, self.since(operation));
-        let own = &mut self.clients[client];
-        let (connection, stale, machine) = (own.connection, own.reader, own.machine);
-        let Some(wire) = own.wire else { return };
+        let state = &mut self.clients[client];
+        let (connection, stale, machine) = (state.connection, state.reader, state.machine);
+        let Some(wire) = state.wire else { return };
         let record = Record {
             operation,
             asked_ns: now_ns,
@@ -205,10 +206,10 @@ impl World {
             connection,
             stale,
             cut: false,
-            ending: Ending::Unknown,
+            ending: Completion::Unknown,
         };
         let record = self.history.ask(record);
-        own.asked.push_back(Asked {
+        state.asked.push_back(PendingOperation {
             record: Some(record),
             operation: Some(operation),
             replies: Vec::new(),
@@ -227,7 +228,7 @@ impl World {
         if self.plan.hesitates && self.clients[client].asked.len() > 1 {
             let (first, rest) = bytes.split_at(bytes.len() / 2);
             self.send_bytes(wire, 0, first.to_vec(), 0);
-            self.send_bytes(wire, 0, rest.to_vec(), HESITATION_NS);
+            self.send_bytes(wire, 0, rest.to_vec(), MID_REQUEST_PAUSE_NS);
         } else {
             self.send_bytes(wire, 0, bytes, 0);
         }
@@ -244,15 +245,16 @@ impl World {
         }
         let machine = self.clients[client].machine;
         if !self.machines[machine].is_up() {
-            self.move_client(client, None);
+            self.schedule_reconnect(client, None);
             return false;
         }
         let core = self.any_core(machine);
-        let (conn, there) = self.new_end((machine, core));
-        let wire = self.wires.join([End::Client(client), there]);
+        let (conn, server_end) = self.new_end((machine, core));
+        let wire = self.wires.join([End::Client(client), server_end]);
         self.machines[machine].set_wire(conn, wire);
-        let (config, own) = (&self.machines[machine].config, &self.clients[client]);
-        let is_plain = !own.scripted && !own.listens && own.actor.is_none() && own.cache.is_none();
+        let (config, state) = (&self.machines[machine].config, &self.clients[client]);
+        let is_plain =
+            !state.scripted && !state.listens && state.actor.is_none() && state.cache.is_none();
         let replica_port = config
             .replica_port_of(config.port)
             .filter(|_| is_plain && self.last_connection.is_multiple_of(3));
@@ -260,25 +262,25 @@ impl World {
             .core_ports()
             .filter(|_| is_plain && replica_port.is_none() && !client.is_multiple_of(3));
         let accepted = match ports.map(|it| it.port_of(core, config.port)).or(replica_port) {
-            Some(port) => Waiting::AcceptedAt(conn, port),
-            None => Waiting::Accepted(conn),
+            Some(port) => QueuedInput::AcceptedAt(conn, port),
+            None => QueuedInput::Accepted(conn),
         };
         self.add(machine, core, accepted);
         self.last_connection += 1;
-        let own = &mut self.clients[client];
-        own.cores = ports.map(|ports| ports.cores.into());
-        own.wire = Some(wire);
-        own.connection = self.last_connection;
-        own.ended = false;
-        // A lone server has no READONLY.
+        let state = &mut self.clients[client];
+        state.cores = ports.map(|ports| ports.cores.into());
+        state.wire = Some(wire);
+        state.connection = self.last_connection;
+        state.ended = false;
+        // A standalone server has no READONLY.
         let has_followers = !self.is_growing || self.outcome.joined > 0;
-        own.reader = !own.scripted
+        state.reader = !state.scripted
             && self.rng.below(4) <= 2 * u64::from(replica_port.is_some())
             && has_followers;
-        own.reads_left = 1 + self.rng.below(READS_MAX);
-        own.writes_percent = [4, 50, 50][self.rng.below(3) as usize];
-        if own.reader {
-            own.asked.push_back(Asked {
+        state.reads_left = 1 + self.rng.below(READS_MAX);
+        state.writes_percent = [4, 50, 50][self.rng.below(3) as usize];
+        if state.reader {
+            state.asked.push_back(PendingOperation {
                 record: None,
                 operation: None,
                 replies: Vec::new(),
@@ -291,7 +293,7 @@ impl World {
     }
 
     /// Schedules a reconnect to `to`, or to a random machine.
-    fn move_client(&mut self, client: usize, to: Option<usize>) {
+    fn schedule_reconnect(&mut self, client: usize, to: Option<usize>) {
         let machine = to.unwrap_or_else(|| self.rng.below(self.machines.len() as u64) as usize);
         self.clients[client].machine = machine.min(self.machines.len() - 1);
         let delay_ns = self.rng.below(30_000_000);
@@ -299,24 +301,24 @@ impl World {
     }
 
     /// Handles a lost connection: operations in flight have unknown outcomes.
-    fn lose_client(&mut self, client: usize) {
-        for asked in self.clients[client].forget() {
-            self.leave_unknown(client, &asked);
+    fn abandon_pending(&mut self, client: usize) {
+        for pending in self.clients[client].forget() {
+            self.record_unknown(client, &pending);
         }
     }
 
-    fn leave_unknown(&mut self, client: usize, asked: &Asked) {
-        if let Some(operation) = asked.operation {
+    fn record_unknown(&mut self, client: usize, pending: &PendingOperation) {
+        if let Some(operation) = pending.operation {
             self.outcome.unknown += 1;
-            self.ask_again(client, operation);
+            self.retry_scripted(client, operation);
             // The run continues until a write succeeds.
-            let goes_on = self.calm && self.written_ns.is_none();
-            self.left += usize::from(goes_on && !self.clients[client].reader);
+            let awaits_write = self.calm && self.written_ns.is_none();
+            self.left += usize::from(awaits_write && !self.clients[client].reader);
         }
     }
 
     /// Retries a scripted operation.
-    fn ask_again(&mut self, client: usize, operation: Operation) {
+    fn retry_scripted(&mut self, client: usize, operation: Operation) {
         if self.clients[client].scripted {
             match self.plan.spreads {
                 // The node that MOVED names is the one for this operation.
@@ -332,35 +334,36 @@ impl World {
             return;
         }
         self.history.note(self.now_ns, || format!("client {client} is cut off"));
-        for record in self.clients[client].asked.iter().filter_map(|asked| asked.record) {
+        for record in self.clients[client].asked.iter().filter_map(|pending| pending.record) {
             self.outcome.cut_off += 1;
             self.history.cut(record);
         }
-        self.lose_client(client);
-        self.move_client(client, None);
+        self.abandon_pending(client);
+        self.schedule_reconnect(client, None);
     }
 
+    /// Times the client out, unless it has reconnected or received a reply meanwhile.
     pub fn on_patience(&mut self, client: usize, connection: u64, answers: u64) {
-        let own = &self.clients[client];
-        let waits = own.connection == connection && own.answers == answers;
-        if !waits || own.asked.is_empty() || self.patient {
+        let state = &self.clients[client];
+        let waits = state.connection == connection && state.answers == answers;
+        if !waits || state.asked.is_empty() || self.patient {
             return;
         }
         self.history.note(self.now_ns, || format!("client {client} has waited long enough"));
-        self.leave_node(client, None);
+        self.disconnect_client(client, None);
     }
 
     /// Disconnects the client, which reconnects to a random machine.
     pub fn drop_client(&mut self, client: usize) {
-        self.leave_node(client, None);
+        self.disconnect_client(client, None);
     }
 
-    fn leave_node(&mut self, client: usize, to: Option<usize>) {
+    fn disconnect_client(&mut self, client: usize, to: Option<usize>) {
         if let Some(wire) = self.clients[client].wire {
             self.close_end(wire, 0);
         }
-        self.lose_client(client);
-        self.move_client(client, to);
+        self.abandon_pending(client);
+        self.schedule_reconnect(client, to);
     }
 
     pub fn on_client_bytes(
@@ -383,98 +386,105 @@ impl World {
             return self.on_cache_bytes(client, bytes);
         }
         if self.clients[client].listens {
-            if !self.on_heard(client, bytes)? {
-                self.leave_node(client, None);
+            if !self.on_subscriber_bytes(client, bytes)? {
+                self.disconnect_client(client, None);
             }
             return Ok(());
         }
-        let mut elsewhere = None;
-        for asked in self.clients[client].on_bytes(bytes)? {
-            match self.on_answer(client, &asked)? {
+        let mut reconnect_to = None;
+        for pending in self.clients[client].on_bytes(bytes)? {
+            match self.on_reply(client, &pending)? {
                 Some(text) if text.starts_with("MOVED ") => {
-                    self.check_named_core(client, &text)?;
-                    self.clients[client].moved_to = named_node(&text)
+                    self.check_moved_port(client, &text)?;
+                    self.clients[client].moved_to = redirect_target(&text)
                 }
-                Some(text) => elsewhere = Some(named_node(&text)),
+                Some(text) => reconnect_to = Some(redirect_target(&text)),
                 None => {}
             }
         }
-        let own = &self.clients[client];
-        if own.asked.is_empty() && own.moved_to.is_some() {
-            elsewhere = Some(own.moved_to);
+        let state = &self.clients[client];
+        if state.asked.is_empty() && state.moved_to.is_some() {
+            reconnect_to = Some(state.moved_to);
         }
         if let Some(bytes) = self.clients[client].second_step() {
             self.send_bytes(wire, 0, bytes, 0);
         }
-        if let Some(to) = elsewhere {
-            self.leave_node(client, to);
+        if let Some(to) = reconnect_to {
+            self.disconnect_client(client, to);
         } else if self.clients[client].asked.is_empty() {
             let think_ns = think_ns(&mut self.rng);
             self.after(think_ns, Event::Step { client });
         } else {
-            self.await_answers(client);
+            self.schedule_timeout(client);
         }
         Ok(())
     }
 
     /// MOVED within a machine names the port of the core that has the slot.
-    fn check_named_core(&self, client: usize, text: &str) -> Result<(), String> {
-        let own = &self.clients[client];
-        if named_node(text) != Some(own.machine) || self.plan.spreads {
+    fn check_moved_port(&self, client: usize, text: &str) -> Result<(), String> {
+        let state = &self.clients[client];
+        if redirect_target(text) != Some(state.machine) || self.plan.spreads {
             return Ok(());
         }
-        let cores = own.cores.ok_or(format!("a node's port names the node: {text}"))?;
+        let cores = state.cores.ok_or(format!("a node's port names the node: {text}"))?;
         let slot = text.split(' ').nth(1).and_then(|slot| slot.parse().ok()).ok_or(text)?;
-        let count = usize::from(self.machines[own.machine].shards());
-        let home = home_of(shard_of_slot(slot, count), count, cores);
-        let port = own.machine as u16 + 1 + (home + 1) * PORT_STEP;
-        text.ends_with(&format!(":{port}")).then_some(()).ok_or(format!("not core {home}: {text}"))
+        let count = usize::from(self.machines[state.machine].shards());
+        let owner = home_of(shard_of_slot(slot, count), count, cores);
+        let port = state.machine as u16 + 1 + (owner + 1) * PORT_STEP;
+        text.ends_with(&format!(":{port}")).then_some(()).ok_or(format!("not core {owner}: {text}"))
     }
 
     /// Records a reply. Returns its error if the client should try another node.
-    fn on_answer(&mut self, client: usize, asked: &Asked) -> Result<Option<String>, String> {
-        if asked.replies.iter().any(|reply| matches!(reply, Reply::Error(text) if text == IN_DOUBT))
+    fn on_reply(
+        &mut self,
+        client: usize,
+        pending: &PendingOperation,
+    ) -> Result<Option<String>, String> {
+        if pending
+            .replies
+            .iter()
+            .any(|reply| matches!(reply, Reply::Error(text) if text == IN_DOUBT))
         {
             self.outcome.in_doubt += 1;
-            asked.record.into_iter().for_each(|record| self.history.cut(record));
-            self.leave_unknown(client, asked);
+            pending.record.into_iter().for_each(|record| self.history.cut(record));
+            self.record_unknown(client, pending);
             return Ok(Some(IN_DOUBT.into()));
         }
-        let (Some(number), Some(operation)) = (asked.record, asked.operation) else {
-            let said = &asked.replies[0];
-            let fine = matches!(said, Reply::Simple(_));
-            return fine.then_some(None).ok_or(format!("READONLY was answered {said:?}"));
+        let (Some(number), Some(operation)) = (pending.record, pending.operation) else {
+            let first_reply = &pending.replies[0];
+            let is_ok = matches!(first_reply, Reply::Simple(_));
+            return is_ok.then_some(None).ok_or(format!("READONLY was answered {first_reply:?}"));
         };
-        if let Some(text) = refusal(&asked.replies)? {
+        if let Some(text) = refusal(&pending.replies)? {
             if text.starts_with(UNALIGNED) && !self.clients[client].reader {
                 return Err(format!("{operation:?} without READONLY was answered {text}"));
             }
-            self.history.end(number, Ending::Refused);
+            self.history.end(number, Completion::Refused);
             self.outcome.refused += 1;
             self.outcome.redirected += usize::from(text.starts_with("MOVED "));
-            let own = &self.clients[client];
-            let extra = asked.since.is_some()
+            let state = &self.clients[client];
+            let extra = pending.since.is_some()
                 || matches!(
                     operation,
                     Operation::SetFor { .. } | Operation::GetWhile { .. } | Operation::Tell { .. }
                 );
-            self.left += usize::from(!own.scripted && !own.reader && !extra);
+            self.left += usize::from(!state.scripted && !state.reader && !extra);
             self.history.note(self.now_ns, || format!("client {client}: {operation:?}: {text}"));
-            self.ask_again(client, operation);
-            let stays =
+            self.retry_scripted(client, operation);
+            let keeps_connection =
                 text.contains("MISCONF") || text.starts_with("CROSSSLOT ") || text == WATCHED;
-            return Ok((!stays).then(|| text.to_owned()));
+            return Ok((!keeps_connection).then(|| text.to_owned()));
         }
-        let seen = operation.read(&asked.replies)?;
-        self.check_holders(asked)?;
+        let observed = operation.read(&pending.replies)?;
+        self.check_holders(pending)?;
         self.history.note(self.now_ns, || {
-            let shown = match &seen {
-                Seen::Elements(elements) => format!("{} elements", elements.len()),
+            let shown = match &observed {
+                Observed::Elements(elements) => format!("{} elements", elements.len()),
                 other => format!("{other:?}"),
             };
             format!("client {client}: {operation:?}: {shown}")
         });
-        self.history.end(number, Ending::Done { at_ns: self.now_ns, seen });
+        self.history.end(number, Completion::Done { at_ns: self.now_ns, seen: observed });
         self.outcome.done += 1;
         self.outcome.transactions += usize::from(matches!(operation, Operation::Transaction(_)));
         let record = self.history.get(number);
@@ -490,12 +500,12 @@ impl World {
 }
 
 fn think_ns(rng: &mut Rng) -> u64 {
-    let most_ns = if rng.below(10) == 0 { 300_000_000 } else { 10_000_000 };
-    rng.below(most_ns)
+    let max_ns = if rng.below(10) == 0 { 300_000_000 } else { 10_000_000 };
+    rng.below(max_ns)
 }
 
 /// The machine named by `READONLY This node follows node 2. …` or `MOVED 7 host:2`.
-fn named_node(text: &str) -> Option<usize> {
+fn redirect_target(text: &str) -> Option<usize> {
     let (_, rest) = if text.starts_with("MOVED ") {
         text.rsplit_once(':')?
     } else {

@@ -2,7 +2,7 @@ use engine::rng::Rng;
 use replication::buggify::{self, Point};
 use replication::fault::Fault;
 
-use super::faults::Mood;
+use super::faults::FaultMix;
 use super::outcome::Outcome;
 use super::plan::{Plan, Trouble};
 pub use super::planted::plan;
@@ -224,12 +224,12 @@ fn one_more_kind_of_troubles_moves_nothing_else() {
     let mut absent = 0;
     for seed in 0..100 {
         let plan = plan(seed);
-        let mood = |kinds: &[Trouble]| {
+        let fault_mix = |kinds: &[Trouble]| {
             let mut rng = Rng::new(seed);
-            (Mood::random(kinds, &plan, &mut rng).kinds, rng.next_u64())
+            (FaultMix::random(kinds, &plan, &mut rng).kinds, rng.next_u64())
         };
-        let (before, next) = mood(&Trouble::ALL);
-        let (after, same) = mood(&[&Trouble::ALL[..], &[Trouble::Kill]].concat());
+        let (before, next) = fault_mix(&Trouble::ALL);
+        let (after, same) = fault_mix(&[&Trouble::ALL[..], &[Trouble::Kill]].concat());
         assert_eq!((&after[..before.len()], same), (&before[..], next));
         absent += usize::from(after.len() == before.len());
     }
@@ -238,8 +238,8 @@ fn one_more_kind_of_troubles_moves_nothing_else() {
 
 #[test]
 fn every_fault_has_its_test() {
-    let has_one = |fault: &Fault| KEPT.iter().any(|(kept, _)| kept == fault);
-    assert!(Fault::OF_CLUSTERS.iter().chain(&Fault::OF_SPREAD).all(has_one));
+    let has_seed = |fault: &Fault| KEPT.iter().any(|(kept, _)| kept == fault);
+    assert!(Fault::OF_CLUSTERS.iter().chain(&Fault::OF_SPREAD).all(has_seed));
 }
 
 /// The bug leaves a COPY's source out of its transaction. Single keys and pairs still look valid,
@@ -255,25 +255,26 @@ fn copies_of_what_was_lost_are_found_by_the_graph_of_several_keys() {
 }
 
 /// Brute-force reference: tries every order.
-fn is_linearizable(left: &[Access], value: Option<u64>) -> bool {
+fn is_linearizable(remaining: &[Access], value: Option<u64>) -> bool {
     // Unanswered writes need not have taken effect.
-    if left.iter().all(|access| access.writes && access.answered_ns == u64::MAX) {
+    if remaining.iter().all(|access| access.writes && access.answered_ns == u64::MAX) {
         return true;
     }
-    let first_answer_ns = left.iter().map(|access| access.answered_ns).min().unwrap_or(u64::MAX);
-    (0..left.len()).any(|place| {
-        let next = left[place];
-        let may_come = next.asked_ns <= first_answer_ns && (next.writes || next.value == value);
-        let mut rest = left.to_vec();
-        rest.remove(place);
-        may_come && is_linearizable(&rest, next.value)
+    let first_answer_ns =
+        remaining.iter().map(|access| access.answered_ns).min().unwrap_or(u64::MAX);
+    (0..remaining.len()).any(|index| {
+        let next = remaining[index];
+        let may_be_next = next.asked_ns <= first_answer_ns && (next.writes || next.value == value);
+        let mut rest = remaining.to_vec();
+        rest.remove(index);
+        may_be_next && is_linearizable(&rest, next.value)
     })
 }
 
 #[test]
 fn the_register_check_says_what_a_search_of_all_orders_says() {
     let mut rng = Rng::new(1);
-    let mut right = 0;
+    let mut valid = 0;
     for case in 0..20_000 {
         let count = 2 + rng.below(5);
         let history: Vec<Access> = (1..=count)
@@ -282,15 +283,15 @@ fn the_register_check_says_what_a_search_of_all_orders_says() {
                 let read = rng.below(count + 1);
                 let value = if writes { number } else { read };
                 let asked_ns = 1 + rng.below(12);
-                let known = !writes || rng.below(4) > 0;
-                let answered_ns = if known { asked_ns + 1 + rng.below(6) } else { u64::MAX };
+                let is_answered = !writes || rng.below(4) > 0;
+                let answered_ns = if is_answered { asked_ns + 1 + rng.below(6) } else { u64::MAX };
                 let value = (value > 0).then_some(value);
                 Access { value, writes, asked_ns, answered_ns }
             })
             .collect();
         let expected = is_linearizable(&history, None);
         assert_eq!(check(&history).is_ok(), expected, "case {case}: {history:#?}");
-        right += usize::from(expected);
+        valid += usize::from(expected);
     }
-    assert!((2_000..18_000).contains(&right), "{right} are right");
+    assert!((2_000..18_000).contains(&valid), "{valid} are right");
 }

@@ -48,8 +48,8 @@ impl World {
 
     pub fn retime_one(&mut self, machine: usize) {
         if self.machines[machine].config.election_timeout_ms != self.timeouts.now_ms {
-            let back_ns = self.timeouts.rng.below(20_000_000);
-            self.stop(machine, false, back_ns);
+            let downtime_ns = self.timeouts.rng.below(20_000_000);
+            self.stop(machine, false, downtime_ns);
         }
     }
 

@@ -31,9 +31,11 @@ impl Lists {
 
     /// Up to `count` random lists that are not in `others`.
     fn random(rng: &mut Rng, count: u64, others: Lists) -> Lists {
-        let mut left: Vec<u64> = (0..LISTS).filter(|list| others.0 & 1 << list == 0).collect();
-        let count = count.min(left.len() as u64);
-        let drawn = (0..count).map(|_| left.swap_remove(rng.below(left.len() as u64) as usize));
+        let mut candidates: Vec<u64> =
+            (0..LISTS).filter(|list| others.0 & 1 << list == 0).collect();
+        let count = count.min(candidates.len() as u64);
+        let drawn =
+            (0..count).map(|_| candidates.swap_remove(rng.below(candidates.len() as u64) as usize));
         Lists(drawn.fold(0, |lists, list| lists | 1 << list))
     }
 }
@@ -107,8 +109,8 @@ impl Transactions {
         let writes = if write { 1 + self.rng.below(3) } else { 0 };
         let to = Lists::random(&mut self.rng, writes, Lists(0));
         let reads = if write { self.rng.below(3) } else { 1 + self.rng.below(3) };
-        let of = Lists::random(&mut self.rng, reads, to);
-        Transaction::Append { tag, to, of }
+        let read_lists = Lists::random(&mut self.rng, reads, to);
+        Transaction::Append { tag, to, of: read_lists }
     }
 
     fn move_amount(&mut self) -> Transaction {
@@ -169,8 +171,10 @@ impl Transaction {
                 let account = |number| Object::Account { bank, number };
                 vec![(account(from), number * 2 + 1), (account(to), number * 2)]
             }
-            Transaction::Add { sets, member } => vec![(Object::Sets(sets), added(member))],
-            Transaction::Shift { sets, member } => vec![(Object::Sets(sets), shifted(member))],
+            Transaction::Add { sets, member } => vec![(Object::Sets(sets), add_element_id(member))],
+            Transaction::Shift { sets, member } => {
+                vec![(Object::Sets(sets), shift_element_id(member))]
+            }
             Transaction::Copy { number } => vec![(Object::Copy(number), number)],
             Transaction::Audit { .. }
             | Transaction::Members { .. }
@@ -178,21 +182,23 @@ impl Transaction {
         }
     }
 
-    /// Like [`Transaction::puts`], but empty if `sights` show that the source was missing.
-    pub fn puts_having_seen(&self, sights: &[(Object, Observation)]) -> Vec<(Object, u64)> {
+    /// Like [`Transaction::puts`], but empty if `observations` show that the source was missing.
+    pub fn puts_having_seen(&self, observations: &[(Object, Observation)]) -> Vec<(Object, u64)> {
         let puts = match self {
-            Transaction::Copy { .. } => sights.is_empty(),
-            _ => !sights.iter().any(|(_, sight)| matches!(sight, Observation::Lacks(_))),
+            Transaction::Copy { .. } => observations.is_empty(),
+            _ => !observations
+                .iter()
+                .any(|(_, observation)| matches!(observation, Observation::Lacks(_))),
         };
         if puts { self.puts() } else { Vec::new() }
     }
 
     /// Commands, with `;` between.
     pub fn words(&self) -> String {
-        let words = match *self {
-            Transaction::Append { tag, to, of } => {
+        let text = match *self {
+            Transaction::Append { tag, to, of: read_lists } => {
                 let pushes = to.iter().map(|list| format!("RPUSH t{list} {tag}"));
-                let ranges = of.iter().map(|list| format!("LRANGE t{list} 0 -1"));
+                let ranges = read_lists.iter().map(|list| format!("LRANGE t{list} 0 -1"));
                 pushes.chain(ranges).collect::<Vec<_>>().join(";")
             }
             Transaction::Move { number, from, to } => {
@@ -206,18 +212,18 @@ impl Transaction {
             Transaction::Add { sets, member } => format!("SADD s{sets}:a {member}"),
             Transaction::Shift { sets, member } => format!("SMOVE s{sets}:a s{sets}:b {member}"),
             Transaction::Members { sets } => format!("SMEMBERS s{sets}:a;SMEMBERS s{sets}:b"),
-            Transaction::Copy { number } => format!("COPY t{} k{number}", copied_by(number)),
+            Transaction::Copy { number } => format!("COPY t{} k{number}", copy_source(number)),
             Transaction::Copies { first, count } => {
                 let ranges = (first..first + count).map(|number| format!("LRANGE k{number} 0 -1"));
                 ranges.collect::<Vec<_>>().join(";")
             }
         };
-        if self.commands() > 1 { format!("MULTI;{words};EXEC") } else { words }
+        if self.command_count() > 1 { format!("MULTI;{text};EXEC") } else { text }
     }
 
-    fn commands(&self) -> usize {
+    fn command_count(&self) -> usize {
         match self {
-            Transaction::Append { to, of, .. } => to.len() + of.len(),
+            Transaction::Append { to, of: read_lists, .. } => to.len() + read_lists.len(),
             Transaction::Move { .. } | Transaction::Members { .. } => 2,
             Transaction::Copies { count, .. } => *count as usize,
             _ => 1,
@@ -225,107 +231,116 @@ impl Transaction {
     }
 
     pub fn reply_count(&self) -> usize {
-        let commands = self.commands();
+        let commands = self.command_count();
         if commands > 1 { commands + 2 } else { 1 }
     }
 
     /// Parses the last reply into observations.
     pub fn read(&self, reply: &Reply) -> Result<Vec<(Object, Observation)>, String> {
-        let wrong = || format!("{self:?} was answered {reply:?}");
+        let unexpected = || format!("{self:?} was answered {reply:?}");
         let parts = match reply {
-            Reply::Many(parts) if self.commands() > 1 => &parts[..],
+            Reply::Many(parts) if self.command_count() > 1 => &parts[..],
             one => std::slice::from_ref(one),
         };
-        if parts.len() != self.commands() {
-            return Err(wrong());
+        if parts.len() != self.command_count() {
+            return Err(unexpected());
         }
-        let sights = match (*self, parts) {
-            (Transaction::Append { to, of, .. }, parts) => appended(to, of, parts),
+        let observations = match (*self, parts) {
+            (Transaction::Append { to, of: read_lists, .. }, parts) => {
+                observe_lists(to, read_lists, parts)
+            }
             (Transaction::Move { number, from, to }, parts) => {
                 let accounts = [from, to].into_iter().zip(parts);
-                balances(number / MOVES_MAX, accounts)
+                observe_balances(number / MOVES_MAX, accounts)
             }
             (Transaction::Audit { bank }, [Reply::Many(parts)]) => {
                 let sum = parts.iter().filter_map(integer).map(i128::from).sum::<i128>();
                 if sum != 0 {
-                    return Err(format!("the accounts have {sum} too much: {}", wrong()));
+                    return Err(format!("the accounts have {sum} too much: {}", unexpected()));
                 }
-                balances(bank, (0..).zip(parts))
+                observe_balances(bank, (0..).zip(parts))
             }
             (Transaction::Add { .. }, [Reply::Integer(1)]) => Some(Vec::new()),
             (Transaction::Shift { sets, member }, [Reply::Integer(shifts @ 0..=1)]) => {
-                let was = added(member);
-                let sight =
-                    if *shifts == 1 { Observation::Has(was) } else { Observation::Lacks(was) };
-                Some(vec![(Object::Sets(sets), sight)])
+                let element = add_element_id(member);
+                let observation = if *shifts == 1 {
+                    Observation::Has(element)
+                } else {
+                    Observation::Lacks(element)
+                };
+                Some(vec![(Object::Sets(sets), observation)])
             }
             (Transaction::Members { sets }, [left, right]) => {
                 let (left, right) = (elements(left), elements(right));
                 let both =
                     left.iter().flatten().find(|one| right.iter().flatten().any(|o| o == *one));
                 if let Some(member) = both {
-                    return Err(format!("{member} is in both sets: {}", wrong()));
+                    return Err(format!("{member} is in both sets: {}", unexpected()));
                 }
                 left.zip(right).map(|(left, right)| vec![members(sets, &left, &right)])
             }
             (Transaction::Copy { number }, [Reply::Integer(copied @ 0..=1)]) => {
-                let nothing = (Object::List(copied_by(number)), Observation::All(Vec::new()));
+                let nothing = (Object::List(copy_source(number)), Observation::All(Vec::new()));
                 Some(if *copied == 1 { Vec::new() } else { vec![nothing] })
             }
             (Transaction::Copies { first, .. }, parts) => copies(first, parts),
             _ => None,
         };
-        sights.ok_or_else(wrong)
+        observations.ok_or_else(unexpected)
     }
 }
 
-fn appended(to: Lists, of: Lists, parts: &[Reply]) -> Option<Vec<(Object, Observation)>> {
+fn observe_lists(
+    to: Lists,
+    read_lists: Lists,
+    parts: &[Reply],
+) -> Option<Vec<(Object, Observation)>> {
     let (lengths, ranges) = parts.split_at(to.len());
     let lengths = to.iter().zip(lengths).map(|(list, length)| {
         Some((Object::List(list), Observation::Length(integer(length)?.try_into().ok()?)))
     });
-    let ranges = of
+    let ranges = read_lists
         .iter()
         .zip(ranges)
         .map(|(list, range)| Some((Object::List(list), Observation::All(elements(range)?))));
     lengths.chain(ranges).collect()
 }
 
-fn balances<'a>(
+fn observe_balances<'a>(
     bank: u64,
     accounts: impl Iterator<Item = (u64, &'a Reply)>,
 ) -> Option<Vec<(Object, Observation)>> {
-    let sights = accounts.map(|(number, balance)| {
-        let moves = moves_of(bank, integer(balance)?);
+    let observations = accounts.map(|(number, balance)| {
+        let moves = decode_transfers(bank, integer(balance)?);
         Some((Object::Account { bank, number }, Observation::All(moves)))
     });
-    sights.collect()
+    observations.collect()
 }
 
 fn members(sets: u64, left: &[u64], right: &[u64]) -> (Object, Observation) {
-    let shifts = right.iter().map(|member| shifted(*member));
-    let all = left.iter().chain(right).map(|member| added(*member)).chain(shifts);
+    let shifts = right.iter().map(|member| shift_element_id(*member));
+    let all = left.iter().chain(right).map(|member| add_element_id(*member)).chain(shifts);
     (Object::Sets(sets), Observation::All(all.collect()))
 }
 
 fn copies(first: u64, parts: &[Reply]) -> Option<Vec<(Object, Observation)>> {
-    let sights = (first..).zip(parts).map(|(number, part)| {
-        let of = Object::List(copied_by(number));
-        let seen = Observation::Copied { number, of, all: elements(part)? };
+    let observations = (first..).zip(parts).map(|(number, part)| {
+        let source = Object::List(copy_source(number));
+        let seen = Observation::Copied { number, of: source, all: elements(part)? };
         Some((Object::Copy(number), seen))
     });
-    sights.collect()
+    observations.collect()
 }
 
-fn copied_by(number: u64) -> u64 {
+fn copy_source(number: u64) -> u64 {
     number % LISTS
 }
 
-fn added(member: u64) -> u64 {
+fn add_element_id(member: u64) -> u64 {
     member * 2
 }
 
-fn shifted(member: u64) -> u64 {
+fn shift_element_id(member: u64) -> u64 {
     member * 2 + 1
 }
 
@@ -334,7 +349,7 @@ fn amount_of(number: u64) -> i64 {
 }
 
 /// Decodes a balance into its transfers, as balanced ternary.
-fn moves_of(bank: u64, mut balance: i64) -> Vec<u64> {
+fn decode_transfers(bank: u64, mut balance: i64) -> Vec<u64> {
     let mut moves = Vec::new();
     for number in bank * MOVES_MAX.. {
         if balance == 0 {

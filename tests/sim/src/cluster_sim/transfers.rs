@@ -16,7 +16,7 @@ use super::plan::Plan;
 use super::tests::plan;
 use super::world::World;
 use crate::sim::files::PIECE_BYTES;
-use crate::sim::node::Waiting;
+use crate::sim::node::QueuedInput;
 
 const SEEDS: u64 = 6;
 /// Repetitions of a scenario that one attempt rarely reaches.
@@ -26,7 +26,7 @@ const VALUE_BYTES: usize = 20_000;
 /// Fast enough to transfer a checkpoint before the next is made.
 const BYTES_PER_SECOND: u64 = 64 << 20;
 /// Downtime in which more is written than the leader retains.
-const AWAY_NS: u64 = 1_500 * MS;
+const DOWNTIME_NS: u64 = 1_500 * MS;
 /// Timeout for a transfer to begin.
 const BEGIN_NS_MAX: u64 = 8_000 * MS;
 const CAUGHT_UP_NS_MAX: u64 = 10_000 * MS;
@@ -38,7 +38,7 @@ const ALL_BYTES: usize = 1 << 26;
 type Scenario = fn(&mut World) -> Result<bool, String>;
 
 /// Three nodes with little log retention, one shard, and clients that write all the time.
-fn begin(seed: u64) -> Result<World, String> {
+fn start_cluster(seed: u64) -> Result<World, String> {
     let (nodes, shards, cores, operations) = (3, 1, 1, usize::MAX / 2);
     let kinds = 0;
     let plan = Plan { nodes, shards, cores, operations, kinds, forgetful: true, ..plan(seed) };
@@ -48,7 +48,7 @@ fn begin(seed: u64) -> Result<World, String> {
         world.stop(machine, false, 1);
     }
     world.run_until(BEGIN_NS_MAX, "a leader", |world| !world.leaders.is_empty())?;
-    world.run_for(AWAY_NS)?;
+    world.run_for(DOWNTIME_NS)?;
     let (machine, mut rng) = (leader(&world), Rng::new(seed));
     for key in ["first", "second", "third"] {
         // Random letters resist compression.
@@ -60,19 +60,19 @@ fn begin(seed: u64) -> Result<World, String> {
 
 /// Runs until a lagging follower has part of a checkpoint, and returns the follower. The second
 /// piece's arrival proves that the first was acknowledged.
-fn send_part(world: &mut World) -> Result<usize, String> {
+fn start_transfer(world: &mut World) -> Result<usize, String> {
     let follower = others(leader(world))[0];
-    world.stop(follower, false, AWAY_NS);
+    world.stop(follower, false, DOWNTIME_NS);
     world.run_until(BEGIN_NS_MAX, PART, |world| {
-        let own = &world.machines[follower];
+        let receiver = &world.machines[follower];
         // The follower's own checkpoints never exceed its applied index.
         let is_sent = |name: &str| {
             let finished = name.strip_suffix(".new").and_then(parse_name);
-            finished.is_some_and(|(_, at)| at > seen(own).applied)
+            finished.is_some_and(|(_, at)| at > seen(receiver).applied)
         };
         // An encrypted file begins with the page of its label.
-        let label_bytes = if own.config.encryption.keyring.is_on() { PAGE_BYTES } else { 0 };
-        own.node().is_some_and(|node| {
+        let label_bytes = if receiver.config.encryption.keyring.is_on() { PAGE_BYTES } else { 0 };
+        receiver.node().is_some_and(|node| {
             let files = node.disk.files.list();
             files
                 .iter()
@@ -86,13 +86,13 @@ fn send_part(world: &mut World) -> Result<usize, String> {
 fn await_caught_up(world: &mut World, machine: usize) -> Result<(), String> {
     let last = seen(&world.machines[leader(world)]).last;
     world.run_until(CAUGHT_UP_NS_MAX, "what the others have", |world| {
-        let own = &world.machines[machine];
-        own.is_up() && seen(own).applied >= last
+        let receiver = &world.machines[machine];
+        receiver.is_up() && seen(receiver).applied >= last
     })
 }
 
-fn the_receiver_starts_again(world: &mut World) -> Result<bool, String> {
-    let follower = send_part(world)?;
+fn receiver_restarts(world: &mut World) -> Result<bool, String> {
+    let follower = start_transfer(world)?;
     // Stop writing, or a newer checkpoint would be sent instead.
     world.left = 0;
     world.stop(follower, true, MS);
@@ -101,8 +101,8 @@ fn the_receiver_starts_again(world: &mut World) -> Result<bool, String> {
 }
 
 /// The sender is re-elected, since the third node is paused, and sends another checkpoint.
-fn the_sender_starts_again(world: &mut World) -> Result<bool, String> {
-    let follower = send_part(world)?;
+fn sender_restarts(world: &mut World) -> Result<bool, String> {
+    let follower = start_transfer(world)?;
     let sender = leader(world);
     let third = others(sender).into_iter().find(|other| *other != follower).expect("of three");
     world.machines[third].paused_until_ns = world.now_ns + 2_000 * MS;
@@ -116,7 +116,7 @@ fn the_sender_starts_again(world: &mut World) -> Result<bool, String> {
 
 /// The sender stops. The third node catches the receiver up from memory, and hands over to it. The
 /// old sender then needs a checkpoint from the receiver.
-fn the_receiver_leads(world: &mut World) -> Result<bool, String> {
+fn receiver_becomes_leader(world: &mut World) -> Result<bool, String> {
     let sender = leader(world);
     for machine in others(sender) {
         world.machines[machine].config.catch_up_memory_bytes =
@@ -127,9 +127,9 @@ fn the_receiver_leads(world: &mut World) -> Result<bool, String> {
     if leader(world) != sender {
         return Ok(false);
     }
-    let follower = match send_part(world) {
+    let follower = match start_transfer(world) {
         // The follower caught up without a checkpoint.
-        Err(what) if what.starts_with(PART) => return Ok(false),
+        Err(error) if error.starts_with(PART) => return Ok(false),
         sent => sent?,
     };
     world.stop(sender, false, 4_000 * MS);
@@ -139,7 +139,7 @@ fn the_receiver_leads(world: &mut World) -> Result<bool, String> {
         return Ok(false);
     }
     await_caught_up(world, follower)?;
-    world.add_to_all(third, || Waiting::Failover);
+    world.add_to_all(third, || QueuedInput::Failover);
     world.run_for(2_000 * MS)?;
     if leader(world) != follower {
         return Ok(false);
@@ -151,12 +151,12 @@ fn the_receiver_leads(world: &mut World) -> Result<bool, String> {
 
 /// The follower's acknowledgements are lost, then some entries too. The leader assumes that it
 /// lacks all unacknowledged entries.
-fn the_receiver_has_come_further(world: &mut World) -> Result<bool, String> {
+fn receiver_is_ahead(world: &mut World) -> Result<bool, String> {
     for machine in 0..3 {
         world.machines[machine].config.catch_up_memory_bytes = 1_500;
         world.stop(machine, false, MS);
     }
-    world.run_for(AWAY_NS)?;
+    world.run_for(DOWNTIME_NS)?;
     let sender = leader(world);
     for _ in 0..ROUNDS {
         let follower = others(sender)[world.rng.below(2) as usize];
@@ -164,9 +164,9 @@ fn the_receiver_has_come_further(world: &mut World) -> Result<bool, String> {
         world.run_for(150 * MS)?;
         ask_once(world, sender, &[&["BGSAVE"]]);
         world.run_for(20 * MS)?;
-        let own = world.wires.of_machine(follower);
+        let follower_wires = world.wires.of_machine(follower);
         for wire in world.wires.of_machine(sender) {
-            if own.contains(&wire) {
+            if follower_wires.contains(&wire) {
                 world.break_wire(wire);
             }
         }
@@ -181,15 +181,15 @@ fn the_receiver_has_come_further(world: &mut World) -> Result<bool, String> {
 }
 
 /// During a rebuild, a second checkpoint is on disk before the Raft group knows of it.
-fn memory_is_read_beside(world: &mut World) -> Result<bool, String> {
-    let follower = send_part(world)?;
+fn transfer_during_rebuild(world: &mut World) -> Result<bool, String> {
+    let follower = start_transfer(world)?;
     let sender = leader(world);
     world.machines[follower].memory_stands_until_ns = u64::MAX;
-    let installs = |world: &World| {
-        let own = &world.machines[follower];
-        own.node().is_some_and(|node| node.disk.is_reading_memory())
+    let is_rebuilding = |world: &World| {
+        let receiver = &world.machines[follower];
+        receiver.node().is_some_and(|node| node.disk.is_reading_memory())
     };
-    world.run_until(CAUGHT_UP_NS_MAX, "memory to be read", installs)?;
+    world.run_until(CAUGHT_UP_NS_MAX, "memory to be read", is_rebuilding)?;
     let index = seen(&world.machines[follower]).applied;
     let pairs = [(follower, sender), (sender, follower)];
     world.wires.cut = pairs.into();
@@ -212,53 +212,53 @@ fn memory_is_read_beside(world: &mut World) -> Result<bool, String> {
 }
 
 /// Returns how many seeds reached the scenario.
-fn try_all(scenario: Scenario) -> Result<usize, String> {
+fn run_all_seeds(scenario: Scenario) -> Result<usize, String> {
     let mut times = 0;
     for seed in 0..SEEDS {
-        let mut world = begin(seed)?;
-        let done = scenario(&mut world).and_then(|came| {
+        let mut world = start_cluster(seed)?;
+        let done = scenario(&mut world).and_then(|was_reached| {
             world.left = 0;
-            world.live().map(|()| came)
+            world.live().map(|()| was_reached)
         });
-        times += usize::from(done.map_err(|what| format!("seed {seed}: {what}"))?);
+        times += usize::from(done.map_err(|error| format!("seed {seed}: {error}"))?);
     }
     Ok(times)
 }
 
 /// The scenario must pass, and must fail with `fault` planted.
 fn check(scenario: Scenario, fault: Fault) {
-    let times = try_all(scenario).unwrap();
+    let times = run_all_seeds(scenario).unwrap();
     assert!(times > 0, "it never came to be");
     plant(Some(fault));
-    let verdict = catch_unwind(AssertUnwindSafe(|| try_all(scenario)));
+    let result = catch_unwind(AssertUnwindSafe(|| run_all_seeds(scenario)));
     plant(None);
-    println!("{fault:?}: {times} of {SEEDS}: {:?}", verdict.as_ref().ok());
-    assert!(!matches!(verdict, Ok(Ok(_))), "{fault:?} is not found");
+    println!("{fault:?}: {times} of {SEEDS}: {:?}", result.as_ref().ok());
+    assert!(!matches!(result, Ok(Ok(_))), "{fault:?} is not found");
 }
 
 #[test]
 fn a_receiver_that_starts_again_is_sent_the_beginning() {
-    check(the_receiver_starts_again, Fault::RestartUnsaid);
+    check(receiver_restarts, Fault::RestartUnsaid);
 }
 
 #[test]
 fn a_sender_that_starts_again_sends_another_one() {
-    check(the_sender_starts_again, Fault::FirstReceivedKept);
+    check(sender_restarts, Fault::FirstReceivedKept);
 }
 
 #[test]
 #[ignore = "a long search"]
 fn a_receiver_that_leads_waits_for_no_checkpoint() {
-    check(the_receiver_leads, Fault::AbandonedAwaited);
+    check(receiver_becomes_leader, Fault::AbandonedAwaited);
 }
 
 #[test]
 #[ignore = "a long search"]
 fn a_receiver_that_has_come_further_says_so() {
-    check(the_receiver_has_come_further, Fault::FurtherUnsaid);
+    check(receiver_is_ahead, Fault::FurtherUnsaid);
 }
 
 #[test]
 fn memory_is_read_from_what_the_group_has_heard_of() {
-    check(memory_is_read_beside, Fault::UnheardRead);
+    check(transfer_during_rebuild, Fault::UnheardRead);
 }

@@ -4,40 +4,41 @@
 use engine::rng::Rng;
 use replication::group::NodeId;
 use replication::version::{Version, Versions};
-use server::mesh::members::MembersOrder;
+use server::mesh::members::MembershipChange;
 
 use super::plan::Plan;
 use super::world::{Event, World};
 
-const MOST: u16 = Version::NEWEST.0;
+const VERSION_MAX: u16 = Version::NEWEST.0;
 const PERIOD_NS: u64 = 600_000_000;
-const BACK_NS_MAX: u64 = 20_000_000;
+const DOWNTIME_NS_MAX: u64 = 20_000_000;
 
 pub struct Upgrades {
     /// A separate generator: see [`Plan::upgrades_of`].
     rng: Rng,
     /// The highest version requested, and the highest that any group reached.
-    ordered: Version,
+    requested: Version,
     raised: Version,
 }
 
 impl Upgrades {
     pub fn new(plan: &Plan) -> Upgrades {
         let rng = Rng::new(plan.seed ^ 0x0009_7ade);
-        Upgrades { rng, ordered: Version(1), raised: Version(1) }
+        Upgrades { rng, requested: Version(1), raised: Version(1) }
     }
 }
 
-fn program(most: u16) -> Versions {
-    Versions { least: Version(1), most: Version(most) }
+fn versions_up_to(max_version: u16) -> Versions {
+    Versions { least: Version(1), most: Version(max_version) }
 }
 
 impl World {
     /// Starts the cluster at version 1, on random binaries.
     pub fn begin_upgrades(&mut self) {
         for machine in &mut self.machines {
-            let [one, other] = [0; 2].map(|_| 1 + self.upgrades.rng.below(MOST.into()) as u16);
-            machine.config.applied = program(one.max(other));
+            let [one, other] =
+                [0; 2].map(|_| 1 + self.upgrades.rng.below(VERSION_MAX.into()) as u16);
+            machine.config.applied = versions_up_to(one.max(other));
             if let Some(cluster) = &mut machine.config.cluster {
                 cluster.founded = Version(1);
             }
@@ -45,10 +46,10 @@ impl World {
         self.upgrade_later();
     }
 
-    /// A machine that is to join runs the newest program.
+    /// A machine that is to join runs the newest binary.
     pub fn upgrade_new(&mut self, machine: usize) {
         if self.plan.upgrades {
-            self.machines[machine].config.applied = program(MOST);
+            self.machines[machine].config.applied = versions_up_to(VERSION_MAX);
         }
     }
 
@@ -62,99 +63,102 @@ impl World {
             return;
         }
         let machine = self.upgrades.rng.below(self.machines.len() as u64) as usize;
-        let any = 1 + self.upgrades.rng.below(MOST.into()) as u16;
+        let random_version = 1 + self.upgrades.rng.below(VERSION_MAX.into()) as u16;
         let raised = self.upgrades.raised.0;
-        let next = MOST.min(raised + 1);
+        let next = VERSION_MAX.min(raised + 1);
         match self.upgrades.rng.below(8) {
-            0 => self.raise(any),
-            1..4 => self.raise(next),
+            0 => self.raise_version(random_version),
+            1..4 => self.raise_version(next),
             4 => {
                 // Race the raise with a downgrade of one node.
-                self.raise(next);
+                self.raise_version(next);
                 self.upgrade_soon(machine, raised);
             }
-            5 => self.upgrade_soon(machine, MOST),
+            5 => self.upgrade_soon(machine, VERSION_MAX),
             6 => (0..self.machines.len()).for_each(|machine| self.upgrade_soon(machine, next)),
             // The operator may install a binary that is too old.
             _ => {
                 let mistaken = self.upgrades.rng.below(4) == 0;
-                self.upgrade_soon(machine, if mistaken { any } else { any.max(raised) });
+                self.upgrade_soon(
+                    machine,
+                    if mistaken { random_version } else { random_version.max(raised) },
+                );
             }
         }
         self.upgrade_later();
     }
 
-    fn raise(&mut self, version: u16) {
-        self.upgrades.ordered = self.upgrades.ordered.max(Version(version));
-        self.order(MembersOrder::Raise(Some(Version(version))));
+    fn raise_version(&mut self, version: u16) {
+        self.upgrades.requested = self.upgrades.requested.max(Version(version));
+        self.order(MembershipChange::Raise(Some(Version(version))));
     }
 
-    fn upgrade_soon(&mut self, machine: usize, most: u16) {
-        let delay_ns = self.upgrades.rng.below(2 * BACK_NS_MAX);
-        self.after(delay_ns, Event::UpgradeOne { machine, most });
+    fn upgrade_soon(&mut self, machine: usize, max_version: u16) {
+        let delay_ns = self.upgrades.rng.below(2 * DOWNTIME_NS_MAX);
+        self.after(delay_ns, Event::UpgradeOne { machine, most: max_version });
     }
 
-    /// Restarts the node with a binary that supports versions up to `most`.
-    pub fn upgrade_one(&mut self, machine: usize, most: u16) {
-        if self.machines[machine].config.applied == program(most) {
+    /// Restarts the node with a binary that supports versions up to `max_version`.
+    pub fn upgrade_one(&mut self, machine: usize, max_version: u16) {
+        if self.machines[machine].config.applied == versions_up_to(max_version) {
             return;
         }
-        let back_ns = self.upgrades.rng.below(BACK_NS_MAX);
+        let downtime_ns = self.upgrades.rng.below(DOWNTIME_NS_MAX);
         // A node that is down keeps its scheduled boot.
-        self.stop(machine, false, back_ns);
-        self.machines[machine].config.applied = program(most);
+        self.stop(machine, false, downtime_ns);
+        self.machines[machine].config.applied = versions_up_to(max_version);
         self.outcome.upgrades += 1;
         self.history.note(self.now_ns, || {
-            format!("node {} is to run a program that applies 1 to {most}", machine + 1)
+            format!("node {} is to run a program that applies 1 to {max_version}", machine + 1)
         });
     }
 
     /// Handles a refused start. It is valid only if the disk is corrupt, or if the binary is too
     /// old for the log; then the node is upgraded.
-    pub fn start_refused(&mut self, machine: usize, why: String) -> Result<(), String> {
-        let applied = self.machines[machine].config.applied;
-        let lacks = why.contains("and this binary supports");
-        if !lacks || applied.contains(self.upgrades.ordered) {
+    pub fn start_refused(&mut self, machine: usize, error: String) -> Result<(), String> {
+        let supported = self.machines[machine].config.applied;
+        let is_too_old = error.contains("and this binary supports");
+        if !is_too_old || supported.contains(self.upgrades.requested) {
             return match self.machines[machine].is_rotten {
-                true => self.lose_rotten(machine, &why),
-                false => Err(why),
+                true => self.lose_rotten(machine, &error),
+                false => Err(error),
             };
         }
         self.outcome.version_refusals += 1;
-        self.history.note(self.now_ns, || format!("{why}: it gets the newest program"));
-        self.machines[machine].config.applied = program(MOST);
-        let back_ns = self.upgrades.rng.below(2 * PERIOD_NS);
+        self.history.note(self.now_ns, || format!("{error}: it gets the newest program"));
+        self.machines[machine].config.applied = versions_up_to(VERSION_MAX);
+        let downtime_ns = self.upgrades.rng.below(2 * PERIOD_NS);
         let start = self.machines[machine].start;
-        self.after(back_ns, Event::Boot { machine, start });
+        self.after(downtime_ns, Event::Boot { machine, start });
         Ok(())
     }
 
     /// Upgrades all nodes to the newest binary.
     pub fn upgrade_the_rest(&mut self) {
         if self.plan.upgrades {
-            (0..self.machines.len()).for_each(|machine| self.upgrade_one(machine, MOST));
+            (0..self.machines.len()).for_each(|machine| self.upgrade_one(machine, VERSION_MAX));
         }
     }
 
     /// Checks that the binary supports the group's version, and that the version has not decreased
     /// since boot.
     pub fn look_at_version(&mut self, machine: usize, shard: u16) -> Result<(), String> {
-        let own = &mut self.machines[machine];
-        let core = own.home_of(shard);
-        let seen = own.node().and_then(|node| node.core(core).see().version(shard));
-        let Some(version) = seen else { return Ok(()) };
-        let applied = own.config.applied;
-        if !applied.contains(version) {
+        let host = &mut self.machines[machine];
+        let core = host.home_of(shard);
+        let current = host.node().and_then(|node| node.core(core).see().version(shard));
+        let Some(version) = current else { return Ok(()) };
+        let supported = host.config.applied;
+        if !supported.contains(version) {
             return Err(format!(
-                "node {} applies {applied}, and shard {shard} has version {version}",
+                "node {} applies {supported}, and shard {shard} has version {version}",
                 machine + 1
             ));
         }
-        let start = own.start;
-        let before = std::mem::replace(&mut own.versions[usize::from(shard)], (start, version));
+        let start = host.start;
+        let before = std::mem::replace(&mut host.versions[usize::from(shard)], (start, version));
         if before.0 == start && before.1 > version {
-            let (node, was) = (machine + 1, before.1);
-            return Err(format!("shard {shard} of node {node} went from {was} to {version}"));
+            let (node, previous) = (machine + 1, before.1);
+            return Err(format!("shard {shard} of node {node} went from {previous} to {version}"));
         }
         self.outcome.raises += usize::from(version > self.upgrades.raised);
         self.upgrades.raised = self.upgrades.raised.max(version);

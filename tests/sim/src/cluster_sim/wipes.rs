@@ -12,13 +12,13 @@ impl World {
     /// All members except `survivor` may be hit. While some are wiped, machines restart instead.
     pub fn wipe_many(&mut self, survivor: usize) {
         if self.machines.iter().any(|it| it.is_wiped()) {
-            let back_ns = self.back_ns();
-            return self.stop(survivor, false, back_ns);
+            let downtime_ns = self.back_ns();
+            return self.stop(survivor, false, downtime_ns);
         }
         let members = self.members();
         let has_met_all = |one: &usize| {
-            let own = &self.machines[*one];
-            own.is_up() && members.iter().all(|other| other == one || own.has_met(*other))
+            let host = &self.machines[*one];
+            host.is_up() && members.iter().all(|other| other == one || host.has_met(*other))
         };
         if !members.contains(&survivor) || !members.iter().all(has_met_all) {
             return;
@@ -38,21 +38,24 @@ impl World {
     fn wipe_one(&mut self, machine: usize) {
         self.outcome.wipes += 1;
         self.stop(machine, true, RESTART_NS);
-        let (count, own) = (self.machines.len(), &mut self.machines[machine]);
-        let was_lone = self.plan.grows && machine == 0;
-        let named: Vec<u64> = (1..=self.plan.nodes).filter(|_| !self.plan.grows).collect();
-        let met = (0..count).filter(|other| own.has_met(*other)).map(|other| other as u64 + 1);
-        let is_founder = was_lone || machine < named.len();
-        own.is_marked = is_founder && needs_marker(&named, met);
-        if was_lone && !own.is_marked {
-            own.config.cluster = None;
+        let (count, host) = (self.machines.len(), &mut self.machines[machine]);
+        let was_standalone = self.plan.grows && machine == 0;
+        let configured_peers: Vec<u64> =
+            (1..=self.plan.nodes).filter(|_| !self.plan.grows).collect();
+        let known_peers =
+            (0..count).filter(|other| host.has_met(*other)).map(|other| other as u64 + 1);
+        let is_initial_member = was_standalone || machine < configured_peers.len();
+        host.has_marker_file = is_initial_member && needs_marker(&configured_peers, known_peers);
+        if was_standalone && !host.has_marker_file {
+            host.config.cluster = None;
         }
-        own.wipe(&mut self.rng);
+        host.wipe(&mut self.rng);
     }
 
     /// Whether a start finds a marker file, and no directory. The operator tries again.
     pub fn awaits_directory(&mut self, machine: usize) -> bool {
-        let (is_marked, start) = (self.machines[machine].is_marked, self.machines[machine].start);
+        let (is_marked, start) =
+            (self.machines[machine].has_marker_file, self.machines[machine].start);
         if is_marked {
             self.after(RESTART_NS, Event::Boot { machine, start });
         }

@@ -29,7 +29,7 @@ pub enum Parcel {
 
 /// One direction of a wire.
 #[derive(Default, Debug)]
-pub struct Way {
+pub struct Direction {
     /// When the last parcel sent arrives: the network keeps their order.
     pub until_ns: u64,
     /// Parcels held back by a partition or stall.
@@ -44,7 +44,7 @@ pub struct Wire {
     /// By end: a send has not completed.
     pub sending: [bool; 2],
     /// Indexed by the receiving end.
-    pub ways: [Way; 2],
+    pub ways: [Direction; 2],
     /// Nothing arrives for a while.
     pub stalled: bool,
     /// Nothing arrives any more. Each end notices after its own delay.
@@ -93,23 +93,23 @@ impl Wires {
 
     /// Wires with an end at a machine's process.
     pub fn of_machine(&self, machine: usize) -> Vec<u64> {
-        let ends_there = |wire: &Wire| (0..2).any(|end| wire.machine(end) == Some(machine));
-        self.all.iter().filter(|(_, wire)| ends_there(wire)).map(|(id, _)| *id).collect()
+        let touches_machine = |wire: &Wire| (0..2).any(|end| wire.machine(end) == Some(machine));
+        self.all.iter().filter(|(_, wire)| touches_machine(wire)).map(|(id, _)| *id).collect()
     }
 
     /// Closes one end, and removes the wire once both are closed.
     pub fn leave(&mut self, wire: u64, end: usize) {
-        let Some(own) = self.all.get_mut(&wire) else { return };
-        own.alive[end] = false;
-        if own.alive == [false; 2] {
+        let Some(connection) = self.all.get_mut(&wire) else { return };
+        connection.alive[end] = false;
+        if connection.alive == [false; 2] {
             self.all.remove(&wire);
         }
     }
 
     /// Whether delivery to this end is blocked.
     pub fn is_held(&self, wire: u64, to: usize) -> bool {
-        let Some(own) = self.all.get(&wire) else { return true };
-        own.stalled || own.broken || self.is_cut_for(own, to)
+        let Some(connection) = self.all.get(&wire) else { return true };
+        connection.stalled || connection.broken || self.is_cut_for(connection, to)
     }
 
     fn is_cut_for(&self, wire: &Wire, to: usize) -> bool {
@@ -125,3 +125,6 @@ impl Wires {
         self.all.iter().filter(|(_, wire)| cut(wire)).map(|(id, _)| *id).collect()
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::Direction as Way;

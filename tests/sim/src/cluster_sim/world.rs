@@ -8,7 +8,7 @@ use engine::rng::Rng;
 use replication::buggify::{self, Point};
 
 use super::client::Client;
-use super::faults::Mood;
+use super::faults::FaultMix;
 use super::history::History;
 use super::machine::Machine;
 use super::outcome::Outcome;
@@ -79,6 +79,7 @@ pub enum Event {
     TimeOut {
         wire: u64,
     },
+    /// All partitions heal.
     Mend,
     /// The next step of `Trouble::OldDirectory`.
     PutBack {
@@ -99,9 +100,9 @@ pub enum Event {
     Restore {
         machine: usize,
     },
-    /// The next step from a lone server to a cluster.
+    /// The next step from a standalone server to a cluster.
     Grow,
-    /// The next order to split the shards.
+    /// The next command to split the shards.
     Split,
     /// The machine that joins asks again.
     Admit,
@@ -109,10 +110,11 @@ pub enum Event {
     Replace {
         machine: usize,
     },
+    /// The next random fault is injected.
     Trouble,
-    /// The next look at a lost node.
+    /// The next check of a lost node.
     Incident,
-    /// The next order about spread leaders.
+    /// The operator's next command about per-shard leaders.
     Operate,
     /// The operator picks a new election timeout.
     Retime,
@@ -140,7 +142,7 @@ pub struct World {
     pub wires: Wires,
     pub clients: Vec<Client>,
     pub history: History,
-    pub mood: Mood,
+    pub mood: FaultMix,
     pub rights: Rights,
     pub probes: super::probes::Probes,
     pub timeouts: Timeouts,
@@ -149,7 +151,7 @@ pub struct World {
     pub transactions: Transactions,
     /// A machine that has no node ID yet.
     pub joining: Option<usize>,
-    /// The cluster began as a lone server, and has not had all its voters yet.
+    /// The cluster began as a standalone server, and has not had all its voters yet.
     pub is_growing: bool,
     /// The target shard count of an unfinished split.
     pub splits_into: Option<u16>,
@@ -183,7 +185,7 @@ pub struct World {
 }
 
 /// Subscribers in a run with `Plan::tells`.
-const LISTENERS: usize = 2;
+const SUBSCRIBERS: usize = 2;
 
 /// Runs one seed. An error says what was violated.
 pub fn run(plan: Plan) -> Result<Outcome, String> {
@@ -208,10 +210,10 @@ impl World {
         let machines =
             (0..count).map(|number| Machine::new(number, &plan, roomy, &hosts, &mut rng));
         let machines = machines.collect();
-        let listeners = if plan.tells { LISTENERS } else { 0 };
+        let subscribers = if plan.tells { SUBSCRIBERS } else { 0 };
         let clients = (0..plan.clients).map(|_| Client::default());
-        let clients = clients.chain((0..listeners).map(|_| Client::listener())).collect();
-        let mood = Mood::random(&Trouble::ALL[..plan.kinds], &plan, &mut rng);
+        let clients = clients.chain((0..subscribers).map(|_| Client::listener())).collect();
+        let fault_mix = FaultMix::random(&Trouble::ALL[..plan.kinds], &plan, &mut rng);
         let mut world = World {
             plan,
             rng,
@@ -223,7 +225,7 @@ impl World {
             wires: Wires::default(),
             clients,
             history: History::begin(),
-            mood,
+            mood: fault_mix,
             rights: Rights::default(),
             probes: Default::default(),
             timeouts: Timeouts::new(&plan),
@@ -308,19 +310,19 @@ impl World {
     /// Returns the event's key in the queue.
     pub fn at(&mut self, at_ns: u64, event: Event) -> (u64, u64) {
         self.last_event += 1;
-        let place = (at_ns.max(self.now_ns), self.last_event);
-        self.events.insert(place, event);
-        place
+        let key = (at_ns.max(self.now_ns), self.last_event);
+        self.events.insert(key, event);
+        key
     }
 
     /// Runs the next event.
     pub fn step(&mut self) -> Result<(), String> {
-        let Some((place, event)) = self.events.pop_first() else {
+        let Some((key, event)) = self.events.pop_first() else {
             return Err("nothing happens any more".into());
         };
-        self.now_ns = place.0;
+        self.now_ns = key.0;
         match event {
-            Event::Turn { machine, core, start } => self.on_turn((machine, core), start, place)?,
+            Event::Turn { machine, core, start } => self.on_turn((machine, core), start, key)?,
             Event::Rest { machine, core, start, began_ns } => {
                 self.on_rest((machine, core), start, began_ns)?;
             }
@@ -371,14 +373,14 @@ impl World {
     pub fn run_until(
         &mut self,
         within_ns: u64,
-        what: &str,
+        awaited: &str,
         done: impl Fn(&World) -> bool,
     ) -> Result<(), String> {
         let until_ns = self.now_ns + within_ns;
         while !done(self) {
             if self.now_ns > until_ns {
                 return Err(format!(
-                    "{what}: not within {} ms{}",
+                    "{awaited}: not within {} ms{}",
                     within_ns / 1_000_000,
                     self.sight()
                 ));
@@ -413,18 +415,18 @@ impl World {
     pub fn sight(&self) -> String {
         let nodes = self.machines.iter().map(|machine| match machine.node() {
             Some(node) => {
-                let home = |shard| node.core(machine.home_of(shard));
-                let seen = self.shards().filter_map(|shard| {
-                    let members = home(shard).see().members(shard)?;
+                let owner = |shard| node.core(machine.home_of(shard));
+                let state = self.shards().filter_map(|shard| {
+                    let members = owner(shard).see().members(shard)?;
                     let (voters, learners) = (&members.voters, &members.learners);
-                    let seen = home(shard).see().replica(shard)?;
+                    let state = owner(shard).see().replica(shard)?;
                     let duties =
-                        members.roster.nodes.iter().map(|known| (known.node.0, known.duty));
+                        members.roster.nodes.iter().map(|member| (member.node.0, member.duty));
                     let duties: Vec<_> = duties.collect();
-                    Some(format!("\n  {seen:?} {voters:?} {learners:?} {duties:?}"))
+                    Some(format!("\n  {state:?} {voters:?} {learners:?} {duties:?}"))
                 });
-                let seen: String = seen.collect();
-                format!("\nnode {}:{seen}", machine.number + 1)
+                let state: String = state.collect();
+                format!("\nnode {}:{state}", machine.number + 1)
             }
             None => format!("\nnode {}: down", machine.number + 1),
         });

@@ -19,10 +19,10 @@ use crate::sim::node::IDENTITY;
 fn write(directory: &Path, disk: &Disk) {
     let mut disk = disk.copy();
     for core in 0..disk.log_count() {
-        let of_core = directory.join(format!("core-{core}"));
-        std::fs::create_dir_all(&of_core).expect("a directory");
+        let core_directory = directory.join(format!("core-{core}"));
+        std::fs::create_dir_all(&core_directory).expect("a directory");
         for (number, bytes) in disk.log(core) {
-            std::fs::write(of_core.join(file_name(*number)), &bytes[..]).expect("a segment");
+            std::fs::write(core_directory.join(file_name(*number)), &bytes[..]).expect("a segment");
         }
     }
     let checkpoints = directory.join(checkpoint_files::DIRECTORY);
@@ -72,10 +72,10 @@ fn a_flip_in_the_identity_is_refused_or_harmless() {
     let image = Image::small(Ending::Stopped);
     let directory = directory_of(&image);
     let path = directory.path().join("node.toml");
-    let sound = std::fs::read(&path).expect("it is there");
+    let intact = std::fs::read(&path).expect("it is there");
     let mut refused = 0;
-    for bit in 0..sound.len() * 8 {
-        let mut damaged = sound.clone();
+    for bit in 0..intact.len() * 8 {
+        let mut damaged = intact.clone();
         damaged[bit / 8] ^= 1 << (bit % 8);
         std::fs::write(&path, &damaged).expect("a file");
         match start(directory.path(), &image) {
@@ -86,7 +86,7 @@ fn a_flip_in_the_identity_is_refused_or_harmless() {
             }
         }
     }
-    assert!(refused > sound.len() * 6, "{refused} of {} bits were noticed", sound.len() * 8);
+    assert!(refused > intact.len() * 6, "{refused} of {} bits were noticed", intact.len() * 8);
 }
 
 /// The kernel tracks the lock; the file's content only serves an error message.
@@ -95,9 +95,9 @@ fn a_flip_in_the_lock_file_is_harmless() {
     let image = Image::small(Ending::Stopped);
     let directory = directory_of(&image);
     let path = directory.path().join("LOCK");
-    let sound = std::fs::read(&path).expect("it is there");
-    for at in 0..sound.len() {
-        let mut damaged = sound.clone();
+    let intact = std::fs::read(&path).expect("it is there");
+    for at in 0..intact.len() {
+        let mut damaged = intact.clone();
         damaged[at] ^= 1 << (at % 8);
         std::fs::write(&path, &damaged).expect("a file");
         assert_eq!(start(directory.path(), &image).expect("it starts"), image.whole);
@@ -123,8 +123,8 @@ fn a_flip_in_a_real_file_is_found_as_on_the_simulators_disk() {
             }
             Err(text) => {
                 let Kind::Needed { start } = flip.kind else { panic!("{flip:?}: {text}") };
-                let says = format!("{} is corrupt at offset {start}:", flip.file.name());
-                assert!(text.contains(&says), "{flip:?}: {text}");
+                let expected = format!("{} is corrupt at offset {start}:", flip.file.name());
+                assert!(text.contains(&expected), "{flip:?}: {text}");
                 refused += 1;
             }
         }

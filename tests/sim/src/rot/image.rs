@@ -11,14 +11,14 @@ use server::config::Config;
 use super::map::Flip;
 use crate::sim::client::Reply;
 use crate::sim::disk::Disk;
-use crate::sim::quiet::Quiet;
+use crate::sim::quiet::InstantNode;
 use crate::sim::recovery::recover_disk;
 
 /// Two shards are on the first core, so that it writes several records at once.
 pub const SHARDS: usize = 3;
 
 /// A shard of each core.
-const OF_CORE: [usize; 2] = [0, 2];
+const SHARD_BY_CORE: [usize; 2] = [0, 2];
 
 /// How the process that wrote the directory ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -36,17 +36,18 @@ pub type Found = (State, Vec<String>);
 pub struct Image {
     pub disk: Disk,
     pub config: Config,
+    /// The data of the undamaged directory.
     pub whole: State,
     /// The data before the last command of each core, where the log was not sealed.
-    before: State,
+    before_last_write: State,
     pub ending: Ending,
 }
 
 /// A key of this shard, distinguished by `tag`.
 fn key(shard: usize, tag: &str) -> String {
     let mut names = (0..).map(|number| format!("{tag}{number}"));
-    let of_shard = |name: &String| shard_of_slot(slot_of(name.as_bytes()), SHARDS) == shard;
-    names.find(of_shard).expect("every shard has keys")
+    let is_in_shard = |name: &String| shard_of_slot(slot_of(name.as_bytes()), SHARDS) == shard;
+    names.find(is_in_shard).expect("every shard has keys")
 }
 
 /// Writes of every type for one shard.
@@ -66,7 +67,7 @@ fn writes(shard: usize, round: &str) -> Vec<String> {
     ]
 }
 
-fn pair(round: &str) -> String {
+fn cross_shard_write(round: &str) -> String {
     let key = |shard| key(shard, &format!("{round}p"));
     format!("MSET {} left {} middle {} right", key(0), key(1), key(2))
 }
@@ -86,37 +87,41 @@ impl Image {
     /// log with a restart in the middle.
     pub fn small(ending: Ending) -> Image {
         let config = config();
-        let mut node = Quiet::start(&config, Disk::default()).expect("it starts");
-        let write = |node: &mut Quiet, round: &str| {
+        let mut node = InstantNode::start(&config, Disk::default()).expect("it starts");
+        let write = |node: &mut InstantNode, round: &str| {
             run(node, &(0..SHARDS).flat_map(|shard| writes(shard, round)).collect::<Vec<_>>());
-            run(node, &[pair(round)]);
+            run(node, &[cross_shard_write(round)]);
         };
         for round in ["one", "two"] {
             write(&mut node, round);
             run(&mut node, &["SAVE".to_owned()]);
         }
         let disk = node.kill().expect("it settles");
-        let mut node = Quiet::start(&config, disk).expect("it starts");
+        let mut node = InstantNode::start(&config, disk).expect("it starts");
         write(&mut node, "three");
         // So that a later record marks each record durable, except each log's last.
-        OF_CORE.iter().for_each(|shard| run(&mut node, &[format!("SET {} 1", key(*shard, "k"))]));
+        SHARD_BY_CORE
+            .iter()
+            .for_each(|shard| run(&mut node, &[format!("SET {} 1", key(*shard, "k"))]));
         node.settle().expect("it settles");
         let before = state_of(&config, &mut node.disk().copy()).expect("it is sound").0;
-        OF_CORE.iter().for_each(|shard| run(&mut node, &[format!("SET {} 2", key(*shard, "z"))]));
+        SHARD_BY_CORE
+            .iter()
+            .for_each(|shard| run(&mut node, &[format!("SET {} 2", key(*shard, "z"))]));
         Image::of(config, node, before, ending)
     }
 
     /// Several segments per log, some of them recycled.
     pub fn long() -> Image {
         let config = config();
-        let mut node = Quiet::start(&config, Disk::default()).expect("it starts");
+        let mut node = InstantNode::start(&config, Disk::default()).expect("it starts");
         let large = "x".repeat(30_000);
         for round in 0..8 {
             for shard in 0..SHARDS {
                 let set = |n: usize| format!("SET {} {large}{round}", key(shard, &format!("v{n}")));
                 (0..3).for_each(|n| run(&mut node, &[set(n)]));
             }
-            run(&mut node, &[pair(&round.to_string())]);
+            run(&mut node, &[cross_shard_write(&round.to_string())]);
             if round < 6 {
                 run(&mut node, &["SAVE".to_owned()]);
             }
@@ -124,16 +129,16 @@ impl Image {
         Image::of(config, node, State::new(), Ending::Stopped)
     }
 
-    fn of(config: Config, node: Quiet, before: State, ending: Ending) -> Image {
+    fn of(config: Config, node: InstantNode, before: State, ending: Ending) -> Image {
         let disk = match ending {
             Ending::Stopped => node.stop(),
             Ending::Killed => node.kill(),
         };
         let disk = disk.expect("it comes to its end");
-        let (whole, damaged) = state_of(&config, &mut disk.copy()).expect("it is sound");
+        let (complete, damaged) = state_of(&config, &mut disk.copy()).expect("it is sound");
         assert!(damaged.is_empty(), "{damaged:?}");
-        assert_ne!(whole, before);
-        Image { disk, config, whole, before, ending }
+        assert_ne!(complete, before);
+        Image { disk, config, whole: complete, before_last_write: before, ending }
     }
 
     /// A start with one bit flipped.
@@ -145,13 +150,13 @@ impl Image {
 
     /// The data without the last entry in the log of this core.
     pub fn without_last(&self, core: u16) -> State {
-        let (mut state, shard) = (self.whole.clone(), OF_CORE[usize::from(core)]);
-        state[shard].clone_from(&self.before[shard]);
+        let (mut state, shard) = (self.whole.clone(), SHARD_BY_CORE[usize::from(core)]);
+        state[shard].clone_from(&self.before_last_write[shard]);
         state
     }
 }
 
-fn run(node: &mut Quiet, commands: &[String]) {
+fn run(node: &mut InstantNode, commands: &[String]) {
     let commands: Vec<&str> = commands.iter().map(String::as_str).collect();
     let replies = node.run(&commands).expect("they are answered");
     for (command, reply) in commands.iter().zip(replies) {

@@ -108,7 +108,9 @@ fn flips_of_logs(image: &Image, step: usize) -> Vec<Flip> {
             let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
             let used = end.next_multiple_of(BLOCK_BYTES);
             let kind_at = |at: usize| {
-                let part = parts.iter().find(|(of, range, _)| of == number && range.contains(&at));
+                let part = parts
+                    .iter()
+                    .find(|(segment, range, _)| segment == number && range.contains(&at));
                 part.map_or(Kind::Unused, |(_, _, kind)| kind.clone())
             };
             let sectors = (used..bytes.len()).step_by(SECTOR_BYTES * step);
@@ -125,8 +127,8 @@ fn flips_of_checkpoints(image: &Image, step: usize) -> Vec<Flip> {
     let names = disk.files.list();
     for (name, _) in &names {
         let (shard, index) = parse_name(name).expect("nothing else is there");
-        let of_shard = names.iter().filter_map(|(name, _)| parse_name(name));
-        let newest = of_shard.filter(|(of, _)| *of == shard).map(|(_, index)| index).max();
+        let checkpoints = names.iter().filter_map(|(name, _)| parse_name(name));
+        let newest = checkpoints.filter(|(other, _)| *other == shard).map(|(_, index)| index).max();
         let bytes = disk.files.bytes_mut(name);
         let kind = if Some(index) == newest { Kind::Newest } else { Kind::Older };
         let file = File::Checkpoint(name.clone());
@@ -138,10 +140,10 @@ fn flips_of_checkpoints(image: &Image, step: usize) -> Vec<Flip> {
 fn add(
     flips: &mut Vec<Flip>,
     file: &File,
-    places: impl Iterator<Item = usize>,
+    offsets: impl Iterator<Item = usize>,
     kind_at: impl Fn(usize) -> Kind,
 ) {
-    flips.extend(places.map(|at| {
+    flips.extend(offsets.map(|at| {
         // Vary the bit by byte and by block, so that a field is hit in different bits.
         let bit = ((at % 8) ^ (at / BLOCK_BYTES % 8)) as u8;
         Flip { file: file.clone(), at, bit, kind: kind_at(at) }
@@ -178,10 +180,10 @@ fn parts_of_log(image: &Image, core: u16) -> Vec<Part> {
     }
     let last = records.len() - 1;
     assert_eq!(records[last].2 == RecordKind::Seal, image.ending == Ending::Stopped);
-    parts.extend(records.into_iter().enumerate().map(|(place, (number, range, kind))| {
+    parts.extend(records.into_iter().enumerate().map(|(index, (number, range, kind))| {
         let needed = Kind::Needed { start: range.start };
         let kind = match kind {
-            _ if place < last => needed,
+            _ if index < last => needed,
             RecordKind::Seal => Kind::Seal,
             _ => Kind::Last { core },
         };

@@ -53,8 +53,8 @@ fn check(image: &Image, flips: &[Flip]) -> Counts {
 fn check_one(image: &Image, flip: &Flip) -> &'static str {
     match (&flip.kind, image.recover_with(flip)) {
         (Kind::Needed { start }, Err(text)) => {
-            let says = format!("{} is corrupt at offset {start}:", flip.file.name());
-            assert!(text.contains(&says), "{flip:?}: {text}");
+            let expected = format!("{} is corrupt at offset {start}:", flip.file.name());
+            assert!(text.contains(&expected), "{flip:?}: {text}");
             "refused"
         }
         (Kind::Needed { .. }, Ok(_)) => panic!("{flip:?} went unnoticed"),
@@ -92,8 +92,8 @@ fn a_flip_at_any_byte_after_an_orderly_stop_is_repaired_or_refused() {
         flips.retain(|flip| flip.at.is_multiple_of(PADDING_STEP) || !flip.is_in_padding(&mut disk));
     }
     let counts = check(&image, &flips);
-    for (outcome, least) in [("refused", 2_000), ("repaired", 2_000), ("seal", 144)] {
-        assert!(counts.get(outcome).is_some_and(|count| *count >= least), "{counts:?}");
+    for (outcome, minimum) in [("refused", 2_000), ("repaired", 2_000), ("seal", 144)] {
+        assert!(counts.get(outcome).is_some_and(|count| *count >= minimum), "{counts:?}");
     }
     assert!(!counts.contains_key("last"), "{counts:?}");
 }
@@ -106,8 +106,8 @@ fn a_flip_at_any_byte_after_a_kill_costs_the_last_record_at_most() {
     let needed = |flip: &Flip| flip.file.is_log() && flip.kind != Kind::Unused;
     let flips: Vec<Flip> = flips(&image).into_iter().filter(needed).collect();
     let counts = check(&image, &flips);
-    for (outcome, least) in [("refused", 2_000), ("last", 144)] {
-        assert!(counts.get(outcome).is_some_and(|count| *count >= least), "{counts:?}");
+    for (outcome, minimum) in [("refused", 2_000), ("last", 144)] {
+        assert!(counts.get(outcome).is_some_and(|count| *count >= minimum), "{counts:?}");
     }
 }
 

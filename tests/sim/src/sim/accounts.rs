@@ -15,7 +15,7 @@ pub struct Accounts {
     /// Balances after all acknowledged transfers.
     acknowledged: Balances,
     /// The change of each unanswered transfer.
-    lost: Vec<Balances>,
+    unanswered: Vec<Balances>,
     /// As last audited.
     audited: Option<Balances>,
 }
@@ -28,7 +28,7 @@ impl Accounts {
 
     /// A transfer's reply was lost in a crash.
     pub fn lose(&mut self, from: u64, to: u64, amount: u64) {
-        self.lost.push(change(from, to, amount));
+        self.unanswered.push(change(from, to, amount));
     }
 
     /// Checks that a snapshot of all balances conserves money.
@@ -46,13 +46,13 @@ impl Accounts {
     pub fn check(&self) -> Result<(), String> {
         let Some(audited) = self.audited else { return Err("never audited".into()) };
         let mut possible = BTreeSet::from([self.acknowledged]);
-        for change in &self.lost {
-            let with_it = possible.iter().map(|balances| {
+        for change in &self.unanswered {
+            let with_change = possible.iter().map(|balances| {
                 let mut balances = *balances;
                 add(&mut balances, change);
                 balances
             });
-            possible = with_it.chain(possible.iter().copied()).collect();
+            possible = with_change.chain(possible.iter().copied()).collect();
             if possible.len() > COMBINATIONS_MAX {
                 return Ok(());
             }
@@ -60,7 +60,7 @@ impl Accounts {
         if !possible.contains(&audited) {
             return Err(format!(
                 "transfers lost or doubled: {audited:?}, acknowledged {:?}, perhaps {:?}",
-                self.acknowledged, self.lost
+                self.acknowledged, self.unanswered
             ));
         }
         Ok(())
@@ -75,5 +75,5 @@ fn change(from: u64, to: u64, amount: u64) -> Balances {
 }
 
 fn add(balances: &mut Balances, change: &Balances) {
-    balances.iter_mut().zip(change).for_each(|(balance, more)| *balance += more);
+    balances.iter_mut().zip(change).for_each(|(balance, delta)| *balance += delta);
 }

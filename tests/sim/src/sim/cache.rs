@@ -34,8 +34,8 @@ pub struct Cache {
     keys: Vec<String>,
     session: Session,
     /// The last mark notified, by hash tag.
-    last_heard: BTreeMap<String, u64>,
-    heard: Vec<String>,
+    last_notified: BTreeMap<String, u64>,
+    notified_marks: Vec<String>,
     last_mark: u64,
     pub is_auditing: bool,
     /// Cached values and marks that were compared with the server.
@@ -53,7 +53,7 @@ struct Session {
     values: BTreeMap<String, Reply>,
     /// Cached keys of which the server has another value.
     stale: BTreeSet<String>,
-    unheard: BTreeSet<String>,
+    awaited_marks: BTreeSet<String>,
     is_audited: bool,
 }
 
@@ -71,8 +71,8 @@ impl Cache {
             rng: Rng::new(seed),
             keys,
             session: Session::default(),
-            last_heard: BTreeMap::new(),
-            heard: Vec::new(),
+            last_notified: BTreeMap::new(),
+            notified_marks: Vec::new(),
             last_mark: 0,
             is_auditing: false,
             compared: 0,
@@ -94,9 +94,10 @@ impl Cache {
 
     /// Invalidations and notifications still outstanding after the audit.
     pub fn missed(&self) -> Option<String> {
-        let Session { stale, unheard, is_audited, .. } = &self.session;
-        (*is_audited && stale.len() + unheard.len() > 0)
-            .then(|| format!("a cache keeps old values of {stale:?}; not notified of {unheard:?}"))
+        let Session { stale, awaited_marks, is_audited, .. } = &self.session;
+        (*is_audited && stale.len() + awaited_marks.len() > 0).then(|| {
+            format!("a cache keeps old values of {stale:?}; not notified of {awaited_marks:?}")
+        })
     }
 
     /// Encodes the next commands.
@@ -112,9 +113,9 @@ impl Cache {
                 commands.map(|command| (command.to_owned(), Expected::Success)).into()
             }
             Some(_) if self.is_auditing => {
-                let exists = format!("EXISTS none {}", self.heard.join(" "));
+                let exists = format!("EXISTS none {}", self.notified_marks.join(" "));
                 let all = format!("MGET {}", self.keys.join(" "));
-                vec![(all, Expected::Audit), (exists, Expected::Marks(self.heard.len()))]
+                vec![(all, Expected::Audit), (exists, Expected::Marks(self.notified_marks.len()))]
             }
             Some(_) if self.rng.below(3) == 0 => vec![self.mark(), self.mark()],
             Some(mode) => {
@@ -162,15 +163,15 @@ impl Cache {
     fn mark(&mut self) -> (String, Expected) {
         let key = self.next_mark();
         if self.subscribes() {
-            self.session.unheard.insert(key.clone());
+            self.session.awaited_marks.insert(key.clone());
         }
         (format!("SET {key} 1"), Expected::Mark(key))
     }
 
     /// Reads some uncached keys, in one command or in a transaction.
     fn read(&mut self, mode: &str) -> Vec<(String, Expected)> {
-        let lacking = self.keys.iter().filter(|key| !self.session.values.contains_key(*key));
-        let keys: Vec<String> = lacking.filter(|_| self.rng.below(3) == 0).cloned().collect();
+        let uncached = self.keys.iter().filter(|key| !self.session.values.contains_key(*key));
+        let keys: Vec<String> = uncached.filter(|_| self.rng.below(3) == 0).cloned().collect();
         let plain = |command: &str| (command.to_owned(), Expected::Success);
         let mut commands = Vec::from_iter((mode == " OPTIN").then(|| plain("CLIENT CACHING YES")));
         if keys.is_empty() {
@@ -188,7 +189,9 @@ impl Cache {
     fn on_reply(&mut self, reply: &Reply) -> Result<bool, String> {
         let session = &mut self.session;
         match (session.expected.pop_front(), reply) {
-            (Some(Expected::Mark(key)), Reply::Error(_)) => session.unheard.retain(|it| *it != key),
+            (Some(Expected::Mark(key)), Reply::Error(_)) => {
+                session.awaited_marks.retain(|it| *it != key)
+            }
             (_, Reply::Error(text)) => {
                 return Ok(text.starts_with("OOM") || text.starts_with("EXEC"));
             }
@@ -204,11 +207,11 @@ impl Cache {
                     }
                 }
             }
-            (Some(Expected::Marks(heard)), Reply::Integer(found)) => {
-                if heard as i64 != *found {
-                    return Err(format!("notified of {heard} marks, of which {found} exist"));
+            (Some(Expected::Marks(notified)), Reply::Integer(found)) => {
+                if notified as i64 != *found {
+                    return Err(format!("notified of {notified} marks, of which {found} exist"));
                 }
-                self.compared += heard;
+                self.compared += notified;
                 session.is_audited = true;
             }
             _ => return Err(format!("a cache did not expect {reply:?}")),
@@ -228,11 +231,11 @@ impl Cache {
                 let Some((tag, Ok(number))) = mark.map(|(tag, it)| (tag, it.parse())) else {
                     return Ok(());
                 };
-                if self.last_heard.insert(tag.into(), number) >= Some(number) {
+                if self.last_notified.insert(tag.into(), number) >= Some(number) {
                     return Err(format!("notified of {key} twice or out of order"));
                 }
-                self.session.unheard.remove(key);
-                self.heard.push(key.into());
+                self.session.awaited_marks.remove(key);
+                self.notified_marks.push(key.into());
             }
             _ => return Err(format!("a cache did not expect the push {parts:?}")),
         }

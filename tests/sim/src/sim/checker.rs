@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::accounts::Accounts;
-use super::client::{Asked, Reply};
+use super::client::{PendingOperation, Reply};
 use super::own_keys::OwnKeys;
 use super::streams::Streams;
 use super::workload::{COUNTERS, LIFE_MS, Operation, QUEUES};
 
 /// Rounding error of a millisecond clock.
-const CLOCK_GRAIN_NS: u64 = 1_000_000;
+const CLOCK_RESOLUTION_NS: u64 = 1_000_000;
 
 #[derive(Default)]
 struct Counter {
@@ -19,43 +19,43 @@ struct Counter {
     ended: Vec<(u64, i64)>,
     /// When increments were acknowledged, and how many may have been done.
     added_ns: Vec<u64>,
-    begun: usize,
+    sent: usize,
 }
 
 impl Counter {
     /// The highest value returned before `at_ns`.
-    fn known_at(&self, at_ns: u64) -> i64 {
+    fn highest_before(&self, at_ns: u64) -> i64 {
         let before = self.ended.partition_point(|(ended_ns, _)| *ended_ns < at_ns);
-        before.checked_sub(1).map_or(0, |place| self.ended[place].1)
+        before.checked_sub(1).map_or(0, |index| self.ended[index].1)
     }
 
     /// `value` must include all increments acknowledged before `began_ns`, and no more than were
     /// sent.
     fn check_bounds(&self, value: i64, began_ns: u64) -> Result<(), String> {
-        let least = self.added_ns.iter().filter(|added_ns| **added_ns < began_ns).count() as i64;
-        if value < least || value > self.begun as i64 {
-            return Err(format!("{value} of {least} to {} increments", self.begun));
+        let minimum = self.added_ns.iter().filter(|added_ns| **added_ns < began_ns).count() as i64;
+        if value < minimum || value > self.sent as i64 {
+            return Err(format!("{value} of {minimum} to {} increments", self.sent));
         }
         Ok(())
     }
 
-    fn note(&mut self, ended_ns: u64, value: i64) {
+    fn record(&mut self, ended_ns: u64, value: i64) {
         let highest = self.ended.last().map_or(value, |(_, highest)| value.max(*highest));
         self.ended.push((ended_ns, highest));
     }
 }
 
 /// The values that a client's key may have: one, or more after a crash.
-type Possible = BTreeSet<Option<u64>>;
+type PossibleValues = BTreeSet<Option<u64>>;
 
 /// An expiring key was set between these times.
 #[derive(Clone, Copy)]
-struct Brief {
+struct ExpiringWrite {
     value: u64,
     from_ns: u64,
     to_ns: u64,
     /// The reply was lost in a crash, so the key may not have been set.
-    unsure: bool,
+    is_in_doubt: bool,
 }
 
 #[derive(Default)]
@@ -67,16 +67,16 @@ struct Item {
 
 pub struct Checker {
     counters: Vec<Counter>,
-    own: OwnKeys,
+    own_keys: OwnKeys,
     accounts: Accounts,
     streams: Streams,
-    left: BTreeMap<usize, Possible>,
-    right: BTreeMap<usize, Possible>,
-    brief: BTreeMap<usize, Vec<Brief>>,
+    pair_left: BTreeMap<usize, PossibleValues>,
+    pair_right: BTreeMap<usize, PossibleValues>,
+    expiring: BTreeMap<usize, Vec<ExpiringWrite>>,
     items: BTreeMap<u64, Item>,
     /// When tokens were added, and how many may have been.
     tokens_added_ns: Vec<u64>,
-    tokens_begun: usize,
+    tokens_sent: usize,
     /// The disk or memory may be full, so writes may be refused.
     pub may_refuse: bool,
     /// Keys with a TTL may be evicted early, but never reappear.
@@ -93,15 +93,15 @@ impl Default for Checker {
     fn default() -> Checker {
         Checker {
             counters: (0..COUNTERS).map(|_| Counter::default()).collect(),
-            own: OwnKeys::default(),
+            own_keys: OwnKeys::default(),
             accounts: Accounts::default(),
             streams: Streams::default(),
-            left: BTreeMap::new(),
-            right: BTreeMap::new(),
-            brief: BTreeMap::new(),
+            pair_left: BTreeMap::new(),
+            pair_right: BTreeMap::new(),
+            expiring: BTreeMap::new(),
             items: BTreeMap::new(),
             tokens_added_ns: Vec::new(),
-            tokens_begun: 0,
+            tokens_sent: 0,
             may_refuse: false,
             may_evict: false,
             watched: (0, 0),
@@ -116,28 +116,33 @@ const AT_THE_END: (u64, u64) = (u64::MAX, u64::MAX);
 
 impl Checker {
     pub fn of_shards(shards: usize) -> Checker {
-        Checker { own: OwnKeys::of_shards(shards), ..Checker::default() }
+        Checker { own_keys: OwnKeys::of_shards(shards), ..Checker::default() }
     }
 
     /// An operation was answered.
-    pub fn on_done(&mut self, client: usize, asked: &Asked, now_ns: u64) -> Result<(), String> {
-        if self.may_refuse && is_refused(&asked.replies) {
+    pub fn on_done(
+        &mut self,
+        client: usize,
+        pending: &PendingOperation,
+        now_ns: u64,
+    ) -> Result<(), String> {
+        if self.may_refuse && is_refused(&pending.replies) {
             return Ok(());
         }
-        let span = (asked.started_ns, now_ns);
-        let reply = &asked.replies[asked.replies.len() - 1];
-        let verdict = match &asked.operation {
+        let span = (pending.started_ns, now_ns);
+        let reply = &pending.replies[pending.replies.len() - 1];
+        let result = match &pending.operation {
             Operation::Stream(operation) => self.streams.on_done(*operation, reply, span),
             Operation::Increment { counter } => self.on_increment(*counter, reply, span),
             Operation::ReadCounter { counter } => self.on_read_counter(*counter, reply, span),
             Operation::SetOwn { key, value } => {
-                self.own.set(client, *key, *value);
+                self.own_keys.set(client, *key, *value);
                 expect_ok(reply)
             }
             Operation::GetOwn { key } => self.on_read_own(client, *key, reply),
             Operation::SetPair { value } => {
-                self.left.insert(client, [Some(*value)].into());
-                self.right.insert(client, [Some(*value)].into());
+                self.pair_left.insert(client, [Some(*value)].into());
+                self.pair_right.insert(client, [Some(*value)].into());
                 expect_ok(reply)
             }
             Operation::GetAllOwn => match reply {
@@ -149,7 +154,7 @@ impl Checker {
             Operation::GetPair => self.on_pair(client, reply),
             Operation::Transfer { from, to, amount } => {
                 self.accounts.transfer(*from, *to, *amount);
-                expect_transfer(&asked.replies)
+                expect_transfer(&pending.replies)
             }
             Operation::Audit => self.on_audit(reply),
             Operation::ReadOnly { key } => match reply {
@@ -159,7 +164,7 @@ impl Checker {
                 _ => Err("not one value".into()),
             },
             Operation::Snapshot { .. } => expect_flag(reply),
-            Operation::Compare { .. } => compare(reply),
+            Operation::Compare { .. } => check_copy(reply),
             Operation::AddToken { .. } => {
                 self.tokens_added_ns.push(now_ns);
                 if matches!(reply, Reply::Integer(1..)) { Ok(()) } else { Err("a length".into()) }
@@ -174,25 +179,27 @@ impl Checker {
             Operation::Pop { .. } => self.on_pop(reply, span),
             Operation::SetExpiring { value } => {
                 let (from_ns, to_ns) = span;
-                self.brief
-                    .insert(client, vec![Brief { value: *value, from_ns, to_ns, unsure: false }]);
+                self.expiring.insert(
+                    client,
+                    vec![ExpiringWrite { value: *value, from_ns, to_ns, is_in_doubt: false }],
+                );
                 expect_ok(reply)
             }
-            Operation::GetExpiring => self.on_brief(client, reply, span),
-            Operation::Watch => asked.replies.iter().try_for_each(expect_ok),
+            Operation::GetExpiring => self.on_read_expiring(client, reply, span),
+            Operation::Watch => pending.replies.iter().try_for_each(expect_ok),
             Operation::WatchedIncrement { counter } => {
-                self.on_watched_increment(*counter, &asked.replies, span)
+                self.on_watched_increment(*counter, &pending.replies, span)
             }
             Operation::Limit { .. } => expect_ok(reply),
             Operation::Noise(_) => match reply {
                 Reply::Error(text) => Err(text.clone()),
                 _ => Ok(()),
             },
-            Operation::Rest { queue } => self.on_rest(*queue, reply),
+            Operation::Rest { queue } => self.on_final_queue_read(*queue, reply),
         };
-        verdict.map_err(|why| {
-            let Asked { operation, replies, .. } = asked;
-            format!("client {client}, {operation:?}, {span:?}: {replies:?}: {why}")
+        result.map_err(|error| {
+            let PendingOperation { operation, replies, .. } = pending;
+            format!("client {client}, {operation:?}, {span:?}: {replies:?}: {error}")
         })
     }
 
@@ -201,37 +208,37 @@ impl Checker {
         if let Operation::Stream(operation) = operation {
             self.streams.on_asked(*operation);
         }
-        self.tokens_begun += usize::from(matches!(operation, Operation::AddToken { .. }));
+        self.tokens_sent += usize::from(matches!(operation, Operation::AddToken { .. }));
         if let Operation::Increment { counter } | Operation::WatchedIncrement { counter } =
             operation
         {
-            self.counters[*counter as usize].begun += 1;
+            self.counters[*counter as usize].sent += 1;
         }
     }
 
     /// Records a pipeline whose replies were lost in a crash. Of its writes to each shard, only a
     /// prefix may have taken effect.
-    pub fn on_lost(&mut self, client: usize, asked: &[Asked], now_ns: u64) {
-        let set = asked.iter().filter_map(|asked| match asked.operation {
+    pub fn on_lost(&mut self, client: usize, pending: &[PendingOperation], now_ns: u64) {
+        let set = pending.iter().filter_map(|pending| match pending.operation {
             Operation::SetOwn { key, value } => Some((key, value)),
             _ => None,
         });
-        self.own.lose(client, &set.collect::<Vec<_>>(), self.may_refuse);
-        asked.iter().for_each(|asked| self.on_one_lost(client, asked, now_ns));
+        self.own_keys.lose(client, &set.collect::<Vec<_>>(), self.may_refuse);
+        pending.iter().for_each(|pending| self.on_one_lost(client, pending, now_ns));
     }
 
-    fn on_one_lost(&mut self, client: usize, asked: &Asked, now_ns: u64) {
-        match &asked.operation {
+    fn on_one_lost(&mut self, client: usize, pending: &PendingOperation, now_ns: u64) {
+        match &pending.operation {
             Operation::Transfer { from, to, amount } => self.accounts.lose(*from, *to, *amount),
             Operation::SetPair { value } => {
-                for side in [&mut self.left, &mut self.right] {
+                for side in [&mut self.pair_left, &mut self.pair_right] {
                     side.entry(client).or_insert_with(unset).insert(Some(*value));
                 }
             }
             Operation::SetExpiring { value } => {
-                let (value, from_ns) = (*value, asked.started_ns);
-                let brief = Brief { value, from_ns, to_ns: now_ns, unsure: true };
-                self.brief.entry(client).or_default().push(brief);
+                let (value, from_ns) = (*value, pending.started_ns);
+                let write = ExpiringWrite { value, from_ns, to_ns: now_ns, is_in_doubt: true };
+                self.expiring.entry(client).or_default().push(write);
             }
             Operation::Pop { .. } => self.lost_pops += 1,
             Operation::Push { queue, item } => {
@@ -242,7 +249,7 @@ impl Checker {
     }
 
     fn on_read_own(&mut self, client: usize, key: u64, reply: &Reply) -> Result<(), String> {
-        self.own.read(client, key, number(reply)?)
+        self.own_keys.read(client, key, number(reply)?)
     }
 
     fn on_increment(
@@ -256,8 +263,8 @@ impl Checker {
         if !counter.seen.insert(value) {
             return Err("two increments gave the same value".into());
         }
-        let highest = counter.known_at(span.0);
-        counter.note(span.1, value);
+        let highest = counter.highest_before(span.0);
+        counter.record(span.1, value);
         counter.check_bounds(value, span.0)?;
         counter.added_ns.push(span.1);
         if highest >= value {
@@ -275,8 +282,8 @@ impl Checker {
     ) -> Result<(), String> {
         let value = number(reply)?.unwrap_or(0) as i64;
         let counter = &mut self.counters[counter as usize];
-        let highest = counter.known_at(span.0);
-        counter.note(span.1, value);
+        let highest = counter.highest_before(span.0);
+        counter.record(span.1, value);
         counter.check_bounds(value, span.0)?;
         if highest > value {
             return Err(format!("{highest} had been seen before this began"));
@@ -296,7 +303,7 @@ impl Checker {
         match executed {
             Reply::Null => {
                 self.watched.1 += 1;
-                self.counters[counter as usize].begun -= 1;
+                self.counters[counter as usize].sent -= 1;
                 self.on_read_counter(counter, read, span)
             }
             Reply::Many(results) if results[..] == [Reply::Integer(before + 1)] => {
@@ -310,8 +317,8 @@ impl Checker {
     fn on_pair(&mut self, client: usize, reply: &Reply) -> Result<(), String> {
         let Reply::Many(sides) = reply else { return Err("not two values".into()) };
         let [left, right] = sides.as_slice() else { return Err("not two values".into()) };
-        read(self.left.entry(client).or_insert_with(unset), left)?;
-        read(self.right.entry(client).or_insert_with(unset), right)?;
+        check_read(self.pair_left.entry(client).or_insert_with(unset), left)?;
+        check_read(self.pair_right.entry(client).or_insert_with(unset), right)?;
         if left != right {
             return Err("half of an MSET".into());
         }
@@ -326,9 +333,9 @@ impl Checker {
             let Reply::Integer(length) = length else { return Err("no length".into()) };
             sum += *length as usize;
         }
-        let least = self.tokens_added_ns.iter().filter(|added_ns| **added_ns < span.0).count();
-        if sum < least || sum > self.tokens_begun {
-            return Err(format!("{sum} tokens of {least} to {}", self.tokens_begun));
+        let minimum = self.tokens_added_ns.iter().filter(|added_ns| **added_ns < span.0).count();
+        if sum < minimum || sum > self.tokens_sent {
+            return Err(format!("{sum} tokens of {minimum} to {}", self.tokens_sent));
         }
         Ok(())
     }
@@ -358,20 +365,28 @@ impl Checker {
         Ok(())
     }
 
-    fn on_brief(&mut self, client: usize, reply: &Reply, span: (u64, u64)) -> Result<(), String> {
+    fn on_read_expiring(
+        &mut self,
+        client: usize,
+        reply: &Reply,
+        span: (u64, u64),
+    ) -> Result<(), String> {
         let life_ns = LIFE_MS * 1_000_000;
-        let known = self.brief.get(&client).map_or(&[][..], Vec::as_slice);
+        let writes = self.expiring.get(&client).map_or(&[][..], Vec::as_slice);
         match number(reply)? {
             Some(value) => {
-                let brief = known.iter().find(|brief| brief.value == value);
-                let brief = brief.ok_or("a value that was not set, or overwritten")?;
-                if span.0 > brief.to_ns + life_ns + CLOCK_GRAIN_NS {
+                let write = writes.iter().find(|write| write.value == value);
+                let write = write.ok_or("a value that was not set, or overwritten")?;
+                if span.0 > write.to_ns + life_ns + CLOCK_RESOLUTION_NS {
                     return Err("it should have expired".into());
                 }
             }
             None => {
-                let sure = known.len() == 1 && !known[0].unsure;
-                if sure && !self.may_evict && span.1 + CLOCK_GRAIN_NS < known[0].from_ns + life_ns {
+                let is_certain = writes.len() == 1 && !writes[0].is_in_doubt;
+                if is_certain
+                    && !self.may_evict
+                    && span.1 + CLOCK_RESOLUTION_NS < writes[0].from_ns + life_ns
+                {
                     return Err("it expired too early".into());
                 }
             }
@@ -380,7 +395,7 @@ impl Checker {
     }
 
     /// Records the items left in a queue at the end.
-    fn on_rest(&mut self, queue: u64, reply: &Reply) -> Result<(), String> {
+    fn on_final_queue_read(&mut self, queue: u64, reply: &Reply) -> Result<(), String> {
         let Reply::Many(rest) = reply else { return Err("not a list".into()) };
         for item in rest {
             let item = number(item)?.ok_or("no item")?;
@@ -434,7 +449,7 @@ impl Checker {
     }
 }
 
-fn unset() -> Possible {
+fn unset() -> PossibleValues {
     [None].into()
 }
 
@@ -456,7 +471,7 @@ pub fn is_refused(replies: &[Reply]) -> bool {
 }
 
 /// A copy never exceeds its source counter, which only grows.
-fn compare(reply: &Reply) -> Result<(), String> {
+fn check_copy(reply: &Reply) -> Result<(), String> {
     let Reply::Many(pair) = reply else { return Err("not two values".into()) };
     let [counter, copy] = pair.as_slice() else { return Err("not two values".into()) };
     if number(copy)? > number(counter)? {
@@ -487,7 +502,7 @@ fn number(reply: &Reply) -> Result<Option<u64>, String> {
 }
 
 /// Checks that the value read is in `possible`, and narrows the set to it.
-fn read(possible: &mut Possible, reply: &Reply) -> Result<(), String> {
+fn check_read(possible: &mut PossibleValues, reply: &Reply) -> Result<(), String> {
     let value = number(reply)?;
     if !possible.contains(&value) {
         return Err(format!("possible were {possible:?}"));

@@ -20,14 +20,14 @@ pub enum Reply {
 
 /// An operation in flight.
 #[derive(Debug)]
-pub struct Asked {
+pub struct PendingOperation {
     pub operation: Operation,
     pub started_ns: u64,
     /// Replies received so far.
     pub replies: Vec<Reply>,
 }
 
-impl Asked {
+impl PendingOperation {
     /// Whether a pop timed out, with a timeout longer than any pause of a core.
     pub fn has_waited(&self) -> bool {
         let is_long =
@@ -44,7 +44,7 @@ pub struct Client {
     pub ended: bool,
     /// The client has vanished, and receives nothing until all its requests have run.
     pub gone: bool,
-    pub asked: VecDeque<Asked>,
+    pub asked: VecDeque<PendingOperation>,
     received: Vec<u8>,
     /// Arrival time of the last request bytes; delivery is in order.
     pub sent_until_ns: u64,
@@ -59,18 +59,18 @@ pub struct Client {
 impl Client {
     /// Whether bytes sent on `conn` reach this client.
     pub fn hears(&self, conn: ConnId) -> bool {
-        !self.gone && self.connected.is_some_and(|(_, own)| own == conn)
+        !self.gone && self.connected.is_some_and(|(_, current)| current == conn)
     }
 
     /// Takes bytes of the server; returns the operations that they complete.
-    pub fn on_bytes(&mut self, bytes: &[u8]) -> Result<Vec<Asked>, String> {
+    pub fn on_bytes(&mut self, bytes: &[u8]) -> Result<Vec<PendingOperation>, String> {
         self.received.extend_from_slice(bytes);
         let (mut used, mut done) = (0, Vec::new());
         while let Some((reply, len)) = parse(&self.received[used..])? {
             used += len;
-            let asked = self.asked.front_mut().ok_or_else(|| format!("unasked: {reply:?}"))?;
-            asked.replies.push(reply);
-            if asked.replies.len() == asked.operation.reply_count() {
+            let pending = self.asked.front_mut().ok_or_else(|| format!("unasked: {reply:?}"))?;
+            pending.replies.push(reply);
+            if pending.replies.len() == pending.operation.reply_count() {
                 done.extend(self.asked.pop_front());
             }
         }
@@ -79,7 +79,7 @@ impl Client {
     }
 
     /// Returns the operations in flight, whose outcome is unknown.
-    pub fn disconnect(&mut self) -> Vec<Asked> {
+    pub fn disconnect(&mut self) -> Vec<PendingOperation> {
         self.connected = None;
         (self.ended, self.gone) = (false, false);
         self.received.clear();
@@ -122,3 +122,6 @@ pub fn parse(bytes: &[u8]) -> Result<Option<(Reply, usize)>, String> {
     };
     Ok(Some((reply, used)))
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::PendingOperation as Asked;

@@ -58,7 +58,7 @@ impl Reach {
 pub type Segments = BTreeMap<u64, Arc<Vec<u8>>>;
 
 /// A storage operation in flight.
-pub enum UnderWay {
+pub enum InFlight {
     Write {
         id: u64,
         segment: u64,
@@ -101,7 +101,7 @@ pub struct Disk {
     pub labels: std::collections::HashSet<replication::cipher::Label>,
     /// By core.
     logs: Vec<Segments>,
-    under_way: BTreeMap<(u16, u64), UnderWay>,
+    in_flight: BTreeMap<(u16, u64), InFlight>,
     last_operation: u64,
     /// Log bytes, by core.
     written_bytes: BTreeMap<u16, u64>,
@@ -147,11 +147,11 @@ pub struct Bit {
 
 impl Disk {
     pub fn log(&mut self, core: u16) -> &mut Segments {
-        let place = usize::from(core);
-        if self.logs.len() <= place {
-            self.logs.resize_with(place + 1, Segments::new);
+        let index = usize::from(core);
+        if self.logs.len() <= index {
+            self.logs.resize_with(index + 1, Segments::new);
         }
-        &mut self.logs[place]
+        &mut self.logs[index]
     }
 
     /// Cores that ever had a log.
@@ -168,7 +168,7 @@ impl Disk {
     pub fn newest(&self) -> Newest {
         let mut newest = self.newest.clone();
         for (core, record) in self.reach.0.lock().expect("no thread but this one").iter() {
-            newest.reached.retain(|(known, _)| known != core);
+            newest.reached.retain(|(other, _)| other != core);
             newest.reached.push((*core, Lsn(*record)));
         }
         newest
@@ -176,7 +176,7 @@ impl Disk {
 
     /// Requires that no operation is in flight.
     pub fn copy(&self) -> Disk {
-        assert!(self.under_way.is_empty(), "a copy has no operations");
+        assert!(self.in_flight.is_empty(), "a copy has no operations");
         let (logs, newest) = (self.logs.clone(), self.newest());
         Disk { logs, newest, files: self.files.clone(), ..Disk::default() }
     }
@@ -196,10 +196,10 @@ impl Disk {
     /// Starts an operation; it ends with [`Disk::finish`] under the number returned.
     pub fn start(&mut self, core: u16, operation: StorageOperation) -> u64 {
         self.last_operation += 1;
-        let under_way = match operation {
+        let in_flight = match operation {
             StorageOperation::Log(LogOperation::Write { id, segment, offset, buffer }) => {
                 *self.written_bytes.entry(core).or_default() += buffer.len() as u64;
-                UnderWay::Write { id, segment, offset, buffer }
+                InFlight::Write { id, segment, offset, buffer }
             }
             StorageOperation::Log(LogOperation::PrepareSegment {
                 number,
@@ -211,28 +211,28 @@ impl Disk {
                 let written = self.written_bytes.get(&core).copied().unwrap_or_default();
                 // A recycled segment needs no zero-filling.
                 let paced_until_bytes = if recycle.is_some() { 0 } else { written + within_bytes };
-                UnderWay::Prepare { number, header, size_bytes, recycle, paced_until_bytes }
+                InFlight::Prepare { number, header, size_bytes, recycle, paced_until_bytes }
             }
             StorageOperation::Log(LogOperation::RemoveSegment { number }) => {
-                UnderWay::Remove { number }
+                InFlight::Remove { number }
             }
-            StorageOperation::Checkpoint(operation) => UnderWay::Checkpoint(operation),
-            StorageOperation::Rebuild(order) => UnderWay::Rebuild(order),
-            StorageOperation::ReadPiece(order) => UnderWay::ReadPiece(order),
-            StorageOperation::VerifyCheckpoint(order) => UnderWay::Verify(order),
-            StorageOperation::ReadLog(order) => UnderWay::ReadLog(order),
+            StorageOperation::Checkpoint(operation) => InFlight::Checkpoint(operation),
+            StorageOperation::Rebuild(request) => InFlight::Rebuild(request),
+            StorageOperation::ReadPiece(request) => InFlight::ReadPiece(request),
+            StorageOperation::VerifyCheckpoint(request) => InFlight::Verify(request),
+            StorageOperation::ReadLog(request) => InFlight::ReadLog(request),
             StorageOperation::Exchange(_) => unreachable!("no workload sends MIGRATE"),
-            StorageOperation::Archive(step) => UnderWay::Archive(step),
-            StorageOperation::Standby(step) => UnderWay::Standby(step.into()),
+            StorageOperation::Archive(step) => InFlight::Archive(step),
+            StorageOperation::Standby(step) => InFlight::Standby(step.into()),
             StorageOperation::Rehearse(..) => unreachable!("no workload rehearses"),
             StorageOperation::Keys(_) | StorageOperation::InspectKeys(..) => {
                 unreachable!("keys rotate without a command")
             }
-            StorageOperation::RunLarge(work) => UnderWay::Large(Mutex::new(work)),
-            StorageOperation::LookUp(order) => UnderWay::LookUp(order),
-            StorageOperation::PrepareGrowth(order) => UnderWay::PrepareGrowth(order),
+            StorageOperation::RunLarge(work) => InFlight::Large(Mutex::new(work)),
+            StorageOperation::LookUp(request) => InFlight::LookUp(request),
+            StorageOperation::PrepareGrowth(request) => InFlight::PrepareGrowth(request),
         };
-        self.under_way.insert((core, self.last_operation), under_way);
+        self.in_flight.insert((core, self.last_operation), in_flight);
         self.last_operation
     }
 
@@ -242,29 +242,29 @@ impl Disk {
     }
 
     /// Completes an operation, making its data durable.
-    pub fn finish(&mut self, core: u16, operation: u64) -> UnderWay {
-        let ended = self.under_way.remove(&(core, operation)).expect("it ends once");
+    pub fn finish(&mut self, core: u16, operation: u64) -> InFlight {
+        let ended = self.in_flight.remove(&(core, operation)).expect("it ends once");
         match &ended {
-            UnderWay::Write { segment, offset, buffer, .. } => {
+            InFlight::Write { segment, offset, buffer, .. } => {
                 let bytes = buffer.bytes();
-                self.target(core, *segment, *offset, bytes.len()).copy_from_slice(bytes);
+                self.segment_range_mut(core, *segment, *offset, bytes.len()).copy_from_slice(bytes);
             }
-            UnderWay::Prepare { number, header, size_bytes, recycle, .. } => {
+            InFlight::Prepare { number, header, size_bytes, recycle, .. } => {
                 self.prepare(core, *number, header, *size_bytes, *recycle);
             }
-            UnderWay::Remove { number } => {
+            InFlight::Remove { number } => {
                 self.log(core).remove(number);
             }
-            UnderWay::Checkpoint(operation) => self.files.finish(core, operation),
-            UnderWay::Rebuild(_)
-            | UnderWay::ReadPiece(_)
-            | UnderWay::Verify(_)
-            | UnderWay::ReadLog(_)
-            | UnderWay::PrepareGrowth(_)
-            | UnderWay::Archive(_)
-            | UnderWay::Standby(_)
-            | UnderWay::Large(_)
-            | UnderWay::LookUp(_) => {}
+            InFlight::Checkpoint(operation) => self.files.finish(core, operation),
+            InFlight::Rebuild(_)
+            | InFlight::ReadPiece(_)
+            | InFlight::Verify(_)
+            | InFlight::ReadLog(_)
+            | InFlight::PrepareGrowth(_)
+            | InFlight::Archive(_)
+            | InFlight::Standby(_)
+            | InFlight::Large(_)
+            | InFlight::LookUp(_) => {}
         }
         ended
     }
@@ -286,8 +286,8 @@ impl Disk {
     }
 
     /// Deletes or empties a core's newest segment.
-    pub fn lose_newest(&mut self, chance: u64) -> Option<LostSegment> {
-        let core = (chance % self.logs.len().max(1) as u64) as u16;
+    pub fn lose_newest(&mut self, random: u64) -> Option<LostSegment> {
+        let core = (random % self.logs.len().max(1) as u64) as u16;
         let log = self.logs.get_mut(usize::from(core))?;
         // A segment left by a power cut is still empty and unrecorded.
         let number = *log.last_key_value()?.0;
@@ -295,7 +295,7 @@ impl Disk {
             return None;
         }
         let bytes = log.remove(&number)?;
-        if chance.is_multiple_of(3) {
+        if random.is_multiple_of(3) {
             self.log(core).insert(number, Arc::default());
         }
         Some(LostSegment { core, number, bytes })
@@ -312,13 +312,13 @@ impl Disk {
             + files.iter().map(|(_, bytes)| bytes).sum::<u64>()
     }
 
-    /// Additional space that an operation needs. With `copies` (copy-on-write), a log write briefly
-    /// needs its own size.
-    pub fn needed_bytes(&self, core: u16, operation: u64, copies: bool) -> u64 {
-        match self.under_way.get(&(core, operation)) {
-            Some(UnderWay::Prepare { size_bytes, recycle: None, .. }) => *size_bytes,
-            Some(UnderWay::Write { buffer, .. }) if copies => buffer.len() as u64,
-            Some(UnderWay::Checkpoint(FileOperation::Write { buffer, .. })) => buffer.len() as u64,
+    /// Additional space that an operation needs. With `is_copy_on_write` (copy-on-write), a log
+    /// write briefly needs its own size.
+    pub fn needed_bytes(&self, core: u16, operation: u64, is_copy_on_write: bool) -> u64 {
+        match self.in_flight.get(&(core, operation)) {
+            Some(InFlight::Prepare { size_bytes, recycle: None, .. }) => *size_bytes,
+            Some(InFlight::Write { buffer, .. }) if is_copy_on_write => buffer.len() as u64,
+            Some(InFlight::Checkpoint(FileOperation::Write { buffer, .. })) => buffer.len() as u64,
             _ => 0,
         }
     }
@@ -327,27 +327,27 @@ impl Disk {
     pub fn takes_space(&self, core: u16, operation: u64) -> bool {
         self.is_preparation(core, operation)
             || matches!(
-                self.under_way.get(&(core, operation)),
-                Some(UnderWay::Checkpoint(operation))
+                self.in_flight.get(&(core, operation)),
+                Some(InFlight::Checkpoint(operation))
                     if !matches!(operation, FileOperation::Remove { .. })
             )
     }
 
     pub fn checkpoint_operation(&self, core: u16, operation: u64) -> Option<&FileOperation> {
-        match self.under_way.get(&(core, operation))? {
-            UnderWay::Checkpoint(operation) => Some(operation),
+        match self.in_flight.get(&(core, operation))? {
+            InFlight::Checkpoint(operation) => Some(operation),
             _ => None,
         }
     }
 
     /// Fails an operation. Any part of its data may have been written.
-    pub fn fail(&mut self, core: u16, operation: u64, rng: &mut Rng) -> UnderWay {
-        let ended = self.under_way.remove(&(core, operation)).expect("it ends once");
-        if let UnderWay::Write { segment, offset, buffer, .. } = &ended {
+    pub fn fail(&mut self, core: u16, operation: u64, rng: &mut Rng) -> InFlight {
+        let ended = self.in_flight.remove(&(core, operation)).expect("it ends once");
+        if let InFlight::Write { segment, offset, buffer, .. } = &ended {
             let damage = Damage::random(rng);
-            self.damage(core, *segment, *offset, buffer.bytes(), damage, rng);
+            self.tear_write(core, *segment, *offset, buffer.bytes(), damage, rng);
         }
-        if let UnderWay::Checkpoint(operation @ FileOperation::Write { .. }) = &ended
+        if let InFlight::Checkpoint(operation @ FileOperation::Write { .. }) = &ended
             && Damage::random(rng) == Damage::Kept
         {
             self.files.finish(core, operation);
@@ -359,22 +359,22 @@ impl Disk {
     pub fn awaits_writes(&self, core: u16, operation: u64) -> bool {
         let written = self.written_bytes.get(&core).copied().unwrap_or_default();
         matches!(
-            self.under_way.get(&(core, operation)),
-            Some(UnderWay::Prepare { paced_until_bytes, .. }) if *paced_until_bytes > written
+            self.in_flight.get(&(core, operation)),
+            Some(InFlight::Prepare { paced_until_bytes, .. }) if *paced_until_bytes > written
         )
     }
 
     pub fn is_preparation(&self, core: u16, operation: u64) -> bool {
-        matches!(self.under_way.get(&(core, operation)), Some(UnderWay::Prepare { .. }))
+        matches!(self.in_flight.get(&(core, operation)), Some(InFlight::Prepare { .. }))
     }
 
     pub fn is_checkpoint(&self, core: u16, operation: u64) -> bool {
-        matches!(self.under_way.get(&(core, operation)), Some(UnderWay::Checkpoint(_)))
+        matches!(self.in_flight.get(&(core, operation)), Some(InFlight::Checkpoint(_)))
     }
 
     /// The checkpoint file that an operation creates or fills, and whether it creates it.
     pub fn checkpoint_made(&self, core: u16, operation: u64) -> Option<(String, bool)> {
-        let Some(UnderWay::Checkpoint(operation)) = self.under_way.get(&(core, operation)) else {
+        let Some(InFlight::Checkpoint(operation)) = self.in_flight.get(&(core, operation)) else {
             return None;
         };
         match operation {
@@ -390,50 +390,50 @@ impl Disk {
     /// Whether an operation concerns a local or received checkpoint.
     pub fn is_about_checkpoint(&self, core: u16, operation: u64) -> bool {
         matches!(
-            self.under_way.get(&(core, operation)),
-            Some(UnderWay::Checkpoint(_) | UnderWay::ReadPiece(_) | UnderWay::Verify(_))
+            self.in_flight.get(&(core, operation)),
+            Some(InFlight::Checkpoint(_) | InFlight::ReadPiece(_) | InFlight::Verify(_))
         )
     }
 
     /// Whether an operation is a shard rebuild.
     pub fn reads_memory(&self, core: u16, operation: u64) -> bool {
-        matches!(self.under_way.get(&(core, operation)), Some(UnderWay::Rebuild(_)))
+        matches!(self.in_flight.get(&(core, operation)), Some(InFlight::Rebuild(_)))
     }
 
     /// Whether any shard rebuild is in flight.
     pub fn is_reading_memory(&self) -> bool {
-        self.under_way.values().any(|operation| matches!(operation, UnderWay::Rebuild(_)))
+        self.in_flight.values().any(|operation| matches!(operation, InFlight::Rebuild(_)))
     }
 
     pub fn is_archiving(&self, core: u16, operation: u64) -> bool {
         matches!(
-            self.under_way.get(&(core, operation)),
-            Some(UnderWay::Archive(_) | UnderWay::Standby(_))
+            self.in_flight.get(&(core, operation)),
+            Some(InFlight::Archive(_) | InFlight::Standby(_))
         )
     }
 
     pub fn is_log_write(&self, core: u16, operation: u64) -> bool {
-        matches!(self.under_way.get(&(core, operation)), Some(UnderWay::Write { .. }))
+        matches!(self.in_flight.get(&(core, operation)), Some(InFlight::Write { .. }))
     }
 
     /// A random bit in the records that later records mark durable.
     pub fn acknowledged_bit(&self, rng: &mut Rng) -> Option<Bit> {
         let core = rng.below(self.logs.len().max(1) as u64) as u16;
-        let (last, end) = self.told(core)?;
+        let (last, end) = self.durable_end(core)?;
         let log = &self.logs[usize::from(core)];
         let numbers: Vec<u64> = log.keys().copied().filter(|number| *number <= last).collect();
         let segment = numbers[rng.below(numbers.len() as u64) as usize];
         let bytes = if segment == last { end as usize } else { log[&segment].len() };
         // Prefer data to padding.
         let is_written = |at: &usize| log[&segment][at / 8] != 0;
-        let places = (0..64).map(|_| rng.below(bytes as u64 * 8) as usize);
-        let at = places.reduce(|at, next| if is_written(&at) { at } else { next })?;
+        let positions = (0..64).map(|_| rng.below(bytes as u64 * 8) as usize);
+        let at = positions.reduce(|at, next| if is_written(&at) { at } else { next })?;
         let at = (at..bytes * 8).chain(0..at).find(is_written)?;
         Some(Bit { core, segment, at })
     }
 
     /// Segment and end offset of the last record that a later one marks durable.
-    fn told(&self, core: u16) -> Option<(u64, u64)> {
+    fn durable_end(&self, core: u16) -> Option<(u64, u64)> {
         let log = self.logs.get(usize::from(core))?;
         let mut records = Vec::new();
         for (&number, bytes) in log {
@@ -446,8 +446,8 @@ impl Disk {
             });
             walked.ok()?;
         }
-        let told = records.iter().map(|(header, _)| header.durable).max()?;
-        records.iter().filter(|(header, _)| header.lsn == told).map(|(_, end)| *end).min()
+        let durable_lsn = records.iter().map(|(header, _)| header.durable).max()?;
+        records.iter().filter(|(header, _)| header.lsn == durable_lsn).map(|(_, end)| *end).min()
     }
 
     pub fn flip(&mut self, Bit { core, segment, at }: Bit) {
@@ -457,16 +457,16 @@ impl Disk {
 
     /// Each operation in flight suffers `damage`, or random damage if `None`.
     pub fn cut_power(&mut self, rng: &mut Rng, damage: Option<Damage>) {
-        self.cut_operations(rng, damage);
+        self.interrupt_operations(rng, damage);
         self.files.cut_power(rng);
     }
 
-    fn cut_operations(&mut self, rng: &mut Rng, damage: Option<Damage>) {
-        for ((core, _), operation) in std::mem::take(&mut self.under_way) {
+    fn interrupt_operations(&mut self, rng: &mut Rng, damage: Option<Damage>) {
+        for ((core, _), operation) in std::mem::take(&mut self.in_flight) {
             let damage = damage.unwrap_or_else(|| Damage::random(rng));
             match operation {
                 // A segment gets its name when all of it is on stable storage.
-                UnderWay::Prepare { number, header, size_bytes, recycle, .. } => match damage {
+                InFlight::Prepare { number, header, size_bytes, recycle, .. } => match damage {
                     Damage::Kept => self.prepare(core, number, &header, size_bytes, recycle),
                     Damage::Lost => {}
                     // The recycled file has lost its old name, and lacks the new one.
@@ -474,33 +474,33 @@ impl Disk {
                         self.log(core).remove(&old);
                     }),
                 },
-                UnderWay::Remove { number } => {
+                InFlight::Remove { number } => {
                     if damage == Damage::Kept {
                         self.log(core).remove(&number);
                     }
                 }
-                UnderWay::Rebuild(_)
-                | UnderWay::ReadPiece(_)
-                | UnderWay::Verify(_)
-                | UnderWay::ReadLog(_)
-                | UnderWay::PrepareGrowth(_)
-                | UnderWay::Archive(_)
-                | UnderWay::Standby(_)
-                | UnderWay::Large(_)
-                | UnderWay::LookUp(_) => {}
-                UnderWay::Checkpoint(operation) => {
+                InFlight::Rebuild(_)
+                | InFlight::ReadPiece(_)
+                | InFlight::Verify(_)
+                | InFlight::ReadLog(_)
+                | InFlight::PrepareGrowth(_)
+                | InFlight::Archive(_)
+                | InFlight::Standby(_)
+                | InFlight::Large(_)
+                | InFlight::LookUp(_) => {}
+                InFlight::Checkpoint(operation) => {
                     if damage != Damage::Lost {
                         self.files.finish(core, &operation);
                     }
                 }
-                UnderWay::Write { segment, offset, buffer, .. } => {
-                    self.damage(core, segment, offset, buffer.bytes(), damage, rng);
+                InFlight::Write { segment, offset, buffer, .. } => {
+                    self.tear_write(core, segment, offset, buffer.bytes(), damage, rng);
                 }
             }
         }
     }
 
-    fn damage(
+    fn tear_write(
         &mut self,
         core: u16,
         segment: u64,
@@ -511,7 +511,7 @@ impl Disk {
     ) {
         let sectors = bytes.len() / SECTOR_BYTES;
         let prefix = rng.below(sectors as u64 + 1) as usize;
-        let target = self.target(core, segment, offset, bytes.len());
+        let target = self.segment_range_mut(core, segment, offset, bytes.len());
         for sector in 0..sectors {
             let kept = match damage {
                 Damage::Lost => false,
@@ -527,14 +527,14 @@ impl Disk {
     }
 
     /// A piece of a core's log, as it is now.
-    pub fn log_piece(&self, order: &LogPieceOrder) -> Result<Vec<u8>, String> {
-        let log = self.logs.get(usize::from(order.core)).ok_or("no such log")?;
-        let bytes = log.get(&order.segment).ok_or("no such segment")?;
-        let piece = bytes.get(order.offset as usize..).and_then(|rest| rest.get(..order.len));
+    pub fn log_piece(&self, request: &LogPieceOrder) -> Result<Vec<u8>, String> {
+        let log = self.logs.get(usize::from(request.core)).ok_or("no such log")?;
+        let bytes = log.get(&request.segment).ok_or("no such segment")?;
+        let piece = bytes.get(request.offset as usize..).and_then(|rest| rest.get(..request.len));
         Ok(piece.ok_or("past the end")?.to_vec())
     }
 
-    fn target(&mut self, core: u16, segment: u64, offset: u64, len: usize) -> &mut [u8] {
+    fn segment_range_mut(&mut self, core: u16, segment: u64, offset: u64, len: usize) -> &mut [u8] {
         let bytes = self.log(core).get_mut(&segment).expect("segments are prepared, then written");
         &mut Arc::make_mut(bytes)[offset as usize..offset as usize + len]
     }
@@ -557,3 +557,6 @@ impl SegmentSource for LogSource<'_> {
         Ok(())
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::InFlight as UnderWay;

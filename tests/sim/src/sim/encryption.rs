@@ -47,6 +47,7 @@ impl Keys {
         Some(Keys { stored, running, node, labels: HashSet::new(), rng })
     }
 
+    /// Checks that a log write is encrypted under a fresh label, and sometimes rotates the key.
     /// `used` has the labels of all starts on this disk.
     pub fn watch(&mut self, core: u16, operation: &StorageOperation, used: &mut HashSet<Label>) {
         if let StorageOperation::Log(LogOperation::Write { buffer, .. }) = operation {

@@ -27,13 +27,13 @@ struct Renamed {
 
 #[derive(Clone, Debug, Default)]
 pub struct Files {
-    there: BTreeMap<String, File>,
+    by_name: BTreeMap<String, File>,
     /// The file that each core writes.
     open: BTreeMap<u16, String>,
     /// Files that got their final names.
     named: usize,
     /// Renames that are not yet durable.
-    renamed: Vec<Renamed>,
+    unsynced_renames: Vec<Renamed>,
 }
 
 impl Files {
@@ -45,11 +45,11 @@ impl Files {
     pub fn finish(&mut self, core: u16, operation: &FileOperation) {
         match operation {
             FileOperation::Create { name } => {
-                self.there.insert(name.clone(), File::default());
+                self.by_name.insert(name.clone(), File::default());
                 self.open.insert(core, name.clone());
             }
             FileOperation::Write { offset, buffer } => {
-                let Some(file) = self.open.get(&core).and_then(|name| self.there.get_mut(name))
+                let Some(file) = self.open.get(&core).and_then(|name| self.by_name.get_mut(name))
                 else {
                     return;
                 };
@@ -59,36 +59,43 @@ impl Files {
                 file.synced = false;
             }
             FileOperation::Sync => {
-                if let Some(file) = self.open.get(&core).and_then(|name| self.there.get_mut(name)) {
+                if let Some(file) = self.open.get(&core).and_then(|name| self.by_name.get_mut(name))
+                {
                     file.synced = true;
                 }
             }
             FileOperation::Rename { from, to } => {
                 self.open.remove(&core);
-                if let Some(file) = self.there.remove(from) {
-                    let replaced = self.there.insert(to.clone(), file);
+                if let Some(file) = self.by_name.remove(from) {
+                    let replaced = self.by_name.insert(to.clone(), file);
                     self.named += 1;
-                    self.renamed.push(Renamed { from: from.clone(), to: to.clone(), replaced });
+                    self.unsynced_renames.push(Renamed {
+                        from: from.clone(),
+                        to: to.clone(),
+                        replaced,
+                    });
                 }
             }
-            FileOperation::SyncDirectory => self.renamed.clear(),
+            FileOperation::SyncDirectory => self.unsynced_renames.clear(),
             FileOperation::Remove { name } => {
-                self.there.remove(name);
+                self.by_name.remove(name);
             }
         }
     }
 
     /// Unsynced data may be partly or wholly lost, and unsynced renames undone.
     pub fn cut_power(&mut self, rng: &mut Rng) {
-        for Renamed { from, to, replaced } in std::mem::take(&mut self.renamed).into_iter().rev() {
+        for Renamed { from, to, replaced } in
+            std::mem::take(&mut self.unsynced_renames).into_iter().rev()
+        {
             if rng.below(2) == 0
-                && let Some(file) = self.there.remove(&to)
+                && let Some(file) = self.by_name.remove(&to)
             {
-                self.there.insert(from, file);
-                self.there.extend(replaced.map(|file| (to, file)));
+                self.by_name.insert(from, file);
+                self.by_name.extend(replaced.map(|file| (to, file)));
             }
         }
-        for file in self.there.values_mut().filter(|file| !file.synced) {
+        for file in self.by_name.values_mut().filter(|file| !file.synced) {
             let kept = rng.below(file.bytes.len() as u64 + 1) as usize;
             match rng.below(2) {
                 0 => file.bytes.truncate(kept),
@@ -102,9 +109,9 @@ impl Files {
     /// Flips a random bit of a finished checkpoint, and returns the file's name.
     pub fn rot(&mut self, rng: &mut Rng) -> Option<String> {
         let names: Vec<String> =
-            self.there.keys().filter(|name| name.ends_with(".ckpt")).cloned().collect();
+            self.by_name.keys().filter(|name| name.ends_with(".ckpt")).cloned().collect();
         let name = names.get(rng.below(names.len().max(1) as u64) as usize)?.clone();
-        let bytes = &mut self.there.get_mut(&name)?.bytes;
+        let bytes = &mut self.by_name.get_mut(&name)?.bytes;
         let at = rng.below(bytes.len() as u64 * 8) as usize;
         bytes[at / 8] ^= 1 << (at % 8);
         Some(name)
@@ -126,27 +133,27 @@ impl Files {
 
     pub fn list(&self) -> Vec<(String, u64)> {
         let sized = |(name, file): (&String, &File)| (name.clone(), file.bytes.len() as u64);
-        self.there.iter().map(sized).collect()
+        self.by_name.iter().map(sized).collect()
     }
 
     /// Some bytes of a checkpoint's file.
-    pub fn piece(&self, order: &PieceOrder) -> Result<Piece, String> {
-        let bytes = &self.there.get(&order.name).ok_or("no such file")?.bytes;
-        order.read(Reading(bytes), PIECE_BYTES).map_err(|error| error.to_string())
+    pub fn piece(&self, request: &PieceOrder) -> Result<Piece, String> {
+        let bytes = &self.by_name.get(&request.name).ok_or("no such file")?.bytes;
+        request.read(Reading(bytes), PIECE_BYTES).map_err(|error| error.to_string())
     }
 
     /// The bytes of a file that is there.
     pub fn bytes_mut(&mut self, name: &str) -> &mut Vec<u8> {
-        &mut self.there.get_mut(name).expect("it is listed").bytes
+        &mut self.by_name.get_mut(name).expect("it is listed").bytes
     }
 
     /// Copies a file of another directory over what is here.
     pub fn copy_from(&mut self, other: &Files, name: &str) {
-        self.there.insert(name.into(), other.there[name].clone());
+        self.by_name.insert(name.into(), other.by_name[name].clone());
     }
 
     pub fn remove(&mut self, name: &str) {
-        self.there.remove(name);
+        self.by_name.remove(name);
     }
 }
 
@@ -157,7 +164,7 @@ impl CheckpointDirectory for Files {
     type Source = Reading;
 
     fn open(&self, name: &str) -> Result<Reading, String> {
-        self.there.get(name).map(|file| Reading(file.bytes.clone())).ok_or("no such file".into())
+        self.by_name.get(name).map(|file| Reading(file.bytes.clone())).ok_or("no such file".into())
     }
 }
 
@@ -191,7 +198,7 @@ mod tests {
             files.finish(0, &FileOperation::Create { name: from.clone() });
             files.finish(0, &FileOperation::Rename { from: from.clone(), to: to.clone() });
             files.cut_power(&mut Rng::new(seed));
-            assert!(files.there.contains_key(&to), "seed {seed}");
+            assert!(files.by_name.contains_key(&to), "seed {seed}");
         }
     }
 }

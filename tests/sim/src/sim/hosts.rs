@@ -1,4 +1,4 @@
-//! Name resolution, the same for all nodes of a world.
+//! Services that all nodes of a simulated cluster share: name resolution and object stores.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -19,7 +19,7 @@ pub struct Hosts {
 
 impl Hosts {
     /// Those of a primary and of its standby.
-    pub fn of_regions() -> [Hosts; 2] {
+    pub fn for_two_regions() -> [Hosts; 2] {
         let first = Hosts::default();
         let (store, source) = (Arc::clone(&first.source), Arc::clone(&first.store));
         [first, Hosts { store, source, begins_as_standby: true, ..Hosts::default() }]
@@ -34,12 +34,12 @@ impl Hosts {
         self.names.lock().expect("no thread but this one").insert(name, address);
     }
 
-    pub fn look_up(&self, order: &LookUpOrder) -> LogDone {
+    pub fn look_up(&self, request: &LookUpOrder) -> LogDone {
         let hosts = self.names.lock().expect("no thread but this one");
-        let found = order.names.iter().filter_map(|name| hosts.get(name).copied());
+        let found = request.names.iter().filter_map(|name| hosts.get(name).copied());
         let found =
-            found.filter(|at| order.own.iter().all(|own| own.port() != at.port())).collect();
-        let unknown = order.names.iter().filter(|name| !hosts.contains_key(*name));
+            found.filter(|at| request.own.iter().all(|local| local.port() != at.port())).collect();
+        let unknown = request.names.iter().filter(|name| !hosts.contains_key(*name));
         LogDone::LookedUp { found, unknown: unknown.cloned().collect() }
     }
 }

@@ -4,13 +4,13 @@
 //! # Layout
 //! - [`disk`]: synced and unsynced data. [`node`]: cores, their message queues, and the clock.
 //! - [`recovery`]: loads shards from the simulated disk.
-//! - [`quiet`]: one client and no faults, to bring a disk or core into a given state. `hand`: a
-//!   manually stepped node. `volumes`: disks that fill up and are freed.
+//! - [`quiet`]: one client and no faults, to bring a disk or core into a given state.
+//!   `manual_node`: a manually stepped node. `volumes`: disks that fill up and are freed.
 //! - [`client`]: simulated RESP clients. [`workload`]: their operations.
 //! - [`checker`]: checks histories, with [`own_keys`] and [`accounts`]. [`world`]: runs one seed;
 //!   [`outcome`]: its statistics. [`planted`]: deliberate bugs.
 //! - [`cache`]: a client with a cache and keyspace notifications.
-//! - [`streams`]: the stream workload and its checks. `trouble`: failing and full disks.
+//! - [`streams`]: the stream workload and its checks. `disk_faults`: failing and full disks.
 //! - [`tally`]: one counter kept in several data types.
 
 pub mod accounts;
@@ -18,6 +18,7 @@ pub mod cache;
 pub mod checker;
 pub mod client;
 pub mod disk;
+mod disk_faults;
 pub mod encryption;
 pub mod files;
 pub mod hosts;
@@ -31,7 +32,6 @@ pub mod recovery;
 pub mod scripts;
 pub mod streams;
 pub mod tally;
-mod trouble;
 pub mod workload;
 pub mod world;
 
@@ -40,9 +40,9 @@ mod bounds;
 #[cfg(test)]
 mod checker_tests;
 #[cfg(test)]
-mod hand;
-#[cfg(test)]
 mod log_bounds;
+#[cfg(test)]
+mod manual_node;
 #[cfg(test)]
 mod parked;
 #[cfg(test)]

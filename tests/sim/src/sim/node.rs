@@ -20,15 +20,15 @@ use server::machine::founding::{GrowthOrder, Prepared};
 use server::machine::host::Host;
 use server::machine::io::{ConnId, Input, Machine, Now, OsError, Output, Port};
 use server::machine::keyring::Keyring;
-use server::machine::known_peers::{KnownPeers, Remembered};
-use server::mesh::lead::FailoverOrder;
-use server::mesh::members::MembersOrder;
+use server::machine::known_peers::{InMemoryPeers, KnownPeers};
+use server::mesh::lead::FailoverRequest;
+use server::mesh::members::MembershipChange;
 use server::mesh::message::Message;
 use server::startup::starts::deal_out;
 use server::storage::checkpoints::CheckpointDirectory;
 use server::storage::orders::{LogDone, StorageOperation};
 
-use super::disk::{Available, Disk, Reach, UnderWay};
+use super::disk::{Available, Disk, InFlight, Reach};
 use super::encryption::Keys;
 use super::hosts::Hosts;
 use super::recovery::{identity_of, rebuild, recover_disk};
@@ -40,18 +40,18 @@ pub const IDENTITY: LogIdentity = LogIdentity { cluster: 0x51, node: 1, core: 0 
 pub type TurnClock = Arc<AtomicU64>;
 
 /// The peers recorded in a node's directory.
-pub type Known = Arc<Remembered>;
+pub type Known = Arc<InMemoryPeers>;
 
 /// The simulated `Host`. It has no files except the logs.
-struct Still {
+struct SimHost {
     clock: TurnClock,
-    known: Known,
+    peers: Known,
     available: Available,
     reach: Reach,
     credential: Option<Credential>,
 }
 
-impl Host for Still {
+impl Host for SimHost {
     fn monotonic_ns(&self) -> u64 {
         self.clock.load(Ordering::Relaxed)
     }
@@ -63,7 +63,7 @@ impl Host for Still {
     fn sleep_ns(&self, _ns: u64) {}
 
     fn acquaintances(&self) -> Arc<dyn KnownPeers> {
-        self.known.clone()
+        self.peers.clone()
     }
 
     fn available_bytes(&self, _directory: &Path) -> io::Result<u64> {
@@ -109,7 +109,7 @@ const EPIPE: i32 = 32;
 pub const EPOCH_MS: i64 = 1_700_000_000_000;
 
 /// An input queued for a core's next turn.
-pub enum Waiting {
+pub enum QueuedInput {
     Accepted(ConnId),
     /// Accepted at the given port.
     AcceptedAt(ConnId, u16),
@@ -133,7 +133,7 @@ pub enum Waiting {
     /// For the event history.
     Event(String),
     /// An operator's membership command to the leader.
-    Members(MembersOrder),
+    Members(MembershipChange),
     Grow(GrowthOrder),
 }
 
@@ -171,23 +171,23 @@ pub enum Effect {
     Fail(String),
 }
 
-struct Seat {
+struct SimCore {
     core: Core,
     mesh: VecDeque<(u16, Message)>,
-    waiting: VecDeque<Waiting>,
+    inputs: VecDeque<QueuedInput>,
     stopped: bool,
     /// Moves a few allocations between any two turns, and the shard that it is at.
     defrag: (Defrag, usize),
 }
 
 /// A start was refused; the disk is as it was.
-pub struct NoStart {
+pub struct RefusedStart {
     pub disk: Disk,
     pub message: String,
 }
 
 pub struct Node {
-    seats: Vec<Seat>,
+    cores: Vec<SimCore>,
     keys: Option<Keys>,
     pub disk: Disk,
     /// The backlog behind full inter-core rings that is reported to each core.
@@ -202,9 +202,9 @@ pub struct Node {
 
 impl Node {
     /// Starts from what is on the disk, as the server does.
-    pub fn start(config: &Config, disk: Disk, rng: &mut Rng) -> Result<Node, Box<NoStart>> {
-        let known = Arc::new(Remembered::new(DirectoryId([1; 16])));
-        Node::start_with(config, disk, rng, (TurnClock::default(), known, None), false)
+    pub fn start(config: &Config, disk: Disk, rng: &mut Rng) -> Result<Node, Box<RefusedStart>> {
+        let peers = Arc::new(InMemoryPeers::new(DirectoryId([1; 16])));
+        Node::start_with(config, disk, rng, (TurnClock::default(), peers, None), false)
     }
 
     /// Starts a cluster node, whose clock can advance within a turn.
@@ -213,10 +213,10 @@ impl Node {
         disk: Disk,
         rng: &mut Rng,
         clock: TurnClock,
-        known: Known,
+        peers: Known,
         credential: Option<Credential>,
-    ) -> Result<Node, Box<NoStart>> {
-        Node::start_with(config, disk, rng, (clock, known, credential), true)
+    ) -> Result<Node, Box<RefusedStart>> {
+        Node::start_with(config, disk, rng, (clock, peers, credential), true)
     }
 
     fn start_with(
@@ -225,13 +225,21 @@ impl Node {
         rng: &mut Rng,
         world: (TurnClock, Known, Option<Credential>),
         has_peers: bool,
-    ) -> Result<Node, Box<NoStart>> {
+    ) -> Result<Node, Box<RefusedStart>> {
         match Node::recover(config, &mut disk, rng, world) {
-            Ok((seats, keys)) => {
+            Ok((sim_cores, keys)) => {
                 let (mesh_waiting, wall_ahead_ms, hosts) = (0, 0, Hosts::default());
-                Ok(Node { seats, keys, disk, mesh_waiting, wall_ahead_ms, hosts, has_peers })
+                Ok(Node {
+                    cores: sim_cores,
+                    keys,
+                    disk,
+                    mesh_waiting,
+                    wall_ahead_ms,
+                    hosts,
+                    has_peers,
+                })
             }
-            Err(message) => Err(Box::new(NoStart { disk, message })),
+            Err(message) => Err(Box::new(RefusedStart { disk, message })),
         }
     }
 
@@ -239,8 +247,8 @@ impl Node {
         config: &Config,
         disk: &mut Disk,
         rng: &mut Rng,
-        (clock, known, credential): (TurnClock, Known, Option<Credential>),
-    ) -> Result<(Vec<Seat>, Option<Keys>), String> {
+        (clock, peers, credential): (TurnClock, Known, Option<Credential>),
+    ) -> Result<(Vec<SimCore>, Option<Keys>), String> {
         let hasher = Hasher64::new(std::array::from_fn(|_| rng.next_u64()));
         let recovered = recover_disk(config, disk, hasher)?;
         let (identity, seed, mut config) =
@@ -249,88 +257,90 @@ impl Node {
         let keys = Keys::begin(&config, identity, seed ^ disk.labels.len() as u64);
         keys.iter().for_each(|keys| config.encryption.keyring = keys.running.clone());
         let host = || -> Box<dyn Host> {
-            let (clock, known) = (clock.clone(), known.clone());
+            let (clock, peers) = (clock.clone(), peers.clone());
             let (available, reach) = (disk.available.clone(), disk.reach.clone());
-            Box::new(Still { clock, known, available, reach, credential })
+            Box::new(SimHost { clock, peers, available, reach, credential })
         };
         let starts = deal_out(&config, recovered, Some(identity), seed, host);
-        let seat = |core| Seat {
+        let sim_core = |core| SimCore {
             core,
             mesh: VecDeque::new(),
-            waiting: VecDeque::new(),
+            inputs: VecDeque::new(),
             stopped: false,
             defrag: (Defrag::new(|_, _| true), 0),
         };
-        Ok((starts.into_iter().map(|start| seat(Core::new(start))).collect(), keys))
+        Ok((starts.into_iter().map(|start| sim_core(Core::new(start))).collect(), keys))
     }
 
     pub fn core(&self, core: u16) -> &Core {
-        &self.seats[usize::from(core)].core
+        &self.cores[usize::from(core)].core
     }
 
     pub fn cores(&self) -> u16 {
-        self.seats.len() as u16
+        self.cores.len() as u16
     }
 
     /// Whether every core has stopped gracefully.
     pub fn has_stopped(&self) -> bool {
-        self.seats.iter().all(|seat| seat.stopped)
+        self.cores.iter().all(|sim_core| sim_core.stopped)
     }
 
-    pub fn add(&mut self, core: u16, input: Waiting) {
-        self.seats[usize::from(core)].waiting.push_back(input);
+    pub fn add(&mut self, core: u16, input: QueuedInput) {
+        self.cores[usize::from(core)].inputs.push_back(input);
     }
 
     /// Completes a disk operation successfully.
     pub fn finish_disk(&mut self, core: u16, operation: u64) {
         let ended = self.disk.finish(core, operation);
-        let done = log_done(&mut self.disk, &self.hosts, ended, Ok(()));
-        self.add(core, Waiting::Log(done));
+        let done = to_completion(&mut self.disk, &self.hosts, ended, Ok(()));
+        self.add(core, QueuedInput::Log(done));
     }
 
     /// Ends a disk operation of a core with an error.
     pub fn fail_disk(&mut self, core: u16, operation: u64, errno: i32, rng: &mut Rng) {
         let ended = self.disk.fail(core, operation, rng);
-        let done = log_done(&mut self.disk, &self.hosts, ended, Err(OsError(errno)));
-        self.add(core, Waiting::Log(done));
+        let done = to_completion(&mut self.disk, &self.hosts, ended, Err(OsError(errno)));
+        self.add(core, QueuedInput::Log(done));
     }
 
     /// Runs a turn with all queued input, inter-core messages first, as the runtime does. A stopped
     /// core still serves the cores that are running.
     pub fn turn(&mut self, core: u16, now_ns: u64) -> Vec<Effect> {
-        let cores = self.seats.len();
-        let seat = &mut self.seats[usize::from(core)];
+        let cores = self.cores.len();
+        let sim_core = &mut self.cores[usize::from(core)];
         let since_ms = (now_ns / 1_000_000) as i64 + self.wall_ahead_ms;
         let unix_us = (EPOCH_MS + self.wall_ahead_ms) * 1000 + (now_ns / 1000) as i64;
         let now = Now { unix_ms: EPOCH_MS + since_ms, unix_us, mono_ns: now_ns };
-        seat.core.begin_turn(now, &vec![self.mesh_waiting; cores]);
-        for input in &seat.waiting {
-            if let Waiting::Ended(conn) = input {
-                seat.core.on_end_ahead(*conn);
+        sim_core.core.begin_turn(now, &vec![self.mesh_waiting; cores]);
+        for input in &sim_core.inputs {
+            if let QueuedInput::Ended(conn) = input {
+                sim_core.core.on_end_ahead(*conn);
             }
         }
-        for (from, message) in seat.mesh.drain(..) {
-            seat.core.on_input(Input::Mesh { from, message });
+        for (from, message) in sim_core.mesh.drain(..) {
+            sim_core.core.on_input(Input::Mesh { from, message });
         }
-        let own = |input: &Waiting| matches!(input, Waiting::Log(_) | Waiting::Sent(..));
-        let (own, clients): (Vec<_>, Vec<_>) = seat.waiting.drain(..).partition(own);
-        for input in own.into_iter().chain(clients) {
-            deliver(&mut seat.core, input);
+        let completions =
+            |input: &QueuedInput| matches!(input, QueuedInput::Log(_) | QueuedInput::Sent(..));
+        let (completions, clients): (Vec<_>, Vec<_>) =
+            sim_core.inputs.drain(..).partition(completions);
+        for input in completions.into_iter().chain(clients) {
+            deliver(&mut sim_core.core, input);
         }
         let mut outputs = Vec::new();
-        let wake = seat.core.end_turn(&mut outputs);
-        let (defrag, shard) = &mut seat.defrag;
-        *shard += usize::from(seat.core.relocate(defrag, *shard, 3));
-        let goes_on = !outputs.iter().any(|output| matches!(output, Output::Fail(_)));
-        let forgotten = seat.core.see().forgotten_changes().filter(|_| goes_on);
-        assert!(forgotten.is_none(), "what changed in shard {forgotten:?} is in no entry");
+        let wake = sim_core.core.end_turn(&mut outputs);
+        let (defrag, shard) = &mut sim_core.defrag;
+        *shard += usize::from(sim_core.core.defrag_step(defrag, *shard, 3));
+        let is_running = !outputs.iter().any(|output| matches!(output, Output::Fail(_)));
+        let unlogged = sim_core.core.see().forgotten_changes().filter(|_| is_running);
+        assert!(unlogged.is_none(), "what changed in shard {unlogged:?} is in no entry");
         let mut effects: Vec<Effect> =
-            outputs.into_iter().filter_map(|output| self.carry_out(core, output)).collect();
+            outputs.into_iter().filter_map(|output| self.execute_output(core, output)).collect();
         effects.extend(wake.map(Effect::Wake));
         effects
     }
 
-    fn carry_out(
+    fn execute_output(
         &mut self,
         core: u16,
         output: Output<Message, StorageOperation>,
@@ -349,12 +359,12 @@ impl Node {
             }
             // A standalone node has no peers to connect to or accept.
             Output::Connect { attempt, .. } => {
-                self.add(core, Waiting::Connected(attempt, Err(OsError(ECONNREFUSED))));
+                self.add(core, QueuedInput::Connected(attempt, Err(OsError(ECONNREFUSED))));
                 Some(Effect::Mesh(core))
             }
             Output::HandOver { conn, to, bytes } => Some(Effect::HandOver { conn, to, bytes }),
             Output::Mesh { to, message } => {
-                self.seats[usize::from(to)].mesh.push_back((core, message));
+                self.cores[usize::from(to)].mesh.push_back((core, message));
                 Some(Effect::Mesh(to))
             }
             Output::Log(operation) => {
@@ -369,123 +379,129 @@ impl Node {
             Output::ListenToNodes { .. } => None,
             Output::Fail(message) => Some(Effect::Fail(message)),
             Output::Stop => {
-                self.seats[usize::from(core)].stopped = true;
+                self.cores[usize::from(core)].stopped = true;
                 None
             }
         }
     }
 }
 
-fn log_done(
+fn to_completion(
     disk: &mut Disk,
     hosts: &Hosts,
-    ended: UnderWay,
+    ended: InFlight,
     result: Result<(), OsError>,
 ) -> LogDone {
     match ended {
-        UnderWay::Archive(mut step) => {
+        InFlight::Archive(mut step) => {
             step.run(hosts.store(), disk);
             LogDone::Archived(step)
         }
-        UnderWay::Standby(step) => {
+        InFlight::Standby(step) => {
             let mut step = step.into_inner().expect("nobody locks it");
             step.output = step.follower.step(Ok(&*hosts.source), &step.input);
-            LogDone::Followed(step)
+            LogDone::StandbyStepDone(step)
         }
-        UnderWay::Large(work) => {
+        InFlight::Large(work) => {
             let mut work = work.into_inner().expect("nobody locks it");
             work.run();
             LogDone::RanLarge(work)
         }
-        UnderWay::LookUp(order) => hosts.look_up(&order),
-        UnderWay::PrepareGrowth(preparation) => {
+        InFlight::LookUp(request) => hosts.look_up(&request),
+        InFlight::PrepareGrowth(preparation) => {
             let ip = preparation.order.advertise.and_then(|ip| ip.parse().ok());
             let address =
                 ip.zip(preparation.listen).map(|(ip, (_, port))| SocketAddr::new(ip, port));
             LogDone::GrowthPrepared(Box::new(Ok(Prepared { key: Key([7; 32]), address })))
         }
-        UnderWay::Write { id, buffer, .. } => LogDone::Written { id, buffer, result },
-        UnderWay::Prepare { number, .. } => LogDone::SegmentReady { number, result },
-        UnderWay::Remove { number } => LogDone::SegmentRemoved { number, result },
-        UnderWay::Checkpoint(_) => LogDone::Checkpoint { result },
-        UnderWay::ReadPiece(order) => {
+        InFlight::Write { id, buffer, .. } => LogDone::Written { id, buffer, result },
+        InFlight::Prepare { number, .. } => LogDone::SegmentReady { number, result },
+        InFlight::Remove { number } => LogDone::SegmentRemoved { number, result },
+        InFlight::Checkpoint(_) => LogDone::Checkpoint { result },
+        InFlight::ReadPiece(request) => {
             let piece = result.map_err(|error| format!("{error:?}"));
-            let piece = piece.and_then(|()| disk.files.piece(&order));
-            LogDone::Piece { order, piece }
+            let piece = piece.and_then(|()| disk.files.piece(&request));
+            LogDone::Piece { order: request, piece }
         }
-        UnderWay::Verify(order) => {
+        InFlight::Verify(request) => {
             let result = result.map_err(|error| format!("{error:?}"));
-            let file = result.and_then(|()| disk.files.open(&order.file_name()));
-            let result = file.and_then(|file| order.verify(file).map_err(|e| e.to_string()));
-            LogDone::Verified { order, result }
+            let file = result.and_then(|()| disk.files.open(&request.file_name()));
+            let result = file.and_then(|file| request.verify(file).map_err(|e| e.to_string()));
+            LogDone::Verified { order: request, result }
         }
-        UnderWay::ReadLog(order) => {
+        InFlight::ReadLog(request) => {
             let bytes = result.map_err(|error| format!("{error:?}"));
-            let bytes = bytes.and_then(|()| disk.log_piece(&order));
-            LogDone::LogPiece { order, bytes }
+            let bytes = bytes.and_then(|()| disk.log_piece(&request));
+            LogDone::LogPiece { order: request, bytes }
         }
-        UnderWay::Rebuild(order) => {
+        InFlight::Rebuild(request) => {
             let result = result.map_err(|error| format!("{error:?}"));
-            let result = result.and_then(|()| rebuild(disk, &order));
-            let through = order.through;
-            LogDone::Rebuilt { shard: order.shard.0, through, result }
+            let result = result.and_then(|()| rebuild(disk, &request));
+            let through = request.through;
+            LogDone::Rebuilt { shard: request.shard.0, through, result }
         }
     }
 }
 
-fn deliver(core: &mut Core, input: Waiting) {
+fn deliver(core: &mut Core, input: QueuedInput) {
     let address = SocketAddr::from(([127, 0, 0, 1], 1));
-    if let Waiting::Failover = input {
-        return core.order_failover(FailoverOrder::Begin { to: None, sync_ns_max: None });
+    if let QueuedInput::Failover = input {
+        return core.order_failover(FailoverRequest::Begin { to: None, sync_ns_max: None });
     }
-    if let Waiting::Members(order) = input {
-        // The order may be refused; the simulator checks only its effects.
-        let _ = core.order_members(order);
+    if let QueuedInput::Members(request) = input {
+        // The command may be refused; the simulator checks only its effects.
+        let _ = core.order_members(request);
         return;
     }
-    if let Waiting::Received(conn, bytes) = &input
+    if let QueuedInput::Received(conn, bytes) = &input
         && let Some((mut buffer, _)) = core.lend_buffer(*conn)
     {
         buffer.extend_from_slice(bytes);
         return core.on_input(Input::Filled { conn: *conn, buffer, count: bytes.len() });
     }
     core.on_input(match &input {
-        Waiting::Accepted(conn) => {
+        QueuedInput::Accepted(conn) => {
             Input::Accepted { conn: *conn, port: Port::Client, peer: address, local: address }
         }
-        Waiting::AcceptedAt(conn, port) => {
+        QueuedInput::AcceptedAt(conn, port) => {
             let local = SocketAddr::new(address.ip(), *port);
             Input::Accepted { conn: *conn, port: Port::Client, peer: address, local }
         }
-        Waiting::Received(conn, bytes) => Input::Received { conn: *conn, bytes },
-        Waiting::Ended(conn) => Input::ReceiveEnded { conn: *conn, error: None },
-        Waiting::AcceptedPeer(conn, ip) => {
+        QueuedInput::Received(conn, bytes) => Input::Received { conn: *conn, bytes },
+        QueuedInput::Ended(conn) => Input::ReceiveEnded { conn: *conn, error: None },
+        QueuedInput::AcceptedPeer(conn, ip) => {
             let peer = SocketAddr::new(*ip, 1);
             Input::Accepted { conn: *conn, port: Port::Peer, peer, local: address }
         }
-        Waiting::Connected(attempt, result) => {
+        QueuedInput::Connected(attempt, result) => {
             Input::Connected { attempt: *attempt, result: *result }
         }
-        Waiting::Secured(conn, channel) => return core.on_secured(*conn, *channel),
-        Waiting::ConnectedToOlder(attempt, conn) => {
+        QueuedInput::Secured(conn, channel) => return core.on_secured(*conn, *channel),
+        QueuedInput::ConnectedToOlder(attempt, conn) => {
             core.on_input(Input::Connected { attempt: *attempt, result: Ok(*conn) });
             if !core.stays_plain(*conn) {
                 core.on_input(Input::ReceiveEnded { conn: *conn, error: None });
             }
             return;
         }
-        Waiting::SentPart(conn) => Input::SentPart { conn: *conn },
-        Waiting::SendFailed(conn) => Input::SendFailed { conn: *conn, error: OsError(EPIPE) },
-        Waiting::Shutdown => Input::Shutdown,
-        Waiting::Event(action) => return core.note_event(action),
-        Waiting::Grow(order) => return core.order_growth(order),
-        Waiting::Role(role) => return core.order_role(role),
-        Waiting::Sent(..) | Waiting::Log(_) | Waiting::Failover | Waiting::Members(_) => {
+        QueuedInput::SentPart(conn) => Input::SentPart { conn: *conn },
+        QueuedInput::SendFailed(conn) => Input::SendFailed { conn: *conn, error: OsError(EPIPE) },
+        QueuedInput::Shutdown => Input::Shutdown,
+        QueuedInput::Event(action) => return core.record_event(action),
+        QueuedInput::Grow(request) => return core.order_growth(request),
+        QueuedInput::Role(role) => return core.set_role(role),
+        QueuedInput::Sent(..)
+        | QueuedInput::Log(_)
+        | QueuedInput::Failover
+        | QueuedInput::Members(_) => {
             return core.on_input(match input {
-                Waiting::Sent(conn, buffer) => Input::Sent { conn, buffer },
-                Waiting::Log(done) => Input::Log(done),
+                QueuedInput::Sent(conn, buffer) => Input::Sent { conn, buffer },
+                QueuedInput::Log(done) => Input::Log(done),
                 _ => unreachable!("matched above"),
             });
         }
     });
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::{QueuedInput as Waiting, RefusedStart as NoStart};

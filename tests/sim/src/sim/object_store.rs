@@ -13,7 +13,7 @@ use server::storage::checkpoints::CheckpointDirectory;
 
 use super::disk::{Disk, LogSource};
 
-const SILENT: &str = "the store does not answer";
+const TIMEOUT_ERROR: &str = "the store does not answer";
 
 #[derive(Default)]
 pub struct FaultyStore {
@@ -27,12 +27,12 @@ struct Faults {
     rng: Rng,
     refusals_left: u64,
     /// A write that arrives after its sender timed out.
-    late: Option<(String, Vec<u8>)>,
+    late_write: Option<(String, Vec<u8>)>,
 }
 
 impl FaultyStore {
     pub fn begin_faults(&self, seed: u64) {
-        *self.faults() = Some(Faults { rng: Rng::new(!seed), refusals_left: 0, late: None });
+        *self.faults() = Some(Faults { rng: Rng::new(!seed), refusals_left: 0, late_write: None });
     }
 
     pub fn end_faults(&self) {
@@ -43,20 +43,26 @@ impl FaultyStore {
         self.faults.lock().expect("there is one thread")
     }
 
-    fn request<T>(&self, write: Option<(&str, &[u8])>, act: impl Fn() -> Result<T>) -> Result<T> {
-        let Some(Faults { rng, refusals_left, late }) = &mut *self.faults() else { return act() };
-        if let Some((name, bytes)) = late.take_if(|_| rng.below(4) == 0) {
+    fn request<T>(
+        &self,
+        write: Option<(&str, &[u8])>,
+        execute: impl Fn() -> Result<T>,
+    ) -> Result<T> {
+        let Some(Faults { rng, refusals_left, late_write }) = &mut *self.faults() else {
+            return execute();
+        };
+        if let Some((name, bytes)) = late_write.take_if(|_| rng.below(4) == 0) {
             self.inner.create(&name, &bytes)?;
         }
         match rng.below(100) {
             _ if *refusals_left > 0 => *refusals_left -= 1,
             0 => *refusals_left = rng.below(40),
-            1..4 => drop(act()),
-            4..7 => *late = write.map(|(name, bytes)| (name.into(), bytes.into())),
-            7..10 => return act().and_then(|_| act()),
-            _ => return act(),
+            1..4 => drop(execute()),
+            4..7 => *late_write = write.map(|(name, bytes)| (name.into(), bytes.into())),
+            7..10 => return execute().and_then(|_| execute()),
+            _ => return execute(),
         }
-        Err(SILENT.into())
+        Err(TIMEOUT_ERROR.into())
     }
 }
 
@@ -68,17 +74,21 @@ impl ObjectStore for FaultyStore {
     fn get(&self, name: &str, first_bytes: Option<u64>) -> Result<Option<Vec<u8>>> {
         // This read fails only in an outage, so that it draws no number in the kept seeds.
         if name == archive::seal::SEAL {
-            let is_out = self.faults().as_ref().is_some_and(|faults| faults.refusals_left > 0);
-            return if is_out { Err(SILENT.into()) } else { self.inner.get(name, first_bytes) };
+            let is_down = self.faults().as_ref().is_some_and(|faults| faults.refusals_left > 0);
+            return if is_down {
+                Err(TIMEOUT_ERROR.into())
+            } else {
+                self.inner.get(name, first_bytes)
+            };
         }
         if first_bytes.is_none() && self.is_congested.load(Relaxed) {
-            return Err(SILENT.into());
+            return Err(TIMEOUT_ERROR.into());
         }
         self.request(None, || self.inner.get(name, first_bytes))
     }
 
-    fn list(&self, prefix: &str, after: &str, most: usize) -> Result<Vec<String>> {
-        self.request(None, || self.inner.list(prefix, after, most))
+    fn list(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<String>> {
+        self.request(None, || self.inner.list(prefix, after, limit))
     }
 
     fn delete(&self, name: &str) -> Result<()> {
@@ -98,9 +108,9 @@ impl NodeFiles for Disk {
     fn open_checkpoint(
         &mut self,
         shard: ShardId,
-        least: Index,
+        min_index: Index,
     ) -> Result<Option<(Index, OpenCheckpoint)>> {
-        let Some((index, name)) = newest_checkpoint(self.files.list(), shard, least) else {
+        let Some((index, name)) = newest_checkpoint(self.files.list(), shard, min_index) else {
             return Ok(None);
         };
         Ok(Some((index, Box::new(self.files.open(&name)?))))

@@ -40,7 +40,7 @@ impl OwnKeys {
     pub fn set(&mut self, client: usize, key: u64, value: u64) {
         let shard = self.shard_of(client, key);
         let states = self.states(client, shard);
-        *states = with(states, key, value);
+        *states = with_write(states, key, value);
     }
 
     /// Checks that a value read is possible, and discards the states that contradict it.
@@ -59,13 +59,13 @@ impl OwnKeys {
     /// have been refused.
     pub fn lose(&mut self, client: usize, writes: &[(u64, u64)], may_refuse: bool) {
         for shard in 0..self.shards {
-            let of_shard = |(key, _): &&(u64, u64)| self.shard_of(client, *key) == shard;
-            let writes: Vec<(u64, u64)> = writes.iter().filter(of_shard).copied().collect();
+            let is_in_shard = |(key, _): &&(u64, u64)| self.shard_of(client, *key) == shard;
+            let writes: Vec<(u64, u64)> = writes.iter().filter(is_in_shard).copied().collect();
             let states = self.states(client, shard);
             // With all writes so far.
             let mut latest = states.clone();
             for (key, value) in writes {
-                let next = with(&latest, key, value);
+                let next = with_write(&latest, key, value);
                 if may_refuse {
                     latest.extend(next);
                 } else {
@@ -77,7 +77,7 @@ impl OwnKeys {
     }
 }
 
-fn with(states: &BTreeSet<State>, key: u64, value: u64) -> BTreeSet<State> {
+fn with_write(states: &BTreeSet<State>, key: u64, value: u64) -> BTreeSet<State> {
     let set = |state: &State| {
         let mut state = *state;
         state[key as usize] = Some(value);

@@ -14,7 +14,7 @@ planted! {
     durable_out_of_order DurableOutOfOrder 10
     failed_write_taken FailedWriteTaken 58
     corruption_cut CorruptionCut 24
-    chain_unchecked ChainUnchecked 4767
+    chain_unchecked ChainUnchecked 5302
     link_forgotten LinkForgotten 9
     witness_forgotten WitnessForgotten 1169
     decided_early DecidedEarly 80
@@ -50,9 +50,9 @@ planted! {
 
 /// Some bugs need several crashes, some a log that grows long before one.
 pub fn plan_to_find(seed: u64) -> Plan {
-    let usual = Plan { seed, clients: 6, operations: 300, crashes: 3, ..Plan::default() };
-    let long = Plan { operations: 1_500, crashes: 1, ..usual };
-    if seed.is_multiple_of(4) { long } else { usual }
+    let base = Plan { seed, clients: 6, operations: 300, crashes: 3, ..Plan::default() };
+    let long = Plan { operations: 1_500, crashes: 1, ..base };
+    if seed.is_multiple_of(4) { long } else { base }
 }
 
 /// Whether a seed finds a fault.

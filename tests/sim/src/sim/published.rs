@@ -6,17 +6,17 @@ use server::limits::{
     PUBLISHED_BYTES_MAX, SENDS_PER_TURN_MAX,
 };
 
-use super::hand::{Hand, config, key};
+use super::manual_node::{ManualDriver, config, key};
 
 const MESSAGE_BYTES: usize = 1 << 20;
 
 /// Starts a node where client 1 subscribes to `a`.
-fn start(cores: usize, clients: u32) -> Hand {
-    let mut hand = Hand::start(config(cores), clients);
-    hand.send(1, encode(&["SUBSCRIBE", "a"]));
-    hand.settle();
-    assert_eq!(hand.replies(1), 1);
-    hand
+fn start(cores: usize, clients: u32) -> ManualDriver {
+    let mut driver = ManualDriver::start(config(cores), clients);
+    driver.send(1, encode(&["SUBSCRIBE", "a"]));
+    driver.settle();
+    assert_eq!(driver.replies(1), 1);
+    driver
 }
 
 /// A client pipelines PUBLISH commands, bare or each in a transaction.
@@ -27,66 +27,66 @@ fn publishers_wait_while_much_is_under_way() {
     let transaction = [encode(&["MULTI"]), publish.clone(), encode(&["EXEC"])].concat();
     for (commands, replies) in [(publish, 1), (transaction, 3)] {
         const MESSAGES: usize = 40;
-        let mut hand = start(1, 2);
-        hand.send(0, commands.repeat(MESSAGES));
-        let (mut published, mut heard, mut turns) = (0, 0, 0);
-        while heard < MESSAGES {
-            hand.turn(0);
+        let mut driver = start(1, 2);
+        driver.send(0, commands.repeat(MESSAGES));
+        let (mut published, mut received, mut turns) = (0, 0, 0);
+        while received < MESSAGES {
+            driver.turn(0);
             turns += 1;
-            published += hand.replies(0);
-            heard += hand.replies(1);
-            let under_way = (published / replies).saturating_sub(heard) * MESSAGE_BYTES;
+            published += driver.replies(0);
+            received += driver.replies(1);
+            let in_flight = (published / replies).saturating_sub(received) * MESSAGE_BYTES;
             // The last message may exceed the limit; replies leave at the end of the turn.
-            let most = PUBLISHED_BYTES_MAX + MESSAGE_BYTES;
-            assert!(under_way <= most, "{under_way} bytes are under way");
-            assert!(turns <= 4 * MESSAGES, "{heard} were heard in {turns} turns");
+            let limit = PUBLISHED_BYTES_MAX + MESSAGE_BYTES;
+            assert!(in_flight <= limit, "{in_flight} bytes are under way");
+            assert!(turns <= 4 * MESSAGES, "{received} were heard in {turns} turns");
         }
         assert!(turns >= MESSAGES * MESSAGE_BYTES / DELIVERED_BYTES_PER_TURN_MAX, "{turns} turns");
-        hand.settle();
-        published += hand.replies(0);
-        assert_eq!((published, hand.replies(1)), (MESSAGES * replies, 0));
+        driver.settle();
+        published += driver.replies(0);
+        assert_eq!((published, driver.replies(1)), (MESSAGES * replies, 0));
     }
 }
 
 /// No send occurs when the backlog clears.
 #[test]
 fn publishers_that_waited_go_on_though_nothing_else_happens() {
-    let mut hand = start(1, 3);
-    hand.unread = true;
-    hand.send(1, encode(&["PING"]));
-    hand.send(0, encode(&["CLIENT", "REPLY", "OFF"]));
-    hand.settle();
-    hand.unread = false;
+    let mut driver = start(1, 3);
+    driver.unread = true;
+    driver.send(1, encode(&["PING"]));
+    driver.send(0, encode(&["CLIENT", "REPLY", "OFF"]));
+    driver.settle();
+    driver.unread = false;
     // The subscriber's first reply is still in flight, so messages queue.
-    hand.send(0, encode(&["PUBLISH", "a", &"x".repeat(PUBLISHED_BYTES_MAX + 1)]));
-    hand.send(2, encode(&["PUBLISH", "a", "y"]));
-    hand.settle();
-    assert_eq!(hand.replies(2), 1);
-    hand.read(1);
-    hand.settle();
-    assert_eq!(hand.replies(1), 3);
+    driver.send(0, encode(&["PUBLISH", "a", &"x".repeat(PUBLISHED_BYTES_MAX + 1)]));
+    driver.send(2, encode(&["PUBLISH", "a", "y"]));
+    driver.settle();
+    assert_eq!(driver.replies(2), 1);
+    driver.read(1);
+    driver.settle();
+    assert_eq!(driver.replies(1), 3);
 }
 
 /// Misses at another core's shard queue up behind a write that the disk does not answer.
 #[test]
 fn clients_of_all_cores_wait_while_many_events_are_unreleased() {
-    let mut hand = start(2, 3);
-    hand.send(0, encode(&["CONFIG", "SET", "notify-keyspace-events", "Em"]));
-    hand.send(1, encode(&["SUBSCRIBE", "__keyevent@0__:keymiss"]));
-    hand.settle();
-    assert_eq!((hand.replies(0), hand.replies(1)), (1, 1));
-    hand.send(2, encode(&["SET", &key(1, "k"), "v"]));
+    let mut driver = start(2, 3);
+    driver.send(0, encode(&["CONFIG", "SET", "notify-keyspace-events", "Em"]));
+    driver.send(1, encode(&["SUBSCRIBE", "__keyevent@0__:keymiss"]));
+    driver.settle();
+    assert_eq!((driver.replies(0), driver.replies(1)), (1, 1));
+    driver.send(2, encode(&["SET", &key(1, "k"), "v"]));
     let miss = encode(&["GET", &format!("{{{}}}{}", key(1, "k"), "x".repeat(MESSAGE_BYTES))]);
-    let most = ANNOUNCED_BYTES_MAX / MESSAGE_BYTES;
-    for _ in 0..most + 4 {
-        hand.send(0, miss.clone());
+    let limit = ANNOUNCED_BYTES_MAX / MESSAGE_BYTES;
+    for _ in 0..limit + 4 {
+        driver.send(0, miss.clone());
         for core in [0, 1, 0, 1, 0] {
-            hand.turn(core);
+            driver.turn(core);
         }
     }
-    assert_eq!((hand.replies(0), hand.replies(1)), (most, 0));
-    hand.settle();
-    assert_eq!((hand.replies(0), hand.replies(1)), (4, most + 4));
+    assert_eq!((driver.replies(0), driver.replies(1)), (limit, 0));
+    driver.settle();
+    assert_eq!((driver.replies(0), driver.replies(1)), (4, limit + 4));
 }
 
 /// All clients subscribe to `a`, every third to `b` by pattern, and the last to `c` too.
@@ -94,54 +94,57 @@ fn clients_of_all_cores_wait_while_many_events_are_unreleased() {
 fn thousands_of_subscribers_get_a_pipeline_in_few_sends_and_in_order() {
     const CLIENTS: u32 = 3_000;
     const MESSAGES: usize = 60;
-    let mut hand = Hand::start(config(1), CLIENTS + 1);
+    let mut driver = ManualDriver::start(config(1), CLIENTS + 1);
     for number in 1..=CLIENTS {
-        hand.send(number, encode(&["SUBSCRIBE", "a"]));
+        driver.send(number, encode(&["SUBSCRIBE", "a"]));
         if number % 3 == 0 {
-            hand.send(number, encode(&["PSUBSCRIBE", "[ab]"]));
+            driver.send(number, encode(&["PSUBSCRIBE", "[ab]"]));
         }
     }
-    hand.send(CLIENTS, encode(&["SUBSCRIBE", "c"]));
-    hand.settle();
-    hand.received.clear();
+    driver.send(CLIENTS, encode(&["SUBSCRIBE", "c"]));
+    driver.settle();
+    driver.received.clear();
     let messages = || (0..MESSAGES).map(|n| (["c", "a", "b"][n % 3], n.to_string()));
-    hand.send(0, messages().flat_map(|(to, text)| encode(&["PUBLISH", to, &text])).collect());
-    let (mut heard, mut sends) = (vec![Vec::new(); CLIENTS as usize + 1], 0);
-    while hand.turn(0) {
-        hand.received.remove(&0);
-        assert!(hand.received.len() <= DELIVERED_CLIENTS_PER_TURN_MAX);
-        sends += hand.received.len();
-        for (number, bytes) in std::mem::take(&mut hand.received) {
-            heard[number as usize].extend(bytes);
+    driver.send(
+        0,
+        messages().flat_map(|(channel, text)| encode(&["PUBLISH", channel, &text])).collect(),
+    );
+    let (mut received, mut sends) = (vec![Vec::new(); CLIENTS as usize + 1], 0);
+    while driver.turn(0) {
+        driver.received.remove(&0);
+        assert!(driver.received.len() <= DELIVERED_CLIENTS_PER_TURN_MAX);
+        sends += driver.received.len();
+        for (number, bytes) in std::mem::take(&mut driver.received) {
+            received[number as usize].extend(bytes);
         }
     }
     assert!(sends <= 2 * CLIENTS as usize, "{sends} sends");
     for number in 1..=CLIENTS {
         let mut expected = Vec::new();
-        for (to, text) in messages() {
-            if to == "a" || to == "c" && number == CLIENTS {
-                expected.extend(encode(&["message", to, &text]));
+        for (channel, text) in messages() {
+            if channel == "a" || channel == "c" && number == CLIENTS {
+                expected.extend(encode(&["message", channel, &text]));
             }
-            if to != "c" && number % 3 == 0 {
-                expected.extend(encode(&["pmessage", "[ab]", to, &text]));
+            if channel != "c" && number % 3 == 0 {
+                expected.extend(encode(&["pmessage", "[ab]", channel, &text]));
             }
         }
-        assert!(heard[number as usize] == expected, "client {number}");
+        assert!(received[number as usize] == expected, "client {number}");
     }
 }
 
 #[test]
 fn one_message_reaches_so_many_subscribers_a_turn() {
     let clients = 2 * DELIVERED_CLIENTS_PER_TURN_MAX + 7;
-    let mut hand = Hand::start(config(1), clients as u32 + 1);
-    (1..=clients as u32).for_each(|number| hand.send(number, encode(&["SUBSCRIBE", "a"])));
-    hand.settle();
-    hand.send(0, encode(&["PUBLISH", "a", "x"]));
+    let mut driver = ManualDriver::start(config(1), clients as u32 + 1);
+    (1..=clients as u32).for_each(|number| driver.send(number, encode(&["SUBSCRIBE", "a"])));
+    driver.settle();
+    driver.send(0, encode(&["PUBLISH", "a", "x"]));
     let mut sends = Vec::new();
     for _ in 0..=clients.div_ceil(SENDS_PER_TURN_MAX) {
-        hand.received.clear();
-        hand.turn(0);
-        sends.push(hand.received.len());
+        driver.received.clear();
+        driver.turn(0);
+        sends.push(driver.received.len());
     }
     // One send goes to the publisher.
     assert_eq!(sends.iter().sum::<usize>(), clients + 1);

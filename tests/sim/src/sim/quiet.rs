@@ -10,14 +10,14 @@ use server::machine::io::ConnId;
 
 use super::client::{Reply, parse};
 use super::disk::Disk;
-use super::node::{Effect, Node, Waiting};
+use super::node::{Effect, Node, QueuedInput};
 
 /// Events after which a command that has not been answered never will be.
 const EVENTS_MAX: usize = 100_000;
 
 const CLIENT: ConnId = ConnId { index: 0, generation: 1 };
 
-pub struct Quiet {
+pub struct InstantNode {
     node: Node,
     now_ns: u64,
     received: Vec<u8>,
@@ -27,27 +27,29 @@ pub struct Quiet {
     due: VecDeque<u16>,
 }
 
-impl Quiet {
+impl InstantNode {
     /// A start; the client is on core 0.
-    pub fn start(config: &Config, disk: Disk) -> Result<Quiet, String> {
-        let node = Node::start(config, disk, &mut Rng::new(7)).map_err(|no| no.message)?;
+    pub fn start(config: &Config, disk: Disk) -> Result<InstantNode, String> {
+        let node =
+            Node::start(config, disk, &mut Rng::new(7)).map_err(|refusal| refusal.message)?;
         let cores = node.cores();
         let (received, wakes) = (Vec::new(), vec![None; usize::from(cores)]);
-        let mut quiet = Quiet { node, now_ns: 1, received, wakes, due: (0..cores).collect() };
-        quiet.node.add(0, Waiting::Accepted(CLIENT));
-        quiet.until(|quiet| quiet.due.is_empty())?;
-        Ok(quiet)
+        let mut instance =
+            InstantNode { node, now_ns: 1, received, wakes, due: (0..cores).collect() };
+        instance.node.add(0, QueuedInput::Accepted(CLIENT));
+        instance.run_until(|instance| instance.due.is_empty())?;
+        Ok(instance)
     }
 
     /// Pipelines commands of space-separated words, and returns all replies.
     pub fn run(&mut self, commands: &[&str]) -> Result<Vec<Reply>, String> {
-        let words = |command: &&str| encode(&command.split(' ').collect::<Vec<_>>());
-        let bytes = commands.iter().flat_map(words).collect();
-        self.node.add(0, Waiting::Received(CLIENT, bytes));
+        let encode_line = |command: &&str| encode(&command.split(' ').collect::<Vec<_>>());
+        let bytes = commands.iter().flat_map(encode_line).collect();
+        self.node.add(0, QueuedInput::Received(CLIENT, bytes));
         self.due.push_back(0);
         let mut replies = Vec::new();
         while replies.len() < commands.len() {
-            self.until(|quiet| matches!(parse(&quiet.received), Ok(Some(_)) | Err(_)))?;
+            self.run_until(|instance| matches!(parse(&instance.received), Ok(Some(_)) | Err(_)))?;
             let Some((reply, len)) = parse(&self.received)? else { continue };
             self.received.drain(..len);
             replies.push(reply);
@@ -57,7 +59,7 @@ impl Quiet {
 
     /// Runs until nothing is in flight.
     pub fn settle(&mut self) -> Result<(), String> {
-        self.until(|quiet| quiet.due.is_empty())
+        self.run_until(|instance| instance.due.is_empty())
     }
 
     pub fn disk(&self) -> &Disk {
@@ -73,14 +75,14 @@ impl Quiet {
     /// An orderly stop.
     pub fn stop(mut self) -> Result<Disk, String> {
         for core in 0..self.node.cores() {
-            self.node.add(core, Waiting::Shutdown);
+            self.node.add(core, QueuedInput::Shutdown);
             self.due.push_back(core);
         }
-        self.until(|quiet| quiet.node.has_stopped())?;
+        self.run_until(|instance| instance.node.has_stopped())?;
         self.kill()
     }
 
-    fn until(&mut self, done: impl Fn(&Quiet) -> bool) -> Result<(), String> {
+    fn run_until(&mut self, done: impl Fn(&InstantNode) -> bool) -> Result<(), String> {
         for _ in 0..EVENTS_MAX {
             if done(self) {
                 return Ok(());
@@ -110,7 +112,7 @@ impl Quiet {
             match effect {
                 Effect::Send { conn, bytes } => {
                     self.received.extend_from_slice(&bytes);
-                    self.node.add(core, Waiting::Sent(conn, bytes));
+                    self.node.add(core, QueuedInput::Sent(conn, bytes));
                     self.due.push_back(core);
                 }
                 Effect::Mesh(to) => self.due.push_back(to),
@@ -128,3 +130,6 @@ impl Quiet {
         }
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::InstantNode as Quiet;

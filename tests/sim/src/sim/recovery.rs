@@ -5,7 +5,7 @@ use engine::keyspace::{Shard, Shards};
 use replication::ids::{Incarnation, ShardId};
 use replication::log::recovery::read_chain;
 use replication::log::{LogIdentity, Tail, recover};
-use replication::release::resolve::Placed;
+use replication::release::resolve::PositionedRecord;
 use server::config::Config;
 use server::config::cluster::Cluster;
 use server::storage::catalogue::Files;
@@ -20,7 +20,7 @@ use server::storage::replay::{Bases, EntryStream, apply_in_order, place};
 use super::disk::{Disk, LogSource, Reach};
 use super::node::IDENTITY;
 
-struct Entries(std::iter::Peekable<std::vec::IntoIter<Placed<Vec<u8>>>>);
+struct Entries(std::iter::Peekable<std::vec::IntoIter<PositionedRecord<Vec<u8>>>>);
 
 impl EntryStream for Entries {
     type Payload = Vec<u8>;
@@ -29,7 +29,7 @@ impl EntryStream for Entries {
         self.0.peek().map(|entry| entry.incarnation)
     }
 
-    fn next(&mut self) -> Option<Placed<Vec<u8>>> {
+    fn next(&mut self) -> Option<PositionedRecord<Vec<u8>>> {
         self.0.next()
     }
 }
@@ -137,13 +137,14 @@ fn load_checkpoints(
 }
 
 /// Rebuilds a shard from a running node's disk, as the server does.
-pub fn rebuild(disk: &mut Disk, order: &RebuildOrder) -> Result<Rebuilt, String> {
+pub fn rebuild(disk: &mut Disk, request: &RebuildOrder) -> Result<Rebuilt, String> {
     let names = disk.files.list();
-    let loaded = load_checkpoint(order, &disk.files, &names).map_err(|error| error.to_string())?;
+    let loaded =
+        load_checkpoint(request, &disk.files, &names).map_err(|error| error.to_string())?;
     let mut logs = Vec::new();
     for core in 0..disk.log_count() {
-        logs.push(read_log(disk, &order.identity, core, true)?.0);
+        logs.push(read_log(disk, &request.identity, core, true)?.0);
     }
-    let rebuilt = apply_logs(order, loaded, &mut logs).map_err(|error| error.to_string())?;
+    let rebuilt = apply_logs(request, loaded, &mut logs).map_err(|error| error.to_string())?;
     Ok(rebuilt.0)
 }

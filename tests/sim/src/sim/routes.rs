@@ -3,111 +3,123 @@
 use harness::client::encode;
 use replication::fault::{Fault, plant};
 
-use super::hand::{Hand, client, config, key};
-use super::node::Waiting;
+use super::manual_node::{ManualDriver, client, config, key};
+use super::node::QueuedInput;
 use server::config::Config;
 
 /// Sends commands in one piece. NEAR is a key of the clients' core, and FAR one of the other.
-fn send(hand: &mut Hand, client: u32, commands: &str) {
+fn send(driver: &mut ManualDriver, client: u32, commands: &str) {
     let commands = commands.replace("NEAR", &key(0, "key")).replace("FAR", &key(1, "key"));
     let encoded = commands.split("; ").flat_map(|it| encode(&it.split(' ').collect::<Vec<_>>()));
-    hand.send(client, encoded.collect());
+    driver.send(client, encoded.collect());
 }
 
-fn run(hand: &mut Hand, client: u32, commands: &str) -> String {
-    send(hand, client, commands);
-    hand.settle();
-    hand.text(client).replace("\r\n", " ")
+fn run(driver: &mut ManualDriver, client: u32, commands: &str) -> String {
+    send(driver, client, commands);
+    driver.settle();
+    driver.text(client).replace("\r\n", " ")
 }
 
 #[test]
 fn a_scattered_read_sees_keys_with_one_deadline_both_or_neither() {
-    let hand = &mut Hand::start(config(2), 1);
-    run(hand, 0, "MSETEX 2 NEAR a FAR b PX 1000");
+    let driver = &mut ManualDriver::start(config(2), 1);
+    run(driver, 0, "MSETEX 2 NEAR a FAR b PX 1000");
     // The other core's turn comes first, at a later time, and deletes its key.
-    let read_ns = hand.now_ns;
-    hand.now_ns += 2_000_000_000;
-    hand.turn(1);
-    send(hand, 0, "MGET NEAR FAR");
-    hand.node.turn(0, read_ns);
-    assert_eq!(run(hand, 0, "PING"), "*2 $-1 $-1 +PONG ");
+    let read_ns = driver.now_ns;
+    driver.now_ns += 2_000_000_000;
+    driver.turn(1);
+    send(driver, 0, "MGET NEAR FAR");
+    driver.node.turn(0, read_ns);
+    assert_eq!(run(driver, 0, "PING"), "*2 $-1 $-1 +PONG ");
 }
 
 #[test]
 fn time_does_not_go_back_within_a_pipeline() {
-    let hand = &mut Hand::start(config(2), 1);
-    send(hand, 0, "SET FAR v PX 9000; MULTI; PTTL FAR; OBJECT IDLETIME FAR; GET NEAR; EXEC");
-    hand.turn(0);
-    hand.now_ns += 2_000_000_000;
-    assert!(run(hand, 0, "PING").ends_with("*3 :9000 :0 $-1 +PONG "));
+    let driver = &mut ManualDriver::start(config(2), 1);
+    send(driver, 0, "SET FAR v PX 9000; MULTI; PTTL FAR; OBJECT IDLETIME FAR; GET NEAR; EXEC");
+    driver.turn(0);
+    driver.now_ns += 2_000_000_000;
+    assert!(run(driver, 0, "PING").ends_with("*3 :9000 :0 $-1 +PONG "));
+}
+
+#[test]
+fn resetstat_reaches_a_shard_that_is_lent() {
+    for turns in 0..6 {
+        let driver = &mut ManualDriver::start(config(2), 2);
+        run(driver, 0, "GET NEAR; GET FAR");
+        send(driver, 0, "MSETNX NEAR 1 FAR 1");
+        (0..turns).for_each(|turn| _ = driver.turn(turn % 2));
+        run(driver, 1, "CONFIG RESETSTAT");
+        assert!(run(driver, 1, "INFO stats").contains("keyspace_misses:0 "), "{turns} turns");
+    }
 }
 
 #[test]
 fn a_waiting_write_does_not_run_during_a_pause() {
     for write in ["MSET NEAR 1 FAR 1", "MSETNX NEAR 1 FAR 1"] {
-        let hand = &mut Hand::start(config(2), 2);
-        send(hand, 0, write);
-        hand.turn(0);
-        run(hand, 1, "CLIENT PAUSE 9000 WRITE");
-        assert_eq!(run(hand, 1, "EXISTS NEAR FAR"), ":0 ", "{write}");
-        run(hand, 1, "CLIENT UNPAUSE");
-        assert_eq!(run(hand, 1, "EXISTS NEAR FAR"), ":2 ", "{write}");
+        let driver = &mut ManualDriver::start(config(2), 2);
+        send(driver, 0, write);
+        driver.turn(0);
+        run(driver, 1, "CLIENT PAUSE 9000 WRITE");
+        assert_eq!(run(driver, 1, "EXISTS NEAR FAR"), ":0 ", "{write}");
+        run(driver, 1, "CLIENT UNPAUSE");
+        assert_eq!(run(driver, 1, "EXISTS NEAR FAR"), ":2 ", "{write}");
     }
 }
 
 #[test]
 fn a_waiting_write_does_not_run_after_its_right_is_revoked() {
     for write in ["MSET NEAR 1 FAR 1", "MSETNX NEAR 1 FAR 1"] {
-        let hand = &mut Hand::start(config(2), 2);
-        run(hand, 0, "ACL SETUSER u on nopass ~* +@all; AUTH u any");
-        send(hand, 1, "ACL SETUSER u -@write");
-        send(hand, 0, write);
-        hand.turn(0);
-        hand.settle();
-        assert_eq!(run(hand, 1, "EXISTS NEAR FAR"), "+OK :0 ", "{write}");
-        assert!(hand.text(0).starts_with("-NOPERM"), "{write}");
+        let driver = &mut ManualDriver::start(config(2), 2);
+        run(driver, 0, "ACL SETUSER u on nopass ~* +@all; AUTH u any");
+        send(driver, 1, "ACL SETUSER u -@write");
+        send(driver, 0, write);
+        driver.turn(0);
+        driver.settle();
+        assert_eq!(run(driver, 1, "EXISTS NEAR FAR"), "+OK :0 ", "{write}");
+        assert!(driver.text(0).starts_with("-NOPERM"), "{write}");
     }
 }
 
 #[test]
 fn reads_behind_a_write_wait_until_their_client_reads() {
-    let hand = &mut Hand::start(config(2), 1);
-    run(hand, 0, "SETRANGE FAR 1000000 x");
-    let before = hand.node.core(0).see().commands();
-    hand.unread = true;
-    run(hand, 0, &format!("MSET {{NEAR}}a 1 {{FAR}}a 1{}", "; MGET NEAR FAR".repeat(60)));
-    assert!(hand.node.core(0).see().commands() - before < 10);
+    let driver = &mut ManualDriver::start(config(2), 1);
+    run(driver, 0, "SETRANGE FAR 1000000 x");
+    let before = driver.node.core(0).see().commands();
+    driver.unread = true;
+    run(driver, 0, &format!("MSET {{NEAR}}a 1 {{FAR}}a 1{}", "; MGET NEAR FAR".repeat(60)));
+    assert!(driver.node.core(0).see().commands() - before < 10);
 }
 
 #[test]
 fn the_error_of_a_part_is_counted_by_its_code() {
-    let hand = &mut Hand::start(config(2), 1);
-    run(hand, 0, "SET FAR v; MULTI; LLEN FAR; INCR NEAR; EXEC");
-    assert!(run(hand, 0, "INFO errorstats").contains("errorstat_WRONGTYPE:count=1"));
+    let driver = &mut ManualDriver::start(config(2), 1);
+    run(driver, 0, "SET FAR v; MULTI; LLEN FAR; INCR NEAR; EXEC");
+    assert!(run(driver, 0, "INFO errorstats").contains("errorstat_WRONGTYPE:count=1"));
 }
 
 #[test]
 fn a_killed_client_still_publishes_what_its_transaction_has_sent() {
     for key in ["NEAR", "FAR"] {
-        let hand = &mut Hand::start(config(2), 3);
-        run(hand, 2, "SUBSCRIBE news");
-        send(hand, 0, &format!("MULTI; INCR {key}; PUBLISH news done; EXEC"));
-        hand.turn(0);
-        send(hand, 1, "CLIENT KILL ID 1");
-        hand.turn(0);
-        assert_eq!(run(hand, 1, &format!("GET {key}")), ":1 $1 1 ");
-        assert!(hand.closed.contains(&0) && hand.text(2).contains("done"), "{key}");
+        let driver = &mut ManualDriver::start(config(2), 3);
+        run(driver, 2, "SUBSCRIBE news");
+        send(driver, 0, &format!("MULTI; INCR {key}; PUBLISH news done; EXEC"));
+        driver.turn(0);
+        send(driver, 1, "CLIENT KILL ID 1");
+        driver.turn(0);
+        assert_eq!(run(driver, 1, &format!("GET {key}")), ":1 $1 1 ");
+        assert!(driver.closed.contains(&0) && driver.text(2).contains("done"), "{key}");
     }
 }
 
 #[test]
 fn a_scattered_read_follows_a_backlog_of_forwarded_writes() {
     assert_finds(Fault::ScatterJumpsLine, || {
-        let hand = &mut Hand::start(config(2), 6);
+        let driver = &mut ManualDriver::start(config(2), 6);
         // More than the other core runs in one turn.
-        (1..6).for_each(|client| send(hand, client, &["INCR {FAR}n"; 1000].join("; ")));
-        while hand.turn(0) {}
-        run(hand, 0, "SET FAR v; MGET FAR NEAR") == "+OK *2 $1 v $-1 "
+        (1..6).for_each(|client| send(driver, client, &["INCR {FAR}n"; 1000].join("; ")));
+        while driver.turn(0) {}
+        run(driver, 0, "SET FAR v; MGET FAR NEAR") == "+OK *2 $1 v $-1 "
     });
 }
 
@@ -123,16 +135,17 @@ fn assert_finds(fault: Fault, succeeds: impl Fn() -> bool) {
 #[test]
 fn a_transaction_without_memory_for_a_reply_is_undone() {
     let is_undone = |mark: &str, command: &str| {
-        let hand = &mut Hand::start(Config { can_spare: Some(|_| false), ..config(2) }, 1);
+        let driver =
+            &mut ManualDriver::start(Config { can_spare: Some(|_| false), ..config(2) }, 1);
         let value = "x".repeat(150_000);
         run(
-            hand,
+            driver,
             0,
             &format!("HSET {{NEAR}}h 1 {value}; SET {{NEAR}}s {value}; XADD NEAR 1 f {value}"),
         );
-        run(hand, 0, "XGROUP CREATE NEAR g 0; XREADGROUP GROUP g c STREAMS NEAR >");
-        assert!(run(hand, 0, &format!("MULTI; SET {mark} 1; {command}; EXEC")).contains("OOM"));
-        run(hand, 0, &format!("EXISTS {mark}")) == ":0 "
+        run(driver, 0, "XGROUP CREATE NEAR g 0; XREADGROUP GROUP g c STREAMS NEAR >");
+        assert!(run(driver, 0, &format!("MULTI; SET {mark} 1; {command}; EXEC")).contains("OOM"));
+        run(driver, 0, &format!("EXISTS {mark}")) == ":0 "
     };
     let commands = [
         format!("HGETEX {{NEAR}}h FIELDS 40{}", " 1".repeat(40)),
@@ -148,7 +161,7 @@ fn a_transaction_without_memory_for_a_reply_is_undone() {
 fn a_chain_of_moves_does_not_overtake_the_waiters_of_its_first_key() {
     // The bits say which core has each key and each waiter.
     let is_in_order = |bits: usize| {
-        let hand = &mut Hand::start(config(2), 1);
+        let driver = &mut ManualDriver::start(config(2), 1);
         let [a, b, c] = [0, 1, 2].map(|at| key(bits >> at & 1, &at.to_string()));
         let waits = [
             format!("BLMOVE {b} {c} LEFT RIGHT 0"),
@@ -156,14 +169,13 @@ fn a_chain_of_moves_does_not_overtake_the_waiters_of_its_first_key() {
             format!("BLPOP {c} {a} 0"),
         ];
         for (number, wait) in (1..).zip(waits) {
-            let (core, words) =
-                ((bits >> (2 + number) & 1) as u16, Vec::from_iter(wait.split(' ')));
-            hand.node.add(core, Waiting::Accepted(client(number)));
-            hand.node.add(core, Waiting::Received(client(number), encode(&words)));
-            hand.settle();
+            let (core, args) = ((bits >> (2 + number) & 1) as u16, Vec::from_iter(wait.split(' ')));
+            driver.node.add(core, QueuedInput::Accepted(client(number)));
+            driver.node.add(core, QueuedInput::Received(client(number), encode(&args)));
+            driver.settle();
         }
-        run(hand, 0, &format!("RPUSH {a} x y"));
-        hand.text(3).ends_with("y\r\n") && run(hand, 0, &format!("LPOP {c}")) == "$1 x "
+        run(driver, 0, &format!("RPUSH {a} x y"));
+        driver.text(3).ends_with("y\r\n") && run(driver, 0, &format!("LPOP {c}")) == "$1 x "
     };
     assert_finds(Fault::ChainOvertakes, || (0..64).all(is_in_order));
 }
@@ -171,15 +183,15 @@ fn a_chain_of_moves_does_not_overtake_the_waiters_of_its_first_key() {
 #[test]
 fn eviction_takes_the_best_candidates_of_all_cores() {
     assert_finds(Fault::EvictsLocally, || {
-        let hand = &mut Hand::start(config(2), 1);
-        run(hand, 0, "CONFIG SET maxmemory 2mb maxmemory-policy volatile-ttl");
+        let driver = &mut ManualDriver::start(config(2), 1);
+        run(driver, 0, "CONFIG SET maxmemory 2mb maxmemory-policy volatile-ttl");
         let value = "x".repeat(4000);
         for (tag, count, seconds) in [("FAR", 600, 5000), ("NEAR", 200, 50_000)] {
             for n in 0..count {
-                hand.now_ns += 5_000_000;
-                run(hand, 0, &format!("SET {{{tag}}}{n} {value} EX {seconds}"));
+                driver.now_ns += 5_000_000;
+                run(driver, 0, &format!("SET {{{tag}}}{n} {value} EX {seconds}"));
             }
         }
-        (0..200).filter(|n| run(hand, 0, &format!("EXISTS {{NEAR}}{n}")) == ":1 ").count() >= 190
+        (0..200).filter(|n| run(driver, 0, &format!("EXISTS {{NEAR}}{n}")) == ":1 ").count() >= 190
     });
 }

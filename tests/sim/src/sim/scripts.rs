@@ -23,23 +23,23 @@ pub fn with_scripts(seed: u64, rng: &mut Rng, bytes: Vec<u8>) -> Vec<u8> {
     }
     let (mut rest, mut out) = (&bytes[..], Vec::new());
     while let Ok(Some((Reply::Many(parts), len))) = parse(rest) {
-        let words: Option<Vec<&str>> = parts.iter().map(text).collect();
-        out.extend(words.and_then(|words| wrap(rng, &words)).as_deref().unwrap_or(&rest[..len]));
+        let args: Option<Vec<&str>> = parts.iter().map(text).collect();
+        out.extend(args.and_then(|args| wrap(rng, &args)).as_deref().unwrap_or(&rest[..len]));
         rest = &rest[len..];
     }
     [&out, rest].concat()
 }
 
 fn text(part: &Reply) -> Option<&str> {
-    if let Reply::Bulk(word) = part { std::str::from_utf8(word).ok() } else { None }
+    if let Reply::Bulk(arg) = part { std::str::from_utf8(arg).ok() } else { None }
 }
 
-fn wrap(rng: &mut Rng, words: &[&str]) -> Option<Vec<u8>> {
-    let spec =
-        find_command(OwnedArgs::from_words(words.iter().map(|word| word.as_bytes())).as_args())
-            .ok()?;
-    let fits = matches!(spec.run, Run::Engine(_)) && !spec.has(BLOCKING) && !spec.keys.is_empty();
-    if !fits || rng.below(3) > 0 {
+fn wrap(rng: &mut Rng, args: &[&str]) -> Option<Vec<u8>> {
+    let spec = find_command(OwnedArgs::from_words(args.iter().map(|arg| arg.as_bytes())).as_args())
+        .ok()?;
+    let is_scriptable =
+        matches!(spec.run, Run::Engine(_)) && !spec.has(BLOCKING) && !spec.keys.is_empty();
+    if !is_scriptable || rng.below(3) > 0 {
         return None;
     }
     let body = match spec.name {
@@ -50,6 +50,6 @@ fn wrap(rng: &mut Rng, words: &[&str]) -> Option<Vec<u8>> {
     // Each count makes another script, of which the cores have learnt nothing yet.
     let source = body.replace("SPIN", &format!("for _ = 1, {} do end", 70 * rng.below(4)));
     let name = if spec.is_read() { "EVAL_RO" } else { "EVAL" };
-    let keys: &[&str] = if rng.below(4) == 0 { &["0"] } else { &["1", words[1]] };
-    Some(encode(&[&[name, &source], keys, words].concat()))
+    let keys: &[&str] = if rng.below(4) == 0 { &["0"] } else { &["1", args[1]] };
+    Some(encode(&[&[name, &source], keys, args].concat()))
 }

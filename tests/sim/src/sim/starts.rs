@@ -7,23 +7,23 @@ use replication::fault::{Fault, plant};
 
 use super::client::Reply;
 use super::disk::{Damage, Disk};
-use super::hand::{Hand, config, key};
-use super::quiet::Quiet;
+use super::manual_node::{ManualDriver, config, key};
+use super::quiet::InstantNode;
 
 /// Starts with one log rolled back to before an acknowledged cross-shard transaction. The other
 /// shard's log is current.
 fn start_with_an_older_log() -> Result<(), String> {
     let config = config(2);
-    let (here, there) = (key(0, "here"), key(1, "there"));
-    let mut quiet = Quiet::start(&config, Disk::default())?;
-    quiet.run(&[&format!("MSET {here} 1 {there} 1")])?;
-    quiet.settle()?;
-    let older = quiet.disk().copy().log(1).clone();
-    quiet.run(&[&format!("MSET {here} 2 {there} 2")])?;
-    quiet.run(&[&format!("SET {here} 3")])?;
-    let mut disk = quiet.kill()?;
+    let (key_0, key_1) = (key(0, "here"), key(1, "there"));
+    let mut node = InstantNode::start(&config, Disk::default())?;
+    node.run(&[&format!("MSET {key_0} 1 {key_1} 1")])?;
+    node.settle()?;
+    let older = node.disk().copy().log(1).clone();
+    node.run(&[&format!("MSET {key_0} 2 {key_1} 2")])?;
+    node.run(&[&format!("SET {key_0} 3")])?;
+    let mut disk = node.kill()?;
     *disk.log(1) = older;
-    Quiet::start(&config, disk).map(drop)
+    InstantNode::start(&config, disk).map(drop)
 }
 
 /// Only the markers distinguish this from a transaction that was never acknowledged.
@@ -38,26 +38,26 @@ fn a_log_from_another_time_is_refused_for_what_others_call_decided() {
 }
 
 /// One core's log is from an earlier start, and no transaction reveals that.
-fn start_with_a_log_of_before() -> Result<Vec<Reply>, String> {
+fn start_with_a_stale_log() -> Result<Vec<Reply>, String> {
     let config = config(2);
-    let here = key(0, "here");
-    let mut quiet = Quiet::start(&config, Disk::default())?;
-    quiet.run(&[&format!("SET {here} old")])?;
-    let mut disk = quiet.kill()?;
+    let key_0 = key(0, "here");
+    let mut node = InstantNode::start(&config, Disk::default())?;
+    node.run(&[&format!("SET {key_0} old")])?;
+    let mut disk = node.kill()?;
     let older = disk.log(0).clone();
-    let mut quiet = Quiet::start(&config, disk)?;
-    quiet.run(&[&format!("SET {here} new")])?;
-    let mut disk = quiet.kill()?;
+    let mut node = InstantNode::start(&config, disk)?;
+    node.run(&[&format!("SET {key_0} new")])?;
+    let mut disk = node.kill()?;
     *disk.log(0) = older;
-    Quiet::start(&config, disk)?.run(&[&format!("GET {here}")])
+    InstantNode::start(&config, disk)?.run(&[&format!("GET {key_0}")])
 }
 
 #[test]
 fn a_log_that_had_gone_further_is_refused() {
-    let refused = start_with_a_log_of_before().expect_err("an acknowledged write is missing");
+    let refused = start_with_a_stale_log().expect_err("an acknowledged write is missing");
     assert!(refused.contains("is stale: the log"), "{refused}");
     plant(Some(Fault::ReachForgotten));
-    let found = start_with_a_log_of_before();
+    let found = start_with_a_stale_log();
     plant(None);
     assert_eq!(found, Ok(vec![Reply::Bulk("old".into())]));
 }
@@ -65,20 +65,20 @@ fn a_log_that_had_gone_further_is_refused() {
 /// Copying a backup over an older directory was interrupted after one checkpoint.
 fn start_with_a_newer_checkpoint() -> Result<Vec<Reply>, String> {
     let config = config(2);
-    let (here, there) = (key(0, "here"), key(1, "there"));
-    let mut quiet = Quiet::start(&config, Disk::default())?;
-    quiet.run(&[&format!("MSET {here} old {there} old")])?;
-    quiet.settle()?;
-    let mut disk = quiet.disk().copy();
-    quiet.run(&[&format!("MSET {here} new {there} new")])?;
-    quiet.run(&["SAVE"])?;
-    quiet.settle()?;
-    let newer = &quiet.disk().files;
+    let (key_0, key_1) = (key(0, "here"), key(1, "there"));
+    let mut node = InstantNode::start(&config, Disk::default())?;
+    node.run(&[&format!("MSET {key_0} old {key_1} old")])?;
+    node.settle()?;
+    let mut disk = node.disk().copy();
+    node.run(&[&format!("MSET {key_0} new {key_1} new")])?;
+    node.run(&["SAVE"])?;
+    node.settle()?;
+    let newer = &node.disk().files;
     let mut names = newer.list().into_iter().map(|(name, _)| name);
     let name = names.rfind(|name| name.starts_with("0000"));
     disk.files.copy_from(newer, &name.ok_or("there is no checkpoint of the first shard")?);
-    let mut quiet = Quiet::start(&config, disk)?;
-    quiet.run(&[&format!("MGET {here} {there}")])
+    let mut node = InstantNode::start(&config, disk)?;
+    node.run(&[&format!("MGET {key_0} {key_1}")])
 }
 
 #[test]
@@ -93,56 +93,56 @@ fn a_checkpoint_from_a_later_time_is_refused() {
 }
 
 /// Runs both cores, completing only the disk operations of `core`.
-fn turn_with_disk_of(core: u16, hand: &mut Hand) {
+fn turn_with_disk_of(core: u16, driver: &mut ManualDriver) {
     for _ in 0..100 {
         // Checkpoints are rate-limited, so time must pass.
-        hand.now_ns += 1_000_000;
-        for (of, operation) in std::mem::take(&mut hand.disk) {
-            match of == core {
-                true => hand.node.finish_disk(of, operation),
-                false => hand.disk.push((of, operation)),
+        driver.now_ns += 1_000_000;
+        for (owner, operation) in std::mem::take(&mut driver.disk) {
+            match owner == core {
+                true => driver.node.finish_disk(owner, operation),
+                false => driver.disk.push((owner, operation)),
             }
         }
-        (0..2).for_each(|core| _ = hand.turn(core));
+        (0..2).for_each(|core| _ = driver.turn(core));
     }
 }
 
-fn without_power(mut hand: Hand) -> Disk {
-    let mut disk = std::mem::take(&mut hand.node.disk);
+fn cut_power(mut driver: ManualDriver) -> Disk {
+    let mut disk = std::mem::take(&mut driver.node.disk);
     disk.cut_power(&mut Rng::new(1), Some(Damage::Lost));
     disk
 }
 
-/// Logs a transaction on only one of two cores. A restart voids it while one core's disk stalls;
+/// Logs a transaction on only one of two cores. A restart aborts it while one core's disk stalls;
 /// then the node restarts again. Returns the two keys' values, and the number of checkpoints made
 /// during the stall.
-fn start_beside_a_void() -> (String, usize) {
-    let (here, there) = (key(0, "here"), key(1, "there"));
-    let mut hand = Hand::start(config(2), 1);
-    hand.send(0, encode(&["MSET", &here, "half", &there, "half"]));
-    turn_with_disk_of(0, &mut hand);
-    assert_eq!(hand.replies(0), 0, "it is not acknowledged");
-    let mut hand = Hand::begin(config(2), without_power(hand), 1);
-    turn_with_disk_of(1, &mut hand);
-    hand.send(0, encode(&["SET", &there, "whole"]));
-    turn_with_disk_of(1, &mut hand);
-    assert_eq!(hand.replies(0), 1, "the index is another entry's");
-    hand.send(0, encode(&["BGSAVE"]));
-    turn_with_disk_of(1, &mut hand);
-    let checkpoints = hand.node.disk.files.named();
-    let mut hand = Hand::start_from(config(2), without_power(hand), 1);
-    hand.send(0, encode(&["MGET", &here, &there]));
-    hand.settle();
-    (hand.text(0), checkpoints)
+fn restart_during_abort() -> (String, usize) {
+    let (key_0, key_1) = (key(0, "here"), key(1, "there"));
+    let mut driver = ManualDriver::start(config(2), 1);
+    driver.send(0, encode(&["MSET", &key_0, "half", &key_1, "half"]));
+    turn_with_disk_of(0, &mut driver);
+    assert_eq!(driver.replies(0), 0, "it is not acknowledged");
+    let mut driver = ManualDriver::begin(config(2), cut_power(driver), 1);
+    turn_with_disk_of(1, &mut driver);
+    driver.send(0, encode(&["SET", &key_1, "whole"]));
+    turn_with_disk_of(1, &mut driver);
+    assert_eq!(driver.replies(0), 1, "the index is another entry's");
+    driver.send(0, encode(&["BGSAVE"]));
+    turn_with_disk_of(1, &mut driver);
+    let checkpoints = driver.node.disk.files.named();
+    let mut driver = ManualDriver::start_from(config(2), cut_power(driver), 1);
+    driver.send(0, encode(&["MGET", &key_0, &key_1]));
+    driver.settle();
+    (driver.text(0), checkpoints)
 }
 
 /// A transaction part covered by a checkpoint counts as present, so checkpoints must wait until the
-/// void is durable.
+/// abort is durable.
 #[test]
 fn no_checkpoint_overtakes_what_a_start_voids() {
-    assert_eq!(start_beside_a_void(), ("*2\r\n$-1\r\n$5\r\nwhole\r\n".into(), 0));
+    assert_eq!(restart_during_abort(), ("*2\r\n$-1\r\n$5\r\nwhole\r\n".into(), 0));
     plant(Some(Fault::StartUnawaited));
-    let found = start_beside_a_void();
+    let found = restart_during_abort();
     plant(None);
     assert_eq!(found, ("*2\r\n$4\r\nhalf\r\n$5\r\nwhole\r\n".into(), 1));
 }

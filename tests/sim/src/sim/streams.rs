@@ -128,11 +128,11 @@ impl Streams {
     ) -> Result<(), String> {
         match operation {
             Add { stream, item } => {
-                self.see(stream, number(reply)?, item, span)?.added = Some(span);
+                self.record_entry(stream, number(reply)?, item, span)?.added = Some(span);
                 Ok(())
             }
             Range { stream } => {
-                let listed = self.see_all(stream, reply, span)?;
+                let listed = self.record_entries(stream, reply, span)?;
                 self.forbid(stream, "is lost", |seq, entry| {
                     entry.item.is_some_and(|(_, at_ns)| at_ns < span.0) && !listed.contains(&seq)
                 })
@@ -178,7 +178,7 @@ impl Streams {
     ) -> Result<(), String> {
         for read in items(reply)? {
             let stream = number(item(read, 0)?)?;
-            for seq in self.see_all(stream, item(read, 1)?, span)? {
+            for seq in self.record_entries(stream, item(read, 1)?, span)? {
                 let entry = self.entry(stream, seq);
                 match operation {
                     Consume { .. } => {
@@ -215,21 +215,27 @@ impl Streams {
         })
     }
 
-    fn see_all(
+    fn record_entries(
         &mut self,
         stream: u64,
         entries: &Reply,
         span: Span,
     ) -> Result<BTreeSet<u64>, String> {
-        let see = |entry| {
+        let record = |entry| {
             let seq = number(item(entry, 0)?)?;
-            self.see(stream, seq, number(item(item(entry, 1)?, 1)?)?, span).map(|_| seq)
+            self.record_entry(stream, seq, number(item(item(entry, 1)?, 1)?)?, span).map(|_| seq)
         };
-        items(entries)?.iter().map(see).collect()
+        items(entries)?.iter().map(record).collect()
     }
 
     /// An id that anyone has seen keeps its item.
-    fn see(&mut self, stream: u64, seq: u64, item: u64, span: Span) -> Result<&mut Entry, String> {
+    fn record_entry(
+        &mut self,
+        stream: u64,
+        seq: u64,
+        item: u64,
+        span: Span,
+    ) -> Result<&mut Entry, String> {
         let entry = self.entry(stream, seq);
         require(entry.item.get_or_insert((item, span.1)).0 == item, "an id is used twice")?;
         Ok(entry)
@@ -242,12 +248,12 @@ impl Streams {
     fn forbid(
         &self,
         stream: u64,
-        what: &str,
+        violation: &str,
         is_wrong: impl Fn(u64, &Entry) -> bool,
     ) -> Result<(), String> {
         let wrong =
             self.entries[stream as usize].iter().find(|(seq, entry)| is_wrong(**seq, entry));
-        wrong.map_or(Ok(()), |(seq, _)| Err(format!("entry {seq} of stream {stream} {what}")))
+        wrong.map_or(Ok(()), |(seq, _)| Err(format!("entry {seq} of stream {stream} {violation}")))
     }
 }
 

@@ -93,18 +93,21 @@ fn seeds_that_failed_before() {
 #[test]
 #[ignore = "a long search"]
 fn a_power_cut_at_every_disk_operation_is_harmless() {
-    let whole = |seed| Plan { seed, clients: 4, operations: 120, crashes: 0, ..Plan::default() };
-    let takes_place: [fn(&Outcome) -> u64; 4] =
+    let uninterrupted =
+        |seed| Plan { seed, clients: 4, operations: 120, crashes: 0, ..Plan::default() };
+    let counters: [fn(&Outcome) -> u64; 4] =
         [|o| o.checkpoints as u64, |o| o.evicted, |o| o.expired, |o| o.popped];
-    let seeds: BTreeSet<u64> = takes_place
-        .map(|count| (11..1_000).find(|seed| count(&run(whole(*seed)).unwrap()) > 0).unwrap())
+    let seeds: BTreeSet<u64> = counters
+        .map(|count| {
+            (11..1_000).find(|seed| count(&run(uninterrupted(*seed)).unwrap()) > 0).unwrap()
+        })
         .into();
     for seed in seeds {
-        let operations = run(whole(seed)).unwrap().disk_operations;
+        let operations = run(uninterrupted(seed)).unwrap().disk_operations;
         assert!(operations > 20, "{operations}");
         for operation in 1..=operations {
             for damage in Damage::ALL {
-                let plan = Plan { cut: Some((operation, damage)), ..whole(seed) };
+                let plan = Plan { cut: Some((operation, damage)), ..uninterrupted(seed) };
                 if let Err(violation) = run(plan) {
                     panic!("{plan:?}: {violation}");
                 }

@@ -234,10 +234,10 @@ impl Operation {
             Operation::Rest { queue } => format!("LRANGE queue:{queue} 0 -1"),
         };
         for command in commands.lines() {
-            let words: Vec<_> = command.split(' ').collect();
-            out.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
-            for word in words {
-                out.extend_from_slice(format!("${}\r\n{word}\r\n", word.len()).as_bytes());
+            let args: Vec<_> = command.split(' ').collect();
+            out.extend_from_slice(format!("*{}\r\n", args.len()).as_bytes());
+            for arg in args {
+                out.extend_from_slice(format!("${}\r\n{arg}\r\n", arg.len()).as_bytes());
             }
         }
     }

@@ -13,11 +13,11 @@ use server::config::Config;
 use server::machine::io::ConnId;
 
 use super::checker::Checker;
-use super::client::{Asked, Client};
+use super::client::{Client, PendingOperation};
 use super::disk::{Damage, Disk};
-use super::node::{Effect, Node, Waiting};
+use super::disk_faults::DiskFaults;
+use super::node::{Effect, Node, QueuedInput};
 use super::outcome::Outcome;
-use super::trouble::Trouble;
 use super::workload::{COUNTERS, Operation, QUEUES};
 
 /// What a seed is run with; everything else comes from the seed.
@@ -41,13 +41,13 @@ pub struct Plan {
 /// Virtual time without an answer after which the node counts as stuck.
 const STUCK_NS: u64 = 60_000_000_000;
 /// Polling interval for paced disk operations.
-const PACED_NS: u64 = 1_000_000;
+const PACED_POLL_NS: u64 = 1_000_000;
 const EIO: i32 = 5;
 const ENOSPC: i32 = 28;
 
 enum Event {
     Turn(u16),
-    Input(u16, Waiting),
+    Input(u16, QueuedInput),
     Disk(u16, u64),
     ToClient {
         client: usize,
@@ -61,7 +61,7 @@ enum Event {
     /// A client sends its next requests.
     Step(usize),
     /// A vanished client returns.
-    Back(usize),
+    Reconnect(usize),
 }
 
 struct World {
@@ -77,14 +77,14 @@ struct World {
     turns: Vec<Option<(u64, u64)>>,
     last_value: u64,
     outcome: Outcome,
-    left: usize,
-    trouble: Trouble,
+    operations_left: usize,
+    disk_faults: DiskFaults,
     /// The process has ended because of its disk.
     failed: bool,
     /// SIGTERM was sent: the server may close connections.
     stopping: bool,
     /// Clients half-close or vanish with requests in flight.
-    leaving: bool,
+    clients_leave: bool,
     plan: Plan,
 }
 
@@ -94,31 +94,32 @@ pub fn run(plan: Plan) -> Result<Outcome, String> {
     if plan.buggify {
         buggify::begin(plan.seed);
     }
-    let outcome = live(plan);
+    let outcome = run_plan(plan);
     buggify::end();
     outcome
 }
 
-fn live(plan: Plan) -> Result<Outcome, String> {
+fn run_plan(plan: Plan) -> Result<Outcome, String> {
     let mut world = World::new(plan)?;
     if let Some((operation, damage)) = plan.cut {
-        world.run_until(|world| world.node.disk.operations() >= operation || world.is_over())?;
+        world
+            .run_until(|world| world.node.disk.operations() >= operation || world.is_finished())?;
         world.crash(Some(damage))?;
-        world.go_on_for(60)?;
+        world.run_some_events(60)?;
         world.crash(Some(damage))?;
     }
     let part = plan.operations / (plan.crashes + 1);
     for crash in 0..plan.crashes {
         let until = plan.operations.saturating_sub((crash + 1) * part);
-        world.run_until(|world| world.left <= until)?;
+        world.run_until(|world| world.operations_left <= until)?;
         // Stop or crash at a random later event.
-        world.go_on_for(40)?;
+        world.run_some_events(40)?;
         if world.rng.below(4) == 0 {
             world.stop()?;
         }
         world.crash(None)?;
     }
-    world.run_until(World::is_over)?;
+    world.run_until(World::is_finished)?;
     world.audit_caches()?;
     world.finish()?;
     world.outcome.virtual_ns = world.now_ns;
@@ -163,23 +164,21 @@ impl World {
             // Every string is treated as a large one.
             config.large.string_bytes = 1;
         }
+        // Evict only keys with a TTL: the accounts must stay.
+        config.eviction.policy = [Policy::VolatileLru, Policy::VolatileTtl, Policy::VolatileRandom]
+            [(plan.seed % 3) as usize];
         if plan.caches {
             super::cache::configure(&mut config, plan.seed);
         }
         if plan.encrypts || harness::encryption::is_on() {
             super::encryption::configure(&mut config, plan.seed);
         }
-        let trouble = Trouble::random(&mut rng);
-        let node = Node::start(&config, Disk::default(), &mut rng).map_err(|no| no.message)?;
+        let disk_faults = DiskFaults::random(&mut rng);
+        let node =
+            Node::start(&config, Disk::default(), &mut rng).map_err(|refusal| refusal.message)?;
         let mut checker = Checker::of_shards(shards);
         checker.may_evict = rng.below(5) == 0;
-        checker.may_refuse = checker.may_evict || !trouble.full_ns.is_empty();
-        if checker.may_evict {
-            // Evict only keys with a TTL: the accounts must stay.
-            config.eviction.policy =
-                [Policy::VolatileLru, Policy::VolatileTtl, Policy::VolatileRandom]
-                    [rng.below(3) as usize];
-        }
+        checker.may_refuse = checker.may_evict || !disk_faults.full_ns.is_empty();
         let mut world = World {
             turns: vec![None; config.cores],
             checker,
@@ -189,12 +188,12 @@ impl World {
             now_ns: 1,
             last_value: 0,
             outcome: Outcome::default(),
-            left: plan.operations,
+            operations_left: plan.operations,
             failed: false,
             stopping: false,
-            leaving: plan.seed % 6 == 5,
+            clients_leave: plan.seed % 6 == 5,
             plan,
-            trouble,
+            disk_faults,
             rng,
             config,
             node,
@@ -203,8 +202,8 @@ impl World {
         Ok(world)
     }
 
-    fn is_over(&self) -> bool {
-        self.left == 0 && self.is_quiet()
+    fn is_finished(&self) -> bool {
+        self.operations_left == 0 && self.are_clients_idle()
     }
 
     fn begin(&mut self) {
@@ -217,19 +216,19 @@ impl World {
         }
     }
 
-    fn waiting(&self) -> String {
+    fn describe_pending(&self) -> String {
         let clients = self.clients.iter().enumerate();
         let waiting: Vec<_> = clients
             .filter_map(|(number, client)| Some((number, client.connected, client.asked.front()?)))
-            .map(|(number, at, asked)| {
-                let Asked { operation, started_ns, replies } = asked;
+            .map(|(number, at, pending)| {
+                let PendingOperation { operation, started_ns, replies } = pending;
                 format!("client {number} at {at:?}: {operation:?} since {started_ns}, {replies:?}")
             })
             .collect();
-        format!("left {}, waiting for answers: {waiting:#?}", self.left)
+        format!("left {}, waiting for answers: {waiting:#?}", self.operations_left)
     }
 
-    fn is_quiet(&self) -> bool {
+    fn are_clients_idle(&self) -> bool {
         self.clients.iter().all(|client| client.asked.is_empty())
     }
 
@@ -240,14 +239,14 @@ impl World {
             if self.outcome.operations > answered {
                 (answered, since_ns) = (self.outcome.operations, self.now_ns);
             } else if self.now_ns > since_ns + STUCK_NS {
-                return Err(format!("stuck; {}", self.waiting()));
+                return Err(format!("stuck; {}", self.describe_pending()));
             }
         }
         Ok(())
     }
 
     /// Runs a random number of events below `events_max`.
-    fn go_on_for(&mut self, events_max: u64) -> Result<(), String> {
+    fn run_some_events(&mut self, events_max: u64) -> Result<(), String> {
         for _ in 0..self.rng.below(events_max) {
             if self.events.is_empty() {
                 break;
@@ -260,7 +259,7 @@ impl World {
     /// Runs the next event.
     fn step(&mut self) -> Result<(), String> {
         let Some(((at_ns, number), event)) = self.events.pop_first() else {
-            return Err(format!("nothing happens any more; {}", self.waiting()));
+            return Err(format!("nothing happens any more; {}", self.describe_pending()));
         };
         self.now_ns = at_ns.max(self.now_ns);
         match event {
@@ -275,13 +274,13 @@ impl World {
                 self.schedule_soon(core);
             }
             Event::Disk(core, operation) => self.end_disk_operation(core, operation),
-            Event::ToClient { client, conn, bytes } => self.on_answer(client, conn, &bytes)?,
+            Event::ToClient { client, conn, bytes } => self.on_reply_bytes(client, conn, &bytes)?,
             Event::Dropped { client, conn } => {
                 if self.clients[client].hears(conn) {
                     self.on_dropped(client)?;
                 }
             }
-            Event::Back(client) => self.come_back(client),
+            Event::Reconnect(client) => self.on_client_return(client),
             Event::Step(client) if self.clients[client].cache.is_some() => self.cache_step(client),
             Event::Step(client) => self.client_step(client),
         }
@@ -293,15 +292,15 @@ impl World {
     }
 
     fn end_disk_operation(&mut self, core: u16, operation: u64) {
-        let full = self.trouble.full_ns.contains(&self.now_ns);
-        if self.trouble.failing == Some(operation) {
+        let full = self.disk_faults.full_ns.contains(&self.now_ns);
+        if self.disk_faults.failing == Some(operation) {
             self.node.fail_disk(core, operation, EIO, &mut self.rng);
         } else if full && self.node.disk.takes_space(core, operation) {
             self.outcome.checkpoints_failed +=
                 usize::from(self.node.disk.is_checkpoint(core, operation));
             self.node.fail_disk(core, operation, ENOSPC, &mut self.rng);
         } else if self.node.disk.awaits_writes(core, operation) {
-            self.schedule(self.now_ns + PACED_NS, Event::Disk(core, operation));
+            self.schedule(self.now_ns + PACED_POLL_NS, Event::Disk(core, operation));
             return;
         } else {
             self.node.finish_disk(core, operation);
@@ -310,7 +309,7 @@ impl World {
     }
 
     fn turn(&mut self, core: u16) {
-        self.node.disk.set_full(self.trouble.full_ns.contains(&self.now_ns));
+        self.node.disk.set_full(self.disk_faults.full_ns.contains(&self.now_ns));
         let effects = self.node.turn(core, self.now_ns);
         // A turn takes some time.
         let after_ns = self.now_ns + 1_000 + self.rng.below(20_000);
@@ -326,8 +325,8 @@ impl World {
                     self.schedule(at_ns, event);
                     let sent_ns = after_ns + self.rng.below(5_000);
                     let sent = match self.clients[client].hears(conn) {
-                        true => Waiting::Sent(conn, bytes),
-                        false => Waiting::SendFailed(conn),
+                        true => QueuedInput::Sent(conn, bytes),
+                        false => QueuedInput::SendFailed(conn),
                     };
                     self.schedule(sent_ns, Event::Input(core, sent));
                 }
@@ -341,8 +340,8 @@ impl World {
                 Effect::Mesh(to) => self.schedule_soon(to),
                 Effect::Disk(operation) => {
                     // Mostly fast, now and then slow.
-                    let most_ns = if self.rng.below(20) == 0 { 20_000_000 } else { 300_000 };
-                    let at_ns = after_ns + 20_000 + self.rng.below(most_ns);
+                    let max_ns = if self.rng.below(20) == 0 { 20_000_000 } else { 300_000 };
+                    let at_ns = after_ns + 20_000 + self.rng.below(max_ns);
                     self.schedule(at_ns, Event::Disk(core, operation));
                 }
                 Effect::Wake(at_ns) => self.schedule_turn(core, at_ns.max(after_ns)),
@@ -359,7 +358,7 @@ impl World {
         let (crashes, began_ns) = (self.outcome.crashes, self.now_ns);
         self.stopping = true;
         for core in 0..self.node.cores() {
-            self.schedule(self.now_ns + 1, Event::Input(core, Waiting::Shutdown));
+            self.schedule(self.now_ns + 1, Event::Input(core, QueuedInput::Shutdown));
         }
         while !self.node.has_stopped() && self.outcome.crashes == crashes {
             self.step()?;
@@ -401,7 +400,7 @@ impl World {
         if flipped.is_none()
             && self.outcome.checkpoints_rotten == 0
             // After a full disk, only one checkpoint may exist.
-            && self.trouble.full_ns.is_empty()
+            && self.disk_faults.full_ns.is_empty()
             && self.rng.below(3) == 0
             && disk.files.rot(&mut self.rng).is_some()
         {
@@ -419,7 +418,7 @@ impl World {
                 let mut disk = refused.disk;
                 self.outcome.rot_refused += 1;
                 disk.flip(bit);
-                Node::start(&self.config, disk, &mut self.rng).map_err(|no| no.message)
+                Node::start(&self.config, disk, &mut self.rng).map_err(|refusal| refusal.message)
             }
         }
     }
@@ -443,8 +442,8 @@ impl World {
             let crashes = self.outcome.crashes;
             let rest = (0..QUEUES).map(|queue| Operation::Rest { queue });
             let counters = (0..COUNTERS).map(|counter| Operation::ReadCounter { counter });
-            self.ask(0, rest.chain(counters).chain([Operation::Audit]).collect());
-            self.run_until(World::is_quiet)?;
+            self.send_pipeline(0, rest.chain(counters).chain([Operation::Audit]).collect());
+            self.run_until(World::are_clients_idle)?;
             // The disk may fail even now.
             if self.outcome.crashes == crashes {
                 return self.checker.check_end();
@@ -466,11 +465,11 @@ impl World {
     }
 
     fn schedule_turn(&mut self, core: u16, at_ns: u64) {
-        let place = usize::from(core);
-        if self.turns[place].is_some_and(|(other_ns, _)| other_ns <= at_ns) {
+        let index = usize::from(core);
+        if self.turns[index].is_some_and(|(other_ns, _)| other_ns <= at_ns) {
             return;
         }
         self.schedule(at_ns, Event::Turn(core));
-        self.turns[place] = Some((at_ns, self.last_event));
+        self.turns[index] = Some((at_ns, self.last_event));
     }
 }

@@ -33,12 +33,12 @@ pub fn expand(template: &str, letter: char, random: &mut Random) -> Words {
 
 /// Reads alternatives up to `end`.
 fn parse<'a>(tokens: &mut impl Iterator<Item = &'a str>, end: &str) -> Vec<Vec<Part<'a>>> {
-    let mut all = vec![Vec::new()];
+    let mut alternatives = vec![Vec::new()];
     while let Some(token) = tokens.next() {
         let part = match token {
-            token if token == end => return all,
+            token if token == end => return alternatives,
             "|" => {
-                all.push(Vec::new());
+                alternatives.push(Vec::new());
                 continue;
             }
             "[" => Part::Maybe(parse(tokens, "]").remove(0)),
@@ -50,33 +50,34 @@ fn parse<'a>(tokens: &mut impl Iterator<Item = &'a str>, end: &str) -> Vec<Vec<P
                 None => Part::Word(token),
             },
         };
-        if let Some(last) = all.last_mut() {
+        if let Some(last) = alternatives.last_mut() {
             last.push(part);
         }
     }
     assert!(end.is_empty(), "a template lacks {end}");
-    all
+    alternatives
 }
 
 fn write(parts: &[Part<'_>], letter: char, random: &mut Random, out: &mut Words) {
     for part in parts {
         match part {
-            Part::Word(word) => out.push(cased(word, random)),
+            Part::Word(word) => out.push(with_random_case(word, random)),
             Part::Value(kind) => values::push(kind, letter, random, out),
             Part::Maybe(inner) => {
                 if random.percent(50) {
                     write(inner, letter, random, out);
                 }
             }
-            Part::OneOf(all) => {
-                let chosen = &all[random.below(all.len())];
+            Part::OneOf(alternatives) => {
+                let chosen = &alternatives[random.below(alternatives.len())];
                 write(chosen, letter, random, out);
             }
-            Part::SomeOf(all) => {
+            Part::SomeOf(alternatives) => {
                 let chance = if random.percent(50) { 15 } else { 40 };
-                let mut chosen: Vec<_> = all.iter().filter(|_| random.percent(chance)).collect();
+                let mut chosen: Vec<_> =
+                    alternatives.iter().filter(|_| random.percent(chance)).collect();
                 if random.percent(2) {
-                    chosen.push(&all[random.below(all.len())]);
+                    chosen.push(&alternatives[random.below(alternatives.len())]);
                 }
                 random.shuffle(&mut chosen);
                 chosen.iter().for_each(|parts| write(parts, letter, random, out));
@@ -93,7 +94,7 @@ fn write(parts: &[Part<'_>], letter: char, random: &mut Random, out: &mut Words)
     }
 }
 
-fn cased(word: &str, random: &mut Random) -> Vec<u8> {
+fn with_random_case(word: &str, random: &mut Random) -> Vec<u8> {
     match random.below(10) {
         0 => word.to_ascii_uppercase().into_bytes(),
         1 => word
@@ -105,11 +106,11 @@ fn cased(word: &str, random: &mut Random) -> Vec<u8> {
 }
 
 /// Occasionally makes a command invalid: drops, adds, repeats or replaces a word.
-pub fn spoil(words: &mut Words, random: &mut Random) {
+pub fn spoil(args: &mut Words, random: &mut Random) {
     // Keep numbers that control a wait, a reply's or value's size, or a TTL in milliseconds, and
     // those that Redis versions parse differently.
-    let name = name(words);
-    let careful = name.starts_with(['b', 'p', 'x'])
+    let name = name(args);
+    let keeps_numbers = name.starts_with(['b', 'p', 'x'])
         || [
             "sort",
             "rand",
@@ -126,16 +127,16 @@ pub fn spoil(words: &mut Words, random: &mut Random) {
         ]
         .iter()
         .any(|part| name.contains(part))
-        || words.iter().any(|word| matches!(lower(word).as_str(), "px" | "fields"));
-    if words.len() < 2 || !random.percent(4) {
+        || args.iter().any(|word| matches!(lower(word).as_str(), "px" | "fields"));
+    if args.len() < 2 || !random.percent(4) {
         return;
     }
-    let at = 1 + random.below(words.len() - 1);
+    let at = 1 + random.below(args.len() - 1);
     match random.below(4) {
-        0 => words.truncate(words.len() - 1),
-        _ if careful => {}
-        1 => words.push(values::edge(random)),
-        2 => words.insert(at, words[at].clone()),
-        _ => words[at] = values::edge(random),
+        0 => args.truncate(args.len() - 1),
+        _ if keeps_numbers => {}
+        1 => args.push(values::edge(random)),
+        2 => args.insert(at, args[at].clone()),
+        _ => args[at] = values::edge(random),
     }
 }

@@ -53,7 +53,7 @@ static FAMILIES: &[&Family] = &[
 ];
 
 /// The families that need more than Redis 7.0, with the first version to compare them with.
-const SINCE: &[(&str, (u32, u32))] = &[
+const MIN_VERSIONS: &[(&str, (u32, u32))] = &[
     ("bitmaps-8.2", (8, 2)),
     ("compare", (8, 8)),
     ("delifeq", (9, 0)),
@@ -65,8 +65,10 @@ const SINCE: &[(&str, (u32, u32))] = &[
 
 /// The names of the families that a version of Redis has.
 pub fn families_of(version: (u32, u32)) -> Vec<String> {
-    let has = |family: &&str| SINCE.iter().all(|(name, since)| name != family || version >= *since);
-    families().into_iter().filter(has).map(str::to_owned).collect()
+    let includes = |family: &&str| {
+        MIN_VERSIONS.iter().all(|(name, since)| name != family || version >= *since)
+    };
+    families().into_iter().filter(includes).map(str::to_owned).collect()
 }
 
 /// The families' names.
@@ -90,7 +92,7 @@ pub fn seed_steps(seed: u64, count: usize, only: &[String]) -> Vec<Step> {
         let family = if random.percent(50) { favourite } else { *random.pick(&chosen) };
         let step = match random.below(100) {
             0..=2 => transactions::step(&mut random, family, &chosen),
-            3 => short_time(&mut random, family),
+            3 => short_ttl_step(&mut random, family),
             _ => family_step(&mut random, family),
         };
         sum += step.commands.len();
@@ -102,54 +104,54 @@ pub fn seed_steps(seed: u64, count: usize, only: &[String]) -> Vec<Step> {
 /// One command of a family, with its prerequisites.
 pub fn family_step(random: &mut Random, family: &Family) -> Step {
     let template = *random.weighted(family.templates);
-    let mut words = grammar::expand(template, family.letter, random);
-    grammar::spoil(&mut words, random);
+    let mut args = grammar::expand(template, family.letter, random);
+    grammar::spoil(&mut args, random);
     // This word was drawn as an invalid one, but Redis 8.8 accepts it. A transcript tests that.
     if let Some(at) =
-        words.windows(2).position(|it| lower(&it[0]) == "aggregate" && it[1] == b"COUNT")
+        args.windows(2).position(|it| lower(&it[0]) == "aggregate" && it[1] == b"COUNT")
     {
-        words[at + 1] = b"MEAN".into();
+        args[at + 1] = b"MEAN".into();
     }
-    let kind = match name(&words).as_str() {
+    let kind = match name(&args).as_str() {
         "spop" => Kind::Pop,
         "scan" | "hscan" | "sscan" | "zscan" => Kind::Scan,
         _ => Kind::Plain,
     };
-    let mut commands: Vec<Words> = probe(&words).into_iter().collect();
-    let looks = looks_after(&words).or_else(|| evens_out(&words));
-    commands.push(words);
-    commands.extend(looks);
+    let mut commands: Vec<Words> = candidates_query(&args).into_iter().collect();
+    let follow_up = expiry_trigger(&args).or_else(|| compensating_write(&args));
+    commands.push(args);
+    commands.extend(follow_up);
     Step { kind, commands }
 }
 
 /// A write that cancels a known difference in a command's side effects.
-fn evens_out(words: &Words) -> Option<Words> {
-    let has = |option| words.iter().any(|word| lower(word) == option);
-    match (name(words).as_str(), &words[1..]) {
+fn compensating_write(args: &Words) -> Option<Words> {
+    let includes = |option| args.iter().any(|arg| lower(arg) == option);
+    match (name(args).as_str(), &args[1..]) {
         // Redis stores the count in the value. This makes it stale in both servers.
         ("pfcount", [key]) => {
             Some(words!["SETRANGE", key.clone(), "8", i64::MIN.to_le_bytes().to_vec()])
         }
         // Redis makes these changes without failing a WATCH.
         ("pfdebug", [_, key]) => Some(words!["PFMERGE", key.clone()]),
-        ("bitfield", [key, ..]) if has("fail") => Some(words!["APPEND", key.clone(), ""]),
+        ("bitfield", [key, ..]) if includes("fail") => Some(words!["APPEND", key.clone(), ""]),
         _ => None,
     }
 }
 
 /// Accesses a key that may expire as soon as it is set: Redis counts it until then.
-fn looks_after(words: &Words) -> Option<Words> {
-    let absolute = |word: &Vec<u8>| matches!(lower(word).as_str(), "exat" | "pxat");
-    let key = words.get(1).filter(|_| name(words) == "set" && words.iter().any(absolute))?;
+fn expiry_trigger(args: &Words) -> Option<Words> {
+    let absolute = |arg: &Vec<u8>| matches!(lower(arg).as_str(), "exat" | "pxat");
+    let key = args.get(1).filter(|_| name(args) == "set" && args.iter().any(absolute))?;
     Some(words!["EXISTS", key.clone()])
 }
 
 /// The query that lists all candidates of a random command.
-fn probe(words: &Words) -> Option<Words> {
-    let key = words.get(1).cloned();
-    match (name(words).as_str(), key) {
+fn candidates_query(args: &Words) -> Option<Words> {
+    let key = args.get(1).cloned();
+    match (name(args).as_str(), key) {
         ("randomkey", _) => Some(words!["KEYS", "*"]),
-        ("pfcount", Some(key)) if words.len() == 2 => Some(words!["PFADD", key]),
+        ("pfcount", Some(key)) if args.len() == 2 => Some(words!["PFADD", key]),
         ("srandmember", Some(key)) => Some(words!["SMEMBERS", key]),
         ("hrandfield", Some(key)) => Some(words!["HGETALL", key]),
         ("zrandmember", Some(key)) => Some(words!["ZRANGE", key, "0", "-1", "WITHSCORES"]),
@@ -158,7 +160,7 @@ fn probe(words: &Words) -> Option<Words> {
 }
 
 /// Gives a key a short TTL, then reads it.
-fn short_time(random: &mut Random, family: &Family) -> Step {
+fn short_ttl_step(random: &mut Random, family: &Family) -> Step {
     let key = values::key(family.letter, random);
     let set = match random.below(4) {
         0 => words!["SET", key.clone(), "x", "PX", "1"],

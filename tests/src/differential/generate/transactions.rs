@@ -6,14 +6,14 @@ use crate::differential::random::Random;
 use crate::differential::step::{Kind, Step, Words, name};
 use crate::words;
 
-pub fn step(random: &mut Random, family: &Family, all: &[&Family]) -> Step {
+pub fn step(random: &mut Random, family: &Family, families: &[&Family]) -> Step {
     let mut commands = Vec::new();
     if random.percent(50) {
         let mut watch = words!["WATCH"];
         (0..random.between(1, 3)).for_each(|_| watch.push(values::key(family.letter, random)));
         commands.push(watch);
         if random.percent(60) {
-            commands.extend(inner(random, family, all));
+            commands.extend(queueable_command(random, family, families));
         }
         if random.percent(10) {
             commands.push(words!["UNWATCH"]);
@@ -21,7 +21,7 @@ pub fn step(random: &mut Random, family: &Family, all: &[&Family]) -> Step {
     }
     commands.push(words!["MULTI"]);
     for _ in 0..random.between(0, 6) {
-        commands.extend(inner(random, family, all));
+        commands.extend(queueable_command(random, family, families));
         if random.percent(2) {
             commands.push(words!["MULTI"]);
         }
@@ -34,10 +34,10 @@ pub fn step(random: &mut Random, family: &Family, all: &[&Family]) -> Step {
 }
 
 /// A command with a deterministic effect, for use in a transaction.
-fn inner(random: &mut Random, family: &Family, all: &[&Family]) -> Option<Words> {
-    let family = if random.percent(70) { family } else { *random.pick(all) };
+fn queueable_command(random: &mut Random, family: &Family, families: &[&Family]) -> Option<Words> {
+    let family = if random.percent(70) { family } else { *random.pick(families) };
     let step = family_step(random, family);
-    let words = step.commands.last().cloned()?;
-    let ends = matches!(name(&words).as_str(), "exec" | "discard" | "multi" | "reset");
-    (step.kind == Kind::Plain && !ends).then_some(words)
+    let args = step.commands.last().cloned()?;
+    let ends_transaction = matches!(name(&args).as_str(), "exec" | "discard" | "multi" | "reset");
+    (step.kind == Kind::Plain && !ends_transaction).then_some(args)
 }

@@ -12,8 +12,14 @@ pub fn push(kind: &str, letter: char, random: &mut Random, out: &mut Words) {
         "any" => any_key(random),
         "anys" => return (0..random.between(1, 4)).for_each(|_| out.push(any_key(random))),
         "bit" if random.percent(85) => random.below(200).to_string().into_bytes(),
-        "bit" => text(random, &["#0", "#3", "3000", "0"], &["-1", "4294967296", "#", "#-1", "x"]),
-        "width" if random.percent(2) => text(random, &["u64", "i65", "i0", "U8"], &["", "i"]),
+        "bit" => usual_or_edge(
+            random,
+            &["#0", "#3", "3000", "0"],
+            &["-1", "4294967296", "#", "#-1", "x"],
+        ),
+        "width" if random.percent(2) => {
+            usual_or_edge(random, &["u64", "i65", "i0", "U8"], &["", "i"])
+        }
         "width" => format!("{}{}", random.pick(&['i', 'u']), random.between(1, 64)).into_bytes(),
         "amount" => (random.between(-500, 500) << random.below(54)).to_string().into_bytes(),
         "payload" => {
@@ -33,15 +39,23 @@ pub fn push(kind: &str, letter: char, random: &mut Random, out: &mut Words) {
         // Keys with no two members at one point: Redis does not define their order.
         "geo-key" => format!("g{}", random.below(3)).into_bytes(),
         "point" => return push_point(random, out),
-        "length" => text(random, &["5", "60", "150.5", "400", "3000", "25000"], &["0", "-1", "x"]),
+        "length" => {
+            usual_or_edge(random, &["5", "60", "150.5", "400", "3000", "25000"], &["0", "-1", "x"])
+        }
         "value" => value(random),
         "member" => member(random),
         "int" => integer(random),
         "index" => index(random),
         // Redis truncates LSET's index to 32 bits.
         "place" => random.between(-9, 9).to_string().into_bytes(),
-        "count" => text(random, &["1", "2", "3", "10", "0", "1000"], &["-1", "abc", "", "1.5"]),
-        "either" => text(random, &["1", "2", "5", "-1", "-3", "0", "700", "-40"], EITHER_EDGES),
+        "count" => {
+            usual_or_edge(random, &["1", "2", "3", "10", "0", "1000"], &["-1", "abc", "", "1.5"])
+        }
+        "either" => usual_or_edge(
+            random,
+            &["1", "2", "5", "-1", "-3", "0", "700", "-40"],
+            SIGNED_COUNT_EDGES,
+        ),
         "float" => float(random),
         "score" => score(random),
         "bound" => score_bound(random),
@@ -52,35 +66,42 @@ pub fn push(kind: &str, letter: char, random: &mut Random, out: &mut Words) {
         "lex" => lex_bound(random),
         "pattern" => pattern(random),
         // SORT patterns that refer to other keys and fields, or to none.
-        "related" => text(random, &["s*", "h*->a", "h1->*", "s1*", "*", "*->1"], &["l*", "h*->"]),
-        "constant" => text(random, &["nosort", "s1", "#"], &["", "h1->a"]),
-        "database" => text(random, &["0", "1", "2"], &["-1", "16", "15", "abc", "", "99999999999"]),
-        "seconds" => time(random, 1),
-        "millis" => time(random, 1000),
-        "at" => instant(random, 1),
-        "at-millis" => instant(random, 1000),
-        "wait" => text(
+        "related" => {
+            usual_or_edge(random, &["s*", "h*->a", "h1->*", "s1*", "*", "*->1"], &["l*", "h*->"])
+        }
+        "constant" => usual_or_edge(random, &["nosort", "s1", "#"], &["", "h1->a"]),
+        "database" => {
+            usual_or_edge(random, &["0", "1", "2"], &["-1", "16", "15", "abc", "", "99999999999"])
+        }
+        "seconds" => relative_time(random, 1),
+        "millis" => relative_time(random, 1000),
+        "at" => absolute_time(random, 1),
+        "at-millis" => absolute_time(random, 1000),
+        "wait" => usual_or_edge(
             random,
             &["0.001", "0.0001", "1e-320", "0.002"],
             &["-1", "abc", "", "nan", "-0.5", "-inf", " 1"],
         ),
-        "offset" => text(random, &["0", "1", "3", "40", "60", "300"], OFFSET_EDGES),
+        "offset" => usual_or_edge(random, &["0", "1", "3", "40", "60", "300"], OFFSET_EDGES),
         "odd" => edge(random),
         // None of these is a cursor.
-        "cursor" => text(random, &["abc", "1.5", "99999999999999999999", "1x"], &["-", "+"]),
+        "cursor" => {
+            usual_or_edge(random, &["abc", "1.5", "99999999999999999999", "1x"], &["-", "+"])
+        }
         other => super::streams::value(other, random)
             .unwrap_or_else(|| panic!("no kind of value is named {other}")),
     };
     out.push(word);
 }
 
-const EITHER_EDGES: &[&str] = &["abc", "", "9223372036854775808", "-9223372036854775808", "1.0"];
+const SIGNED_COUNT_EDGES: &[&str] =
+    &["abc", "", "9223372036854775808", "-9223372036854775808", "1.0"];
 const OFFSET_EDGES: &[&str] =
     &["-1", "536870912", "9223372036854775807", "9223372036854775808", "abc", "", "4000"];
 
 /// Mostly one of the usual values, else an odd one.
-fn text(random: &mut Random, usual: &[&str], odd: &[&str]) -> Vec<u8> {
-    let from = if random.percent(92) { usual } else { odd };
+fn usual_or_edge(random: &mut Random, usual: &[&str], edges: &[&str]) -> Vec<u8> {
+    let from = if random.percent(92) { usual } else { edges };
     random.pick(from).as_bytes().to_vec()
 }
 
@@ -104,9 +125,9 @@ fn any_key(random: &mut Random) -> Vec<u8> {
 
 /// Longitude and latitude near one of a few places, some at the edges of the map.
 fn push_point(random: &mut Random, out: &mut Words) {
-    let place =
+    let center =
         *random.pick(&[[13.0, 38.0], [0.0, 0.0], [178.01, -70.0], [-178.0, -70.0], [60.0, 83.06]]);
-    for degrees in place {
+    for degrees in center {
         let degrees = degrees + random.between(-2_000_000, 2_000_000) as f64 / 1e6;
         out.push(degrees.to_string().into_bytes());
     }
@@ -115,12 +136,12 @@ fn push_point(random: &mut Random, out: &mut Words) {
 /// How many keys, and the keys.
 fn push_keys(letter: char, random: &mut Random, out: &mut Words) {
     let count = random.between(1, 4);
-    let said = match random.below(40) {
+    let declared = match random.below(40) {
         0 => (count + random.between(-2, 2)).to_string(),
         1 => random.pick(&["0", "-1", "abc", "9223372036854775807", "", "1.5"]).to_string(),
         _ => count.to_string(),
     };
-    out.push(said.into_bytes());
+    out.push(declared.into_bytes());
     (0..count).for_each(|_| out.push(key(letter, random)));
 }
 
@@ -370,7 +391,7 @@ fn pattern(random: &mut Random) -> Vec<u8> {
 
 /// A relative time, so distant and so rarely repeated that the delay between the servers does not
 /// matter. Sometimes past or invalid.
-fn time(random: &mut Random, unit: i64) -> Vec<u8> {
+fn relative_time(random: &mut Random, unit: i64) -> Vec<u8> {
     if random.percent(82) {
         let seconds = random.between(1000, 100_000_000);
         return (seconds * unit).to_string().into_bytes();
@@ -397,7 +418,7 @@ fn time(random: &mut Random, unit: i64) -> Vec<u8> {
 }
 
 /// An absolute time: after 2100, to differ from any relative time, or long past.
-fn instant(random: &mut Random, unit: i64) -> Vec<u8> {
+fn absolute_time(random: &mut Random, unit: i64) -> Vec<u8> {
     match random.below(20) {
         0 => b"1".to_vec(),
         1 => edge_time(random),

@@ -10,7 +10,7 @@ use replication::ids::ShardId;
 use replication::link::channel::{Binding, Fingerprint};
 use replication::link::frame::{Frame, FrameReader, FrameWriter};
 use replication::link::hello::{DirectoryId, Hello};
-use replication::link::meeting::{Answer, Question, Welcome};
+use replication::link::join_protocol::{JoinRequest, JoinResponse, Welcome};
 use replication::link::proof::{Caller, Exchange, Greeting, Key, Kind, Side, Step};
 use replication::version::{Version, Versions};
 
@@ -23,8 +23,8 @@ const DECODED_BYTES_MAX: usize = 64 << 10;
 
 pub fn case(random: &mut Random) {
     hello_case(random);
-    call_case(random);
-    meeting_case(random);
+    handshake_case(random);
+    join_case(random);
     members_case(random);
     frames_case(random);
 }
@@ -34,24 +34,24 @@ pub fn roster(random: &mut Random) -> Roster {
     for _ in 0..=random.below(5) {
         let node = roster.add(address(random), DirectoryId(bytes(random)));
         let is_pinned = roster.version >= Version::CLOSED && random.percent(70);
-        let known = roster.get_mut(node).expect("it was added");
-        known.duty = *random.pick(&[Duty::Full, Duty::Drained, Duty::Leaving]);
-        known.key = is_pinned.then(|| Fingerprint(bytes(random)));
+        let member = roster.get_mut(node).expect("it was added");
+        member.duty = *random.pick(&[Duty::Full, Duty::Drained, Duty::Leaving]);
+        member.key = is_pinned.then(|| Fingerprint(bytes(random)));
     }
     roster
 }
 
-pub fn question(random: &mut Random) -> Question {
+pub fn question(random: &mut Random) -> JoinRequest {
     let (cluster, directory) = ([0; 16], DirectoryId(bytes(random)));
     let (address, applied) = (address(random), Versions::OWN);
-    Question {
+    JoinRequest {
         cluster,
         directory,
         shards: 1,
         address,
         election_timeout_ms: 300,
         applied,
-        means: Default::default(),
+        capabilities: Default::default(),
     }
 }
 
@@ -63,44 +63,44 @@ pub fn mend_checksum(bytes: &mut [u8], checked: Range<usize>) {
 
 fn hello_case(random: &mut Random) {
     let (cluster, directories) = (bytes(random), (DirectoryId(bytes(random)), None));
-    let [own, other] = [(1, 2), (2, 1)]
+    let [local, remote] = [(1, 2), (2, 1)]
         .map(|(from, to)| Hello::new(cluster, (from, 0, 2), (to, 0), 0, from, 4, directories));
-    assert_eq!(Hello::read(&other.encode()), Ok(Some(other)));
-    assert!(own.agree(&other).is_ok());
-    let read = Hello::read(&damaged(&other.encode(), random));
-    assert!(read.ok().flatten().is_none_or(|read| read == other));
+    assert_eq!(Hello::read(&remote.encode()), Ok(Some(remote)));
+    assert!(local.agree(&remote).is_ok());
+    let read = Hello::read(&damaged(&remote.encode(), random));
+    assert!(read.ok().flatten().is_none_or(|read| read == remote));
 
-    let mut odd = damaged_in_place(&other.encode(), random);
-    [0..96, 100..124].into_iter().for_each(|checked| mend_checksum(&mut odd, checked));
-    if let Ok(Some(odd)) = Hello::read(&odd) {
-        assert_eq!(Hello::read(&odd.encode()), Ok(Some(odd)));
-        match own.agree(&odd) {
-            Ok(_) => assert_eq!((odd.cluster, odd.node, odd.to_node), (cluster, 2, 1)),
+    let mut corrupt = damaged_in_place(&remote.encode(), random);
+    [0..96, 100..124].into_iter().for_each(|checked| mend_checksum(&mut corrupt, checked));
+    if let Ok(Some(corrupt)) = Hello::read(&corrupt) {
+        assert_eq!(Hello::read(&corrupt.encode()), Ok(Some(corrupt)));
+        match local.agree(&corrupt) {
+            Ok(_) => assert_eq!((corrupt.cluster, corrupt.node, corrupt.to_node), (cluster, 2, 1)),
             Err(error) => assert!(!error.to_string().is_empty()),
         }
     }
 }
 
 /// The dialing node accepts only the genuine greeting and proof.
-fn call_case(random: &mut Random) {
+fn handshake_case(random: &mut Random) {
     let (key, binding) = (Key(bytes(random)), Binding(bytes(random)));
-    let [own, other] = [(1, 2), (2, 1)].map(|(node, to_node)| Greeting {
+    let [local, remote] = [(1, 2), (2, 1)].map(|(node, to_node)| Greeting {
         kind: Kind::Token,
         encrypts: true,
         node,
         to_node,
         nonce: bytes(random),
     });
-    let (caller, called) = (own.encode(Side::Caller), other.encode(Side::Called));
+    let (caller, called) = (local.encode(Side::Caller), remote.encode(Side::Called));
     let proof = Exchange { keys: key.into(), caller, called, binding: Some(binding) }.answer(key);
-    let whole = [&called[..], &proof].concat();
-    let mut said = if random.percent(10) { whole.clone() } else { damaged(&whole, random) };
-    if said.len() >= called.len() && random.percent(50) {
-        mend_checksum(&mut said, 0..96);
+    let intact = [&called[..], &proof].concat();
+    let mut sent = if random.percent(10) { intact.clone() } else { damaged(&intact, random) };
+    if sent.len() >= called.len() && random.percent(50) {
+        mend_checksum(&mut sent, 0..96);
     }
-    let (mut caller, mut received) = (Caller::new(key.into(), own, Vec::new()), Vec::new());
+    let (mut caller, mut received) = (Caller::new(key.into(), local, Vec::new()), Vec::new());
     caller.bind(binding);
-    let verdict = pieces(&said, random).into_iter().find_map(|piece| {
+    let result = pieces(&sent, random).into_iter().find_map(|piece| {
         received.extend_from_slice(piece);
         loop {
             match caller.read(&mut received) {
@@ -110,30 +110,34 @@ fn call_case(random: &mut Random) {
             }
         }
     });
-    assert_eq!(verdict == Some(Ok(Step::Trusted(key))), said.starts_with(&whole));
+    assert_eq!(result == Some(Ok(Step::Trusted(key))), sent.starts_with(&intact));
 }
 
-fn meeting_case(random: &mut Random) {
+fn join_case(random: &mut Random) {
     let question = question(random);
-    assert_eq!(Question::decode(&question.encode()), Some(question));
-    let mut odd = damaged_in_place(&question.encode(), random);
-    assert!(Question::decode(&odd).is_none_or(|read| read == question));
-    mend_checksum(&mut odd, 0..96);
-    let _ = Question::decode(&odd).map(|read| read.lacks_version(Version::NEWEST));
+    assert_eq!(JoinRequest::decode(&question.encode()), Some(question));
+    let mut corrupt = damaged_in_place(&question.encode(), random);
+    assert!(JoinRequest::decode(&corrupt).is_none_or(|read| read == question));
+    mend_checksum(&mut corrupt, 0..96);
+    let _ = JoinRequest::decode(&corrupt).map(|read| read.lacks_version(Version::NEWEST));
 
     let (founded, roster) = (Version(1 + random.below(5) as u16), roster(random));
     let (founders, lost) = (nodes(random), nodes(random));
     let welcome = Welcome { node: NodeId(4), epoch: 1, shards: 8, founded, founders, lost, roster };
-    let answers = [Answer::Wait("why".into()), Answer::Cluster([3; 16]), Answer::Welcome(welcome)];
+    let answers = [
+        JoinResponse::Wait("why".into()),
+        JoinResponse::Cluster([3; 16]),
+        JoinResponse::Welcome(welcome),
+    ];
     let answer = random.pick(&answers);
-    assert_eq!(Answer::decode(&answer.encode()).as_ref(), Some(answer));
-    let mut odd = damaged(&answer.encode(), random);
-    assert!(Answer::decode(&odd).is_none_or(|read| read == *answer));
-    if let Some(len) = odd.len().checked_sub(16) {
-        odd[8..12].copy_from_slice(&(len as u32).to_le_bytes());
-        mend_checksum(&mut odd, 12..12 + len);
-        if let Some(read) = within(DECODED_BYTES_MAX + 8 * len, || Answer::decode(&odd)) {
-            assert_eq!(Answer::decode(&read.encode()), Some(read));
+    assert_eq!(JoinResponse::decode(&answer.encode()).as_ref(), Some(answer));
+    let mut corrupt = damaged(&answer.encode(), random);
+    assert!(JoinResponse::decode(&corrupt).is_none_or(|read| read == *answer));
+    if let Some(len) = corrupt.len().checked_sub(16) {
+        corrupt[8..12].copy_from_slice(&(len as u32).to_le_bytes());
+        mend_checksum(&mut corrupt, 12..12 + len);
+        if let Some(read) = within(DECODED_BYTES_MAX + 8 * len, || JoinResponse::decode(&corrupt)) {
+            assert_eq!(JoinResponse::decode(&read.encode()), Some(read));
         }
     }
 }
@@ -147,22 +151,22 @@ fn members_case(random: &mut Random) {
     let (voters, learners, roster) = (nodes(random), nodes(random), roster(random));
     let members = Members { voters, learners, roster, ..Members::default() };
     assert_eq!(Members::decode(&encode(&members)).as_ref(), Some(&members));
-    let odd = damaged(&encode(&members), random);
-    if let Some(read) = within(DECODED_BYTES_MAX, || Members::decode(&odd)) {
+    let corrupt = damaged(&encode(&members), random);
+    if let Some(read) = within(DECODED_BYTES_MAX, || Members::decode(&corrupt)) {
         assert_eq!(Members::decode(&encode(&read)), Some(read));
     }
 }
 
 /// The frames read are a prefix of those sent. A declared length allocates nothing.
 fn frames_case(random: &mut Random) {
-    let (seed, mut whole, mut sent) = (random.next_u64() as u32, Vec::new(), Vec::new());
+    let (seed, mut intact, mut sent) = (random.next_u64() as u32, Vec::new(), Vec::new());
     let mut writer = FrameWriter::new(seed);
     for shard in (0..=random.below(4) as u16).map(ShardId) {
         let payload = bytes::<64>(random)[..random.below(65)].to_vec();
-        writer.write(Frame { shard, payload: &payload }, &mut whole);
+        writer.write(Frame { shard, payload: &payload }, &mut intact);
         sent.push((shard, payload));
     }
-    let stream = if random.percent(10) { whole.clone() } else { damaged(&whole, random) };
+    let stream = if random.percent(10) { intact.clone() } else { damaged(&intact, random) };
     let (mut reader, mut read, pieces) = (FrameReader::new(seed), 0, pieces(&stream, random));
     within(64 + 4 * stream.len(), || {
         for piece in pieces {
@@ -173,7 +177,7 @@ fn frames_case(random: &mut Random) {
             }
         }
     });
-    assert_eq!(read == sent.len(), stream.starts_with(&whole));
+    assert_eq!(read == sent.len(), stream.starts_with(&intact));
 }
 
 fn nodes(random: &mut Random) -> Vec<NodeId> {

@@ -4,7 +4,7 @@
 use std::sync::LazyLock;
 
 use replication::group::{
-    Base, Entry, Group, GroupConfig, GroupStart, Members, NodeId, Role, payload,
+    Entry, Group, GroupConfig, GroupStart, Members, NodeId, Role, SnapshotMeta, payload,
 };
 use replication::ids::{Index, ShardId};
 use replication::version::Version;
@@ -30,23 +30,25 @@ const BYSTANDER: NodeId = NodeId(0x5eed_1234_5678_9abc);
 const RESERVED_BYTES_MAX: usize = 10_000_000;
 
 pub fn case(random: &mut Random) {
-    static SAID: LazyLock<(Vec<Vec<u8>>, Vec<Entry>)> = LazyLock::new(record);
-    let (message, mut group) = (random.pick(&SAID.0), group(BYSTANDER, [BYSTANDER]));
-    let (odd, term) = (damaged(message, random), group.term());
-    let _ = within(RESERVED_BYTES_MAX + 1_024 * (1 + odd.len()), || group.receive(&odd, |_| true));
+    static RECORDED: LazyLock<(Vec<Vec<u8>>, Vec<Entry>)> = LazyLock::new(record);
+    let (message, mut group) = (random.pick(&RECORDED.0), group(BYSTANDER, [BYSTANDER]));
+    let (corrupt, term) = (damaged(message, random), group.term());
+    let _ = within(RESERVED_BYTES_MAX + 1_024 * (1 + corrupt.len()), || {
+        group.receive(&corrupt, |_| true)
+    });
     assert_eq!(group.term(), term);
 
-    let entry = random.pick(&SAID.1);
+    let entry = random.pick(&RECORDED.1);
     assert!(payload::content(entry, ShardId(0)).is_some());
-    let odd = Entry { payload: damaged(&entry.payload, random).into(), ..entry.clone() };
-    within(RESERVED_BYTES_MAX + 1_024 * (1 + odd.payload.len()), || {
-        let _ = (payload::content(&odd, ShardId(0)), payload::decided(&odd));
-        payload::needed_version(&odd)
+    let corrupt = Entry { payload: damaged(&entry.payload, random).into(), ..entry.clone() };
+    within(RESERVED_BYTES_MAX + 1_024 * (1 + corrupt.payload.len()), || {
+        let _ = (payload::content(&corrupt, ShardId(0)), payload::decided(&corrupt));
+        payload::needed_version(&corrupt)
     });
 }
 
 fn group<const N: usize>(node: NodeId, voters: [NodeId; N]) -> Group {
-    let base = Base { members: Members::of_voters(voters), ..Base::default() };
+    let base = SnapshotMeta { members: Members::of_voters(voters), ..SnapshotMeta::default() };
     let start = GroupStart { base, ..GroupStart::default() };
     Group::new(node, CONFIG, start, node.0).expect("it starts")
 }
@@ -56,17 +58,17 @@ fn record() -> (Vec<Vec<u8>>, Vec<Entry>) {
     let mut groups = VOTERS.map(|node| group(node, VOTERS));
     let (mut messages, mut entries, mut has_checkpoint) = (Vec::new(), Vec::new(), false);
     for tick in 0..150 {
-        let present = if tick < 120 { 2 } else { 3 };
+        let running = if tick < 120 { 2 } else { 3 };
         if let Some(leader) = groups.iter_mut().find(|group| group.role() == Role::Leader) {
-            lead(leader, tick);
+            act_as_leader(leader, tick);
         }
-        for place in 0..present {
-            groups[place].tick(tick * CONFIG.tick_ns);
-            while let Some(work) = groups[place].poll() {
-                groups[place].on_durable(work.number);
+        for index in 0..running {
+            groups[index].tick(tick * CONFIG.tick_ns);
+            while let Some(work) = groups[index].poll() {
+                groups[index].on_durable(work.number);
                 entries.extend(work.entries);
                 for envelope in work.messages {
-                    if let Some(to) = groups[..present].get_mut(envelope.to.0 as usize - 1) {
+                    if let Some(to) = groups[..running].get_mut(envelope.to.0 as usize - 1) {
                         to.receive(&envelope.bytes, |_| true).expect("it is whole");
                     }
                     has_checkpoint |= envelope.checkpoint.is_some();
@@ -82,7 +84,7 @@ fn record() -> (Vec<Vec<u8>>, Vec<Entry>) {
     (messages, entries)
 }
 
-fn lead(leader: &mut Group, tick: u64) {
+fn act_as_leader(leader: &mut Group, tick: u64) {
     let (next, decided) = (Index(leader.last().0 + 1), leader.committed());
     let effects = |version| payload::encode_entry(None, (next, decided), b"effects", version);
     let proposed = match tick {
@@ -97,7 +99,7 @@ fn lead(leader: &mut Group, tick: u64) {
         }
         110 => {
             let (term, members) = (leader.term().0, leader.members().clone());
-            leader.offer(Base { index: decided.0, term, members, ended: None });
+            leader.offer(SnapshotMeta { index: decided.0, term, members, ended: None });
             return leader.forget(decided);
         }
         _ => return,

@@ -17,14 +17,14 @@ use server::config::Config;
 use server::config::cluster::Cluster;
 use server::limits::ELECTION_TIMEOUT_MS;
 use server::machine::io::ConnId;
-use server::machine::known_peers::Remembered;
+use server::machine::known_peers::InMemoryPeers;
 
 use super::formats::{mend_checksum, question, roster};
 use crate::differential::random::Random;
 use crate::fuzz::damage::{contains, damaged, damaged_in_place, pieces};
 use crate::fuzz::memory::within;
 use crate::sim::disk::Disk;
-use crate::sim::node::{Effect, Node, TurnClock, Waiting};
+use crate::sim::node::{Effect, Node, QueuedInput, TurnClock};
 
 const KEY: Key = Key([7; 32]);
 /// A small number would be found in a greeting: its nonce is followed by zeros.
@@ -39,7 +39,7 @@ const TURNS_BYTES_MAX: usize = 16 << 20;
 pub fn case(random: &mut Random) {
     let mut port = Port::open(random);
     match random.below(3) {
-        0 => stranger_case(&mut port, random),
+        0 => unauthenticated_case(&mut port, random),
         1 => {
             let purpose = *random.pick(&[Purpose::Link, Purpose::Client]);
             let mut hello = damaged_in_place(&Hello { purpose, ..hello() }.encode(), random);
@@ -47,36 +47,37 @@ pub fn case(random: &mut Random) {
             let mut question = damaged_in_place(&question(random).encode(), random);
             mend_checksum(&mut question, 0..96);
             let first = random.pick(&[&hello[..], &question]).to_vec();
-            port.prove(first, random);
+            port.authenticate(first, random);
         }
         _ => member_case(&mut port, random),
     }
-    port.node.add(0, Waiting::Ended(CONN));
+    port.node.add(0, QueuedInput::Ended(CONN));
     port.run();
 }
 
-fn stranger_case(port: &mut Port, random: &mut Random) {
+fn unauthenticated_case(port: &mut Port, random: &mut Random) {
     let mut caller = caller(Key([8; 32]), hello().encode().to_vec());
     let sealed = [&b"QUORSEAL"[..], &[0; 64], &hello().encode()].concat();
-    let firsts = [caller.call(), hello().encode().into(), question(random).encode().into(), sealed];
-    let mut first = random.pick(&firsts).clone();
+    let openings =
+        [caller.call(), hello().encode().into(), question(random).encode().into(), sealed];
+    let mut first = random.pick(&openings).clone();
     if random.percent(70) {
         first = damaged(&first, random);
     }
     if first.len() >= 100 && random.percent(70) {
         mend_checksum(&mut first, 0..96);
     }
-    port.say(&first, random);
-    if let Ok(Step::Say(proofs)) = caller.read(&mut port.heard.clone()) {
-        port.say(&damaged(&proofs, random), random);
+    port.send(&first, random);
+    if let Ok(Step::Say(proofs)) = caller.read(&mut port.received.clone()) {
+        port.send(&damaged(&proofs, random), random);
     }
     let secrets = [DIRECTORY.0, hello().cluster];
-    assert!(!secrets.iter().any(|secret| contains(&port.heard, secret)));
+    assert!(!secrets.iter().any(|secret| contains(&port.received, secret)));
 }
 
 fn member_case(port: &mut Port, random: &mut Random) {
-    assert!(port.prove(hello().encode().to_vec(), random), "a member is refused");
-    let other = Hello::read(&port.heard).expect("it is sound").expect("it is whole");
+    assert!(port.authenticate(hello().encode().to_vec(), random), "a member is refused");
+    let other = Hello::read(&port.received).expect("it is sound").expect("it is whole");
     assert_eq!((other.directory, other.cluster), (DIRECTORY, hello().cluster));
     let mut writer = FrameWriter::new(hello().agree(&other).expect("they agree").send_seed);
     for round in 0..9 {
@@ -89,7 +90,7 @@ fn member_case(port: &mut Port, random: &mut Random) {
         payload.push(kind);
         let (shard, mut frame) = (ShardId(*random.pick(&[0, 0, 0, 1, u16::MAX])), Vec::new());
         writer.write(Frame { shard, payload: &payload }, &mut frame);
-        port.say(&frame, random);
+        port.send(&frame, random);
         assert!(round > 0 || !port.is_closed, "a member's link ends");
     }
 }
@@ -143,8 +144,9 @@ fn hello() -> Hello {
 }
 
 fn caller(key: Key, first: Vec<u8>) -> Caller {
-    let own = Greeting { kind: Kind::Token, encrypts: true, node: 1, to_node: 2, nonce: [5; 32] };
-    let mut caller = Caller::new(key.into(), own, first);
+    let greeting =
+        Greeting { kind: Kind::Token, encrypts: true, node: 1, to_node: 2, nonce: [5; 32] };
+    let mut caller = Caller::new(key.into(), greeting, first);
     caller.bind(BINDING);
     caller
 }
@@ -153,7 +155,7 @@ fn caller(key: Key, first: Vec<u8>) -> Caller {
 struct Port {
     node: Node,
     now_ns: u64,
-    heard: Vec<u8>,
+    received: Vec<u8>,
     is_closed: bool,
 }
 
@@ -169,30 +171,31 @@ impl Port {
             cluster: Some(Cluster { keys: Some(KEY.into()), ..cluster }),
             ..Config::default()
         };
-        let [peer, own] = [1, 2].map(|node| Credential::Key(Fingerprint([node; 32])));
-        let (known, rng) = (Arc::new(Remembered::new(DIRECTORY)), &mut Rng::new(random.next_u64()));
+        let [peer, local] = [1, 2].map(|node| Credential::Key(Fingerprint([node; 32])));
+        let (peers, rng) =
+            (Arc::new(InMemoryPeers::new(DIRECTORY)), &mut Rng::new(random.next_u64()));
         let (disk, clock) = (Disk::default(), TurnClock::default());
-        let node = Node::start_among_peers(&config, disk, rng, clock, known, Some(own));
-        let node = node.map_err(|no| no.message).expect("it starts");
-        let mut port = Port { node, now_ns: 1, heard: Vec::new(), is_closed: false };
+        let node = Node::start_among_peers(&config, disk, rng, clock, peers, Some(local));
+        let node = node.map_err(|refusal| refusal.message).expect("it starts");
+        let mut port = Port { node, now_ns: 1, received: Vec::new(), is_closed: false };
         port.run();
-        port.node.add(0, Waiting::AcceptedPeer(CONN, address(1).ip()));
-        port.node.add(0, Waiting::Secured(CONN, Channel { binding: BINDING, peer }));
+        port.node.add(0, QueuedInput::AcceptedPeer(CONN, address(1).ip()));
+        port.node.add(0, QueuedInput::Secured(CONN, Channel { binding: BINDING, peer }));
         port
     }
 
     /// Whether the node answers with its own proof.
-    fn prove(&mut self, first: Vec<u8>, random: &mut Random) -> bool {
+    fn authenticate(&mut self, first: Vec<u8>, random: &mut Random) -> bool {
         let mut caller = caller(KEY, first);
-        self.say(&caller.call(), random);
-        let Ok(Step::Say(proofs)) = caller.read(&mut self.heard) else { panic!("no greeting") };
-        self.say(&proofs, random);
-        caller.read(&mut self.heard) == Ok(Step::Trusted(KEY))
+        self.send(&caller.call(), random);
+        let Ok(Step::Say(proofs)) = caller.read(&mut self.received) else { panic!("no greeting") };
+        self.send(&proofs, random);
+        caller.read(&mut self.received) == Ok(Step::Trusted(KEY))
     }
 
-    fn say(&mut self, bytes: &[u8], random: &mut Random) {
+    fn send(&mut self, bytes: &[u8], random: &mut Random) {
         for piece in pieces(bytes, random) {
-            self.node.add(0, Waiting::Received(CONN, piece.to_vec()));
+            self.node.add(0, QueuedInput::Received(CONN, piece.to_vec()));
             within(TURNS_BYTES_MAX, || self.run());
         }
     }
@@ -206,8 +209,8 @@ impl Port {
                 is_busy |= matches!(effect, Effect::Send { .. } | Effect::Disk(_));
                 match effect {
                     Effect::Send { conn, bytes } => {
-                        self.heard.extend_from_slice(&bytes);
-                        self.node.add(0, Waiting::Sent(conn, bytes));
+                        self.received.extend_from_slice(&bytes);
+                        self.node.add(0, QueuedInput::Sent(conn, bytes));
                     }
                     Effect::Close(_) | Effect::EndSend(_) => self.is_closed = true,
                     Effect::Disk(operation) => self.node.finish_disk(0, operation),

@@ -15,7 +15,7 @@ pub fn damage(rng: &mut Rng, disk: &mut Disk, history: &History) -> bool {
     let number = numbers[rng.below(numbers.len() as u64) as usize];
     let other = numbers[rng.below(numbers.len() as u64) as usize];
     let (last_segment, last) = history.last_write();
-    let spared = |segment: u64, start: usize, end: usize| {
+    let spares_last_write = |segment: u64, start: usize, end: usize| {
         segment != last_segment || end <= last.start || start >= last.end
     };
     let Some(len) = disk.segments.get(&number).map(Vec::len).filter(|len| *len > 0) else {
@@ -33,25 +33,25 @@ pub fn damage(rng: &mut Rng, disk: &mut Disk, history: &History) -> bool {
             if let Some(old) = old.and_then(|old| old.get(block..end)) {
                 segment(disk, number)[block..end].copy_from_slice(old);
             }
-            spared(number, block, end)
+            spares_last_write(number, block, end)
         }
         0 | 1 => {
             segment(disk, number)[at] ^= 1 << rng.below(8);
-            spared(number, at, at + 1)
+            spares_last_write(number, at, at + 1)
         }
         2 => {
             let end = (at + 1 + rng.below(9000) as usize).min(len);
             let byte = [0, 0xff, rng.next_u64() as u8][rng.below(3) as usize];
             segment(disk, number)[at..end].fill(byte);
-            spared(number, at, end)
+            spares_last_write(number, at, end)
         }
         3 => {
             segment(disk, number).truncate(at);
-            spared(number, at, len)
+            spares_last_write(number, at, len)
         }
         4 => {
-            let moved = rng.below(2) == 0 || numbers.len() == 1;
-            if moved {
+            let removes = rng.below(2) == 0 || numbers.len() == 1;
+            if removes {
                 disk.segments.remove(&number);
             } else {
                 swap_segments(disk, number, other);
@@ -61,17 +61,20 @@ pub fn damage(rng: &mut Rng, disk: &mut Disk, history: &History) -> bool {
         }
         5 => {
             let from = block_in(rng, disk, other);
-            let taken = disk.segments[&other].get(from..from + BLOCK_BYTES).map(<[u8]>::to_vec);
-            put_block(disk, number, block, taken.as_deref());
-            spared(number, block, block + BLOCK_BYTES)
+            let copied = disk.segments[&other].get(from..from + BLOCK_BYTES).map(<[u8]>::to_vec);
+            put_block(disk, number, block, copied.as_deref());
+            spares_last_write(number, block, block + BLOCK_BYTES)
         }
         6 => {
             let from = block_in(rng, disk, other);
-            let theirs = disk.segments[&other].get(from..from + BLOCK_BYTES).map(<[u8]>::to_vec);
-            let ours = disk.segments[&number].get(block..block + BLOCK_BYTES).map(<[u8]>::to_vec);
-            put_block(disk, number, block, theirs.as_deref());
-            put_block(disk, other, from, ours.as_deref());
-            spared(number, block, block + BLOCK_BYTES) && spared(other, from, from + BLOCK_BYTES)
+            let other_block =
+                disk.segments[&other].get(from..from + BLOCK_BYTES).map(<[u8]>::to_vec);
+            let this_block =
+                disk.segments[&number].get(block..block + BLOCK_BYTES).map(<[u8]>::to_vec);
+            put_block(disk, number, block, other_block.as_deref());
+            put_block(disk, other, from, this_block.as_deref());
+            spares_last_write(number, block, block + BLOCK_BYTES)
+                && spares_last_write(other, from, from + BLOCK_BYTES)
         }
         _ => {
             // Delete or insert bytes, shifting the rest.
@@ -84,7 +87,7 @@ pub fn damage(rng: &mut Rng, disk: &mut Disk, history: &History) -> bool {
                 bytes.splice(at..at, std::iter::repeat_n(0, count));
                 bytes.truncate(len);
             }
-            spared(number, at, len)
+            spares_last_write(number, at, len)
         }
     }
 }

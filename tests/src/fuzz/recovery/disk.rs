@@ -27,8 +27,8 @@ impl Disk {
     /// Recovery reads the log and past its end: each byte a few times at most, one window at a
     /// time.
     pub fn check_reads(&self) {
-        let (read, there) = (self.read_bytes, self.bytes());
-        assert!(read <= 6 * there + (8 << 20), "{read} bytes read of {there}");
+        let (read, disk_bytes) = (self.read_bytes, self.bytes());
+        assert!(read <= 6 * disk_bytes + (8 << 20), "{read} bytes read of {disk_bytes}");
         assert!(self.largest_read <= READ_BYTES + RECORD_BYTES_MAX + BLOCK_BYTES);
     }
 }
@@ -56,11 +56,11 @@ pub fn recover_all(disk: &mut Disk) -> Result<(Entries, Tail), RecoveryError> {
     (disk.read_bytes, disk.largest_read) = (0, 0);
     let mut entries = Entries::new();
     let mut payload_bytes = 0;
-    let there = disk.bytes();
+    let disk_bytes = disk.bytes();
     let tail = recover(disk, IDENTITY, &Keyring::default(), &mut |entry| {
         let Content::Entry { payload, .. } = entry.content else { return Err("a void".into()) };
         payload_bytes += payload.len() as u64;
-        assert!(payload_bytes <= there, "more payload than the files hold");
+        assert!(payload_bytes <= disk_bytes, "more payload than the files hold");
         entries.push(Entry {
             shard: entry.shard.0,
             index: entry.index.0,

@@ -32,16 +32,16 @@ struct Write {
 struct Timeline {
     entries: Entries,
     /// Number of acknowledged entries.
-    certain: usize,
+    acknowledged: usize,
     /// Number of entries that the last write records as durable.
-    witnessed: usize,
+    marked_durable: usize,
 }
 
 pub struct History {
     pub disk: Disk,
     timelines: Vec<Timeline>,
     /// The files after each earlier run.
-    left: Vec<Disk>,
+    earlier_disks: Vec<Disk>,
     /// Segment and range of this run's last completed write.
     last_write: (u64, std::ops::Range<usize>),
     writer: Option<Running>,
@@ -49,7 +49,7 @@ pub struct History {
 
 struct Running {
     writer: LogWriter,
-    /// Highest lsn of each entry appended by this start, and its place among all.
+    /// The highest LSN of each entry that this run appended.
     appended: Vec<Lsn>,
     in_flight: Vec<Write>,
     /// A segment that is being created.
@@ -62,7 +62,7 @@ impl History {
         History {
             disk: Disk::default(),
             timelines: Vec::new(),
-            left: Vec::new(),
+            earlier_disks: Vec::new(),
             last_write: (0, 0..0),
             writer: None,
         }
@@ -75,12 +75,12 @@ impl History {
 
     /// How many of them were acknowledged.
     pub fn certain(&self) -> usize {
-        self.last().certain
+        self.last().acknowledged
     }
 
     /// Entries that survive any corruption that spares the last write, unless recovery fails.
     pub fn witnessed(&self) -> usize {
-        self.last().witnessed
+        self.last().marked_durable
     }
 
     pub fn timelines(&self) -> impl Iterator<Item = &Entries> {
@@ -93,7 +93,7 @@ impl History {
 
     /// The files after a random earlier run.
     pub fn earlier(&self, rng: &mut Rng) -> Option<&Disk> {
-        self.left.get(rng.below(self.left.len().max(1) as u64) as usize)
+        self.earlier_disks.get(rng.below(self.earlier_disks.len().max(1) as u64) as usize)
     }
 
     fn last(&self) -> &Timeline {
@@ -102,13 +102,13 @@ impl History {
 
     /// Recovers the log and appends for some turns.
     pub fn run(&mut self, rng: &mut Rng) {
-        self.left.push(self.disk.clone());
+        self.earlier_disks.push(self.disk.clone());
         let found = recover_all(&mut self.disk);
         let (entries, tail) = found.expect("checked after the crash");
         let mut running = Running::new(segment_bytes(rng), &entries, tail);
         running.writer.set_writes_in_flight_max(1 + rng.below(3) as usize);
-        let certain = entries.len();
-        self.timelines.push(Timeline { entries, certain, witnessed: 0 });
+        let acknowledged = entries.len();
+        self.timelines.push(Timeline { entries, acknowledged, marked_durable: 0 });
         self.last_write = (0, 0..0);
         self.writer = Some(running);
         for _ in 0..rng.below(40) {
@@ -127,20 +127,20 @@ impl History {
         self.advance(rng, 3);
     }
 
-    /// Issues operations and completes pending ones, skipping one in `patience`.
-    fn advance(&mut self, rng: &mut Rng, patience: u64) {
+    /// Issues operations and completes pending ones, skipping one in `skip_one_in`.
+    fn advance(&mut self, rng: &mut Rng, skip_one_in: u64) {
         let Some(running) = &mut self.writer else { return };
         running.submit();
-        if rng.below(patience) > 0
+        if rng.below(skip_one_in) > 0
             && let Some((number, bytes)) = running.preparing.take()
         {
             self.disk.segments.insert(number, bytes);
             running.writer.on_segment_ready(number, Ok(())).expect("nothing failed");
             running.submit();
         }
-        while !running.in_flight.is_empty() && rng.below(patience) > 0 {
-            let place = rng.below(running.in_flight.len() as u64) as usize;
-            let write = running.in_flight.remove(place);
+        while !running.in_flight.is_empty() && rng.below(skip_one_in) > 0 {
+            let index = rng.below(running.in_flight.len() as u64) as usize;
+            let write = running.in_flight.remove(index);
             let bytes = write.buffer.bytes();
             let range = write.offset as usize..write.offset as usize + bytes.len();
             let segment = self.disk.segments.get_mut(&write.segment).expect("it is prepared");
@@ -160,11 +160,12 @@ impl History {
         }
         let Some(running) = self.writer.take() else { return };
         let durable = running.writer.durable();
-        let named = self.durable_named();
+        let recorded = self.recorded_durable_lsn();
         let timeline = self.timelines.last_mut().expect("a run began");
         let up_to = |lsn| running.appended.iter().filter(|appended| **appended <= lsn).count();
-        timeline.witnessed = named.map_or(0, |named| timeline.certain + up_to(named));
-        timeline.certain += up_to(durable);
+        timeline.marked_durable =
+            recorded.map_or(0, |recorded| timeline.acknowledged + up_to(recorded));
+        timeline.acknowledged += up_to(durable);
         for write in running.in_flight {
             let segment = self.disk.segments.get_mut(&write.segment).expect("it is prepared");
             let bytes = write.buffer.bytes();
@@ -180,17 +181,17 @@ impl History {
     }
 
     /// The highest durable LSN recorded in the last write.
-    fn durable_named(&self) -> Option<Lsn> {
+    fn recorded_durable_lsn(&self) -> Option<Lsn> {
         let (segment, range) = &self.last_write;
         let bytes = self.disk.segments.get(segment)?.get(range.clone())?;
-        let (mut offset, mut named) = (0, None);
+        let (mut offset, mut recorded) = (0, None);
         while let Ok((header, payload, _)) =
             RecordHeader::read(&bytes[offset..], IDENTITY.checksum_start())
         {
-            named = named.max(Some(header.durable));
+            recorded = recorded.max(Some(header.durable));
             offset += HEADER_BYTES + payload.len();
         }
-        named
+        recorded
     }
 
     fn seal(&mut self, rng: &mut Rng) {
@@ -262,17 +263,17 @@ fn segment_bytes(rng: &mut Rng) -> u64 {
 fn tear(rng: &mut Rng, target: &mut [u8], bytes: &[u8]) {
     const SECTOR_BYTES: usize = 512;
     let sectors = bytes.len() / SECTOR_BYTES;
-    let cut = rng.below(sectors as u64 + 1) as usize;
+    let boundary = rng.below(sectors as u64 + 1) as usize;
     let kind = rng.below(5);
     for sector in 0..sectors {
-        let lands = match kind {
+        let is_written = match kind {
             0 => false,
             1 => true,
-            2 => sector < cut,
-            3 => sector >= cut,
+            2 => sector < boundary,
+            3 => sector >= boundary,
             _ => rng.below(4) > 0,
         };
-        if lands {
+        if is_written {
             let range = sector * SECTOR_BYTES..(sector + 1) * SECTOR_BYTES;
             target[range.clone()].copy_from_slice(&bytes[range]);
         }
@@ -334,9 +335,9 @@ fn forged(rng: &mut Rng, len: usize, appended: Lsn) -> Vec<u8> {
 pub fn go_on(rng: &mut Rng, disk: Disk, found: &Entries, tail: Tail) -> (Entries, Entries) {
     let mut history = History {
         disk,
-        timelines: vec![Timeline { entries: found.clone(), certain: 0, witnessed: 0 }],
+        timelines: vec![Timeline { entries: found.clone(), acknowledged: 0, marked_durable: 0 }],
         last_write: (0, 0..0),
-        left: Vec::new(),
+        earlier_disks: Vec::new(),
         writer: None,
     };
     history.writer = Some(Running::new(segment_bytes(rng), found, tail));

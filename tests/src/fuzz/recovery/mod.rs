@@ -33,36 +33,44 @@ fn check_after_crash(history: &History) {
     let found = recover_all(&mut disk);
     disk.check_reads();
     let (entries, _) = found.unwrap_or_else(|error| panic!("a crash looks like damage: {error}"));
-    let certain = history.certain();
-    assert!(entries.len() >= certain, "of {certain} acknowledged there are {}", entries.len());
+    let acknowledged = history.certain();
+    assert!(
+        entries.len() >= acknowledged,
+        "of {acknowledged} acknowledged there are {}",
+        entries.len()
+    );
     assert!(is_prefix(&entries, history.written()), "something else is there than was written");
 }
 
 fn check_after_damage(rng: &mut Rng, history: &History) {
     let mut disk = history.disk.clone();
-    let mut spared = true;
+    let mut is_last_write_intact = true;
     for _ in 0..1 + rng.below(3) {
-        spared &= damage::damage(rng, &mut disk, history);
+        is_last_write_intact &= damage::damage(rng, &mut disk, history);
     }
     let found = recover_all(&mut disk);
     disk.check_reads();
     let Ok((entries, tail)) = found else { return };
     let written = history.timelines().any(|timeline| is_prefix(&entries, timeline));
     assert!(written, "what is there was never written like this");
-    let witnessed = history.witnessed();
-    let there = entries.len();
-    if spared {
-        assert!(there >= witnessed, "of {witnessed} known to be durable there are {there}");
-        let known = &history.written()[..witnessed];
-        assert!(is_prefix(known, &entries), "a stale entry is there");
+    let marked_durable = history.witnessed();
+    let recovered = entries.len();
+    if is_last_write_intact {
+        assert!(
+            recovered >= marked_durable,
+            "of {marked_durable} known to be durable there are {recovered}"
+        );
+        let durable = &history.written()[..marked_durable];
+        assert!(is_prefix(durable, &entries), "a stale entry is there");
     }
     // The recovered log must accept appends.
     let (after, added) = history::go_on(rng, disk, &entries, tail);
     assert_eq!(after, added, "what was written behind it is there");
 }
 
-fn is_prefix(entries: &[Entry], of: &[Entry]) -> bool {
-    entries.len() <= of.len() && entries.iter().zip(of).all(|(entry, other)| is_same(entry, other))
+fn is_prefix(entries: &[Entry], all: &[Entry]) -> bool {
+    entries.len() <= all.len()
+        && entries.iter().zip(all).all(|(entry, other)| is_same(entry, other))
 }
 
 /// Whether the log's checksum cannot tell two entries apart. Payloads contain forged records with

@@ -32,27 +32,29 @@ pub fn case(random: &mut Random) {
 fn migrate_case(random: &mut Random) {
     let oks: Vec<bool> = (0..=random.below(6)).map(|_| random.percent(70)).collect();
     let lines = oks.iter().map(|is_ok| if *is_ok { "+OK\r\n" } else { "-BUSYKEY It exists.\r\n" });
-    let whole: String = lines.collect();
+    let intact: String = lines.collect();
     let read = |mut bytes: &[u8]| {
         let mut outcome = Outcome::default();
         let read = within(16 << 10, || read_replies(&mut bytes, oks.len(), &mut outcome));
         assert_eq!(read.is_ok(), outcome.confirmed.len() == oks.len());
         outcome.confirmed
     };
-    assert_eq!(read(whole.as_bytes()), oks);
-    let odd = damaged(whole.as_bytes(), random);
-    let lines = odd.split_inclusive(|byte| *byte == b'\n');
-    assert!(read(&odd).into_iter().zip(lines).all(|(is_ok, line)| is_ok == (line == b"+OK\r\n")));
+    assert_eq!(read(intact.as_bytes()), oks);
+    let corrupt = damaged(intact.as_bytes(), random);
+    let lines = corrupt.split_inclusive(|byte| *byte == b'\n');
+    assert!(
+        read(&corrupt).into_iter().zip(lines).all(|(is_ok, line)| is_ok == (line == b"+OK\r\n"))
+    );
 }
 
 fn value_case(random: &mut Random) {
     let read = |bytes: &[u8]| within(4_096 + 64 * bytes.len(), || read_value(&mut &*bytes)).ok();
-    let mut whole = Vec::new();
-    let value = write_value(random.below(9), random, &mut whole);
-    assert_eq!(read(&whole), Some(value));
-    assert_eq!(read(&whole[..random.below(whole.len())]), None);
-    let _ = read(&damaged(&whole, random));
-    let _ = read(&[b"*1\r\n".repeat(random.below(20_000)), whole].concat());
+    let mut intact = Vec::new();
+    let value = write_value(random.below(9), random, &mut intact);
+    assert_eq!(read(&intact), Some(value));
+    assert_eq!(read(&intact[..random.below(intact.len())]), None);
+    let _ = read(&damaged(&intact, random));
+    let _ = read(&[b"*1\r\n".repeat(random.below(20_000)), intact].concat());
 }
 
 fn write_value(depth: usize, random: &mut Random, out: &mut Vec<u8>) -> Value {
@@ -74,23 +76,23 @@ fn write_value(depth: usize, random: &mut Random, out: &mut Vec<u8>) -> Value {
 
 fn status_case(random: &mut Random) {
     let status = |bytes: &[u8]| {
-        let mut shown = Vec::new();
+        let mut output = Vec::new();
         let result = within((2 << 20) + 256 * bytes.len(), || {
-            read_reply(&mut &*bytes).and_then(|info| report("a:1", &info, &mut shown))
+            read_reply(&mut &*bytes).and_then(|info| report("a:1", &info, &mut output))
         });
-        let result = result.map_err(|error| shown.extend(format!("{error:#}").bytes()));
-        let shown = String::from_utf8(shown).expect("it is text");
-        assert!(!shown.contains(|it: char| it.is_control() && !"\r\n".contains(it)), "{shown:?}");
-        (result, shown)
+        let result = result.map_err(|error| output.extend(format!("{error:#}").bytes()));
+        let output = String::from_utf8(output).expect("it is text");
+        assert!(!output.contains(|it: char| it.is_control() && !"\r\n".contains(it)), "{output:?}");
+        (result, output)
     };
     let info = INFO.replace(' ', "\r\n");
-    let whole = bulk(info.as_bytes());
-    let (is_well, shown) = status(&whole);
-    assert!(is_well == Ok(true) && shown.contains("25 % (3 of 12 keys)"), "{shown}");
+    let intact = bulk(info.as_bytes());
+    let (is_healthy, output) = status(&intact);
+    assert!(is_healthy == Ok(true) && output.contains("25 % (3 of 12 keys)"), "{output}");
     let _ = status(&bulk(&damaged(info.as_bytes(), random)));
-    let whole = random.pick(&[&whole[..], b"+OK 12\r\n", b"-ERR 12\r\n"]).to_vec();
-    assert!(read_reply(&mut &whole[..random.below(whole.len())]).is_err());
-    let _ = status(&damaged(&whole, random));
+    let intact = random.pick(&[&intact[..], b"+OK 12\r\n", b"-ERR 12\r\n"]).to_vec();
+    assert!(read_reply(&mut &intact[..random.below(intact.len())]).is_err());
+    let _ = status(&damaged(&intact, random));
 }
 
 fn bulk(bytes: &[u8]) -> Vec<u8> {
@@ -106,8 +108,11 @@ mod tests {
     #[test]
     fn reply_of_another_form_is_refused_for_good_and_a_cut_one_is_asked_again() {
         let long = format!("+{}\r\n", "x".repeat(64 << 10));
-        for odd in ["*-2\r\n", "$1\r\nabc\r\n", &long] {
-            assert!(!is_transient(&read_value(&mut odd.as_bytes()).unwrap_err()), "{odd:.20}");
+        for corrupt in ["*-2\r\n", "$1\r\nabc\r\n", &long] {
+            assert!(
+                !is_transient(&read_value(&mut corrupt.as_bytes()).unwrap_err()),
+                "{corrupt:.20}"
+            );
         }
         for cut in ["+O", "$3\r\nab", "$2\r\nab\r", "*2\r\n:1\r\n"] {
             assert!(is_transient(&read_value(&mut cut.as_bytes()).unwrap_err()), "{cut}");

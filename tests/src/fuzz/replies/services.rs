@@ -43,24 +43,24 @@ pub fn case(random: &mut Random) {
     });
     check(ERROR, Err::<(), _>("ExpiredToken"), random, |reply| Err(refusal(reply)));
 
-    for (whole, read) in [(STS, of_sts as fn(&Reply) -> _), (AGENT, of_json)] {
+    for (intact, read) in [(STS, of_sts as fn(&Reply) -> _), (AGENT, of_json)] {
         let expected = ("ASIA1".into(), SECRET.into(), Some("t".into()), Some(1_000_000_000));
-        check(whole, Ok(expected), random, |reply| {
+        check(intact, Ok(expected), random, |reply| {
             let keys = read(reply)?;
             assert!(!keys.id.is_empty() && !keys.secret.is_empty());
             Ok((keys.id, keys.secret, keys.token, keys.expires.map(|end| end.as_second())))
         });
     }
 
-    for (whole, expected) in VAULT.into_iter().zip([Ok(SECRET.into()), Err("permission denied")]) {
-        check(whole, expected, random, |reply| {
+    for (intact, expected) in VAULT.into_iter().zip([Ok(SECRET.into()), Err("permission denied")]) {
+        check(intact, expected, random, |reply| {
             let answer = read_vault_reply(reply, "plaintext", true);
             answer.inspect(|_| assert_eq!(reply.status, 200))
         });
     }
     let key = (vec![1, 2, 3], Some("arn:aws:kms:eu-west-1:1:key/1".into()));
-    for (whole, expected) in KMS.into_iter().zip([Ok(key), Err("this machine's clock")]) {
-        check(whole, expected, random, |reply| {
+    for (intact, expected) in KMS.into_iter().zip([Ok(key), Err("this machine's clock")]) {
+        check(intact, expected, random, |reply| {
             let answer = read_kms_reply(reply, "Plaintext", "alias/a")?;
             answer.1.iter().for_each(|arn| check_line(arn));
             assert_eq!(reply.status, 200);
@@ -68,9 +68,9 @@ pub fn case(random: &mut Random) {
         });
     }
 
-    let asked = Url::parse("the issuer", ISSUER).expect("it is whole");
+    let issuer_url = Url::parse("the issuer", ISSUER).expect("it is whole");
     check(DISCOVERY, Ok("https://[::1]:8443/keys?v=1".into()), random, |reply| {
-        let url = keys_url_in(&reply.body, ISSUER, &asked)?.to_string();
+        let url = keys_url_in(&reply.body, ISSUER, &issuer_url)?.to_string();
         assert!(url.starts_with("https://") && url.len() <= 2_048, "{url}");
         Ok(url)
     });
@@ -78,7 +78,7 @@ pub fn case(random: &mut Random) {
 
 /// An expected error is matched as a substring.
 fn check<T: PartialEq + std::fmt::Debug>(
-    whole: &str,
+    intact: &str,
     expected: Result<T, &str>,
     random: &mut Random,
     read: impl Fn(&Reply) -> Result<T, String>,
@@ -86,16 +86,18 @@ fn check<T: PartialEq + std::fmt::Debug>(
     let read = |status, body: Vec<u8>| {
         let reply = Reply { status, region: String::new(), body };
         let result = within((64 << 10) + 256 * reply.body.len(), || read(&reply));
-        result.inspect_err(|why| check_line(why))
+        result.inspect_err(|error| check_line(error))
     };
-    match (read(200, whole.into()), expected) {
+    match (read(200, intact.into()), expected) {
         (Ok(found), Ok(expected)) => assert_eq!(found, expected),
-        (Err(why), Err(part)) => assert!(why.contains(part) && !why.contains(SECRET), "{why}"),
+        (Err(error), Err(part)) => {
+            assert!(error.contains(part) && !error.contains(SECRET), "{error}")
+        }
         (found, expected) => panic!("{found:?}, and not {expected:?}"),
     }
-    assert!(read(200, whole.as_bytes()[..random.below(whole.len())].to_vec()).is_err());
+    assert!(read(200, intact.as_bytes()[..random.below(intact.len())].to_vec()).is_err());
     let status = *random.pick(&[200, 200, 200, 206, 301, 400, 403, 503]);
-    let _ = read(status, damaged(whole.as_bytes(), random));
+    let _ = read(status, damaged(intact.as_bytes(), random));
 }
 
 fn check_line(text: &str) {
@@ -113,10 +115,10 @@ mod tests {
 
     #[test]
     fn discovery_document_brings_no_long_text_into_the_logs() {
-        let (asked, long) = (Url::parse("", ISSUER).unwrap(), "x".repeat(50_000));
+        let (issuer_url, long) = (Url::parse("", ISSUER).unwrap(), "x".repeat(50_000));
         for part in ["idp.example", "keys?"] {
             let document = DISCOVERY.replace(part, &format!("{long}\u{9b}"));
-            check_line(&keys_url_in(document.as_bytes(), ISSUER, &asked).err().unwrap());
+            check_line(&keys_url_in(document.as_bytes(), ISSUER, &issuer_url).err().unwrap());
         }
     }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use engine::rng::Rng;
-use tests::cluster_sim::history::{Ending, Record};
+use tests::cluster_sim::history::{Completion, Record};
 use tests::cluster_sim::operation::{Operation, refusal};
 use tests::harness::client::encode;
 
@@ -64,7 +64,7 @@ pub fn ask(
     wire: &mut Wire,
     (operation, connection, stale): (Operation, u64, bool),
 ) -> Option<Option<usize>> {
-    let (cut, ending) = (false, Ending::Unknown);
+    let (cut, ending) = (false, Completion::Unknown);
     let bytes = operation.encode(rng, false);
     let asked_ns = shared.now_ns();
     let record = Record { operation, asked_ns, node: None, connection, stale, cut, ending };
@@ -73,8 +73,8 @@ pub fn ask(
     let at_ns = shared.now_ns();
     let refused = refusal(&replies).unwrap();
     let ending = match refused {
-        Some(_) => Ending::Refused,
-        None => Ending::Done { at_ns, seen: operation.read(&replies).unwrap() },
+        Some(_) => Completion::Refused,
+        None => Completion::Done { at_ns, seen: operation.read(&replies).unwrap() },
     };
     shared.history.lock().unwrap().end(number, ending);
     let Some(text) = refused else {

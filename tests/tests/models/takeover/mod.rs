@@ -13,7 +13,7 @@ use std::sync::Arc;
 use replication::fault::{Fault, plant};
 use replication::ids::{CoreId, Incarnation, Index, TransactionId};
 use replication::release::takeover::find_cuts;
-use replication::release::{Participant, Release, Transaction};
+use replication::release::{Participant, ReleaseTracker, Transaction};
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
 mod nodes;
@@ -168,7 +168,7 @@ impl Takeover {
                 || self.breaks(Broken::LeadsSome))
     }
 
-    /// The next step to being the primary (`server::replica::lead::primary`).
+    /// The next step to being the primary (`server::replica::lead::single_leader`).
     fn advance(&self, state: &mut State, node: usize) {
         let Node { replicas, release, .. } = &mut state.nodes[node];
         let logs: Vec<_> = replicas
@@ -210,7 +210,7 @@ impl Takeover {
 
     fn restart(&self, state: &mut State, node: usize, lost: u8) -> Result<(), &'static str> {
         state.restarts += 1;
-        let mut release = Release::new(SHARDS);
+        let mut release = ReleaseTracker::new(SHARDS);
         for shard in 0..SHARDS {
             let replica = &mut state.nodes[node].replicas[shard];
             if lost & 1 << shard != 0 {

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use replication::group::restart::{Contradiction, Restart};
-use replication::group::{Base, Members, NodeId};
+use replication::group::{Members, NodeId, SnapshotMeta};
 use replication::ids::{Incarnation, Index, ShardId, Term};
-use replication::release::resolve::{Content, Placed};
-use replication::release::{Release, Transaction};
+use replication::release::resolve::{Content, PositionedRecord};
+use replication::release::{ReleaseTracker, Transaction};
 use replication::version::Versions;
 
 pub const NODES: usize = 3;
@@ -46,7 +46,7 @@ pub struct Replica {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Node {
     pub replicas: [Replica; SHARDS],
-    pub release: Release,
+    pub release: ReleaseTracker,
     pub serves: bool,
 }
 
@@ -85,7 +85,7 @@ impl Replica {
     /// Recovers a log decided up to `through`: the effective entries, and where the shard ended.
     pub fn read(&self, through: Index) -> Result<(Vec<Index>, Option<Index>), Contradiction> {
         let members = Members::of_voters((1..=NODES as u64).map(NodeId));
-        let base = Base { index: 0, term: 0, members, ended: None };
+        let base = SnapshotMeta { index: 0, term: 0, members, ended: None };
         let mut restart = Restart::new(vec![base], Versions::OWN);
         let shard = ShardId(0);
         let mut applied = Vec::new();
@@ -106,7 +106,7 @@ impl Replica {
             };
             let (incarnation, term) = (Incarnation(1), Term(entry.term.into()));
             let (at, decided) = (index(place + 1), Index(0));
-            let placed = Placed { incarnation, shard, index: at, term, decided, content };
+            let placed = PositionedRecord { incarnation, shard, index: at, term, decided, content };
             restart.take(placed, &mut apply)?;
         }
         restart.decide(shard, through, &mut apply)?;
@@ -255,7 +255,7 @@ pub fn first_state() -> State {
         taken: 1,
         decided: Index(1),
     };
-    let mut release = Release::new(SHARDS);
+    let mut release = ReleaseTracker::new(SHARDS);
     (0..SHARDS).for_each(|shard| release.resume(shard_id(shard), Index(1)));
     let replicas = std::array::from_fn(|_| follower.clone());
     let node = Node { replicas, release, serves: false };

@@ -1,5 +1,5 @@
-//! One thread's connections: one per client and node. Each opens on demand, and accepts requests
-//! once its greeting is answered.
+//! One thread's connections (links): one per client and node. Each opens on demand, and accepts
+//! requests once its greeting (setup commands such as AUTH and SELECT) is answered.
 
 use std::collections::VecDeque;
 
@@ -35,7 +35,7 @@ pub struct Link {
     scanner: Scanner,
     /// The first error among the replies to the oldest request.
     first_error: Option<String>,
-    greetings_left: usize,
+    setup_replies_left: usize,
     dialed_ns: u64,
     is_dirty: bool,
 }
@@ -48,7 +48,7 @@ pub struct Links<'a> {
     /// Links to open or flush.
     dirty: Vec<usize>,
     closing: Vec<usize>,
-    plain: Vec<u8>,
+    plaintext: Vec<u8>,
     pub outcomes: Vec<(Request, Outcome)>,
     /// The last connection error.
     pub failure: Option<String>,
@@ -67,7 +67,7 @@ impl<'a> Links<'a> {
             links,
             dirty,
             closing,
-            plain,
+            plaintext: plain,
             outcomes,
             failure,
             disconnects,
@@ -83,7 +83,7 @@ impl<'a> Links<'a> {
             self.links.resize_with(id + 1, Link::default);
         }
         let link = &mut self.links[id];
-        let is_ready = link.socket.is_some() && link.greetings_left == 0;
+        let is_ready = link.socket.is_some() && link.setup_replies_left == 0;
         let is_due = link.socket.is_none() && now_ns >= link.dialed_ns + REDIAL_NS;
         if (is_ready || is_due) && !std::mem::replace(&mut link.is_dirty, true) {
             self.dirty.push(id);
@@ -129,7 +129,7 @@ impl<'a> Links<'a> {
     pub fn expire(&mut self, now_ns: u64, limit: impl Fn(usize) -> (u64, &'static str)) {
         for id in 0..self.links.len() {
             let link = &self.links[id];
-            let greeted_ns = (link.greetings_left > 0).then_some(link.dialed_ns);
+            let greeted_ns = (link.setup_replies_left > 0).then_some(link.dialed_ns);
             let since_ns = link.awaited.iter().flatten().next().map(|it| it.begun_ns);
             let Some(since_ns) = since_ns.or(greeted_ns) else { continue };
             let (limit_ns, why) = limit(id / self.clients);
@@ -142,21 +142,21 @@ impl<'a> Links<'a> {
     fn on_bytes(&mut self, id: usize, bytes: &[u8]) -> Result<()> {
         let (link, mut bytes) = (&mut self.links[id], bytes);
         if let Some(session) = &mut link.session {
-            self.plain.clear();
-            unseal(session, bytes, &mut self.plain)?;
+            self.plaintext.clear();
+            unseal(session, bytes, &mut self.plaintext)?;
             if session.wants_write() && !std::mem::replace(&mut link.is_dirty, true) {
                 self.dirty.push(id);
             }
-            bytes = &self.plain;
+            bytes = &self.plaintext;
         }
         while let Some(kind) = link.scanner.next(&mut bytes).map_err(anyhow::Error::msg)? {
             let text = &link.scanner.text;
             let error = || String::from_utf8_lossy(text).chars().take(200).collect::<String>();
-            if link.greetings_left > 0 {
-                link.greetings_left -= 1;
+            if link.setup_replies_left > 0 {
+                link.setup_replies_left -= 1;
                 self.has_news = true;
-                if kind == Kind::Error && is_refusal(&error(), link.greetings_left == 0) {
-                    link.greetings_left = 1;
+                if kind == Kind::Error && is_refusal(&error(), link.setup_replies_left == 0) {
+                    link.setup_replies_left = 1;
                     bail!(error());
                 }
                 continue;
@@ -183,7 +183,7 @@ impl<'a> Links<'a> {
         let link = Link { dialed_ns, is_dirty, ..Link::default() };
         let link = std::mem::replace(&mut self.links[id], link);
         self.closing.extend(link.socket);
-        self.disconnects += u64::from(link.greetings_left == 0);
+        self.disconnects += u64::from(link.setup_replies_left == 0);
         let lost = link.awaited.into_iter().flatten().map(|it| (it, Outcome::Lost(why.clone())));
         self.outcomes.extend(lost);
         self.failure = Some(why);
@@ -202,7 +202,7 @@ impl Link {
         self.socket = Some(net.open(dial(node.address)?, id)?);
         self.session = session.map(Box::new);
         self.out = shared.access.greeting.concat();
-        self.greetings_left = shared.access.greeting.len();
+        self.setup_replies_left = shared.access.greeting.len();
         self.scanner.keeps_strings = shared.stamp.is_some();
         self.scanner.reports_nested_errors =
             shared.workload.operations.iter().any(|it| it.transaction > 0);

@@ -16,13 +16,13 @@ pub const KEY_DIGITS: usize = 12;
 const RECORD_FIELDS: u8 = 10;
 
 /// Commands whose second word is not a key. Their first word with `<key>` decides the slot.
-const LATE_KEYS: &str = "bitop blmpop bzmpop eval eval_ro evalsha evalsha_ro fcall fcall_ro lmpop \
-    memory msetex object sintercard xgroup xinfo xread xreadgroup zdiff zinter zintercard zmpop \
-    zunion";
+const LATE_KEY_COMMANDS: &str = "bitop blmpop bzmpop eval eval_ro evalsha evalsha_ro fcall \
+    fcall_ro lmpop memory msetex object sintercard xgroup xinfo xread xreadgroup zdiff zinter \
+    zintercard zmpop zunion";
 
 pub struct Template {
     parts: Vec<Part>,
-    /// The word that decides the slot: the second, except in [`LATE_KEYS`].
+    /// The word that decides the slot: the second, except in [`LATE_KEY_COMMANDS`].
     routing: Vec<Piece>,
     /// The words in lower case, with single spaces.
     pub shape: String,
@@ -42,11 +42,11 @@ enum Part {
 enum Piece {
     Text(String),
     Key,
-    Other,
+    OtherKey,
     Number,
     Length,
     Value,
-    Within((u64, u64)),
+    Range((u64, u64)),
 }
 
 /// The values of one command's placeholders.
@@ -67,12 +67,14 @@ impl Template {
         let texts = split(&text.replace("<record>", &record))?;
         ensure!(!texts.is_empty(), "a command is empty");
         let words = texts.iter().map(|word| pieces(word)).collect::<Result<Vec<_>>>()?;
-        let is_late = LATE_KEYS.split(' ').any(|name| name.eq_ignore_ascii_case(&texts[0]));
-        let deciding = words.iter().position(|it| is_late && it.contains(&Piece::Key)).unwrap_or(1);
-        let routing = words.get(deciding).cloned().unwrap_or_default();
+        let has_late_key =
+            LATE_KEY_COMMANDS.split(' ').any(|name| name.eq_ignore_ascii_case(&texts[0]));
+        let routing_index =
+            words.iter().position(|it| has_late_key && it.contains(&Piece::Key)).unwrap_or(1);
+        let routing = words.get(routing_index).cloned().unwrap_or_default();
         let (mut parts, mut bytes) = (Vec::new(), Vec::new());
         write_head(&mut bytes, b'*', words.len());
-        for (place, word) in words.into_iter().enumerate() {
+        for (index, word) in words.into_iter().enumerate() {
             let part = match &word[..] {
                 [Piece::Text(text)] => {
                     write_word(&mut bytes, text.as_bytes());
@@ -80,7 +82,7 @@ impl Template {
                 }
                 [Piece::Key] => Part::Key,
                 [Piece::Value] => Part::Value,
-                _ if place == deciding => Part::Routing,
+                _ if index == routing_index => Part::Routing,
                 _ => Part::Word(word),
             };
             parts.extend([Part::Bytes(std::mem::take(&mut bytes)), part]);
@@ -93,28 +95,28 @@ impl Template {
     /// `value` replaces the word `<value>`. `word` is a scratch buffer.
     pub fn write(
         &self,
-        with: &Filling<'_>,
+        filling: &Filling<'_>,
         value: Option<&[u8]>,
         word: &mut Vec<u8>,
         out: &mut Vec<u8>,
     ) {
-        for (place, part) in self.parts.iter().enumerate() {
-            let mut random = Random(with.seed ^ ((place as u64) << 32));
+        for (index, part) in self.parts.iter().enumerate() {
+            let mut random = Random(filling.seed ^ ((index as u64) << 32));
             match part {
                 Part::Bytes(bytes) => out.extend_from_slice(bytes),
                 Part::Key => {
-                    let Workload { prefix, suffix, .. } = with.workload;
+                    let Workload { prefix, suffix, .. } = filling.workload;
                     write_head(out, b'$', prefix.len() + KEY_DIGITS + suffix.len());
-                    with.write_key(with.key, out);
+                    filling.write_key(filling.key, out);
                     out.extend_from_slice(b"\r\n");
                 }
-                Part::Value => write_word(out, value.unwrap_or_else(|| with.value(&mut random))),
+                Part::Value => write_word(out, value.unwrap_or_else(|| filling.value(&mut random))),
                 Part::Routing => {
-                    self.write_routing(with, word);
+                    self.write_routing(filling, word);
                     write_word(out, word);
                 }
                 Part::Word(pieces) => {
-                    with.write_pieces(pieces, &mut random, word);
+                    filling.write_pieces(pieces, &mut random, word);
                     write_word(out, word);
                 }
             }
@@ -122,8 +124,8 @@ impl Template {
     }
 
     /// Replaces `word` by the one that decides the slot.
-    pub fn write_routing(&self, with: &Filling<'_>, word: &mut Vec<u8>) {
-        with.write_pieces(&self.routing, &mut Random(!with.seed), word);
+    pub fn write_routing(&self, filling: &Filling<'_>, word: &mut Vec<u8>) {
+        filling.write_pieces(&self.routing, &mut Random(!filling.seed), word);
     }
 }
 
@@ -139,13 +141,13 @@ impl Filling<'_> {
             match piece {
                 Piece::Text(text) => word.extend_from_slice(text.as_bytes()),
                 Piece::Key => self.write_key(self.key, word),
-                Piece::Other => {
+                Piece::OtherKey => {
                     self.write_key(self.workload.keys.draw(random, self.workload.key_count), word);
                 }
                 Piece::Value => word.extend_from_slice(self.value(random)),
                 Piece::Number => word.extend(digits.format(self.key).bytes()),
                 Piece::Length => word.extend(digits.format(self.length).bytes()),
-                Piece::Within(range) => word.extend(digits.format(random.within(*range)).bytes()),
+                Piece::Range(range) => word.extend(digits.format(random.within(*range)).bytes()),
             }
         }
     }
@@ -194,11 +196,11 @@ fn pieces(word: &str) -> Result<Vec<Piece>> {
         let range = name.split_once('-').and_then(|(a, b)| Some((bound(a)?, bound(b)?)));
         pieces.push(match (name, range) {
             ("key", _) => Piece::Key,
-            ("other", _) => Piece::Other,
+            ("other", _) => Piece::OtherKey,
             ("number", _) => Piece::Number,
             ("length", _) => Piece::Length,
             ("value", _) => Piece::Value,
-            (_, Some(range)) if range.0 <= range.1 => Piece::Within(range),
+            (_, Some(range)) if range.0 <= range.1 => Piece::Range(range),
             _ => bail!(
                 "<{name}> is none of <key>, <other>, <value>, <record>, <number>, <length>, \
                  <script-NAME> of a script, or a range such as <1-100>"

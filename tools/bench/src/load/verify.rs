@@ -28,22 +28,25 @@ pub fn check_workload(workload: &Workload) -> Result<()> {
     for operation in &workload.operations {
         let is_known = |shape: &str| shape == WRITE || shape == "get <key>";
         let shapes: Vec<&str> = operation.commands.iter().map(|it| &*it.shape).collect();
-        let unknown = match shapes[..] {
+        let unsupported = match shapes[..] {
             _ if operation.inserts => Some("inserts keys".into()),
             _ if operation.scan > 0 => Some("scans".into()),
             _ if operation.transaction > 0 => Some("is a transaction".into()),
             [one] if is_known(one) => None,
             _ => Some(format!("sends `{}`", shapes.join("`, then `"))),
         };
-        if let Some(deed) = unknown {
+        if let Some(reason) = unsupported {
             bail!(
-                "--verify cannot check this workload: its operation `{}` {deed}. It checks \
+                "--verify cannot check this workload: its operation `{}` {reason}. It checks \
                  `SET <key> <value>` and `GET <key>`: use -w mixed, -w set or -w get",
                 operation.name
             );
         }
-        let (least, _) = operation.value_size.0;
-        ensure!(least >= HEAD_BYTES as u64, "--verify needs values of {HEAD_BYTES} bytes or more");
+        let (min_bytes, _) = operation.value_size.0;
+        ensure!(
+            min_bytes >= HEAD_BYTES as u64,
+            "--verify needs values of {HEAD_BYTES} bytes or more"
+        );
     }
     ensure!(workload.key_count <= KEYS_MAX, "--verify takes {KEYS_MAX} keys at most");
     Ok(())
@@ -73,29 +76,29 @@ impl Findings {
 pub struct Ledger<'a> {
     shared: &'a Shared,
     stamp: u64,
-    place: u64,
+    thread_index: u64,
     /// For each of its keys: the last version sent, and the oldest that may be current.
     versions: Vec<(u32, u32)>,
     /// Keys and versions.
-    under_way: BTreeSet<(u64, u32)>,
+    in_flight: BTreeSet<(u64, u32)>,
     in_doubt: HashSet<(u64, u32)>,
     value: Vec<u8>,
     pub findings: Findings,
 }
 
 impl<'a> Ledger<'a> {
-    pub fn new(shared: &'a Shared, place: usize) -> Option<Ledger<'a>> {
+    pub fn new(shared: &'a Shared, thread_index: usize) -> Option<Ledger<'a>> {
         let stamp = shared.stamp?;
         let versions = vec![(0, 0); shared.workload.key_count as usize / shared.threads + 1];
-        let (under_way, in_doubt, value, findings) = Default::default();
-        let place = place as u64;
-        Some(Ledger { shared, stamp, place, versions, under_way, in_doubt, value, findings })
+        let (in_flight, in_doubt, value, findings) = Default::default();
+        let thread_index = thread_index as u64;
+        Some(Ledger { shared, stamp, thread_index, versions, in_flight, in_doubt, value, findings })
     }
 
     /// Moves the request to the nearest key of this thread, and records it.
     pub fn begin(&mut self, request: &mut Request) {
         let threads = self.shared.threads as u64;
-        let near = request.key - request.key % threads + self.place;
+        let near = request.key - request.key % threads + self.thread_index;
         let key = if near < self.shared.workload.key_count { near } else { near - threads };
         let (sent, floor) = &mut self.versions[(key / threads) as usize];
         (request.key, request.floor) = (key, *floor);
@@ -103,8 +106,8 @@ impl<'a> Ledger<'a> {
         if operation.commands[0].shape == WRITE {
             *sent += 1;
             request.version = *sent;
-            self.under_way.insert((key, *sent));
-            request.floor = self.under_way.range((key, 0)..).next().map_or(*sent, |it| it.1);
+            self.in_flight.insert((key, *sent));
+            request.floor = self.in_flight.range((key, 0)..).next().map_or(*sent, |it| it.1);
         }
     }
 
@@ -125,7 +128,7 @@ impl<'a> Ledger<'a> {
 
     /// `reply`: the string of a read that found one, or `Err` if the request has failed.
     pub fn end(&mut self, request: &Request, reply: Result<Option<&[u8]>, ()>) {
-        self.under_way.remove(&(request.key, request.version));
+        self.in_flight.remove(&(request.key, request.version));
         let index = request.key as usize / self.shared.threads;
         let (sent, floor) = &mut self.versions[index];
         match reply {
@@ -134,25 +137,30 @@ impl<'a> Ledger<'a> {
             Ok(value) => {
                 self.findings.reads_checked += 1;
                 let sent = *sent;
-                let Some(fault) = self.fault_of(request, sent, value) else { return };
+                let Some(violation) = self.find_violation(request, sent, value) else { return };
                 self.findings.violations += 1;
                 if self.findings.examples.len() < EXAMPLES_MAX {
                     let prefix = &self.shared.workload.prefix;
-                    self.findings.examples.push(format!("{prefix}{:012} {fault}", request.key));
+                    self.findings.examples.push(format!("{prefix}{:012} {violation}", request.key));
                 }
             }
         }
     }
 
-    fn fault_of(&mut self, request: &Request, sent: u32, value: Option<&[u8]>) -> Option<String> {
+    fn find_violation(
+        &mut self,
+        request: &Request,
+        sent: u32,
+        value: Option<&[u8]>,
+    ) -> Option<String> {
         let Request { key, floor, .. } = *request;
         let Some(value) = value else {
             return Some(format!("is missing after write {floor} was acknowledged"));
         };
         let digits = value.get(16..HEAD_BYTES).and_then(|it| std::str::from_utf8(it).ok());
         let version = digits.and_then(|it| u32::from_str_radix(it, 16).ok()).unwrap_or(0);
-        let room = self.shared.pool.len() - POOL_PLACES as usize;
-        self.make_value(key, version, value.len().clamp(HEAD_BYTES, room));
+        let len_max = self.shared.pool.len() - POOL_PLACES as usize;
+        self.make_value(key, version, value.len().clamp(HEAD_BYTES, len_max));
         if version > sent || self.value != value {
             return Some("has a value that this run has not written".into());
         }
@@ -161,9 +169,9 @@ impl<'a> Ledger<'a> {
     }
 
     fn make_value(&mut self, key: u64, version: u32, length: usize) {
-        let of_key = Random(self.stamp ^ key).next();
+        let key_seed = Random(self.stamp ^ key).next();
         // Mix in the length to detect truncated values.
-        let mut random = Random(of_key ^ (u64::from(version) << 32) ^ length as u64);
+        let mut random = Random(key_seed ^ (u64::from(version) << 32) ^ length as u64);
         self.value.clear();
         self.value.extend(format!("{:016x}{version:08x}", random.next()).bytes());
         let rest = &self.shared.pool[random.below(POOL_PLACES) as usize..];

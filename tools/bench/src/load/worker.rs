@@ -31,7 +31,7 @@ const RETRY_NS: u64 = 5_000_000;
 const DEPOSED_NS: u64 = 1_000_000_000;
 
 /// Grace period for replies after Ctrl-C.
-const FAREWELL_NS: u64 = 500_000_000;
+const INTERRUPT_GRACE_NS: u64 = 500_000_000;
 
 const TIMED_OUT: &str = "no answer within --timeout";
 const DEPOSED: &str = "given up: no answer from a node that leads no more";
@@ -45,11 +45,12 @@ const SWEEP_DEPTH: u64 = 32;
 const SWEEP_BYTES: u64 = 64 << 10;
 
 /// Transient errors: the command did not run, and can be retried.
-const PASSING: [&str; 5] = ["TRYAGAIN", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "READONLY"];
+const TRANSIENT_ERRORS: [&str; 5] =
+    ["TRYAGAIN", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "READONLY"];
 
 pub struct Worker<'a> {
     shared: &'a Shared,
-    place: usize,
+    thread_index: usize,
     links: Links<'a>,
     routes: Routes,
     routes_version: u64,
@@ -59,49 +60,49 @@ pub struct Worker<'a> {
     tally: Tally,
     source: Source,
     /// Operations in flight: per client, and in total.
-    busy: Vec<u32>,
-    under_way: usize,
+    in_flight_by_client: Vec<u32>,
+    in_flight: usize,
     /// Clients with room: once for each operation in an open loop, else once for a whole pipeline.
-    free: VecDeque<u32>,
+    free_clients: VecDeque<u32>,
     parked: Vec<Request>,
     retry_ns: u64,
     tick_ns: u64,
     /// End of the grace period after Ctrl-C.
     give_up_ns: u64,
-    word: Vec<u8>,
+    scratch: Vec<u8>,
 }
 
 /// Where operations come from.
 enum Source {
     Nothing,
     Sweep { operation: usize, next: u64, depth: u64 },
-    Closed,
-    Open(Schedule),
+    ClosedLoop,
+    OpenLoop(Schedule),
 }
 
 impl<'a> Worker<'a> {
-    pub fn new(shared: &'a Shared, place: usize) -> Worker<'a> {
-        let clients = (shared.clients + shared.threads - 1 - place) / shared.threads;
+    pub fn new(shared: &'a Shared, thread_index: usize) -> Worker<'a> {
+        let clients = (shared.clients + shared.threads - 1 - thread_index) / shared.threads;
         let routes = lock(&shared.routes).clone();
         Worker {
             shared,
-            place,
+            thread_index,
             links: Links::new(shared, clients),
             in_use: routes.in_use(),
             routes,
             routes_version: 0,
-            random: Random(Random(shared.seed ^ ((place as u64) << 48)).next()),
-            ledger: Ledger::new(shared, place),
+            random: Random(Random(shared.seed ^ ((thread_index as u64) << 48)).next()),
+            ledger: Ledger::new(shared, thread_index),
             tally: Tally::new(shared, Window::default()),
             source: Source::Nothing,
-            busy: vec![0; clients],
-            under_way: 0,
-            free: VecDeque::new(),
+            in_flight_by_client: vec![0; clients],
+            in_flight: 0,
+            free_clients: VecDeque::new(),
             parked: Vec::new(),
             retry_ns: 0,
             tick_ns: 0,
             give_up_ns: u64::MAX,
-            word: Vec::new(),
+            scratch: Vec::new(),
         }
     }
 
@@ -114,21 +115,22 @@ impl<'a> Worker<'a> {
             Task::Sweep(operation) => {
                 let (_, bytes) = shared.workload.operations[operation].value_size.0;
                 let depth = (SWEEP_BYTES / bytes.max(1)).clamp(1, SWEEP_DEPTH);
-                Source::Sweep { operation, next: self.place as u64, depth }
+                Source::Sweep { operation, next: self.thread_index as u64, depth }
             }
-            Task::Measure(Window { rate: None, .. }) => Source::Closed,
+            Task::Measure(Window { rate: None, .. }) => Source::ClosedLoop,
             Task::Measure(Window { rate: Some(rate), .. }) => {
-                Source::Open(Schedule::new(&window, rate, self.place, shared.threads))
+                Source::OpenLoop(Schedule::new(&window, rate, self.thread_index, shared.threads))
             }
         };
-        let turns = if window.rate.is_some() { shared.pipeline } else { 1 };
-        self.free = (0..turns).flat_map(|_| 0..self.busy.len() as u32).collect();
+        let slots_per_client = if window.rate.is_some() { shared.pipeline } else { 1 };
+        self.free_clients =
+            (0..slots_per_client).flat_map(|_| 0..self.in_flight_by_client.len() as u32).collect();
         loop {
             let now_ns = now_ns();
             self.tally.roll(shared, now_ns);
-            self.keep_house(now_ns);
+            self.run_housekeeping(now_ns);
             self.begin_due(now_ns);
-            if self.under_way == 0 && matches!(self.source, Source::Nothing) {
+            if self.in_flight == 0 && matches!(self.source, Source::Nothing) {
                 break;
             }
             self.exchange(net, now_ns, self.next_wake_ns())?;
@@ -148,9 +150,9 @@ impl<'a> Worker<'a> {
         let until_ns = now_ns() + self.shared.timeout_ns;
         while !is_interrupted() {
             let (now_ns, mut missing) = (now_ns(), None);
-            self.keep_house(now_ns);
+            self.run_housekeeping(now_ns);
             for node in (0..self.in_use.len()).filter(|node| self.in_use[*node]) {
-                for client in 0..self.busy.len() {
+                for client in 0..self.in_flight_by_client.len() {
                     if self.links.take(client, node, now_ns).is_none() {
                         missing = Some(self.routes.nodes[node].address);
                     }
@@ -173,28 +175,31 @@ impl<'a> Worker<'a> {
         self.links.flush(net, &self.routes.nodes, began_ns)?;
         Ok(net.wait(until_ns, &mut |id, event| {
             self.links.on_event(id, event);
-            self.take_outcomes(now_ns());
+            self.process_outcomes(now_ns());
         })?)
     }
 
     fn next_wake_ns(&self) -> u64 {
         let end_ns = self.tally.window.until_ns;
         let source_ns = match &self.source {
-            Source::Open(schedule) if !self.free.is_empty() => schedule.next_ns().unwrap_or(end_ns),
-            Source::Open(_) | Source::Closed => end_ns,
+            Source::OpenLoop(schedule) if !self.free_clients.is_empty() => {
+                schedule.next_ns().unwrap_or(end_ns)
+            }
+            Source::OpenLoop(_) | Source::ClosedLoop => end_ns,
             Source::Nothing | Source::Sweep { .. } => u64::MAX,
         };
         let retry_ns = if self.parked.is_empty() { u64::MAX } else { self.retry_ns };
         source_ns.min(retry_ns).min(self.tick_ns)
     }
 
-    fn keep_house(&mut self, now_ns: u64) {
+    fn run_housekeeping(&mut self, now_ns: u64) {
         let version = self.shared.routes_version.load(Acquire);
         if std::mem::replace(&mut self.routes_version, version) != version {
-            let told = lock(&self.shared.routes).clone();
-            let places: Vec<usize> = told.nodes.iter().map(|it| self.routes.place_of(it)).collect();
-            self.routes.owners = told.owners.iter().map(|owner| places[*owner]).collect();
-            self.routes.abandoned = told.abandoned;
+            let published = lock(&self.shared.routes).clone();
+            let indexes: Vec<usize> =
+                published.nodes.iter().map(|it| self.routes.place_of(it)).collect();
+            self.routes.owners = published.owners.iter().map(|owner| indexes[*owner]).collect();
+            self.routes.abandoned = published.abandoned;
             self.in_use = self.routes.in_use();
             self.tick_ns = now_ns;
         }
@@ -202,13 +207,13 @@ impl<'a> Worker<'a> {
             self.tick_ns = now_ns + TICK_NS;
             self.expire(now_ns);
             if is_interrupted() {
-                self.give_up_ns = self.give_up_ns.min(now_ns + FAREWELL_NS);
+                self.give_up_ns = self.give_up_ns.min(now_ns + INTERRUPT_GRACE_NS);
                 self.tally.window.until_ns = self.tally.window.until_ns.min(now_ns);
                 self.end_source(now_ns);
             }
         }
-        let has_news = std::mem::take(&mut self.links.has_news);
-        if !self.parked.is_empty() && (has_news || now_ns >= self.retry_ns) {
+        let has_ready_link = std::mem::take(&mut self.links.has_news);
+        if !self.parked.is_empty() && (has_ready_link || now_ns >= self.retry_ns) {
             self.retry_ns = now_ns + RETRY_NS;
             for request in std::mem::take(&mut self.parked) {
                 self.send(request, None, now_ns);
@@ -227,7 +232,7 @@ impl<'a> Worker<'a> {
             Some(false) => (timeout_ns.min(DEPOSED_NS), DEPOSED),
             _ => (timeout_ns, TIMED_OUT),
         });
-        self.take_outcomes(now_ns);
+        self.process_outcomes(now_ns);
     }
 
     fn is_overdue(&self, request: &Request, now_ns: u64) -> bool {
@@ -236,14 +241,14 @@ impl<'a> Worker<'a> {
 
     fn begin_due(&mut self, now_ns: u64) {
         let (shared, is_over) = (self.shared, now_ns >= self.tally.window.until_ns);
-        while let Some(&client) = self.free.front() {
+        while let Some(&client) = self.free_clients.front() {
             match &mut self.source {
-                Source::Open(schedule) => {
+                Source::OpenLoop(schedule) => {
                     let Some(intended_ns) = schedule.take_due(now_ns) else { break };
-                    self.begin_drawn(client, intended_ns, now_ns);
+                    self.begin_random(client, intended_ns, now_ns);
                 }
-                Source::Closed if !is_over => {
-                    (0..shared.pipeline).for_each(|_| self.begin_drawn(client, now_ns, now_ns));
+                Source::ClosedLoop if !is_over => {
+                    (0..shared.pipeline).for_each(|_| self.begin_random(client, now_ns, now_ns));
                 }
                 Source::Sweep { operation, next, depth } => {
                     let (operation, first) = (*operation, *next);
@@ -256,9 +261,9 @@ impl<'a> Worker<'a> {
                         self.begin(client, operation, key, (now_ns, now_ns));
                     }
                 }
-                Source::Closed | Source::Nothing => break,
+                Source::ClosedLoop | Source::Nothing => break,
             }
-            self.free.pop_front();
+            self.free_clients.pop_front();
         }
         if is_over && !matches!(self.source, Source::Sweep { .. }) {
             self.end_source(now_ns);
@@ -267,7 +272,7 @@ impl<'a> Worker<'a> {
 
     /// Unsent open-loop operations count with their waiting time so far.
     fn end_source(&mut self, now_ns: u64) {
-        let Source::Open(mut schedule) = std::mem::replace(&mut self.source, Source::Nothing)
+        let Source::OpenLoop(mut schedule) = std::mem::replace(&mut self.source, Source::Nothing)
         else {
             return;
         };
@@ -284,7 +289,7 @@ impl<'a> Worker<'a> {
         self.shared.workload.draw_operation(&mut self.random)
     }
 
-    fn begin_drawn(&mut self, client: u32, intended_ns: u64, now_ns: u64) {
+    fn begin_random(&mut self, client: u32, intended_ns: u64, now_ns: u64) {
         let (shared, operation) = (self.shared, self.draw_operation());
         let key = match shared.workload.operations[operation].inserts {
             true => shared.keys_begun.fetch_add(1, Relaxed),
@@ -312,29 +317,29 @@ impl<'a> Worker<'a> {
         if let Some(ledger) = &mut self.ledger {
             ledger.begin(&mut request);
         }
-        self.busy[client as usize] += 1;
-        self.under_way += 1;
+        self.in_flight_by_client[client as usize] += 1;
+        self.in_flight += 1;
         self.send(request, None, begun_ns);
     }
 
-    /// Sends a request's current command to its slot's node, or to `named`: a redirect's target,
+    /// Sends a request's current command to its slot's node, or to `redirect`: a redirect's target,
     /// and whether it was ASK.
-    fn send(&mut self, request: Request, named: Option<(usize, bool)>, now_ns: u64) {
+    fn send(&mut self, request: Request, redirect: Option<(usize, bool)>, now_ns: u64) {
         let Shared { workload, pool, .. } = self.shared;
         let operation = &workload.operations[request.operation as usize];
-        let place = (request.step as usize).min(operation.commands.len() - 1);
-        let key = match u64::from(request.step) - place as u64 {
+        let command_index = (request.step as usize).min(operation.commands.len() - 1);
+        let key = match u64::from(request.step) - command_index as u64 {
             0 => request.key,
-            further => (request.key + further) % self.shared.keys_ended.load(Relaxed),
+            scan_offset => (request.key + scan_offset) % self.shared.keys_ended.load(Relaxed),
         };
         let (seed, size) = (request.seed.wrapping_add(request.step.into()), operation.value_size);
         let filling = Filling { workload, pool, key, length: request.length, seed, size };
-        let template = &operation.commands[place];
-        let node = named.map(|it| it.0).unwrap_or_else(|| match &self.routes.owners[..] {
+        let template = &operation.commands[command_index];
+        let node = redirect.map(|it| it.0).unwrap_or_else(|| match &self.routes.owners[..] {
             [only] => *only,
             owners => {
-                template.write_routing(&filling, &mut self.word);
-                owners[slot_of(&self.word)]
+                template.write_routing(&filling, &mut self.scratch);
+                owners[slot_of(&self.scratch)]
             }
         });
         let Some(link) = self.links.take(request.client as usize, node, now_ns) else {
@@ -345,34 +350,35 @@ impl<'a> Worker<'a> {
             let error = format!("no connection to {}: {why}", self.routes.nodes[node].address);
             return self.end(&request, Err(&error), now_ns);
         };
-        if named.is_some_and(|it| it.1) {
+        if redirect.is_some_and(|it| it.1) {
             link.out.extend(command(&["ASKING"]));
             link.awaited.push_back(None);
         }
         let ledger = self.ledger.as_mut().filter(|_| request.version > 0);
         let value = ledger.map(|ledger| ledger.value_of(&request));
-        let replies = operation.write(place, &filling, value, &mut self.word, &mut link.out);
+        let replies =
+            operation.write(command_index, &filling, value, &mut self.scratch, &mut link.out);
         (1..replies).for_each(|_| link.awaited.push_back(None));
         link.awaited.push_back(Some(request));
     }
 
-    fn take_outcomes(&mut self, now_ns: u64) {
+    fn process_outcomes(&mut self, now_ns: u64) {
         self.tally.roll(self.shared, now_ns);
         let mut outcomes = std::mem::take(&mut self.links.outcomes);
         for (request, outcome) in outcomes.drain(..) {
             match outcome {
-                Outcome::Found(value) => self.on_answer(request, Some(&value), now_ns),
+                Outcome::Found(value) => self.on_reply(request, Some(&value), now_ns),
                 Outcome::Missed => {
-                    self.on_answer(Request { has_missed: true, ..request }, None, now_ns);
+                    self.on_reply(Request { has_missed: true, ..request }, None, now_ns);
                 }
-                Outcome::Refused(error, node) => self.on_refusal(request, &error, node, now_ns),
+                Outcome::Refused(error, node) => self.on_error_reply(request, &error, node, now_ns),
                 Outcome::Lost(why) => self.end(&request, Err(&why), now_ns),
             }
         }
         self.links.outcomes = outcomes;
     }
 
-    fn on_answer(&mut self, mut request: Request, value: Option<&[u8]>, now_ns: u64) {
+    fn on_reply(&mut self, mut request: Request, value: Option<&[u8]>, now_ns: u64) {
         let operation = &self.shared.workload.operations[request.operation as usize];
         request.step += 1;
         match request.step < operation.round_trips() as u32 - 1 + request.length {
@@ -382,12 +388,12 @@ impl<'a> Worker<'a> {
     }
 
     #[cold]
-    fn on_refusal(&mut self, mut request: Request, error: &str, node: usize, now_ns: u64) {
+    fn on_error_reply(&mut self, mut request: Request, error: &str, node: usize, now_ns: u64) {
         let words: Vec<&str> = error.splitn(3, ' ').collect();
         if self.is_overdue(&request, now_ns) {
             return self.end(&request, Err(error), now_ns);
         }
-        if PASSING.contains(&words[0]) {
+        if TRANSIENT_ERRORS.contains(&words[0]) {
             self.tally.retries += 1;
             self.ledger.iter_mut().for_each(|ledger| ledger.doubt(&request));
             return self.parked.push(request);
@@ -395,19 +401,19 @@ impl<'a> Worker<'a> {
         let ["MOVED" | "ASK", slot, address] = words[..] else {
             return self.end(&request, Err(error), now_ns);
         };
-        let named = address.rsplit_once(':').map(|it| self.routes.learn(node, it.0, it.1));
-        let (Ok(slot), Some(Ok(named))) = (slot.parse(), named) else {
+        let redirect = address.rsplit_once(':').map(|it| self.routes.learn(node, it.0, it.1));
+        let (Ok(slot), Some(Ok(redirect))) = (slot.parse(), redirect) else {
             return self.end(&request, Err(error), now_ns);
         };
         if words[0] == "MOVED" {
-            self.routes.assign(slot, named);
+            self.routes.assign(slot, redirect);
         }
-        self.in_use.get_mut(named).into_iter().for_each(|is_used| *is_used = true);
+        self.in_use.get_mut(redirect).into_iter().for_each(|is_used| *is_used = true);
         self.tally.redirects += 1;
         request.redirects = request.redirects.saturating_add(1);
         match request.redirects % REDIRECTS_MAX {
             0 => self.parked.push(Request { redirects: 0, ..request }),
-            _ => self.send(request, Some((named, words[0] == "ASK")), now_ns),
+            _ => self.send(request, Some((redirect, words[0] == "ASK")), now_ns),
         }
     }
 
@@ -422,11 +428,11 @@ impl<'a> Worker<'a> {
         } else if request.operation as usize >= shared.workload.loader() && result.is_ok() {
             shared.swept.fetch_add(1, Relaxed);
         }
-        let busy = &mut self.busy[request.client as usize];
+        let busy = &mut self.in_flight_by_client[request.client as usize];
         *busy -= 1;
-        self.under_way -= 1;
+        self.in_flight -= 1;
         if *busy == 0 || self.tally.window.rate.is_some() {
-            self.free.push_back(request.client);
+            self.free_clients.push_back(request.client);
         }
     }
 }

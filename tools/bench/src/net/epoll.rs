@@ -32,7 +32,7 @@ struct Socket {
     owner: usize,
     unsent: Vec<u8>,
     sent: usize,
-    awaits_room: bool,
+    awaits_writable: bool,
 }
 
 impl Epoll {
@@ -48,22 +48,22 @@ impl Epoll {
 
 impl Net for Epoll {
     fn open(&mut self, fd: OwnedFd, owner: usize) -> io::Result<usize> {
-        let place = self.free.last().copied().unwrap_or(self.sockets.len());
-        epoll::add(&self.poll, &fd, EventData::new_u64(place as u64), EventFlags::IN)?;
-        let socket = Socket { fd, owner, unsent: Vec::new(), sent: 0, awaits_room: false };
+        let index = self.free.last().copied().unwrap_or(self.sockets.len());
+        epoll::add(&self.poll, &fd, EventData::new_u64(index as u64), EventFlags::IN)?;
+        let socket = Socket { fd, owner, unsent: Vec::new(), sent: 0, awaits_writable: false };
         Ok(insert(&mut self.sockets, &mut self.free, socket))
     }
 
-    fn send(&mut self, place: usize, bytes: &mut Vec<u8>) -> io::Result<()> {
-        let Some(socket) = &mut self.sockets[place] else { return Ok(()) };
+    fn send(&mut self, index: usize, bytes: &mut Vec<u8>) -> io::Result<()> {
+        let Some(socket) = &mut self.sockets[index] else { return Ok(()) };
         append(&mut socket.unsent, bytes);
         // A socket that has failed is readable, and `wait` reports it.
-        socket.flush(&self.poll, place).map(drop)
+        socket.flush(&self.poll, index).map(drop)
     }
 
-    fn close(&mut self, place: usize) {
-        self.sockets[place] = None;
-        self.free.push(place);
+    fn close(&mut self, index: usize) {
+        self.sockets[index] = None;
+        self.free.push(index);
     }
 
     fn wait(&mut self, until_ns: u64, on_event: &mut OnEvent<'_>) -> io::Result<()> {
@@ -79,8 +79,8 @@ impl Net for Epoll {
             Err(error) => return Err(error.into()),
         }
         for event in &self.events {
-            let (place, flags) = (event.data.u64() as usize, event.flags);
-            let Some(Some(socket)) = self.sockets.get_mut(place) else { continue };
+            let (index, flags) = (event.data.u64() as usize, event.flags);
+            let Some(Some(socket)) = self.sockets.get_mut(index) else { continue };
             if flags != EventFlags::OUT {
                 match recv(&socket.fd, &mut self.buffer[..], RecvFlags::empty()) {
                     Ok((0, _)) => on_event(socket.owner, Err(CLOSED)),
@@ -90,7 +90,7 @@ impl Net for Epoll {
                 }
             }
             if flags.contains(EventFlags::OUT)
-                && let Some(error) = socket.flush(&self.poll, place)?
+                && let Some(error) = socket.flush(&self.poll, index)?
             {
                 on_event(socket.owner, Err(&error.to_string()));
             }
@@ -101,7 +101,7 @@ impl Net for Epoll {
 
 impl Socket {
     /// Sends as much as the socket accepts. Returns its error, if any.
-    fn flush(&mut self, poll: &OwnedFd, place: usize) -> io::Result<Option<Errno>> {
+    fn flush(&mut self, poll: &OwnedFd, index: usize) -> io::Result<Option<Errno>> {
         match send(&self.fd, &self.unsent[self.sent..], SendFlags::NOSIGNAL) {
             Ok(count) => self.sent += count,
             Err(Errno::AGAIN | Errno::INTR) => {}
@@ -111,9 +111,9 @@ impl Socket {
             self.unsent.drain(..std::mem::take(&mut self.sent));
         }
         let has_rest = !self.unsent.is_empty();
-        if std::mem::replace(&mut self.awaits_room, has_rest) != has_rest {
+        if std::mem::replace(&mut self.awaits_writable, has_rest) != has_rest {
             let flags = if has_rest { EventFlags::IN | EventFlags::OUT } else { EventFlags::IN };
-            epoll::modify(poll, &self.fd, EventData::new_u64(place as u64), flags)?;
+            epoll::modify(poll, &self.fd, EventData::new_u64(index as u64), flags)?;
         }
         Ok(None)
     }

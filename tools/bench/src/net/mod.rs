@@ -37,8 +37,8 @@ pub trait Net {
 }
 
 /// The requested backend, or the best available.
-pub fn choose(asked: Option<Io>) -> Io {
-    asked.unwrap_or_else(|| if uring::Uring::new().is_ok() { Io::Uring } else { Io::Epoll })
+pub fn choose(requested: Option<Io>) -> Io {
+    requested.unwrap_or_else(|| if uring::Uring::new().is_ok() { Io::Uring } else { Io::Epoll })
 }
 
 pub fn start(io: Io) -> Result<Box<dyn Net>> {
@@ -69,10 +69,10 @@ fn append(queue: &mut Vec<u8>, bytes: &mut Vec<u8>) {
 
 /// Puts a socket into the first free slot.
 fn insert<T>(sockets: &mut Vec<Option<T>>, free: &mut Vec<usize>, socket: T) -> usize {
-    let place = free.pop().unwrap_or_else(|| {
+    let index = free.pop().unwrap_or_else(|| {
         sockets.push(None);
         sockets.len() - 1
     });
-    sockets[place] = Some(socket);
-    place
+    sockets[index] = Some(socket);
+    index
 }

@@ -40,15 +40,15 @@ pub fn is_interrupted() -> bool {
 }
 
 /// Makes the calling thread wake up on time, and pins it if each processor has one thread.
-pub fn prepare_thread(place: usize, threads: usize) {
+pub fn prepare_thread(thread_index: usize, threads: usize) {
     // Where either is refused, the measurement is a little less steady.
     let _ = set_current_timer_slack(std::num::NonZeroU64::new(1));
     let allowed = sched_getaffinity(None).unwrap_or_else(|_| CpuSet::new());
     let allowed: Vec<usize> = (0..CpuSet::MAX_CPU).filter(|it| allowed.is_set(*it)).collect();
     if allowed.len() == threads {
-        let mut own = CpuSet::new();
-        own.set(allowed[place]);
-        let _ = sched_setaffinity(None, &own);
+        let mut affinity = CpuSet::new();
+        affinity.set(allowed[thread_index]);
+        let _ = sched_setaffinity(None, &affinity);
     }
 }
 

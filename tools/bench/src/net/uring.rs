@@ -78,23 +78,23 @@ impl Uring {
     }
 
     /// Starts a socket's missing operations, or frees the socket.
-    fn drive(&mut self, place: usize) -> io::Result<()> {
-        let Some(socket) = &mut self.sockets[place] else { return Ok(()) };
+    fn drive(&mut self, index: usize) -> io::Result<()> {
+        let Some(socket) = &mut self.sockets[index] else { return Ok(()) };
         if socket.owner.is_none() {
             if !socket.is_receiving && socket.sending.is_empty() {
-                self.sockets[place] = None;
-                self.free.push(place);
+                self.sockets[index] = None;
+                self.free.push(index);
             }
             return Ok(());
         }
         if !std::mem::replace(&mut socket.is_receiving, true) {
             let receive = opcode::RecvMulti::new(Fd(socket.fd.as_raw_fd()), 0).build();
-            push(&mut self.ring, &receive.user_data(place as u64 * 2))?;
+            push(&mut self.ring, &receive.user_data(index as u64 * 2))?;
         }
         if socket.sending.is_empty() && !socket.waiting.is_empty() {
             std::mem::swap(&mut socket.sending, &mut socket.waiting);
             socket.sent = 0;
-            push(&mut self.ring, &socket.send_rest(place))?;
+            push(&mut self.ring, &socket.send_rest(index))?;
         }
         Ok(())
     }
@@ -104,18 +104,18 @@ impl Uring {
         done: &cqueue::Entry,
         on_event: &mut OnEvent<'_>,
     ) -> io::Result<()> {
-        let (place, result) = ((done.user_data() / 2) as usize, done.result());
-        let Some(socket) = &mut self.sockets[place] else { return Ok(()) };
-        let mut tell = |event: Result<&[u8], &str>| socket.owner.map(|it| on_event(it, event));
+        let (index, result) = ((done.user_data() / 2) as usize, done.result());
+        let Some(socket) = &mut self.sockets[index] else { return Ok(()) };
+        let mut notify = |event: Result<&[u8], &str>| socket.owner.map(|it| on_event(it, event));
         if result == 0 {
-            tell(Err(CLOSED));
+            notify(Err(CLOSED));
         } else if result < 0 && result != -libc::ENOBUFS {
-            tell(Err(&io::Error::from_raw_os_error(-result).to_string()));
+            notify(Err(&io::Error::from_raw_os_error(-result).to_string()));
         }
         if done.user_data() % 2 == 1 {
             socket.sent += result.max(0) as usize;
             if result > 0 && socket.owner.is_some() && socket.sent < socket.sending.len() {
-                return push(&mut self.ring, &socket.send_rest(place));
+                return push(&mut self.ring, &socket.send_rest(index));
             }
             socket.sending.clear();
         } else {
@@ -127,11 +127,11 @@ impl Uring {
                     let begin = self.buffers.add(usize::from(buffer) * BUFFER_BYTES);
                     std::slice::from_raw_parts(begin, result.max(0) as usize)
                 };
-                tell(Ok(bytes));
+                notify(Ok(bytes));
                 self.provide(buffer);
             }
         }
-        self.drive(place)
+        self.drive(index)
     }
 }
 
@@ -144,28 +144,28 @@ impl Net for Uring {
         Ok(insert(&mut self.sockets, &mut self.free, socket))
     }
 
-    fn send(&mut self, place: usize, bytes: &mut Vec<u8>) -> io::Result<()> {
-        if let Some(socket) = &mut self.sockets[place] {
+    fn send(&mut self, index: usize, bytes: &mut Vec<u8>) -> io::Result<()> {
+        if let Some(socket) = &mut self.sockets[index] {
             append(&mut socket.waiting, bytes);
         }
-        self.drive(place)
+        self.drive(index)
     }
 
-    fn close(&mut self, place: usize) {
-        if let Some(socket) = &mut self.sockets[place] {
+    fn close(&mut self, index: usize) {
+        if let Some(socket) = &mut self.sockets[index] {
             socket.owner = None;
             // Ends pending operations. Fails if the connection is already closed.
             let _ = shutdown(&socket.fd, Shutdown::Both);
         }
         // A closed socket begins nothing that could fail.
-        let _ = self.drive(place);
+        let _ = self.drive(index);
     }
 
     fn wait(&mut self, until_ns: u64, on_event: &mut OnEvent<'_>) -> io::Result<()> {
-        let left = std::time::Duration::from_nanos(until_ns.saturating_sub(now_ns()));
-        let left = Timespec::from(left);
+        let timeout = std::time::Duration::from_nanos(until_ns.saturating_sub(now_ns()));
+        let timeout = Timespec::from(timeout);
         if let Err(error) =
-            self.ring.submitter().submit_with_args(1, &SubmitArgs::new().timespec(&left))
+            self.ring.submitter().submit_with_args(1, &SubmitArgs::new().timespec(&timeout))
             && !matches!(error.raw_os_error(), Some(libc::ETIME | libc::EINTR | libc::EBUSY))
         {
             return Err(error);
@@ -189,11 +189,11 @@ impl Drop for Uring {
 }
 
 impl Socket {
-    fn send_rest(&self, place: usize) -> squeue::Entry {
+    fn send_rest(&self, index: usize) -> squeue::Entry {
         let rest = &self.sending[self.sent..];
         let length = rest.len().min(1 << 30) as u32;
         let send = opcode::Send::new(Fd(self.fd.as_raw_fd()), rest.as_ptr(), length);
-        send.flags(libc::MSG_NOSIGNAL).build().user_data(place as u64 * 2 + 1)
+        send.flags(libc::MSG_NOSIGNAL).build().user_data(index as u64 * 2 + 1)
     }
 }
 

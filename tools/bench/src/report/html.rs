@@ -206,11 +206,11 @@ fn over_time(
     }
     // Failover labels have priority when space is short.
     plot.marks.sort_by_key(|mark| mark.label != EventKind::Failover.name());
-    let grounds = [("warm-up", "Grey: warm-up. "), ("outage", "Red: no operation succeeded.")];
+    let backgrounds = [("warm-up", "Grey: warm-up. "), ("outage", "Red: no operation succeeded.")];
     let is_drawn = |class: &str| {
         plot.spans.iter().any(|it| it.class == class && it.range.1 - it.range.0 > 0.01)
     };
-    plot.caption = grounds.iter().filter(|it| is_drawn(it.0)).map(|it| it.1).collect();
+    plot.caption = backgrounds.iter().filter(|it| is_drawn(it.0)).map(|it| it.1).collect();
     plot
 }
 
@@ -218,13 +218,13 @@ fn over_time(
 fn stage_spans(runs: &[(&Run, String)]) -> Vec<Span> {
     let (mut spans, mut end_s) = (Vec::new(), 0.0);
     let Some((run, _)) = runs.first() else { return spans };
-    for (place, stage) in run.stages.iter().enumerate() {
+    for (index, stage) in run.stages.iter().enumerate() {
         let begin_s = run.warm_up_s.map_or(end_s, |it| stage.from_s - it);
         end_s = stage.until_s();
         let title = tables::title(stage);
-        let mut others = runs.iter().filter_map(|(run, _)| run.stages.get(place));
+        let mut others = runs.iter().filter_map(|(run, _)| run.stages.get(index));
         let is_common = others.all(|other| tables::title(other) == title);
-        let label = if is_common { title } else { format!("stage {}", place + 1) };
+        let label = if is_common { title } else { format!("stage {}", index + 1) };
         spans.push(Span { range: (begin_s, stage.from_s), class: "warm-up", label: String::new() });
         spans.push(Span { range: (stage.from_s, end_s), class: "stage", label });
     }

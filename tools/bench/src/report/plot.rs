@@ -12,7 +12,7 @@ const TOP: f64 = 38.0;
 const BOTTOM: f64 = HEIGHT - 44.0;
 
 /// The mean width of a letter.
-const LETTER: f64 = 7.0;
+const CHAR_WIDTH: f64 = 7.0;
 
 /// From the colour-blind-safe Okabe-Ito palette.
 const COLOURS: [&str; 7] =
@@ -95,8 +95,8 @@ impl Plot {
 
     /// Nothing if there is no point.
     pub fn html(mut self) -> String {
-        let takes = |(x, y): &(f64, f64)| self.x.takes(*x) && self.y.takes(*y);
-        self.lines.retain(|line| line.points.iter().any(takes));
+        let can_plot = |(x, y): &(f64, f64)| self.x.can_plot(*x) && self.y.can_plot(*y);
+        self.lines.retain(|line| line.points.iter().any(can_plot));
         if self.lines.is_empty() {
             return String::new();
         }
@@ -119,19 +119,20 @@ impl Plot {
         )
     }
 
-    fn takes(&self, (x, y): &(f64, f64)) -> bool {
-        self.x.takes(*x) && self.y.takes(*y)
+    fn can_plot(&self, (x, y): &(f64, f64)) -> bool {
+        self.x.can_plot(*x) && self.y.can_plot(*y)
     }
 
     fn svg(&self, class: &str, width: f64) -> String {
-        let points = || self.lines.iter().flat_map(|line| &line.points).filter(|it| self.takes(it));
-        let reach = points().map(|it| it.0).chain([self.x_most]);
-        let xs = Ruler::new(self.x.scale, reach, (LEFT, width - RIGHT_MARGIN));
+        let points =
+            || self.lines.iter().flat_map(|line| &line.points).filter(|it| self.can_plot(it));
+        let x_values = points().map(|it| it.0).chain([self.x_most]);
+        let xs = Ruler::new(self.x.scale, x_values, (LEFT, width - RIGHT_MARGIN));
         let ys = Ruler::new(self.y.scale, points().map(|it| it.1), (BOTTOM, TOP));
         let mut svg = self.draw_spans(&xs) + &self.grid(&xs, &ys) + &self.draw_marks(&xs);
         svg.extend(self.lines.iter().map(|line| self.draw(line, &xs, &ys)));
-        for (x, y) in self.crosses.iter().filter(|it| self.takes(it)) {
-            let (x, y) = (xs.place(*x), ys.place(*y));
+        for (x, y) in self.crosses.iter().filter(|it| self.can_plot(it)) {
+            let (x, y) = (xs.to_pixel(*x), ys.to_pixel(*y));
             svg += &format!("<path class='cross' d='M{x} {y}m-6 -6l12 12m0 -12l-12 12'/>\n");
         }
         format!(
@@ -142,9 +143,9 @@ impl Plot {
     }
 
     fn draw_spans(&self, xs: &Ruler) -> String {
-        let (mut svg, mut row) = (String::new(), Row::at(TOP - 5.0, xs));
+        let (mut svg, mut row) = (String::new(), LabelRow::at(TOP - 5.0, xs));
         for Span { range, class, label } in &self.spans {
-            let (from, to) = (xs.place(range.0), xs.place(range.1));
+            let (from, to) = (xs.to_pixel(range.0), xs.to_pixel(range.1));
             svg += &format!("<path class='{class}' d='M{from} {TOP}H{to}V{BOTTOM}H{from}z'/>\n");
             svg += &row.label((from + to) / 2.0, label, "currentColor");
         }
@@ -152,29 +153,33 @@ impl Plot {
     }
 
     fn grid(&self, xs: &Ruler, ys: &Ruler) -> String {
-        let (mut svg, mut row, right) = (String::new(), Row::at(BOTTOM + 17.0, xs), xs.pixels.1);
+        let (mut svg, mut row, right) =
+            (String::new(), LabelRow::at(BOTTOM + 17.0, xs), xs.pixels.1);
         for tick in &xs.ticks {
-            let x = xs.place(*tick);
+            let x = xs.to_pixel(*tick);
             svg += &format!("<path class='grid' d='M{x} {TOP}V{BOTTOM}'/>");
             svg += &row.label(x, &(self.x.show)(*tick), "currentColor");
         }
         for tick in &ys.ticks {
-            let (x, y, text) = (LEFT - 6.0, ys.place(*tick), (self.y.show)(*tick));
+            let (x, y, text) = (LEFT - 6.0, ys.to_pixel(*tick), (self.y.show)(*tick));
             svg += &format!("<path class='grid' d='M{LEFT} {y}H{right}'/>");
             svg += &format!("<text x='{x}' y='{y}' dy='4' text-anchor='end'>{text}</text>\n");
         }
-        let x_title =
-            Row::at(HEIGHT - 6.0, xs).label((LEFT + right) / 2.0, self.x.title, "currentColor");
+        let x_title = LabelRow::at(HEIGHT - 6.0, xs).label(
+            (LEFT + right) / 2.0,
+            self.x.title,
+            "currentColor",
+        );
         let (x, y) = (LEFT - 6.0, TOP - 20.0);
         svg + &x_title
             + &format!("<text x='{x}' y='{y}' text-anchor='end'>{}</text>\n", self.y.title)
     }
 
     fn draw_marks(&self, xs: &Ruler) -> String {
-        let (mut svg, mut row) = (String::new(), Row::at(TOP - 20.0, xs));
-        row.taken.push((0.0, LEFT - 6.0));
+        let (mut svg, mut row) = (String::new(), LabelRow::at(TOP - 20.0, xs));
+        row.occupied.push((0.0, LEFT - 6.0));
         for Mark { from, x, label, text, colour } in &self.marks {
-            let (from, x) = (xs.place(from.unwrap_or(*x)), xs.place(*x));
+            let (from, x) = (xs.to_pixel(from.unwrap_or(*x)), xs.to_pixel(*x));
             let colour = COLOURS[colour % COLOURS.len()];
             svg += &format!(
                 "<g><title>{label}: {}</title>\
@@ -190,8 +195,9 @@ impl Plot {
 
     fn draw(&self, line: &Line, xs: &Ruler, ys: &Ruler) -> String {
         let (mut svg, name) = (String::new(), escape(&line.name));
-        for part in line.points.split(|it| !self.takes(it)).filter(|part| !part.is_empty()) {
-            let placed = part.iter().map(|(x, y)| format!("{},{} ", xs.place(*x), ys.place(*y)));
+        for part in line.points.split(|it| !self.can_plot(it)).filter(|part| !part.is_empty()) {
+            let placed =
+                part.iter().map(|(x, y)| format!("{},{} ", xs.to_pixel(*x), ys.to_pixel(*y)));
             svg += &format!(
                 "<polyline points='{}' {}><title>{name}</title></polyline>\n",
                 placed.collect::<String>(),
@@ -202,8 +208,8 @@ impl Plot {
                 svg += &format!(
                     "<circle cx='{}' cy='{}' r='3' fill='{}'>\
                      <title>{name}: {} at {}</title></circle>",
-                    xs.place(*x),
-                    ys.place(*y),
+                    xs.to_pixel(*x),
+                    ys.to_pixel(*y),
                     COLOURS[line.colour % COLOURS.len()],
                     (self.y.show)(*y),
                     (self.x.show)(*x),
@@ -215,24 +221,24 @@ impl Plot {
 }
 
 /// A row of labels. One that would touch an earlier one is left out.
-struct Row {
+struct LabelRow {
     y: f64,
     width: f64,
-    taken: Vec<(f64, f64)>,
+    occupied: Vec<(f64, f64)>,
 }
 
-impl Row {
-    fn at(y: f64, xs: &Ruler) -> Row {
-        Row { y, width: xs.pixels.1 + RIGHT_MARGIN, taken: Vec::new() }
+impl LabelRow {
+    fn at(y: f64, xs: &Ruler) -> LabelRow {
+        LabelRow { y, width: xs.pixels.1 + RIGHT_MARGIN, occupied: Vec::new() }
     }
 
     fn label(&mut self, x: f64, text: &str, colour: &str) -> String {
-        let half = text.chars().count() as f64 * LETTER / 2.0 + 1.0;
+        let half = text.chars().count() as f64 * CHAR_WIDTH / 2.0 + 1.0;
         let (x, y) = (x.min(self.width - half), self.y);
-        if text.is_empty() || self.taken.iter().any(|it| x - half < it.1 && it.0 < x + half) {
+        if text.is_empty() || self.occupied.iter().any(|it| x - half < it.1 && it.0 < x + half) {
             return String::new();
         }
-        self.taken.push((x - half, x + half));
+        self.occupied.push((x - half, x + half));
         let text = escape(text);
         format!(
             "<text x='{x:.1}' y='{y}' text-anchor='middle' style='fill:{colour}'>{text}</text>\n"
@@ -241,7 +247,7 @@ impl Row {
 }
 
 impl Axis {
-    fn takes(&self, value: f64) -> bool {
+    fn can_plot(&self, value: f64) -> bool {
         value.is_finite() && (value > 0.0 || value == 0.0 && self.scale != Scale::Logarithmic)
     }
 }
@@ -263,29 +269,29 @@ struct Ruler {
 
 impl Ruler {
     fn new(scale: Scale, values: impl Iterator<Item = f64>, pixels: (f64, f64)) -> Ruler {
-        let (least, most) = values.fold((f64::MAX, 1e-3_f64), |(a, b), it| (a.min(it), b.max(it)));
+        let (min, max) = values.fold((f64::MAX, 1e-3_f64), |(a, b), it| (a.min(it), b.max(it)));
         let round = |factors: &'static [f64]| {
             (-4..16).flat_map(move |power| factors.iter().map(move |it| it * 10_f64.powi(power)))
         };
         let ticks = if scale == Scale::Logarithmic {
             let all: Vec<f64> =
-                round(if most / least > 300.0 { &[1.0] } else { &[1.0, 2.0, 5.0] }).collect();
-            let first = all.partition_point(|it| *it <= least).clamp(1, all.len() - 1) - 1;
-            let last = all.partition_point(|it| *it < most).clamp(first + 1, all.len() - 1);
+                round(if max / min > 300.0 { &[1.0] } else { &[1.0, 2.0, 5.0] }).collect();
+            let first = all.partition_point(|it| *it <= min).clamp(1, all.len() - 1) - 1;
+            let last = all.partition_point(|it| *it < max).clamp(first + 1, all.len() - 1);
             all[first..=last].to_vec()
         } else if scale == Scale::Nines {
-            let whole = 1..=(most - 1e-6).ceil().clamp(1.0, 16.0) as u32;
+            let whole = 1..=(max - 1e-6).ceil().clamp(1.0, 16.0) as u32;
             [std::f64::consts::LOG10_2].into_iter().chain(whole.map(f64::from)).collect()
         } else {
             let steps_max = ((pixels.1 - pixels.0).abs() / 36.0).min(10.0);
-            let fits = |step: &f64| most / step <= steps_max;
-            let step = round(&[1.0, 2.0, 5.0]).find(fits).unwrap_or(most);
-            (0..=(most / step - 1e-6).ceil() as u32).map(|it| f64::from(it) * step).collect()
+            let fits = |step: &f64| max / step <= steps_max;
+            let step = round(&[1.0, 2.0, 5.0]).find(fits).unwrap_or(max);
+            (0..=(max / step - 1e-6).ceil() as u32).map(|it| f64::from(it) * step).collect()
         };
         Ruler { is_logarithmic: scale == Scale::Logarithmic, ticks, pixels }
     }
 
-    fn place(&self, value: f64) -> f64 {
+    fn to_pixel(&self, value: f64) -> f64 {
         let measure = |value: f64| if self.is_logarithmic { value.ln() } else { value };
         let first = if self.is_logarithmic { measure(self.ticks[0]) } else { 0.0 };
         let last = measure(self.ticks[self.ticks.len() - 1]);

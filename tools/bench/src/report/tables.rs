@@ -18,10 +18,10 @@ pub fn setup(run: &Run) -> String {
     let (clients, threads) = (counted(*clients, "client"), counted(*threads, "thread"));
     let durability = run.durability.iter().map(|it| format!(", durability {it}"));
     let cores = run.cores.iter().map(|it| format!(", {}", counted(*it, "core")));
-    let traits: String = durability.chain(cores).collect();
+    let properties: String = durability.chain(cores).collect();
     let seconds = digits(run.stages.iter().map(|stage| stage.seconds).sum());
     format!(
-        "{server} at {at}{tls}{traits}\n{workload}\n\
+        "{server} at {at}{tls}{properties}\n{workload}\n\
          {clients}, pipeline {pipeline}, {threads} on {io}\n{}, {seconds} s measured in {}",
         date(run.started_unix_s),
         counted(run.stages.len(), "stage")
@@ -41,8 +41,8 @@ pub fn stages(run: &Run) -> Table {
     let mut table = vec![head.concat().into_iter().map(Into::into).collect()];
     for stage in &run.stages {
         let sum = (stage.operations.len() > 1).then_some(&stage.all);
-        for (place, figures) in sum.into_iter().chain(&stage.operations).enumerate() {
-            let load = if place == 0 { title(stage) } else { String::new() };
+        for (index, figures) in sum.into_iter().chain(&stage.operations).enumerate() {
+            let load = if index == 0 { title(stage) } else { String::new() };
             let mut row = vec![load, figures.name.clone(), count(figures.per_second)];
             row.extend(figures.latencies_us().map(|it| it.map_or(NONE.into(), time)));
             row.extend([figures.misses, figures.errors].map(|it| it.to_string()));
@@ -57,9 +57,9 @@ pub fn notes(run: &Run) -> Vec<String> {
     let mut notes = Vec::new();
     for stage in &run.stages {
         let mut note = |text: String| notes.push(format!("{}: {text}", title(stage)));
-        if let Some(here) = stage.cpu_us(Some(stage.client_processors)) {
-            let there = stage.cpu_us(stage.server_processors).map_or("unknown".into(), time);
-            note(format!("CPU an operation: server {there}, generator {}", time(here)));
+        if let Some(client_cpu) = stage.cpu_us(Some(stage.client_processors)) {
+            let server_cpu = stage.cpu_us(stage.server_processors).map_or("unknown".into(), time);
+            note(format!("CPU an operation: server {server_cpu}, generator {}", time(client_cpu)));
         }
         if stage.client_processors > BUSY_SHARE * run.threads as f64 {
             note("the generator was busy all the time; more --threads may show more".into());
@@ -86,7 +86,7 @@ pub fn notes(run: &Run) -> Vec<String> {
         notes.push(format!("{when}: {}, {}", event.kind.name(), event.text));
     }
     notes.extend(run.events.get(20).map(|_| format!("{} events in all", run.events.len())));
-    notes.extend(verdict(run).filter(|it| it.0).map(|it| it.1));
+    notes.extend(verify_result(run).filter(|it| it.0).map(|it| it.1));
     notes
 }
 
@@ -100,14 +100,14 @@ fn why_unsent(run: &Run, stage: &Stage) -> &'static str {
 }
 
 /// Whether `--verify` has passed, and its sentence.
-fn verdict(run: &Run) -> Option<(bool, String)> {
-    let found = run.verification.as_ref()?;
-    let verdict = match (found.violations, found.keys_unread) {
+fn verify_result(run: &Run) -> Option<(bool, String)> {
+    let findings = run.verification.as_ref()?;
+    let verdict = match (findings.violations, findings.keys_unread) {
         (0, 0) => "ok".into(),
         (0, unread) => format!("INCOMPLETE, {unread} keys were not read back"),
         (violations, _) => format!("FAILED, {violations} wrong values"),
     };
-    let (reads, writes) = (found.reads_checked, found.writes_in_doubt);
+    let (reads, writes) = (findings.reads_checked, findings.writes_in_doubt);
     let text = format!("verify: {verdict}; {reads} reads checked, {writes} writes in doubt");
     Some((verdict == "ok", text))
 }
@@ -127,8 +127,8 @@ pub fn alarms(run: &Run) -> Vec<String> {
         alarms.push(format!("{}: {alarm}", title(stage)));
     }
     alarms.extend(run.interrupted.then(|| "the run was interrupted".into()));
-    alarms.extend(verdict(run).filter(|it| !it.0).map(|it| it.1));
-    let examples = run.verification.iter().flat_map(|found| &found.examples);
+    alarms.extend(verify_result(run).filter(|it| !it.0).map(|it| it.1));
+    let examples = run.verification.iter().flat_map(|findings| &findings.examples);
     alarms.extend(examples.map(|example| format!("verify: {example}")));
     alarms
 }
@@ -166,22 +166,22 @@ pub fn comparison(runs: &[Run]) -> Option<(Table, Vec<String>)> {
             table.push(vec![std::mem::take(&mut load), name.into(), a, b, ratio]);
         };
         row("ops/s", [a, b].map(|it| Some(it.all.per_second)), count);
-        for (place, name) in Figures::LATENCIES.iter().enumerate() {
-            row(name, [a, b].map(|it| it.all.latencies_us()[place]), time);
+        for (index, name) in Figures::LATENCIES.iter().enumerate() {
+            row(name, [a, b].map(|it| it.all.latencies_us()[index]), time);
         }
         if let both @ [Some(_), Some(_)] = [a, b].map(|it| it.cpu_us(it.server_processors)) {
             row("server CPU an operation", both, time);
         }
         row("errors", [a, b].map(|it| Some(it.all.errors as f64)), count);
     }
-    Some((table, [setups_differ(first, second), stages_differ(first, second)].concat()))
+    Some((table, [setup_differences(first, second), stage_differences(first, second)].concat()))
 }
 
 /// A name, and the value of a run if it is known.
-type Trait = (&'static str, fn(&Run) -> Option<String>);
+type SetupProperty = (&'static str, fn(&Run) -> Option<String>);
 
-fn setups_differ(first: &Run, second: &Run) -> Vec<String> {
-    let traits: [Trait; 8] = [
+fn setup_differences(first: &Run, second: &Run) -> Vec<String> {
+    let properties: [SetupProperty; 8] = [
         ("durability", |it| it.durability.clone()),
         ("the server's cores", |it| Some(it.cores?.to_string())),
         ("workload", |it| Some(format!("`{}`", it.workload))),
@@ -193,15 +193,15 @@ fn setups_differ(first: &Run, second: &Run) -> Vec<String> {
             it.stages.first().filter(|_| !it.interrupted).map(|it| time(it.seconds * 1e6))
         }),
     ];
-    let unlike = traits.iter().filter_map(|(name, value)| {
+    let differences = properties.iter().filter_map(|(name, value)| {
         let (a, b) = (value(first)?, value(second)?);
         (a != b).then(|| format!("the runs differ in {name}: {a} and {b}"))
     });
-    unlike.collect()
+    differences.collect()
 }
 
 /// Stages match if they have the same rate, or the same share of their last closed loop.
-fn stages_differ(first: &Run, second: &Run) -> Vec<String> {
+fn stage_differences(first: &Run, second: &Run) -> Vec<String> {
     let shorter = if first.stages.len() < second.stages.len() { first } else { second };
     let mut differ = first.stages.len() != second.stages.len() && !shorter.interrupted;
     let (mut notes, mut peaks) = (Vec::new(), [0.0; 2]);

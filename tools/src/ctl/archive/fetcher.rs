@@ -37,55 +37,57 @@ impl Fetcher {
         let settings = Settings::default();
         let new = |shard| Replay::new(plan, shard, &settings, hasher.clone());
         let mut replays: Vec<_> = (0..plan.images.len() as u16).map(new).collect();
-        // The shards take turns, so that each thread has work.
+        // Interleave the shards' parts, so that each batch has work for every thread.
         let mut parts: Vec<_> =
             plan.images.iter().flat_map(|image| image.parts.iter().enumerate()).collect();
         parts.sort_unstable();
         let names = parts.into_iter().map(|(_, name)| name.clone()).chain(plan.log_objects());
         self.read("restoring", names, |objects| {
             let bodies = objects.into_iter().collect::<Result<Vec<_>, _>>()?;
-            let take =
+            let apply =
                 |replay: &mut Replay<'_>| bodies.iter().try_for_each(|body| replay.take(body));
-            parallel::map(replays.iter_mut(), parallel::processors(), take).collect()
+            parallel::map(replays.iter_mut(), parallel::processors(), apply).collect()
         })?;
         replays.into_iter().map(|replay| replay.finish().map_err(Error::msg)).collect()
     }
 
-    /// Passes the verified bodies to `take` in order, in batches.
+    /// Passes the verified bodies to `on_batch` in order, in batches.
     pub fn read(
         &self,
         activity: &'static str,
         mut names: impl Iterator<Item = String>,
-        mut take: impl FnMut(Vec<archive::Result<Vec<u8>>>) -> archive::Result<()>,
+        mut on_batch: impl FnMut(Vec<archive::Result<Vec<u8>>>) -> archive::Result<()>,
     ) -> Result<()> {
         let style = ProgressStyle::with_template("{msg} {wide_bar} {pos}/{len} objects {eta}")?;
         let bar =
             ProgressBar::new(names.size_hint().0 as u64).with_style(style).with_message(activity);
-        let at_once = if self.megabytes_per_second.is_some() { 1 } else { REQUESTS_MAX };
+        let concurrency = if self.megabytes_per_second.is_some() { 1 } else { REQUESTS_MAX };
         loop {
-            let next: Vec<String> = names.by_ref().take(at_once).collect();
+            let next: Vec<String> = names.by_ref().take(concurrency).collect();
             if next.is_empty() {
                 return Ok(());
             }
-            take(parallel::map(next.iter(), next.len(), |name| self.body(name)).collect())
-                .map_err(Error::msg)?;
+            on_batch(
+                parallel::map(next.iter(), next.len(), |name| self.fetch_body(name)).collect(),
+            )
+            .map_err(Error::msg)?;
             bar.inc(next.len() as u64);
         }
     }
 
-    fn body(&self, name: &str) -> archive::Result<Vec<u8>> {
-        let kept = self.cache.as_ref().and_then(|cache| cache.get(name, None).ok()?);
-        if let Some(Ok(body)) = kept.map(|bytes| object::body(name, &bytes)) {
+    fn fetch_body(&self, name: &str) -> archive::Result<Vec<u8>> {
+        let cached = self.cache.as_ref().and_then(|cache| cache.get(name, None).ok()?);
+        if let Some(Ok(body)) = cached.map(|bytes| object::body(name, &bytes)) {
             return Ok(body);
         }
-        let (began, mut answer) = (Instant::now(), self.store.get(name, None));
+        let (began, mut response) = (Instant::now(), self.store.get(name, None));
         for attempt in 1..ATTEMPTS {
-            if answer.is_err() {
+            if response.is_err() {
                 std::thread::sleep(Duration::from_millis(100 << attempt));
-                answer = self.store.get(name, None);
+                response = self.store.get(name, None);
             }
         }
-        let bytes = answer?.ok_or_else(|| format!("the object {name} is missing"))?;
+        let bytes = response?.ok_or_else(|| format!("the object {name} is missing"))?;
         let body = object::body(name, &bytes)?;
         self.cache.iter().try_for_each(|cache| cache.create(name, &bytes).map(drop))?;
         if let Some(rate) = self.megabytes_per_second {

@@ -60,7 +60,7 @@ impl Location {
         self.open_with_keys().map(|(store, catalogue, _)| (store, catalogue))
     }
 
-    /// The same, with the keys of an encrypted archive.
+    /// Like `open`, and also returns the keys of an encrypted archive.
     pub fn open_with_keys(&self) -> Result<Opened> {
         let (store, archive) = (self.store.open(&self.archive)?, &self.archive);
         let needed = ArchiveKeys::needed_by(&*store).map_err(Error::msg)?;

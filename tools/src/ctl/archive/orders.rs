@@ -1,4 +1,5 @@
-//! Sends archive commands to a server, and waits for their results.
+//! Asks a server for a mark (named restore point) or a rehearsal (test restore), and waits for the
+//! result.
 
 use std::io::Write;
 use std::time::Duration;
@@ -13,12 +14,12 @@ use super::time;
 use crate::ctl::client::{Server, command};
 use crate::ctl::status::Info;
 
-const PAUSE: Duration = Duration::from_millis(200);
-const MARK_PAUSES_MAX: usize = 300;
-/// Pauses between polls of the store, each of which may call a key service.
-const BASE_LOOK_PAUSES: usize = 5;
-/// Pauses allowed for a failed store or leader to recover.
-const MARK_RETRY_PAUSES: usize = 75;
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const MARK_POLLS_MAX: usize = 300;
+/// Polls of the server between checks of the store, each of which may call a key service.
+const POLLS_PER_STORE_CHECK: usize = 5;
+/// Polls allowed for a failed store or leader to recover.
+const MARK_RETRY_POLLS: usize = 75;
 
 pub fn mark(
     location: &Location,
@@ -27,35 +28,35 @@ pub fn mark(
     out: &mut impl Write,
 ) -> Result<bool> {
     let find = |catalogue: Catalogue| catalogue.marks.into_iter().find(|mark| mark.0 == name);
-    for pauses in 1..=MARK_PAUSES_MAX {
+    for polls in 1..=MARK_POLLS_MAX {
         // A follower learns of a base backup only at its next poll, up to a minute later.
         let has_base = || location.open().is_ok_and(|(_, catalogue)| catalogue.is_whole());
-        let awaits = command(server, &["INFO", "archive"])?.contains("archive_status:awaits_base");
-        if !awaits || pauses % BASE_LOOK_PAUSES == 0 && has_base() {
+        let awaits_base =
+            command(server, &["INFO", "archive"])?.contains("archive_status:awaits_base");
+        if !awaits_base || polls % POLLS_PER_STORE_CHECK == 0 && has_base() {
             break;
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(POLL_INTERVAL);
     }
     let (store, before) = location.open()?;
     if !before.is_whole() {
-        bail!("the archive awaits a base, so this moment could not be restored");
+        bail!("the archive has no base backup yet, so this moment could not be restored");
     }
     check_presence(&*store, &before)?;
     check_owner(location, &before, server)?;
     if let Some((_, point)) = find(before) {
         bail!("this mark exists, at {}. Choose another name", time::utc(point.time_ms));
     }
-    order_mark(server, name)?;
-    for pauses in 0..MARK_PAUSES_MAX {
-        std::thread::sleep(PAUSE);
+    request_mark(server, name)?;
+    for polls in 0..MARK_POLLS_MAX {
+        std::thread::sleep(POLL_INTERVAL);
         if let Some((_, point)) = Catalogue::fetch(&*store).map_err(Error::msg)?.and_then(find) {
             writeln!(out, "{name} is restorable: {}", time::both(point.time_ms))?;
             return Ok(true);
         }
         let info = command(server, &["INFO", "archive"])?;
         let error = info.lines().find_map(|line| line.strip_prefix("archive_last_error:"));
-        if let Some(error) = error.filter(|error| !error.is_empty() && pauses >= MARK_RETRY_PAUSES)
-        {
+        if let Some(error) = error.filter(|error| !error.is_empty() && polls >= MARK_RETRY_POLLS) {
             writeln!(out, "the mark has not reached {}: {error}", location.archive)?;
             return Ok(false);
         }
@@ -83,15 +84,15 @@ fn check_owner(location: &Location, catalogue: &Catalogue, server: &Server) -> R
 }
 
 /// Retries during a failover, whose error means that no mark was made.
-fn order_mark(server: &Server, name: &str) -> Result<()> {
-    let mut pauses = 0;
+fn request_mark(server: &Server, name: &str) -> Result<()> {
+    let mut polls = 0;
     while let Err(error) = command(server, &["ARCHIVE", "MARK", name]) {
         let text = error.root_cause().to_string();
-        if !text.contains("no cut: this node") || pauses == MARK_RETRY_PAUSES {
+        if !text.contains("no cut: this node") || polls == MARK_RETRY_POLLS {
             return Err(error);
         }
-        pauses += 1;
-        std::thread::sleep(PAUSE);
+        polls += 1;
+        std::thread::sleep(POLL_INTERVAL);
     }
     Ok(())
 }
@@ -119,6 +120,6 @@ pub fn rehearse(server: &Server, out: &mut impl Write) -> Result<bool> {
             }
             return Ok(is_ok);
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }

@@ -1,4 +1,5 @@
-//! The feed's operation and arguments for each effect. A user's rules are never included.
+//! Converts each effect (logged change) to the feed's operation and arguments. A user's rules are
+//! never included.
 
 use anyhow::{Context, Result};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -23,10 +24,10 @@ pub const NAMES: &str = "del set append setrange expire persist put rename flush
 type Operation = (&'static str, Json);
 
 /// `None` for internal effects. `slots` are the first and last of the effect's shard.
-pub fn of(effect: &Effect<'_>, slots: [u16; 2]) -> Result<Option<Operation>> {
+pub fn from_effect(effect: &Effect<'_>, slots: [u16; 2]) -> Result<Option<Operation>> {
     Ok(Some(match effect.change {
         Change::Cut { .. } => return Ok(None),
-        Change::System(record) => return Ok(of_record(effect, record)),
+        Change::System(record) => return Ok(from_system_record(effect, record)),
         Change::Delete => ("del", json!({})),
         Change::SetString(value) => ("set", json!({"value": text(value)})),
         Change::SetStringExpiring { at_ms, value } => {
@@ -41,7 +42,7 @@ pub fn of(effect: &Effect<'_>, slots: [u16; 2]) -> Result<Option<Operation>> {
         Change::Persist => ("persist", json!({})),
         Change::Put { at_ms, image } => {
             let value = engine::image::read(image, &EncodingLimits::default(), &random_hasher())?;
-            let (kind, value) = whole(value.view());
+            let (kind, value) = value_to_json(value.view());
             let expiry = (at_ms != -1).then(|| ("expires_ms", at_ms.into()));
             ("put", [("type", kind.into()), ("value", value)].into_iter().chain(expiry).collect())
         }
@@ -71,7 +72,7 @@ pub fn of(effect: &Effect<'_>, slots: [u16; 2]) -> Result<Option<Operation>> {
         Change::SetRemove(member) => ("srem", json!({"member": text(member)})),
         Change::SortedSetAdd { score, member } => ("zadd", scored((member, score))),
         Change::SortedSetRemove(member) => ("zrem", json!({"member": text(member)})),
-        Change::Stream(edit) => of_stream(edit.unpack()),
+        Change::Stream(edit) => from_stream_edit(edit.unpack()),
         Change::Extension { id, edit } if id == documents::TYPE.id => {
             ("json", json!({"edits": document::edits(edit).context("invalid JSON edit")?}))
         }
@@ -95,7 +96,7 @@ fn scored((member, score): (&[u8], f64)) -> Json {
     json!({"member": text(member), "score": text(format_double(score).as_bytes())})
 }
 
-fn of_record(effect: &Effect<'_>, record: Option<&[u8]>) -> Option<Operation> {
+fn from_system_record(effect: &Effect<'_>, record: Option<&[u8]>) -> Option<Operation> {
     Some(match (Section::from_number(effect.db)?, effect.key) {
         (Section::Users, name) => ("user", json!({"name": text(name)})),
         (Section::Libraries, name) => {
@@ -121,7 +122,7 @@ fn index_definition(mut record: &[u8]) -> Json {
 }
 
 /// The name of a value's type, and its content.
-fn whole(value: ValueRef<'_>) -> (&'static str, Json) {
+fn value_to_json(value: ValueRef<'_>) -> (&'static str, Json) {
     let field = |(name, value), at_ms: Option<i64>| {
         let expiry = at_ms.map(|at_ms| ("expires_ms", at_ms.into()));
         Json::from_iter([("field", text(name)), ("value", text(value))].into_iter().chain(expiry))
@@ -143,7 +144,7 @@ fn whole(value: ValueRef<'_>) -> (&'static str, Json) {
         ValueRef::Stream(stream) => {
             let mut edits = Vec::new();
             stream.for_each_edit(|edit| {
-                let (op, args) = of_stream(edit);
+                let (op, args) = from_stream_edit(edit);
                 edits.push(json!({"op": op, "args": args}));
             });
             ("stream", edits.into())
@@ -160,7 +161,7 @@ fn sorted<T: Ord>(items: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
     std::collections::BTreeSet::from_iter(items).into_iter()
 }
 
-fn of_stream(edit: Edit<'_>) -> Operation {
+fn from_stream_edit(edit: Edit<'_>) -> Operation {
     let list = |ids: Ids<'_>| Json::from_iter(ids.iter().map(|id| id.to_string()));
     let pending = |deliveries: Sequence<'_, Delivery>| {
         Json::from_iter(deliveries.iter().map(|Delivery { id, at_ms, count }| {

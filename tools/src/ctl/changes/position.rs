@@ -1,4 +1,5 @@
-//! The file in which the feed saves its last complete cut.
+//! The file in which the change feed saves its last complete cut (a point that is consistent across
+//! all shards).
 
 use std::fs::File;
 use std::io::{ErrorKind, Read, Write};
@@ -31,7 +32,7 @@ struct Position {
 
 impl Position {
     fn new(source: &Source, Point { number, object, time_ms, .. }: Point) -> Position {
-        Position { data: source.data.clone(), cut: number, object, time_ms }
+        Position { data: source.data_id.clone(), cut: number, object, time_ms }
     }
 }
 
@@ -57,11 +58,12 @@ impl PositionFile {
         };
         let position: Position = serde_json::from_str(text.trim_start_matches('\u{feff}'))
             .with_context(|| format!("{path} is not a position; delete it, and give --from"))?;
-        ensure!(position.data == source.data, "{path} is a position in other data");
+        ensure!(position.data == source.data_id, "{path} is a position in other data");
         let foreign = format!("{path} names a cut that this archive does not have");
         ensure!(position.object <= catalogue.object, foreign);
         let head = source.request(|store| Head::fetch(store, position.object));
-        let mut cuts = head.map_err(|it| source.explain(it, position.time_ms))?.cuts.into_iter();
+        let mut cuts =
+            head.map_err(|it| source.explain_gap(it, position.time_ms))?.cuts.into_iter();
         cuts.find(|cut| Position::new(source, cut.point) == position).context(foreign).map(Some)
     }
 
@@ -82,11 +84,11 @@ impl PositionFile {
     }
 
     fn replace(&self, line: &str) -> std::io::Result<()> {
-        let draft = with_suffix(&self.path, ".new");
-        let mut file = File::create(&draft)?;
+        let temporary = with_suffix(&self.path, ".new");
+        let mut file = File::create(&temporary)?;
         file.write_all(line.as_bytes())?;
         file.sync_all()?;
-        std::fs::rename(draft, &self.path)?;
+        std::fs::rename(temporary, &self.path)?;
         self.path.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())
     }
 }

@@ -1,5 +1,8 @@
 //! Reads an archive for the feed and the mirror: retries the store, observes a seal, and explains
 //! gaps.
+//!
+//! It reads cut by cut; a cut is consistent across all shards. A seal is the cut at which a
+//! promoted standby took over.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +24,7 @@ pub const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
 pub struct Source {
     pub store: Arc<dyn ObjectStore>,
     /// The id of the data.
-    pub data: String,
+    pub data_id: String,
     /// Failed requests are repeated without limit.
     pub retries: bool,
     pub ignores_seal: bool,
@@ -91,8 +94,8 @@ impl Source {
 
     pub fn catalogue(&self) -> Result<Catalogue> {
         self.request(|store| {
-            let own = Catalogue::fetch(store)?.filter(|it| it.cluster == self.data);
-            own.ok_or(String::from("the archive is empty, or belongs to other data"))
+            let matching = Catalogue::fetch(store)?.filter(|it| it.cluster == self.data_id);
+            matching.ok_or(String::from("the archive is empty, or belongs to other data"))
         })
     }
 
@@ -111,14 +114,14 @@ impl Source {
 
     pub fn tail(&self, catalogue: &Catalogue, after: &Cut) -> Result<Tail> {
         let cursor = self.request(|store| Cursor::after(store, catalogue, after));
-        let cursor = cursor.map_err(|error| self.explain(error, after.point.time_ms))?;
-        let reader = Reader::new(&self.data, cursor, after.indexes.clone());
+        let cursor = cursor.map_err(|error| self.explain_gap(error, after.point.time_ms))?;
+        let reader = Reader::new(&self.data_id, cursor, after.indexes.clone());
         let (source, point) = (self.clone(), after.point);
         Ok(Tail { source, reader, point, seal: None, checked_object: None })
     }
 
     /// Adds the times to a gap.
-    pub fn explain(&self, error: anyhow::Error, after_ms: i64) -> anyhow::Error {
+    pub fn explain_gap(&self, error: anyhow::Error, after_ms: i64) -> anyhow::Error {
         if !is_gap(&error) {
             return error;
         }
@@ -139,14 +142,14 @@ impl Tail {
         if let Some(seal) = self.seal.filter(|seal| seal.cut <= self.point.number) {
             return Ok(Next::Sealed(seal));
         }
-        let cut = cut.map_err(|error| self.source.explain(error, self.point.time_ms))?;
+        let cut = cut.map_err(|error| self.source.explain_gap(error, self.point.time_ms))?;
         Ok(cut.map_or(Next::Idle, Next::Cut))
     }
 
     /// Visits the entries of the cut that [`Tail::peek`] returned.
     pub fn read(&mut self, cut: &Cut, mut visit: impl FnMut(&Entry) -> Result<()>) -> Result<()> {
         while let Some(entries) = (self.source.request(|store| self.reader.next_entries(store)))
-            .map_err(|error| self.source.explain(error, self.point.time_ms))?
+            .map_err(|error| self.source.explain_gap(error, self.point.time_ms))?
         {
             entries.iter().try_for_each(&mut visit)?;
         }

@@ -81,7 +81,7 @@ pub struct Scan {
 pub fn slow_commands(nodes: &mut Nodes) -> Table<SlowCommand> {
     let all = nodes.infos().map(|(node, _)| node).collect();
     let fetch = |node| {
-        let entries = nodes.ask(node, &["SLOWLOG", "GET", "128"])?.items()?;
+        let entries = nodes.query(node, &["SLOWLOG", "GET", "128"])?.items()?;
         entries.into_iter().map(|entry| slow_command(node, entry)).collect()
     };
     Table::collect(all, fetch, |row: &SlowCommand| row.duration_us)
@@ -92,12 +92,12 @@ fn slow_command(node: u64, entry: Value) -> Result<SlowCommand> {
     let mut next = || parts.next().context(UNEXPECTED);
     let (unix_s, duration_us) = (next()?.number()?, next()?.number()?);
     let words = next()?.items()?.into_iter().map(Value::bytes).collect::<Result<Vec<_>>>()?;
-    let (client, client_name) = (next()?.text()?, shown(&next()?.bytes()?));
+    let (client, client_name) = (next()?.text()?, printable(&next()?.bytes()?));
     Ok(SlowCommand {
         node,
         unix_s,
         duration_us,
-        command: shown(&words.join(&b' ')),
+        command: printable(&words.join(&b' ')),
         client,
         client_name,
     })
@@ -106,15 +106,15 @@ fn slow_command(node: u64, entry: Value) -> Result<SlowCommand> {
 pub fn hot_keys(nodes: &mut Nodes) -> Table<HotKey> {
     let leaders = nodes.leaders().map(|(node, _)| node).collect();
     let fetch = |node| {
-        let report = nodes.ask(node, &["HOTKEYS", "GET"])?.items().unwrap_or_default().pop();
-        let mut report = map(report);
+        let report = nodes.query(node, &["HOTKEYS", "GET"])?.items().unwrap_or_default().pop();
+        let mut report = parse_map(report);
         let [mut cpu, mut net] =
-            ["by-cpu-time-us", "by-net-bytes"].map(|it| map(report.remove(it)));
+            ["by-cpu-time-us", "by-net-bytes"].map(|it| parse_map(report.remove(it)));
         let keys: BTreeSet<String> = cpu.keys().chain(net.keys()).cloned().collect();
         let row = |key: String| HotKey {
             node,
-            cpu_us: take(&mut cpu, &key),
-            bytes: take(&mut net, &key),
+            cpu_us: take_number(&mut cpu, &key),
+            bytes: take_number(&mut net, &key),
             key,
         };
         Ok(keys.into_iter().map(row).collect())
@@ -155,7 +155,7 @@ impl Scan {
         let began = Instant::now();
         for _ in (0..SCAN_BATCHES_MAX).take_while(|_| began.elapsed() < SCAN_TIME_MAX) {
             let Some((node, db, cursor)) = self.remaining.pop() else { return };
-            match nodes.peer(node).and_then(|peer| self.step(peer, (node, db), &cursor)) {
+            match nodes.peer(node).and_then(|peer| self.scan_batch(peer, (node, db), &cursor)) {
                 Ok(next) => self.remaining.extend((next != "0").then_some((node, db, next))),
                 Err(error) if is_transient(&error) => {
                     return self.remaining.push((node, db, cursor));
@@ -170,7 +170,7 @@ impl Scan {
         let fetch = |(&(node, db), keys): (&(u64, u16), &BTreeSet<Vec<u8>>)| {
             let mut rows = Vec::new();
             for (key, reply) in
-                keys.iter().zip(ask_each(nodes.peer(node)?, db, &["XINFO", "GROUPS"], keys)?)
+                keys.iter().zip(query_each(nodes.peer(node)?, db, &["XINFO", "GROUPS"], keys)?)
             {
                 // The stream may have been deleted.
                 let groups = if is_denied(&reply) {
@@ -178,11 +178,11 @@ impl Scan {
                 } else {
                     reply.items().unwrap_or_default()
                 };
-                for mut group in groups.into_iter().map(Some).map(map) {
-                    let name = shown(&group.remove("name").context(UNEXPECTED)?.bytes()?);
+                for mut group in groups.into_iter().map(Some).map(parse_map) {
+                    let name = printable(&group.remove("name").context(UNEXPECTED)?.bytes()?);
                     let [consumers, pending, lag] =
-                        ["consumers", "pending", "lag"].map(|it| take(&mut group, it));
-                    rows.push(Group { db, stream: shown(key), name, consumers, pending, lag });
+                        ["consumers", "pending", "lag"].map(|it| take_number(&mut group, it));
+                    rows.push(Group { db, stream: printable(key), name, consumers, pending, lag });
                 }
             }
             Ok(rows)
@@ -193,17 +193,22 @@ impl Scan {
     }
 
     /// Returns the next cursor.
-    fn step(&mut self, peer: &mut Peer, (node, db): (u64, u16), cursor: &str) -> Result<String> {
+    fn scan_batch(
+        &mut self,
+        peer: &mut Peer,
+        (node, db): (u64, u16),
+        cursor: &str,
+    ) -> Result<String> {
         let [next, keys] =
-            ask_each(peer, db, &["SCAN", cursor, "COUNT"], [SCAN_COUNT])?.remove(0).pair()?;
+            query_each(peer, db, &["SCAN", cursor, "COUNT"], [SCAN_COUNT])?.remove(0).pair()?;
         let keys = keys.items()?.into_iter().map(Value::bytes).collect::<Result<Vec<_>>>()?;
-        let sizes = ask_each(peer, db, &["MEMORY", "USAGE"], &keys)?;
-        let kinds = ask_each(peer, db, &["TYPE"], &keys)?;
+        let sizes = query_each(peer, db, &["MEMORY", "USAGE"], &keys)?;
+        let kinds = query_each(peer, db, &["TYPE"], &keys)?;
         self.scanned += keys.len();
         for ((key, size), kind) in keys.into_iter().zip(sizes).zip(kinds) {
             self.denied += usize::from(is_denied(&size) || is_denied(&kind));
             let (Ok(bytes), Ok(kind)) = (size.number(), kind.text()) else { continue };
-            let row = BigKey { db, key: shown(&key), kind, bytes };
+            let row = BigKey { db, key: printable(&key), kind, bytes };
             if row.kind == "stream" {
                 self.has_more_streams =
                     self.streams.values().map(BTreeSet::len).sum::<usize>() >= STREAMS_MAX;
@@ -223,7 +228,7 @@ impl Scan {
 }
 
 /// Runs a command once for each last argument. The connection is in database 0 afterwards.
-fn ask_each(
+fn query_each(
     peer: &mut Peer,
     db: u16,
     command: &[&str],
@@ -254,21 +259,25 @@ fn is_denied(reply: &Value) -> bool {
 }
 
 /// Reads an array of alternating names and values.
-fn map(reply: Option<Value>) -> BTreeMap<String, Value> {
+fn parse_map(reply: Option<Value>) -> BTreeMap<String, Value> {
     let mut items = reply.and_then(|it| it.items().ok()).unwrap_or_default().into_iter();
-    std::iter::from_fn(|| Some((shown(&items.next()?.bytes().ok()?), items.next()?))).collect()
+    std::iter::from_fn(|| Some((printable(&items.next()?.bytes().ok()?), items.next()?))).collect()
 }
 
-fn take(map: &mut BTreeMap<String, Value>, name: &str) -> Option<i64> {
+fn take_number(map: &mut BTreeMap<String, Value>, name: &str) -> Option<i64> {
     map.remove(name)?.number().ok()
 }
 
 /// Shortens a client's bytes, and makes invisible characters visible. Templates escape HTML.
-fn shown(bytes: &[u8]) -> String {
+fn printable(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes[..bytes.len().min(SHOWN_BYTES_MAX)].utf8_chunks() {
-        for sign in chunk.valid().chars() {
-            if sign.is_ascii_graphic() { text.push(sign) } else { text.extend(sign.escape_debug()) }
+        for character in chunk.valid().chars() {
+            if character.is_ascii_graphic() {
+                text.push(character)
+            } else {
+                text.extend(character.escape_debug())
+            }
         }
         text.extend(chunk.invalid().escape_ascii().map(char::from));
     }

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use super::nodes::Nodes;
 use super::snapshot::{NodeView, Snapshot};
-use crate::ctl::status::{Info, duration, refusal};
+use crate::ctl::status::{Info, duration, write_refusal};
 
 const CERTIFICATE_WARNING_S: i64 = 14 * 86_400;
 
@@ -55,18 +55,18 @@ impl Health {
         let tls = if nodes.seed.tls.is_some() { " --tls" } else { "" };
         let at = |address: &str| format!("--at {}{tls}", quote(address));
         let source = at(&snapshot.at);
-        let down = snapshot.shards.iter().filter(|shard| shard.leader.is_none()).count();
+        let leaderless = snapshot.shards.iter().filter(|shard| shard.leader.is_none()).count();
         if snapshot.shards.is_empty() {
             let detail = "The nodes are down or starting, or the console cannot reach them.";
             health.add(Bad, "No node reports the cluster's state", detail, "status", &source);
-        } else if down > 0 {
-            health.explain_outage(snapshot, down, &source);
+        } else if leaderless > 0 {
+            health.explain_outage(snapshot, leaderless, &source);
         }
-        let is_led = down == 0 && !snapshot.shards.is_empty();
+        let has_leaders = leaderless == 0 && !snapshot.shards.is_empty();
         for node in &snapshot.nodes {
-            health.check_member(node, is_led, &source, &at(&node.address));
+            health.check_member(node, has_leaders, &source, &at(&node.address));
             if let Some(info) = &nodes.peers[&node.id].info {
-                health.check_server(node.id, info, is_led, &at(&node.address));
+                health.check_server(node.id, info, has_leaders, &at(&node.address));
             }
         }
         for (kind, text) in &snapshot.differences {
@@ -76,8 +76,10 @@ impl Health {
                 _ => {}
             }
         }
-        health.check_archive(nodes, is_led, &source);
-        if let Some((state, is_well)) = nodes.source_info().and_then(crate::ctl::status::standby) {
+        health.check_archive(nodes, has_leaders, &source);
+        if let Some((state, is_well)) =
+            nodes.source_info().and_then(crate::ctl::status::standby_state)
+        {
             let level = if is_well { Note } else { Warn };
             health.add(level, "This database is read-only", &state, "status", &source);
         }
@@ -85,8 +87,8 @@ impl Health {
         health.findings.sort_by_key(|finding| finding.level);
         (health.level, health.title) = match health.findings.first().map(|it| it.level) {
             _ if snapshot.shards.is_empty() => (Bad, "Unreachable"),
-            _ if down == snapshot.shards.len() => (Bad, "Unavailable"),
-            _ if down > 0 => (Bad, "Partly unavailable"),
+            _ if leaderless == snapshot.shards.len() => (Bad, "Unavailable"),
+            _ if leaderless > 0 => (Bad, "Partly unavailable"),
             Some(Bad) => (Bad, "Impaired"),
             Some(Warn) => (Warn, "Degraded"),
             _ => (Good, "Healthy"),
@@ -99,13 +101,13 @@ impl Health {
         self.findings.push(Finding { level, title: title.into(), detail: detail.into(), command });
     }
 
-    fn explain_outage(&mut self, snapshot: &Snapshot, down: usize, at: &str) {
+    fn explain_outage(&mut self, snapshot: &Snapshot, leaderless: usize, at: &str) {
         let is_up = |id: &&u64| snapshot.nodes.iter().any(|node| node.id == **id && node.is_up);
         let known = snapshot.shards.iter().filter(|shard| !shard.voters.is_empty());
         let mut counted = known.map(|shard| (shard, shard.voters.iter().filter(is_up).count()));
         let scope = match snapshot.shards.len() {
-            all if all == down => "No node leads".into(),
-            all => format!("{down} of {all} shards have no leader"),
+            all if all == leaderless => "No node leads".into(),
+            all => format!("{leaderless} of {all} shards have no leader"),
         };
         let Some((shard, up)) = counted.find(|(shard, up)| *up <= shard.voters.len() / 2) else {
             let detail = "An election normally ends within seconds. If this lasts, check the \
@@ -131,14 +133,14 @@ impl Health {
         self.add(Note, "Only if those nodes are gone for good", &detail, action, "");
     }
 
-    fn check_member(&mut self, node: &NodeView, is_led: bool, source: &str, own: &str) {
+    fn check_member(&mut self, node: &NodeView, has_leaders: bool, source: &str, node_flags: &str) {
         let NodeView { id, address, error, .. } = node;
         let mut add = |level, what: &str, detail: &str, action: &str, at: &str| {
             self.add(level, &format!("Node {id} {what}"), detail, action, at)
         };
         let cause = format!("{address}: {error}.");
         match (node.is_up, error.is_empty()) {
-            (false, false) if is_led => {
+            (false, false) if has_leaders => {
                 let detail =
                     format!("{cause} Start it again. Remove it only if it is gone for good.");
                 add(Warn, "is down", &detail, &format!("remove-node {id}"), source);
@@ -146,7 +148,7 @@ impl Health {
             (false, false) => add(Warn, "is down", &cause, "nodes", source),
             (false, true) => {
                 let detail = "It runs, but has no link to its peers. Check its peer port and log.";
-                add(Warn, "is cut off", detail, "status", own);
+                add(Warn, "is cut off", detail, "status", node_flags);
             }
             (true, false) if is_denied(error) => {
                 let detail = format!("{cause} Log in again.");
@@ -186,14 +188,14 @@ impl Health {
         }
     }
 
-    fn check_server(&mut self, id: u64, info: &Info, is_led: bool, at: &str) {
+    fn check_server(&mut self, id: u64, info: &Info, has_leaders: bool, at: &str) {
         let mut add = |level, what: &str, detail: &str, action: &str| {
             self.add(level, &format!("Node {id} {what}"), detail, action, at)
         };
         let (text, number) =
             (|it| info.text(it).unwrap_or_default(), |it| info.number(it).unwrap_or(0));
         let is_near = |used, max| number(max) > 0 && number(used) as f64 > number(max) as f64 * 0.9;
-        if let Some(why) = refusal(info).filter(|why| !why.starts_with("NOT TAKEN")) {
+        if let Some(why) = write_refusal(info).filter(|why| !why.starts_with("NOT TAKEN")) {
             add(
                 if text("quoring_shards_led") == "0" { Warn } else { Bad },
                 "takes no writes",
@@ -206,7 +208,7 @@ impl Health {
         if is_near("connected_clients", "maxclients") {
             add(Warn, "is nearly out of connections", "Raise maxclients.", "status");
         }
-        if is_led && !["", "no"].contains(&text("quoring_unfit_to_lead")) {
+        if has_leaders && !["", "no"].contains(&text("quoring_unfit_to_lead")) {
             add(Warn, "is unfit to lead", text("quoring_unfit_to_lead"), "status");
         }
         if text("rdb_last_bgsave_status") == "err" {
@@ -228,7 +230,7 @@ impl Health {
         }
     }
 
-    fn check_archive(&mut self, nodes: &Nodes, is_led: bool, at: &str) {
+    fn check_archive(&mut self, nodes: &Nodes, has_leaders: bool, at: &str) {
         let Some(info) = nodes.source_info() else { return };
         let Ok(status) = info.text("archive_status") else {
             let detail = "Restart each node with --archive. Until then, take exports.";
@@ -249,13 +251,13 @@ impl Health {
             range,
             lag_s: info.number("archive_lag_seconds").unwrap_or(0),
             // A follower reads the catalogue only now and then.
-            is_current: is_current && is_led,
+            is_current: is_current && has_leaders,
         });
         let is_unrehearsed =
             |info: &Info| info.text("archive_rehearsal_status").ok() == Some("none");
         let waits = "Recent writes cannot be restored yet.";
         match status {
-            _ if !is_led => {}
+            _ if !has_leaders => {}
             "failing" => {
                 self.add(Warn, "The archive is failing", text("archive_last_error"), "status", at)
             }
@@ -302,13 +304,13 @@ impl Health {
 fn tolerance(Snapshot { shards, nodes, zones, .. }: &Snapshot) -> (Option<usize>, bool) {
     let spare = |lost: &dyn Fn(u64) -> bool| shards.iter().map(|it| it.spare_voters(lost)).min()?;
     let survives = |zone: &String| {
-        let is_there = |id| nodes.iter().any(|node| node.id == id && node.zone == *zone);
-        !zone.is_empty() && spare(&is_there).is_some()
+        let is_in_zone = |id| nodes.iter().any(|node| node.id == id && node.zone == *zone);
+        !zone.is_empty() && spare(&is_in_zone).is_some()
     };
     (spare(&|_| false), zones.iter().all(survives))
 }
 
-/// Operators paste commands into a shell.
+/// Quotes a word for a shell, into which operators paste the suggested commands.
 fn quote(word: &str) -> String {
     match word.chars().all(|sign| sign.is_ascii_alphanumeric() || ".:-_".contains(sign)) {
         true => word.into(),

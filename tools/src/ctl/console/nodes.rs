@@ -17,7 +17,7 @@ pub struct Nodes {
     pub seed: Server,
     cluster: String,
     pub peers: BTreeMap<u64, Peer>,
-    /// The last reply to NODES.
+    /// The member list: the last reply to NODES.
     pub roster: String,
     /// The node whose view is shown: the leader, or else the best connected.
     pub source: Option<u64>,
@@ -54,7 +54,7 @@ impl Nodes {
 
     fn open_at(seed: Server) -> Result<Nodes> {
         let mut peer = Peer { server: Some(seed.clone()), ..Peer::default() };
-        let (info, roster) = (peer.ask_info()?, peer.ask_roster()?);
+        let (info, roster) = (peer.fetch_info()?, peer.fetch_roster()?);
         let (cluster, peers) =
             (info.text("master_replid")?.into(), [(node_of(&info), peer)].into());
         Ok(Nodes { seed, cluster, peers, roster, source: None })
@@ -68,12 +68,12 @@ impl Nodes {
         ranked.sort_unstable();
         self.source = None;
         for (_, node) in ranked.into_iter().rev() {
-            match self.peer(node).and_then(Peer::ask_roster) {
+            match self.peer(node).and_then(Peer::fetch_roster) {
                 Ok(roster) => (self.roster, self.source) = (roster, Some(node)),
                 Err(error) if is_denied(&error.to_string()) => return false,
                 Err(_) => continue,
             }
-            self.follow_roster(addresses, node);
+            self.sync_peers(addresses, node);
             return true;
         }
         !self.peers.values().any(|peer| is_denied(&peer.error))
@@ -97,19 +97,19 @@ impl Nodes {
         self.peers.get(&self.source?)?.info.as_ref()
     }
 
-    pub fn ask_source(&mut self, words: &[&str]) -> Result<String> {
-        self.ask(self.source.context("No node answers.")?, words)?.text()
+    pub fn query_source(&mut self, args: &[&str]) -> Result<String> {
+        self.query(self.source.context("No node answers.")?, args)?.text()
     }
 
-    pub fn ask(&mut self, node: u64, words: &[impl AsRef<[u8]>]) -> Result<Value> {
-        self.peer(node)?.ask(words)
+    pub fn query(&mut self, node: u64, args: &[impl AsRef<[u8]>]) -> Result<Value> {
+        self.peer(node)?.query(args)
     }
 
     pub fn peer(&mut self, node: u64) -> Result<&mut Peer> {
         self.peers.get_mut(&node).context("the node was removed")
     }
 
-    fn follow_roster(&mut self, addresses: &Addresses, source: u64) {
+    fn sync_peers(&mut self, addresses: &Addresses, source: u64) {
         let seed = self.peers[&source].server.as_ref().unwrap_or(&self.seed);
         let members = addresses.resolve(seed, source, &self.roster);
         self.peers.retain(|node, _| members.contains_key(node));
@@ -128,7 +128,7 @@ impl Nodes {
         let threads = due.len();
         let poll = |(node, peer): (&u64, &mut Peer)| {
             let info = peer
-                .ask_info()
+                .fetch_info()
                 .and_then(|it| check_identity(&it, *node, &self.cluster).map(|()| it));
             peer.error =
                 info.as_ref().err().map_or(String::new(), |it| it.root_cause().to_string());
@@ -159,28 +159,28 @@ impl Peer {
             self.server.as_ref().context("its client address is unknown")?,
             TIMEOUT,
         )?;
-        // Without this optional right, NODES at a follower can wait for a dead leader.
+        // Without this optional permission, NODES at a follower can wait for a dead leader.
         link.send(&["READONLY"]).and_then(|()| link.read())?;
         exchange(&mut link).inspect(|_| self.link = Some(link))
     }
 
-    fn ask(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Value> {
+    fn query(&mut self, args: &[impl AsRef<[u8]>]) -> Result<Value> {
         let mut command = Vec::new();
-        crate::ctl::client::encode(&mut command, words);
+        crate::ctl::client::encode(&mut command, args);
         self.pipeline(&command, 1)?.remove(0).checked()
     }
 
-    fn ask_roster(&mut self) -> Result<String> {
-        match self.ask(&["NODES", "LIST"]) {
+    fn fetch_roster(&mut self) -> Result<String> {
+        match self.query(&["NODES", "LIST"]) {
             // Version 0.2 has no LIST.
-            Err(error) if error.to_string().contains("NODES takes") => self.ask(&["NODES"]),
+            Err(error) if error.to_string().contains("NODES takes") => self.query(&["NODES"]),
             reply => reply,
         }?
         .text()
     }
 
-    fn ask_info(&mut self) -> Result<Info> {
-        let info = Info::parse(&self.ask(&["INFO", "default", "stages"])?.text()?);
+    fn fetch_info(&mut self) -> Result<Info> {
+        let info = Info::parse(&self.query(&["INFO", "default", "stages"])?.text()?);
         if let (Err(_), Ok(why)) = (info.text("uptime_in_seconds"), info.text("quoring_waits_for"))
         {
             bail!("{why}");
@@ -190,13 +190,13 @@ impl Peer {
 }
 
 /// A part of an INFO field of the form `a=1,b=2`.
-pub fn part<'a>(info: &'a Info, field: &str, name: &str) -> Option<&'a str> {
+pub fn subfield<'a>(info: &'a Info, field: &str, name: &str) -> Option<&'a str> {
     info.text(field).ok()?.split(',').find_map(|part| part.strip_prefix(name)?.strip_prefix('='))
 }
 
 fn rank(node: u64, info: &Info) -> (bool, bool, usize) {
     let leader = info.number("quoring_leader").unwrap_or(node);
-    let links = (0..).map_while(|place| part(info, &format!("quoring_peer{place}"), "link"));
+    let links = (0..).map_while(|index| subfield(info, &format!("quoring_peer{index}"), "link"));
     (leader == node, leader != 0, links.filter(|link| *link == "up").count())
 }
 

@@ -99,7 +99,7 @@ impl Pages {
         }
         match page {
             "overview" | "events" => {
-                let reply = nodes.ask_source(&["NODES", "EVENTS"]).ok();
+                let reply = nodes.query_source(&["NODES", "EVENTS"]).ok();
                 data["events"] =
                     json!(reply.map(|it| events::parse(&it).rev().collect::<Vec<_>>()));
                 data["kinds"] = json!(events::KINDS);

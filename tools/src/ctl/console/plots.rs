@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::Serialize;
 
-use super::nodes::{Nodes, part};
+use super::nodes::{Nodes, subfield};
 use crate::ctl::status::{Info, bytes};
 
 const WINDOW_MS: i64 = 600_000;
@@ -88,7 +88,7 @@ impl History {
         let read = |info: &Info, name: &str| {
             info.text(name)
                 .ok()
-                .or_else(|| part(info, "stage_total_usec", name))?
+                .or_else(|| subfield(info, "stage_total_usec", name))?
                 .parse::<f64>()
                 .ok()
         };

@@ -1,4 +1,4 @@
-//! Routes requests, keeps logins, and keeps other web pages out.
+//! Routes requests, keeps login sessions, and rejects cross-site requests.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -30,7 +30,7 @@ pub struct Site {
     /// The last known members, so that a login works while the seed is down.
     fallbacks: Mutex<Vec<String>>,
     hosts: Vec<String>,
-    /// Browsers share cookies among ports.
+    /// The cookie's name. It includes the port, since browsers share cookies among ports.
     cookie: String,
     logins: Mutex<HashMap<String, Login>>,
     pages: Pages,
@@ -51,23 +51,23 @@ impl Site {
     pub fn new(
         seed: Server,
         addresses: Addresses,
-        own: SocketAddr,
+        listen: SocketAddr,
         hosts: &[String],
     ) -> Result<Site> {
-        let local = ["localhost", "127.0.0.1", "[::1]", &own.ip().to_string()].map(String::from);
+        let local = ["localhost", "127.0.0.1", "[::1]", &listen.ip().to_string()].map(String::from);
         Ok(Site {
             seed,
-            fallbacks: Mutex::new(addresses.named()),
+            fallbacks: Mutex::new(addresses.overrides()),
             addresses,
             hosts: [&local, hosts].concat(),
-            cookie: format!("quoring-console-{}=", own.port()),
+            cookie: format!("quoring-console-{}=", listen.port()),
             logins: Mutex::default(),
             pages: Pages::new()?,
         })
     }
 
     pub fn respond(&self, request: &Parts, body: &[u8]) -> Result<Response<String>> {
-        match self.refusal(request) {
+        match self.rejection_reason(request) {
             Some(why) => text(403, why),
             None => self.route(request, body).or_else(|error| text(500, &format!("{error:#}"))),
         }
@@ -79,7 +79,7 @@ impl Site {
     }
 
     /// The host check defeats DNS rebinding. Other pages may link here, and nothing else.
-    fn refusal(&self, request: &Parts) -> Option<&'static str> {
+    fn rejection_reason(&self, request: &Parts) -> Option<&'static str> {
         let host = header(request, "host").unwrap_or_default();
         let is_known =
             |it: Authority| self.hosts.iter().any(|name| name.eq_ignore_ascii_case(it.host()));
@@ -87,12 +87,13 @@ impl Site {
             return Some("Unknown host name. Start the console with --allow-host NAME.");
         }
         let is_get = request.method == Method::GET;
-        let is_own = |origin: &str| origin.split_once("://").is_some_and(|(_, it)| it == host);
+        let is_same_origin =
+            |origin: &str| origin.split_once("://").is_some_and(|(_, it)| it == host);
         let is_link = is_get && header(request, "sec-fetch-dest") == Some("document");
         let is_foreign =
             matches!(header(request, "sec-fetch-site"), Some("cross-site" | "same-site"));
         let is_allowed =
-            header(request, "origin").map_or(is_get, is_own) && (is_link || !is_foreign);
+            header(request, "origin").map_or(is_get, is_same_origin) && (is_link || !is_foreign);
         (!is_allowed).then_some("Requests from other web pages are refused.")
     }
 

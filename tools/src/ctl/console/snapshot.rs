@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use engine::slot::first_slot_of;
 use serde::Serialize;
 
-use super::nodes::{Nodes, Peer, part};
+use super::nodes::{Nodes, Peer, subfield};
 use crate::ctl::client::Server;
 use crate::ctl::shards::placement::{Shard, field, number};
 use crate::ctl::status::Info;
@@ -30,7 +30,7 @@ pub struct NodeView {
     pub zone: String,
     pub address: String,
     pub is_voter: bool,
-    /// The source of this view hears from it.
+    /// The node that supplied this snapshot has a link to it.
     pub is_up: bool,
     /// It is catching up from a leader's disk.
     pub is_behind: bool,
@@ -40,11 +40,11 @@ pub struct NodeView {
     pub lag: Option<u64>,
     pub led: usize,
     pub held: usize,
-    pub figures: Option<Figures>,
+    pub figures: Option<NodeStats>,
 }
 
 #[derive(Serialize)]
-pub struct Figures {
+pub struct NodeStats {
     version: String,
     uptime_s: u64,
     clients: u64,
@@ -82,10 +82,12 @@ impl Snapshot {
         };
         let shards = match is_spread {
             true => {
-                let reply = nodes.ask_source(&["NODES", "SHARDS"]).unwrap_or_default();
+                let reply = nodes.query_source(&["NODES", "SHARDS"]).unwrap_or_default();
                 reply.lines().filter_map(|line| Shard::parse(line).ok()).collect()
             }
-            false => nodes.source_info().map_or(Vec::new(), |info| snapshot.shards_together(info)),
+            false => {
+                nodes.source_info().map_or(Vec::new(), |info| snapshot.single_leader_shards(info))
+            }
         };
         snapshot.shards =
             shards.into_iter().map(|it| ShardView::new(it, &snapshot.nodes)).collect();
@@ -98,15 +100,15 @@ impl Snapshot {
             .source_info()
             .is_some_and(|it| it.number("quoring_settings_shared").ok() == Some(1))
         {
-            let reply = nodes.ask_source(&["NODES", "SETTINGS"]).unwrap_or_default();
+            let reply = nodes.query_source(&["NODES", "SETTINGS"]).unwrap_or_default();
             let lines = reply.lines().filter_map(|line| line.split_once(": "));
             snapshot.differences = lines.map(|(kind, text)| (kind.into(), text.into())).collect();
         }
         snapshot
     }
 
-    /// NODES SHARDS would need a leader.
-    fn shards_together(&self, info: &Info) -> Vec<Shard> {
+    /// Derives the shards from INFO, since NODES SHARDS fails without a leader.
+    fn single_leader_shards(&self, info: &Info) -> Vec<Shard> {
         let count = info.number("shards").unwrap_or(1).min(1 << 14) as usize;
         let ids =
             |votes| self.nodes.iter().filter(|it| it.is_voter == votes).map(|it| it.id).collect();
@@ -130,10 +132,11 @@ impl NodeView {
     fn new(id: u64, peer: &Peer, nodes: &Nodes) -> NodeView {
         let line = nodes.roster.lines().find(|line| number(line, "node") == Some(id));
         let text = |name| field(line?, name);
-        let feeds = |info: &Info| {
-            let peers = (0..nodes.peers.len()).map(|place| format!("quoring_peer{place}"));
-            let mut own = peers.filter(|it| part(info, it, "node") == Some(&id.to_string()));
-            own.any(|it| matches!(part(info, &it, "catch_up"), Some("log" | "checkpoint")))
+        let sends_catch_up = |info: &Info| {
+            let peers = (0..nodes.peers.len()).map(|index| format!("quoring_peer{index}"));
+            let mut entries =
+                peers.filter(|it| subfield(info, it, "node") == Some(&id.to_string()));
+            entries.any(|it| matches!(subfield(info, &it, "catch_up"), Some("log" | "checkpoint")))
         };
         NodeView {
             id,
@@ -141,20 +144,20 @@ impl NodeView {
             address: peer.server.as_ref().map_or("unknown address".into(), Server::address),
             is_voter: text("role") != Some("learner"),
             is_up: nodes.source.is_some() && text("link").is_none_or(|link| link == "up"),
-            is_behind: nodes.leaders().any(|(_, info)| feeds(info)),
+            is_behind: nodes.leaders().any(|(_, info)| sends_catch_up(info)),
             duty: text("duty").unwrap_or("full").into(),
             error: peer.error.clone(),
             lag: line.and_then(|line| number(line, "lag")),
-            figures: peer.info.as_ref().map(Figures::new),
+            figures: peer.info.as_ref().map(NodeStats::new),
             ..NodeView::default()
         }
     }
 }
 
-impl Figures {
-    fn new(info: &Info) -> Figures {
+impl NodeStats {
+    fn new(info: &Info) -> NodeStats {
         let number = |name| info.number(name).unwrap_or(0);
-        Figures {
+        NodeStats {
             version: info.text("quoring_version").unwrap_or_default().into(),
             uptime_s: number("uptime_in_seconds"),
             clients: number("connected_clients"),
@@ -172,7 +175,7 @@ impl ShardView {
         let movement = shard.describe_move();
         let Shard { number: id, slots, leader, voters, learners, keys, bytes, load, .. } = shard;
         let up = |id: &u64| nodes.iter().find(|node| node.id == *id && node.is_up);
-        // A leader keeps its title for a moment after it has lost its majority.
+        // A node is still reported as the leader for a moment after it has lost its majority.
         let has_majority = voters.iter().filter_map(up).count() > voters.len() / 2;
         let leader = leader.filter(|id| has_majority && up(id).is_some());
         let missing =
@@ -182,7 +185,7 @@ impl ShardView {
 
     /// How many more voters may fail after those that are `lost`. `None`: no majority is left.
     pub fn spare_voters(&self, lost: impl Fn(u64) -> bool) -> Option<usize> {
-        let left = self.voters.iter().filter(|id| !self.missing.contains(id) && !lost(**id));
-        left.count().checked_sub(self.voters.len() / 2 + 1)
+        let remaining = self.voters.iter().filter(|id| !self.missing.contains(id) && !lost(**id));
+        remaining.count().checked_sub(self.voters.len() / 2 + 1)
     }
 }

@@ -17,20 +17,21 @@ pub struct Draft {
 impl Draft {
     pub fn create(folder: &Path) -> Result<Draft> {
         let unnamed = open(folder, OFlags::TMPFILE | OFlags::WRONLY, Mode::RUSR | Mode::WUSR);
-        if let Some(file) = unnamed.ok().map(File::from).filter(|file| link_to(file).exists()) {
+        if let Some(file) = unnamed.ok().map(File::from).filter(|file| proc_fd_path(file).exists())
+        {
             return Ok(Draft { file, name: None });
         }
-        let (file, name) = namer().tempfile_in(folder)?.into_parts();
+        let (file, name) = temp_name_builder().tempfile_in(folder)?.into_parts();
         Ok(Draft { file, name: Some(name) })
     }
 
     /// Replaces `path` atomically. Only a rename can do that, so the file first needs another name.
     pub fn persist(self, folder: &Path, path: &Path) -> Result<()> {
-        let source = link_to(&self.file);
+        let source = proc_fd_path(&self.file);
         let link = |name: &Path| Ok(linkat(CWD, &source, CWD, name, AtFlags::SYMLINK_FOLLOW)?);
         let name = match self.name {
             Some(name) => name,
-            None => namer().make_in(folder, link)?.into_temp_path(),
+            None => temp_name_builder().make_in(folder, link)?.into_temp_path(),
         };
         // The link count is file metadata, and needs a sync.
         self.file.sync_all()?;
@@ -38,11 +39,11 @@ impl Draft {
     }
 }
 
-fn link_to(file: &File) -> PathBuf {
+fn proc_fd_path(file: &File) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
-fn namer() -> Builder<'static, 'static> {
+fn temp_name_builder() -> Builder<'static, 'static> {
     let mut builder = Builder::new();
     builder.prefix("export-").suffix(".partial");
     builder

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, bail};
 
-use crate::ctl::client::{Link, Server, TRANSFER_TIMEOUT, Value, WANTS_PASSWORD};
+use crate::ctl::client::{Link, PASSWORD_REQUIRED, Server, TRANSFER_TIMEOUT, Value};
 
 const NO_LEADER: &str = "an export needs a leader, and none answers. Without a majority, export \
                          from a copy of a node's directory (quoring-ctl detach)";
@@ -17,7 +17,7 @@ pub struct Refusal(pub String);
 impl std::fmt::Display for Refusal {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.0.split_once(' ') {
-            Some(("NOAUTH", _)) => f.write_str(WANTS_PASSWORD),
+            Some(("NOAUTH", _)) => f.write_str(PASSWORD_REQUIRED),
             Some(("CLUSTERDOWN", _)) => f.write_str(NO_LEADER),
             Some(("ERR", why)) if why.starts_with("unknown command") => f.write_str(NO_EXPORT),
             _ => write!(f, "the server says: {}", self.0),

@@ -9,25 +9,25 @@ use anyhow::{Context, Result, ensure};
 use engine::slot::first_slot_of;
 
 use super::session::Session;
-use super::{Begun, Output, begin};
+use super::{Output, Snapshot, begin};
 use crate::ctl::client::{Server, command};
 use crate::ctl::masters::Masters;
 use crate::ctl::status::Info;
 
 /// Longer than an election with the longest timeout.
 const LEADER_WAIT: Duration = Duration::from_secs(30);
-const LOOK_PERIOD: Duration = Duration::from_millis(100);
+const POLL_PERIOD: Duration = Duration::from_millis(100);
 
 /// Exports the shards that are still missing, each from its leader.
-pub fn take_rest(server: &Server, output: &mut Output<'_>) -> Result<()> {
+pub fn export_remaining(server: &Server, output: &mut Output<'_>) -> Result<()> {
     let cluster = data_id(server)?;
-    let mut taken_at = Instant::now();
-    while let Some(shard) = output.is_taken.iter().position(|is_taken| !is_taken) {
-        let why = match begin_at_leader(server, &cluster, shard, output.is_taken.len()) {
-            Ok((mut session, begun)) => {
-                output.take(&mut session, &begun)?;
-                if output.is_taken[shard] {
-                    taken_at = Instant::now();
+    let mut last_progress = Instant::now();
+    while let Some(shard) = output.is_done.iter().position(|is_done| !is_done) {
+        let why = match begin_at_leader(server, &cluster, shard, output.is_done.len()) {
+            Ok((mut session, snapshot)) => {
+                output.write_shards(&mut session, &snapshot)?;
+                if output.is_done[shard] {
+                    last_progress = Instant::now();
                     continue;
                 }
                 "the reported leader no longer leads it".into()
@@ -35,10 +35,10 @@ pub fn take_rest(server: &Server, output: &mut Output<'_>) -> Result<()> {
             Err(error) => format!("{error:#}"),
         };
         ensure!(
-            taken_at.elapsed() < LEADER_WAIT,
+            last_progress.elapsed() < LEADER_WAIT,
             "shard {shard} has no leader that answers (see quoring-ctl shards): {why}"
         );
-        std::thread::sleep(LOOK_PERIOD);
+        std::thread::sleep(POLL_PERIOD);
     }
     Ok(())
 }
@@ -48,16 +48,16 @@ fn begin_at_leader(
     cluster: &str,
     shard: usize,
     shard_count: usize,
-) -> Result<(Session, Begun)> {
+) -> Result<(Session, Snapshot)> {
     let masters = Masters::ask(server)?;
     let leader = &masters.servers[masters.place_of_slot(first_slot_of(shard, shard_count))];
     let name = format!("{}:{}", leader.host, leader.port);
     // Seen from this machine, the address may be that of another server.
     ensure!(data_id(leader)? == cluster, "{name} belongs to another cluster");
     let mut session = Session::open(leader)?;
-    let begun = begin(&mut session).with_context(|| name.clone())?;
-    ensure!(begun.shards.len() == shard_count, "{name} has another number of shards");
-    Ok((session, begun))
+    let snapshot = begin(&mut session).with_context(|| name.clone())?;
+    ensure!(snapshot.shards.len() == shard_count, "{name} has another number of shards");
+    Ok((session, snapshot))
 }
 
 fn data_id(server: &Server) -> Result<String> {

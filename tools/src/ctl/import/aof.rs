@@ -12,14 +12,14 @@ use engine::rdb::aof;
 use super::replay::sequence::{Command, Sequence};
 use super::replay::{HOLD_MS_DEFAULT, Replay};
 use super::source::{self, Source};
-use super::{Contents, Options, check, has_keys};
+use super::{FileSummary, Options, check, has_keys};
 use crate::ctl::client::Server;
 use crate::ctl::masters::require_together;
 
 pub fn is_aof(path: &Path) -> bool {
     let mut first = [0];
     path.is_dir()
-        || path.extension().is_some_and(|ending| ending == "aof" || ending == "manifest")
+        || path.extension().is_some_and(|extension| extension == "aof" || extension == "manifest")
         || path.is_file()
             && File::open(path).and_then(|mut file| file.read_exact(&mut first)).is_ok()
             && b"*#".contains(&first[0])
@@ -35,16 +35,16 @@ pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Resul
         require_together(server, "an AOF")?;
     }
     ensure!(options.check || !has_keys(server)?, "the server has keys; an AOF needs an empty one");
-    let (name, mut contents) = (options.file.display(), Contents::default());
-    let (mut files, command_count) = match check_all(options, &mut contents, out) {
+    let (name, mut summary) = (options.file.display(), FileSummary::default());
+    let (mut files, command_count) = match check_all(options, &mut summary, out) {
         Err(error) if !error.is::<std::io::Error>() => {
             writeln!(out, "{error:#}. Nothing was imported.")?;
             return Ok(false);
         }
         checked => checked?,
     };
-    let Some(contents) = options.accept(Ok(contents), out)? else { return Ok(false) };
-    let amount = format!("{} keys and {command_count} commands", contents.key_count);
+    let Some(summary) = options.accept(Ok(summary), out)? else { return Ok(false) };
+    let amount = format!("{} keys and {command_count} commands", summary.key_count);
     if options.check {
         return Ok(writeln!(out, "{name} is sound: {amount}").map(|()| true)?);
     }
@@ -57,22 +57,22 @@ pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Resul
 /// Returns the open files and the number of their commands.
 fn check_all(
     options: &Options,
-    contents: &mut Contents,
+    summary: &mut FileSummary,
     out: &mut impl Write,
 ) -> Result<(Vec<Source>, u64)> {
-    let paths = list(&options.file).with_context(|| options.file.display().to_string())?;
+    let paths = list_files(&options.file).with_context(|| options.file.display().to_string())?;
     // All are opened at once, since a rewrite at a running server deletes them.
     let open = |path: &PathBuf| options.stores.open(path).map(Source::with_commands);
     let (mut files, mut count) = (paths.iter().map(open).collect::<Result<Vec<_>>>()?, 0);
     for (source, path) in files.iter_mut().zip(&paths) {
         let name = path.display().to_string();
         if source.has_snapshot()? {
-            check(source, contents).context(name.clone())?;
+            check(source, summary).context(name.clone())?;
         }
         let read = read_commands(source, "refused", &mut |command| {
             match command.spec() {
                 Ok(_) => count += 1,
-                Err(error) => contents.note_unsupported(error.to_string()),
+                Err(error) => summary.count_unsupported(error.to_string()),
             }
             Ok(())
         });
@@ -94,16 +94,17 @@ fn check_all(
 }
 
 /// The files in the order of loading.
-fn list(path: &Path) -> Result<Vec<PathBuf>> {
-    let is_manifest = |path: &Path| path.extension().is_some_and(|ending| ending == "manifest");
+fn list_files(path: &Path) -> Result<Vec<PathBuf>> {
+    let is_manifest =
+        |path: &Path| path.extension().is_some_and(|extension| extension == "manifest");
     if path.is_dir() {
         let mut entries = path.read_dir()?.collect::<Result<Vec<_>, _>>()?;
         entries.retain(|entry| {
-            let is_draft = entry.file_name().as_bytes().starts_with(b"temp-");
-            is_manifest(&entry.path()) && entry.path().is_file() && !is_draft
+            let is_temporary = entry.file_name().as_bytes().starts_with(b"temp-");
+            is_manifest(&entry.path()) && entry.path().is_file() && !is_temporary
         });
         return match &entries[..] {
-            [one] => list(&one.path()),
+            [one] => list_files(&one.path()),
             [] => bail!("the directory has no manifest: name the appendonlydir, or a file"),
             _ => bail!("the directory has several manifests: name one"),
         };
@@ -118,7 +119,7 @@ fn list(path: &Path) -> Result<Vec<PathBuf>> {
 fn send(source: &mut Source, replay: &mut Replay) -> Result<()> {
     if source.has_snapshot()? {
         source.read("importing", source::skip_value, |entry| {
-            if Contents::default().note(entry) { replay.load(entry) } else { Ok(()) }
+            if FileSummary::default().count_entry(entry) { replay.load(entry) } else { Ok(()) }
         })?;
     }
     let mut apply =

@@ -18,7 +18,7 @@ use engine::value::stream::{Edit, Stream, Word};
 use crate::ctl::unfinished::STAGING;
 
 /// A RESTORE of this size takes the server some milliseconds.
-const WHOLE_BYTES_MAX: usize = 512 * 1024;
+const RESTORE_BYTES_MAX: usize = 512 * 1024;
 
 /// A payload's type, version and checksum.
 const FRAME_BYTES: usize = 1 + 2 + 8;
@@ -46,9 +46,10 @@ pub struct Key<'a> {
     pub value: &'a [u8],
 }
 
+/// Whether a value arrived complete, judged by its length at the server.
 pub enum Arrival {
-    Whole,
-    OtherLength { sent: u64, found: u64 },
+    Complete,
+    LengthMismatch { sent: u64, found: u64 },
 }
 
 impl Key<'_> {
@@ -59,15 +60,15 @@ impl Key<'_> {
         let is_small = self.is_small(expanded_bytes);
         let hides_deadlines = O::REWRITES_DEADLINES && self.encoding.has_field_deadlines();
         if is_small && !hides_deadlines && (at_ms.is_some() || !self.encoding.is_string()) {
-            return self.restore(&self.payload(), at_ms, outlet).map(|()| Arrival::Whole);
+            return self.restore(&self.payload(), at_ms, outlet).map(|()| Arrival::Complete);
         }
         if self.encoding.is_stream() {
-            self.restore(&self.groups(outlet.format())?, None, outlet)?;
+            self.restore(&self.groups_payload(outlet.format())?, None, outlet)?;
         } else if !self.encoding.is_string() {
             outlet.send(&[b"DEL", self.name])?;
         }
         let (mut length_command, mut sent, mut has_deadlines) = ("", 0, false);
-        self.for_items(|item| {
+        self.for_each_item(|item| {
             let (command, length) = measure(&item);
             (length_command, sent) = (command, sent + length);
             has_deadlines |= matches!(item, Item::Field { deadline_ms: Some(_), .. });
@@ -77,7 +78,7 @@ impl Key<'_> {
             && let Some(found) = outlet.length(&[length_command.as_bytes(), self.name])?
             && found != sent
         {
-            return Ok(Arrival::OtherLength { sent, found });
+            return Ok(Arrival::LengthMismatch { sent, found });
         }
         if has_deadlines {
             self.send_field_deadlines(outlet)?;
@@ -85,7 +86,7 @@ impl Key<'_> {
         if let Some(at_ms) = at_ms {
             outlet.send(&[b"PEXPIREAT", self.name, at_ms])?;
         }
-        Ok(Arrival::Whole)
+        Ok(Arrival::Complete)
     }
 
     /// As [`Key::send`], for a server in use: the key changes atomically. A large value is built
@@ -99,19 +100,19 @@ impl Key<'_> {
         if self.is_small(expanded_bytes) {
             let (at_ms, payload) =
                 (self.expires_at_ms.map_or(0, |it| it.max(1)).to_string(), self.payload());
-            let words = [b"RESTORE", self.name, at_ms.as_bytes(), &payload, b"ABSTTL", b"REPLACE"];
-            return outlet.send(&words[..5 + usize::from(replaces)]).map(|()| Arrival::Whole);
+            let args = [b"RESTORE", self.name, at_ms.as_bytes(), &payload, b"ABSTTL", b"REPLACE"];
+            return outlet.send(&args[..5 + usize::from(replaces)]).map(|()| Arrival::Complete);
         }
         let staged = staging_name(self.name);
         let arrival = Key { name: &staged, ..*self }.send(expanded_bytes, outlet)?;
-        if let Arrival::Whole = arrival {
+        if let Arrival::Complete = arrival {
             outlet.send(&[if replaces { b"RENAME" } else { b"RENAMENX" }, &staged, self.name])?;
         }
         outlet.send(&[b"DEL", &staged]).map(|()| arrival)
     }
 
     fn is_small(&self, expanded_bytes: u64) -> bool {
-        self.value.len() as u64 + expanded_bytes <= WHOLE_BYTES_MAX as u64
+        self.value.len() as u64 + expanded_bytes <= RESTORE_BYTES_MAX as u64
     }
 
     fn payload(&self) -> Vec<u8> {
@@ -123,7 +124,7 @@ impl Key<'_> {
     }
 
     fn send_field_deadlines(&self, outlet: &mut impl Outlet) -> Result<()> {
-        self.for_items(|item| {
+        self.for_each_item(|item| {
             let Item::Field { name, deadline_ms: Some(at_ms), .. } = item else { return Ok(()) };
             let at_ms = at_ms.to_string();
             outlet.send(&[b"HPEXPIREAT", self.name, at_ms.as_bytes(), b"FIELDS", b"1", name])
@@ -140,9 +141,9 @@ impl Key<'_> {
     }
 
     /// The payload of a stream with its groups and without its entries.
-    fn groups(&self, format: rdb::Format) -> Result<Vec<u8>> {
+    fn groups_payload(&self, format: rdb::Format) -> Result<Vec<u8>> {
         let mut stream = Box::<Stream>::default();
-        self.for_items(|item| {
+        self.for_each_item(|item| {
             if let Item::Stream(
                 edit @ (Edit::SetGroup { .. } | Edit::SetConsumer { .. } | Edit::Release { .. }),
             ) = item
@@ -154,7 +155,7 @@ impl Key<'_> {
         Ok(rdb::dump_as(format, Value::Stream(stream).view()))
     }
 
-    fn for_items(&self, mut visit: impl FnMut(Item<'_>) -> Result<()>) -> Result<()> {
+    fn for_each_item(&self, mut visit: impl FnMut(Item<'_>) -> Result<()>) -> Result<()> {
         let mut outcome = Ok(());
         walk(&mut Input::new(self.value, u64::MAX), self.encoding, &mut |item| {
             if outcome.is_ok() {
@@ -169,7 +170,7 @@ impl Key<'_> {
         let key = self.name;
         match item {
             Item::String(text) => {
-                let mut parts = text.chunks(WHOLE_BYTES_MAX);
+                let mut parts = text.chunks(RESTORE_BYTES_MAX);
                 outlet.send(&[b"SET", key, parts.next().unwrap_or_default()])?;
                 parts.try_for_each(|part| outlet.send(&[b"APPEND", key, part]))
             }
@@ -189,9 +190,9 @@ impl Key<'_> {
             return self.restore(&self.payload(), None, outlet);
         };
         let mut outcome = Ok(());
-        load_commands(value, self.name, &mut |words| {
+        load_commands(value, self.name, &mut |args| {
             if outcome.is_ok() {
-                outcome = outlet.send(words);
+                outcome = outlet.send(args);
             }
         });
         outcome
@@ -217,10 +218,9 @@ impl Key<'_> {
             // The groups exist already. No command can set idempotent ids.
             _ => return Ok(()),
         };
-        let mut words = vec![command.as_bytes(), self.name];
-        words
-            .extend(arguments.split(' ').map(str::as_bytes).chain(pairs.iter().map(Vec::as_slice)));
-        outlet.send(&words)
+        let mut args = vec![command.as_bytes(), self.name];
+        args.extend(arguments.split(' ').map(str::as_bytes).chain(pairs.iter().map(Vec::as_slice)));
+        outlet.send(&args)
     }
 }
 

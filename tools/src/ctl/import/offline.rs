@@ -16,7 +16,7 @@ use lua::functions::record_of;
 use storage::archive::random_hasher;
 
 use super::source::Source;
-use super::{Contents, Options};
+use super::{FileSummary, Options};
 use crate::ctl::{destination, parallel};
 
 /// Returns false if the file is refused; then no directory was made.
@@ -37,23 +37,24 @@ pub fn import(
         .map(|()| true)
 }
 
-fn pack(source: &mut Source, packer: &mut Packer) -> Result<Contents> {
+fn pack(source: &mut Source, packer: &mut Packer) -> Result<FileSummary> {
     let (settings, hashers) = (Settings::default(), [random_hasher(), random_hasher()]);
-    let (mut contents, mut names, mut libraries) = (Contents::default(), Vec::new(), Vec::new());
+    let (mut summary, mut key_hashes, mut libraries) =
+        (FileSummary::default(), Vec::new(), Vec::new());
     let built = Cell::new(None);
     let build = |input: &mut Input<'_>, encoding| {
         let value = rdb::build(input, encoding, &settings.encoding, &hashers[0])?;
         Ok(value.map(|value| built.set(Some(value))).is_some())
     };
     source.read("importing", build, |entry| {
-        match (contents.note(entry), &entry.record, built.take()) {
+        match (summary.count_entry(entry), &entry.record, built.take()) {
             (true, Record::Key { name, expires_at_ms, .. }, Some(value)) => {
                 let head = Head {
                     db: entry.database as u16,
                     expires_at_ms: expires_at_ms.map(|at_ms| at_ms.max(1)),
                     key: name,
                 };
-                names.push(
+                key_hashes.push(
                     u128::from(hashers[0].hash(name)) << 64
                         | u128::from(hashers[1].hash(name) ^ entry.database),
                 );
@@ -64,12 +65,12 @@ fn pack(source: &mut Source, packer: &mut Packer) -> Result<Contents> {
         }
         Ok(())
     })?;
-    names.sort_unstable();
-    ensure!(names.windows(2).all(|pair| pair[0] != pair[1]), "duplicate key in the file");
+    key_hashes.sort_unstable();
+    ensure!(key_hashes.windows(2).all(|pair| pair[0] != pair[1]), "duplicate key in the file");
     let mut system = Shard::new(0, random_hasher());
     let edits = libraries.iter().map(|source| record_of(source)).collect::<Result<_, _>>();
     let edited = edits.and_then(|edits| system.edit_system(&settings, Section::Libraries, edits));
     edited.map_err(|error| anyhow!("a library: {}", String::from_utf8_lossy(&error.0)))?;
     packer.add_shard(&mut system);
-    Ok(contents)
+    Ok(summary)
 }

@@ -12,8 +12,8 @@ use crate::ctl::client::{Link, Refusal, Server, TRANSFER_TIMEOUT, UNEXPECTED, Va
 const BATCH_BYTES: usize = 128 * 1024;
 
 /// Enough to keep the server busy while its log is written.
-const UNANSWERED_COUNT_MAX: usize = 16 * 1024;
-const UNANSWERED_BYTES_MAX: u64 = 16 << 20;
+const IN_FLIGHT_COUNT_MAX: usize = 16 * 1024;
+const IN_FLIGHT_BYTES_MAX: u64 = 16 << 20;
 
 /// The part of a key's name that an error shows.
 const NAME_BYTES_MAX: usize = 100;
@@ -44,16 +44,17 @@ pub struct Pipeline {
     batch: Vec<u8>,
     last_reply: Value,
     /// For each command without a reply, the offset of its key in the file, and its purpose.
-    unanswered: VecDeque<(u64, Purpose)>,
+    in_flight: VecDeque<(u64, Purpose)>,
     /// Keys that [`Pipeline::probe`] has found.
     pub existing_count: u64,
-    /// The offsets and names of those keys, and of the newest one. Older ones wait for reuse.
+    /// The offsets and names of the keys in flight, and of the newest key. Older entries wait for
+    /// reuse.
     names: VecDeque<(u64, Vec<u8>)>,
     key_offset: u64,
     database: u64,
     megabytes_per_second: Option<NonZeroU32>,
     /// Pipelines that share that rate.
-    share: u32,
+    pipeline_count: u32,
     next_batch_at: Instant,
 }
 
@@ -61,20 +62,20 @@ impl Pipeline {
     pub fn open(
         server: &Server,
         megabytes_per_second: Option<NonZeroU32>,
-        share: u32,
+        pipeline_count: u32,
         key_offset: u64,
     ) -> Result<Pipeline> {
         let mut pipeline = Pipeline {
             link: Link::connect(server, TRANSFER_TIMEOUT)?,
             batch: Vec::new(),
             last_reply: Value::Null,
-            unanswered: VecDeque::new(),
+            in_flight: VecDeque::new(),
             existing_count: 0,
             names: VecDeque::new(),
             key_offset,
             database: 0,
             megabytes_per_second,
-            share,
+            pipeline_count,
             next_batch_at: Instant::now(),
         };
         if let Some(login) = server.login() {
@@ -90,7 +91,7 @@ impl Pipeline {
 
     /// The offset of the first key with a command that has no reply.
     pub fn unanswered_offset(&self) -> Option<u64> {
-        self.unanswered.front().map(|(offset, _)| *offset)
+        self.in_flight.front().map(|(offset, _)| *offset)
     }
 
     /// The first key that is not acknowledged, for errors.
@@ -117,8 +118,8 @@ impl Pipeline {
         Ok(())
     }
 
-    pub fn send(&mut self, words: &[&[u8]]) -> Result<()> {
-        self.push(words, Purpose::Write)
+    pub fn send(&mut self, args: &[&[u8]]) -> Result<()> {
+        self.push(args, Purpose::Write)
     }
 
     /// Counts the key if the server has it.
@@ -126,15 +127,15 @@ impl Pipeline {
         self.push(&[b"EXISTS", name], Purpose::Probe)
     }
 
-    fn push(&mut self, words: &[&[u8]], purpose: Purpose) -> Result<()> {
-        encode(&mut self.batch, words);
-        self.unanswered.push_back((self.key_offset, purpose));
-        if self.batch.len() < BATCH_BYTES { Ok(()) } else { self.flush(UNANSWERED_COUNT_MAX) }
+    fn push(&mut self, args: &[&[u8]], purpose: Purpose) -> Result<()> {
+        encode(&mut self.batch, args);
+        self.in_flight.push_back((self.key_offset, purpose));
+        if self.batch.len() < BATCH_BYTES { Ok(()) } else { self.flush(IN_FLIGHT_COUNT_MAX) }
     }
 
-    /// Waits for the reply, which is a number.
-    pub fn ask(&mut self, words: &[&[u8]]) -> Result<u64> {
-        self.send(words)?;
+    /// Sends a command, and waits for its numeric reply.
+    pub fn query_number(&mut self, args: &[&[u8]]) -> Result<u64> {
+        self.send(args)?;
         self.finish()?;
         let number = std::mem::replace(&mut self.last_reply, Value::Null).number()?;
         u64::try_from(number).context(UNEXPECTED)
@@ -153,16 +154,17 @@ impl Pipeline {
     fn flush(&mut self, count_max: usize) -> Result<()> {
         if let Some(rate) = self.megabytes_per_second {
             std::thread::sleep(self.next_batch_at.saturating_duration_since(Instant::now()));
-            let pause = Duration::from_micros(self.batch.len() as u64) * self.share / rate.get();
+            let pause =
+                Duration::from_micros(self.batch.len() as u64) * self.pipeline_count / rate.get();
             self.next_batch_at = Instant::now() + pause;
         }
         self.link.write(&self.batch).context("sending to the server")?;
         self.batch.clear();
-        while self.unanswered.len() > count_max
-            || self.key_offset - self.done_offset() > UNANSWERED_BYTES_MAX
+        while self.in_flight.len() > count_max
+            || self.key_offset - self.done_offset() > IN_FLIGHT_BYTES_MAX
         {
             self.last_reply = self.read_reply().with_context(|| self.describe_key())?;
-            let is_probe = self.unanswered.pop_front().is_some_and(|it| it.1 == Purpose::Probe);
+            let is_probe = self.in_flight.pop_front().is_some_and(|it| it.1 == Purpose::Probe);
             let exists = matches!(&self.last_reply, Value::Text(count) if count == b"1");
             self.existing_count += u64::from(is_probe && exists);
         }
@@ -196,12 +198,12 @@ impl Pipeline {
 impl Outlet for Pipeline {
     const REWRITES_DEADLINES: bool = false;
 
-    fn send(&mut self, words: &[&[u8]]) -> Result<()> {
-        Pipeline::send(self, words)
+    fn send(&mut self, args: &[&[u8]]) -> Result<()> {
+        Pipeline::send(self, args)
     }
 
-    fn length(&mut self, words: &[&[u8]]) -> Result<Option<u64>> {
-        self.ask(words).map(Some)
+    fn length(&mut self, args: &[&[u8]]) -> Result<Option<u64>> {
+        self.query_number(args).map(Some)
     }
 }
 

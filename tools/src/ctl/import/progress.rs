@@ -11,7 +11,7 @@ const STEP_BYTES: u64 = 4 << 20;
 pub struct Progress {
     path: PathBuf,
     /// The line up to the offset.
-    subject: String,
+    line_prefix: String,
     saved_offset: u64,
     /// Total length of earlier files; included in the saved offset, but not in callers' offsets.
     pub earlier_bytes: u64,
@@ -19,13 +19,13 @@ pub struct Progress {
 
 impl Progress {
     pub fn new(path: PathBuf, checksum: u64, data_id: &str) -> Progress {
-        let subject = format!("{checksum:016x} {data_id} ");
-        Progress { path, subject, saved_offset: 0, earlier_bytes: 0 }
+        let line_prefix = format!("{checksum:016x} {data_id} ");
+        Progress { path, line_prefix, saved_offset: 0, earlier_bytes: 0 }
     }
 
     pub fn load(&self) -> Result<u64> {
         let text = std::fs::read_to_string(&self.path).unwrap_or_default();
-        let offset = text.strip_prefix(&self.subject).and_then(|rest| rest.trim().parse().ok());
+        let offset = text.strip_prefix(&self.line_prefix).and_then(|rest| rest.trim().parse().ok());
         let path = self.path.display();
         offset.with_context(|| {
             format!("{path} has no progress of this file and server; --replace starts over")
@@ -43,10 +43,10 @@ impl Progress {
     pub fn save(&mut self, offset: u64) -> Result<()> {
         let offset = self.earlier_bytes + offset;
         self.saved_offset = offset;
-        let mut draft = self.path.clone().into_os_string();
-        draft.push(".new");
-        std::fs::write(&draft, format!("{}{offset}\n", self.subject))
-            .and_then(|()| std::fs::rename(&draft, &self.path))
+        let mut temporary = self.path.clone().into_os_string();
+        temporary.push(".new");
+        std::fs::write(&temporary, format!("{}{offset}\n", self.line_prefix))
+            .and_then(|()| std::fs::rename(&temporary, &self.path))
             .with_context(|| format!("cannot write {} (see --progress-file)", self.path.display()))
     }
 

@@ -1,6 +1,10 @@
 //! Replays a snapshot and the writes after it on a server, for AOF files and migrations.
 //!
 //! - `sequence`: bytes as writes. `deadlines`: no key expires early. `target`: exactly once.
+//!
+//! A deadline is an expiry time. During the replay, near deadlines are held (moved far ahead), and
+//! at the end they are released (restored). The marker is a key at the target that numbers the
+//! applied batches.
 
 mod deadlines;
 pub mod sequence;
@@ -47,7 +51,7 @@ impl Replay {
         );
         let mut target = Target::open(server)?;
         target.megabytes_per_second = rate;
-        let [seconds, micros] = target.ask(0, &["TIME"])?.pair()?;
+        let [seconds, micros] = target.query(0, &["TIME"])?.pair()?;
         let now_ms = seconds.number()? * 1000 + micros.number()? / 1000;
         Ok(Replay {
             target,
@@ -74,18 +78,18 @@ impl Replay {
 
     pub fn apply(&mut self, command: &Command<'_>) -> Result<()> {
         let spec = command.spec().context("unsupported")?;
-        let words: Vec<_> = command.args.iter_from(0).collect();
+        let args: Vec<_> = command.args.iter_from(0).collect();
         if command.is_continued && !self.target.keeps_together {
             self.deadlines.advance(&mut self.target)?;
             self.target.keeps_together = true;
         }
-        match (spec.full_name, &words[1..]) {
+        match (spec.full_name, &args[1..]) {
             ("restore", [key, time, payload, options @ ..]) => {
                 let form = if position(options, &["ABSTTL"]).is_some() { "pxat" } else { "px" };
-                let at_ms = (*time != b"0").then(|| self.absolute(form.as_bytes(), time));
+                let at_ms = (*time != b"0").then(|| self.to_unix_ms(form.as_bytes(), time));
                 self.restore(command.database, key, payload, at_ms.transpose()?)?;
             }
-            _ => self.run(command.database, &words)?,
+            _ => self.run(command.database, &args)?,
         }
         self.target.keeps_together = command.is_continued;
         self.target.flush_if_full()
@@ -114,23 +118,27 @@ impl Replay {
         Key { name, expires_at_ms, encoding, value }.send(input.expanded_bytes(), self).map(drop)
     }
 
-    pub fn run(&mut self, database: usize, words: &[&[u8]]) -> Result<()> {
+    pub fn run(&mut self, database: usize, args: &[&[u8]]) -> Result<()> {
         self.database = checked_database(database)?;
-        self.send(words)
+        self.send(args)
     }
 
-    pub fn delete_where(&mut self, is_doomed: impl Fn(&[u8]) -> bool) -> Result<()> {
-        (0..DATABASE_COUNT).try_for_each(|database| self.delete_in(database, &is_doomed))
+    pub fn delete_where(&mut self, should_delete: impl Fn(&[u8]) -> bool) -> Result<()> {
+        (0..DATABASE_COUNT).try_for_each(|database| self.delete_in(database, &should_delete))
     }
 
-    pub fn delete_in(&mut self, database: usize, is_doomed: impl Fn(&[u8]) -> bool) -> Result<()> {
+    pub fn delete_in(
+        &mut self,
+        database: usize,
+        should_delete: impl Fn(&[u8]) -> bool,
+    ) -> Result<()> {
         let mut cursor = String::from("0");
         loop {
-            let reply = self.target.ask(database, &["SCAN", &cursor, "COUNT", "10000"])?;
+            let reply = self.target.query(database, &["SCAN", &cursor, "COUNT", "10000"])?;
             let [next, keys] = reply.pair()?;
             for key in keys.items()? {
                 let key = key.bytes()?;
-                if is_doomed(&key) {
+                if should_delete(&key) {
                     self.run(database, &[b"DEL", &key])?;
                 }
             }
@@ -141,7 +149,8 @@ impl Replay {
         }
     }
 
-    /// Waits until all commands have run. An idle caller keeps calling it, for the deadlines.
+    /// Waits until all commands have run. An idle caller must keep calling it, so that approaching
+    /// expiry times are deferred.
     pub fn settle(&mut self) -> Result<()> {
         self.deadlines.advance(&mut self.target)?;
         self.deadlines.check(&mut self.target)
@@ -153,7 +162,7 @@ impl Replay {
 
     /// The target's keys without a deadline, not counting the marker.
     pub fn lasting_keys(&mut self) -> Result<u64> {
-        let info = Info::parse(&self.target.ask(0, &["INFO", "keyspace"])?.text()?);
+        let info = Info::parse(&self.target.query(0, &["INFO", "keyspace"])?.text()?);
         Ok(info.lasting_keys()?.saturating_sub(1))
     }
 
@@ -165,13 +174,13 @@ impl Replay {
         let released = self.deadlines.release(&mut self.target);
         let outcome = outcome.and_then(|value| released.map(|()| value));
         if outcome.is_ok() || self.target.is_untouched() {
-            self.target.ask(0, &["DEL", MARKER])?;
+            self.target.query(0, &["DEL", MARKER])?;
         }
         outcome
     }
 
     /// The Unix time in milliseconds. `form` is the name of an option or of a command.
-    fn absolute(&self, form: &[u8], time: &[u8]) -> Result<i64> {
+    fn to_unix_ms(&self, form: &[u8], time: &[u8]) -> Result<i64> {
         let form = form.to_ascii_lowercase();
         let unit_ms = if form.starts_with(b"p") || form.starts_with(b"hp") { 1 } else { 1000 };
         let lag_ms = self.received_at.map_or(0, |at| at.elapsed().as_millis() as i64);
@@ -181,112 +190,119 @@ impl Replay {
     }
 
     /// Defers the keys' expiry. Returns the argument for the target.
-    fn hold(&mut self, keys: &[&[u8]], form: &[u8], time: &[u8]) -> Result<Vec<u8>> {
-        let (at_ms, mut held_ms) = (self.absolute(form, time)?, 0);
+    fn defer_expiry(&mut self, keys: &[&[u8]], form: &[u8], time: &[u8]) -> Result<Vec<u8>> {
+        let (at_ms, mut held_ms) = (self.to_unix_ms(form, time)?, 0);
         for key in keys {
-            held_ms = self.deadlines.hold_key(self.database, key, at_ms);
+            held_ms = self.deadlines.defer_key_expiry(self.database, key, at_ms);
         }
         Ok(held_ms.to_string().into())
     }
 
     /// Sends a command that may have an option such as EX after its `fixed` words.
-    fn send_with_option(&mut self, words: &[&[u8]], fixed: usize, keys: &[&[u8]]) -> Result<()> {
-        let Some(at) = time_option(words, fixed) else { return self.forward(words) };
-        let time = self.hold(keys, words[at], words[at + 1])?;
-        self.forward(&[&words[..at], &[b"PXAT", &time], &words[at + 2..]].concat())
+    fn send_with_option(&mut self, args: &[&[u8]], fixed: usize, keys: &[&[u8]]) -> Result<()> {
+        let Some(at) = time_option(args, fixed) else { return self.forward(args) };
+        let time = self.defer_expiry(keys, args[at], args[at + 1])?;
+        self.forward(&[&args[..at], &[b"PXAT", &time], &args[at + 2..]].concat())
     }
 
     /// Sends HEXPIRE, HSETEX or one of their relatives.
-    fn send_with_fields(&mut self, name: &[u8], words: &[&[u8]]) -> Result<()> {
+    fn send_with_fields(&mut self, name: &[u8], args: &[&[u8]]) -> Result<()> {
         let step = if name == b"hsetex" { 2 } else { 1 };
-        let first = position(&words[2..], &["FIELDS"]).context("FIELDS is missing")? + 4;
-        let fields = counted(words, first - 1, step)?;
+        let first = position(&args[2..], &["FIELDS"]).context("FIELDS is missing")? + 4;
+        let fields = counted_args(args, first - 1, step)?;
         let (form_at, form, time_at): (_, &[u8], _) = if name.ends_with(b"ex") {
-            let before = time_option(&words[..first - 2], 2);
-            let found = before.or_else(|| time_option(words, first + fields.len()));
-            let Some(at) = found else { return self.forward(words) };
+            let before = time_option(&args[..first - 2], 2);
+            let found = before.or_else(|| time_option(args, first + fields.len()));
+            let Some(at) = found else { return self.forward(args) };
             (at, b"PXAT", at + 1)
         } else {
             (0, b"HPEXPIREAT", 2)
         };
-        let at_ms = self.absolute(words[form_at], words[time_at])?;
+        let at_ms = self.to_unix_ms(args[form_at], args[time_at])?;
         let fields = fields.iter().copied().step_by(step);
-        let time = self.deadlines.hold_fields((self.database, words[1]), fields, at_ms).to_string();
-        let mut words = words.to_vec();
-        (words[form_at], words[time_at]) = (form, time.as_bytes());
-        self.forward(&words)
+        let time =
+            self.deadlines.defer_field_expiry((self.database, args[1]), fields, at_ms).to_string();
+        let mut args = args.to_vec();
+        (args[form_at], args[time_at]) = (form, time.as_bytes());
+        self.forward(&args)
     }
 
     /// Moves tracked deadlines with their keys. A source propagates only commands that took effect.
-    fn track(&mut self, name: &[u8], arguments: &[&[u8]]) -> Result<()> {
-        let (here, deadlines) = (self.database, &mut self.deadlines);
+    fn track_deadlines(&mut self, name: &[u8], arguments: &[&[u8]]) -> Result<()> {
+        let (current_db, deadlines) = (self.database, &mut self.deadlines);
         let number =
             |word| checked_database(parse_i64(word).context("a database is not a number")?);
         match (name, arguments) {
             (b"del" | b"unlink" | b"getdel", keys) => {
-                keys.iter().for_each(|key| deadlines.databases[here].forget(key));
+                keys.iter().for_each(|key| deadlines.databases[current_db].forget(key));
             }
-            (b"hdel", [key, fields @ ..]) => deadlines.databases[here].forget_fields(key, fields),
+            (b"hdel", [key, fields @ ..]) => {
+                deadlines.databases[current_db].forget_fields(key, fields)
+            }
             (b"rename" | b"renamenx", [from, to]) if from != to => {
-                deadlines.copy((here, from), (here, to));
-                deadlines.databases[here].forget(from);
+                deadlines.copy((current_db, from), (current_db, to));
+                deadlines.databases[current_db].forget(from);
             }
-            (b"move", [key, there, ..]) => {
-                deadlines.copy((here, key), (number(there)?, key));
-                deadlines.databases[here].forget(key);
+            (b"move", [key, target_db, ..]) => {
+                deadlines.copy((current_db, key), (number(target_db)?, key));
+                deadlines.databases[current_db].forget(key);
             }
             (b"copy", [from, to, options @ ..]) => {
-                let there = options.windows(2).rfind(|pair| is_any(pair[0], &["DB"]));
-                deadlines.copy((here, from), (there.map_or(Ok(here), |pair| number(pair[1]))?, to));
+                let target_db = options.windows(2).rfind(|pair| is_any(pair[0], &["DB"]));
+                deadlines.copy(
+                    (current_db, from),
+                    (target_db.map_or(Ok(current_db), |pair| number(pair[1]))?, to),
+                );
             }
             (b"swapdb", [one, other]) => deadlines.databases.swap(number(one)?, number(other)?),
-            (b"flushdb", _) => deadlines.databases[here] = Default::default(),
+            (b"flushdb", _) => deadlines.databases[current_db] = Default::default(),
             (b"flushall", _) => deadlines.databases = Default::default(),
             _ => {}
         }
         Ok(())
     }
 
-    fn forward(&mut self, words: &[&[u8]]) -> Result<()> {
-        self.target.send(self.database, words)
+    fn forward(&mut self, args: &[&[u8]]) -> Result<()> {
+        self.target.send(self.database, args)
     }
 }
 
 impl Outlet for Replay {
     const REWRITES_DEADLINES: bool = true;
 
-    fn send(&mut self, words: &[&[u8]]) -> Result<()> {
+    fn send(&mut self, args: &[&[u8]]) -> Result<()> {
         if !self.target.keeps_together {
             self.deadlines.advance(&mut self.target)?;
         }
-        let name = &words[0].to_ascii_lowercase()[..];
-        match (name, &words[1..]) {
-            (b"set", [key, ..]) => self.send_with_option(words, 3, &[key]),
-            (b"getex", [key, ..]) => self.send_with_option(words, 2, &[key]),
+        let name = &args[0].to_ascii_lowercase()[..];
+        match (name, &args[1..]) {
+            (b"set", [key, ..]) => self.send_with_option(args, 3, &[key]),
+            (b"getex", [key, ..]) => self.send_with_option(args, 2, &[key]),
             (b"msetex", _) => {
-                let keys: Vec<_> = counted(words, 1, 2)?.iter().copied().step_by(2).collect();
-                self.send_with_option(words, 2 + 2 * keys.len(), &keys)
+                let keys: Vec<_> = counted_args(args, 1, 2)?.iter().copied().step_by(2).collect();
+                self.send_with_option(args, 2 + 2 * keys.len(), &keys)
             }
             (b"setex" | b"psetex", [key, time, value]) => {
-                let time = self.hold(&[key], name, time)?;
+                let time = self.defer_expiry(&[key], name, time)?;
                 self.forward(&[b"SET", key, value, b"PXAT", &time])
             }
-            // Its condition held at the source, and might not against a shifted deadline.
+            // Drop NX, XX, GT or LT: it was met at the source, but might not be against a shifted
+            // deadline.
             (b"expire" | b"pexpire" | b"expireat" | b"pexpireat", [key, time, ..]) => {
-                let time = self.hold(&[key], name, time)?;
+                let time = self.defer_expiry(&[key], name, time)?;
                 self.forward(&[b"PEXPIREAT", key, &time])
             }
             // Only `Key` sends it here, always with these options.
             (b"restore", [key, time, payload, ..]) if *time != b"0" => {
-                let time = self.hold(&[key], b"pxat", time)?;
+                let time = self.defer_expiry(&[key], b"pxat", time)?;
                 self.forward(&[b"RESTORE", key, &time, payload, b"REPLACE", b"ABSTTL"])
             }
             (
                 b"hexpire" | b"hpexpire" | b"hexpireat" | b"hpexpireat" | b"hsetex" | b"hgetex",
                 [_, ..],
-            ) => self.send_with_fields(name, words),
+            ) => self.send_with_fields(name, args),
             (b"xadd" | b"xtrim", [_, ..]) => {
-                without_replica_options(words).map_or(Ok(()), |words| self.forward(&words))
+                without_replica_options(args).map_or(Ok(()), |args| self.forward(&args))
             }
             // Each shard of a Redis Cluster brings the same libraries.
             (b"function", [verb, source]) if is_any(verb, &["LOAD"]) => {
@@ -297,7 +313,9 @@ impl Outlet for Replay {
             {
                 self.forward(&[b"FUNCTION", b"RESTORE", payload, b"REPLACE"])
             }
-            (_, arguments) => self.track(name, arguments).and_then(|()| self.forward(words)),
+            (_, arguments) => {
+                self.track_deadlines(name, arguments).and_then(|()| self.forward(args))
+            }
         }
     }
 
@@ -308,9 +326,9 @@ impl Outlet for Replay {
 
 /// A primary makes the trimming exact and the id explicit. It keeps LIMIT and IDMP, which only a
 /// replica accepts then. `None` for a duplicate that the primary suppressed: its id is still `*`.
-fn without_replica_options<'a>(words: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
+fn without_replica_options<'a>(args: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
     let mut is_idempotent = false;
-    let (mut kept, mut rest) = (words[..2].to_vec(), &words[2..]);
+    let (mut kept, mut rest) = (args[..2].to_vec(), &args[2..]);
     while let [option, next, ..] = rest {
         let (len, is_kept) = match &option.to_ascii_lowercase()[..] {
             b"maxlen" | b"minid" => (2 + usize::from(is_any(next, &["=", "~"])), true),
@@ -328,25 +346,25 @@ fn without_replica_options<'a>(words: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
 }
 
 /// The index of EX or a similar option that has an argument.
-fn time_option(words: &[&[u8]], mut at: usize) -> Option<usize> {
-    while at + 1 < words.len() {
-        if is_any(words[at], &TIME_OPTIONS) {
+fn time_option(args: &[&[u8]], mut at: usize) -> Option<usize> {
+    while at + 1 < args.len() {
+        if is_any(args[at], &TIME_OPTIONS) {
             return Some(at);
         }
-        at += 1 + usize::from(is_any(words[at], &["IFEQ", "IFNE", "IFDEQ", "IFDNE"]));
+        at += 1 + usize::from(is_any(args[at], &["IFEQ", "IFNE", "IFDEQ", "IFDNE"]));
     }
     None
 }
 
 /// The groups of `step` words whose count is at index `at`.
-fn counted<'a>(words: &'a [&'a [u8]], at: usize, step: usize) -> Result<&'a [&'a [u8]]> {
-    let count = words.get(at).and_then(|word| usize::try_from(parse_i64(word)?).ok());
-    let groups = count.and_then(|count| words[at + 1..].get(..count.checked_mul(step)?));
+fn counted_args<'a>(args: &'a [&'a [u8]], at: usize, step: usize) -> Result<&'a [&'a [u8]]> {
+    let count = args.get(at).and_then(|word| usize::try_from(parse_i64(word)?).ok());
+    let groups = count.and_then(|count| args[at + 1..].get(..count.checked_mul(step)?));
     groups.context("a count does not fit its command")
 }
 
-fn position(words: &[&[u8]], names: &[&str]) -> Option<usize> {
-    words.iter().position(|word| is_any(word, names))
+fn position(args: &[&[u8]], names: &[&str]) -> Option<usize> {
+    args.iter().position(|word| is_any(word, names))
 }
 
 fn is_any(word: &[u8], names: &[&str]) -> bool {

@@ -1,4 +1,4 @@
-//! The connections of an import: one, or one to each master where leaders are spread.
+//! The connections of an import: one, or one to each leader if each shard has its own.
 
 use std::num::NonZeroU32;
 
@@ -18,8 +18,8 @@ pub struct Routes {
 impl Routes {
     /// The rate holds for all connections together.
     pub fn open(masters: Masters, rate: Option<NonZeroU32>, key_offset: u64) -> Result<Routes> {
-        let share = masters.servers.len() as u32;
-        let open = |server| Pipeline::open(server, rate, share, key_offset);
+        let pipeline_count = masters.servers.len() as u32;
+        let open = |server| Pipeline::open(server, rate, pipeline_count, key_offset);
         let pipelines = masters.servers.iter().map(open).collect::<Result<_>>()?;
         Ok(Routes { masters, pipelines, current: 0 })
     }

@@ -67,11 +67,11 @@ impl Source {
     }
 
     pub fn has_snapshot(&self) -> Result<bool> {
-        self.start().map(|start| start.starts_with(b"REDIS") || start.starts_with(b"VALKEY"))
+        self.first_bytes().map(|start| start.starts_with(b"REDIS") || start.starts_with(b"VALKEY"))
     }
 
     pub fn property<T: FromStr>(&self, name: &str) -> Result<T> {
-        let value = file::property(&self.start()?, name).and_then(|text| text.parse().ok());
+        let value = file::property(&self.first_bytes()?, name).and_then(|text| text.parse().ok());
         value.with_context(|| format!("the snapshot lacks its {name}"))
     }
 
@@ -82,10 +82,10 @@ impl Source {
 
     /// Extends a window that starts at `offset`. False at the file's end as of opening.
     pub fn read_behind(&self, offset: u64, window: &mut Vec<u8>) -> Result<bool> {
-        let held = window.len() as u64;
-        let more = self.len.saturating_sub(offset + held).min(READ_BYTES.max(held));
-        window.resize((held + more) as usize, 0);
-        self.file.read_exact_at(&mut window[held as usize..], offset + held)?;
+        let buffered = window.len() as u64;
+        let more = self.len.saturating_sub(offset + buffered).min(READ_BYTES.max(buffered));
+        window.resize((buffered + more) as usize, 0);
+        self.file.read_exact_at(&mut window[buffered as usize..], offset + buffered)?;
         Ok(more > 0)
     }
 
@@ -96,7 +96,7 @@ impl Source {
         Ok(rest.len() == END_MARK_BYTES && rest.iter().all(u8::is_ascii_hexdigit))
     }
 
-    fn start(&self) -> Result<Vec<u8>> {
+    fn first_bytes(&self) -> Result<Vec<u8>> {
         let mut start = Vec::new();
         self.read_behind(0, &mut start).map(|_| start)
     }

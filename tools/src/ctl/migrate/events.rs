@@ -19,9 +19,11 @@ pub type Name = (usize, Vec<u8>);
 pub struct Events {
     pub changed: HashSet<Name>,
     pub write_count: u64,
-    /// Incremented by the reader. Once `heard` equals it, all earlier events are in `changed`.
-    pub asked: i64,
-    pub heard: i64,
+    /// Incremented by the consumer. Once `acked_ping` equals it, all earlier events are in
+    /// `changed`.
+    pub requested_ping: i64,
+    /// The number in the last PONG: the value that `requested_ping` had when its PING was sent.
+    pub acked_ping: i64,
     pub failure: Option<anyhow::Error>,
 }
 
@@ -49,26 +51,26 @@ pub fn subscribe(mut link: Link) -> Result<Arc<Mutex<Events>>> {
     let events = Arc::<Mutex<Events>>::default();
     let shared = events.clone();
     std::thread::spawn(move || {
-        let outcome = listen(link, &events);
+        let outcome = receive_events(link, &events);
         lock(&events).failure = outcome.err();
     });
     Ok(shared)
 }
 
-fn listen(mut link: Link, events: &Arc<Mutex<Events>>) -> Result<()> {
-    let (mut sent, mut sent_at, mut heard_at) = (0, Instant::now(), Instant::now());
+fn receive_events(mut link: Link, events: &Arc<Mutex<Events>>) -> Result<()> {
+    let (mut sent, mut sent_at, mut last_received) = (0, Instant::now(), Instant::now());
     while Arc::strong_count(events) > 1 {
-        let asked = lock(events).asked;
-        if asked != sent || sent_at.elapsed() > PING_EVERY {
-            link.send(&["PING", &asked.to_string()])?;
-            (sent, sent_at) = (asked, Instant::now());
+        let requested = lock(events).requested_ping;
+        if requested != sent || sent_at.elapsed() > PING_EVERY {
+            link.send(&["PING", &requested.to_string()])?;
+            (sent, sent_at) = (requested, Instant::now());
         }
         if link.poll()? {
             let message = link.read()?.items()?;
             lock(events).on_message(message)?;
-            heard_at = Instant::now();
+            last_received = Instant::now();
         }
-        check_silence(heard_at)?;
+        check_silence(last_received)?;
     }
     Ok(())
 }
@@ -78,7 +80,7 @@ impl Events {
         let (content, subject) = message.pop().zip(message.pop()).context(UNEXPECTED)?;
         let subject = subject.text()?;
         if subject == "pong" {
-            self.heard = content.number()?;
+            self.acked_ping = content.number()?;
         } else if let Some(rest) = subject.strip_prefix("__keyevent@")
             && let Some((database, event)) = rest.split_once("__:")
             // This program's DUMP of an absent key causes one.

@@ -59,15 +59,15 @@ impl Feed for Psync {
             return self.load(source, offset, replay).map(|()| true);
         }
         let window = &mut self.sequence.window;
-        let held = window.len();
-        let (received_at, len) = spool.arrival(self.sequence.offset + held as u64);
+        let buffered = window.len();
+        let (received_at, len) = spool.arrival(self.sequence.offset + buffered as u64);
         replay.received_at = received_at;
-        let Some((file, part)) = spool.take(len.min(held.max(STEP_BYTES) as u64)) else {
+        let Some((file, part)) = spool.take(len.min(buffered.max(STEP_BYTES) as u64)) else {
             return spool.failure.take().map_or(Ok(false), Err);
         };
         drop(spool);
-        window.resize(held + (part.end - part.start) as usize, 0);
-        file.read_exact_at(&mut window[held..], part.start).context("reading the spool")?;
+        window.resize(buffered + (part.end - part.start) as usize, 0);
+        file.read_exact_at(&mut window[buffered..], part.start).context("reading the spool")?;
         let has_all_keys = self.shard.has_all_keys();
         self.sequence.drain(&mut |command| {
             let deletes = ["DEL", "UNLINK", "HDEL"].iter().any(|name| command.args.is(0, name));

@@ -15,7 +15,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use super::feed::lock;
 use super::shard::{Outage, Shard};
-use crate::ctl::client::{Link, Refusal, UNEXPECTED, check_silence, plain};
+use crate::ctl::client::{Link, Refusal, UNEXPECTED, check_silence, escape_controls};
 use crate::ctl::import::source::Source;
 use crate::ctl::import::stores::{spool_error, spool_file};
 
@@ -24,9 +24,10 @@ const SEGMENT_BYTES: u64 = 64 << 20;
 const ACK_EVERY: Duration = Duration::from_millis(100);
 /// The resolution of arrival times.
 const ARRIVAL_STEP: Duration = Duration::from_millis(100);
-/// Each costs the source a fork.
+/// Limit on full resyncs, each of which costs the source a fork.
 const SNAPSHOTS_MAX: usize = 5;
 
+/// What was received from the source and not yet replayed, buffered in temporary files.
 #[derive(Default)]
 pub struct Spool {
     /// The snapshot and the offset at which the stream resumes. Precedes the segments.
@@ -91,7 +92,7 @@ impl Receiver {
         loop {
             let Err(error) = self.synchronize().and_then(|link| self.receive_stream(link));
             lock(&self.spool).is_streaming = false;
-            self.outage.bear(&self.shard, error)?;
+            self.outage.wait_or_fail(&self.shard, error)?;
         }
     }
 
@@ -109,7 +110,7 @@ impl Receiver {
         link.send(&[self.psync_name(), &id, &next.to_string()])?;
         let reply = String::from_utf8_lossy(&link.line()?).into_owned();
         if let Some(why) = reply.strip_prefix('-') {
-            return Err(Refusal(plain(why)))
+            return Err(Refusal(escape_controls(why)))
                 .context("PSYNC fails (see --psync-command and --scan)");
         }
         self.outage.end();
@@ -141,8 +142,8 @@ impl Receiver {
 
     fn psync_name(&self) -> &str {
         let (node, mut names) = (self.shard.name() + "=", self.psync.iter().map(String::as_str));
-        let own = names.clone().find_map(|name| name.strip_prefix(&node));
-        own.or_else(|| names.find(|name| !name.contains('='))).unwrap_or("PSYNC")
+        let node_specific = names.clone().find_map(|name| name.strip_prefix(&node));
+        node_specific.or_else(|| names.find(|name| !name.contains('='))).unwrap_or("PSYNC")
     }
 
     /// A diskless snapshot has no length. A mark ends it, and nothing follows before an ACK.
@@ -176,7 +177,7 @@ impl Receiver {
     }
 
     fn receive_stream(&self, mut link: Link) -> Result<Infallible> {
-        let (mut heard_at, mut ack_at) = (Instant::now(), Instant::now());
+        let (mut last_received, mut ack_at) = (Instant::now(), Instant::now());
         loop {
             if Instant::now() >= ack_at {
                 // With a true offset, WAIT would count this program and FAILOVER might choose it.
@@ -186,9 +187,9 @@ impl Receiver {
             if link.poll()? {
                 let len = self.append(link.bytes()?)?;
                 link.consume(len);
-                heard_at = Instant::now();
+                last_received = Instant::now();
             }
-            check_silence(heard_at)?;
+            check_silence(last_received)?;
         }
     }
 

@@ -28,7 +28,7 @@ pub struct Scan {
     trusts_events: bool,
     outage: Outage,
     /// `None` during an outage.
-    copy: Option<Pass>,
+    pass: Option<Pass>,
     /// The source's time when the first subscription was established.
     pub subscribed_at_s: i64,
 }
@@ -38,101 +38,101 @@ struct Pass {
     link: Link,
     events: Arc<Mutex<Events>>,
     /// The source predates Redis 7, which added PEXPIRETIME and libraries.
-    is_old: bool,
+    is_before_redis_7: bool,
     flushes: Vec<String>,
     checked_at: Instant,
     /// The databases that are still to be scanned, with their cursors.
     unscanned: Vec<(usize, String)>,
     queue: Vec<Name>,
-    /// `Events::heard` when the queue was last filled with changed keys.
-    queued_at: i64,
+    /// `Events::acked_ping` when the queue was last filled with changed keys.
+    queued_ping: i64,
     /// The same for the last queue that was fully copied.
-    reached: i64,
+    copied_ping: i64,
     streams: HashSet<Name>,
     copied_count: u64,
 }
 
 impl Scan {
     pub fn start(mut shard: Shard, trusts_events: bool) -> Result<Scan> {
-        let mut copy = Pass::begin(&mut shard, trusts_events).context(shard.name())?;
-        let [seconds, _] = copy.link.ask(&["TIME"])?.pair()?;
+        let mut pass = Pass::begin(&mut shard, trusts_events).context(shard.name())?;
+        let [seconds, _] = pass.link.ask(&["TIME"])?.pair()?;
         let (outage, subscribed_at_s) = (Outage::default(), seconds.number()?);
-        Ok(Scan { shard, trusts_events, outage, copy: Some(copy), subscribed_at_s })
+        Ok(Scan { shard, trusts_events, outage, pass: Some(pass), subscribed_at_s })
     }
 
     /// A snapshot that has keys of this shard takes the place of its SCAN.
     pub fn on_loaded(&mut self, entry: &Entry<'_>) {
-        if let (Some(copy), Record::Key { name, encoding, .. }) = (&mut self.copy, &entry.record)
+        if let (Some(pass), Record::Key { name, encoding, .. }) = (&mut self.pass, &entry.record)
             && self.shard.owns(name)
         {
-            copy.unscanned.clear();
+            pass.unscanned.clear();
             if encoding.is_stream() {
-                copy.streams.insert((entry.database as usize, name.to_vec()));
+                pass.streams.insert((entry.database as usize, name.to_vec()));
             }
         }
     }
 
     fn try_step(&mut self, replay: &mut Replay) -> Result<bool> {
-        let Some(copy) = &mut self.copy else {
-            self.copy = Some(Pass::begin(&mut self.shard, self.trusts_events)?);
+        let Some(pass) = &mut self.pass else {
+            self.pass = Some(Pass::begin(&mut self.shard, self.trusts_events)?);
             self.outage.end();
             eprintln!("{}: events may be missing; copying all keys again", self.shard.name());
             return self.shard.clear(replay).map(|()| true);
         };
-        if copy.queue.is_empty() {
-            copy.refill()?;
+        if pass.queue.is_empty() {
+            pass.refill()?;
         }
-        let names = copy.queue.split_off(copy.queue.len().saturating_sub(STEP_KEYS));
+        let names = pass.queue.split_off(pass.queue.len().saturating_sub(STEP_KEYS));
         names.iter().try_for_each(|(_, key)| self.shard.check_key(key))?;
-        copy.transfer(&names, replay)?;
-        Ok(!names.is_empty() || !copy.unscanned.is_empty())
+        pass.transfer(&names, replay)?;
+        Ok(!names.is_empty() || !pass.unscanned.is_empty())
     }
 }
 
 impl Feed for Scan {
     fn step(&mut self, replay: &mut Replay) -> Result<bool> {
         self.try_step(replay).or_else(|error| {
-            self.copy = None;
-            self.outage.bear(&self.shard, error).map(|()| false)
+            self.pass = None;
+            self.outage.wait_or_fail(&self.shard, error).map(|()| false)
         })
     }
 
     fn lag(&self) -> String {
-        let Some(copy) = &self.copy else { return "waiting for the source".into() };
+        let Some(pass) = &self.pass else { return "waiting for the source".into() };
         if self.follows() {
-            format!("lag {} keys", copy.queue.len() + lock(&copy.events).changed.len())
+            format!("lag {} keys", pass.queue.len() + lock(&pass.events).changed.len())
         } else {
-            format!("{} keys scanned", copy.copied_count)
+            format!("{} keys scanned", pass.copied_count)
         }
     }
 
     fn follows(&self) -> bool {
-        self.copy.as_ref().is_some_and(|copy| copy.reached > 0)
+        self.pass.as_ref().is_some_and(|pass| pass.copied_ping > 0)
     }
 
     fn set_goal(&mut self, primary: &mut Link) -> Result<()> {
         events::check_setting(primary, self.trusts_events)?;
         let flushes = count_flushes(primary)?;
-        self.copy.take_if(|copy| copy.flushes != flushes);
-        self.copy.iter().for_each(|copy| lock(&copy.events).asked += 1);
+        self.pass.take_if(|pass| pass.flushes != flushes);
+        self.pass.iter().for_each(|pass| lock(&pass.events).requested_ping += 1);
         Ok(())
     }
 
     fn has_reached_goal(&self) -> bool {
-        self.copy.as_ref().is_some_and(|copy| copy.reached == lock(&copy.events).asked)
+        self.pass.as_ref().is_some_and(|pass| pass.copied_ping == lock(&pass.events).requested_ping)
     }
 
     fn write_count(&self) -> u64 {
-        self.copy.as_ref().map_or(0, |copy| lock(&copy.events).write_count)
+        self.pass.as_ref().map_or(0, |pass| lock(&pass.events).write_count)
     }
 
     fn complete(&mut self, replay: &mut Replay) -> Result<()> {
-        let copy = self.copy.as_mut().context("the connection is lost")?;
-        let mut names = copy.filters()?;
+        let pass = self.pass.as_mut().context("the connection is lost")?;
+        let mut names = pass.bloom_filters()?;
         names.iter().try_for_each(|(_, key)| self.shard.check_key(key))?;
-        names.extend(copy.streams.iter().cloned());
-        names.chunks(STEP_KEYS).try_for_each(|names| copy.transfer(names, replay))?;
-        for source in copy.libraries()? {
+        names.extend(pass.streams.iter().cloned());
+        names.chunks(STEP_KEYS).try_for_each(|names| pass.transfer(names, replay))?;
+        for source in pass.libraries()? {
             replay.run(0, &[b"FUNCTION", b"LOAD", &source])?;
         }
         Ok(())
@@ -144,7 +144,7 @@ impl Pass {
         let mut link = shard.connect()?;
         events::check_setting(&mut link, trusts_events)?;
         let events = events::subscribe(shard.connect()?)?;
-        lock(&events).asked = 1;
+        lock(&events).requested_ping = 1;
         let flushes = count_flushes(&mut link)?;
         let unscanned = first_cursors(&mut link)?;
         let info = shard::info(&mut link, "server")?;
@@ -152,13 +152,13 @@ impl Pass {
         let mut pass = Pass {
             link,
             events,
-            is_old: major.parse::<u32>()? < 7 && info.text("quoring_version").is_err(),
+            is_before_redis_7: major.parse::<u32>()? < 7 && info.text("quoring_version").is_err(),
             flushes,
             checked_at: Instant::now(),
             unscanned,
             queue: Vec::new(),
-            queued_at: 0,
-            reached: 0,
+            queued_ping: 0,
+            copied_ping: 0,
             streams: HashSet::new(),
             copied_count: 0,
         };
@@ -175,7 +175,7 @@ impl Pass {
         }
         if self.unscanned.is_empty() {
             let mut events = lock(&self.events);
-            self.reached = std::mem::replace(&mut self.queued_at, events.heard);
+            self.copied_ping = std::mem::replace(&mut self.queued_ping, events.acked_ping);
             let changed = std::mem::take(&mut events.changed);
             drop(events);
             self.queue.extend(changed);
@@ -196,7 +196,7 @@ impl Pass {
     }
 
     /// All Bloom filters, if any BF command has run. Redis creates and changes them without events.
-    fn filters(&mut self) -> Result<Vec<Name>> {
+    fn bloom_filters(&mut self) -> Result<Vec<Name>> {
         let (stats, mut names) = (self.link.ask(&["INFO", "commandstats"])?.text()?, Vec::new());
         if stats.to_lowercase().contains("cmdstat_bf.") {
             self.unscanned = first_cursors(&mut self.link)?;
@@ -210,17 +210,17 @@ impl Pass {
     /// A key that changes between its two queries triggers another event.
     fn transfer(&mut self, names: &[Name], replay: &mut Replay) -> Result<()> {
         let (deadline, base_ms) =
-            if self.is_old { ("PTTL", replay.now_ms()) } else { ("PEXPIRETIME", 0) };
+            if self.is_before_redis_7 { ("PTTL", replay.now_ms()) } else { ("PEXPIRETIME", 0) };
         let selects = |at: usize| at == 0 || names[at - 1].0 != names[at].0;
-        let mut questions = Vec::new();
+        let mut requests = Vec::new();
         for (at, (database, key)) in names.iter().enumerate() {
             if selects(at) {
-                encode(&mut questions, &["SELECT", &database.to_string()]);
+                encode(&mut requests, &["SELECT", &database.to_string()]);
             }
-            encode(&mut questions, &[&b"DUMP"[..], key]);
-            encode(&mut questions, &[deadline.as_bytes(), key]);
+            encode(&mut requests, &[&b"DUMP"[..], key]);
+            encode(&mut requests, &[deadline.as_bytes(), key]);
         }
-        self.link.write(&questions)?;
+        self.link.write(&requests)?;
         for (at, name @ (database, key)) in names.iter().enumerate() {
             if selects(at) {
                 self.link.read()?.checked()?;
@@ -242,7 +242,7 @@ impl Pass {
     }
 
     fn libraries(&mut self) -> Result<Vec<Vec<u8>>> {
-        if self.is_old {
+        if self.is_before_redis_7 {
             return Ok(Vec::new());
         }
         let payload = self.link.ask(&["FUNCTION", "DUMP"]).context("FUNCTION DUMP")?.bytes()?;

@@ -9,7 +9,8 @@ use crate::ctl::client::{Link, Server, UNEXPECTED, is_transient};
 use crate::ctl::import::replay::Replay;
 use crate::ctl::status::Info;
 
-/// A key that moves is in two streams, and nothing orders them.
+/// Resharding is unsupported: a moving key is in the streams of two shards, and nothing orders
+/// them.
 const SLOTS_MOVE: &str = "slots are migrating at the source: migrate when the resharding is over";
 
 const OUTAGE_MAX: Duration = Duration::from_secs(300);
@@ -40,11 +41,11 @@ pub fn info(link: &mut Link, section: &str) -> Result<Info> {
     Ok(Info::parse(&link.ask(&["INFO", section])?.text()?))
 }
 
-fn parse_nodes(link: &mut Link, asked: &Server) -> Result<Vec<Shard>> {
+fn parse_nodes(link: &mut Link, queried: &Server) -> Result<Vec<Shard>> {
     let (mut shards, mut nodes) = (Vec::new(), Vec::new());
     for line in link.ask(&["CLUSTER", "NODES"])?.text()?.lines() {
         let mut fields = line.split_whitespace();
-        let server = fields.nth(1).and_then(|address| parse_address(address, asked));
+        let server = fields.nth(1).and_then(|address| parse_address(address, queried));
         let (server, mut slots) = (server.context(UNEXPECTED)?, vec![false; SLOT_COUNT as usize]);
         for range in fields.skip(6) {
             ensure!(!range.starts_with('['), SLOTS_MOVE);
@@ -56,17 +57,17 @@ fn parse_nodes(link: &mut Link, asked: &Server) -> Result<Vec<Shard>> {
             shards.push(Shard { server, slots, nodes: Vec::new() });
         }
     }
-    let count = shards.iter().flat_map(|shard| &shard.slots).filter(|is_own| **is_own).count();
+    let count = shards.iter().flat_map(|shard| &shard.slots).filter(|is_owned| **is_owned).count();
     ensure!(count == SLOT_COUNT as usize, "only {count} slots of the source have a primary");
     Ok(shards.into_iter().map(|shard| Shard { nodes: nodes.clone(), ..shard }).collect())
 }
 
 /// `IP:PORT@BUS[,HOSTNAME]`. A certificate has the name; a node alone does not know its address.
-fn parse_address(text: &str, asked: &Server) -> Option<Server> {
+fn parse_address(text: &str, queried: &Server) -> Option<Server> {
     let (ip, port) = text.split(['@', ',']).next()?.rsplit_once(':')?;
-    let name = text.split(',').nth(1).filter(|_| asked.tls.is_some()).unwrap_or_default();
-    let host = [name, ip, &asked.host].into_iter().find(|host| !host.is_empty())?;
-    Some(Server { host: host.into(), port: port.parse().ok()?, ..asked.clone() })
+    let name = text.split(',').nth(1).filter(|_| queried.tls.is_some()).unwrap_or_default();
+    let host = [name, ip, &queried.host].into_iter().find(|host| !host.is_empty())?;
+    Some(Server { host: host.into(), port: port.parse().ok()?, ..queried.clone() })
 }
 
 impl Shard {
@@ -98,8 +99,8 @@ impl Shard {
 
     /// Connects to the current primary.
     pub fn connect(&mut self) -> Result<Link> {
-        let ask = |node| self.primary(&mut Link::open(node)?, node);
-        let mut answers = std::iter::once(&self.server).chain(&self.nodes).map(ask);
+        let query = |node| self.primary(&mut Link::open(node)?, node);
+        let mut answers = std::iter::once(&self.server).chain(&self.nodes).map(query);
         if !self.slots.is_empty()
             && let Some(answer) = answers.find(|answer| !answer.as_ref().is_err_and(is_transient))
         {
@@ -121,8 +122,8 @@ impl Shard {
         if self.slots.is_empty() { Ok(()) } else { self.primary(link, &self.server).map(drop) }
     }
 
-    fn primary(&self, link: &mut Link, asked: &Server) -> Result<Server> {
-        let same = parse_nodes(link, asked)?.into_iter().find(|shard| shard.slots == self.slots);
+    fn primary(&self, link: &mut Link, queried: &Server) -> Result<Server> {
+        let same = parse_nodes(link, queried)?.into_iter().find(|shard| shard.slots == self.slots);
         Ok(same.context(SLOTS_MOVE)?.server)
     }
 }
@@ -133,7 +134,7 @@ impl Outage {
     }
 
     /// Waits a moment before the next attempt, or returns the error if none is to follow.
-    pub fn bear(&mut self, shard: &Shard, error: anyhow::Error) -> Result<()> {
+    pub fn wait_or_fail(&mut self, shard: &Shard, error: anyhow::Error) -> Result<()> {
         if !is_transient(&error) || self.0.is_some_and(|since| since.elapsed() > OUTAGE_MAX) {
             anyhow::bail!("{error:#}");
         }

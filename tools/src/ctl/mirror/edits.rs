@@ -1,4 +1,5 @@
-//! Translates an effect into commands, so that a small edit of a large value stays small.
+//! Translates an effect (logged change) into commands, so that a small edit of a large value stays
+//! small.
 
 use engine::effect::decode::Change;
 use engine::keyspace::{Entry, ValueRef};
@@ -21,7 +22,7 @@ pub struct Editor<'a> {
 impl Editor<'_> {
     pub fn send(&mut self, change: Change<'_>) -> Option<()> {
         let (before, support) = (self.before?, &self.target.support);
-        require(support.covers(self.db, self.key))?;
+        require(support.may_write(self.db, self.key))?;
         require(!before.expires_at_ms().is_some_and(|at_ms| self.target.may_expire(at_ms)))?;
         match (change, before.value()) {
             (Change::Append(tail), _) => self.run("APPEND @ ?", &[tail]),
@@ -32,7 +33,7 @@ impl Editor<'_> {
             (Change::Persist, _) => self.run("PERSIST @", &[]),
             // The target may lack these keys.
             (Change::Rename { .. }, ValueRef::ExpiringHash(_) | ValueRef::Extension(_)) => None,
-            (Change::Rename { to }, _) if support.covers(self.db, to) => {
+            (Change::Rename { to }, _) if support.may_write(self.db, to) => {
                 self.run("RENAME @ ?", &[to])
             }
             (Change::HashSet { field, value }, ValueRef::ExpiringHash(hash)) => {
@@ -79,7 +80,7 @@ impl Editor<'_> {
     /// The target may have expired the field, and with its last field the key and its TTL.
     fn set_field(&mut self, field: &[u8], value: &[u8], at_ms: Option<i64>) -> Option<()> {
         let support = &self.target.support;
-        require(support.has_field_ttls || support.skips)?;
+        require(support.has_field_ttls || support.skips_unsupported)?;
         let at_ms = at_ms.filter(|_| support.has_field_ttls);
         self.run("HSET @ ? ?", &[field, value])?;
         if let Some(at_ms) = at_ms {
@@ -96,10 +97,10 @@ impl Editor<'_> {
     fn stream(&mut self, stream: &Stream, edit: Edit<'_>) -> Option<()> {
         match edit {
             Edit::Add { id, fields, values } => {
-                let words = fields.iter().zip(values.iter()).flat_map(<[_; 2]>::from);
-                let words: Vec<_> = words.map(|word| word.to_vec()).collect();
-                let template = format!("XADD @ {id}{}", " ?".repeat(words.len()));
-                self.run(&template, &words.iter().map(Vec::as_slice).collect::<Vec<_>>())
+                let args = fields.iter().zip(values.iter()).flat_map(<[_; 2]>::from);
+                let args: Vec<_> = args.map(|word| word.to_vec()).collect();
+                let template = format!("XADD @ {id}{}", " ?".repeat(args.len()));
+                self.run(&template, &args.iter().map(Vec::as_slice).collect::<Vec<_>>())
             }
             Edit::Trim { count } => self
                 .run(&format!("XTRIM @ MAXLEN {}", stream.len().checked_sub(count as usize)?), &[]),
@@ -175,19 +176,19 @@ impl Editor<'_> {
 
     /// Queues a command. In the template, `@` is the key and `?` is the next argument.
     fn run(&mut self, template: &str, mut arguments: &[&[u8]]) -> Option<()> {
-        let words = template.split(' ').map(|word| match word {
+        let args = template.split(' ').map(|word| match word {
             "@" => Some(self.key),
             "?" => arguments.split_off_first().copied(),
             _ => Some(word.as_bytes()),
         });
-        let words: Vec<_> = words.collect::<Option<_>>()?;
+        let args: Vec<_> = args.collect::<Option<_>>()?;
         // A rewrite sends a long string in parts.
-        require(words.iter().all(|word| word.len() <= self.target.support.word_bytes_max))?;
-        self.target.edit(self.db, self.before?.expires_at_ms(), &words);
+        require(args.iter().all(|word| word.len() <= self.target.support.arg_bytes_max))?;
+        self.target.edit(self.db, self.before?.expires_at_ms(), &args);
         Some(())
     }
 }
 
-fn require(holds: bool) -> Option<()> {
-    holds.then_some(())
+fn require(condition: bool) -> Option<()> {
+    condition.then_some(())
 }

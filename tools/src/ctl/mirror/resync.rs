@@ -1,5 +1,5 @@
-//! Compares the target with the shadow, and rewrites what differs. This is the first copy, the
-//! recovery after any failure, and the verification at the cut-over.
+//! Compares the target with the shadow (the mirror's in-memory data), and rewrites what differs.
+//! This is the first copy, the recovery after any failure, and the verification at the cut-over.
 
 use std::hash::{BuildHasher, RandomState};
 
@@ -16,8 +16,8 @@ use super::target::Target;
 use crate::ctl::client::{Value, encode};
 
 /// The keys of one round trip, and their size, which the target buffers.
-const ROUND_KEYS_MAX: usize = 2000;
-const ROUND_BYTES_MAX: usize = 1 << 20;
+const BATCH_KEYS_MAX: usize = 2000;
+const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// Returns the number of keys that differed, except those that may just have expired.
 pub fn run(shadow: &mut Shadow, target: &mut Target) -> Result<u64> {
@@ -26,31 +26,31 @@ pub fn run(shadow: &mut Shadow, target: &mut Target) -> Result<u64> {
         count += delete_extra(shadow, target, db)?;
     }
     shadow.write_libraries(target);
-    let (mut round, mut bytes) = (Vec::new(), 0);
+    let (mut batch, mut bytes) = (Vec::new(), 0);
     for (db, entry) in shadow.entries() {
-        if target.support.admits(db, entry)? {
-            round.push((db, entry));
+        if target.support.should_copy(db, entry)? {
+            batch.push((db, entry));
             bytes += entry.memory_bytes().max(entry.value().plain_bytes());
         }
-        if round.len() == ROUND_KEYS_MAX || bytes > ROUND_BYTES_MAX {
-            count += repair(&std::mem::take(&mut round), target)?;
+        if batch.len() == BATCH_KEYS_MAX || bytes > BATCH_BYTES_MAX {
+            count += repair(&std::mem::take(&mut batch), target)?;
             bytes = 0;
         }
     }
-    Ok(count + repair(&round, target)?)
+    Ok(count + repair(&batch, target)?)
 }
 
 fn delete_extra(shadow: &mut Shadow, target: &mut Target, db: u16) -> Result<u64> {
     let (mut cursor, mut count, mut space) = ("0".to_owned(), 0, shadow.database(db));
     loop {
         target.link.ask(&["SELECT", &db.to_string()])?;
-        let scan = ["SCAN", &cursor, "COUNT", &ROUND_KEYS_MAX.to_string()];
+        let scan = ["SCAN", &cursor, "COUNT", &BATCH_KEYS_MAX.to_string()];
         let [next, keys] = target.link.ask(&scan)?.pair()?;
         for key in keys.items()? {
             let key = key.bytes()?;
             let entry = space.peek_even_expired(&key);
-            let is_wanted = entry.map_or(Ok(false), |it| target.support.admits(db, it))?;
-            if !is_wanted && target.support.covers(db, &key) {
+            let is_wanted = entry.map_or(Ok(false), |it| target.support.should_copy(db, it))?;
+            if !is_wanted && target.support.may_write(db, &key) {
                 target.write(db, &key, None)?;
                 count += 1;
             }
@@ -63,22 +63,22 @@ fn delete_extra(shadow: &mut Shadow, target: &mut Target, db: u16) -> Result<u64
     }
 }
 
-fn repair(round: &[(u16, &Entry)], target: &mut Target) -> Result<u64> {
+fn repair(batch: &[(u16, &Entry)], target: &mut Target) -> Result<u64> {
     let mut different = Vec::new();
-    for keys in round.chunk_by(|a, b| a.0 == b.0) {
-        let mut questions = Vec::new();
-        encode(&mut questions, &["SELECT", &keys[0].0.to_string()]);
+    for keys in batch.chunk_by(|a, b| a.0 == b.0) {
+        let mut requests = Vec::new();
+        encode(&mut requests, &["SELECT", &keys[0].0.to_string()]);
         for (_, entry) in keys {
-            encode(&mut questions, &[b"PEXPIRETIME", entry.key()]);
-            encode(&mut questions, &[b"DUMP", entry.key()]);
+            encode(&mut requests, &[b"PEXPIRETIME", entry.key()]);
+            encode(&mut requests, &[b"DUMP", entry.key()]);
         }
-        target.link.write(&questions)?;
+        target.link.write(&requests)?;
         target.link.read()?.checked()?;
         for (db, entry) in keys {
             let (at_ms, payload) = (target.link.read()?.number()?, target.link.read()?.checked()?);
-            let own = || rdb::dump_as(target.support.format, entry.value());
+            let expected = || rdb::dump_as(target.support.format, entry.value());
             if at_ms != entry.expires_at_ms().unwrap_or(-1)
-                || !matches!(payload, Value::Text(payload) if are_equal(&own(), &payload))
+                || !matches!(payload, Value::Text(payload) if are_equal(&expected(), &payload))
             {
                 different.push((*db, entry));
             }
@@ -97,9 +97,11 @@ fn repair(round: &[(u16, &Entry)], target: &mut Target) -> Result<u64> {
     target.commit(None).map(|()| count)
 }
 
-fn are_equal(own: &[u8], other: &[u8]) -> bool {
+fn are_equal(expected: &[u8], actual: &[u8]) -> bool {
     let hasher = RandomState::new();
-    own == other || digest(own, &hasher).is_some_and(|own| Some(own) == digest(other, &hasher))
+    expected == actual
+        || digest(expected, &hasher)
+            .is_some_and(|expected| Some(expected) == digest(actual, &hasher))
 }
 
 /// A digest of a DUMP payload that is independent of its encoding.

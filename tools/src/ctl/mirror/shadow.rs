@@ -20,7 +20,7 @@ use engine::system::{Records, Section};
 use super::edits::Editor;
 use super::target::{MARKER, Target};
 
-/// More dirty keys are written before the end of their cut.
+/// Above this count, dirty keys are written without waiting for the next cut (restore point).
 const DIRTY_KEYS_MAX: usize = 100_000;
 
 /// Each removal inside a list scans it at the target. Beyond this many, a rewrite is cheaper.
@@ -91,8 +91,12 @@ impl Shadow {
 
     pub fn check_counts(&self, cut: &Cut) -> Result<()> {
         for shard in self.shards.held() {
-            let (id, has, wanted) = (shard.id(), shard.key_count(), cut.keys[shard.id() as usize]);
-            ensure!(has == wanted, "shard {id} has {has} keys, and the leader had {wanted}");
+            let (id, actual, expected) =
+                (shard.id(), shard.key_count(), cut.keys[shard.id() as usize]);
+            ensure!(
+                actual == expected,
+                "shard {id} has {actual} keys, and the leader had {expected}"
+            );
         }
         Ok(())
     }

@@ -9,29 +9,29 @@ use engine::rdb::Format;
 use engine::types::{bloom, json};
 
 use super::target::MARKER;
-use crate::ctl::client::{Link, Refusal, Value, WANTS_PASSWORD};
+use crate::ctl::client::{Link, PASSWORD_REQUIRED, Refusal, Value};
 use crate::ctl::status::Info;
 
 pub struct Support {
     pub format: Format,
     pub has_field_ttls: bool,
     pub database_count: u16,
-    pub word_bytes_max: usize,
+    pub arg_bytes_max: usize,
     pub query_bytes_max: usize,
     /// The flag `--skip-unsupported`.
-    pub skips: bool,
+    pub skips_unsupported: bool,
     has_json: bool,
     has_bloom: bool,
     reported: BTreeSet<&'static str>,
 }
 
 impl Support {
-    pub fn probe(link: &mut Link, data: &str, skips: bool) -> Result<Support> {
+    pub fn probe(link: &mut Link, data_id: &str, skips_unsupported: bool) -> Result<Support> {
         let info = match link.ask(&["INFO"]) {
-            Err(error) if error.to_string().starts_with("NOAUTH") => bail!(WANTS_PASSWORD),
+            Err(error) if error.to_string().starts_with("NOAUTH") => bail!(PASSWORD_REQUIRED),
             reply => Info::parse(&reply?.text()?),
         };
-        check(&info, data)?;
+        check(&info, data_id)?;
         let mut has =
             |name| anyhow::Ok(link.ask(&["COMMAND", "INFO", name])?.items()? != [Value::Null]);
         ensure!(has("PEXPIRETIME")?, "the target must be Redis 7.0 or newer, or Valkey");
@@ -57,9 +57,9 @@ impl Support {
             format,
             has_field_ttls,
             database_count,
-            word_bytes_max: limit(link, "proto-max-bulk-len")?,
+            arg_bytes_max: limit(link, "proto-max-bulk-len")?,
             query_bytes_max: limit(link, "client-query-buffer-limit")?,
-            skips,
+            skips_unsupported,
             has_json,
             has_bloom,
             reported: BTreeSet::new(),
@@ -67,13 +67,13 @@ impl Support {
     }
 
     /// Whether the mirror may write to this name.
-    pub fn covers(&self, db: u16, key: &[u8]) -> bool {
+    pub fn may_write(&self, db: u16, key: &[u8]) -> bool {
         db < self.database_count && (db, key) != (0, MARKER.as_bytes())
     }
 
     /// Whether the key is copied. Fails if data would be lost without `--skip-unsupported`.
-    pub fn admits(&mut self, db: u16, entry: &Entry) -> Result<bool> {
-        let is_covered = self.covers(db, entry.key());
+    pub fn should_copy(&mut self, db: u16, entry: &Entry) -> Result<bool> {
+        let is_covered = self.may_write(db, entry.key());
         let (feature, is_copied) = match entry.value() {
             _ if db >= self.database_count => ("more databases", false),
             ValueRef::Extension(it) if it.is(&json::TYPE) && !self.has_json => ("JSON", false),
@@ -85,25 +85,36 @@ impl Support {
             }
             _ => return Ok(is_covered),
         };
-        if self.reported.insert(feature) || !self.skips {
+        if self.reported.insert(feature) || !self.skips_unsupported {
             let key = entry.key().escape_ascii();
             let problem =
                 format!("the target needs {feature} for keys such as \"{key}\" in db{db}");
-            ensure!(self.skips, "{problem}. --skip-unsupported continues without them");
+            ensure!(self.skips_unsupported, "{problem}. --skip-unsupported continues without them");
             eprintln!("warning: NOT COPIED: {problem}");
         }
         Ok(is_copied)
     }
 }
 
-fn check(info: &Info, data: &str) -> Result<()> {
-    let own_id = format!("{:032x}", base::directory::public_id(u128::from_str_radix(data, 16)?));
-    let says = |name, start: &str| info.text(name).is_ok_and(|it| it.starts_with(start));
-    ensure!(!says("master_replid", &own_id), "the target is the source itself. Check --at");
-    ensure!(!says("cluster_enabled", "1"), "the target is in cluster mode, which is not supported");
+fn check(info: &Info, data_id: &str) -> Result<()> {
+    let source_id =
+        format!("{:032x}", base::directory::public_id(u128::from_str_radix(data_id, 16)?));
+    let field_starts_with =
+        |name, start: &str| info.text(name).is_ok_and(|it| it.starts_with(start));
+    ensure!(
+        !field_starts_with("master_replid", &source_id),
+        "the target is the source itself. Check --at"
+    );
+    ensure!(
+        !field_starts_with("cluster_enabled", "1"),
+        "the target is in cluster mode, which is not supported"
+    );
     ensure!(!info.evicts(), "the target evicts keys. Set maxmemory-policy to noeviction");
     // A running mirror waits for the end of a failover.
-    ensure!(says("role", "master"), Refusal("READONLY the target is not a primary".into()));
+    ensure!(
+        field_starts_with("role", "master"),
+        Refusal("READONLY the target is not a primary".into())
+    );
     Ok(())
 }
 

@@ -2,6 +2,9 @@
 //!
 //! Invariant: every write is in a transaction that runs only if the marker is unchanged. That
 //! fences an older mirror, and detects a flushed target.
+//!
+//! The marker is a key at the target that names the mirror run and its last cut (restore point).
+//! The shadow is the mirror's in-memory copy of the data, and a resync compares the target with it.
 
 use std::io;
 use std::time::Instant;
@@ -30,7 +33,7 @@ pub struct Target {
     pub support: Support,
     marker: Marker,
     /// The marker as the target has it.
-    stored: Value,
+    stored_marker: Value,
     batch: Vec<u8>,
     command_count: usize,
     db: u16,
@@ -54,15 +57,15 @@ struct Marker {
 
 impl Target {
     /// Checks the server, and writes nothing.
-    pub fn connect(server: &Server, data: &str, skips: bool) -> Result<Target> {
+    pub fn connect(server: &Server, data_id: &str, skips_unsupported: bool) -> Result<Target> {
         let mut link = Link::open(server)?;
-        let support = Support::probe(&mut link, data, skips)?;
+        let support = Support::probe(&mut link, data_id, skips_unsupported)?;
         let clock = (time_ms(link.ask(&["TIME"])?)?, Instant::now());
         let mut target = Target {
             link,
             support,
-            marker: Marker { data: data.into(), run: 0, cut: None, time_ms: None },
-            stored: Value::Null,
+            marker: Marker { data: data_id.into(), run: 0, cut: None, time_ms: None },
+            stored_marker: Value::Null,
             batch: Vec::new(),
             command_count: 0,
             db: 0,
@@ -75,7 +78,7 @@ impl Target {
 
     /// Discards the batch. The next commit takes the target over from an older mirror.
     pub fn reconnect(&mut self, server: &Server) -> Result<()> {
-        let mut new = Target::connect(server, &self.marker.data, self.support.skips)?;
+        let mut new = Target::connect(server, &self.marker.data, self.support.skips_unsupported)?;
         let other = new.read_claim()?;
         new.marker.run = match self.marker.run {
             // The process id separates two mirrors that start in the same millisecond.
@@ -91,8 +94,8 @@ impl Target {
     fn read_claim(&mut self) -> Result<i64> {
         let is_empty = !self.link.ask(&["INFO", "keyspace"])?.text()?.contains("keys=");
         self.link.ask(&["SELECT", "0"])?;
-        self.stored = self.link.ask(&["GET", MARKER])?;
-        let Value::Text(bytes) = &self.stored else {
+        self.stored_marker = self.link.ask(&["GET", MARKER])?;
+        let Value::Text(bytes) = &self.stored_marker else {
             ensure!(
                 is_empty,
                 "the target has keys, and no marker {MARKER}, so it may be in use. If its data can \
@@ -111,22 +114,22 @@ impl Target {
     }
 
     /// Queues a command that is correct only before the key expires.
-    pub fn edit(&mut self, db: u16, expires_at_ms: Option<i64>, words: &[&[u8]]) {
+    pub fn edit(&mut self, db: u16, expires_at_ms: Option<i64>, args: &[&[u8]]) {
         self.deadline_ms = self.deadline_ms.min(expires_at_ms.unwrap_or(i64::MAX));
-        self.queue(db, words);
+        self.queue(db, args);
     }
 
-    pub fn queue(&mut self, db: u16, words: &[&[u8]]) {
-        let bytes_max = self.support.word_bytes_max.min(self.support.query_bytes_max);
-        if let Some(word) = words.iter().find(|word| word.len() > bytes_max) {
+    pub fn queue(&mut self, db: u16, args: &[&[u8]]) {
+        let bytes_max = self.support.arg_bytes_max.min(self.support.query_bytes_max);
+        if let Some(arg) = args.iter().find(|arg| arg.len() > bytes_max) {
             self.failure = Some(anyhow!(
                 "a value has {} bytes. Raise proto-max-bulk-len and client-query-buffer-limit at \
                  the target",
-                word.len()
+                arg.len()
             ));
         }
         if self.failure.is_none() {
-            self.push(db, words);
+            self.push(db, args);
             if self.batch.len() > BATCH_BYTES_MAX.min(self.support.query_bytes_max / 4) {
                 self.failure = self.commit(None).err();
             }
@@ -136,13 +139,13 @@ impl Target {
     /// Queues the commands that replace or delete a key, whatever the target has.
     pub fn write(&mut self, db: u16, name: &[u8], entry: Option<&Entry>) -> Result<()> {
         match entry {
-            Some(entry) if self.support.admits(db, entry)? => {
+            Some(entry) if self.support.should_copy(db, entry)? => {
                 let payload = rdb::dump_as(self.support.format, entry.value());
                 let (encoding, value) = rdb::unseal(&payload).expect("it was just sealed");
                 let key = Key { name, expires_at_ms: entry.expires_at_ms(), encoding, value };
                 key.send(0, &mut InDatabase(self, db))?;
             }
-            _ if self.support.covers(db, name) => self.queue(db, &[b"UNLINK", name]),
+            _ if self.support.may_write(db, name) => self.queue(db, &[b"UNLINK", name]),
             _ => {}
         }
         Ok(())
@@ -152,10 +155,10 @@ impl Target {
     pub fn commit(&mut self, point: Option<Point>) -> Result<()> {
         (self.marker.cut, self.marker.time_ms) = point.map(|it| (it.number, it.time_ms)).unzip();
         let marker = serde_json::to_vec(&self.marker)?;
-        if !matches!(&self.stored, Value::Text(stored) if *stored == marker) {
+        if !matches!(&self.stored_marker, Value::Text(stored) if *stored == marker) {
             self.push(0, &[b"SET", MARKER.as_bytes(), &marker]);
         }
-        self.execute().map(|()| self.stored = Value::Text(marker))
+        self.execute().map(|()| self.stored_marker = Value::Text(marker))
     }
 
     /// Deletes the marker, after which no mirror writes to the target's data.
@@ -164,11 +167,11 @@ impl Target {
         self.execute()
     }
 
-    fn push(&mut self, db: u16, words: &[&[u8]]) {
+    fn push(&mut self, db: u16, args: &[&[u8]]) {
         if std::mem::replace(&mut self.db, db) != db {
             self.push(db, &[b"SELECT", db.to_string().as_bytes()]);
         }
-        encode(&mut self.batch, words);
+        encode(&mut self.batch, args);
         self.command_count += 1;
     }
 
@@ -176,12 +179,12 @@ impl Target {
         self.failure.take().map_or(Ok(()), Err)?;
         let changed = || io::Error::other("the target was flushed, or another mirror has started");
         let mut opening = Vec::new();
-        for words in [&["SELECT", "0"][..], &["WATCH", MARKER], &["GET", MARKER], &["MULTI"]] {
-            encode(&mut opening, words);
+        for args in [&["SELECT", "0"][..], &["WATCH", MARKER], &["GET", MARKER], &["MULTI"]] {
+            encode(&mut opening, args);
         }
         self.link.write(&opening)?;
         let replies = (0..4).map(|_| self.link.read()?.checked()).collect::<Result<Vec<_>>>()?;
-        ensure!(replies[2] == self.stored, changed());
+        ensure!(replies[2] == self.stored_marker, changed());
         self.push(0, &[b"TIME"]);
         encode(&mut self.batch, &["EXEC"]);
         self.link.write(&self.batch)?;
@@ -194,7 +197,10 @@ impl Target {
         let now_ms = time_ms(replies.pop().context(UNEXPECTED)?)?;
         for (number, reply) in replies.into_iter().enumerate() {
             match reply.checked().with_context(|| self.describe(number)) {
-                Err(error) if self.support.skips && error.to_string().starts_with("FUNCTION") => {
+                Err(error)
+                    if self.support.skips_unsupported
+                        && error.to_string().starts_with("FUNCTION") =>
+                {
                     eprintln!("warning: NOT COPIED: {error:#}");
                 }
                 outcome => drop(outcome?),
@@ -210,10 +216,10 @@ impl Target {
     fn describe(&self, number: usize) -> String {
         let mut rest = &self.batch[..];
         let command = std::iter::from_fn(|| read_value(&mut rest).ok()?.items().ok()).nth(number);
-        let words: Vec<_> = command.into_iter().flatten().take(3).flat_map(Value::text).collect();
-        let has_subcommand = words.first().is_some_and(|it| it == "FUNCTION" || it == "XGROUP");
-        let shown = words.iter().take(2 + usize::from(has_subcommand));
-        let shown: Vec<_> = shown.filter_map(|word| word.lines().next()).collect();
+        let args: Vec<_> = command.into_iter().flatten().take(3).flat_map(Value::text).collect();
+        let has_subcommand = args.first().is_some_and(|it| it == "FUNCTION" || it == "XGROUP");
+        let shown = args.iter().take(2 + usize::from(has_subcommand));
+        let shown: Vec<_> = shown.filter_map(|arg| arg.lines().next()).collect();
         format!("{} failed at the target", shown.join(" ").escape_debug())
     }
 }
@@ -224,8 +230,8 @@ impl Outlet for InDatabase<'_> {
     /// Servers differ in how RESTORE treats expired fields.
     const REWRITES_DEADLINES: bool = true;
 
-    fn send(&mut self, words: &[&[u8]]) -> Result<()> {
-        self.0.queue(self.1, words);
+    fn send(&mut self, args: &[&[u8]]) -> Result<()> {
+        self.0.queue(self.1, args);
         Ok(())
     }
 

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail};
 use base::acl::record::Record;
 use base::acl::user::sets_passwords;
-use base::config::shared::{ARCHIVE, ARCHIVE_ROUTE, ClusterSettings, RECORD};
+use base::config::shared::{ARCHIVE, ARCHIVE_CONNECTION, ClusterSettings, RECORD};
 use engine::system::{Records, Section};
 
-use crate::ctl::client::{Link, Server, command, plain};
+use crate::ctl::client::{Link, Server, command, escape_controls};
 use crate::ctl::nodes;
 use crate::ctl::status::Info;
 
@@ -44,30 +44,31 @@ pub fn restore_system(records: &Records, server: &Server, out: &mut impl Write) 
     let mut link = Link::open(server)?;
     let record = records.get(Section::Settings, RECORD).map(|it| serde_json::from_slice(it));
     let settings: ClusterSettings = record.transpose()?.unwrap_or_default();
-    for (name, value) in settings.ordered_values() {
-        if KEPT_SETTINGS.contains(&name) || ARCHIVE_ROUTE.contains(&name) {
+    for (name, value) in settings.config_set_values() {
+        if KEPT_SETTINGS.contains(&name) || ARCHIVE_CONNECTION.contains(&name) {
             writeln!(out, "setting     {name} stays as the new nodes have it")?;
             continue;
         }
         link.ask(&["CONFIG", "SET", name, value]).with_context(|| format!("cannot set {name}"))?;
         writeln!(out, "setting     {name} {value:?}")?;
     }
-    let own = link.ask(&["ACL", "WHOAMI"])?.bytes()?;
+    let current_user = link.ask(&["ACL", "WHOAMI"])?.bytes()?;
     for (name, record) in records.table(Section::Users).iter() {
         let Some(rules) = Record::decode(name, record).user.map(|it| it.describe()) else {
             continue;
         };
         let (rules, shown) = (rules.split(|byte| *byte == b' '), name.escape_ascii());
-        // The first could lock this command out. The second could lose `requirepass`.
-        if **name == *own || **name == *b"default" {
+        // Changing the current user could lock this command out, and changing `default` could lose
+        // `requirepass`.
+        if **name == *current_user || **name == *b"default" {
             let rules = rules.filter(|rule| !sets_passwords(rule)).collect::<Vec<_>>().join(&b' ');
-            let rules = plain(&String::from_utf8_lossy(&rules));
+            let rules = escape_controls(&String::from_utf8_lossy(&rules));
             writeln!(out, "user        {shown} is NOT CHANGED; in the archive it has: {rules}")?;
             continue;
         }
-        let words: Vec<&[u8]> =
+        let args: Vec<&[u8]> =
             [&b"ACL"[..], b"SETUSER", name, b"reset"].into_iter().chain(rules).collect();
-        link.ask(&words).with_context(|| format!("cannot restore the user {shown}"))?;
+        link.ask(&args).with_context(|| format!("cannot restore the user {shown}"))?;
         writeln!(out, "user        {shown}")?;
     }
     Ok(out.flush()?)

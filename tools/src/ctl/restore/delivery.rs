@@ -15,14 +15,15 @@ use rustix::fs::{MemfdFlags, memfd_create};
 
 use crate::ctl::archive::time;
 use crate::ctl::import::{self, Existing};
-use crate::ctl::unfinished::{self, RESTORES, STAGING};
+use crate::ctl::unfinished::{self, is_internal_key};
 
 pub(in crate::ctl) struct Delivery<'a> {
-    pub marker: unfinished::Restore<'a>,
+    pub marker: unfinished::RestoreMarker<'a>,
+    /// The number of the restore point.
     pub cut: u64,
     pub existing: Existing,
     /// The archive is encrypted, so no key may reach a disk.
-    pub is_secret: bool,
+    pub is_encrypted: bool,
 }
 
 impl Delivery<'_> {
@@ -33,7 +34,7 @@ impl Delivery<'_> {
         libraries: Option<&Records>,
         out: &mut impl Write,
     ) -> Result<bool> {
-        let mut file = BufWriter::new(match self.is_secret {
+        let mut file = BufWriter::new(match self.is_encrypted {
             true => File::from(memfd_create("restored keys", MemfdFlags::CLOEXEC)?),
             false => tempfile::tempfile()?,
         });
@@ -42,9 +43,9 @@ impl Delivery<'_> {
         libraries.into_iter().for_each(|records| writer.add_libraries(records));
         for (db, entry) in keys {
             let (key, expires_at_ms) = (entry.key(), entry.expires_at_ms());
-            let is_own = key == RESTORES.as_bytes() || key.starts_with(STAGING.as_bytes());
-            // An expired key would only delete its successor.
-            if !is_own && expires_at_ms.is_none_or(|at_ms| at_ms > now_ms) {
+            // Skip expired keys: restoring one would only delete a live key of the same name at the
+            // server.
+            if !is_internal_key(key) && expires_at_ms.is_none_or(|at_ms| at_ms > now_ms) {
                 writer.add(Head { db, expires_at_ms, key }, entry.value());
                 file.write_all(&writer.take())?;
             }
@@ -52,14 +53,17 @@ impl Delivery<'_> {
         file.write_all(&writer.finish())?;
         file.flush()?;
         let path = format!("/proc/self/fd/{}", file.get_ref().as_raw_fd());
-        let notes = tempfile::tempdir()?;
-        // A user without access to the staging keys overwrites in place.
+        let progress_dir = tempfile::tempdir()?;
+        // Large values are normally built under a staging key and then renamed. A user who may not
+        // write this tool's keys overwrites in place instead.
         let is_marked = self.marker.begin(self.cut)?;
         let existing = Some(self.existing).filter(|it| is_marked || *it == Existing::Keep);
         let options =
-            import::Options::replacing(path.into(), notes.path().join("progress"), existing);
+            import::Options::replacing(path.into(), progress_dir.path().join("progress"), existing);
         let is_sent = import::import(&options, self.marker.server, out).map_err(|error| {
-            anyhow!(format!("{error:#}").replace(import::RESUME, "repeat the command to finish"))
+            anyhow!(
+                format!("{error:#}").replace(import::RESUME_HINT, "repeat the command to finish")
+            )
         })?;
         libraries.into_iter().try_for_each(|records| {
             crate::ctl::indexes::restore(records, self.marker.server, out)

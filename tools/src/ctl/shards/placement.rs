@@ -43,7 +43,7 @@ pub struct Goal {
 }
 
 impl Placement {
-    pub fn ask(server: &Server) -> Result<Placement> {
+    pub fn fetch(server: &Server) -> Result<Placement> {
         let shards = command(server, &["NODES", "SHARDS"])?;
         Placement::parse(&shards, &command(server, &["NODES"])?)
     }
@@ -57,7 +57,7 @@ impl Placement {
             let zone = line.split_once(" zone=").map_or("", |(_, zone)| zone).into();
             Ok(Node { number, zone, duty: own("duty").into(), is_up: own("link") == "up" })
         };
-        let lines = |begin: &'static str| shards.lines().filter(move |it| it.starts_with(begin));
+        let lines = |prefix: &'static str| shards.lines().filter(move |it| it.starts_with(prefix));
         Ok(Placement {
             leaders: field(head, "leaders").with_context(|| unexpected(head))?.into(),
             replicas: number(head, "replicas").with_context(|| unexpected(head))? as usize,
@@ -78,7 +78,7 @@ impl Placement {
     }
 
     /// A shard's problems, in capitals to stand out.
-    pub fn troubles(&self, shard: &Shard) -> Vec<String> {
+    pub fn problems(&self, shard: &Shard) -> Vec<String> {
         let is_up = |number: &&u64| self.node(**number).is_some_and(|node| node.is_up);
         let (up, wanted) = (shard.voters.iter().filter(is_up).count(), self.replicas_of(shard));
         let leaderless = shard.leader.is_none().then(|| "NO LEADER".into());
@@ -119,12 +119,12 @@ impl Shard {
     /// Describes the remaining steps of the shard's move.
     pub fn describe_move(&self) -> Option<String> {
         let goal = self.goal.as_ref()?;
-        let beyond =
+        let difference =
             |these: &[u64], those: &[u64]| list(these.iter().filter(|node| !those.contains(node)));
         let steps = [
-            ("copy to", beyond(&goal.voters, &self.voters)),
+            ("copy to", difference(&goal.voters, &self.voters)),
             ("lead to", list(goal.leader.filter(|node| self.leader != Some(*node)))),
-            ("drop at", beyond(&self.voters, &goal.voters)),
+            ("drop at", difference(&self.voters, &goal.voters)),
         ];
         let steps = steps.iter().filter(|(_, nodes)| !nodes.is_empty());
         let steps: Vec<_> = steps.map(|(step, nodes)| format!("{step} {nodes}")).collect();

@@ -4,25 +4,25 @@ use super::placement::{Placement, Shard, list};
 use crate::ctl::status::Info;
 
 /// Maximum shards listed in one line.
-const NAMED_MAX: usize = 8;
+const LISTED_MAX: usize = 8;
 
-pub fn of_spread(placement: &Placement, replicas: Option<u8>) -> Option<String> {
-    let is_taken = replicas.is_none_or(|count| usize::from(count) == placement.replicas);
-    if placement.leaders != "spread" || !is_taken {
+pub fn pending_spread(placement: &Placement, replicas: Option<u8>) -> Option<String> {
+    let is_applied = replicas.is_none_or(|count| usize::from(count) == placement.replicas);
+    if placement.leaders != "spread" || !is_applied {
         return Some("the cluster changes over".into());
     }
     let is_misplaced = |shard: &Shard| {
         shard.leader.is_some() && shard.voters.len() != placement.replicas_of(shard)
     };
     let causes = [
-        named(placement, "shards that move", |shard| shard.goal.is_some()),
-        named(placement, "shards with another number of replicas", is_misplaced),
-        named(placement, "shards without a leader", |shard| shard.leader.is_none()),
+        list_shards(placement, "shards that move", |shard| shard.goal.is_some()),
+        list_shards(placement, "shards with another number of replicas", is_misplaced),
+        list_shards(placement, "shards without a leader", |shard| shard.leader.is_none()),
     ];
     join(placement, causes)
 }
 
-pub fn of_drain(placement: &Placement, node: u64) -> Option<String> {
+pub fn pending_drain(placement: &Placement, node: u64) -> Option<String> {
     if placement.node(node)?.duty == "full" {
         return Some(format!("node {node} is not marked as drained"));
     }
@@ -31,29 +31,29 @@ pub fn of_drain(placement: &Placement, node: u64) -> Option<String> {
     let is_led = |shard: &Shard| shard.leader == Some(node);
     let is_stuck = |shard: &Shard| is_led(shard) && !shard.voters.iter().any(may_lead);
     // The node may still win the election of such a shard.
-    let is_open = |shard: &Shard| shard.leader.is_none() && shard.is_on(node);
+    let is_electing = |shard: &Shard| shard.leader.is_none() && shard.is_on(node);
     let causes = [
-        named(placement, &format!("shards that node {node} leads"), is_led),
-        named(placement, "of those, without another replica that may lead", is_stuck),
-        named(placement, "its shards without a leader", is_open),
+        list_shards(placement, &format!("shards that node {node} leads"), is_led),
+        list_shards(placement, "of those, without another replica that may lead", is_stuck),
+        list_shards(placement, "its shards without a leader", is_electing),
     ];
     join(placement, causes)
 }
 
-pub fn of_removal(placement: &Placement, node: u64) -> Option<String> {
+pub fn pending_removal(placement: &Placement, node: u64) -> Option<String> {
     if placement.node(node)?.duty != "leaving" {
         return Some(format!("node {node} is not marked as leaving"));
     }
-    let is_left = |shard: &Shard| shard.number != 0 && shard.is_on(node);
+    let is_remaining = |shard: &Shard| shard.number != 0 && shard.is_on(node);
     let causes = [
-        named(placement, &format!("shards that are still on node {node}"), is_left),
-        named(placement, "shards that move", |shard| shard.goal.is_some()),
-        named(placement, "shards without a leader", |shard| shard.leader.is_none()),
+        list_shards(placement, &format!("shards that are still on node {node}"), is_remaining),
+        list_shards(placement, "shards that move", |shard| shard.goal.is_some()),
+        list_shards(placement, "shards without a leader", |shard| shard.leader.is_none()),
     ];
     join(placement, causes).or_else(|| Some(format!("node {node} leaves shard 0")))
 }
 
-/// Whether a replica has moved, or without `from` leadership.
+/// Whether the replica has moved or, if `from` is `None`, the leadership.
 pub fn has_moved(shard: &Shard, from: Option<u64>, to: u64) -> bool {
     match from {
         Some(from) => shard.voters.contains(&to) && !shard.is_on(from) && shard.leader.is_some(),
@@ -61,7 +61,7 @@ pub fn has_moved(shard: &Shard, from: Option<u64>, to: u64) -> bool {
     }
 }
 
-pub fn of_move(shard: &Shard) -> String {
+pub fn pending_move(shard: &Shard) -> String {
     let step = match shard.leader {
         Some(_) => shard.describe_move().unwrap_or("its report".into()),
         None => "no leader".into(),
@@ -77,14 +77,18 @@ pub fn with_archive(causes: String, info: &Info) -> String {
     }
 }
 
-fn named(placement: &Placement, label: &str, fits: impl Fn(&Shard) -> bool) -> Option<String> {
-    let fitting = placement.shards.iter().filter(|shard| fits(shard));
-    let numbers: Vec<u16> = fitting.map(|shard| shard.number).collect();
-    let first = list(numbers.iter().take(NAMED_MAX));
+fn list_shards(
+    placement: &Placement,
+    label: &str,
+    is_match: impl Fn(&Shard) -> bool,
+) -> Option<String> {
+    let matching = placement.shards.iter().filter(|shard| is_match(shard));
+    let numbers: Vec<u16> = matching.map(|shard| shard.number).collect();
+    let first = list(numbers.iter().take(LISTED_MAX));
     match numbers.len() {
         0 => None,
-        1..=NAMED_MAX => Some(format!("{label}: {first}")),
-        count => Some(format!("{label}: {first} and {} more", count - NAMED_MAX)),
+        1..=LISTED_MAX => Some(format!("{label}: {first}")),
+        count => Some(format!("{label}: {first} and {} more", count - LISTED_MAX)),
     }
 }
 
@@ -111,18 +115,18 @@ mod tests {
     fn a_removal_names_all_that_it_waits_for() {
         let expected = "shards that are still on node 1: 1,2; shards that move: 1; shards without \
                         a leader: 2; nodes that are down: 3";
-        assert_eq!(of_removal(&troubled(), 1).unwrap(), expected);
-        assert_eq!(of_removal(&troubled(), 5), None);
+        assert_eq!(pending_removal(&troubled(), 1).unwrap(), expected);
+        assert_eq!(pending_removal(&troubled(), 5), None);
     }
 
     #[test]
     fn a_drain_lasts_while_the_node_leads_any_shard() {
         let mut placement = troubled();
         placement.shards[0].leader = Some(4);
-        assert_eq!(of_drain(&placement, 2), None);
+        assert_eq!(pending_drain(&placement, 2), None);
         placement.shards[1].leader = Some(2);
-        assert!(of_drain(&placement, 2).unwrap().contains("may lead: 1"));
+        assert!(pending_drain(&placement, 2).unwrap().contains("may lead: 1"));
         placement.shards[1].leader = None;
-        assert!(of_drain(&placement, 2).unwrap().contains("without a leader: 1"));
+        assert!(pending_drain(&placement, 2).unwrap().contains("without a leader: 1"));
     }
 }

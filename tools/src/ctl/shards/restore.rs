@@ -13,21 +13,21 @@ use base::limits::TRANSFER_PIECE_BYTES;
 use engine::checkpoint::packer::Packer;
 use engine::keyspace::Shard;
 use engine::settings::Settings;
-use replication::checkpoint::{CheckpointIdentity, CheckpointWriter, FileOperation, OfGroup};
+use replication::checkpoint::{CheckpointIdentity, CheckpointWriter, FileOperation, GroupMetadata};
 use replication::cipher::Keyring;
 use replication::group::{Members, NodeId};
 use replication::ids::{Index, ShardId, Term};
 use storage::archive::random_hasher;
 
 use super::placement::{Placement, list};
-use super::{Change, LEADER_WAIT, LOOK_PERIOD, Patience};
+use super::{Change, LEADER_WAIT, POLL_PERIOD, WaitFlags};
 use crate::ctl::archive::location::Location;
 use crate::ctl::archive::{hold, time};
 use crate::ctl::client::{Link, Server, command};
 use crate::ctl::members::{Addresses, check_identity, node_of};
 use crate::ctl::status::Info;
 
-/// More elections than the lost nodes can have held unseen.
+/// Added to the highest known Raft term, to exceed any term that the lost nodes may have reached.
 const TERM_MARGIN: u64 = 1 << 20;
 /// An upload waits for a checkpoint that its core is writing.
 const STALL_MAX: Duration = Duration::from_secs(600);
@@ -43,13 +43,13 @@ pub struct Options {
     #[arg(long)]
     yes_i_accept_losing_acknowledged_writes: bool,
     #[command(flatten)]
-    patience: Patience,
+    patience: WaitFlags,
     #[command(flatten)]
     addresses: Addresses,
 }
 
 pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<bool> {
-    let lost = lost_shards(&Placement::ask(server)?, &options.lost_nodes)?;
+    let lost = lost_shards(&Placement::fetch(server)?, &options.lost_nodes)?;
     if lost.is_empty() {
         writeln!(out, "No shard is lost.")?;
         // An interrupted run may have left shards with one replica.
@@ -72,25 +72,26 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
     }
     let _hold = hold(&store, &plan.base);
     // Unless there is a gap, the entries after the last restore point are applied too.
-    let is_whole = catalogue.ranges.last().is_some_and(|range| range.end != End::Gap);
-    if is_whole {
+    let has_no_gap = catalogue.ranges.last().is_some_and(|range| range.end != End::Gap);
+    if has_no_gap {
         plan.cut.point.object = catalogue.object;
     }
     let (mut change, settings) = (Change::new(server, options.patience, out), Settings::default());
     for &shard in &lost {
         let archived = catalogue.shards[usize::from(shard)].index;
         let mut replay = Replay::new(&plan, shard, &settings, random_hasher());
-        replay.through = if is_whole { archived } else { replay.through };
+        replay.through = if has_no_gap { archived } else { replay.through };
         // No node is removed before the archive has proved readable.
         let data = replay.run(&*store).map_err(Error::msg)?;
         for node in &options.lost_nodes {
-            ensure!(change.order(&format!("FORGET {node}"))?, "node {node} was not removed");
+            ensure!(change.send_command(&format!("FORGET {node}"))?, "node {node} was not removed");
         }
         let Some((term, index)) = agreed_position(&nodes, shard)? else {
             writeln!(change.out, "shard {shard} has a majority, and stays as it is")?;
             continue;
         };
-        // The clock's seconds are a margin, and distinguish the file of an interrupted run.
+        // Add the Unix time in seconds: a margin over the lost nodes' log indexes, which also makes
+        // this checkpoint differ from that of an interrupted run.
         let index = Index(index.max(archived) + (time::now_ms() / 1000).unsigned_abs());
         let ((node, target), term) = (&nodes[0], Term(term + TERM_MARGIN));
         writeln!(change.out, "shard {shard}: sending {} keys to node {node}", data.key_count())?;
@@ -109,8 +110,8 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
 
 fn await_replicas(mut change: Change<'_, impl Write>) -> Result<bool> {
     let is_done = change.await_end(|server| {
-        let placement = Placement::ask(server)?;
-        let mut shards = placement.shards.iter().map(|it| (it.number, placement.troubles(it)));
+        let placement = Placement::fetch(server)?;
+        let mut shards = placement.shards.iter().map(|it| (it.number, placement.problems(it)));
         Ok(shards
             .find(|it| !it.1.is_empty())
             .map(|(shard, troubles)| format!("shard {shard}: {}", troubles.join(", "))))
@@ -125,7 +126,7 @@ fn await_replicas(mut change: Change<'_, impl Write>) -> Result<bool> {
 }
 
 /// Requires that the operator has named exactly the nodes that are down.
-fn lost_shards(placement: &Placement, named: &[u64]) -> Result<Vec<u16>> {
+fn lost_shards(placement: &Placement, lost_nodes: &[u64]) -> Result<Vec<u16>> {
     ensure!(
         placement.leaders == "spread",
         "leaders are together, so no shard is lost alone: see quoring-ctl force-quorum"
@@ -141,7 +142,7 @@ fn lost_shards(placement: &Placement, named: &[u64]) -> Result<Vec<u16>> {
         .filter(|it| it.voters.iter().filter(is_up).count() * 2 <= it.voters.len());
     let lost: Vec<u16> = lost.map(|shard| shard.number).collect();
     for node in placement.nodes.iter().filter(|_| !lost.is_empty()) {
-        match (node.number, node.is_up, named.contains(&node.number)) {
+        match (node.number, node.is_up, lost_nodes.contains(&node.number)) {
             (number, true, true) => bail!("node {number} is up, so it is not lost"),
             (number, false, false) => bail!(
                 "node {number} is down. Start it, or add it to --lost-nodes if its data is gone"
@@ -156,20 +157,24 @@ fn lost_shards(placement: &Placement, named: &[u64]) -> Result<Vec<u16>> {
 fn check_owner(server: &Server, catalogue: &Catalogue) -> Result<u128> {
     let cluster = u128::from_str_radix(&catalogue.cluster, 16)?;
     let info = Info::parse(&command(server, &["INFO"])?);
-    let is_own = info.text("master_replid")?.starts_with(&format!("{:032x}", public_id(cluster)))
-        && info.text("shards")? == catalogue.shards.len().to_string();
-    ensure!(is_own, "the archive belongs to another cluster, or predates a split of the shards");
+    let is_same_cluster =
+        info.text("master_replid")?.starts_with(&format!("{:032x}", public_id(cluster)))
+            && info.text("shards")? == catalogue.shards.len().to_string();
+    ensure!(
+        is_same_cluster,
+        "the archive belongs to another cluster, or predates a split of the shards"
+    );
     Ok(cluster)
 }
 
 /// In ascending order. Fails unless all can be reached.
 fn remaining_nodes(options: &Options, seed: &Server) -> Result<Vec<(u64, Server)>> {
     let info_of = |server: &Server| command(server, &["INFO"]).map(|text| Info::parse(&text));
-    let own = info_of(seed)?;
-    let members = options.addresses.resolve(seed, node_of(&own), &command(seed, &["NODES"])?);
+    let seed_info = info_of(seed)?;
+    let members = options.addresses.resolve(seed, node_of(&seed_info), &command(seed, &["NODES"])?);
     let reach = |node, server: Option<Server>| {
         let server = server.context("its address is unknown; use --node-at")?;
-        check_identity(&info_of(&server)?, node, own.text("master_replid")?)
+        check_identity(&info_of(&server)?, node, seed_info.text("master_replid")?)
             .map(|()| (node, server))
     };
     let remaining = members.into_iter().filter(|(node, _)| !options.lost_nodes.contains(node));
@@ -187,13 +192,13 @@ fn agreed_position(nodes: &[(u64, Server)], shard: u16) -> Result<Option<(u64, u
         let reply = loop {
             match command(server, &["NODES", "RESTORE", &shard.to_string()]) {
                 // It may not have applied the removals yet.
-                Err(_) if began.elapsed() < LEADER_WAIT => std::thread::sleep(LOOK_PERIOD),
+                Err(_) if began.elapsed() < LEADER_WAIT => std::thread::sleep(POLL_PERIOD),
                 Err(why) if format!("{why:#}").contains("is not lost") => return Ok(None),
                 reply => break reply.with_context(|| format!("node {node}"))?,
             }
         };
-        let own = reply.trim().split_once(' ').context("unexpected reply to NODES RESTORE")?;
-        (term, index) = (term.max(own.0.parse()?), index.max(own.1.parse()?));
+        let position = reply.trim().split_once(' ').context("unexpected reply to NODES RESTORE")?;
+        (term, index) = (term.max(position.0.parse()?), index.max(position.1.parse()?));
     }
     Ok(Some((term, index)))
 }
@@ -204,7 +209,7 @@ fn encode(identity: CheckpointIdentity, mut data: Box<Shard>, shard_count: usize
     packer.add_shard(&mut data);
     drop(data);
     let (contents, blocks) = &mut packer.shards[usize::from(identity.shard.0)];
-    let group = OfGroup { members: Members::of_voters([NodeId(identity.node)]), ended: None };
+    let group = GroupMetadata { members: Members::of_voters([NodeId(identity.node)]), ended: None };
     let mut writer =
         CheckpointWriter::new(identity, Some(&group), &contents.encode(), &Keyring::default());
     let mut file = Vec::new();
@@ -230,22 +235,25 @@ fn encode(identity: CheckpointIdentity, mut data: Box<Shard>, shard_count: usize
 fn upload(server: &Server, identity: CheckpointIdentity, file: &[u8]) -> Result<()> {
     let CheckpointIdentity { shard: ShardId(shard), term: Term(term), index: Index(index), .. } =
         identity;
-    let (mut link, mut wanted) = (Link::open(server)?, Some(0));
+    let (mut link, mut next_offset) = (Link::open(server)?, Some(0));
     let (mut furthest, mut progressed_at) = (None, Instant::now());
     while progressed_at.elapsed() < STALL_MAX {
-        let rest = wanted.and_then(|offset| file.get(offset..)).unwrap_or_default();
-        let head =
-            format!("NODES RESTORE {shard} {term} {index} {} {}", file.len(), wanted.unwrap_or(0));
+        let rest = next_offset.and_then(|offset| file.get(offset..)).unwrap_or_default();
+        let head = format!(
+            "NODES RESTORE {shard} {term} {index} {} {}",
+            file.len(),
+            next_offset.unwrap_or(0)
+        );
         let piece = &rest[..rest.len().min(TRANSFER_PIECE_BYTES)];
-        let words: Vec<&[u8]> = head.split(' ').map(str::as_bytes).chain([piece]).collect();
-        wanted = match link.ask(&words)?.text()?.as_str() {
+        let args: Vec<&[u8]> = head.split(' ').map(str::as_bytes).chain([piece]).collect();
+        next_offset = match link.ask(&args)?.text()?.as_str() {
             "installed" => return Ok(()),
             other => other.parse().ok(),
         };
-        if wanted > furthest {
-            (furthest, progressed_at) = (wanted, Instant::now());
+        if next_offset > furthest {
+            (furthest, progressed_at) = (next_offset, Instant::now());
         } else {
-            std::thread::sleep((progressed_at.elapsed() / 2).min(LOOK_PERIOD));
+            std::thread::sleep((progressed_at.elapsed() / 2).min(POLL_PERIOD));
         }
     }
     bail!("node {} does not store shard {shard}: see its log", identity.node)

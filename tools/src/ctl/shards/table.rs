@@ -18,7 +18,7 @@ pub fn write_placement(placement: &Placement, out: &mut impl Write) -> Result<()
     write_table(head, nodes.iter().map(|node| node_row(shards, node)), out)?;
     let moving = shards.iter().filter(|shard| shard.goal.is_some()).count();
     writeln!(out, "\nmoves under way: {moving}")?;
-    let troubled = shards.iter().filter(|shard| !placement.troubles(shard).is_empty()).count();
+    let troubled = shards.iter().filter(|shard| !placement.problems(shard).is_empty()).count();
     if troubled > 0 {
         writeln!(out, "SHARDS THAT LACK A LEADER OR A REPLICA: {troubled}")?;
     }
@@ -38,7 +38,7 @@ pub fn write_plan(plan: &[Shard], out: &mut impl Write) -> Result<()> {
 }
 
 fn shard_row(placement: &Placement, shard: &Shard) -> [String; 8] {
-    let mut notes = placement.troubles(shard);
+    let mut notes = placement.problems(shard);
     notes.extend(shard.describe_move());
     let learners = shard.learners.iter().map(|node| format!("({node})"));
     [
@@ -95,7 +95,7 @@ mod tests {
     use super::super::placement::troubled;
 
     #[test]
-    fn troubles_and_moves_stand_out_and_nodes_add_up() {
+    fn table_shows_problems_moves_and_node_totals() {
         let mut out = Vec::new();
         super::write_placement(&troubled(), &mut out).unwrap();
         let expected = "\

@@ -12,7 +12,7 @@ use super::{Rejection, check_times, quoted, reject, text_of};
 
 /// As at AWS: a token lasts 15 minutes at most, and its signer's clock may be 5 minutes ahead.
 const EXPIRES_S_MAX: i64 = 900;
-const AHEAD_MS_MAX: i64 = 300_000;
+const CLOCK_SKEW_MS_MAX: i64 = 300_000;
 
 /// Clients send eight to ten.
 const PARAMETERS_MAX: usize = 32;
@@ -36,8 +36,8 @@ pub fn verify(iam: &Iam, user: &[u8], token: &[u8], now_ms: i64) -> Result<Strin
         }
     }
     if !host.eq_ignore_ascii_case(&iam.cluster_name) {
-        let (named, own) = (quoted(host), quoted(&iam.cluster_name));
-        return reject("wrong-audience", format!("it is for the cluster {named}, not {own}"));
+        let (actual, expected) = (quoted(host), quoted(&iam.cluster_name));
+        return reject("wrong-audience", format!("it is for the cluster {actual}, not {expected}"));
     }
     let time = get("X-Amz-Date")?;
     let (id, scope) = get("X-Amz-Credential")?.split_once('/').unwrap_or_default();
@@ -45,8 +45,9 @@ pub fn verify(iam: &Iam, user: &[u8], token: &[u8], now_ms: i64) -> Result<Strin
     let Some(key) = iam.keys.get(id) else {
         return reject("unknown-key", format!("there is no access key {}", quoted(id)));
     };
-    let right = signature(&key.secret, time, scope, &canonical_request(host, &parameters));
-    if !bool::from(right.as_bytes().ct_eq(get(SIGNATURE)?.as_bytes())) {
+    let expected_signature =
+        signature(&key.secret, time, scope, &canonical_request(host, &parameters));
+    if !bool::from(expected_signature.as_bytes().ct_eq(get(SIGNATURE)?.as_bytes())) {
         return reject("wrong-signature", format!("the secret is not that of {}", quoted(id)));
     }
     check_age(time, get("X-Amz-Expires")?, now_ms)?;
@@ -108,6 +109,6 @@ fn check_age(time: &str, expires: &str, now_ms: i64) -> Result<(), Rejection> {
         return reject("malformed", format!("its X-Amz-Expires is not 1 to {EXPIRES_S_MAX}"));
     };
     let signed_ms = signed.as_millisecond();
-    check_times(signed_ms, i64::MAX, AHEAD_MS_MAX, now_ms)?;
+    check_times(signed_ms, i64::MAX, CLOCK_SKEW_MS_MAX, now_ms)?;
     check_times(i64::MIN, signed_ms + expires_s * 1000, 0, now_ms)
 }

@@ -31,7 +31,7 @@ impl KeySet {
         if keys.len() > ISSUER_KEYS_MAX {
             return Err(format!("it has {} keys, more than {ISSUER_KEYS_MAX}", keys.len()));
         }
-        Ok(KeySet(keys.iter().filter_map(Key::of).collect()))
+        Ok(KeySet(keys.iter().filter_map(Key::from_jwk).collect()))
     }
 
     /// The key of a token's `kid`. A token without one can only mean the only key.
@@ -42,7 +42,7 @@ impl KeySet {
     /// All keys of that `kid`, which RFC 7517 does not require to be unique.
     pub fn candidates(&self, id: Option<&str>) -> impl Iterator<Item = &Key> {
         self.0.iter().filter(move |key| match id.zip(key.id.as_deref()) {
-            Some((wanted, own)) => wanted == own,
+            Some((wanted, key_id)) => wanted == key_id,
             None => self.0.len() == 1,
         })
     }
@@ -60,7 +60,7 @@ impl Key {
     }
 
     /// A key without `alg`, as Entra ID publishes, gets its type's usual algorithm.
-    fn of(jwk: &Value) -> Option<Key> {
+    fn from_jwk(jwk: &Value) -> Option<Key> {
         use Algorithm::{ES256, ES384, EdDSA, PS256, PS384, PS512, RS256, RS384, RS512};
         let text = |name: &str| jwk[name].as_str();
         let part = |name: &str| text(name).map(|it| it.trim_end_matches('='));
@@ -70,7 +70,7 @@ impl Key {
             Some(bytes.into_iter().skip_while(|byte| *byte == 0).collect())
         };
         let point = || DecodingKey::from_ec_components(part("x")?, part("y")?).ok();
-        let (possible, public): (&[Algorithm], _) = match (text("kty")?, text("crv")) {
+        let (algorithms, public): (&[Algorithm], _) = match (text("kty")?, text("crv")) {
             ("RSA", _) => {
                 let modulus = integer("n").filter(|it| it.len() >= RSA_MODULUS_BYTES_MIN)?;
                 let public = DecodingKey::from_rsa_raw_components(&modulus, &integer("e")?);
@@ -83,8 +83,8 @@ impl Key {
             }
             _ => return None,
         };
-        let algorithm = text("alg").map_or(Some(possible[0]), |name| name.parse().ok())?;
-        let is_usable = possible.contains(&algorithm)
+        let algorithm = text("alg").map_or(Some(algorithms[0]), |name| name.parse().ok())?;
+        let is_usable = algorithms.contains(&algorithm)
             && text("use").is_none_or(|it| matches!(it, "sig" | "jwt-svid"));
         is_usable.then(|| Key { id: text("kid").map(String::from), algorithm, public })
     }

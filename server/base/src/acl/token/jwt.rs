@@ -33,7 +33,7 @@ impl<'a> Jwt<'a> {
         let split = |text: &'a str| {
             let (message, signature) = text.rsplit_once('.')?;
             let (header, claims) = message.split_once('.').filter(|it| !it.1.contains('.'))?;
-            Some(Jwt { header: object_of(header)?, message, claims, signature })
+            Some(Jwt { header: decode_object(header)?, message, claims, signature })
         };
         split(text_of(token)?)
             .map_or_else(|| reject("malformed", "it is not a JWT: HEADER.CLAIMS.SIGNATURE"), Ok)
@@ -50,21 +50,21 @@ impl<'a> Jwt<'a> {
         now_ms: i64,
     ) -> Result<Verified, Rejection> {
         self.check_signature(keys)?;
-        let Some(claims) = object_of(self.claims) else {
+        let Some(claims) = decode_object(self.claims) else {
             return reject("malformed", "its claims are not a JSON object");
         };
-        let named = claims["iss"].as_str().unwrap_or_default();
-        if named != issuer.issuer {
-            let (named, own) = (quoted(named), quoted(&issuer.issuer));
-            return reject("wrong-issuer", format!("its iss is {named}, not {own}"));
+        let actual = claims["iss"].as_str().unwrap_or_default();
+        if actual != issuer.issuer {
+            let (actual, expected) = (quoted(actual), quoted(&issuer.issuer));
+            return reject("wrong-issuer", format!("its iss is {actual}, not {expected}"));
         }
         let (claim, audience) = (&issuer.audience_claim, &claims[&issuer.audience_claim]);
         if *audience != *issuer.audience
             && !audience.as_array().is_some_and(|all| all.iter().any(|it| *it == *issuer.audience))
         {
-            let named = audience.as_str().map_or_else(|| audience.to_string(), String::from);
-            let (named, own) = (quoted(&named), quoted(&issuer.audience));
-            return reject("wrong-audience", format!("its {claim} is {named}, not {own}"));
+            let actual = audience.as_str().map_or_else(|| audience.to_string(), String::from);
+            let (actual, expected) = (quoted(&actual), quoted(&issuer.audience));
+            return reject("wrong-audience", format!("its {claim} is {actual}, not {expected}"));
         }
         let Some(until_ms) = time_ms(&claims, "exp")? else {
             return reject("malformed", "it has no exp");
@@ -87,15 +87,20 @@ impl<'a> Jwt<'a> {
             let count = keys.ids().len();
             return reject("unknown-key", format!("its kid, {id}, is not among {count} keys"));
         };
-        let named = self.header["alg"].as_str().unwrap_or_default();
-        let algorithm = named.parse().ok();
-        let fitting =
+        let actual = self.header["alg"].as_str().unwrap_or_default();
+        let algorithm = actual.parse().ok();
+        let matching_keys =
             || keys.candidates(self.key_id()).filter(|it| Some(it.algorithm) == algorithm);
-        if fitting().next().is_none() {
-            let (named, own) = (quoted(named), key.algorithm);
-            return reject("wrong-algorithm", format!("its alg is {named}, its key's is {own:?}"));
+        if matching_keys().next().is_none() {
+            let (actual, expected) = (quoted(actual), key.algorithm);
+            return reject(
+                "wrong-algorithm",
+                format!("its alg is {actual}, its key's is {expected:?}"),
+            );
         }
-        match fitting().take(KEYS_TRIED_MAX).any(|key| key.has_signed(self.message, self.signature))
+        match matching_keys()
+            .take(KEYS_TRIED_MAX)
+            .any(|key| key.has_signed(self.message, self.signature))
         {
             true => Ok(()),
             false => reject("wrong-signature", format!("it is not signed by its key, kid {id}")),
@@ -103,7 +108,7 @@ impl<'a> Jwt<'a> {
     }
 }
 
-fn object_of(part: &str) -> Option<Value> {
+fn decode_object(part: &str) -> Option<Value> {
     let json = BASE64_URL_SAFE_NO_PAD.decode(part).ok()?;
     serde_json::from_slice(&json).ok().filter(Value::is_object)
 }

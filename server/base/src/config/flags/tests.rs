@@ -128,15 +128,15 @@ fn what_is_written_back_reads_as_it_was() {
         for before in ["", "requirepass = \"old\"\ntimeout = 3\nmaxmemory = \"5mb\"\n"] {
             let text = rewrite::rewrite(before, &config).unwrap();
             let mut read = Config::default();
-            settings::take_all(&mut read, parse_file(&text).expect(&text)).unwrap();
+            settings::take_all(&mut read, parse_toml(&text).expect(&text)).unwrap();
             assert_eq!(read.requirepass.as_deref(), Some(password));
             assert!(settings::all(&read).eq(settings::all(&config)), "{text}");
         }
     }
     // Written by CONFIG REWRITE of older versions, which could not read it.
-    let named = parse_file("requirepass = 12345678").unwrap();
+    let named = parse_toml("requirepass = 12345678").unwrap();
     assert_eq!(named, [("requirepass".into(), b"12345678".into())]);
-    let error = parse_file("requirepass = true").unwrap_err();
+    let error = parse_toml("requirepass = true").unwrap_err();
     assert!(error.contains("a quoted string"), "{error}");
 }
 
@@ -159,17 +159,17 @@ fn a_file_takes_the_same_names() {
     let text = "port = 7\nhz = 10\nlatency-tracking = true\nbind = [\"::1\", \"127.0.0.1\"]\n\
                 client-query-buffer-limit = \"2mb\"\n";
     let mut config = Config::default();
-    settings::take_all(&mut config, parse_file(text).unwrap()).unwrap();
+    settings::take_all(&mut config, parse_toml(text).unwrap()).unwrap();
     assert_eq!(config.bind.len(), 2);
     assert_eq!((config.port, config.latency_tracking), (7, true));
     assert_eq!(config.query_buffer_bytes_max, 2 << 20);
-    let error = parse_file("slowlog-log-slower = 1").unwrap_err();
+    let error = parse_toml("slowlog-log-slower = 1").unwrap_err();
     assert_eq!(
         error,
         "unknown setting 'slowlog-log-slower'; did you mean 'slowlog-log-slower-than'?"
     );
-    assert!(parse_file("config = \"x\"").is_err());
-    assert!(parse_file("save = [1]").is_err());
+    assert!(parse_toml("config = \"x\"").is_err());
+    assert!(parse_toml("save = [1]").is_err());
 }
 
 #[test]

@@ -16,7 +16,7 @@ pub static ARCHIVE: &[Setting] = &[
         |c| c.archive.location.clone(),
         Text(|c, v| put(&mut c.archive.location, Ok(without_final_slashes(v).into()))),
     )
-    .usually("none")
+    .default_is("none")
     .cluster_wide(),
     Setting::new(
         "archive-window",
@@ -70,7 +70,7 @@ pub static ARCHIVE: &[Setting] = &[
         |c| c.archive.s3.endpoint.clone(),
         Text(|c, v| put(&mut c.archive.s3.endpoint, Ok(v.into()))),
     )
-    .usually("AWS_ENDPOINT_URL, else AWS")
+    .default_is("AWS_ENDPOINT_URL, else AWS")
     .cluster_wide(),
     Setting::new(
         "archive-region",
@@ -79,7 +79,7 @@ pub static ARCHIVE: &[Setting] = &[
         |c| c.archive.s3.region.clone(),
         Text(|c, v| put(&mut c.archive.s3.region, Ok(v.into()))),
     )
-    .usually("AWS_REGION, else us-east-1")
+    .default_is("AWS_REGION, else us-east-1")
     .cluster_wide(),
     Setting::new(
         "archive-path-style",
@@ -127,7 +127,7 @@ pub static ARCHIVE: &[Setting] = &[
         |c| c.archive.s3.ca_file.clone(),
         Text(|c, v| put(&mut c.archive.s3.ca_file, Ok(v.into()))),
     )
-    .usually("AWS_CA_BUNDLE, else the system's"),
+    .default_is("AWS_CA_BUNDLE, else the system's"),
     Setting::new(
         "archive-instance-metadata",
         "no|yes|URL",
@@ -142,7 +142,7 @@ pub static ARCHIVE: &[Setting] = &[
         |c| c.archive.standby.location.clone(),
         Text(|c, v| put(&mut c.archive.standby.location, Ok(without_final_slashes(v).into()))),
     )
-    .usually("none"),
+    .default_is("none"),
     Setting::new(
         "standby-endpoint",
         "URL",
@@ -150,7 +150,7 @@ pub static ARCHIVE: &[Setting] = &[
         |c| c.archive.standby.endpoint.clone(),
         Text(|c, v| put(&mut c.archive.standby.endpoint, Ok(v.into()))),
     )
-    .usually("as archive-endpoint"),
+    .default_is("as archive-endpoint"),
     Setting::new(
         "standby-region",
         "NAME",
@@ -158,7 +158,7 @@ pub static ARCHIVE: &[Setting] = &[
         |c| c.archive.standby.region.clone(),
         Text(|c, v| put(&mut c.archive.standby.region, Ok(v.into()))),
     )
-    .usually("as archive-region"),
+    .default_is("as archive-region"),
     Setting::new(
         "standby-delay",
         "TIME|no",

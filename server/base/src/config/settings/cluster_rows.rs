@@ -24,8 +24,8 @@ pub static CLUSTERS: &[Setting] = &[
             Ok(())
         }),
     )
-    .usually("none")
-    .also_from("QUORING_CLUSTER_TOKEN"),
+    .default_is("none")
+    .env("QUORING_CLUSTER_TOKEN"),
     Setting::new(
         "join",
         "HOST:PORT,…",
@@ -36,7 +36,7 @@ pub static CLUSTERS: &[Setting] = &[
             Ok(())
         }),
     )
-    .usually("none"),
+    .default_is("none"),
     Setting::new(
         "advertise",
         "HOST",
@@ -48,7 +48,7 @@ pub static CLUSTERS: &[Setting] = &[
             Ok(())
         }),
     )
-    .usually("the listen address"),
+    .default_is("the listen address"),
     Setting::new(
         "node-name",
         "NAME",
@@ -56,7 +56,7 @@ pub static CLUSTERS: &[Setting] = &[
         |c| c.healing().node_name.clone(),
         Text(|c, v| put(&mut c.discovery.healing.node_name, parse_name(v))),
     )
-    .usually("the advertised name and peer port"),
+    .default_is("the advertised name and peer port"),
     Setting::new(
         "dead-node-timeout",
         "TIME|no",
@@ -92,7 +92,7 @@ pub static CLUSTERS: &[Setting] = &[
             Ok(())
         }),
     )
-    .usually("none"),
+    .default_is("none"),
     Setting::new(
         "node",
         "NUMBER",
@@ -100,7 +100,7 @@ pub static CLUSTERS: &[Setting] = &[
         |c| c.cluster.as_ref().map_or(String::new(), |cluster| cluster.node.0.to_string()),
         Text(|c, v| put(&mut c.told.node, number(v, 0, i64::MAX).map(Some))),
     )
-    .usually("none"),
+    .default_is("none"),
     Setting::new(
         "peer-port",
         "PORT",
@@ -125,8 +125,8 @@ pub static CLUSTERS: &[Setting] = &[
         "local-settings",
         "NAME…",
         "Cluster settings for which this node keeps its own value",
-        |c| c.told.own.local_settings.join(" "),
-        Text(|c, v| put(&mut c.told.own.local_settings, super::parse_local(v))),
+        |c| c.told.overrides.local_settings.join(" "),
+        Text(|c, v| put(&mut c.told.overrides.local_settings, super::parse_local_settings(v))),
     )
     .changes(Always),
     Setting::new(
@@ -152,7 +152,7 @@ pub static CLUSTERS: &[Setting] = &[
         }),
     )
     .changes(Always)
-    .second_name_of("catch-up-memory-bytes"),
+    .alias_of("catch-up-memory-bytes"),
     Setting::new(
         "catch-up-log-bytes",
         "BYTES",
@@ -215,7 +215,7 @@ pub static DISCOVERY: &[Setting] = &[
         |c| c.discovery.zone.clone(),
         Text(|c, v| put(&mut c.discovery.zone, parse_name(v))),
     )
-    .second_name_of("zone"),
+    .alias_of("zone"),
     Setting::new(
         "cluster-replica-port-offset",
         "N",
@@ -237,7 +237,7 @@ pub static DISCOVERY: &[Setting] = &[
         |c| c.discovery.announced_host.clone(),
         Text(|c, v| put(&mut c.discovery.announced_host, parse_name(v))),
     )
-    .usually("the advertised address"),
+    .default_is("the advertised address"),
     Setting::new(
         "cluster-announce-port",
         "PORT",

@@ -15,8 +15,8 @@ pub static ENCRYPTION: &[Setting] = &[
         |c| c.encryption.key.as_ref().map_or(String::new(), KeySource::to_string),
         Text(|c, v| put(&mut c.encryption.key, KeySource::parse(v).map(Some))),
     )
-    .usually("none")
-    .also_from("QUORING_ENCRYPTION_KEY"),
+    .default_is("none")
+    .env("QUORING_ENCRYPTION_KEY"),
     Setting::new(
         "encryption-previous-key",
         "SOURCE",
@@ -24,7 +24,7 @@ pub static ENCRYPTION: &[Setting] = &[
         |c| c.encryption.previous_key.as_ref().map_or(String::new(), KeySource::to_string),
         Text(|c, v| put(&mut c.encryption.previous_key, KeySource::parse_setting(v))),
     )
-    .usually("none"),
+    .default_is("none"),
     Setting::new(
         "encryption-required",
         "auto|yes|no",

@@ -13,9 +13,9 @@ fn cell(text: &str) -> String {
 }
 
 fn names(setting: &Setting) -> String {
-    let others = rows().filter(|other| other.second_name_of == Some(setting.name));
-    let others = others.map(|other| format!(", `{}`", other.name)).collect::<String>();
-    format!("`{}`{others}", setting.name)
+    let aliases = rows().filter(|other| other.second_name_of == Some(setting.name));
+    let aliases = aliases.map(|other| format!(", `{}`", other.name)).collect::<String>();
+    format!("`{}`{aliases}", setting.name)
 }
 
 fn tables() -> String {
@@ -26,7 +26,7 @@ fn tables() -> String {
             "\n## {topic}\n\n| setting | value | default | CONFIG SET | scope | what it does |\n"
         )
         .and_then(|()| writeln!(page, "| --- | --- | --- | --- | --- | --- |"))
-        .expect("a text takes everything");
+        .expect("writing to a String cannot fail");
         for setting in rows.iter().filter(|setting| setting.second_name_of.is_none()) {
             let (name, help) = (names(setting), cell(setting.help));
             let default = match (setting.default_text(), setting.is_told()) {
@@ -45,7 +45,7 @@ fn tables() -> String {
                 page,
                 "| {name} | {form} | {default} | {changes} | {scope} | {help}.{variable} |"
             )
-            .expect("a text takes everything");
+            .expect("writing to a String cannot fail");
         }
     }
     page + "\n"
@@ -53,14 +53,14 @@ fn tables() -> String {
 
 /// `QUORING_WRITE_PAGES=1` regenerates the page.
 #[test]
-fn the_page_of_settings_is_that_of_the_program() {
+fn settings_page_is_up_to_date() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/configuration.md");
     let page = std::fs::read_to_string(path).unwrap();
     let (head, rest) = page.split_once(BEGIN).unwrap();
     let (_, tail) = rest.split_once(END).unwrap();
-    let made = format!("{head}{BEGIN}{}{END}{tail}", tables());
+    let generated = format!("{head}{BEGIN}{}{END}{tail}", tables());
     if std::env::var_os("QUORING_WRITE_PAGES").is_some() {
-        return std::fs::write(path, &made).unwrap();
+        return std::fs::write(path, &generated).unwrap();
     }
-    assert!(page == made, "run QUORING_WRITE_PAGES=1 cargo test --workspace --lib page");
+    assert!(page == generated, "run QUORING_WRITE_PAGES=1 cargo test --workspace --lib page");
 }

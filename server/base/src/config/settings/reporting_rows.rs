@@ -14,14 +14,14 @@ pub(super) static IDENTITY: &[Setting] = &[
     )
     .changes_everywhere(),
     read_only("replica-read-only"),
-    read_only("slave-read-only").second_name_of("replica-read-only"),
+    read_only("slave-read-only").alias_of("replica-read-only"),
 ];
 
 pub(super) static COMMAND_LOGS: &[Setting] = &[
     slower_than("slowlog-log-slower-than"),
-    slower_than("commandlog-execution-slower-than").second_name_of("slowlog-log-slower-than"),
+    slower_than("commandlog-execution-slower-than").alias_of("slowlog-log-slower-than"),
     slow_entries("slowlog-max-len"),
-    slow_entries("commandlog-slow-execution-max-len").second_name_of("slowlog-max-len"),
+    slow_entries("commandlog-slow-execution-max-len").alias_of("slowlog-max-len"),
     Setting::new(
         "commandlog-request-larger-than",
         "BYTES",

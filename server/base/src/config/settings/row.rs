@@ -37,13 +37,13 @@ pub struct Setting {
     /// Whether all nodes of a cluster share one value.
     pub is_cluster_wide: bool,
     /// The default, where that depends on the machine.
-    pub(super) usual: Option<&'static str>,
+    pub(super) default_note: Option<&'static str>,
     /// Environment variable. It overrides the file; the flag overrides it.
     pub variable: Option<&'static str>,
     /// The setting of which this is an alias.
     pub second_name_of: Option<&'static str>,
     /// If set, the setting is ignored at startup, and this advice is logged.
-    pub(super) passed_over: Option<&'static str>,
+    pub(super) ignored_at_start: Option<&'static str>,
 }
 
 impl Setting {
@@ -54,8 +54,8 @@ impl Setting {
         get: fn(&Config) -> String,
         set: Set,
     ) -> Setting {
-        let (change, usual, variable) = (Change::Never, None, None);
-        let (second_name_of, passed_over, is_cluster_wide) = (None, None, false);
+        let (change, default_note, variable) = (Change::Never, None, None);
+        let (second_name_of, ignored_at_start, is_cluster_wide) = (None, None, false);
         Setting {
             name,
             form,
@@ -64,15 +64,15 @@ impl Setting {
             set,
             change,
             is_cluster_wide,
-            usual,
+            default_note,
             variable,
             second_name_of,
-            passed_over,
+            ignored_at_start,
         }
     }
 
     /// A read-only setting, visible only in CONFIG GET.
-    pub(super) const fn shown(
+    pub(super) const fn read_only(
         name: &'static str,
         help: &'static str,
         get: fn(&Config) -> String,
@@ -93,30 +93,30 @@ impl Setting {
         self.changes(Change::Always).cluster_wide()
     }
 
-    pub(super) const fn usually(self, usual: &'static str) -> Setting {
-        Setting { usual: Some(usual), ..self }
+    pub(super) const fn default_is(self, default_note: &'static str) -> Setting {
+        Setting { default_note: Some(default_note), ..self }
     }
 
-    pub(super) const fn also_from(self, variable: &'static str) -> Setting {
+    pub(super) const fn env(self, variable: &'static str) -> Setting {
         Setting { variable: Some(variable), ..self }
     }
 
-    pub(super) const fn second_name_of(self, name: &'static str) -> Setting {
+    pub(super) const fn alias_of(self, name: &'static str) -> Setting {
         Setting { second_name_of: Some(name), ..self }
     }
 
-    pub(super) const fn passed_over(self, instead: &'static str) -> Setting {
-        Setting { passed_over: Some(instead), ..self }
+    pub(super) const fn ignored_at_start(self, advice: &'static str) -> Setting {
+        Setting { ignored_at_start: Some(advice), ..self }
     }
 
     /// Whether a value in the file takes effect at startup.
     pub fn counts_at_start(&self) -> bool {
-        self.passed_over.is_none()
+        self.ignored_at_start.is_none()
     }
 
     /// The default value as text.
     pub fn default_text(&self) -> String {
-        self.usual.map_or_else(|| (self.get)(&Config::default()), str::to_owned)
+        self.default_note.map_or_else(|| (self.get)(&Config::default()), str::to_owned)
     }
 
     /// Whether the setting can be given as a flag or in the file.
@@ -128,7 +128,7 @@ impl Setting {
         !matches!(self.change, Change::Never)
     }
 
-    pub(in crate::config) fn take(
+    pub(in crate::config) fn apply(
         &self,
         config: &mut Config,
         value: &OsStr,

@@ -1,5 +1,7 @@
 //! The settings table, by topic, in the order in which startup applies it.
 
+use engine::limits::STRING_BYTES_CEILING;
+
 use engine::settings::Policy;
 
 use super::Change::{Always, If};
@@ -31,7 +33,7 @@ pub static TOPICS: &[(&str, &[Setting])] = &[
     ("Clusters", CLUSTERS),
     ("Cluster and Sentinel clients", DISCOVERY),
     ("Version and role", super::reporting_rows::IDENTITY),
-    ("Latency and monitoring", TIMES),
+    ("Latency and monitoring", MONITORING),
     ("Command logs", super::reporting_rows::COMMAND_LOGS),
     ("Packed forms of values", PACKED),
     ("Archive", super::archive_rows::ARCHIVE),
@@ -83,7 +85,7 @@ static SERVER: &[Setting] = &[
         |c| c.cores.to_string(),
         Text(|c, v| put(&mut c.cores, number(v, 1, CORES_MAX as i64))),
     )
-    .usually("as many as processors"),
+    .default_is("as many as processors"),
     Setting::new(
         "shards",
         "COUNT",
@@ -91,7 +93,7 @@ static SERVER: &[Setting] = &[
         |c| c.shards.map_or(String::new(), |shards| shards.to_string()),
         Text(|c, v| put(&mut c.shards, number(v, 1, crate::limits::SHARDS_MAX).map(Some))),
     )
-    .usually("as many as cores"),
+    .default_is("as many as cores"),
     Setting::new(
         "io",
         "uring|epoll",
@@ -99,8 +101,8 @@ static SERVER: &[Setting] = &[
         |c| c.io.unwrap_or_default().flag().into(),
         Text(|c, v| put(&mut c.io, word(v).map(Some))),
     )
-    .usually("uring, or epoll where io_uring is forbidden")
-    .also_from("QUORING_IO"),
+    .default_is("uring, or epoll where io_uring is forbidden")
+    .env("QUORING_IO"),
     Setting::new(
         "poll-us",
         "MICROSECONDS",
@@ -115,7 +117,7 @@ static SERVER: &[Setting] = &[
         |c| yes_no(c.disable_thp),
         Text(|c, v| put(&mut c.disable_thp, switch(v))),
     ),
-    Setting::shown("databases", "Number of databases", |_| {
+    Setting::read_only("databases", "Number of databases", |_| {
         engine::limits::DATABASE_COUNT.to_string()
     }),
 ];
@@ -132,7 +134,7 @@ static CLIENTS: &[Setting] = &[
         }),
     )
     .changes_everywhere()
-    .also_from("QUORING_REQUIREPASS"),
+    .env("QUORING_REQUIREPASS"),
     Setting::new(
         "protected-mode",
         "yes|no",
@@ -201,7 +203,9 @@ static CLIENTS: &[Setting] = &[
         "BYTES",
         "Longest argument of a command, and longest string",
         |c| c.proto_max_bulk_len.to_string(),
-        Text(|c, v| put(&mut c.proto_max_bulk_len, memory(v, 1 << 20, u64::from(u32::MAX / 4)))),
+        Text(|c, v| {
+            put(&mut c.proto_max_bulk_len, memory(v, 1 << 20, STRING_BYTES_CEILING as u64))
+        }),
     )
     .changes_everywhere(),
 ];
@@ -249,7 +253,7 @@ static DISK: &[Setting] = &[
         |c| c.durability.name().into(),
         Text(|c, v| put(&mut c.durability, word(v))),
     )
-    .changes(If(|c, v| check_log_goes_on(c, word(v)?))),
+    .changes(If(|c, v| check_durability_change(c, word(v)?))),
     Setting::new(
         "appendfsync",
         "always|everysec|no",
@@ -269,15 +273,17 @@ static DISK: &[Setting] = &[
                     return Err(format!("argument(s) must be one of the following: {names}"));
                 }
             };
-            check_log_goes_on(c, durability)?;
+            check_durability_change(c, durability)?;
             c.durability = durability;
             Ok(())
         }),
     )
     .changes(Always)
-    .second_name_of("durability")
-    .passed_over("every write is on stable storage before its reply; --durability changes that"),
-    Setting::shown("appendonly", "Whether there is a log", |c| {
+    .alias_of("durability")
+    .ignored_at_start(
+        "every write is on stable storage before its reply; --durability changes that",
+    ),
+    Setting::read_only("appendonly", "Whether there is a log", |c| {
         yes_no(c.durability != Durability::None)
     }),
     Setting::new(
@@ -290,7 +296,7 @@ static DISK: &[Setting] = &[
             Ok(())
         }),
     )
-    .usually("0"),
+    .default_is("0"),
     Setting::new(
         "log-writes-in-flight",
         "COUNT",
@@ -370,9 +376,9 @@ static MEMORY: &[Setting] = &[
     .changes_everywhere(),
 ];
 
-static TIMES: &[Setting] = &[
+static MONITORING: &[Setting] = &[
     stale_data("replica-serve-stale-data"),
-    stale_data("slave-serve-stale-data").second_name_of("replica-serve-stale-data"),
+    stale_data("slave-serve-stale-data").alias_of("replica-serve-stale-data"),
     Setting::new(
         "busy-blocks-node",
         "yes|no",
@@ -382,7 +388,7 @@ static TIMES: &[Setting] = &[
     )
     .changes_everywhere(),
     busy_threshold("busy-reply-threshold"),
-    busy_threshold("lua-time-limit").second_name_of("busy-reply-threshold"),
+    busy_threshold("lua-time-limit").alias_of("busy-reply-threshold"),
     Setting::new(
         "script-stall-limit",
         "MILLISECONDS",
@@ -455,7 +461,7 @@ macro_rules! packed {
         .changes_everywhere()
     };
     ($name:literal, $field:ident, of $newer:literal) => {
-        packed!($name, $field, "Its older name").second_name_of($newer)
+        packed!($name, $field, "Its older name").alias_of($newer)
     };
 }
 
@@ -490,7 +496,7 @@ static PACKED: &[Setting] = &[
     packed!("hash-max-ziplist-value", hash_max_listpack_value, of "hash-max-listpack-value"),
     packed!("hll-sparse-max-bytes", hll_sparse_max_bytes, "Longest sparse HyperLogLog, in bytes"),
     packed_lists!("list-max-listpack-size"),
-    packed_lists!("list-max-ziplist-size").second_name_of("list-max-listpack-size"),
+    packed_lists!("list-max-ziplist-size").alias_of("list-max-listpack-size"),
     packed!("list-compress-depth", list_compress_depth, "Uncompressed nodes at each end; 0: all"),
     packed!("set-max-intset-entries", set_max_intset_entries, "Maximum members of an integer set"),
     packed!(
@@ -535,7 +541,7 @@ fn policy(value: &str) -> Result<Policy, SetError> {
 }
 
 /// A log enabled at runtime would lack earlier writes, and a disabled one would look complete.
-fn check_log_goes_on(config: &Config, durability: Durability) -> Result<(), SetError> {
+fn check_durability_change(config: &Config, durability: Durability) -> Result<(), SetError> {
     if (config.durability == Durability::None) != (durability == Durability::None) {
         return Err("the log cannot be enabled or disabled while the server runs; restart with \
                     --durability"

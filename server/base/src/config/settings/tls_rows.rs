@@ -39,7 +39,7 @@ pub static TLS: &[Setting] = &[
         Text(|c, v| put(&mut c.tls.settings.key_password, Ok(v.into()))),
     )
     .changes(Always)
-    .also_from("QUORING_TLS_KEY_FILE_PASS"),
+    .env("QUORING_TLS_KEY_FILE_PASS"),
     Setting::new(
         "tls-ca-cert-file",
         "FILE",
@@ -182,7 +182,7 @@ pub static TLS: &[Setting] = &[
         |c| yes_no(c.has_sentinel_tls()),
         Text(|c, v| put(&mut c.tls.for_sentinel, switch(v).map(Some))),
     )
-    .usually("yes if there is no plain port"),
+    .default_is("yes if there is no plain port"),
 ];
 
 fn name_of(value: &impl ValueEnum) -> String {

@@ -12,8 +12,8 @@ use crate::limits::SEGMENT_BYTES_MOST;
 pub type SetError = String;
 
 /// Stores a successfully parsed value.
-pub fn put<T>(place: &mut T, value: Result<T, SetError>) -> Result<(), SetError> {
-    *place = value?;
+pub fn put<T>(target: &mut T, value: Result<T, SetError>) -> Result<(), SetError> {
+    *target = value?;
     Ok(())
 }
 
@@ -66,10 +66,10 @@ pub fn word<T: ValueEnum>(value: &str) -> Result<T, SetError> {
 /// Parses a Redis `bind` list of addresses or host names. `*` means all interfaces, and a `-`
 /// prefix marks an optional address.
 pub fn addresses(text: &str) -> Result<Vec<IpAddr>, SetError> {
-    let is_there = |address: IpAddr| std::net::UdpSocket::bind((address, 0)).is_ok();
+    let can_bind = |address: IpAddr| std::net::UdpSocket::bind((address, 0)).is_ok();
     let mut addresses = Vec::new();
     for word in text.split_whitespace() {
-        let (address, is_needed) = match word.strip_prefix('-') {
+        let (address, is_required) = match word.strip_prefix('-') {
             Some(address) => (address, false),
             None => (word, true),
         };
@@ -79,12 +79,12 @@ pub fn addresses(text: &str) -> Result<Vec<IpAddr>, SetError> {
             address => address,
         };
         match address.parse() {
-            Ok(address) if is_needed || is_there(address) => addresses.push(address),
+            Ok(address) if is_required || can_bind(address) => addresses.push(address),
             Ok(_) => {}
             // Skip resolved addresses that this host cannot bind.
             Err(_) => {
-                let found = (address, 0).to_socket_addrs().map_err(|error| error.to_string())?;
-                addresses.extend(found.map(|found| found.ip()).filter(|ip| is_there(*ip)));
+                let resolved = (address, 0).to_socket_addrs().map_err(|error| error.to_string())?;
+                addresses.extend(resolved.map(|resolved| resolved.ip()).filter(|ip| can_bind(*ip)));
             }
         }
     }

@@ -1,10 +1,10 @@
 //! One node's side of the cluster settings. Every core has a copy.
 
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 
 use super::{
-    ARCHIVE, ARCHIVE_ROUTE, ClusterSettings, ENCRYPTION_REQUIRED, MAXMEMORY, Report, Values,
-    default_of, value_in,
+    ARCHIVE, ARCHIVE_CONNECTION, ClusterSettings, ENCRYPTION_REQUIRED, MAXMEMORY, Report, Values,
+    default_of, value_or_default,
 };
 use crate::acl::password::Hash;
 use crate::acl::table::Users;
@@ -22,16 +22,19 @@ pub struct NodeSettings {
 impl NodeSettings {
     /// `config` must be unchanged since startup.
     pub fn new(config: &Config) -> NodeSettings {
-        let all = cluster_rows().map(|row| (row.name.to_owned(), row.shared_value(config)));
+        let all =
+            cluster_rows().map(|setting| (setting.name.to_owned(), setting.shared_value(config)));
         let file = all.filter(|(name, value)| value != default_of(name)).collect();
         NodeSettings { cluster: ClusterSettings::default(), file }
     }
 
     /// CONFIG REWRITE has written the current values. Flags still override the file.
     pub fn on_rewritten(&mut self, config: &Config) {
-        let written = cluster_rows().filter(|row| config.rewrites(row));
-        for row in written.filter(|row| !config.told.own.flag_names.contains(&row.name)) {
-            self.file.insert(row.name.into(), row.shared_value(config));
+        let written = cluster_rows().filter(|setting| config.rewrites(setting));
+        for setting in
+            written.filter(|setting| !config.told.overrides.flag_names.contains(&setting.name))
+        {
+            self.file.insert(setting.name.into(), setting.shared_value(config));
         }
         self.file.retain(|name, value| value != default_of(name));
     }
@@ -39,13 +42,13 @@ impl NodeSettings {
     /// Puts the cluster's values into the configuration. Returns the changes.
     pub fn apply(&self, config: &mut Config) -> Vec<(&'static str, String)> {
         let mut changes = Vec::new();
-        for row in cluster_rows().filter(|row| row.name != PASSWORD) {
-            if let Some(value) = self.effective(config, row.name)
-                && value != row.shared_value(config)
-                && !is_planted(Fault::SettingsIgnored)
-                && row.take(config, value.as_ref()).is_ok()
+        for setting in cluster_rows().filter(|setting| setting.name != PASSWORD) {
+            if let Some(value) = self.effective_value(config, setting.name)
+                && value != setting.shared_value(config)
+                && !is_injected(Fault::SettingsIgnored)
+                && setting.apply(config, value.as_ref()).is_ok()
             {
-                changes.push((row.name, value));
+                changes.push((setting.name, value));
             }
         }
         changes
@@ -55,17 +58,23 @@ impl NodeSettings {
     /// can change it. A node without one uses the cluster's.
     pub fn apply_password(&self, config: &mut Config, users: &mut Users) {
         let Some(shared) = self.cluster.value(PASSWORD) else { return };
-        let (own, typed) = (value_in(&self.file, PASSWORD), config.requirepass.as_deref());
-        let is_local =
-            config.is_local(PASSWORD) && typed.is_some() && !config.told.own.is_password_outdated;
+        let (file_value, plaintext) =
+            (value_or_default(&self.file, PASSWORD), config.requirepass.as_deref());
+        let is_local = config.is_local(PASSWORD)
+            && plaintext.is_some()
+            && !config.told.overrides.is_password_outdated;
         if is_local {
             return;
         }
-        let holds = !own.is_empty() && !self.cluster.has_replaced(PASSWORD, own);
-        let digits = if holds { own } else { shared };
-        let hash = Hash::parse(digits.as_bytes());
-        config.told.own.is_password_outdated = typed.map(Hash::of) != hash;
-        users.share_requirepass(hash, self.cluster.password_changes.filter(|_| digits == shared));
+        let file_applies =
+            !file_value.is_empty() && !self.cluster.overrides_file_value(PASSWORD, file_value);
+        let hash_hex = if file_applies { file_value } else { shared };
+        let hash = Hash::parse(hash_hex.as_bytes());
+        config.told.overrides.is_password_outdated = plaintext.map(Hash::of) != hash;
+        users.set_cluster_requirepass(
+            hash,
+            self.cluster.password_changes.filter(|_| hash_hex == shared),
+        );
     }
 
     pub fn report(&self, config: &Config, lacks_archive: bool) -> Report {
@@ -75,43 +84,50 @@ impl NodeSettings {
             encrypts: config.encryption.is_on(),
             ..Report::default()
         };
-        if !self.cluster.is_complete || !config.told.own.local_settings.is_empty() {
-            for row in cluster_rows() {
-                let value = row.shared_value(config);
-                if config.is_local(row.name) {
-                    report.local.insert(row.name.into(), value);
-                } else if self.cluster.value(row.name).is_none()
-                    && value != value_in(&self.file, row.name)
+        if !self.cluster.is_complete || !config.told.overrides.local_settings.is_empty() {
+            for setting in cluster_rows() {
+                let value = setting.shared_value(config);
+                if config.is_local(setting.name) {
+                    report.local.insert(setting.name.into(), value);
+                } else if self.cluster.value(setting.name).is_none()
+                    && value != value_or_default(&self.file, setting.name)
                 {
-                    report.changed.insert(row.name.into(), value);
+                    report.changed.insert(setting.name.into(), value);
                 }
             }
         }
-        let limit = self.effective(config, MAXMEMORY);
-        let lacks = [
+        let limit = self.effective_value(config, MAXMEMORY);
+        let unmet = [
             (ARCHIVE, lacks_archive || !config.archive.is_on() && self.cluster.archive().is_some()),
             (ENCRYPTION_REQUIRED, config.encryption.is_required() && !report.encrypts),
             (MAXMEMORY, limit.is_some_and(|it| Some(&*it) != self.cluster.value(MAXMEMORY))),
         ];
-        report.unmet = lacks.iter().filter(|it| it.1).map(|it| it.0.into()).collect();
+        report.unmet = unmet.iter().filter(|it| it.1).map(|it| it.0.into()).collect();
         report
     }
 
     /// The value in effect at this node. `None`: the node decides.
-    fn effective(&self, config: &Config, name: &str) -> Option<String> {
+    fn effective_value(&self, config: &Config, name: &str) -> Option<String> {
         let value = self.cluster.value(name).filter(|_| !config.is_local(name))?;
-        let own = value_in(&self.file, name);
-        let at_most = |most: u64| Some(value.parse::<u64>().ok()?.min(most).to_string());
-        let names_archive = || {
+        let file_value = value_or_default(&self.file, name);
+        let capped = |max: u64| Some(value.parse::<u64>().ok()?.min(max).to_string());
+        let has_archive_config = || {
             config.is_local(ARCHIVE)
-                || self.cluster.value(ARCHIVE) == Some(value_in(&self.file, ARCHIVE))
+                || self.cluster.value(ARCHIVE) == Some(value_or_default(&self.file, ARCHIVE))
         };
         match name {
-            MAXMEMORY => at_most(
-                config.told.own.memory_possible_bytes.unwrap_or(u64::MAX).max(own.parse().ok()?),
+            MAXMEMORY => capped(
+                config
+                    .told
+                    .overrides
+                    .maxmemory_cap_bytes
+                    .unwrap_or(u64::MAX)
+                    .max(file_value.parse().ok()?),
             ),
-            "maxclients" => at_most(config.clients_possible as u64),
-            _ if ARCHIVE_ROUTE.contains(&name) && names_archive() => Some(own.into()),
+            "maxclients" => capped(config.clients_possible as u64),
+            _ if ARCHIVE_CONNECTION.contains(&name) && has_archive_config() => {
+                Some(file_value.into())
+            }
             _ => Some(value.into()),
         }
     }

@@ -112,7 +112,7 @@ fn record_of_other_data_is_ignored() {
 #[test]
 fn small_machine_without_a_key_limits_its_memory_and_reports_both() {
     let mut config = Config::default();
-    config.told.own.memory_possible_bytes = Some(60);
+    config.told.overrides.maxmemory_cap_bytes = Some(60);
     let mut node = NodeSettings::new(&config);
     node.cluster = Nodes::found(&["maxmemory=100 encryption-key=file:k"], false).shared;
     node.apply(&mut config);
@@ -124,7 +124,7 @@ fn small_machine_without_a_key_limits_its_memory_and_reports_both() {
 fn every_cluster_setting_reads_its_own_value() {
     for row in settings::cluster_rows() {
         let mut config = Config::default();
-        row.take(&mut config, default_of(row.name).as_ref()).unwrap();
+        row.apply(&mut config, default_of(row.name).as_ref()).unwrap();
         assert_eq!(row.shared_value(&config), default_of(row.name), "{}", row.name);
     }
 }

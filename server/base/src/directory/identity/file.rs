@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use replication::cipher::Keyring;
 use replication::link::hello::DirectoryId;
 use replication::link::proof::{Key, Keys};
-use replication::version::{NotApplied, Version, Versions};
+use replication::version::{UnsupportedVersion, Version, Versions};
 use serde::{Deserialize, Serialize};
 
 use super::{FILE, Identity, SPLIT_MARK};
@@ -82,77 +82,62 @@ impl File {
     fn check(&self) -> String {
         let File { format, cluster, node, shards, voters, directory, check: _, .. } = self;
         let File { epoch, lost, met, addresses, election_timeout_ms, version, .. } = self;
-        let mut said = format!("{format} {cluster} {node} {shards}");
-        self.key.iter().for_each(|key| said += &format!(" key {key}"));
-        self.keys_before.iter().for_each(|key| said += &format!(" before {key}"));
-        self.encrypted_keys.iter().for_each(|keys| said += &format!(" encrypted {keys}"));
-        voters.iter().for_each(|voter| said += &format!(" {voter}"));
-        directory.iter().for_each(|directory| said += &format!(" directory {directory}"));
-        met.iter().for_each(|(node, directory)| said += &format!(" met {node} {directory}"));
-        addresses.iter().for_each(|(node, address)| said += &format!(" at {node} {address}"));
+        let mut text = format!("{format} {cluster} {node} {shards}");
+        self.key.iter().for_each(|key| text += &format!(" key {key}"));
+        self.keys_before.iter().for_each(|key| text += &format!(" before {key}"));
+        self.encrypted_keys.iter().for_each(|keys| text += &format!(" encrypted {keys}"));
+        voters.iter().for_each(|voter| text += &format!(" {voter}"));
+        directory.iter().for_each(|directory| text += &format!(" directory {directory}"));
+        met.iter().for_each(|(node, directory)| text += &format!(" met {node} {directory}"));
+        addresses.iter().for_each(|(node, address)| text += &format!(" at {node} {address}"));
         if self.grown {
-            said += " grown";
+            text += " grown";
         }
         if *epoch > 0 {
-            said += &format!(" epoch {epoch} lost {lost:?}");
+            text += &format!(" epoch {epoch} lost {lost:?}");
         }
         if *election_timeout_ms > 0 {
-            said += &format!(" election timeout {election_timeout_ms}");
+            text += &format!(" election timeout {election_timeout_ms}");
         }
-        version.iter().for_each(|version| said += &format!(" version {version}"));
-        self.split.iter().for_each(|split| said += &format!(" split {split}"));
-        format!("{:08x}", crc32c::crc32c(said.as_bytes()))
+        version.iter().for_each(|version| text += &format!(" version {version}"));
+        self.split.iter().for_each(|split| text += &format!(" split {split}"));
+        format!("{:08x}", crc32c::crc32c(text.as_bytes()))
     }
 }
 
 impl Identity {
     pub(super) fn parse(text: &str) -> Result<Identity, String> {
-        if text == SPLIT_MARK {
-            let why = "a split of the shards was interrupted. Start its server to complete it";
-            return Err(why.into());
-        }
-        let file: File = toml::from_str(text).map_err(|error| toml_fault(text, &error))?;
-        if file.format > FORMAT {
-            return Err(format!(
-                "the directory has format {}, this binary supports up to {FORMAT}; start a newer \
-                 one",
-                file.format
-            ));
-        }
-        let unchecked = file.check.is_none() && file.format > 1;
-        if unchecked || file.check.as_ref().is_some_and(|check| *check != file.check()) {
-            return Err("it is corrupt: checksum mismatch (see its line `check`). Nothing was \
-                        changed. Restore it from a backup"
-                .into());
-        }
+        let file = parse_verified(text)?;
         let cluster = u128::from_str_radix(&file.cluster, 16)
             .map_err(|_| "the cluster id is not a hexadecimal number".to_owned())?;
         if file.shards == 0 {
             return Err("a directory has at least one shard".into());
         }
-        let keys = file.key.iter().chain(&file.keys_before).map(|text| key_of(text));
+        let keys = file.key.iter().chain(&file.keys_before).map(|text| parse_key(text));
         let keys = Keys::of(keys.collect::<Result<Vec<Key>, String>>()?);
         let encrypted_keys = file.encrypted_keys.map(|text| STANDARD.decode(text)).transpose();
         let encrypted_keys = encrypted_keys.map_err(|_| "encrypted_keys is not Base64")?;
-        let plan_of = |text| SplitPlan::decode(&STANDARD.decode(text).ok()?);
-        let split = file.split.map(|text| plan_of(text).ok_or("invalid split plan")).transpose()?;
+        let decode_plan = |text| SplitPlan::decode(&STANDARD.decode(text).ok()?);
+        let split =
+            file.split.map(|text| decode_plan(text).ok_or("invalid split plan")).transpose()?;
         let File { node, shards, voters, directory, met, addresses, epoch, lost, .. } = file;
         let election_timeout_ms = file.election_timeout_ms;
         let origin = file.origin.map(|origin| origin.read(&file.cluster)).transpose()?;
         let founded = Version(file.version.unwrap_or(1).max(1));
-        NotApplied::check(Versions::OWN, founded)
+        UnsupportedVersion::check(Versions::OWN, founded)
             .map_err(|error| format!("it requires {error}. Nothing was changed"))?;
         let addresses = addresses.into_iter().map(|(node, address)| {
-            let wrong = |_| "invalid node id in the address list".to_owned();
-            Ok((node.parse().map_err(wrong)?, address))
+            let invalid = |_| "invalid node id in the address list".to_owned();
+            Ok((node.parse().map_err(invalid)?, address))
         });
         let addresses = addresses.collect::<Result<_, String>>()?;
-        let directory = directory.map(|text| directory_of(&text)).transpose()?.unwrap_or_default();
+        let directory =
+            directory.map(|text| parse_directory_id(&text)).transpose()?.unwrap_or_default();
         let met = met.into_iter().map(|(node, text)| {
             let node = node
                 .parse()
                 .map_err(|_| "invalid node id in the list of known peers".to_owned())?;
-            Ok((node, directory_of(&text)?))
+            Ok((node, parse_directory_id(&text)?))
         });
         let met = met.collect::<Result<_, String>>()?;
         Ok(Identity {
@@ -192,8 +177,8 @@ impl Identity {
         let mut file = File {
             format,
             cluster: format!("{:032x}", self.cluster),
-            key: plain.map(|keys| text_of(keys.newest)),
-            keys_before: plain.iter().flat_map(|keys| keys.all().skip(1)).map(text_of).collect(),
+            key: plain.map(|keys| key_to_hex(keys.newest)),
+            keys_before: plain.iter().flat_map(|keys| keys.all().skip(1)).map(key_to_hex).collect(),
             encrypted_keys: encrypted_keys.map(|bytes| STANDARD.encode(bytes)),
             node: self.node,
             shards: self.shards,
@@ -211,9 +196,9 @@ impl Identity {
             origin: None,
         };
         file.check = Some(file.check());
-        write_whole(directory, FILE, |born_ns| {
+        write_whole(directory, FILE, |created_ns| {
             // A standalone server may be started from any copy.
-            let origin = || self.origin.to_file(born_ns, &file.cluster);
+            let origin = || self.origin.to_file(created_ns, &file.cluster);
             file.origin = self.is_grouped().then(origin);
             toml::to_string(&file).map_err(std::io::Error::other)
         })
@@ -241,21 +226,44 @@ pub(super) fn hex(DirectoryId(bytes): DirectoryId) -> String {
     format!("{:032x}", u128::from_be_bytes(bytes))
 }
 
-fn text_of(Key(bytes): Key) -> String {
+fn key_to_hex(Key(bytes): Key) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn key_of(text: &str) -> Result<Key, String> {
+fn parse_key(text: &str) -> Result<Key, String> {
     let byte = |at: usize| u8::from_str_radix(text.get(2 * at..2 * at + 2)?, 16).ok();
     let mut key = Key([0; 32]);
-    for (at, place) in key.0.iter_mut().enumerate() {
-        *place = byte(at).ok_or("the key is not 64 hexadecimal digits")?;
+    for (at, target) in key.0.iter_mut().enumerate() {
+        *target = byte(at).ok_or("the key is not 64 hexadecimal digits")?;
     }
     Ok(key)
 }
 
-pub(super) fn directory_of(text: &str) -> Result<DirectoryId, String> {
+pub(super) fn parse_directory_id(text: &str) -> Result<DirectoryId, String> {
     let number = u128::from_str_radix(text, 16);
-    let wrong = |_| "the identity of a directory is not a hexadecimal number".to_owned();
-    number.map(|number| DirectoryId(number.to_be_bytes())).map_err(wrong)
+    let invalid = |_| "the identity of a directory is not a hexadecimal number".to_owned();
+    number.map(|number| DirectoryId(number.to_be_bytes())).map_err(invalid)
+}
+
+/// Parses the TOML text, and checks its format version and checksum.
+fn parse_verified(text: &str) -> Result<File, String> {
+    if text == SPLIT_MARK {
+        let why = "a split of the shards was interrupted. Start its server to complete it";
+        return Err(why.into());
+    }
+    let file: File = toml::from_str(text).map_err(|error| toml_fault(text, &error))?;
+    if file.format > FORMAT {
+        return Err(format!(
+            "the directory has format {}, this binary supports up to {FORMAT}; start a newer \
+                 one",
+            file.format
+        ));
+    }
+    let unchecked = file.check.is_none() && file.format > 1;
+    if unchecked || file.check.as_ref().is_some_and(|check| *check != file.check()) {
+        return Err("it is corrupt: checksum mismatch (see its line `check`). Nothing was \
+                        changed. Restore it from a backup"
+            .into());
+    }
+    Ok(file)
 }

@@ -12,15 +12,15 @@ use crate::replica::members::topology::{Endpoint, Topology};
 type Fields<'a> = [(&'a str, &'a dyn Display)];
 
 /// A cluster whose leader is known.
-pub struct Watched<'a> {
+pub struct MonitoredMaster<'a> {
     pub master: &'a Endpoint,
     topology: &'a Topology,
     config: &'a Config,
 }
 
-impl<'a> Watched<'a> {
-    pub fn of(config: &'a Config, topology: &'a Topology) -> Option<Watched<'a>> {
-        Some(Watched { master: topology.leader.as_ref()?, topology, config })
+impl<'a> MonitoredMaster<'a> {
+    pub fn of(config: &'a Config, topology: &'a Topology) -> Option<MonitoredMaster<'a>> {
+        Some(MonitoredMaster { master: topology.leader.as_ref()?, topology, config })
     }
 
     pub fn is_master_up(&self) -> bool {
@@ -72,14 +72,14 @@ impl<'a> Watched<'a> {
         let fields: &Fields<'_> =
             &[("last-hello-message", &0), ("voted-leader", &"?"), ("voted-leader-epoch", &0)];
         reply.array(self.sentinels().count());
-        for other in self.sentinels() {
-            let sentinel = Endpoint { port: other.sentinel_port, ..other.clone() };
-            self.write_instance(reply, "sentinel", &self.topology.id_of(other), &sentinel, fields);
+        for peer in self.sentinels() {
+            let sentinel = Endpoint { port: peer.sentinel_port, ..peer.clone() };
+            self.write_instance(reply, "sentinel", &self.topology.id_of(peer), &sentinel, fields);
         }
     }
 
     pub fn check_quorum(&self) -> Result<String, CommandError> {
-        let usable = 1 + self.sentinels().filter(|other| other.is_up).count();
+        let usable = 1 + self.sentinels().filter(|peer| peer.is_up).count();
         match self.topology.has_majority {
             true => Ok(format!(
                 "OK {usable} usable Sentinels. Quorum and failover authorization can be reached"
@@ -105,7 +105,7 @@ impl<'a> Watched<'a> {
     }
 
     fn sentinels(&self) -> impl Iterator<Item = &Endpoint> {
-        self.topology.beside(&self.topology.own).filter(|other| other.sentinel_port != 0)
+        self.topology.beside(&self.topology.own).filter(|peer| peer.sentinel_port != 0)
     }
 
     fn write_instance(
@@ -114,7 +114,7 @@ impl<'a> Watched<'a> {
         role: &str,
         name: &str,
         endpoint: &Endpoint,
-        more: &Fields<'_>,
+        extra_fields: &Fields<'_>,
     ) {
         let flags =
             if endpoint.is_up { role.into() } else { format!("s_down,{role},disconnected") };
@@ -131,8 +131,8 @@ impl<'a> Watched<'a> {
             ("last-ping-reply", &0),
             ("down-after-milliseconds", &self.config.election_timeout_ms),
         ];
-        reply.map(common.len() + more.len());
-        for (field, value) in common.iter().chain(more) {
+        reply.map(common.len() + extra_fields.len());
+        for (field, value) in common.iter().chain(extra_fields) {
             reply.bulk(field.as_bytes());
             reply.bulk(value.to_string().as_bytes());
         }

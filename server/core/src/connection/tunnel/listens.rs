@@ -7,8 +7,8 @@ use engine::args::Args;
 use engine::command::spec::CommandSpec;
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Listens {
-    tracks: bool,
+pub struct UpstreamObserver {
+    is_tracking: bool,
     pub monitors: bool,
     /// The leader has reported that invalidations are redirected to this client.
     pub is_target: bool,
@@ -16,20 +16,25 @@ pub struct Listens {
     pub is_caching_given: bool,
 }
 
-impl Listens {
+impl UpstreamObserver {
     pub fn any(self) -> bool {
-        self.tracks || self.monitors || self.is_target
+        self.is_tracking || self.monitors || self.is_target
     }
 
-    /// Records a proxied command. A queued one may never run, so it switches nothing off.
+    /// Records a proxied command. One queued in MULTI may never run, so it switches nothing off.
     pub fn note(&mut self, spec: &CommandSpec, args: Args<'_>, is_queued: bool) {
         self.is_caching_given &= spec.keeps_caching();
         match spec.full_name {
             "monitor" => self.monitors |= !is_queued,
             "client|caching" => self.is_caching_given = !is_queued,
-            "client|tracking" if args.is(2, "on") => self.tracks = true,
-            "client|tracking" if args.is(2, "off") && args.len() == 3 => self.tracks &= is_queued,
+            "client|tracking" if args.is(2, "on") => self.is_tracking = true,
+            "client|tracking" if args.is(2, "off") && args.len() == 3 => {
+                self.is_tracking &= is_queued
+            }
             _ => {}
         }
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::UpstreamObserver as Listens;

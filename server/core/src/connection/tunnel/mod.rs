@@ -9,7 +9,7 @@ pub mod words;
 use base::limits::{TUNNEL_RETRIES_DOUBLED_MAX, TUNNEL_RETRY_NS_MIN};
 use base::machine::io::ConnId;
 use engine::args::OwnedArgs;
-use listens::Listens;
+use listens::UpstreamObserver;
 use queue::Queue;
 use replication::group::NodeId;
 use replication::link::LinkError;
@@ -22,10 +22,10 @@ pub struct Tunnel {
     pub queue: Queue,
     pub(crate) upstream: Upstream,
     pub(crate) scanner: Scanner,
-    pub(crate) listens: Listens,
+    pub(crate) observer: UpstreamObserver,
     /// An incomplete push, buffered so that no local reply lands in the middle of it.
-    pub(crate) message: Vec<u8>,
-    /// `message` is a blocked command as rewritten by the leader, not output for the client.
+    pub(crate) partial_push: Vec<u8>,
+    /// `partial_push` is a blocked command as rewritten by the leader, not client output.
     pub(crate) is_resolving: bool,
     /// The session state last queued for the leader, and whether it may have changed since.
     pub(crate) session: Vec<u8>,
@@ -35,36 +35,37 @@ pub struct Tunnel {
     /// Bytes to send before any command.
     pub(crate) preface: Vec<u8>,
     /// The part of the leader's handshake received so far.
-    pub(crate) welcome: Vec<u8>,
-    pub(crate) sending: bool,
+    pub(crate) handshake_input: Vec<u8>,
+    pub(crate) is_sending: bool,
     /// The connection to the leader is half-closed.
-    pub(crate) ended: bool,
+    pub(crate) is_half_closed: bool,
     /// Receiving is paused until the client reads its replies.
-    pub(crate) paused: bool,
+    pub(crate) is_receive_paused: bool,
     pub(crate) failures: u32,
     pub(crate) retry_ns: u64,
     /// Since when commands wait for a leader.
     pub(crate) waits_since_ns: Option<u64>,
     /// Since when the connected node has no longer been the leader.
-    pub(crate) strays_since_ns: Option<u64>,
-    pub(crate) marked: bool,
+    pub(crate) stale_leader_since_ns: Option<u64>,
+    pub(crate) is_scheduled: bool,
     /// The tunnel is queued for a connection attempt.
-    pub(crate) is_in_line: bool,
+    pub(crate) is_connect_queued: bool,
 }
 
 impl Tunnel {
-    /// Takes the last piece of a resolved command.
+    /// Completes the leader's rewrite of a blocked read (`$` resolved to IDs), to use on a resend.
     pub(crate) fn finish_resolving(&mut self, piece: &[u8]) {
         self.is_resolving = false;
-        self.message.extend_from_slice(piece);
-        self.queue.replace_first(std::mem::take(&mut self.message));
+        self.partial_push.extend_from_slice(piece);
+        self.queue.replace_first(std::mem::take(&mut self.partial_push));
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.queue.memory_bytes() + self.message.capacity()
+        self.queue.memory_bytes() + self.partial_push.capacity()
     }
 }
 
+/// The state of the connection to the leader.
 #[derive(Debug, Default)]
 pub(crate) enum Upstream {
     #[default]
@@ -73,12 +74,12 @@ pub(crate) enum Upstream {
         attempt: u64,
     },
     /// Connected, awaiting the leader's hello.
-    Greeting {
+    Handshaking {
         conn: ConnId,
         node: NodeId,
-        own: Box<Hello>,
+        local_hello: Box<Hello>,
         /// Present until the leader has proven that it has the cluster token.
-        caller: Option<Box<Caller>>,
+        authenticator: Option<Box<Caller>>,
     },
     Open {
         conn: ConnId,
@@ -93,7 +94,7 @@ impl Upstream {
 
     pub(crate) fn conn(&self) -> Option<ConnId> {
         match self {
-            Upstream::Greeting { conn, .. } | Upstream::Open { conn, .. } => Some(*conn),
+            Upstream::Handshaking { conn, .. } | Upstream::Open { conn, .. } => Some(*conn),
             Upstream::None | Upstream::Connecting { .. } => None,
         }
     }
@@ -101,7 +102,7 @@ impl Upstream {
 
 /// The condition that a proxied client's next command waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Until {
+pub enum TunnelWait {
     /// All proxied commands are answered.
     Empty,
     /// The queue has room again.
@@ -112,47 +113,49 @@ pub enum Until {
 
 impl Tunnel {
     /// Reads the leader's handshake. Returns whether it is complete.
-    pub(crate) fn read_welcome(&mut self, bytes: &[u8]) -> Result<bool, LinkError> {
-        let Upstream::Greeting { own, caller, .. } = &mut self.upstream else { return Ok(true) };
-        self.welcome.extend_from_slice(bytes);
-        if let Some(calling) = caller {
-            match calling.read(&mut self.welcome)? {
+    pub(crate) fn read_handshake(&mut self, bytes: &[u8]) -> Result<bool, LinkError> {
+        let Upstream::Handshaking { local_hello, authenticator, .. } = &mut self.upstream else {
+            return Ok(true);
+        };
+        self.handshake_input.extend_from_slice(bytes);
+        if let Some(auth) = authenticator {
+            match auth.read(&mut self.handshake_input)? {
                 Step::Wait => return Ok(false),
-                Step::Say(said) => {
-                    self.preface.extend_from_slice(&said);
+                Step::Say(output) => {
+                    self.preface.extend_from_slice(&output);
                     return Ok(false);
                 }
-                Step::Trusted(_) => *caller = None,
+                Step::Trusted(_) => *authenticator = None,
             }
         }
-        let Some(hello) = self.welcome.first_chunk() else { return Ok(false) };
-        own.agree(&Hello::decode(hello)?).map(|_| true)
+        let Some(hello) = self.handshake_input.first_chunk() else { return Ok(false) };
+        local_hello.agree(&Hello::decode(hello)?).map(|_| true)
     }
 
-    pub(crate) fn forget_upstream(&mut self) {
+    pub(crate) fn reset_upstream(&mut self) {
         self.upstream = Upstream::None;
         self.scanner = Default::default();
-        self.message = Vec::new();
+        self.partial_push = Vec::new();
         self.is_resolving = false;
         self.preface = Vec::new();
-        self.welcome = Vec::new();
-        self.sending = false;
-        self.ended = false;
-        self.paused = false;
-        self.strays_since_ns = None;
+        self.handshake_input = Vec::new();
+        self.is_sending = false;
+        self.is_half_closed = false;
+        self.is_receive_paused = false;
+        self.stale_leader_since_ns = None;
     }
 
     /// Whether the connection is half-closed and every command is answered.
-    pub(crate) fn has_done_all(&self) -> bool {
-        self.ended && self.queue.is_empty()
+    pub(crate) fn is_drained(&self) -> bool {
+        self.is_half_closed && self.queue.is_empty()
     }
 
-    pub(crate) fn note_answered(&mut self) {
+    pub(crate) fn reset_backoff(&mut self) {
         self.failures = 0;
     }
 
     /// Schedules the next attempt, with exponential backoff.
-    pub(crate) fn put_off(&mut self, now_ns: u64) {
+    pub(crate) fn schedule_retry(&mut self, now_ns: u64) {
         self.retry_ns = match self.failures {
             0 => now_ns,
             failures => {
@@ -170,3 +173,6 @@ impl Tunnel {
         }
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::TunnelWait as Until;

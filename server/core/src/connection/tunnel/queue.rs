@@ -1,7 +1,7 @@
 //! A proxied client's unanswered commands, in order. They are kept so that they can be resent to
 //! the next leader after a hand-over.
 //!
-//! Invariant: the first item is never a purely local reply (`instead` without command text), since
+//! Invariant: the first item is never a purely local reply (`local_reply` without a command), since
 //! that is sent at once.
 
 use std::collections::VecDeque;
@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use engine::args::OwnedArgs;
 use engine::number::parse_i64;
 use engine::reply::{Protocol, Reply};
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 
 use super::words::{find_word, write_command, write_mode, write_say, write_word};
 use crate::connection::timeout::BlockingTimeout;
@@ -29,7 +29,7 @@ pub enum Kind {
 
 /// A proxied command, or a local reply that keeps its place in the order.
 #[derive(Debug, Default)]
-pub struct Passed {
+pub struct ProxiedCommand {
     pub kind: Kind,
     /// CLIENT REPLY OFF or SKIP.
     pub silent: bool,
@@ -49,147 +49,149 @@ pub struct Passed {
     /// A transaction's session changes, applied locally once it has run.
     pub after: Vec<OwnedArgs>,
     /// A local reply that replaces the leader's.
-    pub(crate) instead: Option<Box<[u8]>>,
+    pub(crate) local_reply: Option<Box<[u8]>>,
     pub(crate) bytes: usize,
     pub(crate) session_bytes: usize,
-    pub(crate) hidden_left: usize,
+    pub(crate) replies_to_skip: usize,
 }
 
 #[derive(Debug, Default)]
 pub struct Queue {
-    /// The commands' text; before `used` it is answered, before `sent` it is sent.
-    text: Vec<u8>,
-    used: usize,
+    /// The encoded commands. `answered` and `sent` are offsets into it.
+    buffer: Vec<u8>,
+    answered: usize,
     sent: usize,
-    passed: VecDeque<Passed>,
+    commands: VecDeque<ProxiedCommand>,
     /// The session state at the first queued command.
     session: Vec<u8>,
     /// Whether keys are watched at the leader before the first command, and after the last.
-    watching: bool,
-    watches: bool,
+    watches_at_front: bool,
+    watches_at_back: bool,
     /// Part of the first command's reply has gone to the client.
-    begun: bool,
+    has_partial_reply: bool,
     /// The clients that the first command has killed at this node, and the leader's reply so far.
     killed: Option<(u64, Vec<u8>)>,
 }
 
-/// Answered bytes at the front of `text` are discarded beyond this size.
-const USED_BYTES_MAX: usize = 64 * 1024;
+/// Answered bytes at the front of `buffer` are discarded beyond this size.
+const ANSWERED_BYTES_MAX: usize = 64 * 1024;
 
 impl Queue {
     pub fn is_empty(&self) -> bool {
-        self.passed.is_empty()
+        self.commands.is_empty()
     }
 
     pub fn len(&self) -> usize {
-        self.passed.len()
+        self.commands.len()
     }
 
     /// The size of the unanswered commands.
     pub fn bytes(&self) -> usize {
-        self.text.len() - self.used
+        self.buffer.len() - self.answered
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.text.capacity() + self.passed.capacity() * size_of::<Passed>()
+        self.buffer.capacity() + self.commands.capacity() * size_of::<ProxiedCommand>()
     }
 
     /// Whether keys are watched as far as the client knows.
     pub fn watches(&self) -> bool {
-        self.watches
+        self.watches_at_back
     }
 
     /// Whether later commands need the same connection to the leader.
     pub fn binds_connection(&self) -> bool {
-        self.watches || self.passed.iter().any(|passed| passed.kind == Kind::Subscribe)
+        self.watches_at_back || self.commands.iter().any(|item| item.kind == Kind::Subscribe)
     }
 
     pub fn has_blocking(&self) -> bool {
-        self.passed.iter().any(|passed| passed.blocking)
+        self.commands.iter().any(|item| item.blocking)
     }
 
     /// Whether the first command is a blocking write that has not been sent.
     pub fn will_wait_for_key(&self) -> bool {
-        let waits = |passed: &Passed| passed.blocking && !passed.harmless;
-        !self.is_under_way() && self.passed.front().is_some_and(waits)
+        let is_blocking_write = |item: &ProxiedCommand| item.blocking && !item.harmless;
+        !self.is_under_way() && self.commands.front().is_some_and(is_blocking_write)
     }
 
     /// Whether any queued command is in flight.
     pub fn is_under_way(&self) -> bool {
-        self.sent > self.used
+        self.sent > self.answered
     }
 
     pub fn is_sent(&self) -> bool {
-        self.sent == self.text.len()
+        self.sent == self.buffer.len()
     }
 
     /// Starts the first command's timeout, once it has been sent.
     pub fn begin_wait(&mut self, now_ns: u64) {
-        let asked = self.is_asked();
-        let first = self.passed.front_mut().filter(|_| asked);
-        if let Some(patience) = first.and_then(|first| first.patience.as_mut()) {
-            patience.begin(now_ns);
+        let awaits_reply = self.is_asked();
+        let first = self.commands.front_mut().filter(|_| awaits_reply);
+        if let Some(timeout) = first.and_then(|first| first.patience.as_mut()) {
+            timeout.begin(now_ns);
         }
     }
 
     /// Before a resend, reduces the first command's timeout to the time remaining.
     pub fn shorten_wait(&mut self, now_ns: u64) {
-        let Some(first) = self.passed.front_mut().filter(|_| self.sent == self.used) else {
+        let Some(first) = self.commands.front_mut().filter(|_| self.sent == self.answered) else {
             return;
         };
-        let Some(patience) = &first.patience else { return };
-        let Some(rest) = patience.rest(now_ns) else { return };
-        let (start, end) = (self.used + first.session_bytes, self.used + first.bytes);
-        let Some(word) = find_word(&self.text[start..end], patience.place) else { return };
+        let Some(timeout) = &first.patience else { return };
+        let Some(remaining) = timeout.rest(now_ns) else { return };
+        let (start, end) = (self.answered + first.session_bytes, self.answered + first.bytes);
+        let Some(arg_range) = find_word(&self.buffer[start..end], timeout.place) else { return };
         let mut shorter = Vec::new();
-        write_word(&mut shorter, rest.as_bytes());
-        first.bytes = first.bytes - word.len() + shorter.len();
-        self.text.splice(start + word.start..start + word.end, shorter);
+        write_word(&mut shorter, remaining.as_bytes());
+        first.bytes = first.bytes - arg_range.len() + shorter.len();
+        self.buffer.splice(start + arg_range.start..start + arg_range.end, shorter);
     }
 
     /// Replaces the first command, now blocked at the leader, with the form to use on a resend.
     pub fn replace_first(&mut self, command: Vec<u8>) {
-        let asked = self.is_asked();
-        let Some(first) = self.passed.front_mut().filter(|first| asked && first.hidden == 0) else {
+        let awaits_reply = self.is_asked();
+        let Some(first) =
+            self.commands.front_mut().filter(|first| awaits_reply && first.hidden == 0)
+        else {
             return;
         };
-        let old = self.used + first.session_bytes..self.used + first.bytes;
+        let old = self.answered + first.session_bytes..self.answered + first.bytes;
         first.is_blocked = true;
         first.bytes = first.session_bytes + command.len();
         self.sent = self.sent - old.len() + command.len();
-        self.text.splice(old, command);
+        self.buffer.splice(old, command);
     }
 
     /// Whether all commands in flight are safe to repeat.
     pub fn may_repeat(&self) -> bool {
-        let mut end = self.used;
-        let sent = self.passed.iter().take_while(|passed| {
-            let begins = end < self.sent;
-            end += passed.bytes;
-            begins
+        let mut end = self.answered;
+        let sent = self.commands.iter().take_while(|item| {
+            let is_sent = end < self.sent;
+            end += item.bytes;
+            is_sent
         });
-        !self.begun && sent.into_iter().all(|passed| passed.harmless)
+        !self.has_partial_reply && sent.into_iter().all(|item| item.harmless)
     }
 
     /// Appends a command. `session`: the session state, if it has changed.
     pub fn push(
         &mut self,
-        mut passed: Passed,
+        mut item: ProxiedCommand,
         session: Option<&[u8]>,
         write: impl FnOnce(&mut Vec<u8>),
     ) {
-        let start = self.text.len();
-        self.text.extend_from_slice(session.unwrap_or_default());
-        passed.session_bytes = self.text.len() - start;
-        write(&mut self.text);
-        passed.bytes = self.text.len() - start;
-        passed.hidden_left = passed.hidden;
-        match passed.kind {
+        let start = self.buffer.len();
+        self.buffer.extend_from_slice(session.unwrap_or_default());
+        item.session_bytes = self.buffer.len() - start;
+        write(&mut self.buffer);
+        item.bytes = self.buffer.len() - start;
+        item.replies_to_skip = item.hidden;
+        match item.kind {
             Kind::Plain | Kind::Subscribe => {}
-            Kind::Watch => self.watches = true,
-            Kind::Unwatch | Kind::Exec => self.watches = false,
+            Kind::Watch => self.watches_at_back = true,
+            Kind::Unwatch | Kind::Exec => self.watches_at_back = false,
         }
-        self.passed.push_back(passed);
+        self.commands.push_back(item);
     }
 
     /// Adds to the leader's count for CLIENT KILL, which must be the only queued command.
@@ -203,14 +205,17 @@ impl Queue {
         if bytes.is_empty() {
             return;
         }
-        assert!(!self.is_empty(), "otherwise it is said at once");
-        self.passed.push_back(Passed { instead: Some(bytes.into()), ..Passed::default() });
+        assert!(!self.is_empty(), "a local reply is queued only after a pending command");
+        self.commands.push_back(ProxiedCommand {
+            local_reply: Some(bytes.into()),
+            ..ProxiedCommand::default()
+        });
     }
 
     /// Takes up to `bytes_max` unsent bytes for the leader.
     pub fn take_unsent(&mut self, bytes_max: usize) -> Vec<u8> {
-        let end = self.text.len().min(self.sent.saturating_add(bytes_max));
-        let bytes = self.text[self.sent..end].to_vec();
+        let end = self.buffer.len().min(self.sent.saturating_add(bytes_max));
+        let bytes = self.buffer[self.sent..end].to_vec();
         self.sent = end;
         bytes
     }
@@ -221,9 +226,9 @@ impl Queue {
         if !self.is_asked() {
             return false;
         }
-        let Some(first) = self.passed.front() else { return false };
-        if first.hidden_left == 0 && !first.silent && first.instead.is_none() {
-            self.begun = true;
+        let Some(first) = self.commands.front() else { return false };
+        if first.replies_to_skip == 0 && !first.silent && first.local_reply.is_none() {
+            self.has_partial_reply = true;
             self.killed.as_mut().map_or(out, |(_, reply)| reply).extend_from_slice(bytes);
         }
         true
@@ -231,93 +236,94 @@ impl Queue {
 
     /// Whether the first command can get a reply: it is fully sent, or a partly sent transaction.
     pub fn is_asked(&self) -> bool {
-        self.passed.front().is_some_and(|first| match first.hidden_left {
-            0 => first.bytes > 0 && self.used + first.bytes <= self.sent,
+        self.commands.front().is_some_and(|first| match first.replies_to_skip {
+            0 => first.bytes > 0 && self.answered + first.bytes <= self.sent,
             _ => self.is_under_way(),
         })
     }
 
     /// Records that the client has seen output of the first command.
     pub fn note_begun(&mut self) {
-        self.begun = true;
+        self.has_partial_reply = true;
     }
 
     /// Handles the end of a reply. Returns a transaction's session changes.
-    pub fn on_reply_end(&mut self, array: bool, out: &mut Vec<u8>) -> Vec<OwnedArgs> {
-        let Some(first) = self.passed.front_mut() else { return Vec::new() };
-        if first.hidden_left > 0 {
-            first.hidden_left -= 1;
+    pub fn on_reply_end(&mut self, is_array: bool, out: &mut Vec<u8>) -> Vec<OwnedArgs> {
+        let Some(first) = self.commands.front_mut() else { return Vec::new() };
+        if first.replies_to_skip > 0 {
+            first.replies_to_skip -= 1;
             return Vec::new();
         }
-        let after = if array { std::mem::take(&mut first.after) } else { Vec::new() };
+        let session_changes = if is_array { std::mem::take(&mut first.after) } else { Vec::new() };
         self.pop(out);
-        while self.passed.front().is_some_and(|passed| passed.bytes == 0) {
+        while self.commands.front().is_some_and(|item| item.bytes == 0) {
             self.pop(out);
         }
-        after
+        session_changes
     }
 
     fn pop(&mut self, out: &mut Vec<u8>) {
-        let Some(first) = self.passed.pop_front() else { return };
-        self.begun = false;
+        let Some(first) = self.commands.pop_front() else { return };
+        self.has_partial_reply = false;
         if let Some((count, reply)) = self.killed.take() {
             write_kill_reply(out, count, &reply);
         }
-        out.extend_from_slice(first.instead.as_deref().unwrap_or_default());
+        out.extend_from_slice(first.local_reply.as_deref().unwrap_or_default());
         match first.kind {
             Kind::Plain | Kind::Subscribe => {}
-            Kind::Watch => self.watching = true,
-            Kind::Unwatch | Kind::Exec => self.watching = false,
+            Kind::Watch => self.watches_at_front = true,
+            Kind::Unwatch | Kind::Exec => self.watches_at_front = false,
         }
         if first.session_bytes > 0 {
-            let end = self.used + first.session_bytes;
+            let end = self.answered + first.session_bytes;
             self.session.clear();
-            self.session.extend_from_slice(&self.text[self.used..end]);
+            self.session.extend_from_slice(&self.buffer[self.answered..end]);
         }
-        self.used += first.bytes;
-        if self.used == self.text.len() || self.used > USED_BYTES_MAX {
-            self.text.drain(..self.used);
-            self.sent -= self.used;
-            self.used = 0;
-            if self.text.is_empty() {
-                self.text.shrink_to(USED_BYTES_MAX);
+        self.answered += first.bytes;
+        if self.answered == self.buffer.len() || self.answered > ANSWERED_BYTES_MAX {
+            self.buffer.drain(..self.answered);
+            self.sent -= self.answered;
+            self.answered = 0;
+            if self.buffer.is_empty() {
+                self.buffer.shrink_to(ANSWERED_BYTES_MAX);
             }
         }
     }
 
-    /// After losing the leader, fails the reads in flight, in order, since one may have caused
-    /// that.
+    /// After losing the leader, fails the reads in flight instead of resending them: one may have
+    /// overloaded that leader. Each becomes a no-op that keeps its error in reply order.
     pub fn give_up_reads(&mut self, error: &str) {
-        let (text, sent) = (std::mem::take(&mut self.text), self.sent);
-        let mut start = std::mem::take(&mut self.used);
-        for passed in &mut self.passed {
-            let is_suspect = passed.reads && !std::mem::take(&mut passed.is_blocked);
-            let (own, given_up) = (&text[start..start + passed.bytes], start < sent && is_suspect);
-            start += passed.bytes;
-            if !given_up {
-                self.text.extend_from_slice(own);
+        let (text, sent) = (std::mem::take(&mut self.buffer), self.sent);
+        let mut start = std::mem::take(&mut self.answered);
+        for item in &mut self.commands {
+            let is_suspect = item.reads && !std::mem::take(&mut item.is_blocked);
+            let (encoded, should_fail) =
+                (&text[start..start + item.bytes], start < sent && is_suspect);
+            start += item.bytes;
+            if !should_fail {
+                self.buffer.extend_from_slice(encoded);
                 continue;
             }
-            let (instead, kind) = match passed.kind {
+            let (substitute, kind) = match item.kind {
                 Kind::Exec => (&b"UNWATCH"[..], Kind::Unwatch),
                 kind => (&b"PING"[..], kind),
             };
-            let before = self.text.len();
-            self.text.extend_from_slice(&own[..passed.session_bytes]);
-            write_command(&mut self.text, [instead].into_iter());
-            let mut said = Vec::new();
-            if !passed.silent {
-                Reply::new(&mut said, passed.protocol).error(error);
+            let offset = self.buffer.len();
+            self.buffer.extend_from_slice(&encoded[..item.session_bytes]);
+            write_command(&mut self.buffer, [substitute].into_iter());
+            let mut local_reply = Vec::new();
+            if !item.silent {
+                Reply::new(&mut local_reply, item.protocol).error(error);
             }
-            *passed = Passed {
+            *item = ProxiedCommand {
                 kind,
-                silent: passed.silent,
+                silent: item.silent,
                 harmless: true,
-                protocol: passed.protocol,
-                instead: Some(said.into()),
-                bytes: self.text.len() - before,
-                session_bytes: passed.session_bytes,
-                ..Passed::default()
+                protocol: item.protocol,
+                local_reply: Some(local_reply.into()),
+                bytes: self.buffer.len() - offset,
+                session_bytes: item.session_bytes,
+                ..ProxiedCommand::default()
             };
         }
         self.sent = 0;
@@ -326,43 +332,43 @@ impl Queue {
     /// Prepares to resend all commands to a new leader. They must be unexecuted or safe to repeat.
     /// Returns whether a future EXEC has lost its watches; a queued one fails as if keys changed.
     pub fn rewind(&mut self) -> bool {
-        self.sent = self.used;
-        self.passed.iter_mut().for_each(|passed| passed.hidden_left = passed.hidden);
-        if !std::mem::take(&mut self.watching) || is_planted(Fault::WatchForgotten) {
+        self.sent = self.answered;
+        self.commands.iter_mut().for_each(|item| item.replies_to_skip = item.hidden);
+        if !std::mem::take(&mut self.watches_at_front) || is_injected(Fault::WatchForgotten) {
             return false;
         }
-        let ends = |passed: &Passed| matches!(passed.kind, Kind::Exec | Kind::Unwatch);
-        match self.passed.iter().position(ends) {
-            Some(place) if self.passed[place].kind == Kind::Exec => {
-                self.give_up_exec(place);
+        let ends_watch = |item: &ProxiedCommand| matches!(item.kind, Kind::Exec | Kind::Unwatch);
+        match self.commands.iter().position(ends_watch) {
+            Some(index) if self.commands[index].kind == Kind::Exec => {
+                self.abort_exec(index);
                 false
             }
             Some(_) => false,
             None => {
-                self.watches = false;
+                self.watches_at_back = false;
                 true
             }
         }
     }
 
     /// Instead of a transaction the leader gets UNWATCH, and the client a null.
-    fn give_up_exec(&mut self, place: usize) {
-        let before: usize = self.passed.iter().take(place).map(|passed| passed.bytes).sum();
-        let passed = &mut self.passed[place];
-        let start = self.used + before + passed.session_bytes;
-        let end = self.used + before + passed.bytes;
+    fn abort_exec(&mut self, index: usize) {
+        let offset: usize = self.commands.iter().take(index).map(|item| item.bytes).sum();
+        let item = &mut self.commands[index];
+        let start = self.answered + offset + item.session_bytes;
+        let end = self.answered + offset + item.bytes;
         let (mut unwatch, mut null) = (Vec::new(), Vec::new());
         write_command(&mut unwatch, [&b"UNWATCH"[..]].into_iter());
-        passed.bytes = passed.session_bytes + unwatch.len();
-        self.text.splice(start..end, unwatch);
-        if !passed.silent {
-            Reply::new(&mut null, passed.protocol).null_array();
+        item.bytes = item.session_bytes + unwatch.len();
+        self.buffer.splice(start..end, unwatch);
+        if !item.silent {
+            Reply::new(&mut null, item.protocol).null_array();
         }
-        passed.instead = Some(null.into());
-        passed.kind = Kind::Unwatch;
-        passed.harmless = true;
-        passed.after = Vec::new();
-        (passed.hidden, passed.hidden_left) = (0, 0);
+        item.local_reply = Some(null.into());
+        item.kind = Kind::Unwatch;
+        item.harmless = true;
+        item.after = Vec::new();
+        (item.hidden, item.replies_to_skip) = (0, 0);
     }
 
     /// The session state to send first to a new leader.
@@ -372,11 +378,11 @@ impl Queue {
 
     /// Answers every queued command with an error.
     pub fn refuse_all(&mut self, error: &str, out: &mut Vec<u8>) {
-        for passed in &self.passed {
-            match &passed.instead {
-                Some(said) => out.extend_from_slice(said),
-                None if passed.silent => {}
-                None => Reply::new(out, passed.protocol).error(error),
+        for item in &self.commands {
+            match &item.local_reply {
+                Some(local_reply) => out.extend_from_slice(local_reply),
+                None if item.silent => {}
+                None => Reply::new(out, item.protocol).error(error),
             }
         }
         *self = Queue::default();
@@ -385,14 +391,14 @@ impl Queue {
     /// Encodes the queue as local input, for when this node becomes the leader.
     pub fn unroll(&self) -> Vec<u8> {
         let mut out = self.session.clone();
-        let mut start = self.used;
-        for passed in &self.passed {
-            let text = &self.text[start..start + passed.bytes];
-            start += passed.bytes;
-            if passed.bytes > 0 {
-                let (session, command) = text.split_at(passed.session_bytes);
-                let quiet = passed.silent || passed.instead.is_some();
-                let shown = if quiet { 0 } else { last_bytes(passed) };
+        let mut start = self.answered;
+        for item in &self.commands {
+            let text = &self.buffer[start..start + item.bytes];
+            start += item.bytes;
+            if item.bytes > 0 {
+                let (session, command) = text.split_at(item.session_bytes);
+                let quiet = item.silent || item.local_reply.is_some();
+                let shown = if quiet { 0 } else { visible_tail_bytes(item) };
                 let (hidden, shown) = command.split_at(command.len() - shown.min(command.len()));
                 out.extend_from_slice(session);
                 write_mode(&mut out, false);
@@ -400,8 +406,8 @@ impl Queue {
                 write_mode(&mut out, true);
                 out.extend_from_slice(shown);
             }
-            if let Some(said) = &passed.instead {
-                write_say(&mut out, said);
+            if let Some(local_reply) = &item.local_reply {
+                write_say(&mut out, local_reply);
             }
         }
         out
@@ -431,8 +437,8 @@ pub fn write_transaction(out: &mut Vec<u8>, commands: &[OwnedArgs]) {
 }
 
 /// The length of the trailing command whose reply the client gets; `usize::MAX` for all.
-fn last_bytes(passed: &Passed) -> usize {
-    if passed.kind != Kind::Exec {
+fn visible_tail_bytes(item: &ProxiedCommand) -> usize {
+    if item.kind != Kind::Exec {
         return usize::MAX;
     }
     let mut exec = Vec::new();
@@ -442,3 +448,6 @@ fn last_bytes(passed: &Passed) -> usize {
 
 #[cfg(test)]
 mod tests;
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::ProxiedCommand as Passed;

@@ -6,7 +6,7 @@ use super::words::{PUSH_LETTER, RESOLVED_LETTER};
 
 /// The kind of a scanned part of the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum What {
+pub enum ScanResult {
     /// An incomplete reply.
     Part,
     /// The end of a reply. `array`: the reply is an array, not a null or an error.
@@ -23,22 +23,22 @@ pub enum What {
 enum State {
     /// At the first byte of a value.
     #[default]
-    Kind,
+    TypeByte,
     /// In the length that follows the type byte.
-    Number {
+    Length {
         kind: u8,
         value: u64,
-        none: bool,
+        is_null: bool,
     },
     /// In a line without a length.
     Line,
-    /// In a bulk string, with `left` bytes to go, including the CRLF.
-    Bytes {
-        left: u64,
+    /// In a bulk string, with `remaining` bytes to go, including the CRLF.
+    BulkBody {
+        remaining: u64,
     },
     /// After the NUL that starts an internal message.
-    Letter,
-    LetterEnd {
+    ControlType,
+    ControlEnd {
         letter: u8,
     },
 }
@@ -47,156 +47,161 @@ enum State {
 pub struct Scanner {
     state: State,
     /// Unfinished values of this reply; 0 between replies.
-    left: u64,
+    remaining: u64,
     /// How this reply began.
-    push: bool,
-    array: bool,
+    is_push: bool,
+    is_array: bool,
     /// The next value is an out-of-band message, whatever it looks like.
-    announced: bool,
+    next_is_push: bool,
     /// The value being read is the reply itself, not a part of it.
-    outermost: bool,
+    is_top_level: bool,
 }
 
 impl Scanner {
     /// Whether the input so far ends at the boundary of a reply or message.
     pub fn is_between(&self) -> bool {
-        self.state == State::Kind && self.left == 0
+        self.state == State::TypeByte && self.remaining == 0
     }
 
     /// Scans non-empty input. Returns the length and kind of its first unit.
-    pub fn scan(&mut self, bytes: &[u8]) -> (usize, What) {
-        let mut at = 0;
-        while at < bytes.len() {
+    pub fn scan(&mut self, bytes: &[u8]) -> (usize, ScanResult) {
+        let mut offset = 0;
+        while offset < bytes.len() {
             match self.state {
-                State::Kind => {
-                    if !self.begin_value(bytes[at]) {
-                        return (bytes.len(), What::Broken);
+                State::TypeByte => {
+                    if !self.begin_value(bytes[offset]) {
+                        return (bytes.len(), ScanResult::Broken);
                     }
-                    at += 1;
+                    offset += 1;
                 }
-                State::Number { kind, value, none } => {
-                    let byte = bytes[at];
-                    at += 1;
+                State::Length { kind, value, is_null } => {
+                    let byte = bytes[offset];
+                    offset += 1;
                     match byte {
                         b'0'..=b'9' => {
                             let value =
                                 value.saturating_mul(10).saturating_add(u64::from(byte - b'0'));
-                            self.state = State::Number { kind, value, none };
+                            self.state = State::Length { kind, value, is_null };
                         }
-                        b'-' => self.state = State::Number { kind, value, none: true },
-                        b'\n' => self.end_number(kind, value, none),
+                        b'-' => self.state = State::Length { kind, value, is_null: true },
+                        b'\n' => self.end_length(kind, value, is_null),
                         _ => {}
                     }
                 }
-                State::Line => match memchr(b'\n', &bytes[at..]) {
+                State::Line => match memchr(b'\n', &bytes[offset..]) {
                     Some(end) => {
-                        at += end + 1;
+                        offset += end + 1;
                         self.end_value();
                     }
-                    None => at = bytes.len(),
+                    None => offset = bytes.len(),
                 },
-                State::Bytes { left } => {
-                    let here = left.min((bytes.len() - at) as u64);
-                    at += here as usize;
-                    self.state = State::Bytes { left: left - here };
-                    if left == here {
+                State::BulkBody { remaining } => {
+                    let consumed = remaining.min((bytes.len() - offset) as u64);
+                    offset += consumed as usize;
+                    self.state = State::BulkBody { remaining: remaining - consumed };
+                    if remaining == consumed {
                         self.end_value();
                     }
                 }
-                State::Letter => {
-                    self.state = State::LetterEnd { letter: bytes[at] };
-                    at += 1;
+                State::ControlType => {
+                    self.state = State::ControlEnd { letter: bytes[offset] };
+                    offset += 1;
                 }
-                State::LetterEnd { letter } => {
-                    self.state = State::Kind;
-                    self.announced = matches!(letter, PUSH_LETTER | RESOLVED_LETTER);
-                    return (at + 1, What::Inner(Some(letter)));
+                State::ControlEnd { letter } => {
+                    self.state = State::TypeByte;
+                    self.next_is_push = matches!(letter, PUSH_LETTER | RESOLVED_LETTER);
+                    return (offset + 1, ScanResult::Inner(Some(letter)));
                 }
             }
             if self.is_between() {
-                let what = match self.push {
-                    true => What::Push,
-                    false => What::Reply { array: self.array },
+                let result = match self.is_push {
+                    true => ScanResult::Push,
+                    false => ScanResult::Reply { array: self.is_array },
                 };
-                return (at, what);
+                return (offset, result);
             }
         }
-        let what = match self.state {
-            State::Letter | State::LetterEnd { .. } => What::Inner(None),
-            _ if self.push => What::Push,
-            _ => What::Part,
+        let result = match self.state {
+            State::ControlType | State::ControlEnd { .. } => ScanResult::Inner(None),
+            _ if self.is_push => ScanResult::Push,
+            _ => ScanResult::Part,
         };
-        (at, what)
+        (offset, result)
     }
 
     fn begin_value(&mut self, kind: u8) -> bool {
-        self.outermost = self.left == 0;
-        if self.outermost {
+        self.is_top_level = self.remaining == 0;
+        if self.is_top_level {
             if kind == 0 {
-                self.state = State::Letter;
+                self.state = State::ControlType;
                 return true;
             }
-            self.left = 1;
-            self.push = std::mem::take(&mut self.announced) || kind == b'>';
-            self.array = kind == b'*';
+            self.remaining = 1;
+            self.is_push = std::mem::take(&mut self.next_is_push) || kind == b'>';
+            self.is_array = kind == b'*';
         }
         self.state = match kind {
             b'+' | b'-' | b':' | b'_' | b'#' | b',' | b'(' => State::Line,
             b'$' | b'=' | b'!' | b'*' | b'~' | b'>' | b'%' | b'|' => {
-                State::Number { kind, value: 0, none: false }
+                State::Length { kind, value: 0, is_null: false }
             }
             _ => return false,
         };
         true
     }
 
-    fn end_number(&mut self, kind: u8, value: u64, none: bool) {
-        if none {
-            self.array &= !self.outermost;
+    fn end_length(&mut self, kind: u8, value: u64, is_null: bool) {
+        if is_null {
+            self.is_array &= !self.is_top_level;
             return self.end_value();
         }
         match kind {
-            b'$' | b'=' | b'!' => self.state = State::Bytes { left: value.saturating_add(2) },
+            b'$' | b'=' | b'!' => {
+                self.state = State::BulkBody { remaining: value.saturating_add(2) }
+            }
             // An attribute is followed by the value that it describes.
-            b'|' => self.go_on(value.saturating_mul(2).saturating_add(1)),
-            b'%' => self.go_on(value.saturating_mul(2)),
-            _ => self.go_on(value),
+            b'|' => self.begin_aggregate(value.saturating_mul(2).saturating_add(1)),
+            b'%' => self.begin_aggregate(value.saturating_mul(2)),
+            _ => self.begin_aggregate(value),
         }
     }
 
     /// Starts an aggregate of `values` elements.
-    fn go_on(&mut self, values: u64) {
-        self.left = self.left.saturating_add(values);
+    fn begin_aggregate(&mut self, values: u64) {
+        self.remaining = self.remaining.saturating_add(values);
         self.end_value();
     }
 
     fn end_value(&mut self) {
-        self.left -= 1;
-        self.state = State::Kind;
+        self.remaining -= 1;
+        self.state = State::TypeByte;
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::ScanResult as What;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     /// Scans a stream in chunks of `piece` bytes.
-    fn scan(stream: &[u8], piece: usize) -> Vec<(Vec<u8>, What)> {
+    fn scan(stream: &[u8], piece: usize) -> Vec<(Vec<u8>, ScanResult)> {
         let (mut scanner, mut all, mut open) = (Scanner::default(), Vec::new(), Vec::new());
         for bytes in stream.chunks(piece) {
             let mut rest = bytes;
             while !rest.is_empty() {
-                let (used, what) = scanner.scan(rest);
+                let (used, result) = scanner.scan(rest);
                 assert!(used > 0);
                 open.extend_from_slice(&rest[..used]);
                 rest = &rest[used..];
-                let goes_on = match what {
-                    What::Part | What::Inner(None) => true,
-                    What::Push => scanner.left > 0,
+                let goes_on = match result {
+                    ScanResult::Part | ScanResult::Inner(None) => true,
+                    ScanResult::Push => scanner.remaining > 0,
                     _ => false,
                 };
                 if !goes_on {
-                    all.push((std::mem::take(&mut open), what));
+                    all.push((std::mem::take(&mut open), result));
                 }
             }
         }
@@ -205,10 +210,10 @@ mod tests {
     }
 
     #[test]
-    fn replies_are_told_apart_in_any_pieces() {
-        let plain = What::Reply { array: false };
-        let array = What::Reply { array: true };
-        let expected: Vec<(&[u8], What)> = vec![
+    fn finds_reply_boundaries_however_input_is_split() {
+        let plain = ScanResult::Reply { array: false };
+        let array = ScanResult::Reply { array: true };
+        let expected: Vec<(&[u8], ScanResult)> = vec![
             (b"+OK\r\n", plain),
             (b"-ERR no\r\n", plain),
             (b"$5\r\na\r\n\0b\r\n", plain),
@@ -218,30 +223,30 @@ mod tests {
             (b"*0\r\n", array),
             (b"*3\r\n:1\r\n*2\r\n$1\r\n*\r\n_\r\n$-1\r\n", array),
             (b"%2\r\n+a\r\n:1\r\n+b\r\n*1\r\n*-1\r\n", plain),
-            (b">2\r\n+message\r\n$2\r\n+x\r\n", What::Push),
+            (b">2\r\n+message\r\n$2\r\n+x\r\n", ScanResult::Push),
             (b"|1\r\n+key\r\n,1.5\r\n~1\r\n#t\r\n", plain),
             (b"=7\r\ntxt:a\r\n\r\n", plain),
             (b"(123\r\n", plain),
-            (b"\0B\n", What::Inner(Some(b'B'))),
+            (b"\0B\n", ScanResult::Inner(Some(b'B'))),
             (b"_\r\n", plain),
-            (b"\0P\n", What::Inner(Some(b'P'))),
-            (b"*3\r\n$7\r\nmessage\r\n$1\r\na\r\n$0\r\n\r\n", What::Push),
+            (b"\0P\n", ScanResult::Inner(Some(b'P'))),
+            (b"*3\r\n$7\r\nmessage\r\n$1\r\na\r\n$0\r\n\r\n", ScanResult::Push),
             (b"*0\r\n", array),
-            (b"\0P\n", What::Inner(Some(b'P'))),
-            (b">3\r\n$7\r\nmessage\r\n$1\r\na\r\n$0\r\n\r\n", What::Push),
+            (b"\0P\n", ScanResult::Inner(Some(b'P'))),
+            (b">3\r\n$7\r\nmessage\r\n$1\r\na\r\n$0\r\n\r\n", ScanResult::Push),
             (b"+OK\r\n", plain),
         ];
         let stream: Vec<u8> = expected.iter().flat_map(|(bytes, _)| bytes.to_vec()).collect();
         for piece in 1..=stream.len() {
             let found = scan(&stream, piece);
-            let found: Vec<(&[u8], What)> = found.iter().map(|(b, w)| (&b[..], *w)).collect();
+            let found: Vec<(&[u8], ScanResult)> = found.iter().map(|(b, w)| (&b[..], *w)).collect();
             assert_eq!(found, expected, "in pieces of {piece}");
         }
     }
 
     #[test]
-    fn what_is_no_reply_is_noticed() {
-        assert_eq!(Scanner::default().scan(b"hello").1, What::Broken);
-        assert_eq!(Scanner::default().scan(b"*1\r\n\0B\n").1, What::Broken);
+    fn detects_input_that_is_not_a_reply() {
+        assert_eq!(Scanner::default().scan(b"hello").1, ScanResult::Broken);
+        assert_eq!(Scanner::default().scan(b"*1\r\n\0B\n").1, ScanResult::Broken);
     }
 }

@@ -11,7 +11,7 @@
 //! its node's `notify-keyspace-events` as a decimal number.
 //!
 //! The user's name and generation follow the flags, except for an unrestricted `default` user.
-//! An older binary without ACLs disconnects such a client, whose rights it could not check.
+//! An older binary without ACLs disconnects such a client, whose permissions it could not check.
 //!
 //! Neither command has a reply. When the follower itself becomes the leader, it replays its
 //! clients' queued commands as local input, using `\0session` and:
@@ -38,8 +38,9 @@ use std::ops::Range;
 use engine::args::Args;
 use engine::number::parse_i64;
 
-/// The leader's final messages.
+/// The leader's final message: resend the unanswered commands to the new leader.
 pub const GO_ON: &[u8] = b"\0B\n";
+/// The leader's final message: disconnect the client.
 pub const CLOSE: &[u8] = b"\0C\n";
 pub const GO_ON_LETTER: u8 = b'B';
 pub const CLOSE_LETTER: u8 = b'C';
@@ -66,14 +67,11 @@ pub(crate) const SAY: &[u8] = b"\0say";
 pub(crate) const END: &[u8] = b"\0end";
 
 /// Appends a command as clients send it.
-pub fn write_command<'a>(
-    out: &mut Vec<u8>,
-    words: impl ExactSizeIterator<Item = &'a [u8]> + Clone,
-) {
-    let total: usize = words.clone().map(|word| word.len() + 16).sum();
+pub fn write_command<'a>(out: &mut Vec<u8>, args: impl ExactSizeIterator<Item = &'a [u8]> + Clone) {
+    let total: usize = args.clone().map(|arg| arg.len() + 16).sum();
     out.reserve(total + 16);
-    write_head(out, b'*', words.len());
-    words.for_each(|word| write_word(out, word));
+    write_length_prefix(out, b'*', args.len());
+    args.for_each(|arg| write_word(out, arg));
 }
 
 /// Reports to a follower that its client's read is blocked, with `$` resolved to ids.
@@ -82,24 +80,24 @@ pub fn write_resolved(out: &mut Vec<u8>, command: Args<'_>) {
     write_command(out, command.iter_from(0));
 }
 
-pub fn write_word(out: &mut Vec<u8>, word: &[u8]) {
-    write_head(out, b'$', word.len());
-    out.extend_from_slice(word);
+pub fn write_word(out: &mut Vec<u8>, arg: &[u8]) {
+    write_length_prefix(out, b'$', arg.len());
+    out.extend_from_slice(arg);
     out.extend_from_slice(b"\r\n");
 }
 
 /// The byte range of an argument, including its framing, in the output of [`write_command`].
-pub fn find_word(command: &[u8], place: usize) -> Option<Range<usize>> {
+pub fn find_word(command: &[u8], index: usize) -> Option<Range<usize>> {
     let line_end = |from: usize| {
         let rest = command.get(from..)?;
-        Some(from + rest.windows(2).position(|two| two == b"\r\n")? + 2)
+        Some(from + rest.windows(2).position(|pair| pair == b"\r\n")? + 2)
     };
     let mut start = line_end(0)?;
-    for at in 0.. {
-        let word = line_end(start)?;
-        let bytes = parse_i64(&command[start + 1..word - 2])?;
-        let end = word + usize::try_from(bytes).ok()? + 2;
-        if at == place {
+    for current in 0.. {
+        let data_start = line_end(start)?;
+        let bytes = parse_i64(&command[start + 1..data_start - 2])?;
+        let end = data_start + usize::try_from(bytes).ok()? + 2;
+        if current == index {
             return Some(start..end);
         }
         start = end;
@@ -107,7 +105,7 @@ pub fn find_word(command: &[u8], place: usize) -> Option<Range<usize>> {
     None
 }
 
-fn write_head(out: &mut Vec<u8>, kind: u8, count: usize) {
+fn write_length_prefix(out: &mut Vec<u8>, kind: u8, count: usize) {
     out.push(kind);
     out.extend_from_slice(itoa::Buffer::new().format(count).as_bytes());
     out.extend_from_slice(b"\r\n");
@@ -118,6 +116,7 @@ pub fn write_mode(out: &mut Vec<u8>, on: bool) {
     write_command(out, [MODE, mode].into_iter());
 }
 
+/// Appends the internal command that emits `bytes` as a reply.
 pub fn write_say(out: &mut Vec<u8>, bytes: &[u8]) {
     write_command(out, [SAY, bytes].into_iter());
 }

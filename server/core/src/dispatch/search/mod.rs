@@ -16,7 +16,7 @@ use engine::command::spec::{CommandSpec, flag};
 use engine::search::definition_edits;
 use engine::system::{SYSTEM_SHARD, Section};
 use replication::buggify::{self, Point};
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use search::Budget;
 
 pub(crate) use origin::{on_merged, start};
@@ -24,49 +24,56 @@ pub(crate) use origin::{on_merged, start};
 use crate::connection::Connection;
 use crate::core::{Core, system};
 use crate::mesh::search::SearchMessage;
-use crate::searches::{OVERSHOOT_PARTS, Requester, SLICE_NS, TICK_NS, Task};
+use crate::searches::{OVERSHOOT_DIVISOR, Requester, SLICE_NS, TICK_NS, Task};
 
 impl Core {
+    /// Runs one turn's (event loop iteration's) share of indexing, backfills and queries.
     #[inline(never)]
     pub(crate) fn drive_searches(&mut self) {
         let slice_ns = buggify::limit(Point::TurnShort, SLICE_NS, 2000);
         // Backfills and compaction can take long, so they leave most of a turn to clients.
-        let [mut changes, mut queries, mut upkeep] = [slice_ns, slice_ns, slice_ns / 4].map(Budget);
+        let [mut indexing_budget, mut query_budget, mut upkeep_budget] =
+            [slice_ns, slice_ns, slice_ns / 4].map(Budget);
         let Core { context, store, searches, memory, .. } = self;
-        let (own, catalog) = (context.own_shards(), &context.settings.catalog);
+        let (local_shards, catalog) = (context.local_shards(), &context.settings.catalog);
         let account = &memory.account;
         let free_bytes =
-            account.free_bytes().saturating_add(account.limit_bytes() / OVERSHOOT_PARTS);
-        let mut room_bytes = free_bytes.saturating_sub(account.excess_bytes()) as usize;
-        (searches.is_behind, searches.lacks_room) = (false, false);
-        searches.first_shard = (searches.first_shard + 1) % own.len().max(1);
-        for shard in own.clone().cycle().skip(searches.first_shard).take(own.len()) {
-            let Some(held) = store.shards.get_mut(shard.into()) else { continue };
-            let before = held.data_bytes();
-            if is_planted(Fault::FollowerUnindexed) && self.replication.leadership.has_left_lead() {
-                held.forget_index_changes();
+            account.free_bytes().saturating_add(account.limit_bytes() / OVERSHOOT_DIVISOR);
+        let mut available_bytes = free_bytes.saturating_sub(account.excess_bytes()) as usize;
+        (searches.is_indexing_behind, searches.backfill_needs_memory) = (false, false);
+        searches.first_shard = (searches.first_shard + 1) % local_shards.len().max(1);
+        for shard in
+            local_shards.clone().cycle().skip(searches.first_shard).take(local_shards.len())
+        {
+            let Some(shard_data) = store.shards.get_mut(shard.into()) else { continue };
+            let bytes_before = shard_data.data_bytes();
+            if is_injected(Fault::FollowerUnindexed)
+                && self.replication.leadership.has_lost_leadership()
+            {
+                shard_data.drop_index_changes();
             }
-            searches.is_behind |= held.index_changes(catalog, &mut changes);
-            held.maintain_indexes(catalog, &mut upkeep, &mut room_bytes);
-            searches.lacks_room |= room_bytes == 0 && held.is_backfilling();
-            if held.data_bytes() != before {
-                memory.note_memory(context, store, &[shard]);
+            searches.is_indexing_behind |= shard_data.index_changes(catalog, &mut indexing_budget);
+            shard_data.maintain_indexes(catalog, &mut upkeep_budget, &mut available_bytes);
+            searches.backfill_needs_memory |= available_bytes == 0 && shard_data.is_backfilling();
+            if shard_data.data_bytes() != bytes_before {
+                memory.update_usage(context, store, &[shard]);
             }
         }
-        context.settings.backfill_room_bytes = room_bytes;
+        context.settings.backfill_spare_bytes = available_bytes;
         remote::receive(self);
         // A query on this core's shards alone ends in the turn in which it began.
         for _ in 0..2 {
-            take_own_messages(self);
-            tasks::run(self, &mut queries);
+            process_local_messages(self);
+            tasks::run(self, &mut query_budget);
         }
-        take_own_messages(self);
-        self.searches.has_more |= changes.is_spent() || queries.is_spent() || upkeep.is_spent();
+        process_local_messages(self);
+        self.searches.has_more |=
+            indexing_budget.is_spent() || query_budget.is_spent() || upkeep_budget.is_spent();
         let now_ns = self.context.now.mono_ns;
         if now_ns >= self.searches.next_tick_ns {
             self.searches.next_tick_ns = now_ns + TICK_NS;
             self.searches.cursors.expire(now_ns);
-            origin::end_overdue(self);
+            origin::cancel_overdue(self);
         }
     }
 
@@ -78,7 +85,7 @@ impl Core {
                 let task = |shard| {
                     Task::new(Requester::Core(origin), id, shard, query.clone(), Rc::clone(&cutoff))
                 };
-                self.searches.tasks.extend(self.context.own_shards().map(task));
+                self.searches.tasks.extend(self.context.local_shards().map(task));
                 self.searches.has_more = true;
             }
             SearchMessage::Result { id, result } => origin::on_result(self, id, result),
@@ -89,8 +96,9 @@ impl Core {
                 }
                 is_other
             }),
-            SearchMessage::Cursor { origin, id, order } => {
-                let result = self.searches.cursors.obey(&order, self.context.now.mono_ns);
+            SearchMessage::Cursor { origin, id, request } => {
+                let result =
+                    self.searches.cursors.handle_request(&request, self.context.now.mono_ns);
                 self.searches.send(&mut self.context, origin, SearchMessage::Reply { id, result });
             }
             SearchMessage::Reply { id, result } => origin::finish(self, id, result),
@@ -98,7 +106,7 @@ impl Core {
     }
 }
 
-/// FT.CURSOR, or a command that edits the definitions.
+/// Runs FT.CURSOR, or a command that edits index definitions.
 pub(super) fn command(
     core: &mut Core,
     connection: &mut Connection,
@@ -108,8 +116,9 @@ pub(super) fn command(
     if !spec.has(flag::SYSTEM) {
         return origin::start_cursor(core, connection, spec, args);
     }
-    let first = core.store.shards.get(SYSTEM_SHARD.into()).expect("the flag has brought the shard");
-    match definition_edits(first, connection.db, spec.name, args)
+    let system_shard =
+        core.store.shards.get(SYSTEM_SHARD.into()).expect("a SYSTEM command holds shard 0");
+    match definition_edits(system_shard, connection.db, spec.name, args)
         .and_then(|edits| system::edit(core, Section::Indexes, edits))
     {
         Ok(()) => connection.reply_ok(),
@@ -117,8 +126,8 @@ pub(super) fn command(
     }
 }
 
-fn take_own_messages(core: &mut Core) {
-    while let Some(message) = core.searches.own.pop_front() {
+fn process_local_messages(core: &mut Core) {
+    while let Some(message) = core.searches.local_messages.pop_front() {
         core.on_search_message(message);
     }
 }

@@ -1,4 +1,4 @@
-//! A query on its client's core, from the command to the reply.
+//! Coordinates a search query on its client's core: sends it to all shards and merges the results.
 //!
 //! Invariant: a reply has the results of all shards, or is an error.
 
@@ -9,7 +9,7 @@ use engine::args::{Args, OwnedArgs};
 use engine::command::spec::CommandSpec;
 use engine::error::CommandError;
 use engine::number::parse_i64;
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use search::aggregate::OVER_BUDGET;
 use search::limits::RESULT_BYTES_MAX;
 use search::request::Command;
@@ -19,15 +19,15 @@ use crate::connection::Connection;
 use crate::connection::replies::take_long_body;
 use crate::connection::waiting::Waiting;
 use crate::core::Core;
-use crate::mesh::search::{CursorOrder, Failure, Query, SearchMessage};
+use crate::mesh::search::{CursorRequest, Failure, Query, SearchMessage};
 use crate::metrics::measure::Timing;
-use crate::searches::{Pending, QUERIES_MAX, SLICE_NS, cursors, too_many};
+use crate::searches::{PendingQuery, QUERIES_MAX, SLICE_NS, cursors, too_many_queries_error};
 
 /// Larger results are merged on a thread.
-const MERGED_HERE_BYTES_MAX: usize = 512 << 10;
+const INLINE_MERGE_BYTES_MAX: usize = 512 << 10;
 
 /// Each cancellation passes over all tasks of every core.
-const ENDED_PER_TICK_MAX: usize = 16;
+const CANCELS_PER_TICK_MAX: usize = 16;
 
 /// A client that has closed its side may still read, so its query may run for this long.
 const HALF_CLOSED_NS: u64 = 1_000_000_000;
@@ -46,12 +46,12 @@ pub(crate) fn start(
     }
     let request = match core.searches.pending.len() < QUERIES_MAX {
         true => core.context.settings.catalog.request(command, connection.db, args),
-        false => Err(CommandError::from_text(too_many())),
+        false => Err(CommandError::from_text(too_many_queries_error())),
     };
     let request = match request {
         Ok(request) => Arc::new(request),
         Err(error) => {
-            return core.execute_on_server(connection, spec, args, |_, client| {
+            return core.execute_server_command(connection, spec, args, |_, client| {
                 client.reply(|it| it.error(error.0))
             });
         }
@@ -61,12 +61,12 @@ pub(crate) fn start(
         request,
         command: Arc::new(OwnedArgs::copy_of(args)),
         statistics: Vec::new(),
-        period: core.replication.leadership.period(),
+        epoch: core.replication.leadership.epoch(),
         reads_replica: connection.reads_replica,
     };
     core.context.start_timing(spec, args);
-    let id = suspend(core, connection, spec);
-    begin_pass(core, id, query);
+    let id = suspend_client(core, connection, spec);
+    fan_out_query(core, id, query);
 }
 
 /// FT.CURSOR READ and DEL.
@@ -84,34 +84,34 @@ pub(crate) fn start_cursor(
         (None, _) => "Cursor not found",
         (_, None) => "Bad cursor ID",
         (Some(schema), Some(cursor)) => {
-            let order = CursorOrder {
+            let request = CursorRequest {
                 cursor,
-                index: schema.id,
+                index_id: schema.id,
                 protocol: connection.protocol,
                 count: count.map(|it| it as usize),
                 is_deletion: args.is(1, "del"),
             };
-            let (origin, id) = (core.context.id, suspend(core, connection, spec));
+            let (origin, id) = (core.context.id, suspend_client(core, connection, spec));
             let to = cursors::core_of(&core.context, cursor);
             return core.searches.send(
                 &mut core.context,
                 to,
-                SearchMessage::Cursor { origin, id, order },
+                SearchMessage::Cursor { origin, id, request },
             );
         }
     };
     connection.reply(|reply| reply.error(error));
 }
 
-fn suspend(core: &mut Core, connection: &mut Connection, spec: &'static CommandSpec) -> u64 {
+fn suspend_client(core: &mut Core, connection: &mut Connection, spec: &'static CommandSpec) -> u64 {
     let (id, began_ns) = (core.context.next_ticket(), core.context.now.mono_ns);
-    let pending = Pending {
+    let pending = PendingQuery {
         conn: connection.id,
         spec,
         protocol: connection.protocol,
         began_ns,
         query: None,
-        missing: 0,
+        pending_shards: 0,
         partial: Partial::default(),
     };
     core.searches.pending.insert(id, pending);
@@ -119,10 +119,12 @@ fn suspend(core: &mut Core, connection: &mut Connection, spec: &'static CommandS
     id
 }
 
-fn begin_pass(core: &mut Core, id: u64, query: Query) {
+/// Sends the query to every core with shards. A query that needs statistics for scoring is sent
+/// twice.
+fn fan_out_query(core: &mut Core, id: u64, query: Query) {
     let Some(pending) = core.searches.pending.get_mut(&id) else { return };
     let (origin, query) = (core.context.id, pending.query.insert(Arc::new(query)).clone());
-    pending.missing = core.context.shard_count();
+    pending.pending_shards = core.context.shard_count();
     for to in core.context.cores_with_shards() {
         core.searches.send(
             &mut core.context,
@@ -133,32 +135,33 @@ fn begin_pass(core: &mut Core, id: u64, query: Query) {
 }
 
 pub fn on_result(core: &mut Core, id: u64, result: Result<Partial, Failure>) {
-    let Some(Pending { query: Some(query), missing, partial, protocol, began_ns, .. }) =
-        core.searches.pending.get_mut(&id)
+    let Some(PendingQuery {
+        query: Some(query), pending_shards, partial, protocol, began_ns, ..
+    }) = core.searches.pending.get_mut(&id)
     else {
         return;
     };
     match result {
-        Ok(more) => partial.merge(more),
-        Err(_) if is_planted(Fault::SearchPartial) => {}
+        Ok(shard_result) => partial.merge(shard_result),
+        Err(_) if is_injected(Fault::SearchPartial) => {}
         Err(failure) => return finish(core, id, Err(failure)),
     }
-    *missing -= 1;
+    *pending_shards -= 1;
     let bytes = partial.bytes();
     if bytes > RESULT_BYTES_MAX {
         return finish(core, id, Err(search::scan::too_large().into()));
     }
-    if *missing > 0 {
+    if *pending_shards > 0 {
         return;
     }
-    // A pipeline's records take several times the memory of their rows.
+    // An aggregation's decoded records take several times the memory of the encoded rows.
     if let Err(error) = core.context.settings.check_growth(0, 6 * bytes) {
         return finish(core, id, Err(String::from_utf8_lossy(&error.0).into()));
     }
     let (request, partial) = (query.request.clone(), std::mem::take(partial));
     if request.needs_statistics() && query.statistics.is_empty() {
         let query = Query { statistics: partial.counts, ..Query::clone(query) };
-        return begin_pass(core, id, query);
+        return fan_out_query(core, id, query);
     }
     let mut merge = LargeMerge {
         elapsed_ns: match request.command {
@@ -172,10 +175,10 @@ pub fn on_result(core: &mut Core, id: u64, result: Result<Partial, Failure>) {
         reply: Vec::new(),
         result: Ok(None),
     };
-    if bytes <= MERGED_HERE_BYTES_MAX && merge.run_within(SLICE_NS) {
+    if bytes <= INLINE_MERGE_BYTES_MAX && merge.run_within(SLICE_NS) {
         return on_merged(core, merge);
     }
-    core.context.run_beside(LargeWork::Merge(Box::new(merge)));
+    core.context.run_on_worker(LargeWork::Merge(Box::new(merge)));
 }
 
 pub(crate) fn on_merged(
@@ -190,46 +193,47 @@ pub(crate) fn on_merged(
 }
 
 /// Ends the queries whose time is over, or whose clients have left.
-pub fn end_overdue(core: &mut Core) {
+pub fn cancel_overdue(core: &mut Core) {
     let now_ns = core.context.now.mono_ns;
-    let error = |(id, it): (&u64, &Pending)| {
-        let has_left = core.clients.connections.get(it.conn).is_none_or(|client| {
-            !awaits(client, *id)
+    let error = |(id, it): (&u64, &PendingQuery)| {
+        let is_client_gone = core.clients.connections.get(it.conn).is_none_or(|client| {
+            !awaits_query(client, *id)
                 || client.unheard
                 || client.ended && now_ns >= it.began_ns + HALF_CLOSED_NS
         });
-        let is_late = now_ns >= it.query.as_ref()?.deadline_ns;
-        (is_late || has_left).then_some((*id, if is_late { OVER_BUDGET } else { CANCELLED }))
+        let is_timed_out = now_ns >= it.query.as_ref()?.deadline_ns;
+        (is_timed_out || is_client_gone)
+            .then_some((*id, if is_timed_out { OVER_BUDGET } else { CANCELLED }))
     };
     let overdue: Vec<_> =
-        core.searches.pending.iter().filter_map(error).take(ENDED_PER_TICK_MAX).collect();
+        core.searches.pending.iter().filter_map(error).take(CANCELS_PER_TICK_MAX).collect();
     overdue.into_iter().for_each(|(id, error)| finish(core, id, Err(error.into())));
 }
 
-/// A change of leader may have dismissed the client.
-fn awaits(connection: &Connection, id: u64) -> bool {
+/// Whether the client still waits for this query. A leader change may have ended the wait.
+fn awaits_query(connection: &Connection, id: u64) -> bool {
     matches!(connection.waiting, Waiting::Search(own) if own == id)
 }
 
 pub fn finish(core: &mut Core, id: u64, result: Result<Vec<u8>, Failure>) {
-    let Some(Pending { conn, spec, began_ns, query, missing, .. }) =
+    let Some(PendingQuery { conn, spec, began_ns, query, pending_shards, .. }) =
         core.searches.pending.remove(&id)
     else {
         return;
     };
     let origin = core.context.id;
-    for to in core.context.cores_with_shards().into_iter().filter(|_| missing > 0) {
+    for to in core.context.cores_with_shards().into_iter().filter(|_| pending_shards > 0) {
         core.searches.send(&mut core.context, to, SearchMessage::Cancel { origin, id });
     }
     let Some(mut connection) = core.clients.connections.take(conn) else { return };
-    if !awaits(&connection, id) {
+    if !awaits_query(&connection, id) {
         return core.clients.connections.put_back(connection);
     }
     core.waiting.leave(&mut connection);
     let (context, args) = (&mut core.context, query.as_ref().map(|it| it.command.as_args()));
     let bytes = result.as_ref().map_or(0, Vec::len);
     if let Some(slow) = args.and_then(|args| {
-        context.note_command(Timing { began_ns, sample: false }, spec, args, bytes)
+        context.record_command(Timing { began_ns, is_sample: false }, spec, args, bytes)
     }) {
         context.log_slow(&connection, slow);
     }
@@ -247,10 +251,10 @@ pub fn finish(core: &mut Core, id: u64, result: Result<Vec<u8>, Failure>) {
             connection.reply(|reply| reply.error(text));
         }
         Err(Failure::Retry) => {
-            context.uncount(spec);
+            context.uncount_command(spec);
             args.into_iter()
                 .for_each(|args| core.waiting.enter(&mut connection, Waiting::for_release(args)));
         }
     }
-    core.settle(connection);
+    core.reschedule_connection(connection);
 }

@@ -1,11 +1,11 @@
-//! With spread leaders, a shard's core asks the shard's leader. Links may drop messages, so it
+//! With per-shard leaders, a core sends a search to the shard's leader. Messages may be lost, so it
 //! polls until it has an answer, or the shard has another leader. A node refuses a poll for a query
 //! that it does not run, and only then is the request repeated. A refusal cannot overtake a result
 //! on its link, so a result in transit is not computed again.
 //!
 //! ```text
 //! message := id:u64  cells  kind:u8
-//! request := index id:text  timeout in ms:number  statistics:number…  the command's words:text…
+//! request := index id:text  timeout in ms:number  statistics:number…  the command's args:text…
 //!          | null (a poll)  |  nothing (a cancellation)
 //! result  := counts:number…  rows:text…  |  null  error:text
 //! ```
@@ -25,32 +25,33 @@ use crate::context::Context;
 use crate::core::Core;
 use crate::mesh::kinds::{SEARCH_REQUEST, SEARCH_RESULT};
 use crate::mesh::lead::LeaderEpoch;
-use crate::mesh::search::{Failure, Query, REFUSAL, error_message};
+use crate::mesh::search::{Failure, Query, RETRY_ERROR, error_message};
 use crate::replica::Replication;
-use crate::searches::{Call, QUERIES_MAX, Requester, TICK_NS, Task, too_many};
+use crate::searches::{Call, QUERIES_MAX, Requester, TICK_NS, Task, too_many_queries_error};
 
-/// The pause before a poll doubles from the first to the second.
+/// The minimum and maximum of the backoff between polls.
 const RETRY_NS: (u64, u64) = (50_000_000, 1_600_000_000);
 
+/// Sends a task's query to `node`, or polls for its result with exponential backoff.
 pub fn ask(Core { context, replication, .. }: &mut Core, node: NodeId, task: &mut Task) {
     let (now_ns, query) = (context.now.mono_ns, &task.query);
-    if task.call.as_ref().is_some_and(|call| call.node != node) {
+    if task.remote_call.as_ref().is_some_and(|call| call.node != node) {
         cancel(replication, task);
-        task.call = None;
+        task.remote_call = None;
     }
-    let call = task.call.get_or_insert_with(|| Call {
+    let call = task.remote_call.get_or_insert_with(|| Call {
         id: context.rng.next_u64(),
         node,
         sent_ns: 0,
-        pause_ns: 0,
-        is_open: false,
+        backoff_ns: 0,
+        is_outstanding: false,
     });
-    if now_ns < call.sent_ns + call.pause_ns {
+    if now_ns < call.sent_ns + call.backoff_ns {
         return;
     }
-    (call.sent_ns, call.pause_ns) = (now_ns, (2 * call.pause_ns).clamp(RETRY_NS.0, RETRY_NS.1));
+    (call.sent_ns, call.backoff_ns) = (now_ns, (2 * call.backoff_ns).clamp(RETRY_NS.0, RETRY_NS.1));
     let mut message = call.id.to_le_bytes().to_vec();
-    if std::mem::replace(&mut call.is_open, true) {
+    if std::mem::replace(&mut call.is_outstanding, true) {
         Cell::Null.put(&mut message);
     } else {
         Cell::Text(&query.request.schema.id.to_le_bytes()).put(&mut message);
@@ -63,12 +64,13 @@ pub fn ask(Core { context, replication, .. }: &mut Core, node: NodeId, task: &mu
 
 /// If the message is lost, the other node stops at the query's deadline.
 pub fn cancel(replication: &mut Replication, task: &Task) {
-    if let Some(Call { id, node, .. }) = &task.call {
+    if let Some(Call { id, node, .. }) = &task.remote_call {
         send(replication, (*node, task.shard), vec![id.to_le_bytes().into()], SEARCH_REQUEST);
     }
 }
 
-pub fn answer(
+/// Sends a shard's result to the node that requested it.
+pub fn send_result(
     core: &mut Core,
     (node, shard): (NodeId, u16),
     id: u64,
@@ -82,7 +84,7 @@ pub fn answer(
             return send(&mut core.replication, (node, shard), pieces, SEARCH_RESULT);
         }
         Err(Failure::Error(text)) => text,
-        Err(Failure::Retry) => REFUSAL.into(),
+        Err(Failure::Retry) => RETRY_ERROR.into(),
     };
     core.replication.links.send(node, ShardId(shard), &error_message(id.to_le_bytes(), &error));
 }
@@ -99,50 +101,54 @@ pub fn receive(core: &mut Core) {
 
 fn on_request(core: &mut Core, (node, shard): (NodeId, u16), id: u64, cells: Cells<'_>) {
     let (tasks, from) = (&mut core.searches.tasks, Requester::Node(node));
-    let is_named = |it: &Task| (it.requester, it.id) == (from, id);
+    let is_same_task = |it: &Task| (it.requester, it.id) == (from, id);
     if cells.0.is_empty() {
-        return tasks.retain(|it| !is_named(it));
-    } else if tasks.iter().any(is_named) {
+        return tasks.retain(|it| !is_same_task(it));
+    } else if tasks.iter().any(is_same_task) {
         return;
     }
-    // This node's own clients cause at most about half as many.
+    // Local clients fill at most about half of this limit, which leaves room for peers.
     let is_full = tasks.len() >= 2 * QUERIES_MAX * core.context.shard_count();
     match decode_query(&core.context, cells) {
-        None => answer(core, (node, shard), id, Err(Failure::Retry)),
-        Some(_) if is_full => answer(core, (node, shard), id, Err(too_many().into())),
+        None => send_result(core, (node, shard), id, Err(Failure::Retry)),
+        Some(_) if is_full => {
+            send_result(core, (node, shard), id, Err(too_many_queries_error().into()))
+        }
         Some(query) => tasks.push_back(Task::new(from, id, shard, query.into(), Rc::default())),
     }
 }
 
 fn on_result(core: &mut Core, id: u64, mut body: Vec<u8>) {
     let tasks = &mut core.searches.tasks;
-    let mut calls =
-        tasks.iter_mut().enumerate().filter_map(|(at, it)| Some((at, it.call.as_mut()?)));
-    let Some((at, call)) = calls.find(|it| it.1.id == id) else { return };
+    let mut calls = tasks
+        .iter_mut()
+        .enumerate()
+        .filter_map(|(index, it)| Some((index, it.remote_call.as_mut()?)));
+    let Some((index, call)) = calls.find(|it| it.1.id == id) else { return };
     let (counts, mut rest) = split_numbers(Cells(&body[size_of_val(&id)..]));
-    let rows_at = body.len() - rest.0.len();
+    let rows_offset = body.len() - rest.0.len();
     let result = match (rest.next(), rest.next()) {
-        (Some(Cell::Null), Some(error)) if error.text() == REFUSAL.as_bytes() => {
-            (call.is_open, call.pause_ns) = (false, TICK_NS);
+        (Some(Cell::Null), Some(error)) if error.text() == RETRY_ERROR.as_bytes() => {
+            (call.is_outstanding, call.backoff_ns) = (false, TICK_NS);
             return;
         }
         (Some(Cell::Null), Some(error)) => Err(String::from_utf8_lossy(error.text()).into()),
         _ => {
-            body.drain(..rows_at);
+            body.drain(..rows_offset);
             Ok(Partial { counts, chunks: vec![body] })
         }
     };
-    if let Some(task) = tasks.remove(at) {
-        Task { call: None, ..task }.answer(core, result);
+    if let Some(task) = tasks.remove(index) {
+        Task { remote_call: None, ..task }.send_result(core, result);
     }
 }
 
-/// `None` also for a poll, or if this node has another definition of the index, for the moment.
+/// Decodes a request. `None` if it is malformed, a poll, or for a different index definition.
 fn decode_query(context: &Context, mut cells: Cells<'_>) -> Option<Query> {
     let (index, timeout_ms) = (cells.next()?.text(), cells.next()?.number()? as u32);
-    let (statistics, words) = split_numbers(cells);
-    let command =
-        Some(OwnedArgs::from_words(words.map(Cell::text))).filter(|it| it.as_args().len() >= 2)?;
+    let (statistics, arg_cells) = split_numbers(cells);
+    let command = Some(OwnedArgs::from_words(arg_cells.map(Cell::text)))
+        .filter(|it| it.as_args().len() >= 2)?;
     let request = context
         .settings
         .catalog
@@ -152,7 +158,7 @@ fn decode_query(context: &Context, mut cells: Cells<'_>) -> Option<Query> {
         request: Arc::new(request),
         command: Arc::new(command),
         statistics,
-        period: LeaderEpoch::SPREAD,
+        epoch: LeaderEpoch::SPREAD,
         reads_replica: false,
         deadline_ns: context.now.mono_ns + u64::from(timeout_ms) * 1_000_000,
     })

@@ -1,14 +1,14 @@
-//! A query's part on one shard, at the shard's core.
+//! A task runs one search query on one shard, on the core that owns the shard.
 //!
-//! Invariant: a result leaves only after the entries that it has seen are released, under the
-//! leadership that they were written in.
+//! Invariant: a result is sent only after the log entries that it has read are released (committed
+//! with their whole transactions), under the leadership in which they were written.
 
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use engine::search::{NO_ROOM, ShardQuery};
-use replication::fault::{Fault, is_planted};
+use engine::search::{BACKFILL_OOM, ShardQuery};
+use replication::fault::{Fault, is_injected};
 use search::Budget;
 use search::rows::Partial;
 use search::scan::Cutoff;
@@ -16,11 +16,11 @@ use search::scan::Cutoff;
 use super::remote;
 use crate::core::Core;
 use crate::mesh::search::{Failure, Query, SearchMessage};
-use crate::replica::spread::verdict::Verdict;
+use crate::replica::spread::admission::RoutingDecision;
 use crate::searches::{Requester, Task};
 use crate::tunnel::redirect::SHARD_DOWN;
 
-/// Advances the tasks in turn. Waiting ones cost no budget.
+/// Advances the tasks round-robin. Waiting ones cost no budget.
 pub fn run(core: &mut Core, budget: &mut Budget) {
     core.searches.has_more = false;
     for _ in 0..core.searches.tasks.len() {
@@ -34,7 +34,7 @@ pub fn run(core: &mut Core, budget: &mut Budget) {
         }
         match task.advance(core, budget).transpose() {
             None => core.searches.tasks.push_back(task),
-            Some(result) => task.answer(core, result),
+            Some(result) => task.send_result(core, result),
         }
     }
 }
@@ -52,15 +52,15 @@ impl Task {
             id,
             shard,
             query,
-            call: None,
-            standing: None,
+            remote_call: None,
+            replica_state: None,
             scan: ShardQuery::default(),
             cutoff,
-            held: None,
+            held_result: None,
         }
     }
 
-    pub fn answer(self, core: &mut Core, result: Result<Partial, Failure>) {
+    pub fn send_result(self, core: &mut Core, result: Result<Partial, Failure>) {
         remote::cancel(&mut core.replication, &self);
         match self.requester {
             Requester::Core(origin) => core.searches.send(
@@ -68,7 +68,7 @@ impl Task {
                 origin,
                 SearchMessage::Result { id: self.id, result },
             ),
-            Requester::Node(node) => remote::answer(core, (node, self.shard), self.id, result),
+            Requester::Node(node) => remote::send_result(core, (node, self.shard), self.id, result),
         }
     }
 
@@ -77,74 +77,88 @@ impl Task {
         core: &mut Core,
         budget: &mut Budget,
     ) -> Result<Option<Partial>, Failure> {
-        let standing = core.replication.replicas.get(self.shard).map(|it| it.standing);
-        let verdict = self.verdict(core).ok_or(Failure::Retry)?;
-        if std::mem::replace(&mut self.standing, standing) != standing
-            || matches!(verdict, Verdict::Moved(_))
+        let replica_state = core.replication.replicas.get(self.shard).map(|it| it.state);
+        let decision = self.routing_decision(core).ok_or(Failure::Retry)?;
+        if std::mem::replace(&mut self.replica_state, replica_state) != replica_state
+            || matches!(decision, RoutingDecision::Moved(_))
         {
-            // Other shards may have left out rows in favor of the held ones.
-            if self.held.is_some() {
+            // Other shards may have pruned rows against this result, so the whole query restarts.
+            if self.held_result.is_some() {
                 return Err(Failure::Retry);
             }
             self.scan = ShardQuery::default();
         }
-        match (verdict, self.requester) {
-            (Verdict::Run, _) if self.held.is_none() => self.read(core, budget)?,
-            (Verdict::Run | Verdict::Wait, _) => {}
+        match (decision, self.requester) {
+            (RoutingDecision::Run, _) if self.held_result.is_none() => {
+                self.scan_slice(core, budget)?
+            }
+            (RoutingDecision::Run | RoutingDecision::Wait, _) => {}
             (_, Requester::Node(_)) => return Err(Failure::Retry),
-            (Verdict::Moved(node), _) => remote::ask(core, node, self),
-            (Verdict::Down, _) => return Err(SHARD_DOWN.into()),
+            (RoutingDecision::Moved(node), _) => remote::ask(core, node, self),
+            (RoutingDecision::Down, _) => return Err(SHARD_DOWN.into()),
         }
         let released = core.store.released[usize::from(self.shard)];
         Ok(self
-            .held
-            .take_if(|it| it.1 <= released || is_planted(Fault::SearchUnfenced))
+            .held_result
+            .take_if(|it| it.1 <= released || is_injected(Fault::SearchUnfenced))
             .map(|it| it.0))
     }
 
     /// `None` if the query was admitted under another leader or definition.
-    fn verdict(&self, Core { context, replication, .. }: &Core) -> Option<Verdict> {
+    fn routing_decision(
+        &self,
+        Core { context, replication, .. }: &Core,
+    ) -> Option<RoutingDecision> {
         let (leadership, query) = (&replication.leadership, &self.query);
         match () {
-            () if query.period != leadership.period()
+            () if query.epoch != leadership.epoch()
                 || !context.settings.catalog.contains(&query.request.schema) =>
             {
                 None
             }
-            () if leadership.routes_by_slot() => Some(replication.verdict(self.shard, true)),
-            () if leadership.has_left_lead() => query.reads_replica.then_some(Verdict::Run),
-            () if replication.holds_lease(context, self.shard) => Some(Verdict::Run),
-            () => Some(Verdict::Wait),
+            () if leadership.routes_by_slot() => {
+                Some(replication.routing_decision(self.shard, true))
+            }
+            () if leadership.has_lost_leadership() => {
+                query.reads_replica.then_some(RoutingDecision::Run)
+            }
+            () if replication.holds_lease(context, self.shard) => Some(RoutingDecision::Run),
+            () => Some(RoutingDecision::Wait),
         }
     }
 
-    fn read(
+    fn scan_slice(
         &mut self,
         Core { context, store, memory, .. }: &mut Core,
         budget: &mut Budget,
     ) -> Result<(), Failure> {
-        let (is_free, count, settings) =
-            (store.is_free(self.shard), store.shards.count(), &mut context.settings);
-        let Some(shard) = store.shards.get_mut(self.shard.into()).filter(|_| is_free) else {
+        let (is_available, shard_count, settings) =
+            (store.is_available(self.shard), store.shards.count(), &mut context.settings);
+        let Some(shard) = store.shards.get_mut(self.shard.into()).filter(|_| is_available) else {
             return Ok(());
         };
         if context.system.is_loading(shard) {
             return Err(crate::core::role::LOADING.into());
         }
-        let (before, mut cutoff) = (self.scan.memory_bytes(), self.cutoff.borrow_mut());
+        let (bytes_before, mut cutoff) = (self.scan.memory_bytes(), self.cutoff.borrow_mut());
         let query = (&*self.query.request, &self.query.statistics[..], &mut *cutoff);
-        let limits = (&mut *budget, &mut settings.backfill_room_bytes);
+        let limits = (&mut *budget, &mut settings.backfill_spare_bytes);
         shard.begin_observing();
-        let result =
-            self.scan.run((shard, count), &settings.catalog, query, context.now.unix_ms, limits)?;
+        let result = self.scan.run(
+            (shard, shard_count),
+            &settings.catalog,
+            query,
+            context.now.unix_ms,
+            limits,
+        )?;
         if result.is_none() && !budget.is_spent() {
-            // The backfill has no room. Waiting for eviction costs no budget.
-            return if memory.account.any_can_evict() { Ok(()) } else { Err(NO_ROOM.into()) };
+            // Indexing the existing keys ran out of memory. Waiting for eviction costs no budget.
+            return if memory.account.any_can_evict() { Ok(()) } else { Err(BACKFILL_OOM.into()) };
         }
-        self.held = result.map(|partial| (partial, shard.observed()));
+        self.held_result = result.map(|partial| (partial, shard.observed()));
         budget.spend(2000);
         settings
-            .check_growth(before, self.scan.memory_bytes())
+            .check_growth(bytes_before, self.scan.memory_bytes())
             .map_err(|error| String::from_utf8_lossy(&error.0).into())
     }
 }

@@ -1,11 +1,12 @@
-//! Bounds the memory that a job takes outside of Lua (ADR 73).
+//! Bounds the memory that a job (a script or transaction that can be rolled back) uses outside of
+//! Lua (ADR 73).
 
 use engine::args::Args;
 use engine::error::CommandError;
 use engine::limits::UNCHECKED_BYTES_MAX;
 use engine::settings::NO_MEMORY;
 
-use super::{Halt, Slice};
+use super::{Halt, JobSlice};
 
 /// A script or transaction may take this multiple of `maxmemory`, and at least the bytes below. New
 /// data counts twice, since the log entry has a copy.
@@ -15,7 +16,7 @@ const ALLOWED_BYTES_MIN: u64 = 256 << 20;
 /// Small commands of a job between two measurements of its memory.
 const COMMANDS_PER_MEASUREMENT: usize = 8;
 
-impl Slice<'_> {
+impl JobSlice<'_> {
     /// Call before each command. The engine checks a command that allocates much by itself.
     #[inline]
     pub(super) fn check_memory(&mut self, args: Args<'_>) -> Result<(), Halt> {
@@ -25,7 +26,7 @@ impl Slice<'_> {
             && buffered_bytes < UNCHECKED_BYTES_MAX
         {
             true => Ok(()),
-            false => self.measure_memory(buffered_bytes).map_err(Halt::Fails),
+            false => self.measure_memory(buffered_bytes).map_err(Halt::Failed),
         }
     }
 
@@ -39,13 +40,13 @@ impl Slice<'_> {
         {
             return Ok(());
         }
-        let grown = job
+        let growth = job
             .touched
             .iter()
             .filter_map(|shard| Some(shards.get_mut((*shard).into())?.growth_bytes()));
-        let bytes = grown.sum::<usize>() + buffered_bytes + job.published_bytes;
-        let allowed = context.config.maxmemory_bytes.saturating_mul(MAXMEMORY_FACTOR);
-        if allowed != 0 && bytes as u64 > allowed.max(ALLOWED_BYTES_MIN) {
+        let bytes = growth.sum::<usize>() + buffered_bytes + job.published_bytes;
+        let allowed_bytes = context.config.maxmemory_bytes.saturating_mul(MAXMEMORY_FACTOR);
+        if allowed_bytes != 0 && bytes as u64 > allowed_bytes.max(ALLOWED_BYTES_MIN) {
             return Err(CommandError::new(NO_MEMORY));
         }
         context.settings.check_growth(job.memory_bytes, bytes)?;

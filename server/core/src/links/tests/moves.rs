@@ -19,7 +19,7 @@ fn refuse(links: &mut Links, attempt: u64) {
 
 /// A node that knows of nodes 1 and 2 alone, at this time.
 fn one_of_two(node: u64) -> Links {
-    let known_peers = Arc::new(Remembered::new(directory_of(node)));
+    let known_peers = Arc::new(InMemoryPeers::new(directory_of(node)));
     let mut links = Links::new(place(node, 0, 1), known_peers, Incarnation(1), 5);
     links.begin_turn(2 * LINK_HELLO_NS_MAX);
     links.set_peers(&[1, 2].map(|node| (NodeId(node), address_of(node))));

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use base::machine::io::{ConnId, OsError, Output};
-use base::machine::known_peers::Remembered;
+use base::machine::known_peers::InMemoryPeers;
 use base::placement::home_of;
 use engine::rng::Rng;
 use replication::group::NodeId;
@@ -18,7 +18,7 @@ use replication::version::{Version, Versions};
 use super::{CLUSTER, Out, directory_of};
 use crate::links::Links;
 use crate::links::connection::Stage;
-use crate::links::place::Place;
+use crate::links::identity::LocalIdentity;
 use crate::links::stats::LinkStats;
 
 const SHARDS: usize = 7;
@@ -51,7 +51,7 @@ pub struct Net {
     /// Where each message was received.
     received_at: BTreeMap<u64, usize>,
     /// By node: they outlive its starts.
-    known_peers: Vec<Arc<Remembered>>,
+    known_peers: Vec<Arc<InMemoryPeers>>,
 }
 
 struct Node {
@@ -104,7 +104,7 @@ impl Net {
             seen: BTreeSet::new(),
             last_by: BTreeMap::new(),
             received_at: BTreeMap::new(),
-            known_peers: (1..=3).map(|id| Arc::new(Remembered::new(directory_of(id)))).collect(),
+            known_peers: (1..=3).map(|id| Arc::new(InMemoryPeers::new(directory_of(id)))).collect(),
         };
         for _ in 0..2 + net.rng.below(2) {
             net.nodes.push(Node { starts: 0, cores: Vec::new() });
@@ -129,7 +129,7 @@ impl Net {
         self.nodes[node].cores = (0..cores)
             .map(|core| {
                 let id = NodeId(node as u64 + 1);
-                let place = Place {
+                let place = LocalIdentity {
                     cluster: CLUSTER,
                     keys: self.keys[node],
                     node: id,
@@ -154,7 +154,7 @@ impl Net {
 
     /// A node that starts again has a new token; the next one comes once all have it.
     fn replace_token(&mut self, node: usize) {
-        let known = self.nodes[node].cores.iter().filter_map(|seat| seat.links.place.keys);
+        let known = self.nodes[node].cores.iter().filter_map(|seat| seat.links.identity.keys);
         if let Some(shown) = known.into_iter().find(|keys| !keys.is_being_replaced()) {
             self.keys[node] = Some(shown);
         }
@@ -175,7 +175,7 @@ impl Net {
         let tokens = &self.tokens[..self.nodes.len()];
         let is_replaced = tokens[0] > 0 && tokens.iter().all(|token| *token == tokens[0]);
         let mut seats = self.nodes.iter().flat_map(|node| &node.cores);
-        let hold = |seat: &Seat| seat.links.place.keys.is_some_and(|k| k.is_being_replaced());
+        let hold = |seat: &Seat| seat.links.identity.keys.is_some_and(|k| k.is_being_replaced());
         assert!(!is_replaced || !seats.any(hold), "a token of before holds");
         is_replaced
     }
@@ -458,7 +458,7 @@ impl Net {
         for (one, two) in self.pairs() {
             let (a, b) = (self.nodes[one].cores.len(), self.nodes[two].cores.len());
             for (core, seat) in self.nodes[one].cores.iter_mut().enumerate() {
-                let Links { peers, table, .. } = &mut seat.links;
+                let Links { peers, connections: table, .. } = &mut seat.links;
                 let routes = &peers[&NodeId(two as u64 + 1)].routes;
                 let links: Vec<_> = routes.iter().map(|route| usize::from(route.link)).collect();
                 let wanted: Vec<_> = (0..a.max(b)).filter(|link| link % a == core).collect();

@@ -9,8 +9,8 @@ const KEY: Key = Key([5; 32]);
 
 /// Node 2, with one core.
 fn node(keys: Keys) -> Links {
-    let place = Place { keys: Some(keys), ..place(2, 0, 1) };
-    let known_peers = Arc::new(Remembered::new(directory_of(2)));
+    let place = LocalIdentity { keys: Some(keys), ..place(2, 0, 1) };
+    let known_peers = Arc::new(InMemoryPeers::new(directory_of(2)));
     let mut links = Links::new(place, known_peers, Incarnation(1), 5);
     links.set_peers(&[1, 3].map(|node| (NodeId(node), address_of(node))));
     links.begin_turn(2 * LINK_HELLO_NS_MAX);
@@ -94,8 +94,8 @@ fn a_proof_that_begins_like_a_command_is_read_as_a_proof() {
 #[test]
 fn who_proves_nothing_is_not_heard_and_learns_nothing() {
     let mut links = node(KEY.into());
-    let question = Question {
-        means: Default::default(),
+    let question = JoinRequest {
+        capabilities: Default::default(),
         cluster: CLUSTER,
         directory: directory_of(4),
         shards: 0,

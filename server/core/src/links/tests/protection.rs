@@ -14,8 +14,8 @@ const OLDER: Versions = Versions { least: Version(1), most: Version::SYSTEM };
 /// Node 2 in a cluster of this version. Node 1 connects to it, and it to node 3.
 fn node(version: Version, key: Option<Key>) -> Links {
     let (keys, applied) = (key.map(Into::into), Versions::OWN);
-    let place = Place { keys, applied, encrypts: true, ..place(2, 0, 1) };
-    let known_peers = Arc::new(Remembered::new(directory_of(2)));
+    let place = LocalIdentity { keys, applied, encrypts: true, ..place(2, 0, 1) };
+    let known_peers = Arc::new(InMemoryPeers::new(directory_of(2)));
     let mut links = Links::new(place, known_peers, Incarnation(1), 5);
     links.key_of_hashed_id = Some(KEY);
     links.set_peers(&[1, 3].map(|node| (NodeId(node), address_of(node))));
@@ -133,7 +133,7 @@ fn programs_that_encrypt_never_speak_plain() {
         assert_eq!(links.stats.last_error(), Some(&LinkError::Plain { node: Some(1) }));
     }
     let heard = call(&mut node(Version::CLOSED, Some(KEY)), [None; 2], false, &ONLY_ASKS);
-    assert!(matches!(Answer::decode(&heard.unwrap()), Some(Answer::Wait(_))));
+    assert!(matches!(JoinResponse::decode(&heard.unwrap()), Some(JoinResponse::Wait(_))));
 }
 
 #[test]

@@ -15,7 +15,7 @@ use page::Labels;
 pub use page::Page;
 
 use super::durations::ENDS_NS;
-use super::errors::is_own_code;
+use super::errors::is_builtin_code;
 use super::snapshot::Snapshot;
 use super::stage_times::STAGES;
 
@@ -25,15 +25,15 @@ pub fn add_info(page: &mut Page, info: &str) {
     let add_errors = |page: &mut Page, code: &str, count: u64| {
         page.add("errors_total", "Error replies by their first word", &[("code", code)], count);
     };
-    for (field, value) in info.split("\r\n").filter_map(|line| line.split_once(':')) {
+    for (field, value) in info.split("\r\n").filter_map(|prefix| prefix.split_once(':')) {
         if let Some((_, label)) = DESCRIPTIONS.iter().find(|row| row.0 == field) {
             description.push((*label, value));
-        } else if let Some((_, name, words)) = STATES.iter().find(|row| row.0 == field) {
-            add_state(page, name, &[], words, value);
+        } else if let Some((_, name, states)) = STATES.iter().find(|row| row.0 == field) {
+            add_state(page, name, &[], states, value);
         } else if let Some(code) = field.strip_prefix("errorstat_") {
             let count = value.trim_start_matches("count=").parse().unwrap_or(0);
             // A script may put user data into an error code.
-            match is_own_code(code) {
+            match is_builtin_code(code) {
                 true => add_errors(page, code, count),
                 false => other_errors += count,
             }
@@ -50,21 +50,23 @@ pub fn add_info(page: &mut Page, info: &str) {
 }
 
 /// Adds the histograms, for which INFO has only percentiles.
-pub fn add_histograms(page: &mut Page, sum: &Snapshot) {
-    for (command, durations) in &sum.durations {
+pub fn add_histograms(page: &mut Page, totals: &Snapshot) {
+    for (command, durations) in &totals.durations {
         let family = ("command_duration_seconds", "Time that a command ran, from samples");
         let buckets = (&ENDS_NS[..], &durations.buckets[..]);
         page.add_histogram(family, &[("command", command)], buckets, durations.sum_ns);
     }
-    let (ends_ns, counts) = sum.turns.by_powers();
+    let (ends_ns, counts) = totals.turns.by_powers();
     let family = ("turn_duration_seconds", "Time of a turn of a core");
-    page.add_histogram(family, &[], (&ends_ns, counts), sum.turns.sum_ns);
-    for ((stage, _), times) in STAGES.iter().zip(&sum.stages.times) {
+    page.add_histogram(family, &[], (&ends_ns, counts), totals.turns.sum_ns);
+    for ((stage, _), times) in STAGES.iter().zip(&totals.stages.times) {
         let family = ("stage_duration_seconds", "Time of a batch of writes in a stage");
         let (ends_ns, counts) = times.by_powers();
         page.add_histogram(family, &[("stage", stage)], (&ends_ns, &counts), times.sum_ns);
     }
-    for (stage, ns) in [("log", sum.stages.log_wait_ns), ("quorum", sum.stages.quorum_wait_ns)] {
+    for (stage, ns) in
+        [("log", totals.stages.log_wait_ns), ("quorum", totals.stages.quorum_wait_ns)]
+    {
         let help = "Time that the oldest batch in a stage has been there";
         page.add("stage_wait_seconds", help, &[("stage", stage)], ns as f64 / 1e9);
     }
@@ -74,28 +76,28 @@ fn add_number(page: &mut Page, field: &str, value: &str) {
     match NUMBERS.iter().find(|row| row.0 == field) {
         Some(_) if value == "-1" => {}
         Some((_, name, help)) => page.add(name, help, &[], value),
-        None if NO_NUMBERS.iter().any(|begin| field.starts_with(begin)) => {}
+        None if NO_NUMBERS.iter().any(|prefix| field.starts_with(prefix)) => {}
         None => page.add("info_field", "Another field of INFO", &[("field", field)], value),
     }
 }
 
-fn add_state(page: &mut Page, name: &str, labels: &Labels<'_>, words: &str, present: &str) {
-    let is_new = !words.split(' ').any(|word| word == present);
-    for word in words.split(' ').chain(is_new.then_some(present)) {
-        let labels = [labels, &[("state", word)]].concat();
-        page.add(name, "1 for the present state", &labels, u8::from(word == present));
+fn add_state(page: &mut Page, name: &str, labels: &Labels<'_>, states: &str, current: &str) {
+    let is_unlisted = !states.split(' ').any(|state| state == current);
+    for state in states.split(' ').chain(is_unlisted.then_some(current)) {
+        let labels = [labels, &[("state", state)]].concat();
+        page.add(name, "1 for the present state", &labels, u8::from(state == current));
     }
 }
 
 fn add_list(page: &mut Page, field: &str, value: &str) {
     let found = LISTS.iter().find_map(|row| Some((row, field.strip_prefix(row.0)?)));
-    let Some(((line, label), rest)) = found else { return };
+    let Some(((prefix, label), rest)) = found else { return };
     let parts = || value.split(',').filter_map(|part| part.split_once('='));
     let labels = [(*label, parts().find(|part| part.0 == *label).map_or(rest, |part| part.1))];
     for (part, value) in parts() {
-        let key = (*line, part);
-        if let Some((.., name, words)) = PART_STATES.iter().find(|row| (row.0, row.1) == key) {
-            add_state(page, name, &labels, words, value);
+        let key = (*prefix, part);
+        if let Some((.., name, states)) = PART_STATES.iter().find(|row| (row.0, row.1) == key) {
+            add_state(page, name, &labels, states, value);
         } else if let Some((.., name, help)) = PARTS.iter().find(|row| (row.0, row.1) == key) {
             page.add(name, help, &labels, value);
         }

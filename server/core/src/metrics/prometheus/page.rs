@@ -34,15 +34,15 @@ impl Page {
     ) {
         let lines = self.family(name, Kind::Histogram, help);
         let seconds = |ns: u64| ns as f64 / 1e9;
-        let ends = ends_ns.iter().map(|ns| seconds(*ns).to_string()).chain(["+Inf".into()]);
-        let mut seen = 0;
-        for (end, count) in ends.zip(counts) {
-            seen += count;
-            let labels = [labels, &[("le", &end)]].concat();
-            write_sample(lines, &format!("{name}_bucket"), &labels, seen);
+        let bounds = ends_ns.iter().map(|ns| seconds(*ns).to_string()).chain(["+Inf".into()]);
+        let mut cumulative = 0;
+        for (bound, count) in bounds.zip(counts) {
+            cumulative += count;
+            let labels = [labels, &[("le", &bound)]].concat();
+            write_sample(lines, &format!("{name}_bucket"), &labels, cumulative);
         }
         write_sample(lines, &format!("{name}_sum"), labels, seconds(sum_ns));
-        write_sample(lines, &format!("{name}_count"), labels, seen);
+        write_sample(lines, &format!("{name}_count"), labels, cumulative);
     }
 
     pub fn into_text(self) -> String {

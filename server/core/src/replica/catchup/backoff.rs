@@ -2,7 +2,7 @@
 //! full or failing disk does not cause the whole file to be resent continuously. No I/O.
 
 use base::limits::{RECEIVE_RETRY_NS, RECEIVE_RETRY_NS_MAX};
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Backoff {
@@ -22,8 +22,9 @@ impl Backoff {
         *self = Backoff::default();
     }
 
+    /// Whether the delay is still running.
     pub fn waits(&self, now_ns: u64) -> bool {
-        now_ns < self.until_ns && !is_planted(Fault::SpoiltAtOnce)
+        now_ns < self.until_ns && !is_injected(Fault::SpoiltAtOnce)
     }
 }
 
@@ -35,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_failure_doubles_the_wait_up_to_a_bound_and_a_checkpoint_ends_it() {
+    fn delay_doubles_up_to_a_limit_and_resets_on_success() {
         let mut backoff = Backoff::default();
         assert!(!backoff.waits(0));
         let mut now_ns = 5;

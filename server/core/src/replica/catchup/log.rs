@@ -2,18 +2,18 @@
 //! longer has in memory are read from the log if it still has them; otherwise the follower gets a
 //! checkpoint (`transfer`).
 //!
-//! One piece is read at a time. Log and checkpoint reads share a rate limit, to protect client
+//! One chunk is read at a time. Log and checkpoint reads share a rate limit, to protect client
 //! latency. Entries are sent before more are read for the same follower, and one read serves all
-//! followers of all shards that need that piece.
+//! followers of all shards that need that chunk.
 
 use base::directory::orders::{LogPieceOrder, StorageOperation};
 use base::limits::{CATCH_UP_PIECE_BYTES, TRANSFER_PIECE_BYTES};
 use base::machine::io::Output;
 use replication::ids::{Index, ShardId};
-use replication::log::{KeptFor, Lack, LogIdentity, LogReader, Readable};
+use replication::log::{FollowerRetention, LogIdentity, LogReader, Readable, Shortage};
 
 use super::CatchUp;
-use super::{Reading, Target};
+use super::{LogCursor, RemoteReplica};
 use crate::checkpoint::Checkpoints;
 use crate::context::Context;
 use crate::links::Links;
@@ -24,9 +24,10 @@ use crate::store::Store;
 
 impl Replication {
     /// Frees log segments covered by two checkpoints of every shard. Segments that followers need
-    /// are kept up to the configured limit, and without limit after a checkpoint in transfer, whose
-    /// receiver would otherwise need another. On a full disk, client writes take priority. Nothing
-    /// is freed until data that has moved to another core's log is durable there.
+    /// are kept up to the configured limit. There is no limit while a follower that was sent a
+    /// checkpoint needs the entries after it, or it would need another checkpoint. On a full disk,
+    /// client writes take priority. Nothing is freed until data that has moved to another core's
+    /// log is durable there.
     pub(crate) fn release_segments(
         &mut self,
         context: &Context,
@@ -38,45 +39,47 @@ impl Replication {
         }
         let replicas = &self.replicas;
         let Some(log) = &mut store.log else { return };
-        let pinned = replicas.iter().any(|(_, replica)| replica.pins_log());
+        let is_pinned = replicas.iter().any(|(_, replica)| replica.pins_log());
         let bytes_max = match context.config.catch_up_log_bytes {
-            _ if log.lack() == Some(Lack::Space) => 0,
+            _ if log.lack() == Some(Shortage::Space) => 0,
             0 => 0,
-            _ if pinned => u64::MAX,
-            bytes => checkpoints.space.limit_kept(bytes),
+            _ if is_pinned => u64::MAX,
+            bytes => checkpoints.space.cap_retained(bytes),
         };
-        let needed_behind = |shard: ShardId| {
+        let needed_after = |shard: ShardId| {
             let replica = replicas.get(shard.0);
             replica.map_or(Index(u64::MAX), |replica| replica.group.needed_by_members())
         };
-        let kept = KeptFor { needed_behind: &needed_behind, bytes_max };
+        let retention = FollowerRetention { needed_behind: &needed_after, bytes_max };
         let archive = &context.config.archive;
         let awaits_archive = archive.is_on()
-            && log.lack() != Some(Lack::Space)
-            && log.covered_bytes(&|shard| checkpoints.covered(shard))
-                <= checkpoints.space.limit_kept(archive.log_bytes);
+            && log.lack() != Some(Shortage::Space)
+            && log.covered_bytes(&|shard| checkpoints.covered_index(shard))
+                <= checkpoints.space.cap_retained(archive.log_bytes);
         let covered = |shard| match awaits_archive {
-            true => checkpoints.covered(shard).min(checkpoints.archiving.archived(shard)),
-            false => checkpoints.covered(shard),
+            true => checkpoints.covered_index(shard).min(checkpoints.archiving.archived(shard)),
+            false => checkpoints.covered_index(shard),
         };
-        if log.release_segments(&covered, &kept) {
-            self.for_each_replica(|_, shard, replica| lose_entries(context, store, shard, replica));
+        if log.release_segments(&covered, &retention) {
+            self.for_each_replica(|_, shard, replica| {
+                mark_entries_unavailable(context, store, shard, replica)
+            });
         }
     }
 
     /// On each tick, drops the readers of followers that have caught up or stopped asking.
-    pub(crate) fn tend_catch_up(
+    pub(crate) fn drop_idle_readers(
         &mut self,
         context: &Context,
         store: &mut Store,
         checkpoints: &Checkpoints,
     ) {
         let replicas = &self.replicas;
-        let before = self.catch_up.readings.len();
-        self.catch_up.readings.retain(|(shard, node), _| {
+        let count_before = self.catch_up.log_cursors.len();
+        self.catch_up.log_cursors.retain(|(shard, node), _| {
             replicas.get(*shard).is_some_and(|replica| replica.group.reads_for(*node))
         });
-        if self.catch_up.readings.len() < before {
+        if self.catch_up.log_cursors.len() < count_before {
             self.release_segments(context, store, checkpoints);
         }
     }
@@ -84,31 +87,31 @@ impl Replication {
     /// Starts the reads that the rate limit allows.
     pub(crate) fn drive_catch_up(&mut self, context: &mut Context, store: &mut Store) {
         let (now_ns, rate) = (context.now.mono_ns, context.config.catch_up_bytes_per_second);
-        while !self.catch_up.is_idle() && self.catch_up.pace.free_ns() <= now_ns {
-            if let Some(order) = self.catch_up.pieces.pop_front() {
-                self.catch_up.pace.spend(now_ns, rate, TRANSFER_PIECE_BYTES as u64);
-                context.outputs.push(Output::Log(StorageOperation::ReadPiece(order)));
-            } else if !self.read_log(context, store) {
+        while !self.catch_up.is_idle() && self.catch_up.rate_limiter.free_ns() <= now_ns {
+            if let Some(request) = self.catch_up.chunk_reads.pop_front() {
+                self.catch_up.rate_limiter.spend(now_ns, rate, TRANSFER_PIECE_BYTES as u64);
+                context.outputs.push(Output::Log(StorageOperation::ReadPiece(request)));
+            } else if !self.start_log_read(context, store) {
                 break;
             }
         }
     }
 
-    /// Begins to read the piece of the log that comes next; false if there is none.
-    fn read_log(&mut self, context: &mut Context, store: &mut Store) -> bool {
-        while let Some(place) = self.catch_up.next_place() {
+    /// Starts reading the next chunk of the log. Returns false if none is needed.
+    fn start_log_read(&mut self, context: &mut Context, store: &mut Store) -> bool {
+        while let Some(position) = self.catch_up.next_read_position() {
             let Some(log) = &mut store.log else { return false };
-            match log.readable(place.0, place.1) {
+            match log.readable(position.0, position.1) {
                 Readable::Until(end) => {
-                    self.catch_up.read_log_piece(context, store, place, end);
+                    self.catch_up.read_log_chunk(context, store, position, end);
                     return true;
                 }
-                Readable::In(next) => self.for_readings_at(context, place, |_, _, reading| {
-                    reading.reader.enter(next).map_err(|error| error.to_string())
+                Readable::In(next) => self.for_each_reader_at(context, position, |_, _, cursor| {
+                    cursor.reader.enter(next).map_err(|error| error.to_string())
                 }),
                 Readable::End | Readable::Gone => {
-                    self.for_readings_at(context, place, |_, _, reading| {
-                        let next = reading.reader.next().0;
+                    self.for_each_reader_at(context, position, |_, _, cursor| {
+                        let next = cursor.reader.next().0;
                         Err(format!("entry {next} is not in the log any more"))
                     })
                 }
@@ -122,54 +125,60 @@ impl Replication {
         &mut self,
         context: &Context,
         store: &mut Store,
-        order: &LogPieceOrder,
+        request: &LogPieceOrder,
         bytes: Result<Vec<u8>, String>,
     ) {
-        self.catch_up.under_way = None;
+        self.catch_up.read_in_flight = None;
         if let Some(log) = &mut store.log {
             log.hold(None);
         }
-        let LogPieceOrder { segment, offset, end, .. } = *order;
-        self.for_readings_at(context, (segment, offset), |this, (shard, node), reading| {
+        let LogPieceOrder { segment, offset, end, .. } = *request;
+        self.for_each_reader_at(context, (segment, offset), |this, (shard, node), cursor| {
             let bytes = bytes.as_ref().map_err(String::clone)?;
             let Some(replica) = this.replicas.get_mut(shard) else { return Ok(()) };
             let group = &mut replica.group;
-            let entries = reading.reader.take(bytes, end, |index| group.term_of(index));
+            let entries = cursor.reader.take(bytes, end, |index| group.term_of(index));
             let entries = entries.map_err(|error| error.to_string())?;
             if !entries.is_empty() {
-                reading.wanted = false;
+                cursor.is_awaited = false;
                 let payloads = entries.iter().map(|entry| entry.payload.len() as u64);
-                this.catch_up.caught.entry(node).or_default().log_bytes += payloads.sum::<u64>();
+                this.catch_up.stats.entry(node).or_default().log_bytes += payloads.sum::<u64>();
                 group.on_entries_read(node, &entries);
             }
             Ok(())
         });
     }
 
-    /// Calls `act` for each reader waiting at `place`. On error, its follower gets a checkpoint.
-    fn for_readings_at(
+    /// Calls `visit` for each reader waiting at `position`. On error, its follower gets a
+    /// checkpoint.
+    fn for_each_reader_at(
         &mut self,
         context: &Context,
-        place: (u64, u64),
-        mut act: impl FnMut(&mut Self, Target, &mut Reading) -> Result<(), String>,
+        position: (u64, u64),
+        mut visit: impl FnMut(&mut Self, RemoteReplica, &mut LogCursor) -> Result<(), String>,
     ) {
-        let readings = std::mem::take(&mut self.catch_up.readings);
-        for (target, mut reading) in readings {
-            if reading.wanted
-                && reading.reader.wants() == place
-                && let Err(error) = act(self, target, &mut reading)
+        let cursors = std::mem::take(&mut self.catch_up.log_cursors);
+        for (target, mut cursor) in cursors {
+            if cursor.is_awaited
+                && cursor.reader.wants() == position
+                && let Err(error) = visit(self, target, &mut cursor)
             {
-                self.replicas.give_up_reading(context, target, reading.reader.next(), &error);
+                self.replicas.fall_back_to_checkpoint(
+                    context,
+                    target,
+                    cursor.reader.next(),
+                    &error,
+                );
                 continue;
             }
-            self.catch_up.readings.insert(target, reading);
+            self.catch_up.log_cursors.insert(target, cursor);
         }
     }
 }
 
 impl CatchUp {
     /// Positions a log reader for each follower that needs entries from disk.
-    pub(crate) fn note_wanted_entries(
+    pub(crate) fn position_readers(
         &mut self,
         links: &Links,
         context: &Context,
@@ -179,26 +188,27 @@ impl CatchUp {
     ) {
         for (node, next) in replica.group.wanting_entries() {
             let target = (shard.0, node);
-            let known = self.readings.get_mut(&target);
-            if let Some(reading) = known.filter(|reading| reading.reader.next() == next) {
-                reading.wanted = true;
+            let existing = self.log_cursors.get_mut(&target);
+            if let Some(cursor) = existing.filter(|cursor| cursor.reader.next() == next) {
+                cursor.is_awaited = true;
                 continue;
             }
-            self.readings.remove(&target);
+            self.log_cursors.remove(&target);
             if !links.is_linked(node) {
                 continue;
             }
-            let reach = log_reach(context, store, shard).filter(|reach| *reach <= next);
-            let place = store.log.as_ref().and_then(|log| log.place_of(shard, next));
-            let Some(place) = place.filter(|_| reach.is_some()) else {
-                lose_entries(context, store, shard, replica);
+            let first_readable = first_readable_index(context, store, shard)
+                .filter(|first_readable| *first_readable <= next);
+            let position = store.log.as_ref().and_then(|log| log.place_of(shard, next));
+            let Some(position) = position.filter(|_| first_readable.is_some()) else {
+                mark_entries_unavailable(context, store, shard, replica);
                 replica.group.try_again(node);
                 continue;
             };
             let identity = LogIdentity { core: context.id, ..context.node };
             let reader =
-                LogReader::new(identity, &context.config.encryption.keyring, shard, next, place);
-            self.readings.insert(target, Reading { reader, wanted: true });
+                LogReader::new(identity, &context.config.encryption.keyring, shard, next, position);
+            self.log_cursors.insert(target, LogCursor { reader, is_awaited: true });
             tracing::info!(
                 core = context.id,
                 shard = shard.0,
@@ -209,7 +219,7 @@ impl CatchUp {
         }
     }
 
-    fn read_log_piece(
+    fn read_log_chunk(
         &mut self,
         context: &mut Context,
         store: &mut Store,
@@ -218,22 +228,22 @@ impl CatchUp {
     ) {
         let len = (end - offset).min(CATCH_UP_PIECE_BYTES as u64) as usize;
         let (core, directory) = (context.id, context.config.dir.clone());
-        let order = LogPieceOrder { core, segment, offset, len, end, directory };
+        let request = LogPieceOrder { core, segment, offset, len, end, directory };
         if let Some(log) = &mut store.log {
             log.hold(Some(segment));
         }
-        self.under_way = Some((segment, offset));
+        self.read_in_flight = Some((segment, offset));
         let rate = context.config.catch_up_bytes_per_second;
-        self.pace.spend(context.now.mono_ns, rate, len as u64);
-        context.outputs.push(Output::Log(StorageOperation::ReadLog(Box::new(order))));
+        self.rate_limiter.spend(context.now.mono_ns, rate, len as u64);
+        context.outputs.push(Output::Log(StorageOperation::ReadLog(Box::new(request))));
     }
 }
 
 impl Replicas {
-    fn give_up_reading(
+    fn fall_back_to_checkpoint(
         &mut self,
         context: &Context,
-        (shard, node): Target,
+        (shard, node): RemoteReplica,
         next: Index,
         error: &str,
     ) {
@@ -251,7 +261,7 @@ impl Replicas {
 }
 
 /// The shard's first entry that can be read from the log for followers.
-fn log_reach(context: &Context, store: &Store, shard: ShardId) -> Option<Index> {
+fn first_readable_index(context: &Context, store: &Store, shard: ShardId) -> Option<Index> {
     match context.config.catch_up_log_bytes {
         0 => None,
         _ => store.log.as_ref()?.reach(shard, u64::MAX),
@@ -259,18 +269,24 @@ fn log_reach(context: &Context, store: &Store, shard: ShardId) -> Option<Index> 
 }
 
 /// Whether the log has all of the shard's entries after each checkpoint in transfer.
-pub(crate) fn log_follows_sent(
+pub(crate) fn log_covers_transfers(
     context: &Context,
     store: &Store,
     shard: ShardId,
     replica: &Replica,
 ) -> bool {
-    let Some(least) = replica.least_sent() else { return true };
-    log_reach(context, store, shard).is_some_and(|first| first.0 <= least.0 + 1)
+    let Some(min_index) = replica.min_transfer_index() else { return true };
+    first_readable_index(context, store, shard).is_some_and(|first| first.0 <= min_index.0 + 1)
 }
 
 /// Marks the entries that can no longer be read from the log as unavailable to the Raft group.
-fn lose_entries(context: &Context, store: &Store, shard: ShardId, replica: &mut Replica) {
-    let lost = log_reach(context, store, shard).map_or(Index(u64::MAX), |first| Index(first.0 - 1));
-    replica.group.lose(lost);
+fn mark_entries_unavailable(
+    context: &Context,
+    store: &Store,
+    shard: ShardId,
+    replica: &mut Replica,
+) {
+    let last_unavailable = first_readable_index(context, store, shard)
+        .map_or(Index(u64::MAX), |first| Index(first.0 - 1));
+    replica.group.lose(last_unavailable);
 }

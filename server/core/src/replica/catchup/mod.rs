@@ -1,6 +1,6 @@
-//! The catch-up of a follower that lacks more than the leader has in memory, and its state.
+//! Catch-up of a follower that needs entries which the leader no longer has in memory.
 //!
-//! - [`log`]: from the log. [`transfer`], [`receiving`]: by a checkpoint.
+//! - [`log`]: from the log. [`transfer`], [`receiving`]: by a checkpoint (a Raft snapshot).
 //! - [`pace`]: its rate. [`backoff`]: the delay after a failure.
 
 pub mod backoff;
@@ -13,77 +13,80 @@ pub mod transfer;
 use std::collections::{BTreeMap, VecDeque};
 
 use base::directory::orders::PieceOrder;
-use pace::Pace;
+use pace::RateLimiter;
 use replication::checkpoint::encrypted::FileEncryptor;
 use replication::group::NodeId;
 use replication::ids::{Index, ShardId};
 use replication::log::LogReader;
 
-use crate::metrics::groups::Caught;
+use crate::metrics::groups::CatchUpStats;
 
 /// A remote replica: shard and node.
-type Target = (u16, NodeId);
+type RemoteReplica = (u16, NodeId);
 
-struct Reading {
+struct LogCursor {
     reader: LogReader,
     /// The Raft group is waiting for the next entries.
-    wanted: bool,
+    is_awaited: bool,
 }
 
 /// One core's catch-up state.
 #[derive(Default)]
 pub struct CatchUp {
-    pace: Pace,
+    rate_limiter: RateLimiter,
     /// A checkpoint that another node is sending.
-    receiving: Option<Receiving>,
+    receiving: Option<IncomingTransfer>,
     /// The delay after a checkpoint that could not be received.
     backoff: backoff::Backoff,
-    readings: BTreeMap<Target, Reading>,
+    log_cursors: BTreeMap<RemoteReplica, LogCursor>,
     /// Segment and offset of the log read in flight.
-    under_way: Option<(u64, u64)>,
+    read_in_flight: Option<(u64, u64)>,
     /// Checkpoint reads waiting for the rate limit.
-    pieces: VecDeque<Box<PieceOrder>>,
+    chunk_reads: VecDeque<Box<PieceOrder>>,
     /// Statistics per node, since startup.
-    caught: BTreeMap<NodeId, Caught>,
+    stats: BTreeMap<NodeId, CatchUpStats>,
 }
 
 impl CatchUp {
     /// Queues a checkpoint read, replacing any queued for the same shard and node.
-    pub(crate) fn add_piece(&mut self, order: Box<PieceOrder>) {
-        let same =
-            |waiting: &&mut Box<PieceOrder>| (waiting.shard, waiting.to) == (order.shard, order.to);
-        match self.pieces.iter_mut().find(same) {
-            Some(waiting) => *waiting = order,
-            None => self.pieces.push_back(order),
+    pub(crate) fn queue_chunk_read(&mut self, request: Box<PieceOrder>) {
+        let is_same_transfer = |queued: &&mut Box<PieceOrder>| {
+            (queued.shard, queued.to) == (request.shard, request.to)
+        };
+        match self.chunk_reads.iter_mut().find(is_same_transfer) {
+            Some(queued) => *queued = request,
+            None => self.chunk_reads.push_back(request),
         }
     }
 
-    pub fn caught(&self) -> impl Iterator<Item = (NodeId, Caught)> {
-        self.caught.iter().map(|(node, caught)| (*node, *caught))
+    /// The catch-up statistics of each follower.
+    pub fn caught(&self) -> impl Iterator<Item = (NodeId, CatchUpStats)> {
+        self.stats.iter().map(|(node, stats)| (*node, *stats))
     }
 
-    pub(crate) fn note_checkpoint_bytes(&mut self, to: NodeId, bytes: u64) {
-        self.caught.entry(to).or_default().checkpoint_bytes += bytes;
+    pub(crate) fn record_checkpoint_bytes(&mut self, to: NodeId, bytes: u64) {
+        self.stats.entry(to).or_default().checkpoint_bytes += bytes;
     }
 
-    pub(crate) fn note_checkpoint_sent(&mut self, to: NodeId) {
-        self.caught.entry(to).or_default().checkpoints += 1;
+    pub(crate) fn record_checkpoint_sent(&mut self, to: NodeId) {
+        self.stats.entry(to).or_default().checkpoints += 1;
     }
 
     /// The earliest log position that a reader is waiting for.
-    fn next_place(&self) -> Option<(u64, u64)> {
-        let wanted = self.readings.values().filter(|reading| reading.wanted);
-        wanted.map(|reading| reading.reader.wants()).min()
+    fn next_read_position(&self) -> Option<(u64, u64)> {
+        let awaited = self.log_cursors.values().filter(|cursor| cursor.is_awaited);
+        awaited.map(|cursor| cursor.reader.wants()).min()
     }
 
     fn is_idle(&self) -> bool {
-        self.pieces.is_empty()
-            && (self.under_way.is_some() || self.readings.values().all(|reading| !reading.wanted))
+        self.chunk_reads.is_empty()
+            && (self.read_in_flight.is_some()
+                || self.log_cursors.values().all(|cursor| !cursor.is_awaited))
     }
 
     /// When the rate limit allows the next read, if one is pending.
     pub fn next_wake_ns(&self) -> Option<u64> {
-        (!self.is_idle()).then(|| self.pace.free_ns())
+        (!self.is_idle()).then(|| self.rate_limiter.free_ns())
     }
 
     pub(crate) fn is_receiving(&self) -> bool {
@@ -92,22 +95,22 @@ impl CatchUp {
 }
 
 /// An outgoing checkpoint transfer.
-pub struct Sending {
+pub struct OutgoingTransfer {
     to: NodeId,
     index: Index,
     /// The Raft snapshot message, sent once the file has arrived.
-    envelope: Vec<u8>,
+    snapshot_message: Vec<u8>,
     offset: u64,
-    asked_ns: u64,
-    progressed_ns: u64,
+    last_attempt_ns: u64,
+    last_progress_ns: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Create,
     Write,
-    /// Waits for the next piece.
-    Between,
+    /// Waits for the next chunk.
+    AwaitChunk,
     Sync,
     Verify,
     Rename,
@@ -116,19 +119,20 @@ enum Step {
 }
 
 /// An incoming checkpoint transfer. A core runs one at a time, and none while it writes its own.
-pub struct Receiving {
+pub struct IncomingTransfer {
     shard: ShardId,
     from: NodeId,
     index: Index,
     size: u64,
+    /// Distinguishes files that have the same shard, index and size.
     stamp: u64,
     offset: u64,
-    piece: Vec<u8>,
+    chunk: Vec<u8>,
     /// `size` and `offset` refer to the unencrypted file.
     encryptor: FileEncryptor,
     step: Step,
-    heard_ns: u64,
+    last_received_ns: u64,
 }
 
 #[doc(hidden)] // Names of version 0.2.
-pub use self::backoff as patience;
+pub use self::{IncomingTransfer as Receiving, OutgoingTransfer as Sending, backoff as patience};

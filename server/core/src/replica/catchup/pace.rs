@@ -1,35 +1,39 @@
 //! Rate limiter for catch-up reads, in bytes per second. No I/O.
 
 /// Burst window: unused budget expires after this time.
-const KEPT_NS: u64 = 50_000_000;
+const BURST_NS: u64 = 50_000_000;
 
 /// When the next bytes may be read.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Pace {
-    free_ns: u64,
+pub struct RateLimiter {
+    next_read_ns: u64,
 }
 
-impl Pace {
+impl RateLimiter {
+    /// The earliest time at which the next read may start.
     pub fn free_ns(&self) -> u64 {
-        self.free_ns
+        self.next_read_ns
     }
 
     /// Accounts for a read of `bytes`. `rate` is in bytes per second; 0 means unlimited.
     pub fn spend(&mut self, now_ns: u64, rate: u64, bytes: u64) {
         if rate > 0 {
-            let took_ns = u128::from(bytes) * 1_000_000_000 / u128::from(rate);
-            let from_ns = self.free_ns.max(now_ns.saturating_sub(KEPT_NS));
-            self.free_ns = from_ns.saturating_add(took_ns as u64);
+            let cost_ns = u128::from(bytes) * 1_000_000_000 / u128::from(rate);
+            let start_ns = self.next_read_ns.max(now_ns.saturating_sub(BURST_NS));
+            self.next_read_ns = start_ns.saturating_add(cost_ns as u64);
         }
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::RateLimiter as Pace;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     /// Bytes read in the interval by a caller that polls every millisecond.
-    fn read(pace: &mut Pace, from_ms: u64, until_ms: u64, rate: u64) -> u64 {
+    fn read(pace: &mut RateLimiter, from_ms: u64, until_ms: u64, rate: u64) -> u64 {
         let mut bytes = 0;
         for ms in from_ms..until_ms {
             while pace.free_ns() <= ms * 1_000_000 && bytes < 10 * rate {
@@ -41,8 +45,8 @@ mod tests {
     }
 
     #[test]
-    fn no_more_a_second_than_the_rate_and_little_at_once() {
-        let mut pace = Pace::default();
+    fn rate_and_burst_are_limited() {
+        let mut pace = RateLimiter::default();
         let first = read(&mut pace, 1_000, 2_000, 1_000_000);
         assert!((1_000_000..=1_052_000).contains(&first), "{first}");
         let second = read(&mut pace, 2_000, 3_000, 1_000_000);
@@ -52,12 +56,12 @@ mod tests {
         assert!((50_000..=52_000).contains(&rested), "{rested}");
         // One piece that is more than a second's worth.
         pace.spend(200_000_000_000, 1_000, 2_000);
-        assert_eq!(pace.free_ns(), 200_000_000_000 - KEPT_NS + 2_000_000_000);
+        assert_eq!(pace.free_ns(), 200_000_000_000 - BURST_NS + 2_000_000_000);
     }
 
     #[test]
     fn without_a_rate_there_is_no_limit() {
-        let mut pace = Pace::default();
+        let mut pace = RateLimiter::default();
         pace.spend(5, 0, u64::MAX);
         assert_eq!(pace.free_ns(), 0);
     }

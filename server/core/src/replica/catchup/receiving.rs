@@ -1,52 +1,53 @@
-//! Receives a checkpoint from another node. The pieces go to a temporary file, which is read back
-//! and verified in full before it is renamed. A file corrupted on either node is transferred again
-//! after a backoff.
+//! Receives a checkpoint (a shard's Raft snapshot) from another node. The chunks go to a temporary
+//! file, which is read back and verified in full before it is renamed. A file corrupted on either
+//! node is transferred again after a backoff.
 
 use base::directory::orders::{Piece, StorageOperation, VerifyOrder};
 use base::limits::{TRANSFER_SILENCE_NS, TRANSFER_YIELD_NS};
 use base::machine::io::{OsError, Output};
-use replication::buggify::{Point, is_taken};
+use replication::buggify::{Point, takes_rare_path};
 use replication::checkpoint::FileOperation;
 use replication::checkpoint::catalogue::{file_name, temporary_name};
 use replication::checkpoint::encrypted::FileEncryptor;
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use replication::group::NodeId;
 use replication::ids::{Index, ShardId};
 
 use super::CatchUp;
-use super::{Receiving, Step};
+use super::{IncomingTransfer, Step};
 use crate::checkpoint::Checkpoints;
 use crate::context::Context;
 use crate::links::Links;
-use crate::mesh::kinds::{DAMAGED, NAMED, PROGRESS};
+use crate::mesh::kinds::{TRANSFER_CORRUPT, TRANSFER_DONE, TRANSFER_PROGRESS};
 use crate::replica::Replication;
 use crate::replica::shard::Replica;
 use crate::store::Store;
 
 impl Replication {
-    pub(crate) fn on_piece(
+    pub(crate) fn on_checkpoint_chunk(
         &mut self,
         context: &mut Context,
         checkpoints: &Checkpoints,
         from: NodeId,
         shard: ShardId,
         (index, offset): (Index, u64),
-        piece: Piece,
+        chunk: Piece,
     ) {
-        let Piece { size, stamp, bytes: piece } = piece;
+        let Piece { size, stamp, bytes: chunk } = chunk;
         let Some(applied) = self.replicas.get(shard.0).map(|replica| replica.applied) else {
             return;
         };
-        // If this node has the checkpoint or is past it, the Raft message will establish that.
-        let further = applied >= index;
-        let is_said = further && !is_planted(Fault::FurtherUnsaid);
-        if checkpoints.has(shard.0, index) || is_said {
-            return say_progress(&mut self.links, from, shard, index, NAMED);
+        // No file is needed if this node has the checkpoint or is past it. Reporting completion
+        // makes the sender continue with the Raft snapshot message.
+        let is_applied = applied >= index;
+        let reports_done = is_applied && !is_injected(Fault::FurtherUnsaid);
+        if checkpoints.has(shard.0, index) || reports_done {
+            return send_progress(&mut self.links, from, shard, index, TRANSFER_DONE);
         }
-        let whole = size.is_multiple_of(4096) && piece.len().is_multiple_of(4096);
-        let end = offset.checked_add(piece.len() as u64);
-        let fits = whole && !piece.is_empty() && end.is_some_and(|end| end <= size);
-        if !fits || further || self.replicas.executes(shard.0) {
+        let is_aligned = size.is_multiple_of(4096) && chunk.len().is_multiple_of(4096);
+        let end = offset.checked_add(chunk.len() as u64);
+        let is_valid = is_aligned && !chunk.is_empty() && end.is_some_and(|end| end <= size);
+        if !is_valid || is_applied || self.replicas.is_executing(shard.0) {
             return;
         }
         let now_ns = context.now.mono_ns;
@@ -54,38 +55,38 @@ impl Replication {
             // The directory is busy, or the backoff is running. The sender will retry.
             None if checkpoints.uses_directory() || self.catch_up.backoff.waits(now_ns) => {}
             None if offset == 0 => {
-                let first = Piece { size, stamp, bytes: piece };
-                self.catch_up.begin_receiving(context, from, shard, index, first);
+                let first_chunk = Piece { size, stamp, bytes: chunk };
+                self.catch_up.begin_receiving(context, from, shard, index, first_chunk);
             }
-            None if is_planted(Fault::RestartUnsaid) => {}
-            // The earlier pieces were lost in a restart.
-            None => say_progress(&mut self.links, from, shard, index, 0),
+            None if is_injected(Fault::RestartUnsaid) => {}
+            // The earlier chunks were lost in a restart.
+            None => send_progress(&mut self.links, from, shard, index, 0),
             Some(receiving)
                 // Files from two nodes can match in shard and index and still differ in content.
                 if (receiving.shard, receiving.index) == (shard, index)
                     && ((receiving.from, receiving.size, receiving.stamp) == (from, size, stamp)
-                        || is_planted(Fault::PiecesMixed))
-                    && receiving.step == Step::Between =>
+                        || is_injected(Fault::PiecesMixed))
+                    && receiving.step == Step::AwaitChunk =>
             {
-                receiving.heard_ns = now_ns;
+                receiving.last_received_ns = now_ns;
                 if offset != receiving.offset {
                     let offset = receiving.offset;
-                    return say_progress(&mut self.links, from, shard, index, offset);
+                    return send_progress(&mut self.links, from, shard, index, offset);
                 }
-                receiving.piece = piece;
+                receiving.chunk = chunk;
                 receiving.step = Step::Write;
-                self.catch_up.push_receiving(context, );
+                self.catch_up.submit_receive_step(context, );
             }
             // A different checkpoint is arriving: remove the partial file first. An active transfer
             // never yields to another shard's, or neither would finish.
             Some(receiving)
-                if receiving.step == Step::Between
-                    && !is_planted(Fault::FirstReceivedKept)
+                if receiving.step == Step::AwaitChunk
+                    && !is_injected(Fault::FirstReceivedKept)
                     && (receiving.shard == shard
-                        || now_ns > receiving.heard_ns + TRANSFER_YIELD_NS) =>
+                        || now_ns > receiving.last_received_ns + TRANSFER_YIELD_NS) =>
             {
                 receiving.step = Step::Remove;
-                self.catch_up.push_receiving(context, );
+                self.catch_up.submit_receive_step(context, );
             }
             Some(_) => {}
         }
@@ -96,23 +97,23 @@ impl Replication {
         context: &mut Context,
         store: &mut Store,
         checkpoints: &mut Checkpoints,
-        order: &VerifyOrder,
+        request: &VerifyOrder,
         result: Result<(), String>,
     ) {
-        match order.is_received {
+        match request.is_received {
             true => self.on_received_verified(context, checkpoints, result),
             false
-                if checkpoints.on_newest_read(
+                if checkpoints.on_newest_verified(
                     context,
                     store,
-                    (order.shard, order.index),
+                    (request.shard, request.index),
                     &result,
                 ) => {}
             false => self.replicas.on_sent_verified(
                 context,
                 checkpoints,
-                order.shard,
-                order.index,
+                request.shard,
+                request.index,
                 result,
             ),
         }
@@ -125,24 +126,24 @@ impl Replication {
         result: Result<(), String>,
     ) {
         let Err(error) = result else {
-            return self.on_receiving_done(context, checkpoints, Ok(()));
+            return self.on_receive_io_done(context, checkpoints, Ok(()));
         };
         let Some(receiving) = &mut self.catch_up.receiving else { return };
         receiving.step = Step::Remove;
-        let Receiving { shard, from, index, .. } = *receiving;
-        let retry_s = self.catch_up.lose_received(context, checkpoints);
+        let IncomingTransfer { shard, from, index, .. } = *receiving;
+        let retry_s = self.catch_up.record_receive_failure(context, checkpoints);
         tracing::error!(
             core = context.id,
             shard = shard.0,
             node = from.0,
             "received a corrupt checkpoint: {error}; retrying in {retry_s} s"
         );
-        self.catch_up.push_receiving(context);
-        say_progress(&mut self.links, from, shard, index, DAMAGED);
+        self.catch_up.submit_receive_step(context);
+        send_progress(&mut self.links, from, shard, index, TRANSFER_CORRUPT);
     }
 
     /// Handles the completion of a file operation on the incoming checkpoint.
-    pub(crate) fn on_receiving_done(
+    pub(crate) fn on_receive_io_done(
         &mut self,
         context: &mut Context,
         checkpoints: &mut Checkpoints,
@@ -154,36 +155,38 @@ impl Replication {
         {
             receiving.step = Step::Remove;
             let (shard, node) = (receiving.shard.0, receiving.from.0);
-            let (core, retry_s) = (context.id, self.catch_up.lose_received(context, checkpoints));
+            let (core, retry_s) =
+                (context.id, self.catch_up.record_receive_failure(context, checkpoints));
             tracing::error!(
                 core,
                 shard,
                 node,
-                "cannot write a received checkpoint: {error:?}; retrying in {retry_s} s"
+                "cannot write a received checkpoint: {error:?}; retrying in {retry_s} s. Check the \
+                 disk"
             );
-            return self.catch_up.push_receiving(context);
+            return self.catch_up.submit_receive_step(context);
         }
-        let Receiving { shard, from, index, size, .. } = *receiving;
+        let IncomingTransfer { shard, from, index, size, .. } = *receiving;
         receiving.step = match receiving.step {
             Step::Create => Step::Write,
             Step::Write => {
-                receiving.offset += std::mem::take(&mut receiving.piece).len() as u64;
-                if receiving.offset == size { Step::Sync } else { Step::Between }
+                receiving.offset += std::mem::take(&mut receiving.chunk).len() as u64;
+                if receiving.offset == size { Step::Sync } else { Step::AwaitChunk }
             }
             Step::Sync
-                if is_planted(Fault::ReceivedUnchecked) || is_planted(Fault::PiecesMixed) =>
+                if is_injected(Fault::ReceivedUnchecked) || is_injected(Fault::PiecesMixed) =>
             {
                 Step::Rename
             }
             Step::Sync => Step::Verify,
             Step::Verify => Step::Rename,
             Step::Rename => Step::SyncDirectory,
-            Step::Between => Step::Between,
+            Step::AwaitChunk => Step::AwaitChunk,
             Step::SyncDirectory => {
                 checkpoints.add_received(shard.0, index, receiving.encryptor.written_bytes());
                 self.catch_up.receiving = None;
                 self.catch_up.backoff.on_received();
-                return say_progress(&mut self.links, from, shard, index, NAMED);
+                return send_progress(&mut self.links, from, shard, index, TRANSFER_DONE);
             }
             Step::Remove => {
                 self.catch_up.receiving = None;
@@ -191,16 +194,16 @@ impl Replication {
             }
         };
         let (step, offset) = (receiving.step, receiving.offset);
-        if step == Step::Between {
-            return say_progress(&mut self.links, from, shard, index, offset);
+        if step == Step::AwaitChunk {
+            return send_progress(&mut self.links, from, shard, index, offset);
         }
-        self.catch_up.push_receiving(context);
+        self.catch_up.submit_receive_step(context);
     }
 }
 
 impl CatchUp {
     /// On each tick, aborts an incoming transfer that has stalled.
-    pub(crate) fn tend_receiving(
+    pub(crate) fn check_incoming_transfer(
         &mut self,
         context: &mut Context,
         shard: ShardId,
@@ -208,17 +211,17 @@ impl CatchUp {
     ) {
         let (leader, now_ns) = (replica.group.leader(), context.now.mono_ns);
         if let Some(receiving) = &mut self.receiving
-            && receiving.step == Step::Between
+            && receiving.step == Step::AwaitChunk
         {
             // A former leader stops sending, and the group may be waiting for this node.
-            let abandoned = receiving.shard == shard
+            let is_abandoned = receiving.shard == shard
                 && receiving.from.0 != context.node.node
                 && leader.is_some_and(|leader| leader != receiving.from)
-                && !is_planted(Fault::AbandonedAwaited);
-            let silent = now_ns > receiving.heard_ns + TRANSFER_SILENCE_NS;
-            if abandoned || silent || is_taken(Point::ReceivingGivenUp) {
+                && !is_injected(Fault::AbandonedAwaited);
+            let has_timed_out = now_ns > receiving.last_received_ns + TRANSFER_SILENCE_NS;
+            if is_abandoned || has_timed_out || takes_rare_path(Point::ReceivingGivenUp) {
                 receiving.step = Step::Remove;
-                self.push_receiving(context);
+                self.submit_receive_step(context);
             }
         }
     }
@@ -229,34 +232,34 @@ impl CatchUp {
         from: NodeId,
         shard: ShardId,
         index: Index,
-        first: Piece,
+        first_chunk: Piece,
     ) {
-        let Piece { size, stamp, bytes: piece } = first;
-        self.receiving = Some(Receiving {
+        let Piece { size, stamp, bytes: chunk } = first_chunk;
+        self.receiving = Some(IncomingTransfer {
             shard,
             from,
             index,
             size,
             stamp,
             offset: 0,
-            piece,
+            chunk,
             encryptor: FileEncryptor::new(&context.config.encryption.keyring),
             step: Step::Create,
-            heard_ns: context.now.mono_ns,
+            last_received_ns: context.now.mono_ns,
         });
-        self.push_receiving(context);
+        self.submit_receive_step(context);
     }
 
-    /// Begins the operation of the present step.
-    fn push_receiving(&mut self, context: &mut Context) {
+    /// Submits the file operation of the current step.
+    fn submit_receive_step(&mut self, context: &mut Context) {
         let Some(receiving) = &mut self.receiving else { return };
-        let Receiving { shard, index, offset, .. } = *receiving;
+        let IncomingTransfer { shard, index, offset, .. } = *receiving;
         let operation = match receiving.step {
-            Step::Between => return,
+            Step::AwaitChunk => return,
             Step::Create => FileOperation::Create { name: temporary_name(shard, index) },
             Step::Write => {
-                let ends = offset + receiving.piece.len() as u64 == receiving.size;
-                let (offset, buffer) = receiving.encryptor.write(&receiving.piece, ends);
+                let is_last = offset + receiving.chunk.len() as u64 == receiving.size;
+                let (offset, buffer) = receiving.encryptor.write(&receiving.chunk, is_last);
                 FileOperation::Write { offset, buffer }
             }
             Step::Sync => FileOperation::Sync,
@@ -272,15 +275,15 @@ impl CatchUp {
     }
 
     /// Records a failed transfer. Returns the backoff in seconds.
-    fn lose_received(&mut self, context: &Context, checkpoints: &mut Checkpoints) -> u64 {
+    fn record_receive_failure(&mut self, context: &Context, checkpoints: &mut Checkpoints) -> u64 {
         checkpoints.stats.failed += 1;
         self.backoff.on_failed(context.now.mono_ns) / 1_000_000_000
     }
 }
 
-fn say_progress(links: &mut Links, to: NodeId, shard: ShardId, index: Index, offset: u64) {
+fn send_progress(links: &mut Links, to: NodeId, shard: ShardId, index: Index, offset: u64) {
     let mut message = index.0.to_le_bytes().to_vec();
     message.extend_from_slice(&offset.to_le_bytes());
-    message.push(PROGRESS);
+    message.push(TRANSFER_PROGRESS);
     links.send(to, shard, &message);
 }

@@ -1,131 +1,86 @@
-//! Sends a checkpoint to a lagging follower. Each piece is sent after the follower has written the
-//! previous one ([`super::receiving`]). The Raft snapshot message comes last.
+//! Sends a checkpoint (a shard's Raft snapshot) to a lagging follower. Each chunk is sent after the
+//! follower has written the previous one ([`super::receiving`]). The Raft snapshot message comes
+//! last.
 
 use base::directory::orders::{Piece, PieceOrder};
 use base::limits::{RESIGN_AFTER_TIMEOUTS, TRANSFER_RETRY_NS, TRANSFER_SILENCE_NS};
-use replication::buggify::{Point, is_taken};
+use replication::buggify::{Point, takes_rare_path};
 use replication::checkpoint::catalogue::file_name;
-use replication::fault::{Fault, is_planted};
-use replication::group::fetch::CatchUpWay;
-use replication::group::{Base, NodeId, Role};
+use replication::fault::{Fault, is_injected};
+use replication::group::fetch::CatchUpSource;
+use replication::group::{NodeId, Role, SnapshotMeta};
 use replication::ids::{Index, ShardId};
 
 use super::CatchUp;
-use super::Sending;
+use super::OutgoingTransfer;
 use crate::checkpoint::Checkpoints;
 use crate::context::Context;
 use crate::mesh::kinds::{
-    ANNOUNCEMENT, CLIENTS, CORE_PORTS, CUT, DAMAGED, FITNESS, FLOOR, FULL, HAND_OVER, HEALTH, JOIN,
-    MOVED, NAMED, OF_GROUP, PIECE, PROGRESS, REMOVED, REPLICA_PORT, REPORTS, ROSTER, SCRIPTS,
-    SEARCH_REQUEST, SEARCH_RESULT, SETTINGS, SPLIT, STALL_WARNING, SYSTEM_PIECE, SYSTEM_REPORT,
-    TLS_PORT,
+    CHECKPOINT_CHUNK, OF_GROUP, TRANSFER_CORRUPT, TRANSFER_DONE, TRANSFER_PROGRESS,
 };
 use crate::replica::Replication;
-use crate::replica::alignment::on_floor_message;
 use crate::replica::replicas::Replicas;
 use crate::replica::shard::Replica;
 use crate::store::Store;
 
 impl Replica {
     /// The lowest index of any checkpoint in transfer.
-    pub(crate) fn least_sent(&self) -> Option<Index> {
-        self.sending.iter().map(|sending| sending.index).min()
+    pub(crate) fn min_transfer_index(&self) -> Option<Index> {
+        self.transfers.iter().map(|transfer| transfer.index).min()
     }
 
     /// Whether a follower was sent a checkpoint and still needs the log after it.
     pub(crate) fn pins_log(&self) -> bool {
-        !self.pins.is_empty()
+        !self.log_pinned_by.is_empty()
     }
 }
 
 impl Replication {
-    /// Dispatches a peer message that is not a Raft message.
+    /// Decodes a chunk of a checkpoint, or its acknowledgement.
     pub(crate) fn on_transfer_message(
         &mut self,
         context: &mut Context,
-        store: &mut Store,
         checkpoints: &Checkpoints,
-        from: NodeId,
-        shard: ShardId,
-        message: &[u8],
+        (from, shard): (NodeId, ShardId),
+        kind: u8,
+        body: &[u8],
     ) {
-        let Some((kind, body)) = message.split_last() else { return };
-        if message == [REMOVED] {
-            return self.membership.on_removed(context);
-        }
-        if matches!(*kind, FULL | FITNESS) {
-            return self.membership.on_fitness(context, from, message);
-        }
-        if *kind == ROSTER {
-            return self.on_gossip(context, body);
-        }
-        if *kind == JOIN {
-            return self.on_join_passed_on(context, store, body);
-        }
-        if *kind == MOVED {
-            return self.on_move_passed_on(context, store, body);
-        }
-        if *kind == CLIENTS {
-            return self.on_endpoint(context, from, body);
-        }
-        if *kind == ANNOUNCEMENT {
-            return self.on_announcement(context, from, body);
-        }
-        if *kind == FLOOR {
-            let Replication { links, replicas, .. } = self;
-            return on_floor_message(links, replicas, context, (from, shard), body);
-        }
-        if matches!(*kind, SYSTEM_REPORT..=SYSTEM_PIECE | SETTINGS | SCRIPTS) {
-            return self.system.on_system_message(&mut self.settings, context, from, *kind, body);
-        }
-        if *kind == crate::mesh::kinds::EVENTS {
-            return self.events.on_message(context, from, body);
-        }
-        if matches!(*kind, REPORTS..=CUT | SEARCH_REQUEST | SEARCH_RESULT) {
-            return self.on_spread_message(context, (from, shard), *kind, body);
-        }
-        if *kind == SPLIT {
-            return self.membership.on_split_answer(from, body);
-        }
-        if matches!(*kind, TLS_PORT | REPLICA_PORT) {
-            return self.membership.on_port(context, from, *kind, body);
-        }
-        if *kind == CORE_PORTS {
-            return self.membership.on_core_ports(context, from, body);
-        }
-        if *kind == HAND_OVER {
-            return self.on_hand_over_asked(context, (body == [1]).then_some(from));
-        }
         let number = |at: usize| body.get(at..at + 8)?.try_into().ok().map(u64::from_le_bytes);
-        match (*kind, number(0), number(8), number(16).zip(number(24))) {
-            (PIECE, Some(index), Some(size), Some((stamp, offset))) => {
-                let piece = Piece { size, stamp, bytes: body[32..].to_vec() };
-                self.on_piece(context, checkpoints, from, shard, (Index(index), offset), piece);
+        match (kind, number(0), number(8), number(16).zip(number(24))) {
+            (CHECKPOINT_CHUNK, Some(index), Some(size), Some((stamp, offset))) => {
+                let chunk = Piece { size, stamp, bytes: body[32..].to_vec() };
+                self.on_checkpoint_chunk(
+                    context,
+                    checkpoints,
+                    from,
+                    shard,
+                    (Index(index), offset),
+                    chunk,
+                );
             }
-            (HEALTH, ..) => self.membership.health.on_report(from, body),
-            (STALL_WARNING, ..) => self.stall_warnings.on_received(context, from, shard),
-            (PROGRESS, Some(index), Some(offset), _) => {
-                self.on_progress(context, from, shard, Index(index), offset);
+            (TRANSFER_PROGRESS, Some(index), Some(offset), _) => {
+                self.on_transfer_progress(context, from, shard, Index(index), offset);
             }
             _ => context.stats.group_messages_unknown += 1,
         }
     }
 
-    pub(crate) fn on_piece_read(
+    pub(crate) fn on_chunk_read(
         &mut self,
         context: &mut Context,
-        order: &PieceOrder,
-        piece: Result<Piece, String>,
+        request: &PieceOrder,
+        chunk: Result<Piece, String>,
     ) {
-        let PieceOrder { shard, index, to, offset, .. } = *order;
+        let PieceOrder { shard, index, to, offset, .. } = *request;
         let Some(replica) = self.replicas.get_mut(shard.0) else { return };
-        let current = |s: &&mut Sending| (s.to, s.index, s.offset) == (to, index, offset);
-        if replica.sending.iter_mut().find(current).is_none() {
+        let is_current =
+            |s: &&mut OutgoingTransfer| (s.to, s.index, s.offset) == (to, index, offset);
+        if replica.transfers.iter_mut().find(is_current).is_none() {
             return;
         }
-        match piece {
+        match chunk {
             Ok(Piece { size, stamp, mut bytes }) => {
-                if is_taken(Point::PieceRotten)
+                if takes_rare_path(Point::PieceRotten)
                     && let Some(byte) = bytes.last_mut()
                 {
                     *byte ^= 1;
@@ -135,9 +90,9 @@ impl Replication {
                     message.extend_from_slice(&number.to_le_bytes());
                 }
                 message.extend_from_slice(&bytes);
-                message.push(PIECE);
-                self.catch_up.note_checkpoint_bytes(to, bytes.len() as u64);
-                if !is_taken(Point::PieceLost) {
+                message.push(CHECKPOINT_CHUNK);
+                self.catch_up.record_checkpoint_bytes(to, bytes.len() as u64);
+                if !takes_rare_path(Point::PieceLost) {
                     self.links.send(to, shard, &message);
                 }
             }
@@ -148,14 +103,14 @@ impl Replication {
                     core,
                     shard = shard_number,
                     node,
-                    "cannot read a checkpoint for a follower: {error}"
+                    "cannot read a checkpoint for a follower: {error}. Check the disk"
                 );
                 context.verify_checkpoint(shard, index, false);
             }
         }
     }
 
-    fn on_progress(
+    fn on_transfer_progress(
         &mut self,
         context: &mut Context,
         from: NodeId,
@@ -165,35 +120,37 @@ impl Replication {
     ) {
         let now_ns = context.now.mono_ns;
         let Some(replica) = self.replicas.get_mut(shard.0) else { return };
-        let current = |sending: &Sending| sending.to == from && sending.index == index;
-        let Some(place) = replica.sending.iter().position(current) else { return };
-        if offset == NAMED {
-            let mut sending = replica.sending.swap_remove(place);
+        let is_current =
+            |transfer: &OutgoingTransfer| transfer.to == from && transfer.index == index;
+        let Some(position) = replica.transfers.iter().position(is_current) else { return };
+        if offset == TRANSFER_DONE {
+            let mut transfer = replica.transfers.swap_remove(position);
             replica.group.on_checkpoint_sent(from, true);
-            sending.envelope.push(OF_GROUP);
-            self.links.send(from, shard, &sending.envelope);
+            transfer.snapshot_message.push(OF_GROUP);
+            self.links.send(from, shard, &transfer.snapshot_message);
             return;
         }
-        if offset == DAMAGED {
+        if offset == TRANSFER_CORRUPT {
             // The checkpoint is resent, unless verification finds the local file corrupt.
-            replica.sending.swap_remove(place);
+            replica.transfers.swap_remove(position);
             replica.group.on_checkpoint_sent(from, false);
             return context.verify_checkpoint(shard, index, false);
         }
         // The offset advances, or returns to zero if the receiver had to start over.
-        if offset == replica.sending[place].offset {
+        if offset == replica.transfers[position].offset {
             return;
         }
-        let mut sending = replica.sending.swap_remove(place);
-        (sending.offset, sending.asked_ns, sending.progressed_ns) = (offset, now_ns, now_ns);
-        self.catch_up.read_piece(context, shard, &sending);
+        let mut transfer = replica.transfers.swap_remove(position);
+        (transfer.offset, transfer.last_attempt_ns, transfer.last_progress_ns) =
+            (offset, now_ns, now_ns);
+        self.catch_up.read_chunk(context, shard, &transfer);
         if let Some(replica) = self.replicas.get_mut(shard.0) {
-            replica.sending.push(sending);
+            replica.transfers.push(transfer);
         }
     }
 
-    /// On each tick, resends lost pieces and aborts stalled transfers.
-    pub(crate) fn tend_transfers(
+    /// On each tick, resends lost chunks and aborts stalled transfers.
+    pub(crate) fn check_transfers(
         &mut self,
         context: &mut Context,
         store: &Store,
@@ -204,30 +161,30 @@ impl Replication {
         let now_ns = context.now.mono_ns;
         resign_if_stuck(context, store, checkpoints, shard, replica);
         // A group that has lost leadership no longer tracks which followers need a checkpoint.
-        let unserved = is_planted(Fault::SendsOnlyServing) && !replica.executes();
+        let unserved = is_injected(Fault::SendsOnlyServing) && !replica.is_executing();
         if replica.group.role() != Role::Leader || unserved {
-            replica.sending.clear();
+            replica.transfers.clear();
         }
-        let mut kept = Vec::new();
-        for mut sending in std::mem::take(&mut replica.sending) {
-            let silent = now_ns > sending.progressed_ns + TRANSFER_SILENCE_NS;
-            if silent || is_taken(Point::SendingGivenUp) {
-                replica.group.on_checkpoint_sent(sending.to, false);
+        let mut active = Vec::new();
+        for mut transfer in std::mem::take(&mut replica.transfers) {
+            let has_timed_out = now_ns > transfer.last_progress_ns + TRANSFER_SILENCE_NS;
+            if has_timed_out || takes_rare_path(Point::SendingGivenUp) {
+                replica.group.on_checkpoint_sent(transfer.to, false);
                 continue;
             }
-            if now_ns > sending.asked_ns + TRANSFER_RETRY_NS {
-                sending.asked_ns = now_ns;
-                self.catch_up.read_piece(context, shard, &sending);
+            if now_ns > transfer.last_attempt_ns + TRANSFER_RETRY_NS {
+                transfer.last_attempt_ns = now_ns;
+                self.catch_up.read_chunk(context, shard, &transfer);
             }
-            kept.push(sending);
+            active.push(transfer);
         }
-        replica.sending = kept;
+        replica.transfers = active;
         let (group, links) = (&replica.group, &self.links);
-        replica.pins.retain(|node| {
-            let lacks_much = group.catch_up_way(*node) >= CatchUpWay::Log;
-            group.role() == Role::Leader && links.is_linked(*node) && lacks_much
+        replica.log_pinned_by.retain(|node| {
+            let is_far_behind = group.catch_up_way(*node) >= CatchUpSource::Log;
+            group.role() == Role::Leader && links.is_linked(*node) && is_far_behind
         });
-        self.catch_up.tend_receiving(context, shard, replica);
+        self.catch_up.check_incoming_transfer(context, shard, replica);
     }
 }
 
@@ -242,14 +199,20 @@ impl CatchUp {
         envelope: Vec<u8>,
     ) {
         let now_ns = context.now.mono_ns;
-        replica.sending.retain(|sending| sending.to != to);
-        let sending =
-            Sending { to, index, envelope, offset: 0, asked_ns: now_ns, progressed_ns: now_ns };
-        self.read_piece(context, shard, &sending);
-        replica.sending.push(sending);
-        replica.pins.retain(|node| *node != to);
-        replica.pins.push(to);
-        self.note_checkpoint_sent(to);
+        replica.transfers.retain(|transfer| transfer.to != to);
+        let transfer = OutgoingTransfer {
+            to,
+            index,
+            snapshot_message: envelope,
+            offset: 0,
+            last_attempt_ns: now_ns,
+            last_progress_ns: now_ns,
+        };
+        self.read_chunk(context, shard, &transfer);
+        replica.transfers.push(transfer);
+        replica.log_pinned_by.retain(|node| *node != to);
+        replica.log_pinned_by.push(to);
+        self.record_checkpoint_sent(to);
         tracing::info!(
             core = context.id,
             shard = shard.0,
@@ -258,22 +221,22 @@ impl CatchUp {
         );
     }
 
-    /// Queues the read of the next piece, subject to the rate limit.
-    fn read_piece(&mut self, context: &Context, shard: ShardId, sending: &Sending) {
-        let Sending { to, index, offset, .. } = *sending;
+    /// Queues the read of the next chunk, subject to the rate limit.
+    fn read_chunk(&mut self, context: &Context, shard: ShardId, transfer: &OutgoingTransfer) {
+        let OutgoingTransfer { to, index, offset, .. } = *transfer;
         let (name, directory) = (file_name(shard, index), context.config.dir.clone());
         let keyring = context.config.encryption.keyring.clone();
-        let order = Box::new(PieceOrder { shard, index, to, offset, name, directory, keyring });
-        self.add_piece(order);
+        let request = Box::new(PieceOrder { shard, index, to, offset, name, directory, keyring });
+        self.queue_chunk_read(request);
     }
 }
 
 impl Replicas {
     /// Offers a completed checkpoint to the shard's Raft group.
-    pub(crate) fn note_checkpoint(&mut self, shard: u16, base: Base) {
+    pub(crate) fn on_checkpoint_written(&mut self, shard: u16, checkpoint: SnapshotMeta) {
         if let Some(replica) = self.get_mut(shard) {
-            replica.group.offer(base.clone());
-            replica.offered = Some(base);
+            replica.group.offer(checkpoint.clone());
+            replica.offered_checkpoint = Some(checkpoint);
         }
     }
 
@@ -295,7 +258,8 @@ impl Replicas {
             return tracing::error!(
                 core,
                 shard = shard.0,
-                "transfer of the checkpoint at entry {entry} failed, but the local file is valid"
+                "transfer of the checkpoint at entry {entry} failed, but the local file is valid. \
+                 Check the follower's log"
             );
         };
         tracing::error!(
@@ -305,9 +269,9 @@ impl Replicas {
         );
         if let Some(replica) = self.get_mut(shard.0) {
             replica.group.withdraw(index);
-            replica.offered.take_if(|base| base.index == entry);
-            for sending in replica.sending.extract_if(.., |sending| sending.index == index) {
-                replica.group.on_checkpoint_sent(sending.to, false);
+            replica.offered_checkpoint.take_if(|checkpoint| checkpoint.index == entry);
+            for transfer in replica.transfers.extract_if(.., |transfer| transfer.index == index) {
+                replica.group.on_checkpoint_sent(transfer.to, false);
             }
         }
         checkpoints.distrust(shard, index);
@@ -315,23 +279,23 @@ impl Replicas {
 }
 
 /// Requests a new checkpoint if a follower needs one and the newest is unsuitable.
-pub(crate) fn offer_checkpoint(
+pub(crate) fn ensure_checkpoint(
     context: &Context,
     checkpoints: &mut Checkpoints,
     shard: ShardId,
     replica: &mut Replica,
 ) {
-    let wanting: Vec<NodeId> = replica.group.wanting_checkpoint().collect();
-    let first = replica.group.first();
+    let followers: Vec<NodeId> = replica.group.wanting_checkpoint().collect();
+    let first_index = replica.group.first();
     // A new node cannot use a checkpoint that does not list it as a member.
-    let fits = |base: &Base| {
-        base.index + 1 >= first.0
-            && base.index >= replica.group.checkpoint_index_min().0
-            && wanting.iter().all(|node| base.members.contains(*node))
+    let is_usable = |checkpoint: &SnapshotMeta| {
+        checkpoint.index + 1 >= first_index.0
+            && checkpoint.index >= replica.group.checkpoint_index_min().0
+            && followers.iter().all(|node| checkpoint.members.contains(*node))
     };
-    if !wanting.is_empty() && !replica.offered.as_ref().is_some_and(fits) {
-        replica.checkpoint_lacked_ns.get_or_insert(context.now.mono_ns);
-        checkpoints.ask_checkpoint_of(shard.0);
+    if !followers.is_empty() && !replica.offered_checkpoint.as_ref().is_some_and(is_usable) {
+        replica.checkpoint_needed_ns.get_or_insert(context.now.mono_ns);
+        checkpoints.request_checkpoint(shard.0);
     }
 }
 
@@ -345,25 +309,27 @@ fn resign_if_stuck(
     shard: ShardId,
     replica: &mut Replica,
 ) {
-    let Some(lacked_ns) = replica.checkpoint_lacked_ns else { return };
+    let Some(needed_since_ns) = replica.checkpoint_needed_ns else { return };
     let group = &replica.group;
-    let waits = replica.executes() && group.committed() < group.last();
-    let fits = |base: &Base| base.index + 1 >= group.first().0;
-    let is_there = replica.offered.as_ref().is_some_and(fits) || !replica.sending.is_empty();
-    let comes = checkpoints.will_have(shard, store.release.point(shard));
-    if !waits || is_there || comes || group.would_commit(&group.members().voters) {
-        replica.checkpoint_lacked_ns = None;
+    let has_uncommitted = replica.is_executing() && group.committed() < group.last();
+    let is_usable = |checkpoint: &SnapshotMeta| checkpoint.index + 1 >= group.first().0;
+    let is_available =
+        replica.offered_checkpoint.as_ref().is_some_and(is_usable) || !replica.transfers.is_empty();
+    let is_pending = checkpoints.is_in_progress_by(shard, store.release.point(shard));
+    if !has_uncommitted || is_available || is_pending || group.would_commit(&group.members().voters)
+    {
+        replica.checkpoint_needed_ns = None;
         return;
     }
     let wait_ns_max = RESIGN_AFTER_TIMEOUTS * context.config.election_timeout_ns();
-    if context.now.mono_ns > lacked_ns + wait_ns_max && !is_planted(Fault::RemovesAnyway) {
+    if context.now.mono_ns > needed_since_ns + wait_ns_max && !is_injected(Fault::RemovesAnyway) {
         tracing::warn!(
             core = context.id,
             shard = shard.0,
             "stepping down to checkpoint committed state: a follower needs a checkpoint to \
              restore the quorum"
         );
-        replica.checkpoint_lacked_ns = None;
+        replica.checkpoint_needed_ns = None;
         replica.group.resign();
     }
 }

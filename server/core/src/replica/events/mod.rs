@@ -11,7 +11,7 @@ mod state;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use history::{Batch, EVENTS_PER_KIND_MAX};
+use history::{EVENTS_PER_KIND_MAX, EventBatch};
 use replication::group::NodeId;
 use state::ClusterState;
 
@@ -22,23 +22,23 @@ use crate::mesh::message::Message;
 #[derive(Default)]
 pub struct EventRecorder {
     /// This node's events that the history lacks.
-    own: Batch,
+    local_pending: EventBatch,
     next_send_ns: u64,
 
     // On the leader.
-    received: BTreeMap<NodeId, Batch>,
-    /// Waits until shard 0 is on this core.
+    received: BTreeMap<NodeId, EventBatch>,
+    /// The latest observation, kept until it can be written: shard 0 may be lent to another core.
     observed: Option<ClusterState>,
     next_observation_ns: u64,
     /// The nodes that were silent at the last observation.
-    silent: BTreeSet<NodeId>,
+    unresponsive: BTreeSet<NodeId>,
 }
 
 impl EventRecorder {
     /// Records an event of this node, from any core. `action` continues "node 1 ".
     #[cold]
-    pub(crate) fn note(&mut self, context: &mut Context, kind: EventKind, action: &str) {
-        if !history::is_kept(context) {
+    pub(crate) fn record(&mut self, context: &mut Context, kind: EventKind, action: &str) {
+        if !history::is_enabled(context) {
             return;
         }
         let message = format!("node {} {action}", context.node.node);
@@ -50,8 +50,8 @@ impl EventRecorder {
     }
 
     pub(crate) fn enqueue(&mut self, event: ClusterEvent) {
-        if (self.own.events.len() as u64) < EVENTS_PER_KIND_MAX {
-            self.own.events.push(event);
+        if (self.local_pending.events.len() as u64) < EVENTS_PER_KIND_MAX {
+            self.local_pending.events.push(event);
         }
     }
 
@@ -62,7 +62,7 @@ impl EventRecorder {
         }
     }
 
-    /// Whether the leader waits for shard 0.
+    /// Whether the leader has an observation to store once shard 0 is back on this core.
     pub(crate) fn is_pending(&self) -> bool {
         self.observed.is_some()
     }

@@ -1,4 +1,5 @@
-//! The state of the cluster that the history last saw, and the events between two states. Pure.
+//! A snapshot of the cluster's leaders, members and archive. Comparing two snapshots yields the
+//! events for the history. No I/O.
 
 use std::collections::BTreeMap;
 
@@ -6,12 +7,12 @@ use archive::catalogue::End;
 use serde::{Deserialize, Serialize};
 
 use crate::mesh::events::EventKind;
-use crate::metrics::archive::ArchiveFigures;
+use crate::metrics::archive::ArchiveStats;
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct ClusterState {
-    /// Restored data has the history of another cluster.
+    /// The cluster's ID. It differs after a restore, whose data has another cluster's history.
     pub id: String,
     /// The leader of shard 0, and its term.
     pub leader: (u64, u64),
@@ -51,7 +52,7 @@ impl ClusterState {
             old = ClusterState::default();
             vec![format!(
                 "the history of this cluster begins, with nodes {}",
-                list(self.nodes.keys())
+                comma_separated(self.nodes.keys())
             )]
         };
         let changes = [
@@ -61,14 +62,14 @@ impl ClusterState {
         ];
         changes
             .into_iter()
-            .flat_map(|(kind, all)| all.into_iter().map(move |it| (kind, it)))
+            .flat_map(|(kind, messages)| messages.into_iter().map(move |it| (kind, it)))
             .collect()
     }
 
     fn member_changes(&mut self, old: &ClusterState) -> Vec<String> {
         let mut changes = Vec::new();
         for (node, member) in &mut self.nodes {
-            let mut add = |what: &str| changes.push(format!("node {node} {what}"));
+            let mut add = |event: &str| changes.push(format!("node {node} {event}"));
             let before = old.nodes.get(node);
             if before.is_none_or(|it| it.address != member.address) {
                 add(&format!("{} {}", before.map_or("joined at", |_| "moved to"), member.address));
@@ -124,14 +125,14 @@ impl ClusterState {
             let noun = if shards.len() == 1 { "shard" } else { "shards" };
             let verb =
                 if *from == 0 { "became".into() } else { format!("replaced node {from} as") };
-            format!("node {to} {verb} leader of {noun} {}", list(shards.iter()))
+            format!("node {to} {verb} leader of {noun} {}", comma_separated(shards.iter()))
         }));
         changes
     }
 }
 
 impl ArchiveState {
-    pub fn of(ArchiveFigures { catalogue, error, .. }: &ArchiveFigures) -> ArchiveState {
+    pub fn from_stats(ArchiveStats { catalogue, error, .. }: &ArchiveStats) -> ArchiveState {
         let gap = catalogue.ranges.iter().rfind(|range| range.end == End::Gap);
         ArchiveState {
             is_failing: (error.is_some() || catalogue.is_whole()).then_some(error.is_some()),
@@ -140,7 +141,8 @@ impl ArchiveState {
         }
     }
 
-    /// A new leader may have an older catalogue. The store's error is omitted: it may quote a URL.
+    /// Describes the changes since `old`. The times never go back, since a new leader may have an
+    /// older catalogue of the archive. The store's error is omitted: it may quote a URL.
     fn changes(&mut self, old: &ArchiveState) -> Vec<String> {
         let was_failing = old.is_failing == Some(true);
         let is_failing = *self.is_failing.get_or_insert(was_failing);
@@ -156,6 +158,6 @@ impl ArchiveState {
     }
 }
 
-fn list(numbers: impl Iterator<Item = impl ToString>) -> String {
+fn comma_separated(numbers: impl Iterator<Item = impl ToString>) -> String {
     numbers.map(|number| number.to_string()).collect::<Vec<_>>().join(", ")
 }

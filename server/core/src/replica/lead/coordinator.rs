@@ -1,13 +1,12 @@
 //! The coordinator (core 0) makes all cores of a node take up leadership together. It collects
-//! their status, has them resolve the previous leader's open transactions, starts a new period
-//! (leader epoch), and lets them serve once all have entered it. With one core, all steps are
-//! local.
+//! their status, has them resolve the previous leader's open cross-shard transactions, starts a new
+//! leader epoch, and lets them serve once all have entered it. With one core, all steps are local.
 
-use replication::buggify::{Point, is_taken};
-use replication::fault::{Fault, is_planted};
+use replication::buggify::{Point, takes_rare_path};
+use replication::fault::{Fault, is_injected};
 use replication::group::roster::{Leaders, Split};
 use replication::ids::Index;
-use replication::release::takeover::{Log, find_cuts};
+use replication::release::takeover::{TakeoverLog, find_cuts};
 
 use super::Handover;
 use crate::context::Context;
@@ -21,158 +20,171 @@ use crate::store::Store;
 impl Replication {
     /// Takes the next coordination step, if one is due. Returns whether it did.
     pub(crate) fn coordinate(&mut self, context: &mut Context, store: &mut Store) -> bool {
-        let worked = match self.leadership.coordinator.opening {
-            Some(period) => self.leadership.open_if_begun(context, period),
-            None => self.settle_or_begin(context, store),
+        let made_progress = match self.leadership.coordinator.opening_epoch {
+            Some(epoch) => self.leadership.open_epoch_if_entered(context, epoch),
+            None => self.resolve_or_begin_epoch(context, store),
         };
-        self.leadership.tell_lease(&self.replicas, context);
-        self.leadership.tell_lead(&self.replicas, &self.handover, context);
-        worked
+        self.leadership.broadcast_lease(&self.replicas, context);
+        self.leadership.broadcast_leader(&self.replicas, &self.handover, context);
+        made_progress
     }
 
-    fn settle_or_begin(&mut self, context: &mut Context, store: &mut Store) -> bool {
-        if is_taken(Point::CoordinatorLate) {
+    fn resolve_or_begin_epoch(&mut self, context: &mut Context, store: &mut Store) -> bool {
+        if takes_rare_path(Point::CoordinatorLate) {
             return false;
         }
         let now_ns = context.lease_now_ns();
-        let period = self.leadership.period;
+        let epoch = self.leadership.epoch;
         let coordinator = &self.leadership.coordinator;
-        let ready = !period.is_primary()
-            && coordinator.all(|stand| {
-                !stand.period.is_primary()
-                    && stand.ready.is_some()
-                    && now_ns < stand.leased_until_ns
+        let ready = !epoch.is_primary()
+            && coordinator.all_cores(|status| {
+                !status.period.is_primary()
+                    && status.ready.is_some()
+                    && now_ns < status.leased_until_ns
             });
         if !ready {
             return false;
         }
-        let readies =
-            coordinator.statuses.iter().flatten().filter_map(|stand| stand.ready.as_ref());
-        let logs = readies.clone().flat_map(|ready| &ready.logs);
-        let layout = self.replicas.get(0).map(|first| first.group.members().roster.layout);
-        let spreads = layout.is_some_and(|layout| layout.leaders != Leaders::Together);
-        if spreads && is_planted(Fault::SpreadUnsettled) {
+        let reports =
+            coordinator.statuses.iter().flatten().filter_map(|status| status.ready.as_ref());
+        let logs = reports.clone().flat_map(|ready| &ready.logs);
+        let layout =
+            self.replicas.get(0).map(|first_replica| first_replica.group.members().roster.layout);
+        let wants_per_shard = layout.is_some_and(|layout| layout.leaders != Leaders::Together);
+        if wants_per_shard && is_injected(Fault::SpreadUnsettled) {
             return self.propose_spread();
         }
         if logs.clone().any(|(_, log)| !log.open.is_empty()) {
-            let mut by_shard = vec![Log::default(); store.shards.count()];
+            let mut by_shard = vec![TakeoverLog::default(); store.shards.count()];
             logs.for_each(|(shard, log)| by_shard[usize::from(*shard)].clone_from(log));
-            self.settle_all(context, store, &find_cuts(&by_shard));
+            self.resolve_on_all_cores(context, store, &find_cuts(&by_shard));
             return true;
         }
-        if readies.clone().any(|ready| !ready.is_caught_up) {
+        if reports.clone().any(|ready| !ready.is_caught_up) {
             return false;
         }
         if layout.is_some_and(|layout| layout.split != Split::None) {
-            let is_everywhere = readies.clone().all(|ready| ready.is_everywhere);
-            return self.conclude_split(context, is_everywhere);
+            let is_fully_replicated = reports.clone().all(|ready| ready.is_everywhere);
+            return self.conclude_split(context, is_fully_replicated);
         }
-        if spreads {
+        if wants_per_shard {
             return self.propose_spread();
         }
-        self.begin_all(context, store);
+        self.begin_epoch_on_all_cores(context, store);
         true
     }
 
     /// Orders each core with open transactions to resolve them and then report its status again.
-    fn settle_all(&mut self, context: &mut Context, store: &mut Store, cuts: &[Option<Index>]) {
+    fn resolve_on_all_cores(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        abort_from: &[Option<Index>],
+    ) {
         for core in 0..context.config.cores as u16 {
-            let stand = &mut self.leadership.coordinator.statuses[usize::from(core)];
-            let Some(ready) = stand.as_ref().and_then(|stand| stand.ready.as_ref()) else {
+            let status = &mut self.leadership.coordinator.statuses[usize::from(core)];
+            let Some(ready) = status.as_ref().and_then(|status| status.ready.as_ref()) else {
                 continue;
             };
             if ready.logs.iter().all(|(_, log)| log.open.is_empty()) {
                 continue;
             }
             let number = ready.number;
-            *stand = None;
-            self.tell_core(
+            *status = None;
+            self.send_to_core(
                 context,
                 store,
                 core,
-                CoordinatorMessage::Settle { number, cuts: cuts.to_vec() },
+                CoordinatorMessage::Settle { number, cuts: abort_from.to_vec() },
             );
         }
     }
 
-    fn begin_all(&mut self, context: &mut Context, store: &mut Store) {
-        let periods =
-            self.leadership.coordinator.statuses.iter().flatten().map(|stand| stand.period);
-        let period = periods.max().unwrap_or_default().next();
-        self.leadership.coordinator.opening = Some(period);
-        self.leadership.coordinator.told_until_ns = 0;
+    fn begin_epoch_on_all_cores(&mut self, context: &mut Context, store: &mut Store) {
+        let epochs =
+            self.leadership.coordinator.statuses.iter().flatten().map(|status| status.period);
+        let epoch = epochs.max().unwrap_or_default().next();
+        self.leadership.coordinator.opening_epoch = Some(epoch);
+        self.leadership.coordinator.announced_lease_ns = 0;
         for core in 0..context.config.cores as u16 {
-            let stand = self.leadership.coordinator.statuses[usize::from(core)].take();
-            let Some(ready) = stand.and_then(|stand| stand.ready) else { continue };
-            self.tell_core(
+            let status = self.leadership.coordinator.statuses[usize::from(core)].take();
+            let Some(ready) = status.and_then(|status| status.ready) else { continue };
+            self.send_to_core(
                 context,
                 store,
                 core,
-                CoordinatorMessage::Begin { period, number: ready.number },
+                CoordinatorMessage::Begin { period: epoch, number: ready.number },
             );
         }
     }
 
-    fn tell_core(
+    fn send_to_core(
         &mut self,
         context: &mut Context,
         store: &mut Store,
         core: u16,
-        word: CoordinatorMessage,
+        message: CoordinatorMessage,
     ) {
         match core == context.id {
-            true => self.on_coordinator_message(context, store, word),
-            false => context.outbox.send(core, Message::Word(Box::new(word))),
+            true => self.on_coordinator_message(context, store, message),
+            false => context.outbox.send(core, Message::Word(Box::new(message))),
         }
     }
 }
 
 impl Leadership {
-    pub(crate) fn on_core_status(&mut self, stand: CoreStatus) {
-        let place = usize::from(stand.from);
-        self.coordinator.statuses[place] = Some(stand);
+    pub(crate) fn on_core_status(&mut self, status: CoreStatus) {
+        let core = usize::from(status.from);
+        self.coordinator.statuses[core] = Some(status);
     }
 
-    fn open_if_begun(&mut self, context: &mut Context, period: LeaderEpoch) -> bool {
-        if self.period != period {
+    fn open_epoch_if_entered(&mut self, context: &mut Context, epoch: LeaderEpoch) -> bool {
+        if self.epoch != epoch {
             // A core failed to enter the epoch, or has since lost leadership.
-            self.coordinator.opening = None;
+            self.coordinator.opening_epoch = None;
             return true;
         }
-        let begun = self.coordinator.all(|stand| stand.period == period);
-        if begun {
-            self.coordinator.opening = None;
-            context.tell_others(&CoordinatorMessage::Open { period });
-            self.on_open(context, period);
+        let all_entered = self.coordinator.all_cores(|status| status.period == epoch);
+        if all_entered {
+            self.coordinator.opening_epoch = None;
+            context.notify_other_cores(&CoordinatorMessage::Open { period: epoch });
+            self.on_epoch_opened(context, epoch);
         }
-        begun
+        all_entered
     }
 
     /// Broadcasts the earliest lease expiry of all cores. No core replies to clients after it.
-    fn tell_lease(&mut self, replicas: &Replicas, context: &mut Context) {
-        let period = self.period;
-        if !period.is_primary() || context.config.cores == 1 || is_taken(Point::LeaseToldLate) {
+    fn broadcast_lease(&mut self, replicas: &Replicas, context: &mut Context) {
+        let epoch = self.epoch;
+        if !epoch.is_primary() || context.config.cores == 1 || takes_rare_path(Point::LeaseToldLate)
+        {
             return;
         }
-        let others = self.coordinator.others_leased_until_ns(period);
-        let until_ns = replicas.leased_until_ns().min(others);
+        let others_until_ns = self.coordinator.others_leased_until_ns(epoch);
+        let until_ns = replicas.leased_until_ns().min(others_until_ns);
         let coordinator = &mut self.coordinator;
         // An extension of less than a tick is not worth a message.
-        if until_ns > coordinator.told_until_ns.saturating_add(context.config.group_tick_ns()) {
-            coordinator.told_until_ns = until_ns;
-            context.tell_others(&CoordinatorMessage::Leased { period, until_ns });
+        if until_ns > coordinator.announced_lease_ns.saturating_add(context.config.group_tick_ns())
+        {
+            coordinator.announced_lease_ns = until_ns;
+            context.notify_other_cores(&CoordinatorMessage::Leased { period: epoch, until_ns });
         }
     }
 
-    fn tell_lead(&mut self, replicas: &Replicas, handover: &Handover, context: &mut Context) {
-        let lead = Lead {
-            is_apart: self.coordinator.all(|stand| !stand.period.is_primary()),
+    fn broadcast_leader(
+        &mut self,
+        replicas: &Replicas,
+        handover: &Handover,
+        context: &mut Context,
+    ) {
+        let leader_view = Lead {
+            is_apart: self.coordinator.all_cores(|status| !status.period.is_primary()),
             is_handing_over: handover.is_under_way(),
-            ..replicas.first_lead()
+            ..replicas.first_shard_leader()
         };
-        if lead != self.lead {
-            self.lead = lead;
-            context.tell_others(&CoordinatorMessage::Lead(lead));
+        if leader_view != self.leader_view {
+            self.leader_view = leader_view;
+            context.notify_other_cores(&CoordinatorMessage::Lead(leader_view));
         }
     }
 }

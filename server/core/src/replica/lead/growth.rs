@@ -9,7 +9,8 @@
 //! rounds. A report arrives after its core's earlier messages. After a round in which no core was
 //! busy, no work is in flight.
 //!
-//! Invariant: when `node.toml` changes, each shard's log marks all its writes as decided.
+//! Invariant: when `node.toml` changes, each shard's log marks all its writes as decided: no
+//! incomplete cross-shard transaction can undo them. The final empty entries record that.
 
 use std::net::SocketAddr;
 
@@ -19,16 +20,16 @@ use base::limits::HANDOVER_DRAIN_NS_MAX;
 use base::machine::founding::{Founding, FoundingError, GrowthOrder, Preparation, Prepared};
 use base::machine::io::Output;
 use engine::keyspace::Shard;
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use replication::group::{GroupError, GroupStart, NodeId};
 use replication::ids::Index;
 
 use super::{Growth, Stage};
 use crate::context::Context;
+use crate::mesh::core_request::{CoreResponse, Requester};
 use crate::mesh::growth::{GrowthStep, IdleReport};
 use crate::mesh::lead::Lead;
 use crate::mesh::message::Message;
-use crate::mesh::question::{Answer, Asker};
 use crate::replica::Replication;
 use crate::replica::leadership::Leadership;
 use crate::replica::replicas::Replicas;
@@ -36,65 +37,68 @@ use crate::store::Store;
 
 impl Growth {
     /// Whether each shard's last entry is an empty one of this attempt.
-    pub(crate) fn has_last_entries(&self, store: &Store) -> bool {
-        self.ended_at == Some(count_entries(store))
+    pub(crate) fn has_final_entries(&self, store: &Store) -> bool {
+        self.final_entry_count == Some(count_entries(store))
     }
 
-    pub(crate) fn note_last_entries(&mut self, store: &Store) {
-        self.ended_at = Some(count_entries(store));
+    pub(crate) fn mark_final_entries(&mut self, store: &Store) {
+        self.final_entry_count = Some(count_entries(store));
     }
 
     /// Sends the reports that are due. Returns whether all cores stayed idle for a whole round.
     fn report_idle(&mut self, context: &mut Context) -> bool {
         loop {
             let Growth { attempt, round, .. } = *self;
-            let last = self.reports.iter().filter(|r| (r.attempt, r.round + 1) == (attempt, round));
-            if round > 0 && last.clone().count() < context.config.cores {
+            let last_round =
+                self.reports.iter().filter(|r| (r.attempt, r.round + 1) == (attempt, round));
+            if round > 0 && last_round.clone().count() < context.config.cores {
                 return false;
             }
-            if round > 0 && last.clone().all(|report| !report.was_busy) {
+            if round > 0 && last_round.clone().all(|report| !report.was_busy) {
                 return true;
             }
             let was_busy = std::mem::take(&mut self.was_busy);
             let report = IdleReport { attempt, round, was_busy };
             self.reports.push(report);
-            self.is_at_rest = !was_busy;
+            self.is_quiesced = !was_busy;
             self.round += 1;
-            tell_others(context, GrowthStep::Idle(report));
+            notify_other_cores(context, GrowthStep::Idle(report));
         }
     }
 
-    pub(crate) fn is_at_rest(&self) -> bool {
-        self.is_at_rest
+    pub(crate) fn is_quiesced(&self) -> bool {
+        self.is_quiesced
     }
 
-    pub(crate) fn take_asker(&mut self) -> Option<Asker> {
-        self.asker.take()
+    pub(crate) fn take_requester(&mut self) -> Option<Requester> {
+        self.requester.take()
     }
 
     /// Starts NODES GROW. The coordinator core replies when the conversion ends.
-    pub(crate) fn order_growth(
+    pub(crate) fn start_growth(
         &mut self,
         context: &mut Context,
-        order: &GrowthOrder,
-        asker: Asker,
-    ) -> Answer {
+        request: &GrowthOrder,
+        requester: Requester,
+    ) -> CoreResponse {
         if !context.is_coordinator() {
-            return Answer::Done;
+            return CoreResponse::Done;
         }
-        if self.asker.is_some() {
-            return Answer::Members(Err("the server is growing; ask again in a moment".into()));
+        if self.requester.is_some() {
+            return CoreResponse::Members(Err(
+                "the server is growing; ask again in a moment".into()
+            ));
         }
         let config = &context.config;
-        let listen = match config.port_to_grow(order.peer_port) {
+        let listen = match config.port_to_grow(request.peer_port) {
             _ if config.has_port_for_nodes() => None,
             Ok(port) => Some((config.bind.clone(), port)),
-            Err(why) => return Answer::Members(Err(why)),
+            Err(reason) => return CoreResponse::Members(Err(reason)),
         };
-        self.asker = Some(asker);
-        let preparation = Box::new(Preparation { order: order.clone(), listen });
+        self.requester = Some(requester);
+        let preparation = Box::new(Preparation { order: request.clone(), listen });
         context.outputs.push(Output::Log(StorageOperation::PrepareGrowth(preparation)));
-        Answer::Later
+        CoreResponse::Later
     }
 
     /// Returns the first step, or none where the server is a node already.
@@ -110,14 +114,14 @@ impl Growth {
                 return Err("this server is a node of a cluster already, with another token".into());
             }
             // The port may have been in use at the first attempt.
-            listen_to_nodes(context);
+            listen_for_peers(context);
             return Ok(None);
         };
-        if config.token_told.is_some_and(|told| told.key != key) {
+        if config.token_told.is_some_and(|configured| configured.key != key) {
             return Err("this server was started with another --cluster-token: use that".into());
         }
         let (version, election_timeout_ms) = (config.applied.most, config.election_timeout_ms);
-        self.founding = Some(Founding { key, address, version, election_timeout_ms });
+        self.bootstrap = Some(Founding { key, address, version, election_timeout_ms });
         Ok(Some(GrowthStep::Hold { attempt: self.attempt + 1 }))
     }
 }
@@ -134,43 +138,46 @@ impl Replication {
             GrowthStep::Hold { attempt } => {
                 growth.reports.retain(|report| report.attempt >= attempt);
                 (growth.attempt, growth.round) = (attempt, 0);
-                (growth.was_busy, growth.ended_at) = (true, None);
-                self.handover.held_since_ns = context.now.mono_ns;
+                (growth.was_busy, growth.final_entry_count) = (true, None);
+                self.handover.paused_since_ns = context.now.mono_ns;
                 return self.handover.enter(Stage::Growing);
             }
             GrowthStep::Idle(report) => return growth.reports.push(report),
             GrowthStep::Resume => {}
-            GrowthStep::Founded(founding) => {
-                if let Err(error) = self.start_groups(context, store, &founding) {
+            GrowthStep::Founded(bootstrap) => {
+                if let Err(error) = self.start_groups(context, store, &bootstrap) {
                     context.lifecycle.fail(format!("cannot become a node: {error}"));
                 }
             }
         }
-        self.growth.is_at_rest = false;
+        self.growth.is_quiesced = false;
         self.handover.enter(Stage::Idle);
-        context.backpressure.note_stalled();
+        context.backpressure.mark_stalled();
     }
 
-    /// Ends a turn in which commands are held. The coordinator returns the outcome in the end.
+    /// Called after each event loop iteration while commands are paused. On the coordinator (core
+    /// 0), returns the outcome once there is one.
     pub(crate) fn drive_growth(
         &mut self,
         context: &mut Context,
         is_idle: bool,
     ) -> Option<Result<Founding, String>> {
         self.growth.was_busy |= !is_idle;
-        self.growth.is_at_rest &= is_idle;
+        self.growth.is_quiesced &= is_idle;
         let all_idle =
-            is_idle && (self.growth.report_idle(context) || is_planted(Fault::GrowsUndrained));
-        let founding = self.growth.founding?;
+            is_idle && (self.growth.report_idle(context) || is_injected(Fault::GrowsUndrained));
+        let bootstrap = self.growth.bootstrap?;
         if context.lifecycle.is_draining() {
             return Some(Err("the server stops".into()));
         }
         if all_idle {
-            return Some(store_founding(context, &founding).map(|()| founding));
+            return Some(persist_bootstrap(context, &bootstrap).map(|()| bootstrap));
         }
-        let is_late = context.now.mono_ns >= self.handover.held_since_ns + HANDOVER_DRAIN_NS_MAX;
-        let why = "writes did not end within a second. Is the disk full or slow? If not, ask again";
-        is_late.then(|| Err(why.into()))
+        let has_timed_out =
+            context.now.mono_ns >= self.handover.paused_since_ns + HANDOVER_DRAIN_NS_MAX;
+        let reason =
+            "writes did not end within a second. Is the disk full or slow? If not, ask again";
+        has_timed_out.then(|| Err(reason.into()))
     }
 
     /// Starts a Raft group after each shard's last entry. Commands wait until this node leads all.
@@ -178,59 +185,59 @@ impl Replication {
         &mut self,
         context: &mut Context,
         store: &Store,
-        founding: &Founding,
+        bootstrap: &Founding,
     ) -> Result<(), GroupError> {
         let node = NodeId(context.node.node);
-        let cluster = Cluster::grown(context.node.cluster, node, founding);
-        let start = |held: &Shard| {
-            (held.id(), GroupStart::behind_lone(Index(held.open_index() - 1), cluster.members()))
+        let cluster = Cluster::grown(context.node.cluster, node, bootstrap);
+        let start = |shard: &Shard| {
+            (shard.id(), GroupStart::behind_lone(Index(shard.open_index() - 1), cluster.members()))
         };
         let groups = store.shards.held().map(start).collect();
         let counts = (store.shards.count(), context.config.cores);
         let (tick_ns, seed) = (context.config.group_tick_ns(), context.rng.next_u64());
         self.replicas = Replicas::new(node, counts, groups, tick_ns, seed)?;
         self.leadership = Leadership::single(context.config.cores);
-        self.leadership.lead = Lead { leader: Some(node), is_own: true, ..Lead::default() };
+        self.leadership.leader_view = Lead { leader: Some(node), is_own: true, ..Lead::default() };
         for replica in self.replicas.by_shard.iter_mut().flatten() {
             replica.group.campaign()?;
         }
         context.config.grow(cluster);
         context.reload_settings();
-        self.links.found_cluster(founding, context.host.link_credential() != Ok(None));
+        self.links.found_cluster(bootstrap, context.host.link_credential() != Ok(None));
         self.holders.renew_watches(&self.replicas, store);
-        self.begin_membership(context);
-        listen_to_nodes(context);
+        self.init_membership(context);
+        listen_for_peers(context);
         Ok(())
     }
 }
 
-pub(crate) fn tell_others(context: &mut Context, step: GrowthStep) {
+pub(crate) fn notify_other_cores(context: &mut Context, step: GrowthStep) {
     for core in context.other_cores() {
         context.outbox.send(core, Message::Growth(Box::new(step)));
     }
 }
 
 /// The commit point: after this write, the server restarts as a cluster node.
-fn store_founding(context: &mut Context, founding: &Founding) -> Result<(), String> {
-    // CONFIG SET may have come in between.
-    context.config.port_to_grow(Some(founding.address.port()))?;
+fn persist_bootstrap(context: &mut Context, bootstrap: &Founding) -> Result<(), String> {
+    // Check again: CONFIG SET may have changed the settings since NODES GROW began.
+    context.config.port_to_grow(Some(bootstrap.address.port()))?;
     context.host.link_credential()?;
-    context.host.acquaintances().found_cluster(founding).map_err(|error| match error {
+    context.host.acquaintances().found_cluster(bootstrap).map_err(|error| match error {
         FoundingError::Unchanged(error) => format!("cannot write node.toml: {error}"),
         FoundingError::InDoubt(error) => {
-            let why = format!("node.toml may or may not be written: {error}; shutting down");
-            context.outputs.push(Output::Fail(why.clone()));
-            why
+            let reason = format!("node.toml may or may not be written: {error}; shutting down");
+            context.outputs.push(Output::Fail(reason.clone()));
+            reason
         }
     })?;
     tracing::info!(
-        peers = %founding.address,
+        peers = %bootstrap.address,
         "standalone server converted to the first node of a cluster"
     );
     Ok(())
 }
 
-fn listen_to_nodes(context: &mut Context) {
+fn listen_for_peers(context: &mut Context) {
     let config = &context.config;
     let addresses = config.bind.iter().map(|ip| SocketAddr::new(*ip, config.peer_port)).collect();
     context.outputs.push(Output::ListenToNodes { addresses });

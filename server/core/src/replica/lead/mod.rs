@@ -1,7 +1,9 @@
 //! Gaining, holding and transferring leadership of the Raft groups.
 //!
-//! - [`primary`]: one node leads all shards. Core 0, the [`coordinator`], synchronizes its cores.
-//! - [`standing`]: a replica's state machine. [`aside`]: avoids a reload after losing leadership.
+//! - [`single_leader`]: one node leads all shards. Core 0, the [`coordinator`], synchronizes its
+//!   cores.
+//! - [`transitions`]: a replica's state machine. [`aside`]: avoids a reload after losing
+//!   leadership.
 //! - [`serving`]: what clients may do. [`handover`]: planned failover. [`stopping`]: shutdown.
 //! - [`growth`]: a standalone server becomes a one-node cluster.
 
@@ -9,11 +11,11 @@ pub mod aside;
 pub mod coordinator;
 pub mod growth;
 pub mod handover;
-pub mod primary;
 pub mod serving;
 mod shard_handover;
-pub mod standing;
+pub mod single_leader;
 pub mod stopping;
+pub mod transitions;
 
 use std::collections::BTreeMap;
 
@@ -21,10 +23,11 @@ use base::machine::founding::Founding;
 use replication::group::NodeId;
 use replication::ids::Index;
 
+use crate::mesh::core_request::Requester;
 use crate::mesh::growth::IdleReport;
 use crate::mesh::lead::{CoreStatus, Drained, LeaderEpoch};
-use crate::mesh::question::Asker;
 
+/// What this node may do for clients at the moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Serving {
     /// This node is standalone, or is the leader and has a valid lease.
@@ -42,8 +45,8 @@ pub struct Coordinator {
     /// The last status of each core; `None` while a new report is awaited.
     statuses: Vec<Option<CoreStatus>>,
     /// The epoch that all cores were ordered to enter, until all have.
-    opening: Option<LeaderEpoch>,
-    told_until_ns: u64,
+    opening_epoch: Option<LeaderEpoch>,
+    announced_lease_ns: u64,
 }
 
 impl Coordinator {
@@ -51,50 +54,51 @@ impl Coordinator {
         Coordinator { statuses: (0..cores).map(|_| None).collect(), ..Coordinator::default() }
     }
 
-    fn all(&self, holds: impl Fn(&CoreStatus) -> bool) -> bool {
-        self.statuses.iter().all(|stand| stand.as_ref().is_some_and(&holds))
+    fn all_cores(&self, predicate: impl Fn(&CoreStatus) -> bool) -> bool {
+        self.statuses.iter().all(|status| status.as_ref().is_some_and(&predicate))
     }
 
     /// The earliest lease expiry of the other cores in this epoch.
-    pub fn others_leased_until_ns(&self, period: LeaderEpoch) -> u64 {
-        let of = |stand: &Option<CoreStatus>| match stand {
-            Some(stand) if stand.period == period => stand.leased_until_ns,
+    pub fn others_leased_until_ns(&self, epoch: LeaderEpoch) -> u64 {
+        let lease_of = |status: &Option<CoreStatus>| match status {
+            Some(status) if status.period == epoch => status.leased_until_ns,
             _ => 0,
         };
-        self.statuses.iter().skip(1).map(of).min().unwrap_or(u64::MAX)
+        self.statuses.iter().skip(1).map(lease_of).min().unwrap_or(u64::MAX)
     }
 }
 
 /// A core's last status report to the coordinator.
 #[derive(Default)]
 pub struct LastReport {
-    period: LeaderEpoch,
-    ready: Option<(u64, Vec<LogSeen>)>,
+    epoch: LeaderEpoch,
+    ready: Option<(u64, Vec<LogFingerprint>)>,
     leased_until_ns: u64,
     last_number: u64,
     /// False forces a new report.
-    once: bool,
+    is_sent: bool,
 }
 
-/// Changes whenever a log, or how far it is decided or applied, does.
-type LogSeen = (u16, u64, Index, Index, Index, usize, bool);
+/// Shard, term, last, decided and applied index, pending entry count, and whether all nodes have
+/// the log. Compared to detect changes.
+type LogFingerprint = (u16, u64, Index, Index, Index, usize, bool);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Stage {
     #[default]
     Idle,
     /// Clients are still served while a follower catches up.
-    Approaching { until_ns: u64 },
+    CatchingUp { deadline_ns: u64 },
     /// Commands are paused. The coordinator enforces the deadline.
-    Draining { until_ns: u64 },
+    Draining { deadline_ns: u64 },
     /// Commands are paused while a standalone server becomes a cluster.
     Growing,
     /// The target was asked to campaign.
-    Transferring { to: NodeId, until_ns: u64 },
+    Transferring { to: NodeId, deadline_ns: u64 },
     /// The transfer timed out, and this node campaigns again.
-    TakingBack { until_ns: u64 },
+    Reclaiming { deadline_ns: u64 },
     /// Another node leads. Shutdown is delayed so that active clients learn of the change.
-    Lingering { until_ns: u64, quiet_ns: u64, bytes_in: u64 },
+    Lingering { deadline_ns: u64, quiet_ns: u64, bytes_in: u64 },
 }
 
 /// The hand-over of one shard. It passes through `Draining` and `Transferring`.
@@ -115,29 +119,30 @@ pub struct Handover {
     /// The requested new leader; `None` for any up-to-date follower.
     target: Option<NodeId>,
     /// No transfer: the epoch ends in order to switch to per-shard leaders or to split shards.
-    for_spread: bool,
+    is_layout_change: bool,
     /// The node shuts down afterwards, whatever the outcome.
-    stops: bool,
+    is_shutdown: bool,
     /// When commands were paused.
-    held_since_ns: u64,
+    paused_since_ns: u64,
     /// Sequence number of the current pause.
-    hold: u32,
+    pause_id: u32,
     /// The caught-up followers that this core has reported during this pause.
-    said: Option<Vec<NodeId>>,
+    reported_caught_up: Option<Vec<NodeId>>,
     /// On the coordinator: the reports of the drained cores.
     drained: Vec<Drained>,
-    /// The outcome of the last hand-over, and the number of successful ones.
-    last: Option<&'static str>,
+    /// The outcome of the last hand-over.
+    last_outcome: Option<&'static str>,
+    /// Completed hand-overs of all shards, plus transfers begun for single shards.
     done_count: u64,
     /// The coordinator has allowed shutdown to proceed.
-    lets_stop: bool,
+    is_shutdown_allowed: bool,
     /// The stage changed, so the event loop must run again.
     wants_turn: bool,
-    stopping: Stopping,
+    shutdown: ShutdownProgress,
     /// With a leader per shard: the shards that are handed over one by one.
     shards: BTreeMap<u16, ShardHandover>,
     /// A stopping node's deadline for handing over `shards`.
-    stop_until_ns: Option<u64>,
+    shutdown_deadline_ns: Option<u64>,
 }
 
 impl Handover {
@@ -154,30 +159,31 @@ impl Handover {
 
     /// Whether every command executed on this core has a known outcome.
     pub fn has_drained(&self) -> bool {
-        self.awaits_leader() || self.holds_commands() && self.said.is_some()
+        self.awaits_leader() || self.holds_commands() && self.reported_caught_up.is_some()
     }
 
     /// Whether a planned election is running, so an unknown leader is no reason to refuse clients.
     pub fn awaits_leader(&self) -> bool {
-        matches!(self.stage, Stage::Transferring { .. } | Stage::TakingBack { .. })
+        matches!(self.stage, Stage::Transferring { .. } | Stage::Reclaiming { .. })
     }
 
     /// `master_failover_state` of INFO.
     pub fn state(&self) -> &'static str {
         match self.stage {
             Stage::Idle | Stage::Growing | Stage::Lingering { .. } => "no-failover",
-            Stage::Approaching { .. } | Stage::Draining { .. } => "waiting-for-sync",
-            Stage::Transferring { .. } | Stage::TakingBack { .. } => "failover-in-progress",
+            Stage::CatchingUp { .. } | Stage::Draining { .. } => "waiting-for-sync",
+            Stage::Transferring { .. } | Stage::Reclaiming { .. } => "failover-in-progress",
         }
     }
 
+    /// The outcome of the last hand-over.
     pub fn last(&self) -> &'static str {
-        self.last.unwrap_or("none")
+        self.last_outcome.unwrap_or("none")
     }
 
     /// Whether the node shuts down after the hand-over.
     pub fn stops(&self) -> bool {
-        self.stops
+        self.is_shutdown
     }
 
     pub fn is_idle(&self) -> bool {
@@ -189,10 +195,10 @@ impl Handover {
         self.state() != "no-failover"
     }
 
-    fn begin(&mut self, target: Option<NodeId>, until_ns: u64) {
+    fn begin(&mut self, target: Option<NodeId>, deadline_ns: u64) {
         self.target = target;
-        self.for_spread = false;
-        self.enter(Stage::Approaching { until_ns });
+        self.is_layout_change = false;
+        self.enter(Stage::CatchingUp { deadline_ns });
     }
 
     fn enter(&mut self, stage: Stage) {
@@ -212,18 +218,18 @@ impl Handover {
         self.wants_turn = false;
     }
 
-    pub(crate) fn stopping_since_ns(&self) -> u64 {
-        self.stopping.since_ns
+    pub(crate) fn shutdown_since_ns(&self) -> u64 {
+        self.shutdown.since_ns
     }
 }
 
 /// Shutdown progress of the node's cores. A core is quiet when it owes no replies.
 #[derive(Default)]
-pub struct Stopping {
+pub struct ShutdownProgress {
     /// On the coordinator: the quiet cores.
-    quiet: Vec<u16>,
+    quiet_cores: Vec<u16>,
     /// Whether this core last reported itself quiet.
-    said: bool,
+    reported_quiet: bool,
     all_quiet: bool,
     /// When this core stopped accepting commands.
     pub(super) since_ns: u64,
@@ -232,21 +238,26 @@ pub struct Stopping {
 /// One core's state while a standalone server becomes a cluster node.
 #[derive(Default)]
 pub struct Growth {
-    /// On the coordinator: the client of NODES GROW, and what is to be stored.
-    pub(super) asker: Option<Asker>,
-    founding: Option<Founding>,
+    /// On the coordinator: where the reply to NODES GROW goes.
+    pub(super) requester: Option<Requester>,
+    /// On the coordinator: the new cluster's configuration, to be written to `node.toml`.
+    bootstrap: Option<Founding>,
     /// Contents of this core's next idle report.
     attempt: u32,
     round: u32,
     was_busy: bool,
-    /// This core's last report may be final, so it must not serve blocked clients either.
-    is_at_rest: bool,
+    /// This core has reported itself idle, and the conversion may go ahead on that report. So it
+    /// must start no work, not even for blocked clients.
+    is_quiesced: bool,
     /// Reports of all cores. One may arrive before the coordinator's `Hold`.
     reports: Vec<IdleReport>,
     /// The entry count of this core's shards after the final empty entries.
-    ended_at: Option<u64>,
+    final_entry_count: Option<u64>,
 }
 
 // Released under this name.
 #[doc(hidden)]
 pub use self::LastReport as Told;
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::{ShutdownProgress as Stopping, single_leader as primary, transitions as standing};

@@ -1,19 +1,21 @@
 //! Decides what clients may do on this node. A leader with a valid lease serves everything, a
 //! follower serves reads after READONLY, and commands wait during transitions.
+//!
+//! A leader epoch is one period in which this node leads all shards. The coordinator is core 0.
 
 use base::limits::UNCOMMITTED_BYTES_MAX;
 use engine::command::call::{Run, ServerCommand};
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{READONLY, WRITE};
-use replication::buggify::{Point, is_taken};
-use replication::fault::{Fault, is_planted};
+use replication::buggify::{Point, takes_rare_path};
+use replication::fault::{Fault, is_injected};
 use replication::group::{NodeId, Role};
 
 use super::Serving;
 use crate::connection::Connection;
 use crate::context::Context;
 use crate::mesh::lead::Lead;
-use crate::mesh::members::Out;
+use crate::mesh::members::ExclusionReason;
 use crate::mesh::message::ForwardedHead;
 use crate::mesh::spread::LocalLeadState;
 use crate::replica::Replication;
@@ -21,31 +23,31 @@ use crate::replica::leadership::Leadership;
 use crate::replica::leadership::Mode;
 use crate::replica::members::Membership;
 use crate::replica::replicas::Replicas;
-use crate::replica::shard::Standing;
-use crate::replica::spread::verdict::Verdict;
+use crate::replica::shard::ReplicaState;
+use crate::replica::spread::admission::RoutingDecision;
 
 pub const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
 
 impl Replication {
     pub(crate) fn serving_at(&self, context: &Context, now_ns: u64) -> Serving {
-        if self.leadership.period.is_primary() {
-            let overall = self.replicas.overall();
-            let holds = self.leadership.is_open
+        if self.leadership.epoch.is_primary() {
+            let summary = self.replicas.summary();
+            let has_lease = self.leadership.is_epoch_open
                 && !self.leadership.handed_over
                 && now_ns < self.leadership.others_leased_until_ns(context)
-                && now_ns < overall.leased_until_ns
-                && overall.serves;
-            return if holds { Serving::Everything } else { Serving::Waits };
+                && now_ns < summary.leased_until_ns
+                && summary.all_serving;
+            return if has_lease { Serving::Everything } else { Serving::Waits };
         }
-        let lead = match context.is_coordinator() {
-            true => self.replicas.first_lead(),
-            false => self.leadership.lead,
+        let leader_view = match context.is_coordinator() {
+            true => self.replicas.first_shard_leader(),
+            false => self.leadership.leader_view,
         };
-        let first = self.shard_state(0);
-        match lead.leader {
-            _ if first == Some(LocalLeadState::Serves) => Serving::Everything,
-            _ if first == Some(LocalLeadState::Holds) => Serving::Waits,
-            _ if lead.is_own => Serving::Waits,
+        let first_shard_state = self.shard_state(0);
+        match leader_view.leader {
+            _ if first_shard_state == Some(LocalLeadState::Serves) => Serving::Everything,
+            _ if first_shard_state == Some(LocalLeadState::Holds) => Serving::Waits,
+            _ if leader_view.is_own => Serving::Waits,
             None if self.handover.awaits_leader() => Serving::Waits,
             leader => Serving::AsReplica(leader),
         }
@@ -53,8 +55,8 @@ impl Replication {
 
     /// Whether commands wait for the groups, or for a hand-over.
     #[inline]
-    pub(crate) fn holds_commands(&self) -> bool {
-        self.replicas.is_grouped() && self.leadership.waits_for_group(&self.replicas)
+    pub(crate) fn are_commands_paused(&self) -> bool {
+        self.replicas.is_grouped() && self.leadership.must_wait_for_raft(&self.replicas)
             || self.handover.holds_commands()
     }
 
@@ -62,11 +64,11 @@ impl Replication {
     /// valid when they are sent.
     pub(crate) fn withholds_replies(&self, context: &Context) -> bool {
         self.leadership.mode() == Mode::Single
-            && !is_planted(Fault::RepliesUnleased)
+            && !is_injected(Fault::RepliesUnleased)
             && matches!(self.leadership.serving(), Serving::Everything | Serving::Waits)
             && {
-                let passed_ns = context.host.monotonic_ns().saturating_sub(context.now.mono_ns);
-                self.serving_at(context, context.lease_now_ns() + passed_ns) == Serving::Waits
+                let elapsed_ns = context.host.monotonic_ns().saturating_sub(context.now.mono_ns);
+                self.serving_at(context, context.lease_now_ns() + elapsed_ns) == Serving::Waits
             }
     }
 
@@ -75,18 +77,18 @@ impl Replication {
         if context.lifecycle.is_draining() {
             return Some("this node stops");
         }
-        if let Some(why) = self.membership.out {
-            return Some(why.refusal().trim_start_matches("READONLY "));
+        if let Some(reason) = self.membership.exclusion {
+            return Some(reason.refusal().trim_start_matches("READONLY "));
         }
-        if self.membership.removed {
+        if self.membership.is_removed {
             return Some("this node was removed from the cluster");
         }
         if context.system.role.standby().is_some() && context.system.role.is_loading {
             return Some("this standby is loading its data; see INFO standby");
         }
         match self.leadership.serving() {
-            // Without the first shard the others are still served.
-            _ if self.is_any_led() => None,
+            // With per-shard leaders, other shards are served even while shard 0 has no leader.
+            _ if self.has_any_shard_leader() => None,
             Serving::AsReplica(None) => Some("no node leads"),
             Serving::Waits => Some("this node cannot tell whether it still leads"),
             Serving::Everything | Serving::AsReplica(Some(_)) => None,
@@ -95,12 +97,13 @@ impl Replication {
 
     /// Whether this node decides what expires and what is evicted. With per-shard leaders it does
     /// so in the shards that are not frozen.
-    pub(crate) fn decides(&self, context: &Context) -> bool {
+    pub(crate) fn may_expire_and_evict(&self, context: &Context) -> bool {
         let serves = self.leadership.serving() == Serving::Everything
             || self.leadership.mode() == Mode::PerShard;
         // Entries that a stopping core starts now might never be committed.
-        let stops = context.lifecycle.is_draining() && !is_planted(Fault::ExpiresStopping);
-        serves && !self.handover.holds_commands() && !stops
+        let is_shutting_down =
+            context.lifecycle.is_draining() && !is_injected(Fault::ExpiresStopping);
+        serves && !self.handover.holds_commands() && !is_shutting_down
     }
 
     /// Whether to refuse a forwarded command, because this core does not lead the shard or the
@@ -110,34 +113,36 @@ impl Replication {
         match self.leadership.mode() {
             Mode::Standalone => false,
             Mode::PerShard => {
-                self.verdict(head.shard, true) != Verdict::Run
+                self.routing_decision(head.shard, true) != RoutingDecision::Run
                     && !(head.is_replica_read() && self.has_readable_copy(context, head.shard))
             }
             Mode::Single => {
-                let same =
-                    head.period == self.leadership.period && self.leadership.period.is_primary();
-                let reads = head.reads_replica && head.spec.has(READONLY) && !head.spec.has(WRITE);
-                !same && !reads && !is_planted(Fault::FollowerAnswers)
+                let is_same_epoch =
+                    head.period == self.leadership.epoch && self.leadership.epoch.is_primary();
+                let is_replica_read =
+                    head.reads_replica && head.spec.has(READONLY) && !head.spec.has(WRITE);
+                !is_same_epoch && !is_replica_read && !is_injected(Fault::FollowerAnswers)
             }
         }
     }
 
     /// The error, if any, for a command at a stopping follower, whose clients must go elsewhere.
-    pub(crate) fn refuse_as_replica(
+    pub(crate) fn follower_error(
         &self,
         connection: &Connection,
         spec: &CommandSpec,
     ) -> Option<String> {
         let Serving::AsReplica(leader) = self.leadership.serving() else { return None };
-        let acts = matches!(spec.run, Run::Engine(_) | Run::Server(ServerCommand::Nodes))
+        let needs_cluster = matches!(spec.run, Run::Engine(_) | Run::Server(ServerCommand::Nodes))
             || spec.needs_primary();
-        if self.membership.takes_no_part() && acts {
-            return Some(self.membership.why_no_part().into());
+        if self.membership.is_excluded() && needs_cluster {
+            return Some(self.membership.exclusion_error().into());
         }
         if spec.has(WRITE) {
             return Some(READ_ONLY.into());
         }
-        if !spec.needs_primary() || connection.reads_replica || is_planted(Fault::FollowerAnswers) {
+        if !spec.needs_primary() || connection.reads_replica || is_injected(Fault::FollowerAnswers)
+        {
             return None;
         }
         Some(match leader {
@@ -156,15 +161,15 @@ impl Replication {
         connection.is_at_replica_port(&context.config) && self.leadership.routes_by_slot()
     }
 
-    /// Whether the single leader must end its period now.
+    /// Whether the single leader must end its epoch now.
     pub(crate) fn must_step_down(&self) -> bool {
         self.leadership.is_single_leader()
-            && (self.replicas.overall().has_lost || self.leadership.resigns)
+            && (self.replicas.summary().any_deposed || self.leadership.must_resign)
     }
 
     /// Whether each shard has its own leader, or is about to.
     pub(crate) fn has_shard_leaders(&self) -> bool {
-        self.leadership.mode() == Mode::PerShard || self.spread.is_wanted
+        self.leadership.mode() == Mode::PerShard || self.spread.is_configured
     }
 
     /// `None` unless the shard has its own leader.
@@ -175,10 +180,10 @@ impl Replication {
     /// Whether this node executes the commands of a shard.
     pub(crate) fn serves(&self, shard: u16) -> bool {
         self.shard_state(shard)
-            .map_or(!self.leadership.has_left_lead(), |it| it == LocalLeadState::Serves)
+            .map_or(!self.leadership.has_lost_leadership(), |it| it == LocalLeadState::Serves)
     }
 
-    /// Whether no other node can have led an own shard since the last input arrived.
+    /// Whether no other node can have led a local shard since the last input arrived.
     pub(crate) fn holds_lease(&self, context: &Context, shard: u16) -> bool {
         match self.leadership.mode() {
             Mode::PerShard => self.is_leased(shard),
@@ -188,13 +193,13 @@ impl Replication {
 
     /// The shards of this core that the node leads. `None` while one of them lacks its lease.
     pub(crate) fn led_shards(&self, context: &Context) -> Option<Vec<u16>> {
-        let own = context.own_shards();
+        let local_shards = context.local_shards();
         match self.leadership.mode() {
-            Mode::PerShard => own
-                .filter(|it| self.replicas.executes(*it))
+            Mode::PerShard => local_shards
+                .filter(|it| self.replicas.is_executing(*it))
                 .map(|it| self.is_leased(it).then_some(it))
                 .collect(),
-            Mode::Standalone | Mode::Single => Some(own.collect()),
+            Mode::Standalone | Mode::Single => Some(local_shards.collect()),
         }
     }
 
@@ -202,7 +207,9 @@ impl Replication {
     pub(crate) fn voters_of(&self, context: &Context, shard: u16) -> Vec<NodeId> {
         match self.leadership.mode() {
             Mode::Standalone => Some(vec![NodeId(context.node.node)]),
-            Mode::Single => self.replicas.first_members().map(|members| members.voters.clone()),
+            Mode::Single => {
+                self.replicas.first_shard_members().map(|members| members.voters.clone())
+            }
             Mode::PerShard => self.spread.report_of(shard).map(|report| report.voters.clone()),
         }
         .unwrap_or_default()
@@ -212,46 +219,48 @@ impl Replication {
     pub(crate) fn begin_turn(&mut self, now_ns: u64) {
         self.replicas.count_ticks(now_ns);
         self.links.begin_turn(now_ns);
-        self.spread.checked_ns = now_ns;
+        self.spread.lease_check_ns = now_ns;
     }
 
-    /// A shard's lease must cover each input, and the thread may have been paused in this turn.
+    /// Reads the clock again for lease checks. A lease must be valid when an input arrives, and the
+    /// thread may have been paused since the event loop iteration began.
     #[inline]
     pub(crate) fn on_input(&mut self, context: &Context) {
         if self.leadership.mode() == Mode::PerShard {
-            self.spread.checked_ns = context.now.mono_ns.max(context.host.monotonic_ns());
+            self.spread.lease_check_ns = context.now.mono_ns.max(context.host.monotonic_ns());
         }
     }
 }
 
 impl Membership {
     /// Whether this node is permanently out of the cluster, so that its data is stale.
-    pub(crate) fn takes_no_part(&self) -> bool {
-        self.removed
+    pub(crate) fn is_excluded(&self) -> bool {
+        self.is_removed
     }
 
-    pub(crate) fn why_no_part(&self) -> &'static str {
-        self.out.map_or("READONLY This node was removed from the cluster", Out::refusal)
+    pub(crate) fn exclusion_error(&self) -> &'static str {
+        self.exclusion
+            .map_or("READONLY This node was removed from the cluster", ExclusionReason::refusal)
     }
 }
 
 impl Leadership {
     /// Whether commands must wait: leadership is uncertain, or too much is uncommitted.
-    pub(crate) fn waits_for_group(&self, replicas: &Replicas) -> bool {
+    pub(crate) fn must_wait_for_raft(&self, replicas: &Replicas) -> bool {
         self.serving() == Serving::Waits && self.mode() != Mode::PerShard
-            || is_taken(Point::UncommittedFull)
-            || replicas.overall().uncommitted_bytes > UNCOMMITTED_BYTES_MAX
+            || takes_rare_path(Point::UncommittedFull)
+            || replicas.summary().uncommitted_bytes > UNCOMMITTED_BYTES_MAX
     }
 }
 
 impl Replicas {
     /// The leader of shard 0, which leads or will soon lead all shards. Coordinator only.
-    pub(crate) fn first_lead(&self) -> Lead {
-        let Some((_, first)) = self.iter().next() else { return Lead::default() };
-        let elected = matches!(first.standing, Standing::Elected { .. });
+    pub(crate) fn first_shard_leader(&self) -> Lead {
+        let Some((_, first_replica)) = self.iter().next() else { return Lead::default() };
+        let is_elected = matches!(first_replica.state, ReplicaState::Elected { .. });
         Lead {
-            leader: first.group.leader(),
-            is_own: elected || first.group.role() == Role::Leader,
+            leader: first_replica.group.leader(),
+            is_own: is_elected || first_replica.group.role() == Role::Leader,
             ..Lead::default()
         }
     }

@@ -7,18 +7,18 @@ use std::collections::BTreeMap;
 
 use base::limits::{DRAIN_RETRY_NS, FULL_NS_MIN, GOSSIP_NS};
 use engine::error::CommandError;
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use replication::group::NodeId;
 use replication::ids::ShardId;
-use replication::log::Lack;
+use replication::log::Shortage;
 
 use super::Membership;
-use super::limits::{FITNESS_NS_MAX, SLOW_DRAIN_NS_MAX};
+use super::limits::{SLOW_DRAIN_NS_MAX, UNFIT_REPORT_TTL_NS};
 use super::slow_disk::is_far_slower;
 use crate::context::{COORDINATOR, Context};
 use crate::links::Links;
-use crate::mesh::fitness::{DiskReport, Ranking, Unfit};
-use crate::mesh::kinds::{FITNESS, FULL};
+use crate::mesh::fitness::{DiskReport, FitnessRanking, UnfitReason};
+use crate::mesh::kinds::{DISK_FULL, FITNESS};
 use crate::mesh::message::Message;
 use crate::replica::Replication;
 use crate::replica::lead::Serving;
@@ -28,7 +28,7 @@ use crate::store::Store;
 impl Replication {
     /// On the coordinator: whether this node cannot honour a setting of the cluster.
     pub fn set_unfit_for_setting(&mut self, context: &Context, is_unfit: bool) {
-        let since_ns = &mut self.membership.fitness.setting_since_ns;
+        let since_ns = &mut self.membership.fitness.unmet_setting_since_ns;
         *since_ns = is_unfit.then(|| since_ns.unwrap_or(context.now.mono_ns));
     }
 
@@ -37,26 +37,27 @@ impl Replication {
         self.membership.fitness.is_isolated = is_isolated;
     }
 
-    /// Whether a node may lead and is not shunned (stopping or out of disk space).
+    /// Whether a node may lead and is neither shutting down nor out of disk space.
     pub(crate) fn is_eligible(&self, context: &Context, node: NodeId) -> bool {
-        self.may_lead(context, node) && !self.membership.around.outlook.shunned.contains(&node)
+        self.may_lead(context, node) && !self.membership.view.discovery.ineligible.contains(&node)
     }
 
     /// Whether a node should keep and accept leadership.
-    pub(crate) fn is_willing(&self, context: &Context, node: NodeId) -> bool {
-        self.is_eligible(context, node) && self.membership.why_passed_over(node).is_none()
+    pub(crate) fn should_lead(&self, context: &Context, node: NodeId) -> bool {
+        self.is_eligible(context, node) && self.membership.demotion_reason(node).is_none()
     }
 
     /// Reports changes in the state of this core's log to the coordinator, during housekeeping.
     pub(crate) fn report_disk(&mut self, context: &mut Context, store: &Store) {
         let Some(log) = store.log.as_ref().filter(|_| self.replicas.is_grouped()) else { return };
         let (now_ns, fitness) = (context.now.mono_ns, &mut self.membership.fitness);
-        // A follower reports at once, while the others still have room for entries in flight.
-        let least_ns =
+        // A follower reports a full disk at once, while the other nodes still have space for the
+        // entries in flight.
+        let delay_ns =
             if self.leadership.serving() == Serving::Everything { FULL_NS_MIN } else { 0 };
-        let lacks_space = log.is_gone() || log.lack() == Some(Lack::Space);
-        fitness.full_since_ns = lacks_space.then(|| fitness.full_since_ns.unwrap_or(now_ns));
-        let is_full = fitness.full_since_ns.is_some_and(|since_ns| now_ns >= since_ns + least_ns);
+        let is_out_of_space = log.is_gone() || log.lack() == Some(Shortage::Space);
+        fitness.full_since_ns = is_out_of_space.then(|| fitness.full_since_ns.unwrap_or(now_ns));
+        let is_full = fitness.full_since_ns.is_some_and(|since_ns| now_ns >= since_ns + delay_ns);
         let report = DiskReport { is_full, latency_us: fitness.meter.latency_us(now_ns) };
         if report != std::mem::replace(&mut fitness.reported, report) {
             match context.is_coordinator() {
@@ -68,87 +69,104 @@ impl Replication {
         }
     }
 
-    /// Once a tick on the coordinator.
+    /// On each tick of the coordinator: assesses this node, gossips the result, and starts a
+    /// leadership transfer if a fitter node can lead.
     pub(crate) fn drive_fitness(&mut self, context: &mut Context) {
-        let (now_ns, own) = (context.now.mono_ns, NodeId(context.node.node));
+        let (now_ns, local_node) = (context.now.mono_ns, NodeId(context.node.node));
         let is_due = now_ns >= self.membership.fitness.next_gossip_ns;
         if is_due {
             self.membership.fitness.next_gossip_ns = now_ns + GOSSIP_NS;
             self.membership.compare_disks(&self.links, &self.replicas, now_ns);
         }
-        let reason = self.membership.own_unfitness(now_ns, 0);
-        let is_news = reason != std::mem::replace(&mut self.membership.fitness.announced, reason);
+        let reason = self.membership.local_unfit_reason(now_ns, 0);
+        let has_changed =
+            reason != std::mem::replace(&mut self.membership.fitness.announced, reason);
         match reason {
-            _ if !is_news => {}
+            _ if !has_changed => {}
             Some(why) => {
                 tracing::warn!("this node is unfit to lead, and leads only as a last resort: {why}")
             }
             None => tracing::info!("this node is fit to lead again"),
         }
-        if is_due || is_news {
+        if is_due || has_changed {
             self.membership.announce_fitness(&mut self.links, reason);
         }
-        self.membership.fitness.others.retain(|_, (_, until_ns)| now_ns < *until_ns);
-        self.membership.fitness.ranking = self.rank(context);
-        if self.membership.fitness.ranking != self.membership.around.ranking {
+        self.membership.fitness.unfit_peers.retain(|_, (_, until_ns)| now_ns < *until_ns);
+        self.membership.fitness.ranking = self.rank_nodes(context);
+        if self.membership.fitness.ranking != self.membership.view.ranking {
             self.broadcast_cluster_view(context);
         }
-        // Single leader only. Per-shard leaders are moved one by one, based on `is_willing`.
-        if let Some(why) = self.membership.why_passed_over(own)
-            && self.leadership.is_open
+        // Single leader only. Per-shard leaders are moved one by one, based on `should_lead`.
+        if let Some(why) = self.membership.demotion_reason(local_node)
+            && self.leadership.is_epoch_open
             && self.handover.is_idle()
-            && now_ns >= self.membership.fitness.next_try_ns
+            && now_ns >= self.membership.fitness.next_handover_ns
         {
-            self.membership.fitness.next_try_ns = now_ns + DRAIN_RETRY_NS;
+            self.membership.fitness.next_handover_ns = now_ns + DRAIN_RETRY_NS;
             tracing::warn!("transferring leadership to a healthier node: {why}");
             self.handover.hand_over_all(context);
         }
     }
 
-    fn rank(&self, context: &Context) -> Ranking {
-        let (own, others) = (NodeId(context.node.node), &self.membership.fitness.others);
-        let mut unfit: BTreeMap<_, _> = others.iter().map(|(node, it)| (*node, it.0)).collect();
+    fn rank_nodes(&self, context: &Context) -> FitnessRanking {
+        let (local_node, unfit_peers) =
+            (NodeId(context.node.node), &self.membership.fitness.unfit_peers);
+        let mut unfit: BTreeMap<_, _> =
+            unfit_peers.iter().map(|(node, it)| (*node, it.0)).collect();
         // Give peers time to report too, so that an archive outage on all nodes moves no leader.
         unfit.extend(
-            self.membership.own_unfitness(context.now.mono_ns, FITNESS_NS_MAX).map(|it| (own, it)),
+            self.membership
+                .local_unfit_reason(context.now.mono_ns, UNFIT_REPORT_TTL_NS)
+                .map(|it| (local_node, it)),
         );
         if unfit.is_empty() {
-            return Ranking::default();
+            return FitnessRanking::default();
         }
         let can_lead = |node: &&NodeId| {
             self.is_eligible(context, **node)
-                && if **node == own { !self.handover.stops() } else { self.links.is_heard(**node) }
+                && if **node == local_node {
+                    !self.handover.stops()
+                } else {
+                    self.links.is_heard(**node)
+                }
         };
         let voters = self.replicas.voters();
-        let best = voters.iter().filter(can_lead).map(|node| unfit.get(node).copied()).min();
-        let full = voters.iter().filter(|node| unfit.get(node) == Some(&Unfit::DiskFull)).count();
-        let lacks_space = full > 0 && 2 * full >= voters.len();
-        Ranking { unfit, best: best.unwrap_or(Some(Unfit::DiskFull)), lacks_space }
+        let mildest_reason =
+            voters.iter().filter(can_lead).map(|node| unfit.get(node).copied()).min();
+        let full_count =
+            voters.iter().filter(|node| unfit.get(node) == Some(&UnfitReason::DiskFull)).count();
+        let is_out_of_space = full_count > 0 && 2 * full_count >= voters.len();
+        FitnessRanking {
+            unfit,
+            mildest_reason: mildest_reason.unwrap_or(Some(UnfitReason::DiskFull)),
+            is_quorum_disk_full: is_out_of_space,
+        }
     }
 }
 
 impl Membership {
     /// The gravest reason why a node is unfit to lead.
-    pub(crate) fn unfitness(&self, node: NodeId) -> Option<Unfit> {
-        self.around.ranking.unfit.get(&node).copied()
+    pub(crate) fn unfit_reason(&self, node: NodeId) -> Option<UnfitReason> {
+        self.view.ranking.unfit.get(&node).copied()
     }
 
     /// Why a node is unfit, but only if a fitter node can lead.
-    pub(crate) fn why_passed_over(&self, node: NodeId) -> Option<Unfit> {
-        let best = self.around.ranking.best;
-        self.unfitness(node).filter(|it| Some(*it) > best && !is_planted(Fault::FullKeepsLead))
+    pub(crate) fn demotion_reason(&self, node: NodeId) -> Option<UnfitReason> {
+        let mildest_reason = self.view.ranking.mildest_reason;
+        self.unfit_reason(node)
+            .filter(|it| Some(*it) > mildest_reason && !is_injected(Fault::FullKeepsLead))
     }
 
     /// How long a hand-over waits for the writes in progress. They need this node's disk.
-    pub(crate) fn drain_ns_max(&self, context: &Context, usual_ns: u64) -> u64 {
-        match self.unfitness(NodeId(context.node.node)) {
-            Some(Unfit::SlowDisk) => SLOW_DRAIN_NS_MAX,
-            _ => usual_ns,
+    pub(crate) fn drain_ns_max(&self, context: &Context, default_ns: u64) -> u64 {
+        match self.unfit_reason(NodeId(context.node.node)) {
+            Some(UnfitReason::SlowDisk) => SLOW_DRAIN_NS_MAX,
+            _ => default_ns,
         }
     }
 
     pub(crate) fn on_disk_report(&mut self, core: u16, report: DiskReport) {
-        self.fitness.cores.insert(core, report);
+        self.fitness.disks_by_core.insert(core, report);
     }
 
     /// Records a peer's fitness report, which expires unless it is repeated.
@@ -156,50 +174,59 @@ impl Membership {
         let fitness = &mut self.fitness;
         let reason = match *message {
             [reason, a, b, c, d, .., FITNESS] => {
-                fitness.latencies_us.insert(node, u32::from_le_bytes([a, b, c, d]));
-                Unfit::from_code(reason)
+                fitness.peer_latencies_us.insert(node, u32::from_le_bytes([a, b, c, d]));
+                UnfitReason::from_code(reason)
             }
-            [FULL] => Some(Unfit::DiskFull),
+            [DISK_FULL] => Some(UnfitReason::DiskFull),
             _ => None,
         };
-        fitness.others.extend(reason.map(|it| (node, (it, context.now.mono_ns + FITNESS_NS_MAX))));
+        fitness
+            .unfit_peers
+            .extend(reason.map(|it| (node, (it, context.now.mono_ns + UNFIT_REPORT_TTL_NS))));
     }
 
     /// A disk counts as slow only if a majority is much faster. Otherwise no new leader would help.
     fn compare_disks(&mut self, links: &Links, replicas: &Replicas, now_ns: u64) {
         let fitness = &self.fitness;
-        let Some(own_us) = fitness.cores.values().filter_map(|it| it.latency_us).max() else {
+        let Some(local_us) = fitness.disks_by_core.values().filter_map(|it| it.latency_us).max()
+        else {
             return;
         };
         let is_fast = |node: &&NodeId| {
             links.is_heard(**node)
-                && fitness.latencies_us.get(node).is_some_and(|us| is_far_slower(own_us, *us))
+                && fitness
+                    .peer_latencies_us
+                    .get(node)
+                    .is_some_and(|us| is_far_slower(local_us, *us))
         };
         let is_slower =
             replicas.voters().iter().filter(is_fast).count() > replicas.voters().len() / 2;
-        self.fitness.latency_us = own_us;
-        self.fitness.slowness.note(now_ns, is_slower);
+        self.fitness.latency_us = local_us;
+        self.fitness.slowness.record_period(now_ns, is_slower);
     }
 
-    fn own_unfitness(&self, now_ns: u64, setting_ns_min: u64) -> Option<Unfit> {
+    fn local_unfit_reason(&self, now_ns: u64, setting_ns_min: u64) -> Option<UnfitReason> {
         let fitness = &self.fitness;
-        if fitness.cores.values().any(|report| report.is_full) {
-            Some(Unfit::DiskFull)
+        if fitness.disks_by_core.values().any(|report| report.is_full) {
+            Some(UnfitReason::DiskFull)
         } else if fitness.is_isolated {
-            Some(Unfit::Isolated)
-        } else if fitness.setting_since_ns.is_some_and(|since| now_ns >= since + setting_ns_min) {
-            Some(Unfit::Setting)
+            Some(UnfitReason::Isolated)
+        } else if fitness
+            .unmet_setting_since_ns
+            .is_some_and(|since| now_ns >= since + setting_ns_min)
+        {
+            Some(UnfitReason::Setting)
         } else {
-            fitness.slowness.holds(now_ns).then_some(Unfit::SlowDisk)
+            fitness.slowness.is_slow(now_ns).then_some(UnfitReason::SlowDisk)
         }
     }
 
-    fn announce_fitness(&mut self, links: &mut Links, reason: Option<Unfit>) {
+    fn announce_fitness(&mut self, links: &mut Links, reason: Option<UnfitReason>) {
         let [a, b, c, d] = self.fitness.latency_us.to_le_bytes();
         self.send_to_all(links, &[reason.map_or(0, |it| it as u8), a, b, c, d, FITNESS]);
-        if reason == Some(Unfit::DiskFull) {
+        if reason == Some(UnfitReason::DiskFull) {
             // Older programs know only this message.
-            self.send_to_all(links, &[FULL]);
+            self.send_to_all(links, &[DISK_FULL]);
         }
     }
 
@@ -212,19 +239,19 @@ impl Membership {
     }
 
     /// The resource shortage, on this node or a majority, that blocks writes which add data.
-    pub(crate) fn lack_of_log(&self, store: &Store) -> Option<Lack> {
-        let others = self.around.ranking.lacks_space.then_some(Lack::Space);
-        store.log.as_ref()?.full_for().or(others)
+    pub(crate) fn log_shortage(&self, store: &Store) -> Option<Shortage> {
+        let quorum_shortage = self.view.ranking.is_quorum_disk_full.then_some(Shortage::Space);
+        store.log.as_ref()?.full_for().or(quorum_shortage)
     }
 
-    /// The error for a write refused because of [`Self::lack_of_log`].
+    /// The error for a write refused because of [`Self::log_shortage`].
     #[cold]
-    pub(crate) fn refuse_growth(&self, store: &Store) -> CommandError {
-        if let Some(lack) = store.log.as_ref().and_then(|log| log.full_for()) {
-            return CommandError::new(store.say_lack(lack));
+    pub(crate) fn log_shortage_error(&self, store: &Store) -> CommandError {
+        if let Some(shortage) = store.log.as_ref().and_then(|log| log.full_for()) {
+            return CommandError::new(store.shortage_error(shortage));
         }
-        let unfit = self.around.ranking.unfit.iter();
-        let full = unfit.filter(|(_, why)| **why == Unfit::DiskFull);
+        let unfit = self.view.ranking.unfit.iter();
+        let full = unfit.filter(|(_, why)| **why == UnfitReason::DiskFull);
         let nodes: Vec<String> = full.map(|(node, _)| format!("node {}", node.0)).collect();
         CommandError::from_text(format!(
             "MISCONF The log cannot grow because the disk is full at {}. Writes are refused until \
@@ -236,6 +263,6 @@ impl Membership {
 
 impl Replicas {
     fn voters(&self) -> &[NodeId] {
-        self.iter().next().map_or(&[], |(_, first)| &first.group.members().voters)
+        self.iter().next().map_or(&[], |(_, first_replica)| &first_replica.group.members().voters)
     }
 }

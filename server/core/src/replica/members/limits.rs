@@ -9,20 +9,21 @@ pub const SPLIT_HELD_NS_MAX: u64 = 2_000_000_000;
 pub const ROSTERS_PER_GOSSIP_MAX: usize = 8;
 
 /// Lifetime of a peer's report that it is unfit: three gossip rounds.
-pub const FITNESS_NS_MAX: u64 = 3 * base::limits::GOSSIP_NS;
+pub const UNFIT_REPORT_TTL_NS: u64 = 3 * base::limits::GOSSIP_NS;
 
-/// A disk is slow if its latency is at least this, and so many times that of a majority, for so
-/// many seconds with writes in a row. A checkpoint or a loaded machine stays below that.
+/// A disk is slow if its latency is at least this and `SLOW_FACTOR` times that of a majority, for
+/// `SLOW_PERIODS_MIN` consecutive seconds with writes. A checkpoint or a loaded machine stays below
+/// that.
 pub const SLOW_LATENCY_US_MIN: u32 = 50_000;
 pub const SLOW_FACTOR: u32 = 10;
 pub const SLOW_PERIODS_MIN: u32 = 5;
 
-/// The part of a turn that counts as a wait for the disk.
+/// At most this much of an event loop iteration counts as waiting for the disk.
 pub const SLOW_TURN_NS_MAX: u64 = 1_000_000;
 
 /// For how long a disk still counts as slow: 30 s at first, and 32 minutes at most.
-pub const SLOW_HOLD_NS_MIN: u64 = 30_000_000_000;
-pub const SLOW_HOLD_DOUBLINGS_MAX: u32 = 6;
+pub const SLOW_PENALTY_NS_MIN: u64 = 30_000_000_000;
+pub const SLOW_PENALTY_DOUBLINGS_MAX: u32 = 6;
 
 /// Allows for three writes to a slow disk. A write of more than 3 s ends leadership anyway.
 pub const SLOW_DRAIN_NS_MAX: u64 = 9_000_000_000;
@@ -30,8 +31,8 @@ pub const SLOW_DRAIN_NS_MAX: u64 = 9_000_000_000;
 /// Interval at which a core compares its replicas with their leaders.
 pub const SYNC_SAMPLE_NS: u64 = 100_000_000;
 
-/// A replica has caught up once it applies a commit within the first time, and has fallen behind
-/// once it takes the second. The gap keeps a probe from flapping.
+/// A replica has caught up once it applies a commit within this time, and has fallen behind once it
+/// takes `FALLEN_BEHIND_NS`. The gap keeps a health probe from flapping.
 pub const CAUGHT_UP_NS_MAX: u64 = 1_000_000_000;
 pub const FALLEN_BEHIND_NS: u64 = 3_000_000_000;
 
@@ -39,7 +40,8 @@ pub const FALLEN_BEHIND_NS: u64 = 3_000_000_000;
 pub const ISOLATED_NS: u64 = 5_000_000_000;
 
 /// How long a starting node waits for new addresses to be confirmed: four connection attempts.
-pub const LOCATING_NS_MAX: u64 = 10_000_000_000;
+pub const ADDRESS_CONFIRM_NS_MAX: u64 = 10_000_000_000;
 
-/// Silence after which a namesake may replace a node: twice the timeout of a connection attempt.
-pub const NAMESAKE_SILENCE_NS: u64 = 5_000_000_000;
+/// How long a node must be silent before a new one with its name may replace it: twice the timeout
+/// of a connection attempt.
+pub const REPLACE_AFTER_SILENCE_NS: u64 = 5_000_000_000;

@@ -1,18 +1,21 @@
 //! Cluster membership, as seen by one core. The roster is the replicated list of nodes.
 //!
 //! - [`peers`]: known nodes. [`orders`], [`plan`]: adding and removing. [`versions`]: upgrades.
-//! - [`moves`], [`names`], [`entrances`]: peer addresses, DNS names and client addresses.
-//! - [`fitness`]: whether a node should lead. `slow_disk`, [`hanging`]: disk health.
+//! - [`address_changes`], [`names`], [`endpoints`]: peer addresses, DNS names and client addresses.
+//! - [`fitness`]: whether a node should lead. `slow_disk`, [`hung_disk`]: disk health.
 //! - `health`: whether a node has caught up. `healing`: replacing dead nodes.
 //! - [`topology`]: the view of cluster and Sentinel clients. [`split`]: increasing the shard count.
+//!
+//! The coordinator (core 0) gossips with other nodes and broadcasts its view to the other cores.
+//! Founders are the nodes that bootstrapped the cluster.
 
-pub mod entrances;
+pub mod address_changes;
+pub mod endpoints;
 pub mod fitness;
-pub mod hanging;
 mod healing;
 mod health;
+pub mod hung_disk;
 mod limits;
-pub mod moves;
 pub mod names;
 pub mod orders;
 pub mod peers;
@@ -29,143 +32,145 @@ use replication::group::NodeId;
 use replication::group::roster::Roster;
 use replication::ids::Lsn;
 
-use crate::mesh::fitness::{DiskReport, Ranking, Unfit};
+use crate::mesh::fitness::{DiskReport, FitnessRanking, UnfitReason};
 use crate::mesh::members::{
-    ClusterView, Entrances, Followed, GroupsHave, Out, Outlook, Plan, SyncState,
+    ClientEndpoints, ClusterView, CoreMembers, DiscoveryView, ExclusionReason, MembershipPlan,
+    PlanProgress, SyncState,
 };
 
 #[derive(Default)]
 pub struct Membership {
-    /// An accepted order that waits until shard 0 is between entries.
-    deferred: Option<crate::mesh::members::MembersOrder>,
+    /// An accepted change that waits until shard 0 is between two log entries of client writes.
+    deferred_change: Option<crate::mesh::members::MembershipChange>,
     /// The coordinator's latest view.
-    pub(super) around: ClusterView,
+    pub(super) view: ClusterView,
     /// The view was broadcast at least once. Until then, cores without shards know only the
     /// configured peers.
-    around_told: bool,
+    is_view_broadcast: bool,
     /// The members of each core's groups. Only the coordinator has those of other cores.
-    of_cores: Vec<Option<GroupsHave>>,
+    members_by_core: Vec<Option<CoreMembers>>,
     /// The peers that are members of any group.
     peers: BTreeMap<NodeId, SocketAddr>,
-    /// A group's members have changed since `note_members` last ran.
-    pub(super) changed: bool,
+    /// A group's members have changed since `refresh_core_members` last ran.
+    pub(super) members_changed: bool,
     /// Links to removed peers must be closed, after the last messages are sent.
     peers_changed: bool,
     /// The value last set on this core's groups: this node lets others campaign first.
-    is_reluctant: bool,
+    delays_campaign: bool,
     /// This node is no longer a member.
-    pub(super) removed: bool,
+    pub(super) is_removed: bool,
     /// Why this node is excluded although it is in the roster.
-    pub(super) out: Option<Out>,
+    pub(super) exclusion: Option<ExclusionReason>,
     /// The target membership of all groups, and each core's progress towards it.
-    plan: Option<Plan>,
-    followed: Vec<Option<Followed>>,
+    plan: Option<MembershipPlan>,
+    plan_progress: Vec<Option<PlanProgress>>,
     next_drain_ns: u64,
     /// The roster gossiped by peers. A node that joined while this one was down may now lead.
-    heard: Roster,
-    found: BTreeMap<NodeId, Found>,
-    endpoints: Entrances,
-    /// On the coordinator.
-    outlook: Outlook,
+    gossiped_roster: Roster,
+    address_overrides: BTreeMap<NodeId, AddressOverride>,
+    endpoints: ClientEndpoints,
+    /// On the coordinator: the state shown to Cluster and Sentinel clients.
+    discovery: DiscoveryView,
     /// During an election, the leader before it.
     last_leader: Option<NodeId>,
     /// Connected peers that have been sent this node's client address.
-    greeted: BTreeSet<NodeId>,
-    names: Names,
+    announced_to: BTreeSet<NodeId>,
+    dns: DnsState,
     /// Timers for gossip, and for probing peers while there is no leader.
     next_gossip_ns: u64,
-    leaderless_ns: u64,
-    next_call_ns: u64,
+    leaderless_since_ns: u64,
+    next_founder_probe_ns: u64,
     /// The warning about founders that this node waits for has been logged.
-    has_named_unmet: bool,
+    has_logged_founder_wait: bool,
     /// A leader has been known since startup.
     has_had_leader: bool,
     fitness: Fitness,
-    hanging: Hanging,
+    disk_watchdog: DiskWatchdog,
     pub(super) health: Health,
-    pub(super) split: Splitting,
+    pub(super) split: SplitState,
 }
 
 /// The health of this core's replicas. The coordinator also knows its node, and the others.
 #[derive(Default)]
 pub(crate) struct Health {
-    of_core: SyncState,
+    core_state: SyncState,
     next_sample_ns: u64,
 
     /// This node has been synced at some time since startup.
     was_synced: bool,
     /// When any peer was last heard.
-    connected_ns: u64,
-    /// When no node was last known to be locating a peer.
-    located_ns: u64,
+    last_contact_ns: u64,
+    /// The last time at which no node was waiting to confirm a peer's new address.
+    addresses_confirmed_ns: u64,
     announced: PeerHealth,
     next_gossip_ns: u64,
     /// The latest reports of the peers that this node hears.
     peers: BTreeMap<NodeId, PeerHealth>,
     silences: BTreeMap<NodeId, Silence>,
-    timed_ns: u64,
+    silences_updated_ns: u64,
 }
 
 #[derive(Default, PartialEq, Eq)]
 struct PeerHealth {
     state: SyncState,
-    unheard: Vec<NodeId>,
+    unreachable: Vec<NodeId>,
+    /// The node has yet to confirm some peer's new address.
     is_locating: bool,
 }
 
 /// A period in which no node hears a member.
 #[derive(Default)]
 struct Silence {
-    length_ns: u64,
+    duration_ns: u64,
     /// The cluster's size and highest node ID when the period began.
-    size: usize,
+    cluster_size: usize,
     last_node: u64,
 }
 
 /// A split of the shards; on the coordinator.
 #[derive(Default)]
-pub struct Splitting {
+pub struct SplitState {
     /// The roster revision that requested the split.
     revision: u64,
     /// This node's vote and, on the leader, those of its peers. An empty string means yes.
-    answers: BTreeMap<NodeId, String>,
+    votes: BTreeMap<NodeId, String>,
     /// When the leader began to wait for votes, and when it paused commands.
-    asked_ns: Option<u64>,
-    held_ns: Option<u64>,
-    next_answer_ns: u64,
+    vote_started_ns: Option<u64>,
+    paused_since_ns: Option<u64>,
+    next_vote_ns: u64,
     /// When the node shuts down. Set once the decision is persisted.
-    stops_ns: Option<u64>,
+    shutdown_at_ns: Option<u64>,
     /// Why this node aborted the last split.
     failure: Option<String>,
 }
 
 #[derive(Default)]
-pub struct Hanging {
+pub struct DiskWatchdog {
     /// The durable position and the count of completed writes. A large value takes many writes.
-    seen: (Lsn, u64),
+    last_progress: (Lsn, u64),
     /// Consecutive checks without progress. A pause of the process counts as one.
-    looks: u32,
+    stalled_checks: u32,
 }
 
 /// DNS resolution state, on the coordinator core.
 #[derive(Default)]
-pub struct Names {
-    is_looking: bool,
-    next_ns: u64,
+pub struct DnsState {
+    is_resolving: bool,
+    next_lookup_ns: u64,
     /// Resolved addresses.
-    found: Vec<SocketAddr>,
+    resolved: Vec<SocketAddr>,
     /// Names that did not resolve.
-    unknown: Vec<String>,
+    unresolved: Vec<String>,
 }
 
 /// A peer address that overrides the roster's.
 #[derive(Clone, Copy, Debug)]
-pub struct Found {
+pub struct AddressOverride {
     address: SocketAddr,
     /// The roster's address at the time. The override ends when that changes.
-    instead_of: SocketAddr,
+    roster_address: SocketAddr,
     /// A connection succeeded. Otherwise the address only comes from the configuration.
-    reached: bool,
+    is_confirmed: bool,
 }
 
 /// A core's knowledge of its own log. The coordinator also knows its node, and the others.
@@ -175,19 +180,19 @@ pub struct Fitness {
     full_since_ns: Option<u64>,
     reported: DiskReport,
 
-    cores: BTreeMap<u16, DiskReport>,
+    disks_by_core: BTreeMap<u16, DiskReport>,
     /// Of the slowest core, in the last second with writes.
     latency_us: u32,
-    slowness: slow_disk::Slowness,
-    setting_since_ns: Option<u64>,
+    slowness: slow_disk::SlowDiskDetector,
+    unmet_setting_since_ns: Option<u64>,
     is_isolated: bool,
-    announced: Option<Unfit>,
-    /// The reasons of other nodes, and until when each holds.
-    others: BTreeMap<NodeId, (Unfit, u64)>,
-    latencies_us: BTreeMap<NodeId, u32>,
-    ranking: Ranking,
+    announced: Option<UnfitReason>,
+    /// Why each unfit peer should not lead, and when its report expires.
+    unfit_peers: BTreeMap<NodeId, (UnfitReason, u64)>,
+    peer_latencies_us: BTreeMap<NodeId, u32>,
+    ranking: FitnessRanking,
     next_gossip_ns: u64,
-    next_try_ns: u64,
+    next_handover_ns: u64,
 }
 
 impl Membership {
@@ -196,7 +201,14 @@ impl Membership {
     }
 
     /// Measures the latency of the log, between the start and the end of a turn.
-    pub(crate) fn note_log_progress(&mut self, turn_ns: (u64, u64), durable: Lsn, appended: Lsn) {
+    pub(crate) fn record_log_progress(&mut self, turn_ns: (u64, u64), durable: Lsn, appended: Lsn) {
         self.fitness.meter.on_turn(turn_ns, durable, appended);
     }
 }
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::{
+    AddressOverride as Found, DiskWatchdog as Hanging, DnsState as Names, Fitness as Fullness,
+    SplitState as Splitting, address_changes as moves, endpoints as entrances, fitness as space,
+    hung_disk as hanging,
+};

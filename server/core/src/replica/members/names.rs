@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use base::directory::orders::{LookUpOrder, StorageOperation};
 use base::limits::LOOK_UP_NS;
 use base::machine::io::Output;
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 
 use super::Membership;
 use crate::context::Context;
@@ -14,21 +14,21 @@ use crate::links::Links;
 use crate::replica::Replication;
 
 impl Replication {
-    pub(crate) fn on_looked_up(
+    pub(crate) fn on_names_resolved(
         &mut self,
         context: &mut Context,
-        found: Vec<SocketAddr>,
-        unknown: Vec<String>,
+        resolved: Vec<SocketAddr>,
+        unresolved: Vec<String>,
     ) {
-        let names = &mut self.membership.names;
-        names.is_looking = false;
-        names.next_ns = context.now.mono_ns + LOOK_UP_NS;
-        for name in unknown.iter().filter(|name| !names.unknown.contains(name)) {
-            tracing::warn!("cannot resolve {name} for an unreachable peer; retrying");
+        let dns = &mut self.membership.dns;
+        dns.is_resolving = false;
+        dns.next_lookup_ns = context.now.mono_ns + LOOK_UP_NS;
+        for name in unresolved.iter().filter(|name| !dns.unresolved.contains(name)) {
+            tracing::warn!("cannot resolve {name} for an unreachable peer; retrying. Check DNS");
         }
-        names.unknown = unknown;
-        if names.found != found {
-            names.found = found;
+        dns.unresolved = unresolved;
+        if dns.resolved != resolved {
+            dns.resolved = resolved;
             self.broadcast_cluster_view(context);
         }
     }
@@ -36,11 +36,12 @@ impl Replication {
 
 impl Membership {
     /// Called on each tick of the coordinator core.
-    pub(crate) fn look_up_names(&mut self, links: &Links, context: &mut Context) {
-        let Membership { names, removed, .. } = self;
-        let is_due = !names.is_looking && !*removed && names.next_ns <= context.now.mono_ns;
+    pub(crate) fn resolve_peer_names(&mut self, links: &Links, context: &mut Context) {
+        let Membership { dns: names, is_removed, .. } = self;
+        let is_due =
+            !names.is_resolving && !*is_removed && names.next_lookup_ns <= context.now.mono_ns;
         if !is_due
-            || is_planted(Fault::NamesForgotten)
+            || is_injected(Fault::NamesForgotten)
             || self.other_nodes().all(|(node, _)| links.is_linked(node))
         {
             return;
@@ -55,10 +56,11 @@ impl Membership {
         if names.is_empty() {
             return;
         }
-        self.names.is_looking = true;
+        self.dns.is_resolving = true;
         let port = context.config.peer_port;
-        let own = context.config.bind.iter().map(|ip| SocketAddr::new(*ip, port)).collect();
-        let order = LookUpOrder { names, own };
-        context.outputs.push(Output::Log(StorageOperation::LookUp(Box::new(order))));
+        let local_addresses =
+            context.config.bind.iter().map(|ip| SocketAddr::new(*ip, port)).collect();
+        let request = LookUpOrder { names, own: local_addresses };
+        context.outputs.push(Output::Log(StorageOperation::LookUp(Box::new(request))));
     }
 }

@@ -5,29 +5,29 @@ use std::net::SocketAddr;
 
 use base::config::cluster::{Cluster, NODES_MAX};
 use replication::group::roster::{
-    Duty, Known, Roster, Split, decode_address, encode_address, take,
+    Duty, Roster, RosterEntry, Split, decode_address, encode_address, take,
 };
 use replication::group::{Members, NodeId};
 use replication::link::hello::DirectoryId;
-use replication::link::meeting::{self, Welcome};
+use replication::link::join_protocol::{self, Welcome};
 use replication::version::Version;
 
-use super::plan::{FIRST, is_growing, without};
+use super::plan::{FIRST_SHARD, awaits_third_node, without_node};
 use crate::context::Context;
 use crate::links::Links;
 use crate::mesh::kinds::JOIN;
-use crate::mesh::members::MembersOrder;
+use crate::mesh::members::MembershipChange;
 use crate::replica::Replication;
 use crate::replica::lead::Serving;
 use crate::replica::leadership::Leadership;
 use crate::replica::leadership::Mode;
-use crate::replica::members::plan::members_of_first;
+use crate::replica::members::plan::members_for_change;
 use crate::replica::members::split::check_split;
-use crate::replica::members::versions::check_raise;
+use crate::replica::members::versions::check_version_raise;
 use crate::replica::spread::limits::{NARROW_NODES_MAX, SPREAD_NODES_MAX};
 use crate::store::Store;
 
-const UNDER_WAY: &str = "another change is under way; ask again in a moment";
+const CHANGE_IN_PROGRESS: &str = "another change is under way; ask again in a moment";
 
 impl Replication {
     /// Starts a membership change, which completes asynchronously. Returns the affected node.
@@ -35,137 +35,148 @@ impl Replication {
         &mut self,
         context: &Context,
         store: &mut Store,
-        order: MembersOrder,
+        change: MembershipChange,
     ) -> Result<NodeId, String> {
-        if matches!(order, MembersOrder::Split(_)) && !self.replicas.is_grouped() {
+        if matches!(change, MembershipChange::Split(_)) && !self.replicas.is_grouped() {
             return Err("a standalone server splits at a start with a larger --shards".into());
         }
-        self.check_primary()?;
-        let members = members_of_first(&self.links, &self.replicas, context)
+        self.check_is_leader()?;
+        let members = members_for_change(&self.links, &self.replicas, context)
             .ok_or("this node has no cluster")?;
-        if let MembersOrder::MoveShard { shard, from, to } = order {
-            return self.order_move(context, shard, from, to).map(|()| to);
+        if let MembershipChange::MoveShard { shard, from, to } = change {
+            return self.start_manual_move(context, shard, from, to).map(|()| to);
         }
-        // A machine that lost its directory while joining would wait for itself.
-        if let MembersOrder::Add { directory, .. } = order
-            && let Ok(namesakes) = self.check_namesakes(context, directory)
-            && let Some(learner) = members.learners.iter().find(|it| namesakes.contains(it))
+        // Nodes join one at a time, so a machine that lost its directory while joining would be
+        // blocked by its own earlier learner. Remove that one first.
+        if let MembershipChange::Add { directory, .. } = change
+            && let Ok(same_name) = self.check_same_name_nodes(context, directory)
+            && let Some(learner) = members.learners.iter().find(|it| same_name.contains(it))
         {
-            self.obey_members(context, store, MembersOrder::Remove(*learner))?;
-            return Err(UNDER_WAY.into());
+            self.obey_members(context, store, MembershipChange::Remove(*learner))?;
+            return Err(CHANGE_IN_PROGRESS.into());
         }
-        let (goal, node) = self.goal_of_order(context, &members, order)?;
-        if goal == members {
+        let (target, node) = self.members_after_change(context, &members, change)?;
+        if target == members {
             return Ok(node);
         }
         if members.roster.layout.split != Split::None {
             return Err("the shards are being split; ask again in a moment".into());
         }
-        if let Some(known) = members.roster.nodes.iter().find(|of| of.duty == Duty::Leaving)
-            && order != MembersOrder::Undrain(known.node)
-            && !matches!(order, MembersOrder::Forget(_))
+        if let Some(member) = members.roster.nodes.iter().find(|entry| entry.duty == Duty::Leaving)
+            && change != MembershipChange::Undrain(member.node)
+            && !matches!(change, MembershipChange::Forget(_))
         {
-            return Err(format!("node {} is being removed; one at a time", known.node.0));
+            return Err(format!("node {} is being removed; one at a time", member.node.0));
         }
-        let is_next = self.is_followed() && self.membership.deferred.is_none_or(|it| it == order);
-        if !is_next {
-            return Err(UNDER_WAY.into());
+        let can_start = self.is_plan_complete()
+            && self.membership.deferred_change.is_none_or(|it| it == change);
+        if !can_start {
+            return Err(CHANGE_IN_PROGRESS.into());
         }
-        if !self.replicas.change_first(store, &goal) {
-            self.membership.deferred = store.away.unchanged.contains(&0).then_some(order);
-            return self.membership.deferred.map(|_| node).ok_or_else(|| UNDER_WAY.into());
+        if !self.replicas.change_first_shard(store, &target) {
+            self.membership.deferred_change =
+                store.away.deferred_changes.contains(&0).then_some(change);
+            return self
+                .membership
+                .deferred_change
+                .map(|_| node)
+                .ok_or_else(|| CHANGE_IN_PROGRESS.into());
         }
-        self.membership.deferred = None;
+        self.membership.deferred_change = None;
         self.membership.split.failure = None;
         tracing::info!(
             core = context.id,
-            change = order.name(),
+            change = change.name(),
             node = node.0,
             "changing cluster membership"
         );
         Ok(node)
     }
 
-    /// Returns whether an order still waits for shard 0.
-    pub(super) fn retry_deferred(&mut self, context: &Context, store: &mut Store) -> bool {
-        if let Some(order) = self.membership.deferred.take()
-            && let Err(why) = self.obey_members(context, store, order)
+    /// Returns whether a change still waits for shard 0.
+    pub(super) fn retry_deferred_change(&mut self, context: &Context, store: &mut Store) -> bool {
+        if let Some(change) = self.membership.deferred_change.take()
+            && let Err(error) = self.obey_members(context, store, change)
         {
-            tracing::warn!(change = order.name(), "membership change abandoned: {why}");
+            tracing::warn!(
+                change = change.name(),
+                "membership change abandoned before it began: {error}. Repeat the command"
+            );
         }
-        self.membership.deferred.is_some()
+        self.membership.deferred_change.is_some()
     }
 
-    /// The members of shard 0's group after `order`, and the affected node.
-    fn goal_of_order(
+    /// The members of shard 0's group after `change`, and the affected node.
+    fn members_after_change(
         &self,
         context: &Context,
         members: &Members,
-        order: MembersOrder,
+        change: MembershipChange,
     ) -> Result<(Members, NodeId), String> {
-        let (mut goal, own) = (members.clone(), NodeId(context.node.node));
-        let node = match order {
-            MembersOrder::Add { address, directory } => {
-                let mut known = members.roster.nodes.iter();
-                if let Some(known) = known.find(|known| known.directory == directory) {
-                    return Ok((goal, known.node));
+        let (mut target, local_node) = (members.clone(), NodeId(context.node.node));
+        let node = match change {
+            MembershipChange::Add { address, directory } => {
+                let mut member = members.roster.nodes.iter();
+                if let Some(member) = member.find(|member| member.directory == directory) {
+                    return Ok((target, member.node));
                 }
                 self.check_join(context, members, address, directory)?;
-                let node = goal.roster.add(address, directory);
-                goal.learners.push(node);
+                let node = target.roster.add(address, directory);
+                target.learners.push(node);
                 node
             }
-            MembersOrder::Remove(node) => {
+            MembershipChange::Remove(node) => {
                 self.check_removal(context, members, node)?;
-                known_of(&mut goal.roster, node)?.duty = Duty::Leaving;
+                member_mut(&mut target.roster, node)?.duty = Duty::Leaving;
                 node
             }
-            MembersOrder::Forget(node) => {
+            MembershipChange::Forget(node) => {
                 return Ok((self.check_forget(context, members, node)?, node));
             }
-            MembersOrder::Drain(node) => {
-                self.check_others_lead(context, members, node)?;
-                known_of(&mut goal.roster, node)?.duty = Duty::Drained;
+            MembershipChange::Drain(node) => {
+                self.check_other_can_lead(context, members, node)?;
+                member_mut(&mut target.roster, node)?.duty = Duty::Drained;
                 node
             }
-            MembersOrder::Undrain(node) => {
-                known_of(&mut goal.roster, node)?.duty = Duty::Full;
+            MembershipChange::Undrain(node) => {
+                member_mut(&mut target.roster, node)?.duty = Duty::Full;
                 node
             }
-            MembersOrder::Move(node, address) => {
-                known_of(&mut goal.roster, node)?.address = address;
+            MembershipChange::Move(node, address) => {
+                member_mut(&mut target.roster, node)?.address = address;
                 node
             }
-            MembersOrder::Raise(asked) => {
-                goal.roster.version = check_raise(&self.links, context, &members.roster, asked)?;
-                own
+            MembershipChange::Raise(requested) => {
+                target.roster.version =
+                    check_version_raise(&self.links, context, &members.roster, requested)?;
+                local_node
             }
-            MembersOrder::Spread(replicas) => {
-                goal.roster.layout = self.membership.check_spread(context, members, replicas)?;
-                own
+            MembershipChange::Spread(replicas) => {
+                target.roster.layout = self.membership.check_spread(context, members, replicas)?;
+                local_node
             }
-            MembersOrder::Together => {
-                goal.roster.layout = self.spread.check_together(members)?;
-                own
+            MembershipChange::Together => {
+                target.roster.layout = self.spread.check_together(members)?;
+                local_node
             }
-            MembersOrder::Split(count) => {
-                goal.roster.layout = check_split(&self.links, context, members, count)?;
-                own
+            MembershipChange::Split(count) => {
+                target.roster.layout = check_split(&self.links, context, members, count)?;
+                local_node
             }
-            MembersOrder::Balance(_) if self.leadership.mode() != Mode::PerShard => {
+            MembershipChange::Balance(_) if self.leadership.mode() != Mode::PerShard => {
                 return Err("leaders are together: there is nothing to balance".into());
             }
-            MembersOrder::Balance(is_on) => {
-                goal.roster.layout.is_balanced = is_on;
-                own
+            MembershipChange::Balance(is_on) => {
+                target.roster.layout.is_balanced = is_on;
+                local_node
             }
-            MembersOrder::MoveShard { to, .. } => to,
+            MembershipChange::MoveShard { to, .. } => to,
         };
-        Ok((goal, node))
+        Ok((target, node))
     }
 
     /// Handles a join request forwarded by a follower.
-    pub(crate) fn on_join_passed_on(
+    pub(crate) fn on_forwarded_join(
         &mut self,
         context: &Context,
         store: &mut Store,
@@ -175,11 +186,11 @@ impl Replication {
         let directory = take(&mut rest).map(DirectoryId);
         if let (Some(directory), Some(address)) = (directory, decode_address(&mut rest)) {
             // The joiner retries, and gets any error from the node that it contacted.
-            let _ = self.obey_members(context, store, MembersOrder::Add { address, directory });
+            let _ = self.obey_members(context, store, MembershipChange::Add { address, directory });
         }
     }
 
-    fn check_primary(&self) -> Result<(), String> {
+    fn check_is_leader(&self) -> Result<(), String> {
         match self.leadership.serving() {
             _ if !self.replicas.is_grouped() => Err("this node is not part of a cluster".into()),
             Serving::Everything if self.handover.is_idle() => Ok(()),
@@ -198,18 +209,19 @@ impl Replication {
         address: SocketAddr,
         directory: DirectoryId,
     ) -> Result<(), String> {
-        let replaced = self.check_namesakes(context, directory)?;
+        let replaced = self.check_same_name_nodes(context, directory)?;
         let mut others = members.roster.nodes.iter().filter(|it| !replaced.contains(&it.node));
-        if let Some(known) = others.find(|known| known.address == address) {
-            let node = known.node.0;
+        if let Some(member) = others.find(|member| member.address == address) {
+            let node = member.node.0;
             return Err(format!(
                 "node {node} is at {address}, with another data directory. If that is lost, \
                  remove the node first: remove-node {node}"
             ));
         }
-        let most = if members.roster.layout.is_spread() { SPREAD_NODES_MAX } else { NODES_MAX };
-        if members.roster.nodes.len() >= (most + replaced.len()).min(SPREAD_NODES_MAX) {
-            return Err(format!("a cluster has {most} nodes at most"));
+        let max_nodes =
+            if members.roster.layout.is_spread() { SPREAD_NODES_MAX } else { NODES_MAX };
+        if members.roster.nodes.len() >= (max_nodes + replaced.len()).min(SPREAD_NODES_MAX) {
+            return Err(format!("a cluster has {max_nodes} nodes at most"));
         }
         if members.roster.nodes.len() >= NARROW_NODES_MAX && members.roster.version < Version::WIDE
         {
@@ -219,7 +231,9 @@ impl Replication {
             ));
         }
         match members.learners[..] {
-            [second] if is_growing(context, members) && self.is_near(second) => Ok(()),
+            [second] if awaits_third_node(context, members) && self.is_nearly_caught_up(second) => {
+                Ok(())
+            }
             [.., node] => Err(format!("node {} is joining; one at a time", node.0)),
             [] => Ok(()),
         }
@@ -231,8 +245,8 @@ impl Replication {
         members: &Members,
         node: NodeId,
     ) -> Result<(), String> {
-        let rest = without(members, node);
-        if rest.voters.is_empty() {
+        let remaining = without_node(members, node);
+        if remaining.voters.is_empty() {
             return Err(format!("node {} is the last one", node.0));
         }
         if let Some(shard) = self.shards_down().next() {
@@ -241,152 +255,163 @@ impl Replication {
                  of its replicas first"
             ));
         }
-        if !self.has_majority(&rest) {
-            let own = NodeId(context.node.node);
-            let there = |voter: &&NodeId| **voter == own || self.links.is_linked(**voter);
-            let (count, all) = (rest.voters.iter().filter(there).count(), rest.voters.len());
-            return Err(match count * 2 > all {
+        if !self.has_caught_up_majority(&remaining) {
+            let local_node = NodeId(context.node.node);
+            let is_reachable =
+                |voter: &&NodeId| **voter == local_node || self.links.is_linked(**voter);
+            let (up_count, voter_count) =
+                (remaining.voters.iter().filter(is_reachable).count(), remaining.voters.len());
+            return Err(match up_count * 2 > voter_count {
                 true => "the followers lag too far behind; ask again in a moment".into(),
                 false => format!(
-                    "without node {} only {count} of {all} nodes would be up, which is no \
-                     majority: the quorum would be lost. Start the others first",
+                    "without node {} only {up_count} of {voter_count} nodes would be up, which is \
+                     no majority: the quorum would be lost. Start the others first",
                     node.0
                 ),
             });
         }
         // Removing an unreachable node takes away no candidate for leadership.
-        let is_there = node.0 == context.node.node || self.links.is_linked(node);
-        match members.voters.contains(&node) && is_there {
-            true => self.check_others_lead(context, members, node),
+        let is_up = node.0 == context.node.node || self.links.is_linked(node);
+        match members.voters.contains(&node) && is_up {
+            true => self.check_other_can_lead(context, members, node),
             false => Ok(()),
         }
     }
 
-    /// Returns the members without the node.
+    /// Checks that a dead node may be dropped at once because a shard is down. Returns the members
+    /// without it.
     fn check_forget(
         &self,
         context: &Context,
         members: &Members,
         node: NodeId,
     ) -> Result<Members, String> {
-        let (rest, NodeId(number)) = (without(members, node), node);
+        let (remaining, NodeId(number)) = (without_node(members, node), node);
         Err(match () {
             () if number == 0 || number > members.roster.last_node => {
                 format!("there is no node {number}")
             }
-            () if rest == *members => return Ok(rest),
+            () if remaining == *members => return Ok(remaining),
             () if number == context.node.node || self.links.is_heard(node) => {
                 format!("node {number} is up")
             }
             () if self.shards_down().next().is_none() => {
                 "no shard is down; use quoring-ctl remove-node".into()
             }
-            () if !self.has_majority(&rest) => {
+            () if !self.has_caught_up_majority(&remaining) => {
                 "the followers lag too far behind; ask again in a moment".into()
             }
-            () => return Ok(rest),
+            () => return Ok(remaining),
         })
     }
 
     /// Checks that a voter other than `node` is reachable and may lead.
-    fn check_others_lead(
+    fn check_other_can_lead(
         &self,
         context: &Context,
         members: &Members,
         node: NodeId,
     ) -> Result<(), String> {
-        let own = NodeId(context.node.node);
-        let can = |voter: &NodeId| {
+        let local_node = NodeId(context.node.node);
+        let can_lead = |voter: &NodeId| {
             *voter != node
-                && (*voter == own || self.links.is_linked(*voter))
+                && (*voter == local_node || self.links.is_linked(*voter))
                 && self.may_lead(context, *voter)
         };
-        match members.voters.iter().any(can) {
+        match members.voters.iter().any(can_lead) {
             true => Ok(()),
-            false => Err(format!("no other node than {} is up and may lead", node.0)),
+            false => Err(format!("all nodes but node {} are down or cannot lead", node.0)),
         }
     }
 
     /// The node ID that belongs to a data directory.
     pub fn number_of(&self, directory: DirectoryId) -> Option<NodeId> {
         let nodes = &self.roster().nodes;
-        let known = nodes.iter().find(|known| match known.directory == DirectoryId::default() {
-            true => self.links.directory_of(known.node) == Some(directory),
-            false => known.directory == directory,
+        let member = nodes.iter().find(|member| match member.directory == DirectoryId::default() {
+            true => self.links.directory_of(member.node) == Some(directory),
+            false => member.directory == directory,
         });
-        known.map(|known| known.node)
+        member.map(|member| member.node)
     }
 
     /// The initial cluster configuration for the node with this directory, if it is a member.
     pub fn welcome(&self, context: &Context, directory: DirectoryId) -> Option<Cluster> {
-        let (node, of) = (self.number_of(directory)?, context.config.cluster.as_ref()?);
+        let (node, cluster) = (self.number_of(directory)?, context.config.cluster.as_ref()?);
         let nodes = self.roster().nodes.iter();
-        let nodes = nodes.map(|known| (known.node, known.address)).collect();
-        let (founders, lost) = (of.founders.clone(), of.lost.clone());
-        let (founded, epoch) = (of.founded, of.epoch);
-        let keys = of.keys;
-        Some(Cluster { keys, founders, founded, epoch, lost, ..Cluster::of(of.id, node, nodes) })
+        let nodes = nodes.map(|member| (member.node, member.address)).collect();
+        let (founders, lost) = (cluster.founders.clone(), cluster.lost.clone());
+        let (founded, epoch) = (cluster.founded, cluster.epoch);
+        let keys = cluster.keys;
+        Some(Cluster {
+            keys,
+            founders,
+            founded,
+            epoch,
+            lost,
+            ..Cluster::of(cluster.id, node, nodes)
+        })
     }
 
     /// Answers a machine without a node ID that has connected to the peer port.
-    pub(crate) fn answer_meeting(
+    pub(crate) fn handle_join_request(
         &mut self,
         context: &Context,
         store: &mut Store,
-        question: &meeting::Question,
-    ) -> meeting::Answer {
+        request: &join_protocol::JoinRequest,
+    ) -> join_protocol::JoinResponse {
         let shards = context.shard_count() as u16;
-        if question.shards != 0 && question.shards != shards {
-            let asked = question.shards;
-            return meeting::Answer::Wait(format!(
-                "the cluster has {shards} shards, not {asked}: leave out --shards"
+        if request.shards != 0 && request.shards != shards {
+            let requested = request.shards;
+            return join_protocol::Answer::Wait(format!(
+                "the cluster has {shards} shards, not {requested}: leave out --shards"
             ));
         }
-        let own_ms = context.config.election_timeout_ms as u16;
-        if let Some(why) = question.differs_in_timeout(own_ms) {
-            return meeting::Answer::Wait(why);
+        let local_timeout_ms = context.config.election_timeout_ms as u16;
+        if let Some(error) = request.differs_in_timeout(local_timeout_ms) {
+            return join_protocol::Answer::Wait(error);
         }
-        if let Some(why) = question.lacks_version(self.roster().version) {
-            return meeting::Answer::Wait(why);
+        if let Some(error) = request.lacks_version(self.roster().version) {
+            return join_protocol::Answer::Wait(error);
         }
-        if let Some(of) = self.welcome(context, question.directory) {
-            return meeting::Answer::Welcome(Welcome {
-                node: of.node,
-                epoch: of.epoch,
+        if let Some(cluster) = self.welcome(context, request.directory) {
+            return join_protocol::Answer::Welcome(Welcome {
+                node: cluster.node,
+                epoch: cluster.epoch,
                 shards,
-                founded: of.founded,
-                founders: of.founders,
-                lost: of.lost,
+                founded: cluster.founded,
+                founders: cluster.founders,
+                lost: cluster.lost,
                 roster: self.roster().clone(),
             });
         }
         if self.shares_settings(context)
-            && let Some(refusal) = self.settings.screen_joiner(context, question.means)
+            && let Some(refusal) = self.settings.check_joining_node(context, request.capabilities)
         {
             return refusal;
         }
-        let (address, directory) = (question.address, question.directory);
-        match self.obey_members(context, store, MembersOrder::Add { address, directory }) {
-            Ok(NodeId(node)) => meeting::Answer::Wait(format!("it becomes node {node}")),
-            Err(why) => {
-                pass_on_join(&mut self.links, &self.leadership, address, directory);
+        let (address, directory) = (request.address, request.directory);
+        match self.obey_members(context, store, MembershipChange::Add { address, directory }) {
+            Ok(NodeId(node)) => join_protocol::Answer::Wait(format!("it becomes node {node}")),
+            Err(error) => {
+                forward_join(&mut self.links, &self.leadership, address, directory);
                 let is_new = |members: &Members| {
-                    members.roster.nodes.iter().all(|known| known.directory != directory)
+                    members.roster.nodes.iter().all(|member| member.directory != directory)
                 };
-                let members = members_of_first(&self.links, &self.replicas, context).filter(is_new);
-                let why = members
+                let members =
+                    members_for_change(&self.links, &self.replicas, context).filter(is_new);
+                let error = members
                     .and_then(|members| {
                         self.check_join(context, &members, address, directory).err()
                     })
-                    .unwrap_or(why);
-                meeting::Answer::Wait(format!("node {}: {why}", context.node.node))
+                    .unwrap_or(error);
+                join_protocol::Answer::Wait(format!("node {}: {error}", context.node.node))
             }
         }
     }
 }
 
 /// Forwards a join request to the leader.
-pub(crate) fn pass_on_join(
+pub(crate) fn forward_join(
     links: &mut Links,
     leadership: &Leadership,
     address: SocketAddr,
@@ -396,13 +421,13 @@ pub(crate) fn pass_on_join(
         let mut message = directory.0.to_vec();
         encode_address(&address, &mut message);
         message.push(JOIN);
-        links.send(leader, FIRST, &message);
+        links.send(leader, FIRST_SHARD, &message);
     }
 }
 
-fn known_of(roster: &mut Roster, node: NodeId) -> Result<&mut Known, String> {
-    let last = roster.last_node;
-    roster.get_mut(node).ok_or_else(|| match node.0 <= last {
+fn member_mut(roster: &mut Roster, node: NodeId) -> Result<&mut RosterEntry, String> {
+    let last_node = roster.last_node;
+    roster.get_mut(node).ok_or_else(|| match node.0 <= last_node {
         true => format!("node {} was removed", node.0),
         false => format!("there is no node {}", node.0),
     })

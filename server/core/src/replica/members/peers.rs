@@ -1,16 +1,18 @@
 //! Maintains the set of peers and gossips the roster (the replicated member list). Each core
 //! reports its groups' members to the coordinator core, which broadcasts the union. A peer stays
 //! connected as long as it is in any group of any core.
+//!
+//! Founders are the nodes that bootstrapped the cluster. A link is a connection to a peer.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use base::limits::{GOSSIP_NS, LEADERLESS_NS_MAX};
-use base::machine::founding::FOUNDER_CALL_NS;
-use replication::buggify::{Point, is_taken};
-use replication::fault::{Fault, is_planted};
-use replication::group::roster::{Duty, Known, Roster};
-use replication::group::{Loss, NodeId};
+use base::machine::founding::FOUNDER_DIAL_INTERVAL_NS;
+use replication::buggify::{Point, takes_rare_path};
+use replication::fault::{Fault, is_injected};
+use replication::group::roster::{Duty, Roster, RosterEntry};
+use replication::group::{LogLoss, NodeId};
 use replication::ids::ShardId;
 use replication::link::hello::DirectoryId;
 
@@ -20,172 +22,185 @@ use crate::context::{COORDINATOR, Context};
 use crate::links::Links;
 use crate::mesh::kinds::{REMOVED, ROSTER};
 use crate::mesh::lead::CoordinatorMessage;
-use crate::mesh::members::{ClusterView, Entrances, GroupsHave, Out};
+use crate::mesh::members::{ClientEndpoints, ClusterView, CoreMembers, ExclusionReason};
 use crate::mesh::message::Message;
 use crate::replica::Replication;
 use crate::replica::lead::Serving;
 use crate::replica::leadership::Mode;
-use crate::replica::members::entrances::announce_endpoint;
-use crate::replica::members::versions::begin_versions;
+use crate::replica::members::endpoints::announce_endpoint;
+use crate::replica::members::versions::init_required_version;
 use crate::replica::shard::Replica;
 use crate::store::Store;
 
 impl Replication {
     pub fn roster(&self) -> &Roster {
-        &self.membership.around.roster
+        &self.membership.view.roster
     }
 
     /// Whether a node may lead: it is not drained or being removed.
     pub(crate) fn may_lead(&self, context: &Context, node: NodeId) -> bool {
-        if node.0 == context.node.node && self.membership.is_out(context) {
+        if node.0 == context.node.node && self.membership.is_reported_removed(context) {
             return false;
         }
-        self.roster().get(node).is_none_or(|known| known.duty == Duty::Full)
+        self.roster().get(node).is_none_or(|member| member.duty == Duty::Full)
     }
 
     /// Initializes membership from this core's groups and the configuration.
-    pub(crate) fn begin_membership(&mut self, context: &mut Context) {
+    pub(crate) fn init_membership(&mut self, context: &mut Context) {
         let cores = if context.is_coordinator() { context.config.cores } else { 1 };
-        self.membership.of_cores = vec![None; cores];
-        self.membership.followed = vec![None; context.config.cores];
-        let first = self.replicas.iter().next().map(|(_, replica)| roster_of(context, replica));
-        if let Some(roster) = first.or_else(|| told_roster(context)) {
-            self.membership.take_told_addresses(&mut self.links, context, &roster);
-            self.membership.around.peers = self.membership.reached(&roster.nodes);
-            self.membership.around.roster = roster;
+        self.membership.members_by_core = vec![None; cores];
+        self.membership.plan_progress = vec![None; context.config.cores];
+        let first_roster =
+            self.replicas.iter().next().map(|(_, replica)| roster_of(context, replica));
+        if let Some(roster) = first_roster.or_else(|| configured_roster(context)) {
+            self.membership.apply_configured_addresses(&mut self.links, context, &roster);
+            self.membership.view.peers = self.membership.effective_addresses(&roster.nodes);
+            self.membership.view.roster = roster;
         }
-        begin_versions(&mut self.links, &self.replicas);
-        self.links.set_pins(&self.membership.around.roster);
-        self.note_members(context);
+        init_required_version(&mut self.links, &self.replicas);
+        self.links.set_pins(&self.membership.view.roster);
+        self.refresh_core_members(context);
         self.refresh_peers(context);
-        self.use_peers();
+        self.sync_links_with_peers();
         // The configured addresses may be outdated.
-        for known in self.roster().nodes.clone() {
-            self.links.hear_of(known.node, known.address);
+        for member in self.roster().nodes.clone() {
+            self.links.hear_of(member.node, member.address);
         }
     }
 
     /// Recomputes this core's member set, at startup and after a membership change.
-    fn note_members(&mut self, context: &mut Context) {
-        self.membership.changed = false;
+    fn refresh_core_members(&mut self, context: &mut Context) {
+        self.membership.members_changed = false;
         if !self.replicas.is_grouped() {
             return;
         }
-        let own = NodeId(context.node.node);
-        // The roster of a shard that has moved away stays as it was.
+        let local_node = NodeId(context.node.node);
+        // With per-shard leaders only shard 0 counts: a shard that moved away has a stale roster.
         let current = self
             .replicas
             .iter()
             .filter(|(shard, _)| *shard == 0 || self.leadership.mode() != Mode::PerShard);
         let rosters: Vec<Roster> = current.map(|(_, r)| roster_of(context, r)).collect();
-        let nodes: BTreeMap<NodeId, Known> = rosters
+        let nodes: BTreeMap<NodeId, RosterEntry> = rosters
             .iter()
             .flat_map(|roster| &roster.nodes)
-            .map(|known| (known.node, *known))
+            .map(|member| (member.node, *member))
             .collect();
-        let have = GroupsHave {
+        let core_members = CoreMembers {
             from: context.id,
             nodes: nodes.into_values().collect(),
-            without_own: rosters.iter().all(|roster| roster.has_removed(own)),
-            state: self.membership.health.of_core,
+            is_removed: rosters.iter().all(|roster| roster.has_removed(local_node)),
+            state: self.membership.health.core_state,
         };
-        for known in have.nodes.iter().filter(|known| known.directory != DirectoryId::default()) {
-            if let Err(error) = self.links.note_directory(known.node, known.directory) {
+        for member in
+            core_members.nodes.iter().filter(|member| member.directory != DirectoryId::default())
+        {
+            if let Err(error) = self.links.note_directory(member.node, member.directory) {
                 tracing::error!(
                     core = context.id,
-                    node = known.node.0,
-                    "cannot update node.toml: {error}"
+                    node = member.node.0,
+                    "cannot update node.toml: {error}. Check the disk"
                 );
             }
         }
         if context.is_coordinator() {
-            return self.on_groups_have(context, have);
+            return self.on_core_members(context, core_members);
         }
-        if self.membership.of_cores[0].as_ref() != Some(&have) {
-            self.membership.of_cores[0] = Some(have.clone());
-            context.outbox.send(COORDINATOR, Message::GroupsHave(Box::new(have)));
+        if self.membership.members_by_core[0].as_ref() != Some(&core_members) {
+            self.membership.members_by_core[0] = Some(core_members.clone());
+            context.outbox.send(COORDINATOR, Message::GroupsHave(Box::new(core_members)));
             self.refresh_peers(context);
         }
     }
 
     /// On the coordinator: records the members of one core's groups.
-    pub(crate) fn on_groups_have(&mut self, context: &mut Context, have: GroupsHave) {
-        let place = usize::from(have.from);
-        self.membership.of_cores[place] = Some(have);
+    pub(crate) fn on_core_members(&mut self, context: &mut Context, core_members: CoreMembers) {
+        let core = usize::from(core_members.from);
+        self.membership.members_by_core[core] = Some(core_members);
         self.broadcast_cluster_view(context);
     }
 
     pub(crate) fn broadcast_cluster_view(&mut self, context: &mut Context) {
         let Some((_, replica)) = self.replicas.iter().next() else { return };
-        let first = roster_of(context, replica);
-        let of_cores = &self.membership.of_cores;
-        let removed = of_cores.iter().all(|have| have.as_ref().is_some_and(|h| h.without_own));
-        let known = of_cores.iter().flatten().flat_map(|have| &have.nodes);
-        let told = told_roster(context).unwrap_or_default().nodes;
-        let later = told.iter().chain(&self.membership.heard.nodes);
-        let later = later.filter(|known| known.node.0 > first.last_node);
-        let nodes: Vec<Known> = known.chain(&first.nodes).chain(later).copied().collect();
-        let (peers, heard) = (self.membership.reached(&nodes), self.membership.heard.clone());
+        let first_roster = roster_of(context, replica);
+        let members_by_core = &self.membership.members_by_core;
+        let is_removed = members_by_core
+            .iter()
+            .all(|core_members| core_members.as_ref().is_some_and(|h| h.is_removed));
+        let member = members_by_core.iter().flatten().flat_map(|core_members| &core_members.nodes);
+        let configured = configured_roster(context).unwrap_or_default().nodes;
+        let newer_nodes = configured.iter().chain(&self.membership.gossiped_roster.nodes);
+        let newer_nodes = newer_nodes.filter(|member| member.node.0 > first_roster.last_node);
+        let nodes: Vec<RosterEntry> =
+            member.chain(&first_roster.nodes).chain(newer_nodes).copied().collect();
+        let (peers, gossiped) =
+            (self.membership.effective_addresses(&nodes), self.membership.gossiped_roster.clone());
         let endpoints = self.membership.endpoints.clone();
-        let named = self.membership.names.found.clone();
-        let outlook = self.membership.outlook.clone();
+        let resolved_addresses = self.membership.dns.resolved.clone();
+        let discovery = self.membership.discovery.clone();
         let ranking = self.membership.fitness.ranking.clone();
-        let around = ClusterView {
-            roster: first,
-            heard,
+        let view = ClusterView {
+            roster: first_roster,
+            gossiped_roster: gossiped,
             peers,
             endpoints,
-            outlook,
+            discovery,
             ranking,
-            named,
-            removed,
+            resolved_addresses,
+            is_removed,
         };
-        if around != self.membership.around || !self.membership.around_told {
-            self.membership.around_told = true;
-            context.tell_others(&CoordinatorMessage::Around(Box::new(around.clone())));
-            self.on_cluster_view(context, around);
+        if view != self.membership.view || !self.membership.is_view_broadcast {
+            self.membership.is_view_broadcast = true;
+            context.notify_other_cores(&CoordinatorMessage::Around(Box::new(view.clone())));
+            self.on_cluster_view(context, view);
         }
     }
 
     /// Applies the view broadcast by the coordinator.
-    pub(crate) fn on_cluster_view(&mut self, context: &mut Context, around: ClusterView) {
-        if context.is_coordinator() && around.roster != self.membership.around.roster {
-            audit_members(context, &around.roster);
+    pub(crate) fn on_cluster_view(&mut self, context: &mut Context, view: ClusterView) {
+        if context.is_coordinator() && view.roster != self.membership.view.roster {
+            audit_members(context, &view.roster);
         }
-        self.links.require(around.roster.version);
-        self.links.set_pins(&around.roster);
-        self.links.set_looked_up(around.named.clone());
-        self.spread.is_wanted = around.roster.layout.is_spread();
-        self.spread.has_news = true;
-        self.membership.around = around;
+        self.links.require(view.roster.version);
+        self.links.set_pins(&view.roster);
+        self.links.set_looked_up(view.resolved_addresses.clone());
+        self.spread.is_configured = view.roster.layout.is_spread();
+        self.spread.leaders_changed = true;
+        self.membership.view = view;
         self.refresh_peers(context);
-        let reluctant = !self.is_willing(context, NodeId(context.node.node));
-        let was_reluctant = std::mem::replace(&mut self.membership.is_reluctant, reluctant);
+        let delays_campaign = !self.should_lead(context, NodeId(context.node.node));
+        let delayed_before =
+            std::mem::replace(&mut self.membership.delays_campaign, delays_campaign);
         // Dormant replicas are not woken for nothing.
-        if was_reluctant != reluctant || self.leadership.mode() != Mode::PerShard {
-            self.for_each_replica(|_, _, replica| replica.group.set_reluctant(reluctant));
+        if delayed_before != delays_campaign || self.leadership.mode() != Mode::PerShard {
+            self.for_each_replica(|_, _, replica| replica.group.set_reluctant(delays_campaign));
         }
-        if self.membership.around.removed {
+        if self.membership.view.is_removed {
             self.membership.on_removed(context);
         }
     }
 
     /// Recomputes the peers, including members of local groups that the coordinator's view lacks.
     fn refresh_peers(&mut self, context: &Context) {
-        let own = NodeId(context.node.node);
-        let have = self.membership.of_cores.iter().flatten().flat_map(|have| &have.nodes);
-        let mut peers = self.membership.reached(have);
-        peers.extend(self.membership.around.peers.iter().map(|(node, at)| (*node, *at)));
-        peers.remove(&own);
+        let local_node = NodeId(context.node.node);
+        let core_members = self
+            .membership
+            .members_by_core
+            .iter()
+            .flatten()
+            .flat_map(|core_members| &core_members.nodes);
+        let mut peers = self.membership.effective_addresses(core_members);
+        peers.extend(self.membership.view.peers.iter().map(|(node, address)| (*node, *address)));
+        peers.remove(&local_node);
         if peers == self.membership.peers {
             return;
         }
-        let before = std::mem::replace(&mut self.membership.peers, peers);
+        let old_peers = std::mem::replace(&mut self.membership.peers, peers);
         self.membership.peers_changed = true;
         if !context.is_coordinator() {
             return;
         }
-        for node in before.into_keys() {
+        for node in old_peers.into_keys() {
             if !self.membership.peers.contains_key(&node) && self.roster().has_removed(node) {
                 tracing::info!(core = context.id, node = node.0, "node removed from the cluster");
                 self.links.send(node, ShardId(0), &[REMOVED]);
@@ -193,42 +208,45 @@ impl Replication {
         }
     }
 
-    /// Once a tick.
+    /// On each tick: refreshes the peer set. The coordinator also gossips and checks health.
     pub(crate) fn drive_peers(&mut self, context: &mut Context, store: &mut Store) {
         self.sample_replicas(context);
-        if self.membership.changed {
-            self.note_members(context);
+        if self.membership.members_changed {
+            self.refresh_core_members(context);
         } else if std::mem::take(&mut self.membership.peers_changed) {
-            self.use_peers();
+            self.sync_links_with_peers();
         }
         if self.links.told_removed {
             self.membership.on_removed(context);
         }
-        if let Some(why) = self.links.told_out {
+        if let Some(reason) = self.links.told_out {
             // A single peer, perhaps a copy with a forced quorum, must not stop a working cluster.
-            let by_one = matches!(why, Out::LeftBehind | Out::Wiped);
-            match by_one && (self.membership.has_had_leader || !context.is_coordinator()) {
+            let is_from_single_peer =
+                matches!(reason, ExclusionReason::LeftBehind | ExclusionReason::Wiped);
+            match is_from_single_peer
+                && (self.membership.has_had_leader || !context.is_coordinator())
+            {
                 true => self.links.told_out = None,
-                false => self.membership.leave(&mut self.links, context, why),
+                false => self.membership.exclude_self(&mut self.links, context, reason),
             }
         }
         if context.is_coordinator() {
-            self.note_moves(context);
-            self.membership.look_up_names(&self.links, context);
+            self.record_address_changes(context);
+            self.membership.resolve_peer_names(&self.links, context);
             self.gossip(context, store);
-            self.membership.call_founders(&mut self.links, context);
+            self.membership.probe_founders(&mut self.links, context);
             self.drive_fitness(context);
-            self.refresh_outlook(context);
+            self.refresh_discovery(context);
             if context.config.healing().is_enabled {
-                self.time_silences(context);
+                self.update_silence_timers(context);
                 self.gossip_health(context);
             }
             self.membership.rejoin_if_removed(context);
         }
     }
 
-    fn use_peers(&mut self) {
-        if self.membership.out == Some(Out::Twin) {
+    fn sync_links_with_peers(&mut self) {
+        if self.membership.exclusion == Some(ExclusionReason::Twin) {
             return;
         }
         let peers: Vec<_> = self.membership.other_nodes().collect();
@@ -240,27 +258,30 @@ impl Replication {
     /// if this node's address has changed.
     fn gossip(&mut self, context: &Context, store: &mut Store) {
         let now_ns = context.now.mono_ns;
-        let Some(first) = self.replicas.iter().next().map(|(first, _)| first) else { return };
-        self.greet_linked(context, first);
+        let Some(first_shard) = self.replicas.iter().next().map(|(first_shard, _)| first_shard)
+        else {
+            return;
+        };
+        self.announce_to_new_peers(context, first_shard);
         let Some((_, replica)) = self.replicas.iter().next() else { return };
         let has_leader = replica.group.leader().is_some();
         self.membership.has_had_leader |= has_leader;
         // A learner has no election timeout, so it keeps the name of a leader that is gone.
         let is_voter = replica.group.members().voters.contains(&NodeId(context.node.node));
-        let is_heard = |leader| is_voter || self.links.is_linked(leader);
-        let is_led = replica.group.leader().is_some_and(is_heard)
+        let is_reachable = |leader| is_voter || self.links.is_linked(leader);
+        let has_serving_leader = replica.group.leader().is_some_and(is_reachable)
             && !matches!(self.leadership.serving(), Serving::Waits);
-        let begins = self.membership.leaderless_ns == 0;
-        if is_led && !self.has_moved(context) || begins {
-            self.membership.leaderless_ns = now_ns;
+        let is_first_call = self.membership.leaderless_since_ns == 0;
+        if has_serving_leader && !self.has_local_address_changed(context) || is_first_call {
+            self.membership.leaderless_since_ns = now_ns;
             // Peers that should dial this node may be backing off. A stopping leader needs its
             // successors to be connected to each other.
-            if begins {
+            if is_first_call {
                 self.links.ask_around();
             }
-        } else if now_ns > self.membership.leaderless_ns + LEADERLESS_NS_MAX {
-            if let Some(NodeId(node)) = unmet_founder(&self.links, context, replica)
-                && !std::mem::replace(&mut self.membership.has_named_unmet, true)
+        } else if now_ns > self.membership.leaderless_since_ns + LEADERLESS_NS_MAX {
+            if let Some(NodeId(node)) = awaited_founder(&self.links, context, replica)
+                && !std::mem::replace(&mut self.membership.has_logged_founder_wait, true)
             {
                 tracing::warn!(
                     "this node has no data, and votes only once node {node} has accepted its \
@@ -268,58 +289,60 @@ impl Replication {
                      (quoring-ctl remove-node) and start it with an empty directory and --join"
                 );
             }
-            self.membership.leaderless_ns = now_ns;
+            self.membership.leaderless_since_ns = now_ns;
             self.links.ask_around();
         }
-        let early = now_ns < self.membership.next_gossip_ns && !is_taken(Point::GossipSoon);
-        if early || self.membership.removed {
+        let is_early =
+            now_ns < self.membership.next_gossip_ns && !takes_rare_path(Point::GossipSoon);
+        if is_early || self.membership.is_removed {
             return;
         }
         self.membership.next_gossip_ns = now_ns + GOSSIP_NS;
-        self.tell_moves(context, store);
+        self.resend_address_changes(context, store);
         let mut message = Vec::new();
-        // A move enters the roster only with a leader and no removal in progress. Both may need the
-        // link that another node cannot make without the new address.
+        // Gossip the addresses in use. The roster records a new one only with a leader and no
+        // removal in progress, and both may depend on a peer connecting to that address first.
         let mut roster = self.roster().clone();
-        for known in roster.nodes.iter_mut().filter(|known| self.links.is_linked(known.node)) {
-            known.address = self.links.address_of(known.node).unwrap_or(known.address);
+        for member in roster.nodes.iter_mut().filter(|member| self.links.is_linked(member.node)) {
+            member.address = self.links.address_of(member.node).unwrap_or(member.address);
         }
         roster.encode(&mut message);
         message.push(ROSTER);
-        let others: Vec<NodeId> = self.membership.other_nodes().map(|(node, _)| node).collect();
+        let peers: Vec<NodeId> = self.membership.other_nodes().map(|(node, _)| node).collect();
         // The roster grows with the cluster, so each round sends it to a rotating subset.
-        let turns = others.len().div_ceil(ROSTERS_PER_GOSSIP_MAX) as u64;
-        let turn = now_ns / GOSSIP_NS + context.node.node;
-        for (place, node) in (0..).zip(others) {
+        let rounds = peers.len().div_ceil(ROSTERS_PER_GOSSIP_MAX) as u64;
+        let round = now_ns / GOSSIP_NS + context.node.node;
+        for (index, node) in (0..).zip(peers) {
             if self.links.is_linked(node) {
-                if (place + turn).is_multiple_of(turns) {
-                    self.links.send(node, ShardId(first), &message);
+                if (index + round).is_multiple_of(rounds) {
+                    self.links.send(node, ShardId(first_shard), &message);
                 }
-                announce_endpoint(&mut self.links, context, node, first);
+                announce_endpoint(&mut self.links, context, node, first_shard);
             }
         }
-        self.say_status(context, None);
+        self.send_node_status(context, None);
     }
 
     /// Handles a roster gossiped by a peer.
     pub(crate) fn on_gossip(&mut self, context: &mut Context, message: &[u8]) {
-        let Some(heard) = Roster::decode(message) else { return };
-        heard.nodes.iter().for_each(|known| self.links.hear_of(known.node, known.address));
-        let known = self.roster().last_node.max(self.membership.heard.last_node);
-        let own = NodeId(context.node.node);
-        let news = heard.last_node > known || heard.has_removed(own);
-        if news && context.is_coordinator() && heard != self.membership.heard {
-            self.membership.heard = heard;
+        let Some(gossiped) = Roster::decode(message) else { return };
+        gossiped.nodes.iter().for_each(|member| self.links.hear_of(member.node, member.address));
+        let last_known_node =
+            self.roster().last_node.max(self.membership.gossiped_roster.last_node);
+        let local_node = NodeId(context.node.node);
+        let is_newer = gossiped.last_node > last_known_node || gossiped.has_removed(local_node);
+        if is_newer && context.is_coordinator() && gossiped != self.membership.gossiped_roster {
+            self.membership.gossiped_roster = gossiped;
             self.broadcast_cluster_view(context);
         }
     }
 
     /// A founder that is not accepted yet may have lost its directory, and must serve no reads.
-    pub(crate) fn is_unaccepted(&self, context: &Context) -> bool {
+    pub(crate) fn awaits_founder_approval(&self, context: &Context) -> bool {
         self.replicas
             .iter()
             .next()
-            .is_some_and(|(_, it)| unmet_founder(&self.links, context, it).is_some())
+            .is_some_and(|(_, it)| awaited_founder(&self.links, context, it).is_some())
     }
 }
 
@@ -328,23 +351,23 @@ impl Membership {
         self.peers.iter().map(|(node, address)| (*node, *address))
     }
 
-    pub(crate) fn endpoints(&self) -> &Entrances {
-        &self.around.endpoints
+    pub(crate) fn endpoints(&self) -> &ClientEndpoints {
+        &self.view.endpoints
     }
 
     /// Whether a peer is responsive, according to the coordinator, which alone receives gossip.
-    pub(crate) fn is_heard_by_first(&self, node: NodeId) -> bool {
-        self.around.outlook.heard.contains(&node)
+    pub(crate) fn is_peer_responsive(&self, node: NodeId) -> bool {
+        self.view.discovery.responsive.contains(&node)
     }
 
     /// Whether peers report this node as removed. Its own groups may learn that later, or never.
-    pub(crate) fn is_out(&self, context: &Context) -> bool {
-        self.around.heard.has_removed(NodeId(context.node.node))
+    pub(crate) fn is_reported_removed(&self, context: &Context) -> bool {
+        self.view.gossiped_roster.has_removed(NodeId(context.node.node))
     }
 
     pub(crate) fn on_removed(&mut self, context: &mut Context) {
-        if !std::mem::replace(&mut self.removed, true) {
-            context.tell_others(&CoordinatorMessage::Removed);
+        if !std::mem::replace(&mut self.is_removed, true) {
+            context.notify_other_cores(&CoordinatorMessage::Removed);
             tracing::error!(
                 core = context.id,
                 node = context.node.node,
@@ -354,92 +377,97 @@ impl Membership {
         }
     }
 
-    /// A node that is removed while it runs stays out, since the operator is about to stop it.
+    /// Stops the process to join again, if this node learns at startup that it was removed. One
+    /// that is removed while it runs stays out, since the operator is about to stop it.
     fn rejoin_if_removed(&self, context: &Context) {
         let is_wanted = context.config.healing().auto_rejoin && context.config.join.is_some();
-        if is_wanted && self.removed && self.out.is_none() && !self.has_had_leader {
+        if is_wanted && self.is_removed && self.exclusion.is_none() && !self.has_had_leader {
             context.host.stop_to_rejoin();
         }
     }
 
     /// Handles an outdated data directory: it lacks entries that this node acknowledged to a
     /// leader.
-    pub(crate) fn on_loss(
+    pub(crate) fn on_log_loss(
         &mut self,
         links: &mut Links,
         context: &mut Context,
         shard: ShardId,
-        loss: Loss,
+        loss: LogLoss,
     ) {
-        if self.out.is_some() {
+        if self.exclusion.is_some() {
             return;
         }
-        let Loss { confirmed, has, leader } = loss;
+        let LogLoss { confirmed, has: last_index, leader } = loss;
         tracing::error!(
             core = context.id,
             node = context.node.node,
             shard = shard.0,
             confirmed = confirmed.0,
-            has = has.0,
+            has = last_index.0,
             "this node's data directory is stale: it lacks writes acknowledged to leader {}. \
              Stop it, remove the node (quoring-ctl remove-node {}), and start it with an empty \
              directory and --join",
             leader.0,
             context.node.node
         );
-        self.leave(links, context, Out::Outdated);
+        self.exclude_self(links, context, ExclusionReason::Outdated);
     }
 
     /// Withdraws this node from the cluster. For an outdated directory, that persists on restart.
-    fn leave(&mut self, links: &mut Links, context: &mut Context, why: Out) {
-        if self.out.is_some() {
+    fn exclude_self(&mut self, links: &mut Links, context: &mut Context, reason: ExclusionReason) {
+        if self.exclusion.is_some() {
             return;
         }
-        if why == Out::Outdated
+        if reason == ExclusionReason::Outdated
             && let Err(error) = links.note_outdated()
         {
-            tracing::error!(core = context.id, "cannot update node.toml: {error}");
+            tracing::error!(core = context.id, "cannot update node.toml: {error}. Check the disk");
         }
-        context.tell_others(&CoordinatorMessage::Out(why));
-        self.on_out(links, why);
+        context.notify_other_cores(&CoordinatorMessage::Out(reason));
+        self.on_exclusion(links, reason);
     }
 
     /// An outdated node reconnects, so that peers learn the reason. A duplicate process does not,
     /// since it would displace the original when that restarts.
-    pub(crate) fn on_out(&mut self, links: &mut Links, why: Out) {
-        (self.out, self.removed) = (Some(why), true);
-        match why {
-            Out::Outdated => links.break_all(),
-            Out::Twin => links.forget_all(),
-            Out::LeftBehind | Out::Wiped => {}
+    pub(crate) fn on_exclusion(&mut self, links: &mut Links, reason: ExclusionReason) {
+        (self.exclusion, self.is_removed) = (Some(reason), true);
+        match reason {
+            ExclusionReason::Outdated => links.break_all(),
+            ExclusionReason::Twin => links.forget_all(),
+            ExclusionReason::LeftBehind | ExclusionReason::Wiped => {}
         }
     }
 
     /// A founding node's flags do not list nodes that joined later, so those dial the founders.
-    fn call_founders(&mut self, links: &mut Links, context: &Context) {
+    fn probe_founders(&mut self, links: &mut Links, context: &Context) {
         let Some(cluster) = &context.config.cluster else { return };
-        let has_joined = !cluster.founders.contains(&cluster.node) && !self.removed;
-        if has_joined && context.now.mono_ns >= self.next_call_ns {
-            self.next_call_ns = context.now.mono_ns + FOUNDER_CALL_NS;
-            cluster.founders.iter().for_each(|node| links.ask(*node));
+        let has_joined = !cluster.founders.contains(&cluster.node) && !self.is_removed;
+        if has_joined && context.now.mono_ns >= self.next_founder_probe_ns {
+            self.next_founder_probe_ns = context.now.mono_ns + FOUNDER_DIAL_INTERVAL_NS;
+            cluster.founders.iter().for_each(|node| links.dial_once(*node));
         }
     }
 }
 
 /// A founder that has to accept this node's directory before the replica takes part in its
 /// first election. It may know the node by another directory (`docs/adr/0012`).
-pub(crate) fn unmet_founder(links: &Links, context: &Context, replica: &Replica) -> Option<NodeId> {
+pub(crate) fn awaited_founder(
+    links: &Links,
+    context: &Context,
+    replica: &Replica,
+) -> Option<NodeId> {
     let voters = &replica.group.members().voters;
     let is_new = replica.group.term().0 == 0
 && voters.contains(&NodeId(context.node.node))
 // A joining node never gets an ID that another directory had.
 && context.config.join.is_none()
-&& !is_planted(Fault::VotesUnmet);
-    is_new.then(|| voters.iter().copied().find(|node| !links.has_met(*node)))?
+&& !is_injected(Fault::VotesUnmet);
+    is_new.then(|| voters.iter().copied().find(|node| !links.is_accepted_by(*node)))?
 }
 
 /// The roster from the configuration. In tests, a node without replicas still has peers.
-fn told_roster(context: &Context) -> Option<Roster> {
+fn configured_roster(context: &Context) -> Option<Roster> {
     context.config.cluster.as_ref().map(|cluster| cluster.members().roster)
 }
 
@@ -447,14 +475,14 @@ fn told_roster(context: &Context) -> Option<Roster> {
 pub(crate) fn roster_of(context: &Context, replica: &Replica) -> Roster {
     let roster = &replica.group.members().roster;
     match roster.nodes.is_empty() {
-        true => told_roster(context).unwrap_or_default(),
+        true => configured_roster(context).unwrap_or_default(),
         false => roster.clone(),
     }
 }
 
 fn audit_members(context: &Context, roster: &Roster) {
     context.audit("members-changed", |line| {
-        let member = |it: &Known| format!("{} {} {:?}", it.node.0, it.address, it.duty);
+        let member = |it: &RosterEntry| format!("{} {} {:?}", it.node.0, it.address, it.duty);
         let members: Vec<String> = roster.nodes.iter().map(member).collect();
         let line = line.text("members", members.join(", ").to_lowercase());
         line.number("version", roster.version.0.into())

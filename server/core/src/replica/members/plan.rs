@@ -12,7 +12,7 @@
 
 use base::limits::{DRAIN_RETRY_NS, HANDOVER_CLOSE_ENTRIES};
 use base::placement::add_shard;
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use replication::group::roster::{Duty, Layout, Leaders, Split};
 use replication::group::{Members, NodeId};
 use replication::ids::ShardId;
@@ -24,12 +24,12 @@ use super::peers::roster_of;
 use crate::context::{COORDINATOR, Context};
 use crate::links::Links;
 use crate::mesh::lead::CoordinatorMessage;
-use crate::mesh::members::{Followed, Plan, with_voter};
+use crate::mesh::members::{MembershipPlan, PlanProgress, with_voter};
 use crate::mesh::message::Message;
 use crate::replica::Replication;
-use crate::replica::drive::is_group_silent;
+use crate::replica::drive::is_raft_stopped;
 use crate::replica::lead::Serving;
-use crate::replica::lead::standing::follow_index;
+use crate::replica::lead::transitions::sync_next_index;
 use crate::replica::leadership::Leadership;
 use crate::replica::leadership::Mode;
 use crate::replica::replicas::Replicas;
@@ -38,120 +38,139 @@ use crate::store::Store;
 
 impl Replication {
     /// On each core's tick, while this node leads: moves the groups towards the planned membership.
-    pub(crate) fn drive_members(&mut self, context: &mut Context, store: &mut Store, looks: bool) {
+    pub(crate) fn drive_members(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        is_check_due: bool,
+    ) {
         self.drive_peers(context, store);
         self.drive_split(context);
-        if !self.retry_deferred(context, store) {
-            self.step_members(context, store, looks);
+        if !self.retry_deferred_change(context, store) {
+            self.step_members(context, store, is_check_due);
         }
     }
 
-    /// A busy shard is between entries only for moments, which ticks would miss.
+    /// Retries deferred membership changes. A change needs a moment at which its shard has no
+    /// unlogged writes. In a busy shard such moments are brief, so ticks would miss them.
     #[cold]
-    pub(crate) fn retry_members(&mut self, context: &mut Context, store: &mut Store) {
-        if store.away.unchanged.iter().any(|shard| store.is_between_entries(*shard)) {
-            store.away.unchanged.clear();
-            if !self.retry_deferred(context, store) && self.leadership.mode() == Mode::Single {
+    pub(crate) fn retry_member_changes(&mut self, context: &mut Context, store: &mut Store) {
+        if store.away.deferred_changes.iter().any(|shard| store.is_between_entries(*shard)) {
+            store.away.deferred_changes.clear();
+            if !self.retry_deferred_change(context, store) && self.leadership.mode() == Mode::Single
+            {
                 self.step_members(context, store, true);
             }
         }
     }
 
-    fn step_members(&mut self, context: &mut Context, store: &mut Store, looks: bool) {
-        let acts = self.leadership.serving() == Serving::Everything
-            && !is_group_silent(&self.membership, &self.handover, context);
-        if !acts || !self.handover.is_idle() {
+    fn step_members(&mut self, context: &mut Context, store: &mut Store, is_check_due: bool) {
+        let is_active_leader = self.leadership.serving() == Serving::Everything
+            && !is_raft_stopped(&self.membership, &self.handover, context);
+        if !is_active_leader || !self.handover.is_idle() {
             return;
         }
         if self.leadership.mode() == Mode::PerShard {
-            if context.is_coordinator() && self.spread.is_wanted {
-                self.take_next_step_per_shard(context, store);
+            if context.is_coordinator() && self.spread.is_configured {
+                self.advance_members_per_shard(context, store);
                 self.balance(context);
             }
             return;
         }
-        if self.membership.is_as_planned(&self.leadership, context) && !looks {
+        if self.membership.is_plan_done_locally(&self.leadership, context) && !is_check_due {
             return;
         }
         if context.is_coordinator() {
-            self.membership.make_plan(&self.replicas, &self.leadership, context, None);
+            self.membership.update_plan(&self.replicas, &self.leadership, context, None);
         }
         self.follow_plan(context, store);
-        if context.is_coordinator() && self.is_followed() {
-            self.take_next_step(context, store);
+        if context.is_coordinator() && self.is_plan_complete() {
+            self.advance_membership(context, store);
         }
     }
 
     /// Moves this core's groups one step towards the plan, and reports the progress.
     fn follow_plan(&mut self, context: &mut Context, store: &mut Store) {
         let Some(plan) = self.membership.plan.take() else { return };
-        if plan.period == self.leadership.period {
-            let mut along = true;
-            for shard in (0..store.shards.count() as u16).filter(|shard| *shard != FIRST.0) {
+        if plan.epoch == self.leadership.epoch {
+            let mut all_match = true;
+            for shard in (0..store.shards.count() as u16).filter(|shard| *shard != FIRST_SHARD.0) {
                 let Some(replica) = self.replicas.get(shard) else { continue };
                 let members = replica.group.members();
-                let goal = plan.goal_of_other(members);
-                if !members.is_as(&goal) {
-                    along = false;
+                let target = plan.target_for_group(members);
+                if !members.is_as(&target) {
+                    all_match = false;
                     self.with_replica(shard, |_, replica| {
-                        change_members(store, ShardId(shard), replica, &goal);
+                        change_members(store, ShardId(shard), replica, &target);
                     });
                 }
             }
             let nodes = plan.members.voters.iter().chain(&plan.members.learners);
-            let near = nodes
+            let caught_up = nodes
                 .copied()
-                .filter(|node| is_near_here(&self.links, &self.replicas, context, *node))
+                .filter(|node| is_caught_up_on_core(&self.links, &self.replicas, context, *node))
                 .collect();
-            let place = usize::from(context.id);
-            let before = self.membership.followed[place].as_ref().map_or(0, |own| own.number);
-            let number = if along { plan.number } else { before };
-            let followed = Followed { from: context.id, period: plan.period, number, near };
-            if self.membership.followed[place].as_ref() != Some(&followed) {
+            let core = usize::from(context.id);
+            let previous = self.membership.plan_progress[core]
+                .as_ref()
+                .map_or(0, |progress| progress.plan_number);
+            let number = if all_match { plan.number } else { previous };
+            let new_progress = PlanProgress {
+                from: context.id,
+                epoch: plan.epoch,
+                plan_number: number,
+                nearly_caught_up: caught_up,
+            };
+            if self.membership.plan_progress[core].as_ref() != Some(&new_progress) {
                 if !context.is_coordinator() {
-                    let message = Message::Followed(Box::new(followed.clone()));
+                    let message = Message::Followed(Box::new(new_progress.clone()));
                     context.outbox.send(COORDINATOR, message);
                 }
-                self.membership.followed[place] = Some(followed);
+                self.membership.plan_progress[core] = Some(new_progress);
             }
         }
         self.membership.plan = Some(plan);
     }
 
     /// Whether all groups on all cores match the current membership of shard 0.
-    pub(super) fn is_followed(&self) -> bool {
+    pub(super) fn is_plan_complete(&self) -> bool {
         if self.leadership.mode() == Mode::PerShard {
             // Each shard's leader updates its own group.
             return self
                 .replicas
-                .first_members()
-                .is_some_and(|first| first.roster == *self.roster());
+                .first_shard_members()
+                .is_some_and(|first_shard| first_shard.roster == *self.roster());
         }
         let Some(plan) = &self.membership.plan else { return false };
-        let follows =
-            |own: &Followed| own.period == self.leadership.period && own.number == plan.number;
-        let all = self.membership.followed.iter();
-        plan.period == self.leadership.period
-            && self.replicas.first_members() == Some(&plan.members)
-            && all.into_iter().all(|own| own.as_ref().is_some_and(follows))
+        let is_complete = |progress: &PlanProgress| {
+            progress.epoch == self.leadership.epoch && progress.plan_number == plan.number
+        };
+        let cores = self.membership.plan_progress.iter();
+        plan.epoch == self.leadership.epoch
+            && self.replicas.first_shard_members() == Some(&plan.members)
+            && cores.into_iter().all(|progress| progress.as_ref().is_some_and(is_complete))
     }
 
     /// Whether a node is nearly caught up in all groups; with per-shard leaders, in shard 0.
-    pub(super) fn is_near(&self, node: NodeId) -> bool {
-        if let Some(first) =
-            self.replicas.get(FIRST.0).filter(|_| self.leadership.mode() == Mode::PerShard)
+    pub(super) fn is_nearly_caught_up(&self, node: NodeId) -> bool {
+        if let Some(first_shard) =
+            self.replicas.get(FIRST_SHARD.0).filter(|_| self.leadership.mode() == Mode::PerShard)
         {
-            return first.group.leader() == Some(node)
+            return first_shard.group.leader() == Some(node)
                 || self.links.is_linked(node)
-                    && first.group.is_close(node, HANDOVER_CLOSE_ENTRIES);
+                    && first_shard.group.is_close(node, HANDOVER_CLOSE_ENTRIES);
         }
-        let near =
-            |own: &Followed| own.period == self.leadership.period && own.near.contains(&node);
-        self.membership.followed.iter().all(|own| own.as_ref().is_some_and(near))
+        let caught_up = |progress: &PlanProgress| {
+            progress.epoch == self.leadership.epoch && progress.nearly_caught_up.contains(&node)
+        };
+        self.membership
+            .plan_progress
+            .iter()
+            .all(|progress| progress.as_ref().is_some_and(caught_up))
     }
 
     /// Makes the next membership change that is due in shard 0's group, under a single leader.
-    fn take_next_step(&mut self, context: &mut Context, store: &mut Store) {
+    fn advance_membership(&mut self, context: &mut Context, store: &mut Store) {
         let Some(members) = self.members_to_change(context, store) else { return };
         if let Some(node) = leaving_node(context, &members) {
             return self.remove_if_safe(store, &members, node);
@@ -159,177 +178,190 @@ impl Replication {
         let must_yield = !self.may_lead(context, NodeId(context.node.node));
         if must_yield && context.now.mono_ns >= self.membership.next_drain_ns {
             self.membership.next_drain_ns = context.now.mono_ns + DRAIN_RETRY_NS;
-            if self.candidates(context).next().is_some() {
+            if self.leader_candidates(context).next().is_some() {
                 self.handover.hand_over_all(context);
             }
             return;
         }
-        if with_pins(&self.links, context, &members)
-            .is_some_and(|goal| self.replicas.change_first(store, &goal))
+        if with_pinned_keys(&self.links, context, &members)
+            .is_some_and(|target| self.replicas.change_first_shard(store, &target))
         {
             return;
         }
         // The dead voter goes first. Promoting its successor would raise the quorum.
-        if self.heal(context, store, &members) {
+        if self.remove_dead_node(context, store, &members) {
             return;
         }
-        if let Some(node) = self.membership.plan.as_ref().and_then(|plan| plan.voting) {
-            if self.is_near(node) {
-                self.replicas.change_first(store, &with_voter(&members, node));
+        if let Some(node) = self.membership.plan.as_ref().and_then(|plan| plan.promoting) {
+            if self.is_nearly_caught_up(node) {
+                self.replicas.change_first_shard(store, &with_voter(&members, node));
             }
         } else if let Some(node) = self.promotable_learner(context, &members) {
-            self.membership.make_plan(&self.replicas, &self.leadership, context, Some(node));
+            self.membership.update_plan(&self.replicas, &self.leadership, context, Some(node));
         }
     }
 
-    /// The same with a leader per shard. The balancer changes the other groups.
-    fn take_next_step_per_shard(&mut self, context: &mut Context, store: &mut Store) {
+    /// Like `advance_membership`, with a leader per shard. The balancer changes the other groups.
+    fn advance_members_per_shard(&mut self, context: &mut Context, store: &mut Store) {
         let Some(members) = self.members_to_change(context, store) else { return };
-        self.heal(context, store, &members);
+        self.remove_dead_node(context, store, &members);
         // A leaving node blocks no join, since its shards may need the new node.
         if let Some(node) = leaving_node(context, &members)
-            && self.is_followed()
-            && self.is_emptied(node)
+            && self.is_plan_complete()
+            && self.has_no_replicas_left(node)
         {
             self.remove_if_safe(store, &members, node);
         }
-        if !with_pins(&self.links, context, &members)
-            .is_some_and(|goal| self.replicas.change_first(store, &goal))
+        if !with_pinned_keys(&self.links, context, &members)
+            .is_some_and(|target| self.replicas.change_first_shard(store, &target))
             && let Some(node) = self.promotable_learner(context, &members)
         {
-            self.replicas.change_first(store, &with_voter(&members, node));
+            self.replicas.change_first_shard(store, &with_voter(&members, node));
         }
     }
 
-    /// `None` while the mode or the number of shards changes. That change is driven instead.
+    /// Shard 0's members, as the basis for a change. While a switch to per-shard leaders or a shard
+    /// split is pending, advances that instead and returns `None`.
     fn members_to_change(&mut self, context: &mut Context, store: &mut Store) -> Option<Members> {
-        let members = members_of_first(&self.links, &self.replicas, context)?;
+        let members = members_for_change(&self.links, &self.replicas, context)?;
         let Layout { leaders, split, .. } = members.roster.layout;
         if leaders != Leaders::Spreading && split == Split::None {
             return Some(members);
         }
         let is_due = split == Split::None
-            || self.membership.has_split_votes(&self.links, &mut self.replicas, context, store);
+            || self.membership.poll_split_votes(&self.links, &mut self.replicas, context, store);
         if is_due && context.now.mono_ns >= self.membership.next_drain_ns {
             self.membership.next_drain_ns = context.now.mono_ns + DRAIN_RETRY_NS;
-            self.drain_for_spread(context);
+            self.drain_for_layout_change(context);
         }
         None
     }
 
     fn remove_if_safe(&mut self, store: &mut Store, members: &Members, node: NodeId) {
-        let remaining = without(members, node);
-        if self.has_majority(&remaining) {
-            self.replicas.change_first(store, &remaining);
+        let remaining = without_node(members, node);
+        if self.has_caught_up_majority(&remaining) {
+            self.replicas.change_first_shard(store, &remaining);
         }
     }
 
     fn promotable_learner(&self, context: &Context, members: &Members) -> Option<NodeId> {
-        let mut near = members.learners.iter().copied().filter(|node| self.is_near(*node));
-        near.next().filter(|_| near.next().is_some() || !is_growing(context, members))
+        let mut caught_up =
+            members.learners.iter().copied().filter(|node| self.is_nearly_caught_up(*node));
+        caught_up
+            .next()
+            .filter(|_| caught_up.next().is_some() || !awaits_third_node(context, members))
     }
 
     /// Whether a majority of these voters is nearly caught up. A voter that needs a checkpoint does
     /// not count, since committing that checkpoint's entries might require its vote.
-    pub(super) fn has_majority(&self, members: &Members) -> bool {
-        let near = members.voters.iter().filter(|node| self.is_near(**node)).count();
-        near * 2 > members.voters.len() || is_planted(Fault::RemovesAnyway)
+    pub(super) fn has_caught_up_majority(&self, members: &Members) -> bool {
+        let caught_up =
+            members.voters.iter().filter(|node| self.is_nearly_caught_up(**node)).count();
+        caught_up * 2 > members.voters.len() || is_injected(Fault::RemovesAnyway)
     }
 }
 
 impl Membership {
     /// On the coordinator: broadcasts the target membership if it changed.
-    fn make_plan(
+    fn update_plan(
         &mut self,
         replicas: &Replicas,
         leadership: &Leadership,
         context: &mut Context,
-        voting: Option<NodeId>,
+        promoting: Option<NodeId>,
     ) {
-        let Some(members) = replicas.first_members().cloned() else { return };
-        let (period, before) = (leadership.period, self.plan.as_ref());
-        let of_period = before.filter(|plan| plan.period == period);
-        let voting = voting.or(of_period.and_then(|plan| plan.voting));
-        let voting = voting.filter(|node| members.learners.contains(node));
-        if of_period.is_some_and(|plan| plan.members == members && plan.voting == voting) {
+        let Some(members) = replicas.first_shard_members().cloned() else { return };
+        let (epoch, previous) = (leadership.epoch, self.plan.as_ref());
+        let current_plan = previous.filter(|plan| plan.epoch == epoch);
+        let promoting = promoting.or(current_plan.and_then(|plan| plan.promoting));
+        let promoting = promoting.filter(|node| members.learners.contains(node));
+        if current_plan.is_some_and(|plan| plan.members == members && plan.promoting == promoting) {
             return;
         }
-        let number = before.map_or(0, |plan| plan.number) + 1;
-        let plan = Plan { period, number, members, voting };
-        context.tell_others(&CoordinatorMessage::Plan(Box::new(plan.clone())));
+        let number = previous.map_or(0, |plan| plan.number) + 1;
+        let plan = MembershipPlan { epoch, number, members, promoting };
+        context.notify_other_cores(&CoordinatorMessage::Plan(Box::new(plan.clone())));
         self.plan = Some(plan);
     }
 
-    pub(crate) fn on_plan(&mut self, plan: Plan) {
+    pub(crate) fn on_plan(&mut self, plan: MembershipPlan) {
         self.plan = Some(plan);
     }
 
-    pub(crate) fn on_followed(&mut self, followed: Followed) {
-        let place = usize::from(followed.from);
-        self.followed[place] = Some(followed);
+    pub(crate) fn on_plan_progress(&mut self, new_progress: PlanProgress) {
+        let core = usize::from(new_progress.from);
+        self.plan_progress[core] = Some(new_progress);
     }
 
     /// Whether this core has completed the current plan, so that a periodic check suffices.
-    fn is_as_planned(&self, leadership: &Leadership, context: &Context) -> bool {
-        let own = self.followed[usize::from(context.id)].as_ref();
-        let plan = self.plan.as_ref().filter(|plan| plan.voting.is_none());
+    fn is_plan_done_locally(&self, leadership: &Leadership, context: &Context) -> bool {
+        let progress = self.plan_progress[usize::from(context.id)].as_ref();
+        let plan = self.plan.as_ref().filter(|plan| plan.promoting.is_none());
         plan.is_some_and(|plan| {
-            plan.period == leadership.period
-                && own.is_some_and(|own| (own.period, own.number) == (plan.period, plan.number))
+            plan.epoch == leadership.epoch
+                && progress.is_some_and(|progress| {
+                    (progress.epoch, progress.plan_number) == (plan.epoch, plan.number)
+                })
         })
     }
 }
 
 impl Replicas {
-    pub(crate) fn first_members(&self) -> Option<&Members> {
-        self.get(FIRST.0).map(|first| first.group.members())
+    pub(crate) fn first_shard_members(&self) -> Option<&Members> {
+        self.get(FIRST_SHARD.0).map(|first_shard| first_shard.group.members())
     }
 
-    pub(super) fn change_first(&mut self, store: &mut Store, goal: &Members) -> bool {
-        let Some(mut replica) = self.take(FIRST.0) else { return false };
-        let mut goal = goal.clone();
-        let layout = &mut goal.roster.layout;
+    /// Proposes the next change of shard 0's members towards `target`. Returns whether it did.
+    pub(super) fn change_first_shard(&mut self, store: &mut Store, target: &Members) -> bool {
+        let Some(mut replica) = self.take(FIRST_SHARD.0) else { return false };
+        let mut target = target.clone();
+        let layout = &mut target.roster.layout;
         layout.revision += u64::from(*layout != Layout::default());
-        let changed = change_members(store, FIRST, &mut replica, &goal);
-        self.put(FIRST.0, replica);
+        let changed = change_members(store, FIRST_SHARD, &mut replica, &target);
+        self.put(FIRST_SHARD.0, replica);
         changed
     }
 }
 
-fn is_near_here(links: &Links, replicas: &Replicas, context: &Context, node: NodeId) -> bool {
+fn is_caught_up_on_core(
+    links: &Links,
+    replicas: &Replicas,
+    context: &Context,
+    node: NodeId,
+) -> bool {
     let mut groups = replicas.iter().map(|(_, replica)| &replica.group);
     node.0 == context.node.node
         || links.is_linked(node) && groups.all(|group| group.is_close(node, HANDOVER_CLOSE_ENTRIES))
 }
 
 /// The members with the keys of linked nodes pinned, if that changes any (`docs/adr/0048`).
-fn with_pins(links: &Links, context: &Context, members: &Members) -> Option<Members> {
+fn with_pinned_keys(links: &Links, context: &Context, members: &Members) -> Option<Members> {
     if members.roster.version < Version::CLOSED {
         return None;
     }
-    let mut goal = members.clone();
-    for known in &mut goal.roster.nodes {
-        known.key = match known.node.0 == context.node.node {
+    let mut target = members.clone();
+    for member in &mut target.roster.nodes {
+        member.key = match member.node.0 == context.node.node {
             // A node restarted with a forced quorum may have lost its key.
-            true => context.host.link_credential().ok()??.key().or(known.key),
-            false => known.key.or_else(|| links.credential_of(known.node)?.key()),
+            true => context.host.link_credential().ok()??.key().or(member.key),
+            false => member.key.or_else(|| links.credential_of(member.node)?.key()),
         };
     }
-    (goal != *members).then_some(goal)
+    (target != *members).then_some(target)
 }
 
 /// Shard 0's members, with the roster and known directory IDs filled in: the base for a change.
-pub(super) fn members_of_first(
+pub(super) fn members_for_change(
     links: &Links,
     replicas: &Replicas,
     context: &Context,
 ) -> Option<Members> {
-    let first = replicas.get(FIRST.0)?;
-    let mut members = first.group.members().clone();
-    members.roster = roster_of(context, first);
-    for known in &mut members.roster.nodes {
-        if known.directory == DirectoryId::default() {
-            known.directory = links.directory_of(known.node).unwrap_or_default();
+    let first_shard = replicas.get(FIRST_SHARD.0)?;
+    let mut members = first_shard.group.members().clone();
+    members.roster = roster_of(context, first_shard);
+    for member in &mut members.roster.nodes {
+        if member.directory == DirectoryId::default() {
+            member.directory = links.directory_of(member.node).unwrap_or_default();
         }
     }
     Some(members)
@@ -337,50 +369,54 @@ pub(super) fn members_of_first(
 
 /// The node that is being removed, unless it is this one.
 fn leaving_node(context: &Context, members: &Members) -> Option<NodeId> {
-    let leaving = members.roster.nodes.iter().find(|known| known.duty == Duty::Leaving)?;
+    let leaving = members.roster.nodes.iter().find(|member| member.duty == Duty::Leaving)?;
     Some(leaving.node).filter(|node| node.0 != context.node.node)
 }
 
-/// Proposes the next change towards `goal`, if possible now. Returns whether it did.
+/// Proposes the next change towards `target`, if possible now. Returns whether it did.
 pub(crate) fn change_members(
     store: &mut Store,
     shard: ShardId,
     replica: &mut Replica,
-    goal: &Members,
+    target: &Members,
 ) -> bool {
-    // The change takes the next index, so no core may have pending effects for that index.
-    let held = store.shards.get(usize::from(shard.0));
-    let quiet = store.is_between_entries(shard.0);
-    let goes_on = replica.group.would_commit(&goal.voters) || is_planted(Fault::RemovesAnyway);
-    let is_due = goes_on && replica.group.can_change() && replica.executes() && !replica.refused;
-    if is_due && held.is_none() {
+    // The change takes the next log index, so no core may have unlogged writes meant for it.
+    let data = store.shards.get(usize::from(shard.0));
+    let is_between_entries = store.is_between_entries(shard.0);
+    let keeps_quorum =
+        replica.group.would_commit(&target.voters) || is_injected(Fault::RemovesAnyway);
+    let is_due = keeps_quorum
+        && replica.group.can_change()
+        && replica.is_executing()
+        && !replica.append_failed;
+    if is_due && data.is_none() {
         add_shard(&mut store.away.recalled, shard.0);
     }
-    store.away.unchanged.retain(|it| *it != shard.0);
-    if is_due && !quiet {
-        add_shard(&mut store.away.unchanged, shard.0);
+    store.away.deferred_changes.retain(|it| *it != shard.0);
+    if is_due && !is_between_entries {
+        add_shard(&mut store.away.deferred_changes, shard.0);
     }
-    if !quiet || !is_due {
+    if !is_between_entries || !is_due {
         return false;
     }
-    let proposed = replica.group.step_to(&goal.voters, &goal.learners, &goal.roster).is_ok();
-    follow_index(store, shard, replica);
+    let proposed = replica.group.step_to(&target.voters, &target.learners, &target.roster).is_ok();
+    sync_next_index(store, shard, replica);
     proposed
 }
 
 /// The shard whose members all other groups follow.
-pub(super) const FIRST: ShardId = ShardId(0);
+pub(super) const FIRST_SHARD: ShardId = ShardId(0);
 
-pub(super) fn without(members: &Members, node: NodeId) -> Members {
-    let mut rest = members.clone();
-    rest.voters.retain(|voter| *voter != node);
-    rest.learners.retain(|learner| *learner != node);
-    rest.roster.remove(node);
-    rest
+pub(super) fn without_node(members: &Members, node: NodeId) -> Members {
+    let mut remaining = members.clone();
+    remaining.voters.retain(|voter| *voter != node);
+    remaining.learners.retain(|learner| *learner != node);
+    remaining.roster.remove(node);
+    remaining
 }
 
-/// Whether the only voter began as a standalone server. Two voters would be weaker than this one,
-/// so the second node waits for the third.
-pub(super) fn is_growing(context: &Context, members: &Members) -> bool {
+/// Whether the only voter began as a standalone server. With two voters the failure of either stops
+/// the cluster, so the second node stays a learner until a third has caught up.
+pub(super) fn awaits_third_node(context: &Context, members: &Members) -> bool {
     context.config.has_grown() && members.voters.len() == 1
 }

@@ -4,21 +4,22 @@ use base::limits::GOSSIP_NS;
 use replication::ids::Lsn;
 
 use super::limits::{
-    SLOW_FACTOR, SLOW_HOLD_DOUBLINGS_MAX, SLOW_HOLD_NS_MIN, SLOW_LATENCY_US_MIN, SLOW_PERIODS_MIN,
-    SLOW_TURN_NS_MAX,
+    SLOW_FACTOR, SLOW_LATENCY_US_MIN, SLOW_PENALTY_DOUBLINGS_MAX, SLOW_PENALTY_NS_MIN,
+    SLOW_PERIODS_MIN, SLOW_TURN_NS_MAX,
 };
 
-pub fn is_far_slower(own_us: u32, other_us: u32) -> bool {
-    own_us >= SLOW_LATENCY_US_MIN && own_us / SLOW_FACTOR >= other_us
+pub fn is_far_slower(local_us: u32, peer_us: u32) -> bool {
+    local_us >= SLOW_LATENCY_US_MIN && local_us / SLOW_FACTOR >= peer_us
 }
 
-/// Times one record after the other, from its turn until it is durable.
+/// Times one log record at a time, from the turn (event loop iteration) that appends it until it is
+/// durable.
 #[derive(Default)]
 pub struct LatencyMeter {
-    awaited: Option<Lsn>,
+    awaited_lsn: Option<Lsn>,
     waited_ns: u64,
     turn_ended_ns: u64,
-    /// Of the waits in this period.
+    /// The sum of the waits in this measuring period, and of their squares.
     sum_us: u64,
     sum_of_squares: u64,
     period_ends_ns: u64,
@@ -26,18 +27,19 @@ pub struct LatencyMeter {
 }
 
 impl LatencyMeter {
-    /// A long turn counts as a short one: a busy core notices late that the disk has answered.
+    /// Adds a turn to the wait being timed. The turn's own duration is capped: a busy core notices
+    /// a completed write late, which is not the disk's fault.
     #[inline]
     pub fn on_turn(&mut self, (began_ns, ended_ns): (u64, u64), durable: Lsn, appended: Lsn) {
-        if let Some(awaited) = self.awaited {
+        if let Some(awaited) = self.awaited_lsn {
             self.waited_ns += began_ns.saturating_sub(self.turn_ended_ns)
                 + ended_ns.saturating_sub(began_ns).min(SLOW_TURN_NS_MAX);
             if durable >= awaited {
                 self.add_wait();
-                (self.awaited, self.waited_ns) = (None, 0);
+                (self.awaited_lsn, self.waited_ns) = (None, 0);
             }
         }
-        self.awaited = self.awaited.or((appended > durable).then_some(appended));
+        self.awaited_lsn = self.awaited_lsn.or((appended > durable).then_some(appended));
         self.turn_ended_ns = ended_ns;
     }
 
@@ -59,27 +61,28 @@ impl LatencyMeter {
     }
 }
 
-/// Each verdict lasts twice as long as the one before, in case the leadership itself slows a disk.
+/// Each detection marks the disk as slow for twice as long as the one before, in case leading is
+/// what slows it.
 #[derive(Default)]
-pub struct Slowness {
-    periods: u32,
-    verdicts: u32,
-    until_ns: u64,
+pub struct SlowDiskDetector {
+    slow_periods: u32,
+    detections: u32,
+    slow_until_ns: u64,
 }
 
-impl Slowness {
+impl SlowDiskDetector {
     /// Once for each period with writes.
-    pub fn note(&mut self, now_ns: u64, is_slower: bool) {
-        self.periods = if is_slower { self.periods + 1 } else { 0 };
-        if self.periods >= SLOW_PERIODS_MIN {
-            self.verdicts += u32::from(!self.holds(now_ns));
-            let doublings = (self.verdicts - 1).min(SLOW_HOLD_DOUBLINGS_MAX);
-            self.until_ns = now_ns + (SLOW_HOLD_NS_MIN << doublings);
+    pub fn record_period(&mut self, now_ns: u64, is_slower: bool) {
+        self.slow_periods = if is_slower { self.slow_periods + 1 } else { 0 };
+        if self.slow_periods >= SLOW_PERIODS_MIN {
+            self.detections += u32::from(!self.is_slow(now_ns));
+            let doublings = (self.detections - 1).min(SLOW_PENALTY_DOUBLINGS_MAX);
+            self.slow_until_ns = now_ns + (SLOW_PENALTY_NS_MIN << doublings);
         }
     }
 
-    pub fn holds(&self, now_ns: u64) -> bool {
-        now_ns < self.until_ns
+    pub fn is_slow(&self, now_ns: u64) -> bool {
+        now_ns < self.slow_until_ns
     }
 }
 

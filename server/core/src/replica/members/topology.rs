@@ -1,7 +1,7 @@
 //! The cluster as cluster clients and Sentinel clients see it. Every core can make the view by
 //! itself, so a storm of reconnecting clients sends no message between cores.
 //!
-//! A node is in the view once it has announced itself. Older programs never do.
+//! A node is in the view once it has announced itself. Older versions never do.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -19,12 +19,14 @@ use crate::replica::Replication;
 use crate::replica::lead::Serving;
 use crate::replica::leadership::Mode;
 
-/// An id has the core above the node's number: room for a million nodes and 4,095 cores.
+/// An endpoint's ID has the core number in the bits above the node ID: enough for a million nodes
+/// and 4,095 cores.
 const CORE_SHIFT: u32 = 20;
 /// Takes the place of a core's number for the replica port.
-const REPLICA: u16 = 4094;
+const REPLICA_PSEUDO_CORE: u16 = 4094;
 
-/// An epoch has the roster's revision above the term, since terms begin anew at a split.
+/// The epoch shown to clients has the member list's revision in the bits above the Raft term, so
+/// that it keeps rising when a shard split resets the terms.
 const EPOCH_SHIFT: u32 = 16;
 
 #[derive(Clone, Debug)]
@@ -52,6 +54,7 @@ pub struct Endpoint {
 pub struct Topology {
     /// Sorted by node ID, including this node.
     pub endpoints: Vec<Endpoint>,
+    /// This node.
     pub own: Endpoint,
     /// During an election, the leader before it.
     pub leader: Option<Endpoint>,
@@ -73,7 +76,7 @@ pub struct Topology {
 
 impl Endpoint {
     /// The endpoint for a client that connected to `local`, with or without TLS.
-    pub(crate) fn seen_from(mut self, context: &Context, local: SocketAddr) -> Endpoint {
+    pub(crate) fn for_client(mut self, context: &Context, local: SocketAddr) -> Endpoint {
         let is_tls = context.config.is_tls_port(local.port());
         match if is_tls { self.tls_port } else { self.plain_port } {
             Some(port) => self.port = port,
@@ -83,7 +86,7 @@ impl Endpoint {
     }
 
     /// A node's endpoint for one of its cores. It is the node's own if cores have no ports.
-    pub(crate) fn of_core(&self, core: u16) -> Endpoint {
+    pub(crate) fn for_core(&self, core: u16) -> Endpoint {
         let Some(ports) = self.core_ports else { return self.clone() };
         let shift = |port| ports.port_of(core, port);
         Endpoint {
@@ -102,14 +105,14 @@ impl Endpoint {
             port: shift(self.port)?,
             plain_port: self.plain_port.and_then(shift),
             tls_port: self.tls_port.and_then(shift),
-            core: Some(REPLICA),
+            core: Some(REPLICA_PSEUDO_CORE),
             ..self.clone()
         })
     }
 
     /// The endpoint of the core that owns a slot.
-    pub(crate) fn of_slot(&self, slot: u16, shard_count: usize) -> Endpoint {
-        self.of_core(home_of(shard_of_slot(slot, shard_count), shard_count, self.core_count()))
+    pub(crate) fn for_slot(&self, slot: u16, shard_count: usize) -> Endpoint {
+        self.for_core(home_of(shard_of_slot(slot, shard_count), shard_count, self.core_count()))
     }
 
     /// The number of cores visible to clients.
@@ -131,34 +134,34 @@ impl Topology {
     }
 
     /// All endpoints except one.
-    pub fn beside(&self, one: &Endpoint) -> impl Iterator<Item = &Endpoint> + Clone {
-        self.endpoints.iter().filter(|endpoint| endpoint.node != one.node)
+    pub fn beside(&self, excluded: &Endpoint) -> impl Iterator<Item = &Endpoint> + Clone {
+        self.endpoints.iter().filter(|endpoint| endpoint.node != excluded.node)
     }
 }
 
 impl Replication {
     /// `local` is the address at which the client has reached this node.
     pub(crate) fn topology(&self, context: &Context, local: SocketAddr) -> Topology {
-        let (node, is_alone) = (NodeId(context.node.node), !self.replicas.is_grouped());
-        let mut own = self.membership.endpoint(context, node).unwrap_or_else(|| {
+        let (node, is_standalone) = (NodeId(context.node.node), !self.replicas.is_grouped());
+        let mut myself = self.membership.endpoint(context, node).unwrap_or_else(|| {
             let address = SocketAddr::new(local.ip(), context.config.peer_port);
-            own_endpoint(context, address)
+            local_endpoint(context, address)
         });
-        if own.port == 0 {
-            own.plain_port = Some(local.port());
+        if myself.port == 0 {
+            myself.plain_port = Some(local.port());
         }
-        let own = own.seen_from(context, local);
-        let others = self
+        let myself = myself.for_client(context, local);
+        let peers = self
             .membership
             .other_nodes()
             .filter_map(|(node, _)| self.membership.endpoint(context, node));
-        let others = others.map(|other| other.seen_from(context, local));
-        let mut endpoints: Vec<Endpoint> = others.chain([own.clone()]).collect();
+        let peers = peers.map(|other| other.for_client(context, local));
+        let mut endpoints: Vec<Endpoint> = peers.chain([myself.clone()]).collect();
         endpoints.sort_by_key(|endpoint| endpoint.node);
-        let leader = if is_alone { Some(node) } else { self.membership.last_leader };
-        let outlook = &self.membership.around.outlook;
-        let has_majority = !self.membership.takes_no_part()
-            && (outlook.has_majority || self.leadership.leader(context).is_some());
+        let leader = if is_standalone { Some(node) } else { self.membership.last_leader };
+        let discovery = &self.membership.view.discovery;
+        let has_majority = !self.membership.is_excluded()
+            && (discovery.has_majority || self.leadership.leader(context).is_some());
         let slots_of = |shard: u16| {
             let [first, end] =
                 [shard, shard + 1].map(|it| first_slot_of(it.into(), context.shard_count()));
@@ -167,7 +170,7 @@ impl Replication {
         Topology {
             slots_down: match () {
                 () if self.leadership.mode() == Mode::PerShard
-                    && !self.membership.takes_no_part() =>
+                    && !self.membership.is_excluded() =>
                 {
                     self.shards_down().map(slots_of).sum()
                 }
@@ -176,7 +179,11 @@ impl Replication {
             },
             leader: endpoints.iter().find(|endpoint| Some(endpoint.node) == leader).cloned(),
             shard_leaders: (self.leadership.mode() == Mode::PerShard).then(|| {
-                self.spread.leads.iter().map(|lead| lead.claim.map(|claim| claim.node)).collect()
+                self.spread
+                    .leaderships
+                    .iter()
+                    .map(|leadership| leadership.claim.map(|claim| claim.node))
+                    .collect()
             }),
             shard_voters: self.spread.voters.clone(),
             follower_count: self
@@ -186,10 +193,10 @@ impl Replication {
                 .min(self.roster().layout.replicas.into())
                 .saturating_sub(1),
             endpoints,
-            own,
+            own: myself,
             is_led: self.leadership.leader(context).is_some(),
             has_majority,
-            epoch: outlook.epoch,
+            epoch: discovery.epoch,
             cluster_id: match context.public_id() {
                 0 => context.config.run_id[..32].into(),
                 cluster => format!("{cluster:032x}"),
@@ -198,7 +205,7 @@ impl Replication {
     }
 
     /// Returns the former leader and the new one, if the leadership has moved since the last call.
-    pub(crate) fn note_leader(&mut self, context: &Context) -> Option<(NodeId, NodeId)> {
+    pub(crate) fn take_leader_change(&mut self, context: &Context) -> Option<(NodeId, NodeId)> {
         let new = self
             .leadership
             .leader(context)
@@ -208,35 +215,40 @@ impl Replication {
     }
 
     pub(crate) fn on_announcement(&mut self, context: &mut Context, from: NodeId, body: &[u8]) {
-        let is_wanted = keeps_outlook(context) && self.membership.peers.contains_key(&from);
-        if let Some(said) = Announcement::decode(body).filter(|_| is_wanted) {
-            let before = self.membership.outlook.announcements.insert(from, said.clone());
+        let is_wanted = tracks_discovery(context) && self.membership.peers.contains_key(&from);
+        if let Some(announcement) = Announcement::decode(body).filter(|_| is_wanted) {
+            let previous =
+                self.membership.discovery.announcements.insert(from, announcement.clone());
             // An unchanged announcement from a responsive peer can wait for the next tick.
-            if before != Some(said) || !self.membership.is_heard_by_first(from) {
-                self.refresh_outlook(context);
+            if previous != Some(announcement) || !self.membership.is_peer_responsive(from) {
+                self.refresh_discovery(context);
             }
         }
     }
 
-    /// Once a tick.
-    pub(super) fn refresh_outlook(&mut self, context: &mut Context) {
-        let first = self.replicas.iter().next().filter(|_| keeps_outlook(context));
-        let Some((_, first)) = first else { return };
-        let others = self.membership.other_nodes().map(|(node, _)| node);
-        let heard: BTreeSet<NodeId> = others.filter(|node| self.links.is_heard(*node)).collect();
-        let voters = &first.group.members().voters;
-        let is_there = |node: &&NodeId| node.0 == context.node.node || heard.contains(node);
-        let shunned = self.shunned(context);
-        let outlook = &mut self.membership.outlook;
-        outlook.has_majority = voters.iter().filter(is_there).count() > voters.len() / 2;
-        (outlook.shunned, outlook.held_max) = (shunned, self.spread.held_max);
-        let revision = first.group.members().roster.layout.revision;
-        (outlook.heard, outlook.epoch) = (heard, (revision << EPOCH_SHIFT) + first.group.term().0);
-        outlook.announcements.retain(|node, _| self.membership.peers.contains_key(node));
-        outlook.replica_offsets.retain(|node, _| self.membership.peers.contains_key(node));
-        outlook.tls_ports.retain(|node, _| self.membership.peers.contains_key(node));
-        outlook.core_ports.retain(|node, _| self.membership.peers.contains_key(node));
-        if *outlook != self.membership.around.outlook {
+    /// On each tick of the coordinator (core 0): updates the state behind the view, and broadcasts
+    /// it if it changed.
+    pub(super) fn refresh_discovery(&mut self, context: &mut Context) {
+        let first_replica = self.replicas.iter().next().filter(|_| tracks_discovery(context));
+        let Some((_, first_replica)) = first_replica else { return };
+        let peers = self.membership.other_nodes().map(|(node, _)| node);
+        let responsive: BTreeSet<NodeId> =
+            peers.filter(|node| self.links.is_heard(*node)).collect();
+        let voters = &first_replica.group.members().voters;
+        let is_up = |node: &&NodeId| node.0 == context.node.node || responsive.contains(node);
+        let ineligible = self.ineligible_nodes(context);
+        let discovery = &mut self.membership.discovery;
+        discovery.has_majority = voters.iter().filter(is_up).count() > voters.len() / 2;
+        (discovery.ineligible, discovery.max_shards_per_node) =
+            (ineligible, self.spread.max_shards_per_node);
+        let revision = first_replica.group.members().roster.layout.revision;
+        (discovery.responsive, discovery.epoch) =
+            (responsive, (revision << EPOCH_SHIFT) + first_replica.group.term().0);
+        discovery.announcements.retain(|node, _| self.membership.peers.contains_key(node));
+        discovery.replica_offsets.retain(|node, _| self.membership.peers.contains_key(node));
+        discovery.tls_ports.retain(|node, _| self.membership.peers.contains_key(node));
+        discovery.core_ports.retain(|node, _| self.membership.peers.contains_key(node));
+        if *discovery != self.membership.view.discovery {
             self.broadcast_cluster_view(context);
         }
     }
@@ -245,33 +257,36 @@ impl Replication {
 impl Membership {
     /// `None` for a node that has not announced itself, and for a server without peers.
     pub(crate) fn endpoint(&self, context: &Context, node: NodeId) -> Option<Endpoint> {
-        let around = &self.around;
-        let address = *around.peers.get(&node).filter(|_| context.config.has_port_for_nodes())?;
+        let view = &self.view;
+        let address = *view.peers.get(&node).filter(|_| context.config.has_port_for_nodes())?;
         if node.0 == context.node.node {
-            return Some(own_endpoint(context, address));
+            return Some(local_endpoint(context, address));
         }
-        let said = around.outlook.announcements.get(&node)?.clone();
-        let tls_port = around.outlook.tls_ports.get(&node).copied().filter(|_| said.has_tls);
-        let core_ports = around.outlook.core_ports.get(&node).filter(|_| said.has_core_ports);
-        let is_up = around.outlook.heard.contains(&node);
+        let announcement = view.discovery.announcements.get(&node)?.clone();
+        let tls_port =
+            view.discovery.tls_ports.get(&node).copied().filter(|_| announcement.has_tls);
+        let core_ports =
+            view.discovery.core_ports.get(&node).filter(|_| announcement.has_core_ports);
+        let is_up = view.discovery.responsive.contains(&node);
         let core_ports = core_ports.copied();
-        let offset = around.outlook.replica_offsets.get(&node).filter(|_| said.has_replica_ports);
+        let offset =
+            view.discovery.replica_offsets.get(&node).filter(|_| announcement.has_replica_ports);
         let replica_offset = offset.copied().unwrap_or(0);
         Some(Endpoint {
             core_ports,
             replica_offset,
-            ..endpoint_of(node, said, tls_port, address, is_up)
+            ..announced_endpoint(node, announcement, tls_port, address, is_up)
         })
     }
 
     /// Records a peer's TLS port or replica offset, which takes effect with its next announcement.
     pub(crate) fn on_port(&mut self, context: &Context, from: NodeId, kind: u8, body: &[u8]) {
-        if let Some(port) = body.first_chunk().filter(|_| keeps_outlook(context)) {
-            let outlook = &mut self.outlook;
+        if let Some(port) = body.first_chunk().filter(|_| tracks_discovery(context)) {
+            let discovery = &mut self.discovery;
             let ports = if kind == TLS_PORT {
-                &mut outlook.tls_ports
+                &mut discovery.tls_ports
             } else {
-                &mut outlook.replica_offsets
+                &mut discovery.replica_offsets
             };
             ports.insert(from, u16::from_le_bytes(*port));
         }
@@ -279,23 +294,23 @@ impl Membership {
 
     /// Records a peer's per-core ports, like [`Self::on_port`].
     pub(crate) fn on_core_ports(&mut self, context: &Context, from: NodeId, body: &[u8]) {
-        let Some(&[a, b, c, d]) = body.first_chunk().filter(|_| keeps_outlook(context)) else {
+        let Some(&[a, b, c, d]) = body.first_chunk().filter(|_| tracks_discovery(context)) else {
             return;
         };
         let ports =
             CorePorts { cores: u16::from_le_bytes([a, b]), step: u16::from_le_bytes([c, d]) };
         if (1..=CORES_MAX).contains(&ports.cores.into()) {
-            self.outlook.core_ports.insert(from, ports);
+            self.discovery.core_ports.insert(from, ports);
         }
     }
 }
 
-pub(super) fn own_announcement(context: &Context) -> Announcement {
+pub(super) fn local_announcement(context: &Context) -> Announcement {
     let (config, discovery) = (&context.config, &context.config.discovery);
     let name = Some(discovery.announced_host.as_str()).filter(|host| !host.is_empty());
     let name = name.or(config.advertised_name()).map(str::to_owned);
     let port = if discovery.announced_port == 0 { config.port } else { discovery.announced_port };
-    let port = own_tls_port(context).filter(|_| config.is_tls_only()).unwrap_or(port);
+    let port = local_tls_port(context).filter(|_| config.is_tls_only()).unwrap_or(port);
     Announcement {
         has_tls: config.tls.port != 0,
         is_tls_only: config.is_tls_only(),
@@ -308,32 +323,34 @@ pub(super) fn own_announcement(context: &Context) -> Announcement {
 }
 
 /// On a node without a plain port, `cluster-announce-port` can only mean the TLS port.
-pub(super) fn own_tls_port(context: &Context) -> Option<u16> {
+pub(super) fn local_tls_port(context: &Context) -> Option<u16> {
     let (config, tls) = (&context.config, &context.config.tls);
-    let only = if config.is_tls_only() { config.discovery.announced_port } else { 0 };
-    [tls.announced_port, only, tls.port].into_iter().find(|port| *port != 0 && tls.port != 0)
+    let tls_only_port = if config.is_tls_only() { config.discovery.announced_port } else { 0 };
+    [tls.announced_port, tls_only_port, tls.port]
+        .into_iter()
+        .find(|port| *port != 0 && tls.port != 0)
 }
 
-fn keeps_outlook(context: &Context) -> bool {
+fn tracks_discovery(context: &Context) -> bool {
     let discovery = &context.config.discovery;
     context.is_coordinator() && (discovery.cluster_enabled || discovery.sentinel_port != 0)
 }
 
-fn own_endpoint(context: &Context, address: SocketAddr) -> Endpoint {
-    let (node, said) = (NodeId(context.node.node), own_announcement(context));
+fn local_endpoint(context: &Context, address: SocketAddr) -> Endpoint {
+    let (node, announcement) = (NodeId(context.node.node), local_announcement(context));
     let core_ports = context.config.core_ports();
     let replica_offset = context.config.discovery.replica_port_offset;
     Endpoint {
         core_ports,
         replica_offset,
-        ..endpoint_of(node, said, own_tls_port(context), address, true)
+        ..announced_endpoint(node, announcement, local_tls_port(context), address, true)
     }
 }
 
 /// `address` is the peer address.
-fn endpoint_of(
+fn announced_endpoint(
     node: NodeId,
-    said: Announcement,
+    announcement: Announcement,
     tls_port: Option<u16>,
     address: SocketAddr,
     is_up: bool,
@@ -343,8 +360,8 @@ fn endpoint_of(
         sentinel_port,
         endpoint: ClientEndpoint { name, port },
         ..
-    } = said;
-    let plain_port = Some(port).filter(|_| !said.is_tls_only);
+    } = announcement;
+    let plain_port = Some(port).filter(|_| !announcement.is_tls_only);
     let host = name.unwrap_or_else(|| address.ip().to_canonical().to_string());
     Endpoint {
         node,

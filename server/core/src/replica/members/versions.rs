@@ -5,12 +5,12 @@
 //! Invariant: data is never sent to a node that does not support its version. As soon as a core has
 //! an entry or checkpoint that declares a version, its links require that version of peers.
 
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use replication::group::Work;
 use replication::group::payload::needed_version;
 use replication::group::roster::Roster;
 use replication::ids::ShardId;
-use replication::version::{NotApplied, Version};
+use replication::version::{UnsupportedVersion, Version};
 
 use crate::context::Context;
 use crate::links::Links;
@@ -20,7 +20,7 @@ use crate::store::Store;
 
 /// Whether this binary supports every version in `work`. If not, the node stops before storing any
 /// of it. Otherwise links require the declared version from now on.
-pub(crate) fn takes_versions(
+pub(crate) fn accept_versions(
     links: &mut Links,
     context: &mut Context,
     shard: ShardId,
@@ -30,7 +30,7 @@ pub(crate) fn takes_versions(
     let installed = work.install.as_ref().map(|base| (base.index, base.members.roster.version));
     let entries = work.entries.iter().map(|entry| (entry.index.0, needed_version(entry)));
     for (index, version) in installed.into_iter().chain(entries) {
-        if let Err(error) = NotApplied::check(context.config.applied, version) {
+        if let Err(error) = UnsupportedVersion::check(context.config.applied, version) {
             context.fail_replica(shard, &format!("entry {index} requires {error}"));
             return false;
         }
@@ -40,30 +40,30 @@ pub(crate) fn takes_versions(
 }
 
 /// At startup, makes links require the highest version declared in this core's groups.
-pub(crate) fn begin_versions(links: &mut Links, replicas: &Replicas) {
-    let said = replicas.iter().map(|(_, replica)| replica.group.said_version());
-    let said = said.max().unwrap_or_default();
-    links.require(said);
+pub(crate) fn init_required_version(links: &mut Links, replicas: &Replicas) {
+    let declared = replicas.iter().map(|(_, replica)| replica.group.said_version());
+    let declared = declared.max().unwrap_or_default();
+    links.require(declared);
 }
 
 /// The version that the cluster is to be raised to, if all its nodes are known to support it.
-pub(crate) fn check_raise(
+pub(crate) fn check_version_raise(
     links: &Links,
     context: &Context,
     roster: &Roster,
-    asked: Option<Version>,
+    requested: Option<Version>,
 ) -> Result<Version, String> {
-    let (now, applied) = (roster.version, context.config.applied);
-    let version = asked.unwrap_or(applied.most);
-    if version < now {
-        return Err(format!("the cluster has version {now}, which cannot be lowered"));
+    let (current, supported) = (roster.version, context.config.applied);
+    let version = requested.unwrap_or(supported.most);
+    if version < current {
+        return Err(format!("the cluster has version {current}, which cannot be lowered"));
     }
-    for node in roster.nodes.iter().map(|known| known.node) {
+    for node in roster.nodes.iter().map(|member| member.node) {
         match links.applied_by(node) {
-            Some(applied) if applied.contains(version) => {}
-            Some(applied) => {
+            Some(supported) if supported.contains(version) => {}
+            Some(supported) => {
                 return Err(format!(
-                    "the binary of node {} supports versions {applied}, not {version}. Start it \
+                    "the binary of node {} supports versions {supported}, not {version}. Start it \
                      with a newer binary first",
                     node.0
                 ));
@@ -82,17 +82,22 @@ pub(crate) fn check_raise(
 
 /// The format version allowed for the shard's next entry.
 pub(crate) fn emitted_version(context: &Context, replica: &Replica) -> Version {
-    match is_planted(Fault::EmitsUnraised) {
+    match is_injected(Fault::EmitsUnraised) {
         false => replica.group.version(),
         true => context.config.applied.most,
     }
 }
 
 /// Disables the features that the cluster version does not allow yet, in a shard held here.
-pub(crate) fn follow_version(context: &Context, store: &mut Store, shard: u16, replica: &Replica) {
-    if let Some(held) = store.shards.get_mut(usize::from(shard)) {
-        held.cluster_version = emitted_version(context, replica).0;
-        held.system.awaits_version = emitted_version(context, replica) < Version::SYSTEM;
-        held.system.awaits_login_rules = emitted_version(context, replica) < Version::CLOSED;
+pub(crate) fn apply_cluster_version(
+    context: &Context,
+    store: &mut Store,
+    shard: u16,
+    replica: &Replica,
+) {
+    if let Some(data) = store.shards.get_mut(usize::from(shard)) {
+        data.cluster_version = emitted_version(context, replica).0;
+        data.system.awaits_version = emitted_version(context, replica) < Version::SYSTEM;
+        data.system.awaits_login_rules = emitted_version(context, replica) < Version::CLOSED;
     }
 }

@@ -7,10 +7,10 @@
 use replication::group::NodeId;
 
 use super::limits::COPIES_PER_NODE_MAX;
-use crate::mesh::spread::{Goal, Report};
+use crate::mesh::spread::{Goal, ShardReport};
 
 /// The weight of an average shard. Half of it is a fixed cost per shard.
-const UNIT: i64 = 1000;
+const AVERAGE_WEIGHT: i64 = 1000;
 /// Differences below these count little: operations a second, and bytes.
 const LOAD_FLOOR: u64 = 10_000;
 const BYTES_FLOOR: u64 = 64 << 20;
@@ -28,12 +28,12 @@ pub struct Node {
 }
 
 /// A shard's placement. Nodes are indexes into `Balancer::nodes`.
-struct Place {
+struct Placement {
     leader: Option<usize>,
     voters: Vec<usize>,
     learners: Vec<usize>,
-    /// It has members that the roster lacks.
-    has_strangers: bool,
+    /// Some of its members have left the cluster.
+    has_unknown_members: bool,
     load: i64,
     bytes: i64,
     /// Not movable: the shard is already moving, has no leader, or is shard 0.
@@ -44,61 +44,61 @@ pub struct Balancer {
     nodes: Vec<Node>,
     /// By node.
     zones: Vec<usize>,
-    led: Vec<i64>,
-    held: Vec<i64>,
-    copies: Vec<usize>,
+    leader_load: Vec<i64>,
+    replica_weight: Vec<i64>,
+    copies_in_flight: Vec<usize>,
     shard_counts: Vec<i64>,
     dead: Vec<bool>,
-    shards: Vec<Place>,
+    shards: Vec<Placement>,
     replicas: usize,
     copies_max: usize,
     shards_per_node_max: usize,
 }
 
 /// New voters, and the leader if that is to change.
-type Choice = (usize, Vec<usize>, Option<usize>);
+type PlannedMove = (usize, Vec<usize>, Option<usize>);
 
 impl Balancer {
     /// `reports` has one of each shard, in their order.
-    pub fn new(nodes: Vec<Node>, reports: &[&Report], replicas: usize) -> Balancer {
-        let find = |id: &NodeId| nodes.iter().position(|node| node.id == *id);
-        let weigher = |of: fn(&Report) -> u64, floor: u64| {
-            let sum: u128 = reports.iter().map(|report| u128::from(of(report))).sum();
+    pub fn new(nodes: Vec<Node>, reports: &[&ShardReport], replicas: usize) -> Balancer {
+        let index_of = |id: &NodeId| nodes.iter().position(|node| node.id == *id);
+        let weigher = |metric: fn(&ShardReport) -> u64, floor: u64| {
+            let sum: u128 = reports.iter().map(|report| u128::from(metric(report))).sum();
             let mean = sum / reports.len().max(1) as u128;
-            move |report: &Report| {
-                let own = u128::from(of(report)) + mean + u128::from(floor);
-                (own * UNIT as u128 / (2 * mean + u128::from(floor))) as i64
+            move |report: &ShardReport| {
+                let smoothed = u128::from(metric(report)) + mean + u128::from(floor);
+                (smoothed * AVERAGE_WEIGHT as u128 / (2 * mean + u128::from(floor))) as i64
             }
         };
         let (load, bytes) =
             (weigher(|it| it.load, LOAD_FLOOR), weigher(|it| it.bytes, BYTES_FLOOR));
-        let place = |report: &&Report| {
-            let leader =
-                find(&report.claim.node).filter(|at| nodes[*at].is_up && !report.claim.is_over);
-            Place {
+        let placement = |report: &&ShardReport| {
+            let leader = index_of(&report.claim.node)
+                .filter(|index| nodes[*index].is_up && !report.claim.is_over);
+            Placement {
                 leader,
-                voters: report.voters.iter().filter_map(find).collect(),
-                learners: report.learners.iter().filter_map(find).collect(),
-                has_strangers: report
+                voters: report.voters.iter().filter_map(index_of).collect(),
+                learners: report.learners.iter().filter_map(index_of).collect(),
+                has_unknown_members: report
                     .voters
                     .iter()
                     .chain(&report.learners)
-                    .any(|it| find(it).is_none()),
+                    .any(|it| index_of(it).is_none()),
                 load: load(report),
                 bytes: bytes(report),
                 is_fixed: leader.is_none() || report.shard == 0,
             }
         };
-        let shards: Vec<Place> = reports.iter().map(place).collect();
-        let zone_of = |(at, node): (usize, &Node)| {
-            nodes.iter().position(|it| it.zone == node.zone && !it.zone.is_empty()).unwrap_or(at)
+        let shards: Vec<Placement> = reports.iter().map(placement).collect();
+        let zone_of = |(index, node): (usize, &Node)| {
+            nodes.iter().position(|it| it.zone == node.zone && !it.zone.is_empty()).unwrap_or(index)
         };
         let staying = nodes.iter().filter(|node| !node.is_leaving).count();
         let mut balancer = Balancer {
             zones: nodes.iter().enumerate().map(zone_of).collect(),
-            led: vec![0; nodes.len()],
-            held: vec![0; nodes.len()],
-            copies: vec![0; nodes.len()],
+            leader_load: vec![0; nodes.len()],
+            replica_weight: vec![0; nodes.len()],
+            copies_in_flight: vec![0; nodes.len()],
             shard_counts: vec![0; nodes.len()],
             dead: vec![false; nodes.len()],
             shards_per_node_max: usize::MAX,
@@ -107,7 +107,7 @@ impl Balancer {
             shards,
             nodes,
         };
-        (0..reports.len()).for_each(|shard| balancer.count(shard, 1));
+        (0..reports.len()).for_each(|shard| balancer.add_weights(shard, 1));
         balancer
     }
 
@@ -129,137 +129,169 @@ impl Balancer {
 
     /// Counts a move in progress as done.
     pub fn assume(&mut self, goal: &Goal) {
-        let find = |id: &NodeId| self.nodes.iter().position(|node| node.id == *id);
-        let voters = goal.voters.iter().filter_map(find).collect();
-        self.apply((goal.shard.into(), voters, goal.leader.as_ref().and_then(find)));
+        let index_of = |id: &NodeId| self.nodes.iter().position(|node| node.id == *id);
+        let voters = goal.voters.iter().filter_map(index_of).collect();
+        self.apply((goal.shard.into(), voters, goal.leader.as_ref().and_then(index_of)));
     }
 
-    /// The next move, which counts as done from then on. `evens`: not only repairs.
-    pub fn next(&mut self, evens: bool, revision: u64) -> Option<Goal> {
+    /// The next move, which counts as done from then on. Without `rebalance`, only repairs.
+    pub fn next(&mut self, rebalance: bool, revision: u64) -> Option<Goal> {
         // While any node is down, replicas are not rebalanced.
-        let copies = evens && self.nodes.iter().all(|node| node.is_up);
+        let may_move_replicas = rebalance && self.nodes.iter().all(|node| node.is_up);
         let choice = self
-            .repair()
-            .or_else(|| self.even_leads().filter(|_| evens))
-            .or_else(|| copies.then(|| self.even_replicas().or_else(|| self.lead_by_copy()))?)?;
-        let mut voters: Vec<NodeId> = choice.1.iter().map(|at| self.nodes[*at].id).collect();
+            .next_repair()
+            .or_else(|| self.balance_leaders().filter(|_| rebalance))
+            .or_else(|| {
+                may_move_replicas
+                    .then(|| self.balance_replicas().or_else(|| self.balance_leaders_by_copy()))?
+            })?;
+        let mut voters: Vec<NodeId> = choice.1.iter().map(|index| self.nodes[*index].id).collect();
         voters.sort_unstable();
-        let (shard, leader) = (choice.0 as u16, choice.2.map(|at| self.nodes[at].id));
+        let (shard, leader) = (choice.0 as u16, choice.2.map(|index| self.nodes[index].id));
         self.apply(choice);
         Some(Goal { shard, revision, voters, leader })
     }
 
-    fn count(&mut self, shard: usize, sign: i64) {
-        let place = &self.shards[shard];
-        place.leader.iter().for_each(|at| self.led[*at] += sign * place.load);
-        place.voters.iter().for_each(|at| self.held[*at] += sign * place.bytes);
-        place.voters.iter().for_each(|at| self.shard_counts[*at] += sign);
+    /// Adds a shard's weights to its nodes' totals, or subtracts them if `sign` is -1.
+    fn add_weights(&mut self, shard: usize, sign: i64) {
+        let placement = &self.shards[shard];
+        placement.leader.iter().for_each(|index| self.leader_load[*index] += sign * placement.load);
+        placement
+            .voters
+            .iter()
+            .for_each(|index| self.replica_weight[*index] += sign * placement.bytes);
+        placement.voters.iter().for_each(|index| self.shard_counts[*index] += sign);
     }
 
-    fn apply(&mut self, (shard, voters, leader): Choice) {
-        self.count(shard, -1);
-        let place = &mut self.shards[shard];
-        for new in voters.iter().filter(|at| !place.voters.contains(at)) {
-            place.leader.iter().chain([new]).for_each(|at| self.copies[*at] += 1);
+    fn apply(&mut self, (shard, voters, leader): PlannedMove) {
+        self.add_weights(shard, -1);
+        let placement = &mut self.shards[shard];
+        for added in voters.iter().filter(|index| !placement.voters.contains(index)) {
+            placement
+                .leader
+                .iter()
+                .chain([added])
+                .for_each(|index| self.copies_in_flight[*index] += 1);
         }
-        (place.voters, place.leader, place.is_fixed) = (voters, leader.or(place.leader), true);
-        self.count(shard, 1);
+        (placement.voters, placement.leader, placement.is_fixed) =
+            (voters, leader.or(placement.leader), true);
+        self.add_weights(shard, 1);
     }
 
-    fn movable(&self) -> impl Iterator<Item = (usize, &Place, usize)> {
-        let free = self.shards.iter().enumerate().filter(|(_, place)| !place.is_fixed);
-        free.filter_map(|(shard, place)| Some((shard, place, place.leader?)))
+    fn movable(&self) -> impl Iterator<Item = (usize, &Placement, usize)> {
+        let available = self.shards.iter().enumerate().filter(|(_, placement)| !placement.is_fixed);
+        available.filter_map(|(shard, placement)| Some((shard, placement, placement.leader?)))
     }
 
-    fn takes(&self, at: usize) -> bool {
-        let node = &self.nodes[at];
+    fn accepts_replicas(&self, index: usize) -> bool {
+        let node = &self.nodes[index];
         node.is_up && node.takes_replicas && !node.is_leaving
     }
 
-    fn leads(&self, at: usize) -> bool {
-        self.nodes[at].is_up && self.nodes[at].may_lead
+    fn can_lead(&self, index: usize) -> bool {
+        self.nodes[index].is_up && self.nodes[index].may_lead
     }
 
     fn can_be_led(&self, voters: &[usize]) -> bool {
-        voters.iter().any(|at| self.nodes[*at].may_lead)
+        voters.iter().any(|index| self.nodes[*index].may_lead)
     }
 
     fn may_copy(&self, from: usize, to: usize) -> bool {
-        self.copies[from].max(self.copies[to]) < self.copies_max
+        self.copies_in_flight[from].max(self.copies_in_flight[to]) < self.copies_max
     }
 
     fn zone_count(&self, nodes: &[usize]) -> usize {
-        let is_first = |(place, at): &(usize, &usize)| {
-            !nodes[..*place].iter().any(|before| self.zones[*before] == self.zones[**at])
+        let is_first = |(position, index): &(usize, &usize)| {
+            !nodes[..*position].iter().any(|before| self.zones[*before] == self.zones[**index])
         };
         nodes.iter().enumerate().filter(is_first).count()
     }
 
-    fn repair(&self) -> Option<Choice> {
-        let takers: Vec<usize> = (0..self.nodes.len()).filter(|at| self.takes(*at)).collect();
-        let zones = self.zone_count(&takers).min(self.replicas);
-        self.movable().find_map(|(shard, place, leader)| {
-            let is_sound = place.voters.len() == self.replicas
-                && place.learners.is_empty()
-                && !place.has_strangers
-                && place.voters.iter().all(|at| !self.nodes[*at].is_leaving && !self.dead[*at])
-                && self.can_be_led(&place.voters);
-            if is_sound && self.zone_count(&place.voters) >= zones {
+    fn next_repair(&self) -> Option<PlannedMove> {
+        let targets: Vec<usize> =
+            (0..self.nodes.len()).filter(|index| self.accepts_replicas(*index)).collect();
+        let zones = self.zone_count(&targets).min(self.replicas);
+        self.movable().find_map(|(shard, placement, leader)| {
+            let is_healthy = placement.voters.len() == self.replicas
+                && placement.learners.is_empty()
+                && !placement.has_unknown_members
+                && placement
+                    .voters
+                    .iter()
+                    .all(|index| !self.nodes[*index].is_leaving && !self.dead[*index])
+                && self.can_be_led(&placement.voters);
+            if is_healthy && self.zone_count(&placement.voters) >= zones {
                 return None;
             }
-            let voters = self.choose(place, leader, &takers)?;
-            let mut new = voters.iter().filter(|at| !place.voters.contains(at)).peekable();
-            let is_news = new.peek().is_some()
-                || voters.len() != place.voters.len()
-                || place.has_strangers
-                || !place.learners.is_empty();
+            let voters = self.choose_voters(placement, leader, &targets)?;
+            let mut added =
+                voters.iter().filter(|index| !placement.voters.contains(index)).peekable();
+            let has_changed = added.peek().is_some()
+                || voters.len() != placement.voters.len()
+                || placement.has_unknown_members
+                || !placement.learners.is_empty();
             // A node that leaves keeps its replica until another one can take it.
-            let loses_none = voters.len() >= self.replicas.min(place.voters.len());
-            let may_begin = new.all(|to| self.may_copy(leader, *to));
-            let first = voters[0];
-            (is_news && loses_none && may_begin).then_some((shard, voters, Some(first)))
+            let keeps_replica_count = voters.len() >= self.replicas.min(placement.voters.len());
+            let may_begin = added.all(|to| self.may_copy(leader, *to));
+            let new_leader = voters[0];
+            (has_changed && keeps_replica_count && may_begin).then_some((
+                shard,
+                voters,
+                Some(new_leader),
+            ))
         })
     }
 
     /// The best voters for a shard, with as few copies as its zones allow. The first is to lead.
-    fn choose(&self, place: &Place, leader: usize, takers: &[usize]) -> Option<Vec<usize>> {
-        let staying = place.voters.iter().copied().filter(|at| !self.nodes[*at].is_leaving);
-        let mut left: Vec<usize> =
-            staying.chain(takers.iter().copied().filter(|at| !place.voters.contains(at))).collect();
-        let is_voter = |at: usize| place.voters.contains(&at);
-        let has_dead = place.voters.iter().any(|at| self.dead[*at]);
-        // A dead voter is better than a replica that does not fit.
-        let is_full = |at: usize| {
-            has_dead && !is_voter(at) && self.shard_counts[at] as usize >= self.shards_per_node_max
+    fn choose_voters(
+        &self,
+        placement: &Placement,
+        leader: usize,
+        targets: &[usize],
+    ) -> Option<Vec<usize>> {
+        let staying =
+            placement.voters.iter().copied().filter(|index| !self.nodes[*index].is_leaving);
+        let mut candidates: Vec<usize> = staying
+            .chain(targets.iter().copied().filter(|index| !placement.voters.contains(index)))
+            .collect();
+        let is_voter = |index: usize| placement.voters.contains(&index);
+        let has_dead = placement.voters.iter().any(|index| self.dead[*index]);
+        // Keep a dead voter rather than move its replica to a node that is at its shard limit.
+        let is_full = |index: usize| {
+            has_dead
+                && !is_voter(index)
+                && self.shard_counts[index] as usize >= self.shards_per_node_max
         };
-        let shrinks = place.voters.len() > self.replicas + 1;
-        let first = *left.iter().min_by_key(|at| {
-            let others = self.led[**at] - if **at == leader { place.load } else { 0 };
-            let is_other = **at != leader;
+        let shrinks = placement.voters.len() > self.replicas + 1;
+        let new_leader = *candidates.iter().min_by_key(|index| {
+            let other_load =
+                self.leader_load[**index] - if **index == leader { placement.load } else { 0 };
+            let is_other = **index != leader;
             (
-                self.dead[**at],
-                !self.leads(**at),
-                !is_voter(**at),
+                self.dead[**index],
+                !self.can_lead(**index),
+                !is_voter(**index),
                 !shrinks && is_other,
-                others,
+                other_load,
                 is_other,
             )
         })?;
-        let mut chosen = vec![first];
+        let mut chosen = vec![new_leader];
         while chosen.len() < self.replicas {
-            left.retain(|at| !chosen.contains(at));
-            let Some(&next) = left.iter().min_by_key(|at| {
-                let at = **at;
-                let in_zone = chosen.iter().filter(|it| self.zones[**it] == self.zones[at]).count();
-                let is_learner = place.learners.contains(&at);
+            candidates.retain(|index| !chosen.contains(index));
+            let Some(&next) = candidates.iter().min_by_key(|index| {
+                let index = **index;
+                let in_zone =
+                    chosen.iter().filter(|it| self.zones[**it] == self.zones[index]).count();
+                let is_learner = placement.learners.contains(&index);
                 (
-                    is_full(at),
-                    self.dead[at],
+                    is_full(index),
+                    self.dead[index],
                     in_zone,
-                    !is_voter(at),
-                    !self.nodes[at].is_up,
+                    !is_voter(index),
+                    !self.nodes[index].is_up,
                     !is_learner,
-                    self.held[at],
+                    self.replica_weight[index],
                 )
             }) else {
                 break;
@@ -269,31 +301,39 @@ impl Balancer {
         Some(chosen)
     }
 
-    fn even_leads(&self) -> Option<Choice> {
-        let pairs = self.movable().flat_map(|(shard, place, leader)| {
-            let others = place.voters.iter().filter(|at| self.leads(**at));
-            others.map(move |to| (self.led[leader] - self.led[*to] - place.load, shard, *to))
+    fn balance_leaders(&self) -> Option<PlannedMove> {
+        let pairs = self.movable().flat_map(|(shard, placement, leader)| {
+            let candidates = placement.voters.iter().filter(|index| self.can_lead(**index));
+            candidates.map(move |to| {
+                (self.leader_load[leader] - self.leader_load[*to] - placement.load, shard, *to)
+            })
         });
-        let (_, shard, to) = pairs.max().filter(|(gain, ..)| *gain > tolerance(&self.led))?;
+        let (_, shard, to) =
+            pairs.max().filter(|(gain, ..)| *gain > tolerance(&self.leader_load))?;
         Some((shard, self.shards[shard].voters.clone(), Some(to)))
     }
 
-    fn even_replicas(&self) -> Option<Choice> {
-        let mut takers: Vec<usize> = (0..self.nodes.len()).filter(|at| self.takes(*at)).collect();
-        takers.sort_by_key(|at| self.held[*at]);
-        let (lightest, mut best) = (self.held[*takers.first()?], (tolerance(&self.held), None));
-        for (shard, place, leader) in self.movable() {
-            for &from in place.voters.iter().filter(|at| **at != leader) {
-                let gain = |to_held: i64| self.held[from] - to_held - place.bytes;
+    fn balance_replicas(&self) -> Option<PlannedMove> {
+        let mut targets: Vec<usize> =
+            (0..self.nodes.len()).filter(|index| self.accepts_replicas(*index)).collect();
+        targets.sort_by_key(|index| self.replica_weight[*index]);
+        let (lightest, mut best) =
+            (self.replica_weight[*targets.first()?], (tolerance(&self.replica_weight), None));
+        for (shard, placement, leader) in self.movable() {
+            for &from in placement.voters.iter().filter(|index| **index != leader) {
+                let gain = |target_weight: i64| {
+                    self.replica_weight[from] - target_weight - placement.bytes
+                };
                 if gain(lightest) <= best.0 {
                     continue;
                 }
-                let better = takers.iter().take_while(|to| gain(self.held[**to]) > best.0);
-                let mut free = better.filter(|to| self.may_copy(leader, **to));
+                let better =
+                    targets.iter().take_while(|to| gain(self.replica_weight[**to]) > best.0);
+                let mut available = better.filter(|to| self.may_copy(leader, **to));
                 if let Some((to, voters)) =
-                    free.find_map(|to| Some((*to, self.replace(place, from, *to)?)))
+                    available.find_map(|to| Some((*to, self.replace_voter(placement, from, *to)?)))
                 {
-                    best = (gain(self.held[to]), Some((shard, voters, None)));
+                    best = (gain(self.replica_weight[to]), Some((shard, voters, None)));
                 }
             }
         }
@@ -301,44 +341,48 @@ impl Balancer {
     }
 
     /// Moves a leadership to the least loaded node, which must get a replica first.
-    fn lead_by_copy(&self) -> Option<Choice> {
-        let takers = (0..self.nodes.len()).filter(|at| self.takes(*at) && self.leads(*at));
-        let (to, tolerance) = (takers.min_by_key(|at| self.led[*at])?, tolerance(&self.led));
-        let choices = self.movable().filter_map(|(shard, place, leader)| {
-            let gain = self.led[leader] - self.led[to] - place.load;
+    fn balance_leaders_by_copy(&self) -> Option<PlannedMove> {
+        let targets = (0..self.nodes.len())
+            .filter(|index| self.accepts_replicas(*index) && self.can_lead(*index));
+        let (to, tolerance) =
+            (targets.min_by_key(|index| self.leader_load[*index])?, tolerance(&self.leader_load));
+        let choices = self.movable().filter_map(|(shard, placement, leader)| {
+            let gain = self.leader_load[leader] - self.leader_load[to] - placement.load;
             if gain <= tolerance || !self.may_copy(leader, to) {
                 return None;
             }
-            let ways = place
-                .voters
-                .iter()
-                .filter_map(|from| Some((self.held[*from], self.replace(place, *from, to)?)));
-            Some((gain, shard, ways.max()?.1))
+            let options = placement.voters.iter().filter_map(|from| {
+                Some((self.replica_weight[*from], self.replace_voter(placement, *from, to)?))
+            });
+            Some((gain, shard, options.max()?.1))
         });
         choices.max().map(|(_, shard, voters)| (shard, voters, Some(to)))
     }
 
     /// The voters with `from` replaced by `to`, unless that costs a zone or the only leader.
-    fn replace(&self, place: &Place, from: usize, to: usize) -> Option<Vec<usize>> {
+    fn replace_voter(&self, placement: &Placement, from: usize, to: usize) -> Option<Vec<usize>> {
         let voters: Vec<usize> =
-            place.voters.iter().map(|at| if *at == from { to } else { *at }).collect();
-        let keeps_zones = self.zone_count(&voters) >= self.zone_count(&place.voters);
-        (!place.voters.contains(&to) && keeps_zones && self.can_be_led(&voters)).then_some(voters)
+            placement.voters.iter().map(|index| if *index == from { to } else { *index }).collect();
+        let keeps_zones = self.zone_count(&voters) >= self.zone_count(&placement.voters);
+        (!placement.voters.contains(&to) && keeps_zones && self.can_be_led(&voters))
+            .then_some(voters)
     }
 
-    /// Whether a repair would follow an operator's move, for the sake of zones.
+    /// Whether these voters span fewer zones than they could, so that the balancer would undo a
+    /// manual move to them.
     pub fn lacks_zones(&self, voters: &[NodeId]) -> bool {
         let all = 0..self.nodes.len();
         let voters: Vec<usize> =
-            all.clone().filter(|at| voters.contains(&self.nodes[*at].id)).collect();
-        let takers: Vec<usize> = all.filter(|at| self.takes(*at)).collect();
-        self.zone_count(&voters) < self.zone_count(&takers).min(voters.len())
+            all.clone().filter(|index| voters.contains(&self.nodes[*index].id)).collect();
+        let targets: Vec<usize> = all.filter(|index| self.accepts_replicas(*index)).collect();
+        self.zone_count(&voters) < self.zone_count(&targets).min(voters.len())
     }
 }
 
-/// Half an average shard, or a tenth of an average node.
+/// The smallest gain that justifies a move: half an average shard's weight or a tenth of an average
+/// node's, whichever is more.
 fn tolerance(weights: &[i64]) -> i64 {
-    (weights.iter().sum::<i64>() / weights.len().max(1) as i64 / 10).max(UNIT / 2)
+    (weights.iter().sum::<i64>() / weights.len().max(1) as i64 / 10).max(AVERAGE_WEIGHT / 2)
 }
 
 #[cfg(test)]

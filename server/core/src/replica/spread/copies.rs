@@ -1,39 +1,39 @@
-//! The follower copies that clients of a replica port may read (ADR 78).
+//! With a leader per shard: which follower replicas (copies) the replica port may read (ADR 78).
 //!
-//! Invariant: a copy is readable only while all cores have been told so. A client that blocks on a
-//! copy is therefore admitted again when the copy is discarded or promoted.
+//! Invariant: a copy is readable only while all cores know that it is. A client that blocks on a
+//! copy is therefore dispatched again when the copy is discarded or promoted.
 
-use replication::fault::{Fault, is_planted};
+use replication::fault::{Fault, is_injected};
 use replication::group::NodeId;
 
 use super::Spread;
 use crate::context::Context;
 use crate::replica::Replication;
-use crate::replica::shard::{Replica, Standing};
+use crate::replica::shard::{Replica, ReplicaState};
 
 impl Replication {
-    /// Whether this node follows an own shard, with only committed entries in memory.
+    /// Whether this core's replica of a shard is a follower, with only committed entries in memory.
     pub(crate) fn is_copy_usable(&self, context: &Context, shard: u16) -> bool {
-        let follows = |replica: &Replica| {
+        let is_follower = |replica: &Replica| {
             let is_voter = replica.group.members().voters.contains(&NodeId(context.node.node));
-            replica.standing == Standing::Following
-                && (is_voter || is_planted(Fault::ReadsWithoutCopy))
+            replica.state == ReplicaState::Following
+                && (is_voter || is_injected(Fault::ReadsWithoutCopy))
         };
         self.leadership.routes_by_slot()
-            && !self.membership.takes_no_part()
-            && self.replicas.get(shard).is_some_and(follows)
+            && !self.membership.is_excluded()
+            && self.replicas.get(shard).is_some_and(is_follower)
     }
 
-    /// Whether this node's copy of a shard may be read. The owner checks again before it lends it.
+    /// Whether this node's copy of a shard may be read. The owning core checks again on access.
     pub(crate) fn has_readable_copy(&self, context: &Context, shard: u16) -> bool {
-        self.spread.lead(shard).has_copy
-            && (!context.is_home(shard.into()) || self.is_copy_usable(context, shard))
+        self.spread.leadership(shard).has_readable_copy
+            && (!context.owns_shard(shard.into()) || self.is_copy_usable(context, shard))
     }
 }
 
 impl Spread {
-    pub(crate) fn set_copy(&mut self, shard: u16, has_copy: bool) {
-        self.leads[usize::from(shard)].has_copy = has_copy;
-        self.has_news = true;
+    pub(crate) fn set_copy_readable(&mut self, shard: u16, is_readable: bool) {
+        self.leaderships[usize::from(shard)].has_readable_copy = is_readable;
+        self.leaders_changed = true;
     }
 }

@@ -2,10 +2,10 @@
 
 use base::limits::GOSSIP_NS;
 
-/// Every node links with all others, and votes in the first shard.
+/// The node limit. Every node connects to all others, and votes in shard 0.
 pub const SPREAD_NODES_MAX: usize = 128;
 
-/// Programs of version 6 need the roster to fit the head of a checkpoint file.
+/// The node limit at cluster version 6, where the member list must fit a checkpoint's header.
 pub const NARROW_NODES_MAX: usize = 32;
 
 /// A command waits so long for a leader of its shard, or three election timeouts if that is
@@ -21,23 +21,23 @@ pub const TIMED_PER_TICK_MAX: usize = 256;
 /// Shards listed in one log line.
 pub const LOGGED_SHARDS_MAX: usize = 16;
 
-/// Commands wait so long for the first try of a shard's hand-over. Each further try gets twice as
-/// long, up to `HANDOVER_DRAIN_NS_MAX`.
+/// How long the first attempt to transfer a shard's leadership may pause its commands. Doubles with
+/// each retry, up to `HANDOVER_DRAIN_NS_MAX`.
 pub const HOLD_NS_MIN: u64 = 30_000_000;
 
 /// Lifetime of a follower's report that it has a shard loaded.
 pub const READY_NS_MAX: u64 = 500_000_000;
 
-/// A follower with more to apply is not ready to lead: one turn applies so much.
+/// A follower whose apply backlog exceeds one event loop iteration's budget is not ready to lead.
 pub const READY_PENDING_BYTES_MAX: usize = base::limits::APPLIED_BYTES_PER_TURN_MAX;
 
-/// A leader forgets a goal that the balancer has not repeated for so long.
+/// A leader drops a target placement that the balancer has not repeated for this long.
 pub const GOAL_NS_MAX: u64 = 3 * GOSSIP_NS;
 
 /// The time between two rounds of the balancer.
 pub const BALANCE_PERIOD_NS: u64 = 200_000_000;
 
-/// A move without a copy is given up after so long.
+/// Timeout for a move that only transfers leadership.
 pub const LEAD_MOVE_NS_MAX: u64 = 10_000_000_000;
 
 /// Moves in progress in the cluster. Each costs a pass over all shards to plan.

@@ -1,6 +1,7 @@
-//! A shard may outgrow its part of `maxmemory` while the nodes that hold it have memory to spare.
+//! With a leader per shard, a shard may outgrow its part of `maxmemory` while the nodes that host
+//! it have memory to spare. The coordinator (core 0) periodically computes each shard's allowance.
 //!
-//! Loans follow reports that are a second old, so they fill only three quarters of a node.
+//! Allowances follow reports that are a second old, so they fill only three quarters of a node.
 
 use std::collections::BTreeMap;
 
@@ -9,41 +10,43 @@ use replication::group::NodeId;
 
 use super::Spread;
 use crate::context::Context;
-use crate::mesh::spread::{Report, SpreadNews};
+use crate::mesh::spread::{ShardReport, SpreadMessage};
 
 impl Spread {
     /// With each tick.
-    pub(crate) fn lend_memory(&mut self, context: &mut Context) {
+    pub(crate) fn update_memory_allowances(&mut self, context: &mut Context) {
         let (now_ns, limit_bytes) = (context.now.mono_ns, context.config.maxmemory_bytes);
-        if limit_bytes == 0 || !context.is_coordinator() || now_ns < self.next_loans_ns {
+        if limit_bytes == 0 || !context.is_coordinator() || now_ns < self.next_allowances_ns {
             return;
         }
-        self.next_loans_ns = now_ns + GOSSIP_NS / 2;
-        let reports: Vec<Option<&Report>> = self.known.iter().map(Option::as_ref).collect();
-        let bytes = allowances(&reports, limit_bytes / 4 * 3);
+        self.next_allowances_ns = now_ns + GOSSIP_NS / 2;
+        let reports: Vec<Option<&ShardReport>> =
+            self.latest_reports.iter().map(Option::as_ref).collect();
+        let bytes = compute_allowances(&reports, limit_bytes / 4 * 3);
         for core in 0..context.config.cores as u16 {
-            context.send_news(core, SpreadNews::Allowances(bytes.clone()));
+            context.send_spread_update(core, SpreadMessage::Allowances(bytes.clone()));
         }
     }
 }
 
 /// Shard size limits that keep every node within `target_bytes`. A shard that has not reported
 /// keeps its allowance.
-fn allowances(reports: &[Option<&Report>], target_bytes: u64) -> Vec<u64> {
-    let mut held = BTreeMap::<NodeId, (u64, u64)>::new();
+fn compute_allowances(reports: &[Option<&ShardReport>], target_bytes: u64) -> Vec<u64> {
+    let mut usage_by_node = BTreeMap::<NodeId, (u64, u64)>::new();
     for report in reports.iter().flatten() {
         for node in report.members() {
-            let (bytes, count) = held.entry(node).or_default();
+            let (bytes, count) = usage_by_node.entry(node).or_default();
             (*bytes, *count) = (bytes.saturating_add(report.bytes), *count + 1);
         }
     }
-    let at_node = |report: &Report, (bytes, count): (u64, u64)| match target_bytes
+    let allowance_on_node = |report: &ShardReport, (bytes, count): (u64, u64)| match target_bytes
         .checked_sub(bytes)
     {
         Some(spare) => report.bytes + spare / count,
         None => (u128::from(report.bytes) * u128::from(target_bytes) / u128::from(bytes)) as u64,
     };
-    let of_shard =
-        |report: &Report| report.members().map(|node| at_node(report, held[&node])).min();
-    reports.iter().map(|report| report.and_then(of_shard).unwrap_or(u64::MAX)).collect()
+    let shard_allowance = |report: &ShardReport| {
+        report.members().map(|node| allowance_on_node(report, usage_by_node[&node])).min()
+    };
+    reports.iter().map(|report| report.and_then(shard_allowance).unwrap_or(u64::MAX)).collect()
 }

@@ -18,14 +18,14 @@ use crate::checkpoint::archiving::Archiving;
 use crate::context::Context;
 use crate::links::Links;
 use crate::mesh::members::with_voter;
-use crate::mesh::spread::{Goal, LocalLeadState, Report};
+use crate::mesh::spread::{Goal, LocalLeadState, ShardReport};
 use crate::replica::Replication;
 use crate::replica::leadership::Mode;
 use crate::replica::members::plan::change_members;
-use crate::replica::shard::{Replica, Standing};
+use crate::replica::shard::{Replica, ReplicaState};
 use crate::store::Store;
 
-enum Step {
+enum MoveStep {
     Change(Box<Members>),
     Promote(NodeId),
     HandOver(Vec<NodeId>),
@@ -33,11 +33,12 @@ enum Step {
 
 impl Replication {
     pub(crate) fn on_goal(&mut self, context: &Context, goal: Goal) {
-        let place = usize::from(goal.shard);
+        let position = usize::from(goal.shard);
         if self.leadership.mode() == Mode::PerShard
-            && self.replicas.get(goal.shard).is_some_and(Replica::executes)
+            && self.replicas.get(goal.shard).is_some_and(Replica::is_executing)
         {
-            self.spread.tenures[place].goal = Some((goal, context.now.mono_ns + GOAL_NS_MAX));
+            self.spread.local_shards[position].goal =
+                Some((goal, context.now.mono_ns + GOAL_NS_MAX));
         }
     }
 
@@ -48,49 +49,54 @@ impl Replication {
         store: &mut Store,
         archiving: &Archiving,
     ) {
-        let own = NodeId(context.node.node);
-        let sheds = !self.is_willing(context, own) || self.handover.is_shedding();
+        let local_node = NodeId(context.node.node);
+        let must_shed_leadership =
+            !self.should_lead(context, local_node) || self.handover.is_shedding_leadership();
         let mut cursor = 0;
         while let Some(shard) = self.replicas.awake.next(&mut cursor) {
-            let serves = self.spread.here(shard) == LocalLeadState::Serves && self.spread.is_wanted;
-            let tenure = &mut self.spread.tenures[usize::from(shard)];
-            tenure.goal.take_if(|(_, until_ns)| context.now.mono_ns >= *until_ns);
-            let is_free = serves && !self.handover.holds_shard(shard);
-            let Some(replica) = self.replicas.get(shard).filter(|_| is_free) else { continue };
-            if sheds {
-                let successors = self.successors(context, replica);
-                self.begin_hold(context, store, shard, &successors);
+            let is_serving =
+                self.spread.here(shard) == LocalLeadState::Serves && self.spread.is_configured;
+            let state = &mut self.spread.local_shards[usize::from(shard)];
+            state.goal.take_if(|(_, until_ns)| context.now.mono_ns >= *until_ns);
+            let can_move = is_serving && !self.handover.is_shard_paused(shard);
+            let Some(replica) = self.replicas.get(shard).filter(|_| can_move) else { continue };
+            if must_shed_leadership {
+                let successors = self.handover_targets(context, replica);
+                self.begin_shard_handover(context, store, shard, &successors);
             }
-            if self.handover.holds_shard(shard) {
+            if self.handover.is_shard_paused(shard) {
                 continue;
             }
-            match self.next_step(context, shard) {
-                Some(Step::Change(members)) => self.with_replica(shard, |this, replica| {
-                    this.spread.tenures[usize::from(shard)].arrival = None;
+            match self.next_move_step(context, shard) {
+                Some(MoveStep::Change(members)) => self.with_replica(shard, |this, replica| {
+                    this.spread.local_shards[usize::from(shard)].waiting_learner = None;
                     change_members(store, ShardId(shard), replica, &members);
                 }),
-                Some(Step::Promote(node))
-                    if self.spread.is_ready(
+                Some(MoveStep::Promote(node))
+                    if self.spread.poll_follower_ready(
                         &mut self.links,
                         &self.replicas,
                         context,
                         shard,
                         node,
-                    ) && self.is_archived(context, archiving, shard, node) =>
+                    ) && self.is_archive_wait_over(context, archiving, shard, node) =>
                 {
                     self.with_replica(shard, |_, replica| {
                         let members = with_voter(replica.group.members(), node);
                         change_members(store, ShardId(shard), replica, &members);
                     });
                 }
-                Some(Step::HandOver(to)) => self.begin_hold(context, store, shard, &to),
-                Some(Step::Promote(_)) | None => {}
+                Some(MoveStep::HandOver(targets)) => {
+                    self.begin_shard_handover(context, store, shard, &targets)
+                }
+                Some(MoveStep::Promote(_)) | None => {}
             }
         }
     }
 
-    /// Whether the archive has all that a learner's log lacks. As a leader it would leave a gap.
-    fn is_archived(
+    /// Whether a learner may be promoted: the archive has all entries that its log lacks, or the
+    /// wait has timed out. Otherwise it would leave a gap in the archive as leader.
+    fn is_archive_wait_over(
         &mut self,
         context: &Context,
         archiving: &Archiving,
@@ -101,96 +107,104 @@ impl Replication {
         let Some(replica) = self.replicas.get(shard).filter(|_| archive.is_on()) else {
             return true;
         };
-        let arrival = &mut self.spread.tenures[usize::from(shard)].arrival;
-        arrival.take_if(|(learner, ..)| *learner != node);
-        let (_, index, since_ns) = *arrival.get_or_insert((node, replica.group.last().0, now_ns));
-        let is_there =
-            |it: &NodeId| it.0 == context.node.node || self.membership.is_heard_by_first(*it);
-        let is_repair = !replica.group.members().voters.iter().all(is_there);
+        let waiting_learner = &mut self.spread.local_shards[usize::from(shard)].waiting_learner;
+        waiting_learner.take_if(|(learner, ..)| *learner != node);
+        let (_, index, since_ns) =
+            *waiting_learner.get_or_insert((node, replica.group.last().0, now_ns));
+        let is_up =
+            |it: &NodeId| it.0 == context.node.node || self.membership.is_peer_responsive(*it);
+        let is_repair = !replica.group.members().voters.iter().all(is_up);
         let periods = if is_repair { REPAIR_WAITS_MAX } else { MOVE_WAITS_MAX };
         let is_archived = archiving.archived(ShardId(shard)).0 >= index;
-        let is_over = now_ns >= since_ns + periods * archive.every_ms * 1_000_000;
-        if is_over && !is_archived {
+        let has_timed_out = now_ns >= since_ns + periods * archive.every_ms * 1_000_000;
+        if has_timed_out && !is_archived {
             tracing::warn!(
                 shard,
                 "shard move timed out waiting for the archive, which may get a gap"
             );
         }
-        is_archived || is_over
+        is_archived || has_timed_out
     }
 
-    fn next_step(&self, context: &Context, shard: u16) -> Option<Step> {
+    fn next_move_step(&self, context: &Context, shard: u16) -> Option<MoveStep> {
         let replica = self.replicas.get(shard)?;
-        let (own, members) = (NodeId(context.node.node), replica.group.members());
+        let (local_node, members) = (NodeId(context.node.node), replica.group.members());
         if shard != 0 && members.roster.layout.revision < self.roster().layout.revision {
             let renewed = Members { roster: self.roster().clone(), ..members.clone() };
-            return Some(Step::Change(Box::new(renewed)));
+            return Some(MoveStep::Change(Box::new(renewed)));
         }
-        let (goal, _) = self.spread.tenures[usize::from(shard)].goal.as_ref()?;
+        let (goal, _) = self.spread.local_shards[usize::from(shard)].goal.as_ref()?;
         if goal.revision != members.roster.layout.revision {
             return None;
         }
-        if shard != 0 && !goal.is_placed(members, own) {
-            return next_change(&self.links, replica, goal, own);
+        if shard != 0 && !goal.matches_members(members, local_node) {
+            return next_change(&self.links, replica, goal, local_node);
         }
-        let mut to = self.successors(context, replica);
-        to.retain(|node| goal.voters.contains(node));
-        let stays = goal.voters.contains(&own);
+        let mut targets = self.handover_targets(context, replica);
+        targets.retain(|node| goal.voters.contains(node));
+        let stays = goal.voters.contains(&local_node);
         match goal.leader {
-            Some(leader) if to.contains(&leader) => Some(Step::HandOver(vec![leader])),
-            _ => (!stays).then_some(Step::HandOver(to)),
+            Some(leader) if targets.contains(&leader) => Some(MoveStep::HandOver(vec![leader])),
+            _ => (!stays).then_some(MoveStep::HandOver(targets)),
         }
     }
 
-    /// Handles a leader's report that this node is not in its group. Frees the shard, and replaces
-    /// its files with two empty checkpoints.
-    pub(crate) fn on_outside(
+    /// Handles a leader's report that this node is not in its group. The replica becomes vacant: it
+    /// drops its data, and keeps only its vote and a log position. A shard keeps two checkpoints,
+    /// so this takes effect twice, each time writing an empty one.
+    pub(crate) fn on_removed_from_group(
         &mut self,
         context: &Context,
         store: &mut Store,
         checkpoints: &mut Checkpoints,
-        report: Report,
+        report: ShardReport,
     ) {
-        let (shard, place) = (report.shard, usize::from(report.shard));
+        let (shard, position) = (report.shard, usize::from(report.shard));
         let Some(replica) = self.replicas.get(shard) else { return };
         let (group, is_vacant) = (&replica.group, replica.group.is_vacant());
         let is_due = match is_vacant {
             true => {
-                !self.spread.tenures[place].is_sealed
+                !self.spread.local_shards[position].is_sealed
                     && checkpoints.has(shard, group.last())
                     && group.last().0 < report.index
             }
             false => group.last().0 > 0 || group.members().contains(NodeId(context.node.node)),
         };
-        let at = (Term(report.claim.term), Index(report.index - u64::from(!is_vacant)));
-        let is_at_rest = replica.standing == Standing::Following
+        let log_position = (Term(report.claim.term), Index(report.index - u64::from(!is_vacant)));
+        let is_idle = replica.state == ReplicaState::Following
             && group.role() != Role::Leader
-            && store.shards.holds(place)
+            && store.shards.holds(position)
             && !self.catch_up.is_receiving()
-            && !checkpoints.has_behind(shard, at.1);
+            && !checkpoints.has_behind(shard, log_position.1);
         if self.leadership.mode() != Mode::PerShard
             || !is_due
-            || !is_at_rest
-            || !group.may_vacate(at)
+            || !is_idle
+            || !group.may_vacate(log_position)
         {
             return;
         }
-        let Report { voters, learners, .. } = report;
+        let ShardReport { voters, learners, .. } = report;
         let members =
             Members { voters, learners, roster: self.roster().clone(), ..Members::default() };
         self.with_replica(shard, |this, replica| {
-            replica.group.vacate(at, members);
-            replica.drop_pending_through(at.1);
-            replica.writes.clear();
-            (replica.applied, replica.offered) = (at.1, None);
-            store.release.reset(ShardId(shard), at.1);
-            this.replicas.throw_away(context, store, checkpoints, ShardId(shard), at.1);
+            replica.group.vacate(log_position, members);
+            replica.drop_pending_through(log_position.1);
+            replica.unsynced_writes.clear();
+            (replica.applied, replica.offered_checkpoint) = (log_position.1, None);
+            store.release.reset(ShardId(shard), log_position.1);
+            this.replicas.discard_shard(
+                context,
+                store,
+                checkpoints,
+                ShardId(shard),
+                log_position.1,
+            );
         });
         let mut empty = Box::new(Shard::new(shard, store.shards.hasher()));
-        empty.resume_after(at.1.0);
+        empty.resume_after(log_position.1.0);
         store.shards.put(empty);
-        checkpoints.ask_checkpoint_of(shard);
-        self.spread.tenures[place].is_sealed = is_vacant;
+        checkpoints.request_checkpoint(shard);
+        self.spread.local_shards[position].is_sealed = is_vacant;
         if !is_vacant {
             tracing::info!(
                 core = context.id,
@@ -202,32 +216,42 @@ impl Replication {
 }
 
 /// The step that brings the members one node nearer to the goal.
-fn next_change(links: &Links, replica: &Replica, goal: &Goal, own: NodeId) -> Option<Step> {
-    let mut next = replica.group.members().clone();
-    if let Some(place) = next.learners.iter().position(|node| !goal.voters.contains(node)) {
-        next.learners.remove(place);
-    } else if let Some(&learner) = next.learners.first() {
-        return Some(Step::Promote(learner));
-    } else if let Some(&new) = goal.voters.iter().find(|node| !next.contains(**node)) {
-        next.roster.get(new).filter(|known| known.duty != Duty::Leaving)?;
-        next.learners.push(new);
+fn next_change(
+    links: &Links,
+    replica: &Replica,
+    goal: &Goal,
+    local_node: NodeId,
+) -> Option<MoveStep> {
+    let mut members = replica.group.members().clone();
+    if let Some(position) = members.learners.iter().position(|node| !goal.voters.contains(node)) {
+        members.learners.remove(position);
+    } else if let Some(&learner) = members.learners.first() {
+        return Some(MoveStep::Promote(learner));
+    } else if let Some(&added) = goal.voters.iter().find(|node| !members.contains(**node)) {
+        members.roster.get(added).filter(|member| member.duty != Duty::Leaving)?;
+        members.learners.push(added);
     } else {
         // Remove an unreachable voter first, so that the rest form a quorum sooner.
-        let extra = next.voters.iter().filter(|it| **it != own && !goal.voters.contains(it));
-        let gone = *extra.min_by_key(|node| links.is_linked(**node))?;
-        // While all nodes are to host all shards, a switch to a single leader can come at any time.
-        let is_everywhere = usize::from(next.roster.layout.replicas) >= next.roster.nodes.len();
-        if is_everywhere && next.roster.get(gone).is_some_and(|it| it.duty != Duty::Leaving) {
+        let extra =
+            members.voters.iter().filter(|it| **it != local_node && !goal.voters.contains(it));
+        let removed = *extra.min_by_key(|node| links.is_linked(**node))?;
+        // Keep it if all nodes are to host all shards: a switch to a single leader relies on that,
+        // and can come at any time.
+        let is_fully_replicated =
+            usize::from(members.roster.layout.replicas) >= members.roster.nodes.len();
+        if is_fully_replicated
+            && members.roster.get(removed).is_some_and(|it| it.duty != Duty::Leaving)
+        {
             return None;
         }
-        next.voters.retain(|node| *node != gone);
+        members.voters.retain(|node| *node != removed);
     }
-    Some(Step::Change(Box::new(next)))
+    Some(MoveStep::Change(Box::new(members)))
 }
 
 impl Goal {
     /// Whether the members are those of the goal, except for a leader that is yet to go.
-    fn is_placed(&self, members: &Members, leader: NodeId) -> bool {
+    fn matches_members(&self, members: &Members, leader: NodeId) -> bool {
         members.learners.is_empty()
             && self.voters.iter().all(|node| members.voters.contains(node))
             && members.voters.iter().all(|node| *node == leader || self.voters.contains(node))

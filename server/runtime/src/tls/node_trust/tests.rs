@@ -7,7 +7,7 @@ use crate::tls::node_key::load_or_create;
 
 fn node() -> Rules {
     let (key, own) = load_or_create(tempfile::tempdir().unwrap().path()).unwrap();
-    Rules::of_key(key, own).unwrap()
+    Rules::from_key(key, own).unwrap()
 }
 
 /// Exchanges one message each way; `change` may alter each numbered flight. Returns both sessions

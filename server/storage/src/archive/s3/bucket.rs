@@ -17,12 +17,12 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    pub fn new(place: &str, settings: &S3Settings, environment: &Environment) -> Result<Bucket> {
-        let (name, prefix) = place.split_once('/').unwrap_or((place, ""));
+    pub fn new(location: &str, settings: &S3Settings, environment: &Environment) -> Result<Bucket> {
+        let (name, prefix) = location.split_once('/').unwrap_or((location, ""));
         let folders = prefix.split('/').filter(|folder| !folder.is_empty());
-        if !is_word(name)
-            || place.contains('?')
-            || place.split('/').any(|it| matches!(it, "." | ".."))
+        if !is_valid_name(name)
+            || location.contains('?')
+            || location.split('/').any(|it| matches!(it, "." | ".."))
         {
             return Err("an archive in S3 is named s3://BUCKET/PREFIX. The server's address goes \
                         into --archive-endpoint"
@@ -36,20 +36,21 @@ impl Bucket {
         let region = environment
             .choose(&settings.region, &["AWS_REGION", "AWS_DEFAULT_REGION"], "region")
             .unwrap_or("us-east-1");
-        if !is_word(region) {
+        if !is_valid_name(region) {
             return Err(format!("{region:?} is not a region such as eu-west-1"));
         }
-        let own = environment.endpoint(&settings.endpoint, "s3");
-        let usual = environment.aws_endpoint("s3", region);
-        let mut endpoint = Url::parse("the archive's endpoint", own.unwrap_or(&usual))?;
+        let custom_endpoint = environment.endpoint(&settings.endpoint, "s3");
+        let default_endpoint = environment.aws_endpoint("s3", region);
+        let mut endpoint =
+            Url::parse("the archive's endpoint", custom_endpoint.unwrap_or(&default_endpoint))?;
         endpoint.path = endpoint.path.trim_end_matches('/').into();
         // AWS's wildcard certificate covers only one DNS label.
         let is_label = name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
-        let is_in_path = match settings.path_style {
-            PathStyle::Auto => own.is_some() || !is_label,
+        let is_path_style = match settings.path_style {
+            PathStyle::Auto => custom_endpoint.is_some() || !is_label,
             style => style == PathStyle::Yes,
         };
-        match is_in_path {
+        match is_path_style {
             true => endpoint.path = format!("{}/{name}", endpoint.path),
             false => endpoint.host = format!("{name}.{}", endpoint.host),
         }
@@ -71,6 +72,6 @@ impl Bucket {
     }
 }
 
-fn is_word(text: &str) -> bool {
+fn is_valid_name(text: &str) -> bool {
     !text.is_empty() && text.chars().all(|it| it.is_ascii_alphanumeric() || "-._".contains(it))
 }

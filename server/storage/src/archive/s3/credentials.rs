@@ -15,7 +15,7 @@ use crate::http::{Client, Reply, Request, Url};
 const REREAD_MS: i64 = 60_000;
 
 /// Retry interval after a failed renewal, while the old credentials are valid.
-const PAUSE_MS: i64 = 30_000;
+const RETRY_MS: i64 = 30_000;
 
 /// The ECS and EKS agents: the only non-loopback hosts that may receive a token without TLS.
 const CONTAINER_AGENTS: [&str; 3] = ["169.254.170.2", "169.254.170.23", "fd00:ec2::23"];
@@ -36,62 +36,62 @@ pub struct Credentials {
     /// `no`, `yes` or a URL.
     instance_metadata: String,
     /// The cached credentials and their renewal time.
-    kept: Mutex<Option<(Keys, i64)>>,
+    cached: Mutex<Option<(Keys, i64)>>,
 }
 
 impl Credentials {
     pub fn new(region: &str, instance_metadata: String) -> Credentials {
-        Credentials { region: region.into(), instance_metadata, kept: Mutex::default() }
+        Credentials { region: region.into(), instance_metadata, cached: Mutex::default() }
     }
 
     /// Returns the credentials, renewed after half of their lifetime.
     pub fn current(&self, client: &Client) -> Result<Keys> {
-        let (mut kept, now_ms) = (self.kept(), Timestamp::now().as_millisecond());
-        if let Some((keys, _)) = kept.as_ref().filter(|(_, renewal_ms)| now_ms < *renewal_ms) {
+        let (mut cached, now_ms) = (self.cached(), Timestamp::now().as_millisecond());
+        if let Some((keys, _)) = cached.as_ref().filter(|(_, renewal_ms)| now_ms < *renewal_ms) {
             return Ok(keys.clone());
         }
-        let left_ms = |keys: &Keys| keys.expires.map(|end| end.as_millisecond() - now_ms);
+        let remaining_ms = |keys: &Keys| keys.expires.map(|end| end.as_millisecond() - now_ms);
         let (wait_ms, keys) = match self.fetch(client) {
-            Ok(new) => (left_ms(&new).map_or(REREAD_MS, |ms| ms / 2), new),
-            Err(error) => match kept.take().map(|(old, _)| (left_ms(&old), old)) {
-                Some((Some(ms @ 1..), old)) => (ms.min(PAUSE_MS), old),
+            Ok(new) => (remaining_ms(&new).map_or(REREAD_MS, |ms| ms / 2), new),
+            Err(error) => match cached.take().map(|(old, _)| (remaining_ms(&old), old)) {
+                Some((Some(ms @ 1..), old)) => (ms.min(RETRY_MS), old),
                 _ => return Err(error),
             },
         };
-        *kept = Some((keys.clone(), Timestamp::now().as_millisecond() + wait_ms));
+        *cached = Some((keys.clone(), Timestamp::now().as_millisecond() + wait_ms));
         Ok(keys)
     }
 
     /// Forces a renewal at the next request, after the store rejected one.
     pub fn doubt(&self) {
-        self.kept().iter_mut().for_each(|(_, renewal_ms)| *renewal_ms = i64::MIN);
+        self.cached().iter_mut().for_each(|(_, renewal_ms)| *renewal_ms = i64::MIN);
     }
 
-    fn kept(&self) -> MutexGuard<'_, Option<(Keys, i64)>> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    fn cached(&self) -> MutexGuard<'_, Option<(Keys, i64)>> {
+        self.cached.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn fetch(&self, client: &Client) -> Result<Keys> {
-        let all = Environment::read()?;
+        let env = Environment::read()?;
         let fixed = |(id, secret, token)| Keys { id, secret, token, expires: None };
-        if let Some(keys) = group(&all, KEY_VARIABLES)? {
+        if let Some(keys) = read_group(&env, KEY_VARIABLES)? {
             return Ok(fixed(keys));
         }
-        if let Some(key) = UNSUPPORTED.into_iter().find(|key| all.get(key).is_some()) {
+        if let Some(key) = UNSUPPORTED.into_iter().find(|key| env.get(key).is_some()) {
             return Err(format!(
                 "the profile's {key} is not supported: set the variables of \
                  `aws configure export-credentials --format env`"
             ));
         }
-        let role = group(&all, ROLE_VARIABLES)?.or(group(&all, ROLE_SETTINGS)?);
+        let role = read_group(&env, ROLE_VARIABLES)?.or(read_group(&env, ROLE_SETTINGS)?);
         let (source, keys) = if let Some(role) = role {
-            ("web identity", self.of_web_identity(client, &all, role))
-        } else if let Some(keys) = group(&all, KEY_SETTINGS)? {
+            ("web identity", self.assume_web_identity_role(client, &env, role))
+        } else if let Some(keys) = read_group(&env, KEY_SETTINGS)? {
             return Ok(fixed(keys));
-        } else if let Some(url) = container_url(&all)? {
-            ("the container endpoint", of_container(client, &all, url))
-        } else if let Some(url) = instance_url(&self.instance_metadata, &all)? {
-            ("instance metadata", of_instance(client, &url))
+        } else if let Some(url) = container_url(&env)? {
+            ("the container endpoint", from_container(client, &env, url))
+        } else if let Some(url) = instance_url(&self.instance_metadata, &env)? {
+            ("instance metadata", from_instance(client, &url))
         } else {
             return Err("no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or on \
                         EC2 give --archive-instance-metadata yes"
@@ -100,7 +100,12 @@ impl Credentials {
         keys.map_err(|cause| format!("no credentials from {source}: {cause}"))
     }
 
-    fn of_web_identity(&self, client: &Client, all: &Environment, role: Group) -> Result<Keys> {
+    fn assume_web_identity_role(
+        &self,
+        client: &Client,
+        env: &Environment,
+        role: SettingGroup,
+    ) -> Result<Keys> {
         let (token_file, arn, session) = role;
         let form = encode_query(vec![
             ("Action", "AssumeRoleWithWebIdentity".into()),
@@ -109,29 +114,29 @@ impl Credentials {
             ("RoleSessionName", session.unwrap_or("quoring".into())),
             ("WebIdentityToken", read_text(token_file.as_ref())?),
         ]);
-        let usual = all.aws_endpoint("sts", &self.region);
-        let url = Url::parse("the endpoint", all.endpoint("", "sts").unwrap_or(&usual))?;
+        let default_endpoint = env.aws_endpoint("sts", &self.region);
+        let url = Url::parse("the endpoint", env.endpoint("", "sts").unwrap_or(&default_endpoint))?;
         let request = Request { body: form.as_bytes(), ..Request::new("POST", url) };
         of_sts(&client.ask(&request.with("content-type", "application/x-www-form-urlencoded"))?)
     }
 }
 
 /// Two values that must be set together, and an optional third.
-type Group = (String, String, Option<String>);
+type SettingGroup = (String, String, Option<String>);
 
-fn group(all: &Environment, names: [&str; 3]) -> Result<Option<Group>> {
-    match names.map(|name| all.get(name).map(String::from)) {
+fn read_group(env: &Environment, names: [&str; 3]) -> Result<Option<SettingGroup>> {
+    match names.map(|name| env.get(name).map(String::from)) {
         [None, ..] => Ok(None),
         [Some(first), Some(second), third] => Ok(Some((first, second, third))),
         _ => Err(format!("{} is set without {}", names[0], names[1])),
     }
 }
 
-fn container_url(all: &Environment) -> Result<Option<Url>> {
+fn container_url(env: &Environment) -> Result<Option<Url>> {
     const FULL: &str = "AWS_CONTAINER_CREDENTIALS_FULL_URI";
-    let relative = all.get("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI");
-    let of_ecs = relative.map(|path| format!("http://{}{path}", CONTAINER_AGENTS[0]));
-    let Some(text) = of_ecs.as_deref().or(all.get(FULL)) else { return Ok(None) };
+    let relative = env.get("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI");
+    let ecs_url = relative.map(|path| format!("http://{}{path}", CONTAINER_AGENTS[0]));
+    let Some(text) = ecs_url.as_deref().or(env.get(FULL)) else { return Ok(None) };
     let url = Url::parse(FULL, text)?;
     let is_agent = url.address.is_some_and(|it| CONTAINER_AGENTS.contains(&&*it.to_string()));
     match url.is_secure || url.is_loopback() || is_agent {
@@ -140,32 +145,32 @@ fn container_url(all: &Environment) -> Result<Option<Url>> {
     }
 }
 
-fn of_container(client: &Client, all: &Environment, url: Url) -> Result<Keys> {
-    let token = match all.get("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE") {
+fn from_container(client: &Client, env: &Environment, url: Url) -> Result<Keys> {
+    let token = match env.get("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE") {
         Some(file) => Some(read_text(file.as_ref())?),
-        None => all.get("AWS_CONTAINER_AUTHORIZATION_TOKEN").map(String::from),
+        None => env.get("AWS_CONTAINER_AUTHORIZATION_TOKEN").map(String::from),
     };
     let mut request = Request::local("GET", url);
     request.headers.extend(token.map(|token| ("authorization", token)));
     of_json(&client.ask(&request)?)
 }
 
-fn instance_url(setting: &str, all: &Environment) -> Result<Option<Url>> {
+fn instance_url(setting: &str, env: &Environment) -> Result<Option<Url>> {
     let is_disabled =
-        all.get("AWS_EC2_METADATA_DISABLED").is_some_and(|it| it.eq_ignore_ascii_case("true"));
+        env.get("AWS_EC2_METADATA_DISABLED").is_some_and(|it| it.eq_ignore_ascii_case("true"));
     let url = match setting {
         "no" => return Ok(None),
         _ if is_disabled => {
             return Err("AWS_EC2_METADATA_DISABLED forbids instance metadata".into());
         }
-        "yes" => all.get("AWS_EC2_METADATA_SERVICE_ENDPOINT").unwrap_or(INSTANCE_METADATA),
+        "yes" => env.get("AWS_EC2_METADATA_SERVICE_ENDPOINT").unwrap_or(INSTANCE_METADATA),
         url => url,
     };
     Url::parse("the address of instance metadata", url).map(Some)
 }
 
 /// IMDSv2: a session's token, the role's name, then its keys.
-fn of_instance(client: &Client, url: &Url) -> Result<Keys> {
+fn from_instance(client: &Client, url: &Url) -> Result<Keys> {
     let text = |reply: Reply| String::from_utf8_lossy(&reply.body).trim().to_owned();
     let request = Request::local("PUT", url.join("latest/api/token"));
     let token = text(client.ask(&request.with("x-aws-ec2-metadata-token-ttl-seconds", "300"))?);
@@ -179,15 +184,15 @@ fn of_instance(client: &Client, url: &Url) -> Result<Keys> {
 
 pub fn of_sts(reply: &Reply) -> Result<Keys> {
     let xml = reply.xml();
-    of_fields("SessionToken", |name| xml.as_ref()?.texts(name).next())
+    from_fields("SessionToken", |name| xml.as_ref()?.texts(name).next())
 }
 
 pub fn of_json(reply: &Reply) -> Result<Keys> {
     let json: serde_json::Value = serde_json::from_slice(&reply.body).unwrap_or_default();
-    of_fields("Token", |name| json[name].as_str().map(String::from))
+    from_fields("Token", |name| json[name].as_str().map(String::from))
 }
 
-fn of_fields(token: &str, field: impl Fn(&str) -> Option<String>) -> Result<Keys> {
+fn from_fields(token: &str, field: impl Fn(&str) -> Option<String>) -> Result<Keys> {
     let field = |name| field(name).map(|it| it.trim().to_owned()).filter(|it| !it.is_empty());
     let need = |name| field(name).ok_or_else(|| format!("the reply lacks {name}"));
     Ok(Keys {

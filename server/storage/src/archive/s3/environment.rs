@@ -29,22 +29,22 @@ impl Environment {
             let name = name.into_string().ok().filter(|name| name.starts_with("AWS_"))?;
             Some((name, value.to_str()?.trim().to_owned()))
         });
-        let (mut all, mut is_found) = (Environment(variables.collect()), false);
-        let profile = all.get("AWS_PROFILE").or(all.get("AWS_DEFAULT_PROFILE"));
+        let (mut env, mut is_found) = (Environment(variables.collect()), false);
+        let profile = env.get("AWS_PROFILE").or(env.get("AWS_DEFAULT_PROFILE"));
         let profile = profile.unwrap_or("default").to_owned();
         let home = std::env::home_dir().unwrap_or_else(|| "/".into());
-        for (variable, usual) in [
+        for (variable, default_path) in [
             ("AWS_CONFIG_FILE", "~/.aws/config"),
             ("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials"),
         ] {
-            let path = all.get(variable).unwrap_or(usual);
+            let path = env.get(variable).unwrap_or(default_path);
             let path = path.strip_prefix("~/").map_or(path.into(), |rest| home.join(rest));
             if path.is_file() {
-                is_found |= all.add_profile(&read_text(&path)?, &profile);
+                is_found |= env.add_profile(&read_text(&path)?, &profile);
             }
         }
         match is_found || profile == "default" {
-            true => Ok(all),
+            true => Ok(env),
             false => {
                 Err(format!("the AWS profile is {profile:?}, and no file of profiles has that"))
             }
@@ -57,17 +57,23 @@ impl Environment {
     }
 
     /// The server's setting, else the first variable, else the profile's setting.
-    pub fn choose<'a>(&'a self, own: &'a str, variables: &[&str], key: &str) -> Option<&'a str> {
-        let usual = variables.iter().find_map(|name| self.get(name)).or(self.get(key));
-        if own.is_empty() { usual } else { Some(own) }
+    pub fn choose<'a>(
+        &'a self,
+        configured: &'a str,
+        variables: &[&str],
+        key: &str,
+    ) -> Option<&'a str> {
+        let fallback = variables.iter().find_map(|name| self.get(name)).or(self.get(key));
+        if configured.is_empty() { fallback } else { Some(configured) }
     }
 
     /// The endpoint that replaces AWS's for a service such as `s3`.
-    pub fn endpoint<'a>(&'a self, own: &'a str, service: &str) -> Option<&'a str> {
+    pub fn endpoint<'a>(&'a self, configured: &'a str, service: &str) -> Option<&'a str> {
         let variable = format!("AWS_ENDPOINT_URL_{}", service.to_uppercase());
         let names = [&variable, "AWS_ENDPOINT_URL", &format!("services.{service}.endpoint_url")];
-        self.choose(own, &names, "endpoint_url")
-            .filter(|_| !own.is_empty() || !self.is_on(service, "ignore_configured_endpoint_urls"))
+        self.choose(configured, &names, "endpoint_url").filter(|_| {
+            !configured.is_empty() || !self.is_on(service, "ignore_configured_endpoint_urls")
+        })
     }
 
     pub fn aws_endpoint(&self, service: &str, region: &str) -> String {
@@ -103,17 +109,17 @@ impl Environment {
     }
 
     fn add_section(&mut self, text: &str, prefix: &str, is_wanted: impl Fn(&str) -> bool) -> bool {
-        let (mut is_found, mut is_within) = (false, false);
+        let (mut is_found, mut in_section) = (false, false);
         // Lines that are indented below `s3 =` are that service's settings.
         let mut parent: Option<(usize, String)> = None;
         for line in text.split(['\r', '\n']) {
             let indent = line.len() - line.trim_start().len();
             let line = without_comment(line).trim();
             if let Some((name, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-                (is_within, parent) = (is_wanted(name.trim()), None);
-                is_found |= is_within;
+                (in_section, parent) = (is_wanted(name.trim()), None);
+                is_found |= in_section;
             } else if let Some((key, value)) = line.split_once(['=', ':'])
-                && is_within
+                && in_section
             {
                 let mut key = key.trim().to_lowercase();
                 match &parent {

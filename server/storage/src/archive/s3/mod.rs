@@ -47,18 +47,19 @@ pub struct S3 {
     client: Client,
     credentials: Credentials,
     multipart: Mutex<multipart::Support>,
-    /// Until then, a failure more likely means a wrong address than an outage.
+    /// The store has replied once. Before that, a failure more likely means a wrong address than an
+    /// outage.
     has_answered: AtomicBool,
 }
 
 impl S3 {
-    /// `place` is `BUCKET/PREFIX`. It reads files, and sends nothing.
-    pub fn open(place: &str, settings: &S3Settings) -> Result<S3> {
+    /// `location` is `BUCKET/PREFIX`. It reads files, and sends nothing.
+    pub fn open(location: &str, settings: &S3Settings) -> Result<S3> {
         if !settings.sse_kms_key_id.is_empty() && !settings.sse.starts_with("aws:kms") {
             return Err("--archive-sse-kms-key-id needs --archive-sse aws:kms".into());
         }
         let environment = Environment::read()?;
-        let bucket = Bucket::new(place, settings, &environment)?;
+        let bucket = Bucket::new(location, settings, &environment)?;
         let ca_file = environment.choose(&settings.ca_file, &["AWS_CA_BUNDLE"], "ca_bundle");
         let client = Client::new(ca_file, bucket.endpoint.is_secure)?;
         let credentials = Credentials::new(&bucket.region, settings.instance_metadata.clone());
@@ -84,12 +85,12 @@ impl S3 {
         request
     }
 
-    /// Sends a signed request with retries. `understand` returns `None` for an error reply.
+    /// Sends a signed request with retries. `parse` returns `None` for an error reply.
     fn send<T>(
         &self,
-        (act, name): (&str, &str),
+        (action, name): (&str, &str),
         request: &Request<'_>,
-        understand: impl Fn(&mut Reply, &HeaderMap) -> Option<T>,
+        parse: impl Fn(&mut Reply, &HeaderMap) -> Option<T>,
     ) -> Result<T> {
         let attempt = || {
             let keys = self.credentials.current(&self.client).map_err(Failure::Lasting)?;
@@ -98,8 +99,8 @@ impl S3 {
             if matches!(reply.status, 400 | 403) {
                 self.credentials.doubt();
             }
-            let outcome = understand(&mut reply, &headers);
-            self.has_answered.fetch_or(outcome.is_some() || act == "read", Relaxed);
+            let outcome = parse(&mut reply, &headers);
+            self.has_answered.fetch_or(outcome.is_some() || action == "read", Relaxed);
             outcome.ok_or_else(|| reply.refusal(&self.remedy(request, &reply)))
         };
         // A name may come from a manifest, and a proxy may resolve `..`.
@@ -109,7 +110,7 @@ impl S3 {
         let Bucket { name: bucket, prefix, .. } = &self.bucket;
         let outage_max = || self.settings.outage_max * u32::from(self.has_answered.load(Relaxed));
         retry_within(outage_max, attempt)
-            .map_err(|cause| format!("cannot {act} s3://{bucket}/{prefix}{name}: {cause}"))
+            .map_err(|cause| format!("cannot {action} s3://{bucket}/{prefix}{name}: {cause}"))
     }
 
     fn remedy(&self, request: &Request<'_>, reply: &Reply) -> String {
@@ -182,28 +183,28 @@ impl ObjectStore for S3 {
         })
     }
 
-    fn list(&self, prefix: &str, after: &str, most: usize) -> Result<Vec<String>> {
+    fn list(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<String>> {
         let (root, mut names) = (&self.bucket.prefix, BTreeSet::new());
-        let mut from = (!after.is_empty()).then(|| ("start-after", format!("{root}{after}")));
+        let mut cursor = (!after.is_empty()).then(|| ("start-after", format!("{root}{after}")));
         for _ in 0..PAGES_MAX {
             let mut query = vec![
                 ("list-type", "2".into()),
                 // Asked for one key, MinIO returns only the folder placeholder, as the last page.
-                ("max-keys", (most - names.len()).clamp(2, PAGE_NAMES_MAX).to_string()),
+                ("max-keys", (limit - names.len()).clamp(2, PAGE_NAMES_MAX).to_string()),
                 ("prefix", format!("{root}{prefix}")),
             ];
-            query.extend(from.clone());
+            query.extend(cursor.clone());
             let request = self.bucket.listing(encode_query(query));
             let (keys, token) = self.send(("list", prefix), &request, |reply, _| page(reply))?;
             // Skip folder placeholders, whose names end in a slash.
-            let fits =
+            let is_wanted =
                 |name: &&str| name.starts_with(prefix) && *name > after && !name.ends_with('/');
             let found = keys.iter().filter_map(|key| key.strip_prefix(root));
-            names.extend(found.filter(fits).map(String::from));
-            match token.filter(|_| names.len() < most).map(|token| ("continuation-token", token)) {
-                None => return Ok(names.into_iter().take(most).collect()),
-                next if next == from => break,
-                next => from = next,
+            names.extend(found.filter(is_wanted).map(String::from));
+            match token.filter(|_| names.len() < limit).map(|token| ("continuation-token", token)) {
+                None => return Ok(names.into_iter().take(limit).collect()),
+                next if next == cursor => break,
+                next => cursor = next,
             }
         }
         Err(format!("the listing of s3://{}/{root}{prefix} does not end", self.bucket.name))
@@ -219,9 +220,9 @@ impl ObjectStore for S3 {
 
 /// False if the name is taken. `None` for an error, which may come with status 200.
 fn is_stored(reply: &Reply) -> Option<bool> {
-    let is_whole = || reply.body.trim_ascii().is_empty() || reply.xml().is_some();
+    let is_complete = || reply.body.trim_ascii().is_empty() || reply.xml().is_some();
     match (reply.status, reply.code().as_str()) {
-        (200, "") if is_whole() => Some(true),
+        (200, "") if is_complete() => Some(true),
         (412, _) | (200, "PreconditionFailed") => Some(false),
         _ => None,
     }

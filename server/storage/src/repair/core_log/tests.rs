@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use replication::cipher::Keyring;
 use replication::ids::Incarnation;
 use replication::log::limits::SEGMENT_BYTES_MIN;
-use replication::log::{EntryRef, KeptFor, LogOperation, LogWriter};
+use replication::log::{EntryRef, FollowerRetention, LogOperation, LogWriter};
 use runtime::disk::segment_path;
 
 use super::*;
@@ -79,7 +79,7 @@ fn a_log_that_lost_any_segment_goes_on() {
     for round in 0..LAST / 10 {
         append(&mut log, written.path(), round * 10 + 1..=round * 10 + 10);
         let covered = Index((round * 10).min(BASE.0 - 40));
-        log.release_segments(&|_| covered, &KeptFor::NOBODY);
+        log.release_segments(&|_| covered, &FollowerRetention::NOBODY);
         carry_out(&mut log, written.path());
     }
     let (whole, _) = read_back(written.path());
@@ -111,7 +111,7 @@ fn a_log_that_lost_any_segment_goes_on() {
             let mut steps = [steps];
             fit(&mut steps, &[BASE], true).unwrap();
             if !log.damage.is_empty() || steps[0].kept < steps[0].all.len() {
-                log.cut(log.end(&steps[0]).unwrap()).unwrap();
+                log.truncate_at(log.end(&steps[0]).unwrap()).unwrap();
                 log.renew_release(&[(SHARD, BASE)]).unwrap();
             }
             let (tail, found) = read_back(copy.path());

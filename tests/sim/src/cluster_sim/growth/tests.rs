@@ -3,34 +3,34 @@ use engine::rng::Rng;
 use super::*;
 
 /// Brute-force reference: tries every order.
-fn is_linearizable(left: &[Step], all: &mut Vec<Option<u64>>) -> bool {
+fn is_linearizable(remaining: &[Step], list: &mut Vec<Option<u64>>) -> bool {
     // Unanswered writes need not have taken effect.
-    if left.iter().all(|step| step.grows && step.answered_ns == u64::MAX) {
+    if remaining.iter().all(|step| step.grows && step.answered_ns == u64::MAX) {
         return true;
     }
-    let first_answer_ns = left.iter().map(|step| step.answered_ns).min().unwrap_or(u64::MAX);
-    (0..left.len()).any(|place| {
-        let step = &left[place];
+    let first_answer_ns = remaining.iter().map(|step| step.answered_ns).min().unwrap_or(u64::MAX);
+    (0..remaining.len()).any(|index| {
+        let step = &remaining[index];
         // A follower read may return any earlier state.
         if step.asked_ns > first_answer_ns && !step.stale {
             return false;
         }
         if step.grows {
-            all.push(step.element);
+            list.push(step.element);
         }
-        let known = step.answered_ns < u64::MAX;
+        let is_answered = step.answered_ns < u64::MAX;
         let same = |elements: &Vec<u64>| {
-            elements.iter().map(|element| Some(*element)).eq(all.iter().copied())
+            elements.iter().map(|element| Some(*element)).eq(list.iter().copied())
         };
-        let fits = !known || step.length == all.len() as u64;
+        let fits = !is_answered || step.length == list.len() as u64;
         let fits = fits && step.elements.as_ref().is_none_or(same);
-        let mut rest = left.to_vec();
-        rest.remove(place);
-        let right = fits && is_linearizable(&rest, all);
+        let mut rest = remaining.to_vec();
+        rest.remove(index);
+        let valid = fits && is_linearizable(&rest, list);
         if step.grows {
-            all.pop();
+            list.pop();
         }
-        right
+        valid
     })
 }
 
@@ -39,22 +39,22 @@ fn random_history(rng: &mut Rng, is_list: bool) -> Vec<Step> {
     let count = 2 + rng.below(5);
     let mut moments: Vec<(u64, u64)> = (1..=count).map(|n| (2 + rng.below(12), n)).collect();
     moments.sort_unstable();
-    let mut all: Vec<u64> = Vec::new();
+    let mut list: Vec<u64> = Vec::new();
     let mut steps: Vec<Step> = Vec::new();
     for (at_ns, number) in moments {
         let grows = rng.below(2) == 0;
-        let known = !grows || rng.below(3) > 0;
+        let is_answered = !grows || rng.below(3) > 0;
         // An unanswered write may or may not take effect.
-        if grows && (known || rng.below(2) == 0) {
-            all.push(number);
+        if grows && (is_answered || rng.below(2) == 0) {
+            list.push(number);
         }
         let stale = !grows && rng.below(3) == 0;
-        let seen = if stale { rng.below(all.len() as u64 + 1) as usize } else { all.len() };
-        let elements = (is_list && !grows).then(|| all[..seen].to_vec());
-        let answered_ns = if known { at_ns + 1 + rng.below(5) } else { u64::MAX };
+        let seen = if stale { rng.below(list.len() as u64 + 1) as usize } else { list.len() };
+        let elements = (is_list && !grows).then(|| list[..seen].to_vec());
+        let answered_ns = if is_answered { at_ns + 1 + rng.below(5) } else { u64::MAX };
         let element = (is_list && grows).then_some(number);
         let asked_ns = at_ns.saturating_sub(rng.below(5));
-        let length = if known { seen as u64 } else { 0 };
+        let length = if is_answered { seen as u64 } else { 0 };
         steps.push(Step { grows, element, asked_ns, answered_ns, length, elements, stale });
     }
     for _ in 0..rng.below(3) {
@@ -76,9 +76,9 @@ fn random_history(rng: &mut Rng, is_list: bool) -> Vec<Step> {
                 None => step.length = rng.below(count + 1),
             },
             3 => {
-                if let Some(elements) = step.elements.as_mut().filter(|all| all.len() > 1) {
-                    let place = rng.below(elements.len() as u64 - 1) as usize;
-                    elements.swap(place, place + 1);
+                if let Some(elements) = step.elements.as_mut().filter(|list| list.len() > 1) {
+                    let index = rng.below(elements.len() as u64 - 1) as usize;
+                    elements.swap(index, index + 1);
                 }
             }
             _ => {}
@@ -91,14 +91,14 @@ fn random_history(rng: &mut Rng, is_list: bool) -> Vec<Step> {
 fn the_check_says_what_a_search_of_all_orders_says() {
     let mut rng = Rng::new(1);
     for is_list in [false, true] {
-        let mut right = 0;
+        let mut valid = 0;
         for case in 0..40_000 {
             let steps = random_history(&mut rng, is_list);
             let expected = is_linearizable(&steps, &mut Vec::new());
             let found = check(&steps);
             assert_eq!(found.is_ok(), expected, "case {case}: {found:?}: {steps:#?}");
-            right += usize::from(expected);
+            valid += usize::from(expected);
         }
-        assert!((10_000..36_000).contains(&right), "{right} are right");
+        assert!((10_000..36_000).contains(&valid), "{valid} are right");
     }
 }

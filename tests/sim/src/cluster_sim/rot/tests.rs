@@ -75,7 +75,7 @@ fn run_until_checkpoints(
 }
 
 /// Corrupts a node's checkpoints and starts it. Returns the outcome if the final checks pass.
-fn damage(seed: u64, damaged: Damaged, keeps_logs: bool) -> Result<Outcome, String> {
+fn damage_checkpoints(seed: u64, damaged: Damaged, keeps_logs: bool) -> Result<Outcome, String> {
     let mut world = cluster(seed, keeps_logs)?;
     let machine = (seed % 3) as usize;
     run_until_checkpoints(&mut world, machine, keeps_logs)?;
@@ -113,8 +113,8 @@ fn start_damaged(mut world: World, machine: usize) -> Result<Outcome, String> {
 fn a_damaged_checkpoint_of_a_node_costs_nothing() {
     for keeps_logs in [true, false] {
         for seed in 0..12 {
-            let outcome = damage(seed, Damaged::Newest, keeps_logs);
-            let outcome = outcome.unwrap_or_else(|what| panic!("seed {seed}: {what}"));
+            let outcome = damage_checkpoints(seed, Damaged::Newest, keeps_logs);
+            let outcome = outcome.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
             // The final restart may fall back again, if no newer checkpoint exists yet.
             assert!(matches!((outcome.fallbacks, outcome.rot_refused), (1..=2, 0)), "seed {seed}");
         }
@@ -125,8 +125,8 @@ fn a_damaged_checkpoint_of_a_node_costs_nothing() {
 #[test]
 fn a_node_without_a_sound_checkpoint_starts_from_its_log() {
     for seed in 0..12 {
-        let outcome = damage(seed, Damaged::Both, true);
-        let outcome = outcome.unwrap_or_else(|what| panic!("seed {seed}: {what}"));
+        let outcome = damage_checkpoints(seed, Damaged::Both, true);
+        let outcome = outcome.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         assert!(matches!((outcome.fallbacks, outcome.rot_refused), (1..=2, 0)), "seed {seed}");
     }
 }
@@ -135,8 +135,8 @@ fn a_node_without_a_sound_checkpoint_starts_from_its_log() {
 #[test]
 fn a_node_that_has_lost_entries_does_not_start() {
     for seed in 0..12 {
-        let outcome = damage(seed, Damaged::Both, false);
-        let outcome = outcome.unwrap_or_else(|what| panic!("seed {seed}: {what}"));
+        let outcome = damage_checkpoints(seed, Damaged::Both, false);
+        let outcome = outcome.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         assert_eq!((outcome.rot_refused, outcome.replaced), (1, 1), "seed {seed}");
     }
 }
@@ -163,33 +163,33 @@ fn damage_log(seed: u64) -> Result<Outcome, String> {
 #[test]
 fn a_node_with_a_damaged_log_does_not_start() {
     for seed in 0..12 {
-        let outcome = damage_log(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
+        let outcome = damage_log(seed).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         assert_eq!((outcome.rot_refused, outcome.replaced), (1, 1), "seed {seed}");
     }
 }
 
 /// The first seed whose replicas diverge with `fault` planted, and only then.
-fn differs(fault: Fault, run: impl Fn(u64) -> Result<Outcome, String>) -> Option<u64> {
+fn find_diverging_seed(fault: Fault, run: impl Fn(u64) -> Result<Outcome, String>) -> Option<u64> {
     let _plain = exempt("authentication finds the damage without any checksum");
     let differs = |seed: &u64| {
         plant(Some(fault));
-        let verdict = catch_unwind(AssertUnwindSafe(|| run(*seed)));
+        let result = catch_unwind(AssertUnwindSafe(|| run(*seed)));
         plant(None);
-        matches!(verdict, Ok(Err(what)) if what.contains("another had"))
+        matches!(result, Ok(Err(error)) if error.contains("another had"))
     };
     let seed = (0..SEEDS_MAX).find(differs)?;
     println!("{fault:?}: seed {seed}");
-    run(seed).unwrap_or_else(|what| panic!("seed {seed} is not right without it either: {what}"));
+    run(seed).unwrap_or_else(|error| panic!("seed {seed} is not right without it either: {error}"));
     Some(seed)
 }
 
 #[test]
 fn blocks_that_are_not_checked_are_found() {
-    let run = |seed| damage(seed, Damaged::Newest, false);
-    assert!(differs(Fault::BlocksUnchecked, run).is_some());
+    let run = |seed| damage_checkpoints(seed, Damaged::Newest, false);
+    assert!(find_diverging_seed(Fault::BlocksUnchecked, run).is_some());
 }
 
 #[test]
 fn records_that_are_not_checked_are_found() {
-    assert!(differs(Fault::RecordsUnchecked, damage_log).is_some());
+    assert!(find_diverging_seed(Fault::RecordsUnchecked, damage_log).is_some());
 }

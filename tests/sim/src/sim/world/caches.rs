@@ -3,7 +3,7 @@
 use super::{Event, Plan, World};
 use crate::sim::cache::{AUDIT_NS_MAX, CACHES, Cache};
 use crate::sim::client::Client;
-use crate::sim::node::Waiting;
+use crate::sim::node::QueuedInput;
 use crate::sim::workload::{ACCOUNTS, COUNTERS};
 
 /// All clients of a plan.
@@ -22,12 +22,14 @@ pub(super) fn clients(plan: Plan) -> Vec<Client> {
 impl World {
     pub(super) fn cache_step(&mut self, client: usize) {
         let cache = self.clients[client].cache.as_mut();
-        let Some(cache) = cache.filter(|it| it.wants_step(self.left > 0) && !self.stopping) else {
+        let Some(cache) =
+            cache.filter(|it| it.wants_step(self.operations_left > 0) && !self.stopping)
+        else {
             return;
         };
         let bytes = cache.step();
         let (core, conn) = self.connect(client);
-        self.send(client, core, 1_000, Waiting::Received(conn, bytes));
+        self.send(client, core, 1_000, QueuedInput::Received(conn, bytes));
     }
 
     pub(super) fn on_cache_bytes(&mut self, client: usize, bytes: &[u8]) -> Result<(), String> {
@@ -52,7 +54,7 @@ impl World {
         }
         self.run_until(|world| world.caches().all(Cache::is_audited))?;
         let until_ns = self.now_ns + AUDIT_NS_MAX;
-        while let Some(missed) = self.missed() {
+        while let Some(missed) = self.find_missed_update() {
             if self.now_ns > until_ns || self.events.is_empty() {
                 return Err(missed);
             }
@@ -62,7 +64,7 @@ impl World {
         Ok(())
     }
 
-    fn missed(&self) -> Option<String> {
+    fn find_missed_update(&self) -> Option<String> {
         self.caches().find_map(Cache::missed)
     }
 

@@ -6,13 +6,13 @@ use server::machine::io::ConnId;
 
 use super::{Event, World};
 use crate::sim::checker::is_refused;
-use crate::sim::client::Asked;
-use crate::sim::node::Waiting;
+use crate::sim::client::PendingOperation;
+use crate::sim::node::QueuedInput;
 use crate::sim::streams::StreamOperation;
 use crate::sim::workload::{COUNTERS, Operation};
 
 /// Writes must resume this soon after space is freed.
-const SERVICE_NS: u64 = 5_000_000_000;
+const RESUME_NS_MAX: u64 = 5_000_000_000;
 /// Concurrent connections per client.
 const CONNECTIONS_MAX: u32 = 100;
 /// A vanished client's requests have run within this time.
@@ -22,16 +22,16 @@ const PIPELINE_MAX: u64 = 6;
 impl World {
     pub(super) fn client_step(&mut self, client: usize) {
         let state = &self.clients[client];
-        if self.left == 0 || !state.asked.is_empty() || state.ended {
+        if self.operations_left == 0 || !state.asked.is_empty() || state.ended {
             return;
         }
-        let count = (1 + self.rng.below(PIPELINE_MAX) as usize).min(self.left);
-        self.left -= count;
+        let count = (1 + self.rng.below(PIPELINE_MAX) as usize).min(self.operations_left);
+        self.operations_left -= count;
         let mut operations = Vec::new();
         // After a crash, check at once whether a copy has outlived its source.
         let state = &self.clients[client];
-        let back = state.connected.is_none() && state.generation > 0;
-        if back && self.rng.below(2) == 0 {
+        let is_reconnecting = state.connected.is_none() && state.generation > 0;
+        if is_reconnecting && self.rng.below(2) == 0 {
             operations.push(Operation::Compare { counter: self.rng.below(COUNTERS) });
         }
         for _ in operations.len()..count {
@@ -42,26 +42,27 @@ impl World {
                 false => Operation::random(&mut self.rng, self.last_value, may_evict),
             };
             // Commands held by CLIENT PAUSE are dropped if their client leaves.
-            operations.push(match self.leaving && operation.pauses() {
+            operations.push(match self.clients_leave && operation.pauses() {
                 true => Operation::Watch,
                 false => operation,
             });
         }
-        self.ask(client, operations);
-        if self.leaving && self.last_value.is_multiple_of(7) {
-            self.leave(client);
+        self.send_pipeline(client, operations);
+        if self.clients_leave && self.last_value.is_multiple_of(7) {
+            self.half_close(client);
         }
     }
 
     /// Sends a pipeline, in pieces that may break anywhere.
-    pub(super) fn ask(&mut self, client: usize, operations: Vec<Operation>) {
+    pub(super) fn send_pipeline(&mut self, client: usize, operations: Vec<Operation>) {
         let (core, conn) = self.connect(client);
         let mut bytes = Vec::new();
         for operation in operations {
             operation.encode(client, &mut bytes);
             self.checker.on_asked(&operation);
-            let asked = Asked { operation, started_ns: self.now_ns, replies: Vec::new() };
-            self.clients[client].asked.push_back(asked);
+            let pending =
+                PendingOperation { operation, started_ns: self.now_ns, replies: Vec::new() };
+            self.clients[client].asked.push_back(pending);
         }
         bytes = crate::sim::scripts::with_scripts(self.plan.seed, &mut self.rng, bytes);
         while !bytes.is_empty() {
@@ -71,7 +72,7 @@ impl World {
             };
             let piece: Vec<u8> = bytes.drain(..len).collect();
             let delay_ns = 1_000 + self.rng.below(100_000);
-            self.send(client, core, delay_ns, Waiting::Received(conn, piece));
+            self.send(client, core, delay_ns, QueuedInput::Received(conn, piece));
         }
     }
 
@@ -90,19 +91,19 @@ impl World {
         let index = client as u32 + count * (state.generation % CONNECTIONS_MAX);
         let conn = ConnId { index, generation: state.generation };
         state.connected = Some((core, conn));
-        self.send(client, core, 1_000, Waiting::Accepted(conn));
+        self.send(client, core, 1_000, QueuedInput::Accepted(conn));
         (core, conn)
     }
 
     /// Delivers a client's input to its core, in order.
-    pub(super) fn send(&mut self, client: usize, core: u16, delay_ns: u64, input: Waiting) {
+    pub(super) fn send(&mut self, client: usize, core: u16, delay_ns: u64, input: QueuedInput) {
         let state = &mut self.clients[client];
         let at_ns = (self.now_ns + delay_ns).max(state.sent_until_ns + 1);
         state.sent_until_ns = at_ns;
         self.schedule(at_ns, Event::Input(core, input));
     }
 
-    pub(super) fn on_answer(
+    pub(super) fn on_reply_bytes(
         &mut self,
         client: usize,
         conn: ConnId,
@@ -121,17 +122,17 @@ impl World {
         }
         let mut refused = false;
         let ended = state.ended;
-        for asked in state.on_bytes(bytes)? {
-            if ended && asked.has_waited() {
-                return Err(format!("client {client} said no more, and waited: {asked:?}"));
+        for pending in state.on_bytes(bytes)? {
+            if ended && pending.has_waited() {
+                return Err(format!("client {client} said no more, and waited: {pending:?}"));
             }
             self.outcome.operations += 1;
-            if is_refused(&asked.replies) {
+            if is_refused(&pending.replies) {
                 self.outcome.refusals += 1;
                 refused = true;
-                self.check_refusal(&asked)?;
+                self.check_refusal(&pending)?;
             }
-            self.checker.on_done(client, &asked, self.now_ns)?;
+            self.checker.on_done(client, &pending, self.now_ns)?;
         }
         if self.clients[client].asked.is_empty() {
             // The disk may have space again later.
@@ -142,12 +143,12 @@ impl World {
     }
 
     /// Service returns by itself once the disk has space again.
-    fn check_refusal(&self, asked: &Asked) -> Result<(), String> {
-        let Range { start, end } = self.trouble.full_ns;
-        let for_space = format!("{:?}", asked.replies).contains("MISCONF ");
-        let late = asked.started_ns > end + SERVICE_NS;
-        if for_space && (start == end || late) {
-            let Asked { operation, started_ns, .. } = asked;
+    fn check_refusal(&self, pending: &PendingOperation) -> Result<(), String> {
+        let Range { start, end } = self.disk_faults.full_ns;
+        let is_disk_full = format!("{:?}", pending.replies).contains("MISCONF ");
+        let late = pending.started_ns > end + RESUME_NS_MAX;
+        if is_disk_full && (start == end || late) {
+            let PendingOperation { operation, started_ns, .. } = pending;
             return Err(format!("no service although there is space: {operation:?} {started_ns}"));
         }
         Ok(())
@@ -161,11 +162,11 @@ impl World {
         let mut lost = self.clients[client].disconnect();
         if ended && !self.stopping && !lost.is_empty() {
             // A half-close cancels a blocked command, which gets no element.
-            let waited = lost.remove(0);
-            if !waited.operation.blocks() {
-                return Err(format!("client {client} said no more: {waited:?} was not answered"));
+            let blocked = lost.remove(0);
+            if !blocked.operation.blocks() {
+                return Err(format!("client {client} said no more: {blocked:?} was not answered"));
             }
-            lost.retain(|asked| !matches!(asked.operation, Operation::Pop { .. }));
+            lost.retain(|pending| !matches!(pending.operation, Operation::Pop { .. }));
         }
         self.checker.on_lost(client, &lost, self.now_ns);
         self.schedule(self.now_ns + 1_000, Event::Step(client));
@@ -173,18 +174,18 @@ impl World {
     }
 
     /// The client half-closes after its requests, then keeps reading or vanishes.
-    fn leave(&mut self, client: usize) {
+    fn half_close(&mut self, client: usize) {
         let Some((core, conn)) = self.clients[client].connected else { return };
-        self.send(client, core, 1_000, Waiting::Ended(conn));
+        self.send(client, core, 1_000, QueuedInput::Ended(conn));
         self.clients[client].ended = true;
         self.outcome.ended += 1;
         if self.last_value.is_multiple_of(3) {
             self.clients[client].gone = true;
-            self.schedule(self.now_ns + GONE_NS, Event::Back(client));
+            self.schedule(self.now_ns + GONE_NS, Event::Reconnect(client));
         }
     }
 
-    pub(super) fn come_back(&mut self, client: usize) {
+    pub(super) fn on_client_return(&mut self, client: usize) {
         let lost = self.clients[client].disconnect();
         self.checker.on_lost(client, &lost, self.now_ns);
         self.schedule(self.now_ns + 1_000, Event::Step(client));

@@ -5,6 +5,8 @@
 //!
 //! Invariant: if a key has a deadline at the target, `keys` has the true one. An entry may outlive
 //! its deadline, so it is applied with XX.
+//!
+//! A deadline is an expiry time. The horizon is about `hold_ms` ahead of the target's clock.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
@@ -55,14 +57,14 @@ impl Deadlines {
     }
 
     /// Returns the deadline for the target.
-    pub fn hold_key(&mut self, database: usize, key: &[u8], at_ms: i64) -> i64 {
+    pub fn defer_key_expiry(&mut self, database: usize, key: &[u8], at_ms: i64) -> i64 {
         let at_ms = at_ms.max(1);
         self.databases[database].keys.insert(key.into(), at_ms);
         if at_ms < self.horizon_ms { at_ms + SHIFT_MS } else { at_ms }
     }
 
     /// Returns the deadline for the target.
-    pub fn hold_fields<'a>(
+    pub fn defer_field_expiry<'a>(
         &mut self,
         (database, key): (usize, &[u8]),
         fields: impl Iterator<Item = &'a [u8]>,
@@ -84,7 +86,7 @@ impl Deadlines {
     pub fn advance(&mut self, target: &mut Target) -> Result<()> {
         let next_ms = self.now_ms() + self.hold_ms;
         if next_ms - self.horizon_ms > self.hold_ms / 10 {
-            self.set_keys(self.horizon_ms..next_ms, SHIFT_MS, target)?;
+            self.send_key_deadlines(self.horizon_ms..next_ms, SHIFT_MS, target)?;
             self.check(target)?;
             self.horizon_ms = next_ms;
         }
@@ -106,7 +108,7 @@ impl Deadlines {
 
     /// Restores all true deadlines.
     pub fn release(&self, target: &mut Target) -> Result<()> {
-        self.set_keys(0..self.horizon_ms, 0, target)?;
+        self.send_key_deadlines(0..self.horizon_ms, 0, target)?;
         let shift = SHIFT_MS.to_string();
         for (number, database) in self.databases.iter().enumerate() {
             for (key, fields) in &database.fields {
@@ -121,7 +123,12 @@ impl Deadlines {
         target.finish()
     }
 
-    fn set_keys(&self, due: Range<i64>, shift_ms: i64, target: &mut Target) -> Result<()> {
+    fn send_key_deadlines(
+        &self,
+        due: Range<i64>,
+        shift_ms: i64,
+        target: &mut Target,
+    ) -> Result<()> {
         for (number, database) in self.databases.iter().enumerate() {
             for (key, at_ms) in database.keys.iter().filter(|(_, at_ms)| due.contains(at_ms)) {
                 let at_ms = (at_ms + shift_ms).to_string();

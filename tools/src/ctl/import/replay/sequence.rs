@@ -20,7 +20,7 @@ pub struct Sequence {
     pub window: Vec<u8>,
     /// The offset of the window; after an error, that of the command.
     pub offset: u64,
-    words: Vec<ArgRange>,
+    arg_ranges: Vec<ArgRange>,
     state: State,
 }
 
@@ -50,11 +50,11 @@ impl Sequence {
     pub fn drain(&mut self, visit: &mut impl FnMut(&Command<'_>) -> Result<()>) -> Result<()> {
         let mut at = 0;
         loop {
-            let len = match aof::command(&self.window[at..], &mut self.words) {
+            let len = match aof::command(&self.window[at..], &mut self.arg_ranges) {
                 Err(RdbError::Truncated { .. }) => break,
                 len => len?,
             };
-            self.state.on_command(Args::new(&self.window[at..], &self.words), visit)?;
+            self.state.on_command(Args::new(&self.window[at..], &self.arg_ranges), visit)?;
             at += len;
             self.offset += len as u64;
         }

@@ -34,8 +34,8 @@ pub struct Target {
     /// `None` after a failure.
     link: Option<Link>,
     run_id: u64,
-    filling: Batch,
-    unanswered: Option<Batch>,
+    open_batch: Batch,
+    in_flight: Option<Batch>,
     sent_count: u64,
     /// An earlier run has left the marker, and its part of the data.
     was_unfinished: bool,
@@ -60,51 +60,52 @@ impl Target {
             addresses: Addresses(vec![server.clone()]),
             link: None,
             run_id: storage::archive::random_hasher().hash(b"run"),
-            filling: Batch::default(),
-            unanswered: None,
+            open_batch: Batch::default(),
+            in_flight: None,
             sent_count: 0,
             was_unfinished: false,
             megabytes_per_second: None,
             keeps_together: false,
         };
-        let stamp = target.stamp(0);
-        let link = target.addresses.repeat(|mut link| {
+        let stamp = target.marker_value(0);
+        let link = target.addresses.retry(|mut link| {
             let before = link.ask(&["SET", MARKER, &stamp, "GET"])?.text();
             target.was_unfinished |= before.is_ok_and(|before| before != stamp);
-            prepare(&mut link).map(|()| link)
+            begin_transaction(&mut link).map(|()| link)
         })?;
         Ok(Target { link: Some(link), ..target })
     }
 
-    pub fn send(&mut self, database: usize, words: &[&[u8]]) -> Result<()> {
-        if self.filling.count == 0 {
-            // SWAPDB would move the marker.
-            self.filling.push(0, &["DEL", MARKER]);
+    pub fn send(&mut self, database: usize, args: &[&[u8]]) -> Result<()> {
+        if self.open_batch.count == 0 {
+            // Delete the marker first, since a SWAPDB in the batch would move it. `flush` sets it
+            // again.
+            self.open_batch.push(0, &["DEL", MARKER]);
         }
-        self.filling.push(database, words);
+        self.open_batch.push(database, args);
         self.flush_if_full()
     }
 
     pub fn flush_if_full(&mut self) -> Result<()> {
         let bytes_max = if self.keeps_together { TRANSACTION_BYTES_MAX } else { BATCH_BYTES };
-        if self.filling.bytes.len() < bytes_max { Ok(()) } else { self.flush() }
+        if self.open_batch.bytes.len() < bytes_max { Ok(()) } else { self.flush() }
     }
 
     /// Waits until all commands have run.
     pub fn finish(&mut self) -> Result<()> {
         self.flush()?;
-        self.settle()
+        self.await_in_flight()
     }
 
     /// Runs a command at the leader, after all that was sent. It may run more than once.
-    pub fn ask(&mut self, database: usize, words: &[&str]) -> Result<Value> {
+    pub fn query(&mut self, database: usize, args: &[&str]) -> Result<Value> {
         self.finish()?;
-        self.addresses.repeat(|mut link| {
+        self.addresses.retry(|mut link| {
             link.ask(&["SELECT", &database.to_string()])?;
             link.ask(&["MULTI"])?;
             // The key routes the transaction to the leader.
             link.ask(&["EXISTS", MARKER])?;
-            link.ask(words)?;
+            link.ask(args)?;
             let [_, reply] = link.ask(&["EXEC"])?.pair()?;
             reply.checked()
         })
@@ -114,33 +115,33 @@ impl Target {
         self.sent_count == 0 && !self.was_unfinished
     }
 
-    fn stamp(&self, batch_number: u64) -> String {
+    fn marker_value(&self, batch_number: u64) -> String {
         format!("{:016x} {batch_number}", self.run_id)
     }
 
     /// The next batch is filled while the server runs this one.
     fn flush(&mut self) -> Result<()> {
-        if self.filling.count == 0 {
+        if self.open_batch.count == 0 {
             return Ok(());
         }
-        self.settle()?;
-        let mut batch = std::mem::take(&mut self.filling);
+        self.await_in_flight()?;
+        let mut batch = std::mem::take(&mut self.open_batch);
         self.sent_count += 1;
-        batch.push(0, &["SET", MARKER, &self.stamp(self.sent_count)]);
+        batch.push(0, &["SET", MARKER, &self.marker_value(self.sent_count)]);
         encode(&mut batch.bytes, &["EXEC"]);
         if let Some(rate) = self.megabytes_per_second {
             std::thread::sleep(Duration::from_micros(batch.bytes.len() as u64) / rate.get());
         }
         // A broken connection shows again when the replies are read.
         let _ = self.link.as_mut().context("the target has failed")?.write(&batch.bytes);
-        self.unanswered = Some(batch);
+        self.in_flight = Some(batch);
         Ok(())
     }
 
-    fn settle(&mut self) -> Result<()> {
-        let Some(mut batch) = self.unanswered.take() else { return Ok(()) };
+    fn await_in_flight(&mut self) -> Result<()> {
+        let Some(mut batch) = self.in_flight.take() else { return Ok(()) };
         let mut link = self.link.take().context("the target has failed")?;
-        match batch.read_replies(&mut link).and_then(|()| prepare(&mut link)) {
+        match batch.read_replies(&mut link).and_then(|()| begin_transaction(&mut link)) {
             Err(error) if is_transient(&error) => {
                 eprintln!("target: {}; connecting again", error.root_cause());
                 drop(link);
@@ -153,8 +154,9 @@ impl Target {
     }
 
     fn recover(&mut self, batch: &mut Batch) -> Result<Link> {
-        let (before, after) = (self.stamp(self.sent_count - 1), self.stamp(self.sent_count));
-        let link = self.addresses.repeat(|mut link| {
+        let (before, after) =
+            (self.marker_value(self.sent_count - 1), self.marker_value(self.sent_count));
+        let link = self.addresses.retry(|mut link| {
             link.ask(&["APPEND", MARKER, " "])?;
             link.ask(&["WATCH", MARKER])?;
             let found = link.ask(&["GET", MARKER])?.text()?;
@@ -166,7 +168,7 @@ impl Target {
                 );
                 link.write(&batch.bytes)?;
                 batch.read_replies(&mut link)?;
-                prepare(&mut link)?;
+                begin_transaction(&mut link)?;
             }
             Ok(link)
         })?;
@@ -183,26 +185,26 @@ pub fn describe(args: Args<'_>) -> String {
     args.iter_from(0).take(2).map(show).collect::<Vec<_>>().join(" ")
 }
 
-fn prepare(link: &mut Link) -> Result<()> {
+fn begin_transaction(link: &mut Link) -> Result<()> {
     link.send(&["WATCH", MARKER])?;
     link.send(&["MULTI"])?;
     (0..2).try_for_each(|_| link.read()?.checked().map(drop))
 }
 
 impl Batch {
-    fn push(&mut self, database: usize, words: &[impl AsRef<[u8]>]) {
+    fn push(&mut self, database: usize, args: &[impl AsRef<[u8]>]) {
         if std::mem::replace(&mut self.database, database) != database {
             encode(&mut self.bytes, &["SELECT", &database.to_string()]);
             self.count += 1;
         }
-        encode(&mut self.bytes, words);
+        encode(&mut self.bytes, args);
         self.count += 1;
     }
 
     /// Empties the batch if all its commands have succeeded.
     fn read_replies(&mut self, link: &mut Link) -> Result<()> {
         for index in 0..self.count {
-            link.read()?.checked().with_context(|| self.refused(index))?;
+            link.read()?.checked().with_context(|| self.describe_failure(index))?;
         }
         let replies = link.read()?.checked().context("the target refuses a transaction")?;
         ensure!(replies != Value::Null, std::io::Error::other("the watch has ended"));
@@ -215,26 +217,26 @@ impl Batch {
             if let Some(Value::Error(Refusal(why))) = reply
                 && !EXPECTED_ERRORS.contains(&&*why)
             {
-                return Err(anyhow!("{}: {why}", self.refused(index)));
+                return Err(anyhow!("{}: {why}", self.describe_failure(index)));
             }
         }
         *self = Batch::default();
         Ok(())
     }
 
-    fn refused(&self, index: usize) -> String {
-        let (mut start, mut end, mut words) = (0, 0, Vec::new());
+    fn describe_failure(&self, index: usize) -> String {
+        let (mut start, mut end, mut ranges) = (0, 0, Vec::new());
         for _ in 0..=index {
             start = end;
-            end += aof::command(&self.bytes[start..], &mut words).unwrap_or_default();
+            end += aof::command(&self.bytes[start..], &mut ranges).unwrap_or_default();
         }
-        format!("the target refuses {}", describe(Args::new(&self.bytes[start..], &words)))
+        format!("the target refuses {}", describe(Args::new(&self.bytes[start..], &ranges)))
     }
 }
 
 impl Addresses {
     /// Tries new connections until the work succeeds or fails permanently.
-    fn repeat<T>(&mut self, mut work: impl FnMut(Link) -> Result<T>) -> Result<T> {
+    fn retry<T>(&mut self, mut work: impl FnMut(Link) -> Result<T>) -> Result<T> {
         let began = Instant::now();
         loop {
             let error = match Link::open(&self.0[0]).and_then(&mut work) {

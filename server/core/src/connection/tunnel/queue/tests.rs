@@ -8,7 +8,7 @@ fn command(words: &str) -> Vec<u8> {
     out
 }
 
-fn push(queue: &mut Queue, words: &str, passed: Passed) {
+fn push(queue: &mut Queue, words: &str, passed: ProxiedCommand) {
     queue.push(passed, None, |text| text.extend_from_slice(&command(words)));
 }
 
@@ -17,7 +17,11 @@ fn push_exec(queue: &mut Queue, commands: &[&str]) {
         .iter()
         .map(|words| OwnedArgs::from_words(words.split(' ').map(str::as_bytes)))
         .collect();
-    let passed = Passed { kind: Kind::Exec, hidden: 1 + commands.len(), ..Passed::default() };
+    let passed = ProxiedCommand {
+        kind: Kind::Exec,
+        hidden: 1 + commands.len(),
+        ..ProxiedCommand::default()
+    };
     queue.push(passed, None, |text| write_transaction(text, &commands));
 }
 
@@ -34,9 +38,9 @@ fn answer(queue: &mut Queue, replies: &[&str]) -> String {
 #[test]
 fn replies_made_here_keep_their_place() {
     let mut queue = Queue::default();
-    push(&mut queue, "SET a 1", Passed::default());
+    push(&mut queue, "SET a 1", ProxiedCommand::default());
     queue.push_said(b"+PONG\r\n".to_vec());
-    push(&mut queue, "GET a", Passed { silent: true, ..Passed::default() });
+    push(&mut queue, "GET a", ProxiedCommand { silent: true, ..ProxiedCommand::default() });
     queue.push_said(b"+again\r\n".to_vec());
     push_exec(&mut queue, &["SET b 1", "GET b"]);
     let sent = queue.take_unsent(usize::MAX);
@@ -54,9 +58,9 @@ fn replies_made_here_keep_their_place() {
 #[test]
 fn what_is_not_answered_is_sent_again_from_its_start() {
     let mut queue = Queue::default();
-    queue.push(Passed::default(), Some(b"one;"), |text| text.extend_from_slice(b"a;"));
-    push(&mut queue, "SET a 1", Passed::default());
-    queue.push(Passed::default(), Some(b"two;"), |text| text.extend_from_slice(b"b;"));
+    queue.push(ProxiedCommand::default(), Some(b"one;"), |text| text.extend_from_slice(b"a;"));
+    push(&mut queue, "SET a 1", ProxiedCommand::default());
+    queue.push(ProxiedCommand::default(), Some(b"two;"), |text| text.extend_from_slice(b"b;"));
     assert_eq!(queue.take_unsent(10), b"one;a;*3\r\n");
     assert!(queue.is_under_way() && !queue.is_sent());
     assert_eq!(answer(&mut queue, &["+OK\r\n"]), "+OK\r\n");
@@ -74,10 +78,10 @@ fn a_wait_that_goes_on_elsewhere_has_what_is_left_of_its_time() {
     let words = OwnedArgs::from_words(["BLPOP", "a", "2"].map(str::as_bytes));
     let spec = find_command(words.as_args()).unwrap();
     let patience = BlockingTimeout::of(spec, words.as_args()).map(Box::new);
-    queue.push(Passed { patience, ..Passed::default() }, Some(b"one;"), |text| {
+    queue.push(ProxiedCommand { patience, ..ProxiedCommand::default() }, Some(b"one;"), |text| {
         text.extend_from_slice(&command("BLPOP a 2"));
     });
-    push(&mut queue, "GET b", Passed::default());
+    push(&mut queue, "GET b", ProxiedCommand::default());
     let rest = |time: &str| {
         [b"one;".to_vec(), command(&format!("BLPOP a {time}")), command("GET b")].concat()
     };
@@ -98,11 +102,11 @@ fn a_wait_that_goes_on_elsewhere_has_what_is_left_of_its_time() {
 
 #[test]
 fn only_reads_of_which_nothing_was_told_may_be_repeated() {
-    let read = || Passed { harmless: true, ..Passed::default() };
+    let read = || ProxiedCommand { harmless: true, ..ProxiedCommand::default() };
     let mut queue = Queue::default();
     push(&mut queue, "GET a", read());
     queue.take_unsent(usize::MAX);
-    push(&mut queue, "SET a 1", Passed::default());
+    push(&mut queue, "SET a 1", ProxiedCommand::default());
     assert!(queue.may_repeat(), "the write was not sent");
     queue.take_unsent(1);
     assert!(!queue.may_repeat());
@@ -127,13 +131,13 @@ fn only_reads_of_which_nothing_was_told_may_be_repeated() {
 
 #[test]
 fn reads_that_a_lost_primary_had_are_not_sent_again() {
-    let read = || Passed { harmless: true, reads: true, ..Passed::default() };
+    let read = || ProxiedCommand { harmless: true, reads: true, ..ProxiedCommand::default() };
     let mut queue = Queue::default();
     push(&mut queue, "GET first", read());
     queue.push(read(), Some(b"two;"), |text| text.extend_from_slice(b"KEYS"));
-    push(&mut queue, "WAIT 1 0", Passed { harmless: true, ..Passed::default() });
+    push(&mut queue, "WAIT 1 0", ProxiedCommand { harmless: true, ..ProxiedCommand::default() });
     push_exec(&mut queue, &["GET a"]);
-    queue.passed[3].reads = true;
+    queue.commands[3].reads = true;
     queue.take_unsent(usize::MAX);
     assert_eq!(answer(&mut queue, &["$-1\r\n"]), "$-1\r\n");
     push(&mut queue, "GET later", read());
@@ -150,13 +154,13 @@ fn reads_that_a_lost_primary_had_are_not_sent_again() {
 #[test]
 fn an_exec_that_rests_on_lost_watches_is_refused() {
     let mut queue = Queue::default();
-    push(&mut queue, "WATCH k", Passed { kind: Kind::Watch, ..Passed::default() });
+    push(&mut queue, "WATCH k", ProxiedCommand { kind: Kind::Watch, ..ProxiedCommand::default() });
     queue.take_unsent(usize::MAX);
     assert_eq!(answer(&mut queue, &["+OK\r\n"]), "+OK\r\n");
     assert!(queue.watches());
-    push(&mut queue, "GET k", Passed::default());
+    push(&mut queue, "GET k", ProxiedCommand::default());
     push_exec(&mut queue, &["SET k 1"]);
-    push(&mut queue, "SET after 1", Passed::default());
+    push(&mut queue, "SET after 1", ProxiedCommand::default());
     queue.take_unsent(usize::MAX);
     assert!(!queue.rewind(), "it is here");
     let text = ["GET k", "UNWATCH", "SET after 1"].map(command).concat();
@@ -164,13 +168,13 @@ fn an_exec_that_rests_on_lost_watches_is_refused() {
     let replies = ["$1\r\n1\r\n", "+OK\r\n", "+OK\r\n"];
     assert_eq!(answer(&mut queue, &replies), "$1\r\n1\r\n*-1\r\n+OK\r\n");
 
-    push(&mut queue, "WATCH k", Passed { kind: Kind::Watch, ..Passed::default() });
+    push(&mut queue, "WATCH k", ProxiedCommand { kind: Kind::Watch, ..ProxiedCommand::default() });
     queue.take_unsent(usize::MAX);
     answer(&mut queue, &["+OK\r\n"]);
     assert!(queue.rewind() && !queue.watches(), "the EXEC is still to come");
 
     let mut queue = Queue::default();
-    push(&mut queue, "WATCH k", Passed { kind: Kind::Watch, ..Passed::default() });
+    push(&mut queue, "WATCH k", ProxiedCommand { kind: Kind::Watch, ..ProxiedCommand::default() });
     push_exec(&mut queue, &["SET k 1"]);
     queue.take_unsent(usize::MAX);
     assert!(!queue.rewind(), "it will be watched anew");
@@ -180,9 +184,9 @@ fn an_exec_that_rests_on_lost_watches_is_refused() {
 #[test]
 fn without_a_primary_each_gets_its_error() {
     let mut queue = Queue::default();
-    push(&mut queue, "SET a 1", Passed::default());
+    push(&mut queue, "SET a 1", ProxiedCommand::default());
     queue.push_said(b"+PONG\r\n".to_vec());
-    push(&mut queue, "SET b 1", Passed { silent: true, ..Passed::default() });
+    push(&mut queue, "SET b 1", ProxiedCommand { silent: true, ..ProxiedCommand::default() });
     push_exec(&mut queue, &["SET k 1"]);
     let mut out = Vec::new();
     queue.refuse_all("DOWN", &mut out);

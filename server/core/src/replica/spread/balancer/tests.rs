@@ -2,12 +2,12 @@ use engine::rng::Rng;
 
 use super::super::limits::MOVES_MAX;
 use super::*;
-use crate::mesh::spread::Claim;
+use crate::mesh::spread::LeaderClaim;
 
 /// A cluster in which every move is done by the next round.
 struct Model {
     nodes: Vec<Node>,
-    reports: Vec<Report>,
+    reports: Vec<ShardReport>,
     replicas: usize,
     copies: usize,
 }
@@ -15,9 +15,9 @@ struct Model {
 impl Model {
     /// Three nodes with all shards, and more that have joined. `zones`: 0 for none.
     fn new(nodes: u64, shards: u16, zones: u64) -> Model {
-        let report = |shard| Report {
+        let report = |shard| ShardReport {
             shard,
-            claim: Claim { node: NodeId(1), term: 1, is_over: false },
+            claim: LeaderClaim { node: NodeId(1), term: 1, is_over: false },
             index: 2,
             revision: 1,
             keys: 0,
@@ -49,7 +49,7 @@ impl Model {
     /// Returns the number of rounds.
     fn settle(&mut self, evens: bool) -> usize {
         for round in 0..100 + self.reports.len() * 4 {
-            let reports: Vec<&Report> = self.reports.iter().collect();
+            let reports: Vec<&ShardReport> = self.reports.iter().collect();
             let mut balancer = Balancer::new(self.nodes.clone(), &reports, self.replicas);
             let goals: Vec<Goal> =
                 std::iter::from_fn(|| balancer.next(evens, 1)).take(MOVES_MAX).collect();
@@ -73,7 +73,7 @@ impl Model {
     }
 
     /// The least and the most of any node.
-    fn range(&self, of: impl Fn(&Report, NodeId) -> u64) -> (u64, u64) {
+    fn range(&self, of: impl Fn(&ShardReport, NodeId) -> u64) -> (u64, u64) {
         let sums =
             self.nodes.iter().map(|node| self.reports.iter().map(|it| of(it, node.id)).sum());
         sums.fold((u64::MAX, 0), |(least, most), sum: u64| (least.min(sum), most.max(sum)))
@@ -83,7 +83,7 @@ impl Model {
         self.range(|report, node| (report.claim.node == node).into())
     }
 
-    fn zones_of(&self, report: &Report) -> usize {
+    fn zones_of(&self, report: &ShardReport) -> usize {
         let zones = report.voters.iter().map(|node| &self.nodes[node.0 as usize - 1].zone);
         zones.collect::<std::collections::BTreeSet<_>>().len()
     }
@@ -199,7 +199,7 @@ fn ten_machines_that_join_ninety_get_their_share_and_little_else_moves() {
 fn replicas_leave_a_dead_node_only_for_nodes_with_room() {
     let mut model = Model::new(4, 6, 3);
     model.nodes[2].is_up = false;
-    let reports: Vec<&Report> = model.reports.iter().collect();
+    let reports: Vec<&ShardReport> = model.reports.iter().collect();
     // Node 4 has shard 0 already.
     for (dead, shards_max, moves) in [(0, 6, 0), (3, 6, 5), (3, 3, 2), (3, 1, 0)] {
         let balancer = Balancer::new(model.nodes.clone(), &reports, 3).without_pace();

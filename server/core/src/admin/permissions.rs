@@ -1,0 +1,202 @@
+//! ACL checks for direct commands, EXEC and script calls.
+
+use std::sync::Arc;
+
+use base::acl::check::{Reason, Request};
+use base::acl::log::Refusal;
+use base::acl::table::Users;
+use base::limits::ACL_LOGGED_BYTES_MAX;
+use engine::args::Args;
+use engine::command::call::{Run, ServerCommand};
+use engine::command::spec::CommandSpec;
+use engine::command::spec::flag::{INDEX, NO_MULTI, UNQUEUED};
+use engine::error::{CommandError, CommandResult};
+
+use super::client::client_line;
+use crate::connection::Connection;
+use crate::connection::subscriptions::Kind;
+use crate::context::{COORDINATOR, Context};
+use crate::mesh::core_request::CoreRequest;
+use crate::mesh::message::Message;
+
+/// When a command is checked.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum CheckSite {
+    /// The command has arrived, or resumes after a wait.
+    Direct,
+    /// EXEC is about to run it.
+    Exec,
+    /// A script calls it in this database.
+    Script(u16),
+}
+
+const ACL_CHANGED: &str = "NOPERM ACLs rules changed between the moment the transaction was \
+    accumulated and the EXEC call. This command is no longer allowed for the following reason: no \
+    permission";
+
+/// Checks a command, and logs a refusal.
+#[inline]
+pub(crate) fn check_permissions(
+    context: &mut Context,
+    connection: &Connection,
+    spec: &'static CommandSpec,
+    args: Args<'_>,
+    call_site: CheckSite,
+) -> CommandResult {
+    match connection.login.is_limited() {
+        true => check_restricted_user(context, connection, spec, args, call_site),
+        false => Ok(()),
+    }
+}
+
+#[inline(never)]
+fn check_restricted_user(
+    context: &mut Context,
+    connection: &Connection,
+    spec: &'static CommandSpec,
+    args: Args<'_>,
+    call_site: CheckSite,
+) -> CommandResult {
+    if call_site == CheckSite::Direct
+        && (is_checked_by_follower(connection, spec) || is_part_of_sync(connection, spec, args))
+    {
+        return Ok(());
+    }
+    let is_queued = call_site == CheckSite::Direct && connection.transaction.is_some();
+    let (db, acl_context) = match call_site {
+        CheckSite::Direct if is_queued => (connection.queued_db(), "multi"),
+        CheckSite::Direct => (connection.db, "toplevel"),
+        CheckSite::Exec => (connection.db, "multi"),
+        CheckSite::Script(db) => (db, "lua"),
+    };
+    let (request, user) = (Request { spec, args, db }, connection.login.user());
+    let Err(denial) = request.check(user) else {
+        return match () {
+            () if is_queued => Ok(()),
+            () if spec.has(INDEX) => request.check_index(user, &context.settings.catalog),
+            () => request.check_patterns(user),
+        };
+    };
+    // Clients send it unprompted. While it is disabled, it fails as an unknown subcommand.
+    if spec.name == "maint_notifications" && !context.config.discovery.has_move_notices {
+        return Ok(());
+    }
+    context.audit_client("denied", connection, |line| {
+        let line = line.text("command", spec.full_name);
+        let line = line.text("reason", Reason::NAMES[denial.reason as usize].0);
+        line.text("object", request.object(denial)).text("context", acl_context)
+    });
+    report_denial(
+        context,
+        connection,
+        (denial.reason, acl_context),
+        request.object(denial),
+        &user.name,
+    );
+    let (prefix, explanation) = match (call_site, denial.reason) {
+        (CheckSite::Direct, _) => ("NOPERM ", request.explain(user, denial)),
+        (CheckSite::Script(_), _) => ("ERR ACL failure in script: ", request.explain(user, denial)),
+        (CheckSite::Exec, Reason::Command) => {
+            (ACL_CHANGED, " to execute the command or subcommand".into())
+        }
+        (CheckSite::Exec, Reason::Key) => (ACL_CHANGED, " to touch the specified keys".into()),
+        (CheckSite::Exec, Reason::Channel) => {
+            (ACL_CHANGED, " to access one of the channels used as arguments".into())
+        }
+        (CheckSite::Exec, _) => (ACL_CHANGED, Vec::new()),
+    };
+    Err(CommandError::from_text([prefix.as_bytes(), &explanation].concat()))
+}
+
+/// A proxying follower injects some commands itself, and relies on their effect. Commands that it
+/// has queued are checked again by EXEC.
+fn is_checked_by_follower(connection: &Connection, spec: &CommandSpec) -> bool {
+    use ServerCommand::{Multi, Ping, Unwatch};
+    let is_queued =
+        connection.transaction.is_some() && !spec.has(UNQUEUED | NO_MULTI) && !spec.is_subscribe();
+    (connection.is_tunnelled() || connection.replays_own())
+        && (is_queued || matches!(spec.run, Run::Server(Multi | Ping | Unwatch)))
+}
+
+/// Whether this is an export command run on behalf of SYNC, whose permission suffices as in Redis.
+/// If a proxied client sent the export command itself, its follower has checked it.
+fn is_part_of_sync(connection: &Connection, spec: &CommandSpec, args: Args<'_>) -> bool {
+    let may_sync = |sync| is_permitted(connection, sync, args.head(1), connection.db);
+    (connection.sync.is_running || connection.is_tunnelled())
+        && matches!(spec.full_name, "exportbegin" | "exportread")
+        && engine::command::table::find(b"sync").is_some_and(may_sync)
+}
+
+/// Whether the client may run a command in a database. Nothing is logged.
+pub(crate) fn is_permitted(
+    connection: &Connection,
+    spec: &'static CommandSpec,
+    args: Args<'_>,
+    db: u16,
+) -> bool {
+    !connection.login.is_limited()
+        || Request { spec, args, db }.check(connection.login.user()).is_ok()
+}
+
+/// Refreshes a connection's permissions. False if its user is gone or a subscription is now
+/// forbidden.
+pub(crate) fn refresh_login(users: &Users, connection: &mut Connection) -> bool {
+    let old_user = connection.login.user();
+    let Some(user) = users.get_again(&old_user.name, old_user.generation) else { return false };
+    if Arc::ptr_eq(old_user, user) {
+        return true;
+    }
+    connection.login.set_user(user);
+    let Some(subscriptions) = connection.subscriptions.as_ref().filter(|_| !connection.is_sentinel)
+    else {
+        return true;
+    };
+    let may_subscribe = |kind, name: &[u8]| {
+        user.all_selectors().any(|selector| selector.has_channel(name, kind == Kind::Pattern))
+    };
+    Kind::ALL
+        .into_iter()
+        .all(|kind| subscriptions.names(kind).iter().all(|name| may_subscribe(kind, name)))
+}
+
+/// Counts a denial and sends it to core 0, which keeps the ACL LOG. A wrong password goes to all
+/// cores, since each delays further logins from that address.
+#[cold]
+pub(crate) fn report_denial(
+    context: &mut Context,
+    connection: &Connection,
+    (reason, acl_context): (Reason, &'static str),
+    object: &[u8],
+    user: &[u8],
+) {
+    let truncate = |text: &[u8]| text[..text.len().min(ACL_LOGGED_BYTES_MAX)].to_vec();
+    let refusal = Refusal {
+        reason,
+        context: acl_context,
+        object: truncate(object),
+        user: truncate(user),
+        client: truncate(client_line(context, connection, true).as_bytes()),
+        address: connection.peer.ip(),
+    };
+    context.stats.denied[reason as usize] += 1;
+    record_denial(context, &refusal);
+    let (from, ticket, refusal) = (context.id, context.next_ticket(), Arc::new(refusal));
+    for core in context.other_cores().filter(|it| *it == COORDINATOR || reason == Reason::Password)
+    {
+        let request = CoreRequest::Refused(Arc::clone(&refusal));
+        context.outbox.send(core, Message::Ask { from, ticket, question: request });
+    }
+}
+
+pub(crate) fn record_denial(context: &mut Context, refusal: &Refusal) {
+    if refusal.reason == Reason::Password {
+        context.auth.failed_logins.note(refusal.address, context.now.mono_ns);
+    }
+    if context.is_coordinator() {
+        let entries_max = context.config.access.log_entries_max;
+        context.auth.acl_log.add(refusal.clone(), context.now.unix_us / 1000, entries_max);
+    }
+}
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::CheckSite as Way;

@@ -1,0 +1,230 @@
+//! A read-only view of a core between two turns (event loop iterations). Simulators use it to check
+//! invariants and compare replicas; STANDBY STATUS also reads it.
+
+use archive::standby::progress::Progress;
+use base::config::cluster::Cluster;
+use engine::keyspace::digest::{Digest, digest_of_database};
+use replication::group::roster::Roster;
+use replication::group::{Members, NodeId, Role};
+use replication::ids::{Index, Term};
+use replication::link::hello::DirectoryId;
+use replication::version::Version;
+
+use super::Core;
+use crate::replica::events::history;
+use crate::replica::shard::ReplicaState;
+
+/// A replica between two turns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReplicaView {
+    pub role: Role,
+    pub term: Term,
+    pub committed: Index,
+    pub last: Index,
+    /// The oldest entry that can still be sent to other replicas.
+    pub first: Index,
+    pub applied: Index,
+    pub standing: ReplicaState,
+    /// How many times this replica has seen entries aborted.
+    pub voids: u64,
+    /// Size of the entries appended as leader and not yet committed.
+    pub uncommitted_bytes: usize,
+    /// Size of the entries kept in memory.
+    pub kept_bytes: usize,
+}
+
+/// A core's hand-overs (planned leadership transfers).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HandoverView {
+    /// Successful hand-overs since startup.
+    pub done: u64,
+    /// A transfer is in progress, and the lease was given up.
+    pub is_under_way: bool,
+}
+
+/// A read-only view of a core between two turns.
+#[derive(Clone, Copy)]
+pub struct Inspection<'a>(pub(super) &'a Core);
+
+impl<'a> Inspection<'a> {
+    /// The segment of the next log write, if it exists already.
+    pub fn log_segment(self) -> Option<u64> {
+        self.0.store.log.as_ref()?.current_segment()
+    }
+
+    /// Raft messages that arrived for shards without a group.
+    pub fn unknown_group_messages(self) -> u64 {
+        self.0.context.stats.group_messages_unknown
+    }
+
+    /// Whether a standalone server has paused commands to become a cluster node.
+    pub fn is_growing(&self) -> bool {
+        self.0.replication.handover.is_growing()
+    }
+
+    /// The nodes of the cluster, as this core knows them.
+    pub fn roster(self) -> &'a Roster {
+        self.0.replication.roster()
+    }
+
+    pub fn is_peer_alive(self, node: NodeId) -> bool {
+        self.0.replication.links.is_heard(node)
+    }
+
+    /// Whether all initial members have reported their names.
+    pub fn has_all_node_names(self) -> bool {
+        self.0.context.system.settings.cluster.is_complete()
+    }
+
+    /// The join response for the machine with this data directory, once it is a member.
+    pub fn welcome(self, directory: DirectoryId) -> Option<Cluster> {
+        self.0.replication.welcome(&self.0.context, directory)
+    }
+
+    pub fn replica(self, shard: u16) -> Option<ReplicaView> {
+        let replica = self.0.replication.replicas.get(shard)?;
+        let group = &replica.group;
+        Some(ReplicaView {
+            role: group.role(),
+            term: group.term(),
+            committed: group.committed(),
+            last: group.last(),
+            first: group.first(),
+            applied: replica.applied,
+            standing: replica.state,
+            voids: replica.abort_count,
+            uncommitted_bytes: group.uncommitted_bytes(),
+            kept_bytes: group.kept_bytes(),
+        })
+    }
+
+    /// Members of a shard's group, as known to this node.
+    pub fn members(self, shard: u16) -> Option<&'a Members> {
+        self.0.replication.replicas.get(shard).map(|replica| replica.group.members())
+    }
+
+    /// A local shard with changes that no log entry will include. Must be `None` after a turn.
+    pub fn forgotten_changes(self) -> Option<u16> {
+        self.0.store.shards.in_use().map(|shard_data| shard_data.id()).find(|shard| {
+            let shard_data = self.0.store.shards.get(usize::from(*shard));
+            let changed = shard_data.is_some_and(|shard_data| !shard_data.effects.is_empty());
+            let replica = self.0.replication.replicas.get(*shard);
+            let can_append =
+                replica.is_none_or(|replica| replica.is_executing() && !replica.append_failed);
+            changed
+                && can_append
+                && self.0.context.owns_shard((*shard).into())
+                && !self.0.store.touched.contains(shard)
+        })
+    }
+
+    /// The number of this core's shards that are being reloaded from disk.
+    pub fn rebuilding(self) -> usize {
+        self.0.replication.replicas.rebuilding().count()
+    }
+
+    /// The version of the cluster that a shard's group has.
+    pub fn version(self, shard: u16) -> Option<Version> {
+        self.0.replication.replicas.get(shard).map(|replica| replica.group.version())
+    }
+
+    /// Keys of this core's shards that have expired, and that were evicted, since the start.
+    pub fn keys_gone(self) -> (u64, u64) {
+        let stats = self.0.store.shards.held().map(|shard| shard.stats);
+        stats.fold((0, 0), |(expired, evicted), stats| {
+            (expired + stats.expired, evicted + stats.evicted)
+        })
+    }
+
+    /// Commands that this core has sent to others.
+    pub fn forwarded(self) -> u64 {
+        self.0.context.stats.forwarded
+    }
+
+    /// Bytes that this core has sent to other nodes.
+    pub fn link_bytes(self) -> u64 {
+        self.0.context.stats.link_bytes_out
+    }
+
+    /// Commands that have run on this core.
+    pub fn commands(self) -> u64 {
+        self.0.context.stats.commands
+    }
+
+    pub fn handover(self) -> HandoverView {
+        let is_under_way = self.0.replication.handover.awaits_leader();
+        HandoverView { done: self.0.replication.handover.done_count(), is_under_way }
+    }
+
+    /// Checkpoints that came from other nodes since the start.
+    pub fn checkpoints_received(self) -> u64 {
+        self.0.checkpoints.stats.received
+    }
+
+    /// Whether this core's last checkpoint failed.
+    pub fn checkpoint_failed(self) -> bool {
+        self.0.checkpoints.stats.last_failed
+    }
+
+    /// Bytes of entries that were read from the log for other nodes since the start.
+    pub fn bytes_from_log(self) -> u64 {
+        self.0.replication.catch_up.caught().map(|(_, caught)| caught.log_bytes).sum()
+    }
+
+    /// The applied index of a shard, and the digest of its first database. `None` while the shard
+    /// has uncommitted changes or is lent out.
+    pub fn memory(self, shard: u16) -> Option<(Index, Digest)> {
+        let replica = self.0.replication.replicas.get(shard)?;
+        let shard_data =
+            self.0.store.shards.get(usize::from(shard)).filter(|_| !replica.group.is_vacant())?;
+        let has_unapplied = shard_data.open_index() != replica.applied.0 + 1;
+        if replica.is_executing() && (has_unapplied || !shard_data.effects.is_empty()) {
+            return None;
+        }
+        Some((replica.applied, digest_of_database(shard_data, 0)))
+    }
+
+    /// Whether the balancer, on the coordinator core, is moving this shard.
+    pub fn is_moving(self, shard: u16) -> bool {
+        self.0.replication.spread.goal_of(shard).is_some()
+    }
+
+    /// As NODES EVENTS; `None` before the history begins.
+    pub fn events(self) -> Option<String> {
+        let context = &self.0.context;
+        history::is_enabled(context).then(|| history::describe(&context.system.released))
+    }
+
+    pub fn may_edit_system(self) -> bool {
+        self.0.replication.may_edit_system(&self.0.context, &self.0.store)
+    }
+
+    pub fn standby_progress(self, shard: u16) -> Option<Progress> {
+        Progress::decode(self.0.store.shards.get(shard.into())?.upstream.as_deref()?)
+    }
+
+    pub fn standby_stats(self) -> crate::standby::StandbyStats {
+        self.0.standby.stats(&self.0.context, &self.0.checkpoints.archiving.figures)
+    }
+
+    /// The archive's INFO fields.
+    pub fn archive(self) -> String {
+        self.0.checkpoints.archiving.figures.info(self.0.context.now.unix_ms)
+    }
+
+    /// The count and size of each client's commands that are being proxied to the leader.
+    pub fn passed_on(self) -> impl Iterator<Item = (usize, usize)> {
+        let tunnels =
+            self.0.clients.connections.iter().filter_map(|connection| connection.tunnel.as_ref());
+        tunnels.map(|tunnel| (tunnel.queue.len(), tunnel.queue.bytes()))
+    }
+
+    /// Describes why or when the core wakes next.
+    pub fn wakes(self) -> String {
+        let (pending_work, times_ns) = (self.0.pending_work(), self.0.wake_times_ns());
+        format!("left: {pending_work:?}, at {}: {times_ns:?}", self.0.context.now.mono_ns)
+    }
+}
+
+#[doc(hidden)] // Names of version 0.2.
+pub use self::{HandoverView as HandoverSeen, ReplicaView as Seen};

@@ -1,0 +1,179 @@
+//! EXEC: checks that the whole transaction can run, then executes its queued commands. This core
+//! holds all the shards that they need.
+
+use base::limits::DEFERRED_ENDS_MAX;
+use engine::args::{Args, OwnedArgs};
+use engine::command::call::{Run, reply_too_long};
+use engine::command::spec::CommandSpec;
+use engine::command::spec::flag::{DENYOOM, SYSTEM, WRITE};
+use engine::command::table::find_command;
+use engine::error::CommandError;
+use engine::limits::{REPLY_BYTES_MAX, UNCHECKED_BYTES_MAX};
+use engine::reply::Reply;
+
+use super::caller::{Caller, Outcome, Recipient};
+use super::large;
+use crate::admin::permissions::{CheckSite, check_permissions};
+use crate::admin::transaction::{DISCARDED_BECAUSE, check_and_clear_watches, unwatch_keys};
+use crate::connection::{Connection, CostClass, Transaction};
+use crate::core::{Core, system};
+use crate::eviction::OUT_OF_MEMORY;
+use crate::replica::lead::serving::READ_ONLY;
+
+impl Core {
+    /// Why EXEC is refused: no memory, writes are not possible, or the changes may exceed one log
+    /// entry. These checks are not repeated per command, so a transaction runs in full.
+    pub(crate) fn exec_error(&mut self, transaction: &Transaction) -> Option<CommandError> {
+        let any_has_flag = |flag| transaction.specs.iter().any(|spec| spec.has(flag));
+        if self.memory.account.limit_bytes() != 0
+            && any_has_flag(DENYOOM)
+            && !self.evict_if_needed()
+        {
+            return Some(CommandError::new(OUT_OF_MEMORY));
+        }
+        if let Some(error) = transaction.specs.iter().find_map(|spec| self.log_write_error(spec)) {
+            return Some(error);
+        }
+        // Leadership may have been lost since the writes were queued.
+        if !self.replication.leadership.leads() && any_has_flag(WRITE | SYSTEM) {
+            return Some(CommandError::new(READ_ONLY));
+        }
+        self.context.config.entry.check_words(transaction.effect_bytes).err()
+    }
+
+    pub(crate) fn exec(
+        &mut self,
+        connection: &mut Connection,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) {
+        let needed = self.store.shards_of_session_command(connection, spec, args);
+        let Some(transaction) = connection.transaction.take() else {
+            return connection.reply(|reply| reply.error("ERR EXEC without MULTI"));
+        };
+        if transaction.failed {
+            self.unwatch_all(connection);
+            return connection.reply(|reply| {
+                reply.error("EXECABORT Transaction discarded because of previous errors.");
+            });
+        }
+        if let Some(CommandError(error)) = self.exec_error(&transaction) {
+            self.unwatch_all(connection);
+            let prefix = DISCARDED_BECAUSE.as_bytes();
+            return connection.reply(|reply| reply.error([prefix, &*error].concat()));
+        }
+        if transaction.has_script
+            || transaction.is_long(self.context.config.large.command_elements)
+            || transaction.cost_class > CostClass::Small
+                && large::needs_job(self, connection.db, &transaction)
+            || transaction.returns_data
+                && large::may_lack_reply_memory(self, connection, &transaction)
+        {
+            connection.transaction = Some(transaction);
+            return self.run_job(connection, spec, args);
+        }
+        self.begin_operation(&needed);
+        let edit_ticket = transaction.edits_system.then(|| system::begin_edits(self, connection));
+        let part = connection.replies.begin_part();
+        if check_and_clear_watches(&self.context, &mut self.store, connection) {
+            connection.reply(|reply| reply.array(transaction.commands().len()));
+            for command in transaction.commands() {
+                self.exec_queued_command(connection, command);
+            }
+        } else {
+            connection.reply(|reply| reply.null_array());
+        }
+        self.hold_reply_group(connection, part, &needed);
+        edit_ticket.into_iter().for_each(|ticket| system::end_edits(self, connection, ticket));
+        self.end_operation(&needed);
+        self.pubsub.publish_after_commit(
+            &mut self.context,
+            &self.store,
+            &mut self.waiting,
+            connection,
+        );
+    }
+
+    pub(super) fn exec_queued_command(&mut self, connection: &mut Connection, command: &OwnedArgs) {
+        let args = command.as_args();
+        let Ok(spec) = find_command(args) else { return };
+        if let Err(CommandError(error)) =
+            check_permissions(&mut self.context, connection, spec, args, CheckSite::Exec)
+        {
+            self.context.count_rejected(spec, &error);
+            return connection.reply(|reply| reply.error(error));
+        }
+        self.pubsub.feed_client_command(&self.context, connection, spec, args);
+        if connection.replies.unsent_bytes() >= UNCHECKED_BYTES_MAX {
+            return self.exec_after_long_replies(connection, spec, args);
+        }
+        self.execute_queued(connection, spec, args, Caller::of(connection));
+    }
+
+    #[cold]
+    fn exec_after_long_replies(
+        &mut self,
+        connection: &mut Connection,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) {
+        let unsent_before = connection.replies.unsent_bytes();
+        if unsent_before > REPLY_BYTES_MAX {
+            // The replies can exceed the limit together, even if each is short or returns removed
+            // data.
+            let CommandError(error) = reply_too_long(unsent_before);
+            self.context.stats.commands += 1;
+            self.context.count_rejected(spec, &error);
+            return connection.reply(|reply| reply.error(error));
+        }
+        self.execute_queued(connection, spec, args, Caller::of(connection));
+        let bytes = connection.replies.unsent_bytes().saturating_sub(unsent_before);
+        // The engine checks the replies of its own commands.
+        if matches!(spec.run, Run::Server(_))
+            && !spec.is_subscribe()
+            && let Err(CommandError(error)) = self.check_reply_memory(unsent_before, bytes)
+            && let Some(start) = connection.replies.begin().1.checked_sub(bytes)
+        {
+            connection.replies.discard_from(start);
+            self.context.count_error(&error);
+            self.context.measures.calls.fail(spec);
+            connection.reply(|reply| reply.error(error));
+        }
+    }
+
+    /// Runs a command of a transaction or a script, where nothing waits. Returns false if it is
+    /// large, and has not run.
+    pub(super) fn execute_queued(
+        &mut self,
+        connection: &mut Connection,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+        caller: Caller,
+    ) -> bool {
+        if let Run::Server(command) = spec.run {
+            self.execute_server_command(connection, spec, args, |core, client| {
+                core.run_server_command(client, command, spec, args, true)
+            });
+            return true;
+        }
+        let (_, outcome) = self.execute(&mut Recipient::Client(connection), spec, args, caller);
+        if let Outcome::Blocked(block) = &outcome {
+            let (out, _) = connection.replies.begin();
+            block.in_transaction.write(&mut Reply::new(out, connection.protocol));
+        }
+        !matches!(outcome, Outcome::Large)
+    }
+
+    /// Ends all watches of a connection without asking whether the keys changed.
+    pub(crate) fn unwatch_all(&mut self, connection: &mut Connection) {
+        let Core { context, store, waiting, tunnels, clients, .. } = self;
+        if connection.watched.len() > context.names_per_turn()
+            && clients.ended_watches.len() < DEFERRED_ENDS_MAX
+        {
+            clients.ended_watches.push(std::mem::take(&mut connection.watched));
+        } else if !connection.watched.is_empty() {
+            unwatch_keys(context, store, waiting, connection.watched.take());
+        }
+        tunnels.unwatch_upstream(context, waiting, connection);
+    }
+}

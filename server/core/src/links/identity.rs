@@ -1,0 +1,28 @@
+//! This core's identity, as sent to peers in the handshake of every connection.
+
+use replication::group::NodeId;
+use replication::link::proof::Keys;
+use replication::version::{Version, Versions};
+
+#[derive(Clone, Copy, Debug)]
+pub struct LocalIdentity {
+    pub cluster: [u8; 16],
+    /// Keys derived from the cluster token. `None`: the cluster ID is a hash of the token, and
+    /// authenticates the nodes.
+    pub keys: Option<Keys>,
+    pub node: NodeId,
+    pub core: u16,
+    pub cores: u16,
+    /// Used to pick the link that ends at the core owning a message's shard.
+    pub shard_count: usize,
+    /// How many times a quorum has been forced.
+    pub epoch: u8,
+    /// The same on all nodes.
+    pub election_timeout_ms: u16,
+    /// The cluster's version at bootstrap.
+    pub founded: Version,
+    /// The cluster versions that this binary supports.
+    pub applied: Versions,
+    /// Whether links use TLS. False for a binary before version 5.
+    pub encrypts: bool,
+}

@@ -1,0 +1,61 @@
+//! Dispatches the messages from other nodes that are not Raft messages, by their last byte.
+
+use replication::group::NodeId;
+use replication::ids::ShardId;
+
+use super::Replication;
+use super::alignment::on_floor_message;
+use crate::checkpoint::Checkpoints;
+use crate::context::Context;
+use crate::mesh::kinds::{
+    ADDRESS_CHANGED, ANNOUNCEMENT, CHECKPOINT_CHUNK, CLIENT_ENDPOINT, COMMIT_INDEX_QUERY,
+    CORE_PORTS, CUT, DISK_FULL, EVENTS, FITNESS, HAND_OVER, HEALTH, JOIN, REMOVED, REPLICA_PORT,
+    ROSTER, SCRIPTS, SEARCH_REQUEST, SEARCH_RESULT, SETTINGS, SHARD_REPORTS, SPLIT_VOTE,
+    STALL_WARNING, SYSTEM_CHUNK, SYSTEM_REPORT, TLS_PORT, TRANSFER_PROGRESS,
+};
+use crate::store::Store;
+
+impl Replication {
+    /// Dispatches a peer message that is not a Raft message.
+    pub(crate) fn on_non_raft_message(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        checkpoints: &Checkpoints,
+        from: NodeId,
+        shard: ShardId,
+        message: &[u8],
+    ) {
+        let Some((&kind, body)) = message.split_last() else { return };
+        match kind {
+            REMOVED if body.is_empty() => self.membership.on_removed(context),
+            DISK_FULL | FITNESS => self.membership.on_fitness(context, from, message),
+            ROSTER => self.on_gossip(context, body),
+            JOIN => self.on_forwarded_join(context, store, body),
+            ADDRESS_CHANGED => self.on_forwarded_address(context, store, body),
+            CLIENT_ENDPOINT => self.on_endpoint(context, from, body),
+            ANNOUNCEMENT => self.on_announcement(context, from, body),
+            COMMIT_INDEX_QUERY => {
+                let Replication { links, replicas, .. } = self;
+                on_floor_message(links, replicas, context, (from, shard), body);
+            }
+            SYSTEM_REPORT..=SYSTEM_CHUNK | SETTINGS | SCRIPTS => {
+                self.system.on_system_message(&mut self.settings, context, from, kind, body)
+            }
+            EVENTS => self.events.on_message(context, from, body),
+            SHARD_REPORTS..=CUT | SEARCH_REQUEST | SEARCH_RESULT => {
+                self.on_spread_message(context, (from, shard), kind, body)
+            }
+            SPLIT_VOTE => self.membership.on_split_vote(from, body),
+            TLS_PORT | REPLICA_PORT => self.membership.on_port(context, from, kind, body),
+            CORE_PORTS => self.membership.on_core_ports(context, from, body),
+            HAND_OVER => self.on_handover_request(context, (body == [1]).then_some(from)),
+            HEALTH => self.membership.health.on_report(from, body),
+            STALL_WARNING => self.stall_warnings.on_received(context, from, shard),
+            CHECKPOINT_CHUNK | TRANSFER_PROGRESS => {
+                self.on_transfer_message(context, checkpoints, (from, shard), kind, body)
+            }
+            _ => context.stats.group_messages_unknown += 1,
+        }
+    }
+}
