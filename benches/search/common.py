@@ -5,6 +5,7 @@ import subprocess
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -16,6 +17,8 @@ Array = Any
 # The first thousand rows chose the defaults. These are measured.
 QUERIES = slice(1000, 1500)
 K = 10
+# The fastest pass counts, since a shared machine only adds time.
+PASSES = 3
 
 
 class Data:
@@ -41,6 +44,16 @@ def recall(found: Iterable[Iterable[Any]], truth: Array) -> float:
     return float(hits / truth.size)
 
 
+def fastest(work: Callable[[], Any], clock: Callable[[], float]) -> tuple[float, Any]:
+    """The least seconds of several passes, and the result."""
+    times = []
+    for _ in range(PASSES):
+        began = clock()
+        result = work()
+        times.append(clock() - began)
+    return min(times), result
+
+
 def curve(
     data: Data,
     efforts: Iterable[int],
@@ -50,9 +63,7 @@ def curve(
     """Recall and microseconds of CPU a query, with rising effort up to a recall of 0.99."""
     points = []
     for effort in efforts:
-        began = clock()
-        found = search(effort)
-        seconds = clock() - began
+        seconds, found = fastest(partial(search, effort), clock)
         points.append((recall(found, data.truth), 1e6 * seconds / len(data.queries)))
         if points[-1][0] >= 0.99:
             break

@@ -10,25 +10,18 @@ import random
 import sys
 import tempfile
 import time
-from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
 import numpy as np
 import others
 import tantivy
-from common import Array, Data, K, Server, curve, recall, server
+from common import PASSES, Array, Data, K, Server, curve, fastest, recall, server
 from matplotlib import pyplot
 
 Curve = list[tuple[float, float]]
 EFFORTS = (1, 2, 4, 7, 10, 15, 22, 33, 50)
 COUNT = "FT.SEARCH i * LIMIT 0 0"
-
-
-def seconds(work: Callable[[], object], clock: Callable[[], float] = time.monotonic) -> float:
-    began = clock()
-    work()
-    return clock() - began
 
 
 def nearest(own: Server, data: Data, effort: int, among: str = "*") -> Array:
@@ -67,14 +60,16 @@ def of_quoring(data: Data, program: str, shards: int, directory: Path) -> Curve:
     with start() as own:
 
         def report_recall(when: str, zeros: int = 0) -> None:
-            began = own.cpu_seconds()
-            found = nearest(own, data, 10, f"@n>={zeros}" if zeros else "*")
-            cost = 1e6 * (own.cpu_seconds() - began) / len(found)
+            search = partial(nearest, own, data, 10, f"@n>={zeros}" if zeros else "*")
+            seconds, found = fastest(search, own.cpu_seconds)
+            cost = 1e6 * seconds / len(found)
             truth = data.neighbors(10**zeros) if zeros else data.truth
             print(f"  default recall {when}: {recall(found, truth):.3f}, {cost:.0f} us")
 
         own.ask(f"FT.CREATE i SCHEMA n NUMERIC v VECTOR {field}")
-        rate = len(data.base) / seconds(lambda: load(own, data.base))
+        began = time.monotonic()
+        load(own, data.base)
+        rate = len(data.base) / (time.monotonic() - began)
         print(f"{data.name}, {shards} shards: {rate:.0f} durable inserts a second")
         settle(own)
         print(f"  CPU an insert, with refinement: {own.cpu_seconds() * each:.0f} us")
@@ -93,11 +88,15 @@ def of_quoring(data: Data, program: str, shards: int, directory: Path) -> Curve:
         report_recall("after two replacements")
         own.ask("SAVE")
     for commands in ((COUNT, "FT.DROPINDEX i"), ("DBSIZE", "PING")):
-        began = time.monotonic()
-        with start() as own:
-            own.ask(commands[0])
-            print(f"  restart until {commands[0]}: {time.monotonic() - began:.2f} s")
-            own.ask(commands[1])
+        times = []
+        for _ in range(PASSES):
+            began = time.monotonic()
+            with start() as own:
+                own.ask(commands[0])
+                times.append(time.monotonic() - began)
+                if len(times) == PASSES:
+                    own.ask(commands[1])
+        print(f"  restart until {commands[0]}: {min(times):.2f} s, at worst {max(times):.2f}")
     return points
 
 
@@ -150,8 +149,8 @@ def text(directory: Path, program: str) -> None:
             ("{0} @g:{{g{2}}}", "+{0} +g:g{2}"),
         ):
             queries = [("FT.SEARCH", "i", ours.format(*it), "NOCONTENT") for it in pairs]
-            a = seconds(partial(own.pipe, queries), own.cpu_seconds) * 1e6 / len(pairs)
-            b = seconds(partial(ask_tantivy, theirs), time.process_time) * 1e6 / len(pairs)
+            a = fastest(partial(own.pipe, queries), own.cpu_seconds)[0] * 1e6 / len(pairs)
+            b = fastest(partial(ask_tantivy, theirs), time.process_time)[0] * 1e6 / len(pairs)
             print(f"{ours.format('a', 'b', 1)}: {a:.0f} us, tantivy {b:.0f}, ratio {a / b:.1f}")
         longest_turn(own, "FT.ALTER i SCHEMA ADD n NUMERIC", COUNT)
         longest_turn(own, "FT.AGGREGATE i * GROUPBY 1 @g REDUCE COUNT_DISTINCT 1 @t")
