@@ -50,6 +50,11 @@ impl Catalog {
         self.schemas.get(name).or_else(|| self.schemas.get(resolve(&self.table, name)?.0))
     }
 
+    /// The index that FT.CREATE would define, if its arguments are valid.
+    pub fn proposed(args: Args<'_>) -> Option<Arc<Schema>> {
+        Schema::parse(args.at(1), &args.iter_from(2).collect::<Vec<_>>()).ok().map(Arc::new)
+    }
+
     pub fn contains(&self, schema: &Schema) -> bool {
         self.schemas.get(&schema.name).is_some_and(|it| it.id == schema.id)
     }

@@ -11,7 +11,7 @@ commands! {
         SCHEMA (field (TEXT | TAG | NUMERIC | GEO | VECTOR):type [option...]):field..." {
         summary: "Creates an index over hashes or JSON documents.",
         group: "search", since: "2.0.0", cost: "O(1)",
-        arity: -5, flags: [WRITE DENYOOM NOSCRIPT SYSTEM], acl: [], keys: [],
+        arity: -5, flags: [WRITE DENYOOM NOSCRIPT SYSTEM INDEX], acl: [], keys: [],
         run: Server(Search), place: Primary,
     }
     "ft.alter" "index (SCHEMA) (ADD) field type [option...]" {

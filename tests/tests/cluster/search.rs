@@ -32,6 +32,10 @@ fn every_node_answers_for_all_shards_and_only_to_users_of_the_prefix() {
     for (command, reply) in [
         ("AUTH narrow x", "OK"),
         (QUERY, "NOPERM"),
+        ("FT.CREATE own SCHEMA t TEXT", "NOPERM"),
+        ("FT.CREATE own PREFIX 2 k1 k2 SCHEMA t TEXT", "NOPERM"),
+        ("FT.CREATE own PREFIX 1 k1 SCHEMA t TEXT", "OK"),
+        ("FT.DROPINDEX own", "OK"),
         ("AUTH reader x", "OK"),
         (QUERY, "20 k19"),
         ("FT.DROPINDEX i DD", "NOPERM"),

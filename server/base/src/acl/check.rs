@@ -78,13 +78,14 @@ impl<'a> Request<'a> {
     pub fn check_index(self, user: &User, catalog: &Catalog) -> Result<(), CommandError> {
         let Request { spec, args, .. } = self;
         let access = if spec.name == "ft.drop" { READ | WRITE } else { READ };
-        let name_positions = match spec.name {
-            "ft.cursor" => 2..3,
-            "ft.aliasadd" | "ft.aliasupdate" => 1..3,
-            _ => 1..2,
+        let (name_positions, proposed) = match spec.name {
+            "ft.create" => (0..0, Catalog::proposed(args)),
+            "ft.cursor" => (2..3, None),
+            "ft.aliasadd" | "ft.aliasupdate" => (1..3, None),
+            _ => (1..2, None),
         };
-        let prefixes =
-            name_positions.filter_map(|at| catalog.find(args.at(at))).flat_map(|it| &it.prefixes);
+        let existing = name_positions.filter_map(|at| catalog.find(args.at(at)));
+        let prefixes = existing.chain(&proposed).flat_map(|it| &it.prefixes);
         let permits = |it: &Selector| {
             self.denial_by(it).is_none()
                 && it.has_database(0)
