@@ -38,6 +38,7 @@ fn leaders_spread_and_come_together_under_a_writer_that_sees_only_moved() {
     assert!(nodes.order("balance --dry-run").contains("lead to "));
     nodes.order("drain 2");
     assert!(nodes.shards().iter().all(|shard| shard.leader != 2));
+    await_that("status shows the drain", || nodes.order("status").contains("undrain 2"));
     nodes.order("undrain 2");
     nodes.order("balance on");
     await_that("node 2 leads again", || nodes.shards().iter().any(|shard| shard.leader == 2));

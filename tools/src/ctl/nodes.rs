@@ -205,15 +205,18 @@ pub fn raise_version(server: &Server, version: Option<u16>, out: &mut impl Write
     Ok(true)
 }
 
-/// The lines of `status` about all nodes' settings. False if a node cannot honour one.
+/// The lines of `status` about all nodes' drains and settings. False if a setting is unmet.
 pub(super) fn print_settings(server: &Server, out: &mut impl Write) -> Result<bool> {
     // A monitoring user may not be allowed NODES.
     let [nodes, differences] = [&["NODES"][..], &["NODES", "SETTINGS"]]
         .map(|args| command(server, args).unwrap_or_default());
     for line in nodes.lines() {
-        let field = |name: &str| line.split(' ').find_map(|word| word.strip_prefix(name));
-        if let (Some(node), Some(zone)) = (field("node="), field("zone=")) {
-            let files = if field("encrypted=") == Some("yes") { "encrypted" } else { "plain" };
+        let Some(node) = field(line, "node") else { continue };
+        if field(line, "duty") == Some("drained") {
+            writeln!(out, "{:<17} node {node}, until quoring-ctl undrain {node}", "drained")?;
+        }
+        if let Some(zone) = field(line, "zone") {
+            let files = if field(line, "encrypted") == Some("yes") { "encrypted" } else { "plain" };
             writeln!(out, "{:<17} zone {zone}, {files} files", format!("node {node} has"))?;
         }
     }
@@ -278,8 +281,8 @@ pub fn detach(directory: &Path, out: &mut impl Write) -> Result<bool> {
         storage::offline::detach(directory).map_err(|error| anyhow::anyhow!("{shown}: {error}"))?;
     writeln!(
         out,
-        "{shown} is of no cluster any more: it was the directory of node {}. It has the data that \
-         it had; quoring --dir {shown} serves it",
+        "{shown} is detached from its cluster, where it was node {}. Its data is unchanged. \
+         Start a standalone server with quoring --dir {shown}",
         former.node
     )?;
     Ok(true)
@@ -299,7 +302,7 @@ pub fn adopt_moved(directory: &Path, is_confirmed: bool, out: &mut impl Write) -
     let identity = storage::offline::adopt_moved(directory)
         .map_err(|error| anyhow::anyhow!("{}: {error}", directory.display()))?;
     let (node, shown) = (identity.node, directory.display());
-    writeln!(out, "{shown} is the directory of node {node} from now on")?;
+    writeln!(out, "{shown} is now the data directory of node {node}")?;
     Ok(true)
 }
 

@@ -84,8 +84,8 @@ impl Wrapper {
         let Ok(path) = std::fs::canonicalize(file) else { return };
         if directory.canonicalize().is_ok_and(|directory| path.starts_with(directory)) {
             tracing::warn!(
-                "{file} lies in the data directory: each copy of it has the key. Move the file \
-                 elsewhere"
+                "the encryption key file is inside the data directory, so copies of the data \
+                 include the key: move {file} elsewhere"
             );
         }
         if path
