@@ -18,6 +18,13 @@ pub const EMBEDDED_STRING_BYTES_MAX: usize = 192;
 /// the pairs twice.
 pub const EMBEDDED_HASH_BYTES_MAX: usize = 192;
 
+/// Most fields of a hash that stays packed although it has long values. A lookup may miss the cache
+/// once for each field that it skips.
+pub const MEDIUM_HASH_FIELDS_MAX: usize = 8;
+
+/// The size limit of such a hash. Changing a value's length moves all later fields.
+pub const MEDIUM_HASH_BYTES_MAX: usize = 8000;
+
 /// Longest string that OBJECT ENCODING calls `embstr`, as in Redis.
 pub const EMBSTR_BYTES_MAX: usize = 44;
 

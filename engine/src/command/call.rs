@@ -353,8 +353,9 @@ mod tests {
         let hits = |fixture: &Fixture| -> u64 {
             fixture.shards().held().map(|shard| shard.stats.hits + shard.stats.misses).sum()
         };
-        // Both lengths use the same hash encoding.
-        let (long, short) = ("v".repeat(REPLY_UNMEASURED_BYTES_MAX + 1), "v".repeat(1000));
+        // With both lengths, the hash is a table.
+        let long = "v".repeat(REPLY_UNMEASURED_BYTES_MAX + 1);
+        let short = "v".repeat(crate::limits::MEDIUM_HASH_BYTES_MAX / 3 + 1);
         let traces = [&long[..], &short].map(|value| {
             let mut fixture = Fixture::new(4);
             fixture.settings.eviction = counts_each;

@@ -60,8 +60,12 @@ fn set_fields(call: &mut Call<'_, '_>, command: &str) -> Result<usize, CommandEr
     }
     let fields = || args.iter_from(2).step_by(2);
     let created = update_hash!(call.space, args.at(1), Missing::Create, fields(), |hash| {
-        hash.expect(args.len() / 2 - 1);
-        (2..args.len()).step_by(2).filter(|&at| hash.set(args.at(at), args.at(at + 1))).count()
+        let set = |&at: &usize| {
+            // Any pair may change the form, and with it the limit on fields.
+            hash.expect(args.len() / 2 - 1);
+            hash.set(args.at(at), args.at(at + 1))
+        };
+        (2..args.len()).step_by(2).filter(set).count()
     })?;
     Ok(created.unwrap_or(0))
 }

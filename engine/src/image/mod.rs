@@ -218,6 +218,7 @@ fn read_hash(
     let mut hash = Hash::new();
     for _ in 0..count {
         let field = reader.bytes()?;
+        hash.expect(count as usize, limits, hasher);
         hash.set(field, reader.bytes()?, limits, hasher);
     }
     Ok(hash)

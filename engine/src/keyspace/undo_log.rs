@@ -136,7 +136,7 @@ impl UndoLog {
     fn is_large(&self, value: ValueRef<'_>) -> bool {
         value.plain_bytes() > self.whole_bytes_max
             && match value {
-                // Packed encodings have an order, which restoring parts would not preserve.
+                // Listpacks and intsets have an order, which restoring parts would not preserve.
                 ValueRef::Hash(hash) => hash.encoding() == "hashtable",
                 ValueRef::ExpiringHash(hash) => hash.encoding() == "hashtable",
                 ValueRef::Set(set) => set.encoding() == "hashtable",

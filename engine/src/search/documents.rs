@@ -51,6 +51,8 @@ impl Source for Keys<'_> {
             _ => None,
         };
         let hashes: SmallVec<[_; 16]> = keys.iter().filter_map(hash).collect();
+        let packed: SmallVec<[_; 16]> = hashes.iter().filter_map(|it| it.packed()).collect();
+        packed.iter().for_each(|it| prefetch_slice(&it[..it.len().min(PREFETCHED_BYTES_MAX)]));
         let tables = hashes.iter().filter_map(|it| it.table());
         tables.clone().for_each(|it| prefetch_slice(std::slice::from_ref(it)));
         prefetch_lookups(tables.map(|it| (it, it.hash(field))));

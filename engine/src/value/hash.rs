@@ -1,23 +1,30 @@
 //! Hashes: fields and their values, packed while small, then in a table.
 //!
+//! | form | storage | OBJECT ENCODING | used for |
+//! | --- | --- | --- | --- |
+//! | A, small | packed | `listpack` | hashes within Redis's listpack limits |
+//! | C, medium | packed | `hashtable` | a few fields with longer values, such as a vector |
+//! | B, large | table | `hashtable` | all others |
+//!
 //! Invariant: the packed form keeps its pairs in the order in which their fields were first set.
 
 use small::{Pairs, encode_length};
 pub use view::HashRef;
 
-use super::compact::{Compact, Form, Never};
+use super::compact::{Compact, Form};
 use super::limits::EncodingLimits;
 use super::thin::{ThinBox, ThinBytes};
 use super::walk::{Piece, TableWalk};
 use crate::defrag::relocate_fields;
 use crate::effect::log::put_bytes;
 use crate::hash::Hasher64;
+use crate::limits::{MEDIUM_HASH_BYTES_MAX, MEDIUM_HASH_FIELDS_MAX};
 use crate::table::{Entry, Probe, Table};
 
 mod small;
 mod view;
 
-type Repr = Compact<ThinBytes, ThinBox<Large>, Never>;
+type Repr = Compact<ThinBytes, ThinBox<Large>, ThinBytes>;
 
 pub struct Hash {
     repr: Repr,
@@ -169,9 +176,12 @@ impl Hash {
         self.get(field).map_or(0, <[u8]>::len)
     }
 
-    /// Converts to a table if `count` fields exceed the threshold, as Redis does before HSET.
+    /// Converts to a table if the current form cannot hold `count` fields.
+    #[inline]
     pub fn expect(&mut self, count: usize, limits: &EncodingLimits, hasher: &Hasher64) {
-        if count > limits.hash_max_listpack_entries {
+        if count > limits.hash_max_listpack_entries
+            || count > MEDIUM_HASH_FIELDS_MAX && self.is_medium()
+        {
             self.convert(hasher);
         }
     }
@@ -185,15 +195,22 @@ impl Hash {
         hasher: &Hasher64,
     ) -> bool {
         if field.len().max(value.len()) > limits.hash_max_listpack_value {
-            self.convert(hasher);
+            self.expect_long_pair(field.len() + value.len(), hasher);
         }
+        let mut is_oversized = false;
         let created = match self.repr.get_mut() {
             Form::A(mut packed) => small::set(&mut packed, field, value),
             Form::B(mut large) => large.set(field, value),
-            Form::C(_) => unreachable!("a hash has two forms"),
+            Form::C(mut packed) => {
+                let created = small::set(&mut packed, field, value);
+                is_oversized = packed.len() > MEDIUM_HASH_BYTES_MAX;
+                created
+            }
         };
-        if created && self.len() > limits.hash_max_listpack_entries {
+        if is_oversized {
             self.convert(hasher);
+        } else if created {
+            self.expect(self.len(), limits, hasher);
         }
         created
     }
@@ -201,9 +218,8 @@ impl Hash {
     /// Deletes a field; true if it was there.
     pub fn delete(&mut self, field: &[u8]) -> bool {
         match self.repr.get_mut() {
-            Form::A(mut packed) => small::delete(&mut packed, field),
+            Form::A(mut packed) | Form::C(mut packed) => small::delete(&mut packed, field),
             Form::B(mut large) => large.delete(field),
-            Form::C(_) => unreachable!("a hash has two forms"),
         }
     }
 
@@ -213,12 +229,11 @@ impl Hash {
 
     pub fn memory_bytes(&self) -> usize {
         let inner = match self.repr.get() {
-            Form::A(_) => 0,
+            Form::A(_) | Form::C(_) => 0,
             Form::B(large) => {
                 let walk = large.walk.as_ref().map_or(0, |walk| walk.memory_bytes());
                 large.table.memory_bytes() + large.pair_bytes + walk
             }
-            Form::C(never) => match never {},
         };
         self.repr.block_bytes() + inner
     }
@@ -226,7 +241,7 @@ impl Hash {
     /// Frees about `max` elements of a discarded value. Returns true once empty.
     pub fn drain_slice(&mut self, max: usize) -> bool {
         match self.repr.get_mut() {
-            Form::A(mut packed) => {
+            Form::A(mut packed) | Form::C(mut packed) => {
                 *packed = ThinBytes::new();
                 true
             }
@@ -234,7 +249,6 @@ impl Hash {
                 let Large { table, pair_bytes, .. } = &mut **large;
                 table.drain_slice(max, |pair| *pair_bytes -= pair.bytes.memory_bytes())
             }
-            Form::C(_) => unreachable!("a hash has two forms"),
         }
     }
 
@@ -268,8 +282,24 @@ impl Hash {
         }
     }
 
+    fn is_medium(&self) -> bool {
+        matches!(self.repr.get(), Form::C(_))
+    }
+
+    /// Leaves the small form, before setting a pair that is too long for it.
+    fn expect_long_pair(&mut self, pair_bytes: usize, hasher: &Hasher64) {
+        if pair_bytes > MEDIUM_HASH_BYTES_MAX || self.len() > MEDIUM_HASH_FIELDS_MAX {
+            return self.convert(hasher);
+        }
+        let packed = match self.repr.get_mut() {
+            Form::A(mut packed) => std::mem::take(&mut *packed),
+            Form::B(_) | Form::C(_) => return,
+        };
+        self.repr.replace(Form::C(packed));
+    }
+
     fn convert(&mut self, hasher: &Hasher64) {
-        let Form::A(packed) = self.repr.get() else { return };
+        let (Form::A(packed) | Form::C(packed)) = self.repr.get() else { return };
         let mut large = Large::new(hasher);
         for (field, value) in Pairs(packed).iter() {
             large.set(field, value);
@@ -295,7 +325,7 @@ impl Clone for Hash {
                 }
                 Form::B(ThinBox::new(copy))
             }
-            Form::C(never) => match never {},
+            Form::C(packed) => Form::C(packed.into()),
         };
         Self { repr: Repr::new(repr) }
     }

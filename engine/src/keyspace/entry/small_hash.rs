@@ -4,7 +4,7 @@
 
 use super::{Entry, Kind, Value, ValueRef};
 use crate::limits::EMBEDDED_HASH_BYTES_MAX;
-use crate::value::{Hash, HashRef};
+use crate::value::Hash;
 
 impl Entry {
     /// Copies the hash if it is embedded, with capacity to grow to the embedding limit.
@@ -48,5 +48,5 @@ impl Entry {
 #[inline]
 pub(super) fn embeddable(value: ValueRef<'_>) -> Option<&[u8]> {
     let ValueRef::Hash(hash) = value else { return None };
-    HashRef::packed(hash).filter(|packed| packed.len() <= EMBEDDED_HASH_BYTES_MAX)
+    hash.small_bytes().filter(|packed| packed.len() <= EMBEDDED_HASH_BYTES_MAX)
 }

@@ -1,4 +1,4 @@
-//! The small form of a hash: fields and values one after the other in one allocation.
+//! The packed forms of a hash: fields and values one after the other in one allocation.
 //!
 //! ```text
 //! [u16 pairs] item ...        item = length (1 byte, or 255 and 4 bytes) · data
@@ -13,7 +13,7 @@ const COUNT_BYTES: usize = 2;
 /// Marks a four-byte item length.
 const LONG: u8 = 255;
 
-/// Reads a small hash.
+/// Reads a packed hash.
 #[derive(Clone, Copy)]
 pub(super) struct Pairs<'a>(pub &'a [u8]);
 

@@ -95,6 +95,26 @@ fn packed_keeps_the_order_and_the_table_takes_long_fields() {
 }
 
 #[test]
+fn a_few_long_values_stay_packed() {
+    let limits = EncodingLimits::default();
+    let set = |hash: &mut Hash, field: u8, len| {
+        hash.set(&[field], &vec![field; len], &limits, &hasher());
+        assert!(hash.iter().all(|(field, value)| value.iter().all(|byte| *byte == field[0])));
+        assert_eq!(hash.value_len(&[field]), len);
+        hash.is_medium()
+    };
+    let mut hash = Hash::new();
+    assert!(!set(&mut hash, 0, 64) && set(&mut hash, 1, 1536));
+    assert_eq!(hash.memory_bytes(), 1792);
+    assert!(set(&mut hash, 1, 6144) && set(&mut hash, 1, 6144), "the old value does not count");
+    assert!(!set(&mut hash.clone(), 2, 2000), "too large in total");
+    assert!(set(&mut hash, 1, 1));
+    assert_eq!(hash.clone().encoding(), "hashtable", "Redis never converts back");
+    assert!((2..8).all(|field| set(&mut hash, field, 1)) && !set(&mut hash, 8, 1));
+    assert_eq!(hash.len(), 9);
+}
+
+#[test]
 fn sizes() {
     assert_eq!(size_of::<Option<Hash>>(), 8);
     let limits = EncodingLimits::default();

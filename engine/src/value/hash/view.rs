@@ -10,7 +10,7 @@ use crate::value::{alloc_size, pick};
 /// A borrowed hash.
 #[derive(Clone, Copy)]
 pub enum HashRef<'a> {
-    /// The bytes of [`HashRef::packed`], in the allocation of the key.
+    /// The small form, in the allocation of the key.
     Embedded(&'a [u8]),
     /// A hash with an allocation of its own.
     Apart(&'a Hash),
@@ -36,10 +36,7 @@ impl<'a> HashRef<'a> {
 
     /// The name that OBJECT ENCODING reports.
     pub fn encoding(self) -> &'static str {
-        match self.fields() {
-            Fields::Packed(_) => "listpack",
-            Fields::Table(_) => "hashtable",
-        }
+        if self.small_bytes().is_some() { "listpack" } else { "hashtable" }
     }
 
     pub fn get(self, field: &[u8]) -> Option<&'a [u8]> {
@@ -107,6 +104,18 @@ impl<'a> HashRef<'a> {
         }
     }
 
+    /// The raw bytes of the small form.
+    #[inline]
+    pub(crate) fn small_bytes(self) -> Option<&'a [u8]> {
+        match self {
+            HashRef::Embedded(packed) => Some(packed),
+            HashRef::Apart(hash) => match hash.repr.get() {
+                Form::A(packed) => Some(packed),
+                Form::B(_) | Form::C(_) => None,
+            },
+        }
+    }
+
     /// The raw bytes, if the hash is packed.
     #[inline]
     pub(crate) fn packed(self) -> Option<&'a [u8]> {
@@ -125,16 +134,15 @@ impl<'a> HashRef<'a> {
         match self {
             HashRef::Embedded(packed) => Fields::Packed(Pairs(packed)),
             HashRef::Apart(hash) => match hash.repr.get() {
-                Form::A(packed) => Fields::Packed(Pairs(packed)),
+                Form::A(packed) | Form::C(packed) => Fields::Packed(Pairs(packed)),
                 Form::B(large) => Fields::Table(large),
-                Form::C(never) => match never {},
             },
         }
     }
 }
 
 impl Hash {
-    /// Builds a hash from [`HashRef::packed`] bytes, with room for `capacity` bytes.
+    /// Builds a hash from [`HashRef::small_bytes`], with room for `capacity` bytes.
     pub(crate) fn from_packed(packed: &[u8], capacity: usize) -> Hash {
         let mut bytes = ThinBytes::with_capacity(capacity);
         bytes.extend_from_slice(packed);

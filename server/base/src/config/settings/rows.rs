@@ -491,7 +491,7 @@ static PACKED: &[Setting] = &[
     packed!(
         "hash-max-listpack-value",
         hash_max_listpack_value,
-        "Longest value in a packed hash, in bytes"
+        "Longest value in a listpack hash, in bytes"
     ),
     packed!("hash-max-ziplist-value", hash_max_listpack_value, of "hash-max-listpack-value"),
     packed!("hll-sparse-max-bytes", hll_sparse_max_bytes, "Longest sparse HyperLogLog, in bytes"),
