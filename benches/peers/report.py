@@ -242,8 +242,9 @@ def variants(section: Section) -> Iterator[Row]:
         fill(server, section.scaled(KEYS))
     for label, command in (("durable SET", SET), ("GET", GET)):
         found = section.compare(servers, partial(load, section.scaled(150_000), command))
-        yield Row(f"{label}, requests/s", found["rate"])
-        yield Row(f"{label}, CPU µs per request", found["cpu"])
+        for unit, kind in (("requests/s", "rate"), ("CPU per request", "cpu")):
+            base = found[kind].pop("one core")
+            yield Row(f"{label}, {unit}", {name: it / base for name, it in found[kind].items()})
 
 
 def memory(section: Section) -> Iterator[Row]:

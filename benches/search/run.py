@@ -151,7 +151,7 @@ def text(directory: Path, program: str) -> None:
             queries = [("FT.SEARCH", "i", ours.format(*it), "NOCONTENT") for it in pairs]
             a = fastest(partial(own.pipe, queries), own.cpu_seconds)[0] * 1e6 / len(pairs)
             b = fastest(partial(ask_tantivy, theirs), time.process_time)[0] * 1e6 / len(pairs)
-            print(f"{ours.format('a', 'b', 1)}: {a:.0f} us, tantivy {b:.0f}, ratio {a / b:.1f}")
+            print(f"{ours.format('a', 'b', 1)}: {a:.0f} us, tantivy {b:.0f}, ratio {b / a:.1f}")
         longest_turn(own, "FT.ALTER i SCHEMA ADD n NUMERIC", COUNT)
         longest_turn(own, "FT.AGGREGATE i * GROUPBY 1 @g REDUCE COUNT_DISTINCT 1 @t")
         for query in ("* SORTBY t LIMIT 0 10000", "co*|re*", "*ing", "%%house%%"):
