@@ -202,8 +202,8 @@ pub const fn takes_rare_path(_point: Point) -> bool {
 #[cfg(any(test, feature = "planted-faults"))]
 pub use run::{begin, end, takes_rare_path};
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::takes_rare_path as is_taken;
+#[doc(hidden)]
+pub use crate::compat::buggify::*;
 
 #[cfg(any(test, feature = "planted-faults"))]
 mod run {

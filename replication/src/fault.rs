@@ -493,5 +493,5 @@ pub const fn is_injected(_fault: Fault) -> bool {
     false
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::is_injected as is_planted;
+#[doc(hidden)]
+pub use crate::compat::fault::*;

@@ -144,8 +144,8 @@ impl fmt::Display for UnsupportedVersion {
 
 impl std::error::Error for UnsupportedVersion {}
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::UnsupportedVersion as NotApplied;
+#[doc(hidden)]
+pub use crate::compat::version::*;
 
 #[cfg(test)]
 mod tests {

@@ -3,9 +3,11 @@
 //! # Layout
 //! - [`startup`]: from flags to running cores. [`glue`]: a core as the runtime drives it.
 //! - [`endpoint`]: the HTTP port for metrics and health checks.
+//! - `compat`: deprecated exports of earlier releases.
 
 #![deny(clippy::print_stderr, clippy::print_stdout)] // These panic if the stream is closed.
 
+mod compat;
 pub mod endpoint;
 pub mod glue;
 pub mod startup;

@@ -409,5 +409,5 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(array_at(bytes, at))
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::GroupMetadata as OfGroup;
+#[doc(hidden)]
+pub use crate::compat::checkpoint_file::*;

@@ -22,5 +22,5 @@ pub use file::{CheckpointIdentity, FileError, GroupMetadata, Summary};
 pub use reader::{CheckpointReader, CheckpointSource};
 pub use writer::{Abandoned, CheckpointWriter, FileOperation, Outcome};
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::GroupMetadata as OfGroup;
+#[doc(hidden)]
+pub use crate::compat::checkpoint::*;

@@ -241,8 +241,8 @@ impl From<&Entry> for eraftpb::Entry {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::SnapshotMeta as Base;
+#[doc(hidden)]
+pub use crate::compat::group_entry::*;
 
 #[cfg(test)]
 mod tests {

@@ -127,5 +127,5 @@ impl Group {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::CatchUpSource as CatchUpWay;
+#[doc(hidden)]
+pub use crate::compat::group_fetch::*;

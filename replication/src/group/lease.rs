@@ -122,8 +122,8 @@ pub fn lease_ns(timeout_ns: u64) -> u64 {
     timeout_ns - timeout_ns * 2 * DRIFT_PER_MILLE / 1000
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{LeaseLength as Length, LeaseRound as Round};
+#[doc(hidden)]
+pub use crate::compat::group_lease::*;
 
 #[cfg(test)]
 mod tests {

@@ -555,5 +555,5 @@ fn read_index_context(kind: u8, number: u64) -> Vec<u8> {
     context
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{LogLoss as Loss, SnapshotMeta as Base};
+#[doc(hidden)]
+pub use crate::compat::group::*;

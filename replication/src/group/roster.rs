@@ -256,8 +256,8 @@ pub fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
     Some(*first)
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::RosterEntry as Known;
+#[doc(hidden)]
+pub use crate::compat::group_roster::*;
 
 #[cfg(test)]
 mod tests {

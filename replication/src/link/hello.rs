@@ -438,5 +438,5 @@ fn checksum_seed(from: &[u8; HELLO_BYTES], to: &[u8; HELLO_BYTES]) -> u32 {
     parts.fold(0, crc32c::crc32c_append)
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::LinkParameters as Agreed;
+#[doc(hidden)]
+pub use crate::compat::link_hello::*;

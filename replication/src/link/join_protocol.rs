@@ -261,8 +261,8 @@ fn read_node_list(rest: &mut &[u8]) -> Option<Vec<NodeId>> {
     (0..count).map(|_| Some(NodeId(u64::from_le_bytes(take(rest)?)))).collect()
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{JoinRequest as Question, JoinResponse as Answer};
+#[doc(hidden)]
+pub use crate::compat::link_join_protocol::*;
 
 #[cfg(test)]
 mod tests {

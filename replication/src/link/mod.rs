@@ -21,8 +21,8 @@ pub mod join_protocol;
 pub mod outbox;
 pub mod proof;
 pub mod start;
-#[doc(hidden)] // Names of version 0.2.
-pub use self::join_protocol as meeting;
+#[doc(hidden)]
+pub use crate::compat::link::*;
 
 #[cfg(test)]
 mod tests;

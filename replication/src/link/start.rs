@@ -95,8 +95,8 @@ impl KnownStart {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{StartHistory as Starts, StartId as Start};
+#[doc(hidden)]
+pub use crate::compat::link_start::*;
 
 #[cfg(test)]
 mod tests {

@@ -60,8 +60,8 @@ impl RetainedTerms {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::RetainedTerms as Kept;
+#[doc(hidden)]
+pub use crate::compat::log_kept::*;
 
 #[cfg(test)]
 mod tests {

@@ -38,5 +38,5 @@ pub use writer::{
     Shortage,
 };
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{FollowerRetention as KeptFor, Shortage as Lack};
+#[doc(hidden)]
+pub use crate::compat::log::*;

@@ -551,5 +551,5 @@ impl<'s, S: SegmentSource> Scan<'s, S> {
 #[cfg(test)]
 mod tests;
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::RecordsPastEnd as Beyond;
+#[doc(hidden)]
+pub use crate::compat::log_recovery::*;

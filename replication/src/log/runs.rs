@@ -110,8 +110,8 @@ impl SparseIndex {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{LogPosition as Place, SparseIndex as Runs};
+#[doc(hidden)]
+pub use crate::compat::log_runs::*;
 
 #[cfg(test)]
 mod tests {

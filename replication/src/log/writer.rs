@@ -523,5 +523,5 @@ impl LogWriter {
 #[cfg(test)]
 mod tests;
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{FollowerRetention as KeptFor, Shortage as Lack};
+#[doc(hidden)]
+pub use crate::compat::log_writer::*;

@@ -347,5 +347,5 @@ impl Undecided {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{CommitReport as Report, ReleaseTracker as Release};
+#[doc(hidden)]
+pub use crate::compat::release::*;

@@ -414,5 +414,5 @@ impl<P> Resolver<P> {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{PositionedRecord as Placed, ShardLogEnd as Ending};
+#[doc(hidden)]
+pub use crate::compat::release_resolve::*;

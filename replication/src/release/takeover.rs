@@ -102,8 +102,8 @@ fn has_part(
         && abort_points[shard_index].is_none_or(|abort_from| part.index < abort_from)
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::TakeoverLog as Log;
+#[doc(hidden)]
+pub use crate::compat::release_takeover::*;
 
 #[cfg(test)]
 mod tests {

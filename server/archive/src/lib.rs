@@ -14,10 +14,12 @@
 //! - [`reader`]: follows the log objects. [`seal`]: the mark of a forced promotion.
 //! - [`standby`]: a database that follows an archive, and its promotion.
 //! - [`inspection`]: finds missing objects. [`flushes`], [`undo`]: FLUSHALL and FLUSHDB.
+//! - `compat`: deprecated exports of earlier releases.
 
 pub mod archiver;
 mod base;
 pub mod catalogue;
+mod compat;
 mod decided;
 mod draft;
 pub mod expiry;

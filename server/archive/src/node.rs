@@ -109,6 +109,5 @@ pub fn newest_checkpoint(
     files.into_iter().filter_map(parse_for_shard).max().filter(|(index, _)| *index >= min_index)
 }
 
-// Released under this name.
 #[doc(hidden)]
-pub use self::StepInput as Situation;
+pub use crate::compat::node::*;

@@ -5,10 +5,12 @@
 //! - [`config`]: flags, files and settings. [`limits`]: bounds, with their reasons.
 //! - [`resp`]: the parser of client requests. [`acl`]: users and permissions.
 //! - [`placement`]: the core of each shard. [`directory`]: the description of a data directory.
+//! - `compat`: deprecated exports of earlier releases.
 
 #![deny(clippy::print_stderr, clippy::print_stdout)] // These panic if the stream is closed.
 
 pub mod acl;
+mod compat;
 pub mod config;
 pub mod directory;
 pub mod limits;

@@ -235,8 +235,8 @@ fn write_atomically(temporary: &Path, path: &Path, text: &str) -> io::Result<()>
     File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::ExitState as Notes;
+#[doc(hidden)]
+pub use crate::compat::host::*;
 
 #[cfg(test)]
 mod tests {

@@ -21,6 +21,7 @@
 //! - [`file`]: log writes, segments and what is written beside the log, through the ring.
 //!   [`newest`]: detection of lost segments. [`disk`]: blocking reads at start, locks.
 //!   [`jobs`]: what blocks for long, such as an [`exchange`] with another server, or [`growth`].
+//! - `compat`: deprecated exports of earlier releases.
 //!
 //! Invariant: an operation owns its buffer until its completion has been collected; a ring is
 //! closed
@@ -33,6 +34,7 @@
 
 mod buffers;
 pub mod choice;
+mod compat;
 pub mod config;
 mod connections;
 mod dials;

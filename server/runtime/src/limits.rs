@@ -88,9 +88,6 @@ pub const ACCEPT_BACKOFF_NS: u64 = 100_000_000;
 /// clients. 1024 messages of about 128 bytes are 128 KiB.
 pub const MESH_RING_MESSAGES: usize = 1024;
 
-#[doc(hidden)] // Unused since version 0.3.
-pub const MESH_SNAPSHOT_TRIES: usize = 64;
-
 /// Log block size: the O_DIRECT alignment, in memory and in the file.
 pub const BLOCK_BYTES: usize = 4096;
 
@@ -170,3 +167,6 @@ pub const NODE_TICKET_S: u32 = 3600;
 
 /// How long a session waits for its socket to reach another core: far beyond the longest turn.
 pub const PARKED_NS_MAX: u64 = 10_000_000_000;
+
+#[doc(hidden)]
+pub use crate::compat::limits::*;

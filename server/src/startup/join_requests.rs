@@ -240,5 +240,5 @@ fn greeting(node: u64, encrypts: bool) -> Result<Greeting, String> {
     Ok(Greeting { kind: Kind::Token, encrypts, node, to_node: 0, nonce })
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{IncomingRequest as Asked, PeerCluster as Found};
+#[doc(hidden)]
+pub use crate::compat::startup_join_requests::*;

@@ -533,5 +533,5 @@ fn runtime_config(config: &Config, signals: Signals) -> runtime::Config {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{join_requests as asking, peer_sessions as talks};
+#[doc(hidden)]
+pub use crate::compat::startup::*;

@@ -320,8 +320,8 @@ impl Drop for PeerSession {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{PeerSession as Talk, PeerSessions as Talks};
+#[doc(hidden)]
+pub use crate::compat::startup_peer_sessions::*;
 
 #[cfg(test)]
 mod tests {

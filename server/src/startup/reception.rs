@@ -159,5 +159,5 @@ fn info(why: &str, role: &str, mode: &str, version: &str) -> String {
     format!("${}\r\n{text}", text.len())
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::ReceptionThread as Hearing;
+#[doc(hidden)]
+pub use crate::compat::startup_reception::*;

@@ -170,8 +170,8 @@ impl KnownPeers for PersistedPeers {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::PersistedPeers as Noted;
+#[doc(hidden)]
+pub use crate::compat::known_peers::*;
 
 #[cfg(test)]
 mod tests {

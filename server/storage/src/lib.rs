@@ -10,6 +10,7 @@
 //! - [`split`]: increases the shard count at startup.
 //! - [`archive`]: archive stores. [`http`]: the client for S3, key services and issuers.
 //! - [`issuers`]: token issuers' keys. [`audit_log`]: the audit log writer.
+//! - `compat`: deprecated exports of earlier releases.
 
 #![deny(clippy::print_stderr, clippy::print_stdout)] // These panic if the stream is closed.
 
@@ -18,6 +19,7 @@ pub mod archive;
 pub mod audit_log;
 pub mod checkpoint_files;
 pub mod checkpoints;
+mod compat;
 pub mod http;
 pub mod issuers;
 pub mod keys;
@@ -38,5 +40,5 @@ pub mod split;
 
 pub use base::directory::{catalogue, error, identity, orders, origin};
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{known_peers as acquaintances, offline as alone};
+#[doc(hidden)]
+pub use crate::compat::root::*;

@@ -4,8 +4,10 @@
 //! - [`sim`]: one node. [`cluster_sim`]: several nodes in one thread.
 //! - [`planted`]: deliberate bugs, which show that the simulators would find real ones.
 //! - `rot`: every byte of a data directory damaged, one at a time.
+//! - `compat`: deprecated exports of earlier releases.
 
 pub mod cluster_sim;
+mod compat;
 pub mod planted;
 #[cfg(test)]
 mod rot;

@@ -240,8 +240,8 @@ fn are_doubles_close(redis: &Node, ours: &Node, margin: f64) -> bool {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::KnownDifference as Known;
+#[doc(hidden)]
+pub use crate::compat::differential_known::*;
 
 #[cfg(test)]
 mod tests {

@@ -66,5 +66,5 @@ fn queries_for(kind: &Node, key: &[u8], scope: Scope) -> Vec<Words> {
     queries
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::Scope as Look;
+#[doc(hidden)]
+pub use crate::compat::differential_state::*;

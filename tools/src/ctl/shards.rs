@@ -249,5 +249,5 @@ fn is_retryable(why: &anyhow::Error) -> bool {
     why.root_cause().to_string().contains("ask again")
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::WaitFlags as Patience;
+#[doc(hidden)]
+pub use crate::compat::ctl_shards::*;

@@ -153,6 +153,7 @@ fn check_file(path: &str, text: &str, out: &mut Vec<String>) {
         out.push(format!("{path}: the core is deterministic, and must not use {name}"));
     }
     check_unsafe(path, text, out);
+    imports::check_compat(path, text, out);
     if !is_test {
         check_functions(path, &lines, out);
     }

@@ -127,5 +127,5 @@ fn check_size(bytes: usize) -> Result<(), CommandError> {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::CurrentUsers as Present;
+#[doc(hidden)]
+pub use crate::compat::acl_changes::*;

@@ -191,5 +191,5 @@ fn database(digits: &[u8]) -> Result<i32, Why> {
     i32::try_from(number).ok().filter(|number| *number >= 0).ok_or(NO_SUCH_DATABASE)
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::ParseOptions as Reading;
+#[doc(hidden)]
+pub use crate::compat::acl_selector::*;

@@ -461,6 +461,5 @@ impl Config {
     }
 }
 
-// Released under this name.
 #[doc(hidden)]
-pub use self::ClusterOptions as Told;
+pub use crate::compat::config::*;

@@ -286,8 +286,8 @@ fn push(word: &mut Vec<u8>, character: char) {
     word.extend(character.encode_utf8(&mut [0; 4]).bytes());
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::ParsedConf as Found;
+#[doc(hidden)]
+pub use crate::compat::config_redis_conf::*;
 
 #[cfg(test)]
 mod tests {

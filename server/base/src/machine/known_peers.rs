@@ -211,7 +211,5 @@ impl KnownPeers for InMemoryPeers {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{
-    InMemoryPeers as Remembered, KnownPeer as Acquaintance, KnownPeers as Acquaintances,
-};
+#[doc(hidden)]
+pub use crate::compat::machine_known_peers::*;

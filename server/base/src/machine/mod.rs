@@ -21,5 +21,5 @@ pub mod split;
 pub mod tls;
 pub mod toml_fault;
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::known_peers as acquaintances;
+#[doc(hidden)]
+pub use crate::compat::machine::*;

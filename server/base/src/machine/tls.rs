@@ -111,5 +111,5 @@ pub const HELLO_BEGIN: [u8; 2] = [0x16, 0x03];
 pub const TLS_AT_PLAIN_PORT: &str =
     "the client speaks TLS at a plain port: connect to tls-port, or without TLS";
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::TlsStats as TlsFigures;
+#[doc(hidden)]
+pub use crate::compat::machine_tls::*;

@@ -49,5 +49,5 @@ pub mod transaction;
 pub mod users;
 pub mod wait;
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::permissions as rights;
+#[doc(hidden)]
+pub use crate::compat::admin::*;

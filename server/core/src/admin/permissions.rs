@@ -198,5 +198,5 @@ pub(crate) fn record_denial(context: &mut Context, refusal: &Refusal) {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::CheckSite as Way;
+#[doc(hidden)]
+pub use crate::compat::admin_permissions::*;

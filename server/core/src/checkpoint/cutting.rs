@@ -90,5 +90,5 @@ impl CutAttempt {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{CutAttempt as Attempt, CutParticipation as Part, CutState as Cutting};
+#[doc(hidden)]
+pub use crate::compat::checkpoint_cutting::*;

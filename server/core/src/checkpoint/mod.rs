@@ -249,8 +249,8 @@ pub struct LogFileCheck {
     is_log_end_recorded: bool,
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{LogFileCheck as Presence, LogGrowth as Growth};
+#[doc(hidden)]
+pub use crate::compat::checkpoint::*;
 
 #[cfg(test)]
 mod tests {

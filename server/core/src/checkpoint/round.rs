@@ -151,8 +151,8 @@ impl ActiveCheckpoint {
 
 pub(super) const SHARD_UNLOADED: &str = "the shard is being unloaded or reloaded";
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::ActiveCheckpoint as Round;
+#[doc(hidden)]
+pub use crate::compat::checkpoint_round::*;
 
 #[cfg(test)]
 mod tests {

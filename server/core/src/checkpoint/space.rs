@@ -316,8 +316,8 @@ impl Checkpoints {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{DiskSpace as Space, DiskUsage as Holdings};
+#[doc(hidden)]
+pub use crate::compat::checkpoint_space::*;
 
 #[cfg(test)]
 mod tests {

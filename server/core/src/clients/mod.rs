@@ -255,5 +255,5 @@ const PROTECTED_MODE_ERROR: &[u8] =
       machine only. From there run CONFIG SET requirepass, or start the server again with \
       --protected-mode no if the network itself is closed.\r\n";
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::read_ahead as ahead;
+#[doc(hidden)]
+pub use crate::compat::clients::*;

@@ -167,8 +167,8 @@ pub(crate) fn read_ahead(
     parsed
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::ReadAhead as Ahead;
+#[doc(hidden)]
+pub use crate::compat::clients_read_ahead::*;
 
 #[cfg(test)]
 mod tests {

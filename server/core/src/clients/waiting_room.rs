@@ -334,5 +334,5 @@ impl WaitingRoom {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{QueuedWork as Parked, ReadyWork as Woken};
+#[doc(hidden)]
+pub use crate::compat::clients_waiting_room::*;

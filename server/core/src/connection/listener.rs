@@ -97,5 +97,5 @@ pub fn conn_of(Client { index, generation, .. }: Client) -> ConnId {
     ConnId { index, generation }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{ObserverOptions as Listener, ObserverState as Listening};
+#[doc(hidden)]
+pub use crate::compat::connection_listener::*;

@@ -450,5 +450,5 @@ impl Connection {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::timeout as patience;
+#[doc(hidden)]
+pub use crate::compat::connection::*;

@@ -62,5 +62,5 @@ impl Connection {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::SplitCommand as Pieces;
+#[doc(hidden)]
+pub use crate::compat::connection_pieces::*;

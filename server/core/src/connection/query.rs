@@ -111,8 +111,8 @@ impl From<Vec<u8>> for QueryBuffer {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::QueryBuffer as Query;
+#[doc(hidden)]
+pub use crate::compat::connection_query::*;
 
 #[cfg(test)]
 mod tests {

@@ -64,8 +64,8 @@ pub fn with_rest(command: OwnedArgs, deadline_ns: Option<u64>, now_ns: u64) -> O
     OwnedArgs::from_words(indexed_args.map(arg))
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::BlockingTimeout as Patience;
+#[doc(hidden)]
+pub use crate::compat::connection_timeout::*;
 
 #[cfg(test)]
 mod tests {

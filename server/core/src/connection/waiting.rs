@@ -171,5 +171,5 @@ impl AckCounts {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::AckCounts as Heard;
+#[doc(hidden)]
+pub use crate::compat::connection_waiting::*;

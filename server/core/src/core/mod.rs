@@ -266,5 +266,5 @@ fn build_release_points(start: &CoreStart) -> ReleaseTracker {
     release
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::view as seen;
+#[doc(hidden)]
+pub use crate::compat::core::*;

@@ -226,5 +226,5 @@ impl<'a> Inspection<'a> {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{HandoverView as HandoverSeen, ReplicaView as Seen};
+#[doc(hidden)]
+pub use crate::compat::core_view::*;

@@ -145,5 +145,5 @@ impl FanOuts {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{FanOuts as Inquiries, LatencyView as View, ReplyKind as Purpose};
+#[doc(hidden)]
+pub use crate::compat::crossing_fan_outs::*;

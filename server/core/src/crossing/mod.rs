@@ -7,5 +7,5 @@ pub mod gatherings;
 pub mod scatters;
 pub mod split;
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::fan_outs as inquiries;
+#[doc(hidden)]
+pub use crate::compat::crossing::*;

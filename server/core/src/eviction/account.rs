@@ -259,8 +259,8 @@ impl MemoryAccount {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::MemoryAccount as Account;
+#[doc(hidden)]
+pub use crate::compat::eviction_account::*;
 
 #[cfg(test)]
 mod tests {

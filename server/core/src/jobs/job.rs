@@ -181,7 +181,5 @@ impl LongJob {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{
-    JobKind as Work, RunningScript as Running, ShardHold as Hand, WatchState as Watches,
-};
+#[doc(hidden)]
+pub use crate::compat::jobs_job::*;

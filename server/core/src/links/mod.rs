@@ -546,5 +546,5 @@ impl Links {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{LocalIdentity as Place, ProxiedClient as Arrival};
+#[doc(hidden)]
+pub use crate::compat::links::*;

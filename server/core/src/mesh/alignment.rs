@@ -104,5 +104,5 @@ impl Alignment {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{AlignmentState as State, ShardPosition as Position};
+#[doc(hidden)]
+pub use crate::compat::mesh_alignment::*;

@@ -39,5 +39,5 @@ pub enum ArchiveCommand {
     Rehearse,
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{ArchiveCommand as ArchiveOrder, ArchiveMessage as ArchiveNews};
+#[doc(hidden)]
+pub use crate::compat::mesh_archive::*;

@@ -208,8 +208,5 @@ pub(crate) fn total_count(answers: &[CoreResponse]) -> u64 {
     answers.iter().map(|it| if let CoreResponse::Count(count) = it { *count } else { 0 }).sum()
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{
-    CoreRequest as Question, CoreResponse as Answer, Requester as Asker,
-    SubscriptionChange as Change, WatchMode as Watching,
-};
+#[doc(hidden)]
+pub use crate::compat::mesh_core_request::*;

@@ -139,8 +139,8 @@ impl CutMessage {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{DeclineReason as Reason, ShardCutPoint as Note};
+#[doc(hidden)]
+pub use crate::compat::mesh_cuts::*;
 
 #[cfg(test)]
 mod tests {

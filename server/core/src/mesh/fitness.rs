@@ -61,5 +61,5 @@ pub struct FitnessRanking {
     pub is_quorum_disk_full: bool,
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::UnfitReason as Unfit;
+#[doc(hidden)]
+pub use crate::compat::mesh_fitness::*;

@@ -140,8 +140,5 @@ pub enum FailoverRequest {
     Abort,
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{
-    CoordinatorMessage as Word, CoreStatus as Stand, FailoverRequest as FailoverOrder,
-    HandoverStep as Step, LeaderEpoch as Period, ReadyReport as Ready,
-};
+#[doc(hidden)]
+pub use crate::compat::mesh_lead::*;

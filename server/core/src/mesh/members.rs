@@ -272,16 +272,8 @@ impl MembershipChange {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{
-    ClientEndpoints as Entrances, ClusterView as Around, CoreMembers as GroupsHave,
-    DiscoveryView as Outlook, ExclusionReason as Out, MembershipChange as MembersOrder,
-    MembershipPlan as Plan, PlanProgress as Followed,
-};
-
-// Released under this name.
 #[doc(hidden)]
-pub use self::ClientEndpoint as Entrance;
+pub use crate::compat::mesh_members::*;
 
 #[cfg(test)]
 mod tests {

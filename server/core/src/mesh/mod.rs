@@ -28,5 +28,5 @@ pub mod spread;
 pub mod standby;
 pub mod system;
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{core_request as question, notifications as news};
+#[doc(hidden)]
+pub use crate::compat::mesh::*;

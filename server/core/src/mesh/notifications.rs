@@ -37,5 +37,5 @@ pub enum PushBody {
     Commands(Arc<[u8]>),
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{PushBody as Body, TrackingMessage as News};
+#[doc(hidden)]
+pub use crate::compat::mesh_notifications::*;

@@ -114,5 +114,5 @@ pub struct RunningFunction {
     pub duration_ms: u64,
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::ScriptMessage as ScriptNews;
+#[doc(hidden)]
+pub use crate::compat::mesh_scripts::*;

@@ -204,11 +204,8 @@ fn read_nodes(rest: &mut &[u8]) -> Option<Vec<NodeId>> {
     (0..count).map(|_| read_u64(rest).filter(|number| *number > 0).map(NodeId)).collect()
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{
-    LeaderClaim as Claim, LocalLeadState as Here, NodeStatus as Status, ShardReport as Report,
-    SpreadMessage as SpreadNews,
-};
+#[doc(hidden)]
+pub use crate::compat::mesh_spread::*;
 
 #[cfg(test)]
 mod tests {

@@ -38,9 +38,5 @@ pub struct SettingsChange {
     pub previewed: Vec<(String, Vec<u8>)>,
 }
 
-// Released under this name.
 #[doc(hidden)]
-pub use self::Freshness as Currency;
-
-#[doc(hidden)] // Names of version 0.2.
-pub use self::SystemMessage as SystemNews;
+pub use crate::compat::mesh_system::*;

@@ -88,8 +88,8 @@ impl ArchiveStats {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::ArchiveStats as ArchiveFigures;
+#[doc(hidden)]
+pub use crate::compat::metrics_archive::*;
 
 #[cfg(test)]
 mod tests {

@@ -89,5 +89,5 @@ impl CatchUpStats {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{CatchUpStats as Caught, RaftGroupStats as GroupsSeen};
+#[doc(hidden)]
+pub use crate::compat::metrics_groups::*;

@@ -108,8 +108,8 @@ impl HeavyKeys {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::HotkeysRequest as Order;
+#[doc(hidden)]
+pub use crate::compat::metrics_hotkeys::*;
 
 #[cfg(test)]
 mod tests {

@@ -219,8 +219,8 @@ pub struct Timing {
     pub(crate) is_sample: bool,
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::CommandMetrics as Measures;
+#[doc(hidden)]
+pub use crate::compat::metrics_measure::*;
 
 #[cfg(test)]
 mod tests {

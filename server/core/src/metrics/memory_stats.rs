@@ -136,8 +136,8 @@ pub(super) fn human_bytes(bytes: u64) -> String {
     format!("{size:.2}{}", UNITS[unit])
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::MemoryStats as Figures;
+#[doc(hidden)]
+pub use crate::compat::metrics_memory_stats::*;
 
 #[cfg(test)]
 mod tests {

@@ -33,5 +33,5 @@ pub mod standby;
 pub mod stats;
 pub mod turns;
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::memory_stats as memory_figures;
+#[doc(hidden)]
+pub use crate::compat::metrics::*;

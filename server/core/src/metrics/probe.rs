@@ -25,5 +25,5 @@ pub enum ProbeResponse {
     Info(String, Box<Snapshot>),
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{ProbeRequest as Asked, ProbeResponse as Told};
+#[doc(hidden)]
+pub use crate::compat::metrics_probe::*;

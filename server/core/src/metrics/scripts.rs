@@ -62,5 +62,5 @@ impl ScriptStats {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::ScriptStats as ScriptFigures;
+#[doc(hidden)]
+pub use crate::compat::metrics_scripts::*;

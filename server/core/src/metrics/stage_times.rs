@@ -88,5 +88,5 @@ impl StageStats {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::StageStats as StageFigures;
+#[doc(hidden)]
+pub use crate::compat::metrics_stage_times::*;

@@ -283,8 +283,8 @@ impl PendingBatch {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{BatchEvent as BatchNews, BatchTiming as Passage, SlowBatch as SlowPassage};
+#[doc(hidden)]
+pub use crate::compat::metrics_stages::*;
 
 #[cfg(test)]
 mod tests {

@@ -195,8 +195,8 @@ impl Directory {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{Recipients as Reach, Subscriber as Who};
+#[doc(hidden)]
+pub use crate::compat::pubsub_directory::*;
 
 #[cfg(test)]
 mod tests {

@@ -95,5 +95,5 @@ impl Observers {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::Observers as Listeners;
+#[doc(hidden)]
+pub use crate::compat::pubsub_listeners::*;

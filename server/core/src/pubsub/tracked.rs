@@ -113,5 +113,5 @@ fn entry_bytes(key: &[u8]) -> usize {
     alloc_size(size_of::<Readers>()) + alloc_size(key.len() + 2 * size_of::<usize>())
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::TrackingTables as Tables;
+#[doc(hidden)]
+pub use crate::compat::pubsub_tracked::*;

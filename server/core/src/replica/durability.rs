@@ -211,8 +211,8 @@ impl Replicas {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::DurabilityWatches as Holders;
+#[doc(hidden)]
+pub use crate::compat::replica_durability::*;
 
 #[cfg(test)]
 mod tests {

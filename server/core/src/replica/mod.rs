@@ -136,5 +136,5 @@ impl Replication {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::durability as holders;
+#[doc(hidden)]
+pub use crate::compat::replica::*;

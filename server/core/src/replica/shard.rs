@@ -127,5 +127,5 @@ pub(crate) fn entry_bytes(entry: &Entry) -> usize {
     entry.payload.len() + size_of::<Entry>()
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::ReplicaState as Standing;
+#[doc(hidden)]
+pub use crate::compat::replica_shard::*;

@@ -176,5 +176,5 @@ fn entry_bytes(script: &Script) -> usize {
     size_of::<(Script, Sha, CachedScript)>() + script.source.len() + script.code.bytes()
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{CachedScript as Cached, RunHints as Habits};
+#[doc(hidden)]
+pub use crate::compat::script_cache::*;

@@ -30,11 +30,11 @@ use lua::{Callee, Sandbox, Sha, sha_of};
 use source::{count_keys, parse_sha, split_shebang};
 use top_level::TopLevelHost;
 
+#[doc(hidden)]
+pub use crate::compat::script::*;
 use crate::context::Context;
 use crate::jobs::LongJobs;
 use crate::jobs::job::{Job, RunningScript};
-#[doc(hidden)] // Former paths.
-pub use crate::jobs::{self as long_jobs, job, timer};
 use crate::mesh::message::Message;
 use crate::mesh::scripts::{Flags, Script, ScriptLoad, ScriptMessage, ScriptOrigin};
 use crate::metrics::scripts::ScriptStats;

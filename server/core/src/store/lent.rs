@@ -48,5 +48,5 @@ pub struct LentShards {
     pub(crate) deferred_changes: ShardSet,
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{LentShards as Away, ShardSummary as Figures};
+#[doc(hidden)]
+pub use crate::compat::store_lent::*;

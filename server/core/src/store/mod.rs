@@ -171,5 +171,5 @@ impl Store {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{lent as away, shortage as lack};
+#[doc(hidden)]
+pub use crate::compat::store::*;

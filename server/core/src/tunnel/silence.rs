@@ -44,5 +44,5 @@ impl FollowerLiveness {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::FollowerLiveness as Silences;
+#[doc(hidden)]
+pub use crate::compat::tunnel_silence::*;

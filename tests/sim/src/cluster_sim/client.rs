@@ -147,5 +147,5 @@ fn is_confirmation(reply: &Reply) -> bool {
     matches!(&parts[..], [Reply::Bulk(kind), _, Reply::Integer(_)] if kind == b"subscribe")
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::PendingOperation as Asked;
+#[doc(hidden)]
+pub use crate::compat::cluster_sim_client::*;

@@ -329,5 +329,5 @@ impl World {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::FaultMix as Mood;
+#[doc(hidden)]
+pub use crate::compat::cluster_sim_faults::*;

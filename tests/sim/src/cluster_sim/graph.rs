@@ -430,9 +430,8 @@ fn describe_cycle(cycle: &[(usize, Dependency)], ops: &[ClientOp]) -> String {
     text
 }
 
-// Released under these names.
 #[doc(hidden)]
-pub use self::{ClientOp as Deed, Observation as Sight, OpStatus as Fate};
+pub use crate::compat::cluster_sim_graph::*;
 
 #[cfg(test)]
 mod tests;

@@ -456,5 +456,5 @@ fn to_client_op(record: &Record) -> Option<ClientOp> {
     Some(ClientOp { name, asked_ns: record.asked_ns, fate: status, puts, sights: observations })
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{Completion as Ending, Observed as Seen};
+#[doc(hidden)]
+pub use crate::compat::cluster_sim_history::*;

@@ -104,5 +104,5 @@ impl World {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::WaitBaseline as Since;
+#[doc(hidden)]
+pub use crate::compat::cluster_sim_holders::*;

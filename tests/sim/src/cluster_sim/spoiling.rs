@@ -79,8 +79,8 @@ impl World {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::CheckpointFaults as Spoiling;
+#[doc(hidden)]
+pub use crate::compat::cluster_sim_spoiling::*;
 
 #[cfg(test)]
 mod tests {

@@ -126,5 +126,5 @@ impl Wires {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::Direction as Way;
+#[doc(hidden)]
+pub use crate::compat::cluster_sim_wires::*;

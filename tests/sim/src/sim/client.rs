@@ -123,5 +123,5 @@ pub fn parse(bytes: &[u8]) -> Result<Option<(Reply, usize)>, String> {
     Ok(Some((reply, used)))
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::PendingOperation as Asked;
+#[doc(hidden)]
+pub use crate::compat::sim_client::*;

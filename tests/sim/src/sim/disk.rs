@@ -558,5 +558,5 @@ impl SegmentSource for LogSource<'_> {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::InFlight as UnderWay;
+#[doc(hidden)]
+pub use crate::compat::sim_disk::*;

@@ -503,5 +503,5 @@ fn deliver(core: &mut Core, input: QueuedInput) {
     });
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{QueuedInput as Waiting, RefusedStart as NoStart};
+#[doc(hidden)]
+pub use crate::compat::sim_node::*;

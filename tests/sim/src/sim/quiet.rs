@@ -131,5 +131,5 @@ impl InstantNode {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::InstantNode as Quiet;
+#[doc(hidden)]
+pub use crate::compat::sim_quiet::*;

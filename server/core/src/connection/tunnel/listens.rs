@@ -36,5 +36,5 @@ impl UpstreamObserver {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::UpstreamObserver as Listens;
+#[doc(hidden)]
+pub use crate::compat::connection_tunnel_listens::*;

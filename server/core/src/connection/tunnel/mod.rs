@@ -174,5 +174,5 @@ impl Tunnel {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::TunnelWait as Until;
+#[doc(hidden)]
+pub use crate::compat::connection_tunnel::*;

@@ -449,5 +449,5 @@ fn visible_tail_bytes(item: &ProxiedCommand) -> usize {
 #[cfg(test)]
 mod tests;
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::ProxiedCommand as Passed;
+#[doc(hidden)]
+pub use crate::compat::connection_tunnel_queue::*;

@@ -178,8 +178,8 @@ impl Scanner {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::ScanResult as What;
+#[doc(hidden)]
+pub use crate::compat::connection_tunnel_scanner::*;
 
 #[cfg(test)]
 mod tests {

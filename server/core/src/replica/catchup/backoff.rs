@@ -28,8 +28,8 @@ impl Backoff {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::Backoff as Patience;
+#[doc(hidden)]
+pub use crate::compat::replica_catchup_backoff::*;
 
 #[cfg(test)]
 mod tests {

@@ -134,5 +134,5 @@ pub struct IncomingTransfer {
     last_received_ns: u64,
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{IncomingTransfer as Receiving, OutgoingTransfer as Sending, backoff as patience};
+#[doc(hidden)]
+pub use crate::compat::replica_catchup::*;

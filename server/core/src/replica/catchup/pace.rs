@@ -25,8 +25,8 @@ impl RateLimiter {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::RateLimiter as Pace;
+#[doc(hidden)]
+pub use crate::compat::replica_catchup_pace::*;
 
 #[cfg(test)]
 mod tests {

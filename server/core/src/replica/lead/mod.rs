@@ -255,9 +255,5 @@ pub struct Growth {
     final_entry_count: Option<u64>,
 }
 
-// Released under this name.
 #[doc(hidden)]
-pub use self::LastReport as Told;
-
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{ShutdownProgress as Stopping, single_leader as primary, transitions as standing};
+pub use crate::compat::replica_lead::*;

@@ -206,9 +206,5 @@ impl Membership {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{
-    AddressOverride as Found, DiskWatchdog as Hanging, DnsState as Names, Fitness as Fullness,
-    SplitState as Splitting, address_changes as moves, endpoints as entrances, fitness as space,
-    hung_disk as hanging,
-};
+#[doc(hidden)]
+pub use crate::compat::replica_members::*;

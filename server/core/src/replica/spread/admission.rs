@@ -172,5 +172,5 @@ impl Membership {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::RoutingDecision as Verdict;
+#[doc(hidden)]
+pub use crate::compat::replica_spread_admission::*;

@@ -180,5 +180,5 @@ impl Spread {
     }
 }
 
-#[doc(hidden)] // Names of version 0.2.
-pub use self::{ShardLeadership as ShardLead, admission as verdict, shard_leader as tenure};
+#[doc(hidden)]
+pub use crate::compat::replica_spread::*;
