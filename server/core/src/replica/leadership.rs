@@ -8,7 +8,7 @@
 use replication::fault::{Fault, is_injected};
 use replication::group::NodeId;
 
-use super::lead::{Coordinator, Serving, Told};
+use super::lead::{Coordinator, LastReport, Serving};
 use crate::context::Context;
 use crate::mesh::lead::{Lead, LeaderEpoch};
 
@@ -55,7 +55,7 @@ pub struct Leadership {
     /// All cores hold their leases until then, according to the coordinator.
     pub(super) others_leased_until_ns: u64,
     /// This core's last report to the coordinator.
-    pub(super) last_report: Told,
+    pub(super) last_report: LastReport,
     pub(super) coordinator: Coordinator,
 }
 
