@@ -20,7 +20,7 @@ use super::nearest::nearest;
 use super::redis_conf::{self, is_redis_conf};
 use super::redis_flags::{self, Words};
 use super::settings::{self, PASSWORD, Setting, TOPICS};
-use super::{Config, Durability, Told, rewrite};
+use super::{ClusterOptions, Config, Durability, rewrite};
 use crate::limits::CORES_MAX;
 use crate::limits::MEMBER_ENTRY;
 use crate::machine::toml_fault::toml_fault;
@@ -316,7 +316,7 @@ fn check(config: &Config) -> Result<(), ConfigError> {
 impl Config {
     /// Combines the cluster options from the file, environment and flags.
     fn merge_cluster_options(&mut self) -> Result<(), String> {
-        let Told { token, join, advertise, nodes, node, overrides } =
+        let ClusterOptions { token, join, advertise, nodes, node, overrides } =
             std::mem::take(&mut self.told);
         self.told.overrides = overrides;
         let token = token.as_deref();
