@@ -172,6 +172,12 @@ fn queries_match_and_rank() {
         ("big ~dogs", "LIMIT 0 1", "2"),
         ("-big dogs", "", ""),
         ("-big dogs", "DIALECT 1", "134"),
+        ("@g:{red} dogs|cat", "DIALECT 1", "2"),
+        ("@g:{red} dogs|covid", "DIALECT 2 SORTBY n", "24"),
+        ("dogs|covid @g:{red}", "DIALECT 1", "2"),
+        ("@n:[10 10] @g:{red}|@n:[-2 -2]", "DIALECT 1", ""),
+        ("big dogs | covid 19", "DIALECT 1 SORTBY n", "24"),
+        ("do* big|covid", "DIALECT 1", "2"),
         ("@g:{dark\\-blue}", "", "1"),
         ("@g:{ RED | \"\" }", "", "123"),
         ("@g:{*blu*}", "", "1"),
@@ -210,7 +216,7 @@ fn bad_queries_name_their_cause() {
         ("@t:{x}", "", "Expected a TAG"),
         ("@n:[nan 1]", "", "Invalid numeric"),
         (&"(".repeat(9000), "", "nested"),
-        (&"x y|".repeat(999), "DIALECT 1", "nested"),
+        (&"-x|".repeat(999), "DIALECT 1", "nested"),
         (&"x ".repeat(9000), "", "clauses"),
         ("*", "LIMIT 0 9999999", "exceeds"),
         ("*", "HIGHLIGHT", "HIGHLIGHT is not"),
@@ -312,6 +318,29 @@ fn random_queries_equal_a_scan_through_updates_and_compaction() {
         }
     }
     assert!(shard.index.segments.len() < 12);
+}
+
+/// Applications put a tenant's filter before whatever a user has typed.
+#[test]
+fn in_dialect_1_a_leading_filter_holds_for_any_clauses_after_it() {
+    let (mut shard, mut rng) = (Shard::new("t TEXT g TAG n NUMERIC tenant TAG"), Rng(6));
+    for key in 0..200 {
+        let [a, b, g, n] = [9; 4].map(|it| rng.below(it));
+        shard.set(key, hash(&format!("t=w{a} w{b};g={g};n={n};tenant={}", key % 2)));
+    }
+    let mut match_count = 0;
+    for _ in 0..500 {
+        let mut query = "@tenant:{0}".to_string();
+        for at in 0..=rng.below(4) {
+            query += if at > 0 && rng.below(2) == 0 { "|" } else { " " };
+            query += ["", "", "", "~", "@t:"][rng.below(5)];
+            query += &random_query(&mut rng, 1).0;
+        }
+        let (_, keys) = shard.search(&query, "DIALECT 1 LIMIT 0 200", &[]).unwrap();
+        assert!(keys.iter().all(|key| key.parse::<u8>().unwrap() % 2 == 0), "{query}");
+        match_count += keys.len();
+    }
+    assert!(match_count > 1000, "{match_count}");
 }
 
 #[test]

@@ -55,27 +55,49 @@ impl Query {
 }
 
 impl<'a> Parser<'a> {
-    /// In dialect 1, `|` binds its right side tighter than a blank does. `is_text` ends the
-    /// expression before the next field name.
+    /// `is_text` ends the expression before the next field name.
     fn expression(&mut self, fields: u128, is_text: bool) -> Result<Option<Node>> {
-        let (mut alternatives, mut current, depth) = (None, None, self.depth);
-        while !(matches!(self.peek(), None | Some(b')' | b'=')) || is_text && self.is_at_field()) {
-            let is_union = self.accept("|");
-            let next = self.clause(fields)?;
-            current = match is_union {
-                false => join(current, next, Node::and),
-                true if self.options.dialect == 1 => {
-                    self.depth += 2 * usize::from(matches!(current, Some(Node::And(_))));
-                    join(current, next, Node::or)
-                }
-                true => {
-                    alternatives = join(alternatives, current, Node::or);
-                    next
-                }
-            };
+        if self.options.dialect == 1 {
+            return self.expression_of_dialect_1(fields, is_text);
         }
-        self.depth = depth;
+        let (mut alternatives, mut current) = (None, None);
+        while !self.is_at_end(is_text) {
+            if self.accept("|") {
+                alternatives = join(alternatives, current.take(), Node::or);
+            }
+            current = join(current, self.clause(fields)?, Node::and);
+        }
         Ok(join(alternatives, current, Node::or))
+    }
+
+    /// Adjacent plain words bind tightest, then `|`, then the blank between other clauses.
+    /// So `@tenant:{x} a b|c` is `@tenant:{x} ((a b)|c)`.
+    fn expression_of_dialect_1(&mut self, fields: u128, is_text: bool) -> Result<Option<Node>> {
+        let mut all = None;
+        while !self.is_at_end(is_text) {
+            self.accept("|");
+            let mut operands = self.words_or_clause(fields)?;
+            if !self.is_at_end(is_text) && self.peek() == Some(b'|') {
+                let mut any = operands.drain(..).reduce(Node::and);
+                while !self.is_at_end(is_text) && self.accept("|") {
+                    let next = self.words_or_clause(fields)?.into_iter().reduce(Node::and);
+                    any = join(any, next, Node::or);
+                }
+                operands.extend(any);
+            }
+            all = all.into_iter().chain(operands).reduce(Node::and);
+        }
+        Ok(all)
+    }
+
+    /// Adjacent plain words, or one clause of another kind.
+    fn words_or_clause(&mut self, fields: u128) -> Result<Vec<Node>> {
+        let is_word = self.is_at_plain_word();
+        let mut nodes = Vec::from_iter(self.clause(fields)?);
+        while is_word && self.is_at_plain_word() {
+            nodes.extend(self.clause(fields)?);
+        }
+        Ok(nodes)
     }
 
     /// The operand of `-`, `~` or a text field. In dialect 1 it extends over all following text.
@@ -339,6 +361,25 @@ impl<'a> Parser<'a> {
     fn is_at_quotation(&self) -> bool {
         let before = self.text[..self.text.len() - self.rest.len()].last();
         !before.is_some_and(|byte| is_word_byte(*byte)) && self.rest[1..].contains(&b'\'')
+    }
+
+    fn is_at_end(&mut self, is_text: bool) -> bool {
+        matches!(self.peek(), None | Some(b')' | b'=')) || is_text && self.is_at_field()
+    }
+
+    /// Whether a word or a parameter comes next, and is no pattern or function.
+    fn is_at_plain_word(&mut self) -> bool {
+        self.peek();
+        let start = self.rest;
+        self.accept("$");
+        let word = self.take_while(is_word_byte);
+        let is_plain = match std::mem::replace(&mut self.rest, start).first() {
+            Some(b'*') => false,
+            Some(b'\'') => word != b"w",
+            Some(b'(') => !word.eq_ignore_ascii_case(b"ismissing"),
+            _ => true,
+        };
+        is_plain && !word.is_empty()
     }
 
     fn is_at_field(&self) -> bool {
