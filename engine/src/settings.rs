@@ -36,7 +36,7 @@ pub struct Settings {
 /// Whether the process has enough free memory to grow and copy a buffer of this size.
 pub type CanSpare = fn(usize) -> bool;
 
-pub const NO_MEMORY: &str = "OOM not enough memory for this operation, which has changed nothing";
+pub const NO_MEMORY: &str = search::meter::NO_MEMORY;
 
 impl Settings {
     /// Fails if a value of a size that the client chose could not be stored.

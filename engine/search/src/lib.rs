@@ -8,12 +8,14 @@
 //! - [`index`]: one shard's index. [`vector`]: distances and the approximate index.
 //! - [`query`]: the query language. [`request`]: command options. `words`: argument parsing.
 //! - [`scan`]: runs a request on one shard. [`rows`]: its result. [`aggregate`]: pipelines.
+//! - [`meter`]: the time and memory of a merge.
 //! - `hybrid`: fuses the rankings of a text query and a vector query.
 
 pub mod aggregate;
 mod hybrid;
 pub mod index;
 pub mod limits;
+pub mod meter;
 pub mod query;
 pub mod request;
 pub mod rows;

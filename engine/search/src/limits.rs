@@ -60,6 +60,13 @@ pub const ROW_BYTES_MAX: usize = 64 << 20;
 /// The rows of one query, from all shards together.
 pub const RESULT_BYTES_MAX: usize = 512 << 20;
 
+/// Free memory is checked after this much growth. A check reads files in /proc, for some 50 µs.
+pub const MEMORY_CHECK_BYTES: usize = 1 << 20;
+
+/// Even a small query stops growing unless a buffer of this size could grow. That leaves room for
+/// what the queries of all cores allocate between their checks.
+pub const HEADROOM_BYTES: usize = 16 << 20;
+
 /// Long enough for the backfill of several million documents.
 pub const TIMEOUT_MS_DEFAULT: u64 = 30_000;
 

@@ -8,6 +8,7 @@ use crate::hybrid::{COMBINED, Hybrid};
 use crate::limits::{
     CLAUSES_MAX, COLUMNS_MAX, CURSOR_IDLE_MS_MAX, RESULTS_MAX, TIMEOUT_MS_DEFAULT,
 };
+use crate::meter::Control;
 use crate::query::{Node, Options, Query};
 use crate::schema::{FieldKind, Schema};
 use crate::tokens::LANGUAGES;
@@ -33,6 +34,7 @@ pub struct Request {
     /// From dialect 3 on, a JSON path returns all its matches.
     pub(crate) returns_arrays: bool,
     pub(crate) hybrid: Option<Box<Hybrid>>,
+    pub(crate) control: Control,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,6 +123,7 @@ impl Request {
             cursor: None,
             returns_arrays: false,
             hybrid: None,
+            control: Control::default(),
         }
     }
 

@@ -266,6 +266,19 @@ fn expressions_stop_at_the_first_operand_over_the_limit() {
     );
 }
 
+#[test]
+fn a_cancelled_pipeline_stops_without_a_time_limit() {
+    let mut shard = Shard::new("n NUMERIC");
+    shard.set(1, hash(&format!("g={}", "x,".repeat(1000))));
+    let query = words("* LOAD 1 g APPLY split(@g) AS a GROUPBY 5 @a @a @a @a @a REDUCE COUNT 0");
+    let (request, partial) = shard.run(Command::Aggregate, &query, |_| ()).unwrap();
+    std::thread::scope(|scope| {
+        let merge = scope.spawn(|| Pipeline::run(&request, &partial, &mut Budget(1 << 40)).err());
+        request.cancel();
+        assert_eq!(merge.join().unwrap().as_deref(), Some(crate::meter::CANCELLED));
+    });
+}
+
 /// Two words, a tag and a number.
 type Model = [usize; 4];
 type Test = Box<dyn Fn(&Model) -> bool>;

@@ -3,7 +3,9 @@
 
 use search::Budget;
 use search::aggregate::OVER_BUDGET;
-use search::limits::{CURSOR_IDLE_MS_MAX, RESULT_BYTES_MAX, RESULTS_MAX, TIMEOUT_MS_DEFAULT};
+use search::limits::{
+    CURSOR_IDLE_MS_MAX, MEMORY_CHECK_BYTES, RESULT_BYTES_MAX, RESULTS_MAX, TIMEOUT_MS_DEFAULT,
+};
 use search::request::{Command, Request};
 use search::rows::Partial;
 use search::scan::Cutoff;
@@ -20,6 +22,9 @@ use crate::system::{SYSTEM_SHARD, Section};
 
 /// The work that counts as one element of a large command.
 const ELEMENT_NS: usize = 100;
+
+/// A scan loads at most a quarter as many bytes in this time.
+const SLICE_NS: usize = 10_000_000;
 
 /// The kind of query, if the command reads an index on all shards.
 pub fn command_of(spec: &CommandSpec) -> Option<Command> {
@@ -39,7 +44,13 @@ pub fn deletes_documents(spec: &CommandSpec, args: Args<'_>) -> bool {
 }
 
 pub fn query(call: &mut Call<'_, '_>, command: Command) -> CommandResult {
-    let request = call.space.settings.catalog.request(command, call.space.db(), call.args)?;
+    let settings = call.space.settings;
+    let request = settings.catalog.request(command, call.space.db(), call.args)?;
+    let mut request = request.with_memory_check(settings.can_spare);
+    // Other clients wait, and a transaction does not stop when its own client leaves.
+    if request.timeout_ms > u32::MAX.into() {
+        request.timeout_ms = TIMEOUT_MS_DEFAULT;
+    }
     if request.cursor.is_some() {
         return Err(CommandError::new("WITHCURSOR is not supported in transactions and scripts"));
     }
@@ -195,14 +206,30 @@ fn scan_all(
     let (mut all, count, now_ms) = (Partial::default(), space.shards.count(), space.now_ms());
     let (mut cutoff, mut spare_bytes) = (Cutoff::default(), space.settings.backfill_spare_bytes);
     for shard in space.shards.held_mut() {
-        let result = ShardQuery::default().run(
-            (shard, count),
-            &space.settings.catalog,
-            (request, statistics, &mut cutoff),
-            now_ms,
-            (budget, &mut spare_bytes),
-        )?;
-        all.merge(result.ok_or(if budget.is_spent() { OVER_BUDGET } else { BACKFILL_OOM })?);
+        let (mut query, earlier_bytes) = (ShardQuery::default(), all.bytes());
+        all.merge(loop {
+            // Free memory is checked between slices.
+            let slice_ns = budget.0.min(SLICE_NS);
+            let (mut slice, bytes_before) = (Budget(slice_ns), query.memory_bytes());
+            let result = query.run(
+                (&mut *shard, count),
+                &space.settings.catalog,
+                (request, statistics, &mut cutoff),
+                now_ms,
+                (&mut slice, &mut spare_bytes),
+            );
+            budget.spend(slice_ns - slice.0);
+            let [before, after] = [bytes_before, query.memory_bytes()].map(|it| earlier_bytes + it);
+            if after / MEMORY_CHECK_BYTES > before / MEMORY_CHECK_BYTES {
+                request.check_memory(after)?;
+            }
+            match result? {
+                Some(partial) => break partial,
+                None if budget.is_spent() => return Err(OVER_BUDGET.into()),
+                None if !slice.is_spent() => return Err(BACKFILL_OOM.into()),
+                None => {}
+            }
+        });
         if all.bytes() > RESULT_BYTES_MAX {
             return Err(search::scan::too_large());
         }

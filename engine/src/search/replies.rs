@@ -4,10 +4,14 @@ use std::collections::BTreeSet;
 
 use search::Budget;
 use search::aggregate::{Pipeline, Record, Value};
+use search::meter::Meter;
 use search::request::{Command, Request};
 use search::rows::{Cell, Cells, Partial, Row, format_number};
 
 use crate::reply::{Protocol, Reply};
+
+/// The headers and part names around one result, in RESP3.
+const RESULT_FRAME_BYTES: usize = 64;
 
 /// The encoded records of FT.AGGREGATE, which FT.CURSOR returns in parts.
 #[derive(Debug)]
@@ -29,16 +33,17 @@ pub fn write_result(
     budget: &mut Budget,
 ) -> search::Result<Option<Cursor>> {
     match request.command {
-        Command::Search => write_page(reply, request, partial),
+        Command::Search => write_page(reply, request, partial, &mut Meter::new(request, budget))?,
         Command::Info => super::info::write(reply, &request.schema, partial),
         Command::TagValues => {
+            let set_bytes = 2 * size_of::<&[u8]>() * partial.items().count();
+            Meter::new(request, budget).reserve(set_bytes + partial.bytes())?;
             let tags: BTreeSet<_> = partial.items().collect();
             reply.set(tags.len());
             tags.into_iter().for_each(|tag| reply.bulk(tag));
         }
         Command::Hybrid => {
-            let ((total, records), names) =
-                (Pipeline::run(request, partial, budget)?, Pipeline::names(request));
+            let (total, records, names) = run_pipeline(request, partial, budget)?;
             reply.map(4);
             reply.simple("total_results");
             reply.count(total);
@@ -49,8 +54,7 @@ pub fn write_result(
             reply.double(elapsed_ns as f64 / 1e6);
         }
         Command::Aggregate => {
-            let ((total, records), names) =
-                (Pipeline::run(request, partial, budget)?, Pipeline::names(request));
+            let (total, records, names) = run_pipeline(request, partial, budget)?;
             if request.cursor.is_some() {
                 return Ok(Some(Cursor::new(reply.protocol(), &names, &records)));
             }
@@ -60,6 +64,23 @@ pub fn write_result(
         }
     }
     Ok(None)
+}
+
+/// Also returns the names of the properties, and reserves the memory of the encoded records.
+fn run_pipeline<'a>(
+    request: &'a Request,
+    partial: &'a Partial,
+    budget: &mut Budget,
+) -> search::Result<(usize, Vec<Record<'a>>, Vec<&'a str>)> {
+    let ((total, records), names) =
+        (Pipeline::run(request, partial, budget)?, Pipeline::names(request));
+    let record_bytes = |Record { values, rest }: &Record<'_>| {
+        let shown = names.iter().zip(values).filter(|(_, value)| !matches!(value, Value::Missing));
+        let shown_bytes: usize = shown.map(|(name, value)| name.len() + value.bytes()).sum();
+        RESULT_FRAME_BYTES + shown_bytes + rest.0.len()
+    };
+    Meter::new(request, budget).reserve(records.iter().map(record_bytes).sum())?;
+    Ok((total, records, names))
 }
 
 impl Cursor {
@@ -125,9 +146,20 @@ fn write_parts(reply: &mut Reply<'_>, names: &[&str], mut write: impl FnMut(&mut
     reply.raw(b"+values\r\n*0\r\n");
 }
 
-fn write_page(reply: &mut Reply<'_>, request: &Request, partial: &Partial) {
+fn write_page(
+    reply: &mut Reply<'_>,
+    request: &Request,
+    partial: &Partial,
+    meter: &mut Meter<'_>,
+) -> search::Result<()> {
+    meter.reserve(partial.items().count() * size_of::<Row<'_>>())?;
     let ((total, rows), shape) = (partial.best(request), &request.shape);
     let page = rows.iter().skip(request.offset).take(request.limit);
+    // Every row repeats the names of its fields, which the client has chosen.
+    let names_bytes: usize = request.columns.iter().map(|it| it.name.len()).sum();
+    let row_bytes =
+        |row: &Row<'_>| RESULT_FRAME_BYTES + names_bytes + row.key.len() + row.cells.0.len();
+    meter.reserve(page.clone().map(row_bytes).sum())?;
     let parts = [
         ("id", true),
         ("score", shape.has_score),
@@ -151,6 +183,7 @@ fn write_page(reply: &mut Reply<'_>, request: &Request, partial: &Partial) {
             });
         }
     });
+    Ok(())
 }
 
 fn sort_key(request: &Request, row: &Row<'_>) -> Option<Vec<u8>> {

@@ -158,3 +158,28 @@ fn phonetic_fields_match_words_that_sound_alike() {
         assert_eq!(fixture.run_flat(&format!("FT.SEARCH i {query} NOCONTENT SORTBY p")), wanted);
     }
 }
+
+#[test]
+fn a_query_that_outgrows_free_memory_is_refused_in_each_of_its_stages() {
+    let mut fixture = Fixture::new(3);
+    fixture.run("FT.CREATE i SCHEMA n NUMERIC");
+    let tags = (0..300).map(|tag| tag.to_string()).collect::<Vec<_>>().join(",");
+    fixture.run(&format!("HSET tagged n -1 g {tags}"));
+    for key in 0..3000 {
+        fixture.run(&format!("HSET k{key} n {key} long {}", "v".repeat(1000)));
+    }
+    let (absent, name) = ((0..200).map(|at| format!(" @a{at}")), "n".repeat(1000));
+    for query in [
+        "FT.SEARCH i * LIMIT 0 3000".to_string(),
+        format!("FT.SEARCH i * RETURN 3 n AS {name} LIMIT 0 3000"),
+        format!("FT.AGGREGATE i * LOAD 200{} LIMIT 0 1", absent.collect::<String>()),
+        format!("FT.AGGREGATE i * APPLY 1 AS {name}"),
+        "FT.AGGREGATE i @n<0 LOAD 1 g APPLY split(@g) AS a GROUPBY 2 @a @a LIMIT 0 1".into(),
+    ] {
+        fixture.settings.can_spare = |_| false;
+        assert!(fixture.run_flat(&query).starts_with("-OOM "), "{query}");
+        assert_eq!(fixture.run_flat("FT.SEARCH i @n<0 NOCONTENT"), ":1 tagged");
+        fixture.settings.can_spare = |_| true;
+        assert!(fixture.run_flat(&query).starts_with(':'), "{query}");
+    }
+}

@@ -12,7 +12,8 @@ use reducers::{Reducer, State};
 pub use value::Value;
 use value::compare_by;
 
-use crate::limits::{COLUMNS_MAX, RESULT_BYTES_MAX};
+use crate::limits::COLUMNS_MAX;
+use crate::meter::Meter;
 use crate::query::Parameters;
 use crate::request::{Origin, Request};
 use crate::rows::{Cells, Partial, Row};
@@ -49,6 +50,9 @@ pub struct Record<'a> {
 /// The error of a pipeline that has spent its budget.
 pub const OVER_BUDGET: &str = "Timeout limit was reached";
 
+/// A group's entry in a half-empty tree node, and its record.
+const GROUP_BYTES: usize = 4 * size_of::<Vec<u8>>() + size_of::<Record<'_>>();
+
 impl Pipeline {
     pub fn names(request: &Request) -> Vec<&str> {
         match &request.pipeline.grouped {
@@ -63,13 +67,17 @@ impl Pipeline {
         partial: &'a Partial,
         budget: &mut Budget,
     ) -> Result<(usize, Vec<Record<'a>>)> {
+        let mut meter = Meter::new(request, budget);
+        let values_bytes = request.columns.len() * size_of::<Value>();
+        let record_bytes = size_of::<Row<'_>>() + size_of::<Record<'_>>() + values_bytes;
+        meter.reserve(partial.items().count() * record_bytes + partial.bytes())?;
         let mut records = match &request.hybrid {
             Some(hybrid) => hybrid.fuse(request, partial),
             None => {
                 partial.best(request).1.into_iter().map(|row| Record::of(request, row)).collect()
             }
         };
-        let (mut total, mut meter) = (records.len(), Meter { budget, bytes: 0 });
+        let mut total = records.len();
         for step in &request.pipeline.steps {
             meter.charge(100 * records.len(), 0)?;
             step.run(&mut records, &mut meter)?;
@@ -162,24 +170,6 @@ impl Pipeline {
     }
 }
 
-/// Bounds the time of a pipeline, and the values that it creates.
-struct Meter<'a> {
-    budget: &'a mut Budget,
-    bytes: usize,
-}
-
-impl Meter<'_> {
-    fn charge(&mut self, ns: usize, bytes: usize) -> Result<()> {
-        self.budget.spend(ns + bytes);
-        self.bytes += bytes;
-        match () {
-            () if self.budget.is_spent() => Err(OVER_BUDGET.into()),
-            () if self.bytes > RESULT_BYTES_MAX => Err(crate::scan::too_large()),
-            () => Ok(()),
-        }
-    }
-}
-
 impl Step {
     fn run(&self, records: &mut Vec<Record<'_>>, meter: &mut Meter<'_>) -> Result<()> {
         match self {
@@ -193,6 +183,7 @@ impl Step {
             }
             Step::Filter(expression) => {
                 for record in std::mem::take(records) {
+                    meter.reserve(size_of::<Record<'_>>())?;
                     if expression.evaluate(&record.values, meter.budget)?.is_true() {
                         records.push(record);
                     }
@@ -201,6 +192,7 @@ impl Step {
             Step::Group(keys, reducers) => *records = group(records, keys, reducers, meter)?,
             Step::Sort(keys) => {
                 meter.charge(200 * keys.len() * records.len(), 0)?;
+                meter.reserve(size_of_val(&records[..]))?;
                 records.sort_by(|a, b| compare_by(keys, &a.values, &b.values));
             }
             Step::Limit { offset, count } => {
@@ -244,6 +236,7 @@ fn group(
             let states = groups.entry(key.collect()).or_default();
             let new = if states.is_empty() { reducers.len() + keys.len() } else { 0 };
             meter.charge(200, new * size_of::<State<'_>>())?;
+            meter.reserve(new.min(1) * GROUP_BYTES)?;
             states.resize_with(reducers.len(), State::default);
             for (reducer, state) in reducers.iter().zip(states) {
                 meter.charge(50, reducer.add(state, values) * size_of::<&Value>())?;

@@ -71,7 +71,8 @@ impl Value {
         }
     }
 
-    pub(super) fn bytes(&self) -> usize {
+    /// The memory that the value takes.
+    pub fn bytes(&self) -> usize {
         size_of::<Value>()
             + match self {
                 Value::Text(text) => text.len(),

@@ -52,6 +52,8 @@ pub(crate) struct Searches {
     pub next_tick_ns: u64,
     /// The shard that gets the budget first.
     pub first_shard: usize,
+    /// The growth of all tasks since free memory was last checked.
+    pub unchecked_bytes: usize,
 }
 
 /// A command of this core's client.

@@ -12,6 +12,7 @@ use engine::number::parse_i64;
 use replication::fault::{Fault, is_injected};
 use search::aggregate::OVER_BUDGET;
 use search::limits::RESULT_BYTES_MAX;
+use search::meter::CANCELLED;
 use search::request::Command;
 use search::rows::Partial;
 
@@ -31,7 +32,6 @@ const CANCELS_PER_TICK_MAX: usize = 16;
 
 /// A client that has closed its side may still read, so its query may run for this long.
 const HALF_CLOSED_NS: u64 = 1_000_000_000;
-const CANCELLED: &str = "The query was cancelled: its client has closed the connection";
 
 #[inline(never)]
 pub(crate) fn start(
@@ -49,7 +49,7 @@ pub(crate) fn start(
         false => Err(CommandError::from_text(too_many_queries_error())),
     };
     let request = match request {
-        Ok(request) => Arc::new(request),
+        Ok(request) => Arc::new(request.with_memory_check(core.context.settings.can_spare)),
         Err(error) => {
             return core.execute_server_command(connection, spec, args, |_, client| {
                 client.reply(|it| it.error(error.0))
@@ -154,10 +154,6 @@ pub fn on_result(core: &mut Core, id: u64, result: Result<Partial, Failure>) {
     if *pending_shards > 0 {
         return;
     }
-    // An aggregation's decoded records take several times the memory of the encoded rows.
-    if let Err(error) = core.context.settings.check_growth(0, 6 * bytes) {
-        return finish(core, id, Err(String::from_utf8_lossy(&error.0).into()));
-    }
     let (request, partial) = (query.request.clone(), std::mem::take(partial));
     if request.needs_statistics() && query.statistics.is_empty() {
         let query = Query { statistics: partial.counts, ..Query::clone(query) };
@@ -221,6 +217,8 @@ pub fn finish(core: &mut Core, id: u64, result: Result<Vec<u8>, Failure>) {
     else {
         return;
     };
+    // Its merge may still be running on a thread.
+    query.iter().for_each(|query| query.request.cancel());
     let origin = core.context.id;
     for to in core.context.cores_with_shards().into_iter().filter(|_| pending_shards > 0) {
         core.searches.send(&mut core.context, to, SearchMessage::Cancel { origin, id });

@@ -155,7 +155,7 @@ fn decode_query(context: &Context, mut cells: Cells<'_>) -> Option<Query> {
         .request(command_of(find_command(command.as_args()).ok()?)?, 0, command.as_args())
         .ok()?;
     (request.schema.id.to_le_bytes() == index).then(|| Query {
-        request: Arc::new(request),
+        request: Arc::new(request.with_memory_check(context.settings.can_spare)),
         command: Arc::new(command),
         statistics,
         epoch: LeaderEpoch::SPREAD,

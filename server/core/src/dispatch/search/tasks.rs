@@ -10,6 +10,7 @@ use std::sync::Arc;
 use engine::search::{BACKFILL_OOM, ShardQuery};
 use replication::fault::{Fault, is_injected};
 use search::Budget;
+use search::limits::MEMORY_CHECK_BYTES;
 use search::rows::Partial;
 use search::scan::Cutoff;
 
@@ -129,7 +130,7 @@ impl Task {
 
     fn scan_slice(
         &mut self,
-        Core { context, store, memory, .. }: &mut Core,
+        Core { context, store, memory, searches, .. }: &mut Core,
         budget: &mut Budget,
     ) -> Result<(), Failure> {
         let (is_available, shard_count, settings) =
@@ -157,8 +158,14 @@ impl Task {
         }
         self.held_result = result.map(|partial| (partial, shard.observed()));
         budget.spend(2000);
-        settings
-            .check_growth(bytes_before, self.scan.memory_bytes())
-            .map_err(|error| String::from_utf8_lossy(&error.0).into())
+        // Many small queries together can take as much as a large one. After a refusal the count
+        // stays due, so that every growing query is checked until memory is free again.
+        let bytes = self.held_result.as_ref().map_or(self.scan.memory_bytes(), |it| it.0.bytes());
+        searches.unchecked_bytes += bytes.saturating_sub(bytes_before);
+        if searches.unchecked_bytes >= MEMORY_CHECK_BYTES && bytes > bytes_before {
+            self.query.request.check_memory(bytes)?;
+            searches.unchecked_bytes = 0;
+        }
+        Ok(())
     }
 }
