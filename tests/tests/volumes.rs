@@ -120,6 +120,30 @@ fn fill(client: &mut Client) -> u64 {
     first
 }
 
+#[test]
+#[ignore = "needs root"]
+fn one_list_on_one_of_16_cores_may_fill_a_third_of_the_volume() {
+    let volume = Volume::mount(Kind::Tmpfs, 600).unwrap();
+    let flags = [&CHOSEN[..], &["--cores", "16"]].concat();
+    let server = Server::start(&volume.mounted.join("data"), &flags).unwrap();
+    let mut client = server.client().unwrap();
+    for length in 1..=5000 {
+        let element: String = (0..40).map(|part| value(length, part)).collect();
+        let began = Instant::now();
+        loop {
+            client.send_raw(&encode(&["RPUSH", "list", &element])).unwrap();
+            match client.read().unwrap() {
+                Value::Integer(found) => break assert_eq!(found as u64, length),
+                reply => assert!(began.elapsed() < SERVICE_MAX, "element {length}: {reply:?}"),
+            }
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+    // The other cores have room too.
+    set_all(&mut client, 0, 1000, 1);
+    server.stop().unwrap();
+}
+
 /// On a slow disk, a deletion may have to wait for a checkpoint to free space.
 fn delete(client: &mut Client, n: u64) {
     let began = Instant::now();

@@ -1,8 +1,8 @@
 //! Manages the disk space shared by all cores' logs and checkpoints: limits the log's length, and
 //! reserves room for the next checkpoints.
 //!
-//! A core knows its own usage and the free space, and assumes that other cores use the same, since
-//! keys are spread evenly. With skew, a shortage is detected somewhat early or late.
+//! Space is judged for the whole node. Each core reports its usage to the others, so one large key
+//! or one busy core may fill the volume.
 //!
 //! While space is short:
 //! - Shards that block log truncation get checkpoints immediately.
@@ -21,10 +21,14 @@ use replication::log::{LogWriter, Shortage};
 
 use super::Checkpoints;
 use crate::context::Context;
+use crate::mesh::message::Message;
 use crate::store::Store;
 
 /// Refused writes are logged after this long, and at most this often.
 const WARNING_INTERVAL_NS: u64 = 1_000_000_000;
+
+/// A core reports its usage when that has changed by this part of its share of the volume.
+const REPORT_STEPS: u64 = 128;
 
 /// A core's view of disk space.
 #[derive(Default)]
@@ -47,9 +51,11 @@ pub struct DiskSpace {
     /// Whether the server log last reported refused writes, and when.
     is_refusal_logged: bool,
     last_logged_ns: u64,
+    /// By core, this one included: its last report. Empty until there is one.
+    reports: Vec<DiskUsage>,
 }
 
-/// A core's disk usage, in bytes.
+/// A core's disk usage in bytes, or the mean of all cores.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DiskUsage {
     pub cores: u64,
@@ -104,13 +110,60 @@ impl DiskUsage {
     /// The cap on the log volume that triggers a shard's checkpoint. The log gets up to four times
     /// as long, and longer if it grows during a checkpoint.
     pub fn wanted_bytes_max(&self, available_bytes: u64) -> u64 {
+        self.threshold_bytes_max_for(self.newest_bytes, available_bytes)
+    }
+
+    /// The same for a core whose newest checkpoints take `own_bytes`. Larger checkpoints cost more
+    /// to write, so the cores share the log's space in proportion to them.
+    fn threshold_bytes_max_for(&self, own_bytes: u64, available_bytes: u64) -> u64 {
         let core_bytes = self.room_bytes(available_bytes) / self.cores;
-        let log_budget = core_bytes.saturating_sub(3 * self.newest_bytes);
-        (log_budget / LOG_PARTS / self.shards.max(1)).max(self.segment_bytes / 2)
+        let mean_budget = u128::from(core_bytes.saturating_sub(3 * self.newest_bytes));
+        let weight = |bytes: u64| u128::from(bytes + self.segment_bytes.max(1));
+        let budget = mean_budget * weight(own_bytes) / weight(self.newest_bytes);
+        let budget = u64::try_from(budget).unwrap_or(u64::MAX);
+        (budget / LOG_PARTS / self.shards.max(1)).max(self.segment_bytes / 2)
     }
 }
 
 impl DiskSpace {
+    fn report_of(&mut self, core: u16, cores: u64) -> &mut DiskUsage {
+        self.reports.resize(cores as usize, DiskUsage::default());
+        &mut self.reports[usize::from(core)]
+    }
+
+    /// The mean of this core's current usage and the other cores' reports.
+    fn mean_usage(&self, core: u16, own: DiskUsage) -> DiskUsage {
+        let others = self.reports.iter().enumerate().filter(|(at, _)| *at != usize::from(core));
+        let mean = |bytes: fn(&DiskUsage) -> u64| {
+            (bytes(&own) + others.clone().map(|(_, it)| bytes(it)).sum::<u64>()) / own.cores
+        };
+        DiskUsage {
+            log_bytes: mean(|it| it.log_bytes),
+            checkpoint_bytes: mean(|it| it.checkpoint_bytes),
+            newest_bytes: mean(|it| it.newest_bytes),
+            data_bytes: mean(|it| it.data_bytes),
+            next_bytes: mean(|it| it.next_bytes),
+            written_bytes: mean(|it| it.written_bytes),
+            ..own
+        }
+    }
+
+    /// Sends this core's usage to the other cores, if it has changed enough.
+    fn report(&mut self, context: &mut Context, own: DiskUsage, capacity_bytes: u64) {
+        let (from, step_bytes) = (context.id, capacity_bytes / own.cores / REPORT_STEPS);
+        let reported = self.report_of(from, own.cores);
+        let sizes = |it: &DiskUsage| {
+            [it.log_bytes, it.checkpoint_bytes, it.data_bytes, it.next_bytes, it.written_bytes]
+        };
+        if sizes(reported).iter().zip(sizes(&own)).any(|(old, new)| old.abs_diff(new) > step_bytes)
+        {
+            *reported = own;
+            for core in (0..own.cores as u16).filter(|core| *core != from) {
+                context.outbox.send(core, Message::DiskUsage { from, usage: Box::new(own) });
+            }
+        }
+    }
+
     /// Whether a verification is running, which may free space for the next checkpoint.
     pub(super) fn is_verifying(&self) -> bool {
         self.verifying.is_some()
@@ -143,24 +196,39 @@ impl Checkpoints {
         }
     }
 
+    /// Records another core's usage. An idle core also cleans up when a busy one needs the space.
+    pub(crate) fn on_disk_usage(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        from: u16,
+        usage: DiskUsage,
+    ) {
+        *self.space.report_of(from, usage.cores) = usage;
+        self.check_space(context, store);
+    }
+
     /// Checks free space, updates the limits, and starts cleanup if space is short.
     pub(crate) fn check_space(&mut self, context: &mut Context, store: &mut Store) {
         if is_injected(Fault::VolumeIgnored) {
             return;
         }
         let Ok(available_bytes) = context.host.available_bytes(&context.config.dir) else { return };
-        let usage = self.disk_usage(context, store);
+        let own = self.disk_usage(context, store);
         let Some(log) = &mut store.log else { return };
         let space = &mut self.space;
+        let usage = space.mean_usage(context.id, own);
+        space.report(context, own, usage.room_bytes(available_bytes));
         let was_low = std::mem::replace(&mut space.is_low, usage.is_short(available_bytes));
         if space.is_low && !was_low {
             self.needs_cleanup = ShardBits::full(self.files.len());
         }
-        space.threshold_bytes_max = Some(usage.wanted_bytes_max(available_bytes));
+        space.threshold_bytes_max =
+            Some(usage.threshold_bytes_max_for(own.newest_bytes, available_bytes));
         log.spare_volume(space.is_low);
         let now_ns = context.now.mono_ns;
         let failed_ns = space.out_of_space_ns.filter(|at_ns| now_ns >= at_ns + SEGMENT_RETRY_NS);
-        if failed_ns.is_some() && available_bytes > usage.next_bytes {
+        if failed_ns.is_some() && available_bytes > own.next_bytes {
             // Space has been freed since the failure, so retry now.
             space.out_of_space_ns = None;
             self.not_before_ns = now_ns;
@@ -179,7 +247,7 @@ impl Checkpoints {
         self.verify_newest(context);
         self.may_release = true;
         // Reserve the space for a due checkpoint, including the retry of a failed one.
-        let fits_due_checkpoint = !self.due.is_empty() && available_bytes > usage.next_bytes;
+        let fits_due_checkpoint = !self.due.is_empty() && available_bytes > own.next_bytes;
         let must_reserve = fits_due_checkpoint || self.is_freeing_space(context);
         if let Some(log) = &mut store.log {
             log.await_checkpoint(must_reserve);

@@ -360,6 +360,9 @@ impl Core {
             Message::GroupsHave(group_state) => replication.on_core_members(context, *group_state),
             Message::Followed(followed) => replication.membership.on_plan_progress(*followed),
             Message::Disk { from, report } => replication.membership.on_disk_report(from, report),
+            Message::DiskUsage { from, usage } => {
+                checkpoints.on_disk_usage(context, store, from, *usage)
+            }
             Message::LogLatency { ns } => _ = store.pacing.record_latency(ns),
             Message::Drained(drained) => replication.handover.record_drained(*drained),
             Message::Silent { node } => self.on_follower_timeout(node),

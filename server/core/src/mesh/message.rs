@@ -102,6 +102,11 @@ pub enum Message {
         from: u16,
         report: super::fitness::DiskReport,
     },
+    /// What the sender uses of the volume that all cores share.
+    DiskUsage {
+        from: u16,
+        usage: Box<crate::checkpoint::space::DiskUsage>,
+    },
     /// A follower has timed out: disconnect its proxied clients.
     Silent {
         node: NodeId,
