@@ -22,8 +22,11 @@ CHART = str(Path(__file__).resolve().parents[2] / "tools/package/helm")
 # Without minReadySeconds, a rollout relies on the probe alone.
 VALUES = (
     "shards=4,minReadySeconds=0,spread.zones=DoNotSchedule,config.log-segment-bytes=4mb,"
+    "preStopSeconds=1,"
     "tls.existingSecret=tls,tls.authClients=true,encryption.existingSecret=key"
 )
+
+STATEFUL_SET = "/apis/apps/v1/namespaces/default/statefulsets/quoring"
 
 
 class Writer(threading.Thread):
@@ -94,6 +97,39 @@ def lint() -> None:
         assert b"schema" in done.stderr, wrong
 
 
+def check_too_few_machines() -> None:
+    """With two machines, the third pod waits. An upgrade from a lenient installation warns."""
+    assert "podAntiAffinity" not in run("helm template --is-upgrade quoring", CHART)
+    for number in range(2):
+        api("PATCH", f"/api/v1/nodes/machine-{number}", {"metadata": {"labels": {"pool": "few"}}})
+    few = "/api/v1/namespaces/few"
+    api("POST", "/api/v1/namespaces", {"metadata": {"name": "few"}})
+    assert "WARNING" not in run("helm install -n few --set nodeSelector.pool=few quoring", CHART)
+
+    def has_refused_one() -> bool:
+        pods = api("GET", f"{few}/pods")["items"]
+        machines = {pod["spec"].get("nodeName") for pod in pods}
+        is_refused = any("anti-affinity" in str(pod["status"]) for pod in pods)
+        return machines == {"machine-0", "machine-1", None} and is_refused
+
+    wait_for("a pod without a machine", has_refused_one)
+    assert "WARNING" not in run("helm upgrade -n few --set nodeSelector.pool=few quoring", CHART)
+    assert "WARNING" in run("helm upgrade -n few --set spread.onePerHost=false quoring", CHART)
+    assert "WARNING" in run("helm upgrade -n few --set nodeSelector.pool=few quoring", CHART)
+    print("no two pods share a machine")
+
+
+def change_volume_size() -> None:
+    """Follows the chart's instructions, except for the claims: no storage driver runs here."""
+    line = "helm upgrade --reuse-values --set persistence.size=19Gi quoring"
+    refusal = subprocess.run([*line.split(), CHART], capture_output=True, text=True).stderr
+    assert "patch pvc data-quoring-2 " in refusal and "--cascade=orphan" in refusal, refusal
+    api("DELETE", STATEFUL_SET, {"propagationPolicy": "Orphan"})
+    wait_for("the deletion", lambda: not api("GET", STATEFUL_SET.rpartition("/")[0])["items"])
+    run(line, CHART)
+    wait_for("the adoption", lambda: api("GET", STATEFUL_SET)["status"].get("readyReplicas") == 3)
+
+
 def upgrade(values: str) -> None:
     run(f"helm upgrade --reuse-values --set {values} quoring", CHART)
 
@@ -142,6 +178,8 @@ def operate(kubelet: Kubelet) -> None:
         upgrade("config.slowlog-max-len=500")
         await_cluster(kubelet, 3, before)
     founders = kubelet.pods
+    with writer.during("change the volume size"):
+        change_volume_size()
     with writer.during("grow"):
         upgrade("replicas=5")
         await_cluster(kubelet, 5, [])
@@ -188,6 +226,7 @@ def main() -> None:
         install(kubelet)
         operate(kubelet)
         lose_all_volumes(kubelet)
+        check_too_few_machines()
     except BaseException:
         for log in sorted(Path().glob("*.log")):
             lines = log.read_text().splitlines()[-25 if "quoring" in log.name else -4 :]

@@ -100,7 +100,7 @@ def start() -> None:
             "/api/v1/nodes",
             {"metadata": {"name": name, "labels": labels}, "status": status},
         )
-    for number in range(12):
+    for number in range(15):
         spec = {
             "capacity": {"storage": "20Gi"},
             "accessModes": ["ReadWriteOnce"],
@@ -113,5 +113,5 @@ def start() -> None:
     spawn(f"kube-scheduler {common} --pod-max-in-unschedulable-pods-duration 1s")
     spawn(
         f"kube-controller-manager {common} --flex-volume-plugin-dir plugins "
-        "--controllers statefulset,disruption,persistentvolume-binder"
+        "--controllers statefulset,disruption,persistentvolume-binder,garbagecollector"
     )

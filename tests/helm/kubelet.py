@@ -35,6 +35,7 @@ class Pod:
         self.id, self.address = f"pod{number}", f"10.88.0.{number}"
         self.created = time.monotonic()
         self.process: subprocess.Popen[bytes] | None = None
+        self.pre_stop: subprocess.Popen[bytes] | None = None
         self.is_ready = self.is_stopping = False
         self.exits: list[int] = []
         self.hosts = ""
@@ -143,7 +144,9 @@ class Pod:
         if self.process is None or self.process.poll() is not None:
             api("DELETE", f"{CORE}/pods/{self.name}", {"gracePeriodSeconds": 0})
             run(f"ip link set {self.id} down")
-        elif not self.is_stopping:
+        elif self.pre_stop is None:
+            self.pre_stop = self.spawn(self.container["lifecycle"]["preStop"]["exec"]["command"], None)
+        elif self.pre_stop.poll() is not None and not self.is_stopping:
             self.is_stopping = True
             self.process.terminate()
 

@@ -32,7 +32,7 @@ static void on_new_segment(mi_segment_t* segment);
 #include "stats.c"
 #include "prim/prim.c"
 
-_Static_assert(MI_MALLOC_VERSION / 10000 == 2, "written for mimalloc 2");
+_Static_assert(MI_MALLOC_VERSION == 20302, "check that the macros above still meet their calls");
 
 // Blocks leave a page whose use is below this.
 #define DENSE_PERCENT 88

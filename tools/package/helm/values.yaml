@@ -68,6 +68,9 @@ monitoring:
 spread:
   zones: ScheduleAnyway
   hosts: DoNotSchedule
+  # No two pods share a machine. Unset, it holds for new installations with `hosts: DoNotSchedule`,
+  # and an upgrade keeps what it finds.
+  # onePerHost: true
 nodeSelector: {}
 tolerations: []
 affinity: {}
@@ -86,4 +89,7 @@ podSecurityContext:
 
 # A rollout waits this long after each pod, so that clients find it before the next one stops.
 minReadySeconds: 10
-terminationGracePeriodSeconds: 60
+# A stopping pod serves this long, until the service has withdrawn it.
+preStopSeconds: 5
+# A shutdown may write checkpoints.
+terminationGracePeriodSeconds: 600

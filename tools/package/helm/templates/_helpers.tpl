@@ -78,3 +78,52 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
   {{- end }}
 {{- end }}
 {{- end -}}
+
+{{/*
+"true" if no two pods may share a machine. An upgrade keeps the installation's choice, since a pod
+whose volume is bound to a shared machine could not be scheduled again.
+*/}}
+{{- define "quoring.onePerHost" -}}
+{{- $service := lookup "v1" "Service" .Release.Namespace (printf "%s-nodes" (include "quoring.name" .)) -}}
+{{- if kindIs "bool" .Values.spread.onePerHost -}}
+  {{- .Values.spread.onePerHost -}}
+{{- else if ne .Values.spread.hosts "DoNotSchedule" -}}
+  false
+{{- else if $service -}}
+  {{- dig "metadata" "annotations" "quoring/one-per-host" "false" $service -}}
+{{- else -}}
+  {{- .Release.IsInstall -}}
+{{- end -}}
+{{- end -}}
+
+{{/* The value `affinity`, with the rule of `quoring.onePerHost`. */}}
+{{- define "quoring.affinity" -}}
+{{- $affinity := deepCopy .Values.affinity -}}
+{{- if eq (include "quoring.onePerHost" .) "true" -}}
+  {{- $key := "requiredDuringSchedulingIgnoredDuringExecution" -}}
+  {{- $selector := dict "matchLabels" (include "quoring.selector" . | fromYaml) -}}
+  {{- $rule := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector -}}
+  {{- $rules := append (dig "podAntiAffinity" $key list $affinity) $rule -}}
+  {{- $affinity = mergeOverwrite $affinity (dict "podAntiAffinity" (dict $key $rules)) -}}
+{{- end -}}
+{{- toJson $affinity -}}
+{{- end -}}
+
+{{/* Kubernetes refuses a new size in a StatefulSet. This stops the upgrade first, with the steps. */}}
+{{- define "quoring.checkSize" -}}
+{{- $name := include "quoring.name" . -}}
+{{- $size := .Values.persistence.size -}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
+  {{- $stored := (first .spec.volumeClaimTemplates).spec.resources.requests.storage -}}
+  {{- /* Sizes in different units may be equal. */ -}}
+  {{- if and (ne $stored $size) (eq (regexFind "[^0-9]+" $stored) (regexFind "[^0-9]+" $size)) -}}
+    {{- $kubectl := printf "kubectl -n %s" $.Release.Namespace -}}
+    {{- $patch := dict "spec" (dict "resources" (dict "requests" (dict "storage" $size))) | toJson -}}
+    {{- $steps := list (printf "persistence.size is %s now. Run these, which restart no pod, and repeat the upgrade:" $stored) -}}
+    {{- range until (int .spec.replicas) -}}
+      {{- $steps = append $steps (printf "%s patch pvc data-%s-%d -p '%s'" $kubectl $name . $patch) -}}
+    {{- end -}}
+    {{- fail (append $steps (printf "%s delete statefulset %s --cascade=orphan" $kubectl $name) | join "\n  ") -}}
+  {{- end -}}
+{{- end -}}
+{{- end -}}

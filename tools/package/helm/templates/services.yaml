@@ -17,6 +17,7 @@ metadata:
   name: {{ include "quoring.name" . }}-nodes
   namespace: {{ quote .Release.Namespace }}
   labels: {{- include "quoring.labels" . | nindent 4 }}
+  annotations: { quoring/one-per-host: {{ include "quoring.onePerHost" . | quote }} }
 spec:
   clusterIP: None
   # Nodes must find each other to become ready.

@@ -1,5 +1,6 @@
 {{- $name := include "quoring.name" . -}}
 {{- $secrets := dict "tls" .Values.tls.existingSecret "encryption" .Values.encryption.existingSecret -}}
+{{- include "quoring.checkSize" . -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -29,7 +30,7 @@ spec:
       imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
       nodeSelector: {{ toJson .Values.nodeSelector }}
       tolerations: {{ toJson .Values.tolerations }}
-      affinity: {{ toJson .Values.affinity }}
+      affinity: {{ include "quoring.affinity" . }}
       priorityClassName: {{ quote .Values.priorityClassName }}
       topologySpreadConstraints:
         {{- range $key, $policy := dict "topology.kubernetes.io/zone" .Values.spread.zones "kubernetes.io/hostname" .Values.spread.hosts }}
@@ -83,6 +84,10 @@ spec:
             httpGet: { path: /syncedz, port: metrics }
             timeoutSeconds: 5
             periodSeconds: 1
+          # The service must stop sending connections before the node stops listening.
+          lifecycle:
+            preStop:
+              exec: { command: [sleep, {{ dig "preStopSeconds" 5 .Values.AsMap | quote }}] }
           resources: {{ toJson .Values.resources }}
           securityContext:
             allowPrivilegeEscalation: false
