@@ -22,6 +22,8 @@ pub enum Fault {
     ScriptsUnshared,
     /// A node keeps its own values of cluster settings.
     SettingsIgnored,
+    /// Settings return to their defaults when the only node that names them leaves.
+    MembershipResetsSettings,
     /// The leader records an event again when its node resends it.
     EventRepeated,
     /// The leader of a shard takes writes without a lease on users and libraries.

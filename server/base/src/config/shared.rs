@@ -11,6 +11,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
+use replication::fault::{Fault, is_injected};
 use serde::{Deserialize, Serialize};
 
 use super::Config;
@@ -51,6 +52,9 @@ pub struct ClusterSettings {
     /// The `password_changes` of the user `default` at the last CONFIG SET of `requirepass`.
     password_changes: Option<u64>,
     pub nodes: BTreeMap<u64, Report>,
+    /// The settings that a voter's file has changed since the last `reconcile`.
+    #[serde(skip)]
+    edited: BTreeSet<&'static str>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -165,6 +169,13 @@ impl ClusterSettings {
                 entry.known.retain(|known| known != value || *known == entry.value);
             }
         }
+        if let Some(before) = self.nodes.get(&node).filter(|_| electorate.voters.contains(&node)) {
+            let differs = |name: &str| before.file_value(name) != report.file_value(name);
+            let is_edited = |name: &&str| {
+                differs(name) || differs(ARCHIVE) && ARCHIVE_CONNECTION.contains(name)
+            };
+            self.edited.extend(DEFAULTS.keys().copied().filter(is_edited));
+        }
         self.nodes.insert(node, Report { order: id, ..report });
         for (name, value) in request.iter().filter(|_| id != last_id) {
             let known = self.file_values(name);
@@ -193,7 +204,11 @@ impl ClusterSettings {
     }
 
     /// Chooses the initial values, and adopts new values on which all voters' files agree.
+    ///
+    /// Files that name nothing also agree once the only node with a value is replaced or removed.
+    /// So a setting returns to its default only if an edit completes that agreement.
     pub fn reconcile(&mut self, electorate: &Electorate) {
+        let edited = std::mem::take(&mut self.edited);
         if !electorate.voters.iter().all(|node| self.nodes.contains_key(node)) {
             return;
         }
@@ -204,7 +219,10 @@ impl ClusterSettings {
                 entry.known = self.file_values(name);
             }
             if let Some(agreed) = self.agreed_value(name, electorate) {
-                if entry.value != agreed && entry.known.contains(&agreed) {
+                let is_by_membership = agreed == *default
+                    && !edited.contains(name)
+                    && !is_injected(Fault::MembershipResetsSettings);
+                if entry.value != agreed && (entry.known.contains(&agreed) || is_by_membership) {
                     entry.known = [agreed].into();
                 } else {
                     self.password_changes.take_if(|_| name == PASSWORD && entry.value != agreed);

@@ -104,6 +104,56 @@ fn sole_survivor_with_drift_changes_nothing() {
 }
 
 #[test]
+fn membership_changes_keep_the_founder_s_settings() {
+    let founder =
+        "archive=a archive-region=r archive-window=90d maxmemory=5 requirepass=p timeout=7";
+    // Each step lists the voters. Node 1 has the flags, and stays a learner while it is negative.
+    let histories: [&[&[i64]]; 4] = [
+        &[&[1, 2, 3], &[2, 3], &[2, 3, 4]],
+        &[&[1, 2, 3], &[1, 2, 3, 4], &[2, 3, 4]],
+        &[&[1, 2, 3], &[-1, 2, 3], &[2, 3], &[3], &[3, 4, 5]],
+        &[&[1, 2], &[2, 3], &[3, 4]],
+    ];
+    let check = |history: &[&[i64]]| {
+        let mut nodes = Nodes::found(&[founder], false);
+        let before = nodes.shared.clone();
+        for members in history {
+            nodes.electorate.voters =
+                members.iter().filter_map(|it| u64::try_from(*it).ok()).collect();
+            for node in nodes.electorate.voters.clone() {
+                let report = NodeSettings::new(&config_of(if node == 1 { founder } else { "" }));
+                let report = report.report(&Config::default(), false);
+                nodes.shared.submit((node, report), &Order::new(), &nodes.electorate, 0);
+                nodes
+                    .shared
+                    .retain_nodes(|node| members.iter().any(|it| it.unsigned_abs() == node));
+                nodes.shared.reconcile(&nodes.electorate);
+            }
+        }
+        nodes.shared.changes_since(&before).count()
+    };
+    assert_eq!(histories.map(check), [0; 4]);
+    replication::fault::plant(Some(Fault::MembershipResetsSettings));
+    let changes = histories.map(check);
+    replication::fault::plant(None);
+    assert!(changes.iter().all(|count| *count >= 5), "{changes:?}");
+}
+
+#[test]
+fn kept_value_yields_to_a_reset_or_to_a_new_value_in_all_files() {
+    let mut nodes = Nodes::found(&["timeout=7"], false);
+    nodes.electorate.voters = vec![2, 3];
+    [2, 3].into_iter().for_each(|node| nodes.start(node, ""));
+    assert_eq!(nodes.timeout(), ("7", vec![2, 3]));
+    [2, 3].into_iter().for_each(|node| nodes.start(node, "timeout=8"));
+    assert_eq!(nodes.timeout(), ("8", vec![]));
+    nodes.electorate.voters = vec![4, 5];
+    [4, 5].into_iter().for_each(|node| nodes.start(node, ""));
+    nodes.order((4, 10), "timeout", None);
+    assert_eq!(nodes.timeout(), ("0", vec![]));
+}
+
+#[test]
 fn record_of_other_data_is_ignored() {
     let record = Nodes::found(&["archive=a"], false).shared.encode();
     assert_eq!(ClusterSettings::decode(Some(&record), 8).value(ARCHIVE), None);
