@@ -53,7 +53,9 @@ fn start(flags: Flags) -> Result<(), StartError> {
     for (name, value) in restart::carried_settings() {
         config.set_bytes(&name, &value).map_err(|why| format!("{name}: {}", &*why))?;
     }
-    if restart::is_probe() {
+    if restart::watch::is_probe() {
+        return startup::next_start::check(&config);
+    } else if restart::is_probe() {
         return startup::probe(&config);
     }
     // The allocator asks for huge pages. Faulting one in zeroes 2 MB, or waits for a free page.
@@ -66,7 +68,13 @@ fn start(flags: Flags) -> Result<(), StartError> {
         return Ok(rehearsal::run(&config, &min_indexes)?);
     }
     let is_durable = config.durability != Durability::None;
+    let files = startup::next_start::files(&config);
     startup::run(config, |_| {
+        // A pipe cannot be read a second time.
+        let is_watchable = !files.is_empty() && files.iter().all(|it| it.is_file() || !it.exists());
+        if let Some(Err(error)) = is_watchable.then(|| restart::watch::start(files)) {
+            tracing::warn!("cannot watch the files that the next start needs: {error}");
+        }
         purger::start();
         supervisor::tell_ready();
     })?;

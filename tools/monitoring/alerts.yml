@@ -108,7 +108,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is a standby without recent data. quoring-ctl status says why."
       - alert: QuoringStandbyStalled
-        expr: quoring_standby_status{state=~"failing|promoting"} == 1
+        expr: quoring_standby_status{state=~"failing|promoting"} == 1 or quoring_standby_switch_unfinished == 1
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -186,6 +186,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} avoids the lead, because its disk is far slower than the others'."
+      - alert: QuoringRestartWouldFail
+        expr: quoring_restart_obstacle{state!="none"} == 1
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "Do not restart {{ $labels.instance }}: its {{ $labels.state }} would fail. quoring-ctl status names the remedy."
       - alert: QuoringTokenChangeUnfinished
         expr: quoring_cluster_tokens > 1
         for: 1h

@@ -53,6 +53,18 @@ tests:
           - { labels: '{alertname="QuoringSettingsDrift",job="a"}', value: 1 }
           - { labels: '{alertname="QuoringSettingsUnmet",job="a"}', value: 1 }
           - { labels: '{alertname="QuoringTokenChangeUnfinished",job="a"}', value: 1 }
+  - name: a key file is overwritten, and a switch is left unfinished
+    interval: 5m
+    input_series:
+      - { series: 'quoring_restart_obstacle{job="a",state="encryption_key"}', values: 1x3 }
+      - { series: 'quoring_restart_obstacle{job="well",state="none"}', values: 1x3 }
+      - { series: 'quoring_standby_switch_unfinished{job="b"}', values: 1x3 }
+    promql_expr_test:
+      - expr: count without (alertstate, severity, state) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="QuoringRestartWouldFail",job="a"}', value: 1 }
+          - { labels: '{alertname="QuoringStandbyStalled",job="b"}', value: 1 }
   - name: a standby lags or fails, and its primary is sealed
     interval: 5m
     input_series:

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use base::limits::CORES_MAX;
 use base::machine::audit::AuditQueue;
-use base::machine::host::{Heap, Host, ShouldMove};
+use base::machine::host::{Heap, Host, RestartObstacle, ShouldMove};
 use base::machine::keyring::Keyring;
 use base::machine::known_peers::KnownPeers;
 use base::machine::tls::{TlsSettings, TlsStats};
@@ -156,6 +156,10 @@ impl Host for Machine {
 
     fn probe_start(&self, number: u64) -> Option<Result<(), String>> {
         self.exit_state.restart.probe(number)
+    }
+
+    fn restart_obstacle(&self) -> Option<RestartObstacle> {
+        super::restart::watch::obstacle()
     }
 
     fn note_removed(&self, is_removed: bool) {

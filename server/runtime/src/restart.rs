@@ -1,4 +1,7 @@
-//! Re-executes the process for a cluster's shard split (`docs/adr/0059`).
+//! Re-executes the process for a cluster's shard split (`docs/adr/0059`), and probes whether a
+//! start would succeed.
+
+pub mod watch;
 
 use std::ffi::CString;
 use std::io;
@@ -46,7 +49,7 @@ impl Restart {
             return result.get().cloned();
         }
         let (result, command) = (probe.insert((number, Arc::default())).1.clone(), self.command());
-        let run = move || result.set(run_probe(command));
+        let run = move || result.set(run_probe(command, "1"));
         let spawned = std::thread::Builder::new().name("probe".into()).spawn(run);
         let error = spawned.err()?;
         *probe = None;
@@ -58,10 +61,9 @@ impl Restart {
         self.command().exec()
     }
 
-    /// Runs the current binary, even if its file was replaced.
+    /// This program, with the settings that were changed at runtime.
     fn command(&self) -> Command {
-        let (mut command, mut arguments) = (Command::new("/proc/self/exe"), std::env::args_os());
-        command.arg0(arguments.next().unwrap_or_default()).args(arguments);
+        let mut command = own_program();
         let encode =
             |(name, value): &(String, Vec<u8>)| format!("{name}={}", STANDARD.encode(value));
         command.env(
@@ -91,9 +93,16 @@ pub fn keep_name() {
     name.iter().for_each(|name| _ = rustix::thread::set_name(name));
 }
 
-fn run_probe(mut command: Command) -> Result<(), String> {
+/// The current binary with its arguments, even if its file was replaced.
+fn own_program() -> Command {
+    let (mut command, mut arguments) = (Command::new("/proc/self/exe"), std::env::args_os());
+    command.arg0(arguments.next().unwrap_or_default()).args(arguments).env_remove(SETTINGS_ENV);
+    command
+}
+
+fn run_probe(mut command: Command, kind: &str) -> Result<(), String> {
     let _ = super::processors::unpin_thread();
-    let output = command.env(PROBE_ENV, "1").stdin(Stdio::null()).output();
+    let output = command.env(PROBE_ENV, kind).stdin(Stdio::null()).output();
     let output = output.map_err(|error| error.to_string())?;
     if output.status.success() {
         return Ok(());

@@ -18,6 +18,7 @@ mod encryption;
 pub mod founding;
 pub mod join_requests;
 pub mod joining;
+pub mod next_start;
 pub mod own_address;
 pub mod peer_sessions;
 pub mod reception;

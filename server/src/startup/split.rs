@@ -3,19 +3,16 @@
 
 use std::sync::atomic::Ordering;
 
-use super::access::AccessStart;
-use super::encryption;
-use super::tls::TlsStart;
 use crate::config::Config;
 use crate::machine::split::check_memory;
 use crate::runtime::host::ExitState;
 use crate::runtime::signals::Signals;
+use crate::storage::archive;
 use crate::storage::error::StartError;
 use crate::storage::identity::Identity;
 use crate::storage::recovery::Recovered;
 use crate::storage::split::Split;
 use crate::storage::split::disk::RealDisk;
-use crate::storage::{archive, keys};
 
 /// The shard count to run with. Rejects an invalid change before any data is loaded.
 pub fn choose_shard_count(config: &Config, identity: &Identity) -> Result<usize, StartError> {
@@ -86,10 +83,7 @@ pub fn probe(config: &Config) -> Result<(), StartError> {
     if config.archive.is_on() {
         return Err("an archive was configured since it started".into());
     }
-    encryption::protect_memory(config)?;
-    TlsStart::load(config)?;
-    AccessStart::load(config)?;
-    Ok(Identity::load(&config.dir)?.unlock(keys::unlock(&config.dir, &config.encryption)?)?)
+    super::next_start::check(config)
 }
 
 /// After the cores have stopped, restarts the process if a split is due and no stop was requested.

@@ -379,6 +379,26 @@ fn maxclients_is_exact_where_cores_do_not_divide_it() {
 }
 
 #[test]
+fn administrator_connects_beyond_maxclients_and_applications_do_not() {
+    with_shards(&["--maxclients", "2"], |server| {
+        let mut served = [(); 2].map(|()| server.client().unwrap());
+        served.iter_mut().for_each(|client| check(client, "ECHO in", Value::bulk("in")));
+        // Silent connections must not hold the reserve.
+        let _silent = [(); 40].map(|()| server.client().unwrap());
+        for command in ["PING", "GET k", "HELLO 3", "CLIENT SETINFO LIB-NAME a", "MONITOR"] {
+            let refusal = error("ERR max number of clients reached");
+            check(&mut server.client().unwrap(), command, refusal);
+        }
+        let at = server.address().to_string();
+        let status =
+            tests::harness::server::ctl(&["status".as_ref(), "--at".as_ref(), at.as_ref()]);
+        assert!(status.unwrap().1.contains("of at most 2"));
+        check(&mut server.client().unwrap(), "CONFIG SET maxclients 100", Value::ok());
+        check(&mut server.client().unwrap(), "ECHO in", Value::bulk("in"));
+    });
+}
+
+#[test]
 fn info_estimates_the_average_ttl() {
     with_shards(&[], |server| {
         let mut client = server.client().unwrap();

@@ -62,7 +62,7 @@ pub(super) fn read_token(file: Option<&Path>, flag: &str) -> Result<String> {
         None => std::io::stdin().take(TOKEN_BYTES_MAX + 1).read_to_string(&mut text),
     }
     .context("the token cannot be read")?;
-    let token = text.trim_end_matches(['\r', '\n']);
+    let token = text.trim_start_matches('\u{feff}').trim();
     if token.len() as u64 > TOKEN_BYTES_MAX || token.contains('\n') {
         bail!("a token is one line of at most {TOKEN_BYTES_MAX} bytes");
     }

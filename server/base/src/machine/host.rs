@@ -26,6 +26,39 @@ pub trait Heap: Sync {
     fn trim(&self) -> bool;
 }
 
+/// Why a running server could not start again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RestartObstacle {
+    EncryptionKey,
+    Configuration,
+}
+
+impl RestartObstacle {
+    pub const ALL: [Self; 2] = [Self::EncryptionKey, Self::Configuration];
+
+    /// The name in INFO.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::EncryptionKey => "encryption_key",
+            Self::Configuration => "configuration",
+        }
+    }
+
+    pub fn advice(self) -> &'static str {
+        match self {
+            Self::EncryptionKey => {
+                "do not restart: the encryption key no longer opens the data. Put the old key \
+                 back, or run quoring-ctl rotate-key now to use the new one"
+            }
+            Self::Configuration => {
+                "do not restart: the configuration, or a file that it names, is invalid. The \
+                 server's log has the cause"
+            }
+        }
+    }
+}
+
 pub trait Host: Send {
     /// The current monotonic time; `Now` has the turn's start. About 25 ns: too slow per command.
     fn monotonic_ns(&self) -> u64;
@@ -88,6 +121,11 @@ pub trait Host: Send {
     /// number.
     fn probe_start(&self, _number: u64) -> Option<Result<(), String>> {
         Some(Ok(()))
+    }
+
+    /// The result of the last check in the background.
+    fn restart_obstacle(&self) -> Option<RestartObstacle> {
+        None
     }
 
     /// Changes the settings of TLS for all cores, and reads their files again. `false`: the result

@@ -191,7 +191,8 @@ fn info_server(context: &Context, store: &Store, replication: &Replication) -> S
          server_time_usec:{}\r\nlru_clock:{}\r\nuptime_in_seconds:{uptime_s}\r\n\
          uptime_in_days:{}\r\ncores:{}\r\nshards:{}\r\nrun_id:{}\r\nhz:10\r\n\
          configured_hz:10\r\nprocess_supervised:no\r\nio_threads_active:0\r\n\
-         executable:{}\r\nconfig_file:{}\r\navailability_zone:{}\r\n{}",
+         executable:{}\r\nconfig_file:{}\r\navailability_zone:{}\r\n\
+         quoring_restart_obstacle:{}\r\n{}",
         env!("CARGO_PKG_VERSION"),
         context.config.discovery.mode(),
         context.config.io.unwrap_or_default().name(),
@@ -206,6 +207,7 @@ fn info_server(context: &Context, store: &Store, replication: &Replication) -> S
         std::env::current_exe().unwrap_or_default().display(),
         context.config.file.as_deref().unwrap_or(Path::new("")).display(),
         context.config.discovery.zone,
+        context.host.restart_obstacle().map_or("none", |it| it.name()),
         match replication.why_not_ready(context,) {
             None => "quoring_ready:1\r\n".into(),
             Some(why) => format!("quoring_ready:0\r\nquoring_waits_for:{why}\r\n"),
@@ -264,6 +266,13 @@ fn info_persistence(context: &Context, store: &Store, totals: &Snapshot) -> Stri
         totals.log_payload_bytes,
         context.config.keys_loaded,
     ) + &info_checkpoints(context, totals)
+        + &info_disk(context, store)
+}
+
+fn info_disk(context: &Context, store: &Store) -> String {
+    let available =
+        store.log.as_ref().and_then(|_| context.host.available_bytes(&context.config.dir).ok());
+    available.map_or(String::new(), |bytes| format!("disk_available_bytes:{bytes}\r\n"))
 }
 
 fn info_stats(context: &Context, totals: &Snapshot, directory: &Directory) -> String {

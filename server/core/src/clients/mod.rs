@@ -3,12 +3,14 @@
 //! - [`table`]: their connections. [`read_ahead`]: pipeline prefetch. [`unread`]: output limits.
 //! - [`waiting_room`]: suspended clients. [`blocking`]: clients blocked on keys.
 //! - [`migrations`]: MIGRATE in progress. [`listings`]: CLIENT LIST in progress.
+//! - `reserve`: connections beyond `maxclients`, for administrators.
 
 pub mod blocking;
 pub mod forwards;
 pub mod listings;
 pub mod migrations;
 pub mod read_ahead;
+pub(crate) mod reserve;
 pub mod table;
 pub mod unread;
 pub mod waiting_room;
@@ -131,15 +133,20 @@ impl Clients {
             .div_ceil(context.config.cores);
         let is_full = self.connections.served() >= clients_max;
         let is_protected = context.config.is_closed_to(&context.auth.users, peer.ip());
-        let is_refused = is_full || is_protected || context.lifecycle.is_draining();
+        let is_barred = is_protected || context.lifecycle.is_draining();
+        if is_full && !is_barred && !connection.is_sentinel && self.make_room_in_reserve(context) {
+            connection.is_reserved = true;
+            self.connections.reserved.push(conn);
+            return self.connections.insert(connection);
+        }
+        let is_refused = is_full || is_barred;
         if is_refused {
             context.stats.connections_refused += 1;
             connection.closing = true;
         }
         // A stopping server closes silently, since a "max clients" error would mislead operators.
         if is_full && !context.lifecycle.is_draining() {
-            let (out, _) = connection.replies.begin();
-            out.extend_from_slice(b"-ERR max number of clients reached\r\n");
+            connection.reply(|reply| reply.error(reserve::TOO_MANY_CLIENTS));
         } else if is_protected && !context.lifecycle.is_draining() {
             context.audit("connection-refused", |line| {
                 line.text("client", peer.to_string()).text("reason", "protected-mode")

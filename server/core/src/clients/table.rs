@@ -24,6 +24,8 @@ pub struct Connections {
     /// always executes as a prefix. The client counts towards `maxclients` meanwhile, so
     /// reconnecting cannot pile up work.
     closed_in_flight: HashMap<ConnId, usize>,
+    /// Connections beyond `maxclients`, oldest first. They may only administer the server.
+    pub(crate) reserved: Vec<ConnId>,
     /// Rate limit for logging forced disconnects.
     pub told_of: LineRate<(SocketAddr, &'static str)>,
 }
@@ -37,7 +39,7 @@ impl Connections {
     /// Clients that count towards `maxclients`: open ones that are not proxied by another node, and
     /// closed ones with commands in flight on other cores.
     pub fn served(&self) -> usize {
-        self.count - self.tunnelled + self.closed_in_flight.len()
+        self.count - self.tunnelled - self.reserved.len() + self.closed_in_flight.len()
     }
 
     pub fn tunnelled(&self) -> usize {
@@ -102,6 +104,7 @@ impl Connections {
     /// Accounts for closing a connection that was taken out.
     pub fn on_closed(&mut self, connection: &Connection) {
         self.count -= 1;
+        self.reserved.retain(|id| *id != connection.id);
         self.tunnelled -= usize::from(connection.is_tunnelled());
         self.bytes -= connection.noted_bytes;
         self.unsized_replies -= connection.noted_answers;

@@ -495,6 +495,7 @@ impl Core {
                 .in_use()
                 .all(|shard| !shard.has_volatile() && !shard.waiters.has_claims())
             && context.config.timeout_s == 0
+            && self.clients.connections.reserved.is_empty()
             && !self.memory.pressed
             && self.clients.migrations.socket_count() == 0
             && !self.has_soft_output_limit()

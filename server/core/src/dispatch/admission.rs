@@ -23,6 +23,7 @@ use crate::admin::pause::is_paused;
 use crate::admin::permissions::{CheckSite, check_permissions, is_permitted};
 use crate::admin::sentinel;
 use crate::admin::transaction::DISCARDED_BECAUSE;
+use crate::clients::reserve;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
@@ -45,6 +46,9 @@ impl Core {
         connection.commands_total += 1;
         if connection.is_sentinel && !is_of_a_browser(args.at(0)) {
             return self.run_as_sentinel(connection, args);
+        }
+        if connection.is_reserved && !reserve::is_administrative(args) {
+            return reserve::refuse(&mut self.context, connection);
         }
         if self.pubsub.observes_commands {
             self.observe_command(connection, args);

@@ -482,6 +482,7 @@ impl Core {
 
     /// Disconnects clients that have been idle for `timeout`.
     pub(crate) fn close_idle_clients(&mut self) {
+        self.clients.refuse_idle_reserved(&mut self.context);
         if self.context.config.timeout_s == 0 {
             return;
         }

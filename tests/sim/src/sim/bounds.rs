@@ -196,6 +196,8 @@ fn a_query_that_grows_beyond_its_limit_and_one_client_too_many_are_closed() {
     driver.node.add(0, QueuedInput::Accepted(client(2)));
     driver.node.add(0, QueuedInput::Accepted(client(3)));
     driver.settle();
+    driver.now_ns += 2_000_000_000;
+    driver.settle();
     let reply = driver.received.remove(&3).expect("a reply");
     assert_eq!(reply, b"-ERR max number of clients reached\r\n");
     assert_eq!(driver.closed, [0, 3]);

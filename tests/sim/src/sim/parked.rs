@@ -78,6 +78,7 @@ fn a_client_that_left_counts_until_its_commands_have_run() {
     driver.turn(0);
     assert!(driver.closed.is_empty(), "it has commands that have not run");
     driver.node.add(0, QueuedInput::Accepted(client(2)));
+    driver.send(2, encode(&["PING"]));
     driver.turn(0);
     assert_eq!(driver.text(2), "-ERR max number of clients reached\r\n");
     driver.settle();

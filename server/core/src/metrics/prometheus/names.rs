@@ -42,6 +42,7 @@ pub const NUMBERS: &[(&str, &str, &str)] = &[
     ("log_bytes_written", "log_written_bytes_total", "Bytes written to the log"),
     ("log_payload_bytes", "log_payload_bytes_total", "Payload bytes written to the log"),
     ("log_segment_bytes_on_disk", "log_disk_bytes", "Size of all log segments"),
+    ("disk_available_bytes", "disk_available_bytes", "Free space on the data volume"),
     ("rdb_bgsave_in_progress", "checkpoint_in_progress", "1 while a checkpoint is made"),
     ("rdb_last_save_time", "checkpoint_timestamp_seconds", "The last checkpoint, or the start"),
     ("rdb_saves", "checkpoints_total", "Checkpoints, each of one shard"),
@@ -124,6 +125,7 @@ pub const NUMBERS: &[(&str, &str, &str)] = &[
 /// Field, metric, possible states. Each state has a sample, which is 1 for the current state.
 pub const STATES: &[(&str, &str, &str)] = &[
     ("writes_refused", "writes_refused", "no disk_full too_many_files log_removed disk_hangs"),
+    ("quoring_restart_obstacle", "restart_obstacle", "none encryption_key configuration"),
     ("rdb_last_bgsave_status", "checkpoint_status", "ok err"),
     ("archive_status", "archive_status", "ok failing awaits_base"),
     ("standby_role", "standby_role", "primary standby sealed"),

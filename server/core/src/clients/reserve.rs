@@ -1,0 +1,74 @@
+//! A few connections beyond `maxclients`, so that an administrator can always connect.
+//!
+//! Such a connection is refused later than in Redis: at its first command that does not administer
+//! the server, or when it is idle.
+
+use engine::args::Args;
+use engine::command::spec::flag::ADMIN;
+use engine::command::table::find_command;
+
+use super::Clients;
+use crate::connection::Connection;
+use crate::connection::waiting::Waiting;
+use crate::context::Context;
+
+pub const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached";
+
+/// For each core. `quoring-ctl` uses at most two at once.
+const RESERVED_MAX: usize = 4;
+const IDLE_NS_MAX: u64 = 1_000_000_000;
+
+/// Whether a reserved connection may run the command.
+#[cold]
+pub fn is_administrative(args: Args<'_>) -> bool {
+    let is_listed = ["auth", "info", "nodes", "standby"].iter().any(|name| args.is(0, name));
+    is_listed || find_command(args).is_ok_and(|spec| spec.has(ADMIN) && spec.name != "monitor")
+}
+
+#[cold]
+pub fn refuse(context: &mut Context, connection: &mut Connection) {
+    context.stats.connections_refused += 1;
+    connection.behind_tunnel(|connection| {
+        connection.reply(|reply| reply.error(TOO_MANY_CLIENTS));
+        connection.closing = true;
+    });
+}
+
+impl Clients {
+    /// Returns whether the reserve takes a new connection. One that has sent nothing makes way.
+    pub(super) fn make_room_in_reserve(&mut self, context: &mut Context) -> bool {
+        let open = self.connections.reserved.iter().filter_map(|id| self.connections.get(*id));
+        let is_full = open.filter(|it| !it.closing).count() >= RESERVED_MAX;
+        // Closing connections keep their descriptors until their error is sent.
+        self.connections.reserved.len() < 2 * RESERVED_MAX
+            && (!is_full || self.refuse_first(context, |it| it.commands_total == 0))
+    }
+
+    pub(crate) fn refuse_idle_reserved(&mut self, context: &mut Context) {
+        let now_ns = context.now.mono_ns;
+        let is_idle = |it: &Connection| {
+            let is_owed = it.replies.has_held() || it.runnable || it.is_tunnel_busy();
+            matches!(it.waiting, Waiting::Nothing)
+                && !is_owed
+                && now_ns.saturating_sub(it.last_active_ns.max(it.taken_ns)) >= IDLE_NS_MAX
+        };
+        while self.refuse_first(context, is_idle) {}
+    }
+
+    fn refuse_first(
+        &mut self,
+        context: &mut Context,
+        is_due: impl Fn(&Connection) -> bool,
+    ) -> bool {
+        let open = self.connections.reserved.iter().filter_map(|id| self.connections.get(*id));
+        let due = open.filter(|it| !it.closing).find(|it| is_due(it)).map(|it| it.id);
+        let Some(connection) = due.and_then(|id| self.connections.get_mut(id)) else {
+            return false;
+        };
+        refuse(context, connection);
+        connection.closing = true;
+        let id = connection.id;
+        self.mark_dirty(id);
+        true
+    }
+}
