@@ -33,6 +33,10 @@ pub const AGE_STEP_MS_MAX: i64 = 300_000;
 /// Marks in the catalogue, which every object repeats. The oldest goes first.
 pub const MARKS_MAX: usize = 256;
 
+/// A mark is followed by this many cuts, which span at least one interval. They show a reader
+/// whether the clients had stopped writing.
+pub const CUTS_AFTER_MARK: u64 = 2;
+
 /// Bound on header counters and times, so that adding or subtracting two cannot overflow.
 pub const NUMBER_MAX: u64 = 1 << 61;
 

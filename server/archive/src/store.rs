@@ -39,6 +39,11 @@ pub trait ObjectStore: Send + Sync {
         0
     }
 
+    /// Whether an object that was read is a replicated copy. Writes then miss the original.
+    fn is_replica(&self) -> bool {
+        false
+    }
+
     fn require(&self, name: &str) -> Result<Vec<u8>> {
         self.get(name, None)?.ok_or_else(|| format!("the object {name} {MISSING}"))
     }

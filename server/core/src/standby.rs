@@ -12,9 +12,11 @@ use archive::standby::follower::{HAS_OWN_DATA, Input};
 use archive::standby::progress::Stage;
 use archive::standby::promotion::Status;
 use archive::standby::role::{Role, Source, history};
+use base::config::Config;
 use base::directory::orders::{StandbyStep, StorageOperation};
 use base::machine::io::Output;
 use engine::system::Records;
+use replication::fault::{Fault, is_injected};
 
 use crate::context::Context;
 use crate::mesh::standby::Report;
@@ -52,12 +54,20 @@ pub struct Standby {
 }
 
 impl Standby {
+    pub(crate) fn new(config: &Config) -> Standby {
+        let is_sealed = config.sealed_archive.is_some()
+            && !is_injected(Fault::SealIgnored)
+            && !is_injected(Fault::ServesBeforeSealCheck);
+        Standby { is_sealed, ..Standby::default() }
+    }
+
     pub fn is_busy(&self) -> bool {
         self.is_step_running || self.round.is_some()
     }
 
     pub fn on_role_changed(&mut self) {
         (self.due_ns, self.next_round_ns, self.next_step_ns, self.forced_cuts) = (0, 0, 0, 0);
+        self.stats.is_source_replica = false;
     }
 
     /// Frees the reader's cache after a promotion.
@@ -106,6 +116,9 @@ impl Standby {
         let times = positions.clone().map(|it| (it.epoch >= since).then_some(it.time_ms));
         stats.time_ms = times.min().flatten().filter(|time_ms| *time_ms > 0);
         stats.is_loading = positions.clone().any(|it| it.is_loading());
+        let is_demoted = role.standby().is_some_and(|it| it.handover.is_some());
+        stats.awaits_new_primary =
+            is_demoted && positions.clone().any(|it| it.epoch < since || it.stage == Stage::Seek);
         let status = &mut stats.status;
         let has_same_shards =
             status.shards.iter().map(|it| it.0).eq(merged.leader_shards.iter().map(|it| it.shard));
@@ -167,6 +180,13 @@ impl Standby {
             stats.shard_loads += 1;
         }
         self.is_source_checked |= output.error.is_none();
+        let is_replica = step.store.as_ref().is_some_and(|store| store.is_replica());
+        if is_replica && !std::mem::replace(&mut stats.is_source_replica, true) {
+            tracing::warn!(
+                "the source is a replicated copy of a bucket, so a forced promotion cannot fence \
+                 the primary. Follow the bucket that the primary writes to"
+            );
+        }
         if output.error.is_some() && stats.status.role == context.system.role {
             self.next_step_ns = context.now.mono_ns + STEPS_PER_CUT * step_interval_ns(context);
         } else if output.has_more

@@ -176,8 +176,12 @@ fn open_directory(
     founding::settle_cluster(config, &mut reception, tls.nodes.as_ref())?;
     tracing::info!(address = %reception.address()?, "listening; loading data");
     let responder = reception.hear_meanwhile();
+    let has_run_before = config.dir.join(identity::FILE).exists();
     let mut prepared = InitialState::from_directory(config)?;
     standby::check_data(config, &prepared.recovered.shards)?;
+    if let Some(identity) = prepared.identity.as_ref().filter(|_| has_run_before) {
+        standby::look_for_seal(config, &prepared.recovered.shards, identity.cluster)?;
+    }
     if lock.is_copy() && !config.is_member() {
         copies::mark(&config.dir)?;
     }

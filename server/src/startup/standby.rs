@@ -1,11 +1,24 @@
-//! Startup checks for `--standby-of`.
+//! Startup checks for `--standby-of`, and for a primary that its standby has replaced.
 
+use std::sync::mpsc::channel;
+use std::time::{Duration, Instant};
+
+use archive::seal::Seal;
+use archive::standby::role::{Mode, Role};
+use base::config::shared::node::NodeSettings;
+use base::config::shared::{ClusterSettings, RECORD};
+use base::directory::public_id;
 use engine::keyspace::Shards;
+use engine::system::Section;
 
 use crate::config::{Config, Durability};
 use crate::storage::archive::source;
 use crate::storage::error::StartError;
 use crate::storage::identity;
+
+/// How long a start waits for the store before it serves without having looked for a seal.
+const SEAL_WAIT: Duration = Duration::from_secs(5);
+const SEAL_RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// A new standby takes the shard count of its source. Later starts do not need the store.
 pub fn prepare(config: &mut Config) -> Result<(), StartError> {
@@ -34,6 +47,11 @@ pub fn prepare(config: &mut Config) -> Result<(), StartError> {
         }
         // A replaced node must be able to start after the source is gone.
         (Err(_), Some(_)) => Ok(()),
+        (Err(error), None) if error.contains("needs the key") => Err(format!(
+            "cannot read --standby-of {location}: {error}. Give the standby the primary's \
+             --encryption-key"
+        )
+        .into()),
         (Err(error), None) => Err(format!(
             "cannot read --standby-of {location}: {error}. Check the location. If the archive \
              does not exist yet, set --shards to the primary's shard count"
@@ -47,4 +65,50 @@ pub fn check_data(config: &Config, shards: &Shards) -> Result<(), StartError> {
         true => Ok(()),
         false => Ok(source::check_empty(shards)?),
     }
+}
+
+/// Looks for the seal of a forced promotion, so that a replaced primary acknowledges no write.
+/// `cluster` is the id of the data.
+pub fn look_for_seal(
+    config: &mut Config,
+    shards: &Shards,
+    cluster: u128,
+) -> Result<(), StartError> {
+    let records = shards.get(0).map(|shard| shard.system.records());
+    let (mut effective, mut settings) = (config.clone(), NodeSettings::new(config));
+    let record = records.and_then(|it| it.get(Section::Settings, RECORD));
+    if let Some(record) = record.filter(|_| config.has_port_for_nodes()) {
+        settings.cluster = ClusterSettings::decode(Some(record), public_id(cluster));
+        settings.apply(&mut effective);
+    }
+    let is_primary = records.and_then(Role::of).is_none_or(|role| role.mode == Mode::Primary);
+    if !is_primary || !effective.archive.is_on() {
+        return Ok(());
+    }
+    let (location, deadline) = (effective.archive.location.clone(), Instant::now() + SEAL_WAIT);
+    let (sender, results) = channel();
+    // A request may hang for much longer than the start should wait.
+    std::thread::Builder::new().name("seal".into()).spawn(move || {
+        let fetch = || Seal::fetch(&*crate::storage::archive::open(&effective.archive, true)?);
+        while sender.send(fetch()).is_ok() {
+            std::thread::sleep(SEAL_RETRY_PAUSE);
+        }
+    })?;
+    let mut cause = String::from("the store does not answer");
+    while let Ok(result) = results.recv_timeout(deadline.saturating_duration_since(Instant::now()))
+    {
+        match result {
+            Ok(seal) => {
+                config.sealed_archive = seal.map(|_| location);
+                return Ok(());
+            }
+            Err(error) => cause = error,
+        }
+    }
+    tracing::error!(
+        cause,
+        "cannot check whether a standby has replaced this primary; serving anyway. If one was \
+         promoted, keep clients away from this server"
+    );
+    Ok(())
 }

@@ -210,7 +210,11 @@ impl ArchiveStep {
         self.result = self.archiver.step(store, files, &self.situation);
         self.has_access = self.result.is_ok() || check_access(store, &self.situation).is_ok();
         if self.has_access && !self.archiver.is_sealed {
-            self.archiver.is_sealed = store.get(SEAL, None).is_ok_and(|seal| seal.is_some());
+            match store.get(SEAL, None) {
+                Ok(seal) => self.archiver.is_sealed = seal.is_some(),
+                Err(error) if self.result.is_ok() => self.result = Err(error),
+                Err(_) => {}
+            }
         }
     }
 }

@@ -8,7 +8,9 @@ use std::collections::VecDeque;
 
 use archive::archiver::{Need, OTHER_HISTORY};
 use archive::catalogue::Catalogue;
-use archive::limits::{FAILED_STEPS_MAX, INSPECTION_MS_MAX, LAG_MS_MAX, OBJECTION_CUTS};
+use archive::limits::{
+    CUTS_AFTER_MARK, FAILED_STEPS_MAX, INSPECTION_MS_MAX, LAG_MS_MAX, OBJECTION_CUTS,
+};
 use archive::node::{CoreView, Owner, Policy, Share, StepInput};
 use archive::spread::WaitingCuts;
 use base::config::archive::duration_text;
@@ -80,6 +82,8 @@ pub struct Archiving {
     /// The change count of all shards at the last cut, and the cuts skipped since.
     changes_at_last_cut: Option<u64>,
     skipped_cuts: u64,
+    /// The cuts that are still to follow the last mark, even if nothing changes.
+    cuts_due_after_mark: u64,
     /// The time of the last cut that this node made.
     cut_time_ms: Option<i64>,
     /// The last cut is stored in the archive, and a later poll has found no change.
@@ -129,9 +133,10 @@ impl Archiving {
         let Archiving { poll, marks, cutting, shutdowns, is_step_running, figures: stats, .. } =
             std::mem::take(self);
         let ArchiveStats { rehearses, errors, .. } = stats;
+        let is_sealed = context.config.sealed_archive.as_ref() == Some(location);
         *self = Archiving {
             location: location.clone(),
-            figures: ArchiveStats { rehearses, errors, ..ArchiveStats::default() },
+            figures: ArchiveStats { rehearses, errors, is_sealed, ..ArchiveStats::default() },
             cutting: CutState { made_ns: context.now.mono_ns, kept_ms: None, ..cutting },
             is_step_obsolete: is_step_running,
             last_rehearsal_ns: context.now.mono_ns,
@@ -239,7 +244,8 @@ impl Archiving {
         let has_changed = changes.is_none() || changes != self.changes_at_last_cut;
         let stored = &self.figures.catalogue;
         let stored_ms = stored.last_cut.as_ref().map(|cut| cut.point.time_ms);
-        self.is_up_to_date = !has_changed && stored.is_whole() && stored_ms == self.cut_time_ms;
+        let is_stored = stored.is_whole() && stored_ms == self.cut_time_ms;
+        self.is_up_to_date = !has_changed && is_stored && self.cuts_due_after_mark == 0;
         has_changed || self.skipped_cuts >= ARCHIVE_IDLE_CUTS || self.awaits_cut()
     }
 
@@ -251,10 +257,14 @@ impl Archiving {
             self.next_step_ns =
                 self.next_step_ns.min(context.now.mono_ns + short_pause_ns(context));
         }
+        self.cuts_due_after_mark = match self.marks.is_empty() {
+            true => self.cuts_due_after_mark.saturating_sub(1),
+            false => CUTS_AFTER_MARK,
+        };
     }
 
     fn awaits_cut(&self) -> bool {
-        self.backup_need == Need::Cut || !self.marks.is_empty()
+        self.backup_need == Need::Cut || !self.marks.is_empty() || self.cuts_due_after_mark > 0
     }
 
     /// Starts one background run of the archiver.

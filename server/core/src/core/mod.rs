@@ -61,6 +61,7 @@ use crate::replica::Replication;
 use crate::replica::replicas::Replicas;
 use crate::script::Scripts;
 use crate::searches::Searches;
+use crate::standby::Standby;
 use crate::store::Store;
 use crate::store::transaction::Transactions;
 use crate::tunnel::Tunnels;
@@ -84,7 +85,7 @@ pub struct Core {
     pub(crate) scripts: Scripts,
     pub(crate) jobs: LongJobs,
     pub(crate) searches: Searches,
-    pub(crate) standby: crate::standby::Standby,
+    pub(crate) standby: Standby,
     /// Requests to all cores that await responses.
     pub(crate) fan_outs: FanOuts,
 }
@@ -119,7 +120,7 @@ impl Core {
 
     pub fn new(mut start: CoreStart) -> Core {
         let (cores, shard_count) = (start.config.cores, start.shard_count);
-        let release = build_release_points(&start);
+        let (release, standby) = (build_release_points(&start), Standby::new(&start.config));
         let transactions =
             Transactions::new(start.id, start.node.node, start.incarnation, shard_count);
         Core {
@@ -157,7 +158,7 @@ impl Core {
             scripts: Scripts::default(),
             jobs: LongJobs::default(),
             searches: Default::default(),
-            standby: Default::default(),
+            standby,
             fan_outs: FanOuts::default(),
         }
         .initialize(start.system)

@@ -50,7 +50,7 @@ pub(super) fn refresh(core: &mut Core) {
     {
         tracing::info!("this database is {}", describe(role));
         if !standby_of.is_empty()
-            && role.standby().is_none_or(|it| it.source.location != *standby_of)
+            && role.standby().is_some_and(|it| it.source.location != *standby_of)
         {
             tracing::warn!(
                 "ignoring --standby-of: the stored role applies. See `quoring-ctl follow`"

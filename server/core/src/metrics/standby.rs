@@ -14,6 +14,10 @@ pub struct StandbyStats {
     /// Shards loaded from a base backup.
     pub shard_loads: u64,
     pub mismatches: u64,
+    /// A planned switch has demoted this database, and the other one has not been seen to take over.
+    pub awaits_new_primary: bool,
+    /// The source is a replicated copy, whose seal the primary would not see.
+    pub is_source_replica: bool,
 }
 
 impl StandbyStats {
@@ -36,12 +40,15 @@ impl StandbyStats {
             "# Standby\r\nstandby_role:standby\r\nstandby_source:{}\r\nstandby_status:{state}\r\n\
              standby_lag_seconds:{}\r\nstandby_delay_seconds:{}\r\nstandby_behind:{}\r\n\
              standby_applied_bytes:{applied_bytes}\r\nstandby_shard_loads:{shard_loads}\r\n\
-             standby_mismatches:{mismatches}\r\nstandby_last_error:{}\r\n",
+             standby_mismatches:{mismatches}\r\nstandby_last_error:{}\r\n\
+             standby_switch_unfinished:{}\r\nstandby_source_is_replica:{}\r\n",
             single_line(&standby.source.location),
             lag_ms.map_or(-1.0, |ms| ms as f64 / 1000.0),
             status.delay_ms / 1000,
             u8::from(lag_ms.is_none_or(|ms| ms > status.delay_ms + LAG_MS_MAX)),
             single_line(status.error.as_deref().unwrap_or_default()),
+            u8::from(self.awaits_new_primary || standby.is_promoting() && standby.switch.is_some()),
+            u8::from(self.is_source_replica),
         )
     }
 }

@@ -291,6 +291,10 @@ impl ObjectStore for EncryptedStore {
         self.store.preferred_object_bytes()
     }
 
+    fn is_replica(&self) -> bool {
+        self.store.is_replica()
+    }
+
     fn maintain(&self, is_thorough: bool) -> Result<()> {
         self.keys.switch_to_node_kek();
         if is_thorough { self.keys.restore_missing_keys() } else { Ok(()) }

@@ -58,6 +58,7 @@ pub const NUMBERS: &[(&str, &str, &str)] = &[
     ("standby_lag_seconds", "standby_lag_seconds", "Replication lag of the standby"),
     ("standby_delay_seconds", "standby_delay_seconds", "The setting standby-delay"),
     ("standby_behind", "standby_behind", "1 if that cut is too old, or there is none"),
+    ("standby_switch_unfinished", "standby_switch_unfinished", "1 during a planned switch"),
     ("standby_applied_bytes", "standby_applied_bytes_total", "Bytes applied from the source"),
     ("standby_shard_loads", "standby_shard_loads_total", "Shards loaded from a base backup"),
     ("standby_mismatches", "standby_mismatches_total", "Shards that differed from the source"),

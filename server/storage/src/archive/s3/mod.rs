@@ -50,6 +50,7 @@ pub struct S3 {
     /// The store has replied once. Before that, a failure more likely means a wrong address than an
     /// outage.
     has_answered: AtomicBool,
+    is_replica: AtomicBool,
 }
 
 impl S3 {
@@ -63,8 +64,9 @@ impl S3 {
         let ca_file = environment.choose(&settings.ca_file, &["AWS_CA_BUNDLE"], "ca_bundle");
         let client = Client::new(ca_file, bucket.endpoint.is_secure)?;
         let credentials = Credentials::new(&bucket.region, settings.instance_metadata.clone());
-        let (multipart, has_answered) = Default::default();
-        Ok(S3 { bucket, settings: settings.clone(), client, credentials, multipart, has_answered })
+        let (multipart, has_answered, is_replica) = Default::default();
+        let settings = settings.clone();
+        Ok(S3 { bucket, settings, client, credentials, multipart, has_answered, is_replica })
     }
 
     fn put(&self, name: &str, bytes: &[u8]) -> Result<bool> {
@@ -99,6 +101,8 @@ impl S3 {
             if matches!(reply.status, 400 | 403) {
                 self.credentials.doubt();
             }
+            let replication = headers.get("x-amz-replication-status");
+            self.is_replica.fetch_or(replication.is_some_and(|it| it == "REPLICA"), Relaxed);
             let outcome = parse(&mut reply, &headers);
             self.has_answered.fetch_or(outcome.is_some() || action == "read", Relaxed);
             outcome.ok_or_else(|| reply.refusal(&self.remedy(request, &reply)))
@@ -159,6 +163,10 @@ impl ObjectStore for S3 {
 
     fn preferred_object_bytes(&self) -> usize {
         self.settings.upload_concurrency * PART_BYTES
+    }
+
+    fn is_replica(&self) -> bool {
+        self.is_replica.load(Relaxed)
     }
 
     fn get(&self, name: &str, first_bytes: Option<u64>) -> Result<Option<Vec<u8>>> {
