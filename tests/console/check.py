@@ -17,7 +17,7 @@ from pathlib import Path
 
 from playwright.sync_api import Browser, expect, sync_playwright
 
-PAGES = ["overview", "nodes", "shards", "metrics", "commands", "keys", "events"]
+PAGES = ["overview", "nodes", "shards", "metrics", "commands", "keys", "backups", "events"]
 TIMEOUT_S = 90
 MARKUP = "<img/src=x/onerror=alert(1)>"
 
@@ -140,6 +140,12 @@ def check_healthy(tab: Tab, cluster: Cluster) -> None:
     cluster.send("CONFIG SET local-settings slowlog-max-len slowlog-max-len 500")
     tab.open("nodes")
     tab.sees("main", "zone-c", "node 1 names slowlog-max-len")
+    tab.sees("main", "Disk free")
+    tab.open("metrics")
+    tab.sees("#percentiles", "quorum", re.compile(r"\d (µs|ms)"))
+    tab.open("backups")
+    tab.sees("#ranges", re.compile(r"\d\d:\d\d:\d\d"))
+    tab.sees("main", "1 base backup", "Primary")
     tab.open("events?leader")
     assert set(tab.page.locator("td .tag").all_inner_texts()) == {"leader"}
     tab.tour("healthy")
@@ -173,6 +179,9 @@ def check_origins(tab: Tab, cluster: Cluster) -> None:
 
     assert status("GET", "/keys", {}) == 200
     assert status("GET", "/keys", {"Cookie": ""}) == 303
+    assert status("GET", "/keys", {"Cookie": f"a=\xe9; {cookie['name']}={cookie['value']}"}) == 200
+    # Another console behind another tunnel has a cookie of its own.
+    assert status("GET", "/keys", {"Host": "127.0.0.1:1"}) == 303
     assert status("GET", "/keys", {"Host": "other.example"}) == 403
     assert status("GET", "/keys", {"Sec-Fetch-Site": "same-site"}) == 403
     assert status("POST", "/login", {"Origin": "http://other.example"}) == 403
@@ -188,7 +197,8 @@ def check_outage(tab: Tab, cluster: Cluster) -> None:
     tab.log_in()
     tab.sees("#health", "Degraded")
     tab.sees("#tolerance", "No node")
-    tab.sees("main", "Node 1 is down", "quoring-ctl remove-node 1", "node 1 is unreachable")
+    tab.sees("main", "Node 1 is down", "node 1 is unreachable")
+    assert "remove-node" not in tab.page.content()
     tab.tour("degraded")
     cluster.kill(2)
     tab.sees("#health", "Unavailable")
@@ -196,6 +206,9 @@ def check_outage(tab: Tab, cluster: Cluster) -> None:
     tab.sees("body", "Log in as")
     tab.log_in()
     tab.sees("main", "1 of 3 voters connected, and needs 2", "node 1 is unreachable")
+    assert "force-quorum" not in tab.page.content()
+    tab.open("keys")
+    tab.sees("#big", "Unknown without a leader")
     tab.tour("outage")
     cluster.kill(3)
     tab.sees("#health", "Unreachable")

@@ -119,6 +119,22 @@ fn node_without_the_password_requires_the_cluster_s() {
 }
 
 #[test]
+fn removing_the_only_node_with_flags_keeps_the_archive() {
+    let site = tests::harness::site::Site::new().unwrap();
+    let flags = site.expand("--archive @a --archive-every 200ms --archive-window 90d");
+    let mut cluster = start([&flags, "", ""]);
+    cluster.await_reply(1, "CONFIG GET archive-window", "90d").unwrap();
+    cluster.kill(0).unwrap();
+    cluster.await_reply(1, "NODES REMOVE 1", "OK").unwrap();
+    cluster.ask_until(1, "NODES SETTINGS", |text| !text.contains("node 1 ")).unwrap();
+    cluster.ask_until(1, "NODES", |text| !text.contains("node=1 ")).unwrap();
+    // This change follows the removal in the record.
+    cluster.await_reply(1, "CONFIG SET timeout 600", "OK").unwrap();
+    cluster.await_reply(1, "CONFIG GET archive-window", "90d").unwrap();
+    site.run(cluster.servers[1].as_ref().unwrap(), "archive mark @a after", true);
+}
+
+#[test]
 fn node_without_the_key_shows_and_a_new_one_is_refused() {
     let _plain = encryption::exempt("some nodes lack the key");
     let key = tempfile::NamedTempFile::new().unwrap();

@@ -231,6 +231,10 @@ fn interrupted_switch_is_undone_at_both() {
         ask(server, &format!("STANDBY SET {}", serde_json::to_string(&role).unwrap()));
     }
     wait(&primary, "SET k 1", "READONLY");
+    for side in [&primary, &standby] {
+        wait(side, "INFO standby", "standby_switch_unfinished:1");
+        assert!(site.run(side, "status", false).contains("UNFINISHED"));
+    }
     let stranger = Server::start(&site.path("stranger"), &["--cores", "1"]).unwrap();
     for (at, named) in [(&standby, &stranger), (&primary, &standby), (&standby, &standby)] {
         let said = site.run(at, &format!("follow --primary {}", named.address()), false);
@@ -279,4 +283,112 @@ fn lost_objects_need_a_base_or_a_forced_promotion() {
     let last = ask(&standby, "GET k");
     site.run(&standby, "promote --force", true);
     assert_eq!(ask(&standby, "GETSET k 0"), last);
+}
+
+#[test]
+fn switch_that_would_lose_data_or_the_standby_does_not_begin() {
+    let _plain = tests::harness::encryption::exempt("one side lacks the key");
+    let (site, primary, standby) = pair();
+    let refusal = |standby: &Server, primary: &Server| {
+        let said = site.run(standby, &format!("promote --primary {}", primary.address()), false);
+        assert!(
+            ask(primary, "STANDBY STATUS").contains("\"revision\":0"),
+            "writes stopped: {said}"
+        );
+        said
+    };
+    ask(&standby, "CONFIG SET maxmemory 2mb maxmemory-policy allkeys-lru");
+    ask(&primary, "SETRANGE long 9000000 end");
+    let said = refusal(&standby, &primary);
+    assert!(said.contains("would evict keys") && said.contains("\"allkeys-lru\" at the standby"));
+    ask(&standby, "CONFIG SET maxmemory 0");
+
+    std::fs::write(site.path("key"), "1".repeat(64)).unwrap();
+    let encrypted = archived(&site, "north", &format!("--archive @n --standby-of @a {KEY}"));
+    assert!(refusal(&encrypted, &primary).contains("has no key"));
+
+    primary.stop().unwrap();
+    let (stopped_s, primary) =
+        (jiff::Timestamp::now().as_second(), archived(&site, "east", "--archive @c"));
+    while jiff::Timestamp::now().as_second() <= stopped_s + 1 {
+        site.run(&primary, &format!("archive mark @c m{}", ask(&primary, "INCR k")), true);
+    }
+    site.run(&primary, "archive mark @c last", true);
+    assert!(refusal(&standby, &primary).contains("lacks the newest cut"));
+}
+
+#[test]
+fn ctrl_c_undoes_a_switch_that_has_stopped_writes() {
+    let (site, primary, standby) = pair();
+    wait(&standby, "INFO standby", "standby_status:following");
+    let addresses = [&standby, &primary].map(|it| it.address().to_string());
+    let mut command = std::process::Command::new(tests::harness::server::ctl_binary().unwrap());
+    command.args(["promote", "--timeout", "1h", "--at", &addresses[0], "--primary", &addresses[1]]);
+    let promote = command.stderr(std::process::Stdio::piped()).spawn().unwrap();
+    wait(&primary, "INFO standby", "standby_role:standby");
+    let pid = rustix::process::Pid::from_child(&promote);
+    rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
+    let output = promote.wait_with_output().unwrap();
+    // The signal may come too late to undo the switch. Either way, exactly one side takes writes.
+    let (writer, reader) = match output.status.code() {
+        Some(0) => (&standby, &primary),
+        Some(2) => (&primary, &standby),
+        _ => panic!("{output:?}"),
+    };
+    wait(writer, "SET k after", "OK");
+    wait(reader, "GET k", "after");
+    wait(reader, "INFO standby", "standby_switch_unfinished:0");
+    site.run(reader, "status", true);
+}
+
+#[test]
+fn replaced_primary_takes_no_write_after_a_restart_and_returns_as_a_standby() {
+    let (site, primary, standby) = pair();
+    ask(&primary, "CONFIG SET archive-every 1h");
+    ask(&primary, "SET surplus 1");
+    primary.kill().unwrap();
+    site.run(&standby, "promote --force", true);
+    ask(&standby, "SET k new");
+    let port = tests::harness::ports::Port::reserve().unwrap();
+    let address = std::net::SocketAddr::from(([127, 0, 0, 1], port.number));
+    let (primary, first_reply) = std::thread::scope(|scope| {
+        let client = scope.spawn(|| {
+            let began = Instant::now();
+            loop {
+                let reply =
+                    tests::harness::Client::connect(address).and_then(|mut it| it.run("SET k old"));
+                match reply.map(|it| it.flat()) {
+                    Ok(reply) if !reply.contains("LOADING") => break reply,
+                    _ => assert!(began.elapsed().as_secs() < 60),
+                }
+            }
+        });
+        let flags = format!("--archive @a --port {}", port.number);
+        (site.start("east", &flags).unwrap(), client.join().unwrap())
+    });
+    assert!(first_reply.contains("READONLY"), "{first_reply}");
+
+    wait(&primary, "STANDBY STATUS", "\"mode\":\"sealed\"");
+    assert!(site.run(&primary, "follow @b", false).contains("--save-surplus"));
+    let said = site.run(&primary, "follow @typo --save-surplus @first", false);
+    assert!(said.contains("stays sealed"), "{said}");
+    site.run(&primary, "follow @b --save-surplus @surplus", true);
+    await_equal(&primary, &standby);
+    let is_saved = std::fs::read_to_string(site.path("surplus")).unwrap().contains("\"surplus\"");
+    assert_eq!(is_saved, ask(&standby, "EXISTS surplus") == "0");
+}
+
+#[test]
+fn feed_stops_at_a_planned_switch_and_names_its_continuation() {
+    let (site, primary, standby) = pair();
+    site.ctl("changes @a --position @position", true);
+    ask(&primary, "SET before 1");
+    switch(&site, &standby, &primary);
+    ask(&standby, "SET after 1");
+    site.run(&standby, "archive mark @b end", true);
+    let said = site.ctl("changes @a --position @position", false);
+    assert!(said.contains("\"before\"") && said.contains("has become a standby"), "{said}");
+    assert!(site.ctl("changes @a --position @position", false).contains("has become a standby"));
+    let from = said.trim_end().rsplit(' ').next().unwrap();
+    assert!(site.ctl(&format!("changes @b --from {from}"), true).contains("\"after\""));
 }

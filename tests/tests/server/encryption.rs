@@ -307,3 +307,33 @@ fn directories_of_earlier_programs_are_encrypted_whole() {
         archive.replay("after", start().address()).unwrap();
     }
 }
+
+#[test]
+fn overwritten_key_or_configuration_fails_status_until_it_is_mended() {
+    let (site, _own) = (site(), exempt("it has a key of its own"));
+    fs::write(site.path("quoring.toml"), "timeout = 500\n").unwrap();
+    let flags = format!("{KEY} --config @quoring.toml");
+    let server = site.start("data", &flags).unwrap();
+    let digest = fill(&server);
+    let await_obstacle = |name: &str| {
+        let field = format!("quoring_restart_obstacle:{name}");
+        server.client().unwrap().await_reply("INFO server", &field).unwrap();
+    };
+    assert!(site.run(&server, "status", true).contains("none: there is no continuous backup"));
+
+    fs::copy(site.path("two.key"), site.path("one.key")).unwrap();
+    await_obstacle("encryption_key");
+    for command in ["status", "can-stop 1"] {
+        let said = site.run(&server, command, false);
+        assert!(said.contains("do not restart") && said.contains("rotate-key"), "{said}");
+    }
+    site.run(&server, "rotate-key", true);
+    await_obstacle("none");
+
+    fs::write(site.path("quoring.toml"), "timout = 500\n").unwrap();
+    await_obstacle("configuration");
+    fs::write(site.path("quoring.toml"), "").unwrap();
+    await_obstacle("none");
+    server.stop().unwrap();
+    assert_eq!(ask(&site.start("data", &flags).unwrap(), "DEBUG DIGEST"), digest);
+}

@@ -244,3 +244,27 @@ fn documents_filters_and_indexes_reach_a_restarted_target() {
         assert_eq!(answer, source.client.run(question).unwrap());
     }
 }
+
+#[test]
+#[ignore = "needs redis-server"]
+fn mirror_does_not_cut_over_while_a_client_writes() {
+    let (mut source, (redis, _target)) = (Source::start(), start_redis());
+    let (mut writer, is_done) =
+        (source.server.client().unwrap(), std::sync::atomic::AtomicBool::new(false));
+    let order = std::sync::atomic::Ordering::Relaxed;
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let began = Instant::now();
+            while !is_done.load(order) && began.elapsed().as_secs() < 120 {
+                writer.run("INCR n").unwrap();
+                std::thread::sleep(Duration::from_millis(10));
+            }
+        });
+        let tool = mirror(&source, redis.address(), "");
+        tool.await_line("following");
+        source.run("ARCHIVE MARK mirror-cut-over");
+        tool.ends(2, "was written after it");
+        mirror(&source, redis.address(), "--source-is-down").ends(2, "the source is not down");
+        is_done.store(true, order);
+    });
+}

@@ -1,12 +1,16 @@
-//! `quoring-ctl can-stop`: whether every shard keeps a majority of synced voters without a node.
+//! `quoring-ctl can-stop`: whether every shard keeps a majority of synced voters without a node,
+//! and whether that node could start again.
 
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result};
 
 use super::client::{Server, command};
+use super::health::{Problem, node_findings};
+use super::members::{Addresses, check_identity, node_of};
 use super::nodes::{field, find_node};
+use super::status::Info;
 
 const POLL_PERIOD: Duration = Duration::from_millis(200);
 /// A node of release 0.2 does not report whether it is synced. It counts as synced if it lags by at
@@ -20,6 +24,8 @@ pub struct Options {
     /// Time to wait until the node can stop [default: 0; without a value: 3600]
     #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "3600")]
     wait: Option<u64>,
+    #[command(flatten)]
+    addresses: Addresses,
 }
 
 /// Prints the verdict, and each new obstacle while waiting. Returns whether the node can stop.
@@ -28,11 +34,15 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
     loop {
         let is_last = began.elapsed().as_secs() >= options.wait.unwrap_or(0);
         let why = match command(server, &["NODES"]) {
+            Ok(nodes) if !nodes.starts_with("node=") => {
+                let why = options.restart_obstacle(server, &nodes, 1);
+                Some(why.context("this server is not part of a cluster")?)
+            }
             Ok(nodes) => {
-                ensure!(nodes.starts_with("node="), "this server is not part of a cluster");
                 let node = find_node(&nodes, &options.node)?;
+                let restart = || options.restart_obstacle(server, &nodes, node);
                 match command(server, &["NODES", "SHARDS"]) {
-                    Ok(shards) => find_blocker(&nodes, &shards, node),
+                    Ok(shards) => find_blocker(&nodes, &shards, node).or_else(restart),
                     Err(error) if is_temporary(&error) => Some(format!("{error:#}")),
                     Err(error) => return Err(error),
                 }
@@ -53,6 +63,21 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
             return Ok(false);
         }
         std::thread::sleep(POLL_PERIOD);
+    }
+}
+
+impl Options {
+    /// Why `node` could not start again. A node that cannot be asked may be down already, or be
+    /// closed to this user, so it counts as having no obstacle.
+    fn restart_obstacle(&self, seed: &Server, nodes: &str, node: u64) -> Option<String> {
+        let fetch =
+            |server: &Server| command(server, &["INFO"]).ok().map(|text| Info::parse(&text));
+        let at_seed = fetch(seed)?;
+        let server = self.addresses.resolve(seed, node_of(&at_seed), nodes).remove(&node)??;
+        let info = fetch(&server)?;
+        check_identity(&info, node, at_seed.text("master_replid").ok()?).ok()?;
+        let mut findings = node_findings(&info).into_iter();
+        findings.find(|it| it.problem == Problem::RestartWouldFail).map(|it| it.detail)
     }
 }
 

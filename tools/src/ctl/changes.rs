@@ -95,7 +95,7 @@ struct Line {
     args: Json,
 }
 
-/// Returns false if a seal or the end of the archive comes before the requested end.
+/// Returns false if a seal, a planned switch or the end of the archive comes before the requested end.
 pub fn run(options: &Options, out: &mut impl Write) -> Result<bool> {
     feed(options, out).map_err(|error| match is_gap(&error) {
         true => anyhow!(
@@ -104,6 +104,25 @@ pub fn run(options: &Options, out: &mut impl Write) -> Result<bool> {
         ),
         false => error,
     })
+}
+
+/// As `changes --surplus`.
+pub(super) fn write_surplus(location: &Location, out: &mut impl Write) -> Result<()> {
+    let options = Options {
+        location: location.clone(),
+        from: Start::Oldest,
+        from_mark: None,
+        surplus: true,
+        to: None,
+        to_mark: None,
+        position: None,
+        follow: false,
+        keys: Vec::new(),
+        db: Vec::new(),
+        op: Vec::new(),
+    };
+    ensure!(feed(&options, out)?, "the archive ends early");
+    Ok(())
 }
 
 fn feed(options: &Options, out: &mut impl Write) -> Result<bool> {
@@ -179,7 +198,21 @@ impl Options {
             match tail.peek() {
                 Ok(Next::Cut(cut)) if is_after_end(cut.point.time_ms) => break,
                 Ok(Next::Cut(cut)) if self.follow || cut.point.object <= catalogue.object => {
-                    tail.read(&cut, |entry| self.print_entry(&cut, entry, out))?;
+                    let (before, mut successor) = (tail.point, None);
+                    tail.read(&cut, |entry| {
+                        successor = source::successor_after(entry, successor.take())?;
+                        self.print_entry(&cut, entry, out)
+                    })?;
+                    if let Some(successor) = tail.confirm_successor(&cut, successor)? {
+                        // The position stays before the switch, so that a restart stops here too.
+                        tail.point = before;
+                        eprintln!(
+                            "the database has become a standby of {successor}. Continue with that \
+                             archive, a new position file and --from {}",
+                            before.time_ms
+                        );
+                        return Ok(false);
+                    }
                     last = last.or(is_end(&cut.mark).then_some(cut.point.number));
                 }
                 Err(error) if !(is_at_end && is_gap(&error)) => return Err(error),

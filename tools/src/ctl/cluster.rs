@@ -80,7 +80,7 @@ fn describe_peer(peer: &Fields) -> String {
     let link = if is_linked(peer) { "linked" } else { "NOT LINKED" };
     let role = if is_learner(peer) { ", learner" } else { "" };
     let behind = peer.get("behind").map(|count| format!(", {count} entries behind"));
-    let catch_up = peer.get("catch_up").filter(|source| *source != "none");
+    let catch_up = peer.get("catch_up").filter(|source| *source != "none" && is_linked(peer));
     let catch_up = catch_up.map(|source| format!(", catching up from {source}"));
     format!("{node}, {link}{role}{}{}", behind.unwrap_or_default(), catch_up.unwrap_or_default())
 }
@@ -118,7 +118,7 @@ mod tests {
         assert!(leading.is_well);
         assert_eq!(leading.lines[0].1, "1, leads");
         assert_eq!(leading.lines[1].1, "2, linked, 3 entries behind, catching up from log");
-        assert!(leading.lines[2].1.starts_with("3, NOT LINKED"));
+        assert_eq!(leading.lines[2].1, "3, NOT LINKED, 3 entries behind");
         assert!(!seen("1", ["down", "down"]).is_well);
         assert!(seen("2", ["up", "down"]).is_well);
         assert_eq!(seen("2", ["up", "up"]).lines[0].1, "1, follows node 2");

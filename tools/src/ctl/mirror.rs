@@ -20,9 +20,12 @@ use std::io::Write;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use archive::catalogue::Cut;
+use archive::limits::CUTS_AFTER_MARK;
 use archive::plan::Target as Moment;
 use archive::seal::Seal;
+use archive::standby::role::Role;
 use engine::effect::decode::{Change, Decoder};
 use engine::system::Section;
 use engine::value::stream::Edit;
@@ -39,6 +42,8 @@ use super::client::{Refusal, Server, is_transient};
 use super::indexes;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// A source that takes writes uploads within this time, with the default `archive-every`.
+const SILENCE_MS: i64 = 12_000;
 
 #[derive(clap::Args)]
 pub struct Options {
@@ -116,7 +121,7 @@ impl Mirror<'_> {
         };
         let has_mark = catalogue.marks.iter().any(|mark| mark.0 == self.options.cut_over_mark);
         self.has_reached_mark = has_mark && seal.is_none() && !self.options.source_is_down;
-        self.check_mark()?;
+        self.check_mark(0)?;
         self.base_cut_min = catalogue.bases.last().map_or(0, |base| base.from.number + 1);
         // A gap is normally bridged by a later base backup. That cannot restore the seal's cut, so
         // with a seal the error is final.
@@ -158,6 +163,7 @@ impl Mirror<'_> {
     }
 
     fn resync(&mut self, shadow: &mut Shadow, tail: &Tail) -> Result<()> {
+        self.check_role(shadow)?;
         self.target.reconnect(self.server)?;
         shadow
             .entries()
@@ -182,6 +188,7 @@ impl Mirror<'_> {
             if let Next::Cut(cut) = &next {
                 tail.read(cut, |entry| shadow.apply(entry, &mut self.target))?;
                 shadow.check_counts(cut)?;
+                self.check_role(shadow)?;
                 self.has_reached_mark =
                     !self.options.source_is_down && cut.mark == self.options.cut_over_mark;
                 // During a backlog, rewrite dirty keys once for several cuts, so that rewrites take
@@ -211,7 +218,10 @@ impl Mirror<'_> {
                     }
                     break;
                 }
-                Next::Idle if self.options.source_is_down => break,
+                Next::Idle if self.options.source_is_down => {
+                    self.check_silence(tail)?;
+                    break;
+                }
                 Next::Idle => std::thread::sleep(POLL),
             }
         }
@@ -227,7 +237,7 @@ impl Mirror<'_> {
             );
             self.report(&format!("verified all keys; {count} needed repair"))?;
         }
-        self.check_mark()?;
+        self.check_mark(CUTS_AFTER_MARK)?;
         if let Some(records) = shadow.records()
             && let Err(error) = indexes::restore(records, self.server, &mut self.out)
         {
@@ -240,19 +250,65 @@ impl Mirror<'_> {
         ))
     }
 
-    /// Fails if the archive has writes after the cut-over mark, other than those of expiry.
-    fn check_mark(&self) -> Result<()> {
+    /// A standby's archive lacks the primary's last writes, whatever its marks say.
+    fn check_role(&self, shadow: &Shadow) -> Result<()> {
+        let role = shadow.records().and_then(Role::of).unwrap_or_default();
+        match role.standby().filter(|_| !self.options.source_is_down) {
+            Some(standby) => bail!(
+                "this is the archive of a standby. Mirror that of its primary, {}, into an empty \
+                 target",
+                standby.source.location
+            ),
+            None => Ok(()),
+        }
+    }
+
+    /// Fails if the source still archives writes, although it is said to be down.
+    fn check_silence(&mut self, tail: &Tail) -> Result<()> {
+        let mut ahead = self.source.tail(&self.source.catalogue()?, &self.last_cut(tail)?)?;
+        let wait_ms = SILENCE_MS - (now_ms() - tail.point.time_ms).clamp(0, SILENCE_MS);
+        let until = Instant::now() + Duration::from_millis(wait_ms as u64);
+        self.report("checking that the source has stopped")?;
+        loop {
+            match ahead.peek()? {
+                Next::Cut(cut) => ahead.read(&cut, |it| check_no_writes(&it.effects)).context(
+                    "the source is not down: its archive has grown. Stop its clients, and cut \
+                     over with a mark",
+                )?,
+                _ if Instant::now() >= until => return Ok(()),
+                _ => std::thread::sleep(POLL),
+            }
+        }
+    }
+
+    fn last_cut(&self, tail: &Tail) -> Result<Cut> {
+        Ok(self.source.plan(&self.source.catalogue()?, &Moment::Cut(tail.point.number))?.cut)
+    }
+
+    /// Fails if the archive has writes after the cut-over mark, other than those of expiry. Waits
+    /// until it has `cuts_min` cuts after the mark.
+    fn check_mark(&mut self, cuts_min: u64) -> Result<()> {
         if !self.has_reached_mark {
             return Ok(());
+        } else if cuts_min > 0 {
+            self.report(
+                "checking that the clients have stopped. If the source was killed, use \
+                 --source-is-down",
+            )?;
         }
         let (name, catalogue) = (&self.options.cut_over_mark, self.source.catalogue()?);
         let check = || {
             let plan = self.source.plan(&catalogue, &Moment::Mark(name.clone()))?;
             let mut tail = self.source.tail(&catalogue, &plan.cut)?;
-            while let Next::Cut(cut) = tail.peek()? {
-                tail.read(&cut, |entry| check_no_writes(&entry.effects))?;
+            loop {
+                match tail.peek()? {
+                    Next::Cut(cut) => tail.read(&cut, |entry| check_no_writes(&entry.effects))?,
+                    Next::Idle if tail.point.number < plan.cut.point.number + cuts_min => {
+                        std::thread::sleep(POLL)
+                    }
+                    _ => return anyhow::Ok(()),
+                }
             }
-            anyhow::Ok(())
         };
         check().map_err(|error| {
             anyhow!(

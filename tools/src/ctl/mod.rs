@@ -14,7 +14,8 @@
 //! - [`undo_flush`]: reverts FLUSHALL. `unfinished`: markers of interrupted work.
 //! - [`owner`]: makes root write as the directory's owner. [`tls`]: TLS flags.
 //! - [`rescue`]: a login for an operator who is locked out.
-//! - [`status`]: a server's health; [`cluster`]: its cluster section.
+//! - [`status`]: a server's health; [`cluster`]: its cluster section. `health`: the findings.
+//! - [`promote`]: switches regions. `operator`: questions at a terminal, and Ctrl-C.
 //! - [`rotate`]: a new token or key for all [`members`]. [`events`]: the cluster's history.
 //! - [`console`]: the web console. [`dev`]: a local cluster for trials.
 
@@ -31,6 +32,7 @@ pub mod encryption;
 pub mod events;
 pub mod export;
 pub mod grow;
+mod health;
 pub mod import;
 mod indexes;
 pub mod log;
@@ -39,6 +41,7 @@ pub mod members;
 pub mod migrate;
 pub mod mirror;
 pub mod nodes;
+mod operator;
 pub mod owner;
 pub mod parallel;
 pub mod promote;

@@ -2,6 +2,12 @@
 //!
 //! A planned switch swaps a primary and its standby without losing writes. A forced promotion seals
 //! the old primary's archive, which makes that primary read-only once it notices.
+//!
+//! - `checks`: before a promotion. `database`: one side's connections. `follow`: that command.
+
+mod checks;
+mod database;
+mod follow;
 
 use std::io::Write;
 use std::time::{Duration, Instant};
@@ -9,18 +15,20 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Error, Result, bail, ensure};
 use archive::standby::progress::Stage;
 use archive::standby::promotion::{self, Force, Status, Step};
-use archive::standby::role::{Mode, Role, Source};
 use base::config::archive::parse_duration;
+use checks::Checked;
+use database::Database;
+pub use follow::{FollowOptions, follow};
 
 use super::archive::time;
-use super::client::{Link, Server, command, is_transient};
-use super::masters::Masters;
-use super::status::Info;
+use super::client::{Server, is_transient};
+use super::operator::{Interrupt, confirm};
 
 const POLL: Duration = Duration::from_millis(20);
 /// Shorter waits are not printed.
 const QUIET: Duration = Duration::from_secs(1);
-const FOLLOW_TIMEOUT: Duration = Duration::from_secs(30);
+/// An archiver looks for a seal every five seconds by default.
+const SEAL_WAIT: Duration = Duration::from_secs(12);
 
 #[derive(clap::Args)]
 #[group(skip)]
@@ -46,27 +54,13 @@ pub struct Options {
     timeout: u64,
 }
 
-#[derive(clap::Args)]
-pub struct FollowOptions {
-    /// The primary's --archive. Without it, an unfinished forced promotion is cancelled
-    archive: Option<String>,
-    /// The address of its S3 server
-    #[arg(long, value_name = "URL", requires = "archive")]
-    archive_endpoint: Option<String>,
-    /// The region of its bucket
-    #[arg(long, value_name = "NAME", requires = "archive")]
-    archive_region: Option<String>,
-    /// Undo an unfinished planned switch from this primary
-    #[arg(long, value_name = "HOST:PORT", conflicts_with = "archive")]
-    primary: Option<String>,
-}
-
 struct Promotion<'a, W> {
     standby: Database,
     primary: Option<Database>,
     timeout: Duration,
     /// The moment of the standby's data before its last role change.
     data_time: Option<String>,
+    interrupt: Interrupt,
     out: &'a mut W,
 }
 
@@ -75,32 +69,56 @@ pub fn promote(options: &Options, server: &Server, out: &mut impl Write) -> Resu
     let primary = primary
         .context("cannot reach --primary (--force is for a lost primary, and can lose writes)")?;
     let (standby, timeout) = (Database::open(server)?, Duration::from_millis(options.timeout));
-    let mut run = Promotion { standby, primary, timeout, data_time: None, out };
-    if !options.force {
-        return switch(&mut run);
+    let mut run = Promotion::new(standby, primary, timeout, out);
+    if options.force { force(&mut run, options) } else { switch(&mut run) }
+}
+
+fn force(run: &mut Promotion<'_, impl Write>, options: &Options) -> Result<bool> {
+    let (infos, address) = (run.standby.infos().unwrap_or_default(), run.standby.server.address());
+    let is_set = |name| infos.iter().any(|it| it.number(name).ok() == Some(1));
+    let is_standby = infos.iter().any(|it| it.text("standby_role").ok() == Some("standby"));
+    if let Some(shortage) = checks::memory_shortage(&infos, &[]).filter(|_| is_standby) {
+        eprintln!("warning: {shortage}");
+        ensure!(confirm("Promote it without raising maxmemory?")?, "nothing was changed");
     }
     let until_ms = options.to.or(options.latest.then_some(i64::MAX));
     let force = Force { until_ms, is_offline: options.offline };
-    run.drive(|status, _| promotion::forced(status, force))
-        .context("the server was not promoted")?;
-    let Some(moment) = run.data_time else {
-        writeln!(out, "{} is a primary", server.address())?;
+    run.interrupt = Interrupt::catch()?;
+    run.drive(|status, _| promotion::forced(status, force)).context(
+        "the server was not promoted. Repeat this command, or cancel it with quoring-ctl follow",
+    )?;
+    let Some(moment) = run.data_time.take() else {
+        writeln!(run.out, "{address} is a primary")?;
         return Ok(true);
     };
-    writeln!(out, "{} is the primary, with the data of {moment}", server.address())?;
-    let fence = match options.offline {
+    if is_set("standby_switch_unfinished") {
+        run.check_not_sealed()?;
+    }
+    writeln!(run.out, "{address} is the primary, with the data of {moment}")?;
+    let fence = match options.offline || is_set("standby_source_is_replica") {
         true => "The old archive is NOT sealed: stop the old primary, or it keeps taking writes.",
         false => {
             "The old primary takes writes until it sees the seal of its archive. Move the clients \
              now.\nquoring-ctl changes ARCHIVE --surplus lists its later writes."
         }
     };
-    writeln!(out, "{fence}")?;
+    writeln!(run.out, "{fence}")?;
     Ok(true)
 }
 
 fn switch(run: &mut Promotion<'_, impl Write>) -> Result<bool> {
-    if let Err(error) = run.drive(promotion::planned) {
+    let checked = match &mut run.primary {
+        // Once writes have stopped, finishing is better than refusing.
+        Some(primary) => match primary.status() {
+            Ok(status) if status.role.standby().is_some() => Checked::default(),
+            _ => checks::check_switch(&run.standby, primary, run.out)?,
+        },
+        None => Checked::default(),
+    };
+    run.interrupt = Interrupt::catch()?;
+    let result = run.drive(|status, primary| checked_step(status, primary, checked.newest_cut_s));
+    run.interrupt = Interrupt::default();
+    if let Err(error) = result {
         run.drive(|status, primary| Ok(promotion::cancel(status, primary))).with_context(|| {
             format!(
                 "{error:#}. The switch is UNFINISHED, and both may refuse writes. Repeat this \
@@ -114,6 +132,19 @@ fn switch(run: &mut Promotion<'_, impl Write>) -> Result<bool> {
         }
     }
     let address = run.standby.server.address();
+    if checked.keys_differ {
+        writeln!(run.out, "{address} is the primary. Move the clients now.")?;
+        run.out.flush()?;
+        let follows = |_: &Status, old: &Status| match &old.error {
+            Some(error) => Err(error.clone()),
+            None if old.is_caught_up => Ok(Step::Done),
+            None => Ok(Step::Wait("the old primary to follow".into())),
+        };
+        run.drive(follows).context(
+            "the switch is done, but the old primary cannot follow. Add the new primary's key to \
+             its --encryption-key",
+        )?;
+    }
     writeln!(
         run.out,
         "{address} is the primary, and the old primary is its standby. Move the clients now."
@@ -121,11 +152,62 @@ fn switch(run: &mut Promotion<'_, impl Write>) -> Result<bool> {
     Ok(true)
 }
 
-impl<W: Write> Promotion<'_, W> {
+/// Stops the primary's writes only once the standby has the cut that was its newest at the start.
+/// That proves that the standby reads the archive which the primary writes now.
+fn checked_step(standby: &Status, primary: &Status, newest_cut_s: i64) -> archive::Result<Step> {
+    let step = promotion::planned(standby, primary)?;
+    let has_cut = standby.shards.iter().all(|(_, it)| it.time_ms / 1000 >= newest_cut_s);
+    match (&step, standby.role.standby()) {
+        (Step::AtPrimary(role), Some(at_standby)) if role.standby().is_some() && !has_cut => {
+            let (read, written) = (&at_standby.source.location, &primary.archive.location);
+            match read == written {
+                true => Ok(standby.wait(&format!("the primary's newest cut to appear in {read}"))),
+                false => Err(format!(
+                    "the standby reads {read}, which lacks the newest cut of the primary's \
+                     {written}. Run quoring-ctl follow with that at the standby first"
+                )),
+            }
+        }
+        _ => Ok(step),
+    }
+}
+
+impl<'a, W: Write> Promotion<'a, W> {
+    fn new(
+        standby: Database,
+        primary: Option<Database>,
+        timeout: Duration,
+        out: &'a mut W,
+    ) -> Self {
+        let interrupt = Interrupt::default();
+        Promotion { standby, primary, timeout, data_time: None, interrupt, out }
+    }
+
+    /// Both sides of an unfinished switch are standbys, and each may have been forced.
+    fn check_not_sealed(&mut self) -> Result<()> {
+        let (began, first) = (Instant::now(), self.standby.status()?.archive_object);
+        loop {
+            let status = self.standby.status()?;
+            if status.is_sealed {
+                bail!(
+                    "the other side was promoted too, and has sealed this one. If both are \
+                     sealed, restart one with a new --archive prefix, and run promote --force \
+                     --offline there"
+                );
+            }
+            let has_looked = status.archive_object > first.map(|it| it + 1);
+            if has_looked || began.elapsed() > SEAL_WAIT || self.interrupt.has_come() {
+                return Ok(());
+            }
+            std::thread::sleep(POLL);
+        }
+    }
+
     fn drive(&mut self, next: impl Fn(&Status, &Status) -> archive::Result<Step>) -> Result<()> {
         let (mut since, mut stamps, mut shown) = (Instant::now(), Vec::new(), String::new());
         let began = since;
         loop {
+            ensure!(!self.interrupt.has_come(), "interrupted");
             let awaited = match self.step(&next) {
                 Ok((Step::Done, _)) => return Ok(()),
                 Ok((Step::Wait(awaited), status)) => {
@@ -171,121 +253,5 @@ impl<W: Write> Promotion<'_, W> {
             _ => {}
         }
         Ok((step, status))
-    }
-}
-
-/// With `--primary`: undoes an unfinished planned switch at both databases.
-fn undo_switch(run: &mut Promotion<'_, impl Write>) -> Result<()> {
-    let Some(primary) = &mut run.primary else { return Ok(()) };
-    let (at, address) = (run.standby.server.address(), primary.server.address());
-    // Cancelling at the standby alone would leave its real primary read-only.
-    ensure!(
-        run.standby.status()?.is_standby_of(&primary.status()?),
-        "there is no unfinished switch from {address} to {at}; nothing was changed. To change a \
-         standby's source, run follow ARCHIVE. To reverse a finished switch, run promote"
-    );
-    run.drive(|status, primary| Ok(promotion::cancel(status, primary)))?;
-    ensure!(run.standby.status()?.role.standby().is_some(), "{at} was promoted meanwhile");
-    Ok(writeln!(run.out, "{address} is the primary, and accepts writes")?)
-}
-
-pub fn follow(options: &FollowOptions, server: &Server, out: &mut impl Write) -> Result<bool> {
-    let primary = Database::open_primary(server, options.primary.as_deref())?;
-    let (standby, timeout) = (Database::open(server)?, FOLLOW_TIMEOUT);
-    let mut run = Promotion { standby, primary, timeout, data_time: None, out };
-    undo_switch(&mut run)?;
-    let role = run.standby.status()?.role;
-    let Mode::Standby(before) = &role.mode else {
-        bail!("the server is not a standby. Start one in an empty directory with --standby-of");
-    };
-    ensure!(role.revision > 0, "the standby has not begun. Correct --standby-of, and restart it");
-    let mut standby = before.resumed();
-    if let Some(location) = options.archive.clone() {
-        let [endpoint, region] = [&options.archive_endpoint, &options.archive_region]
-            .map(|it| it.clone().unwrap_or_default());
-        (standby.source, standby.epoch) =
-            (Source { location, endpoint, region }, role.revision + 1);
-        if standby.switch != before.switch {
-            writeln!(run.out, "A planned switch is abandoned: the old primary may be read-only.")?;
-        }
-    } else if run.primary.is_none() && standby.switch != before.switch {
-        bail!("a planned switch is unfinished. To undo it at both, add --primary HOST:PORT");
-    }
-    let (location, epoch) = (standby.source.location.clone(), standby.epoch);
-    let role = role.next(standby.into());
-    run.standby.set_role(&role)?;
-    let is_adopted = |status: &Status| status.shards.iter().any(|(_, it)| it.epoch == epoch);
-    let result = run.drive(|status, _| match &status.error {
-        Some(error) if !is_adopted(status) => Err(error.clone()),
-        None if status.is_caught_up => Ok(Step::Done),
-        _ => Ok(status.wait("the standby to catch up")),
-    });
-    let mut outcome = format!("the standby keeps trying {location}");
-    if result.is_err() && epoch != before.epoch && !is_adopted(&run.standby.status()?) {
-        run.standby.set_role(&role.next(before.resumed().into()))?;
-        outcome =
-            format!("cannot follow {location}, so the source stays {}", before.source.location);
-    }
-    result.context(outcome)?;
-    writeln!(out, "{} follows {location}", server.address())?;
-    Ok(true)
-}
-
-/// Connections stay open, since a round trip between regions adds to the pause of a switch.
-struct Database {
-    server: Server,
-    is_spread: bool,
-    /// The first shard's leader comes first.
-    links: Vec<Link>,
-}
-
-impl Database {
-    fn open(server: &Server) -> Result<Database> {
-        let info = Info::parse(&command(server, &["INFO", "replication", "standby"])?);
-        let address = server.address();
-        ensure!(
-            info.text("standby_role").is_ok(),
-            "{address} is starting, or lacks standbys: upgrade it"
-        );
-        Ok(Database { server: server.clone(), is_spread: info.is_spread(), links: Vec::new() })
-    }
-
-    fn open_primary(standby: &Server, address: Option<&str>) -> Result<Option<Database>> {
-        let open = |it| Database::open(&standby.at(it).context("--primary needs HOST:PORT")?);
-        address.map(open).transpose()
-    }
-
-    fn status(&mut self) -> Result<Status> {
-        let mut links = std::mem::take(&mut self.links);
-        if links.is_empty() {
-            let mut leaders = match self.is_spread {
-                true => Masters::ask(&self.server).map_err(std::io::Error::other)?,
-                false => Masters::alone(&self.server),
-            };
-            let first = leaders.place_of_slot(0);
-            leaders.servers.swap(0, first);
-            links = leaders.servers.iter().map(Link::open).collect::<Result<_>>()?;
-        }
-        links.iter_mut().try_for_each(|link| link.send(&["STANDBY", "STATUS"]))?;
-        let read = |link: &mut Link| Ok(serde_json::from_slice(&link.read()?.checked()?.bytes()?)?);
-        let all: Vec<Status> = links.iter_mut().map(read).collect::<Result<_>>()?;
-        let status = all.into_iter().reduce(Status::merge).unwrap_or_default();
-        // A shard may have moved to another node.
-        if !self.is_spread
-            || status.shards.len() == status.shard_count
-            || status.role.standby().is_none()
-        {
-            self.links = links;
-        }
-        Ok(status)
-    }
-
-    fn set_role(&mut self, role: &Role) -> Result<()> {
-        let args = ["STANDBY", "SET", &serde_json::to_string(role)?];
-        let reply = match self.links.first_mut() {
-            Some(link) => link.ask(&args),
-            None => Link::open(&self.server)?.ask(&args),
-        };
-        reply.and_then(|it| it.checked()).map(drop).inspect_err(|_| self.links.clear())
     }
 }

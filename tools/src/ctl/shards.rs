@@ -9,7 +9,7 @@ mod progress;
 pub mod restore;
 mod table;
 
-use std::io::{IsTerminal, Write};
+use std::io::Write;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -225,12 +225,7 @@ impl<'a, W: Write> Change<'a, W> {
 /// Non-interactive callers get only the warning.
 fn confirm_single_replica() -> Result<bool> {
     eprintln!("warning: with one replica, a lost node takes its shards' data with it");
-    if !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
-        return Ok(true);
-    }
-    eprint!("Drop all other replicas? [y/N] ");
-    let answer = std::io::stdin().lines().next().transpose()?.unwrap_or_default();
-    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
+    super::operator::confirm("Drop all other replicas?")
 }
 
 fn fetch_plan(server: &Server) -> Result<Vec<Shard>> {

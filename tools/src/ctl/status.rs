@@ -4,14 +4,13 @@ use std::collections::HashMap;
 use std::io::Write;
 
 use anyhow::{Context, Result, bail};
-use archive::limits::LAG_MS_MAX;
 
 use super::client::command;
 pub use super::client::{Server, read_reply};
 use super::cluster;
+use super::health::{self, Finding, Problem, Severity};
 
-/// Prints the status. Returns false if writes are refused or the last checkpoint failed, or if the
-/// cluster has no leader, or its leader no majority.
+/// Prints the status. Returns false if there is a failure, or a cluster setting is unmet.
 pub fn print(server: &Server, out: &mut impl Write) -> Result<bool> {
     let info = fetch_info(server)?;
     let is_healthy = report(&format!("{}:{}", server.host, server.port), &info, out)?;
@@ -39,66 +38,34 @@ pub fn report(address: &str, info: &str, out: &mut impl Write) -> Result<bool> {
     for (name, value) in lines(&info)?.into_iter().chain(cluster_lines).chain(not_ready.clone()) {
         writeln!(out, "{name:<17} {value}")?;
     }
-    let is_backup_healthy = print_archive(&info, out)? & print_standby(&info, out)?;
-    let tokens = info.number("quoring_cluster_tokens").unwrap_or(1);
-    if tokens > 1 {
-        let remedy = "repeat quoring-ctl rotate-token, or quoring-ctl token at each node";
-        writeln!(out, "{:<17} CHANGE UNFINISHED: {tokens} tokens are valid; {remedy}", "token")?;
+    print_archive(&info, out)?;
+    let findings = health::findings(&info);
+    for Finding { problem, detail } in &findings {
+        let label = match problem {
+            Problem::ReadOnly | Problem::StandbyUnhealthy => "standby",
+            Problem::TokenRotationUnfinished => "token",
+            Problem::UnfitToLead => "UNFIT TO LEAD",
+            Problem::RestartWouldFail => "NEXT RESTART",
+            _ if problem.severity() == Severity::Warning => "WARNING",
+            // The lines above show the others.
+            _ => continue,
+        };
+        writeln!(out, "{label:<17} {detail}")?;
     }
-    if let Some(why) = info.fields.get("quoring_unfit_to_lead").filter(|why| *why != "no") {
-        writeln!(out, "{:<17} {why}: see the server's log", "UNFIT TO LEAD")?;
-    }
-    let is_healthy =
-        is_backup_healthy && not_ready.is_none() && state.is_none_or(|state| state.is_well);
-    Ok(is_healthy && write_refusal(&info).is_none() && info.text("rdb_last_bgsave_status")? == "ok")
+    Ok(findings.iter().all(|it| it.problem.severity() != Severity::Failure))
 }
 
-/// Returns false if the archive fails or lags, or if its last test restore has failed.
-fn print_archive(info: &Info, out: &mut impl Write) -> Result<bool> {
-    let Ok(status) = info.text("archive_status") else { return Ok(true) };
-    let lag = info.text("archive_lag_seconds")?;
-    // Older servers do not judge their lag.
-    let is_behind = match info.text("archive_behind") {
-        Ok(flag) => flag == "1",
-        Err(_) => !lag.parse().is_ok_and(|lag_s: u64| lag_s <= LAG_MS_MAX / 1000),
-    };
-    let line = match status {
-        "ok" if is_behind => format!("BEHIND: restorable only up to {lag} s ago"),
-        "ok" => format!("restorable up to {lag} s ago"),
-        "failing" => format!("FAILS: {}", info.text("archive_last_error")?),
-        _ => "awaits a base backup: new writes are NOT RESTORABLE yet".into(),
+fn print_archive(info: &Info, out: &mut impl Write) -> Result<()> {
+    let line = match health::archive_problem(info) {
+        Some(Finding { problem: Problem::NoArchive, detail }) => {
+            return Ok(writeln!(out, "{:<17} {detail}", "archive")?);
+        }
+        Some(finding) => finding.detail,
+        None => format!("restorable up to {} s ago", info.text("archive_lag_seconds")?),
     };
     writeln!(out, "{:<17} {line}; {} gaps", "archive", info.text("archive_gaps")?)?;
     let rehearsal = info.text("archive_rehearsal_status")?;
-    writeln!(out, "{:<17} {rehearsal} {}", "rehearsal", info.text("archive_rehearsal_error")?)?;
-    Ok(status == "ok" && !is_behind && rehearsal != "failed")
-}
-
-fn print_standby(info: &Info, out: &mut impl Write) -> Result<bool> {
-    let Some((line, is_healthy)) = standby_state(info) else { return Ok(true) };
-    writeln!(out, "{:<17} {line}", "standby")?;
-    Ok(is_healthy)
-}
-
-/// The state of a database that is not a primary, and whether it is healthy.
-pub(super) fn standby_state(info: &Info) -> Option<(String, bool)> {
-    let text = |name| info.text(name).unwrap_or_default();
-    let lag_s = text("standby_lag_seconds").parse().ok().filter(|lag_s: &f64| *lag_s >= 0.0);
-    let lag = lag_s.map_or("nothing applied yet".into(), |it| format!("lag {it:.1} s"));
-    let state = match (text("standby_role"), text("standby_status")) {
-        ("" | "primary", _) => return None,
-        ("sealed", _) => {
-            return Some(("SEALED: a standby was promoted; move the clients there".into(), false));
-        }
-        (_, "failing") => format!("; FAILS: {}", text("standby_last_error")),
-        (_, "loading") => "; LOADING".into(),
-        (_, "promoting") => "; PROMOTION UNFINISHED: run quoring-ctl promote or follow".into(),
-        _ if text("standby_behind") == "1" => "; BEHIND".into(),
-        _ => String::new(),
-    };
-    let delay = info.number("standby_delay_seconds").ok().filter(|seconds| *seconds > 0);
-    let delay = delay.map_or(String::new(), |seconds| format!(", delay {}", duration(seconds)));
-    Some((format!("follows {}: {lag}{delay}{state}", text("standby_source")), state.is_empty()))
+    Ok(writeln!(out, "{:<17} {rehearsal} {}", "rehearsal", info.text("archive_rehearsal_error")?)?)
 }
 
 /// Reports whether the node serves clients, for container probes.
@@ -121,7 +88,7 @@ fn lines(info: &Info) -> Result<Vec<(&'static str, String)>> {
         info.number("turn_usec_p99.9")? as f64 / 1e3,
         info.number("turns_over_5ms")?,
     );
-    let writes = if standby_state(info).is_some() { "refused: read-only" } else { "taken" };
+    let writes = if health::standby_state(info).is_some() { "refused: read-only" } else { "taken" };
     let scope = if info.is_spread() { " in the shards that this node leads" } else { "" };
     Ok(vec![
         ("version", info.text("quoring_version")?.to_owned()),
@@ -132,43 +99,13 @@ fn lines(info: &Info) -> Result<Vec<(&'static str, String)>> {
         ("clients", clients(info)?),
         ("memory", memory(info)?),
         ("keys", format!("{}{scope}", info.keys()?)),
-        ("writes", write_refusal(info).unwrap_or(writes).to_owned()),
+        ("writes", health::write_refusal(info).map_or(writes.into(), |it| it.detail)),
         ("log on disk", bytes(info.number("log_segment_bytes_on_disk")?)),
+        ("disk free", info.number("disk_available_bytes").map_or("unknown".into(), bytes)),
         ("checkpoint", checkpoint(info)?),
         ("last checkpoint", last_checkpoint(info)?),
         ("turns", turns),
     ])
-}
-
-/// Why writes are refused, if they are. Older servers do not report it.
-pub(super) fn write_refusal(info: &Info) -> Option<&'static str> {
-    let number = |name| info.number(name).unwrap_or_default();
-    if number("busy_shards") > 0 {
-        return Some("BUSY: a long script holds up reads and writes; SCRIPT KILL ends it");
-    }
-    let evicts = info.fields.get("maxmemory_policy").is_none_or(|policy| policy != "noeviction");
-    let [used, max] = match info.is_spread() {
-        true => ["used_memory_led", "maxmemory_led"].map(number),
-        false => ["used_memory", "maxmemory"].map(number),
-    };
-    if max > 0 && used > max && !evicts {
-        return Some("REFUSED: maxmemory is reached; deletions are taken");
-    }
-    match info.fields.get("writes_refused")?.as_str() {
-        "no" if cluster::standing(&info.fields).is_some_and(|state| !state.is_well) => {
-            Some(match info.is_spread() {
-                true => "NOT TAKEN BY ALL SHARDS: see quoring-ctl shards",
-                false => "NOT TAKEN: this node knows of no leader with a majority",
-            })
-        }
-        "no" if info.fields.contains_key("quoring_waits_for") => Some("NOT TAKEN: not ready"),
-        "no" => None,
-        "disk_full" => Some("REFUSED: the disk is full; deletions are taken as long as possible"),
-        "too_many_files" => Some("REFUSED: too many files are open (ulimit -n, maxclients)"),
-        "disk_hangs" => Some("WAIT: the disk does not answer (see the server's log)"),
-        "log_removed" => Some("REFUSED: the log's files were removed; export before any stop"),
-        _ => Some("REFUSED: see the server's log"),
-    }
 }
 
 fn clients(info: &Info) -> Result<String> {
@@ -248,6 +185,10 @@ impl Info {
         Info { fields: fields.map(|(name, value)| (name.into(), value.into())).collect() }
     }
 
+    pub fn fields(&self) -> &HashMap<String, String> {
+        &self.fields
+    }
+
     /// The same on all nodes of a cluster. Without a data directory it changes at each start.
     pub fn data_id(&self) -> Result<&str> {
         let id = self.text("master_replid")?;
@@ -321,14 +262,6 @@ fn encryption(info: &Info) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn writes_are_not_taken_while_busy_or_without_a_leader() {
-        let said = |more| write_refusal(&Info::parse(&format!("writes_refused:no\n{more}")));
-        assert_eq!([said(""), said("busy_shards:0")], [None; 2]);
-        assert!(said("busy_shards:2").unwrap().contains("SCRIPT KILL"));
-        assert!(said("quoring_node:1\nquoring_leader:0").unwrap().contains("no leader"));
-    }
 
     #[test]
     fn formats_sizes_and_durations() {

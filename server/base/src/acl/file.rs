@@ -37,5 +37,13 @@ fn parse_line(line: &str, options: ParseOptions) -> Result<User, String> {
     let name = words.next().filter(|first| first.eq_ignore_ascii_case(b"user")).and(words.next());
     let name = name.filter(|name| check_word(name).is_ok());
     let name = name.ok_or("should start with user keyword followed by the username")?;
-    User::new(name, options).with_rules(words, options).map_err(|error| error.without_secrets())
+    User::new(name, options).with_rules(words, options).map_err(|error| {
+        // The word may be a mistyped password, so only its position is shown.
+        match words_of(line.as_bytes()).position(|word| *word == *error.rule) {
+            Some(at) if error.why == super::error::SYNTAX => {
+                format!("{} (word {})", error.without_secrets(), at + 1)
+            }
+            _ => error.without_secrets(),
+        }
+    })
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Error, Result, bail};
 use archive::catalogue::Catalogue;
+use archive::standby::role::Source;
 use archive::store::ObjectStore;
 use base::config::archive::{
     Archive, Checksum, PathStyle, S3Settings, TOOL_OUTAGE_MAX, parse_instance_metadata, parse_sse,
@@ -13,7 +14,7 @@ use storage::keys::wrapper::Wrapper;
 
 use crate::ctl::encryption::KeyFlags;
 
-#[derive(clap::Args)]
+#[derive(clap::Args, Clone)]
 pub struct Location {
     /// A directory or s3://BUCKET/PREFIX, as in the server's --archive
     pub archive: String,
@@ -55,6 +56,14 @@ pub struct StoreFlags {
 type Opened = (Arc<dyn ObjectStore>, Catalogue, Option<Arc<ArchiveKeys>>);
 
 impl Location {
+    /// An archive as a server names it.
+    pub(crate) fn of(source: &Source, key: &KeyFlags) -> Location {
+        let named = |text: &String| (!text.is_empty()).then(|| text.clone());
+        let (archive_endpoint, archive_region) = (named(&source.endpoint), named(&source.region));
+        let store = StoreFlags { archive_endpoint, archive_region, ..StoreFlags::default() };
+        Location { archive: source.location.clone(), store, key: key.clone() }
+    }
+
     /// The store, and its newest catalogue.
     pub fn open(&self) -> Result<(Arc<dyn ObjectStore>, Catalogue)> {
         self.open_with_keys().map(|(store, catalogue, _)| (store, catalogue))

@@ -28,10 +28,14 @@ fn parse_in(text: &str, zone: &TimeZone) -> Result<Timestamp> {
     if let Some(Ok(seconds)) = text.strip_prefix('@').map(str::parse) {
         return Ok(Timestamp::from_second(seconds)?);
     }
+    // As in the change feed. With 13 digits it cannot be mistaken for seconds or a date.
+    if let (13, Ok(ms)) = (text.len(), text.parse()) {
+        return Ok(Timestamp::from_millisecond(ms)?);
+    }
     let text = text.replace(" UTC", "Z").replace(" +", "+").replace(" -", "-");
     text.parse().or_else(|_| {
         let local: DateTime = text.parse().ok().context(
-            "write 2027-01-02 03:04:05, with Z or +01:00 for a zone, or @SECONDS since 1970",
+            "write 2027-01-02 03:04:05, with Z or +01:00 for a zone, or @SECONDS or milliseconds since 1970",
         )?;
         let once = zone.to_ambiguous_timestamp(local).unambiguous().ok();
         once.context("this local time exists twice or never. Add its offset, such as +01:00")
@@ -48,6 +52,7 @@ mod tests {
         let seconds = |text| parse_in(text, &zone).map(Timestamp::as_second).ok();
         for text in [
             "@1000000000",
+            "1000000000123",
             "2001-09-09 01:46:40Z",
             "2001-09-09 01:46:40 UTC",
             "2001-09-09T03:46:40",

@@ -12,7 +12,10 @@ use archive::catalogue::{Catalogue, Cut, Point};
 use archive::plan::{Plan, Target};
 use archive::reader::{Cursor, Entry, Error, Reader};
 use archive::seal::Seal;
+use archive::standby::role::{RECORD, Role};
 use archive::store::ObjectStore;
+use engine::effect::decode::{Change, Decoder};
+use engine::system::{SYSTEM_SHARD, Section};
 
 use crate::ctl::archive::time::utc;
 
@@ -57,6 +60,26 @@ pub fn describe_seal(seal: Seal) -> String {
         utc(seal.time_ms),
         seal.cut
     )
+}
+
+/// The archive of the database that has replaced this one, after an entry. `before` is the same
+/// before the entry. A database that was created as a standby has replaced nobody.
+pub fn successor_after(entry: &Entry, before: Option<String>) -> Result<Option<String>> {
+    if entry.shard != SYSTEM_SHARD {
+        return Ok(before);
+    }
+    Decoder::new(&entry.effects).try_fold(before, |before, effect| {
+        let effect = effect?;
+        let is_role = effect.db == Section::Settings as u16 && effect.key == RECORD;
+        let (true, Change::System(Some(record))) = (is_role, effect.change) else {
+            return Ok(before);
+        };
+        let role = Role::decode(record);
+        Ok(role.standby().and_then(|standby| {
+            let is_demotion = standby.handover.is_some() && standby.since == role.revision;
+            if is_demotion { Some(standby.source.location.clone()) } else { before }
+        }))
+    })
 }
 
 pub fn describe_ranges(catalogue: &Catalogue) -> String {
@@ -144,6 +167,28 @@ impl Tail {
         }
         let cut = cut.map_err(|error| self.source.explain_gap(error, self.point.time_ms))?;
         Ok(cut.map_or(Next::Idle, Next::Cut))
+    }
+
+    /// Reads on from `cut`, since a switch may have been undone or reversed. Returns the successor at
+    /// the end of the archive.
+    pub fn confirm_successor(
+        &self,
+        cut: &Cut,
+        mut successor: Option<String>,
+    ) -> Result<Option<String>> {
+        if successor.is_none() {
+            return Ok(None);
+        }
+        let mut ahead = self.source.tail(&self.source.catalogue()?, cut)?;
+        while successor.is_some()
+            && let Next::Cut(cut) = ahead.peek()?
+        {
+            ahead.read(&cut, |entry| {
+                successor = successor_after(entry, successor.take())?;
+                Ok(())
+            })?;
+        }
+        Ok(successor)
     }
 
     /// Visits the entries of the cut that [`Tail::peek`] returned.

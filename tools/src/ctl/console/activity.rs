@@ -1,4 +1,4 @@
-//! Slow commands, hot keys, big keys and the lag of stream groups.
+//! Latency percentiles, slow commands, hot keys, big keys and the lag of stream groups.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 use serde::Serialize;
 
-use super::nodes::{Nodes, Peer};
+use super::nodes::{Nodes, Peer, subfield};
+use super::plots::STAGES;
 use crate::ctl::client::{UNEXPECTED, Value, encode, is_transient};
 
 const ROWS_MAX: usize = 20;
@@ -76,6 +77,26 @@ pub struct Scan {
     streams: BTreeMap<(u64, u16), BTreeSet<Vec<u8>>>,
     has_more_streams: bool,
     error: Option<String>,
+}
+
+/// The latency of one stage of a node's writes, since its start or CONFIG RESETSTAT.
+#[derive(Serialize)]
+pub struct Percentiles {
+    node: u64,
+    stage: &'static str,
+    /// The median, the 99th and 99.9th percentiles, and the maximum.
+    microseconds: [Option<u64>; 4],
+}
+
+pub fn percentiles(nodes: &Nodes) -> Vec<Percentiles> {
+    let writers = nodes.leaders().filter(|(_, info)| info.number("stage_batches").unwrap_or(0) > 0);
+    let rows = writers.flat_map(|(node, info)| {
+        STAGES.map(|stage| {
+            let value = |name| subfield(info, &format!("stage_usec_{stage}"), name)?.parse().ok();
+            Percentiles { node, stage, microseconds: ["p50", "p99", "p99.9", "longest"].map(value) }
+        })
+    });
+    rows.collect()
 }
 
 pub fn slow_commands(nodes: &mut Nodes) -> Table<SlowCommand> {
@@ -208,6 +229,11 @@ impl Scan {
         for ((key, size), kind) in keys.into_iter().zip(sizes).zip(kinds) {
             self.denied += usize::from(is_denied(&size) || is_denied(&kind));
             let (Ok(bytes), Ok(kind)) = (size.number(), kind.text()) else { continue };
+            let kind = match kind.as_str() {
+                "ReJSON-RL" => "json".into(),
+                "MBbloom--" => "bloom".into(),
+                _ => kind,
+            };
             let row = BigKey { db, key: printable(&key), kind, bytes };
             if row.kind == "stream" {
                 self.has_more_streams =

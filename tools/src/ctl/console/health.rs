@@ -1,12 +1,14 @@
-//! Judges a snapshot: availability, the loss that the cluster tolerates, and what needs attention.
+//! Presents a snapshot: availability, the loss that the cluster tolerates, and the findings of
+//! `ctl::health` with a command for each. None of those commands is irreversible for a passing fault.
 
 use serde::Serialize;
 
 use super::nodes::Nodes;
 use super::snapshot::{NodeView, Snapshot};
-use crate::ctl::status::{Info, duration, write_refusal};
+use crate::ctl::health::{self, Problem, Severity};
+use crate::ctl::status::Info;
 
-const CERTIFICATE_WARNING_S: i64 = 14 * 86_400;
+const EXPORT: &str = "export backup.rdb --format redis-8.8";
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -29,6 +31,8 @@ pub struct Health {
     spare_nodes: Option<usize>,
     survives_zone: bool,
     archive: Option<Archive>,
+    /// The state of a database that is not a primary.
+    standby: Option<String>,
     findings: Vec<Finding>,
 }
 
@@ -36,8 +40,13 @@ pub struct Health {
 struct Archive {
     /// The newest range without a gap, in Unix seconds.
     range: Option<(i64, i64)>,
+    /// All ranges, newest first.
+    ranges: Vec<(i64, i64)>,
     lag_s: u64,
     is_current: bool,
+    base_count: u64,
+    last_base_s: Option<u64>,
+    rehearsed_s: Option<u64>,
 }
 
 #[derive(Serialize)]
@@ -76,13 +85,7 @@ impl Health {
                 _ => {}
             }
         }
-        health.check_archive(nodes, has_leaders, &source);
-        if let Some((state, is_well)) =
-            nodes.source_info().and_then(crate::ctl::status::standby_state)
-        {
-            let level = if is_well { Note } else { Warn };
-            health.add(level, "This database is read-only", &state, "status", &source);
-        }
+        health.check_database(nodes, has_leaders, &source);
         health.check_procedures(nodes, &source);
         health.findings.sort_by_key(|finding| finding.level);
         (health.level, health.title) = match health.findings.first().map(|it| it.level) {
@@ -125,12 +128,9 @@ impl Health {
             voters / 2 + 1
         );
         self.add(Bad, &format!("{scope}: the majority is lost"), &detail, "nodes", at);
-        let (runbook, action) = match snapshot.is_spread {
-            true => ("Lost shard", "restore-shard ARCHIVE --lost-nodes NODES --at HOST:PORT"),
-            false => ("Lost majority", "force-quorum DIRECTORY"),
-        };
+        let runbook = if snapshot.is_spread { "Lost shard" } else { "Lost majority" };
         let detail = format!("Follow the runbook “{runbook}”. It can lose acknowledged writes.");
-        self.add(Note, "Only if those nodes are gone for good", &detail, action, "");
+        self.add(Note, "Only if those nodes are gone for good", &detail, "nodes", at);
     }
 
     fn check_member(&mut self, node: &NodeView, has_leaders: bool, source: &str, node_flags: &str) {
@@ -141,9 +141,10 @@ impl Health {
         let cause = format!("{address}: {error}.");
         match (node.is_up, error.is_empty()) {
             (false, false) if has_leaders => {
-                let detail =
-                    format!("{cause} Start it again. Remove it only if it is gone for good.");
-                add(Warn, "is down", &detail, &format!("remove-node {id}"), source);
+                let detail = format!(
+                    "{cause} Start it again. If it is gone for good, see “Replace a node”."
+                );
+                add(Warn, "is down", &detail, "nodes", source);
             }
             (false, false) => add(Warn, "is down", &cause, "nodes", source),
             (false, true) => {
@@ -189,105 +190,82 @@ impl Health {
     }
 
     fn check_server(&mut self, id: u64, info: &Info, has_leaders: bool, at: &str) {
-        let mut add = |level, what: &str, detail: &str, action: &str| {
-            self.add(level, &format!("Node {id} {what}"), detail, action, at)
-        };
-        let (text, number) =
-            (|it| info.text(it).unwrap_or_default(), |it| info.number(it).unwrap_or(0));
-        let is_near = |used, max| number(max) > 0 && number(used) as f64 > number(max) as f64 * 0.9;
-        if let Some(why) = write_refusal(info).filter(|why| !why.starts_with("NOT TAKEN")) {
-            add(
-                if text("quoring_shards_led") == "0" { Warn } else { Bad },
-                "takes no writes",
-                why,
-                "status",
-            );
-        } else if is_near("used_memory_led", "maxmemory_led") && !info.evicts() {
-            add(Warn, "is nearly out of memory", "Raise maxmemory, or delete keys.", "status");
-        }
-        if is_near("connected_clients", "maxclients") {
-            add(Warn, "is nearly out of connections", "Raise maxclients.", "status");
-        }
-        if has_leaders && !["", "no"].contains(&text("quoring_unfit_to_lead")) {
-            add(Warn, "is unfit to lead", text("quoring_unfit_to_lead"), "status");
-        }
-        if text("rdb_last_bgsave_status") == "err" {
-            add(Warn, "cannot write checkpoints", "Check its disk and its log.", "status");
-        }
-        if text("archive_rehearsal_status") == "failed" {
-            add(
-                Warn,
-                "failed a restore rehearsal",
-                text("archive_rehearsal_error"),
-                "archive rehearse",
-            );
-        }
-        if let Ok(left_s @ ..CERTIFICATE_WARNING_S) =
-            text("tls_server_cert_expires_in_seconds").parse()
-        {
-            let detail = format!("It has {} left.", duration(left_s.max(0) as u64));
-            add(Warn, "needs a new certificate", &detail, "status");
+        let leads = info.number("quoring_shards_led").ok() != Some(0);
+        for finding in health::node_findings(info) {
+            let (what, action) = match finding.problem {
+                Problem::WritesRefused => ("takes no writes", "status"),
+                Problem::CheckpointsFail => ("cannot write checkpoints", "status"),
+                Problem::RestartWouldFail => ("could not start again", "status"),
+                Problem::NearlyOutOfMemory => ("is nearly out of memory", "status"),
+                Problem::NearlyOutOfDisk => ("is nearly out of disk space", "status"),
+                Problem::NearlyOutOfConnections => ("is nearly out of connections", "status"),
+                Problem::UnfitToLead if has_leaders => ("is unfit to lead", "status"),
+                Problem::CertificateExpires => ("needs a new certificate", "status"),
+                Problem::RehearsalFailed => ("failed a restore rehearsal", "archive rehearse"),
+                Problem::TokenRotationUnfinished => {
+                    ("still accepts an old token", "rotate-token --file NEW-TOKEN")
+                }
+                // The findings on shards and members explain a missing leader.
+                _ => continue,
+            };
+            let is_critical = finding.problem == Problem::RestartWouldFail
+                || finding.problem == Problem::WritesRefused && leads;
+            let level = if is_critical { Bad } else { Warn };
+            self.add(level, &format!("Node {id} {what}"), &finding.detail, action, at);
         }
     }
 
-    fn check_archive(&mut self, nodes: &Nodes, has_leaders: bool, at: &str) {
+    fn check_database(&mut self, nodes: &Nodes, has_leaders: bool, at: &str) {
         let Some(info) = nodes.source_info() else { return };
-        let Ok(status) = info.text("archive_status") else {
-            let detail = "Restart each node with --archive. Until then, take exports.";
-            return self.add(
-                Note,
-                "There is no continuous backup",
-                detail,
-                "export backup.rdb --format redis-8.8",
-                at,
-            );
-        };
-        let text = |name| info.text(name).unwrap_or_default();
-        let range =
-            text("archive_restorable").rsplit(' ').next().and_then(|it| it.split_once(".."));
-        let range = range.and_then(|(from, to)| from.parse().ok().zip(to.parse().ok()));
-        let is_current = status == "ok" && text("archive_behind") != "1";
-        self.archive = Some(Archive {
-            range,
-            lag_s: info.number("archive_lag_seconds").unwrap_or(0),
-            // A follower reads the catalogue only now and then.
-            is_current: is_current && has_leaders,
-        });
-        let is_unrehearsed =
-            |info: &Info| info.text("archive_rehearsal_status").ok() == Some("none");
-        let waits = "Recent writes cannot be restored yet.";
-        match status {
-            _ if !has_leaders => {}
-            "failing" => {
-                self.add(Warn, "The archive is failing", text("archive_last_error"), "status", at)
-            }
-            "awaits_base" => {
-                self.add(Warn, "The archive awaits a base backup", waits, "status", at)
-            }
-            _ if !is_current => self.add(Warn, "The archive is behind", waits, "status", at),
-            _ if nodes.infos().all(|(_, info)| is_unrehearsed(info)) => {
-                let detail = "No running node has tested that the archive restores its data.";
-                self.add(Note, "The backup is untested", detail, "archive rehearse", at);
-            }
-            _ => {}
+        self.standby = health::standby_state(info).map(|it| it.detail);
+        for finding in health::database_findings(info) {
+            let (title, action) = match finding.problem {
+                Problem::NoArchive => ("There is no continuous backup", EXPORT),
+                Problem::ArchiveFails if has_leaders => ("The archive is failing", "status"),
+                Problem::ArchiveAwaitsBase if has_leaders => {
+                    ("The archive is incomplete", "status")
+                }
+                Problem::ArchiveBehind if has_leaders => ("The archive is behind", "status"),
+                Problem::ArchiveHasGaps => ("The archive has gaps", "events --kind archive"),
+                Problem::ReadOnly | Problem::StandbyUnhealthy => {
+                    ("This database is read-only", "status")
+                }
+                Problem::SourceIsReplica => ("The standby follows a copy", "status"),
+                _ => continue,
+            };
+            let level = if finding.problem.severity() == Severity::Notice { Note } else { Warn };
+            self.add(level, title, &finding.detail, action, at);
         }
-        if text("archive_gaps") != "0" {
-            self.add(
-                Note,
-                "The archive has gaps",
-                "Some periods cannot be restored.",
-                "archive list ARCHIVE",
-                "",
-            );
+        if info.text("archive_status").is_err() {
+            return;
+        }
+        let range = |text: &str| {
+            let (from, to) = text.split_once("..")?;
+            from.parse().ok().zip(to.parse().ok())
+        };
+        let restorable = info.text("archive_restorable").unwrap_or_default();
+        let ranges: Vec<_> = restorable.rsplit(' ').filter_map(range).collect();
+        // A follower reads the catalogue only now and then.
+        let is_current = health::archive_problem(info).is_none() && has_leaders;
+        self.archive = Some(Archive {
+            range: ranges.first().copied(),
+            ranges,
+            lag_s: info.number("archive_lag_seconds").unwrap_or(0),
+            is_current,
+            base_count: info.number("archive_bases").unwrap_or(0),
+            last_base_s: info.number("archive_last_base_time").ok(),
+            rehearsed_s: nodes
+                .infos()
+                .filter_map(|it| it.1.number("archive_rehearsal_time").ok())
+                .max(),
+        });
+        if is_current && self.archive.as_ref().is_some_and(|it| it.rehearsed_s.is_none()) {
+            let detail = "No running node has tested that the archive restores its data.";
+            self.add(Note, "The backup is untested", detail, "archive rehearse", at);
         }
     }
 
     fn check_procedures(&mut self, nodes: &Nodes, at: &str) {
-        if nodes.infos().any(|(_, info)| info.number("quoring_cluster_tokens").unwrap_or(1) > 1) {
-            let (title, detail) =
-                ("A token rotation is unfinished", "The old token is still valid.");
-            self.add(Warn, title, detail, "rotate-token --file NEW-TOKEN", at);
-        }
         let is_newer = |(_, info): &(u64, &Info)| {
             let newest =
                 info.text("quoring_applied_versions").unwrap_or_default().rsplit('-').next();

@@ -5,7 +5,7 @@ use minijinja::value::Serde;
 use minijinja::{Environment, UndefinedBehavior};
 use serde_json::json;
 
-use super::activity::{Scan, hot_keys, slow_commands};
+use super::activity::{Scan, hot_keys, percentiles, slow_commands};
 use super::health::Health;
 use super::nodes::Nodes;
 use super::plots::{History, microseconds, thousands};
@@ -15,8 +15,8 @@ use crate::ctl::client::Server;
 use crate::ctl::{events, status};
 
 /// In the order of the menu.
-pub const PAGES: [&str; 7] =
-    ["overview", "nodes", "shards", "metrics", "commands", "keys", "events"];
+pub const PAGES: [&str; 8] =
+    ["overview", "nodes", "shards", "metrics", "commands", "keys", "backups", "events"];
 
 /// Path, media type and content.
 pub const ASSETS: [(&str, &str, &str); 3] = [
@@ -26,7 +26,7 @@ pub const ASSETS: [(&str, &str, &str); 3] = [
 ];
 
 /// The suffix `.html` turns on escaping.
-const TEMPLATES: [(&str, &str); 10] = [
+const TEMPLATES: [(&str, &str); 11] = [
     ("layout.html", include_str!("web/layout.html")),
     ("parts.html", include_str!("web/parts.html")),
     ("login.html", include_str!("web/login.html")),
@@ -36,6 +36,7 @@ const TEMPLATES: [(&str, &str); 10] = [
     ("metrics.html", include_str!("web/metrics.html")),
     ("commands.html", include_str!("web/commands.html")),
     ("keys.html", include_str!("web/keys.html")),
+    ("backups.html", include_str!("web/backups.html")),
     ("events.html", include_str!("web/events.html")),
 ];
 
@@ -98,6 +99,7 @@ impl Pages {
             data["plots"] = json!(history.plots());
         }
         match page {
+            "metrics" => data["percentiles"] = json!(percentiles(nodes)),
             "overview" | "events" => {
                 let reply = nodes.query_source(&["NODES", "EVENTS"]).ok();
                 data["events"] =

@@ -12,7 +12,7 @@ const WINDOW_MS_MIN: i64 = 10_000;
 const PERIOD_MS_MIN: i64 = 500;
 /// A line is interrupted where no page was open for this long.
 const GAP_MS: i64 = 15_000;
-const STAGES: [&str; 5] = ["queue", "run", "log", "quorum", "send"];
+pub const STAGES: [&str; 5] = ["queue", "run", "log", "quorum", "send"];
 
 #[derive(Clone, Copy)]
 enum Unit {
@@ -29,7 +29,7 @@ enum Source {
     Stages,
 }
 
-const PLOTS: [(&str, Unit, Source); 6] = [
+const PLOTS: [(&str, Unit, Source); 7] = [
     ("Commands per second", Unit::Count, Source::Rate(&["total_commands_processed"])),
     ("Mean write latency by stage", Unit::Microseconds, Source::Stages),
     ("Memory", Unit::Bytes, Source::Gauge("used_memory")),
@@ -40,6 +40,7 @@ const PLOTS: [(&str, Unit, Source); 6] = [
         Source::Rate(&["total_net_input_bytes", "total_net_output_bytes"]),
     ),
     ("Connections", Unit::Count, Source::Gauge("connected_clients")),
+    ("Free disk space", Unit::Bytes, Source::Gauge("disk_available_bytes")),
 ];
 
 /// Values by plot, and by node or stage.

@@ -30,8 +30,6 @@ pub struct Site {
     /// The last known members, so that a login works while the seed is down.
     fallbacks: Mutex<Vec<String>>,
     hosts: Vec<String>,
-    /// The cookie's name. It includes the port, since browsers share cookies among ports.
-    cookie: String,
     logins: Mutex<HashMap<String, Login>>,
     pages: Pages,
 }
@@ -60,7 +58,6 @@ impl Site {
             fallbacks: Mutex::new(addresses.overrides()),
             addresses,
             hosts: [&local, hosts].concat(),
-            cookie: format!("quoring-console-{}=", listen.port()),
             logins: Mutex::default(),
             pages: Pages::new()?,
         })
@@ -87,19 +84,23 @@ impl Site {
             return Some("Unknown host name. Start the console with --allow-host NAME.");
         }
         let is_get = request.method == Method::GET;
-        let is_same_origin =
-            |origin: &str| origin.split_once("://").is_some_and(|(_, it)| it == host);
+        // A proxy may drop the port from `Host`. The browser's own verdict covers that.
+        let is_same_origin = |origin: &str| {
+            origin.split_once("://").is_some_and(|(_, it)| it == host)
+                || header(request, "sec-fetch-site") == Some("same-origin")
+        };
         let is_link = is_get && header(request, "sec-fetch-dest") == Some("document");
         let is_foreign =
             matches!(header(request, "sec-fetch-site"), Some("cross-site" | "same-site"));
         let is_allowed =
             header(request, "origin").map_or(is_get, is_same_origin) && (is_link || !is_foreign);
-        (!is_allowed).then_some("Requests from other web pages are refused.")
+        (!is_allowed).then_some(
+            "Requests from other web pages are refused. A proxy must pass on Host with its port.",
+        )
     }
 
     fn route(&self, request: &Parts, body: &[u8]) -> Result<Response<String>> {
-        let mut cookies = header(request, "cookie").unwrap_or_default().split(';');
-        let token = cookies.find_map(|it| it.trim().strip_prefix(&self.cookie)).unwrap_or_default();
+        let token = session_token(request).unwrap_or_default();
         match (request.method.as_str(), request.uri.path().trim_start_matches('/')) {
             ("POST", "login") => self.log_in(request, body),
             ("POST", "logout") => self.log_out(token),
@@ -151,7 +152,8 @@ impl Site {
         logins.retain(|_, login| Some(login.used) != idlest);
         let is_https = header(request, "origin").is_some_and(|it| it.starts_with("https:"));
         let secure = if is_https { "; Secure" } else { "" };
-        let cookie = format!("{}{token}; Path=/; HttpOnly; SameSite=Strict{secure}", self.cookie);
+        let name = cookie_prefix(request);
+        let cookie = format!("{name}{token}; Path=/; HttpOnly; SameSite=Strict{secure}");
         logins.insert(token, Login { began: now, used: now, session });
         Ok(redirect("/").header("set-cookie", cookie).body(String::new())?)
     }
@@ -160,6 +162,20 @@ impl Site {
         lock(&self.logins).remove(token);
         Ok(redirect("/login").body(String::new())?)
     }
+}
+
+/// Browsers share cookies among ports, so the name has the port that the browser uses. Through a
+/// tunnel that is not the listening port.
+fn cookie_prefix(request: &Parts) -> String {
+    let host = header(request, "host").and_then(|it| it.parse::<Authority>().ok());
+    format!("quoring-console-{}=", host.and_then(|it| it.port_u16()).unwrap_or(0))
+}
+
+/// Other applications on the same host add cookies with any bytes.
+fn session_token(request: &Parts) -> Option<&str> {
+    let (prefix, headers) = (cookie_prefix(request), request.headers.get_all("cookie"));
+    let mut cookies = headers.iter().flat_map(|it| it.as_bytes().split(|byte| *byte == b';'));
+    str::from_utf8(cookies.find_map(|it| it.trim_ascii().strip_prefix(prefix.as_bytes()))?).ok()
 }
 
 fn header<'a>(request: &'a Parts, name: &str) -> Option<&'a str> {

@@ -51,6 +51,7 @@ pub struct NodeStats {
     commands: u64,
     memory: u64,
     memory_max: u64,
+    disk_free: Option<u64>,
 }
 
 #[derive(Default, Serialize)]
@@ -163,6 +164,7 @@ impl NodeStats {
             clients: number("connected_clients"),
             commands: number("instantaneous_ops_per_sec"),
             memory: number("used_memory"),
+            disk_free: info.number("disk_available_bytes").ok(),
             memory_max: Some(number("maxmemory"))
                 .filter(|it| *it > 0)
                 .unwrap_or(number("total_system_memory")),

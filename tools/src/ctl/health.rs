@@ -1,0 +1,254 @@
+//! Judges a node by its INFO. `status`, `can-stop` and the console all act on these findings.
+
+use archive::limits::LAG_MS_MAX;
+use base::machine::host::RestartObstacle;
+
+use super::cluster;
+use super::status::{Info, bytes, duration};
+
+const CERTIFICATE_WARNING_S: i64 = 14 * 86_400;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Problem {
+    /// The node or its cluster has no leader with a majority, or is still starting.
+    NotServing,
+    WritesRefused,
+    CheckpointsFail,
+    RestartWouldFail,
+    NearlyOutOfMemory,
+    NearlyOutOfDisk,
+    NearlyOutOfConnections,
+    UnfitToLead,
+    CertificateExpires,
+    TokenRotationUnfinished,
+    RehearsalFailed,
+    NoArchive,
+    ArchiveFails,
+    ArchiveAwaitsBase,
+    ArchiveBehind,
+    ArchiveHasGaps,
+    /// A standby that follows its source.
+    ReadOnly,
+    StandbyUnhealthy,
+    SourceIsReplica,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Severity {
+    /// `status` exits with 1.
+    Failure,
+    Warning,
+    Notice,
+}
+
+pub struct Finding {
+    pub problem: Problem,
+    pub detail: String,
+}
+
+impl Problem {
+    pub fn severity(self) -> Severity {
+        use Problem::*;
+        match self {
+            NotServing | WritesRefused | CheckpointsFail | RestartWouldFail | RehearsalFailed
+            | ArchiveFails | ArchiveAwaitsBase | ArchiveBehind | StandbyUnhealthy => {
+                Severity::Failure
+            }
+            NearlyOutOfMemory
+            | NearlyOutOfDisk
+            | NearlyOutOfConnections
+            | UnfitToLead
+            | CertificateExpires
+            | TokenRotationUnfinished
+            | SourceIsReplica => Severity::Warning,
+            NoArchive | ArchiveHasGaps | ReadOnly => Severity::Notice,
+        }
+    }
+}
+
+/// All findings of one node.
+pub fn findings(info: &Info) -> Vec<Finding> {
+    node_findings(info).into_iter().chain(database_findings(info)).collect()
+}
+
+/// What concerns this node alone.
+pub fn node_findings(info: &Info) -> Vec<Finding> {
+    let text = |name| info.text(name).unwrap_or_default();
+    let number = |name| info.number(name).unwrap_or(0);
+    let is_near = |used, max| number(max) > 0 && number(used) as f64 > number(max) as f64 * 0.9;
+    let mut all = Vec::from_iter(write_refusal(info));
+    let mut add = |is_found: bool, problem, detail: &str| {
+        all.extend(is_found.then(|| Finding { problem, detail: detail.into() }))
+    };
+    let is_unwell = cluster::standing(info.fields()).is_some_and(|state| !state.is_well);
+    add(is_unwell, Problem::NotServing, "it knows of no leader with a majority");
+    add(info.text("quoring_waits_for").is_ok(), Problem::NotServing, text("quoring_waits_for"));
+    for obstacle in RestartObstacle::ALL {
+        let is_found = text("quoring_restart_obstacle") == obstacle.name();
+        add(is_found, Problem::RestartWouldFail, obstacle.advice());
+    }
+    let is_failing = !["", "ok"].contains(&text("rdb_last_bgsave_status"));
+    add(is_failing, Problem::CheckpointsFail, "check its disk and its log");
+    let is_full = is_near("used_memory_led", "maxmemory_led") && !info.evicts();
+    add(
+        is_full,
+        Problem::NearlyOutOfMemory,
+        "memory is 90 % full: raise maxmemory, or delete keys",
+    );
+    // The next checkpoints need up to as much as the data.
+    let free = info.number("disk_available_bytes").unwrap_or(u64::MAX);
+    let detail = format!("only {} of disk are free: enlarge the volume", bytes(free));
+    add(free < number("used_memory_dataset"), Problem::NearlyOutOfDisk, &detail);
+    let is_full = is_near("connected_clients", "maxclients");
+    add(is_full, Problem::NearlyOutOfConnections, "90 % of maxclients are used: raise it");
+    let why = text("quoring_unfit_to_lead");
+    add(!["", "no"].contains(&why), Problem::UnfitToLead, &format!("{why}: see the server's log"));
+    if let Ok(left_s @ ..CERTIFICATE_WARNING_S) = text("tls_server_cert_expires_in_seconds").parse()
+    {
+        let detail = format!("the certificate expires in {}", duration(left_s.max(0) as u64));
+        add(true, Problem::CertificateExpires, &detail);
+    }
+    let (tokens, remedy) = (
+        number("quoring_cluster_tokens"),
+        "repeat quoring-ctl rotate-token, or quoring-ctl token at each node",
+    );
+    let detail = format!("CHANGE UNFINISHED: {tokens} tokens are valid; {remedy}");
+    add(tokens > 1, Problem::TokenRotationUnfinished, &detail);
+    let has_failed = text("archive_rehearsal_status") == "failed";
+    add(has_failed, Problem::RehearsalFailed, text("archive_rehearsal_error"));
+    all
+}
+
+/// What concerns the whole database. The leader's view is the most current.
+pub fn database_findings(info: &Info) -> Vec<Finding> {
+    let has_gaps = info.number("archive_gaps").is_ok_and(|count| count > 0);
+    let gaps =
+        has_gaps.then(|| finding(Problem::ArchiveHasGaps, "some periods cannot be restored"));
+    let replica = (info.number("standby_source_is_replica").ok() == Some(1)).then(|| {
+        let detail = "the source is a replicated copy of a bucket, so promote --force cannot \
+            fence the primary. Follow the bucket that the primary writes to";
+        finding(Problem::SourceIsReplica, detail)
+    });
+    [archive_problem(info), gaps, standby_state(info), replica].into_iter().flatten().collect()
+}
+
+/// Why writes are refused, if they are. Older servers do not report it.
+pub fn write_refusal(info: &Info) -> Option<Finding> {
+    let number = |name| info.number(name).unwrap_or_default();
+    let refused = |detail| Some(finding(Problem::WritesRefused, detail));
+    let not_serving = |detail| Some(finding(Problem::NotServing, detail));
+    if number("busy_shards") > 0 {
+        return refused("BUSY: a long script holds up reads and writes; SCRIPT KILL ends it");
+    }
+    let evicts = info.text("maxmemory_policy").ok() != Some("noeviction");
+    let [used, max] = match info.is_spread() {
+        true => ["used_memory_led", "maxmemory_led"].map(number),
+        false => ["used_memory", "maxmemory"].map(number),
+    };
+    if max > 0 && used > max && !evicts {
+        return refused("REFUSED: maxmemory is reached; deletions are taken");
+    }
+    match info.text("writes_refused").ok()? {
+        "no" if cluster::standing(info.fields()).is_some_and(|state| !state.is_well) => {
+            not_serving(match info.is_spread() {
+                true => "NOT TAKEN BY ALL SHARDS: see quoring-ctl shards",
+                false => "NOT TAKEN: this node knows of no leader with a majority",
+            })
+        }
+        "no" if info.text("quoring_waits_for").is_ok() => not_serving("NOT TAKEN: not ready"),
+        "no" => None,
+        "disk_full" => {
+            refused("REFUSED: the disk is full; deletions are taken as long as possible")
+        }
+        "too_many_files" => refused("REFUSED: too many files are open (ulimit -n, maxclients)"),
+        "disk_hangs" => refused("WAIT: the disk does not answer (see the server's log)"),
+        "log_removed" => refused("REFUSED: the log's files were removed; export before any stop"),
+        _ => refused("REFUSED: see the server's log"),
+    }
+}
+
+/// `None` if recent writes can be restored.
+pub fn archive_problem(info: &Info) -> Option<Finding> {
+    let text = |name| info.text(name).unwrap_or_default();
+    let lag = text("archive_lag_seconds");
+    // Older servers do not judge their lag.
+    let is_behind = match info.text("archive_behind") {
+        Ok(flag) => flag == "1",
+        Err(_) => !lag.parse().is_ok_and(|lag_s: u64| lag_s <= LAG_MS_MAX / 1000),
+    };
+    Some(match text("archive_status") {
+        "" => finding(Problem::NoArchive, "none: there is no continuous backup"),
+        "ok" if !is_behind => return None,
+        "ok" => {
+            finding(Problem::ArchiveBehind, format!("BEHIND: restorable only up to {lag} s ago"))
+        }
+        "failing" => {
+            finding(Problem::ArchiveFails, format!("FAILS: {}", text("archive_last_error")))
+        }
+        _ => finding(
+            Problem::ArchiveAwaitsBase,
+            "awaits a base backup: new writes are NOT RESTORABLE yet",
+        ),
+    })
+}
+
+/// `None` for a primary.
+pub fn standby_state(info: &Info) -> Option<Finding> {
+    let text = |name| info.text(name).unwrap_or_default();
+    let lag_s = text("standby_lag_seconds").parse().ok().filter(|lag_s: &f64| *lag_s >= 0.0);
+    let lag = lag_s.map_or("nothing applied yet".into(), |it| format!("lag {it:.1} s"));
+    let state = match (text("standby_role"), text("standby_status")) {
+        ("" | "primary", _) => return None,
+        ("sealed", _) => {
+            let detail = "SEALED: a standby was promoted; move the clients there. \
+                quoring-ctl follow makes this its standby";
+            return Some(finding(Problem::StandbyUnhealthy, detail));
+        }
+        (_, "failing") => format!("; FAILS: {}", text("standby_last_error")),
+        (_, "loading") => "; LOADING".into(),
+        (_, "promoting") => "; PROMOTION UNFINISHED: run quoring-ctl promote or follow".into(),
+        _ if text("standby_switch_unfinished") == "1" => {
+            "; SWITCH UNFINISHED: the other side has not been seen to take over. If this lasts, \
+             repeat quoring-ctl promote there, or undo it with follow --primary"
+                .into()
+        }
+        _ if text("standby_behind") == "1" => "; BEHIND".into(),
+        _ => String::new(),
+    };
+    let delay = info.number("standby_delay_seconds").ok().filter(|seconds| *seconds > 0);
+    let delay = delay.map_or(String::new(), |seconds| format!(", delay {}", duration(seconds)));
+    let problem = if state.is_empty() { Problem::ReadOnly } else { Problem::StandbyUnhealthy };
+    Some(finding(problem, format!("follows {}: {lag}{delay}{state}", text("standby_source"))))
+}
+
+fn finding(problem: Problem, detail: impl Into<String>) -> Finding {
+    Finding { problem, detail: detail.into() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Problem::*;
+    use super::*;
+
+    #[test]
+    fn each_fault_is_found_by_its_fields() {
+        for (fields, expected) in [
+            ("busy_shards:0", &[][..]),
+            ("busy_shards:2", &[WritesRefused]),
+            ("quoring_node:1 quoring_leader:0", &[NotServing]),
+            ("quoring_restart_obstacle:none", &[]),
+            ("quoring_restart_obstacle:encryption_key", &[RestartWouldFail]),
+            ("disk_available_bytes:5 used_memory_dataset:6", &[NearlyOutOfDisk]),
+            ("archive_status:", &[NoArchive]),
+            ("archive_behind:1 archive_gaps:2", &[ArchiveBehind, ArchiveHasGaps]),
+            ("standby_role:standby standby_source_is_replica:1", &[ReadOnly, SourceIsReplica]),
+            ("standby_role:standby standby_switch_unfinished:1", &[StandbyUnhealthy]),
+        ] {
+            let text = format!("writes_refused:no archive_status:ok archive_behind:0 {fields}");
+            let found = findings(&Info::parse(&text.replace(' ', "\n")));
+            let mut problems: Vec<_> = found.iter().map(|it| it.problem).collect();
+            problems.dedup();
+            assert_eq!(problems, expected, "{fields}");
+        }
+    }
+}

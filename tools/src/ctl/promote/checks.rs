@@ -1,0 +1,96 @@
+//! What a promotion checks before it changes anything: memory, keys and settings.
+
+use std::collections::BTreeMap;
+use std::io::Write;
+
+use anyhow::{Result, bail};
+use base::config::settings::{PASSWORD, cluster_rows};
+
+use super::database::Database;
+use crate::ctl::client::{Link, Server, command, escape_controls};
+use crate::ctl::status::{Info, bytes};
+
+/// What the checks of a planned switch have learned.
+#[derive(Default)]
+pub struct Checked {
+    /// The second of the primary's newest archived cut.
+    pub newest_cut_s: i64,
+    /// Only the primary's own attempt shows whether it can decrypt the standby's archive.
+    pub keys_differ: bool,
+}
+
+/// Refuses a switch that would lose data or leave no standby, and prints differing settings.
+pub fn check_switch(
+    standby: &Database,
+    primary: &Database,
+    out: &mut impl Write,
+) -> Result<Checked> {
+    let (at_standby, at_primary) = (standby.infos()?, primary.infos()?);
+    for line in differing_settings(&standby.server, &primary.server).unwrap_or_default() {
+        writeln!(out, "{line}")?;
+    }
+    if let Some(shortage) = memory_shortage(&at_standby, &at_primary) {
+        bail!("{shortage}. Raise maxmemory at the standby; nothing was changed");
+    }
+    let encrypts =
+        |infos: &[Info]| infos.iter().any(|it| it.number("encryption_at_rest").ok() == Some(1));
+    if encrypts(&at_standby) && !encrypts(&at_primary) {
+        bail!(
+            "the standby encrypts its archive, and the primary has no key to follow it with. \
+             Give the primary the same --encryption-key first; nothing was changed"
+        );
+    }
+    let stored_key = |side: &Database| {
+        let status = Info::parse(&command(&side.server, &["ENCRYPTION", "STATUS"]).ok()?);
+        status.text("stored_key").ok().map(String::from)
+    };
+    let newest_cut =
+        |info: &Info| info.text("archive_restorable").ok()?.rsplit('.').next()?.parse().ok();
+    Ok(Checked {
+        newest_cut_s: at_primary.iter().filter_map(newest_cut).max().unwrap_or(0),
+        keys_differ: encrypts(&at_standby) && stored_key(standby) != stored_key(primary),
+    })
+}
+
+/// Describes a standby that would evict keys, or refuse writes, once it is promoted. `primary` is
+/// empty if that is lost.
+pub fn memory_shortage(standby: &[Info], primary: &[Info]) -> Option<String> {
+    let usage = |info: &Info| match info.is_spread() {
+        true => ["used_memory_led", "maxmemory_led"].map(|it| info.number(it).unwrap_or(0)),
+        false => ["used_memory_dataset", "maxmemory"].map(|it| info.number(it).unwrap_or(0)),
+    };
+    let total = |infos: &[Info], at: usize| infos.iter().map(|it| usage(it)[at]).sum::<u64>();
+    let (limit, primary_limit) = (total(standby, 1), total(primary, 1));
+    // A cache is always at its limit, and loses no more at a standby with the same one.
+    if limit == 0 || (1..=limit).contains(&primary_limit) {
+        return None;
+    }
+    // A delayed standby does not have all of the data yet.
+    let needed = total(standby, 0).max(total(primary, 0));
+    let outcome = if standby.iter().any(Info::evicts) { "evict keys" } else { "refuse writes" };
+    (needed > limit).then(|| {
+        let (needed, limit) = (bytes(needed), bytes(limit));
+        format!(
+            "the data takes {needed}, and the standby's maxmemory is {limit}: it would {outcome}"
+        )
+    })
+}
+
+/// Fails for a user without CONFIG GET.
+fn differing_settings(standby: &Server, primary: &Server) -> Result<Vec<String>> {
+    let fetch = |server| -> Result<BTreeMap<String, String>> {
+        let mut items = Link::open(server)?.ask(&["CONFIG", "GET", "*"])?.items()?.into_iter();
+        let mut next = || Some(escape_controls(&items.next()?.text().ok()?));
+        Ok(std::iter::from_fn(|| next().zip(next())).collect())
+    };
+    let (at_standby, at_primary) = (fetch(standby)?, fetch(primary)?);
+    let is_of_a_region = |name: &str| name.starts_with("archive") || name.starts_with("standby");
+    let names =
+        cluster_rows().map(|row| row.name).filter(|it| !is_of_a_region(it) && *it != PASSWORD);
+    let line = |name: &str| {
+        let (new, old) = (at_standby.get(name)?, at_primary.get(name)?);
+        (new != old)
+            .then(|| format!("{name} is {new:?} at the standby, and {old:?} at the primary"))
+    };
+    Ok(names.filter_map(line).collect())
+}
