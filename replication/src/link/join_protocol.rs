@@ -138,8 +138,9 @@ impl JoinRequest {
     pub fn differs_in_token(&self, cluster: [u8; 16], local_name: &str) -> Option<String> {
         (self.cluster != cluster).then(|| {
             format!(
-                "{local_name} was started with another --cluster-token than this machine: start \
-                 this one with the cluster's value, or correct its --join"
+                "{local_name} was started with another --cluster-token than this machine, or \
+                 has since rotated to one. Start this machine with the cluster's current token, \
+                 or correct its --join"
             )
         })
     }

@@ -177,7 +177,9 @@ impl Reader {
             if count > self.next_head {
                 return Ok(Some(store.require(&name)?));
             } else if count < self.next_head {
-                return Err(Error::Store("the store no longer lists objects already read".into()));
+                let why = "the archive's newest objects are gone: it was emptied or replaced, or \
+                           this is an older copy of it";
+                return Err(Error::Store(why.into()));
             }
         }
         self.idle_reads += u64::from(bytes.is_none());

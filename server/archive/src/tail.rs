@@ -128,7 +128,13 @@ impl Tail {
             let end = end.next_multiple_of(BLOCK).max(start + LOG_PIECE_BYTES as u64).min(size);
             self.window.resize((end - start) as usize, 0);
             self.window_start = (segment, start);
-            files.read_log(view.log.core, segment, start, &mut self.window)?;
+            if let Err(error) = files.read_log(view.log.core, segment, start, &mut self.window) {
+                // The core may have released the segment since it was listed. If its records were
+                // still needed, the next ones follow a hole.
+                self.refresh(files, view)?;
+                let is_released = self.segments.iter().all(|(number, _)| *number != segment);
+                return if is_released { Ok(false) } else { Err(error) };
+            }
         };
         let continues = self.last.is_some_and(|(last, last_checksum)| {
             (header.lsn.0, header.previous_crc) == (last.lsn.0 + 1, last_checksum)

@@ -217,6 +217,11 @@ impl Info {
         text.parse().with_context(|| format!("the server's INFO says {name}:{text}"))
     }
 
+    /// The Unix second of the newest cut that this node has seen in its archive.
+    pub fn newest_cut_s(&self) -> Option<i64> {
+        self.text("archive_restorable").ok()?.rsplit('.').next()?.parse().ok()
+    }
+
     /// The databases that have keys.
     pub fn databases(&self) -> impl Iterator<Item = u16> {
         self.fields.keys().filter_map(|name| name.strip_prefix("db")?.parse().ok())

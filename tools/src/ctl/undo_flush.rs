@@ -58,6 +58,9 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
     };
     let Some(flush) = catalogue.flushes.listed.iter().copied().rfind(is_wanted) else {
         writeln!(out, "The archive lists no such flush: see quoring-ctl archive describe.")?;
+        if options.dry_run {
+            writeln!(out, "The archive is some seconds behind. After a recent flush, try again.")?;
+        }
         writeln!(out, "Any other moment comes back by restore --to TIME --all --only-missing.")?;
         return Ok(false);
     };

@@ -44,10 +44,8 @@ pub fn check_switch(
         let status = Info::parse(&command(&side.server, &["ENCRYPTION", "STATUS"]).ok()?);
         status.text("stored_key").ok().map(String::from)
     };
-    let newest_cut =
-        |info: &Info| info.text("archive_restorable").ok()?.rsplit('.').next()?.parse().ok();
     Ok(Checked {
-        newest_cut_s: at_primary.iter().filter_map(newest_cut).max().unwrap_or(0),
+        newest_cut_s: at_primary.iter().filter_map(Info::newest_cut_s).max().unwrap_or(0),
         keys_differ: encrypts(&at_standby) && stored_key(standby) != stored_key(primary),
     })
 }

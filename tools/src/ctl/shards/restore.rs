@@ -23,7 +23,7 @@ use super::placement::{Placement, list};
 use super::{Change, LEADER_WAIT, POLL_PERIOD, WaitFlags};
 use crate::ctl::archive::location::Location;
 use crate::ctl::archive::{hold, time};
-use crate::ctl::client::{Link, Server, command};
+use crate::ctl::client::{Link, Server, UNEXPECTED, command};
 use crate::ctl::members::{Addresses, check_identity, node_of};
 use crate::ctl::status::Info;
 
@@ -63,6 +63,7 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
     writeln!(out, "lost shards {}", list(&lost))?;
     writeln!(out, "archived to {}; later writes may be lost", time::both(plan.cut.point.time_ms))?;
     let nodes = remaining_nodes(options, server)?;
+    check_current(&nodes, &options.location)?;
     if !options.yes_i_accept_losing_acknowledged_writes {
         writeln!(
             out,
@@ -87,7 +88,11 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
             ensure!(change.send_command(&format!("FORGET {node}"))?, "node {node} was not removed");
         }
         let Some((term, index)) = agreed_position(&nodes, shard)? else {
-            writeln!(change.out, "shard {shard} has a majority, and stays as it is")?;
+            writeln!(
+                change.out,
+                "shard {shard} has a majority again. If an earlier run restored it, it lacks \
+                 the writes after the archive"
+            )?;
             continue;
         };
         // Add the Unix time in seconds: a margin over the lost nodes' log indexes, which also makes
@@ -141,10 +146,10 @@ fn lost_shards(placement: &Placement, lost_nodes: &[u64]) -> Result<Vec<u16>> {
         .iter()
         .filter(|it| it.voters.iter().filter(is_up).count() * 2 <= it.voters.len());
     let lost: Vec<u16> = lost.map(|shard| shard.number).collect();
-    for node in placement.nodes.iter().filter(|_| !lost.is_empty()) {
+    for node in &placement.nodes {
         match (node.number, node.is_up, lost_nodes.contains(&node.number)) {
             (number, true, true) => bail!("node {number} is up, so it is not lost"),
-            (number, false, false) => bail!(
+            (number, false, false) if !lost.is_empty() => bail!(
                 "node {number} is down. Start it, or add it to --lost-nodes if its data is gone"
             ),
             _ => {}
@@ -165,6 +170,27 @@ fn check_owner(server: &Server, catalogue: &Catalogue) -> Result<u128> {
         "the archive belongs to another cluster, or predates a split of the shards"
     );
     Ok(cluster)
+}
+
+/// Refuses a copy of the archive that lacks a cut which a remaining node has seen.
+fn check_current(nodes: &[(u64, Server)], location: &Location) -> Result<()> {
+    for (node, server) in nodes {
+        let known_s = Info::parse(&command(server, &["INFO", "archive"])?).newest_cut_s();
+        let newest_ms = location.open()?.1.last_cut.map_or(0, |cut| cut.point.time_ms);
+        if let Some(known_s) = known_s.filter(|known_s| *known_s > newest_ms / 1000) {
+            let named = Link::open(server).and_then(|mut it| {
+                it.ask(&["CONFIG", "GET", "archive"])?.items()?.pop().context(UNEXPECTED)?.text()
+            });
+            bail!(
+                "{} is a stale copy: node {node} knows a cut of {}. Nothing was changed. Use the \
+                 cluster's archive, {}",
+                location.archive,
+                time::utc(known_s * 1000),
+                named.unwrap_or("which CONFIG GET archive names".into()).escape_debug()
+            );
+        }
+    }
+    Ok(())
 }
 
 /// In ascending order. Fails unless all can be reached.
