@@ -12,13 +12,18 @@ pub mod endpoint;
 pub mod glue;
 pub mod startup;
 
-pub use base::{acl, config, limits, machine, placement, resp};
-pub use runtime;
-pub use runtime::process;
-pub use server_core::{
-    admin, checkpoint, clients, connection, context, core, crossing, dispatch, eviction, links,
-    mesh, metrics, pubsub, replica, script, store, tunnel,
+pub use ::runtime::process;
+pub use base::{acl, machine, placement, resp};
+pub use server_core::{clients, context, crossing, eviction, mesh, metrics, script, store};
+
+// Modules of the same three crates, to which `compat` adds former paths.
+#[doc(inline)]
+pub use compat::modules::{
+    admin, checkpoint, config, connection, core, dispatch, limits, links, pubsub, replica, runtime,
+    tunnel,
 };
+#[doc(hidden)]
+pub use compat::modules::{commit, memory};
 
 /// The data directory.
 pub mod storage {

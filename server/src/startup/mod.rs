@@ -65,18 +65,19 @@ use crate::runtime::threads::provide_descriptors;
 use crate::runtime::{self, Io, LogConfig, Running};
 use crate::storage::archive::copies;
 use crate::storage::catalogue::Files;
-use crate::storage::error::StartError;
-use crate::storage::identity::{self, Identity, random_seeds};
+use crate::storage::identity::{Identity, random_seeds};
 use crate::storage::known_peers::PersistedPeers;
 use crate::storage::marker::Marker;
 use crate::storage::new_directory::parent_of;
 use crate::storage::newest::{Newest, next_incarnation};
+use crate::storage::recovery::Recovered;
 pub use crate::storage::recovery::may_be_torn;
-use crate::storage::recovery::{self, Recovered};
-use crate::storage::replay::{self, Replayed};
+use crate::storage::replay::Replayed;
 use crate::storage::segments::{core_directories, create_first_segment};
 use crate::storage::split::disk::RealDisk;
-use crate::storage::{checkpoint_files, keys, origin};
+#[doc(hidden)] // Version 0.1 defined these here.
+pub use crate::storage::{checkpoint_files, error::StartError, identity, recovery, replay};
+use crate::storage::{keys, origin};
 
 /// Runs the server until it is told to stop. `on_ready` is called once every core takes clients.
 /// For a split of its cluster's shards the process starts again instead.

@@ -9,10 +9,10 @@ use crate::connection::Connection;
 use crate::connection::login::Login;
 
 pub struct Auth {
-    pub(crate) users: Users,
-    pub(crate) failed_logins: Failures,
-    pub(crate) acl_log: Log,
-    pub(crate) tokens: Tokens,
+    pub users: Users,
+    pub failed_logins: Failures,
+    pub acl_log: Log,
+    pub tokens: Tokens,
 }
 
 impl Auth {

@@ -49,7 +49,7 @@ pub struct Context {
     /// The engine's part of the configuration, in its own form.
     pub settings: Settings,
     /// The core that owns each shard.
-    shard_owners: Vec<u16>,
+    pub homes: Vec<u16>,
     pub now: Now,
     pub rng: Rng,
     pub host: Box<dyn Host>,
@@ -59,12 +59,12 @@ pub struct Context {
     pub outputs: Vec<Output<Message, StorageOperation>>,
     pub outbox: Outbox,
     /// Messages from this core to itself, handled when the Raft groups are next driven.
-    local_updates: Vec<SpreadMessage>,
+    pub own_news: Vec<SpreadMessage>,
 
     pub auth: Auth,
     pub stats: CoreStats,
     pub measures: CommandMetrics,
-    turn_meter: TurnMeter,
+    pub turn_meter: TurnMeter,
 
     pub budget: Budget,
     pub pause: Pause,
@@ -72,12 +72,30 @@ pub struct Context {
     pub(crate) backpressure: Backpressure,
     pub(crate) housekeeping: Housekeeping,
     pub(crate) lifecycle: Lifecycle,
+
+    #[deprecated = "a core neither reads nor writes this"]
+    pub is_spread: bool,
+    #[deprecated = "a core neither reads nor writes this"]
+    pub mesh_pressed: bool,
+    #[deprecated = "a core neither reads nor writes this"]
+    pub was_pressed: bool,
+    #[deprecated = "a core neither reads nor writes this"]
+    pub next_housekeeping_ns: u64,
+    #[deprecated = "a core neither reads nor writes this"]
+    pub more_housekeeping: bool,
+    #[deprecated = "a core neither reads nor writes this"]
+    pub draining: bool,
+    #[deprecated = "a core neither reads nor writes this"]
+    pub stopped: bool,
+    #[deprecated = "a core neither reads nor writes this"]
+    pub failure: Option<String>,
 }
 
 /// The core that does node-wide work.
 pub const COORDINATOR: u16 = 0;
 
 impl Context {
+    #[expect(deprecated)]
     pub fn new(
         id: u16,
         node: LogIdentity,
@@ -90,13 +108,13 @@ impl Context {
             id,
             node,
             settings: config.engine_settings(),
-            shard_owners: (0..shard_count)
+            homes: (0..shard_count)
                 .map(|shard| home_of(shard, shard_count, config.cores))
                 .collect(),
             now: Now::default(),
             rng: Rng::new(seed),
             host,
-            local_updates: Vec::new(),
+            own_news: Vec::new(),
             last_ticket: 0,
             outputs: Vec::new(),
             outbox: Outbox::new(id, config.cores),
@@ -110,6 +128,14 @@ impl Context {
             backpressure: Backpressure::default(),
             housekeeping: Housekeeping::default(),
             lifecycle: Lifecycle::default(),
+            is_spread: false,
+            mesh_pressed: false,
+            was_pressed: false,
+            next_housekeeping_ns: 0,
+            more_housekeeping: false,
+            draining: false,
+            stopped: false,
+            failure: None,
             config,
         }
     }
@@ -151,7 +177,7 @@ impl Context {
     }
 
     pub(crate) fn owns_shard(&self, shard: usize) -> bool {
-        self.shard_owners[shard] == self.id
+        self.homes[shard] == self.id
     }
 
     pub(crate) fn is_coordinator(&self) -> bool {
@@ -191,7 +217,7 @@ impl Context {
 
     /// The cores that own shards, in ascending order.
     pub(crate) fn cores_with_shards(&self) -> Vec<u16> {
-        let mut cores = self.shard_owners.clone();
+        let mut cores = self.homes.clone();
         cores.sort_unstable();
         cores.dedup();
         cores
@@ -244,28 +270,28 @@ impl Context {
     }
 
     pub(crate) fn shard_count(&self) -> usize {
-        self.shard_owners.len()
+        self.homes.len()
     }
 
     /// The core that owns a shard.
     pub(crate) fn owner_of(&self, shard: u16) -> u16 {
-        self.shard_owners[usize::from(shard)]
+        self.homes[usize::from(shard)]
     }
 
     /// Sends an update about shard leaders to any core, including this one.
     pub(crate) fn send_spread_update(&mut self, core: u16, update: SpreadMessage) {
         match core == self.id {
-            true => self.local_updates.push(update),
+            true => self.own_news.push(update),
             false => self.outbox.send(core, Message::Spread(Box::new(update))),
         }
     }
 
     pub(crate) fn has_local_updates(&self) -> bool {
-        !self.local_updates.is_empty()
+        !self.own_news.is_empty()
     }
 
     pub(crate) fn take_local_updates(&mut self) -> Vec<SpreadMessage> {
-        std::mem::take(&mut self.local_updates)
+        std::mem::take(&mut self.own_news)
     }
 
     pub(crate) fn local_shards(&self) -> std::ops::Range<u16> {
@@ -274,6 +300,6 @@ impl Context {
 
     /// The owning core, by shard.
     pub(crate) fn shard_owners(&self) -> &[u16] {
-        &self.shard_owners
+        &self.homes
     }
 }

@@ -364,6 +364,8 @@ impl Core {
                 checkpoints.on_disk_usage(context, store, from, *usage)
             }
             Message::LogLatency { ns } => _ = store.pacing.record_latency(ns),
+            #[expect(deprecated)]
+            Message::Full { from, full } => replication.membership.on_core_full(from, full),
             Message::Drained(drained) => replication.handover.record_drained(*drained),
             Message::Silent { node } => self.on_follower_timeout(node),
             Message::Quiet { from, quiet } => replication.handover.on_quiet(context, from, quiet),
@@ -386,7 +388,10 @@ impl Core {
             Message::News { from, news: update } => {
                 pubsub.on_update(context, &mut store.shards, clients, (from, *update))
             }
-            Message::Scripts(update) => self.scripts.on_news(context, *update),
+            Message::Scripts(update) => match update.to_job_update() {
+                Some(update) => self.jobs.on_update(context, update),
+                None => self.scripts.on_news(context, *update),
+            },
             Message::Jobs(update) => self.jobs.on_update(context, *update),
             Message::Search(message) => self.on_search_message(*message),
             Message::System(update) => system::on_update(self, *update),

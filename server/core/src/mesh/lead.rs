@@ -105,6 +105,8 @@ pub enum CoordinatorMessage {
     /// A peer has this many shards. Any core may send this.
     HeardShards(u16),
     StopForSplit,
+    #[deprecated = "`Around` says whether a majority has no space"]
+    Full(bool),
 }
 
 /// A hand-over step ordered by the coordinator.

@@ -102,6 +102,11 @@ pub enum Message {
         from: u16,
         report: super::fitness::DiskReport,
     },
+    #[deprecated = "use `Disk`"]
+    Full {
+        from: u16,
+        full: bool,
+    },
     /// What the sender uses of the volume that all cores share.
     DiskUsage {
         from: u16,

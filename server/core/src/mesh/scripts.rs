@@ -19,6 +19,20 @@ pub enum ScriptMessage {
     Flushed {
         stamp: Option<u64>,
     },
+    #[deprecated = "use `JobUpdate`"]
+    Blocking {
+        core: u16,
+        blocks: bool,
+    },
+    #[deprecated = "use `JobUpdate`"]
+    Occupied(Occupation),
+    #[deprecated = "use `JobUpdate`"]
+    Recalled(u16),
+    #[deprecated = "use `JobUpdate`"]
+    Vacated {
+        core: u16,
+        trip: u64,
+    },
 }
 
 /// The state of long jobs, which all cores track.

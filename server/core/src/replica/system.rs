@@ -35,10 +35,10 @@ use crate::store::Store;
 #[derive(Default)]
 pub struct SystemLeases {
     /// Before this time [`Replication::drive_system_leases`] has nothing to do.
-    due_ns: u64,
+    pub due_ns: u64,
     /// Committed records to adopt: received from the leader, or copied from shard 0 as it was lent
     /// to another core.
-    offered: Option<Records>,
+    pub offered: Option<Records>,
     /// Messages of this turn about cached scripts.
     script_messages: Vec<(NodeId, Vec<u8>)>,
     freshness: Freshness,

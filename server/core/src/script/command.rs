@@ -54,7 +54,7 @@ impl Scripts {
     }
 
     /// The change that a subcommand makes to the cache.
-    fn cache_update_for(
+    pub(crate) fn cache_update_for(
         &self,
         context: &Context,
         (name, source): (&str, ScriptOrigin),

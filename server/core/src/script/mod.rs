@@ -56,6 +56,13 @@ pub struct Scripts {
     spare_job: Option<Box<Job>>,
     undone_jobs: u64,
     pub log: Log,
+
+    #[deprecated = "a core keeps its `LongJobs` apart from its scripts"]
+    pub long: LongJobs,
+    #[deprecated = "a core's `LongJobs` track this"]
+    pub blocking: Vec<u16>,
+    #[deprecated = "a core's `LongJobs` count these"]
+    pub large_commands: u64,
 }
 
 impl Scripts {
@@ -224,6 +231,7 @@ impl Scripts {
                 }
             }
             ScriptMessage::Flushed { stamp } => self.cache.flush(stamp),
+            former => self.on_former_update(context, &former),
         }
     }
 

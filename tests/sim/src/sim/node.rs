@@ -31,7 +31,9 @@ use server::storage::orders::{LogDone, StorageOperation};
 use super::disk::{Available, Disk, InFlight, Reach};
 use super::encryption::Keys;
 use super::hosts::Hosts;
-use super::recovery::{identity_of, rebuild, recover_disk};
+use super::recovery::rebuild;
+#[doc(hidden)] // Version 0.1 defined these here.
+pub use super::recovery::{identity_of, recover_disk};
 
 pub const IDENTITY: LogIdentity = LogIdentity { cluster: 0x51, node: 1, core: 0 };
 

@@ -3,7 +3,12 @@
 //! Each module here is re-exported by the module that it is named after. Enums, tuple structs,
 //! functions and modules are aliased by `use`, on which Rust ignores `#[deprecated]`.
 
+pub mod modules;
+mod signatures;
+mod storage;
+
 pub mod startup {
+    pub use super::storage::*;
     pub use crate::startup::join_requests as asking;
     pub use crate::startup::peer_sessions as talks;
 }

@@ -3,6 +3,8 @@
 //! Each module here is re-exported by the module that it is named after. Enums, tuple structs,
 //! functions and modules are aliased by `use`, on which Rust ignores `#[deprecated]`.
 
+mod members;
+
 pub mod admin {
     pub use crate::admin::permissions as rights;
 }
