@@ -47,8 +47,6 @@ pub enum QueuedWork {
         waiter: Waiter,
     },
     Unwatch(Vec<UnwatchedKey>),
-    #[deprecated = "a core queues a `Claim` instead"]
-    Gather(Box<Gather>),
 }
 
 impl QueuedWork {
@@ -184,11 +182,10 @@ impl WaitingRoom {
     }
 
     /// Whether a claim or delegated operation is queued. Neither may wait for a long script.
-    #[expect(deprecated)]
     pub fn has_gathering(&self, shard: u16) -> bool {
-        self.shard_queues[usize::from(shard)].iter().any(|it| {
-            matches!(it, QueuedWork::Claim(_) | QueuedWork::Delegated(_) | QueuedWork::Gather(_))
-        })
+        self.shard_queues[usize::from(shard)]
+            .iter()
+            .any(|it| matches!(it, QueuedWork::Claim(_) | QueuedWork::Delegated(_)))
     }
 
     /// Moves clients whose shards a long script holds to `for_script`, and the others back.

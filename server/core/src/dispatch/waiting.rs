@@ -68,8 +68,6 @@ impl Core {
                 Some(QueuedWork::Unwatch(keys)) => {
                     on_unwatch(&mut self.store, &mut self.waiting, keys)
                 }
-                #[expect(deprecated)]
-                Some(QueuedWork::Gather(_)) => unreachable!("a core never queues a gather"),
             }
             self.serve_blocked_clients();
         }
