@@ -95,9 +95,23 @@ fn run_long_turns(seed: u64) -> Result<World, String> {
 
 type Scenario = fn(u64) -> Result<World, String>;
 
-/// The first seed with a violation or a panic.
-fn violation(scenario: Scenario) -> Option<u64> {
-    (0..2_000).find(|seed| !matches!(std::panic::catch_unwind(|| scenario(*seed)), Ok(Ok(_))))
+/// The text of a run's violation or panic.
+fn failure<T>(run: impl FnOnce() -> Result<T, String> + std::panic::UnwindSafe) -> Option<String> {
+    std::panic::catch_unwind(run).map_or_else(
+        |panic| {
+            let text = panic.downcast_ref::<String>().map(String::as_str);
+            Some(text.or(panic.downcast_ref::<&str>().copied()).unwrap_or_default().to_owned())
+        },
+        Result::err,
+    )
+}
+
+/// The first seed whose failure contains `expected`.
+fn violation(scenario: Scenario, expected: &str) -> Option<u64> {
+    (0..2_000).find(|seed| {
+        let text = failure(|| scenario(*seed)).inspect(|text| println!("seed {seed}: {text:.200}"));
+        text.is_some_and(|text| text.contains(expected))
+    })
 }
 
 #[test]
@@ -192,11 +206,13 @@ fn a_leader_that_stood_still_has_no_lease_beside_another() {
 #[test]
 fn planted_faults_are_found() {
     for fault in Fault::OF_GROUPS {
-        let scenario = match fault {
-            Fault::VoteAtOnce => run_restarts,
-            Fault::LeaseKept => run_hand_overs,
-            Fault::MessagesJoined => run_long_turns,
-            _ => run,
+        let (scenario, expected): (Scenario, _) = match fault {
+            Fault::VoteAtOnce => (run_restarts, "holds a lease"),
+            Fault::LeaseKept => (run_hand_overs, "holds a lease"),
+            Fault::MessagesJoined => (run_long_turns, "is said to stand behind"),
+            Fault::GroupAnswersBeforeSync => (run, ", was (Term("),
+            Fault::LearnerCounted => (run, "no progress"),
+            _ => (run, "holds a lease"),
         };
         plant(Some(fault));
         let found = match fault {
@@ -205,7 +221,7 @@ fn planted_faults_are_found() {
             Fault::FullLeaseCutShort => {
                 promise::lose_links(LeaseLength::Full).is_none().then_some(0)
             }
-            _ => violation(scenario),
+            _ => violation(scenario, expected),
         };
         plant(None);
         assert!(found.is_some(), "{fault:?} was not found");

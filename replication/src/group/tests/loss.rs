@@ -1,7 +1,5 @@
 //! Tests stale disks and impossible messages: no peer crashes, and the stale node detects its loss.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-
 use raft::eraftpb::Snapshot;
 
 use super::disk::Disk;
@@ -37,9 +35,9 @@ fn a_node_with_an_older_disk_notices_and_nobody_ends() {
     }
     let found = (0..40).any(|seed| {
         plant(Some(Fault::LossUnnoticed));
-        let ended = catch_unwind(AssertUnwindSafe(|| put_back(seed)));
+        let ended = failure(|| put_back(seed));
         plant(None);
-        !matches!(ended, Ok(Ok(_)))
+        ended.is_some_and(|text| text.contains("out of range"))
     });
     assert!(found, "the rule does not matter");
 }

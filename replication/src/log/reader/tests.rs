@@ -216,9 +216,9 @@ fn planted_faults_are_found() {
     for (fault, check) in checks {
         assert_eq!(check(), None);
         plant(Some(fault));
-        let found = std::panic::catch_unwind(check);
+        let found = check();
         plant(None);
-        assert!(!matches!(found, Ok(None)), "{fault:?} was not found");
+        assert!(found.is_some(), "{fault:?} was not found");
     }
 }
 

@@ -55,7 +55,9 @@ impl ShortageState {
 
     /// Whether a failed request must be repeated, due or not: only its success ends the shortage.
     pub(super) fn awaits_segment(&self) -> bool {
-        self.cause.is_some() && !self.reserves_free_space
+        self.cause.is_some()
+            && !self.reserves_free_space
+            && !is_injected(Fault::SegmentRetryAwaitsDue)
     }
 
     /// Records the result of preparing a segment. Returns the missing resource, if any.

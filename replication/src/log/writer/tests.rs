@@ -2,7 +2,9 @@
 
 use super::super::limits::TRANSACTION_BYTES_MAX;
 use super::*;
+use crate::buggify;
 use crate::cipher::Keyring;
+use crate::fault::{Fault, plant};
 
 fn writer() -> LogWriter {
     let identity = LogIdentity { cluster: 1, node: 1, core: 0 };
@@ -81,6 +83,37 @@ fn the_next_segment_has_time_until_this_one_is_full() {
         let about = share - 2 * WRITE_BUFFER_BYTES as u64..=share;
         assert!(about.contains(&within_bytes), "{within_bytes} bytes");
     }
+}
+
+/// A segment is requested before it is due, and finds no space. Nothing more is appended.
+fn idle_log_recovers_from_a_full_disk() -> bool {
+    const ENOSPC: i32 = 28;
+    let mut writer = writer();
+    let requested = |writer: &mut LogWriter| match writer.poll_operation() {
+        Some(LogOperation::PrepareSegment { number, .. }) => Some(number),
+        _ => None,
+    };
+    let early = (0..10_000).find_map(|seed| {
+        buggify::begin(seed);
+        requested(&mut writer)
+    });
+    buggify::end();
+    writer.on_segment_ready(early.expect("a seed asks early"), Err(ENOSPC)).unwrap();
+    assert_eq!(writer.lack(), Some(Shortage::Space));
+    writer.retry();
+    if let Some(number) = requested(&mut writer) {
+        writer.on_segment_ready(number, Ok(())).unwrap();
+    }
+    writer.lack().is_none()
+}
+
+#[test]
+fn failed_segment_request_is_repeated_before_it_is_due() {
+    assert!(idle_log_recovers_from_a_full_disk());
+    plant(Some(Fault::SegmentRetryAwaitsDue));
+    let recovers = idle_log_recovers_from_a_full_disk();
+    plant(None);
+    assert!(!recovers);
 }
 
 /// A concurrent write waits for enough bytes; a sole write starts at once.

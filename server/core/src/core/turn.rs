@@ -9,6 +9,7 @@ use base::limits::MESH_WAITING_MAX;
 use base::machine::io::{ConnId, Input, Machine, Now, Output, Port};
 use engine::system::Records;
 use replication::buggify::{Point, takes_rare_path};
+use replication::fault::{Fault, is_injected};
 use replication::link::channel::Channel;
 
 use super::{Core, archive, spread, standby, system};
@@ -36,8 +37,8 @@ impl Machine for Core {
         }
         let is_full = mesh_waiting.iter().any(|waiting| *waiting > MESH_WAITING_MAX);
         // Inject only with Raft groups, whose ticks guarantee a next turn.
-        let is_injected = replication.replicas.is_grouped() && takes_rare_path(Point::MeshFull);
-        context.backpressure.set_mesh_full(is_full || is_injected || self.pubsub.holds_clients);
+        let seems_full = replication.replicas.is_grouped() && takes_rare_path(Point::MeshFull);
+        context.backpressure.set_mesh_full(is_full || seems_full || self.pubsub.holds_clients);
         replication.begin_turn(now.mono_ns);
         context.stats.turns += 1;
         context.begin_turn_meter();
@@ -220,7 +221,10 @@ impl Core {
         if context.auth.tokens.next_expiry_ns == u64::MAX {
             return;
         }
-        let now_ns = context.now.mono_ns.max(context.host.monotonic_ns());
+        let now_ns = match is_injected(Fault::TokenExpiryByStaleClock) {
+            true => context.now.mono_ns,
+            false => context.now.mono_ns.max(context.host.monotonic_ns()),
+        };
         if now_ns >= context.auth.tokens.next_expiry_ns {
             let expired = expired_logins(context, &self.clients, now_ns);
             expired.into_iter().for_each(|conn| self.close_connection(conn));

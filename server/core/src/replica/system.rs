@@ -165,8 +165,10 @@ impl Replication {
         // The thread may have been paused since this turn read the clock. A lease runs from the
         // time of its report, and only a node that still leads may grant it.
         let now_ns = context.now.mono_ns;
-        let until_ns = now_ns.max(context.host.monotonic_ns()) + lease_duration_ns(context);
-        let is_leader = self.holds_lease(context, SYSTEM_SHARD);
+        let is_stale = is_injected(Fault::SystemLeaseByStaleClock);
+        let from_ns = if is_stale { now_ns } else { now_ns.max(context.host.monotonic_ns()) };
+        let until_ns = from_ns + lease_duration_ns(context);
+        let is_leader = is_stale || self.holds_lease(context, SYSTEM_SHARD);
         // This node may lose shard 0 and keep leading others, so it needs a lease too.
         let local_until_ns = now_ns + lease_ns(lease_duration_ns(context));
         let is_due = local_until_ns
