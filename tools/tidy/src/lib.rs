@@ -70,6 +70,9 @@ pub fn run(root: &Path) -> Result<Vec<String>> {
     for path in rust_files(root)? {
         let text = std::fs::read_to_string(root.join(&path))
             .with_context(|| format!("reading {}", path.display()))?;
+        if text.starts_with("// @generated") {
+            continue;
+        }
         let path = path.to_string_lossy();
         check_file(&path, &text, &mut findings);
         for ((folder, _), files) in imports::CRATES.iter().zip(&mut crates) {
