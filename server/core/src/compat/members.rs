@@ -38,7 +38,7 @@ impl DerefMut for Context {
 
 impl ScriptMessage {
     /// The successor of a deprecated variant.
-    pub(crate) fn to_job_update(&self) -> Option<JobUpdate> {
+    fn to_job_update(&self) -> Option<JobUpdate> {
         Some(match *self {
             ScriptMessage::Cached { .. } | ScriptMessage::Flushed { .. } => return None,
             ScriptMessage::Blocking { core, blocks } => JobUpdate::Blocking { core, blocks },
@@ -102,6 +102,14 @@ impl Membership {
 }
 
 impl Core {
+    /// Passes a deprecated variant to the jobs, and any other to the scripts.
+    pub(crate) fn on_script_message(&mut self, message: ScriptMessage) {
+        match message.to_job_update() {
+            Some(update) => self.jobs.on_update(&self.context, update),
+            None => self.scripts.on_news(&mut self.context, message),
+        }
+    }
+
     #[deprecated = "use `see().roster`"]
     pub fn roster(&self) -> &Roster {
         self.see().roster()

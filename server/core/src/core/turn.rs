@@ -392,10 +392,7 @@ impl Core {
             Message::News { from, news: update } => {
                 pubsub.on_update(context, &mut store.shards, clients, (from, *update))
             }
-            Message::Scripts(update) => match update.to_job_update() {
-                Some(update) => self.jobs.on_update(context, update),
-                None => self.scripts.on_news(context, *update),
-            },
+            Message::Scripts(update) => self.on_script_message(*update),
             Message::Jobs(update) => self.jobs.on_update(context, *update),
             Message::Search(message) => self.on_search_message(*message),
             Message::System(update) => system::on_update(self, *update),
