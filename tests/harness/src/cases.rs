@@ -18,8 +18,9 @@ pub fn with_cores(extra_flags: &[&str], test: impl Fn(&Server)) {
 
 /// Runs `test` with one core, with two, and through each node of a cluster that has no keys.
 pub fn everywhere(test: impl Fn(SocketAddr)) {
-    with_cores(&[], |server| test(server.address()));
+    // The first election takes seconds, which the standalone runs use.
     let cluster = Cluster::start_steady(3).expect("it starts");
+    with_cores(&[], |server| test(server.address()));
     cluster.leader().expect("a node leads");
     for address in cluster.addresses() {
         check(&mut Client::connect(address).expect("a connection"), "FLUSHALL", Value::ok());

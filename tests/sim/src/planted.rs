@@ -1,6 +1,6 @@
 //! Runs the simulators with one deliberate bug enabled, to show that they detect it. Each bug has a
-//! test with the seed that last found it. If a code change makes that seed miss the bug, the test
-//! searches for another.
+//! test with the violation that it must cause, and a seed that does so. A test never searches: if a
+//! code change makes its seed miss the bug, it fails and names the command that renews the seed.
 
 use std::fmt::Debug;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -65,35 +65,18 @@ impl Table {
             println!("{fault:?}: seed {kept_seed} becomes {seed}: {failure}");
             let file = file.lock().unwrap_or_else(PoisonError::into_inner);
             let text = std::fs::read_to_string(&*file)?;
-            let [old, new] = [kept_seed, seed].map(|seed| format!(" {fault:?} {seed}\n"));
+            let [old, new] = [kept_seed, seed].map(|seed| format!(" {fault:?} {seed} "));
             ensure!(text.contains(&old), "{} has changed since the build", self.file);
             std::fs::write(&*file, text.replace(&old, &new))?;
         }
         Ok(true)
     }
-
-    /// Fails where no seed from the kept one on finds the fault.
-    #[cfg(test)]
-    pub fn expect(&self, fault: Fault, kept_seed: u64) {
-        use std::io::Write;
-
-        let Some(Finding { seed, what: failure }) = self.find(fault, kept_seed) else {
-            panic!("no seed from {kept_seed} on finds {fault:?}; see docs/internals/testing.md");
-        };
-        println!("{fault:?}: {failure}");
-        if seed != kept_seed {
-            // The test harness would capture `eprintln!`.
-            let renew = "cargo run -p tests --bin simulate -- --renew";
-            let _ =
-                writeln!(std::io::stderr(), "{fault:?} took seeds {kept_seed} to {seed}: {renew}");
-        }
-    }
 }
 
-/// Makes a test of each line: name, fault and first seed. The test calls the invoking module's
-/// `try_seed` for up to `$seeds_max` seeds.
+/// Makes a test of each line: name, fault, seed, and the expected violation as for [`is_expected`].
+/// The invoking module defines `try_seed`. A renewal tries up to `$seeds_max` seeds.
 macro_rules! planted {
-    ($seeds_max:literal; $($name:ident $fault:ident $seed:literal)*) => {
+    ($seeds_max:literal; $($name:ident $fault:ident $seed:literal $expected:tt)*) => {
         /// Each fault with the seed that found it last.
         pub const KEPT: &[(Fault, u64)] = &[$((Fault::$fault, $seed)),*];
 
@@ -102,14 +85,22 @@ macro_rules! planted {
         pub const TABLE: crate::planted::Table =
             crate::planted::Table { file: file!(), kept: KEPT, seeds_max: SEEDS_MAX, try_seed };
 
+        /// A fault that is not in the table may cause any violation.
+        fn expected_violation(fault: Fault) -> &'static str {
+            match fault {
+                $(Fault::$fault => $expected,)*
+                _ => "",
+            }
+        }
+
         #[cfg(test)]
         mod found {
-            use replication::fault::Fault;
+            use super::*;
 
             $(#[test]
-            #[ignore = "may search thousands of seeds"]
+            #[ignore = "a long simulation"]
             fn $name() {
-                super::TABLE.expect(Fault::$fault, $seed);
+                crate::planted::assert_kept_seed_finds(&TABLE, Fault::$fault, $seed, $expected);
             })*
         }
     };
@@ -123,18 +114,73 @@ pub fn try_plan<P: Copy + Debug, O>(
     plan: P,
     run: fn(P) -> Result<O, String>,
 ) -> Option<Finding> {
-    plant(Some(fault));
-    let result = catch_unwind(AssertUnwindSafe(|| run(plan)));
-    plant(None);
-    let failure = match &result {
-        Ok(Ok(_)) => return None,
-        Ok(Err(violation)) => violation.lines().next().unwrap_or_default(),
-        Err(_) => "the node ends",
-    };
+    try_plan_expecting((fault, ""), seed, plan, run)
+}
+
+/// Like [`try_plan`], but only the expected violation counts.
+pub(crate) fn try_plan_expecting<P: Copy + Debug, O>(
+    (fault, expected): (Fault, &str),
+    seed: u64,
+    plan: P,
+    run: fn(P) -> Result<O, String>,
+) -> Option<Finding> {
+    let failure = failure_with(fault, || run(plan))?;
+    if !is_expected(&failure, expected) {
+        println!("{fault:?}: seed {seed} has another violation: {failure:.200}");
+        return None;
+    }
     if let Err(violation) = run(plan) {
         panic!("{plan:?} is not right without the fault either: {violation}");
     }
-    Some(Finding { seed, what: failure.to_owned() })
+    Some(Finding { seed, what: failure })
+}
+
+/// Whether a failure contains one of the texts in `expected`, which `|` separates.
+pub(crate) fn is_expected(failure: &str, expected: &str) -> bool {
+    expected.split('|').any(|text| failure.contains(text))
+}
+
+/// The first line of the violation or panic of a run with `fault` planted.
+pub(crate) fn failure_with<O>(
+    fault: Fault,
+    run: impl FnOnce() -> Result<O, String>,
+) -> Option<String> {
+    plant(Some(fault));
+    let result = catch_unwind(AssertUnwindSafe(run));
+    plant(None);
+    let failure = match result {
+        Ok(result) => result.err()?,
+        Err(panic) => {
+            let text = panic.downcast_ref::<String>().map(String::as_str);
+            format!("panic: {}", text.or(panic.downcast_ref::<&str>().copied()).unwrap_or_default())
+        }
+    };
+    Some(failure.lines().next().unwrap_or_default().to_owned())
+}
+
+/// Asserts that a scripted run fails as expected with `fault` planted.
+#[cfg(test)]
+#[track_caller]
+pub(crate) fn assert_detects<O>(
+    fault: Fault,
+    expected: &str,
+    run: impl FnOnce() -> Result<O, String>,
+) {
+    let failure = failure_with(fault, run).unwrap_or_else(|| panic!("{fault:?} is not found"));
+    println!("{fault:?}: {failure:.200}");
+    assert!(is_expected(&failure, expected), "{fault:?} causes {failure:?}, not {expected:?}");
+}
+
+#[cfg(test)]
+pub(crate) fn assert_kept_seed_finds(table: &Table, fault: Fault, seed: u64, expected: &str) {
+    let Some(finding) = (table.try_seed)(fault, seed) else {
+        panic!(
+            "stale seed: {seed} no longer shows {fault:?} as {expected:?}. Renew it with\n  \
+             cargo run -p tests --bin simulate -- --renew {fault:?}\n\
+             or leave out the name to renew all stale seeds."
+        );
+    };
+    println!("{fault:?}: {:.200}", finding.what);
 }
 
 /// The engine does not depend on `replication`, so its faults have a switch of their own.
@@ -146,4 +192,22 @@ fn plant(fault: Option<Fault>) {
         _ => "",
     };
     UNLOGGED_TYPE.set(TYPES.iter().find(|kind| kind.category == category).map(|kind| kind.id));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_expected_failure_is_a_finding() {
+        fn run(message: &str) -> Result<(), String> {
+            assert!(!replication::fault::is_injected(Fault::CutOnce), "{message}");
+            Ok(())
+        }
+        let finds = |it: &'static str| {
+            try_plan_expecting((Fault::CutOnce, "lost|stale"), 0, it, run).is_some()
+        };
+        assert!(finds("a stale read"));
+        assert!(!finds("index out of bounds"));
+    }
 }

@@ -10,6 +10,7 @@ use clap::Parser;
 use replication::fault::Fault;
 use server::config::log_filter::log_targets;
 use tests::cluster_sim::plan::{Plan, Trouble};
+use tests::planted::Table;
 use tests::{cluster_sim, sim};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::prelude::*;
@@ -79,9 +80,10 @@ struct Options {
     /// made for that: one to keep in `planted.rs` of the simulator.
     #[arg(long, value_parser = fault_named)]
     find: Option<Fault>,
-    /// Replaces, in `planted.rs` of both simulators, each seed that no longer finds its fault.
-    #[arg(long, exclusive = true)]
-    renew: bool,
+    /// Replaces, in `planted.rs` of both simulators, each seed that no longer finds its fault. With
+    /// names of faults, it looks only at those.
+    #[arg(long, exclusive = true, num_args = 0.., value_name = "FAULT", value_parser = fault_named)]
+    renew: Option<Vec<Fault>>,
     /// A cluster grows to so many nodes, loses a zone, starts at once, and takes in more
     #[arg(long, exclusive = true, num_args = 4)]
     #[arg(value_names = ["NODES", "JOINING", "SHARDS", "CORES"])]
@@ -109,8 +111,9 @@ fn main() -> Result<ExitCode> {
         let output = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
         tracing_subscriber::registry().with(output).with(filter).init();
     }
-    if options.renew {
-        let all_found = sim::planted::TABLE.renew()? & cluster_sim::planted::TABLE.renew()?;
+    if let Some(faults) = &options.renew {
+        let all_found =
+            renew(sim::planted::TABLE, faults)? & renew(cluster_sim::planted::TABLE, faults)?;
         return Ok(if all_found { ExitCode::SUCCESS } else { ExitCode::FAILURE });
     }
     if let Ok(size) = options.crowd[..].try_into() {
@@ -205,6 +208,12 @@ fn main() -> Result<ExitCode> {
             |plan| format!("--crashes {} --buggify {}", plan.crashes, plan.buggify),
         )?,
     })
+}
+
+/// Renews the stale seeds of these faults, or of all if none is named.
+fn renew(table: Table, faults: &[Fault]) -> Result<bool> {
+    let named = table.kept.iter().filter(|(fault, _)| faults.is_empty() || faults.contains(fault));
+    Table { kept: named.copied().collect::<Vec<_>>().leak(), ..table }.renew()
 }
 
 /// The flags that repeat a plan.

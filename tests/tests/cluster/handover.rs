@@ -1,5 +1,5 @@
-//! Tests planned leader hand-overs (SIGTERM and FAILOVER) under load: no write is lost or in doubt,
-//! and the pause is short.
+//! Tests planned leader hand-overs (SIGTERM and FAILOVER) under load: no write is lost or in doubt.
+//! The pause is only reported here; the simulator's `handovers` bounds it in virtual time.
 
 use std::net::SocketAddr;
 use std::sync::Mutex;
@@ -11,27 +11,16 @@ use tests::harness::cluster::STEADY_MS;
 use tests::harness::{Client, Cluster, Value};
 
 const CLIENTS: u64 = 4;
-/// Limit on the pause of the fastest hand-over; shows that it waited for no timer.
-const NOTICED_US_MAX: u64 = 450_000;
-/// The same limit for the long run, which needs an idle machine.
-const NOTICED_QUIET_US_MAX: u64 = 20_000;
-const ROUNDS_MAX: usize = 20;
 /// Exceeded only if something hangs.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-
-/// A client's writes, by outcome.
-#[derive(Default)]
-struct Written {
-    acknowledged: Vec<u64>,
-    in_doubt: Vec<u64>,
-}
 
 /// State shared by the clients and the test thread.
 struct Load {
     addresses: Mutex<Vec<SocketAddr>>,
     stop: AtomicBool,
     done: AtomicU64,
-    in_doubt: AtomicU64,
+    /// Keys of writes with an unknown outcome.
+    in_doubt: Mutex<Vec<String>>,
     /// Keys of unanswered writes sent after a stopping node's short grace period.
     late: Mutex<Vec<String>>,
     has_stopped_node: AtomicBool,
@@ -47,7 +36,7 @@ impl Load {
             addresses: Mutex::new(addresses),
             stop: AtomicBool::new(false),
             done: AtomicU64::new(0),
-            in_doubt: AtomicU64::new(0),
+            in_doubt: Mutex::default(),
             late: Mutex::default(),
             has_stopped_node: AtomicBool::new(false),
             began: Instant::now(),
@@ -76,9 +65,9 @@ impl Load {
         }
     }
 
-    /// One client: a write at a time, to whichever node accepts it.
-    fn write(&self, c: u64) -> Written {
-        let mut written = Written::default();
+    /// One client: a write at a time, to whichever node accepts it. Returns the acknowledged ones.
+    fn write(&self, c: u64) -> Vec<u64> {
+        let mut acknowledged = Vec::new();
         let (mut next, mut turn) = (0, c as usize);
         while !self.stops() {
             turn += 1;
@@ -99,7 +88,7 @@ impl Load {
                 let is_late = before.elapsed() >= Duration::from_nanos(HANDOVER_QUIET_NS);
                 match sent.and_then(|()| client.read()) {
                     Ok(Value::Simple(_)) => {
-                        written.acknowledged.push(next);
+                        acknowledged.push(next);
                         self.note_acknowledged();
                     }
                     // Not executed: the node is a follower, or there was no leader for seconds.
@@ -115,14 +104,13 @@ impl Load {
                     }
                     other => {
                         println!("write {next} of client {c} is in doubt: {other:?}");
-                        written.in_doubt.push(next);
-                        self.in_doubt.fetch_add(1, Ordering::Relaxed);
+                        self.in_doubt.lock().unwrap().push(key);
                         break;
                     }
                 }
             }
         }
-        written
+        acknowledged
     }
 }
 
@@ -135,46 +123,36 @@ impl Drop for StopWhenDropped<'_> {
     }
 }
 
-/// The number of rounds, and the bound on the quickest.
-fn rounds() -> (usize, u64) {
-    let rounds = std::env::var("QUORING_HANDOVER_ROUNDS").ok().and_then(|n| n.parse().ok());
-    rounds.map_or((3, NOTICED_US_MAX), |rounds| (rounds, NOTICED_QUIET_US_MAX))
-}
-
 /// Hands over repeatedly under load and reports the write pauses. `hand_over` returns whether it
-/// succeeded: a hand-over aborts after a second, and a busy machine may stall that long.
+/// succeeded: a hand-over aborts after a second, and a busy machine may stall that long. A leader
+/// that is told to stop then does so anyway, which alone may leave writes in doubt.
 fn hand_over_under_load(what: &str, hand_over: impl Fn(&mut Cluster, &Load, usize) -> bool) {
     // Avoid unplanned elections.
     let timeout_ms = std::env::var("QUORING_ELECTION_TIMEOUT_MS").unwrap_or(STEADY_MS.into());
+    let rounds = std::env::var("QUORING_HANDOVER_ROUNDS").map_or(3, |it| it.parse().unwrap());
     let mut cluster = Cluster::start_with(3, &["--election-timeout-ms", &timeout_ms]).unwrap();
     cluster.leader().unwrap();
     let load = Load::new(cluster.addresses());
-    let (rounds, noticed_us_max) = rounds();
-    let mut took_us = Vec::new();
-    let written: Vec<Written> = std::thread::scope(|scope| {
+    // For each aborted hand-over, the keys of the writes that it left without a reply.
+    let (mut took_us, mut aborted) = (Vec::new(), Vec::new());
+    let written: Vec<Vec<u64>> = std::thread::scope(|scope| {
         let load = &load;
         let threads: Vec<_> = (0..CLIENTS).map(|c| scope.spawn(move || load.write(c))).collect();
         let stopped = StopWhenDropped(&load.stop);
-        let mut given_up = 0;
-        let is_slow = |took_us: &[u64]| {
-            took_us.iter().all(|took_us| *took_us > noticed_us_max) && took_us.len() < ROUNDS_MAX
-        };
-        while took_us.len() < rounds || is_slow(&took_us) {
+        while took_us.len() < rounds {
             let leader = cluster.leader().unwrap();
             load.await_writes(500);
             load.gap_us.store(0, Ordering::Relaxed);
-            let in_doubt = load.in_doubt.load(Ordering::Relaxed);
-            let late = load.late.lock().unwrap().len();
+            let unanswered = [&load.in_doubt, &load.late].map(|it| (it, it.lock().unwrap().len()));
             let came_about = hand_over(&mut cluster, load, leader);
             load.await_writes(200);
             if came_about {
                 took_us.push(load.gap_us.load(Ordering::Relaxed));
                 assert_ne!(cluster.leader().unwrap(), leader, "another node leads");
             } else {
-                given_up += 1;
-                assert!(given_up < 5, "hand-overs do not come about");
-                load.in_doubt.store(in_doubt, Ordering::Relaxed);
-                load.late.lock().unwrap().truncate(late);
+                let keys = unanswered.map(|(keys, before)| keys.lock().unwrap().split_off(before));
+                aborted.push(keys.concat());
+                assert!(aborted.len() < 5, "hand-overs do not come about");
             }
             if cluster.servers[leader].is_none() {
                 cluster.start_node(leader).unwrap();
@@ -186,29 +164,36 @@ fn hand_over_under_load(what: &str, hand_over: impl Fn(&mut Cluster, &Load, usiz
         threads.into_iter().map(|thread| thread.join().unwrap()).collect()
     });
     took_us.sort_unstable();
-    assert!(took_us[0] <= noticed_us_max, "{what}: no writes for {took_us:?} us");
-    let (median, longest) = (took_us[took_us.len() / 2], took_us[took_us.len() - 1]);
-    let in_doubt = load.in_doubt.load(Ordering::Relaxed);
-    println!(
-        "{what}, {} times: without an acknowledged write for {:.1} ms (median), {:.1} ms at most; \
-         {in_doubt} writes in doubt; {took_us:?}",
-        took_us.len(),
-        median as f64 / 1e3,
-        longest as f64 / 1e3
-    );
+    println!("{what}: no write was acknowledged for {took_us:?} us; aborted: {aborted:?}");
     check(&cluster, &written);
     for key in load.late.into_inner().unwrap() {
         assert_eq!(cluster.ask(&format!("GET {key}")).unwrap(), Value::Null, "{key} has no reply");
     }
-    assert_eq!(in_doubt, 0, "of a planned hand-over no write is in doubt");
+    let in_doubt = load.in_doubt.into_inner().unwrap();
+    assert!(in_doubt.is_empty(), "a planned hand-over leaves {in_doubt:?} in doubt");
+    aborted.iter().for_each(|keys| check_aborted(&cluster, keys));
 }
 
-fn check(cluster: &Cluster, written: &[Written]) {
+/// A client loses at most its connection to the leader, and then one through each follower. Each
+/// of these writes took effect as it was sent, or not at all.
+fn check_aborted(cluster: &Cluster, keys: &[String]) {
+    for c in 0..CLIENTS {
+        let own = keys.iter().filter(|key| key.starts_with(&format!("k:{c}:")));
+        assert!(own.count() <= 3, "{keys:?}");
+    }
+    for key in keys {
+        let sent = Value::bulk(key.rsplit(':').next().unwrap());
+        let found = cluster.ask(&format!("GET {key}")).unwrap();
+        assert!(found == Value::Null || found == sent, "{key}: {found:?}");
+    }
+}
+
+fn check(cluster: &Cluster, written: &[Vec<u64>]) {
     let leader = cluster.leader().unwrap();
     cluster.await_equal().unwrap();
     let mut client = cluster.servers[leader].as_ref().unwrap().client().unwrap();
     for (c, written) in written.iter().enumerate() {
-        for numbers in written.acknowledged.chunks(100) {
+        for numbers in written.chunks(100) {
             let keys: String = numbers.iter().map(|n| format!(" k:{c}:{n}")).collect();
             let values =
                 Value::Array(numbers.iter().map(|n| Value::bulk(&n.to_string())).collect());

@@ -5,7 +5,7 @@ use std::process::Command;
 use serde_json::json;
 use tests::harness::archive::{Archive, COMMITS};
 use tests::harness::cases::{converse, hear};
-use tests::harness::cluster::STEADY_MS;
+use tests::harness::cluster::{STEADY_MS, run_when_led};
 use tests::harness::files::copy;
 use tests::harness::issuer::{Files, SigningKey, await_disconnect, log_in_briefly};
 use tests::harness::server::binary;
@@ -31,7 +31,8 @@ fn a_followers_token_holds_across_a_failover_and_ends_at_the_leader_too() {
     for client in &mut clients {
         client.await_reply("STRLEN a", "4321").unwrap();
         converse(client, &format!("AUTH app {token} => OK"));
-        client.await_reply("EVAL return(redis.pcall('get','b')) 0", "ACL failure").unwrap();
+        let reply = run_when_led(client, "EVAL return(redis.pcall('get','b')) 0").unwrap().flat();
+        assert!(reply.contains("ACL failure"), "{reply}");
     }
 
     converse(&mut clients[0], "DEL a => 1");

@@ -1,7 +1,5 @@
 //! Tests that reads which could exhaust memory or CPU are refused or fast, and block no client.
 
-use std::time::{Duration, Instant};
-
 use tests::harness::cases::{check, everywhere};
 use tests::harness::{Client, Value};
 
@@ -31,15 +29,18 @@ fn a_reply_that_would_take_all_memory_is_refused() {
     });
 }
 
-/// A matcher that tried every start position would take ten seconds.
+/// A matcher that tried every start position would compare 4 * 10^12 bytes, and so give no reply
+/// for hours. A linear one compares some millions.
 #[test]
 fn long_patterns_are_quick() {
+    const KEY_BYTES: usize = 4_000_000;
     everywhere(|address| {
         let mut client = Client::connect(address).unwrap();
-        check(&mut client, &format!("SET {} 1", "a".repeat(LONG)), Value::ok());
-        let pattern = format!("*{}b", "a".repeat(LONG / 2));
-        let began = Instant::now();
-        check(&mut client, &format!("KEYS {pattern}"), Value::Array(Vec::new()));
-        assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
+        let reply = client.run(&format!("SET {} 1", "a".repeat(KEY_BYTES))).unwrap();
+        assert_eq!(reply, Value::ok());
+        for end in ["b", "b*"] {
+            let reply = client.run(&format!("KEYS *{}{end}", "a".repeat(KEY_BYTES / 2))).unwrap();
+            assert!(reply == Value::Array(Vec::new()), "{end}");
+        }
     });
 }

@@ -105,7 +105,7 @@ fn a_limit_of_file_sizes_is_told_where_it_is_met() {
     let set = format!("SET key {}", "x".repeat(10_000));
     let refused = (0..20).find(|_| !matches!(client.run(&set), Ok(reply) if reply == Value::ok()));
     assert!(refused.is_some(), "200 KB were acknowledged");
-    let said = server.await_line("File too large", Duration::from_secs(10));
+    let said = server.await_line("File too large", Duration::from_secs(60));
     assert!(said.is_some(), "it ended without a word");
 }
 

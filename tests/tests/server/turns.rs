@@ -1,15 +1,13 @@
 //! Tests the work limits per turn (event loop iteration): bursts of commands, and work that is due
-//! at one instant, complete promptly and in order.
+//! at one instant, complete in order.
 
 use std::time::{Duration, Instant};
 
 use tests::harness::cases::check;
 use tests::harness::{Client, Server, Value};
 
-/// The server's limits of the same names.
+/// The server's limit of the same name.
 const COMMANDS_PER_TURN_MAX: u64 = 4096;
-const EXPIRED_PER_TURN_MAX: u32 = 1024;
-const HOUSEKEEPING_PERIOD: Duration = Duration::from_millis(100);
 
 const CLIENTS: usize = 60;
 const COMMANDS: usize = 1_000;
@@ -50,46 +48,19 @@ fn a_crowd_of_pipelines_is_served_in_bounded_turns_and_in_order() {
     assert!(turns >= least, "{turns} turns, where {least} are needed");
 }
 
-/// Sets keys that expire at one instant, `after_s` seconds from now.
-fn load_expiring(client: &mut Client, count: u32, after_s: u64) {
-    let Value::Array(time) = client.run("TIME").unwrap() else { panic!("TIME is an array") };
-    let Value::Bulk(seconds) = &time[0] else { panic!("its first part is a text") };
-    let at_s = String::from_utf8_lossy(seconds).parse::<u64>().unwrap() + after_s;
-    let commands: String = (0..count).map(|n| format!("SET k:{n} v EXAT {at_s}\r\n")).collect();
-    client.send_raw(commands.as_bytes()).unwrap();
-    (0..count).for_each(|_| assert_eq!(client.read().unwrap(), Value::ok()));
-}
-
+/// The simulator's `bounds` shows that they go within one period.
 #[test]
-fn keys_that_expire_at_one_instant_go_at_once() {
-    const KEYS: u32 = 100_000;
+fn keys_that_expire_together_go_without_being_read() {
+    const KEYS: u64 = 100_000;
     let directory = tempfile::tempdir().unwrap();
     let arguments = ["--cores", "1", "--durability", "none"];
     let server = Server::start(directory.path(), &arguments).unwrap();
     let mut client = server.client().unwrap();
-    // If a busy machine loads the keys too slowly, retry with a later expiry.
-    for after_s in [3, 8, 20, 50] {
-        check(&mut client, "FLUSHALL", Value::ok());
-        check(&mut client, "CONFIG RESETSTAT", Value::ok());
-        load_expiring(&mut client, KEYS, after_s);
-        if client.run("DBSIZE").unwrap() == Value::Integer(i64::from(KEYS)) {
-            break;
-        }
-    }
-    let mut began = None;
-    loop {
-        let Value::Integer(left) = client.run("DBSIZE").unwrap() else { panic!("DBSIZE counts") };
-        if left < i64::from(KEYS) && began.is_none() {
-            began = Some(Instant::now());
-        }
-        if left == 0 {
-            break;
-        }
-        // One slice per period would take twice as long; a stalled process does not.
-        let most = HOUSEKEEPING_PERIOD * (KEYS / EXPIRED_PER_TURN_MAX) / 2;
-        assert!(began.is_none_or(|began| began.elapsed() < most), "{left} are left after {most:?}");
-    }
-    assert_eq!(info(&mut client, "expired_keys"), u64::from(KEYS));
+    let commands: String = (0..KEYS).map(|n| format!("SET k:{n} v PX 500\r\n")).collect();
+    client.send_raw(commands.as_bytes()).unwrap();
+    (0..KEYS).for_each(|_| assert_eq!(client.read().unwrap(), Value::ok()));
+    client.await_reply("INFO stats", &format!("expired_keys:{KEYS}\r")).unwrap();
+    check(&mut client, "DBSIZE", Value::Integer(0));
 }
 
 #[test]

@@ -61,6 +61,9 @@ pub struct Client {
     received: Vec<u8>,
     /// Operations answered so far, for detecting timeouts.
     pub answers: u64,
+    /// If set, replies are kept here for a test to read, and nothing else checks them.
+    #[cfg(test)]
+    pub(super) transcript: Option<Vec<u8>>,
 }
 
 impl Client {

@@ -50,11 +50,13 @@ impl World {
 
 #[cfg(test)]
 mod tests {
-    use replication::fault::{Fault, plant};
+    use replication::fault::Fault;
 
     use super::super::plan::Plan;
+    use super::super::planted::WRONG_DATA;
     use super::super::tests::plan;
     use super::*;
+    use crate::planted::assert_detects;
 
     /// An hour: no lease lasts so long.
     const BACK_MS: i64 = -3_600_000;
@@ -102,10 +104,6 @@ mod tests {
     #[ignore = "a long search"]
     fn a_lease_does_not_rest_on_the_wall_clock() {
         (0..SEEDS).for_each(|seed| leap_back(seed).unwrap());
-        plant(Some(Fault::LeaseByWallClock));
-        let found: Vec<_> = (0..SEEDS).filter_map(|seed| leap_back(seed).err()).collect();
-        plant(None);
-        println!("found by {}: {found:?}", found.len());
-        assert!(!found.is_empty());
+        assert_detects(Fault::LeaseByWallClock, WRONG_DATA, || (0..SEEDS).try_for_each(leap_back));
     }
 }

@@ -1,14 +1,13 @@
 //! Tests that when only the leader's disk fills up, a node with free space takes over and remains
 //! the leader.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-
-use replication::fault::{Fault, plant};
+use replication::fault::Fault;
 
 use super::bounds::{MS, ask, connect, leader, others};
 use super::plan::Plan;
 use super::tests::plan;
 use super::world::World;
+use crate::planted::assert_detects;
 
 const SEEDS: u64 = 3;
 
@@ -52,10 +51,7 @@ fn run_all_seeds() -> Result<(), String> {
 #[ignore = "a long search"]
 fn a_leader_without_space_hands_over_once() {
     run_all_seeds().unwrap();
-    plant(Some(Fault::FullKeepsLead));
-    let result = catch_unwind(AssertUnwindSafe(run_all_seeds));
-    plant(None);
-    assert!(!matches!(result, Ok(Ok(()))), "it is not found");
+    assert_detects(Fault::FullKeepsLead, "the lead stays where no space is", run_all_seeds);
 }
 
 #[test]

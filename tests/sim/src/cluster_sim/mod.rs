@@ -16,8 +16,9 @@
 //! - [`standby`]: two clusters, and the switches between them.
 //! - [`holders`]: checks WAIT's replies against the disks. [`events`]: checks the event history.
 //! - [`history`]: requests and replies, checked by [`register`], [`growth`] and [`graph`].
-//! - The tests `transfers`, `takeovers`, `full_disks` and `stops` script scenarios that random
-//!   seeds rarely reach; `bounds` tests limits.
+//! - The tests `transfers`, `takeovers`, `full_disks`, `stops`, `handovers`, `joins` and `pauses`
+//!   script scenarios that random seeds rarely reach, some with the clients of `scripted`. `bounds`
+//!   tests limits.
 
 pub mod archive_slips;
 pub mod archives;
@@ -66,7 +67,15 @@ mod bounds;
 #[cfg(test)]
 mod full_disks;
 #[cfg(test)]
+mod handovers;
+#[cfg(test)]
 mod hangs;
+#[cfg(test)]
+mod joins;
+#[cfg(test)]
+mod pauses;
+#[cfg(test)]
+mod scripted;
 #[cfg(test)]
 mod stops;
 #[cfg(test)]

@@ -6,91 +6,99 @@ use server::limits::ELECTION_TIMEOUT_MS;
 
 use super::plan::{Plan, Trouble};
 use super::world::run;
-use crate::planted::{Finding, planted, try_plan};
+use crate::planted::{Finding, planted, try_plan_expecting};
+
+/// Replicas differ, or no order of the clients' operations explains their replies.
+pub(super) const WRONG_DATA: &str = "another had|Register(|Expiring(|Pair(|Counter(|List(|Tally: \
+    |Documents: |several keys: |half a pair|the accounts have";
+/// The cluster does not recover after the faults have ended.
+const NO_PROGRESS: &str = "not within";
+/// A node confirms entries that it then lacks. The `raft` crate asserts that this cannot happen.
+const LOST_CONFIRMATION: &str = "panic: assertion `left == right` failed|is out of range";
 
 planted! {
     5_000;
-    group_answers_before_sync GroupAnswersBeforeSync 119
-    large_unfenced LargeUnfenced 30
-    large_entry_repeated LargeEntryRepeated 0
-    lease_for_ever LeaseForEver 7354
-    answers_uncommitted AnswersUncommitted 119
-    replies_unleased RepliesUnleased 160
-    effects_kept EffectsKept 69
-    applies_uncommitted AppliesUncommitted 0
-    decided_ahead DecidedAhead 710
-    serves_at_once ServesAtOnce 0
-    follower_answers FollowerAnswers 4
-    end_forgotten EndForgotten 401
-    open_taken OpenTaken 30
-    directories_unchecked DirectoriesUnchecked 33
-    tunnel_repeats TunnelRepeats 148
-    watch_forgotten WatchForgotten 882
-    leases_told_kept LeasesToldKept 235
-    removes_anyway RemovesAnyway 2682
-    received_unchecked ReceivedUnchecked 249
-    emits_unraised EmitsUnraised 12
-    versions_unchecked VersionsUnchecked 422
-    checkpoint_unsynced CheckpointUnsynced 0
-    handover_undrained HandoverUndrained 732
-    expiry_unlogged ExpiryUnlogged 0
-    json_edit_unlogged JsonEditUnlogged 0
-    bloom_edit_unlogged BloomEditUnlogged 0
-    follower_unindexed FollowerUnindexed 0
-    search_unfenced SearchUnfenced 2
-    search_partial SearchPartial 4
-    follower_expires FollowerExpires 0
-    sends_only_serving SendsOnlyServing 42
-    pieces_mixed PiecesMixed 1496
-    first_entry_ignored FirstEntryIgnored 173
-    own_entry_uncounted OwnEntryUncounted 0
-    full_awaits_marker FullAwaitsMarker 7
-    marker_unsaid MarkerUnsaid 28
-    replay_overtaken ReplayOvertaken 4666
-    out_ignored OutIgnored 189
-    leaves_alone LeavesAlone 167
-    waiting_queued WaitingQueued 153
-    askers_unseen AskersUnseen 9
-    shorter_at_once ShorterAtOnce 4700
-    starts_unchecked StartsUnchecked 509
-    holders_assumed HoldersAssumed 0
-    heard_unreleased HeardUnreleased 658
-    notified_unreleased NotifiedUnreleased 47
-    cache_outlives_leader CacheOutlivesLeader 211
-    witness_forgotten WitnessForgotten 2426
-    moved_to_own_core MovedToOwnCore 0
-    moved_unnoted MovedUnnoted 0
-    doubt_denied DoubtDenied 177
-    grows_undrained GrowsUndrained 14
-    grows_undecided GrowsUndecided 68
-    aside_unchecked AsideUnchecked 568
-    revoked_unconfirmed RevokedUnconfirmed 0
-    revoked_on_one_core RevokedOnOneCore 6
-    reads_unaligned ReadsUnaligned 0
-    checkpoint_unaligned CheckpointUnaligned 4
-    scripts_unshared ScriptsUnshared 2
-    settings_ignored SettingsIgnored 0
-    event_repeated EventRepeated 156
-    writes_unleased WritesUnleased 316
-    token_outlives_expiry TokenOutlivesExpiry 24
-    gap_unrecorded GapUnrecorded 87
-    base_too_early BaseTooEarly 0
-    time_goes_back TimeGoesBack 18
-    archives_undecided ArchivesUndecided 19
-    names_forgotten NamesForgotten 1
-    votes_unmet VotesUnmet 8
-    membership_unmarked MembershipUnmarked 13
-    living_node_replaced LivingNodeReplaced 8
-    replaced_too_early ReplacedTooEarly 2
-    dead_replicas_kept DeadReplicasKept 11
-    pins_unchecked PinsUnchecked 0
-    reads_without_copy ReadsWithoutCopy 2
-    vacant_takes_entries VacantTakesEntries 0
-    shard_unleased ShardUnleased 573
-    shard_answers_kept ShardAnswersKept 40
-    spread_unsettled SpreadUnsettled 165
-    split_unawaited SplitUnawaited 5
-    cut_unheld CutUnheld 7
+    group_answers_before_sync GroupAnswersBeforeSync 119 LOST_CONFIRMATION
+    large_unfenced LargeUnfenced 30 WRONG_DATA
+    large_entry_repeated LargeEntryRepeated 0 NO_PROGRESS
+    lease_for_ever LeaseForEver 7354 WRONG_DATA
+    answers_uncommitted AnswersUncommitted 119 WRONG_DATA
+    replies_unleased RepliesUnleased 160 WRONG_DATA
+    effects_kept EffectsKept 69 WRONG_DATA
+    applies_uncommitted AppliesUncommitted 0 WRONG_DATA
+    decided_ahead DecidedAhead 710 "which had been decided"
+    serves_at_once ServesAtOnce 0 WRONG_DATA
+    follower_answers FollowerAnswers 4 WRONG_DATA
+    end_forgotten EndForgotten 401 WRONG_DATA
+    open_taken OpenTaken 30 WRONG_DATA
+    directories_unchecked DirectoriesUnchecked 33 NO_PROGRESS
+    tunnel_repeats TunnelRepeats 148 WRONG_DATA
+    watch_forgotten WatchForgotten 882 WRONG_DATA
+    leases_told_kept LeasesToldKept 235 WRONG_DATA
+    removes_anyway RemovesAnyway 2682 NO_PROGRESS
+    received_unchecked ReceivedUnchecked 249 "no valid checkpoint reaches it"
+    emits_unraised EmitsUnraised 12 "requires version"
+    versions_unchecked VersionsUnchecked 422 "requires version"
+    checkpoint_unsynced CheckpointUnsynced 0 "damaged: "
+    handover_undrained HandoverUndrained 732 "its client was cut off"
+    expiry_unlogged ExpiryUnlogged 0 WRONG_DATA
+    json_edit_unlogged JsonEditUnlogged 0 WRONG_DATA
+    bloom_edit_unlogged BloomEditUnlogged 0 WRONG_DATA
+    follower_unindexed FollowerUnindexed 0 "search: "
+    search_unfenced SearchUnfenced 2 "search: "
+    search_partial SearchPartial 4 "search: "
+    follower_expires FollowerExpires 0 WRONG_DATA
+    sends_only_serving SendsOnlyServing 42 NO_PROGRESS
+    pieces_mixed PiecesMixed 1496 "no valid checkpoint reaches it"
+    first_entry_ignored FirstEntryIgnored 173 WRONG_DATA
+    own_entry_uncounted OwnEntryUncounted 0 NO_PROGRESS
+    full_awaits_marker FullAwaitsMarker 7 NO_PROGRESS
+    marker_unsaid MarkerUnsaid 28 NO_PROGRESS
+    replay_overtaken ReplayOvertaken 4666 "was answered"
+    out_ignored OutIgnored 189 "an entry that was never closed"
+    leaves_alone LeavesAlone 167 NO_PROGRESS
+    waiting_queued WaitingQueued 153 "was answered"
+    askers_unseen AskersUnseen 9 NO_PROGRESS
+    shorter_at_once ShorterAtOnce 4700 WRONG_DATA
+    starts_unchecked StartsUnchecked 509 NO_PROGRESS
+    holders_assumed HoldersAssumed 0 "WAIT said"
+    heard_unreleased HeardUnreleased 658 "was heard at"
+    notified_unreleased NotifiedUnreleased 47 "marks, of which"
+    cache_outlives_leader CacheOutlivesLeader 211 "a cache keeps old values"
+    witness_forgotten WitnessForgotten 2426 "several keys: "
+    moved_to_own_core MovedToOwnCore 0 "not core "
+    moved_unnoted MovedUnnoted 0 "without its redirected commands"
+    doubt_denied DoubtDenied 177 WRONG_DATA
+    grows_undrained GrowsUndrained 14 "Raft groups start only after"
+    grows_undecided GrowsUndecided 68 WRONG_DATA
+    aside_unchecked AsideUnchecked 568 WRONG_DATA
+    revoked_unconfirmed RevokedUnconfirmed 0 "was taken away|was granted"
+    revoked_on_one_core RevokedOnOneCore 6 "was taken away|was granted"
+    reads_unaligned ReadsUnaligned 0 "a read sees half a transaction"
+    checkpoint_unaligned CheckpointUnaligned 4 "a read sees half a transaction"
+    scripts_unshared ScriptsUnshared 2 "has lost its script"
+    settings_ignored SettingsIgnored 0 "a write ran with"
+    event_repeated EventRepeated 156 "was recorded twice"
+    writes_unleased WritesUnleased 327 "a write ran with"
+    token_outlives_expiry TokenOutlivesExpiry 24 "has expired, and it is served"
+    gap_unrecorded GapUnrecorded 87 "and the leader had"
+    base_too_early BaseTooEarly 0 "is missing"
+    time_goes_back TimeGoesBack 18 "the time of Cut"
+    archives_undecided ArchivesUndecided 19 "restored with other data"
+    names_forgotten NamesForgotten 1 NO_PROGRESS
+    votes_unmet VotesUnmet 8 "leads without its directory"
+    membership_unmarked MembershipUnmarked 13 "without a replica"
+    living_node_replaced LivingNodeReplaced 8 "it was always heard"
+    replaced_too_early ReplacedTooEarly 2 "copies of shard"
+    dead_replicas_kept DeadReplicasKept 11 "healing: not within"
+    pins_unchecked PinsUnchecked 0 "another key than its pin"
+    reads_without_copy ReadsWithoutCopy 3 WRONG_DATA
+    vacant_takes_entries VacantTakesEntries 0 WRONG_DATA
+    shard_unleased ShardUnleased 573 WRONG_DATA
+    shard_answers_kept ShardAnswersKept 40 WRONG_DATA
+    spread_unsettled SpreadUnsettled 165 WRONG_DATA
+    split_unawaited SplitUnawaited 5 WRONG_DATA
+    cut_unheld CutUnheld 7 "is there without"
 }
 
 /// The number of fault kinds when the first seeds here were found.
@@ -333,5 +341,5 @@ pub fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
         }
         false => plan_to_find(fault, seed),
     };
-    try_plan(fault, seed, plan, run)
+    try_plan_expecting((fault, expected_violation(fault)), seed, plan, run)
 }

@@ -256,9 +256,10 @@ fn newest_digest(world: &World, shard: u16) -> Option<Digest> {
 
 #[cfg(test)]
 mod tests {
-    use replication::fault::{Fault, plant};
+    use replication::fault::Fault;
 
     use super::*;
+    use crate::planted::try_plan_expecting;
 
     #[test]
     #[ignore = "a long search"]
@@ -266,12 +267,12 @@ mod tests {
         use Fault::{
             PromotesEarly, PromotesUnaligned, ReaderSkipsGap, SealIgnored, StandbyRepeats,
         };
-        for (fault, first) in [
-            (StandbyRepeats, 13),
-            (PromotesEarly, 0),
-            (SealIgnored, 0),
-            (PromotesUnaligned, 19),
-            (ReaderSkipsGap, 7),
+        for (fault, first, expected) in [
+            (StandbyRepeats, 13, "differs from"),
+            (PromotesEarly, 0, "is there without"),
+            (SealIgnored, 0, "in vain for the seal|a sealed primary takes a write"),
+            (PromotesUnaligned, 19, "differs from cut"),
+            (ReaderSkipsGap, 7, "differs from"),
         ] {
             let plan = |seed| {
                 let plan = Plan { nodes: 3, shards: 3, ..super::super::tests::plan(seed) };
@@ -283,12 +284,10 @@ mod tests {
                     _ => plan,
                 }
             };
-            plant(Some(fault));
-            let found = (first..first + 40).find_map(|seed| Some((seed, run(plan(seed)).err()?)));
-            plant(None);
-            let (seed, finding) = found.unwrap_or_else(|| panic!("{fault:?} is not found"));
-            println!("{fault:?} with seed {seed}: {finding:.200}");
-            run(plan(seed)).unwrap();
+            let found = (first..first + 40)
+                .find_map(|seed| try_plan_expecting((fault, expected), seed, plan(seed), run));
+            println!("{fault:?}: {found:?}");
+            assert!(found.is_some(), "{fault:?} is not found");
         }
     }
 }

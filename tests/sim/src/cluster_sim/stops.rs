@@ -1,13 +1,12 @@
 //! Tests stopping a leader that has no possible successor, so new writes could never commit.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-
-use replication::fault::{Fault, plant};
+use replication::fault::Fault;
 
 use super::bounds::{MS, ask_once, leader, others};
 use super::plan::Plan;
 use super::tests::plan;
 use super::world::World;
+use crate::planted::assert_detects;
 use crate::sim::node::QueuedInput;
 
 const SEEDS: u64 = 16;
@@ -53,9 +52,5 @@ fn run_all_seeds() -> Result<(), String> {
 #[ignore = "a long search"]
 fn a_primary_that_stops_lets_no_key_end() {
     run_all_seeds().unwrap();
-    plant(Some(Fault::ExpiresStopping));
-    let result = catch_unwind(AssertUnwindSafe(run_all_seeds));
-    plant(None);
-    println!("{:?}", result.as_ref().ok());
-    assert!(!matches!(result, Ok(Ok(()))), "it is not found");
+    assert_detects(Fault::ExpiresStopping, "its end: not within", run_all_seeds);
 }

@@ -2,16 +2,17 @@
 //! its successor before it has resolved them. Random seeds rarely reach this.
 
 use std::ops::Range;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use replication::checkpoint::catalogue::parse_name;
-use replication::fault::{Fault, plant};
+use replication::fault::Fault;
 
 use super::bounds::{MS, ask_once, others, seen};
 use super::plan::Plan;
+use super::planted::WRONG_DATA;
 use super::tests::plan;
 use super::wires::End;
 use super::world::World;
+use crate::planted::assert_detects;
 
 const SEEDS: u64 = 12;
 /// Exposing the planted bug takes more seeds than reaching the scenario.
@@ -107,12 +108,7 @@ fn run_all_seeds() -> Result<usize, String> {
 fn checkpoints_say_where_their_shards_have_ended() {
     let times = run_all_seeds().unwrap();
     assert!(times > 0, "it never came to be");
-    plant(Some(Fault::EndUnsaid));
-    let passes = |seed| {
-        catch_unwind(AssertUnwindSafe(|| lose_transaction_parts(seed))).map(|run| run.is_ok())
-    };
-    let found = PLANTED_SEEDS.clone().find(|seed| !matches!(passes(*seed), Ok(true)));
-    plant(None);
-    println!("{times} of {SEEDS} came to be; seed {found:?} finds it");
-    assert!(found.is_some(), "it is not found");
+    assert_detects(Fault::EndUnsaid, WRONG_DATA, || {
+        PLANTED_SEEDS.clone().try_for_each(|seed| lose_transaction_parts(seed).map(drop))
+    });
 }

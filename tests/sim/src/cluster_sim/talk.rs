@@ -379,6 +379,11 @@ impl World {
             self.outcome.digest =
                 (self.outcome.digest ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
         }
+        #[cfg(test)]
+        if let Some(transcript) = &mut self.clients[client].transcript {
+            transcript.extend_from_slice(bytes);
+            return Ok(());
+        }
         if self.clients[client].actor.is_some() {
             return self.on_actor_bytes(client, bytes);
         }

@@ -6,7 +6,7 @@ use super::faults::FaultMix;
 use super::outcome::Outcome;
 use super::plan::{Plan, Trouble};
 pub use super::planted::plan;
-use super::planted::{KEPT, SEEDS_MAX, try_seed};
+use super::planted::{KEPT, SEEDS_MAX};
 use super::register::{Access, check};
 use super::world::{World, run};
 
@@ -189,26 +189,6 @@ fn what_a_lost_primary_left_half_done_is_voided() {
     assert!((0..SEEDS_MAX).any(|seed| voids(seed) > 0));
 }
 
-/// Past failures are kept as planted bugs: here, and in [`super::transfers`], [`super::takeovers`]
-/// and [`super::stops`]. With this seed and buggify, cores without a shard did not learn of a node.
-#[test]
-fn a_seed_that_once_failed_does_not() {
-    let found = Plan {
-        seed: 1_795_815_825_491_408_154,
-        nodes: 3,
-        shards: 1,
-        cores: 3,
-        operations: 400,
-        election_timeout_ms: 1_000,
-        retimed: true,
-        buggify: true,
-        ..plan(0)
-    };
-    if let Err(violation) = run(found) {
-        panic!("{found:?}: {violation}");
-    }
-}
-
 #[test]
 fn a_seed_gives_the_same_run_again() {
     for seed in [3, 4] {
@@ -240,18 +220,6 @@ fn one_more_kind_of_troubles_moves_nothing_else() {
 fn every_fault_has_its_test() {
     let has_seed = |fault: &Fault| KEPT.iter().any(|(kept, _)| kept == fault);
     assert!(Fault::OF_CLUSTERS.iter().chain(&Fault::OF_SPREAD).all(has_seed));
-}
-
-/// The bug leaves a COPY's source out of its transaction. Single keys and pairs still look valid,
-/// so only the dependency graph finds it. That check runs last, after replica comparison and the
-/// per-key checks.
-#[test]
-fn copies_of_what_was_lost_are_found_by_the_graph_of_several_keys() {
-    let kept = KEPT.iter().find(|(fault, _)| *fault == Fault::WitnessForgotten);
-    let (fault, seed) = *kept.expect("it has a seed");
-    let mut seeds = seed..seed + SEEDS_MAX;
-    let finding = seeds.find_map(|seed| try_seed(fault, seed)).expect("a seed finds it");
-    assert!(finding.what.starts_with("several keys: "), "{finding:?}");
 }
 
 /// Brute-force reference: tries every order.

@@ -4,17 +4,16 @@
 //! A stalled transfer is always cleaned up after twenty seconds, so the tests require recovery in
 //! less time.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-
 use engine::rng::Rng;
 use replication::checkpoint::catalogue::parse_name;
 use replication::checkpoint::file::PAGE_BYTES;
-use replication::fault::{Fault, plant};
+use replication::fault::Fault;
 
 use super::bounds::{MS, ask_once, leader, others, seen};
 use super::plan::Plan;
 use super::tests::plan;
 use super::world::World;
+use crate::planted::assert_detects;
 use crate::sim::files::PIECE_BYTES;
 use crate::sim::node::QueuedInput;
 
@@ -225,40 +224,36 @@ fn run_all_seeds(scenario: Scenario) -> Result<usize, String> {
     Ok(times)
 }
 
-/// The scenario must pass, and must fail with `fault` planted.
-fn check(scenario: Scenario, fault: Fault) {
+/// The scenario must pass, and must fail as `expected` with `fault` planted.
+fn check(scenario: Scenario, fault: Fault, expected: &str) {
     let times = run_all_seeds(scenario).unwrap();
     assert!(times > 0, "it never came to be");
-    plant(Some(fault));
-    let result = catch_unwind(AssertUnwindSafe(|| run_all_seeds(scenario)));
-    plant(None);
-    println!("{fault:?}: {times} of {SEEDS}: {:?}", result.as_ref().ok());
-    assert!(!matches!(result, Ok(Ok(_))), "{fault:?} is not found");
+    assert_detects(fault, expected, || run_all_seeds(scenario));
 }
 
 #[test]
 fn a_receiver_that_starts_again_is_sent_the_beginning() {
-    check(receiver_restarts, Fault::RestartUnsaid);
+    check(receiver_restarts, Fault::RestartUnsaid, "not within");
 }
 
 #[test]
 fn a_sender_that_starts_again_sends_another_one() {
-    check(sender_restarts, Fault::FirstReceivedKept);
+    check(sender_restarts, Fault::FirstReceivedKept, "not within");
 }
 
 #[test]
 #[ignore = "a long search"]
 fn a_receiver_that_leads_waits_for_no_checkpoint() {
-    check(receiver_becomes_leader, Fault::AbandonedAwaited);
+    check(receiver_becomes_leader, Fault::AbandonedAwaited, "not within");
 }
 
 #[test]
 #[ignore = "a long search"]
 fn a_receiver_that_has_come_further_says_so() {
-    check(receiver_is_ahead, Fault::FurtherUnsaid);
+    check(receiver_is_ahead, Fault::FurtherUnsaid, "not within");
 }
 
 #[test]
 fn memory_is_read_from_what_the_group_has_heard_of() {
-    check(transfer_during_rebuild, Fault::UnheardRead);
+    check(transfer_during_rebuild, Fault::UnheardRead, "its log ends with entry");
 }

@@ -180,6 +180,21 @@ fn keys_expire_some_a_turn() {
 }
 
 #[test]
+fn keys_that_expire_at_one_instant_go_within_one_period() {
+    let mut driver = ManualDriver::start(config(1), 1);
+    let keys = 20 * EXPIRED_PER_TURN_MAX;
+    let set = |n: usize| encode(&["SET", &format!("key:{n}"), "x", "PX", "1000"]);
+    driver.send(0, (0..keys).flat_map(set).collect());
+    driver.settle();
+    assert_eq!(driver.replies(0), keys);
+    driver.now_ns += 2_000_000_000;
+    let due_ns = driver.now_ns;
+    driver.settle();
+    assert!(driver.now_ns - due_ns < HOUSEKEEPING_PERIOD_NS);
+    assert_eq!(driver.node.core(0).see().keys_gone().0, keys as u64);
+}
+
+#[test]
 fn a_query_that_grows_beyond_its_limit_and_one_client_too_many_are_closed() {
     let limit = 1 << 20;
     let config = Config { query_buffer_bytes_max: limit, maxclients: 2, ..config(1) };

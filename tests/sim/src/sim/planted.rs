@@ -4,48 +4,54 @@
 use replication::fault::Fault;
 
 use super::world::{Plan, run};
-use crate::planted::{Finding, planted, try_plan};
+use crate::planted::{Finding, planted, try_plan_expecting};
+
+/// A reply, or the data after a start, contradicts what clients were told.
+const WRONG_DATA: &str = "money came or went|transfers lost or doubled|possible were\
+                          |had been seen before|a value that is no more";
+/// A start finds that acknowledged entries are gone.
+const LOST_ENTRIES: &str = "in no log|had been acknowledged";
 
 planted! {
     20_000;
-    reply_before_sync ReplyBeforeSync 0
-    long_entry_durable_early LongEntryDurableEarly 445
-    read_unreleased ReadUnreleased 78
-    durable_out_of_order DurableOutOfOrder 10
-    failed_write_taken FailedWriteTaken 58
-    corruption_cut CorruptionCut 24
-    chain_unchecked ChainUnchecked 5302
-    link_forgotten LinkForgotten 9
-    witness_forgotten WitnessForgotten 1169
-    decided_early DecidedEarly 80
-    predecessor_ignored PredecessorIgnored 653
-    marked_early MarkedEarly 5
-    halves_taken HalvesTaken 5
-    cut_once CutOnce 804
-    void_forgotten VoidForgotten 25
-    checkpoint_unsynced CheckpointUnsynced 0
-    checkpoint_unreleased CheckpointUnreleased 737
-    segments_released_early SegmentsReleasedEarly 14
-    no_fallback NoFallback 11
-    line_jumped LineJumped 2032
-    notified_unreleased NotifiedUnreleased 0
-    untracked_silently UntrackedSilently 11
-    notices_left_abroad NoticesLeftAbroad 0
-    home_forgets HomeForgets 0
-    incarnation_kept IncarnationKept 0
-    waits_after_end WaitsAfterEnd 365
-    drops_at_end DropsAtEnd 5
-    segments_unmissed SegmentsUnmissed 1
-    last_id_unresolved LastIdUnresolved 0
-    salts_repeated SaltsRepeated 1
-    script_half_seen ScriptHalfSeen 1
-    script_half_logged ScriptHalfLogged 29
-    script_waits_holding ScriptWaitsHolding 237
-    round_unlinked RoundUnlinked 5
-    parts_unfenced PartsUnfenced 13
-    reserved_entry_closed ReservedEntryClosed 0
-    stray_kept StrayKept 29
-    pooled_unfenced PooledUnfenced 12
+    reply_before_sync ReplyBeforeSync 0 WRONG_DATA
+    long_entry_durable_early LongEntryDurableEarly 445 WRONG_DATA
+    read_unreleased ReadUnreleased 78 WRONG_DATA
+    durable_out_of_order DurableOutOfOrder 10 LOST_ENTRIES
+    failed_write_taken FailedWriteTaken 58 LOST_ENTRIES
+    corruption_cut CorruptionCut 24 WRONG_DATA
+    chain_unchecked ChainUnchecked 5302 LOST_ENTRIES
+    link_forgotten LinkForgotten 9 WRONG_DATA
+    witness_forgotten WitnessForgotten 1169 WRONG_DATA
+    decided_early DecidedEarly 80 LOST_ENTRIES
+    predecessor_ignored PredecessorIgnored 653 LOST_ENTRIES
+    marked_early MarkedEarly 5 LOST_ENTRIES
+    halves_taken HalvesTaken 5 WRONG_DATA
+    cut_once CutOnce 804 LOST_ENTRIES
+    void_forgotten VoidForgotten 25 LOST_ENTRIES
+    checkpoint_unsynced CheckpointUnsynced 0 "damaged by a power cut"
+    checkpoint_unreleased CheckpointUnreleased 737 "are of different times"
+    segments_released_early SegmentsReleasedEarly 14 LOST_ENTRIES
+    no_fallback NoFallback 11 ".ckpt: corrupt"
+    line_jumped LineJumped 2032 WRONG_DATA
+    notified_unreleased NotifiedUnreleased 0 "marks, of which"
+    untracked_silently UntrackedSilently 11 "a cache keeps old values"
+    notices_left_abroad NoticesLeftAbroad 0 "a cache keeps old values"
+    home_forgets HomeForgets 0 "open.waiters.is_empty()"
+    incarnation_kept IncarnationKept 0 "an incarnation is never used twice"
+    waits_after_end WaitsAfterEnd 365 "said no more, and waited"
+    drops_at_end DropsAtEnd 5 "was not answered"
+    segments_unmissed SegmentsUnmissed 1 "does not miss the newest segment"
+    last_id_unresolved LastIdUnresolved 0 "woke nobody"
+    salts_repeated SaltsRepeated 1 "two starts share a salt"
+    script_half_seen ScriptHalfSeen 1 "is in no entry"
+    script_half_logged ScriptHalfLogged 29 WRONG_DATA
+    script_waits_holding ScriptWaitsHolding 237 "nothing happens any more"
+    round_unlinked RoundUnlinked 5 WRONG_DATA
+    parts_unfenced PartsUnfenced 13 WRONG_DATA
+    reserved_entry_closed ReservedEntryClosed 0 "entry is not in its transaction"
+    stray_kept StrayKept 29 WRONG_DATA
+    pooled_unfenced PooledUnfenced 12 WRONG_DATA
 }
 
 /// Some bugs need several crashes, some a log that grows long before one.
@@ -68,8 +74,8 @@ pub fn try_seed(fault: Fault, seed: u64) -> Option<Finding> {
     // These need short slices or a crowded node.
     let buggify = matches!(fault, Fault::ScriptWaitsHolding | Fault::PooledUnfenced);
     let encrypts = fault == Fault::SaltsRepeated;
-    try_plan(
-        fault,
+    try_plan_expecting(
+        (fault, expected_violation(fault)),
         seed,
         Plan { clients, buggify, caches, streams, encrypts, ..plan_to_find(seed) },
         run,

@@ -2,15 +2,15 @@
 //! safeguard involved is also disabled once, to show that the test then fails.
 
 use std::collections::BTreeMap;
-use std::panic::catch_unwind;
 use std::sync::atomic::Ordering;
 
 use engine::rng::Rng;
 use harness::client::encode;
-use replication::fault::{Fault, plant};
+use replication::fault::Fault;
 use server::config::Config;
 
 use super::manual_node::{ManualDriver, TURNS_MAX, config};
+use crate::planted::assert_detects;
 
 const ENOSPC: i32 = 28;
 const MIB: u64 = 1 << 20;
@@ -308,9 +308,11 @@ fn a_node_lives_with_its_volume() {
 #[ignore = "a long search"]
 fn faults_of_volumes_are_found() {
     for fault in Fault::OF_VOLUMES {
-        plant(Some(fault));
-        let found = SCENARIOS.iter().any(|scenario| !matches!(catch_unwind(scenario), Ok(Ok(()))));
-        plant(None);
-        assert!(found, "{fault:?}");
+        let expected = match fault {
+            Fault::ZerosAwaitWrites => "no service|panic: an answer",
+            Fault::UnwrittenForgotten => "+OK",
+            _ => "is refused|no service",
+        };
+        assert_detects(fault, expected, || SCENARIOS.iter().try_for_each(|scenario| scenario()));
     }
 }

@@ -1,6 +1,4 @@
-//! Tests blocked clients of hung nodes, and blocking commands that continue at a new leader.
-
-use std::time::{Duration, Instant};
+//! Tests blocked clients of hung nodes, and those that leave while no node leads.
 
 use tests::harness::{Client, Cluster, Value};
 
@@ -70,34 +68,4 @@ fn who_leaves_while_no_node_leads_takes_nothing() {
             assert_eq!(left, Value::Integer(3), "round {round}");
         }
     }
-}
-
-/// Covers clients of the old leader, the new leader and a third node.
-#[test]
-fn a_wait_that_goes_on_at_the_next_primary_ends_in_its_time() {
-    const TIMEOUT: Duration = Duration::from_secs(10);
-    /// Over half the timeout, so a wait that restarted would end too late.
-    const HANDED_OVER: Duration = Duration::from_secs(6);
-    let (cluster, leader, _) = start();
-    let seconds = TIMEOUT.as_secs();
-    let commands = [format!("BLPOP none {seconds}"), format!("WAIT 3 {}", seconds * 1000)];
-    let places = (0..3).flat_map(|place| commands.iter().map(move |command| (place, command)));
-    std::thread::scope(|scope| {
-        let began = Instant::now();
-        for (place, command) in places {
-            let mut waiting = client(&cluster, place);
-            scope.spawn(move || {
-                waiting.run("SET k 1").unwrap();
-                let began = Instant::now();
-                let answer = waiting.run(command).unwrap();
-                let took = began.elapsed();
-                let in_time = TIMEOUT <= took && took < TIMEOUT + HANDED_OVER - TIMEOUT / 4;
-                assert!(in_time, "{command} at node {}: {answer:?} after {took:?}", place + 1);
-                let ended = [Value::Null, Value::Integer(2)];
-                assert!(ended.contains(&answer), "{command}: {answer:?}");
-            });
-        }
-        std::thread::sleep(HANDED_OVER.saturating_sub(began.elapsed()));
-        cluster.hand_over(leader, "FAILOVER").unwrap();
-    });
 }
