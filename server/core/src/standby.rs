@@ -55,7 +55,7 @@ pub struct Standby {
 
 impl Standby {
     pub(crate) fn new(config: &Config) -> Standby {
-        let is_sealed = config.sealed_archive.is_some()
+        let is_sealed = config.archive.standby.sealed_archive.is_some()
             && !is_injected(Fault::SealIgnored)
             && !is_injected(Fault::ServesBeforeSealCheck);
         Standby { is_sealed, ..Standby::default() }

@@ -99,7 +99,7 @@ pub fn look_for_seal(
     {
         match result {
             Ok(seal) => {
-                config.sealed_archive = seal.map(|_| location);
+                config.archive.standby.sealed_archive = seal.map(|_| location);
                 return Ok(());
             }
             Err(error) => cause = error,

@@ -95,7 +95,7 @@ struct Line {
     args: Json,
 }
 
-/// Returns false if a seal, a planned switch or the end of the archive comes before the requested end.
+/// Returns false if a seal, a planned switch or the archive's end comes before the requested end.
 pub fn run(options: &Options, out: &mut impl Write) -> Result<bool> {
     feed(options, out).map_err(|error| match is_gap(&error) {
         true => anyhow!(

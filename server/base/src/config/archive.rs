@@ -45,6 +45,8 @@ pub struct Standby {
     pub endpoint: String,
     pub region: String,
     pub delay_ms: Option<u64>,
+    /// This database's own archive, if startup has found a promoted standby's seal there.
+    pub sealed_archive: Option<String>,
 }
 
 impl Default for Archive {

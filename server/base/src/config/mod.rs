@@ -118,8 +118,6 @@ pub struct Config {
     pub peer_port_told: bool,
     /// Derived from the token given at this startup.
     pub token_told: Option<Token>,
-    /// The location of this database's archive, if startup has found a promoted standby's seal there.
-    pub sealed_archive: Option<String>,
     /// The cluster options as given. Startup consumes all fields except `overrides`.
     pub told: ClusterOptions,
     /// The cluster that the node is part of.
@@ -297,7 +295,6 @@ impl Default for Config {
             peer_port: 16379,
             peer_port_told: false,
             token_told: None,
-            sealed_archive: None,
             told: ClusterOptions::default(),
             cluster: None,
             join: None,

@@ -133,7 +133,7 @@ impl Archiving {
         let Archiving { poll, marks, cutting, shutdowns, is_step_running, figures: stats, .. } =
             std::mem::take(self);
         let ArchiveStats { rehearses, errors, .. } = stats;
-        let is_sealed = context.config.sealed_archive.as_ref() == Some(location);
+        let is_sealed = context.config.archive.standby.sealed_archive.as_ref() == Some(location);
         *self = Archiving {
             location: location.clone(),
             figures: ArchiveStats { rehearses, errors, is_sealed, ..ArchiveStats::default() },

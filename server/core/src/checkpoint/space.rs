@@ -21,6 +21,7 @@ use replication::log::{LogWriter, Shortage};
 
 use super::Checkpoints;
 use crate::context::Context;
+pub use crate::mesh::disk_usage::DiskUsage;
 use crate::mesh::message::Message;
 use crate::store::Store;
 
@@ -53,25 +54,6 @@ pub struct DiskSpace {
     last_logged_ns: u64,
     /// By core, this one included: its last report. Empty until there is one.
     reports: Vec<DiskUsage>,
-}
-
-/// A core's disk usage in bytes, or the mean of all cores.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct DiskUsage {
-    pub cores: u64,
-    /// The number of shards that the core owns.
-    pub shards: u64,
-    pub segment_bytes: u64,
-    pub log_bytes: u64,
-    /// The size of all checkpoints, and of each shard's newest only.
-    pub checkpoint_bytes: u64,
-    pub newest_bytes: u64,
-    /// An upper bound on the size of new checkpoints of all shards.
-    pub data_bytes: u64,
-    /// An upper bound on the size of the next checkpoint.
-    pub next_bytes: u64,
-    /// Bytes written of the checkpoint in progress.
-    pub written_bytes: u64,
 }
 
 /// The segment size for a directory of `capacity_bytes`. Each core has three or four segments.
@@ -159,7 +141,7 @@ impl DiskSpace {
         {
             *reported = own;
             for core in (0..own.cores as u16).filter(|core| *core != from) {
-                context.outbox.send(core, Message::DiskUsage { from, usage: Box::new(own) });
+                context.outbox.send(core, Message::DiskUsage(Box::new((from, own))));
             }
         }
     }
@@ -201,8 +183,7 @@ impl Checkpoints {
         &mut self,
         context: &mut Context,
         store: &mut Store,
-        from: u16,
-        usage: DiskUsage,
+        (from, usage): (u16, DiskUsage),
     ) {
         *self.space.report_of(from, usage.cores) = usage;
         self.check_space(context, store);

@@ -135,7 +135,6 @@ impl Clients {
         let is_protected = context.config.is_closed_to(&context.auth.users, peer.ip());
         let is_barred = is_protected || context.lifecycle.is_draining();
         if is_full && !is_barred && !connection.is_sentinel && self.make_room_in_reserve(context) {
-            connection.is_reserved = true;
             self.connections.reserved.push(conn);
             return self.connections.insert(connection);
         }

@@ -18,13 +18,6 @@ pub const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached";
 const RESERVED_MAX: usize = 4;
 const IDLE_NS_MAX: u64 = 1_000_000_000;
 
-/// Whether a reserved connection may run the command.
-#[cold]
-pub fn is_administrative(args: Args<'_>) -> bool {
-    let is_listed = ["auth", "info", "nodes", "standby"].iter().any(|name| args.is(0, name));
-    is_listed || find_command(args).is_ok_and(|spec| spec.has(ADMIN) && spec.name != "monitor")
-}
-
 #[cold]
 pub fn refuse(context: &mut Context, connection: &mut Connection) {
     context.stats.connections_refused += 1;
@@ -35,6 +28,14 @@ pub fn refuse(context: &mut Context, connection: &mut Connection) {
 }
 
 impl Clients {
+    /// False for a reserved connection's command that does not administer the server.
+    #[cold]
+    pub(crate) fn admits(&self, connection: &Connection, args: Args<'_>) -> bool {
+        !self.connections.reserved.contains(&connection.id)
+            || ["auth", "info", "nodes", "standby"].iter().any(|name| args.is(0, name))
+            || find_command(args).is_ok_and(|spec| spec.has(ADMIN) && spec.name != "monitor")
+    }
+
     /// Returns whether the reserve takes a new connection. One that has sent nothing makes way.
     pub(super) fn make_room_in_reserve(&mut self, context: &mut Context) -> bool {
         let open = self.connections.reserved.iter().filter_map(|id| self.connections.get(*id));

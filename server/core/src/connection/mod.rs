@@ -106,8 +106,6 @@ pub struct Connection {
     pub expects_leader: bool,
     /// Connected through the Sentinel port.
     pub is_sentinel: bool,
-    /// Accepted beyond `maxclients`, for administration only.
-    pub(crate) is_reserved: bool,
     /// The shard range of the per-core port that the client used, here or on a follower.
     /// Keyspace-wide commands are limited to it.
     pub scope: Option<(u16, u16)>,
@@ -204,7 +202,6 @@ impl Connection {
             reads_replica: false,
             hears_moves: false,
             is_sentinel: false,
-            is_reserved: false,
             scope: None,
             tunnel: None,
             speaker: None,

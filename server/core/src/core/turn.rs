@@ -333,9 +333,7 @@ impl Core {
             context, store, memory, checkpoints, replication, clients, waiting, pubsub, ..
         } = self;
         match message {
-            Message::Parcel(messages) => {
-                messages.into_iter().for_each(|inner| self.on_message(inner))
-            }
+            Message::Parcel(messages) => messages.into_iter().for_each(|it| self.on_message(it)),
             Message::Run(forwarded) => self.on_forwarded_commands(forwarded, 0),
             Message::Answers(answers) => {
                 self.on_remote_replies(&answers);
@@ -364,9 +362,7 @@ impl Core {
             Message::GroupsHave(group_state) => replication.on_core_members(context, *group_state),
             Message::Followed(followed) => replication.membership.on_plan_progress(*followed),
             Message::Disk { from, report } => replication.membership.on_disk_report(from, report),
-            Message::DiskUsage { from, usage } => {
-                checkpoints.on_disk_usage(context, store, from, *usage)
-            }
+            Message::DiskUsage(report) => checkpoints.on_disk_usage(context, store, *report),
             Message::LogLatency { ns } => _ = store.pacing.record_latency(ns),
             #[expect(deprecated)]
             Message::Full { from, full } => replication.membership.on_core_full(from, full),
@@ -383,9 +379,7 @@ impl Core {
             Message::Slow { conn, slow } => clients.on_remote_slow_command(context, conn, *slow),
             Message::Memory { from, report } => memory.account.note_other(from, report),
             Message::CheckHeap => {}
-            Message::Ask { from, ticket, question: request } => {
-                self.on_core_request(from, ticket, request)
-            }
+            Message::Ask { from, ticket, question } => self.on_core_request(from, ticket, question),
             Message::Told { ticket, answer: response } => self.on_core_response(ticket, response),
             Message::Published { from, publications } => pubsub.on_published(from, publications),
             Message::Delivered { bytes } => pubsub.on_delivered(bytes),

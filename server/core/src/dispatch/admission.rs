@@ -47,7 +47,7 @@ impl Core {
         if connection.is_sentinel && !is_of_a_browser(args.at(0)) {
             return self.run_as_sentinel(connection, args);
         }
-        if connection.is_reserved && !reserve::is_administrative(args) {
+        if !self.clients.connections.reserved.is_empty() && !self.clients.admits(connection, args) {
             return reserve::refuse(&mut self.context, connection);
         }
         if self.pubsub.observes_commands {

@@ -448,7 +448,11 @@ fn a_second_process_of_a_node_is_refused_while_the_first_one_is_heard() {
         told.push(notice_of(&greeted(&mut links, index, &of_start(6, 2))));
     }
     let refused = Some(Notice::OtherProcess);
-    assert_eq!(told, [None, None, None, refused, refused, refused]);
+    assert_eq!(
+        told,
+        [None, None, None, refused, refused, refused],
+        "the second process is refused"
+    );
     assert!(links.has(conn(0)));
     // The first process has died without closing its link.
     links.begin_turn(now_ns + LINK_SILENCE_NS_MAX + 1);
@@ -515,7 +519,7 @@ fn a_process_that_takes_no_part_says_of_nobody_that_he_was_removed() {
 }
 
 #[test]
-#[should_panic(expected = "assertion")]
+#[should_panic(expected = "the second process is refused")]
 fn planted_acceptance_of_a_second_process_is_found() {
     replication::fault::plant(Some(replication::fault::Fault::TwinsTaken));
     a_second_process_of_a_node_is_refused_while_the_first_one_is_heard();

@@ -107,11 +107,8 @@ pub enum Message {
         from: u16,
         full: bool,
     },
-    /// What the sender uses of the volume that all cores share.
-    DiskUsage {
-        from: u16,
-        usage: Box<crate::checkpoint::space::DiskUsage>,
-    },
+    /// The sender, and what it uses of the volume that all cores share.
+    DiskUsage(Box<(u16, super::disk_usage::DiskUsage)>),
     /// A follower has timed out: disconnect its proxied clients.
     Silent {
         node: NodeId,

@@ -12,6 +12,7 @@ pub mod claims;
 pub mod core_request;
 pub mod cuts;
 pub mod delegation;
+pub(crate) mod disk_usage;
 pub mod events;
 pub mod fitness;
 pub mod growth;

@@ -14,7 +14,7 @@ pub struct StandbyStats {
     /// Shards loaded from a base backup.
     pub shard_loads: u64,
     pub mismatches: u64,
-    /// A planned switch has demoted this database, and the other one has not been seen to take over.
+    /// A planned switch has demoted this database, and it has not seen the other one take over.
     pub awaits_new_primary: bool,
     /// The source is a replicated copy, whose seal the primary would not see.
     pub is_source_replica: bool,

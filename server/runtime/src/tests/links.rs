@@ -291,10 +291,11 @@ fn who_does_not_answer_is_given_up() {
 fn a_connect_under_way_does_not_hold_up_the_end() {
     let (address, _listener, _queued) = full_listener();
     let (gone, _silent) = silent_address();
+    // The connect's timeout runs from here at the earliest.
+    let began = Instant::now();
     let (running, events) = start_node(config(1), vec![address, gone], Vec::new());
     // One connect has failed, so the other is in flight.
     assert!(matches!(next(&events), Event::Connected { attempt: 1, result: Err(_) }));
-    let began = Instant::now();
     stop(running);
     assert!(began.elapsed() < Duration::from_nanos(CONNECT_NS_MAX), "it was waited for");
 }

@@ -35,7 +35,8 @@ fn parse_in(text: &str, zone: &TimeZone) -> Result<Timestamp> {
     let text = text.replace(" UTC", "Z").replace(" +", "+").replace(" -", "-");
     text.parse().or_else(|_| {
         let local: DateTime = text.parse().ok().context(
-            "write 2027-01-02 03:04:05, with Z or +01:00 for a zone, or @SECONDS or milliseconds since 1970",
+            "write 2027-01-02 03:04:05, with Z or +01:00 for a zone, or @SECONDS or milliseconds \
+             since 1970",
         )?;
         let once = zone.to_ambiguous_timestamp(local).unambiguous().ok();
         once.context("this local time exists twice or never. Add its offset, such as +01:00")

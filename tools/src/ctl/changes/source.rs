@@ -169,8 +169,8 @@ impl Tail {
         Ok(cut.map_or(Next::Idle, Next::Cut))
     }
 
-    /// Reads on from `cut`, since a switch may have been undone or reversed. Returns the successor at
-    /// the end of the archive.
+    /// Reads on from `cut`, since a switch may have been undone or reversed. Returns the successor
+    /// at the end of the archive.
     pub fn confirm_successor(
         &self,
         cut: &Cut,

@@ -1,5 +1,5 @@
 //! Presents a snapshot: availability, the loss that the cluster tolerates, and the findings of
-//! `ctl::health` with a command for each. None of those commands is irreversible for a passing fault.
+//! `ctl::health` with a command for each. A passing fault gets no irreversible command.
 
 use serde::Serialize;
 
