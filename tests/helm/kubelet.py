@@ -145,7 +145,8 @@ class Pod:
             api("DELETE", f"{CORE}/pods/{self.name}", {"gracePeriodSeconds": 0})
             run(f"ip link set {self.id} down")
         elif self.pre_stop is None:
-            self.pre_stop = self.spawn(self.container["lifecycle"]["preStop"]["exec"]["command"], None)
+            hook = self.container["lifecycle"]["preStop"]["exec"]["command"]
+            self.pre_stop = self.spawn(hook, None)
         elif self.pre_stop.poll() is not None and not self.is_stopping:
             self.is_stopping = True
             self.process.terminate()
