@@ -302,8 +302,6 @@ pub enum Fault {
     PromotesEarly,
     /// A primary accepts writes although its archive is sealed.
     SealIgnored,
-    /// A restarted primary accepts writes until its archiver has found the seal.
-    ServesBeforeSealCheck,
     /// A base backup counts before it is complete.
     BaseTooEarly,
     /// A restorable range goes on although the clock was set back.

@@ -208,8 +208,10 @@ fn scan_all(
     for shard in space.shards.held_mut() {
         let (mut query, earlier_bytes) = (ShardQuery::default(), all.bytes());
         all.merge(loop {
-            // Free memory is checked between slices.
-            let slice_ns = budget.0.min(SLICE_NS);
+            // Free memory is checked between slices. FT.INFO collects no rows, and would answer
+            // after its first slice.
+            let is_info = request.command == Command::Info;
+            let slice_ns = if is_info { budget.0 } else { budget.0.min(SLICE_NS) };
             let (mut slice, bytes_before) = (Budget(slice_ns), query.memory_bytes());
             let result = query.run(
                 (&mut *shard, count),

@@ -165,14 +165,13 @@ fn a_query_that_outgrows_free_memory_is_refused_in_each_of_its_stages() {
     fixture.run("FT.CREATE i SCHEMA n NUMERIC");
     let tags = (0..300).map(|tag| tag.to_string()).collect::<Vec<_>>().join(",");
     fixture.run(&format!("HSET tagged n -1 g {tags}"));
-    for key in 0..3000 {
-        fixture.run(&format!("HSET k{key} n {key} long {}", "v".repeat(1000)));
-    }
-    let (absent, name) = ((0..200).map(|at| format!(" @a{at}")), "n".repeat(1000));
+    (0..300).for_each(|key| drop(fixture.run(&format!("HSET k{key} n {key}"))));
+    fixture.run(&format!("HSET k0 long {}", "v".repeat(3_000_000)));
+    let (absent, name) = ((0..400).map(|at| format!(" @a{at}")), "n".repeat(8000));
     for query in [
         "FT.SEARCH i * LIMIT 0 3000".to_string(),
         format!("FT.SEARCH i * RETURN 3 n AS {name} LIMIT 0 3000"),
-        format!("FT.AGGREGATE i * LOAD 200{} LIMIT 0 1", absent.collect::<String>()),
+        format!("FT.AGGREGATE i * LOAD 400{} LIMIT 0 1", absent.collect::<String>()),
         format!("FT.AGGREGATE i * APPLY 1 AS {name}"),
         "FT.AGGREGATE i @n<0 LOAD 1 g APPLY split(@g) AS a GROUPBY 2 @a @a LIMIT 0 1".into(),
     ] {

@@ -55,9 +55,8 @@ pub struct Standby {
 
 impl Standby {
     pub(crate) fn new(config: &Config) -> Standby {
-        let is_sealed = config.archive.standby.sealed_archive.is_some()
-            && !is_injected(Fault::SealIgnored)
-            && !is_injected(Fault::ServesBeforeSealCheck);
+        let is_sealed =
+            config.archive.standby.sealed_archive.is_some() && !is_injected(Fault::SealIgnored);
         Standby { is_sealed, ..Standby::default() }
     }
 

@@ -1,6 +1,6 @@
 //! Tests standbys and their promotion, with standalone servers and clusters.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use archive::catalogue::log_name;
 use archive::standby::promotion::{Status, Step, planned};
@@ -291,10 +291,8 @@ fn switch_that_would_lose_data_or_the_standby_does_not_begin() {
     let (site, primary, standby) = pair();
     let refusal = |standby: &Server, primary: &Server| {
         let said = site.run(standby, &format!("promote --primary {}", primary.address()), false);
-        assert!(
-            ask(primary, "STANDBY STATUS").contains("\"revision\":0"),
-            "writes stopped: {said}"
-        );
+        let demotion = primary.await_line("a standby of", Duration::from_millis(100));
+        assert_eq!(demotion, None, "writes stopped: {said}");
         said
     };
     ask(&standby, "CONFIG SET maxmemory 2mb maxmemory-policy allkeys-lru");

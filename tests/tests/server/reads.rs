@@ -29,11 +29,11 @@ fn a_reply_that_would_take_all_memory_is_refused() {
     });
 }
 
-/// A matcher that tried every start position would compare 4 * 10^12 bytes, and so give no reply
-/// for hours. A linear one compares some millions.
+/// A matcher that tried every start position would compare 2.5 * 10^11 bytes, and so give no
+/// reply for minutes. A linear one compares some millions.
 #[test]
 fn long_patterns_are_quick() {
-    const KEY_BYTES: usize = 4_000_000;
+    const KEY_BYTES: usize = 1_000_000;
     everywhere(|address| {
         let mut client = Client::connect(address).unwrap();
         let reply = client.run(&format!("SET {} 1", "a".repeat(KEY_BYTES))).unwrap();

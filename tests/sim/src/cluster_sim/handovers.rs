@@ -121,34 +121,28 @@ fn wait_that_continues_at_the_next_leader_keeps_its_deadline() {
     on_seeds(4, waits_span_a_hand_over).unwrap();
 }
 
-/// At both followers, a command waits for a leader and the next one for the end of a pause. One of
-/// the two nodes is then elected.
+/// A leader with paused writes loses its quorum. A read then waits for a leader, and the next write
+/// for the end of the pause. With some seeds, the same node is elected again.
 fn follower_with_paused_command_is_elected(seed: u64) -> Result<(), String> {
     let mut world = World::with_leader(quiet_plan(seed))?;
-    let (before, mut clients) = (leader(&world), Vec::new());
-    world.stop(before, false, 60_000 * MS);
-    // No election succeeds until the commands wait.
-    world.cut_off(others(before)[0]);
-    world.pass_time(1_000 * MS)?;
-    for machine in others(before) {
-        let [operator, client] = [(); 2].map(|()| world.open_client(machine));
-        world.send_commands(client, &format!("SET first{machine} 1"))?;
-        world.pass_time(MS)?;
-        world.run_ok(operator, "CLIENT PAUSE 60000 WRITE")?;
-        world.send_commands(client, &format!("RENAME first{machine} second{machine}"))?;
-        clients.push((operator, client));
-    }
+    let machine = leader(&world);
+    let client = world.open_client(machine);
+    world.run_ok(client, "CLIENT PAUSE 5000 WRITE")?;
+    world.stop(others(machine)[0], false, 60_000 * MS);
+    world.cut_off(machine);
+    world.pass_time(2_000 * MS)?;
+    world.send_commands(client, "GET key; SET key 1")?;
     world.pass_time(MS)?;
     world.mend()?;
-    world.run_until(2_000 * MS, "another leader", |world| leader(world) != before)?;
-    world.pass_time(200 * MS)?;
-    clients.iter().try_for_each(|(operator, _)| world.run_ok(*operator, "CLIENT UNPAUSE"))?;
-    clients.iter().try_for_each(|(_, client)| (0..2).try_for_each(|_| world.await_ok(*client)))
+    match world.next_reply(client)? {
+        Reply::Null => world.await_ok(client),
+        other => Err(format!("the read sees a later write: {other:?}")),
+    }
 }
 
 #[test]
 fn paused_command_stays_behind_earlier_ones_at_a_new_leader() {
-    let run = || on_seeds(4, follower_with_paused_command_is_elected);
+    let run = || on_seeds(8, follower_with_paused_command_is_elected);
     run().unwrap();
-    assert_detects(Fault::PostponedOvertakes, "no such key", run);
+    assert_detects(Fault::PostponedOvertakes, "sees a later write", run);
 }

@@ -9,7 +9,6 @@ use super::plan::Plan;
 use super::scripted::{TIMEOUT_NS, on_seeds, quiet_plan};
 use super::world::World;
 use crate::planted::assert_detects;
-use crate::sim::client::Reply;
 
 const SEEDS: u64 = 4;
 /// The machine that joins. Its id is the highest, so the others dial it.
@@ -34,11 +33,9 @@ fn learner_is_removed_unheard(seed: u64) -> Result<(), String> {
     world.pass_time(10_000 * MS)?;
     world.mend()?;
     world.pass_time(TIMEOUT_NS)?;
-    let client = world.open_client(JOINER);
-    match world.run_command(client, "SET key 1")? {
-        Reply::Error(text) if text.contains("removed") => Ok(()),
-        other => Err(format!("the learner does not know of its removal: {other:?}")),
-    }
+    // A client's command would dial the leader, and so reveal the removal.
+    let knows = world.machines[JOINER].node().is_some_and(|it| it.core(0).see().is_removed());
+    knows.then_some(()).ok_or("the learner does not know of its removal".into())
 }
 
 #[test]

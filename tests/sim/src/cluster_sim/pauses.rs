@@ -3,6 +3,7 @@
 
 use harness::issuer::SigningKey;
 use replication::fault::Fault;
+use server::limits::LOGIN_EXPIRY_STEP_NS;
 
 use super::bounds::{MS, leader, others};
 use super::plan::Plan;
@@ -27,8 +28,9 @@ fn token_expires_in_turn(seed: u64) -> Result<(), String> {
     let expiry_ns = world.now_ns + 200 * MS;
     let token = SigningKey::new(1).token_until("app", world.machines[machine].wall_ms(expiry_ns));
     world.run_ok(client, &format!("AUTH app {token}"))?;
-    world.run_to(expiry_ns - 10 * MS)?;
-    pause_in_turn(&mut world, machine, 30 * MS);
+    // A login ends up to one step before its token does.
+    world.run_to(expiry_ns - LOGIN_EXPIRY_STEP_NS - 10 * MS)?;
+    pause_in_turn(&mut world, machine, LOGIN_EXPIRY_STEP_NS + 30 * MS);
     world.run_to(expiry_ns + 10 * MS)?;
     world.send_commands(client, "SET late 1")?;
     world.pass_time(500 * MS)?;

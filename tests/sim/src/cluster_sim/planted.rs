@@ -10,7 +10,7 @@ use crate::planted::{Finding, planted, try_plan_expecting};
 
 /// Replicas differ, or no order of the clients' operations explains their replies.
 pub(super) const WRONG_DATA: &str = "another had|Register(|Expiring(|Pair(|Counter(|List(|Tally: \
-    |Documents: |several keys: |half a pair|the accounts have";
+    |Documents: |several keys: |half a pair|the accounts have|is in both sets";
 /// The cluster does not recover after the faults have ended.
 const NO_PROGRESS: &str = "not within";
 /// A node confirms entries that it then lacks. The `raft` crate asserts that this cannot happen.

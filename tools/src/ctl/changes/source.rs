@@ -123,7 +123,9 @@ impl Source {
     }
 
     pub fn plan(&self, catalogue: &Catalogue, target: &Target) -> Result<Plan> {
-        let plan = self.request(|store| Plan::find(store, catalogue, target))?;
+        let plan = self.request(|store| Plan::find(store, catalogue, target));
+        let oldest_ms = catalogue.restorable().first().map_or(0, |range| range.first.time_ms);
+        let plan = plan.map_err(|error| self.explain_gap(error, oldest_ms))?;
         plan.ok_or_else(|| {
             let wanted = match target {
                 Target::Latest => "restore point".into(),
