@@ -11,6 +11,7 @@ pub fn slot_of(key: &[u8]) -> u16 {
 }
 
 /// Whether a `{` is in the key: eight bytes at a time, as keys are short.
+#[inline]
 fn has_brace(key: &[u8]) -> bool {
     const ONES: u64 = u64::from_ne_bytes([1; 8]);
     let mut words = key.chunks_exact(8);
@@ -67,6 +68,7 @@ const fn crc16_tables() -> [[u16; 256]; 8] {
     tables
 }
 
+#[inline]
 fn crc16(bytes: &[u8]) -> u16 {
     let mut words = bytes.chunks_exact(8);
     let crc = words.by_ref().fold(0u16, |crc, word| {

@@ -151,6 +151,7 @@ impl Hash {
         HashRef::Apart(self)
     }
 
+    #[inline]
     pub fn len(&self) -> usize {
         self.view().len()
     }
