@@ -171,7 +171,7 @@ fn a_query_that_outgrows_free_memory_is_refused_in_each_of_its_stages() {
     for query in [
         "FT.SEARCH i * LIMIT 0 3000".to_string(),
         format!("FT.SEARCH i * RETURN 3 n AS {name} LIMIT 0 3000"),
-        format!("FT.AGGREGATE i * LOAD 400{} LIMIT 0 1", absent.collect::<String>()),
+        format!("FT.AGGREGATE i * LOAD 400{} GROUPBY 0", absent.collect::<String>()),
         format!("FT.AGGREGATE i * APPLY 1 AS {name}"),
         "FT.AGGREGATE i @n<0 LOAD 1 g APPLY split(@g) AS a GROUPBY 2 @a @a LIMIT 0 1".into(),
     ] {

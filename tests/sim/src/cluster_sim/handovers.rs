@@ -126,11 +126,12 @@ fn wait_that_continues_at_the_next_leader_keeps_its_deadline() {
 fn follower_with_paused_command_is_elected(seed: u64) -> Result<(), String> {
     let mut world = World::with_leader(quiet_plan(seed))?;
     let machine = leader(&world);
-    let client = world.open_client(machine);
-    world.run_ok(client, "CLIENT PAUSE 5000 WRITE")?;
+    let operator = world.open_client(machine);
+    world.run_ok(operator, "CLIENT PAUSE 5000 WRITE")?;
     world.stop(others(machine)[0], false, 60_000 * MS);
     world.cut_off(machine);
     world.pass_time(2_000 * MS)?;
+    let client = world.open_client(machine);
     world.send_commands(client, "GET key; SET key 1")?;
     world.pass_time(MS)?;
     world.mend()?;
