@@ -14,8 +14,8 @@ INSTALL = Lane("install", 1)
 # Tests of real processes wait most of the time.
 SUITE = Lane("suite", 1)
 SCENARIO = Lane("scenario", 1)
-# These stop after a fixed time, so they need a fair share of the processors.
-TIMED = Lane("timed", 1, nice=5)
+# These stop after a fixed time, so they wait until the tests leave them a processor.
+TIMED = Lane("timed", 1)
 # These take the processor time that the others leave. The simulators count seeds, so a busy
 # machine does not make them look at less.
 COMPUTE = Lane("compute", PROCESSORS, nice=19)
@@ -38,7 +38,6 @@ SIMULATIONS = {
     "healing": "--seed 1 --seeds 6 --nodes 3 --loses-node",
     "healing with spread leaders": "--seed 1 --seeds 6 --nodes 4 --loses-node --spreads",
 }
-DIFFERENTIAL = "target/debug/differential"
 DIFFERENTIALS = {
     "of replies": "--seconds 25",
     "of notifications": "--events --seconds 5",
@@ -54,7 +53,13 @@ def scripted(name: str, script: str, programs: str, timeout_s: int) -> list[Job]
     """A check whose script installs what it needs. The installation runs beside the builds."""
     install = Job(f"install for {name}", INSTALL, f"{script} --install")
     needs = [install.name, *(PROGRAMS if CTL in programs else (RELEASE, PACKAGES))]
-    return [install, Job(name, SCENARIO, f"timeout {timeout_s} {script} {programs}", needs)]
+    # Beside a compiler, applications start too slowly for the scenarios' time limits.
+    command = f"timeout {timeout_s} {script} {programs}"
+    return [install, Job(name, SCENARIO, command, needs, after=[DEBUG])]
+
+
+def timed(name: str, command: str) -> Job:
+    return Job(name, TIMED, command, PROGRAMS, after=["tests"])
 
 
 JOBS = [
@@ -107,11 +112,11 @@ JOBS = [
         PROGRAMS,
     ),
     *(
-        Job(f"differential {name}", TIMED, f"timeout 300 {DIFFERENTIAL} {flags}", PROGRAMS)
+        timed(f"differential {name}", f"timeout 300 target/debug/differential {flags}")
         for name, flags in DIFFERENTIALS.items()
     ),
     *(
-        Job(f"fuzzer {name}", TIMED, f"target/debug/fuzz {name} --seconds {seconds}", [DEBUG])
+        timed(f"fuzzer {name}", f"target/debug/fuzz {name} --seconds {seconds}")
         for name, seconds in FUZZER_SECONDS.items()
     ),
 ]

@@ -22,6 +22,7 @@ fn has_brace(key: &[u8]) -> bool {
     in_words != 0 || words.remainder().contains(&b'{')
 }
 
+#[inline]
 fn word_of(bytes: &[u8]) -> u64 {
     bytes.iter().rev().fold(0, |word, &byte| word << 8 | u64::from(byte))
 }

@@ -167,11 +167,11 @@ fn a_query_that_outgrows_free_memory_is_refused_in_each_of_its_stages() {
     fixture.run(&format!("HSET tagged n -1 g {tags}"));
     (0..300).for_each(|key| drop(fixture.run(&format!("HSET k{key} n {key}"))));
     fixture.run(&format!("HSET k0 long {}", "v".repeat(3_000_000)));
-    let (absent, name) = ((0..400).map(|at| format!(" @a{at}")), "n".repeat(8000));
+    let (absent, name) = ((0..250).map(|at| format!(" @a{at}")), "n".repeat(8000));
     for query in [
         "FT.SEARCH i * LIMIT 0 3000".to_string(),
         format!("FT.SEARCH i * RETURN 3 n AS {name} LIMIT 0 3000"),
-        format!("FT.AGGREGATE i * LOAD 400{} GROUPBY 0", absent.collect::<String>()),
+        format!("FT.AGGREGATE i * LOAD 250{} GROUPBY 0 REDUCE COUNT 0", absent.collect::<String>()),
         format!("FT.AGGREGATE i * APPLY 1 AS {name}"),
         "FT.AGGREGATE i @n<0 LOAD 1 g APPLY split(@g) AS a GROUPBY 2 @a @a LIMIT 0 1".into(),
     ] {
