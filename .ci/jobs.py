@@ -37,6 +37,11 @@ SIMULATIONS = {
     "splits": "--seed 1 --seeds 20 --nodes 3 --splits",
     "healing": "--seed 1 --seeds 6 --nodes 3 --loses-node",
     "healing with spread leaders": "--seed 1 --seeds 6 --nodes 4 --loses-node --spreads",
+    # These seeds have found bugs. A change of timing may lead them elsewhere.
+    "a learner whom no node dials": (
+        "--seed 12642 --nodes 4 --shards 2 --cores 3 --buggify true --spreads"
+    ),
+    "a paused command at a new leader": "--seed 3 --nodes 3",
 }
 DIFFERENTIALS = {
     "of replies": "--seconds 25",
@@ -97,12 +102,6 @@ JOBS = [
     *scripted("outside services", "tests/keys/run", f"{SERVER} {CTL}", 600),
     *scripted("console", "tests/console/run", CTL, 600),
     *scripted("reader of the formats", "tests/formats/run", SERVER, 300),
-    Job(
-        "instructions per command",
-        SCENARIO,
-        f"timeout 600 benches/instructions/count.py {SERVER}",
-        [RELEASE, PACKAGES],
-    ),
     Job("tutorial", SCENARIO, f"timeout 300 tests/tutorial/run {BIN.resolve()}", PROGRAMS),
     Job(
         "history of an archive",
@@ -120,6 +119,16 @@ JOBS = [
         for name, seconds in FUZZER_SECONDS.items()
     ),
 ]
+# On a busy machine, periodic work falls into every sample of an empty turn.
+JOBS.append(
+    Job(
+        "instructions per command",
+        TIMED,
+        f"timeout 600 benches/instructions/count.py {SERVER}",
+        [RELEASE, PACKAGES],
+        after=[job.name for job in JOBS if job.lane != COMPUTE],
+    )
+)
 
 SKIPPED = re.compile(r"^(?:SKIPPED|test result:.* [1-9][0-9]* ignored).*", re.MULTILINE)
 TOTALS = re.compile(r"^test result: \w+\. (\d+) passed; (\d+) failed", re.MULTILINE)

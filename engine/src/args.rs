@@ -32,13 +32,11 @@ impl<'a> Args<'a> {
     }
 
     /// Panics if `index` is out of range: callers rely on the arity check.
-    #[inline]
     pub fn at(&self, index: usize) -> &'a [u8] {
         let ArgRange { start, len } = self.ranges[index];
         &self.buffer[start as usize..start as usize + len as usize]
     }
 
-    #[inline]
     pub fn get(&self, index: usize) -> Option<&'a [u8]> {
         (index < self.ranges.len()).then(|| self.at(index))
     }

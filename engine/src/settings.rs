@@ -89,7 +89,6 @@ impl EntryLimits {
     }
 
     /// Fails if a command's arguments could produce too many log bytes.
-    #[inline]
     pub fn check_words(&self, effect_bytes: usize) -> CommandResult {
         if effect_bytes <= self.words_bytes_max {
             return Ok(());

@@ -11,7 +11,6 @@ pub fn slot_of(key: &[u8]) -> u16 {
 }
 
 /// Whether a `{` is in the key: eight bytes at a time, as keys are short.
-#[inline]
 fn has_brace(key: &[u8]) -> bool {
     const ONES: u64 = u64::from_ne_bytes([1; 8]);
     let mut words = key.chunks_exact(8);
@@ -22,7 +21,6 @@ fn has_brace(key: &[u8]) -> bool {
     in_words != 0 || words.remainder().contains(&b'{')
 }
 
-#[inline]
 fn word_of(bytes: &[u8]) -> u64 {
     bytes.iter().rev().fold(0, |word, &byte| word << 8 | u64::from(byte))
 }
@@ -69,7 +67,6 @@ const fn crc16_tables() -> [[u16; 256]; 8] {
     tables
 }
 
-#[inline]
 fn crc16(bytes: &[u8]) -> u16 {
     let mut words = bytes.chunks_exact(8);
     let crc = words.by_ref().fold(0u16, |crc, word| {

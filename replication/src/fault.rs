@@ -339,10 +339,6 @@ pub enum Fault {
     TokenExpiryByStaleClock,
     /// A paused turn grants leases on users by the time and the role with which it began.
     SystemLeaseByStaleClock,
-    /// A learner does not look for its peers while it remembers a leader, even an unreachable one.
-    LearnerAwaitsLostLeader,
-    /// At a new leader, a postponed command stays ahead of the earlier ones that were proxied.
-    PostponedOvertakes,
     /// A failed request for a segment is repeated only once the segment is due.
     SegmentRetryAwaitsDue,
 }

@@ -17,7 +17,6 @@ pub type KeyPositions = SmallVec<[u32; 8]>;
 
 /// The positions of all keys, in the order of the specifications. `None` where the arguments do not
 /// form a valid list of keys; the command itself reports the error. Channels are not keys.
-#[inline]
 pub fn key_positions(spec: &CommandSpec, args: Args<'_>) -> Option<KeyPositions> {
     let mut positions = KeyPositions::new();
     if !spec.names_keys() {
@@ -46,7 +45,6 @@ pub fn keys_with_flags(spec: &CommandSpec, args: Args<'_>) -> SmallVec<[(usize, 
 }
 
 /// Whether a command needs all shards, either always or because of SORT's key patterns.
-#[inline]
 pub fn needs_all_shards(spec: &CommandSpec, args: Args<'_>) -> bool {
     spec.has(ALL_SHARDS) || spec.has(PATTERN_KEYS) && sort::reads_other_keys(args)
 }

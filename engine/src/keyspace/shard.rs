@@ -331,7 +331,6 @@ impl Shard {
     }
 
     /// Whether any key has an expiry, or a part that has one.
-    #[inline]
     pub fn has_volatile(&self) -> bool {
         let search = || self.timed_databases > 0 || self.databases.iter().any(|db| db.volatile > 0);
         if self.no_ttl_at_index.get() == Some(self.open_index) && self.effects.is_empty() {

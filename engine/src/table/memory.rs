@@ -3,7 +3,6 @@
 /// The block that the allocator (mimalloc, as `engine/allocator` builds it) uses for `bytes`:
 /// multiples of 8 up to 64 and of 16 up to 128, then four steps to each power of two; past 64 KiB
 /// whole 4 KiB pages. An empty allocation takes nothing.
-#[inline]
 pub const fn alloc_size(bytes: usize) -> usize {
     if bytes == 0 {
         return 0;

@@ -151,7 +151,6 @@ impl Hash {
         HashRef::Apart(self)
     }
 
-    #[inline]
     pub fn len(&self) -> usize {
         self.view().len()
     }

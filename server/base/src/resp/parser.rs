@@ -52,7 +52,6 @@ impl Parser {
     }
 
     /// Memory used by argument ranges and inline arguments.
-    #[inline]
     pub fn memory_bytes(&self) -> usize {
         alloc_size(self.ranges.capacity() * size_of::<ArgRange>())
             + alloc_size(self.inline_words.capacity())

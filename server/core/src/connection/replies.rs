@@ -510,7 +510,6 @@ impl Replies {
     }
 
     /// Memory usage, counting buffers by capacity.
-    #[inline]
     pub fn memory_bytes(&self) -> usize {
         let buffers = [&self.ready, &self.held_buffer, &self.spare];
         let buffers: usize = buffers.iter().map(|buffer| alloc_size(buffer.capacity())).sum();

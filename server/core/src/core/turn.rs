@@ -443,7 +443,6 @@ impl Core {
 
     /// Names work that arrived after its stage had run. If there is any, the next turn starts at
     /// once.
-    #[inline]
     pub(super) fn pending_work(&self) -> Option<&'static str> {
         let Core {
             context,
@@ -485,7 +484,6 @@ impl Core {
         })
     }
 
-    #[inline]
     pub(super) fn wake_times_ns(&self) -> [Option<u64>; 10] {
         let Core { context, store, checkpoints, replication, waiting, .. } = self;
         let next_deadline = waiting.next_deadline_ns();

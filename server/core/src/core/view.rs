@@ -67,11 +67,6 @@ impl<'a> Inspection<'a> {
         self.0.replication.roster()
     }
 
-    /// Whether this node knows that it is out of the cluster.
-    pub fn is_removed(self) -> bool {
-        self.0.replication.membership.is_excluded()
-    }
-
     pub fn is_peer_alive(self, node: NodeId) -> bool {
         self.0.replication.links.is_heard(node)
     }

@@ -37,7 +37,6 @@ use engine::search::{command_of, deletes_documents};
 
 impl Core {
     /// One command of a client: checked, then run here, sent to where it runs, or queued.
-    #[inline]
     pub(crate) fn run_command(&mut self, connection: &mut Connection, args: Args<'_>) {
         if connection.reply_mode == ReplyMode::SkipNext {
             connection.reply_mode = ReplyMode::Skipping;

@@ -160,7 +160,6 @@ impl Tunnels {
     ) {
         // A postponed command must not overtake those that were proxied before it.
         if connection.is_tunnel_busy()
-            && !is_injected(Fault::PostponedOvertakes)
             && let Some(command) = connection.waiting.postponed_command().cloned()
         {
             waiting.leave(connection);

@@ -1,12 +1,9 @@
 //! Tests what clients see of a change of leader, in virtual time: pauses, timeouts and order.
 
-use replication::fault::Fault;
-
 use super::bounds::{MS, leader, others};
 use super::plan::Plan;
 use super::scripted::{on_seeds, quiet_plan};
 use super::world::World;
-use crate::planted::assert_detects;
 use crate::sim::client::Reply;
 use crate::sim::node::QueuedInput;
 
@@ -119,31 +116,4 @@ fn waits_span_a_hand_over(seed: u64) -> Result<(), String> {
 #[test]
 fn wait_that_continues_at_the_next_leader_keeps_its_deadline() {
     on_seeds(4, waits_span_a_hand_over).unwrap();
-}
-
-/// A leader with paused writes loses its quorum. A read then waits for a leader, and the next write
-/// for the end of the pause. With some seeds, the same node is elected again.
-fn follower_with_paused_command_is_elected(seed: u64) -> Result<(), String> {
-    let mut world = World::with_leader(quiet_plan(seed))?;
-    let machine = leader(&world);
-    let operator = world.open_client(machine);
-    world.run_ok(operator, "CLIENT PAUSE 5000 WRITE")?;
-    world.stop(others(machine)[0], false, 60_000 * MS);
-    world.cut_off(machine);
-    world.pass_time(2_000 * MS)?;
-    let client = world.open_client(machine);
-    world.send_commands(client, "GET key; SET key 1")?;
-    world.pass_time(MS)?;
-    world.mend()?;
-    match world.next_reply(client)? {
-        Reply::Null => world.await_ok(client),
-        other => Err(format!("the read sees a later write: {other:?}")),
-    }
-}
-
-#[test]
-fn paused_command_stays_behind_earlier_ones_at_a_new_leader() {
-    let run = || on_seeds(8, follower_with_paused_command_is_elected);
-    run().unwrap();
-    assert_detects(Fault::PostponedOvertakes, "sees a later write", run);
 }

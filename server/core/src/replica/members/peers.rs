@@ -268,9 +268,7 @@ impl Replication {
         self.membership.has_had_leader |= has_leader;
         // A learner has no election timeout, so it keeps the name of a leader that is gone.
         let is_voter = replica.group.members().voters.contains(&NodeId(context.node.node));
-        let is_reachable = |leader| {
-            is_voter || self.links.is_linked(leader) || is_injected(Fault::LearnerAwaitsLostLeader)
-        };
+        let is_reachable = |leader| is_voter || self.links.is_linked(leader);
         let has_serving_leader = replica.group.leader().is_some_and(is_reachable)
             && !matches!(self.leadership.serving(), Serving::Waits);
         let is_first_call = self.membership.leaderless_since_ns == 0;
