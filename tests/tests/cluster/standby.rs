@@ -379,6 +379,9 @@ fn replaced_primary_takes_no_write_after_a_restart_and_returns_as_a_standby() {
 #[test]
 fn feed_stops_at_a_planned_switch_and_names_its_continuation() {
     let (site, primary, standby) = pair();
+    // The standby's archive must reach back to the primary's last cut before the switch.
+    site.run(&standby, "archive mark @b has-base", true);
+    site.run(&primary, "archive mark @a later", true);
     site.ctl("changes @a --position @position", true);
     ask(&primary, "SET before 1");
     switch(&site, &standby, &primary);
