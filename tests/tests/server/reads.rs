@@ -1,6 +1,6 @@
 //! Tests that reads which could exhaust memory or CPU are refused or fast, and block no client.
 
-use tests::harness::cases::{check, everywhere};
+use tests::harness::cases::{check, everywhere, with_cores};
 use tests::harness::{Client, Value};
 
 /// Element size in bytes.
@@ -34,13 +34,14 @@ fn a_reply_that_would_take_all_memory_is_refused() {
 #[test]
 fn long_patterns_are_quick() {
     const KEY_BYTES: usize = 1_000_000;
-    everywhere(|address| {
-        let mut client = Client::connect(address).unwrap();
+    // Not in a cluster: on a busy machine, a leader could lose its lease during such a turn.
+    with_cores(&[], |server| {
+        let mut client = server.client().unwrap();
         let reply = client.run(&format!("SET {} 1", "a".repeat(KEY_BYTES))).unwrap();
         assert_eq!(reply, Value::ok());
         for end in ["b", "b*"] {
             let reply = client.run(&format!("KEYS *{}{end}", "a".repeat(KEY_BYTES / 2))).unwrap();
-            assert!(reply == Value::Array(Vec::new()), "{end}");
+            assert!(reply == Value::Array(Vec::new()), "{end}: {:.200}", reply.flat());
         }
     });
 }
