@@ -2,7 +2,7 @@
 //!
 //! Invariant: memory that grows with the number of rows is reserved before it is allocated.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use crate::aggregate::OVER_BUDGET;
 use crate::limits::{HEADROOM_BYTES, MEMORY_CHECK_BYTES, RESULT_BYTES_MAX};
@@ -11,6 +11,24 @@ use crate::{Budget, Result};
 
 pub const CANCELLED: &str = "The query was cancelled: its client has closed the connection";
 pub const NO_MEMORY: &str = "OOM not enough memory for this operation, which has changed nothing";
+
+/// The reservations of all merges in progress, in units of `MEMORY_CHECK_BYTES`. Merges that check
+/// at the same moment would otherwise each count on the same free memory.
+static RESERVED_UNITS: AtomicUsize = AtomicUsize::new(0);
+
+/// One merge's part of `RESERVED_UNITS`.
+#[derive(Default)]
+struct Reservation {
+    units: usize,
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        if self.units > 0 {
+            RESERVED_UNITS.fetch_sub(self.units, Ordering::Relaxed);
+        }
+    }
+}
 
 /// Connects a request to the server that runs it.
 #[derive(Debug)]
@@ -51,11 +69,18 @@ pub struct Meter<'a> {
     /// The size of the values that the pipeline has computed.
     computed_bytes: usize,
     reserved_bytes: usize,
+    reservation: Reservation,
 }
 
 impl<'a> Meter<'a> {
     pub fn new(request: &'a Request, budget: &'a mut Budget) -> Meter<'a> {
-        Meter { request, budget, computed_bytes: 0, reserved_bytes: 0 }
+        Meter {
+            request,
+            budget,
+            computed_bytes: 0,
+            reserved_bytes: 0,
+            reservation: Reservation::default(),
+        }
     }
 
     /// Call before allocating `bytes`.
@@ -63,12 +88,14 @@ impl<'a> Meter<'a> {
         if self.request.control.is_cancelled.load(Ordering::Relaxed) {
             return Err(CANCELLED.into());
         }
-        let before = self.reserved_bytes;
-        self.reserved_bytes = before.saturating_add(bytes);
-        match self.reserved_bytes / MEMORY_CHECK_BYTES > before / MEMORY_CHECK_BYTES {
-            true => self.request.check_memory(self.reserved_bytes),
-            false => Ok(()),
+        self.reserved_bytes = self.reserved_bytes.saturating_add(bytes);
+        let added = self.reserved_bytes / MEMORY_CHECK_BYTES - self.reservation.units;
+        if added == 0 {
+            return Ok(());
         }
+        self.reservation.units += added;
+        let total = RESERVED_UNITS.fetch_add(added, Ordering::Relaxed) + added;
+        self.request.check_memory(total.saturating_mul(MEMORY_CHECK_BYTES))
     }
 
     /// Accounts for work that computes `bytes` of new values.

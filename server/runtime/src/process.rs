@@ -7,18 +7,19 @@ use std::path::Path;
 
 /// Bytes of memory that the process occupies.
 pub fn resident_bytes() -> u64 {
-    resident_and_file_bytes()[0]
+    statm_bytes([1])[0]
 }
 
 /// Resident bytes without the program's code, which the kernel can drop.
 pub(crate) fn anonymous_bytes() -> u64 {
-    let [resident, file_backed] = resident_and_file_bytes();
+    let [resident, file_backed] = statm_bytes([1, 2]);
     resident.saturating_sub(file_backed)
 }
 
-fn resident_and_file_bytes() -> [u64; 2] {
+/// Fields of /proc/self/statm: 0 is the address space, 1 the resident part, 2 its file-backed part.
+fn statm_bytes<const N: usize>(fields: [usize; N]) -> [u64; N] {
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    [1, 2].map(|at| {
+    fields.map(|at| {
         statm.split(' ').nth(at).and_then(|it| it.parse().ok()).unwrap_or(0) * page_bytes()
     })
 }
@@ -39,16 +40,19 @@ pub fn can_spare(bytes: usize) -> bool {
     if host_free.into_iter().chain(cgroup_free).any(|free| free / 2 < bytes as u64) {
         return false;
     }
-    // Only the allocator knows how much of its address space is free. No page is touched.
-    // Leave room for new threads, each of which takes over 32 MiB of it.
-    let trial_bytes = bytes.saturating_mul(3).saturating_add(128 << 20);
-    let can_allocate = || {
-        let mut trial = Vec::<u8>::new();
-        std::hint::black_box(&mut trial).try_reserve_exact(trial_bytes).is_ok()
-            && std::hint::black_box(trial).is_empty()
-    };
-    [Resource::As, Resource::Data].into_iter().all(|it| getrlimit(it).current.is_none())
-        || can_allocate()
+    let limits = [Resource::As, Resource::Data].map(|it| getrlimit(it).current);
+    let Some(limit) = limits.into_iter().flatten().min() else { return true };
+    // Leave room for new threads, each of which takes over 32 MiB of address space.
+    let wanted = bytes.saturating_mul(3).saturating_add(128 << 20);
+    let unmapped = limit.saturating_sub(statm_bytes([0])[0]);
+    // Only the allocator knows how much of its own address space is free. A trial touches no page,
+    // but other threads cannot use its space meanwhile.
+    static TRIAL: std::sync::Mutex<()> = std::sync::Mutex::new(());
+    unmapped >= wanted as u64 || {
+        let (_only_trial, mut trial) = (TRIAL.lock(), Vec::<u8>::new());
+        let is_reserved = std::hint::black_box(&mut trial).try_reserve_exact(wanted).is_ok();
+        is_reserved && std::hint::black_box(trial).is_empty()
+    }
 }
 
 /// The cgroup memory limit, if it is below physical memory.
