@@ -11,7 +11,7 @@ mod spread;
 use std::collections::VecDeque;
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
-use std::io::{Seek, Write};
+use std::io::{Read, Seek, Write};
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -40,7 +40,7 @@ const ATTEMPTS_MAX: usize = 5;
 
 #[derive(clap::Args)]
 pub struct Options {
-    /// The RDB file to write; an existing one is replaced at the end
+    /// The RDB file to write; an existing RDB file is replaced at the end
     file: PathBuf,
     /// The oldest server that is to load it: redis-7.0 or redis-7.2 (also Valkey); redis-7.4 or
     /// valkey-9, with the expiry times of hash fields; redis-8.8, with those and the idempotent ids
@@ -96,6 +96,10 @@ pub fn export(options: &Options, server: &Server, out: &mut impl Write) -> Resul
     ensure!(options.file != Path::new("-"), "an export cannot go to standard output: name a file");
     let path = options.file.canonicalize().or_else(|_| std::path::absolute(&options.file))?;
     ensure!(!path.exists() || path.is_file(), "{name} is not a regular file");
+    ensure!(may_replace(&path), "{name} exists and is not an RDB file; it was not replaced");
+    if super::unfinished::has_migration(server).unwrap_or(false) {
+        eprintln!("warning: a migration is unfinished, so keys and expiry times may be wrong");
+    }
     let folder = path.parent().unwrap_or(Path::new("/"));
     let mut draft = Draft::create(folder).with_context(|| format!("cannot write {name}"))?;
     // Flatten the error, so that a broken server connection is not mistaken for closed stdout.
@@ -116,6 +120,13 @@ pub fn export(options: &Options, server: &Server, out: &mut impl Write) -> Resul
         }
     }
     Ok(true)
+}
+
+/// A slip of the name must not destroy a key file or a log. An empty file is a placeholder.
+fn may_replace(path: &Path) -> bool {
+    let mut start = Vec::new();
+    let _ = File::open(path).and_then(|file| file.take(6).read_to_end(&mut start));
+    start.is_empty() || start.starts_with(b"REDIS") || start == b"VALKEY"
 }
 
 fn parse_format(name: &str) -> Result<Format> {

@@ -21,6 +21,7 @@ pub enum Problem {
     UnfitToLead,
     CertificateExpires,
     TokenRotationUnfinished,
+    StartedWithOldToken,
     RehearsalFailed,
     NoArchive,
     ArchiveFails,
@@ -61,7 +62,7 @@ impl Problem {
             | CertificateExpires
             | TokenRotationUnfinished
             | SourceIsReplica => Severity::Warning,
-            NoArchive | ArchiveHasGaps | ReadOnly => Severity::Notice,
+            NoArchive | ArchiveHasGaps | ReadOnly | StartedWithOldToken => Severity::Notice,
         }
     }
 }
@@ -114,6 +115,9 @@ pub fn node_findings(info: &Info) -> Vec<Finding> {
     );
     let detail = format!("CHANGE UNFINISHED: {tokens} tokens are valid; {remedy}");
     add(tokens > 1, Problem::TokenRotationUnfinished, &detail);
+    let detail = "this node was started with an earlier --cluster-token. Its configuration needs \
+        the current one to rejoin after a lost disk";
+    add(number("quoring_started_with_old_token") == 1, Problem::StartedWithOldToken, detail);
     let has_failed = text("archive_rehearsal_status") == "failed";
     add(has_failed, Problem::RehearsalFailed, text("archive_rehearsal_error"));
     all
@@ -239,6 +243,7 @@ mod tests {
             ("quoring_restart_obstacle:none", &[]),
             ("quoring_restart_obstacle:encryption_key", &[RestartWouldFail]),
             ("disk_available_bytes:5 used_memory_dataset:6", &[NearlyOutOfDisk]),
+            ("quoring_started_with_old_token:1", &[StartedWithOldToken]),
             ("archive_status:", &[NoArchive]),
             ("archive_behind:1 archive_gaps:2", &[ArchiveBehind, ArchiveHasGaps]),
             ("standby_role:standby standby_source_is_replica:1", &[ReadOnly, SourceIsReplica]),

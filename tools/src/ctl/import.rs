@@ -40,6 +40,7 @@ use super::client::{self, Server};
 use super::destination::Destination;
 use super::masters::{Masters, are_spread};
 use super::status::Info;
+use super::unfinished::RestoreMarker;
 
 pub(super) const RESUME_HINT: &str = "--resume continues from there";
 
@@ -160,9 +161,14 @@ fn load(
     let path = options.progress_file.clone().unwrap_or_else(|| format!("{name}.progress").into());
     let info = Info::parse(&client::command(server, &["INFO"])?);
     let mut progress = Progress::new(path, summary.checksum, info.data_id()?);
+    progress.check_path()?;
     // Saved progress does not apply to an empty server.
     let start = if options.resume && has_keys(server)? { progress.load()? } else { 0 };
     progress.save(start)?;
+    // A restore has a marker of its own.
+    let marker =
+        options.existing.is_none().then(|| RestoreMarker { server, command: "import".into() });
+    marker.as_ref().map(|marker| marker.begin(0)).transpose()?;
     let mut transfer = Transfer {
         progress,
         start,
@@ -183,6 +189,7 @@ fn load(
     let count = sent.map_err(|error| anyhow::anyhow!("{error:#}; {RESUME_HINT}"))?;
     let Transfer { progress, server_evicts, evicted_count, existing, existing_count, .. } =
         transfer;
+    marker.iter().try_for_each(RestoreMarker::finish)?;
     progress.remove()?;
     let kept_count = if existing == Some(Existing::Keep) { existing_count } else { 0 };
     let imported = count.saturating_sub(evicted_count + kept_count);

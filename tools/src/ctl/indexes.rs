@@ -36,7 +36,20 @@ const VECTOR_OPTIONS: [(&str, &str); 6] = [
 
 /// Creates the archived indexes and aliases that the server lacks.
 pub fn restore(records: &Records, server: &Server, out: &mut impl Write) -> Result<()> {
+    restore_except(records, |_| false, server, out)
+}
+
+/// Like `restore`, without some names and their aliases.
+pub(super) fn restore_except(
+    records: &Records,
+    is_skipped: impl Fn(&[u8]) -> bool,
+    server: &Server,
+    out: &mut impl Write,
+) -> Result<()> {
     for args in Catalog::commands(records) {
+        if is_skipped(args[1]) || args[0] == b"FT.ALIASADD" && is_skipped(args[2]) {
+            continue;
+        }
         let name = args[1].escape_ascii();
         if create(&mut Link::open(server)?, &args)
             .with_context(|| format!("cannot restore the index {name}"))?

@@ -28,6 +28,7 @@ use super::client::{self, Link, Server};
 use super::import::replay::{HOLD_MS_DEFAULT, Replay};
 use super::import::{has_keys, source::skip_value, stores::spool_file};
 use super::masters::require_together;
+use super::operator::Interrupt;
 use super::status::Info;
 use super::unfinished;
 
@@ -53,6 +54,8 @@ struct Migration<'a, W> {
     /// During a cut-over, a connection to each shard.
     primaries: Vec<Link>,
     paused_at: Option<Instant>,
+    /// Caught only during a cut-over, which must not leave the source paused.
+    interrupt: Interrupt,
     reported_at: Instant,
     out: W,
 }
@@ -76,6 +79,7 @@ fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<()> {
         feeds,
         primaries,
         paused_at: None,
+        interrupt: Interrupt::default(),
         reported_at,
         out,
     };
@@ -227,12 +231,14 @@ impl<W: Write> Migration<'_, W> {
 
     fn cut_over(&mut self, replay: &mut Replay) -> Result<()> {
         if !self.options.no_pause {
+            self.interrupt = Interrupt::catch()?;
             self.report("pausing the source's writes; CLIENT UNPAUSE there ends the pause");
             self.paused_at = Some(Instant::now());
             for primary in &mut self.primaries {
                 primary.ask(&["CLIENT", "PAUSE", PAUSE_MS, "WRITE"]).context("CLIENT PAUSE")?;
             }
         }
+        let changes_at_pause = self.source_changes()?;
         ensure!(self.catch_up(DRAIN_MAX, replay)?, "timeout waiting for the source's last writes");
         self.feeds.iter_mut().try_for_each(|feed| feed.complete(replay))?;
         self.copy_indexes(replay)?;
@@ -245,7 +251,22 @@ impl<W: Write> Migration<'_, W> {
             found == expected,
             "the source has {expected} keys without a deadline, and the target {found}"
         );
+        let mut changes = self.source_changes()?.into_iter().zip(changes_at_pause);
+        ensure!(
+            self.options.no_pause || changes.all(|(now, before)| now <= before),
+            "the source has taken writes, so its pause was ended"
+        );
+        ensure!(!self.interrupt.has_come(), "interrupted");
         Ok(())
+    }
+
+    /// Each primary's changes since its last snapshot. Only a write raises that count.
+    fn source_changes(&mut self) -> Result<Vec<u64>> {
+        let changes = |primary| {
+            let info = shard::info(primary, "persistence")?;
+            Ok(info.number("rdb_changes_since_last_save").unwrap_or(0))
+        };
+        self.primaries.iter_mut().map(changes).collect()
     }
 
     /// Whether all writes that the source has accepted so far were forwarded in time.
@@ -268,6 +289,7 @@ impl<W: Write> Migration<'_, W> {
     }
 
     fn step(&mut self, replay: &mut Replay) -> Result<()> {
+        ensure!(!self.interrupt.has_come(), "interrupted");
         let mut is_busy = false;
         for (feed, shard) in self.feeds.iter_mut().zip(&self.shards) {
             is_busy |= feed.step(replay).with_context(|| shard.name())?;

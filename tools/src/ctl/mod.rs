@@ -13,12 +13,13 @@
 //! - [`archive`], [`restore`]: backups. [`destination`]: a new directory, built in [`parallel`].
 //! - [`undo_flush`]: reverts FLUSHALL. `unfinished`: markers of interrupted work.
 //! - [`owner`]: makes root write as the directory's owner. [`tls`]: TLS flags.
-//! - [`rescue`]: a login for an operator who is locked out.
+//! - [`rescue`]: a login for an operator who is locked out. `access`: warnings of open servers.
 //! - [`status`]: a server's health; [`cluster`]: its cluster section. `health`: the findings.
 //! - [`promote`]: switches regions. `operator`: questions at a terminal, and Ctrl-C.
 //! - [`rotate`]: a new token or key for all [`members`]. [`events`]: the cluster's history.
 //! - [`console`]: the web console. [`dev`]: a local cluster for trials.
 
+mod access;
 pub mod archive;
 pub mod can_stop;
 pub mod changes;

@@ -285,6 +285,7 @@ pub fn detach(directory: &Path, out: &mut impl Write) -> Result<bool> {
          Start a standalone server with quoring --dir {shown}",
         former.node
     )?;
+    writeln!(out, "{}", super::access::SETTINGS_NOTE)?;
     Ok(true)
 }
 

@@ -1,6 +1,6 @@
 //! The person who runs a command: questions at a terminal, and Ctrl-C.
 
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -32,6 +32,7 @@ impl Interrupt {
             runtime.spawn(async move {
                 while signals.recv().await.is_some() {
                     flag.store(true, Ordering::Relaxed);
+                    let _ = writeln!(std::io::stderr(), "stopping at the next safe point");
                 }
             });
         }

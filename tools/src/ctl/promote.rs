@@ -20,6 +20,7 @@ use checks::Checked;
 use database::Database;
 pub use follow::{FollowOptions, follow};
 
+use super::access::is_open;
 use super::archive::time;
 use super::client::{Server, is_transient};
 use super::operator::{Interrupt, confirm};
@@ -103,6 +104,9 @@ fn force(run: &mut Promotion<'_, impl Write>, options: &Options) -> Result<bool>
         }
     };
     writeln!(run.out, "{fence}")?;
+    if is_open(&run.standby.server) {
+        writeln!(run.out, "warning: {address} requires no password")?;
+    }
     Ok(true)
 }
 
@@ -111,7 +115,7 @@ fn switch(run: &mut Promotion<'_, impl Write>) -> Result<bool> {
         // Once writes have stopped, finishing is better than refusing.
         Some(primary) => match primary.status() {
             Ok(status) if status.role.standby().is_some() => Checked::default(),
-            _ => checks::check_switch(&run.standby, primary, run.out)?,
+            _ => checks::check_switch(&run.standby, primary, run.timeout, run.out)?,
         },
         None => Checked::default(),
     };
@@ -157,7 +161,19 @@ fn switch(run: &mut Promotion<'_, impl Write>) -> Result<bool> {
 fn checked_step(standby: &Status, primary: &Status, newest_cut_s: i64) -> archive::Result<Step> {
     let step = promotion::planned(standby, primary)?;
     let has_cut = standby.shards.iter().all(|(_, it)| it.time_ms / 1000 >= newest_cut_s);
+    // A new archive may begin within the second of the old one's last cut.
+    let is_ahead =
+        standby.shards.iter().any(|(_, it)| Some(it.cursor.cut_object) > primary.archive_object);
     match (&step, standby.role.standby()) {
+        (Step::AtPrimary(role), Some(at_standby))
+            if role.standby().is_some()
+                && has_cut
+                && is_ahead
+                && at_standby.source.location != primary.archive.location =>
+        {
+            let (read, written) = (&at_standby.source.location, &primary.archive.location);
+            Ok(standby.wait(&format!("a sign that {read} is the primary's {written}")))
+        }
         (Step::AtPrimary(role), Some(at_standby)) if role.standby().is_some() && !has_cut => {
             let (read, written) = (&at_standby.source.location, &primary.archive.location);
             match read == written {

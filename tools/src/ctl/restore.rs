@@ -148,6 +148,7 @@ pub fn restore(options: &Options, server: &Server, out: &mut impl Write) -> Resu
     let parent = format!("{} at {}", options.location.archive, time::utc(plan.cut.point.time_ms));
     destination::finish(directory, path, packers.collect(), &parent, out)?;
     writeln!(out, "These are new data: their --archive needs a new prefix.")?;
+    writeln!(out, "{}", super::access::SETTINGS_NOTE)?;
     Ok(true)
 }
 

@@ -43,7 +43,7 @@ pub fn report(address: &str, info: &str, out: &mut impl Write) -> Result<bool> {
     for Finding { problem, detail } in &findings {
         let label = match problem {
             Problem::ReadOnly | Problem::StandbyUnhealthy => "standby",
-            Problem::TokenRotationUnfinished => "token",
+            Problem::TokenRotationUnfinished | Problem::StartedWithOldToken => "token",
             Problem::UnfitToLead => "UNFIT TO LEAD",
             Problem::RestartWouldFail => "NEXT RESTART",
             _ if problem.severity() == Severity::Warning => "WARNING",

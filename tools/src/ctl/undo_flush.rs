@@ -100,7 +100,7 @@ pub fn run(options: &Options, server: &Server, out: &mut impl Write) -> Result<b
     let is_sent =
         Delivery { marker, cut, existing: Existing::Keep, is_encrypted }.send(lost, None, out)?;
     if flush.has_database(0) && options.covers(0) {
-        super::indexes::restore(&records, server, out)?;
+        super::indexes::restore_except(&records, |name| undos[0].is_redefined(name), server, out)?;
     }
     Ok(is_sent)
 }
@@ -147,7 +147,11 @@ fn replay(fetcher: &Fetcher, first: u64, newest: &Catalogue, undos: &mut [Undo])
 
 fn report_superseded(options: &Options, undos: &[Undo], out: &mut impl Write) -> Result<()> {
     let keys = || undos.iter().flat_map(Undo::superseded).filter(|(db, _)| options.covers(*db));
-    writeln!(out, "{} flushed keys were written since, and stay as they are", keys().count())?;
+    writeln!(
+        out,
+        "{} flushed keys were written or restored since, and stay as they are",
+        keys().count()
+    )?;
     for (db, key) in keys().take(if options.dry_run { usize::MAX } else { SHOWN_KEYS_MAX }) {
         writeln!(out, "stays       db{db} \"{}\"", key.escape_ascii())?;
     }

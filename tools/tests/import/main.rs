@@ -173,13 +173,20 @@ fn an_interrupted_import_resumes_at_the_key_that_failed() {
     let file = file_of(&[b"\xfe\x03\0\x01a\x011", &long[..], b"\0\x01c\x013"].concat());
     target.run("CONFIG SET proto-max-bulk-len 1048576");
     target.import(&file, &[], 2, "\"b\" at offset 16: the server says: ERR string exceeds");
+    let is_marked =
+        |target: &mut Target| target.run("EXISTS quoring-ctl:unfinished-restores").flat();
+    assert_eq!(is_marked(&mut target), "1");
     target.run("CONFIG SET proto-max-bulk-len 2000000");
+    let dump = target.directory.path().join("dump.rdb");
+    let flags = ["--replace", "--progress-file", dump.to_str().unwrap()];
+    target.import(&file, &flags, 2, "is not a progress file");
     target.import(FILES[0], &["--resume"], 2, "no progress of this file");
     // The same data at another address.
     target.server.stop().unwrap();
     target.server = Server::start(&target.directory.path().join("data"), &[]).unwrap();
     target.client = target.server.client().unwrap();
     target.import(&file, &["--resume"], 0, "imported 2 keys of 3");
+    assert_eq!(is_marked(&mut target), "0");
     target.run("SELECT 3");
     assert_eq!(target.run("STRLEN b"), Value::Integer(1_200_000));
     assert_eq!(target.run("DBSIZE"), Value::Integer(3));

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
+use std::sync::{Arc, Barrier};
 
 use harness::certificates::Authority;
 use harness::site::Site;
@@ -145,6 +146,88 @@ fn a_failover_of_the_target_neither_repeats_nor_skips_a_write() {
     migration.cut_over(&mut [&mut redis], &mut Client::connect(address).unwrap());
     drop(redis);
     writer.join().unwrap();
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn source_that_restarts_with_older_data_does_not_replace_the_copy() {
+    let (mut target, events) = (Target::start(), "--notify-keyspace-events EAm");
+    for flags in ["", "--scan"] {
+        let mut redis = Redis::start(events);
+        redis.run("SET old 1; SAVE");
+        let flags = format!("{WIPE} {flags}");
+        let migration = Migration::following(redis.address, target.server.address(), &flags);
+        redis.run("SET new 1");
+        await_that(|| target.run("EXISTS new").flat() == "1");
+        let _restarted = redis.restart(events);
+        migration.ends(2, "restarted with older data");
+        assert_eq!(target.run("EXISTS old new").flat(), "2");
+    }
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn disturbed_cut_over_fails_and_leaves_the_source_writable() {
+    for is_interrupted in [true, false] {
+        let (mut redis, mut target) = (Redis::start(""), Target::start());
+        redis.run("SET k 0");
+        let relay = HeldRelay::start(redis.address);
+        let mut migration = Migration::following(relay.address, target.server.address(), "");
+        migration.ask_for_cut_over();
+        migration.await_line("pausing the source");
+        relay.await_request();
+        if is_interrupted {
+            kill_process(Pid::from_child(&migration.process.0), Signal::INT).unwrap();
+            migration.await_line("stopping at");
+        } else {
+            redis.run("CLIENT UNPAUSE; INCR k");
+        }
+        relay.release();
+        migration.ends(2, if is_interrupted { "interrupted" } else { "its pause was ended" });
+        redis.run("INCR k");
+        assert_eq!(target.run("EXISTS quoring-ctl:unfinished").flat(), "1");
+    }
+}
+
+/// Holds the request for the source's key count, which is the cut-over's last check but one.
+struct HeldRelay {
+    address: SocketAddr,
+    gate: Arc<Barrier>,
+}
+
+impl HeldRelay {
+    fn start(to: SocketAddr) -> HeldRelay {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let relay =
+            HeldRelay { address: listener.local_addr().unwrap(), gate: Barrier::new(2).into() };
+        let gate = Arc::clone(&relay.gate);
+        let serve = move |mut client: TcpStream| -> std::io::Result<()> {
+            let (mut server, mut buffer) = (TcpStream::connect(to)?, [0; 4096]);
+            let (mut replies, mut back) = (server.try_clone()?, client.try_clone()?);
+            std::thread::spawn(move || std::io::copy(&mut replies, &mut back));
+            while let len @ 1.. = client.read(&mut buffer)? {
+                if buffer[..len].windows(8).any(|word| word == b"keyspace") {
+                    (0..2).for_each(|_| _ = gate.wait());
+                }
+                server.write_all(&buffer[..len])?;
+            }
+            server.shutdown(Shutdown::Both)
+        };
+        std::thread::spawn(move || {
+            for (client, serve) in listener.incoming().flatten().zip(std::iter::repeat(serve)) {
+                std::thread::spawn(move || serve(client));
+            }
+        });
+        relay
+    }
+
+    fn await_request(&self) {
+        self.gate.wait();
+    }
+
+    fn release(&self) {
+        self.gate.wait();
+    }
 }
 
 /// A relay that disconnects at each new batch with INCR. In rotation, the batch has run, is lost,

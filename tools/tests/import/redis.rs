@@ -44,6 +44,16 @@ impl Redis {
     pub fn start(flags: &str) -> Redis {
         let (directory, ports) =
             (TempDir::new().unwrap(), [0; 2].map(|_| Port::reserve().unwrap()));
+        Redis::start_in(directory, ports, flags)
+    }
+
+    /// Kills the server, and starts it on the same files and port.
+    pub fn restart(self, flags: &str) -> Redis {
+        drop(self.process);
+        Redis::start_in(self.directory, self.ports, flags)
+    }
+
+    fn start_in(directory: TempDir, ports: [Port; 2], flags: &str) -> Redis {
         let address = SocketAddr::from(([127, 0, 0, 1], ports[0].number));
         let child =
             Command::new(std::env::var("QUORING_TEST_REDIS").unwrap_or("redis-server".into()))

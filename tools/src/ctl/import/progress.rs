@@ -1,9 +1,11 @@
 //! The progress file for resuming an import: one line with the input's checksum, the server's data
 //! id, and the offset before which all keys are acknowledged. A stale one only repeats some work.
 
+use std::fs::File;
+use std::io::Read;
 use std::path::PathBuf;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 /// Input bytes between two saves.
 const STEP_BYTES: u64 = 4 << 20;
@@ -21,6 +23,17 @@ impl Progress {
     pub fn new(path: PathBuf, checksum: u64, data_id: &str) -> Progress {
         let line_prefix = format!("{checksum:016x} {data_id} ");
         Progress { path, line_prefix, saved_offset: 0, earlier_bytes: 0 }
+    }
+
+    /// Fails if the path is taken by another kind of file, which the import would delete.
+    pub fn check_path(&self) -> Result<()> {
+        let mut start = Vec::new();
+        let _ = File::open(&self.path).and_then(|file| file.take(17).read_to_end(&mut start));
+        let is_progress = start.len() == 17
+            && start.strip_suffix(b" ").is_some_and(|it| it.iter().all(u8::is_ascii_hexdigit));
+        let path = self.path.display();
+        ensure!(start.is_empty() || is_progress, "{path} exists and is not a progress file");
+        Ok(())
     }
 
     pub fn load(&self) -> Result<u64> {

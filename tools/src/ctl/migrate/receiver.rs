@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 
 use super::feed::lock;
-use super::shard::{Outage, Shard};
+use super::shard::{self, Outage, SOURCE_RESTARTED, Shard};
 use crate::ctl::client::{Link, Refusal, UNEXPECTED, check_silence, escape_controls};
 use crate::ctl::import::source::Source;
 use crate::ctl::import::stores::{spool_error, spool_file};
@@ -107,6 +107,13 @@ impl Receiver {
             Spool { replication_id: Some(id), offset, .. } => (id.clone(), *offset as i64 + 1),
             _ => ("?".into(), -1),
         };
+        if std::mem::take(&mut self.shard.has_restarted) && next > 0 {
+            // A snapshot of an orderly stop continues the stream.
+            let info = shard::info(&mut link, "replication")?;
+            let continues = info.text("master_replid2").is_ok_and(|it| it == id)
+                && info.number("second_repl_offset").is_ok_and(|it| it as i64 >= next);
+            ensure!(continues, SOURCE_RESTARTED);
+        }
         link.send(&[self.psync_name(), &id, &next.to_string()])?;
         let reply = String::from_utf8_lossy(&link.line()?).into_owned();
         if let Some(why) = reply.strip_prefix('-') {

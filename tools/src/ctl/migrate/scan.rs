@@ -14,7 +14,7 @@ use engine::types::bloom;
 
 use super::events::{self, Events, Name};
 use super::feed::{Feed, lock};
-use super::shard::{self, Outage, Shard};
+use super::shard::{self, Outage, SOURCE_RESTARTED, Shard};
 use crate::ctl::client::{Link, Value, encode};
 use crate::ctl::import::replay::Replay;
 use crate::ctl::import::source::Entry;
@@ -76,6 +76,11 @@ impl Scan {
         let Some(pass) = &mut self.pass else {
             self.pass = Some(Pass::begin(&mut self.shard, self.trusts_events)?);
             self.outage.end();
+            if std::mem::take(&mut self.shard.has_restarted) && self.shard.has_all_keys() {
+                let keys = shard::info(&mut self.shard.connect()?, "keyspace")?.lasting_keys()?;
+                replay.settle()?;
+                ensure!(keys >= replay.lasting_keys()?, SOURCE_RESTARTED);
+            }
             eprintln!("{}: events may be missing; copying all keys again", self.shard.name());
             return self.shard.clear(replay).map(|()| true);
         };

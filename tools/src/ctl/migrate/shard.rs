@@ -23,7 +23,14 @@ pub struct Shard {
     slots: Vec<bool>,
     /// All nodes of the cluster. They know the primary after a failover.
     nodes: Vec<Server>,
+    /// The primary's address and run id at the last connection.
+    process: Option<(String, String)>,
+    /// The primary has restarted without an append-only file, so it may have lost writes.
+    pub has_restarted: bool,
 }
+
+pub const SOURCE_RESTARTED: &str = "the source has restarted with older data than the target's \
+    copy, which is kept. To replace the copy anyway, migrate again with --flush-target";
 
 /// The time without a working connection to a shard.
 #[derive(Default)]
@@ -32,7 +39,7 @@ pub struct Outage(Option<Instant>);
 pub fn discover(seed: &Server) -> Result<Vec<Shard>> {
     let mut link = Link::open(seed)?;
     if info(&mut link, "cluster")?.text("cluster_enabled").ok() != Some("1") {
-        return Ok(vec![Shard { server: seed.clone(), slots: Vec::new(), nodes: Vec::new() }]);
+        return Ok(vec![Shard::new(seed.clone(), Vec::new())]);
     }
     parse_nodes(&mut link, seed)
 }
@@ -54,7 +61,7 @@ fn parse_nodes(link: &mut Link, queried: &Server) -> Result<Vec<Shard>> {
         }
         nodes.push(server.clone());
         if slots.contains(&true) {
-            shards.push(Shard { server, slots, nodes: Vec::new() });
+            shards.push(Shard::new(server, slots));
         }
     }
     let count = shards.iter().flat_map(|shard| &shard.slots).filter(|is_owned| **is_owned).count();
@@ -71,6 +78,10 @@ fn parse_address(text: &str, queried: &Server) -> Option<Server> {
 }
 
 impl Shard {
+    fn new(server: Server, slots: Vec<bool>) -> Shard {
+        Shard { server, slots, nodes: Vec::new(), process: None, has_restarted: false }
+    }
+
     pub fn name(&self) -> String {
         format!("{}:{}", self.server.host, self.server.port)
     }
@@ -107,7 +118,13 @@ impl Shard {
             self.server = answer?;
         }
         let mut link = Link::open(&self.server)?;
-        self.check_primary(&mut link).map(|()| link)
+        self.check_primary(&mut link)?;
+        let state = info(&mut link, "default")?;
+        let process = (self.name(), state.text("run_id").unwrap_or_default().to_owned());
+        let is_other = self.process.as_ref().is_some_and(|it| it.0 == process.0 && *it != process);
+        self.has_restarted |= is_other && state.number("aof_enabled").ok() == Some(0);
+        self.process = Some(process);
+        Ok(link)
     }
 
     /// Fails unless the node is a primary, with the slots that the shard had at the start.

@@ -2,11 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
+use archive::standby::promotion::MemoryUse;
 use base::config::settings::{PASSWORD, cluster_rows};
 
 use super::database::Database;
+use crate::ctl::access::is_open;
 use crate::ctl::client::{Link, Server, command, escape_controls};
 use crate::ctl::status::{Info, bytes};
 
@@ -23,11 +26,15 @@ pub struct Checked {
 pub fn check_switch(
     standby: &Database,
     primary: &Database,
+    timeout: Duration,
     out: &mut impl Write,
 ) -> Result<Checked> {
     let (at_standby, at_primary) = (standby.infos()?, primary.infos()?);
     for line in differing_settings(&standby.server, &primary.server).unwrap_or_default() {
         writeln!(out, "{line}")?;
+    }
+    if is_open(&standby.server) && !is_open(&primary.server) {
+        writeln!(out, "warning: the primary requires a password, and the standby does not")?;
     }
     if let Some(shortage) = memory_shortage(&at_standby, &at_primary) {
         bail!("{shortage}. Raise maxmemory at the standby; nothing was changed");
@@ -45,9 +52,24 @@ pub fn check_switch(
         status.text("stored_key").ok().map(String::from)
     };
     Ok(Checked {
-        newest_cut_s: at_primary.iter().filter_map(Info::newest_cut_s).max().unwrap_or(0),
+        newest_cut_s: newest_cut_s(primary, timeout)?,
         keys_differ: encrypts(&at_standby) && stored_key(standby) != stored_key(primary),
     })
+}
+
+/// A primary that has just started has yet to read its archive, or to begin a new one.
+fn newest_cut_s(primary: &Database, timeout: Duration) -> Result<i64> {
+    let began = Instant::now();
+    loop {
+        let infos = primary.infos()?;
+        match infos.iter().filter_map(Info::newest_cut_s).max() {
+            Some(second) => return Ok(second),
+            // The switch itself explains a server without an archive.
+            None if infos.iter().all(|it| it.text("archive_status").is_err()) => return Ok(0),
+            None if began.elapsed() < timeout => std::thread::sleep(super::POLL),
+            None => bail!("the primary's archive has no restore point yet; nothing was changed"),
+        }
+    }
 }
 
 /// Describes a standby that would evict keys, or refuse writes, once it is promoted. `primary` is
@@ -58,20 +80,12 @@ pub fn memory_shortage(standby: &[Info], primary: &[Info]) -> Option<String> {
         false => ["used_memory_dataset", "maxmemory"].map(|it| info.number(it).unwrap_or(0)),
     };
     let total = |infos: &[Info], at: usize| infos.iter().map(|it| usage(it)[at]).sum::<u64>();
-    let (limit, primary_limit) = (total(standby, 1), total(primary, 1));
-    // A cache is always at its limit, and loses no more at a standby with the same one.
-    if limit == 0 || (1..=limit).contains(&primary_limit) {
-        return None;
-    }
-    // A delayed standby does not have all of the data yet.
-    let needed = total(standby, 0).max(total(primary, 0));
+    let [here, there] = [standby, primary].map(|it| MemoryUse::new(total(it, 0), total(it, 1)));
+    let (needed, limit) = (bytes(here.shortage(there)?), bytes(here.limit_bytes));
     let outcome = if standby.iter().any(Info::evicts) { "evict keys" } else { "refuse writes" };
-    (needed > limit).then(|| {
-        let (needed, limit) = (bytes(needed), bytes(limit));
-        format!(
-            "the data takes {needed}, and the standby's maxmemory is {limit}: it would {outcome}"
-        )
-    })
+    Some(format!(
+        "the data takes {needed}, and the standby's maxmemory is {limit}: it would {outcome}"
+    ))
 }
 
 /// Fails for a user without CONFIG GET.

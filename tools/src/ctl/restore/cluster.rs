@@ -4,11 +4,14 @@ use std::io::Write;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
+use base::acl::password::Passwords;
 use base::acl::record::Record;
 use base::acl::user::sets_passwords;
+use base::config::settings::PASSWORD;
 use base::config::shared::{ARCHIVE, ARCHIVE_CONNECTION, ClusterSettings, RECORD};
 use engine::system::{Records, Section};
 
+use crate::ctl::access::is_open;
 use crate::ctl::client::{Link, Server, command, escape_controls};
 use crate::ctl::nodes;
 use crate::ctl::status::Info;
@@ -70,6 +73,12 @@ pub fn restore_system(records: &Records, server: &Server, out: &mut impl Write) 
             [&b"ACL"[..], b"SETUSER", name, b"reset"].into_iter().chain(rules).collect();
         link.ask(&args).with_context(|| format!("cannot restore the user {shown}"))?;
         writeln!(out, "user        {shown}")?;
+    }
+    let default = records.get(Section::Users, b"default").map(|it| Record::decode(b"default", it));
+    let had_password = settings.value(PASSWORD).is_some_and(|hash| !hash.is_empty())
+        || default.and_then(|it| it.user).is_some_and(|it| it.passwords != Passwords::Any);
+    if had_password && is_open(server) {
+        writeln!(out, "WARNING     the old cluster required a password, and this one does not")?;
     }
     Ok(out.flush()?)
 }
