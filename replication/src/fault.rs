@@ -302,6 +302,14 @@ pub enum Fault {
     PromotesEarly,
     /// A primary accepts writes although its archive is sealed.
     SealIgnored,
+    /// A replaced primary serves after a restart before it has looked for its seal.
+    SealUnchecked,
+    /// A planned switch begins although the standby cannot hold the data.
+    SwitchIgnoresMemory,
+    /// The archiver reads each shard only from the log of its current core.
+    EarlierLogsUnread,
+    /// A new node votes before the archive has the entries that its log lacks.
+    VotesUnarchived,
     /// A base backup counts before it is complete.
     BaseTooEarly,
     /// A restorable range goes on although the clock was set back.

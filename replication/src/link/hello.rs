@@ -10,7 +10,8 @@
 //! | 16 | 16 | cluster id; zeros to a peer of another cluster, since it may derive from the token |
 //! | 32 | 8 | sending node |
 //! | 40 | 8 | receiving node |
-//! | 48 | 8 | number of this connection: unique for the sending core |
+//! | 48 | 6 | number of this connection: unique for the sending core |
+//! | 54 | 2 | port on which the sending node listens for peers; 0: not reported |
 //! | 56 | 2 | cores of the sending node: 1 to [`CORES_MAX`] |
 //! | 58 | 2 | which link between the two nodes it is |
 //! | 60 | 16 | data directory of the sending node |
@@ -141,7 +142,7 @@ pub struct Hello {
     pub to_core: u16,
     /// Which of the links between the two nodes this is.
     pub link: u16,
-    /// The sender's number for this connection.
+    /// The sender's number for this connection, and in the upper 16 bits its peer port.
     pub number: u64,
     /// The shard count, which must be equal on all nodes.
     pub shards: u16,
@@ -208,6 +209,15 @@ impl Hello {
             start: StartId::UNSAID,
             known_start: KnownStart::default(),
         }
+    }
+
+    /// Adds the port on which the sender listens. Older binaries take it as part of the number.
+    pub fn with_peer_port(self, port: u16) -> Hello {
+        Hello { number: self.number << 16 >> 16 | u64::from(port) << 48, ..self }
+    }
+
+    pub fn peer_port(&self) -> Option<u16> {
+        Some((self.number >> 48) as u16).filter(|port| *port > 0)
     }
 
     /// The reply to a peer with a wrong token: names this node, but reveals nothing exploitable.

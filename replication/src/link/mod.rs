@@ -389,10 +389,10 @@ impl LinkError {
             }
             LinkError::OtherKey { node } => write!(
                 f,
-                "node {node} connected with another key than its pinned key: its node.key was \
-                 lost or replaced, or it is being impersonated. It is excluded. Stop it, and put \
-                 its node.key back. If that is lost, remove the node (quoring-ctl remove-node \
-                 {node}), and start it with an empty directory and --join"
+                "node {node} connected with another key than its pinned key, and is excluded. \
+                 This is expected while an empty machine replaces it. Otherwise put its node.key \
+                 back. If that is lost, remove the node (quoring-ctl remove-node {node}), and \
+                 start it with an empty directory and --join"
             ),
             LinkError::KnownByOtherKey { node } => write!(
                 f,

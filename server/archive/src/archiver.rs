@@ -36,6 +36,8 @@ pub struct Archiver {
     pub inspection: Inspection,
     /// A standby has taken over. Archiving continues, so that later writes can still be read.
     pub is_sealed: bool,
+    /// The number of the node's current start. With 0, each shard is read only from its own log.
+    pub incarnation: u64,
     /// `stored` was fetched since the last leadership change.
     pub(crate) is_current: bool,
     pub(crate) draft: Option<Draft>,
@@ -75,6 +77,7 @@ impl Archiver {
             written: self.written,
             last_conflict: self.last_conflict,
             is_sealed: self.is_sealed,
+            incarnation: self.incarnation,
             wants_base: self.wants_base,
             cuts: std::mem::take(&mut self.cuts),
             ..Archiver::default()
@@ -109,7 +112,7 @@ impl Archiver {
                 draft.is_catalogue_dirty = true;
                 self.wants_base |= !draft.head.catalogue.is_whole();
             }
-            draft.fill(files, input)?;
+            draft.fill(files, input, self.incarnation)?;
             has_more = draft.is_full(input);
             draft.head.catalogue.window_ms = input.policy.window_ms;
             draft.is_catalogue_dirty |= draft.head.catalogue.expire(input.policy.window_ms) > 0;

@@ -8,16 +8,16 @@
 use crc32c::crc32c;
 use engine::effect::cut::CutEffect;
 use replication::fault::{Fault, is_injected};
-use replication::log::record::RecordKind;
 
 use crate::Result;
 use crate::base::Bases;
 use crate::catalogue::{Catalogue, End, Head, Position};
 use crate::decided::Entries;
+use crate::earlier::EarlierStarts;
 use crate::limits::OBJECT_CUTS_MAX;
 use crate::node::{CoreView, NodeFiles, StepInput};
 use crate::object::{Kind, Record};
-use crate::tail::{Found, Tail};
+use crate::tail::Tail;
 
 /// The error of a node whose log contradicts the archive.
 pub const OTHER_HISTORY: &str = "the archive has writes that this server lacks, as after a repair, \
@@ -32,6 +32,8 @@ pub struct Draft {
     pub has_gap: bool,
     pub bases: Bases,
     tails: Vec<Tail>,
+    /// Created by the first `fill`.
+    earlier: Option<EarlierStarts>,
     entries: Vec<Entries>,
     /// The next cut in shard 0, waiting for the other shards' entries up to it.
     pending_cut: Option<CutEffect>,
@@ -63,6 +65,7 @@ impl Draft {
             has_gap: false,
             bases: Bases::default(),
             tails: input.cores.iter().map(|view| Tail::new(view, &input.keyring)).collect(),
+            earlier: None,
             entries: (0..input.shard_count).map(|_| Entries::default()).collect(),
             pending_cut: None,
         };
@@ -82,10 +85,23 @@ impl Draft {
     }
 
     /// Reads until the object is full or the logs end. Logs that the next cut needs come first.
-    pub fn fill(&mut self, files: &mut dyn NodeFiles, input: &StepInput) -> Result<()> {
+    /// `incarnation` numbers the node's current start.
+    pub fn fill(
+        &mut self,
+        files: &mut dyn NodeFiles,
+        input: &StepInput,
+        incarnation: u64,
+    ) -> Result<()> {
         for (tail, view) in self.tails.iter_mut().zip(&input.cores) {
             tail.refresh(files, view)?;
         }
+        let mut earlier = match self.earlier.take() {
+            Some(earlier) => earlier,
+            None => EarlierStarts::new(files, input, incarnation)?,
+        };
+        let result = self.read_earlier_starts(&mut earlier, files, input);
+        self.earlier = Some(earlier);
+        result?;
         let mut unread: Vec<&CoreView> =
             input.cores.iter().filter(|it| !it.points.is_empty()).collect();
         while !self.is_full(input) && !self.has_diverged {
@@ -97,12 +113,36 @@ impl Draft {
             if !self.read_record(files, unread[at], input)? {
                 unread.remove(at);
             }
-            if !(1..input.shard_count).any(|shard| self.is_behind_cut(shard)) {
-                self.pending_cut = None;
-                self.add_decided(0, input);
-            }
+            self.add_cut_if_covered(input);
         }
         if self.has_diverged { Err(OTHER_HISTORY.into()) } else { Ok(()) }
+    }
+
+    fn read_earlier_starts(
+        &mut self,
+        earlier: &mut EarlierStarts,
+        files: &mut dyn NodeFiles,
+        input: &StepInput,
+    ) -> Result<()> {
+        while !self.is_full(input) && !self.has_diverged {
+            let awaited = (0..input.shard_count).filter(|shard| match self.pending_cut {
+                Some(_) => *shard > 0 && self.is_behind_cut(*shard),
+                None => *shard == 0,
+            });
+            let Some(log) = earlier.next_log(awaited) else { break };
+            let shard =
+                earlier.read_record(files, input, (log, &mut self.tails), &mut self.entries);
+            shard?.into_iter().for_each(|shard| self.add_decided(shard, input));
+            self.add_cut_if_covered(input);
+        }
+        Ok(())
+    }
+
+    fn add_cut_if_covered(&mut self, input: &StepInput) {
+        if !(1..input.shard_count).any(|shard| self.is_behind_cut(shard)) {
+            self.pending_cut = None;
+            self.add_decided(0, input);
+        }
     }
 
     fn is_behind_cut(&self, shard: usize) -> bool {
@@ -120,7 +160,7 @@ impl Draft {
         let led_shards =
             view.points.iter().map(|&(shard, decided_index)| (usize::from(shard), decided_index));
         let tail = &mut self.tails[usize::from(view.log.core)];
-        let Some(Found { header, payload, follows_hole }) = tail.next(files, view)? else {
+        let Some(record) = tail.next(files, view)? else {
             let has_all = tail.lsn() >= view.appended;
             for (shard, decided_index) in led_shards.filter(|_| has_all) {
                 self.entries[shard].decide(decided_index);
@@ -133,13 +173,13 @@ impl Draft {
             }
             return Ok(false);
         };
-        if follows_hole {
+        if record.follows_hole {
             led_shards.clone().for_each(|(shard, _)| self.entries[shard].drop_undecided());
         }
-        let shard = usize::from(header.shard.0);
-        let is_shard_record = header.kind.has_index() || header.kind == RecordKind::Vote;
-        if is_shard_record && led_shards.into_iter().any(|(led, _)| led == shard) {
-            self.entries[shard].add_record(&header, payload, input.is_grouped)?;
+        if let Some(shard) = record.shard()
+            && led_shards.into_iter().any(|(led, _)| led == shard)
+        {
+            self.entries[shard].add_record(&record.header, record.payload, input.is_grouped)?;
             self.add_decided(shard, input);
         }
         Ok(true)

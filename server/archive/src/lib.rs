@@ -10,6 +10,7 @@
 //! - [`archiver`]: the writer, with `draft` for a log object and `base` for a base.
 //! - [`spread`], `joint_base`: the same for spread leaders. `image`: a checkpoint in parts.
 //! - [`node`]: the writer's view of its node. `tail`, `decided`: entries from a core's log.
+//!   `earlier`: those of earlier starts, which may be in other logs.
 //! - [`plan`], [`replay`]: restore. [`expiry`]: retention. [`limits`]: bounds.
 //! - [`reader`]: follows the log objects. [`seal`]: the mark of a forced promotion.
 //! - [`standby`]: a database that follows an archive, and its promotion.
@@ -22,6 +23,7 @@ pub mod catalogue;
 mod compat;
 mod decided;
 mod draft;
+mod earlier;
 pub mod expiry;
 pub mod flushes;
 mod image;

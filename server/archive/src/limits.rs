@@ -98,3 +98,6 @@ pub const STEPS_PER_SEAL_CHECK: u64 = 8;
 
 /// Steps in which a demoted primary archives at once, whatever `archive-every` is.
 pub const HURRIED_STEPS_MAX: u64 = 30;
+
+/// Log objects searched for the role of a new source: an hour of an idle database.
+pub const ROLE_OBJECTS_MAX: usize = 64;

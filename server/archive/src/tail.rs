@@ -4,7 +4,7 @@ use replication::cipher::Keyring;
 use replication::ids::Lsn;
 use replication::log::envelope::Decryptor;
 use replication::log::limits::BLOCK_BYTES;
-use replication::log::record::{HEADER_BYTES, NoRecord, RecordHeader};
+use replication::log::record::{HEADER_BYTES, NoRecord, RecordHeader, RecordKind};
 
 use crate::Result;
 use crate::limits::LOG_PIECE_BYTES;
@@ -27,6 +27,14 @@ pub struct Found<'a> {
     pub payload: &'a [u8],
     /// Preceding records are missing or corrupt.
     pub follows_hole: bool,
+}
+
+impl Found<'_> {
+    /// The shard of an entry, a vote or a base.
+    pub fn shard(&self) -> Option<usize> {
+        let RecordHeader { kind, shard, .. } = self.header;
+        (kind.has_index() || kind == RecordKind::Vote).then_some(shard.0.into())
+    }
 }
 
 impl Tail {
@@ -60,8 +68,19 @@ impl Tail {
         files: &mut dyn NodeFiles,
         view: &CoreView,
     ) -> Result<Option<Found<'_>>> {
+        Ok(self.next_through(files, view, u64::MAX)?.ok())
+    }
+
+    /// Like `next`, but leaves a record of a later incarnation unread. The inner error is that
+    /// incarnation, or `u64::MAX` without a record.
+    pub fn next_through(
+        &mut self,
+        files: &mut dyn NodeFiles,
+        view: &CoreView,
+        incarnation: u64,
+    ) -> Result<std::result::Result<Found<'_>, u64>> {
         if self.lsn() >= view.appended {
-            return Ok(None);
+            return Ok(Err(u64::MAX));
         }
         let (before, (segment, offset)) = ((self.last, self.end), self.end);
         let mut found = self.try_read_at(files, view, self.end, false)?
@@ -77,11 +96,16 @@ impl Tail {
                 ));
             }
         }
-        let Some((header, _)) = self.last.filter(|_| found) else { return Ok(None) };
+        let Some((header, _)) = self.last.filter(|_| found) else { return Ok(Err(u64::MAX)) };
+        if header.incarnation.0 > incarnation {
+            (self.last, self.end) = before;
+            return Ok(Err(header.incarnation.0));
+        }
+        let follows_hole = follows_hole && header.lsn > Lsn(1);
         let end = (self.end.1 - self.window_start.1) as usize;
         let stored = &self.window[end - header.payload_len as usize..end];
         match self.decryptor.payload(&header, stored) {
-            Ok(payload) => Ok(Some(Found { header, payload, follows_hole })),
+            Ok(payload) => Ok(Ok(Found { header, payload, follows_hole })),
             Err(error) => {
                 // The next step must not skip this record.
                 (self.last, self.end) = before;

@@ -10,6 +10,7 @@ use engine::effect::decode::{Change, Decoder, Effect};
 use engine::keyspace::{Entry, Shard, Shards};
 use engine::limits::DATABASE_COUNT;
 use engine::settings::Settings;
+use engine::system::Section;
 
 use crate::Result;
 use crate::object::{Kind, Record};
@@ -21,6 +22,8 @@ pub struct Undo {
     /// Flushes up to this index are undone.
     through: u64,
     databases: [DatabaseState; DATABASE_COUNT],
+    /// The search indexes and aliases that were created after the flush.
+    redefined: BTreeSet<Box<[u8]>>,
 }
 
 #[derive(Default)]
@@ -37,7 +40,8 @@ impl Undo {
     pub fn new(mut shards: Shards, shard: Box<Shard>, (index, through): (u64, u64)) -> Undo {
         let id = shard.id();
         shards.put(shard);
-        Undo { shards, shard: id, index, through, databases: Default::default() }
+        let (databases, redefined) = Default::default();
+        Undo { shards, shard: id, index, through, databases, redefined }
     }
 
     /// Applies the body of the next log object.
@@ -70,7 +74,18 @@ impl Undo {
         databases.flat_map(|(db, it)| it.superseded.iter().map(move |key| (db, &**key)))
     }
 
+    /// Whether a search index or alias of this name was created since, and perhaps dropped again.
+    pub fn is_redefined(&self, name: &[u8]) -> bool {
+        self.redefined.contains(name)
+    }
+
     fn on_effect(&mut self, effect: Effect<'_>, settings: &Settings) -> Result<()> {
+        if let (Change::System(Some(_)), Some(Section::Indexes), [_kind, name @ ..]) =
+            (effect.change, Section::from_number(effect.db), effect.key)
+            && self.index > self.through
+        {
+            self.redefined.insert(name.into());
+        }
         let (db, mut applies) = (usize::from(effect.db), self.index <= self.through);
         let database = self.databases.get_mut(db).ok_or("an effect names no database")?;
         match effect.change {

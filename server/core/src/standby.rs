@@ -56,7 +56,7 @@ pub struct Standby {
 impl Standby {
     pub(crate) fn new(config: &Config) -> Standby {
         let is_sealed =
-            config.archive.standby.sealed_archive.is_some() && !is_injected(Fault::SealIgnored);
+            config.archive.standby.sealed_archive.is_some() && !is_injected(Fault::SealUnchecked);
         Standby { is_sealed, ..Standby::default() }
     }
 

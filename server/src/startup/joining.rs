@@ -312,7 +312,8 @@ impl Joining<'_> {
 
     /// Serves `NODES INIT`, and tells other clients why the server is not ready.
     fn serve_clients(&mut self, clients: &mut Reception) -> std::io::Result<()> {
-        let mut why = String::from("This node waits for its cluster: quoring-ctl init forms it");
+        let mut why =
+            String::from("This node waits for its cluster: quoring-ctl init or grow forms it");
         if self.waiting_peers.is_empty() && !self.last_status.is_empty() {
             // No peer is waiting too, or it would have sent a request.
             why = format!("This node waits for its cluster: {}", self.last_status);

@@ -363,6 +363,7 @@ impl InitialState {
         origin::keep_secret(&config.dir)?;
         let shard_count = split::choose_shard_count(config, &identity)?;
         config.shards = Some(shard_count);
+        warn_of_idle_cores(config, &identity, shard_count);
         config.take_part(identity.cluster(config.cluster.as_ref()))?;
         encryption::unlock_directory(config, &mut identity)?;
         identity.warn_of_flags(config);
@@ -458,6 +459,18 @@ fn await_old_election_timeout(
     saved.map_err(|e| format!("cannot write node.toml of {}: {e}", config.dir.display()).into())
 }
 
+fn warn_of_idle_cores(config: &Config, identity: &Identity, shards: usize) {
+    let cores = config.cores;
+    let remedy = if identity.is_member() { "run quoring-ctl split" } else { "start with" };
+    if cores > shards && config.archive.standby.location.is_empty() {
+        tracing::warn!(
+            "{} of {cores} cores own no shard, and only serve connections. To use all of them, \
+             {remedy} --shards {cores}",
+            cores - shards
+        );
+    }
+}
+
 /// Returns the cores that no longer exist and whose logs can be removed, because checkpoints cover
 /// them.
 fn retire_logs(config: &Config, recovered: &mut Recovered) -> Vec<usize> {
@@ -465,6 +478,7 @@ fn retire_logs(config: &Config, recovered: &mut Recovered) -> Vec<usize> {
         recovered.files.get(usize::from(shard.0)).map_or(Index(0), |files| files.covered(false))
     };
     let cores = recovered.tails.len().min(config.cores);
+    let last_start = recovered.tails.iter().map(|tail| tail.incarnation).max();
     let (kept, others) = recovered.tails.split_at_mut(cores);
     let votes = starts::votes_of(kept);
     let mut retired = Vec::new();
@@ -473,7 +487,11 @@ fn retire_logs(config: &Config, recovered: &mut Recovered) -> Vec<usize> {
         let mut tail_votes = tail.votes.iter();
         let covered_votes =
             tail_votes.all(|(shard, vote)| votes.get(shard).is_some_and(|v| v.covers(vote)));
-        if covered_votes && tail.uses.iter().all(|segment| segment.is_covered(&covered)) {
+        let may_be_unarchived = config.archive.is_on() && Some(tail.incarnation) == last_start;
+        if covered_votes
+            && !may_be_unarchived
+            && tail.uses.iter().all(|segment| segment.is_covered(&covered))
+        {
             tail.newest = 0;
             retired.push(core);
         }

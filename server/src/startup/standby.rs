@@ -12,7 +12,7 @@ use engine::keyspace::Shards;
 use engine::system::Section;
 
 use crate::config::{Config, Durability};
-use crate::storage::archive::source;
+use crate::storage::archive::{NEEDS_KEY, source};
 use crate::storage::error::StartError;
 use crate::storage::identity;
 
@@ -47,7 +47,7 @@ pub fn prepare(config: &mut Config) -> Result<(), StartError> {
         }
         // A replaced node must be able to start after the source is gone.
         (Err(_), Some(_)) => Ok(()),
-        (Err(error), None) if error.contains("needs the key") => Err(format!(
+        (Err(error), None) if error.contains(NEEDS_KEY) => Err(format!(
             "cannot read --standby-of {location}: {error}. Give the standby the primary's \
              --encryption-key"
         )

@@ -13,10 +13,11 @@ use engine::settings::EntryLimits;
 use engine::system::Records;
 use replication::fault::{Fault, is_injected};
 
-use super::lane::{Batch, Lane};
+use super::lane::{Batch, Lane, SOURCE_IS_STANDBY};
 use super::load::Load;
 use super::progress::{NOT_JOINED, Progress, Stage};
 use super::role::{Standby, history};
+use super::source_role::is_standby;
 use crate::Result;
 use crate::catalogue::{Base, Catalogue, Point};
 use crate::limits::{BATCH_BYTES, OBJECT_BYTES, STEP_CUTS_MAX, STEPS_PER_SEAL_CHECK};
@@ -152,6 +153,12 @@ impl Follower {
             true if lanes.iter().any(|lane| lane.progress.joined == NOT_JOINED) => {
                 Err(NOT_PROMOTED.into())
             }
+            true if lanes.first().is_some_and(|lane| {
+                lane.shard == 0 && lane.progress.is_source_replaced(input.local_history)
+            }) =>
+            {
+                Err(SOURCE_IS_STANDBY.into())
+            }
             _ => Ok(()),
         }
     }
@@ -187,6 +194,8 @@ impl Follower {
         let ((catalogue, history), role) = (fetch_source(store, input)?, &input.role);
         let newest = catalogue.last_cut.as_ref().map_or(0, |cut| cut.point.number);
         let is_any_loading = lanes.iter().any(|lane| lane.progress.is_loading());
+        let is_unadopted =
+            role.epoch > role.since && lanes.iter().all(|lane| lane.progress.epoch != role.epoch);
         for (lane, state) in lanes.iter_mut().zip(&input.shards) {
             let progress = lane.progress;
             let gap = self
@@ -213,6 +222,10 @@ impl Follower {
                     continue;
                 }
                 _ => {}
+            }
+            // A standby's archive never finishes loading, so it must not replace readable data.
+            if is_unadopted && progress.history != history && is_standby(store, &catalogue)? {
+                return Err(NOT_PROMOTED.into());
             }
             let is_later = |base: &Base| {
                 gap.is_none_or(|(at, _)| cursor_order(Cursor::from_base(base)) > cursor_order(*at))

@@ -20,7 +20,7 @@ use crate::reader::Cursor;
 /// The system records that a standby copies. It keeps its own settings and events.
 pub const COPIED_SECTIONS: [Section; 3] = [Section::Users, Section::Libraries, Section::Indexes];
 
-const SOURCE_IS_STANDBY: &str =
+pub(super) const SOURCE_IS_STANDBY: &str =
     "the source has become a standby. Give its primary's archive to quoring-ctl follow";
 const UPGRADE: &str = "Upgrade the standby before its primary";
 
@@ -135,6 +135,14 @@ impl Lane {
                         && Role::decode(value).mode == Mode::Primary =>
                 {
                     progress.joined = progress.reach.max(cut);
+                }
+                // The source has resumed, so its switch to another standby was undone.
+                (Change::System(Some(value)), Some(Section::Settings))
+                    if progress.is_source_replaced(progress.history)
+                        && effect.key == RECORD
+                        && Role::decode(value).mode == Mode::Primary =>
+                {
+                    progress.token = None;
                 }
                 (Change::System(_), None) => return Err(format!("unknown record. {UPGRADE}")),
                 (Change::System(_), Some(section)) if !COPIED_SECTIONS.contains(&section) => {}

@@ -12,5 +12,6 @@ mod load;
 pub mod progress;
 pub mod promotion;
 pub mod role;
+mod source_role;
 
 pub use lane::Batch;

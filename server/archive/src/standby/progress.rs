@@ -55,6 +55,12 @@ impl Progress {
         bytes.first().is_none_or(|stage| *stage <= Stage::Replay as u8)
     }
 
+    /// Whether the source has handed over to a database other than `local_history`.
+    pub(super) fn is_source_replaced(&self, local_history: u64) -> bool {
+        self.stage == Stage::Follow
+            && self.token.is_some_and(|it| ![self.history, local_history].contains(&it.history))
+    }
+
     pub fn is_at(&self, cut: u64) -> bool {
         !self.is_loading() && (self.cursor.cut, self.reach) == (cut, cut)
     }

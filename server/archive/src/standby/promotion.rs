@@ -54,6 +54,31 @@ pub struct Force {
     pub is_offline: bool,
 }
 
+/// A database's data and its `maxmemory`, which is 0 for no limit.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct MemoryUse {
+    pub used_bytes: u64,
+    pub limit_bytes: u64,
+}
+
+impl MemoryUse {
+    pub fn new(used_bytes: u64, limit_bytes: u64) -> MemoryUse {
+        MemoryUse { used_bytes, limit_bytes }
+    }
+
+    /// The memory that this standby needs as a primary, if that exceeds its limit.
+    pub fn shortage(self, primary: MemoryUse) -> Option<u64> {
+        // A cache is always at its limit, and loses no more at a standby with the same one.
+        let has_room = self.limit_bytes == 0
+            || (1..=self.limit_bytes).contains(&primary.limit_bytes)
+            || is_injected(Fault::SwitchIgnoresMemory);
+        // A delayed standby does not have all of the data yet.
+        let needed = self.used_bytes.max(primary.used_bytes);
+        (!has_room && needed > self.limit_bytes).then_some(needed)
+    }
+}
+
 impl Status {
     /// Adds the status of another leader to that of the first shard's.
     pub fn merge(mut self, other: Status) -> Status {
@@ -181,8 +206,14 @@ pub fn forced(candidate: &Status, force: Force) -> Result<Step> {
         }
         Mode::Standby(standby) => &**standby,
     };
+    let is_source_replaced = (candidate.shards.first())
+        .is_some_and(|(shard, it)| *shard == 0 && it.is_source_replaced(candidate.history));
     if candidate.source_seal.is_some_and(|seal| seal.by != candidate.history) && !force.is_offline {
         return Err("another standby has been promoted, and has sealed the source".into());
+    } else if is_source_replaced && !force.is_offline {
+        return Err("the source has handed over to another standby, which is the primary now. \
+            Give that one's archive to quoring-ctl follow first"
+            .into());
     } else if candidate.delay_ms > 0 && force.until_ms.is_none() && !force.is_offline {
         return Err("the standby has a delay. Choose the moment with --to or --latest".into());
     }

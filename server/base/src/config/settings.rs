@@ -83,6 +83,7 @@ pub fn is_known(name: &str) -> bool {
 pub fn all(config: &Config) -> impl Iterator<Item = (&'static str, Vec<u8>)> {
     let configurable =
         rows().filter(|setting| setting.name != TOKEN).map(|setting| match setting.name {
+            PASSWORD if config.told.overrides.is_password_outdated => (PASSWORD, Vec::new()),
             PASSWORD => (PASSWORD, config.requirepass.clone().unwrap_or_default()),
             name => (name, (setting.get)(config).into_bytes()),
         });

@@ -290,24 +290,6 @@ impl Identity {
                  start it with an empty directory and --join"
             );
         }
-        let stored = self.addresses.get(&self.node).copied();
-        // A node without peers can change its port freely.
-        let has_peers =
-            self.addresses.keys().any(|node| *node != self.node && !self.lost.contains(node));
-        let moved = stored.filter(|stored| has_peers && stored.port() != config.peer_port);
-        if let Some((stored, mut cluster)) = moved.zip(config.cluster.clone())
-            && cluster.told.is_empty()
-        {
-            let local = cluster.nodes.iter_mut().filter(|(_, address)| *address == stored);
-            local.for_each(|(_, address)| address.set_port(config.peer_port));
-            tracing::warn!(
-                "peer port mismatch: peers expect this node on another port. Start it with \
-                 --peer-port {}; or restart all nodes at once with --cluster-token, the node's \
-                 number as --node, and --nodes {}",
-                stored.port(),
-                cluster.nodes_text()
-            );
-        }
     }
 
     fn warn_of_token(&self, configured: Option<Token>) {

@@ -153,6 +153,9 @@ pub(super) fn info_replication(
         .map_or("no", |why| why.name());
     text += &format!("quoring_unfit_to_lead:{unfit}\r\n");
     text += &format!("quoring_cluster_tokens:{}\r\n", replication.links.token_count());
+    let is_outdated =
+        context.config.token_told.is_some_and(|token| !replication.links.is_current_token(token));
+    text += &format!("quoring_started_with_old_token:{}\r\n", u8::from(is_outdated));
     let is_synced = groups.synced.contains(&NodeId(context.node.node));
     text += &format!("quoring_synced:{}\r\n", u8::from(is_synced));
     text += &super::drift::info(context);

@@ -17,6 +17,7 @@ use base::config::archive::duration_text;
 use base::directory::orders::{ArchiveStep, StorageOperation};
 use base::limits::{ARCHIVE_IDLE_CUTS, ARCHIVE_WATCH_STEPS};
 use base::machine::io::Output;
+use replication::fault::{Fault, is_injected};
 use replication::group::NodeId;
 use replication::ids::{Index, ShardId};
 
@@ -55,6 +56,8 @@ pub struct Archiving {
     pub shutdowns: ShutdownTracker,
     /// The cluster has other nodes.
     pub has_peers: bool,
+    /// The number of the node's current start.
+    pub(crate) incarnation: u64,
 
     /// The archive that all state here refers to.
     location: String,
@@ -133,7 +136,8 @@ impl Archiving {
         let Archiving { poll, marks, cutting, shutdowns, is_step_running, figures: stats, .. } =
             std::mem::take(self);
         let ArchiveStats { rehearses, errors, .. } = stats;
-        let is_sealed = context.config.archive.standby.sealed_archive.as_ref() == Some(location);
+        let is_sealed = context.config.archive.standby.sealed_archive.as_ref() == Some(location)
+            && !is_injected(Fault::SealUnchecked);
         *self = Archiving {
             location: location.clone(),
             figures: ArchiveStats { rehearses, errors, is_sealed, ..ArchiveStats::default() },
@@ -196,6 +200,17 @@ impl Archiving {
     /// The next cut is made even if nothing has changed.
     pub fn force_cut(&mut self) {
         (self.changes_at_last_cut, self.is_up_to_date) = (None, false);
+    }
+
+    /// Uploads the next cuts at once, whatever `archive-every` is.
+    pub(crate) fn hurry(&mut self) {
+        self.force_cut();
+        self.cuts_due_after_mark = CUTS_AFTER_MARK;
+    }
+
+    /// Whether a wait for the next upload can end.
+    pub(crate) fn is_working(&self) -> bool {
+        self.figures.error.is_none() && self.figures.obstacle.is_none()
     }
 
     /// Makes a cut and a step due now. Returns whether the archive has every write.
@@ -284,6 +299,9 @@ impl Archiving {
         if std::mem::replace(&mut self.leader_epoch, leader_epoch) != leader_epoch {
             archiver.reset();
             self.force_cut();
+        }
+        if !is_injected(Fault::EarlierLogsUnread) {
+            archiver.incarnation = self.incarnation;
         }
         archiver.wants_base |= std::mem::take(&mut self.wants_base);
         let (settings, directory) = (context.config.archive.clone(), context.config.dir.clone());

@@ -67,7 +67,7 @@ pub struct Checkpoints {
     cores_starting: usize,
     is_startup_durable: bool,
     /// The number of this process start, which makes checkpoint stamps unique.
-    incarnation: Incarnation,
+    pub(crate) incarnation: Incarnation,
     started_count: u64,
     not_before_ns: u64,
     /// Log segments may have become obsolete in this turn.

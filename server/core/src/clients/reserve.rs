@@ -17,6 +17,8 @@ pub const TOO_MANY_CLIENTS: &str = "ERR max number of clients reached";
 /// For each core. `quoring-ctl` uses at most two at once.
 const RESERVED_MAX: usize = 4;
 const IDLE_NS_MAX: u64 = 1_000_000_000;
+/// After this time a busy connection yields to a new one, if the reserve is full.
+const TURN_NS: u64 = 2_000_000_000;
 
 #[cold]
 pub fn refuse(context: &mut Context, connection: &mut Connection) {
@@ -36,13 +38,20 @@ impl Clients {
             || find_command(args).is_ok_and(|spec| spec.has(ADMIN) && spec.name != "monitor")
     }
 
-    /// Returns whether the reserve takes a new connection. One that has sent nothing makes way.
+    /// Returns whether the reserve takes a new connection. One makes way that has not logged in,
+    /// has sent nothing, or has had its turn.
     pub(super) fn make_room_in_reserve(&mut self, context: &mut Context) -> bool {
         let open = self.connections.reserved.iter().filter_map(|id| self.connections.get(*id));
         let is_full = open.filter(|it| !it.closing).count() >= RESERVED_MAX;
+        let now_ns = context.now.mono_ns;
+        let has_had_turn = |it: &Connection| {
+            it.may_run() && !it.is_tunnel_busy() && now_ns >= it.created_ns + TURN_NS
+        };
         // Closing connections keep their descriptors until their error is sent.
         self.connections.reserved.len() < 2 * RESERVED_MAX
-            && (!is_full || self.refuse_first(context, |it| it.commands_total == 0))
+            && (!is_full
+                || self.refuse_first(context, |it| it.commands_total == 0 || !it.login.is_proven)
+                || self.refuse_first(context, has_had_turn))
     }
 
     pub(crate) fn refuse_idle_reserved(&mut self, context: &mut Context) {

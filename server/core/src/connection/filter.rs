@@ -193,17 +193,24 @@ impl ClientFilter {
         Ok(ClientFilter { applied_at, ..filter })
     }
 
-    /// Whether this node has all the client's state that the filter tests.
+    /// Whether this node decides about the client. A follower does if the filter needs any of its
+    /// state, and infers the leader's flags from the proxied commands.
     pub(crate) fn can_decide(&self, client: &Connection) -> bool {
         if client.is_tunnelled() {
-            return !self.conditions.iter().any(|(it, _)| it.needs_follower());
+            return !self.needs_follower();
         }
-        !self.needs_leader() || client.tunnel.as_ref().is_none_or(|it| it.node().is_none())
+        self.needs_follower()
+            || !self.needs_leader()
+            || client.tunnel.as_ref().is_none_or(|it| it.node().is_none())
     }
 
     /// Whether a proxied client's follower has already tested and counted it.
     pub(crate) fn was_applied_to(&self, client: &Connection) -> bool {
         client.is_tunnelled() && client.speaker == self.applied_at && !self.needs_leader()
+    }
+
+    fn needs_follower(&self) -> bool {
+        self.conditions.iter().any(|(it, _)| it.needs_follower())
     }
 
     fn needs_leader(&self) -> bool {
@@ -283,15 +290,18 @@ impl ClientFilter {
 pub(crate) fn flags_of(connection: &Connection) -> String {
     let blocked =
         matches!(connection.waiting, Waiting::Key(_) | Waiting::Nodes(_) | Waiting::Pause { .. });
-    let tracking = connection.listening.tracking();
+    let (tracking, tunnel) = (connection.listening.tracking(), connection.tunnel.as_ref());
+    let blocked = blocked || tunnel.is_some_and(|it| it.queue.is_blocked());
+    let upstream = tunnel.map(|it| it.observer).unwrap_or_default();
+    let is_broadcast = tracking.is_some_and(|tracking| tracking.mode == Mode::Broadcast);
     let flags = [
         (connection.monitors(), 'O'),
         (connection.is_subscribed(), 'P'),
         (connection.transaction.is_some() && !blocked, 'x'),
         (blocked, 'b'),
-        (tracking.is_some(), 't'),
+        (tracking.is_some() || upstream.is_tracking, 't'),
         (connection.listening.is_redirect_broken, 'R'),
-        (tracking.is_some_and(|tracking| tracking.mode == Mode::Broadcast), 'B'),
+        (is_broadcast || upstream.is_tracking && upstream.is_broadcast, 'B'),
         (connection.reads_replica, 'r'),
         (connection.no_evict, 'e'),
         (connection.no_touch, 'T'),

@@ -278,6 +278,12 @@ impl Context {
         self.homes[usize::from(shard)]
     }
 
+    /// Takes the text of a password that is, or may become, the cluster's.
+    pub(crate) fn offer_password(&mut self, password: &[u8]) {
+        self.system.settings.offer_password(password);
+        self.system.settings.apply_password(&mut self.config, &mut self.auth.users);
+    }
+
     /// Sends an update about shard leaders to any core, including this one.
     pub(crate) fn send_spread_update(&mut self, core: u16, update: SpreadMessage) {
         match core == self.id {

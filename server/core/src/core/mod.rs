@@ -230,7 +230,11 @@ fn build_links(start: &CoreStart) -> Links {
     };
     // The inverted seed keeps these random numbers apart from those of commands.
     let known_peers = start.host.acquaintances();
-    Links::new(identity, known_peers, start.incarnation, !start.seed)
+    let mut links = Links::new(identity, known_peers, start.incarnation, !start.seed);
+    let listed_port = start.config.cluster.as_ref().and_then(|cluster| cluster.own_port());
+    let told_port = start.config.peer_port_told.then_some(start.config.peer_port);
+    links.peer_port = told_port.or(listed_port).unwrap_or(0);
+    links
 }
 
 /// The initial checkpoint state, with the log volume that counts towards the next checkpoints.

@@ -2,6 +2,8 @@
 //! invariants and compare replicas; STANDBY STATUS also reads it.
 
 use archive::standby::progress::Progress;
+use archive::standby::promotion::MemoryUse;
+use base::config::Config;
 use base::config::cluster::Cluster;
 use engine::keyspace::digest::{Digest, digest_of_database};
 use replication::group::roster::Roster;
@@ -205,6 +207,15 @@ impl<'a> Inspection<'a> {
 
     pub fn standby_stats(self) -> crate::standby::StandbyStats {
         self.0.standby.stats(&self.0.context, &self.0.checkpoints.archiving.figures)
+    }
+
+    /// The settings in effect.
+    pub fn config(self) -> &'a Config {
+        &self.0.context.config
+    }
+
+    pub fn memory_use(self) -> MemoryUse {
+        MemoryUse::new(self.0.memory.account.used_bytes(), self.config().maxmemory_bytes)
     }
 
     /// The archive's INFO fields.

@@ -273,6 +273,7 @@ impl Core {
     fn apply_core_request(&mut self, request: &CoreRequest) {
         let Core { context, replication, pubsub, .. } = self;
         match request {
+            CoreRequest::OfferedPassword(password) => self.context.offer_password(password),
             CoreRequest::Settings(values) => settings::apply_values(self, values),
             CoreRequest::ConfigRewritten => context.system.settings.on_rewritten(&context.config),
             CoreRequest::Shutdown { at_once } => {

@@ -1,6 +1,6 @@
 //! Candidate addresses of a peer. The membership or the configuration gives one, but the peer may
-//! have moved. The fallbacks are its last source address, the address gossiped by other nodes, and
-//! the addresses given to `--join`.
+//! have moved. The fallbacks are its last source address and reported port, the address gossiped
+//! by other nodes, and the addresses given to `--join`.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -12,13 +12,21 @@ pub struct Addresses {
     reached: Option<SocketAddr>,
     /// The source of the last incoming connection, if different.
     last_source: Option<IpAddr>,
+    /// The port on which it reported to listen, if different. Behind a proxy that is unreachable.
+    reported_port: Option<u16>,
     /// The address gossiped by another node, if different.
     gossiped: Option<SocketAddr>,
 }
 
 impl Addresses {
     pub fn new(configured: SocketAddr) -> Addresses {
-        Addresses { configured, reached: None, last_source: None, gossiped: None }
+        Addresses {
+            configured,
+            reached: None,
+            last_source: None,
+            reported_port: None,
+            gossiped: None,
+        }
     }
 
     /// The address last reached, or else the configured one.
@@ -26,7 +34,7 @@ impl Addresses {
         self.reached.unwrap_or(self.configured)
     }
 
-    /// The address from which it has connected. A change of its port cannot be seen.
+    /// The address from which it has connected.
     pub fn last_source(&self) -> Option<SocketAddr> {
         self.last_source.map(|ip| SocketAddr::new(ip, self.configured.port()))
     }
@@ -39,7 +47,14 @@ impl Addresses {
     /// All candidate addresses, the likeliest first.
     pub fn all(&self, seeds: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
         let mut candidates = vec![self.best()];
-        let others = [Some(self.configured), self.last_source(), self.gossiped];
+        let on_reported_port = |at: SocketAddr| Some(SocketAddr::new(at.ip(), self.reported_port?));
+        let others = [
+            Some(self.configured),
+            self.last_source(),
+            on_reported_port(self.best()),
+            self.last_source().and_then(on_reported_port),
+            self.gossiped,
+        ];
         for other in others.into_iter().flatten().chain(seeds) {
             if !candidates.contains(&other) {
                 candidates.push(other);
@@ -76,6 +91,14 @@ impl Addresses {
     pub fn see(&mut self, ip: IpAddr) -> bool {
         self.last_source = (ip != self.best().ip().to_canonical()).then_some(ip);
         self.last_source.is_some()
+    }
+
+    pub(super) fn see_port(&mut self, port: Option<u16>) {
+        self.reported_port = port.filter(|port| *port != self.best().port());
+    }
+
+    pub(super) fn has_other_port(&self) -> bool {
+        self.reported_port.is_some_and(|port| port != self.best().port())
     }
 
     /// Records an address gossiped by another node.

@@ -303,7 +303,9 @@ impl Links {
         if link > 0 {
             return;
         }
-        if is_incoming && peer.addresses.see(address.ip().to_canonical()) {
+        if is_incoming
+            && (peer.addresses.see(address.ip().to_canonical()) || peer.addresses.has_other_port())
+        {
             peer.probe(self.now_ns);
         } else {
             self.confirmed_addresses.push((node, peer.addresses.best()));

@@ -32,7 +32,8 @@ impl Links {
             version,
             ..local_hello
         };
-        let local_hello = Hello { start, known_start, ..local_hello };
+        let local_hello =
+            Hello { start, known_start, ..local_hello }.with_peer_port(self.peer_port);
         match self.known_peers.is_outdated() {
             true => local_hello.to_warn_of_this_node(),
             false => local_hello,

@@ -89,6 +89,8 @@ pub struct Links {
     /// The last connection number. Its upper half counts this node's starts, so none is ever
     /// reused.
     last_connection_number: u64,
+    /// The port that hellos report, or 0.
+    pub(crate) peer_port: u16,
     rng: Rng,
     now_ns: u64,
     /// The next timer deadline, recomputed when `timers_changed` is set.
@@ -167,6 +169,7 @@ impl Links {
             pending_dials: BTreeMap::new(),
             last_attempt: 0,
             last_connection_number: incarnation.0 << 32,
+            peer_port: 0,
             rng: Rng::new(seed),
             now_ns: 0,
             wake_ns: None,
@@ -434,9 +437,10 @@ impl Links {
             if self.was_removed(node) {
                 return Err(LinkError::RemovedNode { node: peer_hello.node });
             }
-            if !self.peers.contains_key(&node) {
+            let Some(peer) = self.peers.get_mut(&node) else {
                 return Err(LinkError::UnknownNode { node: peer_hello.node });
-            }
+            };
+            peer.addresses.see_port(peer_hello.peer_port());
             if node > self.identity.node {
                 self.on_reverse_dial(conn, node);
                 return Err(LinkError::WrongWay { node: peer_hello.node });

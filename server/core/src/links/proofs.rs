@@ -5,6 +5,7 @@
 //!
 //! A greeting carries one side's nonce. The hello is the handshake message that identifies a node.
 
+use base::config::cluster::Token;
 use base::machine::io::ConnId;
 use base::machine::known_peers::KeysChange;
 use replication::link::LinkError;
@@ -70,6 +71,11 @@ impl Links {
     /// How many tokens admit a node: more than one until a change of the token is finished.
     pub fn token_count(&self) -> usize {
         self.identity.keys.map_or(1, |keys| keys.all().count())
+    }
+
+    /// Whether this is the cluster's newest token.
+    pub(crate) fn is_current_token(&self, token: Token) -> bool {
+        token.is_of(u128::from_le_bytes(self.identity.cluster), self.identity.keys)
     }
 
     /// The newest key that the other side of a connection has shown to have too.

@@ -18,6 +18,8 @@ pub enum ArchiveMessage {
     PauseWrites(u64),
     /// Shutdown need not wait for the archive any longer.
     AllowShutdown,
+    /// A follower has installed a checkpoint, and could not archive the entries before it.
+    UploadWanted,
 }
 
 #[derive(Clone, Debug)]

@@ -41,6 +41,8 @@ pub enum CoreRequest {
     ResetStats,
     Clients(ClientFilter),
     KillClients(ClientFilter),
+    /// The text of a password that is, or may become, the cluster's.
+    OfferedPassword(Vec<u8>),
     /// CLIENT UNBLOCK: id, and whether the client gets an error.
     Unblock {
         client_id: u64,

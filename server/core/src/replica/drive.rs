@@ -121,7 +121,7 @@ impl Replication {
         if context.now.mono_ns >= self.replicas.clock.wake_ns() {
             self.tick_groups(context, store, checkpoints);
         } else if !store.away.deferred_changes.is_empty() {
-            self.retry_member_changes(context, store);
+            self.retry_member_changes(context, store, &checkpoints.archiving);
         }
         self.send_commit_notices(context);
         self.replicas.applied_bytes = 0;
@@ -277,7 +277,7 @@ impl Replication {
         }
         self.spread.has_ticked = true;
         self.drive_per_shard_shutdown(context);
-        self.drive_members(context, store, is_check_due);
+        self.drive_members(context, store, &checkpoints.archiving, is_check_due);
     }
 
     /// Whether the node is in a steady state, with no timed operation in progress. Otherwise no

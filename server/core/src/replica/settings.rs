@@ -3,6 +3,7 @@
 //!
 //! Invariant: a request is answered only when every node has its result or has lost its lease.
 
+use base::config::settings::PASSWORD;
 use base::config::shared::{ClusterSettings, Electorate, Order, RECORD, Report};
 use base::limits::TUNNEL_PRIMARY_NS_MAX;
 use engine::error::CommandError;
@@ -17,7 +18,7 @@ use super::settings_exchange::Request;
 use super::settings_exchange::SettingsExchange;
 use crate::context::Context;
 use crate::links::Links;
-use crate::mesh::core_request::Requester;
+use crate::mesh::core_request::{CoreRequest, Requester};
 use crate::mesh::kinds::SETTINGS;
 use crate::mesh::system::SettingsChange;
 use crate::store::Store;
@@ -36,6 +37,8 @@ const USERS_CHANGED_ERROR: &str =
 enum Message {
     Submit(Report, Order),
     Confirmed(u64),
+    /// The text of a password that CONFIG SET gives the cluster. It is never stored.
+    Password(Vec<u8>),
 }
 
 impl Replication {
@@ -56,6 +59,13 @@ impl Replication {
         let unverified_users = (!self.has_current_users(context)).then(|| users.clone());
         // Allow for an election and for the old leader's lease to expire.
         let wait_ns_max = TUNNEL_PRIMARY_NS_MAX + 4 * context.config.election_timeout_ns();
+        if let Some((_, password)) = change.local.iter().find(|(name, _)| name == PASSWORD)
+            && change.cluster.contains_key(PASSWORD)
+            && !password.is_empty()
+        {
+            self.membership
+                .send_to_all(&mut self.links, &encode(&Message::Password(password.clone())));
+        }
         let (id, deadline_ns) = (context.rng.next_u64() | 1, context.now.mono_ns + wait_ns_max);
         self.settings.requests.push_back(Request {
             requester,
@@ -66,6 +76,17 @@ impl Replication {
         });
         self.settings.next_report_ns = 0;
         self.system.wake_by(0);
+    }
+
+    /// Gives a newly connected peer the text of the cluster's password.
+    pub(crate) fn offer_password(&mut self, context: &Context, to: NodeId) {
+        if let Some(password) = context.system.settings.ordered_password(&context.config) {
+            self.links.send(
+                to,
+                ShardId(SYSTEM_SHARD),
+                &encode(&Message::Password(password.into())),
+            );
+        }
     }
 
     /// Sends the oldest request, or this node's report if the stored one is outdated.
@@ -208,6 +229,10 @@ impl SettingsExchange {
                 self.submissions.insert(from, (report, changes));
             }
             Ok(Message::Confirmed(id)) => self.last_confirmed_id = id,
+            Ok(Message::Password(password)) => {
+                context.offer_password(&password);
+                context.broadcast_to_cores(&CoreRequest::OfferedPassword(password));
+            }
             Err(_) => context.stats.group_messages_unknown += 1,
         }
     }
@@ -219,11 +244,16 @@ impl SettingsExchange {
         to: NodeId,
         message: Message,
     ) {
-        let mut bytes = serde_json::to_vec(&message).expect("its maps have texts as keys");
+        let bytes = encode(&message);
         if to.0 == context.node.node {
-            return self.on_settings_message(context, to, &bytes);
+            return self.on_settings_message(context, to, &bytes[..bytes.len() - 1]);
         }
-        bytes.push(SETTINGS);
         links.send(to, ShardId(SYSTEM_SHARD), &bytes);
     }
+}
+
+fn encode(message: &Message) -> Vec<u8> {
+    let mut bytes = serde_json::to_vec(message).expect("its maps have texts as keys");
+    bytes.push(SETTINGS);
+    bytes
 }

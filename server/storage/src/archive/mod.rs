@@ -82,11 +82,14 @@ pub fn try_read(settings: &Archive, encryption: &Encryption) -> Result<()> {
     newest.map(drop).ok_or("it is empty here".into())
 }
 
+/// Begins the error for an encrypted archive without a configured key.
+pub const NEEDS_KEY: &str = "it needs the key";
+
 /// Decrypts the archive if it is encrypted.
 fn open_readable(settings: &Archive, encryption: &Encryption) -> Result<Arc<dyn ObjectStore>> {
     let mut store = open(settings, false)?;
     if let Some(needed) = ArchiveKeys::needed_by(&*store)? {
-        let wrapper = Wrapper::of(encryption).ok_or(format!("it needs the key {needed}"))?;
+        let wrapper = Wrapper::of(encryption).ok_or(format!("{NEEDS_KEY} {needed}"))?;
         store = ArchiveKeys::new(Arc::clone(&store), wrapper, None)?.around(store);
     }
     Ok(store)

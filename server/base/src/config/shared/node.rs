@@ -17,7 +17,12 @@ pub struct NodeSettings {
     pub cluster: ClusterSettings,
     /// From the file, flags and environment, without defaults.
     file: Values,
+    /// Passwords whose text peers have sent, the newest last. One may match the cluster's hash.
+    offered_passwords: Vec<Vec<u8>>,
 }
+
+/// Concurrent changes of the password, and the current one.
+const OFFERED_PASSWORDS_MAX: usize = 8;
 
 impl NodeSettings {
     /// `config` must be unchanged since startup.
@@ -25,7 +30,7 @@ impl NodeSettings {
         let all =
             cluster_rows().map(|setting| (setting.name.to_owned(), setting.shared_value(config)));
         let file = all.filter(|(name, value)| value != default_of(name)).collect();
-        NodeSettings { cluster: ClusterSettings::default(), file }
+        NodeSettings { file, ..NodeSettings::default() }
     }
 
     /// CONFIG REWRITE has written the current values. Flags still override the file.
@@ -54,6 +59,22 @@ impl NodeSettings {
         changes
     }
 
+    /// Keeps a password that is, or may become, the cluster's. The cluster stores only its hash,
+    /// and CONFIG GET and CONFIG REWRITE need the text.
+    pub fn offer_password(&mut self, password: &[u8]) {
+        self.offered_passwords.retain(|it| it != password);
+        if self.offered_passwords.len() == OFFERED_PASSWORDS_MAX {
+            self.offered_passwords.remove(0);
+        }
+        self.offered_passwords.push(password.into());
+    }
+
+    /// The password that CONFIG SET has given the cluster, if this node has its text.
+    pub fn ordered_password<'a>(&self, config: &'a Config) -> Option<&'a [u8]> {
+        let shared = self.cluster.password_changes.and(self.cluster.value(PASSWORD))?;
+        config.requirepass.as_deref().filter(|it| Hash::of(it).to_string() == shared)
+    }
+
     /// A password in a node's file applies there until CONFIG SET replaces it, so a rolling restart
     /// can change it. A node without one uses the cluster's.
     pub fn apply_password(&self, config: &mut Config, users: &mut Users) {
@@ -70,7 +91,12 @@ impl NodeSettings {
             !file_value.is_empty() && !self.cluster.overrides_file_value(PASSWORD, file_value);
         let hash_hex = if file_applies { file_value } else { shared };
         let hash = Hash::parse(hash_hex.as_bytes());
-        config.told.overrides.is_password_outdated = plaintext.map(Hash::of) != hash;
+        let offered = self.offered_passwords.iter().find(|it| Some(Hash::of(it)) == hash);
+        if !config.is_local(PASSWORD) && (offered.is_some() || hash.is_none()) {
+            config.requirepass = offered.cloned();
+        }
+        config.told.overrides.is_password_outdated =
+            config.requirepass.as_deref().map(Hash::of) != hash;
         users.set_cluster_requirepass(
             hash,
             self.cluster.password_changes.filter(|_| hash_hex == shared),

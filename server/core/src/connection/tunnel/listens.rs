@@ -8,7 +8,8 @@ use engine::command::spec::CommandSpec;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct UpstreamObserver {
-    is_tracking: bool,
+    pub(crate) is_tracking: bool,
+    pub(crate) is_broadcast: bool,
     pub monitors: bool,
     /// The leader has reported that invalidations are redirected to this client.
     pub is_target: bool,
@@ -27,7 +28,10 @@ impl UpstreamObserver {
         match spec.full_name {
             "monitor" => self.monitors |= !is_queued,
             "client|caching" => self.is_caching_given = !is_queued,
-            "client|tracking" if args.is(2, "on") => self.is_tracking = true,
+            "client|tracking" if args.is(2, "on") => {
+                self.is_tracking = true;
+                self.is_broadcast = (3..args.len()).any(|index| args.is(index, "bcast"));
+            }
             "client|tracking" if args.is(2, "off") && args.len() == 3 => {
                 self.is_tracking &= is_queued
             }

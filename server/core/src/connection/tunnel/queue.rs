@@ -108,6 +108,11 @@ impl Queue {
         self.commands.iter().any(|item| item.blocking)
     }
 
+    /// Whether the leader has a blocking command that it has not answered.
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.is_under_way() && self.commands.front().is_some_and(|item| item.blocking)
+    }
+
     /// Whether the first command is a blocking write that has not been sent.
     pub fn will_wait_for_key(&self) -> bool {
         let is_blocking_write = |item: &ProxiedCommand| item.blocking && !item.harmless;

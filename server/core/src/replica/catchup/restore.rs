@@ -11,6 +11,7 @@ use super::Step;
 use crate::checkpoint::Checkpoints;
 use crate::context::Context;
 use crate::mesh::core_request::{CheckpointUpload, CoreResponse};
+use crate::mesh::events::EventKind;
 use crate::replica::Replication;
 use crate::replica::spread::balancing::list;
 
@@ -84,6 +85,8 @@ impl Replication {
                 return Ok("busy".into());
             }
             tracing::warn!(shard, "shard restored from the archive; later writes are lost");
+            let action = format!("restored shard {shard} from the archive; later writes are lost");
+            self.events.record(context, EventKind::Archive, &action);
             return Ok("installed".into());
         }
         let chunk =

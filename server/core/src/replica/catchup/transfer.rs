@@ -128,7 +128,7 @@ impl Replication {
             replica.group.on_checkpoint_sent(from, true);
             transfer.snapshot_message.push(OF_GROUP);
             self.links.send(from, shard, &transfer.snapshot_message);
-            return;
+            return self.membership.request_upload(context);
         }
         if offset == TRANSFER_CORRUPT {
             // The checkpoint is resent, unless verification finds the local file corrupt.

@@ -12,6 +12,7 @@ use super::EventRecorder;
 use super::history::{self, HistoryUpdate};
 use super::state::{ArchiveState, ClusterState, Member};
 use crate::context::Context;
+use crate::mesh::events::EventKind;
 use crate::mesh::kinds::EVENTS;
 use crate::metrics::archive::ArchiveStats;
 use crate::replica::Replication;
@@ -19,17 +20,20 @@ use crate::store::Store;
 
 /// Each write sends the system records to all cores, so events are written in batches.
 const OBSERVE_INTERVAL_NS: u64 = 1_000_000_000;
+/// Longer than an ordinary failover, which has its own event.
+const OUTAGE_NS_MIN: u64 = 5_000_000_000;
 
 impl Replication {
     pub(crate) fn drive_events(
         &mut self,
-        context: &Context,
+        context: &mut Context,
         store: &mut Store,
         archive: &ArchiveStats,
     ) {
         if !history::is_enabled(context) {
             return;
         }
+        self.record_outage(context);
         self.send_events(context);
         if !self.may_record(context, store) {
             self.events.observed = None;
@@ -58,6 +62,19 @@ impl Replication {
         }
         draft.store(context, shard);
         store.touch_changed(context, &[SYSTEM_SHARD]);
+    }
+
+    /// Nothing can be stored without a leader, so an outage is recorded at its end.
+    fn record_outage(&mut self, context: &mut Context) {
+        let (now_ns, since_ns) = (context.now.mono_ns, &mut self.events.leaderless_since_ns);
+        if self.leadership.leader(context).is_none() {
+            since_ns.get_or_insert(now_ns);
+        } else if let Some(since_ns) = since_ns.take()
+            && now_ns >= since_ns + OUTAGE_NS_MIN
+        {
+            let action = format!("had no leader for {} s", (now_ns - since_ns) / 1_000_000_000);
+            self.events.record(context, EventKind::Leader, &action);
+        }
     }
 
     fn send_events(&mut self, context: &Context) {

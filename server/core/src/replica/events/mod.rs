@@ -24,6 +24,7 @@ pub struct EventRecorder {
     /// This node's events that the history lacks.
     local_pending: EventBatch,
     next_send_ns: u64,
+    leaderless_since_ns: Option<u64>,
 
     // On the leader.
     received: BTreeMap<NodeId, EventBatch>,

@@ -27,6 +27,7 @@ impl Replication {
         {
             announce_endpoint(&mut self.links, context, node, first_shard);
             self.send_node_status(context, Some(node));
+            self.offer_password(context, node);
         }
     }
 

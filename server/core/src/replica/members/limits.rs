@@ -45,3 +45,7 @@ pub const ADDRESS_CONFIRM_NS_MAX: u64 = 10_000_000_000;
 /// How long a node must be silent before a new one with its name may replace it: twice the timeout
 /// of a connection attempt.
 pub const REPLACE_AFTER_SILENCE_NS: u64 = 5_000_000_000;
+
+/// How long a learner waits for the archive before it votes anyway. An upload takes seconds, and
+/// the cluster may be short of a replica.
+pub const ARCHIVE_WAIT_NS_MAX: u64 = 60_000_000_000;

@@ -4,12 +4,14 @@
 //! - [`address_changes`], [`names`], [`endpoints`]: peer addresses, DNS names and client addresses.
 //! - [`fitness`]: whether a node should lead. `slow_disk`, [`hung_disk`]: disk health.
 //! - `health`: whether a node has caught up. `healing`: replacing dead nodes.
+//! - `archive_wait`: a new node votes once the archive has what its log lacks.
 //! - [`topology`]: the view of cluster and Sentinel clients. [`split`]: increasing the shard count.
 //!
 //! The coordinator (core 0) gossips with other nodes and broadcasts its view to the other cores.
 //! Founders are the nodes that bootstrapped the cluster.
 
 pub mod address_changes;
+mod archive_wait;
 pub mod endpoints;
 pub mod fitness;
 mod healing;
@@ -65,6 +67,7 @@ pub struct Membership {
     plan: Option<MembershipPlan>,
     plan_progress: Vec<Option<PlanProgress>>,
     next_drain_ns: u64,
+    archive_wait: ArchiveWait,
     /// The roster gossiped by peers. A node that joined while this one was down may now lead.
     gossiped_roster: Roster,
     address_overrides: BTreeMap<NodeId, AddressOverride>,
@@ -88,6 +91,15 @@ pub struct Membership {
     disk_watchdog: DiskWatchdog,
     pub(super) health: Health,
     pub(super) split: SplitState,
+}
+
+/// Learners that had caught up when shard 0 was at `index`. A later cut covers their checkpoints.
+#[derive(Default)]
+struct ArchiveWait {
+    learners: Vec<NodeId>,
+    index: u64,
+    deadline_ns: u64,
+    is_upload_wanted: bool,
 }
 
 /// The health of this core's replicas. The coordinator also knows its node, and the others.

@@ -21,6 +21,7 @@ use replication::version::Version;
 
 use super::Membership;
 use super::peers::roster_of;
+use crate::checkpoint::archiving::Archiving;
 use crate::context::{COORDINATOR, Context};
 use crate::links::Links;
 use crate::mesh::lead::CoordinatorMessage;
@@ -42,29 +43,41 @@ impl Replication {
         &mut self,
         context: &mut Context,
         store: &mut Store,
+        archiving: &Archiving,
         is_check_due: bool,
     ) {
         self.drive_peers(context, store);
         self.drive_split(context);
         if !self.retry_deferred_change(context, store) {
-            self.step_members(context, store, is_check_due);
+            self.step_members(context, store, archiving, is_check_due);
         }
     }
 
     /// Retries deferred membership changes. A change needs a moment at which its shard has no
     /// unlogged writes. In a busy shard such moments are brief, so ticks would miss them.
     #[cold]
-    pub(crate) fn retry_member_changes(&mut self, context: &mut Context, store: &mut Store) {
+    pub(crate) fn retry_member_changes(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        archiving: &Archiving,
+    ) {
         if store.away.deferred_changes.iter().any(|shard| store.is_between_entries(*shard)) {
             store.away.deferred_changes.clear();
             if !self.retry_deferred_change(context, store) && self.leadership.mode() == Mode::Single
             {
-                self.step_members(context, store, true);
+                self.step_members(context, store, archiving, true);
             }
         }
     }
 
-    fn step_members(&mut self, context: &mut Context, store: &mut Store, is_check_due: bool) {
+    fn step_members(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        archiving: &Archiving,
+        is_check_due: bool,
+    ) {
         let is_active_leader = self.leadership.serving() == Serving::Everything
             && !is_raft_stopped(&self.membership, &self.handover, context);
         if !is_active_leader || !self.handover.is_idle() {
@@ -85,7 +98,7 @@ impl Replication {
         }
         self.follow_plan(context, store);
         if context.is_coordinator() && self.is_plan_complete() {
-            self.advance_membership(context, store);
+            self.advance_membership(context, store, archiving);
         }
     }
 
@@ -170,7 +183,12 @@ impl Replication {
     }
 
     /// Makes the next membership change that is due in shard 0's group, under a single leader.
-    fn advance_membership(&mut self, context: &mut Context, store: &mut Store) {
+    fn advance_membership(
+        &mut self,
+        context: &mut Context,
+        store: &mut Store,
+        archiving: &Archiving,
+    ) {
         let Some(members) = self.members_to_change(context, store) else { return };
         if let Some(node) = leaving_node(context, &members) {
             return self.remove_if_safe(store, &members, node);
@@ -196,7 +214,9 @@ impl Replication {
             if self.is_nearly_caught_up(node) {
                 self.replicas.change_first_shard(store, &with_voter(&members, node));
             }
-        } else if let Some(node) = self.promotable_learner(context, &members) {
+        } else if let Some(node) = self.promotable_learner(context, &members)
+            && self.is_archived_for(context, archiving, node)
+        {
             self.membership.update_plan(&self.replicas, &self.leadership, context, Some(node));
         }
     }
