@@ -281,13 +281,30 @@ fn what_a_restart_is_told_otherwise_is_named() {
         said.contains("--cluster-token differs from the token in the data directory"),
         "{said}"
     );
-    assert!(said.contains("peer port mismatch"), "{said}");
-    let moved = format!("{}=127.0.0.1:{port}", place + 1);
-    let before = format!("--peer-port {}", scene.cluster.peer_port(place));
-    assert!(said.contains(&moved) && said.contains(&before), "{said}");
-    let address = format!("127.0.0.1:{port}");
-    assert!(std::net::TcpStream::connect(address).is_ok(), "it listens where it was told to");
+    server.client().unwrap().await_reply("INFO", "quoring_started_with_old_token:1").unwrap();
     server.stop().unwrap();
     scene.cluster.start_node(place).unwrap();
     scene.check(1);
+}
+
+#[test]
+fn each_node_in_turn_changes_its_peer_port() {
+    let mut scene = Scene::new();
+    let ports = [(); 3].map(|()| Port::reserve().unwrap());
+    for (place, port) in ports.iter().enumerate() {
+        scene.cluster.stop(place).unwrap();
+        let port = port.number.to_string();
+        let flags = ["--cores", "2", "--peer-port", &port, "--election-timeout-ms", "4000"];
+        let flags = [&flags[..], &["--enable-debug-command", "yes"]].concat();
+        let server = Server::start(scene.cluster.directory(place), &flags).unwrap();
+        scene.cluster.servers[place] = Some(server);
+        for at in 0..3 {
+            scene.cluster.await_links(at).unwrap();
+            scene.cluster.await_reply(at, "NODES", &format!(":{port}")).unwrap();
+        }
+    }
+    for at in 0..3 {
+        scene.cluster.await_reply(at, "SET a 2", "OK").unwrap();
+    }
+    scene.check(2);
 }

@@ -59,3 +59,15 @@ fn history_is_bounded_by_kind_and_hides_passwords() {
     assert!(events.contains("became leader") && !events.contains(r#"to "1""#), "{events}");
     assert!(events.contains(r#"requirepass changed from "" to "(hidden)""#), "{events}");
 }
+
+#[test]
+fn outage_is_recorded_at_its_end() {
+    let mut cluster = Cluster::start(3).unwrap();
+    await_event(&cluster, 0, "became leader");
+    (1..3).for_each(|place| cluster.kill(place).unwrap());
+    cluster.await_reply(0, "NODES", "no leader").unwrap();
+    // Only an outage of five seconds is recorded.
+    std::thread::sleep(std::time::Duration::from_secs(6));
+    cluster.start_node(1).unwrap();
+    await_event(&cluster, 1, "node 1 had no leader for");
+}

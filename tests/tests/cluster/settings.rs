@@ -110,12 +110,35 @@ fn node_without_the_password_requires_the_cluster_s() {
     let mut cluster = start(["--requirepass old", "--requirepass old", ""]);
     cluster.await_reply(2, "PING", "NOAUTH").unwrap();
     converse(&mut client(&cluster, 2), "AUTH old => OK; CONFIG SET requirepass new => OK");
+    converse(&mut client(&cluster, 1), "AUTH new => OK; CONFIG GET requirepass => requirepass new");
     restart(&mut cluster, 0, "--requirepass old");
     await_everywhere(&cluster, "AUTH old", "WRONGPASS");
     await_everywhere(&cluster, "AUTH new", "OK");
     // A rolling restart changes it node by node.
     restart(&mut cluster, 1, "--requirepass newest");
     converse(&mut client(&cluster, 1), "AUTH newest => OK");
+}
+
+#[test]
+fn config_rewrite_at_any_node_writes_the_password_of_config_set() {
+    let folder = tempfile::tempdir().unwrap();
+    let files = ["a", "b", "c"].map(|name| folder.path().join(name));
+    files.iter().for_each(|file| std::fs::write(file, "requirepass = \"old\"\n").unwrap());
+    let flags = files.each_ref().map(|file| format!("--config {}", file.display()));
+    let mut cluster = start(flags.each_ref().map(String::as_str));
+    let mut admin = client(&cluster, 0);
+    converse(&mut admin, "AUTH old => OK");
+    admin.await_reply("INFO replication", "quoring_settings_shared:1").unwrap();
+    admin.await_reply("CONFIG SET requirepass new", "OK").unwrap();
+    // A restarted node gets the text from its peers.
+    restart(&mut cluster, 2, &flags[2]);
+    for (place, file) in files.iter().enumerate() {
+        let mut admin = client(&cluster, place);
+        admin.await_reply("AUTH new", "OK").unwrap();
+        admin.await_reply("CONFIG GET requirepass", "new").unwrap();
+        converse(&mut admin, "CONFIG REWRITE => OK");
+        assert!(std::fs::read_to_string(file).unwrap().starts_with("requirepass = \"new\"\n"));
+    }
 }
 
 #[test]

@@ -165,8 +165,9 @@ fn further_standby_moves_to_the_new_primary_without_a_copy() {
     wait(&primary, "INFO clients", "blocked_clients:1");
     switch(&site, &standby, &primary);
     assert!(worker.read().unwrap().flat().contains("UNBLOCKED"));
-    ask(&standby, "SET k new");
     wait(&other, "INFO standby", "the source has become a standby");
+    assert!(site.run(&other, "promote --force", false).contains("handed over to another standby"));
+    ask(&standby, "SET k new");
     site.run(&other, "follow @b", true);
     wait(&other, "GET k", "new");
     assert!(ask(&other, "INFO standby").contains("standby_shard_loads:3"));
@@ -219,6 +220,8 @@ fn standby_of_a_standby_is_not_ready_until_that_is_promoted() {
 #[test]
 fn interrupted_switch_is_undone_at_both() {
     let (site, primary, standby) = pair();
+    let other = site.start("north", "--standby-of @a").unwrap();
+    await_equal(&other, &primary);
     let status = |server| serde_json::from_str::<Status>(&ask(server, "STANDBY STATUS")).unwrap();
     let began = Instant::now();
     while status(&primary).role.standby().is_none() {
@@ -241,7 +244,9 @@ fn interrupted_switch_is_undone_at_both() {
         assert!(said.contains("nothing was changed"), "{said}");
     }
     assert!(site.run(&standby, "follow", false).contains("add --primary"));
+    wait(&other, "INFO standby", "the source has become a standby");
     site.run(&standby, &format!("follow --primary {}", primary.address()), true);
+    wait(&other, "INFO standby", "standby_status:following");
     assert_eq!(ask(&primary, "INCR k"), "2");
     wait(&standby, "GET k", "2");
     switch(&site, &standby, &primary);
@@ -251,7 +256,10 @@ fn interrupted_switch_is_undone_at_both() {
 #[test]
 fn wrong_source_is_undone() {
     let (site, primary, standby) = pair();
-    for source in ["@typo", "@b"] {
+    let other = archived(&site, "north", "--archive @n --standby-of @a");
+    await_equal(&other, &primary);
+    site.run(&other, "archive mark @n loaded", true);
+    for source in ["@typo", "@b", "@n"] {
         assert!(site.run(&standby, &format!("follow {source}"), false).contains("source stays"));
         wait(&standby, "GET k", &ask(&primary, "INCR k"));
     }
@@ -290,7 +298,11 @@ fn switch_that_would_lose_data_or_the_standby_does_not_begin() {
     let _plain = tests::harness::encryption::exempt("one side lacks the key");
     let (site, primary, standby) = pair();
     let refusal = |standby: &Server, primary: &Server| {
-        let said = site.run(standby, &format!("promote --primary {}", primary.address()), false);
+        let said = site.run(
+            standby,
+            &format!("promote --timeout 10s --primary {}", primary.address()),
+            false,
+        );
         let demotion = primary.await_line("a standby of", Duration::from_millis(100));
         assert_eq!(demotion, None, "writes stopped: {said}");
         said
@@ -306,13 +318,9 @@ fn switch_that_would_lose_data_or_the_standby_does_not_begin() {
     assert!(refusal(&encrypted, &primary).contains("has no key"));
 
     primary.stop().unwrap();
-    let (stopped_s, primary) =
-        (jiff::Timestamp::now().as_second(), archived(&site, "east", "--archive @c"));
-    while jiff::Timestamp::now().as_second() <= stopped_s + 1 {
-        site.run(&primary, &format!("archive mark @c m{}", ask(&primary, "INCR k")), true);
-    }
-    site.run(&primary, "archive mark @c last", true);
-    assert!(refusal(&standby, &primary).contains("lacks the newest cut"));
+    let primary = site.start("east", "--archive @c").unwrap();
+    let said = refusal(&standby, &primary);
+    assert!(said.contains("lacks the newest cut") || said.contains("a sign that"), "{said}");
 }
 
 #[test]

@@ -399,6 +399,20 @@ fn administrator_connects_beyond_maxclients_and_applications_do_not() {
 }
 
 #[test]
+fn connections_that_have_not_logged_in_make_way_for_an_administrator() {
+    let directory = tempfile::tempdir().unwrap();
+    let flags = ["--cores", "1", "--maxclients", "1", "--requirepass", "secret"];
+    let server = Server::start(directory.path(), &flags).unwrap();
+    let connect = |password: &str| {
+        let mut client = server.client().unwrap();
+        (client.run(&format!("AUTH {password}")).unwrap().flat(), client)
+    };
+    let _served = connect("secret");
+    let _guessers = [(); 4].map(|()| connect("wrong"));
+    assert_eq!(connect("secret").0, "OK");
+}
+
+#[test]
 fn info_estimates_the_average_ttl() {
     with_shards(&[], |server| {
         let mut client = server.client().unwrap();

@@ -251,6 +251,20 @@ fn undo_flush_restores_indexes_and_their_aliases() {
     client.run("FLUSHALL").unwrap();
     site.run(&server, "undo-flush @archive", true);
     assert_eq!(ask(&server, "FT.SEARCH a * NOCONTENT"), "1 hash");
+    client.run("FT.DROPINDEX i").unwrap();
+    site.run(&server, "undo-flush @archive", true);
+    assert_eq!(ask(&server, "FT._LIST"), "", "an index that was dropped since stays dropped");
+}
+
+#[test]
+fn tools_keep_other_files_and_warn_of_a_missing_password() {
+    let (site, server, _client) = filled();
+    std::fs::write(site.path("notes"), "not a dump").unwrap();
+    assert!(site.run(&server, "export @notes", false).contains("is not an RDB file"));
+    assert_eq!(std::fs::read(site.path("notes")).unwrap(), b"not a dump");
+    (0..2).for_each(|_| _ = site.run(&server, "export @dump", true));
+    site.run(&server, "archive mark @archive now", true);
+    assert!(site.ctl("restore @archive --latest --dir @new", true).contains("NO PASSWORD"));
 }
 
 #[test]

@@ -118,6 +118,64 @@ mod tests {
         world.is_archived()?.then_some(()).ok_or("the stop has left writes out".into())
     }
 
+    /// A plan without faults, whose nodes keep their logs for an archive that is written rarely.
+    fn slowly_archived(seed: u64) -> Plan {
+        let plan = |seed| Plan { nodes: 3, kinds: 0, ..super::super::tests::plan(seed) };
+        let is_slow = |plan: &Plan| {
+            let settings = super::super::archives::settings(plan);
+            settings.log_bytes > 0 && settings.every_ms == 400
+        };
+        let plan = (seed * 100..).map(plan).find(is_slow).expect("the range is endless");
+        Plan { archives: true, shards: 3, cores: 3, operations: 1_000_000, ..plan }
+    }
+
+    fn check_no_gap(mut world: World) -> Result<(), String> {
+        world.left = 0;
+        world.calm_down()?;
+        world.run_for(5_000 * MS)?;
+        world.audit_archive()?;
+        if world.outcome.gaps == 0 { Ok(()) } else { Err("the archive has a gap".into()) }
+    }
+
+    /// Each start has a random number of cores.
+    fn cut_power_under_writes(seed: u64) -> Result<(), String> {
+        let mut world = World::new(slowly_archived(seed))?;
+        world.hosts.store().end_faults();
+        for _ in 0..2 {
+            world.await_archive_base()?;
+            let left = world.left;
+            world.run_until(20_000 * MS, "writes", |world| world.left < left - 100)?;
+            world.start_all_again()?;
+        }
+        check_no_gap(world)
+    }
+
+    fn lose_founder_after_growth(seed: u64) -> Result<(), String> {
+        let plan = Plan { grows: true, operations: 300, ..slowly_archived(seed) };
+        let mut world = World::new(plan)?;
+        world.hosts.store().end_faults();
+        world.machines[0].config.archive.every_ms = 30_000;
+        world.stop(0, false, 0);
+        world.run_until(60_000 * MS, "three voters", |world| {
+            (1..3).all(|machine| {
+                let node = world.machines.get(machine).and_then(|it| it.node());
+                let members = node.and_then(|node| node.core(0).see().members(0));
+                members.is_some_and(|members| members.voters.len() == 3)
+            })
+        })?;
+        world.stop(0, false, 3_000 * MS);
+        check_no_gap(world)
+    }
+
+    impl World {
+        fn await_archive_base(&mut self) -> Result<(), String> {
+            self.run_until(20_000 * MS, "a base", |world| {
+                let newest = Catalogue::fetch(&world.hosts.store().inner);
+                newest.is_ok_and(|it| it.is_some_and(|it| it.is_whole()))
+            })
+        }
+    }
+
     fn check(run: fn(u64) -> Result<(), String>, seeds: u64, faults: &[(Fault, &str)]) {
         let all =
             || (0..seeds).try_for_each(|seed| run(seed).map_err(|it| format!("{seed}: {it}")));
@@ -135,6 +193,16 @@ mod tests {
         let faults =
             [(Fault::CopyContinuesArchive, "a copy"), (Fault::ArchiveUninspected, "not replaced")];
         check(|seed| archived(seed)?.make_archive_mistakes(), 6, &faults);
+    }
+
+    #[test]
+    fn change_of_cores_leaves_no_gap() {
+        check(cut_power_under_writes, 8, &[(Fault::EarlierLogsUnread, "a gap")]);
+    }
+
+    #[test]
+    fn failover_after_growth_leaves_no_gap() {
+        check(lose_founder_after_growth, 8, &[(Fault::VotesUnarchived, "a gap")]);
     }
 
     #[test]

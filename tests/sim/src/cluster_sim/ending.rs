@@ -92,6 +92,7 @@ impl World {
         self.audit()?;
         self.check_prompt_replies()?;
         self.audit_events()?;
+        self.audit_founder_setting()?;
         self.audit_archive()?;
         self.make_archive_mistakes()
     }

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use archive::seal::Seal;
 use engine::hash::Hasher64;
 use engine::rng::Rng;
 use replication::group::{GroupStart, NodeId};
@@ -184,6 +185,7 @@ impl Machine {
             if plan.forgetful { with_short_retention(config, &mut catch_up) } else { config };
         config.serves_stale_data = !plan.rights || plan.probes_leaders_only();
         super::probes::configure(&mut config, plan, number);
+        super::founder::configure(&mut config, plan, number);
         config.access.omits_events = !plan.events;
         if matches!(plan.seed % 7, 2 | 3) && !plan.retimed {
             config.large.command_elements = 1;
@@ -197,6 +199,7 @@ impl Machine {
         if plan.archives {
             config.archive = super::archives::settings(plan);
             config.archive.standby.location = "primary".repeat(hosts.begins_as_standby.into());
+            super::standby::configure(&mut config, plan, hosts.begins_as_standby);
         }
         if all_encrypt || plan.encrypts && !(plan.seed ^ number as u64).is_multiple_of(4) {
             crate::sim::encryption::configure(&mut config, plan.seed ^ (number as u64) << 32);
@@ -335,6 +338,10 @@ impl Machine {
         // A key is lost and copied with its directory.
         let key = if self.barred_behind.is_some() { &b"other"[..] } else { &self.metadata.own().0 };
         self.credential = encrypts.then(|| Credential::Key(Fingerprint::of(key)));
+        // The server looks for its seal before its cores start.
+        let seal = Seal::fetch(&self.hosts.store().inner)?;
+        let archive = &mut self.config.archive;
+        archive.standby.sealed_archive = seal.map(|_| archive.location.clone());
         let started = Node::start_among_peers(
             &self.config,
             disk,

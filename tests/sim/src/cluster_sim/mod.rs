@@ -64,6 +64,7 @@ pub mod world;
 
 #[cfg(test)]
 mod bounds;
+mod founder;
 #[cfg(test)]
 mod full_disks;
 #[cfg(test)]

@@ -320,6 +320,7 @@ pub fn refusal(replies: &[Reply]) -> Result<Option<&str>, String> {
         "LOADING This node is loading its users",
         "LOADING This node has no data",
         UNALIGNED,
+        STANDBY_LOADING,
     ]
     .iter()
     .any(|word| first.starts_with(word));
@@ -328,3 +329,5 @@ pub fn refusal(replies: &[Reply]) -> Result<Option<&str>, String> {
 
 /// Refuses a multi-shard read. Valid only after READONLY.
 pub const UNALIGNED: &str = "LOADING This follower is catching up";
+/// A follower has yet to apply its standby's first load. Valid only after READONLY.
+pub(super) const STANDBY_LOADING: &str = "LOADING Redis is loading";

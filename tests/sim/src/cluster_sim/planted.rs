@@ -85,6 +85,7 @@ planted! {
     base_too_early BaseTooEarly 0 "is missing"
     time_goes_back TimeGoesBack 18 "the time of Cut"
     archives_undecided ArchivesUndecided 19 "restored with other data"
+    membership_resets_settings MembershipResetsSettings 8 "the founder's setting"
     names_forgotten NamesForgotten 1 NO_PROGRESS
     votes_unmet VotesUnmet 8 "leads without its directory"
     membership_unmarked MembershipUnmarked 13 "without a replica"
@@ -276,6 +277,9 @@ fn short_retention_plan(fault: Fault, base: Plan) -> Plan {
         Fault::VotesUnmet | Fault::MembershipUnmarked => {
             let grows = fault == Fault::MembershipUnmarked;
             Plan { nodes: 3, grows, wipes_many: true, only: Some(Trouble::Wipe), ..base }
+        }
+        Fault::MembershipResetsSettings => {
+            Plan { nodes: 3, grows: true, only: Some(Trouble::Remove), ..base }
         }
         Fault::LivingNodeReplaced | Fault::ReplacedTooEarly => {
             Plan { only: Some(Trouble::Partition), ..base }.with_loss()

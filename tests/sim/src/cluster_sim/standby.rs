@@ -2,8 +2,9 @@
 //!
 //! An operator switches between them, and sometimes cancels or abandons a switch. The clients move
 //! along, so one history must be linearizable across the switches. A forced promotion ends the run.
+//! Some standbys begin with too little memory, and some primaries restart after they are replaced.
 
-use std::mem::swap;
+use std::mem::{swap, take};
 use std::sync::atomic::Ordering::Relaxed;
 
 use archive::catalogue::Catalogue;
@@ -15,10 +16,11 @@ use archive::standby::role::Mode;
 use engine::keyspace::digest::{Digest, digest_of_database};
 use engine::rng::Rng;
 use replication::buggify;
+use server::config::Config;
 
 use super::outcome::Outcome;
 use super::plan::{Plan, Trouble};
-use super::world::World;
+use super::world::{Event, World};
 use crate::sim::hosts::Hosts;
 use crate::sim::node::QueuedInput;
 
@@ -37,6 +39,15 @@ struct Pair {
     rng: Rng,
     /// The standby's shards when its promotion was requested.
     promoted: Vec<(Stage, Option<Digest>)>,
+    is_primary_down: bool,
+}
+
+/// Gives some standbys a limit under which they would evict every key.
+pub(super) fn configure(config: &mut Config, plan: &Plan, is_standby: bool) {
+    if is_standby && plan.seed % 4 == 3 {
+        config.maxmemory_bytes = 1;
+        config.set("maxmemory-policy", "allkeys-random").expect("the policy exists");
+    }
 }
 
 /// Runs one seed, without the workloads whose checks know only one cluster.
@@ -52,8 +63,14 @@ pub fn run(plan: Plan) -> Result<Outcome, String> {
     let [first, second] = Hosts::for_two_regions();
     let primary = World::with_hosts(plan, first)?;
     let standby = World::with_hosts(Plan { seed: plan.seed ^ 0x57A4_DB00, ..plan }, second)?;
-    let mut pair =
-        Pair { primary, standby, now_ns: 0, promoted: Vec::new(), rng: Rng::new(!plan.seed) };
+    let mut pair = Pair {
+        primary,
+        standby,
+        now_ns: 0,
+        promoted: Vec::new(),
+        rng: Rng::new(!plan.seed),
+        is_primary_down: false,
+    };
     for _ in 0..SWITCHES {
         pair.switch()?;
     }
@@ -67,6 +84,7 @@ pub fn run(plan: Plan) -> Result<Outcome, String> {
 impl Pair {
     fn switch(&mut self) -> Result<(), String> {
         (0..self.rng.below(300)).try_for_each(|_| self.tick())?;
+        self.make_room()?;
         let (ticks, cancels) = (self.rng.below(60), self.rng.below(2) == 0);
         let cancel = |standby_status: &Status, primary: &Status| {
             Ok(promotion::cancel(standby_status, primary))
@@ -91,9 +109,63 @@ impl Pair {
         Ok(())
     }
 
+    /// While a switch would be refused, the operator lifts the standby's limit and restarts it.
+    fn make_room(&mut self) -> Result<(), String> {
+        if self.standby.machines.iter().all(|machine| machine.config.maxmemory_bytes == 0) {
+            return Ok(());
+        }
+        let memory = |world: &World| Some(world.inspect(status(world)?.0, 0)?.memory_use());
+        for tick in 0..FAULT_FREE_TICKS {
+            match memory(&self.standby).zip(memory(&self.primary)) {
+                Some((standby, primary)) if standby.shortage(primary).is_none() => return Ok(()),
+                // The nodes' files are edited only once the cluster has stored their old value.
+                Some(_) if tick > FAULTY_TICKS => {
+                    self.end_faults()?;
+                    for machine in 0..self.standby.machines.len() {
+                        if take(&mut self.standby.machines[machine].config.maxmemory_bytes) > 0 {
+                            self.standby.stop(machine, false, 0);
+                        }
+                    }
+                }
+                _ => {}
+            }
+            self.tick()?;
+        }
+        Err("the standby keeps its memory limit".into())
+    }
+
+    fn lose_primary(&mut self) -> Result<(), String> {
+        self.end_faults()?;
+        self.drive_to_completion(&|_, _| Ok(Step::Done))?;
+        for machine in 0..self.primary.machines.len() {
+            self.primary.stop(machine, false, 0);
+            // Cancels the machine's next boot.
+            self.primary.machines[machine].start += 1;
+        }
+        self.is_primary_down = true;
+        Ok(())
+    }
+
+    /// The store is slow, so that the archiver sees the seal only after the first election.
+    fn restart_replaced_primary(&mut self) -> Result<(), String> {
+        self.primary.hosts.store().is_congested.store(true, Relaxed);
+        (self.primary.written_ns, self.primary.calm_since_ns) = (None, self.primary.now_ns);
+        for machine in 0..self.primary.machines.len() {
+            let start = self.primary.machines[machine].start;
+            self.primary.after(0, Event::Boot { machine, start });
+        }
+        (0..FAULTY_TICKS).try_for_each(|_| self.tick())?;
+        self.primary.hosts.store().is_congested.store(false, Relaxed);
+        self.is_primary_down = false;
+        self.primary.written_ns.map_or(Ok(()), |_| Err("a replaced primary takes a write".into()))
+    }
+
     fn force_promotion(&mut self) -> Result<(), String> {
         let handed_over = self.promoted.clone();
         (0..self.rng.below(300)).try_for_each(|_| self.tick())?;
+        if self.primary.plan.seed % 3 == 1 {
+            self.lose_primary()?;
+        }
         let force = Force { until_ms: None, is_offline: false };
         // The store slows down when the promotion has begun, and leaders are at different cuts.
         let until_apart =
@@ -133,6 +205,9 @@ impl Pair {
             }
         }
         self.end_faults()?;
+        if self.is_primary_down {
+            self.restart_replaced_primary()?;
+        }
         self.drive_to_completion(&|_, primary| match primary.role.mode {
             Mode::Sealed if primary.role.is_confirmed => Ok(Step::Done),
             _ => Ok(Step::Wait("the seal".into())),
@@ -165,7 +240,8 @@ impl Pair {
     fn drive(&mut self, next: NextStep<'_>, ticks: u64) -> Result<Option<String>, String> {
         let (mut awaited, mut sent_revision) = ("a leader".to_owned(), None);
         for _ in 0..ticks {
-            let statuses = status(&self.standby).zip(status(&self.primary));
+            let primary = status(&self.primary).or(self.is_primary_down.then(Default::default));
+            let statuses = status(&self.standby).zip(primary);
             let digests =
                 Vec::from_iter(self.standby.shards().map(|it| newest_digest(&self.standby, it)));
             // The state changes while a command is in flight.
@@ -265,12 +341,19 @@ mod tests {
     #[ignore = "a long search"]
     fn planted_faults_of_standbys_are_found() {
         use Fault::{
-            PromotesEarly, PromotesUnaligned, ReaderSkipsGap, SealIgnored, StandbyRepeats,
+            PromotesEarly, PromotesUnaligned, ReaderSkipsGap, SealIgnored, SealUnchecked,
+            StandbyRepeats, SwitchIgnoresMemory,
         };
         for (fault, first, expected) in [
             (StandbyRepeats, 13, "differs from"),
             (PromotesEarly, 0, "is there without"),
             (SealIgnored, 0, "in vain for the seal|a sealed primary takes a write"),
+            (SealUnchecked, 1, "a replaced primary takes a write"),
+            (
+                SwitchIgnoresMemory,
+                3,
+                &*format!("differs from|{}", super::super::planted::WRONG_DATA),
+            ),
             (PromotesUnaligned, 19, "differs from cut"),
             (ReaderSkipsGap, 7, "differs from"),
         ] {

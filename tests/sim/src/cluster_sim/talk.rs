@@ -8,7 +8,7 @@ use server::placement::home_of;
 
 use super::client::PendingOperation;
 use super::history::{Completion, Observed, Record};
-use super::operation::{LISTS, Operation, UNALIGNED, WATCHED, refusal};
+use super::operation::{LISTS, Operation, STANDBY_LOADING, UNALIGNED, WATCHED, refusal};
 use super::wires::{End, Parcel};
 use super::world::{Event, World};
 use crate::sim::client::Reply;
@@ -461,7 +461,8 @@ impl World {
             return is_ok.then_some(None).ok_or(format!("READONLY was answered {first_reply:?}"));
         };
         if let Some(text) = refusal(&pending.replies)? {
-            if text.starts_with(UNALIGNED) && !self.clients[client].reader {
+            let is_for_readers = [UNALIGNED, STANDBY_LOADING].iter().any(|it| text.starts_with(it));
+            if is_for_readers && !self.clients[client].reader {
                 return Err(format!("{operation:?} without READONLY was answered {text}"));
             }
             self.history.end(number, Completion::Refused);

@@ -98,6 +98,9 @@ impl ObjectStore for FaultyStore {
 
 impl NodeFiles for Disk {
     fn segments(&mut self, core: u16) -> Result<Vec<(u64, u64)>> {
+        if core >= self.log_count() {
+            return Ok(Vec::new());
+        }
         LogSource(self.log(core)).segments()
     }
 

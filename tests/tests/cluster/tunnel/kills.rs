@@ -51,3 +51,19 @@ fn kill_ignores_the_stale_view_of_the_leader() {
     converse(&mut here, "CLIENT KILL NAME new DB 2 CAPA r => 1");
     assert_closed(&mut busy);
 }
+
+#[test]
+fn kill_at_a_follower_combines_its_own_state_with_the_leader_s_flags() {
+    let (cluster, _, follower) = start();
+    let [mut admin, mut plain, mut blocked, mut tracking] =
+        [(); 4].map(|()| client(&cluster, follower));
+    converse(&mut plain, "CLIENT SETNAME app; GET k");
+    converse(&mut tracking, "HELLO 3; CLIENT SETNAME app; CLIENT TRACKING on BCAST => OK");
+    converse(&mut blocked, "CLIENT SETNAME app");
+    blocked.send(&["BLPOP", "jobs", "0"]).unwrap();
+    admin.await_reply("CLIENT LIST", "flags=b").unwrap();
+    for (flags, victim) in [("N", &mut plain), ("tB", &mut tracking), ("b", &mut blocked)] {
+        converse(&mut admin, &format!("CLIENT KILL NAME app FLAGS {flags} => 1"));
+        assert_closed(victim);
+    }
+}
