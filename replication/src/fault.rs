@@ -310,6 +310,16 @@ pub enum Fault {
     EarlierLogsUnread,
     /// A new node votes before the archive has the entries that its log lacks.
     VotesUnarchived,
+    /// A torn write to the journal is replayed.
+    JournalUnchecked,
+    /// The journal reuses space whose pieces a log still lacks.
+    JournalOverwritten,
+    /// Records in the journal count as durable before earlier ones do.
+    JournaledOutOfOrder,
+    /// A batch with a piece in the journal outgrows its segment, and moves to the next.
+    JournaledBatchMoves,
+    /// Recovery reads the logs without the journal.
+    JournalIgnored,
     /// A base backup counts before it is complete.
     BaseTooEarly,
     /// A restorable range goes on although the clock was set back.

@@ -10,6 +10,9 @@ use replication::group::restart::Restart;
 use replication::group::{NodeId, SnapshotMeta};
 use replication::link::hello::DirectoryId;
 use replication::log::LogIdentity;
+use replication::log::device::Device;
+use replication::log::journal::JournalHeader;
+use replication::log::limits::JOURNAL_BYTES;
 use server::config::cluster::Cluster;
 use server::config::{Config, Durability};
 use server::core::Core;
@@ -62,11 +65,14 @@ pub fn start(options: &Options, node: usize, cores: usize) -> Vec<Core> {
     let recovered = Recovered { shards, tails: Vec::new(), replayed, files };
     let log = has_log.then_some(LogIdentity { cluster: CLUSTER_ID, node: id, core: 0 });
     let peers = Arc::new(InMemoryPeers::new(DirectoryId([id as u8; 16])).begin(0));
-    let starts = deal_out(&config, recovered, log, id << 32, || Box::new(ModelHost(peers.clone())));
+    let journal = (cores > 1).then(|| JournalHeader::new(CLUSTER_ID, id, JOURNAL_BYTES, 0));
+    let device = Arc::new(Device::new(cores, journal));
+    let host = || -> Box<dyn Host> { Box::new(ModelHost(peers.clone(), device.clone())) };
+    let starts = deal_out(&config, recovered, log, id << 32, host);
     starts.into_iter().map(Core::new).collect()
 }
 
-struct ModelHost(Arc<InMemoryPeers>);
+struct ModelHost(Arc<InMemoryPeers>, Arc<Device>);
 
 impl Host for ModelHost {
     fn monotonic_ns(&self) -> u64 {
@@ -93,6 +99,10 @@ impl Host for ModelHost {
 
     fn note_reach(&self, _directory: &Path, _core: u16, _record: u64) -> io::Result<()> {
         Ok(())
+    }
+
+    fn log_device(&self) -> Option<Arc<Device>> {
+        Some(self.1.clone())
     }
 
     fn note_removed(&self, _is_removed: bool) {}

@@ -53,3 +53,42 @@ pub const READ_BYTES: usize = 2 * RECORD_BYTES_MAX;
 
 /// From this size on, a write costs a device bandwidth rather than operations, and is never held.
 pub const SMALL_WRITE_BYTES: usize = 64 * 1024;
+
+/// From this idle latency on, cores share their small writes. A drive with power-loss protection
+/// takes 12 to 50 µs, which is less than the hop to another core. A flush or a network takes more.
+pub const SLOW_WRITE_NS: u64 = 80_000;
+
+/// The idle latency is the minimum of one to two such windows.
+pub const LATENCY_WINDOW_NS: u64 = 10_000_000_000;
+
+/// A write that takes this long, and ten times the idle latency, has stalled.
+pub const STALL_NS_MIN: u64 = 10_000_000;
+
+/// The longest period in which a volume renews its budget. Linux's control groups use 100 ms.
+pub const RATION_CYCLE_NS_MAX: u64 = 300_000_000;
+
+/// Stalls after fewer writes than one in this time are taken for pauses of the host, not for a
+/// budget. This also bounds the delay that a wrong guess adds.
+pub const RATION_INTERVAL_NS_MAX: u64 = 2_000_000;
+
+/// Writes that are spaced before the volume is tried at full speed again: at 3,000 IOPS, from
+/// three seconds to four minutes.
+pub const SPACED_WRITES_MIN: u64 = 10_000;
+pub const SPACED_WRITES_MAX: u64 = 640_000;
+
+/// The journal's size. Half of it takes 8,000 one-block writes a second until the logs are flushed.
+pub const JOURNAL_BYTES: u64 = 16 << 20;
+
+/// A write to the journal is at most this part of the file. The writes in flight, the open one and
+/// the skipped end of the file then fit into the half that is kept free.
+pub const JOURNAL_WRITE_PARTS: u64 = 32;
+
+/// The journal has two writes in flight from this multiple of [`SLOW_WRITE_NS`] on. On a quicker
+/// device the second write costs more processor time than it saves in waiting.
+pub const OVERLAPPING_WRITES_FACTOR: u64 = 6;
+
+/// More records go straight to the own log, since writing them twice would cost more.
+pub const PIECE_BYTES_MAX: usize = SMALL_WRITE_BYTES / 2;
+
+/// On a fast device one of this many cores checkpoints at a time: 512 MiB/s with 64 cores.
+pub const CORES_PER_CHECKPOINT: usize = 8;

@@ -10,14 +10,19 @@
 //! - [`uses`]: which entries a segment holds, and whether it is needed. [`runs`]: an index of
 //!   entries.
 //! - [`reader`]: entries of one shard, for a follower. [`kept`]: their terms at startup.
+//! - [`device`]: when cores share a write; `meter`: its judgement of the disk. [`journal`]: the
+//!   shared file.
 //! - `window`: the read buffer of `recovery` and `walk`.
 
 pub mod assembler;
 pub mod buffer;
+pub mod device;
 mod entries;
 pub mod envelope;
+pub mod journal;
 pub mod kept;
 pub mod limits;
+mod meter;
 pub mod reader;
 pub mod record;
 pub mod recovery;

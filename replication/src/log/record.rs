@@ -11,7 +11,7 @@ use crate::fault::{Fault, is_injected};
 use crate::ids::{Incarnation, Index, Lsn, ShardId, Term};
 
 pub const HEADER_BYTES: usize = 72;
-const MAGIC: &[u8; 4] = b"QREC";
+pub(super) const MAGIC: &[u8; 4] = b"QREC";
 /// Versions that are read. 2 lacked the records of groups.
 pub(super) const FORMAT_VERSIONS: std::ops::RangeInclusive<u8> = 2..=VERSION_ENCRYPTED;
 const VERSION_PLAIN: u8 = 3;

@@ -436,7 +436,8 @@ impl<'s, S: SegmentSource> Scan<'s, S> {
                 self.tail.offset = offset.next_multiple_of(BLOCK_BYTES as u64);
             }
             // A segment may be empty, if the next batch was too large for it.
-            self.chain_ends.push(offset);
+            let has_records = self.tail.segment == number;
+            self.chain_ends.push(if has_records { self.tail.last_end } else { BLOCK_BYTES as u64 });
             self.tail.uses.push(usage);
         }
         // Segments after the last record were preallocated, and will be prepared again.

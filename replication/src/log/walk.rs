@@ -1,7 +1,6 @@
 //! Visits all valid records of a segment, in the checksum chain or not. Used to search past the end
 //! of a log, and by dump tools.
 
-use super::limits::BLOCK_BYTES;
 use super::record::{HEADER_BYTES, RecordHeader};
 use super::recovery::{RecoveryError, SegmentSource};
 use super::segment::LogIdentity;
@@ -17,8 +16,8 @@ pub struct Stored<'a> {
     pub crc: u32,
 }
 
-/// Visits the valid records of a segment, given by its number and size, from `offset` on: at each
-/// block boundary, and after each record found.
+/// Visits the valid records of a segment, given by its number and size, from `offset` on. They
+/// are also found in the middle of a write, where the journal lets one record call another durable.
 pub fn walk_segment<S: SegmentSource>(
     source: &mut S,
     identity: &LogIdentity,
@@ -36,7 +35,7 @@ pub fn walk_segment<S: SegmentSource>(
                 visit(Stored { offset, header, payload, crc });
                 offset += (HEADER_BYTES + len) as u64;
             }
-            None => offset = (offset + 1).next_multiple_of(BLOCK_BYTES as u64),
+            None => offset = window.find_magic(source, offset + 1)?,
         }
     }
     Ok(())

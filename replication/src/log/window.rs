@@ -1,7 +1,7 @@
 //! A sliding read buffer over one segment.
 
 use super::limits::{BLOCK_BYTES, READ_BYTES};
-use super::record::{HEADER_BYTES, NoRecord, RecordHeader};
+use super::record::{HEADER_BYTES, MAGIC, NoRecord, RecordHeader};
 use super::recovery::{RecoveryError, SegmentSource, read_error};
 use super::segment::{LogIdentity, file_name};
 
@@ -51,6 +51,30 @@ impl Window {
                 Err(_) => return Ok(None),
             }
         }
+    }
+
+    /// The first place from `offset` on where a record may begin, or the segment's end.
+    pub(super) fn find_magic<S: SegmentSource>(
+        &mut self,
+        source: &mut S,
+        mut offset: u64,
+    ) -> Result<u64, RecoveryError> {
+        while offset + HEADER_BYTES as u64 <= self.size {
+            self.fill(source, offset, HEADER_BYTES)?;
+            match self.search(offset) {
+                Ok(found) => return Ok(found),
+                Err(next) => offset = next,
+            }
+        }
+        Ok(self.size)
+    }
+
+    /// Searches the buffer for the magic. Fails with the place where the search must go on.
+    #[inline(never)]
+    fn search(&self, offset: u64) -> Result<u64, u64> {
+        let rest = &self.bytes[(offset - self.start) as usize..];
+        let found = memchr::memmem::find(rest, MAGIC).ok_or(rest.len() + 1 - MAGIC.len());
+        found.map(|at| offset + at as u64).map_err(|at| offset + at as u64)
     }
 
     fn fill<S: SegmentSource>(

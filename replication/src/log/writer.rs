@@ -6,7 +6,7 @@
 //!
 //! - `batches`: records enter buffers.
 //! - `shortage`: a disk without space. `retention`: releasing segments. `reading`: reads of the
-//!   live log. `operation`: I/O requests. `planned`: long entries.
+//!   live log. `operation`: I/O requests. `planned`: long entries. `sharing`: the journal.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -19,6 +19,7 @@ use super::buffer::BlockBuffer;
 use super::entries::RecordMeta;
 pub use super::entries::{EntryRef, GroupEntryRef};
 use super::envelope::Encryptor;
+use super::journal::RecordRange;
 use super::limits::{
     BLOCK_BYTES, NEXT_WRITE_PART, PAYLOAD_BYTES_MAX, SEGMENT_BYTES_MIN, SMALL_WRITE_BYTES,
     SPARE_BUFFERS_MAX, WRITE_BUFFER_BYTES, WRITES_IN_FLIGHT_DEFAULT,
@@ -39,6 +40,7 @@ mod operation;
 mod planned;
 mod reading;
 mod retention;
+mod sharing;
 mod shortage;
 
 struct InFlight {
@@ -64,6 +66,17 @@ struct Batch {
     max_indexes: Indexes,
     /// By shard: the lowest index that starts in this batch.
     min_indexes: Indexes,
+    /// The prefix that the journal has, and the first record after it.
+    journaled_bytes: usize,
+    first_unsent: Lsn,
+    /// The buffer's capacity, or what is left of the segment once the batch's place is fixed.
+    bytes_max: usize,
+}
+
+impl Batch {
+    fn room(&self) -> usize {
+        self.bytes_max - self.buffer.len()
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -87,6 +100,10 @@ pub struct LogWriter {
     incarnation: Incarnation,
     appended: Lsn,
     durable: Lsn,
+    /// As `durable`, without the journal.
+    written: Lsn,
+    /// Records in the journal that wait for earlier ones to be durable, ascending.
+    journaled: VecDeque<RecordRange>,
     previous_crc: u32,
     segment: u64,
     /// Where the next write goes; 0 while there is no segment yet.
@@ -152,6 +169,8 @@ impl LogWriter {
             incarnation,
             appended: tail.last_lsn,
             durable: tail.last_lsn,
+            written: tail.last_lsn,
+            journaled: VecDeque::new(),
             previous_crc: tail.last_crc,
             segment: tail.segment,
             offset: tail.offset,
@@ -316,8 +335,8 @@ impl LogWriter {
     /// itself is durable: nothing is left to do.
     pub fn seal(&mut self) -> bool {
         match self.sealed {
-            Some(lsn) => self.durable >= lsn,
-            None if self.durable < self.appended => false,
+            Some(lsn) => self.written >= lsn,
+            None if self.written < self.appended => false,
             None => {
                 let meta = RecordMeta::without_shard(RecordKind::Seal);
                 self.sealed = Some(self.append_record(meta, [&[], &[]]));
@@ -355,9 +374,9 @@ impl LogWriter {
         if len == 0 || !is_worthwhile || waits {
             return None;
         }
-        let ready = self.next_segment == NextSegment::Ready;
+        let may_move = self.next_segment == NextSegment::Ready && self.journaled_bytes() == 0;
         if self.offset + len > self.current_segment_bytes
-            || ready && takes_rare_path(Point::LogSegmentShort)
+            || may_move && takes_rare_path(Point::LogSegmentShort)
         {
             if self.next_segment != NextSegment::Ready {
                 return None;
@@ -367,7 +386,7 @@ impl LogWriter {
             self.offset = BLOCK_BYTES as u64;
             self.next_segment = NextSegment::NotRequested;
         }
-        let Batch { mut buffer, first_lsn, last_lsn, max_indexes, min_indexes } =
+        let Batch { mut buffer, first_lsn, last_lsn, max_indexes, min_indexes, .. } =
             self.waiting.pop_front()?;
         let (segment, offset) = (self.segment, self.offset);
         let position = LogPosition { segment, offset, lsn: first_lsn };
@@ -485,9 +504,10 @@ impl LogWriter {
             self.durable = ended.map(|write| write.last_lsn).max().unwrap_or(self.durable);
         }
         while let Some(write) = self.in_flight.front().filter(|write| write.done) {
-            self.durable = self.durable.max(write.last_lsn);
+            self.written = write.last_lsn;
             self.in_flight.pop_front();
         }
+        self.advance_durable();
         Ok(self.durable)
     }
 

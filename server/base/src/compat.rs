@@ -39,3 +39,10 @@ pub mod machine_tls {
     #[deprecated = "use `TlsStats`"]
     pub type TlsFigures = crate::machine::tls::TlsStats;
 }
+
+pub mod limits {
+    #[deprecated = "no longer used: `replication::log::device` paces log writes"]
+    pub const LOG_QUEUEING_FACTOR: u64 = 3;
+    #[deprecated = "no longer used: `replication::log::device` paces log writes"]
+    pub const LOG_PAUSE_NS_MAX: u64 = 10_000_000;
+}

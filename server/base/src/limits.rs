@@ -150,6 +150,9 @@ pub const CHECKPOINT_RETRY_NS: u64 = 10_000_000_000;
 /// modify them count too: they may exceed the rate briefly, and the scan slows to match.
 pub const CHECKPOINT_BYTES_PER_SECOND: u64 = 64 * 1024 * 1024;
 
+/// How long a checkpoint waits for those of other cores. Its log's growth may end the wait sooner.
+pub const CHECKPOINT_WAIT_NS_MAX: u64 = 30_000_000_000;
+
 /// Speed-up of a running checkpoint once the next one is due.
 pub const CHECKPOINT_HURRY: u64 = 4;
 
@@ -564,9 +567,12 @@ pub const EXEC_COMMANDS_PER_READING: usize = 64;
 /// Sends per turn for new replies, plus as many for the backlog. A send takes 3 to 12 µs.
 pub const SENDS_PER_TURN_MAX: usize = 256;
 
-/// A log write that takes so many times its shortest latency has waited in the device's queue. Up
-/// to twice as long is normal where a flush waits for the one before it.
-pub const LOG_QUEUEING_FACTOR: u64 = 3;
+/// Records in the journal go to their core's own log within this time. That costs 64 cores 256
+/// writes a second, and is short enough for the archiver and for followers that read the log.
+pub const JOURNAL_FLUSH_NS: u64 = 250_000_000;
 
-/// The longest pause between log writes: well below the shortest election timeout.
-pub const LOG_PAUSE_NS_MAX: u64 = 10_000_000;
+/// On a fast device, each core reports its shortest log write this often.
+pub const LATENCY_REPORT_NS: u64 = 100_000_000;
+
+#[doc(hidden)]
+pub use crate::compat::limits::*;

@@ -162,6 +162,10 @@ impl Connections {
         Ok(())
     }
 
+    pub(crate) fn queued_send_count(&self) -> usize {
+        self.queued_sends.len()
+    }
+
     /// Turns an incomplete quick send into an ordinary one. Call for each send completion before
     /// `confirm_sends`.
     pub fn record_send_completion(&mut self, token: Token) {

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use base::directory::SEGMENT_SUFFIX;
 pub use base::directory::segment_path;
+use replication::log::journal::JOURNAL_SEGMENT;
 use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 
@@ -177,6 +178,7 @@ pub fn list_segments(directory: &Path) -> Result<Vec<SegmentFile>, RuntimeError>
     for entry in list_entries(directory)? {
         let name = entry.file_name();
         if let Some(number) = name.to_str().and_then(segment_number)
+            && number != JOURNAL_SEGMENT
             && let Some(metadata) = metadata_of(&entry).map_err(&fail)?
         {
             let size_bytes = metadata.len();
@@ -194,7 +196,8 @@ pub fn await_writes(directories: &[PathBuf]) -> Result<(), RuntimeError> {
     let started = Instant::now();
     let mut has_warned = false;
     for directory in directories {
-        for SegmentFile { path, .. } in list_segments(directory)? {
+        let journal = Some(segment_path(directory, JOURNAL_SEGMENT)).filter(|path| path.exists());
+        for path in list_segments(directory)?.into_iter().map(|file| file.path).chain(journal) {
             let fail = |error| {
                 let what = "the previous process is still writing to";
                 RuntimeError::File { what, path: path.clone(), error }
@@ -466,7 +469,7 @@ pub(super) fn open_for_writing(path: &Path, direct: bool, sync: LogSync) -> io::
 /// Locks a segment so that the next startup can detect writes still in flight. Has no effect on
 /// file systems without locks.
 pub(super) fn lock_for_writing(file: &impl AsFd) {
-    let _ = rustix::fs::flock(file, FlockOperation::NonBlockingLockExclusive);
+    let _ = rustix::fs::flock(file, FlockOperation::NonBlockingLockShared);
 }
 
 /// Bytes on the heap that begin on a block boundary.

@@ -156,12 +156,14 @@ impl<M: Drives> Driver<M> {
         self.deliver_sent();
         self.deliver_completions()?;
         self.deadline_ns = self.machine.end_turn(&mut self.outputs);
-        if !self.outputs.is_empty() {
-            self.execute_outputs()?;
-        }
+        let has_new_write = !self.outputs.is_empty() && self.execute_outputs()?;
         self.send_handovers();
         if self.mesh.has_unpublished() {
             self.publish_and_wake()?;
+        }
+        // Among several submissions, the kernel holds a write back until it has issued the last.
+        if has_new_write && self.connections.queued_send_count() > 1 {
+            self.ring.uring().map_or(Ok(()), |ring| ring.enter(Wait::No))?;
         }
         self.connections.submit_sends(&mut self.ring)?;
         self.buffers.publish();
@@ -367,7 +369,9 @@ impl<M: Drives> Driver<M> {
         Ok(())
     }
 
-    fn execute_outputs(&mut self) -> Result<(), RuntimeError> {
+    /// Returns whether a log write was queued.
+    fn execute_outputs(&mut self) -> Result<bool, RuntimeError> {
+        let mut has_new_write = false;
         let mut outputs = std::mem::take(&mut self.outputs);
         for output in outputs.drain(..) {
             match output {
@@ -400,6 +404,7 @@ impl<M: Drives> Driver<M> {
                     let Some(files) = &mut self.files else {
                         unreachable!("a machine without a log has no log operations");
                     };
+                    has_new_write |= matches!(operation, Operation::Write(_));
                     self.done.extend(files.start(&mut self.ring, operation)?);
                 }
                 Output::Close { conn } => {
@@ -421,7 +426,7 @@ impl<M: Drives> Driver<M> {
             }
         }
         self.outputs = outputs;
-        Ok(())
+        Ok(has_new_write)
     }
 
     fn on_stop(&mut self) {

@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use base::machine::io::OsError;
 use call::{FileCall, LogBuffer, path_for_kernel};
 use prepare::{Pace, Prepare, PrepareSegment, Step};
+use replication::log::journal::JOURNAL_SEGMENT;
 use side::{SideFile, SidePending};
 
 use super::config::{LogConfig, LogSync};
@@ -101,6 +102,8 @@ pub struct LogFiles<B> {
     sync: LogSync,
     direct: bool,
     segments: Vec<(u64, OwnedFd)>,
+    /// The node's journal, which every core may write.
+    journal: Option<OwnedFd>,
     /// The marker file that records the newest segment.
     newest_marker: Option<NewestFile>,
     side: SideFile,
@@ -133,7 +136,9 @@ impl<B: LogBuffer> LogFiles<B> {
             RuntimeError::File { what: "cannot list", path, error }
         })?;
         let (side_fd, side_direct) = open_directory(&config.side_directory, config.direct)?;
+        let journal_path = disk::segment_path(&config.core_directory(CoreId(0)), JOURNAL_SEGMENT);
         Ok(Self {
+            journal: disk::open_for_writing(&journal_path, direct, config.sync).ok(),
             directory,
             directory_fd,
             sync: config.sync,
@@ -310,7 +315,9 @@ impl<B: LogBuffer> LogFiles<B> {
         assert!(!self.direct || (bytes.as_ptr() as usize).is_multiple_of(BLOCK_BYTES));
         match self.segment_fd(write.segment) {
             Ok(fd) => {
-                self.written_bytes += u64::from(write.len);
+                if write.segment != JOURNAL_SEGMENT {
+                    self.written_bytes += u64::from(write.len);
+                }
                 let slot = self.allocate_slot(Pending::Write { write, fd, done_bytes: 0 });
                 self.push(ring, slot)?;
                 for slot in std::mem::take(&mut self.throttled_prepares) {
@@ -423,6 +430,9 @@ impl<B: LogBuffer> LogFiles<B> {
 
     /// The descriptor of a segment; one that recovery found is opened here, once.
     fn segment_fd(&mut self, segment: u64) -> Result<RawFd, OsError> {
+        if segment == JOURNAL_SEGMENT {
+            return self.journal.as_ref().map(AsRawFd::as_raw_fd).ok_or(OsError(libc::ENOENT));
+        }
         if let Some((_, fd)) = self.segments.iter().find(|(number, _)| *number == segment) {
             return Ok(fd.as_raw_fd());
         }
@@ -438,7 +448,7 @@ impl<B: LogBuffer> LogFiles<B> {
     /// Caches a descriptor, evicting the oldest idle one if needed.
     fn cache_segment_fd(&mut self, segment: u64, fd: OwnedFd) {
         self.segments.retain(|(number, _)| *number != segment);
-        let full = self.segments.len() >= OPEN_SEGMENTS_MAX;
+        let full = self.segments.len() + usize::from(self.journal.is_some()) >= OPEN_SEGMENTS_MAX;
         let is_unused = |(number, _): &(u64, OwnedFd)| !self.is_used(*number);
         if full && let Some(unused) = self.segments.iter().position(is_unused) {
             self.segments.remove(unused);

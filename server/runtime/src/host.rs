@@ -15,6 +15,7 @@ use base::machine::keyring::Keyring;
 use base::machine::known_peers::KnownPeers;
 use base::machine::tls::{TlsSettings, TlsStats};
 use replication::link::channel::Credential;
+use replication::log::device::Device;
 
 use super::newest::note_reach;
 use super::process;
@@ -41,12 +42,25 @@ pub struct Machine {
     keyring: Option<Arc<Keyring>>,
     audit: Option<Arc<AuditQueue>>,
     node_tls: Option<Arc<NodeTls>>,
+    log_device: Option<Arc<Device>>,
 }
 
 impl Machine {
     /// All cores share `known_peers` and `exit_state`.
     pub fn new(known_peers: Arc<dyn KnownPeers>, exit_state: Arc<ExitState>) -> Machine {
-        Machine { known_peers, exit_state, tls: None, node_tls: None, keyring: None, audit: None }
+        Machine {
+            known_peers,
+            exit_state,
+            tls: None,
+            node_tls: None,
+            keyring: None,
+            audit: None,
+            log_device: None,
+        }
+    }
+
+    pub fn with_log_device(self, log_device: Arc<Device>) -> Machine {
+        Machine { log_device: Some(log_device), ..self }
     }
 
     pub fn with_tls(self, tls: Option<Arc<Acceptor>>, node_tls: Option<Arc<NodeTls>>) -> Machine {
@@ -138,6 +152,10 @@ impl Host for Machine {
 
     fn note_reach(&self, directory: &Path, core: u16, record: u64) -> io::Result<()> {
         note_reach(directory, core, record)
+    }
+
+    fn log_device(&self) -> Option<Arc<Device>> {
+        self.log_device.clone()
     }
 
     fn stop_to_rejoin(&self) {

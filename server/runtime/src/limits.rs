@@ -95,8 +95,8 @@ pub const BLOCK_BYTES: usize = 4096;
 /// 400 MB/s takes 0.6 ms for 256 KiB, an NVMe drive a fifth of that.
 pub const ZERO_SLICE_BYTES: usize = 256 << 10;
 
-/// Open segments per core: the current, the next, and a few from recovery. Beyond this the oldest
-/// idle one is closed, and reopened on demand.
+/// Open segments per core: the current, the next, the journal, and a few from recovery. Beyond this
+/// the oldest idle one is closed, and reopened on demand.
 pub const OPEN_SEGMENTS_MAX: usize = 8;
 
 /// Reserved descriptors. Each core has a ring (or epoll and the eventfd of its threads), an

@@ -45,6 +45,7 @@ use engine::limits::DATABASE_COUNT;
 use reception::{Reception, ReceptionThread};
 use replication::ids::{Index, ShardId};
 use replication::log::Tail;
+use replication::log::device::Device;
 use replication::log::limits::BLOCK_BYTES;
 use replication::log::segment::file_name;
 pub use split::probe;
@@ -77,7 +78,7 @@ use crate::storage::segments::{core_directories, create_first_segment};
 use crate::storage::split::disk::RealDisk;
 #[doc(hidden)] // Version 0.1 defined these here.
 pub use crate::storage::{checkpoint_files, error::StartError, identity, recovery, replay};
-use crate::storage::{keys, origin};
+use crate::storage::{journal, keys, origin};
 
 /// Runs the server until it is told to stop. `on_ready` is called once every core takes clients.
 /// For a split of its cluster's shards the process starts again instead.
@@ -123,7 +124,7 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
     let listening = responder.map(ReceptionThread::end).transpose()?.unwrap_or_default();
     let runtime_config = runtime::Config { listening, ..runtime_config(&config, signals.clone()) };
     let exit_state = Arc::new(ExitState::default());
-    let starts = prepared.into_starts(&config, seeds[0], &exit_state, &access, &tls);
+    let starts = prepared.into_starts(&config, seeds, &exit_state, &access, &tls);
     let users = startup_auth::check_users(&config, &starts[0].system)?;
     let starts = Mutex::new(starts.into_iter().map(Some).collect::<Vec<_>>());
     let make = move |core: runtime::CoreId| {
@@ -140,6 +141,7 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
     let Some(lock) = lock else { return Ok(()) };
     keys::put_back(&config.dir);
     check_logs_after_shutdown(&config.dir, exit_state.removed.load(Ordering::Relaxed) > 0)?;
+    journal::replay(&config.dir, &core_directories(&config.dir)?)?;
     if exit_state.must_rejoin.load(Ordering::Relaxed) {
         return Err(unattended::retire_directory(&config.dir).into());
     }
@@ -162,6 +164,7 @@ fn open_directory(
 ) -> Result<OpenedDirectory, StartError> {
     let lock = DataLock::acquire(&config.dir)?;
     crate::storage::split::resume(&mut RealDisk::default(), &config.dir)?;
+    journal::replay(&config.dir, &core_directories(&config.dir)?)?;
     config.archive.policy.parent = parent_of(&config.dir)?;
     // The directory's previous owner has exited by now.
     let locked_at = Instant::now();
@@ -388,6 +391,7 @@ impl InitialState {
         let seeds = Cluster::hash_seeds(identity.cluster);
         let (settings, hasher) = (config.engine_settings(), Hasher64::new(seeds));
         let mut recovered = recovery::recover_directory(&config.dir, &identity, &settings, hasher)?;
+        journal::remove(&config.dir)?;
         if shard_count != identity.shards {
             // The split deletes the old logs, so report their damage now.
             warn_of_torn_tails(&recovered.tails);
@@ -414,7 +418,7 @@ impl InitialState {
     fn into_starts(
         self,
         config: &Config,
-        seed: u64,
+        seeds: [u64; 4],
         exit_state: &Arc<ExitState>,
         access: &AccessStart,
         tls: &TlsStart,
@@ -425,13 +429,17 @@ impl InitialState {
         peers.memory_bytes = crate::process::resident_bytes;
         let known_peers = Arc::new(peers);
         let log = self.identity.map(|identity| identity.log(0));
+        let shared_log = log.filter(|_| config.cores > 1);
+        let journal = shared_log.and_then(|log| journal::create(&config.dir, log, seeds[2]));
+        let device = Arc::new(Device::new(config.cores, journal));
         let host = || -> Box<dyn Host> {
             let machine = runtime::host::Machine::new(known_peers.clone(), Arc::clone(exit_state));
+            let machine = machine.with_log_device(Arc::clone(&device));
             Box::new(
                 access.attach_to_host(machine).with_tls(tls.acceptor.clone(), tls.nodes.clone()),
             )
         };
-        starts::deal_out(config, self.recovered, log, seed, host)
+        starts::deal_out(config, self.recovered, log, seeds[0], host)
     }
 }
 

@@ -61,7 +61,10 @@ pub fn read_logs(
     mode: Reading,
     consume: impl FnOnce(&mut [Log]) -> Result<Replayed, StartError>,
 ) -> Result<(Replayed, Vec<Tail>), StartError> {
-    let sources = directories.iter().map(|path| SegmentFiles::list(path));
+    let sources = directories.iter().map(|path| match mode {
+        Reading::ToRecover => SegmentFiles::list(path),
+        Reading::WhileWritten => runtime::disk::list_segments(path).map(SegmentFiles::of),
+    });
     let sources = sources.collect::<Result<Vec<_>, _>>()?;
     let total_bytes = sources.iter().flat_map(SegmentFiles::files).map(|file| file.size_bytes);
     let progress = Progress::begin("logs", total_bytes.sum());

@@ -28,6 +28,7 @@ use salvage::Salvage;
 use super::checkpoint_files::{DIRECTORY, inspect_checkpoints_but};
 use super::error::StartError;
 use super::identity::Identity;
+use super::journal;
 use super::newest::Newest;
 use super::recovery::check_what_is_there;
 use super::replay::Bases;
@@ -82,6 +83,7 @@ pub fn repair(
     let cores = core_directories(directory)?;
     let truncated = find_truncated(&cores)?;
     let done = truncated.iter().try_for_each(|file| file.resize(file.expected_bytes));
+    let done = done.and_then(|()| journal::copy_to_logs(directory).map(drop));
     let damaged =
         DamagedDirectory { directory, identity: &identity, cores: &cores, truncated: &truncated };
     let repaired = done.map_err(RepairError::Refused).and_then(|()| damaged.repair(accepts_loss));
@@ -138,8 +140,12 @@ impl DamagedDirectory<'_> {
         if losses.is_empty() && lacks_logs(directory, cores)? {
             losses.push("what was written since the checkpoints: there is no log".into());
         }
+        if journal::check(directory).is_err() {
+            losses.push("the last writes before the crash: the journal is corrupt".into());
+        }
         check_loss_accepted(&losses, is_member, accepts_loss)?;
         let repaired = || -> Result<(), StartError> {
+            journal::remove(directory)?;
             for name in &ahead_of_logs {
                 remove_file(&directory.join(DIRECTORY).join(name))?;
             }

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use replication::checkpoint::catalogue::parse_name;
+use replication::log::limits::PIECE_BYTES_MAX;
 use replication::log::segment::SegmentHeader;
 use replication::log::{LogIdentity, SegmentSource};
 use runtime::disk::{
@@ -12,6 +13,7 @@ use runtime::error::RuntimeError;
 
 use super::checkpoint_files::DIRECTORY;
 use super::error::StartError;
+use super::journal::{CorePieces, pieces_of};
 use super::orders::LogPieceOrder;
 
 /// Lists `core-0`, `core-1`, …. A gap is an error: the missing log had entries of its own.
@@ -74,17 +76,23 @@ pub fn read_log_piece(request: &LogPieceOrder) -> Result<Vec<u8>, StartError> {
 pub struct SegmentFiles {
     files: Vec<SegmentFile>,
     open: Option<(u64, SegmentReader)>,
+    /// What the journal has for these segments, and they may lack.
+    pieces: CorePieces,
 }
 
 impl SegmentFiles {
-    /// The segments in a core's directory.
+    /// The segments in a core's directory, as they are after a replay of the journal.
     pub fn list(directory: &Path) -> Result<SegmentFiles, RuntimeError> {
-        Ok(SegmentFiles { files: list_segments(directory)?, open: None })
+        Ok(SegmentFiles {
+            files: list_segments(directory)?,
+            open: None,
+            pieces: pieces_of(directory),
+        })
     }
 
     /// `files` must be in ascending order.
     pub fn of(files: Vec<SegmentFile>) -> SegmentFiles {
-        SegmentFiles { files, open: None }
+        SegmentFiles { files, open: None, pieces: CorePieces::new() }
     }
 
     pub fn files(&self) -> &[SegmentFile] {
@@ -110,6 +118,14 @@ impl SegmentSource for SegmentFiles {
         let read = reader.read_at(offset, out).map_err(|e| e.to_string())?;
         if read < out.len() {
             return Err("the file became shorter while it was read".into());
+        }
+        let (from, end) =
+            (offset.saturating_sub(PIECE_BYTES_MAX as u64), offset + out.len() as u64);
+        for (&(_, start), bytes) in self.pieces.range((segment, from)..(segment, end)) {
+            let bytes = bytes.get(offset.saturating_sub(start) as usize..).unwrap_or_default();
+            let target = &mut out[start.saturating_sub(offset) as usize..];
+            let len = bytes.len().min(target.len());
+            target[..len].copy_from_slice(&bytes[..len]);
         }
         Ok(())
     }

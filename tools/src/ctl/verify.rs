@@ -58,6 +58,10 @@ pub fn verify(directory: &Path, key: &KeyFlags, out: &mut dyn Write) -> Result<b
         }
     };
     let mut is_intact = report_checkpoints(&checkpoints, out)?;
+    if let Err(error) = storage::journal::check(directory) {
+        writeln!(out, "DAMAGED: {error}")?;
+        is_intact = false;
+    }
     let base_of = |checkpoint: &LoadedShard| checkpoint.base.clone();
     let bases = Bases::new(&identity, Versions::OWN, checkpoints.iter().map(base_of));
     let mut shards = EntryRanges::default();

@@ -89,7 +89,7 @@ impl LogWriter {
     /// The open batch's free bytes for a record or fragment. Opens another batch if it is too full.
     fn ensure_capacity(&mut self, needed: usize) -> usize {
         if let Some(batch) = self.waiting.back() {
-            let capacity = batch.buffer.room();
+            let capacity = batch.room();
             let fits = capacity >= needed || capacity >= HEADER_BYTES + FRAGMENT_BYTES_MIN;
             if fits && !takes_rare_path(Point::LogBatchShort) {
                 return capacity;
@@ -109,7 +109,16 @@ impl LogWriter {
         max_indexes.clear();
         min_indexes.clear();
         let last_lsn = Lsn(first_lsn.0 - 1);
-        self.waiting.push_back(Batch { buffer, first_lsn, last_lsn, max_indexes, min_indexes });
+        self.waiting.push_back(Batch {
+            buffer,
+            first_lsn,
+            last_lsn,
+            max_indexes,
+            min_indexes,
+            journaled_bytes: 0,
+            first_unsent: first_lsn,
+            bytes_max: capacity,
+        });
         capacity
     }
 }

@@ -78,7 +78,7 @@ impl LogWriter {
         {
             let Planned { meta, fragment, lsn, payload: [front, rest], is_exempt } = record;
             let bytes = self.overhead_bytes() + front.len() + rest.len();
-            if self.waiting.back().is_none_or(|batch| batch.buffer.room() < bytes) {
+            if self.waiting.back().is_none_or(|batch| batch.room() < bytes) {
                 self.spare_buffers.retain(|buffer| buffer.capacity() >= bytes);
                 self.open_batch(lsn);
             }

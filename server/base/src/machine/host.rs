@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 pub use engine::defrag::ShouldMove;
 use replication::link::channel::Credential;
+use replication::log::device::Device;
 
 use super::audit::AuditQueue;
 use super::keyring::Keyring;
@@ -103,6 +104,11 @@ pub trait Host: Send {
     /// Records that a core's log is durable up to `record`, so that recovery detects its loss.
     /// Renames a file: too slow for every write.
     fn note_reach(&self, directory: &Path, core: u16, record: u64) -> io::Result<()>;
+
+    /// The device that all cores' logs share. With `None`, each core writes at will.
+    fn log_device(&self) -> Option<Arc<Device>> {
+        None
+    }
 
     /// Reports that a core's log files have disappeared, or are back.
     fn note_removed(&self, is_removed: bool);

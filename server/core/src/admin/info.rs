@@ -267,6 +267,18 @@ fn info_persistence(context: &Context, store: &Store, totals: &Snapshot) -> Stri
         context.config.keys_loaded,
     ) + &info_checkpoints(context, totals)
         + &info_disk(context, store)
+        + &info_device(context)
+}
+
+fn info_device(context: &Context) -> String {
+    let Some(device) = context.host.log_device() else { return String::new() };
+    let (is_limited, state) = (u8::from(device.is_limited()), device.lock());
+    format!(
+        "log_device_limited:{is_limited}\r\nlog_journal_writes:{}\r\n\
+         log_write_interval_usec:{}\r\n",
+        state.journal_writes(),
+        state.interval_ns() / 1000
+    )
 }
 
 fn info_disk(context: &Context, store: &Store) -> String {

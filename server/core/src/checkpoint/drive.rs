@@ -34,11 +34,15 @@ impl Checkpoints {
             // Free obsolete checkpoints first, to make room for the next.
             self.remove_old_checkpoint(context, groups);
         }
-        if self.active.is_none() && !self.begin_checkpoint(context, store, groups) {
+        let is_active = self.active.is_some() || self.begin_checkpoint(context, store, groups);
+        self.report_activity(context);
+        if !is_active {
             self.remove_old_checkpoint(context, groups);
             return None;
         }
-        self.advance_checkpoint(context, store, groups)
+        let finished = self.advance_checkpoint(context, store, groups);
+        self.report_activity(context);
+        finished
     }
 
     /// Announces, once, that this core's startup records are durable.
@@ -95,7 +99,8 @@ impl Checkpoints {
         {
             return false;
         }
-        let began = self.begin_checkpoint_of(context, store, shard, groups.group);
+        let began = !self.awaits_other_cores(context, shard)
+            && self.begin_checkpoint_of(context, store, shard, groups.group);
         if !began {
             // No event signals readiness, so poll.
             self.not_before_ns = context.now.mono_ns + CHECKPOINT_LOOK_NS;

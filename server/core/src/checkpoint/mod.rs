@@ -3,6 +3,7 @@
 //!
 //! - [`round`]: one checkpoint. [`drive`]: the driver. [`pinned`]: shards that block truncation.
 //!   [`space`]: disk space. [`presence`]: deleted log files. [`archiving`]: the archive schedule.
+//!   `stagger`: turns among the cores.
 //!
 //! A checkpoint is a snapshot of one shard at a log index. All shards of a core share one log.
 
@@ -14,6 +15,7 @@ pub mod presence;
 pub mod round;
 pub mod shutdowns;
 pub mod space;
+mod stagger;
 
 use std::collections::VecDeque;
 
@@ -70,6 +72,7 @@ pub struct Checkpoints {
     pub(crate) incarnation: Incarnation,
     started_count: u64,
     not_before_ns: u64,
+    stagger: stagger::Stagger,
     /// Log segments may have become obsolete in this turn.
     pub may_release: bool,
     /// Requests whose checkpoints have ended, and whether any failed.
@@ -114,6 +117,7 @@ impl Checkpoints {
             incarnation,
             started_count: 0,
             not_before_ns: 0,
+            stagger: Default::default(),
             may_release: false,
             answered: Vec::new(),
             is_shutting_down: false,

@@ -125,6 +125,7 @@ pub(super) fn on_message(core: &mut Core, message: ArchiveMessage) {
     let Core { context, checkpoints, .. } = core;
     match message {
         ArchiveMessage::Poll => {
+            core.store.scheduler.request_flush();
             send_to_core(core, COORDINATOR, ArchiveMessage::Polled(poll_response(core)))
         }
         ArchiveMessage::Polled(answer) => {
@@ -229,7 +230,7 @@ fn poll_response(Core { context, store, replication, .. }: &Core) -> Option<Poll
     let view = CoreView {
         log: replication::log::LogIdentity { core: context.id, ..context.node },
         segment: log.current_segment().unwrap_or(0),
-        durable: log.durable(),
+        durable: log.written(),
         appended: log.appended(),
         points: led_shards
             .clone()

@@ -11,7 +11,9 @@ use engine::limits::DATABASE_COUNT;
 use replication::buggify::{self, Point};
 use replication::fault::{Fault, is_injected};
 use replication::ids::{Index, Lsn, ShardId, Term};
-use replication::log::EntryRef;
+use replication::log::device::Device;
+use replication::log::journal::RecordRange;
+use replication::log::{EntryRef, LogFailed};
 
 use super::Core;
 use crate::admin::transaction::drain_ended_watches;
@@ -182,6 +184,9 @@ impl Core {
         let Some(log) = &mut store.log else { return };
         let previous_shortage = log.lack();
         let outcome = match done {
+            LogDone::Written { id, buffer, result } if Device::is_journal_write(id) => {
+                Ok(store.scheduler.on_journal_written(context, log, (id, buffer), result))
+            }
             LogDone::Written { id, buffer, result } => {
                 log.on_write_done(id, buffer, result.map_err(|e| e.0))
             }
@@ -204,14 +209,9 @@ impl Core {
             LogDone::Piece { order: request, piece } => {
                 return replication.on_chunk_read(context, &request, piece);
             }
-            LogDone::Verified { order: request, result } => {
-                return replication.on_checkpoint_verified(
-                    context,
-                    store,
-                    checkpoints,
-                    &request,
-                    result,
-                );
+            LogDone::Verified { order, result } => {
+                replication.on_checkpoint_verified(context, store, checkpoints, &order, result);
+                return;
             }
             LogDone::LogPiece { order: request, bytes } => {
                 return replication.on_log_read(context, store, &request, bytes);
@@ -241,6 +241,13 @@ impl Core {
             log_shortage(context, shortage);
         }
         self.on_log_outcome(outcome);
+    }
+
+    /// Handles another core's notice that it has written records of this core to the journal.
+    pub(super) fn on_journaled(&mut self, range: RecordRange) {
+        if let Some(durable) = self.store.log.as_mut().map(|log| log.on_journaled(range)) {
+            self.on_log_outcome(Ok::<_, LogFailed>(durable));
+        }
     }
 
     /// Handles the completion of a log write or segment creation.

@@ -363,7 +363,9 @@ impl Core {
             Message::Followed(followed) => replication.membership.on_plan_progress(*followed),
             Message::Disk { from, report } => replication.membership.on_disk_report(from, report),
             Message::DiskUsage(report) => checkpoints.on_disk_usage(context, store, *report),
-            Message::LogLatency { ns } => _ = store.pacing.record_latency(ns),
+            Message::Journaled(range) => self.on_journaled(range),
+            #[expect(deprecated)]
+            Message::CheckHeap | Message::LogLatency { .. } => {}
             #[expect(deprecated)]
             Message::Full { from, full } => replication.membership.on_core_full(from, full),
             Message::Drained(drained) => replication.handover.record_drained(*drained),
@@ -378,7 +380,6 @@ impl Core {
             Message::Unwatch(keys) => on_unwatch(store, waiting, keys),
             Message::Slow { conn, slow } => clients.on_remote_slow_command(context, conn, *slow),
             Message::Memory { from, report } => memory.account.note_other(from, report),
-            Message::CheckHeap => {}
             Message::Ask { from, ticket, question } => self.on_core_request(from, ticket, question),
             Message::Told { ticket, answer: response } => self.on_core_response(ticket, response),
             Message::Published { from, publications } => pubsub.on_published(from, publications),
@@ -517,7 +518,7 @@ impl Core {
             true if self.jobs.is_idle() && self.scripts.has_garbage() => Some(context.now.mono_ns),
             true => self.jobs.next_wake_ns(context),
         };
-        let log = store.pacing.wake_ns(context.now.mono_ns);
+        let log = store.scheduler.wake_ns(context.now.mono_ns);
         [
             next_deadline,
             log,

@@ -93,7 +93,9 @@ pub enum Message {
     /// The sender has nothing in progress that would keep this node from handing over the
     /// leadership.
     Drained(Box<Drained>),
-    /// The sender's shortest log write so far.
+    /// The journal has made these records of the receiver's log durable.
+    Journaled(replication::log::journal::RecordRange),
+    #[deprecated(note = "the cores share their latencies through `Host::log_device`")]
     LogLatency {
         ns: u64,
     },

@@ -7,8 +7,6 @@
 use std::sync::Arc;
 
 use base::config::Durability;
-use base::directory::orders::StorageOperation;
-use base::machine::io::Output;
 use base::placement::{ShardSet, add_shard};
 use engine::keyspace::Shard;
 use replication::fault::{Fault, is_injected};
@@ -20,7 +18,6 @@ use super::gate::Waiter;
 use crate::context::Context;
 use crate::mesh::message::Message;
 use crate::metrics::stages::TurnEnd;
-use replication::log::writer::LogOperation;
 
 impl Store {
     /// Schedules a local shard's open entry to be closed at the end of this iteration.
@@ -169,25 +166,19 @@ impl Store {
 
     #[inline(always)]
     pub(crate) fn push_log_operations(&mut self, context: &mut Context) {
-        let Some(log) = &mut self.log else { return };
-        if context.config.cores > 2
-            && let Some(ns) =
-                self.pacing.pace_writes(log, context.now.mono_ns, context.config.cores)
-        {
-            context
-                .other_cores()
-                .for_each(|core| context.outbox.send(core, Message::LogLatency { ns }));
-        }
-        while let Some(operation) = log.poll_operation() {
-            if let LogOperation::Write { id, .. } = operation {
-                self.pacing.on_write(id, context.now.mono_ns);
-            }
-            context.outputs.push(Output::Log(StorageOperation::Log(operation)));
+        if let Some(log) = &mut self.log {
+            let needs_own_log = context.lifecycle.is_draining();
+            self.scheduler.start_operations(context, log, needs_own_log);
         }
     }
 
-    pub(crate) fn is_durable(&self, lsn: Lsn) -> bool {
-        self.log.as_ref().is_some_and(|log| log.durable() >= lsn)
+    /// Whether the log's own files have this record. If not, they get it soon.
+    pub(crate) fn poll_written(&mut self, lsn: Lsn) -> bool {
+        let is_written = self.log.as_ref().is_some_and(|log| log.written() >= lsn);
+        if !is_written {
+            self.scheduler.request_flush();
+        }
+        is_written
     }
 
     /// Whether a shard's memory may contain unreleased changes.

@@ -4,15 +4,16 @@
 //!
 //! - [`keys`]: the shards of a command. [`lent`]: shards lent to other cores.
 //! - [`entries`]: open entries and fences. [`transaction`]: entries that commit atomically.
-//! - [`reserved`]: entries that stay open for a cross-core transaction. `pacing`: write delays.
+//! - [`reserved`]: entries that stay open for a cross-core transaction.
+//! - `scheduler`: whether records go to the own log or to the journal.
 //! - [`gate`]: the waiters of each log write. [`shortage`]: a log that cannot grow.
 
 pub mod entries;
 pub mod gate;
 pub mod keys;
 pub mod lent;
-mod pacing;
 pub mod reserved;
+mod scheduler;
 pub mod shortage;
 pub mod transaction;
 
@@ -53,7 +54,7 @@ pub struct Store {
     pub log: Option<LogWriter>,
     /// The last of the log records that had to be written first at startup.
     pub start_lsn: Lsn,
-    pub(crate) pacing: pacing::Pacing,
+    pub(crate) scheduler: scheduler::LogScheduler,
     pub next_segment_retry_ns: u64,
 
     /// Tracks up to which index each local shard's entries are released.
@@ -85,7 +86,7 @@ impl Store {
             transactions,
             start_lsn: log.as_ref().map_or(Lsn(0), LogWriter::appended),
             log,
-            pacing: Default::default(),
+            scheduler: Default::default(),
             next_segment_retry_ns: 0,
             release,
             gate: Gate::default(),

@@ -273,7 +273,8 @@ pub(crate) fn advance_replica_state(
             false
         }
         ReplicaState::Rebuilding { after, ordered: false }
-            if (!replica.is_lent || is_injected(Fault::OutIgnored)) && store.is_durable(after) =>
+            if (!replica.is_lent || is_injected(Fault::OutIgnored))
+                && store.poll_written(after) =>
         {
             replica.state = ReplicaState::Rebuilding { after, ordered: true };
             let through = replica.applied;

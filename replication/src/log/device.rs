@@ -1,0 +1,216 @@
+//! The device under a node's logs, shared by its cores (ADR 85). While it is fast, each core writes
+//! its own log and rarely looks here. While it is the limit, it decides when a small write may
+//! start, and collects those that would queue in the journal. No I/O of its own.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use super::buffer::BlockBuffer;
+use super::journal::{JOURNAL_SEGMENT, JournalHeader, JournalWriter, Piece, RecordRange};
+use super::limits::{
+    CORES_PER_CHECKPOINT, NEXT_WRITE_PART, OVERLAPPING_WRITES_FACTOR, SLOW_WRITE_NS,
+};
+use super::meter::Meter;
+use super::writer::LogOperation;
+use crate::ids::Lsn;
+
+/// Set in the id of a write to the journal.
+const JOURNAL_ID: u64 = 1 << 63;
+
+pub struct Device {
+    is_limited: AtomicBool,
+    cores: usize,
+    running_checkpoints: AtomicUsize,
+    state: Mutex<DeviceState>,
+}
+
+pub struct DeviceState {
+    meter: Meter,
+    cores: u64,
+    slow_write_ns: u64,
+    journal: Option<JournalWriter>,
+    /// The core with a small write to its own log in flight, which found the device idle.
+    lone_writer: Option<u16>,
+    last_write_bytes: usize,
+    next_write_ns: u64,
+    /// The core that wakes up for the journal's next write.
+    timer_core: Option<u16>,
+    journal_writes: u64,
+}
+
+/// What a core does for the journal now.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum JournalStep {
+    Write(LogOperation),
+    WakeAt(u64),
+}
+
+impl Device {
+    /// `journal` describes an empty file. Without one, writes are only spaced.
+    pub fn new(cores: usize, journal: Option<JournalHeader>) -> Device {
+        let state = DeviceState {
+            meter: Meter::default(),
+            cores: cores as u64,
+            slow_write_ns: SLOW_WRITE_NS,
+            journal: journal.map(|header| JournalWriter::new(header, cores)),
+            lone_writer: None,
+            last_write_bytes: 0,
+            next_write_ns: 0,
+            timer_core: None,
+            journal_writes: 0,
+        };
+        Device {
+            is_limited: AtomicBool::new(false),
+            cores,
+            running_checkpoints: AtomicUsize::new(0),
+            state: Mutex::new(state),
+        }
+    }
+
+    /// Sets the idle latency from which the device counts as slow.
+    pub fn with_slow_write_ns(self, ns: u64) -> Device {
+        self.lock().slow_write_ns = ns;
+        self
+    }
+
+    pub fn is_journal_write(id: u64) -> bool {
+        id & JOURNAL_ID != 0
+    }
+
+    /// Whether a core must ask before it starts a small write.
+    #[inline]
+    pub fn is_limited(&self) -> bool {
+        self.is_limited.load(Ordering::Relaxed)
+    }
+
+    /// A limited device takes one checkpoint at a time, and another one that of a few cores.
+    pub fn has_room_for_checkpoint(&self) -> bool {
+        let count_max =
+            if self.is_limited() { 1 } else { self.cores.div_ceil(CORES_PER_CHECKPOINT) };
+        self.running_checkpoints.load(Ordering::Relaxed) < count_max
+    }
+
+    pub fn count_checkpoint(&self, has_begun: bool) {
+        match has_begun {
+            true => self.running_checkpoints.fetch_add(1, Ordering::Relaxed),
+            false => self.running_checkpoints.fetch_sub(1, Ordering::Relaxed),
+        };
+    }
+
+    pub fn lock(&self) -> MutexGuard<'_, DeviceState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records the latency of a write that has just ended, and judges the device anew.
+    pub fn record_latency(&self, state: &mut DeviceState, now_ns: u64, latency_ns: u64) {
+        state.meter.on_latency(now_ns, latency_ns);
+        let is_slow = state.meter.idle_latency_ns() >= state.slow_write_ns;
+        let is_limited = is_slow && state.has_journal() || state.meter.counts_writes(now_ns);
+        if is_limited != self.is_limited() {
+            self.is_limited.store(is_limited, Ordering::Relaxed);
+        }
+    }
+}
+
+impl DeviceState {
+    pub fn has_journal(&self) -> bool {
+        self.journal.is_some()
+    }
+
+    pub fn journal_writes(&self) -> u64 {
+        self.journal_writes
+    }
+
+    /// The least time between two writes; 0 unless the volume is rationed.
+    pub fn interval_ns(&self) -> u64 {
+        self.meter.interval_ns()
+    }
+
+    /// Whether a small write would start at once, and delay no other.
+    pub fn is_idle(&self, now_ns: u64) -> bool {
+        let is_empty = self.journal.as_ref().is_none_or(|journal| journal.open_bytes() == 0);
+        is_empty && self.writes_in_flight() == 0 && now_ns >= self.next_write_ns
+    }
+
+    /// Records a write to a core's own log that was not reserved.
+    pub fn on_own_write(&mut self, now_ns: u64) {
+        self.reserve_write(now_ns);
+    }
+
+    /// Counts a write, and returns the time at which it may start.
+    pub fn reserve_write(&mut self, now_ns: u64) -> u64 {
+        let interval_ns = self.meter.interval_ns();
+        let at_ns = if interval_ns == 0 { now_ns } else { self.next_write_ns.max(now_ns) };
+        // A timer that fires late does not postpone the writes after it.
+        let from_ns = self.next_write_ns.max(now_ns.saturating_sub(interval_ns));
+        // Large writes do not wait, so their debt is bounded.
+        let from_ns = from_ns.min(now_ns + self.cores * interval_ns);
+        self.next_write_ns = if interval_ns == 0 { 0 } else { from_ns + interval_ns };
+        self.meter.on_write(now_ns);
+        at_ns
+    }
+
+    /// Makes other small writes gather in the journal until this one has ended.
+    pub fn begin_lone_write(&mut self, core: u16, bytes: usize) {
+        (self.lone_writer, self.last_write_bytes) = (Some(core), bytes);
+    }
+
+    pub fn end_lone_write(&mut self, core: u16) {
+        self.lone_writer.take_if(|it| *it == core);
+    }
+
+    /// Adds records to the journal's next write. False if the core must write them itself.
+    pub fn offer(&mut self, piece: Piece<'_>, range: RecordRange) -> bool {
+        self.journal.as_mut().is_some_and(|journal| journal.offer(piece, range))
+    }
+
+    pub fn on_log_written(&mut self, core: u16, written: Lsn) {
+        self.journal.iter_mut().for_each(|journal| journal.on_log_written(core, written));
+    }
+
+    /// A core calls this after an offer, after the end of a write, and at the time of `WakeAt`.
+    pub fn poll_journal(&mut self, core: u16, now_ns: u64) -> Option<JournalStep> {
+        self.timer_core.take_if(|it| *it == core);
+        let (in_flight, journal) = (self.writes_in_flight(), self.journal.as_mut()?);
+        let bytes = journal.open_bytes();
+        let may_overlap = in_flight == 1
+            && self.meter.idle_latency_ns() >= OVERLAPPING_WRITES_FACTOR * self.slow_write_ns
+            && bytes >= self.last_write_bytes / NEXT_WRITE_PART;
+        if bytes == 0 || in_flight > 0 && !may_overlap {
+            return None;
+        }
+        if now_ns < self.next_write_ns {
+            let is_timer_core = *self.timer_core.get_or_insert(core) == core;
+            return is_timer_core.then_some(JournalStep::WakeAt(self.next_write_ns));
+        }
+        let (number, offset, buffer) = journal.take_write();
+        (self.last_write_bytes, self.timer_core) = (bytes, None);
+        self.journal_writes += 1;
+        self.reserve_write(now_ns);
+        let (id, segment) = (number | JOURNAL_ID, JOURNAL_SEGMENT);
+        Some(JournalStep::Write(LogOperation::Write { id, segment, offset, buffer }))
+    }
+
+    /// Adds the records that a successful write has made durable to `durable`.
+    pub fn on_journal_written(
+        &mut self,
+        id: u64,
+        buffer: BlockBuffer,
+        durable: &mut Vec<RecordRange>,
+    ) {
+        if let Some(journal) = &mut self.journal {
+            journal.on_write_done(id & !JOURNAL_ID, buffer, durable);
+        }
+    }
+
+    /// Stops using the journal. Its records reach the logs anyway. Returns whether it was in use.
+    pub fn on_journal_failed(&mut self) -> bool {
+        self.journal.take().is_some()
+    }
+
+    fn writes_in_flight(&self) -> u64 {
+        let of_journal = self.journal.as_ref().map_or(0, JournalWriter::writes_in_flight);
+        of_journal + u64::from(self.lone_writer.is_some())
+    }
+}
