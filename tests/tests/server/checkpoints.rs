@@ -58,7 +58,8 @@ fn the_log_stays_short_and_a_start_with_other_cores_has_everything() {
     for core in ["core-0", "core-1"] {
         // The files are removed in the background.
         loop {
-            let segments = files(directory.path(), core);
+            let mut segments = files(directory.path(), core);
+            segments.retain(|path| !path.ends_with("0000000000000000.log"));
             let is_short = segments.len() <= 6;
             if is_short && !segments[0].ends_with("0000000000000001.log") {
                 break;

@@ -5,8 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use replication::cipher::Label;
+use replication::log::journal::JOURNAL_SEGMENT;
 use replication::log::record::{HEADER_BYTES, RecordHeader};
-use replication::log::segment::SegmentHeader;
+use replication::log::segment::{SegmentHeader, file_name};
 use tests::harness::archive::{Archive, COMMITS};
 use tests::harness::encryption::exempt;
 use tests::harness::files::{self, holders_of};
@@ -49,6 +50,7 @@ fn data_key(server: &Server) -> String {
 fn files_in(folder: &Path, suffix: &str) -> Vec<PathBuf> {
     let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let mut paths: Vec<_> = paths.filter(|path| path.to_str().unwrap().ends_with(suffix)).collect();
+    paths.retain(|path| !path.ends_with(file_name(JOURNAL_SEGMENT)));
     paths.sort();
     paths
 }

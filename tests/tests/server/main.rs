@@ -16,6 +16,7 @@ mod descriptors;
 mod encryption;
 mod faults;
 mod functions;
+mod journal;
 mod large;
 mod limits;
 mod memory;

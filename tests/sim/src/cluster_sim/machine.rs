@@ -27,6 +27,7 @@ use super::plan::Plan;
 use super::spoiling::CheckpointFaults;
 use crate::sim::disk::Disk;
 use crate::sim::hosts::Hosts;
+use crate::sim::journal::Journal;
 use crate::sim::node::{Known, Node, TurnClock};
 use crate::sim::recovery::recover_disk;
 
@@ -56,6 +57,8 @@ struct Slot {
 }
 
 pub struct Machine {
+    /// The journal with which each start begins.
+    journal: Journal,
     /// Presented to peers since the last boot, if links are encrypted.
     pub credential: Option<Credential>,
     encrypts: bool,
@@ -208,6 +211,7 @@ impl Machine {
             crate::sim::cache::configure(&mut config, plan.seed);
         }
         Machine {
+            journal: Journal::for_seed(plan.seed.wrapping_add(number as u64 / 2)),
             credential: None,
             encrypts: authenticates,
             barred_behind: None,
@@ -333,6 +337,7 @@ impl Machine {
             self.metadata.note_split(None).map_err(|error| error.to_string())?;
             self.set_shards(shards);
         }
+        disk.journal = self.journal.clone();
         self.metadata = Arc::new(self.metadata.begin(self.start));
         let encrypts = self.encrypts && self.config.applied.most >= Version::CLOSED;
         // A key is lost and copied with its directory.

@@ -146,16 +146,16 @@ impl Pair {
         Ok(())
     }
 
-    /// The store is slow, so that the archiver sees the seal only after the first election.
+    /// Only the start can read the seal; the archiver sees it long after the first election.
     fn restart_replaced_primary(&mut self) -> Result<(), String> {
-        self.primary.hosts.store().is_congested.store(true, Relaxed);
+        self.primary.hosts.store().is_seal_unreadable.store(true, Relaxed);
         (self.primary.written_ns, self.primary.calm_since_ns) = (None, self.primary.now_ns);
         for machine in 0..self.primary.machines.len() {
             let start = self.primary.machines[machine].start;
             self.primary.after(0, Event::Boot { machine, start });
         }
         (0..FAULTY_TICKS).try_for_each(|_| self.tick())?;
-        self.primary.hosts.store().is_congested.store(false, Relaxed);
+        self.primary.hosts.store().is_seal_unreadable.store(false, Relaxed);
         self.is_primary_down = false;
         self.primary.written_ns.map_or(Ok(()), |_| Err("a replaced primary takes a write".into()))
     }
@@ -352,7 +352,7 @@ mod tests {
             (
                 SwitchIgnoresMemory,
                 3,
-                &*format!("differs from|{}", super::super::planted::WRONG_DATA),
+                &*format!("OOM command|differs from|{}", super::super::planted::WRONG_DATA),
             ),
             (PromotesUnaligned, 19, "differs from cut"),
             (ReaderSkipsGap, 7, "differs from"),

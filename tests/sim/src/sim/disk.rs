@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use engine::rng::Rng;
 use replication::checkpoint::FileOperation;
 use replication::ids::Lsn;
+use replication::log::journal::JOURNAL_SEGMENT;
 use replication::log::limits::BLOCK_BYTES;
 use replication::log::record::HEADER_BYTES;
 use replication::log::segment::SegmentHeader;
@@ -22,6 +23,7 @@ use server::storage::orders::{
 };
 
 use super::files::Files;
+use super::journal::Journal;
 
 /// The unit of atomic writes.
 const SECTOR_BYTES: usize = 512;
@@ -111,6 +113,7 @@ pub struct Disk {
     /// Checkpoints, and those that a start found damaged.
     pub files: Files,
     pub damaged: Vec<String>,
+    pub(crate) journal: Journal,
 }
 
 /// What became of an operation's data when the power was cut.
@@ -177,8 +180,14 @@ impl Disk {
     /// Requires that no operation is in flight.
     pub fn copy(&self) -> Disk {
         assert!(self.in_flight.is_empty(), "a copy has no operations");
-        let (logs, newest) = (self.logs.clone(), self.newest());
-        Disk { logs, newest, files: self.files.clone(), ..Disk::default() }
+        self.snapshot()
+    }
+
+    /// The completed operations, with the journal replayed.
+    fn snapshot(&self) -> Disk {
+        let (mut logs, mut journal) = (self.logs.clone(), self.journal.clone());
+        journal.replay(&mut logs);
+        Disk { logs, journal, newest: self.newest(), files: self.files.clone(), ..Disk::default() }
     }
 
     pub fn set_full(&self, full: bool) {
@@ -187,8 +196,7 @@ impl Disk {
 
     /// The disk after a power cut that loses all operations in flight.
     pub fn durable(&self) -> Disk {
-        let (logs, newest) = (self.logs.clone(), self.newest());
-        let mut disk = Disk { logs, newest, files: self.files.clone(), ..Disk::default() };
+        let mut disk = self.snapshot();
         disk.files.cut_power(&mut Rng::new(1));
         disk
     }
@@ -198,7 +206,9 @@ impl Disk {
         self.last_operation += 1;
         let in_flight = match operation {
             StorageOperation::Log(LogOperation::Write { id, segment, offset, buffer }) => {
-                *self.written_bytes.entry(core).or_default() += buffer.len() as u64;
+                if segment != JOURNAL_SEGMENT {
+                    *self.written_bytes.entry(core).or_default() += buffer.len() as u64;
+                }
                 InFlight::Write { id, segment, offset, buffer }
             }
             StorageOperation::Log(LogOperation::PrepareSegment {
@@ -458,6 +468,7 @@ impl Disk {
     /// Each operation in flight suffers `damage`, or random damage if `None`.
     pub fn cut_power(&mut self, rng: &mut Rng, damage: Option<Damage>) {
         self.interrupt_operations(rng, damage);
+        self.journal.replay(&mut self.logs);
         self.files.cut_power(rng);
     }
 
@@ -535,7 +546,10 @@ impl Disk {
     }
 
     fn segment_range_mut(&mut self, core: u16, segment: u64, offset: u64, len: usize) -> &mut [u8] {
-        let bytes = self.log(core).get_mut(&segment).expect("segments are prepared, then written");
+        let bytes = match segment {
+            JOURNAL_SEGMENT => &mut self.journal.file,
+            _ => self.log(core).get_mut(&segment).expect("segments are prepared, then written"),
+        };
         &mut Arc::make_mut(bytes)[offset as usize..offset as usize + len]
     }
 }

@@ -11,6 +11,7 @@
 //!   [`outcome`]: its statistics. [`planted`]: deliberate bugs.
 //! - [`cache`]: a client with a cache and keyspace notifications.
 //! - [`streams`]: the stream workload and its checks. `disk_faults`: failing and full disks.
+//! - `journal`: the file in which cores share a write.
 //! - [`tally`]: one counter kept in several data types.
 
 pub mod accounts;
@@ -22,6 +23,7 @@ mod disk_faults;
 pub mod encryption;
 pub mod files;
 pub mod hosts;
+pub(crate) mod journal;
 pub mod node;
 pub mod object_store;
 pub mod outcome;

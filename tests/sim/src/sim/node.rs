@@ -14,6 +14,7 @@ use replication::link::channel::{Channel, Credential};
 use replication::link::hello::DirectoryId;
 use replication::link::proof::Key;
 use replication::log::LogIdentity;
+use replication::log::device::Device;
 use server::config::Config;
 use server::core::Core;
 use server::machine::founding::{GrowthOrder, Prepared};
@@ -51,6 +52,7 @@ struct SimHost {
     available: Available,
     reach: Reach,
     credential: Option<Credential>,
+    device: Option<Arc<Device>>,
 }
 
 impl Host for SimHost {
@@ -79,6 +81,10 @@ impl Host for SimHost {
     fn note_reach(&self, _directory: &Path, core: u16, record: u64) -> io::Result<()> {
         self.reach.note(core, record);
         Ok(())
+    }
+
+    fn log_device(&self) -> Option<Arc<Device>> {
+        self.device.clone()
     }
 
     fn note_removed(&self, _: bool) {}
@@ -258,10 +264,11 @@ impl Node {
         // Manually stepped tests give every start the same generator.
         let keys = Keys::begin(&config, identity, seed ^ disk.labels.len() as u64);
         keys.iter().for_each(|keys| config.encryption.keyring = keys.running.clone());
+        let device = disk.journal.begin(config.cores);
         let host = || -> Box<dyn Host> {
             let (clock, peers) = (clock.clone(), peers.clone());
             let (available, reach) = (disk.available.clone(), disk.reach.clone());
-            Box::new(SimHost { clock, peers, available, reach, credential })
+            Box::new(SimHost { clock, peers, available, reach, credential, device: device.clone() })
         };
         let starts = deal_out(&config, recovered, Some(identity), seed, host);
         let sim_core = |core| SimCore {

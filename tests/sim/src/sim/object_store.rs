@@ -20,6 +20,8 @@ pub struct FaultyStore {
     pub inner: MemoryStore,
     /// Downloads of whole objects time out, while small requests pass.
     pub is_congested: AtomicBool,
+    /// Reads of the seal time out.
+    pub is_seal_unreadable: AtomicBool,
     faults: Mutex<Option<Faults>>,
 }
 
@@ -75,7 +77,7 @@ impl ObjectStore for FaultyStore {
         // This read fails only in an outage, so that it draws no number in the kept seeds.
         if name == archive::seal::SEAL {
             let is_down = self.faults().as_ref().is_some_and(|faults| faults.refusals_left > 0);
-            return if is_down {
+            return if is_down || self.is_seal_unreadable.load(Relaxed) {
                 Err(TIMEOUT_ERROR.into())
             } else {
                 self.inner.get(name, first_bytes)

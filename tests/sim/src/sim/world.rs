@@ -174,8 +174,9 @@ impl World {
             super::encryption::configure(&mut config, plan.seed);
         }
         let disk_faults = DiskFaults::random(&mut rng);
-        let node =
-            Node::start(&config, Disk::default(), &mut rng).map_err(|refusal| refusal.message)?;
+        let mut disk = Disk::default();
+        disk.journal = super::journal::Journal::for_seed(plan.seed);
+        let node = Node::start(&config, disk, &mut rng).map_err(|refusal| refusal.message)?;
         let mut checker = Checker::of_shards(shards);
         checker.may_evict = rng.below(5) == 0;
         checker.may_refuse = checker.may_evict || !disk_faults.full_ns.is_empty();

@@ -1,0 +1,137 @@
+//! Tests the journal, in which cores share their log writes: crashes, damage and orderly stops.
+
+use std::fs;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use replication::log::journal::{JOURNAL_SEGMENT, read_journal};
+use replication::log::segment::file_name;
+use tests::harness::encryption::exempt;
+use tests::harness::files::holders_of;
+use tests::harness::site::Site;
+use tests::harness::{Client, Server, Value};
+
+const FLAGS: &str = "--cores 16 --log-segment-bytes 1048576";
+const CLIENTS: usize = 32;
+const CANARY: &str = "canary-51c7e0d2";
+
+fn journal_name(directory: &str) -> String {
+    format!("{directory}/core-0/{}", file_name(JOURNAL_SEGMENT))
+}
+
+fn journal_writes(client: &mut Client) -> u64 {
+    let info = client.run("INFO persistence").unwrap().flat();
+    let rest = info.split_once("log_journal_writes:").unwrap().1;
+    rest.split(|it: char| !it.is_ascii_digit()).next().unwrap().parse().unwrap()
+}
+
+/// Kills the server while its cores share writes. Returns each client's last acknowledged number.
+fn crash_under_load(server: Server) -> Vec<u64> {
+    let acknowledged: Vec<AtomicU64> = (0..CLIENTS).map(|_| AtomicU64::new(0)).collect();
+    std::thread::scope(|scope| {
+        for (id, last) in acknowledged.iter().enumerate() {
+            let mut client = server.client().unwrap();
+            scope.spawn(move || {
+                for n in 1.. {
+                    match client.run(&format!("MSET a{id} {n} b{id} {n} c{id} {CANARY}")) {
+                        Ok(reply) => assert_eq!(reply, Value::ok()),
+                        Err(_) => return,
+                    }
+                    last.store(n, Ordering::Relaxed);
+                }
+            });
+        }
+        let (mut client, began) = (server.client().unwrap(), Instant::now());
+        let all_began = || acknowledged.iter().all(|last| last.load(Ordering::Relaxed) > 0);
+        while journal_writes(&mut client) < 20 || !all_began() {
+            assert!(began.elapsed() < Duration::from_secs(60), "the cores never share a write");
+            // A stall makes even a fast device count as limited for a while.
+            server.signal(libc::SIGSTOP);
+            std::thread::sleep(Duration::from_millis(20));
+            server.signal(libc::SIGCONT);
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        server.kill().unwrap();
+    });
+    acknowledged.into_iter().map(AtomicU64::into_inner).collect()
+}
+
+/// Crashes servers until one leaves records that only its journal has. Returns its directory.
+fn crash_with_unflushed_records(site: &Site, flags: &str) -> (String, Vec<u64>) {
+    let crash = |attempt| {
+        let name = format!("data{attempt}");
+        let acknowledged = crash_under_load(site.start(&name, flags).unwrap());
+        let file = fs::read(site.path(&journal_name(&name))).unwrap();
+        let is_needed = read_journal(&file).unwrap().pieces.iter().any(|piece| {
+            let path = format!("{name}/core-{}/{}", piece.core, file_name(piece.segment));
+            let segment = fs::read(site.path(&path));
+            segment.is_ok_and(|it| !it[piece.offset as usize..].starts_with(piece.bytes))
+        });
+        is_needed.then_some((name, acknowledged))
+    };
+    (0..10).find_map(crash).expect("a crash leaves records in the journal")
+}
+
+/// The number that each client's two keys agree on.
+fn stored_numbers(server: &Server) -> Vec<u64> {
+    let mut client = server.client().unwrap();
+    let mut get = |key| client.run(&format!("GET {key}")).unwrap().flat().parse().unwrap_or(0);
+    let number_of = |id| {
+        let number = get(format!("a{id}"));
+        assert_eq!(number, get(format!("b{id}")), "half of an MSET of client {id}");
+        number
+    };
+    (0..CLIENTS).map(number_of).collect()
+}
+
+fn assert_has_acknowledged(server: &Server, acknowledged: &[u64]) {
+    for (stored, last) in stored_numbers(server).into_iter().zip(acknowledged) {
+        assert!((*last..=last + 1).contains(&stored), "{stored} stored, {last} acknowledged");
+    }
+}
+
+#[test]
+fn shared_writes_survive_a_crash_and_an_orderly_stop_removes_the_journal() {
+    for (flags, restart_flags) in [("", "--cores 1"), ("--io epoll", "--cores 3")] {
+        let site = Site::new().unwrap();
+        let (name, acknowledged) = crash_with_unflushed_records(&site, &format!("{FLAGS} {flags}"));
+        let before = site.files(&name);
+        site.ctl(&format!("verify @{name}"), true);
+        assert!(site.files(&name) == before, "verify has changed the directory");
+
+        let server = site.start(&name, restart_flags).unwrap();
+        assert_has_acknowledged(&server, &acknowledged);
+        server.stop().unwrap();
+        assert!(!site.path(&journal_name(&name)).exists());
+    }
+}
+
+#[test]
+fn journal_of_an_encrypted_directory_has_no_plain_text() {
+    let _own_key = exempt("it has its own key");
+    let site = Site::new().unwrap();
+    fs::write(site.path("key"), "7".repeat(64)).unwrap();
+    let flags = format!("{FLAGS} --encryption-key file:@key");
+    let (name, acknowledged) = crash_with_unflushed_records(&site, &flags);
+    assert!(holders_of(&site.path(&name), CANARY).unwrap().is_empty());
+    assert_has_acknowledged(&site.start(&name, &flags).unwrap(), &acknowledged);
+}
+
+#[test]
+fn corrupt_journal_is_refused_until_a_repair_accepts_the_loss() {
+    let site = Site::new().unwrap();
+    let (name, _) = crash_with_unflushed_records(&site, FLAGS);
+    let path = site.path(&journal_name(&name));
+    let mut file = fs::read(&path).unwrap();
+    file[20] ^= 1;
+    fs::write(&path, file).unwrap();
+
+    let logs = || site.files(&format!("{name}/core-0"));
+    let before = logs();
+    assert!(site.refuses(&name, FLAGS).unwrap().contains("It is the journal"));
+    assert!(site.ctl(&format!("verify @{name}"), false).contains("It is the journal"));
+    assert!(site.ctl(&format!("repair @{name}"), false).contains("the journal is corrupt"));
+    assert!(logs() == before, "a refusal has changed the files");
+    site.ctl(&format!("repair @{name} --yes-i-accept-losing-acknowledged-writes"), true);
+    stored_numbers(&site.start(&name, FLAGS).unwrap());
+}
