@@ -87,6 +87,7 @@ pub struct Archiving {
     skipped_cuts: u64,
     /// The cuts that are still to follow the last mark, even if nothing changes.
     cuts_due_after_mark: u64,
+    uploads_next_cut: bool,
     /// The time of the last cut that this node made.
     cut_time_ms: Option<i64>,
     /// The last cut is stored in the archive, and a later poll has found no change.
@@ -208,6 +209,14 @@ impl Archiving {
         self.cuts_due_after_mark = CUTS_AFTER_MARK;
     }
 
+    /// Uploads the cuts so far, and the next one. Forces none, since a follower that has just
+    /// caught up would fall behind by its entries.
+    pub(crate) fn upload_soon(&mut self) {
+        if !is_injected(Fault::VotesUnarchived) {
+            (self.next_step_ns, self.due_ns, self.uploads_next_cut) = (0, 0, true);
+        }
+    }
+
     /// Whether a wait for the next upload can end.
     pub(crate) fn is_working(&self) -> bool {
         self.figures.error.is_none() && self.figures.obstacle.is_none()
@@ -268,7 +277,7 @@ impl Archiving {
         self.cut_time_ms = Some(time_ms);
         (self.changes_at_last_cut, self.skipped_cuts, self.figures.obstacle) =
             (Some(changes), 0, None);
-        if self.awaits_cut() {
+        if std::mem::take(&mut self.uploads_next_cut) || self.awaits_cut() {
             self.next_step_ns =
                 self.next_step_ns.min(context.now.mono_ns + short_pause_ns(context));
         }

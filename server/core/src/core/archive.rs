@@ -54,9 +54,7 @@ fn schedule(core: &mut Core) {
         return;
     }
     archiving.incarnation = checkpoints.incarnation.0;
-    if replication.membership.take_upload_request() {
-        archiving.hurry();
-    }
+    replication.membership.pass_upload_requests(archiving);
     archiving.has_peers = replication.membership.other_nodes().next().is_some();
     let leader_epoch =
         (!replication.leadership.has_lost_leadership()).then_some(replication.leadership.epoch());
@@ -144,7 +142,7 @@ pub(super) fn on_message(core: &mut Core, message: ArchiveMessage) {
             _ = checkpoints.request_all_checkpoints(context, &core.store, None)
         }
         ArchiveMessage::CheckpointWanted(shard) => checkpoints.request_checkpoint(shard),
-        ArchiveMessage::UploadWanted => checkpoints.archiving.hurry(),
+        ArchiveMessage::UploadWanted => checkpoints.archiving.upload_soon(),
         ArchiveMessage::PauseWrites(until_ns) => context.pause.extend(until_ns, false),
         ArchiveMessage::AllowShutdown => final_cut::on_shutdown_allowed(core),
     }

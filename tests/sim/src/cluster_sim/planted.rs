@@ -24,21 +24,21 @@ planted! {
     lease_for_ever LeaseForEver 7354 WRONG_DATA
     answers_uncommitted AnswersUncommitted 119 WRONG_DATA
     replies_unleased RepliesUnleased 160 WRONG_DATA
-    effects_kept EffectsKept 69 WRONG_DATA
+    effects_kept EffectsKept 93 WRONG_DATA
     applies_uncommitted AppliesUncommitted 0 WRONG_DATA
     decided_ahead DecidedAhead 710 "which had been decided"
     serves_at_once ServesAtOnce 0 WRONG_DATA
     follower_answers FollowerAnswers 4 WRONG_DATA
     end_forgotten EndForgotten 401 WRONG_DATA
     open_taken OpenTaken 30 WRONG_DATA
-    directories_unchecked DirectoriesUnchecked 33 NO_PROGRESS
+    directories_unchecked DirectoriesUnchecked 49 NO_PROGRESS
     tunnel_repeats TunnelRepeats 148 WRONG_DATA
     watch_forgotten WatchForgotten 882 WRONG_DATA
     leases_told_kept LeasesToldKept 235 WRONG_DATA
     removes_anyway RemovesAnyway 2682 NO_PROGRESS
-    received_unchecked ReceivedUnchecked 249 "no valid checkpoint reaches it"
+    received_unchecked ReceivedUnchecked 309 "no valid checkpoint reaches it"
     emits_unraised EmitsUnraised 12 "requires version"
-    versions_unchecked VersionsUnchecked 422 "requires version"
+    versions_unchecked VersionsUnchecked 505 "requires version"
     checkpoint_unsynced CheckpointUnsynced 0 "damaged: "
     handover_undrained HandoverUndrained 732 "its client was cut off"
     expiry_unlogged ExpiryUnlogged 0 WRONG_DATA
@@ -55,8 +55,8 @@ planted! {
     full_awaits_marker FullAwaitsMarker 7 NO_PROGRESS
     marker_unsaid MarkerUnsaid 28 NO_PROGRESS
     replay_overtaken ReplayOvertaken 4666 "was answered"
-    out_ignored OutIgnored 189 "an entry that was never closed"
-    leaves_alone LeavesAlone 167 NO_PROGRESS
+    out_ignored OutIgnored 256 "an entry that was never closed"
+    leaves_alone LeavesAlone 190 NO_PROGRESS
     waiting_queued WaitingQueued 153 "was answered"
     askers_unseen AskersUnseen 9 NO_PROGRESS
     shorter_at_once ShorterAtOnce 4700 WRONG_DATA
@@ -68,28 +68,28 @@ planted! {
     witness_forgotten WitnessForgotten 2426 "several keys: "
     moved_to_own_core MovedToOwnCore 0 "not core "
     moved_unnoted MovedUnnoted 0 "without its redirected commands"
-    doubt_denied DoubtDenied 177 WRONG_DATA
+    doubt_denied DoubtDenied 191 WRONG_DATA
     grows_undrained GrowsUndrained 14 "Raft groups start only after"
-    grows_undecided GrowsUndecided 68 WRONG_DATA
+    grows_undecided GrowsUndecided 69 WRONG_DATA
     aside_unchecked AsideUnchecked 568 WRONG_DATA
     revoked_unconfirmed RevokedUnconfirmed 0 "was taken away|was granted"
     revoked_on_one_core RevokedOnOneCore 6 "was taken away|was granted"
     reads_unaligned ReadsUnaligned 0 "a read sees half a transaction"
-    checkpoint_unaligned CheckpointUnaligned 4 "a read sees half a transaction"
-    scripts_unshared ScriptsUnshared 2 "has lost its script"
+    checkpoint_unaligned CheckpointUnaligned 10 "a read sees half a transaction"
+    scripts_unshared ScriptsUnshared 6 "has lost its script"
     settings_ignored SettingsIgnored 0 "a write ran with"
     event_repeated EventRepeated 156 "was recorded twice"
     writes_unleased WritesUnleased 327 "a write ran with"
     token_outlives_expiry TokenOutlivesExpiry 24 "has expired, and it is served"
-    gap_unrecorded GapUnrecorded 87 "and the leader had"
+    gap_unrecorded GapUnrecorded 282 "and the leader had"
     base_too_early BaseTooEarly 0 "is missing"
     time_goes_back TimeGoesBack 18 "the time of Cut"
     archives_undecided ArchivesUndecided 19 "restored with other data"
-    membership_resets_settings MembershipResetsSettings 8 "the founder's setting"
+    membership_resets_settings MembershipResetsSettings 11 "the founder's setting"
     names_forgotten NamesForgotten 1 NO_PROGRESS
     votes_unmet VotesUnmet 8 "leads without its directory"
     membership_unmarked MembershipUnmarked 13 "without a replica"
-    living_node_replaced LivingNodeReplaced 8 "it was always heard"
+    living_node_replaced LivingNodeReplaced 9 "it was always heard"
     replaced_too_early ReplacedTooEarly 2 "copies of shard"
     dead_replicas_kept DeadReplicasKept 11 "healing: not within"
     pins_unchecked PinsUnchecked 0 "another key than its pin"

@@ -332,20 +332,44 @@ fn newest_digest(world: &World, shard: u16) -> Option<Digest> {
 
 #[cfg(test)]
 mod tests {
-    use replication::fault::Fault;
+    use archive::reader::Cursor;
+    use archive::standby::progress::Progress;
+    use archive::standby::role::{Role, Standby};
+    use replication::fault::{Fault, plant};
 
     use super::*;
     use crate::planted::try_plan_expecting;
 
     #[test]
+    fn forced_promotion_waits_until_all_shards_are_at_one_cut() {
+        let at = |cut| Progress {
+            stage: Stage::Follow,
+            cursor: Cursor { cut, ..Cursor::default() },
+            reach: cut,
+            ..Progress::default()
+        };
+        let standby = Standby { until_cut: Some(8), ..Standby::default() };
+        let role = Role { mode: standby.into(), is_confirmed: true, ..Role::default() };
+        let promotes = |cuts: [u64; 2]| {
+            let shards = (0..).zip(cuts.map(at)).collect();
+            let status = Status { role: role.clone(), shard_count: 2, shards, ..Status::default() };
+            let step = promotion::forced(&status, Force { until_ms: None, is_offline: true });
+            matches!(step, Ok(Step::AtStandby(Role { mode: Mode::Primary, .. })))
+        };
+        assert_eq!([[8, 8], [7, 8], [8, 7]].map(promotes), [true, false, false]);
+        plant(Some(Fault::PromotesUnaligned));
+        assert!(promotes([7, 8]));
+    }
+
+    #[test]
     #[ignore = "a long search"]
     fn planted_faults_of_standbys_are_found() {
         use Fault::{
-            PromotesEarly, PromotesUnaligned, ReaderSkipsGap, SealIgnored, SealUnchecked,
-            StandbyRepeats, SwitchIgnoresMemory,
+            PromotesEarly, ReaderSkipsGap, SealIgnored, SealUnchecked, StandbyRepeats,
+            SwitchIgnoresMemory,
         };
         for (fault, first, expected) in [
-            (StandbyRepeats, 13, "differs from"),
+            (StandbyRepeats, 14, "differs from"),
             (PromotesEarly, 0, "is there without"),
             (SealIgnored, 0, "in vain for the seal|a sealed primary takes a write"),
             (SealUnchecked, 1, "a replaced primary takes a write"),
@@ -354,7 +378,6 @@ mod tests {
                 3,
                 &*format!("OOM command|differs from|{}", super::super::planted::WRONG_DATA),
             ),
-            (PromotesUnaligned, 19, "differs from cut"),
             (ReaderSkipsGap, 7, "differs from"),
         ] {
             let plan = |seed| {
@@ -363,7 +386,6 @@ mod tests {
                     ReaderSkipsGap => {
                         Plan { forgetful: true, only: Some(Trouble::Partition), ..plan }
                     }
-                    PromotesUnaligned => plan.spread(),
                     _ => plan,
                 }
             };

@@ -47,8 +47,10 @@ fn documents_and_filters_lose_no_edit() {
 #[ignore = "a long search"]
 fn nothing_acknowledged_is_lost_and_reads_are_of_their_time() {
     let mut sum = Outcome::default();
-    for seed in 0..40 {
-        let plan = Plan { operations: 400, ..full_plan(seed) };
+    for seed in 0..43 {
+        // Corruption is rare among all troubles, so the last runs have no other.
+        let only = (seed >= 40).then_some(Trouble::Rot);
+        let plan = Plan { operations: 400, only, ..full_plan(seed) };
         match run(plan) {
             Ok(outcome) => sum.add(&outcome),
             Err(violation) => panic!("{plan:?}: {violation}"),

@@ -33,7 +33,8 @@ impl Replication {
                 learners: learners.filter(|node| self.is_nearly_caught_up(*node)).collect(),
                 index: first_shard.group.last().0,
                 deadline_ns: context.now.mono_ns + ARCHIVE_WAIT_NS_MAX,
-                is_upload_wanted: true,
+                is_cut_wanted: true,
+                ..self.membership.archive_wait
             };
         }
         let wait = &self.membership.archive_wait;
@@ -52,7 +53,12 @@ impl Membership {
         }
     }
 
-    pub(crate) fn take_upload_request(&mut self) -> bool {
-        std::mem::take(&mut self.archive_wait.is_upload_wanted)
+    pub(crate) fn pass_upload_requests(&mut self, archiving: &mut Archiving) {
+        if std::mem::take(&mut self.archive_wait.is_cut_wanted) {
+            archiving.hurry();
+        }
+        if std::mem::take(&mut self.archive_wait.is_upload_wanted) {
+            archiving.upload_soon();
+        }
     }
 }

@@ -100,6 +100,7 @@ struct ArchiveWait {
     index: u64,
     deadline_ns: u64,
     is_upload_wanted: bool,
+    is_cut_wanted: bool,
 }
 
 /// The health of this core's replicas. The coordinator also knows its node, and the others.
