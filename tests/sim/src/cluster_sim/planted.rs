@@ -83,7 +83,7 @@ planted! {
     token_outlives_expiry TokenOutlivesExpiry 24 "has expired, and it is served"
     gap_unrecorded GapUnrecorded 282 "and the leader had"
     base_too_early BaseTooEarly 0 "is missing"
-    time_goes_back TimeGoesBack 18 "the time of Cut"
+    time_goes_back TimeGoesBack 27 "the time of Cut"
     archives_undecided ArchivesUndecided 19 "restored with other data"
     membership_resets_settings MembershipResetsSettings 11 "the founder's setting"
     names_forgotten NamesForgotten 1 NO_PROGRESS
