@@ -164,7 +164,6 @@ fn open_directory(
 ) -> Result<OpenedDirectory, StartError> {
     let lock = DataLock::acquire(&config.dir)?;
     crate::storage::split::resume(&mut RealDisk::default(), &config.dir)?;
-    journal::replay(&config.dir, &core_directories(&config.dir)?)?;
     config.archive.policy.parent = parent_of(&config.dir)?;
     // The directory's previous owner has exited by now.
     let locked_at = Instant::now();
@@ -181,6 +180,7 @@ fn open_directory(
     tracing::info!(address = %reception.address()?, "listening; loading data");
     let responder = reception.hear_meanwhile();
     let has_run_before = config.dir.join(identity::FILE).exists();
+    journal::replay(&config.dir, &core_directories(&config.dir)?)?;
     let mut prepared = InitialState::from_directory(config)?;
     standby::check_data(config, &prepared.recovered.shards)?;
     if let Some(identity) = prepared.identity.as_ref().filter(|_| has_run_before) {
