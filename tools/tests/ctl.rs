@@ -49,7 +49,8 @@ fn written(cores: &str, stop: bool) -> tempfile::TempDir {
     if stop {
         server.stop().unwrap()
     } else {
-        server.kill().unwrap()
+        server.kill().unwrap();
+        harness::files::replay_journal(directory.path()).unwrap();
     }
     directory
 }

@@ -64,6 +64,7 @@ fn written_by_two_cores() -> tempfile::TempDir {
         assert_eq!(client.run(&format!("SET key:{n} {n}")).unwrap(), Value::ok());
     }
     server.kill().unwrap();
+    harness::files::replay_journal(directory.path()).unwrap();
     directory
 }
 
@@ -166,6 +167,7 @@ fn a_lost_end_of_one_log_leaves_no_transaction_half_there() {
         let mut client = server.client().unwrap();
         (0..ROUNDS).for_each(|round| set_together(&mut client, round));
         server.kill().unwrap();
+        harness::files::replay_journal(directory.path()).unwrap();
         // Simulate lost writes: zero the second half of the written data.
         let path = segment(directory.path(), core, 1);
         let mut bytes = std::fs::read(&path).unwrap();

@@ -26,3 +26,9 @@ pub fn holders_of(folder: &Path, text: &str) -> Result<Vec<std::path::PathBuf>> 
     }
     Ok(String::from_utf8_lossy(&found.stdout).lines().map(Into::into).collect())
 }
+
+/// Moves a killed server's journal into its logs, so that it cannot undo a test's damage to them.
+pub fn replay_journal(directory: &Path) -> Result<()> {
+    let cores = storage::segments::core_directories(directory).map_err(std::io::Error::other)?;
+    storage::journal::replay(directory, &cores).map_err(std::io::Error::other)
+}

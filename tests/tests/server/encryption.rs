@@ -222,6 +222,7 @@ fn changed_and_plain_files_are_refused_by_name() {
     let server = site.start("data", KEY).unwrap();
     fill(&server);
     server.kill().unwrap();
+    files::replay_journal(&site.path("data")).unwrap();
     let refused = |path: &Path, bytes: &[u8], why: &str| {
         let sound = fs::read(path).unwrap();
         fs::write(path, bytes).unwrap();
