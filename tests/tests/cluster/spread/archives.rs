@@ -37,6 +37,8 @@ fn marks_are_restored_with_their_causes_through_moves_and_a_kill() {
         (name.to_owned(), at_least)
     };
     router.repeat(&format!("SET {} 0", key_of(0, "n")));
+    // The feed begins at the first base backup, which must precede the writer.
+    mark(&nodes, "start");
     let marks = std::thread::scope(|scope| {
         let _stop = Stop(&stops);
         // Each write is sent after the answer to the one before, which another node may have given.
