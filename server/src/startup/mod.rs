@@ -125,7 +125,13 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
     let runtime_config = runtime::Config { listening, ..runtime_config(&config, signals.clone()) };
     let exit_state = Arc::new(ExitState::default());
     let starts = prepared.into_starts(&config, seeds, &exit_state, &access, &tls);
-    let users = startup_auth::check_users(&config, &starts[0].system)?;
+    // A failed start must not leave a journal, which earlier releases refuse.
+    let remove_journal = || {
+        let cores = lock.as_ref().and_then(|_| core_directories(&config.dir).ok());
+        cores.inspect(|cores| drop(journal::replay(&config.dir, cores)));
+    };
+    let users = startup_auth::check_users(&config, &starts[0].system);
+    let users = users.inspect_err(|_| remove_journal())?;
     let starts = Mutex::new(starts.into_iter().map(Some).collect::<Vec<_>>());
     let make = move |core: runtime::CoreId| {
         let mut starts = starts.lock().map_err(|_| "another core's start failed")?;
@@ -137,16 +143,22 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
         endpoint.iter().for_each(|endpoint| endpoint.attach(running.messenger()));
         banner.announce(running, &config, &users);
         on_ready(running);
-    })?;
+    })
+    .inspect_err(|_| remove_journal())?;
     let Some(lock) = lock else { return Ok(()) };
+    close_directory(&config, lock, &exit_state)?;
+    split::restart_if_due(&config, &exit_state, &signals)
+}
+
+/// Leaves the data directory complete after an orderly stop, and unlocks it.
+fn close_directory(config: &Config, _lock: DataLock, exit: &ExitState) -> Result<(), StartError> {
     keys::put_back(&config.dir);
-    check_logs_after_shutdown(&config.dir, exit_state.removed.load(Ordering::Relaxed) > 0)?;
+    check_logs_after_shutdown(&config.dir, exit.removed.load(Ordering::Relaxed) > 0)?;
     journal::replay(&config.dir, &core_directories(&config.dir)?)?;
-    if exit_state.must_rejoin.load(Ordering::Relaxed) {
+    if exit.must_rejoin.load(Ordering::Relaxed) {
         return Err(unattended::retire_directory(&config.dir).into());
     }
-    drop(lock);
-    split::restart_if_due(&config, &exit_state, &signals)
+    Ok(())
 }
 
 /// The locked and recovered data directory, and the thread that answers clients during startup.

@@ -4,22 +4,27 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
+use std::io::ErrorKind::{NotADirectory, NotFound};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use replication::log::LogIdentity;
-use replication::log::journal::{JOURNAL_SEGMENT, JournalHeader, Piece, read_journal};
+use replication::log::journal::{
+    JOURNAL_SEGMENT, JournalContents, JournalHeader, Piece, read_journal,
+};
 use replication::log::limits::{BLOCK_BYTES, JOURNAL_BYTES};
 use replication::log::segment::SegmentHeader;
 use runtime::disk::{
     await_writes, create_segment, flush, list_segments, remove_file, remove_leftovers,
     segment_path, volume_of,
 };
+use runtime::error::RuntimeError;
 
 use super::error::StartError;
 
-/// The journal is left out where it would take more than this part of the free space.
+/// The journal takes at most this part of the free space, in whole units.
 const FREE_SPACE_PARTS: u64 = 64;
+const UNIT_BYTES: u64 = 1 << 20;
 
 /// A core's bytes in the journal, by segment and offset.
 pub(crate) type CorePieces = BTreeMap<(u64, u64), Vec<u8>>;
@@ -28,15 +33,16 @@ pub fn path_of(directory: &Path) -> PathBuf {
     segment_path(&directory.join("core-0"), JOURNAL_SEGMENT)
 }
 
-/// Creates an empty journal. `None` on a small or full volume, where the cores do without it.
+/// Creates an empty journal. `None` on a nearly full volume, where the cores do without it.
 pub fn create(directory: &Path, log: LogIdentity, nonce: u64) -> Option<JournalHeader> {
     let free_bytes = volume_of(directory).ok()?.available_bytes;
-    if free_bytes / FREE_SPACE_PARTS < JOURNAL_BYTES {
+    let size_bytes = JOURNAL_BYTES.min(free_bytes / FREE_SPACE_PARTS / UNIT_BYTES * UNIT_BYTES);
+    if size_bytes == 0 {
         return None;
     }
-    let header = JournalHeader::new(log.cluster, log.node, JOURNAL_BYTES, nonce);
+    let header = JournalHeader::new(log.cluster, log.node, size_bytes, nonce);
     let folder = directory.join("core-0");
-    let created = create_segment(&folder, JOURNAL_SEGMENT, &header.encode(), JOURNAL_BYTES);
+    let created = create_segment(&folder, JOURNAL_SEGMENT, &header.encode(), size_bytes);
     if let Err(error) = &created {
         tracing::warn!("{error}. Each core writes only its own log, which may be slower");
         let _ = remove_leftovers(&folder);
@@ -51,18 +57,22 @@ pub fn replay(directory: &Path, cores: &[PathBuf]) -> Result<(), StartError> {
         return Ok(());
     }
     await_writes(cores)?;
-    check(directory)?;
-    if copy_to_logs(directory)? { remove(directory) } else { Ok(()) }
+    let Some(file) = read_file(directory)? else { return Ok(()) };
+    let contents = read_journal(&file).filter(|it| !it.is_damaged);
+    let contents = contents.ok_or_else(|| corruption(directory))?;
+    if copy_pieces(directory, contents)? { remove(directory) } else { Ok(()) }
 }
 
-/// Copies the valid pieces, also of a corrupt journal. Returns whether the logs have taken all.
-pub(crate) fn copy_to_logs(directory: &Path) -> Result<bool, StartError> {
-    let path = path_of(directory);
-    if !path.exists() {
-        return Ok(true);
+/// Copies the valid pieces, also of a corrupt journal.
+pub(crate) fn copy_to_logs(directory: &Path) -> Result<(), StartError> {
+    match read_file(directory)?.as_deref().and_then(read_journal) {
+        Some(contents) => copy_pieces(directory, contents).map(drop),
+        None => Ok(()),
     }
-    let file = read_file(&path)?;
-    let Some(contents) = read_journal(&file) else { return Ok(false) };
+}
+
+/// Returns whether the logs have taken all pieces.
+fn copy_pieces(directory: &Path, contents: JournalContents<'_>) -> Result<bool, StartError> {
     let mut by_segment: BTreeMap<(u16, u64), Vec<Piece<'_>>> = BTreeMap::new();
     for piece in contents.pieces {
         by_segment.entry((piece.core, piece.segment)).or_default().push(piece);
@@ -93,33 +103,40 @@ pub fn remove(directory: &Path) -> Result<(), StartError> {
 
 /// Fails if the directory has a corrupt journal.
 pub fn check(directory: &Path) -> Result<(), StartError> {
-    let path = path_of(directory);
-    match !path.exists() || read_journal(&read_file(&path)?).is_some_and(|it| !it.is_damaged) {
-        true => Ok(()),
-        false => Err(corruption(&path)),
+    match read_file(directory)? {
+        Some(file) if read_journal(&file).is_none_or(|it| it.is_damaged) => {
+            Err(corruption(directory))
+        }
+        _ => Ok(()),
     }
 }
 
-/// For readers that must not change the directory. Empty without a readable journal.
-pub(crate) fn pieces_of(core_directory: &Path) -> CorePieces {
+/// For readers that must not change the directory. Empty without a journal.
+pub(crate) fn pieces_of(core_directory: &Path) -> Result<CorePieces, RuntimeError> {
     let name = core_directory.file_name().and_then(|name| name.to_str());
     let core = name.and_then(|name| name.strip_prefix("core-")?.parse::<u16>().ok());
-    let file = core_directory.parent().and_then(|it| std::fs::read(path_of(it)).ok());
+    let file = core_directory.parent().map(read_file).transpose()?.flatten();
     let pieces = file.as_deref().and_then(read_journal).into_iter().flat_map(|it| it.pieces);
     let of_core = pieces.filter(|piece| Some(piece.core) == core);
-    of_core.map(|piece| ((piece.segment, piece.offset), piece.bytes.to_vec())).collect()
+    Ok(of_core.map(|piece| ((piece.segment, piece.offset), piece.bytes.to_vec())).collect())
 }
 
-fn read_file(path: &Path) -> Result<Vec<u8>, StartError> {
-    Ok(std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?)
+/// `None` if the directory has no journal.
+fn read_file(directory: &Path) -> Result<Option<Vec<u8>>, RuntimeError> {
+    let path = path_of(directory);
+    match std::fs::read(&path) {
+        Ok(file) => Ok(Some(file)),
+        Err(error) if matches!(error.kind(), NotFound | NotADirectory) => Ok(None),
+        Err(error) => Err(RuntimeError::File { what: "cannot read", path, error }),
+    }
 }
 
-fn corruption(path: &Path) -> StartError {
+fn corruption(directory: &Path) -> StartError {
     format!(
         "{} is corrupt. It is the journal, and has the last acknowledged writes before a crash. \
          Nothing was changed. Remove the node of its cluster (remove-node) and join an empty one; \
          on a standalone server, `quoring-ctl repair DIR` accepts their loss",
-        path.display()
+        path_of(directory).display()
     )
     .into()
 }

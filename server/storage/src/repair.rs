@@ -83,7 +83,7 @@ pub fn repair(
     let cores = core_directories(directory)?;
     let truncated = find_truncated(&cores)?;
     let done = truncated.iter().try_for_each(|file| file.resize(file.expected_bytes));
-    let done = done.and_then(|()| journal::copy_to_logs(directory).map(drop));
+    let done = done.and_then(|()| journal::copy_to_logs(directory));
     let damaged =
         DamagedDirectory { directory, identity: &identity, cores: &cores, truncated: &truncated };
     let repaired = done.map_err(RepairError::Refused).and_then(|()| damaged.repair(accepts_loss));

@@ -86,7 +86,7 @@ impl SegmentFiles {
         Ok(SegmentFiles {
             files: list_segments(directory)?,
             open: None,
-            pieces: pieces_of(directory),
+            pieces: pieces_of(directory)?,
         })
     }
 

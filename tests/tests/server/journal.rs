@@ -135,3 +135,12 @@ fn corrupt_journal_is_refused_until_a_repair_accepts_the_loss() {
     site.ctl(&format!("repair @{name} --yes-i-accept-losing-acknowledged-writes"), true);
     stored_numbers(&site.start(&name, FLAGS).unwrap());
 }
+
+#[test]
+fn failed_start_leaves_no_journal() {
+    let (site, taken) = (Site::new().unwrap(), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let flags = format!("--cores 2 --sentinel-port {}", taken.local_addr().unwrap().port());
+    assert!(site.refuses("data", &flags).unwrap().contains("in use"));
+    assert!(site.path("data/core-1").exists(), "the start has failed too early");
+    assert!(!site.path(&journal_name("data")).exists());
+}
