@@ -59,6 +59,11 @@ impl Machine for DrivenCore {
         self.0.on_input(input);
     }
 
+    #[inline]
+    fn awaits_prompt_event(&self) -> bool {
+        self.0.awaits_prompt_event()
+    }
+
     fn end_turn(&mut self, outputs: &mut Vec<Output<Message, StorageOperation>>) -> Option<u64> {
         self.0.end_turn(outputs)
     }

@@ -117,6 +117,9 @@ pub struct Group {
     is_reluctant: bool,
     /// The commit index last broadcast.
     last_sent_commit: u64,
+    /// Whether this replica needs commit notices, and the followers that do not.
+    has_readers: bool,
+    followers_without_readers: Vec<u64>,
     /// Nodes excluded by a forced quorum.
     excluded_nodes: Vec<NodeId>,
     /// The highest cluster version in this replica's state, committed or not.
@@ -180,6 +183,8 @@ impl Group {
             deferred_timeout_now: None,
             is_reluctant: false,
             last_sent_commit: 0,
+            has_readers: true,
+            followers_without_readers: Vec::new(),
             excluded_nodes: start.lost,
             declared_version,
             loss: None,
@@ -286,6 +291,7 @@ impl Group {
         }
         let (is_from_leader, from) = (promise::is_leader_message(&message), message.from);
         let lease = promise::requested_lease(&message);
+        self.record_readers(&message);
         if is_injected(Fault::LearnerCounted) {
             self.count_learner_as_voter(&message);
         }
@@ -319,7 +325,10 @@ impl Group {
             self.handle_ready(ready, &mut work);
         }
         let mut messages = without_superseded(std::mem::take(&mut self.outbox));
-        messages.iter_mut().for_each(|message| self.stamp_heartbeat(message));
+        for message in &mut messages {
+            self.stamp_heartbeat(message);
+            self.stamp_readers(message);
+        }
         work.messages.extend(messages.into_iter().filter_map(into_envelope));
         self.sync_after_step();
         Some(work)

@@ -2,6 +2,7 @@
 
 mod disk;
 mod loss;
+mod notices;
 mod promise;
 mod world;
 

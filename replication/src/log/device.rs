@@ -2,13 +2,16 @@
 //! its own log and rarely looks here. While it is the limit, it decides when a small write may
 //! start, and collects those that would queue in the journal. No I/O of its own.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::buffer::BlockBuffer;
+use super::congestion::Congestion;
+use super::gathering::Gathering;
 use super::journal::{JOURNAL_SEGMENT, JournalHeader, JournalWriter, Piece, RecordRange};
 use super::limits::{
-    CORES_PER_CHECKPOINT, NEXT_WRITE_PART, OVERLAPPING_WRITES_FACTOR, SLOW_WRITE_NS,
+    CALM_PERIODS, CONGESTION_PERIOD_NS, CORES_PER_CHECKPOINT, GATHERING_NS_MAX, NEXT_WRITE_PART,
+    OVERLAPPING_WRITES_FACTOR, SLOW_WRITE_NS, YIELDING_BYTES_PER_SECOND_MIN,
 };
 use super::meter::Meter;
 use super::writer::LogOperation;
@@ -21,11 +24,16 @@ pub struct Device {
     is_limited: AtomicBool,
     cores: usize,
     running_checkpoints: AtomicUsize,
+    /// The rate of checkpoints is halved so many times, until this time.
+    halvings: AtomicU32,
+    yields_until_ns: AtomicU64,
     state: Mutex<DeviceState>,
 }
 
 pub struct DeviceState {
     meter: Meter,
+    congestion: Congestion,
+    gathering: Gathering,
     cores: u64,
     slow_write_ns: u64,
     journal: Option<JournalWriter>,
@@ -51,6 +59,8 @@ impl Device {
     pub fn new(cores: usize, journal: Option<JournalHeader>) -> Device {
         let state = DeviceState {
             meter: Meter::default(),
+            congestion: Congestion::default(),
+            gathering: Gathering::default(),
             cores: cores as u64,
             slow_write_ns: SLOW_WRITE_NS,
             journal: journal.map(|header| JournalWriter::new(header, cores)),
@@ -64,6 +74,8 @@ impl Device {
             is_limited: AtomicBool::new(false),
             cores,
             running_checkpoints: AtomicUsize::new(0),
+            halvings: AtomicU32::new(0),
+            yields_until_ns: AtomicU64::new(0),
             state: Mutex::new(state),
         }
     }
@@ -91,6 +103,17 @@ impl Device {
         self.running_checkpoints.load(Ordering::Relaxed) < count_max
     }
 
+    /// Whether a log was written in the last second.
+    pub fn is_in_use(&self, now_ns: u64) -> bool {
+        now_ns < self.yields_until_ns.load(Ordering::Relaxed)
+    }
+
+    /// The part of a checkpoint's configured rate that the logs leave to it while they are in use.
+    pub fn checkpoint_rate(&self, bytes_per_second: u64) -> u64 {
+        let lowered = bytes_per_second >> self.halvings.load(Ordering::Relaxed);
+        lowered.max(YIELDING_BYTES_PER_SECOND_MIN).min(bytes_per_second)
+    }
+
     pub fn count_checkpoint(&self, has_begun: bool) {
         match has_begun {
             true => self.running_checkpoints.fetch_add(1, Ordering::Relaxed),
@@ -105,8 +128,16 @@ impl Device {
     /// Records the latency of a write that has just ended, and judges the device anew.
     pub fn record_latency(&self, state: &mut DeviceState, now_ns: u64, latency_ns: u64) {
         state.meter.on_latency(now_ns, latency_ns);
+        let is_saving = self.running_checkpoints.load(Ordering::Relaxed) > 0;
+        if let Some(halvings) = state.congestion.on_latency(now_ns, latency_ns, is_saving) {
+            // Without log writes there is nothing to yield to.
+            let until_ns = now_ns + u64::from(CALM_PERIODS) * CONGESTION_PERIOD_NS;
+            self.halvings.store(halvings, Ordering::Relaxed);
+            self.yields_until_ns.store(until_ns, Ordering::Relaxed);
+        }
         let is_slow = state.meter.idle_latency_ns() >= state.slow_write_ns;
-        let is_limited = is_slow && state.has_journal() || state.meter.counts_writes(now_ns);
+        let is_limited = is_slow && (state.has_journal() || state.is_single_core())
+            || state.meter.counts_writes(now_ns);
         if is_limited != self.is_limited() {
             self.is_limited.store(is_limited, Ordering::Relaxed);
         }
@@ -127,10 +158,24 @@ impl DeviceState {
         self.meter.interval_ns()
     }
 
-    /// Whether a small write would start at once, and delay no other.
-    pub fn is_idle(&self, now_ns: u64) -> bool {
+    pub fn is_single_core(&self) -> bool {
+        self.cores == 1
+    }
+
+    /// Whether a small write of this size should start at once, and would delay no other.
+    pub fn is_idle(&mut self, now_ns: u64, bytes: usize) -> bool {
         let is_empty = self.journal.as_ref().is_none_or(|journal| journal.open_bytes() == 0);
-        is_empty && self.writes_in_flight() == 0 && now_ns >= self.next_write_ns
+        is_empty && self.writes_in_flight() == 0 && self.start_ns(now_ns, bytes) <= now_ns
+    }
+
+    /// Whether a small write may start while another is in flight.
+    pub fn allows_overlap(&self) -> bool {
+        self.meter.idle_latency_ns() >= OVERLAPPING_WRITES_FACTOR * self.slow_write_ns
+    }
+
+    /// The earliest start of the next small write, which has this size now.
+    pub fn start_ns(&mut self, now_ns: u64, bytes: usize) -> u64 {
+        self.gathering.delay(now_ns, bytes).unwrap_or(now_ns).max(self.next_write_ns)
     }
 
     /// Records a write to a core's own log that was not reserved.
@@ -154,10 +199,14 @@ impl DeviceState {
     /// Makes other small writes gather in the journal until this one has ended.
     pub fn begin_lone_write(&mut self, core: u16, bytes: usize) {
         (self.lone_writer, self.last_write_bytes) = (Some(core), bytes);
+        self.gathering.end(bytes);
     }
 
-    pub fn end_lone_write(&mut self, core: u16) {
-        self.lone_writer.take_if(|it| *it == core);
+    /// `unsent_bytes` are the core's records that have arrived meanwhile.
+    pub fn end_lone_write(&mut self, core: u16, now_ns: u64, unsent_bytes: usize) {
+        if self.lone_writer.take_if(|it| *it == core).is_some() {
+            self.begin_gathering(now_ns, unsent_bytes);
+        }
     }
 
     /// Adds records to the journal's next write. False if the core must write them itself.
@@ -172,20 +221,21 @@ impl DeviceState {
     /// A core calls this after an offer, after the end of a write, and at the time of `WakeAt`.
     pub fn poll_journal(&mut self, core: u16, now_ns: u64) -> Option<JournalStep> {
         self.timer_core.take_if(|it| *it == core);
-        let (in_flight, journal) = (self.writes_in_flight(), self.journal.as_mut()?);
-        let bytes = journal.open_bytes();
+        let (in_flight, bytes) = (self.writes_in_flight(), self.journal.as_ref()?.open_bytes());
         let may_overlap = in_flight == 1
-            && self.meter.idle_latency_ns() >= OVERLAPPING_WRITES_FACTOR * self.slow_write_ns
+            && self.allows_overlap()
             && bytes >= self.last_write_bytes / NEXT_WRITE_PART;
         if bytes == 0 || in_flight > 0 && !may_overlap {
             return None;
         }
-        if now_ns < self.next_write_ns {
+        let start_ns = self.start_ns(now_ns, bytes);
+        if now_ns < start_ns {
             let is_timer_core = *self.timer_core.get_or_insert(core) == core;
-            return is_timer_core.then_some(JournalStep::WakeAt(self.next_write_ns));
+            return is_timer_core.then_some(JournalStep::WakeAt(start_ns));
         }
-        let (number, offset, buffer) = journal.take_write();
+        let (number, offset, buffer) = self.journal.as_mut()?.take_write();
         (self.last_write_bytes, self.timer_core) = (bytes, None);
+        self.gathering.end(bytes);
         self.journal_writes += 1;
         self.reserve_write(now_ns);
         let (id, segment) = (number | JOURNAL_ID, JOURNAL_SEGMENT);
@@ -195,18 +245,27 @@ impl DeviceState {
     /// Adds the records that a successful write has made durable to `durable`.
     pub fn on_journal_written(
         &mut self,
-        id: u64,
-        buffer: BlockBuffer,
+        (id, buffer): (u64, BlockBuffer),
+        now_ns: u64,
         durable: &mut Vec<RecordRange>,
     ) {
         if let Some(journal) = &mut self.journal {
             journal.on_write_done(id & !JOURNAL_ID, buffer, durable);
         }
+        self.begin_gathering(now_ns, 0);
     }
 
     /// Stops using the journal. Its records reach the logs anyway. Returns whether it was in use.
     pub fn on_journal_failed(&mut self) -> bool {
         self.journal.take().is_some()
+    }
+
+    fn begin_gathering(&mut self, now_ns: u64, unsent_bytes: usize) {
+        if self.writes_in_flight() == 0 {
+            let open_bytes = self.journal.as_ref().map_or(0, JournalWriter::open_bytes);
+            let until_ns = now_ns + GATHERING_NS_MAX.min(2 * self.meter.idle_latency_ns());
+            self.gathering.begin(until_ns, self.last_write_bytes + open_bytes + unsent_bytes);
+        }
     }
 
     fn writes_in_flight(&self) -> u64 {

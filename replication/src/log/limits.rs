@@ -92,3 +92,21 @@ pub const PIECE_BYTES_MAX: usize = SMALL_WRITE_BYTES / 2;
 
 /// On a fast device one of this many cores checkpoints at a time: 512 MiB/s with 64 cores.
 pub const CORES_PER_CHECKPOINT: usize = 8;
+
+/// An optimization that keeps failing is still tried once in so many opportunities.
+pub const SKIPPED_TRIES_MAX: u32 = 255;
+
+/// How often the log's latency adjusts the rate of checkpoints, and the calm periods after which
+/// that rate doubles again.
+pub const CONGESTION_PERIOD_NS: u64 = 100_000_000;
+pub const CALM_PERIODS: u32 = 10;
+
+/// Quicker log writes are never a reason to slow a checkpoint.
+pub const CONGESTED_WRITE_NS_MIN: u64 = 500_000;
+
+/// A checkpoint yields down to this rate: an eighth of a small cloud volume's bandwidth.
+pub const YIELDING_BYTES_PER_SECOND_MIN: u64 = 16 << 20;
+pub const HALVINGS_MAX: u32 = 4;
+
+/// A write waits for more records for twice the device's idle latency, and never longer than this.
+pub const GATHERING_NS_MAX: u64 = 1_000_000;

@@ -11,14 +11,18 @@
 //!   entries.
 //! - [`reader`]: entries of one shard, for a follower. [`kept`]: their terms at startup.
 //! - [`device`]: when cores share a write; `meter`: its judgement of the disk. [`journal`]: the
-//!   shared file.
+//!   shared file. `gathering`: how long a write waits for more records, rationed by [`backoff`].
+//!   `congestion`: how far checkpoints yield to the log.
 //! - `window`: the read buffer of `recovery` and `walk`.
 
 pub mod assembler;
+pub mod backoff;
 pub mod buffer;
+mod congestion;
 pub mod device;
 mod entries;
 pub mod envelope;
+mod gathering;
 pub mod journal;
 pub mod kept;
 pub mod limits;

@@ -136,6 +136,9 @@ pub const CHECKPOINT_AT_STOP_BYTES_MIN: u64 = 4 * 1024 * 1024;
 /// A checkpoint's work in one turn: some 200 µs.
 pub const CHECKPOINT_SLICE_BYTES: usize = 128 * 1024;
 
+/// The same while it yields to the log: less than a write to a fast device takes.
+pub const CHECKPOINT_YIELDING_SLICE_BYTES: usize = 16 * 1024;
+
 /// Unused checkpoint bandwidth accumulates for at most this fraction of a second.
 pub const CHECKPOINT_SLICES_PER_SECOND_MIN: u64 = 20;
 

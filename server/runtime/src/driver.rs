@@ -8,16 +8,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use base::machine::io::{Input, Machine, Output, Port};
+use replication::log::backoff::Backoff;
 
 use super::buffers::Buffers;
 use super::config::Config;
 use super::connections::Connections;
+use super::contention::Contention;
 use super::dials::{Dialed, Dials};
 use super::error::RuntimeError;
 use super::file::call::LogBuffer;
 use super::file::{Done, LogFiles, Operation};
 use super::jobs::Jobs;
-use super::limits::{DRAIN_NS_MAX, OUTBOX_RETRY_NS, TURN_COMPLETIONS_MAX};
+use super::limits::{DRAIN_NS_MAX, TURN_COMPLETIONS_MAX};
 use super::listeners::Listeners;
 use super::mesh::{Handover, Mesh, Packet};
 use super::ring::Ring;
@@ -26,6 +28,8 @@ use super::socket::{self, CoreListeners};
 use super::timer::{self, Wait};
 use super::token::{Completion, Kind, Token};
 use super::wake::Bell;
+
+mod waiting;
 
 /// Field order matters: the ring must be dropped before any memory that it references.
 pub struct Driver<M: Drives> {
@@ -41,6 +45,8 @@ pub struct Driver<M: Drives> {
     core: CoreId,
     shared: Arc<Shared>,
     poll_ns: u64,
+    poll_backoff: Backoff,
+    contention: Contention,
     listeners: Listeners,
     event_armed: bool,
     completions: Vec<Completion>,
@@ -67,6 +73,7 @@ impl<M: Drives> Driver<M> {
         mesh: Mesh<M::Message>,
         listeners: CoreListeners,
         shared: Arc<Shared>,
+        contention: Contention,
     ) -> Result<Self, RuntimeError> {
         let sizes = &config.sizes;
         let mut files = match &config.log {
@@ -92,10 +99,11 @@ impl<M: Drives> Driver<M> {
             mesh,
             core,
             poll_ns: u64::from(config.poll_us) * 1_000,
+            poll_backoff: Backoff::default(),
+            contention,
             listeners: Listeners::new(config, core, listeners),
             event_armed: false,
             completions: Vec::with_capacity(TURN_COMPLETIONS_MAX),
-
             settled: false,
             done: Vec::new(),
             outputs: Vec::new(),
@@ -145,7 +153,9 @@ impl<M: Drives> Driver<M> {
         // Snapshot after collecting completions: if an inter-core message caused a client's
         // request, the message is then delivered no later than the request.
         self.mesh.take_cut();
-        self.machine.begin_turn(timer::read_clocks(), self.mesh.waiting());
+        let now = timer::read_clocks();
+        self.contention.on_turn(now.mono_ns);
+        self.machine.begin_turn(now, self.mesh.waiting());
         self.signal_shutdown()?;
         self.connections.report_disconnects(&mut self.machine);
         self.deliver_mesh()?;
@@ -186,70 +196,8 @@ impl<M: Drives> Driver<M> {
         self.settled = self.ring.is_settled();
     }
 
-    fn wait(&mut self) -> Result<(), RuntimeError> {
-        let wait = self.choose_wait();
-        if wait == Wait::No {
-            return self.enter(Wait::No);
-        }
-        if self.poll_ns > 0 && self.busy_poll()? {
-            return Ok(());
-        }
-        if self.is_single_core() && !self.mesh.has_incoming() {
-            return self.enter(wait);
-        }
-        self.bell().set_sleeping();
-        let wait = if self.mesh.has_incoming() { Wait::No } else { wait };
-        let result = self.enter(wait);
-        self.bell().set_awake();
-        result
-    }
-
     fn enter(&mut self, wait: Wait) -> Result<(), RuntimeError> {
         self.ring.enter(wait, &mut self.buffers)
-    }
-
-    fn choose_wait(&self) -> Wait {
-        // If not settled, the machine may be waiting for a finished send before closing.
-        let busy = !self.completions.is_empty() || !self.done.is_empty() || self.dials.has_failed();
-        if !self.settled || busy {
-            return Wait::No;
-        }
-        let mut next_retry_ns =
-            [self.listeners.retry_ns(), self.jobs.retry_ns()].into_iter().flatten().min();
-        if self.deadline_ns.is_none() && next_retry_ns.is_none() && !self.mesh.has_waiting() {
-            return Wait::Forever;
-        }
-        let now_ns = timer::monotonic_ns();
-        if self.mesh.has_waiting() {
-            let retry_ns = now_ns + OUTBOX_RETRY_NS;
-            next_retry_ns = Some(next_retry_ns.map_or(retry_ns, |at| at.min(retry_ns)));
-        }
-        timer::wait_until(now_ns, self.deadline_ns, next_retry_ns)
-    }
-
-    /// Spins for work. `true` if there is some, or the machine's deadline has passed.
-    fn busy_poll(&mut self) -> Result<bool, RuntimeError> {
-        self.enter(Wait::No)?;
-        let begin_ns = timer::monotonic_ns();
-        loop {
-            if self.ring.has_completions() || self.mesh.has_incoming() {
-                return Ok(true);
-            }
-            if self.ring.has_work() {
-                self.enter(Wait::No)?;
-                if self.ring.has_completions() {
-                    return Ok(true);
-                }
-            }
-            let now_ns = timer::monotonic_ns();
-            if self.deadline_ns.is_some_and(|at| at <= now_ns) {
-                return Ok(true);
-            }
-            if now_ns - begin_ns >= self.poll_ns {
-                return Ok(false);
-            }
-            std::hint::spin_loop();
-        }
     }
 
     fn signal_shutdown(&mut self) -> Result<(), RuntimeError> {
@@ -571,10 +519,6 @@ impl<M: Drives> Driver<M> {
     /// This core's wakeup handle, which also counts its clients.
     fn bell(&self) -> &Bell {
         &self.shared.bells[usize::from(self.core.0)]
-    }
-
-    fn is_single_core(&self) -> bool {
-        self.shared.bells.len() == 1
     }
 }
 

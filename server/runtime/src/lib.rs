@@ -7,7 +7,7 @@
 //! # Layout
 //! - [`threads`]: startup and shutdown. Read first. [`signals`]: shutdown signals.
 //! - [`supervisor`]: systemd notifications. [`config`]: runtime options.
-//! - [`processors`]: CPU affinity.
+//! - [`processors`]: CPU affinity. `contention`: whether a core shares its processor.
 //! - [`error`]: every way it can fail. [`limits`]: every constant.
 //! - [`probe`]: checks the kernel for io_uring support.
 //! - `driver`: one core's loop. `ring`: operations and their rules, carried out by `uring` or by
@@ -37,6 +37,7 @@ pub mod choice;
 mod compat;
 pub mod config;
 mod connections;
+mod contention;
 mod dials;
 pub mod disk;
 mod driver;

@@ -170,3 +170,16 @@ pub const PARKED_NS_MAX: u64 = 10_000_000_000;
 
 #[doc(hidden)]
 pub use crate::compat::limits::*;
+
+/// How long a core polls for a write, a forwarded command or a quorum. Leaving a deep sleep state
+/// takes a processor up to 290 µs.
+pub const AWAITED_POLL_NS: u64 = 100_000;
+
+/// How often a core reads how long it has waited for its processor.
+pub const CONTENTION_PERIOD_NS: u64 = 50_000_000;
+
+/// A period tells nothing unless the core wanted its processor for this long.
+pub const CONTENTION_DEMAND_NS_MIN: u64 = 5_000_000;
+
+/// A processor counts as shared for this long after the core has waited for it.
+pub const CONTENTION_MEMORY_NS: u64 = 10_000_000_000;

@@ -11,6 +11,7 @@ use std::thread::JoinHandle;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::config::Config;
+use super::contention::Contention;
 use super::driver::{Driver, Drives};
 use super::error::{MachineError, RuntimeError};
 use super::jobs::JobDone;
@@ -246,18 +247,21 @@ impl<T: Send> CoreThread<T> {
     {
         let Self { config, core, processor, mesh, listeners, shared, ready, start_signal } = self;
         allocator::allow_adoption();
-        if let Some(processor) = processor
-            && let Err(error) = processors::pin_thread(processor)
-        {
+        let pin = |processor: &usize| {
             // systemd's `SystemCallFilter=~@resources` forbids pinning.
-            tracing::warn!(
-                core = core.0,
-                processor,
-                "thread not pinned, which may add latency: {error}"
-            );
-        }
+            let warn = |error: &io::Error| {
+                let core = core.0;
+                tracing::warn!(
+                    core,
+                    processor,
+                    "thread not pinned, which may add latency: {error}"
+                );
+            };
+            processors::pin_thread(*processor).inspect_err(warn).is_ok()
+        };
+        let contention = Contention::new(processor.filter(pin));
         let machine = make_machine(core).map_err(|error| RuntimeError::Machine { core, error })?;
-        let driver = Driver::new(&config, core, machine, mesh, listeners, shared)?;
+        let driver = Driver::new(&config, core, machine, mesh, listeners, shared, contention)?;
         // Startup was aborted.
         if ready.send(()).is_err() {
             return Ok(());

@@ -24,6 +24,7 @@ mod metrics;
 mod migrate;
 mod mirror;
 mod notifications;
+mod pinning;
 mod processes;
 mod profiling;
 mod protocol;

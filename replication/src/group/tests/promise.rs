@@ -4,18 +4,18 @@
 use super::super::*;
 use super::world::{CONFIG, TICK_NS};
 
-struct Three {
-    groups: Vec<Group>,
+pub struct Three {
+    pub groups: Vec<Group>,
     now_ns: u64,
 }
 
 /// Indexes into `groups`.
-const LEADER: usize = 0;
+pub const LEADER: usize = 0;
 const RIVAL: usize = 1;
 const VOTER: usize = 2;
 
 impl Three {
-    fn new() -> Three {
+    pub fn new() -> Three {
         let members = Members::of_voters((1..=3).map(NodeId));
         let group = |id: u64| {
             let base = SnapshotMeta { index: 1, term: 1, members: members.clone(), ended: None };
@@ -36,7 +36,7 @@ impl Three {
     }
 
     /// Drains a node's messages, completing its writes at once.
-    fn say(&mut self, node: usize) -> Vec<Envelope> {
+    pub fn say(&mut self, node: usize) -> Vec<Envelope> {
         let mut said = Vec::new();
         while let Some(work) = self.groups[node].poll() {
             said.extend(work.messages);
@@ -45,19 +45,19 @@ impl Three {
         said
     }
 
-    fn deliver(&mut self, messages: &[Envelope], to: usize) {
+    pub fn deliver(&mut self, messages: &[Envelope], to: usize) {
         for message in messages.iter().filter(|message| message.to.0 == to as u64 + 1) {
             self.groups[to].receive(&message.bytes, |_| true).unwrap();
         }
     }
 
-    fn deliver_all(&mut self) -> bool {
+    pub fn deliver_all(&mut self) -> bool {
         let said: Vec<Envelope> = (0..3).flat_map(|node| self.say(node)).collect();
         (0..3).for_each(|node| self.deliver(&said, node));
         !said.is_empty()
     }
 
-    fn tick(&mut self, node: usize) {
+    pub fn tick(&mut self, node: usize) {
         let now_ns = self.now_ns;
         self.groups[node].tick(now_ns);
     }

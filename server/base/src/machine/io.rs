@@ -194,4 +194,10 @@ pub trait Machine {
         &mut self,
         outputs: &mut Vec<Output<Self::Message, Self::LogOperation>>,
     ) -> Option<u64>;
+
+    /// Whether requests wait for something so near that sleeping would add much to it. The runtime
+    /// may then poll.
+    fn awaits_prompt_event(&self) -> bool {
+        false
+    }
 }

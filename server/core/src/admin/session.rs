@@ -76,7 +76,7 @@ pub(crate) fn ping(connection: &mut Connection, args: Args<'_>) {
 
 /// READONLY, READWRITE and ASKING.
 pub(crate) fn set_read_mode(
-    context: &Context,
+    context: &mut Context,
     replication: &Replication,
     connection: &mut Connection,
     spec: &CommandSpec,
@@ -91,6 +91,9 @@ pub(crate) fn set_read_mode(
         connection.reads_replica = spec.name == "readonly";
         connection.session_flags.reads_follower_shards =
             connection.reads_replica && connection.is_at_replica_port(&context.config);
+        if connection.reads_replica {
+            context.announce_readers();
+        }
     }
     connection.reply_ok();
 }

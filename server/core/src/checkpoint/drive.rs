@@ -170,7 +170,8 @@ impl Checkpoints {
     ) -> Option<(u16, SnapshotMeta)> {
         let mut active = self.active.take()?;
         if let Some(data) = store.shards.get_mut(usize::from(active.shard())) {
-            let rate = self.rate_limit(active.shard(), context.config.checkpoint_bytes_per_second);
+            let (rate, slice_bytes) = self.pace(context, active.shard());
+            active.set_slice_bytes(slice_bytes);
             active.walk(data, &context.settings.encoding, context.now.mono_ns, rate);
             // Once the scan is over, keep the total while the file is completed.
             let keys_scanned = data.checkpoint_keys_taken();

@@ -15,6 +15,7 @@ pub struct ActiveCheckpoint {
     /// The Raft group metadata stored in the file.
     pub group: Option<GroupMetadata>,
     is_scan_done: bool,
+    slice_bytes: usize,
     /// The rate limiter's budget, as of `refilled_ns`.
     budget_bytes: u64,
     /// Bytes saved ahead of the scan because clients were about to change them, and not yet charged
@@ -47,6 +48,7 @@ impl ActiveCheckpoint {
             writer: CheckpointWriter::new(identity, group.as_ref(), &contents.encode(), keyring),
             group,
             is_scan_done: false,
+            slice_bytes: CHECKPOINT_SLICE_BYTES,
             budget_bytes: 0,
             owed_bytes: 0,
             refilled_ns: now_ns,
@@ -66,6 +68,11 @@ impl ActiveCheckpoint {
         self.writer.written_bytes()
     }
 
+    /// Smaller slices delay clients less, and take more turns.
+    pub(super) fn set_slice_bytes(&mut self, bytes: usize) {
+        self.slice_bytes = bytes;
+    }
+
     /// Scans one slice if the writer has room. `rate` is in bytes per second, 0 for no limit.
     pub fn walk(&mut self, shard: &mut Shard, limits: &EncodingLimits, now_ns: u64, rate: u64) {
         self.write_ready_blocks(shard);
@@ -74,15 +81,15 @@ impl ActiveCheckpoint {
         }
         self.owed_bytes += shard.take_checkpoint_forced_bytes() as u64;
         self.refill_budget(now_ns, rate);
-        if self.budget_bytes < CHECKPOINT_SLICE_BYTES as u64 {
-            let missing_bytes = CHECKPOINT_SLICE_BYTES as u64 + self.owed_bytes - self.budget_bytes;
+        if self.budget_bytes < self.slice_bytes as u64 {
+            let missing_bytes = self.slice_bytes as u64 + self.owed_bytes - self.budget_bytes;
             let wait_ns = u128::from(missing_bytes) * 1_000_000_000 / u128::from(rate.max(1));
             self.throttled_until_ns = Some(now_ns.saturating_add(wait_ns as u64));
             return;
         }
         self.throttled_until_ns = None;
-        self.budget_bytes -= CHECKPOINT_SLICE_BYTES as u64;
-        let progress = shard.walk_checkpoint(limits, CHECKPOINT_SLICE_BYTES);
+        self.budget_bytes -= self.slice_bytes as u64;
+        let progress = shard.walk_checkpoint(limits, self.slice_bytes);
         self.write_ready_blocks(shard);
         if progress == Progress::Done && shard.checkpoint_waiting_bytes() == 0 {
             self.end_scan(shard, limits);
@@ -123,7 +130,7 @@ impl ActiveCheckpoint {
     }
 
     fn refill_budget(&mut self, now_ns: u64, rate: u64) {
-        let slice = CHECKPOINT_SLICE_BYTES as u64;
+        let slice = self.slice_bytes as u64;
         let elapsed_ns = now_ns.saturating_sub(self.refilled_ns);
         self.refilled_ns = now_ns;
         if rate == 0 {

@@ -1,7 +1,9 @@
 //! Staggers the checkpoints of a node's cores, which share one disk. Evenly hashed shards fall due
-//! together, and their rate limits would add up.
+//! together, and their rate limits would add up. Checkpoints also yield to the log.
 
-use base::limits::CHECKPOINT_WAIT_NS_MAX;
+use base::limits::{
+    CHECKPOINT_SLICE_BYTES, CHECKPOINT_WAIT_NS_MAX, CHECKPOINT_YIELDING_SLICE_BYTES,
+};
 
 use super::Checkpoints;
 use crate::context::Context;
@@ -25,6 +27,18 @@ impl Checkpoints {
         let (now_ns, since_ns) = (context.now.mono_ns, &mut self.stagger.waits_since_ns);
         *since_ns = is_crowded.then(|| since_ns.unwrap_or(now_ns));
         since_ns.is_some_and(|since_ns| now_ns < since_ns + CHECKPOINT_WAIT_NS_MAX)
+    }
+
+    /// The rate limit and slice size of a shard's checkpoint. It yields unless it is urgent.
+    pub(super) fn pace(&self, context: &Context, shard: u16) -> (u64, usize) {
+        let (now_ns, configured) =
+            (context.now.mono_ns, context.config.checkpoint_bytes_per_second);
+        let rate = self.rate_limit(shard, configured);
+        let may_yield = rate == configured && rate > 0;
+        match context.host.log_device().filter(|it| may_yield && it.is_in_use(now_ns)) {
+            Some(device) => (device.checkpoint_rate(rate), CHECKPOINT_YIELDING_SLICE_BYTES),
+            None => (rate, CHECKPOINT_SLICE_BYTES),
+        }
     }
 
     /// Tells the device that this core's checkpoint has begun or ended.

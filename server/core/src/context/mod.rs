@@ -72,6 +72,8 @@ pub struct Context {
     pub(crate) backpressure: Backpressure,
     pub(crate) housekeeping: Housekeeping,
     pub(crate) lifecycle: Lifecycle,
+    /// A client has sent READONLY to this node since its start.
+    pub(crate) has_readers: bool,
 
     #[deprecated = "a core neither reads nor writes this"]
     pub is_spread: bool,
@@ -128,6 +130,7 @@ impl Context {
             backpressure: Backpressure::default(),
             housekeeping: Housekeeping::default(),
             lifecycle: Lifecycle::default(),
+            has_readers: false,
             is_spread: false,
             mesh_pressed: false,
             was_pressed: false,
@@ -253,6 +256,19 @@ impl Context {
             let before = self.outputs.len();
             self.outbox.flush(&mut self.outputs);
             self.stats.mesh_messages += (self.outputs.len() - before) as u64;
+        }
+    }
+
+    /// Whether this turn has forwarded a command to another core.
+    #[inline]
+    pub(crate) fn has_forwarded(&self) -> bool {
+        self.outbox.forwarded_ns == self.now.mono_ns
+    }
+
+    /// Tells all cores that clients read this node's copies of the shards.
+    pub(crate) fn announce_readers(&mut self) {
+        if !std::mem::replace(&mut self.has_readers, true) {
+            self.other_cores().for_each(|core| self.outbox.send(core, Message::HasReaders));
         }
     }
 

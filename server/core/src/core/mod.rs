@@ -180,6 +180,11 @@ impl Core {
         self.replication.growth.start_growth(&mut self.context, request, requester);
     }
 
+    /// Asks for commit notices from the start, as earlier releases did. For simulations.
+    pub fn assume_readers(&mut self) {
+        self.context.has_readers = true;
+    }
+
     /// Adds a flush event to the cluster's event history, for simulations.
     pub fn record_event(&mut self, action: &str) {
         self.replication.events.record(

@@ -11,6 +11,7 @@ use engine::system::Records;
 use replication::buggify::{Point, takes_rare_path};
 use replication::fault::{Fault, is_injected};
 use replication::link::channel::Channel;
+use replication::log::LogWriter;
 
 use super::{Core, archive, spread, standby, system};
 use crate::admin::client::continue_listing;
@@ -21,8 +22,9 @@ use crate::admin::transaction::on_unwatch;
 use crate::completion::LogDone;
 use crate::mesh::core_request::{CoreResponse, Requester};
 use crate::mesh::events::EventKind;
-use crate::mesh::message::Message;
+use crate::mesh::message::{Answers, Message};
 use crate::replica::members::hung_disk::has_pending_writes;
+use crate::store::Store;
 
 impl Machine for Core {
     type Message = Message;
@@ -163,6 +165,17 @@ impl Machine for Core {
         }
         self.replication.schedule_next_tick(&self.context, &self.store);
         self.next_wake_ns()
+    }
+
+    #[inline]
+    fn awaits_prompt_event(&self) -> bool {
+        let Store { gate, log, scheduler, .. } = &self.store;
+        let is_follower_writing = || {
+            self.replication.replicas.is_grouped()
+                && log.as_ref().is_some_and(LogWriter::has_write_in_flight)
+        };
+        (gate.has_waiters() || self.context.has_forwarded() || is_follower_writing())
+            && !scheduler.is_device_limited()
     }
 }
 
@@ -335,10 +348,7 @@ impl Core {
         match message {
             Message::Parcel(messages) => messages.into_iter().for_each(|it| self.on_message(it)),
             Message::Run(forwarded) => self.on_forwarded_commands(forwarded, 0),
-            Message::Answers(answers) => {
-                self.on_remote_replies(&answers);
-                self.context.outbox.keep_answers(answers);
-            }
+            Message::Answers(answers) => self.on_answers(answers),
             Message::Delegations(delegations) => self.on_delegations(delegations),
             Message::Scatter(scatter) => self.on_scatter(&scatter),
             Message::ForRound(scatter) => self.scatters.enqueue(scatter),
@@ -364,6 +374,7 @@ impl Core {
             Message::Disk { from, report } => replication.membership.on_disk_report(from, report),
             Message::DiskUsage(report) => checkpoints.on_disk_usage(context, store, *report),
             Message::Journaled(range) => self.on_journaled(range),
+            Message::HasReaders => context.has_readers = true,
             #[expect(deprecated)]
             Message::CheckHeap | Message::LogLatency { .. } => {}
             #[expect(deprecated)]
@@ -397,6 +408,11 @@ impl Core {
             Message::Spread(update) => spread::on_message(self, *update),
             Message::WaitEnded(requester) => replication.holders.forget(requester),
         }
+    }
+
+    fn on_answers(&mut self, answers: Box<Answers>) {
+        self.on_remote_replies(&answers);
+        self.context.outbox.keep_answers(answers);
     }
 
     pub(crate) fn on_link_received(&mut self, conn: ConnId, bytes: &[u8]) {

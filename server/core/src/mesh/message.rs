@@ -95,6 +95,8 @@ pub enum Message {
     Drained(Box<Drained>),
     /// The journal has made these records of the receiver's log durable.
     Journaled(replication::log::journal::RecordRange),
+    /// A client has sent READONLY to this node.
+    HasReaders,
     #[deprecated(note = "the cores share their latencies through `Host::log_device`")]
     LogLatency {
         ns: u64,

@@ -152,6 +152,8 @@ impl Replication {
         shard: ShardId,
         replica: &mut Replica,
     ) {
+        // Every node reads the users and settings in the first shard.
+        replica.group.set_has_readers(context.has_readers || shard.0 == 0);
         loop {
             let mut made_progress = false;
             if takes_rare_path(Point::GroupPolledLate) {

@@ -101,6 +101,13 @@ impl Gate {
         true
     }
 
+    /// Whether a reply waits for the next batch to be released.
+    #[inline]
+    pub(crate) fn has_waiters(&self) -> bool {
+        let oldest = self.durable.front().or(self.closed.front());
+        oldest.is_some_and(|batch| !batch.waiters.is_empty() || !batch.answers.is_empty())
+    }
+
     /// The open batch if it has content, otherwise the newest unreleased batch.
     fn last_batch(&mut self, open_has_effects: bool) -> Option<&mut Batch> {
         if open_has_effects || !self.open.entries.is_empty() {

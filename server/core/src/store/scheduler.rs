@@ -71,6 +71,11 @@ impl LogScheduler {
         }
     }
 
+    #[inline]
+    pub fn is_device_limited(&self) -> bool {
+        matches!(&self.device, Some(Some(device)) if device.is_limited())
+    }
+
     /// Makes this turn write the journaled records to the own log, for a reader of that.
     pub fn request_flush(&mut self) {
         self.flush_at_ns = 0;
@@ -102,7 +107,7 @@ impl LogScheduler {
             device.record_latency(&mut state, now_ns, now_ns.saturating_sub(began_ns));
         }
         match result {
-            Ok(()) => state.on_journal_written(id, buffer, &mut self.durable_ranges),
+            Ok(()) => state.on_journal_written((id, buffer), now_ns, &mut self.durable_ranges),
             Err(error) if state.on_journal_failed() => tracing::warn!(
                 "cannot write the journal: {error:?}. Until a restart, each core writes only its \
                  own log, which may be slower"
@@ -179,7 +184,7 @@ impl LogScheduler {
         let mut state = device.lock();
         if let Some(latency_ns) = latency_ns {
             device.record_latency(&mut state, now_ns, latency_ns);
-            state.end_lone_write(core);
+            state.end_lone_write(core, now_ns, log.unsent_bytes());
             self.is_lone_writer = false;
         }
         state.on_log_written(core, log.written());
@@ -217,10 +222,17 @@ impl LogScheduler {
         let is_first_piece = log.journaled_bytes() == 0;
         if log.unsent_bytes() == 0 {
             Route::Held
+        } else if state.is_single_core() && log.has_write_in_flight() {
+            let may_overlap = state.allows_overlap() && state.interval_ns() == 0;
+            if may_overlap { Route::Own } else { Route::Held }
+        } else if state.is_single_core() {
+            let start_ns = state.start_ns(now_ns, log.unsent_bytes());
+            self.reserved_ns = Some(start_ns);
+            if now_ns >= start_ns { Route::Lone } else { Route::Held }
         } else if !state.has_journal() {
             let at_ns = *self.reserved_ns.get_or_insert_with(|| state.reserve_write(now_ns));
             if now_ns >= at_ns { Route::Reserved } else { Route::Held }
-        } else if state.is_idle(now_ns) && !log.has_write_in_flight() {
+        } else if !log.has_write_in_flight() && state.is_idle(now_ns, log.unsent_bytes()) {
             Route::Lone
         } else if log.offer_unsent(|piece, range| state.offer(piece, range)) {
             self.last_journaled = Some(log.appended());

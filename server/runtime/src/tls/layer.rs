@@ -100,6 +100,11 @@ impl<M: Machine> Machine for Layer<M> {
         }
     }
 
+    #[inline]
+    fn awaits_prompt_event(&self) -> bool {
+        self.machine.awaits_prompt_event()
+    }
+
     fn end_turn(&mut self, outputs: &mut Outputs<M>) -> Option<u64> {
         if !self.handshakes.by_deadline.is_empty() {
             self.step_handshakes();

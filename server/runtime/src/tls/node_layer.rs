@@ -115,6 +115,11 @@ impl<M: Machine> Machine for NodeLayer<M> {
     }
 
     #[inline]
+    fn awaits_prompt_event(&self) -> bool {
+        self.machine.awaits_prompt_event()
+    }
+
+    #[inline]
     fn end_turn(&mut self, outputs: &mut Vec<Out<M>>) -> Option<u64> {
         if !self.peer_conns.is_empty() {
             return self.end_turn_with_peers(outputs);

@@ -30,6 +30,11 @@ impl Journal {
         Journal { slow_write_ns, file: Arc::default() }
     }
 
+    /// Such a node has no journal, and always asks for commit notices.
+    pub fn is_of_earlier_release(&self) -> bool {
+        self.slow_write_ns.is_none()
+    }
+
     /// Creates an empty file for a start.
     pub fn begin(&mut self, cores: usize) -> Option<Arc<Device>> {
         let (slow_write_ns, header) =
@@ -39,6 +44,10 @@ impl Journal {
         self.file = Arc::new(file);
         let device = Device::new(cores, (cores > 1).then_some(header));
         Some(Arc::new(device.with_slow_write_ns(slow_write_ns)))
+    }
+
+    pub fn piece_count(&self) -> usize {
+        read_journal(&self.file).map_or(0, |contents| contents.pieces.len())
     }
 
     /// Copies the pieces into the logs, and removes the file.
@@ -61,8 +70,23 @@ impl Journal {
 mod tests {
     use super::*;
     use crate::planted::try_plan_expecting;
+    use crate::sim::disk::Damage;
     use crate::sim::planted::plan_to_find;
     use crate::sim::world::{Plan, run};
+
+    /// `Damage::Kept` is what kill -9 leaves.
+    #[test]
+    fn a_crash_at_every_disk_operation_of_shared_writes_loses_nothing() {
+        let short = |seed| Plan { seed, clients: 12, operations: 150, ..Plan::default() };
+        let shares = |seed: &u64| run(short(*seed)).unwrap().journal_pieces >= 20;
+        let seed = (FIRST_SHARING_SEED..FIRST_SHARING_SEED + 100).find(shares).unwrap();
+        for operation in 1..=run(short(seed)).unwrap().disk_operations {
+            for damage in Damage::ALL {
+                let plan = Plan { cut: Some((operation, damage)), ..short(seed) };
+                run(plan).unwrap_or_else(|violation| panic!("{plan:?}: {violation}"));
+            }
+        }
+    }
 
     #[test]
     fn planted_faults_of_the_journal_are_found() {
@@ -71,7 +95,7 @@ mod tests {
                     |a value that is no more|in no log|had been acknowledged\
                     |gave the same value|popped twice|is corrupt at";
         for (fault, first) in
-            [(JournalIgnored, 0), (JournalUnchecked, 27), (JournaledOutOfOrder, 0)]
+            [(JournalIgnored, 0), (JournalUnchecked, 121), (JournaledOutOfOrder, 0)]
         {
             let plan =
                 |seed| Plan { clients: 24, crashes: 6, operations: 1_500, ..plan_to_find(seed) };

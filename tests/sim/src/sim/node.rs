@@ -278,7 +278,11 @@ impl Node {
             stopped: false,
             defrag: (Defrag::new(|_, _| true), 0),
         };
-        Ok((starts.into_iter().map(|start| sim_core(Core::new(start))).collect(), keys))
+        let mut cores: Vec<_> = starts.into_iter().map(Core::new).collect();
+        if disk.journal.is_of_earlier_release() {
+            cores.iter_mut().for_each(Core::assume_readers);
+        }
+        Ok((cores.into_iter().map(sim_core).collect(), keys))
     }
 
     pub fn core(&self, core: u16) -> &Core {

@@ -31,6 +31,8 @@ pub struct Outcome {
     /// Cached values and notifications that were compared with the server.
     pub compared: usize,
     pub disk_operations: u64,
+    /// Pieces in the journal when the clients had finished.
+    pub(crate) journal_pieces: usize,
     pub virtual_ns: u64,
     /// Hash of all replies and their times; equal for equal seeds.
     pub digest: u64,

@@ -121,6 +121,7 @@ fn run_plan(plan: Plan) -> Result<Outcome, String> {
     }
     world.run_until(World::is_finished)?;
     world.audit_caches()?;
+    world.outcome.journal_pieces = world.node.disk.journal.piece_count();
     world.finish()?;
     world.outcome.virtual_ns = world.now_ns;
     (world.outcome.watches_kept, world.outcome.watches_broken) = world.checker.watched;
