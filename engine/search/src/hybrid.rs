@@ -46,6 +46,8 @@ struct Similarity<'a> {
 
 impl Hybrid {
     pub(crate) fn parse(request: &mut Request, mut args: Words<'_>) -> Result<Hybrid> {
+        // The optional count of subqueries.
+        args.accept("2");
         let text = expect_clause(&mut args, "SEARCH")?.value("SEARCH")?;
         accept_alias(request, &mut args, TEXT)?;
         if args.accept("SCORER") {
@@ -225,7 +227,7 @@ fn subquery(
             "Vector expressions are not allowed in the SEARCH or FILTER of FT.HYBRID".into()
         );
     }
-    let first = Column { name: String::new(), is_hidden: true, origin: Origin::Computed };
+    let first = Column { is_hidden: true, ..Column::new("", Origin::Computed) };
     Ok(Request {
         query,
         limit,

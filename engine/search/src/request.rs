@@ -10,7 +10,7 @@ use crate::limits::{
 };
 use crate::meter::Control;
 use crate::query::{Node, Options, Query};
-use crate::schema::{FieldKind, Schema};
+use crate::schema::{FieldKind, KeyType, Schema};
 use crate::tokens::LANGUAGES;
 use crate::words::{Words, bad, unsupported};
 
@@ -67,6 +67,10 @@ pub struct Column {
     pub name: String,
     pub is_hidden: bool,
     pub(crate) origin: Origin,
+    /// LOAD or RETURN names it.
+    pub(crate) is_loaded: bool,
+    /// Steps see its text in lower case.
+    pub(crate) is_folded: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -177,7 +181,13 @@ impl Request {
     /// The number of best rows that each shard returns. `None` for all.
     pub(crate) fn wanted(&self) -> Option<usize> {
         let page = if self.limit == 0 { 0 } else { self.offset + self.limit };
-        self.query.neighbors().or((self.command == Command::Search).then_some(page))
+        let page = (self.command == Command::Search).then_some(page);
+        self.query.neighbors().or(page).or(self.pipeline.wanted)
+    }
+
+    /// Whether stored values arrive as JSON arrays.
+    pub(crate) fn prints_arrays(&self) -> bool {
+        self.returns_arrays && self.schema.key_type == KeyType::Json
     }
 
     pub fn is_numeric(&self, column: &Column) -> bool {
@@ -210,7 +220,7 @@ impl Request {
         if self.columns.len() == COLUMNS_MAX {
             return Err(format!("A query is limited to {COLUMNS_MAX} properties"));
         }
-        self.columns.push(Column { name: name.into(), is_hidden: false, origin });
+        self.columns.push(Column::new(name, origin));
         Ok(self.columns.len() - 1)
     }
 
@@ -219,7 +229,8 @@ impl Request {
         while !list.0.is_empty() {
             let property = list.text(option)?.trim_start_matches('@');
             let name = if list.accept("AS") { list.text("AS")? } else { property };
-            self.add_column(name, self.origin_of(property))?;
+            let at = self.add_column(name, self.origin_of(property))?;
+            self.columns[at].is_loaded = true;
         }
         Ok(())
     }
@@ -380,6 +391,12 @@ impl Request {
             "FILTER" => Node::numbers(field, words.value(option)?, words.value(option)?),
             _ => Node::circle(field, &mut words),
         }
+    }
+}
+
+impl Column {
+    pub(crate) fn new(name: &str, origin: Origin) -> Column {
+        Column { name: name.into(), is_hidden: false, origin, is_loaded: false, is_folded: false }
     }
 }
 

@@ -163,6 +163,19 @@ impl Schema {
             .map(|it| it.0)
     }
 
+    /// Whether a field's text is sorted in lower case. JSON never is.
+    pub(crate) fn is_sorted_folded(&self, field: usize) -> bool {
+        let field = &self.fields[field];
+        let is_text = matches!(field.kind, FieldKind::Text { .. } | FieldKind::Tag { .. });
+        let keeps_case = field.has(Flag::Unnormalized) || field.has(Flag::CaseSensitive);
+        self.key_type == KeyType::Hash && is_text && field.has(Flag::Sortable) && !keeps_case
+    }
+
+    /// The fields of a hash that hold its language, score and payload.
+    pub(crate) fn special_fields(&self) -> impl Iterator<Item = &String> + Clone {
+        [&self.language_field, &self.score_field, &self.payload_field].into_iter().flatten()
+    }
+
     /// A bit for each field that passes a test.
     pub(crate) fn mask(&self, test: impl Fn(&Field) -> bool) -> u128 {
         self.fields.iter().rev().fold(0, |mask, field| mask << 1 | u128::from(test(field)))
@@ -187,7 +200,11 @@ impl Schema {
                     properties.push(name.into());
                     Ok(properties.len() - 1)
                 })?;
-                self.filter = Some(Filter { text: text.into(), expression, properties });
+                self.filter = Some(Filter {
+                    text: text.into(),
+                    expression: expression.requiring_operands(),
+                    properties,
+                });
             }
             "LANGUAGE" => self.language = args.choice(&option, LANGUAGES)?,
             "LANGUAGE_FIELD" => self.language_field = Some(args.text(&option)?.into()),
@@ -201,6 +218,9 @@ impl Schema {
             "MAXTEXTFIELDS" | "NOOFFSETS" | "NOHL" | "NOFIELDS" | "NOFREQS" => {
                 self.options.push(option)
             }
+            // These only tune Redis's speed.
+            "INDEXALL" => args.choice(&option, &[("ENABLE", ()), ("DISABLE", ())])?,
+            "ASYNC" => {}
             "TEMPORARY" | "SKIPINITIALSCAN" => return Err(unsupported(&option)),
             _ => return Err(format!("Unknown argument `{given}`")),
         }

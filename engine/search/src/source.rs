@@ -25,6 +25,11 @@ pub trait Document {
     /// matches of a path, instead of the first.
     fn render(&self, identifier: &str, as_array: bool, visit: &mut dyn FnMut(Option<&[u8]>));
 
+    /// The first match of a path, if it is a JSON number or boolean.
+    fn number(&self, _identifier: &str) -> Option<f64> {
+        None
+    }
+
     /// Visits the names and values that a query returns by default.
     fn render_all(&self, as_array: bool, visit: &mut dyn FnMut(&[u8], &[u8]));
 }

@@ -1,5 +1,6 @@
 //! Compares indexes with a scan of their documents.
 
+mod redis_8;
 mod slices;
 mod spread;
 
@@ -215,7 +216,8 @@ fn bad_queries_name_their_cause() {
         ("@z:x", "", "Unknown field"),
         ("@t:{x}", "", "Expected a TAG"),
         ("@n:[nan 1]", "", "Invalid numeric"),
-        (&"(".repeat(9000), "", "nested"),
+        (&"(x ".repeat(99), "", "nested"),
+        (&("(".repeat(99) + "x" + &" x) | x)".repeat(49)), "", "nested"),
         (&"-x|".repeat(999), "DIALECT 1", "nested"),
         (&"x ".repeat(9000), "", "clauses"),
         ("*", "LIMIT 0 9999999", "exceeds"),

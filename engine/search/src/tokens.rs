@@ -62,9 +62,26 @@ pub fn words(mut text: &[u8]) -> impl Iterator<Item = Token> {
     all.filter(|word| !word.is_empty())
 }
 
+/// Removes each backslash that escapes punctuation or a blank.
+pub fn unescape(mut text: &[u8]) -> Vec<u8> {
+    let mut plain = Vec::with_capacity(text.len());
+    while let Some(&byte) = text.split_off_first() {
+        let is_special = |it: &&u8| it.is_ascii_punctuation() || it.is_ascii_whitespace();
+        let escapes = byte == b'\\' && text.first().filter(is_special).is_some();
+        plain.extend(if escapes { text.split_off_first().copied() } else { Some(byte) });
+    }
+    plain
+}
+
+/// Folds each character without regard to its place, so that a prefix folds as its word does.
+/// Both small sigmas become one.
 pub fn lowercase(text: &[u8]) -> Token {
     match str::from_utf8(text) {
-        Ok(text) if !text.is_ascii() => Token::from_slice(text.to_lowercase().as_bytes()),
+        Ok(text) if !text.is_ascii() => {
+            let folded = text.chars().flat_map(char::to_lowercase);
+            let folded: String = folded.map(|it| if it == 'ς' { 'σ' } else { it }).collect();
+            Token::from_slice(folded.as_bytes())
+        }
         _ => text.iter().map(u8::to_ascii_lowercase).collect(),
     }
 }
@@ -77,10 +94,15 @@ pub fn phonetic_code(word: &[u8]) -> Option<Token> {
     (!code.is_empty()).then(|| [b'P'].into_iter().chain(code.bytes()).collect())
 }
 
-/// As in Redis, a word of under four bytes is its own stem.
+/// As in Redis, an indexed word of under four bytes is its own stem.
 pub fn stem(word: &[u8], language: Language) -> Token {
+    if word.len() < 4 { word.into() } else { query_stem(word, language) }
+}
+
+/// A query seeks the stem of a short word too: `fly` finds `flying`.
+pub fn query_stem(word: &[u8], language: Language) -> Token {
     match str::from_utf8(word) {
-        Ok(word) if (4..=64).contains(&word.len()) => {
+        Ok(word) if word.len() <= 64 => {
             Token::from_slice(Stemmer::create(language).stem(word).as_bytes())
         }
         _ => Token::from_slice(word),

@@ -130,6 +130,8 @@ fn edits(table: &Table, command: &str, name: &[u8], words: &[&[u8]]) -> search::
         ("ft.create", _) => return define(name, words),
         ("ft.alter", [schema, add, fields @ ..]) if is(schema, "schema") && is(add, "add") => {
             let (name, record) = resolve(table, name).ok_or(UNKNOWN)?;
+            // Alone, so that its first word is not read as an option of the last field.
+            Schema::parse(name, &[&[&b"SCHEMA"[..]], fields].concat())?;
             return define(name, &[&Schema::arguments_of(record), fields].concat());
         }
         ("ft.alter", [option, ..]) if is(option, "skipinitialscan") => {

@@ -143,6 +143,14 @@ impl Document for Json<'_> {
         visit(Some(&text));
     }
 
+    fn number(&self, path: &str) -> Option<f64> {
+        match self.matches(path)?.first()? {
+            Value::Number(number) => Some(number.as_f64()),
+            Value::Bool(flag) => Some(u8::from(*flag).into()),
+            _ => None,
+        }
+    }
+
     fn render_all(&self, as_array: bool, visit: &mut dyn FnMut(&[u8], &[u8])) {
         let mut text = Vec::from_iter(as_array.then_some(b'['));
         self.1.print(&mut text);

@@ -1,4 +1,5 @@
 //! The reply of FT.INFO. Clients read some parts by position, so they have Redis's order.
+//! Figures about structures that only Redis has are 0.
 
 use search::rows::{Cell, Cells, Partial};
 use search::scan::IndexStat;
@@ -16,46 +17,83 @@ enum Item<'a> {
 
 use Item::{Count, Double, List, Map, Text};
 
+const OTHER_SIZES: &str = "offset_vectors_sz_mb doc_table_size_mb sortable_values_size_mb \
+                           key_table_size_mb tag_overhead_sz_mb text_overhead_sz_mb";
+const GC_STATS: &str = "bytes_collected total_ms_run total_cycles average_cycle_time_ms \
+                        last_run_time_ms gc_numeric_trees_missed gc_blocks_denied";
+
 pub fn write(reply: &mut Reply<'_>, schema: &Schema, partial: &Partial) {
     let stat = |it: IndexStat| partial.count(it as usize);
     let (count, megabytes) =
         (|it| Count(stat(it) as usize), |it| Double(stat(it) / f64::from(1 << 20)));
-    let mut failure = Cells(partial.items().min().unwrap_or_default()).map(Cell::text);
-    let [error, key] = [(); 2].map(|()| Text(failure.next().unwrap_or(b"N/A")));
-    let unread = stat(IndexStat::UnreadKeys);
+    let per = |sum: f64, count| Double(sum / stat(count).max(1.0));
+    let (unread, zeros) = (stat(IndexStat::UnreadKeys), |names: &'static str| {
+        names.split(' ').map(|name| (name, Double(0.0)))
+    });
+    let text_bytes = stat(IndexStat::Bytes) - stat(IndexStat::VectorBytes);
+    let attributes = schema.fields.iter().map(|it| attribute(it, reply.is_resp3()));
     let mut all = vec![
         ("index_name", Text(&schema.name)),
         ("index_options", texts(&schema.options)),
         ("index_definition", definition(schema)),
-        (
-            "attributes",
-            List(schema.fields.iter().map(|it| attribute(it, reply.is_resp3())).collect()),
-        ),
+        ("attributes", List(attributes.collect())),
         ("num_docs", count(IndexStat::Documents)),
         ("max_doc_id", count(IndexStat::Documents)),
         ("num_terms", count(IndexStat::Terms)),
         ("num_records", count(IndexStat::Records)),
-        (
-            "inverted_sz_mb",
-            Double((stat(IndexStat::Bytes) - stat(IndexStat::VectorBytes)) / f64::from(1 << 20)),
-        ),
+        ("inverted_sz_mb", Double(text_bytes / f64::from(1 << 20))),
         ("vector_index_sz_mb", megabytes(IndexStat::VectorBytes)),
+        ("total_inverted_index_blocks", Count(0)),
+    ];
+    all.extend(zeros(OTHER_SIZES));
+    all.extend([
         ("total_index_memory_sz_mb", megabytes(IndexStat::Bytes)),
+        ("geoshapes_sz_mb", Double(0.0)),
+        ("records_per_doc_avg", per(stat(IndexStat::Records), IndexStat::Documents)),
+        ("bytes_per_record_avg", per(text_bytes, IndexStat::Records)),
+        ("offsets_per_term_avg", Double(0.0)),
+        ("offset_bits_per_record_avg", Double(0.0)),
         ("hash_indexing_failures", count(IndexStat::Failures)),
+        ("total_indexing_time", Double(0.0)),
         ("indexing", Count((unread > 0.0).into())),
         ("percent_indexed", Double(1.0 - unread / stat(IndexStat::Keys).max(unread).max(1.0))),
-        ("vector_backlog", count(IndexStat::VectorBacklog)),
-        (
-            "Index Errors",
-            Map(vec![
-                ("indexing failures", count(IndexStat::Failures)),
-                ("last indexing error", error),
-                ("last indexing error key", key),
-            ]),
-        ),
-    ];
+        ("number_of_uses", Count(0)),
+        ("cleaning", Count(0)),
+        ("gc_stats", Map(zeros(GC_STATS).collect())),
+        ("cursor_stats", zero_counts("global_idle global_total index_capacity index_total")),
+    ]);
     all.extend(schema.has_custom_stopwords.then(|| ("stopwords_list", texts(&schema.stopwords))));
+    let last_failure = partial.items().min().unwrap_or_default();
+    all.extend([
+        ("dialect_stats", zero_counts("dialect_1 dialect_2 dialect_3 dialect_4")),
+        ("Index Errors", errors(count(IndexStat::Failures), last_failure)),
+        ("field statistics", List(schema.fields.iter().map(field_statistics).collect())),
+        ("vector_backlog", count(IndexStat::VectorBacklog)),
+    ]);
     Map(all).write(reply);
+}
+
+fn zero_counts(names: &'static str) -> Item<'static> {
+    Map(names.split(' ').map(|name| (name, Count(0))).collect())
+}
+
+/// `last` has the cells of an error and its key, or none.
+fn errors<'a>(count: Item<'a>, last: &'a [u8]) -> Item<'a> {
+    let mut cells = Cells(last).map(Cell::text);
+    let [error, key] = [(); 2].map(|()| Text(cells.next().unwrap_or(b"N/A")));
+    Map(vec![
+        ("indexing failures", count),
+        ("last indexing error", error),
+        ("last indexing error key", key),
+    ])
+}
+
+fn field_statistics(field: &Field) -> Item<'_> {
+    Map(vec![
+        ("identifier", text(&field.identifier)),
+        ("attribute", text(&field.name)),
+        ("Index Errors", errors(Count(0), b"")),
+    ])
 }
 
 fn definition(schema: &Schema) -> Item<'_> {

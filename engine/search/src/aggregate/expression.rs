@@ -15,16 +15,18 @@ pub enum Expression {
     Call(&'static str, Vec<Expression>),
 }
 
+const COMPARISON: u8 = 3;
+
 /// Binary operators and their precedence. None is a prefix of a later one.
 const OPERATORS: &[(&str, u8)] = &[
     ("||", 1),
     ("&&", 2),
-    ("==", 3),
-    ("!=", 3),
-    ("<=", 3),
-    (">=", 3),
-    ("<", 3),
-    (">", 3),
+    ("==", COMPARISON),
+    ("!=", COMPARISON),
+    ("<=", COMPARISON),
+    (">=", COMPARISON),
+    ("<", COMPARISON),
+    (">", COMPARISON),
     ("+", 4),
     ("-", 4),
     ("*", 5),
@@ -53,6 +55,22 @@ impl Expression {
         if parser.rest.trim().is_empty() { Ok(expression) } else { Err(parser.error()) }
     }
 
+    /// Makes each comparison with a missing property false, as an index's FILTER has it.
+    pub fn requiring_operands(self) -> Expression {
+        let Expression::Call(name, arguments) = self else { return self };
+        let is_comparison = OPERATORS.contains(&(name, COMPARISON));
+        let position = |it: &Expression| match it {
+            Expression::Property(at) if is_comparison => Some(*at),
+            _ => None,
+        };
+        let properties: Vec<usize> = arguments.iter().filter_map(position).collect();
+        let arguments = arguments.into_iter().map(Expression::requiring_operands).collect();
+        properties.into_iter().fold(Expression::Call(name, arguments), |test, at| {
+            let exists = Expression::Call("exists", vec![Expression::Property(at)]);
+            Expression::Call("&&", vec![exists, test])
+        })
+    }
+
     pub fn evaluate(&self, record: &[Value], budget: &mut Budget) -> Result<Value> {
         let mut of = |it: &Expression| it.evaluate(record, budget);
         let value = match self {
@@ -71,9 +89,8 @@ impl Expression {
                 ("exists", [Expression::Property(at)]) => Value::of_flag(!record[*at].is_null()),
                 _ => {
                     let mut bytes = 0;
-                    let values = arguments
-                        .iter()
-                        .map(|it| of(it).and_then(|value| value.counted(&mut bytes)));
+                    let values =
+                        arguments.iter().map(|it| of(it)?.into_operand().counted(&mut bytes));
                     call(name, &values.collect::<Result<Vec<_>>>()?)?
                 }
             },
@@ -105,13 +122,13 @@ impl<'a> Parser<'a> {
                 "An expression is limited to {COLUMNS_MAX} operands in {DEPTH_MAX} levels"
             ));
         }
-        Ok(match ["(", "!", "-", "@", "$", "\"", "'"].into_iter().find(|it| self.accept(it)) {
+        Ok(match ["(", "!", "-", "+", "@", "$", "\"", "'"].into_iter().find(|it| self.accept(it)) {
             Some("(") => Some(self.binary(0, depth)?)
                 .filter(|_| self.accept(")"))
                 .ok_or_else(|| self.error())?,
             Some("!") => Expression::Call("!", vec![self.operand(depth + 1)?]),
-            Some("-") => Expression::Call(
-                "-",
+            Some(sign @ ("-" | "+")) => Expression::Call(
+                sign,
                 vec![Expression::Constant(Value::Number(0.0)), self.operand(depth + 1)?],
             ),
             Some("@") => {

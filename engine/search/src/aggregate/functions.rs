@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use jiff::fmt::strtime;
+use jiff::fmt::strtime::{BrokenDownTime, Config, PosixCustom};
 use jiff::tz::TimeZone;
 
 use super::Value;
@@ -113,8 +113,11 @@ fn call_text(name: &str, arguments: &[Value]) -> Option<Value> {
     let text = String::from_utf8_lossy(&bytes);
     Some(match name {
         "to_str" => Value::Text(bytes.to_vec()),
+        "upper" | "lower" if !matches!(arguments[0], Value::Text(_)) => Value::Null,
         "upper" => Value::Text(text.to_uppercase().into()),
-        "lower" => Value::Text(text.to_lowercase().into()),
+        "lower" => {
+            Value::Text(text.chars().flat_map(char::to_lowercase).collect::<String>().into())
+        }
         "strlen" => Value::Number(bytes.len() as f64),
         "startswith" => Value::of_flag(bytes.starts_with(&text_arg(1)?)),
         "contains" => {
@@ -142,7 +145,8 @@ fn call_text(name: &str, arguments: &[Value]) -> Option<Value> {
             )
         }
         "parsetime" => {
-            let parsed = strtime::parse(text_arg(1)?, &bytes).ok()?;
+            // As with `strptime`, the rest of the text is ignored.
+            let (parsed, _) = BrokenDownTime::parse_prefix(text_arg(1)?, &bytes).ok()?;
             let time = parsed
                 .to_timestamp()
                 .or_else(|_| TimeZone::UTC.to_timestamp(parsed.to_datetime()?));
@@ -162,8 +166,11 @@ fn call_time(name: &str, arguments: &[Value]) -> Option<Value> {
                 .get(1)
                 .map_or(Some(b"%FT%TZ".into()), Value::text)
                 .filter(|it| it.len() <= 1024)?;
-            return Some(Value::Text(strtime::format(pattern, &time).ok()?.into()));
+            let c_locale = Config::new().custom(PosixCustom::new());
+            let text = BrokenDownTime::from(&time).to_string_with_config(&c_locale, pattern);
+            return Some(Value::Text(text.ok()?.into()));
         }
+        _ if seconds < 0 => return None,
         "minute" => floor(60),
         "hour" => floor(3600),
         "day" => floor(86_400),

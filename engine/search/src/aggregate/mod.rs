@@ -1,5 +1,6 @@
 //! The pipeline of FT.AGGREGATE. It runs once, over the rows of all shards.
 
+mod arrangement;
 pub(crate) mod expression;
 mod functions;
 mod reducers;
@@ -7,16 +8,18 @@ mod value;
 
 use std::collections::BTreeMap;
 
+use arrangement::{Arrangement, push_down};
 use expression::Expression;
 use reducers::{Reducer, State};
 pub use value::Value;
-use value::compare_by;
 
 use crate::limits::COLUMNS_MAX;
 use crate::meter::Meter;
 use crate::query::Parameters;
-use crate::request::{Origin, Request};
-use crate::rows::{Cells, Partial, Row};
+use crate::request::{Column, Origin, Request};
+use crate::rows::{Cell, Cells, Partial, Row};
+use crate::schema::Flag;
+use crate::tokens::lowercase;
 use crate::words::{Words, bad};
 use crate::{Budget, Result};
 
@@ -25,6 +28,8 @@ pub struct Pipeline {
     steps: Vec<Step>,
     /// The properties after the last GROUPBY. Before the first, they are the request's columns.
     grouped: Option<Vec<String>>,
+    /// The number of rows that each shard needs to send, if that is less than all.
+    pub(crate) wanted: Option<usize>,
 }
 
 #[derive(Debug)]
@@ -32,12 +37,7 @@ enum Step {
     Apply(Expression, usize),
     Filter(Expression),
     Group(Vec<usize>, Vec<Reducer>),
-    /// Properties, each with whether it descends.
-    Sort(Vec<(usize, bool)>),
-    Limit {
-        offset: usize,
-        count: usize,
-    },
+    Arrange(Arrangement),
 }
 
 pub struct Record<'a> {
@@ -77,11 +77,12 @@ impl Pipeline {
                 partial.best(request).1.into_iter().map(|row| Record::of(request, row)).collect()
             }
         };
-        let mut total = records.len();
+        let is_cut_short = request.pipeline.wanted.is_some();
+        let mut total = if is_cut_short { partial.count(0) as usize } else { records.len() };
         for step in &request.pipeline.steps {
             meter.charge(100 * records.len(), 0)?;
             step.run(&mut records, &mut meter)?;
-            if !matches!(step, Step::Limit { .. }) {
+            if !matches!(step, Step::Arrange(_)) {
                 total = records.len();
             }
         }
@@ -120,7 +121,8 @@ impl Pipeline {
         if request.shape.has_score {
             request.add_column("__score", Origin::Score)?;
         }
-        for (at, (name, words)) in steps.iter().enumerate() {
+        let mut arrangement = None;
+        for (name, words) in &steps {
             let mut words = words.clone();
             let mut expression =
                 |text| Expression::parse(text, parameters, &mut |it| resolve(request, it));
@@ -133,24 +135,13 @@ impl Pipeline {
                     )
                 }
                 "FILTER" => Step::Filter(expression(words.text(name)?)?),
-                "GROUPBY" => parse_group(request, words)?,
-                "LIMIT" => words.limit().map(|(offset, count)| Step::Limit { offset, count })?,
-                "SORTBY" => {
-                    let keys = parse_sort_keys(request, words.list(name)?)?;
-                    // As in Redis, a LIMIT directly before applies after the sort.
-                    let earlier =
-                        request.pipeline.steps.pop_if(|_| at > 0 && steps[at - 1].0 == "LIMIT");
-                    request.pipeline.steps.push(Step::Sort(keys));
-                    let mut later = steps[at..].iter().take_while(|it| it.0 != "GROUPBY");
-                    // As in Redis, LIMIT replaces MAX, whose default is 10.
-                    if later.any(|it| it.0 == "LIMIT") {
-                        continue;
-                    }
-                    let count = if words.accept("MAX") { words.number("MAX")? } else { 0 };
-                    earlier.unwrap_or(Step::Limit {
-                        offset: 0,
-                        count: if count == 0 { 10 } else { count },
-                    })
+                "GROUPBY" => {
+                    arrangement = None;
+                    parse_group(request, words)?
+                }
+                "LIMIT" | "SORTBY" => {
+                    Arrangement::parse(&mut arrangement, request, name, words)?;
+                    continue;
                 }
                 _ if request.pipeline.grouped.is_some() => {
                     return Err("LOAD cannot be applied after projectors or reducers".into());
@@ -166,6 +157,7 @@ impl Pipeline {
             };
             request.pipeline.steps.push(step);
         }
+        push_down(request);
         Ok(())
     }
 }
@@ -190,15 +182,7 @@ impl Step {
                 }
             }
             Step::Group(keys, reducers) => *records = group(records, keys, reducers, meter)?,
-            Step::Sort(keys) => {
-                meter.charge(200 * keys.len() * records.len(), 0)?;
-                meter.reserve(size_of_val(&records[..]))?;
-                records.sort_by(|a, b| compare_by(keys, &a.values, &b.values));
-            }
-            Step::Limit { offset, count } => {
-                records.truncate(offset.saturating_add(*count));
-                records.drain(..records.len().min(*offset));
-            }
+            Step::Arrange(arrangement) => arrangement.run(records, meter)?,
         }
         Ok(())
     }
@@ -206,11 +190,33 @@ impl Step {
 
 impl<'a> Record<'a> {
     pub(crate) fn of(request: &Request, Row { cells: mut rest, .. }: Row<'a>) -> Record<'a> {
-        let values = request.columns.iter().map(|it| {
-            rest.next().map_or(Value::Missing, |cell| Value::of(cell, request.is_numeric(it)))
-        });
+        let values = request
+            .columns
+            .iter()
+            .map(|it| rest.next().map_or(Value::Missing, |cell| value_of(request, it, cell)));
         Record { values: values.collect(), rest }
     }
+}
+
+fn value_of(request: &Request, column: &Column, cell: Cell<'_>) -> Value {
+    let is_stored = matches!(column.origin, Origin::Field(_) | Origin::Identifier(_));
+    let is_sortable =
+        matches!(column.origin, Origin::Field(at) if request.schema.fields[at].has(Flag::Sortable));
+    let is_loaded = column.is_loaded || request.loads_all;
+    let (value, text) = match cell {
+        Cell::Text(text) if is_stored && request.prints_arrays() => {
+            (Value::first_match(text), text)
+        }
+        Cell::Text(text) if column.is_folded => (Value::Text(lowercase(text).into_vec()), text),
+        Cell::Text(text)
+            if request.loads_all && request.is_numeric(column) && !column.is_loaded =>
+        {
+            (Value::of(cell, true), text)
+        }
+        _ => return Value::of(cell, request.is_numeric(column)),
+    };
+    // A sortable field that was not loaded is shown in the form by which it is sorted.
+    if is_sortable && !is_loaded { value } else { Value::Shown(value.into(), text.into()) }
 }
 
 /// A record whose key is a list joins the group of each element.
@@ -267,7 +273,11 @@ fn resolve(request: &mut Request, name: &str) -> Result<usize> {
     {
         return Err(format!("Property `{name}` not loaded nor in pipeline"));
     }
-    request.add_column(name, origin)
+    // Unless it was loaded, a sortable field enters a pipeline in the form by which it is sorted.
+    let is_folded = matches!(origin, Origin::Field(at) if request.schema.is_sorted_folded(at));
+    let at = request.add_column(name, origin)?;
+    request.columns[at].is_folded = is_folded && !request.loads_all;
+    Ok(at)
 }
 
 fn define(request: &mut Request, name: &str) -> Result<usize> {

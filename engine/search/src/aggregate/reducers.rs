@@ -113,7 +113,7 @@ impl Reducer {
             }
             Kind::Count => count as f64,
             Kind::CountDistinct => values.len() as f64,
-            _ if numbers.is_empty() => 0.0,
+            Kind::Sum | Kind::Quantile if numbers.is_empty() => f64::NAN,
             Kind::Sum => sum,
             Kind::Average => sum / len,
             Kind::Min => numbers.into_iter().fold(f64::INFINITY, f64::min),

@@ -15,6 +15,8 @@ pub enum Value {
     Number(f64),
     Text(Vec<u8>),
     List(Vec<Value>),
+    /// Steps compute with the value, and the reply shows the text.
+    Shown(Box<Value>, Vec<u8>),
 }
 
 impl Value {
@@ -30,16 +32,49 @@ impl Value {
         }
     }
 
+    /// The first value among the matches of a JSON path, which are printed as an array.
+    pub(crate) fn first_match(text: &[u8]) -> Value {
+        let parsed = json::parse(text, None).ok();
+        let first = parsed.as_ref().and_then(|it| match it.value() {
+            json::Value::Array(matches) => matches.get(0),
+            _ => None,
+        });
+        let first = match first {
+            Some(json::Value::Array(elements)) => elements.get(0),
+            other => other,
+        };
+        match first {
+            None | Some(json::Value::Null) => Value::Null,
+            Some(json::Value::Bool(flag)) => Value::of_flag(flag),
+            Some(json::Value::Number(number)) => Value::Number(number.as_f64()),
+            Some(json::Value::String(text)) => Value::Text(text.as_bytes().into()),
+            Some(container) => {
+                let mut text = Vec::new();
+                container.print(&mut text);
+                Value::Text(text)
+            }
+        }
+    }
+
+    /// The value that steps compute with.
+    pub(crate) fn operand(&self) -> &Value {
+        if let Value::Shown(value, _) = self { value } else { self }
+    }
+
+    pub(super) fn into_operand(self) -> Value {
+        if let Value::Shown(value, _) = self { *value } else { self }
+    }
+
     pub(super) fn of_flag(flag: bool) -> Value {
         Value::Number(u8::from(flag).into())
     }
 
     pub(super) fn is_null(&self) -> bool {
-        matches!(self, Value::Missing | Value::Null)
+        matches!(self.operand(), Value::Missing | Value::Null)
     }
 
     pub(crate) fn is_true(&self) -> bool {
-        match self {
+        match self.operand() {
             Value::Number(number) => *number != 0.0,
             Value::Text(text) => !text.is_empty(),
             _ => !self.elements().is_empty(),
@@ -47,24 +82,25 @@ impl Value {
     }
 
     pub(crate) fn number(&self) -> Option<f64> {
-        match self {
+        match self.operand() {
             Value::Number(number) => Some(*number),
             Value::Text(text) => parse_number(text),
             _ => None,
         }
     }
 
+    /// The form in a reply.
     pub fn text(&self) -> Option<Cow<'_, [u8]>> {
         match self {
             Value::Number(number) => Some(format_number(*number).into_bytes().into()),
-            Value::Text(text) => Some(text.into()),
+            Value::Text(text) | Value::Shown(_, text) => Some(text.into()),
             _ => None,
         }
     }
 
     /// A scalar is a list of one.
     pub(super) fn elements(&self) -> &[Value] {
-        match self {
+        match self.operand() {
             Value::Missing | Value::Null => &[],
             Value::List(all) => all,
             _ => std::slice::from_ref(self),
@@ -77,6 +113,7 @@ impl Value {
             + match self {
                 Value::Text(text) => text.len(),
                 Value::List(all) => all.iter().map(Value::bytes).sum(),
+                Value::Shown(value, text) => value.bytes() + text.len(),
                 _ => 0,
             }
     }
@@ -107,13 +144,13 @@ impl Ord for Value {
             Value::Missing | Value::Null => 0,
             Value::Number(_) => 1,
             Value::Text(_) => 2,
-            Value::List(_) => 3,
+            Value::List(_) | Value::Shown(..) => 3,
         };
-        match (self, other) {
+        match (self.operand(), other.operand()) {
             (Value::Number(a), Value::Number(b)) => (a + 0.0).total_cmp(&(b + 0.0)),
             (Value::Text(a), Value::Text(b)) => a.cmp(b),
             (Value::List(a), Value::List(b)) => a.cmp(b),
-            _ => class(self).cmp(&class(other)),
+            (a, b) => class(a).cmp(&class(b)),
         }
     }
 }

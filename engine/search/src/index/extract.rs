@@ -149,6 +149,9 @@ impl Extract {
 }
 
 fn property(document: &dyn Document, identifier: &str) -> Value {
+    if let Some(number) = document.number(identifier) {
+        return Value::Number(number);
+    }
     let mut value = Value::Missing;
     document.render(identifier, false, &mut |text| {
         value = text.map_or(Value::Null, |it| Value::Text(it.into()))

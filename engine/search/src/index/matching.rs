@@ -240,7 +240,7 @@ impl<'a> Matcher<'a> {
                 .collect(),
             Node::Term(term) if self.is_word(*term) => self.match_word(*term, candidates),
             Node::Term(term) => self.match_pattern(*term)?,
-            Node::Phrase { terms, slop, in_order } => self.phrase(terms, *slop, *in_order)?,
+            Node::Phrase { slots, slop, in_order } => self.phrase(slots, *slop, *in_order)?,
             Node::Tags { field, patterns } => match &patterns[..] {
                 [tag @ Pattern::Exact(_)] => self.match_tags(*field, tag, 0, candidates),
                 _ => self.union_of(patterns.len(), |this, at| {
@@ -342,7 +342,10 @@ impl<'a> Matcher<'a> {
                 for (list, relation) in &lists {
                     let counts = |it: &&Occurrence| match relation {
                         Relation::Word => !it.is_derived(),
-                        Relation::Stem => !fields[it.field()].has(Flag::NoStem),
+                        // Without a field name, the stem is also sought as a word in all fields.
+                        Relation::Stem => {
+                            term.fields == u128::MAX || !fields[it.field()].has(Flag::NoStem)
+                        }
                         Relation::Sound => true,
                     };
                     all.extend(
@@ -418,26 +421,20 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// Takes a step to read each term, and then one for each range of documents.
-    fn phrase(&mut self, terms: &[usize], slop: u32, in_order: bool) -> Option<Vec<Match>> {
+    /// Takes a step to read each slot, and then one for each range of documents.
+    fn phrase(&mut self, slots: &[Vec<usize>], slop: u32, in_order: bool) -> Option<Vec<Match>> {
         let mut lists: SmallVec<[_; 4]> = self.progress.phrase.drain(..).map(Cow::from).collect();
-        lists.resize(terms.len(), Cow::default());
-        let count = terms.len() + self.segment.len().div_ceil(PHRASE_DOCUMENTS);
+        lists.resize(slots.len(), Cow::default());
+        let count = slots.len() + self.segment.len().div_ceil(PHRASE_DOCUMENTS);
         let matches = self.resumable_loop(count, |this, at, matches| {
-            match terms.get(at).copied() {
-                _ if at > 0 && lists[at.min(terms.len()) - 1].is_empty() => {}
-                Some(term) if this.is_word(term) => lists[at] = this.occurrences(term, 0).0,
-                Some(term) => {
-                    this.resumable_loop(this.page_count(term), |this, page, _| {
-                        lists[at].to_mut().extend_from_slice(&this.occurrences(term, page).0);
-                        Some(())
-                    })?;
-                    lists[at].to_mut().sort_by_key(|it| (it.doc, it.global_position()));
-                }
+            match slots.get(at).map(Vec::as_slice) {
+                _ if at > 0 && lists[at.min(slots.len()) - 1].is_empty() => {}
+                Some(&[term]) if this.is_word(term) => lists[at] = this.occurrences(term, 0).0,
+                Some(terms) => this.collect_occurrences(terms, lists[at].to_mut())?,
                 None => this.match_phrase_range(
-                    (terms, slop, in_order),
+                    (slots, slop, in_order),
                     &lists,
-                    at - terms.len(),
+                    at - slots.len(),
                     matches,
                 ),
             }
@@ -449,9 +446,23 @@ impl<'a> Matcher<'a> {
         matches
     }
 
+    /// Adds the occurrences of these terms to `all`, and sorts them.
+    fn collect_occurrences(&mut self, terms: &[usize], all: &mut Vec<Occurrence>) -> Option<()> {
+        self.resumable_loop(terms.len(), |this, at, _| {
+            let pages = if this.is_word(terms[at]) { 1 } else { this.page_count(terms[at]) };
+            let step = |this: &mut Self, page, _: &mut _| {
+                all.extend_from_slice(&this.occurrences(terms[at], page).0);
+                Some(())
+            };
+            this.resumable_loop(pages, step).map(drop)
+        })?;
+        all.sort_by_key(|it| (it.doc, it.global_position()));
+        Some(())
+    }
+
     fn match_phrase_range(
         &mut self,
-        (terms, slop, in_order): (&[usize], u32, bool),
+        (slots, slop, in_order): (&[Vec<usize>], u32, bool),
         lists: &[Cow<'_, [Occurrence]>],
         range: usize,
         matches: &mut Vec<Match>,
@@ -466,9 +477,10 @@ impl<'a> Matcher<'a> {
             if self.allowance.is_spent() {
                 break;
             }
-            if found.len() == terms.len() {
-                let score = terms.iter().zip(&found).map(|(term, it)| self.score(*term, it)).sum();
-                if has_window(&mut found, u64::from(slop) + terms.len() as u64, in_order) {
+            if found.len() == slots.len() {
+                let score =
+                    slots.iter().zip(&found).map(|(slot, it)| self.score(slot[0], it)).sum();
+                if has_window(&mut found, u64::from(slop) + slots.len() as u64, in_order) {
                     matches.push(Match { doc, score });
                 }
             }

@@ -29,12 +29,12 @@ impl Query {
             Node::Optional(node) => block("OPTIONAL", lines(node)),
             Node::Weight(weight, node) => block(&format!("WEIGHT {weight} "), lines(node)),
             Node::Term(number) => term(number),
-            Node::Phrase { terms, slop: 0, in_order: true } => {
-                block("EXACT ", terms.iter().flat_map(term))
+            Node::Phrase { slots, slop: 0, in_order: true } => {
+                block("EXACT ", slots.iter().flatten().flat_map(term))
             }
-            Node::Phrase { terms, slop, in_order } => block(
+            Node::Phrase { slots, slop, in_order } => block(
                 &format!("INTERSECT slop={slop} inorder={in_order} "),
-                terms.iter().flat_map(term),
+                slots.iter().flatten().flat_map(term),
             ),
             Node::Tags { field, patterns } => {
                 block(&format!("TAG:@{} ", name(field)), patterns.iter().map(describe))

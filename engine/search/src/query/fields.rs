@@ -1,11 +1,13 @@
 //! Parses the clauses that name a field: tags, numbers, places and vectors.
 
+use super::dialect_1::Binding;
 use super::parser::{Parser, affixed};
 use super::{Node, Pattern};
 use crate::Result;
 use crate::limits::{RESULTS_MAX, VECTOR_CLAUSES_MAX};
 use crate::schema::{FieldKind, Flag};
 use crate::source::Point;
+use crate::tokens::{is_word_byte, unescape};
 use crate::vector::VectorQuery;
 use crate::words::{Words, parse_number, quote, unsupported};
 
@@ -34,6 +36,7 @@ impl Parser<'_> {
                 fields.iter().flatten().try_for_each(|field| self.check_type(*field, "TEXT"))?;
                 return self.operand(
                     scope & fields.iter().flatten().fold(0, |mask, field| mask | 1 << field),
+                    Binding::Clause,
                 );
             }
         };
@@ -120,18 +123,33 @@ impl Parser<'_> {
             return Ok(glob);
         }
         let tag = match self.rest.first() {
-            Some(b'$') => self.parameter()?.into(),
             Some(b'"' | b'\'') => unescape(self.quoted()?),
-            _ => match self.take_while(|byte| !b"|{}*".contains(&byte)) {
-                [] => return Err(self.syntax_error()),
-                text if text.trim_ascii_end().ends_with(b"\\") => unescape(text),
-                text => unescape(text.trim_ascii_end()),
-            },
+            _ => self.unquoted_tag()?,
         };
         if tag.is_empty() {
             self.check_empty(1 << field)?;
         }
         Ok(affixed(definition.normalize_tag(&tag), is_suffix, self.accept("*")))
+    }
+
+    /// Words and parameters. The blanks between them are part of the tag.
+    fn unquoted_tag(&mut self) -> Result<Vec<u8>> {
+        let (mut tag, mut blanks, start_len) = (Vec::new(), &[][..], self.rest.len());
+        while self.rest.first().is_some_and(|byte| !b"|{}*".contains(byte)) {
+            let name = self.rest.strip_prefix(b"$").unwrap_or_default();
+            let name = name.split(|byte| !is_word_byte(*byte)).next().unwrap_or_default();
+            // After the first word, a `$` without such a parameter is text.
+            let is_parameter = self.rest.starts_with(b"$")
+                && (self.rest.len() == start_len || self.options.parameter(name).is_ok());
+            let word = match is_parameter {
+                true => self.parameter()?,
+                false => self.take_while(|it| !b"|{}*".contains(&it) && !it.is_ascii_whitespace()),
+            };
+            tag.extend_from_slice(blanks);
+            tag.extend(unescape(word));
+            blanks = self.take_while(|byte| byte.is_ascii_whitespace());
+        }
+        if self.rest.len() == start_len { Err(self.syntax_error()) } else { Ok(tag) }
     }
 
     fn range(&mut self, field: usize) -> Result<Node> {
@@ -170,6 +188,8 @@ impl Parser<'_> {
         self.check_type(field, "NUMERIC")?;
         let number = parse_number(&self.bound()?).ok_or_else(|| self.syntax_error())?;
         let (min, max) = match operator {
+            ">" if number == f64::INFINITY => return Ok(Node::NOTHING),
+            "<" if number == f64::NEG_INFINITY => return Ok(Node::NOTHING),
             ">" => (number.next_up(), f64::INFINITY),
             ">=" => (number, f64::INFINITY),
             "<" => (f64::NEG_INFINITY, number.next_down()),
@@ -208,27 +228,22 @@ impl Node {
             };
             number.ok_or_else(|| format!("Invalid numeric value ({})", quote(text)))
         };
-        Ok(Node::Numbers {
-            field,
-            min: parse(min, f64::next_up)?,
-            max: parse(max, f64::next_down)?,
-        })
+        let (lowest, highest) = (parse(min, f64::next_up)?, parse(max, f64::next_down)?);
+        // No number lies beyond an infinity.
+        let excludes =
+            |text: &[u8], end: f64| text.strip_prefix(b"(").and_then(parse_number) == Some(end);
+        if excludes(min, f64::INFINITY) || excludes(max, f64::NEG_INFINITY) {
+            return Ok(Node::NOTHING);
+        }
+        Ok(Node::Numbers { field, min: lowest, max: highest })
     }
 
     /// Takes a longitude, a latitude, a radius and its unit.
     pub fn circle(field: usize, words: &mut Words<'_>) -> Result<Node> {
         let center = Point::new(words.number("<lon>")?, words.number("<lat>")?)
             .ok_or("Invalid GeoFilter lat/lon")?;
-        let meters =
-            words.number_in("<radius>", 0.0, 1e12)? * words.choice("The distance unit", UNITS)?;
+        let meters = words.number_in("<radius>", 0.0, f64::INFINITY)?
+            * words.choice("The distance unit", UNITS)?;
         Ok(Node::Circle { field, center, meters })
     }
-}
-
-fn unescape(text: &[u8]) -> Vec<u8> {
-    let mut bytes = text.iter().copied();
-    std::iter::from_fn(|| {
-        bytes.next().and_then(|it| if it == b'\\' { bytes.next() } else { Some(it) })
-    })
-    .collect()
 }

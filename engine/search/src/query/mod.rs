@@ -1,8 +1,10 @@
 //! The query language of FT.SEARCH and FT.AGGREGATE, resolved against a schema.
 
+mod dialect_1;
 mod explain;
 mod fields;
 mod parser;
+mod proximity;
 
 use crate::Result;
 use crate::source::Point;
@@ -48,9 +50,10 @@ pub(crate) enum Node {
     Optional(Box<Node>),
     Weight(f32, Box<Node>),
     Term(usize),
-    /// `slop` is the number of other words that may lie between the terms.
+    /// `slop` is the number of other words that may lie between the slots. Any of its terms fills a
+    /// slot, and the first gives its score.
     Phrase {
-        terms: Vec<usize>,
+        slots: Vec<Vec<usize>>,
         slop: u32,
         in_order: bool,
     },
@@ -133,6 +136,15 @@ impl Node {
         let mut all = if let Node::Or(all) = self { all } else { vec![self] };
         all.push(other);
         Node::Or(all)
+    }
+
+    /// The length of the path that takes the first operand at each level.
+    fn leftmost_depth(&self) -> usize {
+        1 + match self {
+            Node::And(all) | Node::Or(all) => all.first().map_or(0, Node::leftmost_depth),
+            Node::Not(node) | Node::Optional(node) | Node::Weight(_, node) => node.leftmost_depth(),
+            _ => 0,
+        }
     }
 
     /// Removes the VECTOR_RANGE clauses that every match must satisfy, and counts them.

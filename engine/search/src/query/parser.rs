@@ -1,12 +1,17 @@
-//! Parses operators and text. `fields` has the clauses of the other field types.
+//! Parses operators and text. `fields` has the clauses of the other field types, and `dialect_1`
+//! the operators of the default dialect.
 //!
 //! A part of a query that has only stop words is `None`.
 
+use super::dialect_1::Binding;
+use super::proximity::with_proximity;
 use super::{ANY, Node, ONE, Options, Pattern, Query, Term};
 use crate::Result;
 use crate::limits::{CLAUSES_MAX, DEPTH_MAX, PATTERN_BYTES_MAX, QUERY_BYTES_MAX};
 use crate::schema::{Flag, Schema};
-use crate::tokens::{Token, is_word_byte, lowercase, phonetic_code, stem, take_word, words};
+use crate::tokens::{
+    Token, is_word_byte, lowercase, phonetic_code, query_stem, stem, take_word, unescape, words,
+};
 use crate::words::{quote, unsupported};
 
 pub(super) struct Parser<'a> {
@@ -35,7 +40,7 @@ impl Query {
             clauses: 0,
             parameter_bytes: 0,
         };
-        let mut root = parser.expression(options.fields, false)?.unwrap_or(Node::NOTHING);
+        let mut root = parser.expression(options.fields, None)?.unwrap_or(Node::NOTHING);
         if root.remove_ranges() < parser.query.ranges.len() {
             return Err(unsupported("VECTOR_RANGE under `|`, `-` or `~`"));
         }
@@ -55,13 +60,13 @@ impl Query {
 }
 
 impl<'a> Parser<'a> {
-    /// `is_text` ends the expression before the next field name.
-    fn expression(&mut self, fields: u128, is_text: bool) -> Result<Option<Node>> {
+    /// `first` is a clause that is parsed already.
+    fn expression(&mut self, fields: u128, first: Option<Option<Node>>) -> Result<Option<Node>> {
         if self.options.dialect == 1 {
-            return self.expression_of_dialect_1(fields, is_text);
+            return self.bound_expression(fields, Binding::Loosest, first);
         }
-        let (mut alternatives, mut current) = (None, None);
-        while !self.is_at_end(is_text) {
+        let (mut alternatives, mut current) = (None, first.flatten());
+        while !self.is_at_end() {
             if self.accept("|") {
                 alternatives = join(alternatives, current.take(), Node::or);
             }
@@ -70,71 +75,66 @@ impl<'a> Parser<'a> {
         Ok(join(alternatives, current, Node::or))
     }
 
-    /// Adjacent plain words bind tightest, then `|`, then the blank between other clauses.
-    /// So `@tenant:{x} a b|c` is `@tenant:{x} ((a b)|c)`.
-    fn expression_of_dialect_1(&mut self, fields: u128, is_text: bool) -> Result<Option<Node>> {
-        let mut all = None;
-        while !self.is_at_end(is_text) {
-            self.accept("|");
-            let mut operands = self.words_or_clause(fields)?;
-            if !self.is_at_end(is_text) && self.peek() == Some(b'|') {
-                let mut any = operands.drain(..).reduce(Node::and);
-                while !self.is_at_end(is_text) && self.accept("|") {
-                    let next = self.words_or_clause(fields)?.into_iter().reduce(Node::and);
-                    any = join(any, next, Node::or);
-                }
-                operands.extend(any);
-            }
-            all = all.into_iter().chain(operands).reduce(Node::and);
+    /// The operand of `-`, `~` or a text field. In dialect 1 it may be several clauses.
+    pub fn operand(&mut self, fields: u128, operator: Binding) -> Result<Option<Node>> {
+        match self.options.dialect {
+            1 => self.bound_expression(fields, operator, None),
+            _ => self.clause(fields),
         }
-        Ok(all)
     }
 
-    /// Adjacent plain words, or one clause of another kind.
-    fn words_or_clause(&mut self, fields: u128) -> Result<Vec<Node>> {
-        let is_word = self.is_at_plain_word();
-        let mut nodes = Vec::from_iter(self.clause(fields)?);
-        while is_word && self.is_at_plain_word() {
-            nodes.extend(self.clause(fields)?);
-        }
-        Ok(nodes)
-    }
-
-    /// The operand of `-`, `~` or a text field. In dialect 1 it extends over all following text.
-    pub fn operand(&mut self, fields: u128) -> Result<Option<Node>> {
-        let is_greedy = self.options.dialect == 1 && self.peek().is_some() && !self.is_at_field();
-        if is_greedy { self.expression(fields, true) } else { self.clause(fields) }
-    }
-
-    fn clause(&mut self, fields: u128) -> Result<Option<Node>> {
+    pub fn clause(&mut self, fields: u128) -> Result<Option<Node>> {
         self.depth += 1;
         self.count_clause()?;
         let first_term = self.query.terms.len();
-        let mut node = match self.peek() {
-            _ if self.accept("-") => self.operand(fields)?.map(|node| Node::Not(node.into())),
-            _ if self.accept("~") => self.operand(fields)?.map(|node| Node::Optional(node.into())),
-            _ if self.accept("(") => {
-                let node = self.expression(fields, false)?;
-                self.expect(")")?;
-                node
+        let node = match self.peek() {
+            _ if self.accept("-") => {
+                self.operand(fields, Binding::Not)?.map(|node| Node::Not(node.into()))
             }
+            _ if self.accept("~") => {
+                self.operand(fields, Binding::Optional)?.map(|node| Node::Optional(node.into()))
+            }
+            Some(b'(') => self.parenthesized(fields)?,
             _ if self.accept("ismissing(") => Some(self.missing()?),
             Some(b'@') => self.field_clause(fields)?,
-            Some(b'"' | b'\'') => self.phrase(fields)?,
+            Some(b'"' | b'\'') => self.phrase(fields, false)?,
+            _ if self.options.dialect == 1 => self.adjacent_words(fields)?,
             _ => self.word(fields)?,
         };
+        self.depth -= 1;
+        self.with_attributes(node, first_term)
+    }
+
+    /// Query builders nest a pair of parentheses for each operand, as in `((a|b)|c)`. Such a chain
+    /// is read in a loop, and only the depth of its result is limited.
+    fn parenthesized(&mut self, fields: u128) -> Result<Option<Node>> {
+        let (mut open, mut first, first_term) = (0, None, self.query.terms.len());
+        while self.peek() == Some(b'(') && self.accept("(") {
+            self.count_clause()?;
+            open += 1;
+        }
+        for level in (0..open).rev() {
+            let node = self.expression(fields, first)?;
+            self.expect(")")?;
+            if self.depth + node.as_ref().map_or(0, Node::leftmost_depth) > DEPTH_MAX {
+                return Err(self.too_deep());
+            }
+            first = Some(if level > 0 { self.with_attributes(node, first_term)? } else { node });
+        }
+        Ok(first.flatten())
+    }
+
+    /// Applies `=>{…}`, if that comes next, to a clause with the terms from `first_term` on.
+    fn with_attributes(&mut self, node: Option<Node>, first_term: usize) -> Result<Option<Node>> {
         let (mut slop, mut in_order, mut weight) = (None, false, None);
         let mut phonetic = None;
         for (name, value) in self.attributes()? {
             let invalid = || format!("Invalid value ({}) for `{name}`", quote(value));
             match name.as_str() {
+                "slop" if value == b"-1" => slop = None,
                 "slop" => slop = Some(quote(value).parse().map_err(|_| invalid())?),
-                "inorder" => {
-                    in_order = quote(value).to_lowercase().parse().map_err(|_| invalid())?
-                }
-                "phonetic" => {
-                    phonetic = Some(quote(value).to_lowercase().parse().map_err(|_| invalid())?)
-                }
+                "inorder" => in_order = parse_flag(value).ok_or_else(invalid)?,
+                "phonetic" => phonetic = Some(parse_flag(value).ok_or_else(invalid)?),
                 "weight" => {
                     weight = Some(
                         quote(value)
@@ -150,22 +150,25 @@ impl<'a> Parser<'a> {
         if let Some(is_on) = phonetic {
             self.set_phonetic(first_term, is_on)?;
         }
-        node = node.map(|node| with_proximity(node, slop, in_order)).transpose()?;
-        self.depth -= 1;
+        let node = node.map(|node| with_proximity(node, slop, in_order)).transpose()?;
         Ok(match weight {
             Some(weight) => node.map(|node| Node::Weight(weight, node.into())),
             None => node,
         })
     }
 
-    fn word(&mut self, fields: u128) -> Result<Option<Node>> {
-        let pattern = if let Some(glob) = self.wildcard(lowercase)? {
+    pub fn word(&mut self, fields: u128) -> Result<Option<Node>> {
+        let glob = if self.options.dialect > 1 { self.wildcard(lowercase)? } else { None };
+        let pattern = if let Some(glob) = glob {
             glob
         } else {
             let distance = (0..3).take_while(|_| self.accept("%")).count();
             let is_suffix = distance == 0 && self.accept("*");
             let word = match self.rest.first() {
-                Some(b'$') => lowercase(self.parameter()?),
+                Some(b'$') => lowercase(&unescape(self.parameter()?)),
+                Some(b'"' | b'\'') if is_suffix && self.options.dialect > 1 => {
+                    return self.phrase(fields, true);
+                }
                 Some(byte) if is_word_byte(*byte) => take_word(&mut self.rest),
                 _ if is_suffix => return Ok(Some(Node::All)),
                 _ => return Err(self.syntax_error()),
@@ -185,9 +188,15 @@ impl<'a> Parser<'a> {
         Ok(self.add_term(pattern, fields, !self.options.is_verbatim)?.map(Node::Term))
     }
 
-    fn phrase(&mut self, fields: u128) -> Result<Option<Node>> {
+    /// Quoted text with a `*` before or after it is one pattern.
+    fn phrase(&mut self, fields: u128, is_suffix: bool) -> Result<Option<Node>> {
         let (text, mut terms) = (self.quoted()?, Vec::new());
-        if text.is_empty() {
+        let is_prefix = self.options.dialect > 1 && self.rest.starts_with(b"*") && self.accept("*");
+        if is_prefix || is_suffix {
+            let pattern = affixed(lowercase(&unescape(text)), is_suffix, is_prefix);
+            return Ok(self.add_term(pattern, fields, false)?.map(Node::Term));
+        }
+        if text.is_empty() && fields != u128::MAX {
             self.check_empty(fields)?;
         }
         for word in words(text).chain(text.is_empty().then(Token::new)) {
@@ -197,25 +206,29 @@ impl<'a> Parser<'a> {
         Ok(match terms[..] {
             [] => None,
             [term] => Some(Node::Term(term)),
-            _ => Some(Node::Phrase { terms, slop: 0, in_order: true }),
+            _ => {
+                let slots = terms.into_iter().map(|term| vec![term]).collect();
+                Some(Node::Phrase { slots, slop: 0, in_order: true })
+            }
         })
     }
 
     fn add_term(&mut self, pattern: Pattern, fields: u128, stems: bool) -> Result<Option<usize>> {
+        let (language, mut is_stem_indexed) = (self.options.language, false);
         let stem = match &pattern {
-            Pattern::Exact(word)
-                if self.schema.stopwords.contains(word) && !self.options.keeps_stopwords =>
-            {
-                return Ok(None);
+            Pattern::Exact(word) if self.is_stopword(word) => return Ok(None),
+            Pattern::Exact(word) if stems => {
+                let wanted = query_stem(word, language);
+                is_stem_indexed = wanted == stem(word, language);
+                Some(wanted)
             }
-            Pattern::Exact(word) if stems => Some(stem(word, self.options.language)),
             Pattern::Fuzzy(word, _) if word.len() > PATTERN_BYTES_MAX => {
                 return Err(self.error("Pattern too long"));
             }
             _ => None,
         };
-        let is_stem_enough = stem.is_some()
-            && self.options.language == self.schema.language
+        let is_stem_enough = is_stem_indexed
+            && language == self.schema.language
             && self.schema.language_field.is_none()
             && fields & self.schema.mask(|it| it.has(Flag::NoStem)) == 0;
         let sound = match &pattern {
@@ -224,6 +237,10 @@ impl<'a> Parser<'a> {
         };
         self.query.terms.push(Term { pattern, fields, stem, is_stem_enough, sound });
         Ok(Some(self.query.terms.len() - 1))
+    }
+
+    pub fn is_stopword(&self, word: &[u8]) -> bool {
+        !self.options.keeps_stopwords && self.schema.stopwords.contains(word)
     }
 
     fn is_phonetic(&self, fields: u128) -> bool {
@@ -336,7 +353,7 @@ impl<'a> Parser<'a> {
             if is_word_byte(byte)
                 || b"()[]{}|-~@\"*%$:".contains(&byte)
                 || self.rest.starts_with(b"=>")
-                || byte == b'\'' && self.is_at_quotation()
+                || byte == b'\'' && self.options.dialect > 1 && self.is_at_quotation()
             {
                 return Some(byte);
             }
@@ -363,35 +380,18 @@ impl<'a> Parser<'a> {
         !before.is_some_and(|byte| is_word_byte(*byte)) && self.rest[1..].contains(&b'\'')
     }
 
-    fn is_at_end(&mut self, is_text: bool) -> bool {
-        matches!(self.peek(), None | Some(b')' | b'=')) || is_text && self.is_at_field()
+    pub fn is_at_end(&mut self) -> bool {
+        matches!(self.peek(), None | Some(b')' | b'='))
     }
 
-    /// Whether a word or a parameter comes next, and is no pattern or function.
-    fn is_at_plain_word(&mut self) -> bool {
-        self.peek();
-        let start = self.rest;
-        self.accept("$");
-        let word = self.take_while(is_word_byte);
-        let is_plain = match std::mem::replace(&mut self.rest, start).first() {
-            Some(b'*') => false,
-            Some(b'\'') => word != b"w",
-            Some(b'(') => !word.eq_ignore_ascii_case(b"ismissing"),
-            _ => true,
-        };
-        is_plain && !word.is_empty()
-    }
-
-    fn is_at_field(&self) -> bool {
-        self.rest.iter().find(|byte| !b"|-~( \t\n".contains(byte)) == Some(&b'@')
+    fn too_deep(&self) -> String {
+        self.error(&format!("Query nested over {DEPTH_MAX} levels"))
     }
 
     pub fn count_clause(&mut self) -> Result<()> {
         self.clauses += 1;
         match () {
-            () if self.depth > DEPTH_MAX => {
-                Err(self.error(&format!("Query nested over {DEPTH_MAX} levels")))
-            }
+            () if self.depth > DEPTH_MAX => Err(self.too_deep()),
             () if self.clauses > CLAUSES_MAX => {
                 Err(self.error(&format!("Query has over {CLAUSES_MAX} clauses")))
             }
@@ -432,42 +432,21 @@ pub(super) fn affixed(word: Token, is_suffix: bool, is_prefix: bool) -> Pattern 
     )
 }
 
-fn join(a: Option<Node>, b: Option<Node>, operator: fn(Node, Node) -> Node) -> Option<Node> {
+fn parse_flag(value: &[u8]) -> Option<bool> {
+    match &value.to_ascii_lowercase()[..] {
+        b"true" | b"1" => Some(true),
+        b"false" | b"0" => Some(false),
+        _ => None,
+    }
+}
+
+pub(super) fn join(
+    a: Option<Node>,
+    b: Option<Node>,
+    operator: fn(Node, Node) -> Node,
+) -> Option<Node> {
     match (a, b) {
         (Some(a), Some(b)) => Some(operator(a, b)),
         (a, b) => a.or(b),
     }
-}
-
-/// Turns the terms of each intersection into a phrase.
-fn with_proximity(node: Node, slop: Option<u32>, in_order: bool) -> Result<Node> {
-    let each = |all: Vec<Node>| {
-        all.into_iter().map(|it| with_proximity(it, slop, in_order)).collect::<Result<Vec<_>>>()
-    };
-    Ok(match node {
-        _ if slop.is_none() && !in_order => node,
-        Node::And(mut all) => {
-            let mut terms = Vec::new();
-            all.retain(|node| {
-                if let Node::Term(term) = node {
-                    terms.push(*term);
-                    false
-                } else {
-                    true
-                }
-            });
-            let is_term = |it: &Node| matches!(it, Node::Term(_));
-            let has_terms = |it: &Node| matches!(it, Node::Or(any) if any.iter().any(is_term));
-            if !terms.is_empty() && all.iter().any(has_terms) {
-                return Err(unsupported("SLOP or INORDER between a term and a union"));
-            }
-            if !terms.is_empty() {
-                all.push(Node::Phrase { terms, slop: slop.unwrap_or(u32::MAX), in_order });
-            }
-            Node::And(each(all)?)
-        }
-        Node::Or(any) => Node::Or(each(any)?),
-        Node::Not(node) => Node::Not(with_proximity(*node, slop, in_order)?.into()),
-        node => node,
-    })
 }

@@ -5,9 +5,10 @@ use super::{Scan, View};
 use crate::index::matching::{Match, Matcher, Progress, Scoring};
 use crate::index::segment::{LIVE, Snapshot};
 use crate::limits::ROW_BYTES_MAX;
-use crate::request::Origin;
-use crate::rows::Cell;
+use crate::request::{Column, Command, Origin, Request};
+use crate::rows::{Cell, format_number};
 use crate::source::Document;
+use crate::words::parse_number;
 use crate::{Budget, Result};
 
 impl Scan {
@@ -80,10 +81,9 @@ fn write_fields(view: View<'_>, hit: &Hit, document: Option<&dyn Document>, row:
     for column in &request.columns {
         let start = row.len();
         let mut render = |identifier| {
-            let mut put = |text: Option<&[u8]>| text.map_or(Cell::Null, Cell::Text).put(row);
             document
                 .into_iter()
-                .for_each(|it| it.render(identifier, request.returns_arrays, &mut put));
+                .for_each(|it| write_stored(request, column, (it, identifier), row));
         };
         match &column.origin {
             _ if start > ROW_BYTES_MAX => return,
@@ -104,11 +104,35 @@ fn write_fields(view: View<'_>, hit: &Hit, document: Option<&dyn Document>, row:
     }
     let Some(document) = document.filter(|_| request.loads_all) else { return };
     let excluded_names =
-        request.columns.iter().map(|it| &it.name).chain(&request.schema.payload_field);
+        request.columns.iter().map(|it| &it.name).chain(request.schema.special_fields());
     document.render_all(request.returns_arrays, &mut |name, value| {
         if row.len() <= ROW_BYTES_MAX && !excluded_names.clone().any(|it| it.as_bytes() == name) {
             Cell::Text(name).put(row);
             Cell::Text(value).put(row);
+        }
+    });
+}
+
+/// Pipelines get JSON's numbers and booleans as numbers. RETURN prints a number as they do, unless
+/// that would drop digits.
+fn write_stored(
+    request: &Request,
+    column: &Column,
+    (document, identifier): (&dyn Document, &str),
+    row: &mut Vec<u8>,
+) {
+    let is_search = request.command == Command::Search;
+    let may_convert = !request.prints_arrays() && (!is_search || column.is_loaded);
+    let typed = may_convert.then(|| document.number(identifier)).flatten();
+    if let Some(number) = typed.filter(|_| !is_search) {
+        return Cell::Number(number).put(row);
+    }
+    let is_number = is_search && may_convert && (typed.is_some() || request.is_numeric(column));
+    document.render(identifier, request.returns_arrays, &mut |text| {
+        let is_exact = |it: &f64| it.abs() < 1e15 && format_number(*it).parse() == Ok(*it);
+        match text.filter(|_| is_number).and_then(parse_number).filter(is_exact) {
+            Some(number) => Cell::Number(number).put(row),
+            None => text.map_or(Cell::Null, Cell::Text).put(row),
         }
     });
 }

@@ -112,6 +112,7 @@ impl Hit {
                 rank = Rank::of(quick_rank(&index.segments[self.id.slot()], sort_field, &matched))
             }
             (Origin::Field(field), _) => source.read(key, index.schema.key_type, &mut |document| {
+                let is_folded = index.schema.is_sorted_folded(*field);
                 let field = &index.schema.fields[*field];
                 budget.spend(700);
                 document.render(&field.identifier, false, &mut |text| {
@@ -121,11 +122,7 @@ impl Hit {
                             parse_number(text)
                                 .map_or(Rank::LAST, |it| Rank::of(directed(it, descends)))
                         }
-                        Some(text)
-                            if field.has(Flag::Sortable) && !field.has(Flag::Unnormalized) =>
-                        {
-                            text_rank(&lowercase(text), descends)
-                        }
+                        Some(text) if is_folded => text_rank(&lowercase(text), descends),
                         Some(text) => text_rank(text, descends),
                     }
                 });

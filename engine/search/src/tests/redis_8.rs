@@ -1,0 +1,61 @@
+//! Rules of Redis 8 that no transcript of an earlier version can show.
+
+use super::*;
+
+fn aggregated(shard: &mut Shard, steps: &str) -> (usize, String) {
+    let (request, partial) = shard.run(Command::Aggregate, &words(steps), |_| ()).unwrap();
+    let (total, records) = Pipeline::run(&request, &partial, &mut Budget(usize::MAX)).unwrap();
+    let texts: Vec<_> = records.iter().flat_map(|it| &it.values).filter_map(Value::text).collect();
+    (total, texts.join(&b' ').escape_ascii().to_string())
+}
+
+#[test]
+fn reducers_without_values_give_no_plausible_number() {
+    let reducers = "MIN 1 n;MAX 1 n;SUM 1 n;AVG 1 n;QUANTILE 2 n 0.5;STDDEV 1 n";
+    let steps = format!("covid GROUPBY 0 REDUCE {}", reducers.replace(';', " REDUCE "));
+    assert_eq!(aggregated(&mut sample(), &steps).1, "inf -inf nan nan nan 0");
+}
+
+#[test]
+fn short_words_find_their_other_forms_and_case_folds_by_character() {
+    let mut shard = Shard::new("t TEXT");
+    for (key, text) in ["t=flying", "t=fly", "t=ΚΟΣΜΟΣ", "t=κοσμος"].into_iter().enumerate()
+    {
+        shard.set(key, hash(text));
+    }
+    for (query, keys) in [("fly", "01"), ("ΚΟΣ*", "23"), ("κοσμος", "23")] {
+        let mut found = shard.search(query, "", &[]).unwrap().1;
+        found.sort();
+        assert_eq!(found.concat(), keys, "{query}");
+    }
+}
+
+#[test]
+fn an_index_filter_rejects_comparisons_with_a_missing_field() {
+    for (filter, count) in [("@n!=1", 1), ("@x==@y", 0), ("@n>1||!exists(@n)", 2)] {
+        let definition = format!("FILTER {filter} SCHEMA t TEXT");
+        let schema = Schema::parse(b"i", &words(&definition)).unwrap();
+        let mut shard = Shard { keys: BTreeMap::new(), index: Index::new(Arc::new(schema), 1) };
+        ["t=a;n=1", "t=a;n=2", "t=a"].into_iter().for_each(|it| shard.set(it, hash(it)));
+        assert_eq!(shard.search("*", "", &[]).unwrap().0, count, "{filter}");
+    }
+}
+
+#[test]
+fn a_filter_may_nest_a_thousand_alternatives() {
+    let query = "(".repeat(999) + "@g:{red}" + &" | @g:{other})".repeat(999);
+    assert_eq!(sample().search(&query, "", &[]).unwrap().0, 2);
+}
+
+#[test]
+fn shards_send_only_the_rows_of_a_first_limit_or_numeric_sort() {
+    let mut shard = Shard::new("n NUMERIC");
+    (0..500).for_each(|key| shard.set(key, hash(&format!("n={}", key * 7 % 500))));
+    for (steps, values) in
+        [("* LOAD 1 n LIMIT 0 1", "0"), ("* SORTBY 2 @n DESC LIMIT 1 2", "498 497")]
+    {
+        let (_, partial) = shard.run(Command::Aggregate, &words(steps), |_| ()).unwrap();
+        assert!(partial.items().count() <= 3, "{steps}");
+        assert_eq!(aggregated(&mut shard, steps), (500, values.into()));
+    }
+}
