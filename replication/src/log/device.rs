@@ -178,6 +178,11 @@ impl DeviceState {
         self.gathering.delay(now_ns, bytes).unwrap_or(now_ns).max(self.next_write_ns)
     }
 
+    /// Records that a core is running while its write is half-way to a stall.
+    pub fn on_overdue(&mut self, now_ns: u64) {
+        self.meter.on_overdue(now_ns);
+    }
+
     /// Records a write to a core's own log that was not reserved.
     pub fn on_own_write(&mut self, now_ns: u64) {
         self.reserve_write(now_ns);

@@ -3,6 +3,7 @@
 //!
 //! A rationed volume is fast until its budget is spent, and then stalls until the next period.
 //! Three cycles of similar length and number of writes give the rate to which writes are spaced.
+//! A CPU quota causes the same pattern, so a stall counts only if a core was running during it.
 
 use super::limits::{
     LATENCY_WINDOW_NS, RATION_CYCLE_NS_MAX, RATION_INTERVAL_NS_MAX, SPACED_WRITES_MAX,
@@ -14,6 +15,8 @@ pub(super) struct Meter {
     /// The shortest latency of this window and of the one before; 0 without a sample.
     fastest_ns: [u64; 2],
     window_end_ns: u64,
+    /// When a running core last found its write overdue.
+    overdue_ns: u64,
     /// The end of the last stall, and the writes since.
     stall_end_ns: Option<u64>,
     cycle_writes: u64,
@@ -52,6 +55,10 @@ impl Meter {
         }
     }
 
+    pub fn on_overdue(&mut self, now_ns: u64) {
+        self.overdue_ns = now_ns;
+    }
+
     /// Records a write that has just ended.
     pub fn on_latency(&mut self, now_ns: u64, latency_ns: u64) {
         if now_ns >= self.window_end_ns {
@@ -74,6 +81,7 @@ impl Meter {
         let writes = std::mem::take(&mut self.cycle_writes);
         let is_cycle = cycle_ns <= RATION_CYCLE_NS_MAX
             && stall_ns >= cycle_ns / 8
+            && self.overdue_ns + stall_ns >= now_ns
             && writes * RATION_INTERVAL_NS_MAX >= cycle_ns;
         let cycle = if is_cycle { [writes, cycle_ns] } else { [0; 2] };
         let previous = std::mem::replace(&mut self.previous_cycle, cycle);
@@ -100,12 +108,19 @@ mod tests {
 
     /// Runs cycles of so many writes of 50 µs, each followed by a stall that ends after 100 ms.
     fn run_cycles(meter: &mut Meter, now_ns: &mut u64, cycles: &[u64]) {
+        run_stalls(meter, now_ns, cycles, true);
+    }
+
+    fn run_stalls(meter: &mut Meter, now_ns: &mut u64, cycles: &[u64], is_running: bool) {
         for writes in cycles {
             let end_ns = *now_ns + 100 * MS;
             for _ in 0..*writes {
                 meter.on_write(*now_ns);
                 *now_ns += 50_000;
                 meter.on_latency(*now_ns, 50_000);
+            }
+            if is_running {
+                meter.on_overdue(*now_ns + 5 * MS);
             }
             (0..2).for_each(|_| meter.on_latency(end_ns, end_ns - *now_ns));
             *now_ns = end_ns;
@@ -119,6 +134,13 @@ mod tests {
             run_cycles(&mut meter, &mut 0, &cycles);
             assert_eq!(meter.interval_ns() / 1000, interval_us, "{cycles:?}");
         }
+    }
+
+    #[test]
+    fn regular_pauses_of_the_process_cause_no_spacing() {
+        let mut meter = Meter::default();
+        run_stalls(&mut meter, &mut 0, &[300; 9], false);
+        assert_eq!(meter.interval_ns(), 0);
     }
 
     #[test]

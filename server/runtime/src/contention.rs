@@ -45,10 +45,14 @@ impl Contention {
         let Some(times) = Times::read() else { return };
         let was_shared = self.shared_until_ns.is_some();
         self.judge(now_ns, times);
+        let is_allowed = |it| processors::allowed().is_ok_and(|all| all.contains(&it));
         // This fails only if the process has lost the processor meanwhile.
         let _ = match (self.pinned_to, was_shared, self.shared_until_ns.is_some()) {
             (Some(_), false, true) => processors::unpin_thread(),
-            (Some(processor), true, false) => processors::pin_thread(processor),
+            // An operator may have excluded the processor since.
+            (Some(processor), true, false) if is_allowed(processor) => {
+                processors::pin_thread(processor)
+            }
             _ => Ok(()),
         };
     }

@@ -39,6 +39,8 @@ pub(crate) struct LogScheduler {
     last_journaled: Option<Lsn>,
     /// Without a journal: the time reserved for the next write.
     reserved_ns: Option<u64>,
+    /// When the oldest write in flight will be half-way to a stall.
+    overdue_ns: Option<u64>,
     durable_ranges: Vec<RecordRange>,
 }
 
@@ -88,7 +90,8 @@ impl LogScheduler {
         }
         let flush_ns = self.last_journaled.map(|_| self.flush_at_ns);
         let is_ahead = |at_ns: &u64| *at_ns > now_ns;
-        let own = [flush_ns, self.reserved_ns].into_iter().flatten().filter(is_ahead);
+        let own =
+            [flush_ns, self.reserved_ns, self.overdue_ns].into_iter().flatten().filter(is_ahead);
         own.chain(self.journal_due_ns).min()
     }
 
@@ -127,7 +130,10 @@ impl LogScheduler {
 
     #[inline]
     fn is_sharing(&self) -> bool {
-        self.last_journaled.is_some() || self.journal_due_ns.is_some() || self.reserved_ns.is_some()
+        self.last_journaled.is_some()
+            || self.journal_due_ns.is_some()
+            || self.reserved_ns.is_some()
+            || self.overdue_ns.is_some()
     }
 
     #[inline(never)]
@@ -138,7 +144,8 @@ impl LogScheduler {
         let latency_ns = ended.map(|(_, began_ns)| now_ns.saturating_sub(began_ns));
         match device.as_deref() {
             Some(device) if device.is_limited() || self.is_sharing() || self.is_lone_writer => {
-                self.schedule_shared(context, log, device, (latency_ns, needs_own_log))
+                self.schedule_shared(context, log, device, (latency_ns, needs_own_log));
+                self.watch_oldest_write(device, now_ns);
             }
             device => {
                 if let Some((device, latency_ns)) = device.zip(latency_ns) {
@@ -149,6 +156,18 @@ impl LogScheduler {
             }
         }
         self.device = Some(device);
+    }
+
+    /// Tells a stall of the device from a pause of the process, which misses this wake-up.
+    fn watch_oldest_write(&mut self, device: &Device, now_ns: u64) {
+        let was_due = self.overdue_ns.take().is_some_and(|at_ns| now_ns >= at_ns);
+        let starts = self.timed_write.iter().chain(&self.journal_writes).map(|write| write.1);
+        let Some(began_ns) = starts.min().filter(|_| device.is_limited()) else { return };
+        if now_ns < began_ns + STALL_NS_MIN / 2 {
+            self.overdue_ns = Some(began_ns + STALL_NS_MIN / 2);
+        } else if was_due && now_ns < began_ns + STALL_NS_MIN {
+            device.lock().on_overdue(now_ns);
+        }
     }
 
     /// On a fast device the cores take its lock only for a stall, and a few times a second.
