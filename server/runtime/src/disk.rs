@@ -108,6 +108,12 @@ impl DataLock {
 
 const LOCK: &str = "LOCK";
 
+/// Whether a server or tool holds the directory's lock.
+pub fn is_in_use(directory: &Path) -> bool {
+    let probe = |file: File| rustix::fs::flock(&file, FlockOperation::NonBlockingLockShared);
+    File::open(directory.join(LOCK)).is_ok_and(|file| probe(file) == Err(Errno::WOULDBLOCK))
+}
+
 /// Whether a directory that nobody has locked is a copy in which no server has been started yet.
 pub fn is_copied(directory: &Path) -> bool {
     let file = File::open(directory.join(LOCK));

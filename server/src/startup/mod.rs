@@ -154,7 +154,7 @@ pub fn run(mut config: Config, on_ready: impl FnOnce(&Running)) -> Result<(), St
 fn close_directory(config: &Config, _lock: DataLock, exit: &ExitState) -> Result<(), StartError> {
     keys::put_back(&config.dir);
     check_logs_after_shutdown(&config.dir, exit.removed.load(Ordering::Relaxed) > 0)?;
-    journal::replay(&config.dir, &core_directories(&config.dir)?)?;
+    journal::close(&config.dir, &core_directories(&config.dir)?)?;
     if exit.must_rejoin.load(Ordering::Relaxed) {
         return Err(unattended::retire_directory(&config.dir).into());
     }

@@ -141,7 +141,7 @@ impl DamagedDirectory<'_> {
             losses.push("what was written since the checkpoints: there is no log".into());
         }
         if journal::check(directory).is_err() {
-            losses.push("the last writes before the crash: the journal is corrupt".into());
+            losses.push("what only the corrupt or missing journal had".into());
         }
         check_loss_accepted(&losses, is_member, accepts_loss)?;
         let repaired = || -> Result<(), StartError> {

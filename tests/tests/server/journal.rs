@@ -130,7 +130,7 @@ fn corrupt_journal_is_refused_until_a_repair_accepts_the_loss() {
     let before = logs();
     assert!(site.refuses(&name, FLAGS).unwrap().contains("It is the journal"));
     assert!(site.ctl(&format!("verify @{name}"), false).contains("It is the journal"));
-    assert!(site.ctl(&format!("repair @{name}"), false).contains("the journal is corrupt"));
+    assert!(site.ctl(&format!("repair @{name}"), false).contains("missing journal had"));
     assert!(logs() == before, "a refusal has changed the files");
     site.ctl(&format!("repair @{name} --yes-i-accept-losing-acknowledged-writes"), true);
     stored_numbers(&site.start(&name, FLAGS).unwrap());
@@ -143,4 +143,41 @@ fn failed_start_leaves_no_journal() {
     assert!(site.refuses("data", &flags).unwrap().contains("in use"));
     assert!(site.path("data/core-1").exists(), "the start has failed too early");
     assert!(!site.path(&journal_name("data")).exists());
+}
+
+#[test]
+fn missing_stale_and_foreign_journals_are_refused() {
+    let site = Site::new().unwrap();
+    let crash = |name| site.start(name, "--cores 2").unwrap().kill().unwrap();
+    let (own, other) = (site.path(&journal_name("own")), site.path(&journal_name("other")));
+    ["own", "other"].into_iter().for_each(crash);
+    let stale = fs::read(&own).unwrap();
+    crash("own");
+    fs::rename(&own, site.path("right")).unwrap();
+    assert!(site.refuses("own", "").unwrap().contains("is missing. It is the journal"));
+    assert!(site.ctl("verify @own", false).contains("is missing. It is the journal"));
+    fs::write(&own, stale).unwrap();
+    assert!(site.refuses("own", "").unwrap().contains("last start. It is the journal"));
+    fs::rename(site.path("right"), &own).unwrap();
+    site.start("own", "").unwrap().stop().unwrap();
+    fs::copy(other, own).unwrap();
+    assert!(site.refuses("own", "").unwrap().contains("the journal of another server"));
+}
+
+#[test]
+fn removed_journal_is_no_longer_used_and_an_orderly_stop_loses_nothing() {
+    let site = Site::new().unwrap();
+    let server = site.start("data", "--cores 2").unwrap();
+    fs::remove_file(site.path(&journal_name("data"))).unwrap();
+    let (mut client, mut count) = (server.client().unwrap(), 0);
+    while count == 0
+        || server.await_line("journal was removed", Duration::from_millis(50)).is_none()
+    {
+        count += 1;
+        assert_eq!(client.run("INCR n").unwrap().flat(), count.to_string());
+        assert!(count < 1_000, "the removal goes unnoticed");
+    }
+    server.stop().unwrap();
+    let server = site.start("data", "").unwrap();
+    assert_eq!(server.client().unwrap().run("GET n").unwrap().flat(), count.to_string());
 }

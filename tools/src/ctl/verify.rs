@@ -12,7 +12,7 @@ use replication::log::segment::file_name;
 use replication::log::{Tail, recover};
 use replication::release::resolve::Content;
 use replication::version::Versions;
-use runtime::disk::is_copied;
+use runtime::disk::{is_copied, is_in_use};
 use storage::checkpoint_files::{DIRECTORY, inspect_checkpoints};
 use storage::checkpoints::LoadedShard;
 use storage::identity::Identity;
@@ -85,6 +85,12 @@ pub fn verify(directory: &Path, key: &KeyFlags, out: &mut dyn Write) -> Result<b
         && (identity.is_grouped() || shards.report(&bases, out)?)
         && report_transactions(directory, &identity, &bases, out)?;
     is_intact &= are_logs_intact;
+    if !is_intact && is_in_use(directory) {
+        writeln!(
+            out,
+            "a server is using this directory, which can look like damage: stop it first"
+        )?;
+    }
     writeln!(out, "{}", if is_intact { "sound" } else { "DAMAGED" })?;
     Ok(is_intact)
 }

@@ -5,6 +5,7 @@ use base::config::Durability;
 use base::directory::segment_path;
 use base::limits::SEGMENT_RETRY_NS;
 use replication::ids::Lsn;
+use replication::log::journal::JOURNAL_SEGMENT;
 
 use super::Checkpoints;
 use crate::context::Context;
@@ -58,6 +59,7 @@ impl Checkpoints {
         let Some(segment) = log.current_segment().filter(|_| should_check) else { return };
         check.next_check_ns = context.now.mono_ns + SEGMENT_RETRY_NS;
         check.written_bytes = log.written_bytes();
+        check_journal_exists(context);
         let directory = context.config.dir.join(format!("core-{}", context.id));
         let Ok(inode) = context.host.file_number(&segment_path(&directory, segment)) else {
             return;
@@ -94,5 +96,20 @@ impl Checkpoints {
              Restore them. If they are lost, {remedy}"
         );
         self.request_all_checkpoints(context, store, None);
+    }
+}
+
+/// Stops the use of a journal that was removed. Its records still reach the logs.
+fn check_journal_exists(context: &Context) {
+    let Some(device) = context.host.log_device().filter(|it| it.lock().has_journal()) else {
+        return;
+    };
+    let path = segment_path(&context.config.dir.join("core-0"), JOURNAL_SEGMENT);
+    if matches!(context.host.file_number(&path), Ok(None)) && device.lock().on_journal_failed() {
+        tracing::error!(
+            path = %path.display(),
+            "the journal was removed; each core now writes only its own log. Restart the server \
+             in an orderly way: after a crash, it would refuse this directory"
+        );
     }
 }
