@@ -70,7 +70,10 @@ impl Pipeline {
         let mut meter = Meter::new(request, budget);
         let values_bytes = request.columns.len() * size_of::<Value>();
         let record_bytes = size_of::<Row<'_>>() + size_of::<Record<'_>>() + values_bytes;
-        meter.reserve(partial.items().count() * record_bytes + partial.bytes())?;
+        let has_two_forms =
+            request.prints_arrays() || request.columns.iter().any(|it| it.is_folded);
+        let text_bytes = partial.bytes() * if has_two_forms { 2 } else { 1 };
+        meter.reserve(partial.items().count() * record_bytes + text_bytes)?;
         let mut records = match &request.hybrid {
             Some(hybrid) => hybrid.fuse(request, partial),
             None => {

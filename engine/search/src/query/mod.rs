@@ -138,6 +138,14 @@ impl Node {
         Node::Or(all)
     }
 
+    fn depth(&self) -> usize {
+        1 + match self {
+            Node::And(all) | Node::Or(all) => all.iter().map(Node::depth).max().unwrap_or(0),
+            Node::Not(node) | Node::Optional(node) | Node::Weight(_, node) => node.depth(),
+            _ => 0,
+        }
+    }
+
     /// The length of the path that takes the first operand at each level.
     fn leftmost_depth(&self) -> usize {
         1 + match self {

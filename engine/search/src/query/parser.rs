@@ -113,15 +113,24 @@ impl<'a> Parser<'a> {
             self.count_clause()?;
             open += 1;
         }
+        let outer_depth = self.depth;
         for level in (0..open).rev() {
             let node = self.expression(fields, first)?;
             self.expect(")")?;
             if self.depth + node.as_ref().map_or(0, Node::leftmost_depth) > DEPTH_MAX {
                 return Err(self.too_deep());
             }
+            let rest_len = self.rest.len();
             first = Some(if level > 0 { self.with_attributes(node, first_term)? } else { node });
+            // Attributes visit all that came before, so they count as a level.
+            self.depth += usize::from(self.rest.len() < rest_len);
         }
-        Ok(first.flatten())
+        self.depth = outer_depth;
+        // Chains in the operands of a chain add up. Other levels have up to four nodes each.
+        match first.flatten() {
+            Some(node) if open > 1 && node.depth() > 4 * DEPTH_MAX => Err(self.too_deep()),
+            node => Ok(node),
+        }
     }
 
     /// Applies `=>{…}`, if that comes next, to a clause with the terms from `first_term` on.

@@ -37,6 +37,8 @@ fn positioned_terms(node: &Node) -> Result<Vec<usize>> {
     Ok(match node {
         Node::Term(term) => vec![*term],
         Node::Phrase { slots, .. } => slots.concat(),
+        // The condition of an inner SLOP, which repeats the terms of its siblings.
+        Node::Weight(0.0, node) if matches!(**node, Node::Phrase { .. }) => Vec::new(),
         Node::Weight(_, node) => positioned_terms(node)?,
         Node::And(all) => all.iter().map(positioned_terms).collect::<Result<Vec<_>>>()?.concat(),
         Node::Or(any) => {

@@ -59,3 +59,15 @@ fn shards_send_only_the_rows_of_a_first_limit_or_numeric_sort() {
         assert_eq!(aggregated(&mut shard, steps), (500, values.into()));
     }
 }
+
+#[test]
+fn chains_of_parentheses_stay_bounded() {
+    let chain = |inner: &str| "(".repeat(20) + "x " + inner + &" y | z)".repeat(20);
+    let nested = (0..15).fold(String::new(), |inner, _| chain(&inner));
+    let with_slop =
+        |count| "(".repeat(count) + "(big|cat) run" + &" dogs)=>{$slop:9}".repeat(count);
+    for query in [nested, with_slop(99)] {
+        assert!(sample().search(&query, "", &[]).unwrap_err().contains("nested"));
+    }
+    assert!(sample().search(&with_slop(50), "", &[]).is_ok());
+}
