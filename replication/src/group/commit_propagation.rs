@@ -18,13 +18,13 @@ impl Group {
     pub fn has_untold(&self) -> bool {
         self.role() == Role::Leader
             && self.last_sent_commit < self.committed().0
-            && self.followers_with_readers().next().is_some()
+            && self.followers_to_notify().next().is_some()
     }
 
     /// Sends the commit index to the followers that need it, if it has advanced.
     pub fn tell_committed(&mut self) {
         if self.has_untold() {
-            for follower in self.followers_with_readers().collect::<Vec<_>>() {
+            for follower in self.followers_to_notify().collect::<Vec<_>>() {
                 self.raft.raft.send_append(follower);
             }
             self.record_commit_sent();
@@ -32,9 +32,14 @@ impl Group {
         }
     }
 
-    /// A follower without readers learns of commits only from entries and heartbeats.
+    /// A follower without readers may learn of commits only from entries and heartbeats.
     pub fn set_has_readers(&mut self, has_readers: bool) {
         self.has_readers = has_readers;
+    }
+
+    /// While set, a leader also sends notices to followers without readers.
+    pub fn set_notifies_all(&mut self, notifies_all: bool) {
+        self.notifies_all = notifies_all;
     }
 
     pub(super) fn stamp_readers(&self, message: &mut Message) {
@@ -61,9 +66,11 @@ impl Group {
         }
     }
 
-    fn followers_with_readers(&self) -> impl Iterator<Item = u64> {
+    fn followers_to_notify(&self) -> impl Iterator<Item = u64> {
         let nodes = self.raft.raft.prs().iter().map(|(node, _)| *node);
-        nodes.filter(|it| *it != self.raft.raft.id && !self.followers_without_readers.contains(it))
+        let is_exempt =
+            |it: &u64| !self.notifies_all && self.followers_without_readers.contains(it);
+        nodes.filter(move |it| *it != self.raft.raft.id && !is_exempt(it))
     }
 
     /// Every broadcast carries the commit index. A follower skipped by flow control gets it with

@@ -120,6 +120,7 @@ pub struct Group {
     /// Whether this replica needs commit notices, and the followers that do not.
     has_readers: bool,
     followers_without_readers: Vec<u64>,
+    notifies_all: bool,
     /// Nodes excluded by a forced quorum.
     excluded_nodes: Vec<NodeId>,
     /// The highest cluster version in this replica's state, committed or not.
@@ -185,6 +186,7 @@ impl Group {
             last_sent_commit: 0,
             has_readers: true,
             followers_without_readers: Vec::new(),
+            notifies_all: false,
             excluded_nodes: start.lost,
             declared_version,
             loss: None,

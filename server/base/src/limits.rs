@@ -353,6 +353,11 @@ pub const GROUP_HEARTBEAT_TICKS: usize = 4;
 /// busy client writes again sooner. Follower reads lag by this much more.
 pub const COMMITTED_UNTOLD_NS_MAX: u64 = 1_000_000;
 
+/// Followers without readers get a shard's commit notices at this interval, after a burst of this
+/// many. That is about the cost of its heartbeats.
+pub const SPARE_NOTICE_NS: u64 = 100_000_000;
+pub const SPARE_NOTICE_BURST: u64 = 64;
+
 /// Reports of other shards' transaction parts that a core buffers for entries not yet received.
 /// More are dropped: such a lagging shard learns the outcome from its leader's entries.
 pub const GROUP_EARLY_REPORTS_MAX: usize = 100_000;

@@ -35,4 +35,6 @@ fn only_followers_with_readers_get_notices_and_the_others_follow_by_heartbeats()
     assert!(three.groups.iter().all(|it| it.committed() == three.groups[LEADER].committed()));
     three.groups[1].set_has_readers(true);
     assert_eq!(notified(&mut three), [2]);
+    three.groups[LEADER].set_notifies_all(true);
+    assert_eq!(notified(&mut three), [2, 3]);
 }

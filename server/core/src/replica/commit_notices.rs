@@ -1,9 +1,12 @@
 //! Timers for commit notices. The commit index normally travels with new entries. If none are sent
 //! for a while, the leader sends it in a separate message ([`Group::has_untold`]).
+//!
+//! Followers without readers get only a few notices a second. That keeps their INFO current after
+//! occasional writes, and steady writes carry the commit index anyway.
 
 use std::collections::VecDeque;
 
-use base::limits::COMMITTED_UNTOLD_NS_MAX;
+use base::limits::{COMMITTED_UNTOLD_NS_MAX, SPARE_NOTICE_BURST, SPARE_NOTICE_NS};
 use replication::buggify::{Point, takes_rare_path};
 #[cfg(doc)]
 use replication::group::Group;
@@ -14,11 +17,19 @@ pub struct CommitNotices {
     since_ns: Vec<Option<u64>>,
     /// Start times and shards, oldest first. An item is stale if its time differs from `since_ns`.
     queue: VecDeque<(u64, u16)>,
+    /// Per shard: when its allowance of notices will be full again.
+    refilled_ns: Vec<u64>,
 }
 
 impl CommitNotices {
     pub fn new(shard_count: usize) -> CommitNotices {
-        CommitNotices { since_ns: vec![None; shard_count], queue: VecDeque::new() }
+        let (since_ns, refilled_ns) = (vec![None; shard_count], vec![0; shard_count]);
+        CommitNotices { since_ns, queue: VecDeque::new(), refilled_ns }
+    }
+
+    /// Whether a shard's next notice also goes to followers without readers.
+    pub(super) fn has_allowance(&self, shard: u16, now_ns: u64) -> bool {
+        self.refilled_ns[usize::from(shard)] < now_ns + SPARE_NOTICE_BURST * SPARE_NOTICE_NS
     }
 
     /// Records whether a shard's group has an unsent commit index.
@@ -50,6 +61,10 @@ impl CommitNotices {
         let (_, shard) = self.queue.pop_front()?;
         self.since_ns[usize::from(shard)] = None;
         self.drop_stale();
+        if self.has_allowance(shard, now_ns) {
+            let refilled_ns = &mut self.refilled_ns[usize::from(shard)];
+            *refilled_ns = now_ns.max(*refilled_ns) + SPARE_NOTICE_NS;
+        }
         Some(shard)
     }
 
@@ -61,6 +76,18 @@ impl CommitNotices {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_allowance_lasts_for_a_burst_and_returns_with_time() {
+        let mut notices = CommitNotices::new(1);
+        for _ in 0..SPARE_NOTICE_BURST {
+            assert!(notices.has_allowance(0, COMMITTED_UNTOLD_NS_MAX));
+            notices.set_unsent(0, true, 0);
+            assert_eq!(notices.take_due(COMMITTED_UNTOLD_NS_MAX), Some(0));
+        }
+        assert!(!notices.has_allowance(0, COMMITTED_UNTOLD_NS_MAX));
+        assert!(notices.has_allowance(0, SPARE_NOTICE_NS));
+    }
 
     #[test]
     fn notice_is_due_only_while_the_commit_index_is_unsent() {

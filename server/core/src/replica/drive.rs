@@ -178,6 +178,9 @@ impl Replication {
         }
         self.catch_up.position_readers(&self.links, context, store, shard, replica);
         ensure_checkpoint(context, checkpoints, shard, replica);
+        let has_allowance =
+            self.replicas.commit_notices.has_allowance(shard.0, context.now.mono_ns);
+        replica.group.set_notifies_all(has_allowance);
         self.replicas.set_commit_notice_due(context, shard.0, replica.group.has_untold());
     }
 
