@@ -17,8 +17,8 @@ from pathlib import Path
 from statistics import median
 
 from hits import encode
+from measuring import NAMES, PEERS, VALKEY, Section, expect_count, load
 from page import OWN, Figures
-from report import NAMES, PEERS, VALKEY, Section, expect_count, load
 from roundtrip import BATCH, FILL
 from servers import Server, peer_path
 

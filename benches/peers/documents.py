@@ -19,8 +19,8 @@ from statistics import median
 from typing import NamedTuple
 
 from hits import Client, encode
+from measuring import Section
 from page import OWN
-from report import Section
 from saving import info
 
 KEYS = 10_000

@@ -1,40 +1,47 @@
 #!/usr/bin/env python3
 """Measures Quoring, Redis and Valkey; writes the performance page, its plots and README's table.
 
-It needs two idle processors, and micromamba or conda to install the peers.
+It needs root, two idle processors, and micromamba or conda to install the peers.
 The text of the page is in report.md.in.
 """
 
 import argparse
-import csv
 import os
 import platform
 import random
 import re
-import shlex
 import signal
 import subprocess
-import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import ExitStack
-from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from statistics import median
 from string import Template
 
-from hits import free_port
+from measuring import (
+    ANY_CPU,
+    GET,
+    KEYS,
+    NAMES,
+    PEERS,
+    SET,
+    VALKEY,
+    Section,
+    benchmark,
+    expect_count,
+    fill,
+    leader_of,
+    load,
+    start_cluster,
+)
 from page import OWN, Figures, Row, line_plot, ratio_plot, table
 from saving import resident_bytes
-from servers import Server, await_ready, await_reply, peer_path, spawn
+from servers import Server, await_ready, await_reply, spawn
+from volumes import checkpoints, cluster_cores, latency, volumes, zones
 
 ROOT = Path(__file__).resolve().parents[2]
-VALKEY = "Valkey 9.1"
-PEERS = {"Redis 8.8": "redis-8.8", VALKEY: "valkey-9.1"}
-NAMES = [OWN, *PEERS]
-KEYS = 1_000_000
-SET, GET = "SET key:__rand_int__ __data__", "GET key:__rand_int__"
 SCRIPT = "local n = redis.call('INCR', KEYS[1]) redis.call('EXPIRE', KEYS[1], 600) return n"
 # Label, requests in a round, arguments of valkey-benchmark. Later rows use data of earlier ones.
 COMMANDS = [
@@ -69,75 +76,33 @@ ENTRIES = {
 }
 SHAPES = [(50, 16), (50, 1), (1, 1)]
 
-Servers = dict[str, Server]
+
+def defaults(section: Section) -> Iterator[Row]:
+    servers = section.start_all(True, ANY_CPU)
+    control = {"control": section.start(VALKEY, False, cpus=ANY_CPU)}
+    for server in (servers | control).values():
+        fill(server, section.scaled(KEYS))
+    for depth, requests, pipelines in (
+        (1, 20_000, "no pipelining"),
+        (16, 150_000, "pipelines of 16"),
+    ):
+        work = partial(load, section.scaled(requests), f"-P {depth} {SET}", cpus=ANY_CPU)
+        rates = section.compare(servers | control, work, 15)["rate"]
+        section.fields[f"ceiling_{depth}"] = f"{rates.pop('control') / rates[VALKEY]:.2f}"
+        yield Row(f"50x{depth}", rates, True, f"durable SET/s, default settings, {pipelines}")
 
 
-@dataclass
-class Section:
-    """One table's measurement. Its servers and directories last until the stack closes."""
+def applications(section: Section) -> Iterator[Row]:
+    servers = section.start_all(True, ANY_CPU)
 
-    options: argparse.Namespace
-    stack: ExitStack
+    def work(flags: str, server: Server) -> Figures:
+        return section.bench(f"127.0.0.1:{server.port}", flags, ANY_CPU)["all"]
 
-    def scaled(self, count: int) -> int:
-        return max(count // 20, 800) if self.options.smoke else count
-
-    def rounds(self, count: int) -> range:
-        return range(1 if self.options.smoke else count)
-
-    def command(self, name: str, durable: bool, cpus: str = "0") -> list[object]:
-        folder = self.stack.enter_context(tempfile.TemporaryDirectory(dir=self.options.dir))
-        words: list[object] = ["taskset", "-c", cpus]
-        if name == OWN:
-            words += [self.options.programs / "quoring", "--cores", 1]
-            words += ["--durability", "sync" if durable else "none"]
-        else:
-            words += [peer_path(PEERS[name]), "--save", "", "--appendfsync", "always"]
-            words += ["--appendonly", "yes" if durable else "no"]
-            words += ["--auto-aof-rewrite-percentage", 0, "--repl-diskless-sync-delay", 0]
-        return [*words, "--dir", folder]
-
-    def start(self, name: str, durable: bool, flags: str = "", cpus: str = "0") -> Server:
-        return await_ready(*spawn(self.stack, [*self.command(name, durable, cpus), *flags.split()]))
-
-    def start_all(self, durable: bool) -> Servers:
-        return {name: self.start(name, durable) for name in NAMES}
-
-    def compare(
-        self, servers: Servers, work: Callable[[Server], Figures], rounds: int = 5
-    ) -> dict[str, Figures]:
-        """Medians by kind of figure, then by server. Short alternating rounds cancel drift."""
-        results: dict[str, list[Figures]] = {name: [] for name in servers}
-        for _ in self.rounds(rounds):
-            for name in random.sample(list(servers), len(servers)):
-                results[name].append(work(servers[name]))
-        return {
-            kind: {name: median(each[kind] for each in own) for name, own in results.items()}
-            for kind in next(iter(results.values()))[0]
-        }
-
-
-def benchmark(server: Server, arguments: str, cpus: str = "1") -> Figures:
-    program = Path(peer_path(PEERS[VALKEY])).with_name("valkey-benchmark")
-    words = shlex.split(f"--csv -p {server.port} -c 50 -P 16 -r {KEYS} -d 64 {arguments}")
-    output = subprocess.check_output(["taskset", "-c", cpus, program, *words], text=True)
-    row = next(csv.DictReader(output.splitlines()))
-    return {"rate": float(row["rps"]), "p50": float(row["p50_latency_ms"])}
-
-
-def load(requests: int, arguments: str, server: Server) -> Figures:
-    before = server.cpu_seconds()
-    figures = benchmark(server, f"-n {requests} {arguments}")
-    return {**figures, "cpu": 1e6 * (server.cpu_seconds() - before) / requests}
-
-
-def fill(server: Server, count: int, command: str = SET) -> None:
-    benchmark(server, f"-c 1 -P 1000 -n {count} -r {count} --sequential {command}")
-
-
-def expect_count(server: Server, command: str, count: int) -> None:
-    if (found := int(server.client.run(*command.split()))) != count:
-        raise SystemExit(f"{command} returned {found}, expected {count}")
+    for name in ("cache", "sessions", "rate-limiter", "queues"):
+        for server in servers.values():
+            work(f"-w {name}", server)
+        rates = section.compare(servers, partial(work, f"-w {name} --no-load"))["rate"]
+        yield Row(f"`{name}`", rates, True)
 
 
 def durable(section: Section) -> Iterator[Row]:
@@ -148,24 +113,10 @@ def durable(section: Section) -> Iterator[Row]:
         work = partial(load, section.scaled(requests), f"-c {clients} -P {depth} {SET}")
         found, shape = section.compare(servers, work, 7), f"{clients}x{depth}"
         pipelines = f"pipelines of {depth}" if depth > 1 else "no pipelining"
-        headline = f"durable SET/s, {clients} clients, {pipelines}" if clients > 1 else ""
+        headline = f"durable SET/s, one core each, {pipelines}" if clients > 1 else ""
         yield Row(f"{shape}, requests/s", found["rate"], True, headline)
         yield Row(f"{shape}, median latency, ms", found["p50"])
         yield Row(f"{shape}, CPU µs per request", found["cpu"])
-
-
-def start_cluster(section: Section) -> tuple[list[list[object]], list[Server]]:
-    """Returns the command line and the server of each of three nodes."""
-    members = ",".join(f"{node}=127.0.0.1:{free_port()}" for node in (1, 2, 3))
-    flags = ["--cluster-token", os.urandom(16).hex(), "--nodes", members, "--node"]
-    lines = [[*section.command(OWN, True, "0,1"), *flags, node] for node in (1, 2, 3)]
-    started = [spawn(section.stack, line) for line in lines]
-    return lines, [await_ready(*each) for each in started]
-
-
-def leader_of(nodes: list[Server]) -> Server:
-    await_reply(nodes[0].port, "SET", "probe", "1")
-    return next(it for it in nodes if await_reply(it.port, "PING").run("ROLE")[0] == b"master")
 
 
 def replicated(section: Section) -> Iterator[Row]:
@@ -202,23 +153,6 @@ def failover(section: Section) -> Iterator[Row]:
         seconds.append(time.perf_counter() - began)
         nodes[leader] = await_ready(*spawn(section.stack, lines[leader]))
     yield Row("kill -9 of the leader", {"median": median(seconds), "longest": max(seconds)})
-
-
-def latency(section: Section) -> Iterator[Row]:
-    servers = section.start_all(True)
-    servers[f"{VALKEY}, no persistence"] = section.start(VALKEY, False)
-    file = section.stack.enter_context(tempfile.NamedTemporaryFile())  # noqa: SIM115
-
-    def work(rate: int, server: Server) -> Figures:
-        words = ["taskset", "-c", "1", section.options.programs / "quoring-bench", "-q"]
-        words += f"--at 127.0.0.1:{server.port} -w set -P 16 --keys 10000 --rate {rate}".split()
-        words += ["-d", "100ms" if section.options.smoke else "1s", "--warm-up", "100ms"]
-        subprocess.check_output([*words, "--csv", file.name])
-        row = next(csv.DictReader(Path(file.name).read_text().splitlines()))
-        return {"p99": float(row["p99_us"]) / 1e3}
-
-    for rate in (10_000, 20_000, 40_000, 80_000):
-        yield Row(f"{rate:,}/s", section.compare(servers, partial(work, rate), 3)["p99"])
 
 
 def commands(section: Section) -> Iterator[Row]:
@@ -280,7 +214,12 @@ def restart(section: Section) -> Iterator[Row]:
 
 # The heading of each table, and whether it has a ratio.
 SECTIONS = {
+    defaults: ("SET/s", True),
+    applications: ("operations/s", True),
     durable: ("SET", True),
+    volumes: ("SET, 50x1", False),
+    checkpoints: ("SET at half load", False),
+    cluster_cores: ("three nodes, 50x1", False),
     replicated: ("SET/s", True),
     failover: ("seconds", False),
     latency: ("p99 of SET, ms", False),
@@ -288,6 +227,8 @@ SECTIONS = {
     variants: ("50x16", False),
     memory: ("bytes per entry", True),
     restart: ("seconds", True),
+    # Last, since it leaves this process in another network namespace.
+    zones: ("ms", False),
 }
 
 
@@ -330,18 +271,24 @@ def main() -> None:
     parser.add_argument("--dir", default="/var/tmp", help="a directory on the disk to measure")
     parser.add_argument("--out", type=Path, default=ROOT, help="write there, not to the checkout")
     parser.add_argument("--smoke", action="store_true", help="tiny loads, to test this script")
+    parser.add_argument("--only", nargs="+", metavar="SECTION", help="print these; write nothing")
     options = parser.parse_args()
+    if os.geteuid() != 0:
+        parser.error("the loop devices and network namespaces need root")
     for program in ("quoring", "quoring-bench"):
         if not (options.programs / program).is_file():
             parser.error(f"{options.programs} has no {program}: build it first")
     fields, rows = conditions(options), {}
     for measure, (heading, ratios) in SECTIONS.items():
         name, began = measure.__name__, time.monotonic()
+        if options.only and name not in options.only:
+            continue
         with ExitStack() as stack:
-            rows[name] = list(measure(Section(options, stack)))
+            rows[name] = list(measure(Section(options, stack, fields)))
         fields[name] = table(heading, rows[name], ratios)
         print(f"{name} ({time.monotonic() - began:.0f} s)\n{fields[name]}\n", flush=True)
-    write(options.out, fields, rows)
+    if not options.only:
+        write(options.out, fields, rows)
 
 
 if __name__ == "__main__":

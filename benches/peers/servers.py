@@ -60,10 +60,10 @@ class Server(NamedTuple):
                 self.client.reply()
 
 
-def spawn(stack: ExitStack, words: list[object]) -> tuple[int, int]:
+def spawn(stack: ExitStack, words: list[object], *more_addresses: str) -> tuple[int, int]:
     """Returns the process id and the port. The stack kills the process."""
     port, quiet = free_port(), subprocess.DEVNULL
-    line = list(map(str, [*words, "--bind", "127.0.0.1", "--port", port]))
+    line = list(map(str, [*words, "--bind", "127.0.0.1", *more_addresses, "--port", port]))
     process = stack.enter_context(subprocess.Popen(line, stdout=quiet, stderr=quiet))
     stack.callback(process.kill)
     return process.pid, port
