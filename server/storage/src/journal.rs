@@ -1,8 +1,8 @@
 //! The journal's file (ADR 85): creates it at a start, and copies its pieces into the cores' logs
 //! after a crash. An orderly stop removes it, so that earlier releases can open the directory.
 //!
-//! Invariant: while the logs may lack a piece, a marker file names the journal. So a journal that
-//! was deleted or exchanged is noticed.
+//! Invariant: while the logs may lack a piece, a marker file names the journal. So a missing
+//! journal is noticed, and no other is copied: its pieces could overwrite later records.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -24,7 +24,6 @@ use runtime::disk::{
 use runtime::error::RuntimeError;
 
 use super::error::StartError;
-use super::identity::Identity;
 
 /// The journal takes at most this part of the free space, in whole units.
 const FREE_SPACE_PARTS: u64 = 64;
@@ -45,6 +44,14 @@ fn marker_text(header: &JournalHeader) -> String {
     format!("{:016x}\n", header.nonce)
 }
 
+/// An empty marker says that the logs have all pieces.
+fn write_marker(directory: &Path, text: &str) -> Result<(), RuntimeError> {
+    let path = marker_of(directory);
+    let fail = |error| RuntimeError::File { what: "cannot write", path: path.clone(), error };
+    std::fs::write(&path, text).map_err(fail)?;
+    flush(&path)
+}
+
 /// Creates an empty journal. `None` on a nearly full volume, where the cores do without it.
 pub fn create(directory: &Path, log: LogIdentity, nonce: u64) -> Option<JournalHeader> {
     let free_bytes = volume_of(directory).ok()?.available_bytes;
@@ -56,10 +63,8 @@ pub fn create(directory: &Path, log: LogIdentity, nonce: u64) -> Option<JournalH
     let folder = directory.join("core-0");
     let create = || -> Result<(), RuntimeError> {
         create_segment(&folder, JOURNAL_SEGMENT, &header.encode(), size_bytes)?;
-        let path = marker_of(directory);
-        let fail = |error| RuntimeError::File { what: "cannot write", path: path.clone(), error };
-        std::fs::write(&path, marker_text(&header)).map_err(fail)?;
-        flush(&path).and_then(|()| flush(&folder))
+        write_marker(directory, &marker_text(&header))?;
+        flush(&folder)
     };
     let Err(error) = create() else { return Some(header) };
     tracing::warn!("{error}. Each core writes only its own log, which may be slower");
@@ -75,8 +80,8 @@ pub fn replay(directory: &Path, cores: &[PathBuf]) -> Result<(), StartError> {
     }
     let file = read_file(&path_of(directory))?;
     match checked(directory, file.as_deref())? {
-        Some(contents) if copy_pieces(directory, &contents)? => remove(directory),
-        _ => Ok(()),
+        Some(contents) if !copy_pieces(directory, &contents)? => Ok(()),
+        _ => remove(directory),
     }
 }
 
@@ -88,7 +93,7 @@ pub fn close(directory: &Path, cores: &[PathBuf]) -> Result<(), StartError> {
 /// Copies the valid pieces, also of a corrupt journal.
 pub(crate) fn copy_to_logs(directory: &Path) -> Result<(), StartError> {
     let file = read_file(&path_of(directory))?;
-    match file.as_deref().and_then(read_journal) {
+    match if_current(directory, file.as_deref())? {
         Some(contents) => copy_pieces(directory, &contents).map(drop),
         None => Ok(()),
     }
@@ -115,12 +120,14 @@ fn copy_pieces(directory: &Path, contents: &JournalContents<'_>) -> Result<bool,
 
 /// Requires that the logs have all pieces.
 pub fn remove(directory: &Path) -> Result<(), StartError> {
-    for path in [marker_of(directory), path_of(directory)].iter().filter(|it| it.exists()) {
-        remove_file(path)?;
-        // A file that came back after a power cut could meet logs that were rewritten since.
-        flush(&directory.join("core-0"))?;
+    let (journal, marker) = (path_of(directory), marker_of(directory));
+    if !journal.exists() && !marker.exists() {
+        return Ok(());
     }
-    Ok(())
+    write_marker(directory, "")?;
+    remove_file(&journal)?;
+    flush(&directory.join("core-0"))?;
+    Ok(remove_file(&marker)?)
 }
 
 /// Fails if the directory's journal is corrupt, missing or not its own.
@@ -128,30 +135,42 @@ pub fn check(directory: &Path) -> Result<(), StartError> {
     checked(directory, read_file(&path_of(directory))?.as_deref()).map(drop)
 }
 
-/// `None` if the directory has no journal, and needs none.
+/// The journal's valid parts, if the marker names it.
+fn if_current<'a>(
+    directory: &Path,
+    file: Option<&'a [u8]>,
+) -> Result<Option<JournalContents<'a>>, RuntimeError> {
+    let marker = read_file(&marker_of(directory))?.unwrap_or_default();
+    Ok(file.and_then(read_journal).filter(|it| marker_text(&it.header).as_bytes() == marker))
+}
+
+/// `None` if the logs need nothing from a journal.
 fn checked<'a>(
     directory: &Path,
     file: Option<&'a [u8]>,
 ) -> Result<Option<JournalContents<'a>>, StartError> {
-    // A crash while the marker is written leaves it empty. The journal is unused then.
-    let marker = read_file(&marker_of(directory))?.filter(|it| it.ends_with(b"\n"));
-    let is_foreign = |header: &JournalHeader| {
-        Identity::load(directory).is_ok_and(|it| it.cluster != header.cluster)
-    };
-    let problem = match (file.map(read_journal), &marker) {
+    let marker = read_file(&marker_of(directory))?;
+    let problem = match (file.map(read_journal), marker) {
         (None, None) => return Ok(None),
+        // A crash has interrupted the journal's creation or removal.
+        (_, Some(marker)) if !marker.ends_with(b"\n") => return Ok(None),
+        (Some(Some(it)), None) if it.pieces.is_empty() => return Ok(None),
+        (Some(_), None) => {
+            return Err(format!(
+                "{} is a journal that {} does not name. Nothing was changed. If it comes from \
+                 another server or an earlier crash, move it away; otherwise restore the other \
+                 file",
+                path_of(directory).display(),
+                marker_of(directory).display()
+            )
+            .into());
+        }
         (None, Some(_)) => "is missing",
-        (Some(None), _) => "is corrupt",
-        (Some(Some(it)), _) if it.is_damaged => "is corrupt",
         (Some(Some(it)), Some(marker)) if marker_text(&it.header).as_bytes() != marker => {
             "is not the one of this directory's last start"
         }
-        (Some(Some(it)), None) if is_foreign(&it.header) => {
-            let path = path_of(directory);
-            let shown = path.display();
-            return Err(format!("{shown} is the journal of another server; move it away").into());
-        }
-        (Some(contents), _) => return Ok(contents),
+        (Some(Some(it)), _) if !it.is_damaged => return Ok(Some(it)),
+        (Some(_), _) => "is corrupt",
     };
     Err(format!(
         "{} {problem}. It is the journal, and has the last acknowledged writes before a crash. \
@@ -167,8 +186,9 @@ fn checked<'a>(
 pub(crate) fn pieces_of(core_directory: &Path) -> Result<CorePieces, RuntimeError> {
     let name = core_directory.file_name().and_then(|name| name.to_str());
     let core = name.and_then(|name| name.strip_prefix("core-")?.parse::<u16>().ok());
-    let file = core_directory.parent().map(|it| read_file(&path_of(it))).transpose()?.flatten();
-    let pieces = file.as_deref().and_then(read_journal).into_iter().flat_map(|it| it.pieces);
+    let Some(directory) = core_directory.parent() else { return Ok(CorePieces::new()) };
+    let file = read_file(&path_of(directory))?;
+    let pieces = if_current(directory, file.as_deref())?.into_iter().flat_map(|it| it.pieces);
     let of_core = pieces.filter(|piece| Some(piece.core) == core);
     Ok(of_core.map(|piece| ((piece.segment, piece.offset), piece.bytes.to_vec())).collect())
 }

@@ -146,11 +146,11 @@ fn failed_start_leaves_no_journal() {
 }
 
 #[test]
-fn missing_stale_and_foreign_journals_are_refused() {
+fn missing_and_stale_journals_are_refused() {
     let site = Site::new().unwrap();
     let crash = |name| site.start(name, "--cores 2").unwrap().kill().unwrap();
-    let (own, other) = (site.path(&journal_name("own")), site.path(&journal_name("other")));
-    ["own", "other"].into_iter().for_each(crash);
+    let own = site.path(&journal_name("own"));
+    crash("own");
     let stale = fs::read(&own).unwrap();
     crash("own");
     fs::rename(&own, site.path("right")).unwrap();
@@ -160,8 +160,6 @@ fn missing_stale_and_foreign_journals_are_refused() {
     assert!(site.refuses("own", "").unwrap().contains("last start. It is the journal"));
     fs::rename(site.path("right"), &own).unwrap();
     site.start("own", "").unwrap().stop().unwrap();
-    fs::copy(other, own).unwrap();
-    assert!(site.refuses("own", "").unwrap().contains("the journal of another server"));
 }
 
 #[test]
@@ -180,4 +178,30 @@ fn removed_journal_is_no_longer_used_and_an_orderly_stop_loses_nothing() {
     server.stop().unwrap();
     let server = site.start("data", "").unwrap();
     assert_eq!(server.client().unwrap().run("GET n").unwrap().flat(), count.to_string());
+}
+
+#[test]
+fn neither_a_start_nor_a_repair_copies_an_earlier_journal_over_later_records() {
+    let site = Site::new().unwrap();
+    let (name, _) = crash_with_unflushed_records(&site, FLAGS);
+    let (path, marker) =
+        (site.path(&journal_name(&name)), site.path(&format!("{name}/core-0/journal.id")));
+    let earlier = fs::read(&path).unwrap();
+    // The logs lack its pieces, so that a copy would show.
+    let logs =
+        || (0..16).map(|core| site.files(&format!("{name}/core-{core}"))).collect::<Vec<_>>();
+    let right_marker = fs::read(&marker).unwrap();
+    for other_marker in [Some("0000000000000001\n"), None] {
+        match other_marker {
+            Some(text) => fs::write(&marker, text).unwrap(),
+            None => fs::remove_file(&marker).unwrap(),
+        }
+        let before = logs();
+        assert!(site.refuses(&name, FLAGS).unwrap().contains("journal"));
+        site.ctl(&format!("repair @{name}"), false);
+        assert!(logs() == before, "the logs have changed");
+    }
+    assert!(fs::read(&path).unwrap() == earlier);
+    fs::write(&marker, right_marker).unwrap();
+    stored_numbers(&site.start(&name, FLAGS).unwrap());
 }
