@@ -242,11 +242,12 @@ impl<W: Write> Migration<'_, W> {
         ensure!(self.catch_up(DRAIN_MAX, replay)?, "timeout waiting for the source's last writes");
         self.feeds.iter_mut().try_for_each(|feed| feed.complete(replay))?;
         self.copy_indexes(replay)?;
-        let (found, mut expected) = (replay.lasting_keys()?, 0);
+        let mut expected = 0;
         for (shard, primary) in self.shards.iter().zip(&mut self.primaries) {
             shard.check_primary(primary).context(shard.name())?;
             expected += shard::info(primary, "keyspace")?.lasting_keys()?;
         }
+        let found = replay.await_lasting_keys(|found| found == expected)?;
         ensure!(
             found == expected,
             "the source has {expected} keys without a deadline, and the target {found}"

@@ -11,7 +11,7 @@ pub mod sequence;
 mod target;
 
 use std::num::NonZeroU32;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use deadlines::Deadlines;
@@ -26,6 +26,9 @@ use super::commands::{Key, Outlet};
 use super::source::{self, Entry};
 use crate::ctl::client::{self, Server};
 use crate::ctl::status::Info;
+
+/// Above the longest heartbeat interval, within which a follower learns of a commit.
+const FOLLOWER_LAG_MAX: Duration = Duration::from_secs(3);
 
 /// Well above the longest tolerated outage of the target.
 pub const HOLD_MS_DEFAULT: u64 = 600_000;
@@ -164,6 +167,19 @@ impl Replay {
     pub fn lasting_keys(&mut self) -> Result<u64> {
         let info = Info::parse(&self.target.query(0, &["INFO", "keyspace"])?.text()?);
         Ok(info.lasting_keys()?.saturating_sub(1))
+    }
+
+    /// As `lasting_keys`, but waits a while for an expected count: a follower's may lag.
+    pub(crate) fn await_lasting_keys(&mut self, is_expected: impl Fn(u64) -> bool) -> Result<u64> {
+        let began = Instant::now();
+        loop {
+            let count = self.lasting_keys()?;
+            if is_expected(count) || began.elapsed() > FOLLOWER_LAG_MAX {
+                return Ok(count);
+            }
+            std::thread::sleep(Duration::from_millis(10));
+            self.settle()?;
+        }
     }
 
     /// Releases the deadlines, after a failure too if the target still answers. The marker is

@@ -79,7 +79,8 @@ impl Scan {
             if std::mem::take(&mut self.shard.has_restarted) && self.shard.has_all_keys() {
                 let keys = shard::info(&mut self.shard.connect()?, "keyspace")?.lasting_keys()?;
                 replay.settle()?;
-                ensure!(keys >= replay.lasting_keys()?, SOURCE_RESTARTED);
+                let found = replay.await_lasting_keys(|found| keys >= found)?;
+                ensure!(keys >= found, SOURCE_RESTARTED);
             }
             eprintln!("{}: events may be missing; copying all keys again", self.shard.name());
             return self.shard.clear(replay).map(|()| true);
