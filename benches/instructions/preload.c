@@ -22,8 +22,13 @@ __attribute__((constructor)) static void stop_clocks(void) {
 }
 
 /* /dev/urandom becomes the file `seeds` of the working directory. The server then has the same
- * hash function in each run, and its tables have the same collisions. */
+ * hash function in each run, and its tables have the same collisions.
+ * Without scheduler statistics a core never polls, which would count the device's time. */
 int open64(const char *path, int flags, ...) {
+    if (strcmp(path, "/proc/thread-self/schedstat") == 0) {
+        errno = ENOENT;
+        return -1;
+    }
     int mode = 0;
     if ((flags & O_CREAT) || (flags & O_TMPFILE) == O_TMPFILE) {
         va_list rest;

@@ -168,9 +168,6 @@ pub const NODE_TICKET_S: u32 = 3600;
 /// How long a session waits for its socket to reach another core: far beyond the longest turn.
 pub const PARKED_NS_MAX: u64 = 10_000_000_000;
 
-#[doc(hidden)]
-pub use crate::compat::limits::*;
-
 /// How long a core polls for a write, a forwarded command or a quorum. Leaving a deep sleep state
 /// takes a processor up to 290 µs.
 pub const AWAITED_POLL_NS: u64 = 100_000;
@@ -183,3 +180,6 @@ pub const CONTENTION_DEMAND_NS_MIN: u64 = 5_000_000;
 
 /// A processor counts as shared for this long after the core has waited for it.
 pub const CONTENTION_MEMORY_NS: u64 = 10_000_000_000;
+
+#[doc(hidden)]
+pub use crate::compat::limits::*;

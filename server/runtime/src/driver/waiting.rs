@@ -30,6 +30,7 @@ impl<M: Drives> Driver<M> {
         result
     }
 
+    #[inline]
     fn choose_wait(&self) -> Wait {
         // If not settled, the machine may be waiting for a finished send before closing.
         let busy = !self.completions.is_empty() || !self.done.is_empty() || self.dials.has_failed();
