@@ -24,8 +24,10 @@ pub(super) fn kill_clients(
     for client in clients.filter(|it| filter.can_decide(it) && filter.fits(it, now)) {
         let is_counted = filter.was_applied_to(client);
         count += u64::from(!is_counted);
-        // The follower's close may still be in transit, and a pending command must not run.
-        if !is_counted || !client.may_run() || !client.query.is_empty() {
+        // The follower's close may still be in transit. Meanwhile a pending command must not run,
+        // and no message must count as delivered.
+        let is_listening = client.is_subscribed() || client.listening.is_bound_to_leader();
+        if !is_counted || is_listening || !client.may_run() || !client.query.is_empty() {
             victims.push(client.id);
         }
     }
