@@ -10,6 +10,9 @@ use crate::build::{Builder, Packed};
 use crate::error::Result;
 use crate::value::{Array, Value};
 
+/// The numbers that one evaluation of a path remembers. They are searched linearly.
+const CONSTANTS_MAX: usize = 32;
+
 /// The result of an expression.
 pub enum Term<'a> {
     /// The matches of a query, or one borrowed value. None at all is RFC 9535's Nothing.
@@ -90,6 +93,27 @@ impl<'a> Walk<'a, '_> {
         builder.close(open).map(|()| builder.finish())
     }
 
+    /// Evaluates an operand of a comparison. A number that cannot change is computed once.
+    fn operand<'e>(&mut self, expression: &'e Expression, current: Value<'a>) -> Result<Term<'e>>
+    where
+        'a: 'e,
+    {
+        if matches!(expression, Expression::Literal(_)) || !expression.is_constant() {
+            return self.evaluate(expression, current);
+        }
+        let address = std::ptr::from_ref(expression).addr();
+        if let Some((_, number)) = self.constants.iter().find(|it| it.0 == address) {
+            return Ok(Term::of(Some(Value::Number(*number))));
+        }
+        let term = self.evaluate(expression, current)?;
+        if let Some(Value::Number(number)) =
+            term.single().filter(|_| self.constants.len() < CONSTANTS_MAX)
+        {
+            self.constants.push((address, number));
+        }
+        Ok(term)
+    }
+
     fn evaluate<'e>(&mut self, expression: &'e Expression, current: Value<'a>) -> Result<Term<'e>>
     where
         'a: 'e,
@@ -114,8 +138,8 @@ impl<'a> Walk<'a, '_> {
                 self.call(*function, &terms)?
             }
             Expression::Compare(relation, operands) => {
-                let left = self.evaluate(&operands[0], current)?;
-                let right = self.evaluate(&operands[1], current)?;
+                let left = self.operand(&operands[0], current)?;
+                let right = self.operand(&operands[1], current)?;
                 Term::Logical(self.relate(*relation, &left, &right)?)
             }
             Expression::Not(inner) => Term::Logical(!self.test(inner, current)?),
@@ -176,6 +200,18 @@ impl<'a> Walk<'a, '_> {
             Relation::GreaterOrEqual => order.is_ge(),
             _ => false,
         })
+    }
+}
+
+impl Expression {
+    /// Whether the result is the same for every `@`.
+    fn is_constant(&self) -> bool {
+        match self {
+            Expression::Literal(_) => true,
+            Expression::Query { is_absolute, .. } => *is_absolute,
+            Expression::Call(_, arguments) => arguments.iter().all(Expression::is_constant),
+            _ => false,
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use super::{Match, Matches, Segment, Selector};
 use crate::error::{Budget, Error, Result};
 use crate::limits::{DEPTH_MAX, MATCHES_BYTES_MAX};
 use crate::location::{Location, Step};
-use crate::value::{Array, Value};
+use crate::value::{Array, Number, Value};
 
 /// Bounds the stack. Only a filter that starts again at `$` can go deeper than its document.
 const VISITS_NESTED_MAX: usize = 3 * DEPTH_MAX;
@@ -21,6 +21,8 @@ pub struct Walk<'a, 'b> {
     pub patterns: Patterns,
     /// The memory of matches and intermediate results.
     pub held_bytes: usize,
+    /// The numbers of the operands that do not depend on `@`, by the address of their expression.
+    pub constants: Vec<(usize, Number)>,
     depth: usize,
 }
 
@@ -32,7 +34,14 @@ enum Found<'a> {
 
 impl<'a, 'b> Walk<'a, 'b> {
     pub fn new(root: Value<'a>, budget: &'b mut Budget) -> Self {
-        Walk { root, budget, patterns: Patterns::default(), held_bytes: 0, depth: 0 }
+        Walk {
+            root,
+            budget,
+            patterns: Patterns::default(),
+            held_bytes: 0,
+            constants: Vec::new(),
+            depth: 0,
+        }
     }
 
     pub fn values(

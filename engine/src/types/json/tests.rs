@@ -132,3 +132,11 @@ fn all_rdb_encodings_are_read_and_the_third_is_written() {
         assert!(fixture.run_words(&[b"DUMP", b"k"])["$30\r\n".len()..].starts_with(&text));
     }
 }
+
+#[test]
+fn a_filter_computes_a_constant_number_once() {
+    let numbers = Vec::from_iter((0..20_000).map(|number| (number * 7 % 20_000).to_string()));
+    let mut fixture = Fixture::new(1);
+    fixture.run(&format!("JSON.SET k $ [{}]", numbers.join(",")));
+    fixture.check_flat(&[("JSON.GET k $[?@==$.max()||@<$.min()+1]", "[0,19999]")]);
+}
