@@ -142,6 +142,9 @@ pub const EXPORT_RESERVED_MS: u64 = 2_000;
 /// Old values that writes may force out of one shard ahead of an export's client.
 pub const EXPORT_WAITING_BYTES_MAX: usize = 256 << 20;
 
+/// A suggestion is one edit, which a checkpoint cannot split.
+pub const SUGGESTION_PAYLOAD_BYTES_MAX: usize = 1 << 20;
+
 /// Records per system section. A lagging follower receives all of them.
 pub const SYSTEM_RECORDS_MAX: usize = 16_384;
 

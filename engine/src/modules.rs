@@ -12,11 +12,16 @@ pub struct Module {
     group: &'static str,
 }
 
-const SEARCH: Module =
+pub(crate) const SEARCH: Module =
     Module { name: "search", version: 21005, category: "search", group: "search" };
 
 impl Module {
     pub fn all() -> impl Iterator<Item = Module> {
+        Module::by_group().filter(|it| it.name != SEARCH.name || it.group == SEARCH.group)
+    }
+
+    /// Search has a second group of commands, for suggestions.
+    fn by_group() -> impl Iterator<Item = Module> {
         let of_types = TYPES.iter().map(|kind| Module {
             name: kind.module.0,
             version: kind.module.1,
@@ -27,6 +32,6 @@ impl Module {
     }
 
     pub fn of_command(spec: &CommandSpec) -> Option<Module> {
-        Module::all().find(|module| module.group == spec.group)
+        Module::by_group().find(|module| module.group == spec.group)
     }
 }

@@ -148,6 +148,8 @@ pub enum Fault {
     JsonEditUnlogged,
     /// Edits of an existing Bloom filter leave no effects.
     BloomEditUnlogged,
+    /// Edits of existing suggestions leave no effects.
+    SuggestionEditUnlogged,
     /// A leader replies before the entries are committed.
     AnswersUncommitted,
     /// A message is delivered before its publisher's earlier writes are released.

@@ -12,6 +12,7 @@
 //! | 6 | rosters that say how leaders are spread |
 //! | 7 | rosters of more than 32 nodes, and rosters that say that the shards split |
 //! | 8 | settings, events and indexes in the system keyspace; JSON documents and Bloom filters |
+//! | 9 | suggestions, synonyms, dictionaries, and further options of indexes |
 //!
 //! The version is part of each Raft group's membership (`group/roster.rs`). A log entry raises it,
 //! and it takes effect in that group when the entry is applied.
@@ -28,7 +29,7 @@ impl Version {
     /// The oldest version that this binary supports.
     pub const OLDEST: Version = Version(1);
     /// The newest supported version, which new clusters use.
-    pub const NEWEST: Version = Version(8);
+    pub const NEWEST: Version = Version(9);
     /// Adds short entry heads.
     pub const SHORT_HEADS: Version = Version(2);
     /// Adds streams and hash field expiry.

@@ -26,6 +26,7 @@ for n = 1, 1500 do
   redis.call('ZADD', 'long:sorted', n / 7, text)
   redis.call('XADD', 'long:stream', n, 'f', text)
   redis.call('BF.ADD', 'long:filter', text)
+  redis.call('FT.SUGADD', 'long:suggestions', 'Word' .. n, n / 3, 'PAYLOAD', text)
   redis.call('JSON.SET', 'long:json', '$.m' .. text, n)
   redis.call('JSON.ARRAPPEND', 'long:json', '$.list', n / 7)
   redis.call('JSON.STRAPPEND', 'long:json', '$.text', cjson.encode(text))

@@ -1,4 +1,4 @@
-"""JSON documents and Bloom filters for reader.py, from their FORMAT.md files."""
+"""JSON documents, Bloom filters and suggestions for reader.py, from their FORMAT.md files."""
 
 import base64
 import io
@@ -160,4 +160,24 @@ class Document:
         return module_value("ReJSON-RL", 3, [text_of(self.root[0]).encode()])
 
 
-TYPES = {1: Document, 2: Filter}
+class Suggestions:
+    def __init__(self) -> None:
+        self.entries: dict[bytes, tuple[float, bytes]] = {}
+
+    def edit(self, data: Any) -> None:
+        if data.one("B") == 1:
+            score = struct.unpack("<f", data.read(4))[0]
+            text = data.one("b")
+            self.entries[text] = score, data.read()
+        else:
+            del self.entries[data.read()]
+
+    def rdb(self) -> bytes:
+        items: list[Any] = [len(self.entries)]
+        for text in sorted(self.entries, key=lambda it: (it.decode().lower().encode(), it)):
+            score, payload = self.entries[text]
+            items += [text + b"\0", score, payload + b"\0"]
+        return module_value("trietype0", 1, items)
+
+
+TYPES = {1: Document, 2: Filter, 3: Suggestions}

@@ -54,7 +54,7 @@ class Generator:
         return self.rng.random() < probability
 
     def setup(self) -> list[Command]:
-        create = ["FT.CREATE", "i", "ON", "JSON" if self.is_json else "HASH"]
+        create = ["FT.CREATE", "i", "ON", "JSON" if self.is_json else "HASH", "PREFIX", "1", "k"]
         create += ["FILTER", self.rng.choice(FILTERS)] * self.chance(0.2) + ["SCHEMA"]
         for name, options in OPTIONS.items():
             create += [f"$.{name}", "AS", name] if self.is_json else [name]

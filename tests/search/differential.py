@@ -13,8 +13,10 @@ from typing import Any
 
 import redis
 from cases import Case, Generator
+from extras import Extras
 
 CASES_PER_SEED = 200
+EXTRAS_PER_SEED = 50
 
 
 def call(server: redis.Connection, command: list[str]) -> Any:
@@ -32,8 +34,24 @@ def properties(row: Any) -> list[tuple[str, Any]]:
     return sorted((name, sorted(it) if isinstance(it, list) else it) for name, it in present)
 
 
+def corrections(reply: Any) -> list[tuple[str, str, float]]:
+    """Redis also suggests its stems and groups of synonyms, which begin with `+` and `~`."""
+    if isinstance(reply, dict):
+        terms = reply["results"].items()
+        found = [(term, *pair) for term, maps in terms for it in maps for pair in it.items()]
+    else:
+        found = [(term, word, float(score)) for _, term, pairs in reply for score, word in pairs]
+    return sorted(it for it in found if it[1][0] not in "+~")
+
+
 def normalized(case: Case, reply: Any) -> Any:
     """The count is left out for FT.AGGREGATE, where Redis gives it no fixed meaning."""
+    if case.command[0] == "FT.SPELLCHECK":
+        return corrections(reply)
+    if case.command[0] == "FT.SUGGET":
+        if "WITHSCORES" in case.command:
+            return reply[0::3], list(map(float, reply[1::3])), reply[2::3]
+        return sorted(reply) if "FUZZY" in case.command else reply
     is_search = case.command[0] == "FT.SEARCH"
     if isinstance(reply, dict):
         total = reply["total_results"]
@@ -51,7 +69,7 @@ def normalized(case: Case, reply: Any) -> Any:
 def has_failed(reply: Any) -> bool:
     """Redis may put an error among the rows."""
     if isinstance(reply, dict):
-        return bool(reply["warning"])
+        return bool(reply.get("warning"))
     return isinstance(reply, Exception) or any(isinstance(it, Exception) for it in reply)
 
 
@@ -80,14 +98,16 @@ def main() -> int:
     is_before_8 = next(it["ver"] for it in modules if it["name"] == "search") < 80_000
     counts, differences = Counter[str](), []
     for seed in range(options.seed, options.seed + options.seeds):
-        generator = Generator(seed, is_before_8)
+        generator, extras = Generator(seed, is_before_8), Extras(seed)
         servers = [connect(it, 2 + seed % 2) for it in (options.redis, options.quoring)]
         setup = generator.setup()
-        for command in [["FLUSHALL"], *setup]:
+        # Redis may count a document twice that is written while it scans for a new index.
+        for command in [["FLUSHALL"], setup[0], *extras.setup(), *setup[1:]]:
             for server in servers:
                 if isinstance(reply := call(server, command), Exception):
                     sys.exit(f"{shlex.join(command)}: {reply}")
-        for case in (generator.case() for _ in range(CASES_PER_SEED)):
+        cases = [generator.case() for _ in range(CASES_PER_SEED)]
+        for case in cases + [extras.case() for _ in range(EXTRAS_PER_SEED)]:
             replies = [call(server, case.command) for server in servers]
             counts[kind := verdict(case, *replies)] += 1
             if kind == "different":

@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 
 use crate::Result;
 use crate::aggregate::{Pipeline, Record, Value};
+use crate::index::scoring::{SCORERS, Scorer};
 use crate::limits::RESULTS_MAX;
 use crate::query::{Options, Query};
-use crate::request::{Column, Command, Origin, Request, SCORERS};
+use crate::request::{Column, Command, Origin, Request};
 use crate::rows::{Partial, keep_best};
 use crate::schema::FieldKind;
 use crate::vector::VectorQuery;
@@ -72,14 +73,15 @@ impl Hybrid {
         let mut vector_query =
             subquery(request, similarity.filter.unwrap_or(b"*"), &options, window)?;
         vector_query.query.vector = Some(similarity.resolve(request, &options, window)?);
-        vector_query.columns[0].origin = Origin::Distance;
+        (vector_query.columns[0].origin, vector_query.scorer) =
+            (Origin::Distance, Scorer::Document);
         Ok(Hybrid { queries: [text, vector_query], fusion })
     }
 
     /// The documents that either query has found, best first.
     pub(crate) fn fuse<'a>(&self, request: &Request, partial: &'a Partial) -> Vec<Record<'a>> {
         let (mut rankings, mut documents) = ([Vec::new(), Vec::new()], BTreeMap::new());
-        for mut row in partial.rows() {
+        for mut row in partial.rows(request) {
             let distance = row.cells.next().and_then(|cell| cell.number());
             if let Some((distance, query)) =
                 distance.zip(self.queries[VECTOR].query.vector.as_ref())
@@ -234,6 +236,8 @@ fn subquery(
         columns: [first].into_iter().chain(request.columns.iter().cloned()).collect(),
         loads_all: request.loads_all,
         scorer: request.scorer,
+        tanh_factor: request.tanh_factor,
+        payload: request.payload.clone(),
         returns_arrays: request.returns_arrays,
         ..Request::new(request.schema.clone(), Command::Search)
     })

@@ -10,23 +10,31 @@
 //! - [`scan`]: runs a request on one shard. [`rows`]: its result. [`aggregate`]: pipelines.
 //! - [`meter`]: the time and memory of a merge.
 //! - `hybrid`: fuses the rankings of a text query and a vector query.
+//! - [`highlight`]: HIGHLIGHT and SUMMARIZE. [`spelling`]: FT.SPELLCHECK. [`profile`]: FT.PROFILE.
+//! - `shape`: the points and polygons of GEOSHAPE fields.
 
 pub mod aggregate;
+pub mod highlight;
 mod hybrid;
 pub mod index;
 pub mod limits;
 pub mod meter;
+pub mod profile;
 pub mod query;
 pub mod request;
 pub mod rows;
 pub mod scan;
 pub mod schema;
+mod shape;
 pub mod source;
+pub mod spelling;
 #[cfg(test)]
 mod tests;
 mod tokens;
 pub mod vector;
 mod words;
+
+pub use tokens::lowercase;
 
 /// An error is the text of a reply. Like Redis's search errors, it has no code.
 pub type Result<T> = std::result::Result<T, String>;

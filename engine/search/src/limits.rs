@@ -1,14 +1,18 @@
 //! The bounds of indexes and queries, each with its reason.
 
-/// Every write compares its key with the prefixes of all indexes.
+/// Every shard has a part of each index.
 pub const INDEXES_MAX: usize = 1000;
 pub const PREFIXES_MAX: usize = 64;
 
-/// A set of fields is one `u128`.
-pub const FIELDS_MAX: usize = 128;
+/// As in Redis. A set of text fields is one `u128`.
+pub const FIELDS_MAX: usize = 1024;
+pub(crate) const TEXT_FIELDS_MAX: usize = 128;
 
 /// Every core parses a definition.
-pub const DEFINITION_BYTES_MAX: usize = 64 << 10;
+pub const DEFINITION_BYTES_MAX: usize = 256 << 10;
+
+/// Two polygons are compared in one step, which then takes about 10 ms.
+pub(crate) const SHAPE_POINTS_MAX: usize = 10_000;
 
 /// As MemoryDB.
 pub const DIMENSIONS_MAX: usize = 32_768;

@@ -4,13 +4,17 @@ use std::sync::Arc;
 
 use crate::Result;
 use crate::aggregate::Pipeline;
+use crate::highlight::Highlighting;
 use crate::hybrid::{COMBINED, Hybrid};
+use crate::index::scoring::{SCORERS, Scorer};
 use crate::limits::{
     CLAUSES_MAX, COLUMNS_MAX, CURSOR_IDLE_MS_MAX, RESULTS_MAX, TIMEOUT_MS_DEFAULT,
 };
 use crate::meter::Control;
-use crate::query::{Node, Options, Query};
+use crate::profile::Profile;
+use crate::query::{Expansions, Node, Options, Query};
 use crate::schema::{FieldKind, KeyType, Schema};
+use crate::spelling::Spelling;
 use crate::tokens::LANGUAGES;
 use crate::words::{Words, bad, unsupported};
 
@@ -24,6 +28,14 @@ pub struct Request {
     pub columns: Vec<Column>,
     pub loads_all: bool,
     pub(crate) scorer: Scorer,
+    /// The divisor of BM25STD.TANH, and the PAYLOAD of HAMMING.
+    pub(crate) tanh_factor: f64,
+    pub(crate) payload: Vec<u8>,
+    /// The column of EXPLAINSCORE.
+    pub explanation: Option<usize>,
+    pub(crate) highlighting: Highlighting,
+    pub profile: Option<Profile>,
+    pub spelling: Spelling,
     /// The column to sort by, and whether the order is descending.
     pub sort: Option<(usize, bool)>,
     pub offset: usize,
@@ -44,6 +56,9 @@ pub enum Command {
     Hybrid,
     Info,
     TagValues,
+    SpellCheck,
+    /// Its request has the command that it profiles.
+    Profile,
 }
 
 /// The parts of each result of FT.SEARCH.
@@ -86,25 +101,9 @@ pub(crate) enum Origin {
     Computed,
     /// One of the scores of FT.HYBRID.
     Fused(usize),
+    /// The lines of EXPLAINSCORE, as cells: each has its text, and the number of its children.
+    Explanation,
 }
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Scorer {
-    Bm25,
-    TfIdf,
-    TfIdfByLength,
-    Frequency,
-    Document,
-}
-
-pub(crate) const SCORERS: &[(&str, Scorer)] = &[
-    ("BM25STD", Scorer::Bm25),
-    ("BM25", Scorer::Bm25),
-    ("TFIDF", Scorer::TfIdf),
-    ("TFIDF.DOCNORM", Scorer::TfIdfByLength),
-    ("DISMAX", Scorer::Frequency),
-    ("DOCSCORE", Scorer::Document),
-];
 
 /// Options that can be resolved only after the query.
 type Deferred<'a> = Vec<(String, Words<'a>)>;
@@ -119,6 +118,12 @@ impl Request {
             columns: Vec::new(),
             loads_all: command == Command::Search,
             scorer: Scorer::Bm25,
+            tanh_factor: 4.0,
+            payload: Vec::new(),
+            explanation: None,
+            highlighting: Highlighting::default(),
+            profile: None,
+            spelling: Spelling::default(),
             sort: None,
             offset: 0,
             limit: 10,
@@ -149,8 +154,22 @@ impl Request {
             }
             Command::Search | Command::Aggregate => request.parse_query(words)?,
             Command::Hybrid => request.hybrid = Some(Hybrid::parse(&mut request, words)?.into()),
+            Command::SpellCheck => Spelling::parse(&mut request, words)?,
+            Command::Profile => return Profile::parse(request.schema, words),
         }
         Ok(request)
+    }
+
+    /// Lets each word of the query match the words that `of` returns for it.
+    pub fn add_synonyms<'a>(&mut self, of: &dyn Fn(&[u8]) -> Vec<&'a [u8]>) -> Result<()> {
+        let mut parts = self.hybrid.iter_mut().flat_map(|it| &mut it.queries);
+        parts.try_for_each(|it| it.query.add_synonyms(of))?;
+        self.query.add_synonyms(of)
+    }
+
+    /// Whether the reply includes the time that the query took.
+    pub fn is_timed(&self) -> bool {
+        self.command == Command::Hybrid || self.profile.is_some()
     }
 
     /// The requests that a shard scans for in one pass. Only the first uses the statistics.
@@ -174,7 +193,7 @@ impl Request {
             && self.limit > 0
             && self.query.vector.is_none();
         !self.query.terms.is_empty()
-            && self.scorer != Scorer::Document
+            && self.scorer.weighs_terms()
             && (is_ranked || self.shape.has_score)
     }
 
@@ -204,8 +223,7 @@ impl Request {
             None if name == "__score" && self.command == Command::Hybrid => Origin::Fused(COMBINED),
             None => self
                 .query
-                .ranges
-                .iter()
+                .further_ranges()
                 .position(|it| it.alias.as_deref() == Some(name))
                 .map_or_else(|| Origin::Identifier(name.into()), Origin::Range),
         }
@@ -244,7 +262,7 @@ impl Request {
             dialect: if self.command == Command::Hybrid { 2 } else { 1 },
             parameters: Vec::new(),
             language: self.schema.language,
-            is_verbatim: false,
+            expansions: Expansions::ALL,
             keeps_stopwords: false,
             fields: u128::MAX,
             slop: None,
@@ -276,7 +294,7 @@ impl Request {
         let text = words.value("the query")?;
         let (options, mut deferred) = self.parse_options(words)?;
         self.query = Query::parse(&self.schema, text, &options)?;
-        let vectors = self.query.ranges.iter().chain(&self.query.vector);
+        let vectors = self.query.further_ranges().chain(&self.query.vector);
         for alias in vectors.filter_map(|it| it.alias.clone()).collect::<Vec<_>>() {
             self.add_column(&alias, self.origin_of(&alias))?;
         }
@@ -289,7 +307,8 @@ impl Request {
             .into_iter()
             .try_for_each(|(option, words)| self.parse_search_option(&option, words))?;
         self.loads_all &= !self.shape.omits_content;
-        Ok(())
+        self.highlighting.language = Some(options.language);
+        Highlighting::check(self)
     }
 
     fn parse_common_option<'a>(
@@ -306,7 +325,11 @@ impl Request {
                 }
                 _ => return Err("Parameters must be specified in PARAM VALUE pairs".into()),
             },
-            "VERBATIM" => options.is_verbatim = true,
+            "VERBATIM" => options.expansions = Expansions::NONE,
+            "EXPANDER" => {
+                options.expansions =
+                    options.expansions.and(words.choice(option, Expansions::NAMED)?)
+            }
             "NOSTOPWORDS" => options.keeps_stopwords = true,
             "LANGUAGE" => options.language = words.choice(option, LANGUAGES)?,
             "SLOP" => options.slop = u32::try_from(words.number::<i32>(option)?).ok(),
@@ -317,6 +340,8 @@ impl Request {
                     self.schema.mask(|it| names.is_empty() || names.contains(&it.name.as_bytes()));
             }
             "SCORER" => self.scorer = words.choice(option, SCORERS)?,
+            "BM25STD_TANH_FACTOR" => self.tanh_factor = words.number_in(option, 1, 10_000)?.into(),
+            "PAYLOAD" => self.payload = words.value(option)?.into(),
             "TIMEOUT" => self.timeout_ms = words.number::<u32>(option)?.wrapping_sub(1) as u64 + 1,
             "NOSORT" if self.command == Command::Hybrid => {}
             "ADDSCORES" | "WITHSCORES" | "WITHCURSOR" if self.command == Command::Hybrid => {
@@ -331,9 +356,13 @@ impl Request {
             "WITHCURSOR" if self.command == Command::Aggregate => {
                 self.cursor = Some(CursorOptions::parse(words)?)
             }
-            "HIGHLIGHT" | "SUMMARIZE" | "EXPANDER" | "EXPLAINSCORE" | "PAYLOAD" | "WITHSCHEMA" => {
-                return Err(unsupported(option));
+            "HIGHLIGHT" | "SUMMARIZE" | "EXPLAINSCORE" if self.command != Command::Search => {
+                let is_hybrid = self.command == Command::Hybrid;
+                let command = if is_hybrid { "FT.HYBRID" } else { "FT.AGGREGATE" };
+                return Err(format!("{option} is not supported on {command}"));
             }
+            "HIGHLIGHT" | "SUMMARIZE" => self.highlighting.parse(&self.schema, option, words)?,
+            "WITHSCHEMA" => return Err(unsupported(option)),
             _ => return Ok(false),
         }
         Ok(true)
@@ -362,6 +391,13 @@ impl Request {
                 }
                 self.sort =
                     Some((self.add_column(name, self.origin_of(name))?, words.accept("DESC")));
+            }
+            "EXPLAINSCORE" if !self.shape.has_score => {
+                return Err("EXPLAINSCORE must be accompanied with WITHSCORES".into());
+            }
+            "EXPLAINSCORE" => {
+                let column = self.add_column("\0explanation", Origin::Explanation)?;
+                (self.columns[column].is_hidden, self.explanation) = (true, Some(column));
             }
             "WITHPAYLOADS" => {
                 let origin =
@@ -418,7 +454,7 @@ impl CursorOptions {
 fn skip_search_option(option: &str, words: &mut Words<'_>) -> Result<bool> {
     let count = match option {
         "RETURN" | "INKEYS" => words.number(option)?,
-        "WITHPAYLOADS" => 0,
+        "WITHPAYLOADS" | "EXPLAINSCORE" => 0,
         "SORTBY" => 1,
         "LIMIT" => 2,
         "FILTER" => 3,

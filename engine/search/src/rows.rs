@@ -1,5 +1,6 @@
 //! The result of a request on some shards, in the form that travels between cores and nodes.
 
+use crate::index::scoring::Scorer;
 use crate::request::Request;
 
 /// Rows are kept in chunks, so that a large result is never copied as it grows.
@@ -22,7 +23,8 @@ pub struct Cells<'a>(pub &'a [u8]);
 pub struct Partial {
     /// Counters that are summed over the shards. Their meaning depends on the request.
     pub counts: Vec<f64>,
-    /// Each holds a text cell for each row.
+    /// Each holds a text cell for each item. The first cell in an item tells its kind: text for a
+    /// [`Row`], a number for a shard's best score, and null for a group that a shard has reduced.
     pub chunks: Vec<Vec<u8>>,
 }
 
@@ -109,13 +111,18 @@ impl Partial {
         self.chunks.iter().flat_map(|chunk| Cells(chunk)).map(Cell::text)
     }
 
-    pub(crate) fn rows(&self) -> impl Iterator<Item = Row<'_>> {
-        self.items().filter_map(Row::decode)
+    pub(crate) fn rows(&self, request: &Request) -> impl Iterator<Item = Row<'_>> + use<'_> {
+        let best_scores = self.items().filter_map(|item| Cells(item).next()?.number());
+        let best = (request.scorer == Scorer::Bm25ByBest).then(|| best_scores.fold(0.0, f64::max));
+        let divisor = best.filter(|it| *it > 0.0).unwrap_or(1.0);
+        self.items()
+            .filter_map(Row::decode)
+            .map(move |row| Row { score: row.score / divisor, ..row })
     }
 
     /// The number of matches, and the best of them in their final order.
     pub fn best(&self, request: &Request) -> (usize, Vec<Row<'_>>) {
-        let mut rows: Vec<_> = self.rows().collect();
+        let mut rows: Vec<_> = self.rows(request).collect();
         keep_best(&mut rows, request);
         (
             if request.query.neighbors().is_some() { rows.len() } else { self.count(0) as usize },
@@ -125,10 +132,16 @@ impl Partial {
 }
 
 impl<'a> Row<'a> {
-    fn decode(bytes: &'a [u8]) -> Option<Row<'a>> {
+    pub(crate) fn decode(bytes: &'a [u8]) -> Option<Row<'a>> {
         let mut cells = Cells(bytes);
-        let [rank, order, key] = [cells.next()?, cells.next()?, cells.next()?].map(Cell::text);
+        let Cell::Text(rank) = cells.next()? else { return None };
+        let [order, key] = [cells.next()?, cells.next()?].map(Cell::text);
         Some(Row { rank, order, key, score: cells.next()?.number()?, cells })
+    }
+
+    /// Its place in the final order.
+    pub(crate) fn position(&self) -> [&'a [u8]; 3] {
+        [self.order, self.rank, self.key]
     }
 }
 
@@ -139,7 +152,7 @@ pub(crate) fn keep_best(rows: &mut Vec<Row<'_>>, request: &Request) {
         rows.select_nth_unstable_by_key(wanted, |row| (row.rank, row.key));
         rows.truncate(wanted);
     }
-    rows.sort_unstable_by_key(|row| (row.order, row.rank, row.key));
+    rows.sort_unstable_by_key(Row::position);
 }
 
 /// Prints as Redis's search does: integers in full, and others like C's `%.12g`.

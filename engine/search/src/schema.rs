@@ -1,14 +1,18 @@
 //! An index definition: the arguments of FT.CREATE after the name.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Result;
 use crate::aggregate::expression::Expression;
-use crate::limits::{DEFINITION_BYTES_MAX, FIELDS_MAX, PREFIXES_MAX};
+use crate::limits::{DEFINITION_BYTES_MAX, FIELDS_MAX, PREFIXES_MAX, TEXT_FIELDS_MAX};
 use crate::rows::{Cell, Cells};
 use crate::tokens::{LANGUAGES, Language, STOPWORDS, Token, lowercase};
 use crate::vector::VectorField;
 use crate::words::{Words, bad, quote, unsupported};
+
+/// The limits of cluster version 8, whose nodes must be able to parse a definition.
+const VERSION_8_FIELDS_MAX: usize = 128;
+const VERSION_8_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Debug)]
 pub struct Schema {
@@ -30,6 +34,11 @@ pub struct Schema {
     /// Options that only save memory in Redis. They have no effect.
     pub options: Vec<String>,
     pub fields: Vec<Field>,
+    positions: BTreeMap<String, usize>,
+    /// The position and weight of each TEXT field, by its number among them.
+    pub(crate) text_fields: Vec<(usize, f32)>,
+    /// The least cluster version whose nodes can all parse the definition.
+    pub cluster_version: u16,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +63,8 @@ pub struct Field {
     pub name: String,
     pub kind: FieldKind,
     pub is_phonetic: bool,
+    /// The number among the TEXT fields, by which masks and occurrences name it.
+    pub(crate) text_number: Option<u8>,
     flags: u8,
 }
 
@@ -64,6 +75,7 @@ pub enum FieldKind {
     Numeric,
     Geo,
     Vector(VectorField),
+    GeoShape { is_flat: bool },
 }
 
 #[derive(Clone, Copy)]
@@ -92,7 +104,8 @@ const FLAGS: [&str; 8] = [
 
 impl Schema {
     pub fn parse(name: &[u8], arguments: &[&[u8]]) -> Result<Schema> {
-        if arguments.iter().fold(name.len(), |sum, it| sum + it.len() + 1) > DEFINITION_BYTES_MAX {
+        let bytes = arguments.iter().fold(name.len(), |sum, it| sum + it.len() + 1);
+        if bytes > DEFINITION_BYTES_MAX {
             return Err(format!("An index definition is limited to {DEFINITION_BYTES_MAX} bytes"));
         }
         let mut record = Vec::new();
@@ -113,6 +126,9 @@ impl Schema {
             has_custom_stopwords: false,
             options: Vec::new(),
             fields: Vec::new(),
+            positions: BTreeMap::new(),
+            text_fields: Vec::new(),
+            cluster_version: if bytes > VERSION_8_BYTES_MAX { 9 } else { 8 },
         };
         let mut args = Words(arguments);
         while !args.accept("SCHEMA") {
@@ -122,14 +138,7 @@ impl Schema {
             schema.prefixes.push(Vec::new());
         }
         while !args.0.is_empty() {
-            let field = Field::parse(&mut args, schema.key_type)?;
-            if schema.position(&field.name).is_some() {
-                return Err(format!("Duplicate field in schema - {}", field.name));
-            }
-            if schema.fields.len() == FIELDS_MAX {
-                return Err(format!("Schema is limited to {FIELDS_MAX} fields"));
-            }
-            schema.fields.push(field);
+            schema.add_field(Field::parse(&mut args, schema.key_type)?)?;
         }
         if schema.fields.is_empty() {
             Err("Fields arguments are missing".into())
@@ -148,7 +157,7 @@ impl Schema {
     }
 
     pub fn position(&self, name: &str) -> Option<usize> {
-        self.fields.iter().position(|field| field.name == name)
+        self.positions.get(name).copied()
     }
 
     pub fn field(&self, name: &str) -> Option<&Field> {
@@ -176,9 +185,37 @@ impl Schema {
         [&self.language_field, &self.score_field, &self.payload_field].into_iter().flatten()
     }
 
-    /// A bit for each field that passes a test.
+    /// A TEXT field, by its number among them.
+    pub(crate) fn text_field(&self, number: usize) -> &Field {
+        &self.fields[self.text_fields[number].0]
+    }
+
+    /// A bit for each TEXT field that passes a test.
     pub(crate) fn mask(&self, test: impl Fn(&Field) -> bool) -> u128 {
-        self.fields.iter().rev().fold(0, |mask, field| mask << 1 | u128::from(test(field)))
+        let fields = self.text_fields.iter().rev().map(|(at, _)| &self.fields[*at]);
+        fields.fold(0, |mask, field| mask << 1 | u128::from(test(field)))
+    }
+
+    fn add_field(&mut self, mut field: Field) -> Result<()> {
+        let at = self.fields.len();
+        if self.positions.insert(field.name.clone(), at).is_some() {
+            return Err(format!("Duplicate field in schema - {}", field.name));
+        }
+        if at == FIELDS_MAX {
+            return Err(format!("Schema is limited to {FIELDS_MAX} fields"));
+        }
+        if let FieldKind::Text { weight } = field.kind {
+            if self.text_fields.len() == TEXT_FIELDS_MAX {
+                return Err(format!("Schema is limited to {TEXT_FIELDS_MAX} TEXT fields"));
+            }
+            field.text_number = Some(self.text_fields.len() as u8);
+            self.text_fields.push((at, weight));
+        }
+        if at >= VERSION_8_FIELDS_MAX || matches!(field.kind, FieldKind::GeoShape { .. }) {
+            self.cluster_version = 9;
+        }
+        self.fields.push(field);
+        Ok(())
     }
 
     fn parse_option(&mut self, args: &mut Words<'_>) -> Result<()> {
@@ -221,7 +258,9 @@ impl Schema {
             // These only tune Redis's speed.
             "INDEXALL" => args.choice(&option, &[("ENABLE", ()), ("DISABLE", ())])?,
             "ASYNC" => {}
-            "TEMPORARY" | "SKIPINITIALSCAN" => return Err(unsupported(&option)),
+            // Existing keys are indexed anyway, as Redis does at its next start (ADR 87).
+            "SKIPINITIALSCAN" => self.cluster_version = 9,
+            "TEMPORARY" => return Err(unsupported(&option)),
             _ => return Err(format!("Unknown argument `{given}`")),
         }
         Ok(())
@@ -244,11 +283,26 @@ impl Field {
             FieldKind::Numeric => "NUMERIC",
             FieldKind::Geo => "GEO",
             FieldKind::Vector(_) => "VECTOR",
+            FieldKind::GeoShape { .. } => "GEOSHAPE",
         }
     }
 
-    pub(crate) fn weight(&self) -> f32 {
-        if let FieldKind::Text { weight } = self.kind { weight } else { 0.0 }
+    /// Whether these arguments would continue the field's definition, instead of starting another.
+    pub fn takes_option(&self, arguments: &[&[u8]]) -> bool {
+        let own: &[&str] = match self.kind {
+            FieldKind::Text { .. } => &["WEIGHT", "PHONETIC"],
+            FieldKind::Tag { .. } => &["SEPARATOR"],
+            FieldKind::GeoShape { .. } => &["FLAT", "SPHERICAL"],
+            _ => &[],
+        };
+        let words = Words(arguments);
+        !Field::next_is_named_weight(&words)
+            && FLAGS.iter().chain(own).any(|it| words.clone().accept(it))
+    }
+
+    /// The field's bit in a mask. 0 unless it is a TEXT field.
+    pub(crate) fn bit(&self) -> u128 {
+        self.text_number.map_or(0, |number| 1 << number)
     }
 
     pub(crate) fn normalize_tag(&self, tag: &[u8]) -> Token {
@@ -266,7 +320,9 @@ impl Field {
             "NUMERIC" => FieldKind::Numeric,
             "GEO" => FieldKind::Geo,
             "VECTOR" => FieldKind::Vector(VectorField::parse(args)?),
-            "GEOSHAPE" => return Err(unsupported(&kind)),
+            "GEOSHAPE" => {
+                FieldKind::GeoShape { is_flat: !args.accept("SPHERICAL") && args.accept("FLAT") }
+            }
             _ => return Err(format!("Invalid field type for field `{}`", quote(name.as_bytes()))),
         };
         let (mut flags, mut is_phonetic) = (0, false);
@@ -296,7 +352,8 @@ impl Field {
         if matches!(kind, FieldKind::Numeric) && flags >> Flag::Sortable as u8 & 1 == 1 {
             flags |= 1 << Flag::Unnormalized as u8;
         }
-        Ok(Field { identifier: identifier.into(), name: name.into(), kind, is_phonetic, flags })
+        let (identifier, name) = (identifier.into(), name.into());
+        Ok(Field { identifier, name, kind, is_phonetic, text_number: None, flags })
     }
 
     fn next_is_named_weight(args: &Words<'_>) -> bool {

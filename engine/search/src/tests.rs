@@ -1,6 +1,7 @@
 //! Compares indexes with a scan of their documents.
 
 mod redis_8;
+mod shapes;
 mod slices;
 mod spread;
 
@@ -206,6 +207,16 @@ fn vector_clauses_intersect_and_take_any_finite_values() {
     }
     let both = "@v:[VECTOR_RANGE 1 $q]=>{$yield_distance_as:d} @v:[VECTOR_RANGE 9 $q]";
     assert_eq!(shard.search(both, "SORTBY d DESC", &[1.0]).unwrap().1, ["1", "0"]);
+    for (query, keys) in [
+        ("-@v:[VECTOR_RANGE 1 $q]", "234"),
+        ("@v:[VECTOR_RANGE 0 $q] | covid", "40"),
+        ("@v:[VECTOR_RANGE 4 $q] -@v:[VECTOR_RANGE 0 $q]", "12"),
+        ("(-@v:[VECTOR_RANGE 1 $q])=>[KNN 1 @v $q]", "2"),
+    ] {
+        assert_eq!(shard.search(query, "", &[1.0]).unwrap().1.concat(), keys, "{query}");
+    }
+    let optional = "~@v:[VECTOR_RANGE 1 $q]=>{$yield_distance_as:d}";
+    assert_eq!(shard.search(optional, "SORTBY d DESC", &[1.0]).unwrap().1.concat(), "10234");
     assert_eq!(shard.search("*=>[KNN 2 @v $q]", "", &[1e30]).unwrap().1, ["3", "0"]);
 }
 
@@ -221,10 +232,10 @@ fn bad_queries_name_their_cause() {
         (&"-x|".repeat(999), "DIALECT 1", "nested"),
         (&"x ".repeat(9000), "", "clauses"),
         ("*", "LIMIT 0 9999999", "exceeds"),
-        ("*", "HIGHLIGHT", "HIGHLIGHT is not"),
+        ("*", "HIGHLIGHT FIELDS 1 z", "No such property `z`"),
+        ("*", "EXPLAINSCORE", "accompanied with WITHSCORES"),
         ("*=>[KNN 1 @v $q]", "", "NaN"),
         ("*=>[KNN 1 @v $r]", "PARAMS 2 r x", "size (1)"),
-        ("-@v:[VECTOR_RANGE 1 $r]", "PARAMS 2 r 1111", "is not supported"),
     ] {
         let found = sample().search(query, options, &[f32::NAN]).unwrap_err();
         assert!(found.contains(error), "{found}");

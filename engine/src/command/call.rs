@@ -69,7 +69,7 @@ pub enum ServerCommand {
     Standby,
     Encryption,
     NodeToken,
-    /// FT.CURSOR, and the commands that change index definitions.
+    /// FT.CURSOR, and the commands that change index definitions, synonyms or dictionaries.
     Search,
     Select,
     Shutdown,

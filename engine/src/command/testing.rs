@@ -258,9 +258,8 @@ fn define_index(call: &mut Call<'_, '_>) -> crate::error::CommandResult {
     let (name, db) = (String::from_utf8_lossy(call.args.at(0)).to_lowercase(), call.space.db());
     let first = call.space.shards.get_mut(0).expect("a fixture has all shards");
     let edits = crate::search::definition_edits(first, db, &name, call.args)?;
-    first
-        .edit_system(call.space.settings, crate::system::Section::Indexes, edits)
-        .map(|()| call.reply.ok())
+    crate::search::write_edit_reply(&mut call.reply, first, &name, &edits);
+    first.edit_system(call.space.settings, crate::system::Section::Indexes, edits)
 }
 
 /// Settings that refuse all they can. Replay must succeed under any limits, since they may be

@@ -32,6 +32,8 @@ pub enum Record<'a> {
     ModuleKey(Cow<'a, [u8]>),
     /// The source of a library.
     Functions(Cow<'a, [u8]>),
+    /// The spelling dictionaries of search, each with its words.
+    Dictionaries(Vec<(Vec<u8>, Vec<Vec<u8>>)>),
     /// The checksum, if the writer made one, covers all bytes before its own eight.
     End { checksum: Option<u64> },
 }
@@ -72,7 +74,10 @@ pub fn record<'a>(input: &mut Input<'a>, version: u16) -> Result<Record<'a>> {
             SLOT_SIZES => skip_lengths(input, 3)?,
             FREQUENCY => input.byte().map(drop)?,
             PROPERTY => drop((input.string()?, input.string()?)),
-            MODULE_STATE => module::skip(input)?,
+            MODULE_STATE => match module::read_state(input)? {
+                dictionaries if dictionaries.is_empty() => {}
+                dictionaries => return Ok(Record::Dictionaries(dictionaries)),
+            },
             DATABASE => return input.length().map(Record::Database),
             FUNCTIONS => return input.string().map(Record::Functions),
             END if version < FIRST_VERSION_WITH_CHECKSUM => {

@@ -74,7 +74,7 @@ pub(crate) fn encode(value: &Extension) -> Vec<u8> {
 
 pub(super) fn write(out: &mut Output, value: &Extension) {
     let kind = value.kind();
-    out.length(id_of(kind, kind.rdb_versions[0]));
+    out.length(id_of(kind.name, kind.rdb_versions[0]));
     (kind.write_rdb)(value, &mut ModuleWriter(out));
     out.length(END);
 }
@@ -87,10 +87,35 @@ pub(super) fn read(input: &mut Input<'_>) -> Result<Extension> {
     require(input.length()? == END, ERROR_CONTEXT).map(|()| value)
 }
 
+/// Reads state that a module keeps outside the keys. Returns the dictionaries of search, each with
+/// its words, and skips all other state.
+pub(super) fn read_state(input: &mut Input<'_>) -> Result<Vec<(Vec<u8>, Vec<Vec<u8>>)>> {
+    const AFTER_KEYS: u64 = 2;
+    let (mut state, mut dictionaries) = (input.clone(), Vec::new());
+    skip(input)?;
+    let is_dictionaries = state.length()? == id_of("scdtype00", 1);
+    let reader = &mut ModuleReader(&mut state);
+    if !is_dictionaries || reader.unsigned()? != AFTER_KEYS {
+        return Ok(dictionaries);
+    }
+    let text = |reader: &mut ModuleReader<'_, '_>| {
+        reader.string().map(|it| it.strip_suffix(b"\0").unwrap_or(&it).to_vec())
+    };
+    for _ in 0..reader.unsigned()? {
+        let (name, mut words) = (text(reader)?, Vec::new());
+        for _ in 0..reader.unsigned()? {
+            words.push(text(reader)?);
+            reader.double()?;
+        }
+        dictionaries.push((name, words));
+    }
+    Ok(dictionaries)
+}
+
 /// The type and encoding version of an id, if they are supported.
 pub(super) fn find(id: u64) -> Option<(&'static ValueType, u16)> {
     let version = (id % (1 << VERSION_BITS)) as u16;
-    let kind = TYPES.iter().find(|kind| id_of(kind, version) == id)?;
+    let kind = TYPES.iter().find(|kind| id_of(kind.name, version) == id)?;
     kind.rdb_versions.contains(&version).then_some((kind, version))
 }
 
@@ -108,7 +133,7 @@ pub(super) fn skip(input: &mut Input<'_>) -> Result<()> {
     }
 }
 
-fn id_of(kind: &ValueType, version: u16) -> u64 {
-    let digits = kind.name.bytes().filter_map(|letter| memchr::memchr(letter, ALPHABET));
+fn id_of(name: &str, version: u16) -> u64 {
+    let digits = name.bytes().filter_map(|letter| memchr::memchr(letter, ALPHABET));
     digits.fold(0, |id, digit| id << 6 | digit as u64) << VERSION_BITS | u64::from(version)
 }

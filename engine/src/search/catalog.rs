@@ -1,16 +1,19 @@
 //! Index definitions and aliases. `effect/FORMAT.md` describes their records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use search::limits::INDEXES_MAX;
+use search::limits::{DEFINITION_BYTES_MAX, INDEXES_MAX};
 use search::request::{Command, Request};
 use search::schema::{KeyType, Schema};
+use smallvec::SmallVec;
 
-use super::CLUSTER_VERSION;
+use super::lexicon::{self, DICTIONARY, GROUPS_BY_WORD, PairSet, WORDS_BY_GROUP};
+use super::{CLUSTER_VERSION, LEXICON_VERSION};
 use crate::args::Args;
 use crate::error::{CommandError, version_not_raised};
 use crate::keyspace::Shard;
+use crate::reply::Reply;
 use crate::system::{Edit, Records, Section, Table};
 
 /// The first byte of a record's name.
@@ -26,6 +29,35 @@ pub(super) const UNKNOWN_TO_DROP: &str = "Unknown Index name";
 pub struct Catalog {
     pub(super) table: Table,
     schemas: BTreeMap<Vec<u8>, Arc<Schema>>,
+    pub(super) prefixes: Arc<Prefixes>,
+}
+
+/// Finds the indexes that cover a key, by their positions in the catalog.
+#[derive(Default)]
+pub(super) struct Prefixes {
+    indexes: BTreeMap<Vec<u8>, Vec<usize>>,
+    /// The distinct lengths of the prefixes, ascending.
+    lengths: Vec<usize>,
+}
+
+impl Prefixes {
+    fn of<'a>(schemas: impl Iterator<Item = &'a Arc<Schema>>) -> Prefixes {
+        let mut indexes = BTreeMap::<_, Vec<_>>::new();
+        for (at, schema) in schemas.enumerate() {
+            schema.prefixes.iter().for_each(|it| indexes.entry(it.clone()).or_default().push(at));
+        }
+        let lengths = BTreeSet::from_iter(indexes.keys().map(Vec::len));
+        Prefixes { indexes, lengths: lengths.into_iter().collect() }
+    }
+
+    pub fn covering(&self, key: &[u8]) -> SmallVec<[usize; 4]> {
+        let prefixes = self.lengths.iter().map_while(|len| key.get(..*len));
+        let lists = prefixes.filter_map(|prefix| self.indexes.get(prefix));
+        let mut all: SmallVec<_> = lists.flatten().copied().collect();
+        all.sort_unstable();
+        all.dedup();
+        all
+    }
 }
 
 impl Catalog {
@@ -38,7 +70,12 @@ impl Catalog {
             let parse = || Schema::parse(name, &Schema::arguments_of(record)).ok().map(Arc::new);
             Some((name.into(), known.or_else(parse)?))
         });
-        Some(Catalog { schemas: schemas.collect(), table: table.clone() })
+        let schemas: BTreeMap<_, _> = schemas.collect();
+        Some(Catalog {
+            prefixes: Prefixes::of(schemas.values()).into(),
+            schemas,
+            table: table.clone(),
+        })
     }
 
     pub fn schemas(&self) -> impl ExactSizeIterator<Item = &Arc<Schema>> {
@@ -71,15 +108,30 @@ impl Catalog {
         }
         let schema = self.find(args.at(1)).ok_or_else(|| match command {
             Command::Info | Command::TagValues => CommandError::new(UNKNOWN),
+            Command::SpellCheck => CommandError::new(UNKNOWN_TO_DROP),
             _ => CommandError::from_text(
                 [&args.at(1)[..args.at(1).len().min(256)], b": no such index"].concat(),
             ),
         })?;
         Request::parse(schema.clone(), command, &args.iter_from(2).collect::<Vec<_>>())
+            .and_then(|request| self.with_lexicon(request, &schema.name))
             .map_err(CommandError::from_text)
     }
 
-    /// The commands that create the indexes and aliases of `records`.
+    fn with_lexicon(&self, mut request: Request, index: &[u8]) -> search::Result<Request> {
+        request.add_synonyms(&|word| lexicon::synonyms(&self.table, index, word))?;
+        for dictionary in &mut request.spelling.dictionaries {
+            let set = PairSet { table: &self.table, kind: DICTIONARY, owner: &dictionary.name };
+            dictionary.parts = set.parts().map(|(_, record)| record.clone()).collect();
+            if dictionary.parts.is_empty() {
+                let name = &dictionary.name[..dictionary.name.len().min(256)];
+                return Err(format!("Dict does not exist: {}", name.escape_ascii()));
+            }
+        }
+        Ok(request)
+    }
+
+    /// The commands that create the indexes, aliases, synonyms and dictionaries of `records`.
     pub fn commands(records: &Records) -> Vec<Vec<&[u8]>> {
         let table = records.table(Section::Indexes);
         let indexes = of_kind(table, INDEX).map(|(name, record)| {
@@ -87,6 +139,7 @@ impl Catalog {
         });
         indexes
             .chain(of_kind(table, ALIAS).map(|(alias, name)| vec![b"FT.ALIASADD", alias, name]))
+            .chain(lexicon::commands(table))
             .collect()
     }
 }
@@ -104,19 +157,43 @@ pub fn definition_edits(
     command: &str,
     args: Args<'_>,
 ) -> Result<Vec<Edit>, CommandError> {
-    if first.cluster_version < CLUSTER_VERSION {
-        return Err(version_not_raised(CLUSTER_VERSION));
-    }
+    let require = |version| match first.cluster_version < version {
+        true => Err(version_not_raised(version)),
+        false => Ok(()),
+    };
+    let is_lexicon = is_dictionary_edit(command) || command == "ft.synupdate";
+    require(if is_lexicon { LEXICON_VERSION } else { CLUSTER_VERSION })?;
     let (table, words) =
         (first.system.records().table(Section::Indexes), args.iter_from(2).collect::<Vec<_>>());
-    match db {
-        0 => edits(table, command, args.at(1), &words).map_err(CommandError::from_text),
-        _ => Err(CommandError::new(if command == "ft.create" {
-            "Cannot create index on db != 0"
-        } else {
-            UNKNOWN_TO_DROP
-        })),
+    let edits = match db {
+        _ if is_dictionary_edit(command) => {
+            lexicon::edit_dictionary(table, args.at(1), &words, command == "ft.dictadd")
+        }
+        0 => edits(table, command, args.at(1), &words),
+        _ if command == "ft.create" => Err("Cannot create index on db != 0".into()),
+        _ => Err(UNKNOWN_TO_DROP.into()),
+    };
+    let edits = edits.map_err(CommandError::from_text)?;
+    if let [(name, Some(record))] = &edits[..]
+        && let [INDEX, name @ ..] = &name[..]
+        && let Ok(schema) = Schema::parse(name, &Schema::arguments_of(record))
+    {
+        require(schema.cluster_version)?;
     }
+    Ok(edits)
+}
+
+/// Writes the reply of a command whose [`definition_edits`] are about to be made.
+pub fn write_edit_reply(reply: &mut Reply<'_>, first: &Shard, command: &str, edits: &[Edit]) {
+    let table = first.system.records().table(Section::Indexes);
+    match is_dictionary_edit(command) {
+        true => reply.count(lexicon::changed_count(table, edits)),
+        false => reply.ok(),
+    }
+}
+
+fn is_dictionary_edit(command: &str) -> bool {
+    matches!(command, "ft.dictadd" | "ft.dictdel")
 }
 
 fn edits(table: &Table, command: &str, name: &[u8], words: &[&[u8]]) -> search::Result<Vec<Edit>> {
@@ -128,18 +205,31 @@ fn edits(table: &Table, command: &str, name: &[u8], words: &[&[u8]]) -> search::
             &format!("A database is limited to {INDEXES_MAX} indexes")
         }
         ("ft.create", _) => return define(name, words),
-        ("ft.alter", [schema, add, fields @ ..]) if is(schema, "schema") && is(add, "add") => {
-            let (name, record) = resolve(table, name).ok_or(UNKNOWN)?;
-            // Alone, so that its first word is not read as an option of the last field.
-            Schema::parse(name, &[&[&b"SCHEMA"[..]], fields].concat())?;
-            return define(name, &[&Schema::arguments_of(record), fields].concat());
+        ("ft.alter", [_, schema, add, fields @ ..])
+            if is(words[0], "skipinitialscan") && is(schema, "schema") && is(add, "add") =>
+        {
+            return add_fields(resolve(table, name).ok_or(UNKNOWN)?, fields);
         }
-        ("ft.alter", [option, ..]) if is(option, "skipinitialscan") => {
-            "SKIPINITIALSCAN is not supported"
+        ("ft.alter", [schema, add, fields @ ..]) if is(schema, "schema") && is(add, "add") => {
+            return add_fields(resolve(table, name).ok_or(UNKNOWN)?, fields);
         }
         ("ft.alter", _) => "ALTER must be followed by SCHEMA ADD",
         ("ft.dropindex", []) => {
             return Ok(removal(table, resolve(table, name).ok_or(UNKNOWN_TO_DROP)?.0));
+        }
+        ("ft.synupdate", [group, words @ ..]) => {
+            // Synonyms apply when a query is parsed, so there is no scan to skip.
+            let words =
+                &words[usize::from(words.first().is_some_and(|it| is(it, "skipinitialscan")))..];
+            return lexicon::add_synonyms(
+                table,
+                resolve(table, name).ok_or(UNKNOWN)?.0,
+                group,
+                words,
+            );
+        }
+        ("ft.aliasadd" | "ft.aliasupdate", _) if name.len() > DEFINITION_BYTES_MAX => {
+            &format!("An alias is limited to {DEFINITION_BYTES_MAX} bytes")
         }
         ("ft.aliasdel", _) if exists(ALIAS, name) => return Ok(vec![edit(ALIAS, name, None)]),
         ("ft.aliasdel", _) => "Alias does not exist",
@@ -156,10 +246,25 @@ fn edits(table: &Table, command: &str, name: &[u8], words: &[&[u8]]) -> search::
     Err(refusal.into())
 }
 
-/// Removes an index and its aliases.
+/// Removes an index, with its aliases and synonyms.
 pub(super) fn removal(table: &Table, name: &[u8]) -> Vec<Edit> {
     let aliases = of_kind(table, ALIAS).filter(|(_, index)| *index == name);
-    aliases.map(|(alias, _)| edit(ALIAS, alias, None)).chain([edit(INDEX, name, None)]).collect()
+    let sets = [GROUPS_BY_WORD, WORDS_BY_GROUP].map(|kind| PairSet { table, kind, owner: name });
+    let synonyms = sets.into_iter().flat_map(PairSet::parts).map(|(name, _)| (name, None));
+    let aliases = aliases.map(|(alias, _)| edit(ALIAS, alias, None));
+    aliases.chain(synonyms).chain([edit(INDEX, name, None)]).collect()
+}
+
+/// FT.ALTER appends the arguments to the definition, so they must mean the same there as alone.
+fn add_fields((name, record): (&[u8], &[u8]), fields: &[&[u8]]) -> search::Result<Vec<Edit>> {
+    let alone = Schema::parse(name, &[&[&b"SCHEMA"[..]], fields].concat())?;
+    let (old, first) = (Schema::arguments_of(record), &alone.fields[0].identifier);
+    if Schema::parse(name, &old)?.fields.last().is_some_and(|last| last.takes_option(fields)) {
+        return Err(format!(
+            "The field `{first}` would be read as an option of the last field: create the index again"
+        ));
+    }
+    define(name, &[&old, fields].concat())
 }
 
 fn define(name: &[u8], words: &[&[u8]]) -> search::Result<Vec<Edit>> {

@@ -9,6 +9,7 @@ use search::limits::{
 use search::request::{Command, Request};
 use search::rows::Partial;
 use search::scan::Cutoff;
+use search::schema::KeyType;
 
 use super::catalog::{UNKNOWN_TO_DROP, removal};
 use super::{BACKFILL_OOM, ShardQuery, write_result};
@@ -34,6 +35,8 @@ pub fn command_of(spec: &CommandSpec) -> Option<Command> {
         "ft.hybrid" => Command::Hybrid,
         "ft.info" => Command::Info,
         "ft.tagvals" => Command::TagValues,
+        "ft.spellcheck" => Command::SpellCheck,
+        "ft.profile" => Command::Profile,
         _ => return None,
     })
 }
@@ -116,6 +119,28 @@ pub fn drop_all(space: &mut Space<'_>) -> CommandResult {
         .map(|name| (name.clone(), None))
         .collect();
     system_shard.edit_system(settings, Section::Indexes, edits)
+}
+
+/// FT.GET and FT.MGET: the fields of the hashes that the index covers.
+pub fn get(call: &mut Call<'_, '_>) -> CommandResult {
+    let Call { args, space, reply, bound, .. } = call;
+    let schema = space.settings.catalog.find(args.at(1)).filter(|_| space.db() == 0);
+    let (schema, mut count) = (schema.ok_or(CommandError::new(UNKNOWN_TO_DROP))?, 0);
+    if args.is(0, "ft.mget") {
+        reply.array(args.len() - 2);
+    }
+    for key in args.iter_from(2) {
+        let is_covered = schema.key_type == KeyType::Hash && schema.covers(key);
+        let Some(hash) = space.hash(key).ok().flatten().filter(|_| is_covered) else {
+            reply.null();
+            continue;
+        };
+        count += hash.len();
+        bound.admit(count)?;
+        reply.array(2 * hash.len());
+        hash.iter().flat_map(<[_; 2]>::from).for_each(|text| reply.bulk(text));
+    }
+    Ok(())
 }
 
 pub fn list(call: &mut Call<'_, '_>) -> CommandResult {

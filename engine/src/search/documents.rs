@@ -86,7 +86,9 @@ impl Document for Hash<'_> {
 
 impl<'a> Json<'a> {
     fn matches(&self, path: &str) -> Option<SmallVec<[Value<'a>; 1]>> {
-        Path::parse(path.as_bytes())
+        // Redis's indexes read `$name` as `$.name`.
+        let name = path.strip_prefix('$').filter(|it| it.starts_with(char::is_alphabetic));
+        Path::parse(name.map(|name| format!("$.{name}")).as_deref().unwrap_or(path).as_bytes())
             .ok()?
             .values(self.1, &mut json::Budget::new(PATH_STEPS_MAX))
             .ok()

@@ -5,6 +5,9 @@
 //!
 //! Invariant: a query reads an index only while no key is queued or partly indexed, and
 //! its backfill is done.
+//!
+//! Invariant: only *busy* indexes have work left, or memory that is not yet counted. So a write
+//! costs nothing in the indexes that do not cover its key.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,8 +21,9 @@ use search::scan::{Cutoff, Scan, View};
 use search::schema::Schema;
 use smallvec::SmallVec;
 
-use super::Catalog;
+use super::catalog::Prefixes;
 use super::documents::Keys;
+use super::{Catalog, LEXICON_VERSION};
 use crate::keyspace::Shard;
 use crate::system::Table;
 
@@ -39,8 +43,11 @@ type Key = SmallVec<[u8; 32]>;
 pub struct Indexes {
     /// The definitions that `active` follows.
     table: Table,
-    /// By name.
+    prefixes: Arc<Prefixes>,
+    /// By name, as in the catalog.
     active: Vec<ActiveIndex>,
+    /// Positions in `active`.
+    busy: Vec<usize>,
     queue: VecDeque<Key>,
     /// The database was replaced, so all indexes are outdated.
     is_reset: bool,
@@ -54,8 +61,12 @@ pub struct Indexes {
 }
 
 struct ActiveIndex {
-    index: Index,
-    backfill: Option<Backfill>,
+    index: Box<Index>,
+    backfill: Option<Box<Backfill>>,
+    is_busy: bool,
+    /// Its share of the two sums in [`Indexes`].
+    bytes: usize,
+    garbage_bytes: usize,
 }
 
 #[derive(Default)]
@@ -78,7 +89,7 @@ impl Indexes {
     #[inline(never)]
     fn queue_change(&mut self, db: u16, key: &[u8]) {
         let is_queued = self.is_reset || self.queue.back().is_some_and(|last| **last == *key);
-        if db == 0 && !is_queued && self.active.iter().any(|it| it.index.schema.covers(key)) {
+        if db == 0 && !is_queued && !self.prefixes.covering(key).is_empty() {
             self.queue.push_back(key.into());
             (self.is_reset, self.is_idle) = (self.queue.len() >= QUEUED_KEYS_MAX, false);
         }
@@ -86,7 +97,8 @@ impl Indexes {
 
     /// Frees part of a discarded shard's indexes. Returns true once the rest is small.
     pub(crate) fn drain(&mut self, budget: &mut Budget) -> bool {
-        self.retired.extend(self.active.drain(..).map(|it| it.index));
+        self.retired.extend(self.active.drain(..).map(|it| *it.index));
+        (self.busy, self.prefixes) = Default::default();
         self.retired.pop_if(|index| index.drain(budget));
         self.retired.is_empty()
     }
@@ -98,30 +110,61 @@ impl Indexes {
 
     fn sync_with_catalog(&mut self, catalog: &Catalog, keys: &Keys<'_>) {
         let is_reset = std::mem::take(&mut self.is_reset);
-        let outdated =
-            self.active.extract_if(.., |it| is_reset || !catalog.contains(&it.index.schema));
-        self.retired.extend(outdated.map(|it| it.index));
-        if self.active.is_empty() {
+        let mut old = std::mem::take(&mut self.active).into_iter().peekable();
+        let mut keeps_any = false;
+        for schema in catalog.schemas() {
+            let is_current = |it: &ActiveIndex| !is_reset && it.index.schema.id == schema.id;
+            let is_outdated =
+                |it: &ActiveIndex| !is_current(it) && it.index.schema.name <= schema.name;
+            while let Some(outdated) = old.next_if(is_outdated) {
+                self.retire(outdated);
+            }
+            let kept = old.next_if(is_current).inspect(|_| keeps_any = true);
+            self.active.push(kept.unwrap_or_else(|| ActiveIndex::new(schema, keys)));
+        }
+        old.for_each(|outdated| self.retire(outdated));
+        if !keeps_any {
             self.queue = VecDeque::new();
         }
-        for (at, schema) in catalog.schemas().enumerate() {
-            if self.position(schema).is_none() {
-                let index = Index::new(schema.clone(), keys.table.hash(&schema.record));
-                self.active.insert(at, ActiveIndex { index, backfill: Some(Backfill::default()) });
-            }
+        self.busy = (0..self.active.len()).filter(|at| self.active[*at].is_busy).collect();
+        (self.table, self.prefixes) = (catalog.table.clone(), catalog.prefixes.clone());
+        self.is_idle = false;
+    }
+
+    fn retire(&mut self, ActiveIndex { index, bytes, garbage_bytes, .. }: ActiveIndex) {
+        self.bytes -= bytes;
+        self.garbage_bytes -= garbage_bytes;
+        self.retired.push(*index);
+    }
+
+    fn for_each_busy(&mut self, mut visit: impl FnMut(&mut ActiveIndex)) {
+        self.busy.iter().for_each(|at| visit(&mut self.active[*at]));
+    }
+
+    /// Counts the memory of the busy indexes, which are no longer busy if nothing is left to do.
+    fn update_accounts(&mut self) {
+        for at in &self.busy {
+            let active = &mut self.active[*at];
+            let garbage_bytes = active.index.garbage_bytes();
+            let bytes = active.index.memory_bytes() - garbage_bytes;
+            self.bytes = self.bytes + bytes - active.bytes;
+            self.garbage_bytes = self.garbage_bytes + garbage_bytes - active.garbage_bytes;
+            (active.bytes, active.garbage_bytes) = (bytes, garbage_bytes);
+            // Compaction may wait for a query to release a segment.
+            active.is_busy = !self.is_idle || active.index.has_waste();
         }
-        (self.table, self.is_idle) = (catalog.table.clone(), false);
+        self.busy.retain(|at| self.active[*at].is_busy);
     }
 
     fn index_queued(&mut self, keys: &Keys<'_>, budget: &mut Budget) {
-        self.active.iter_mut().for_each(|it| it.index.finish(keys, budget));
+        self.for_each_busy(|it| it.index.finish(keys, budget));
         while !budget.is_spent()
             && let Some(key) = self.queue.pop_front()
         {
-            budget.spend(5 * self.active.len());
-            for ActiveIndex { index, .. } in
-                self.active.iter_mut().filter(|it| it.index.schema.covers(&key))
-            {
+            budget.spend(100);
+            for at in self.prefixes.covering(&key) {
+                let ActiveIndex { index, is_busy, .. } = &mut self.active[at];
+                self.busy.extend((!std::mem::replace(is_busy, true)).then_some(at));
                 index.update(keys, &key, Cause::Write, budget);
             }
         }
@@ -132,6 +175,17 @@ impl Indexes {
 }
 
 impl ActiveIndex {
+    fn new(schema: &Arc<Schema>, keys: &Keys<'_>) -> ActiveIndex {
+        let index = Box::new(Index::new(schema.clone(), keys.table.hash(&schema.record)));
+        ActiveIndex {
+            index,
+            backfill: Some(Box::default()),
+            is_busy: true,
+            bytes: 0,
+            garbage_bytes: 0,
+        }
+    }
+
     /// Calls `update`, and takes the growth of the index from `spare_bytes`.
     fn charge_growth(&mut self, spare_bytes: &mut usize, update: impl FnOnce(&mut Index)) {
         let before = self.index.memory_bytes();
@@ -142,7 +196,7 @@ impl ActiveIndex {
     fn run_backfill(&mut self, keys: &Keys<'_>, budget: &mut Budget, spare_bytes: &mut usize) {
         self.index.finish(keys, budget);
         while let Some(Backfill { cursor, batch, keys_read }) =
-            self.backfill.as_mut().filter(|_| !budget.is_spent())
+            self.backfill.as_deref_mut().filter(|_| !budget.is_spent())
         {
             match batch.pop_if(|_| *spare_bytes > 0) {
                 Some(key) => self.charge_growth(spare_bytes, |it| {
@@ -183,11 +237,11 @@ impl Shard {
     ) {
         self.with_indexes(catalog, |indexes, keys| {
             while indexes.retired.pop_if(|index| index.drain(budget)).is_some() {}
-            indexes.active.iter_mut().for_each(|it| it.run_backfill(keys, budget, spare_bytes));
-            for active in &mut indexes.active {
+            indexes.for_each_busy(|it| it.run_backfill(keys, budget, spare_bytes));
+            indexes.for_each_busy(|active| {
                 let may_grow = *spare_bytes > 0;
                 active.charge_growth(spare_bytes, |it| it.maintain(keys, may_grow, budget));
-            }
+            });
             indexes.is_idle = !budget.is_spent() && *spare_bytes > 0 && indexes.queue.is_empty();
         });
         self.indexes.take_if(|it| it.active.is_empty() && it.retired.is_empty());
@@ -218,7 +272,7 @@ impl Shard {
 
     /// Calls `update` unless the indexes are idle, and accounts for their memory.
     fn with_indexes(&mut self, catalog: &Catalog, update: impl FnOnce(&mut Indexes, &Keys<'_>)) {
-        if self.indexes.is_none() && catalog.table.is_empty() {
+        if self.indexes.is_none() && catalog.schemas().len() == 0 {
             return;
         }
         // Hide no expired hash fields: they stay indexed until their deletion is logged.
@@ -226,6 +280,7 @@ impl Shard {
             self.indexes.get_or_insert_default(),
             Keys { table: &self.databases[0].table, now_ms: i64::MIN },
         );
+        let before = indexes.bytes;
         if indexes.is_reset || !Arc::ptr_eq(&indexes.table, &catalog.table) {
             indexes.sync_with_catalog(catalog, &keys);
         }
@@ -233,9 +288,7 @@ impl Shard {
             return;
         }
         update(indexes, &keys);
-        let bytes: usize = indexes.active.iter().map(|it| it.index.memory_bytes()).sum();
-        indexes.garbage_bytes = indexes.active.iter().map(|it| it.index.garbage_bytes()).sum();
-        let before = std::mem::replace(&mut indexes.bytes, bytes - indexes.garbage_bytes);
+        indexes.update_accounts();
         self.data_bytes = self.data_bytes + indexes.bytes - before;
     }
 
@@ -264,7 +317,7 @@ impl ShardQuery {
         });
         shard.observe_all();
         let indexes = shard.indexes.as_ref().ok_or(super::catalog::UNKNOWN)?;
-        let ActiveIndex { index, backfill } =
+        let ActiveIndex { index, backfill, .. } =
             &indexes.active[indexes.position(&request.schema).ok_or(super::catalog::UNKNOWN)?];
         let is_partial = backfill.is_some() || !index.is_finished();
         if !indexes.queue.is_empty() || is_partial && request.command != Command::Info {
@@ -281,9 +334,13 @@ impl ShardQuery {
             if self.scan.as_ref().is_some_and(|scan| scan.retained_bytes(index) > retained_max) {
                 return Err(SNAPSHOT_TOO_LARGE.into());
             }
-            let scan = self
-                .scan
-                .get_or_insert_with(|| Scan::new(view, statistics, shard_count, now_ms).into());
+            let scan = self.scan.get_or_insert_with(|| {
+                let mut scan = Box::new(Scan::new(view, statistics, shard_count, now_ms));
+                if shard.cluster_version >= LEXICON_VERSION {
+                    scan.run_first_steps(request);
+                }
+                scan
+            });
             let Some(result) = scan.run(view, cutoff, budget)? else { return Ok(None) };
             self.result.merge(result);
             (self.scan, self.scans_done) = (None, self.scans_done + 1);

@@ -7,7 +7,7 @@ use search::schema::{Field, FieldKind, KeyType, Schema};
 
 use crate::reply::Reply;
 
-enum Item<'a> {
+pub(super) enum Item<'a> {
     Text(&'a [u8]),
     Count(usize),
     Double(f64),
@@ -120,6 +120,9 @@ fn attribute(field: &Field, is_resp3: bool) -> Item<'_> {
         FieldKind::Text { weight } => pairs.push(("WEIGHT", decimal(*weight))),
         FieldKind::Tag { separator } => pairs.push(("SEPARATOR", Text(separator.as_slice()))),
         FieldKind::Numeric | FieldKind::Geo => {}
+        FieldKind::GeoShape { is_flat } => {
+            pairs.push(("coord_system", text(if *is_flat { "FLAT" } else { "SPHERICAL" })))
+        }
         FieldKind::Vector(it) => {
             pairs.extend([
                 ("algorithm", text(if it.is_approximate { "HNSW" } else { "FLAT" })),
@@ -160,7 +163,7 @@ fn decimal(number: f32) -> Item<'static> {
 }
 
 impl Item<'_> {
-    fn write(&self, reply: &mut Reply<'_>) {
+    pub fn write(&self, reply: &mut Reply<'_>) {
         match self {
             Text(text) => reply.bulk(text),
             Count(count) => reply.count(*count),

@@ -2,19 +2,22 @@
 //!
 //! - `catalog`: the definitions, in the system keyspace. `indexes`: a shard's indexes.
 //! - `documents`: hashes and JSON as indexes read them. `rows`: the command table.
-//! - `commands`: handlers that hold all shards. `replies`, `info`: the replies of queries.
+//! - `commands`: handlers that hold all shards. `replies`, `info`, `profile`: replies of queries.
+//! - `lexicon`: synonyms and dictionaries, in the system keyspace.
 
 mod catalog;
 mod commands;
 mod documents;
 mod indexes;
 mod info;
+mod lexicon;
+mod profile;
 mod replies;
 mod rows;
 #[cfg(test)]
 mod tests;
 
-pub use catalog::{Catalog, definition_edits};
+pub use catalog::{Catalog, definition_edits, write_edit_reply};
 pub(crate) use commands::drop_all;
 pub use commands::{command_of, deletes_documents};
 pub(crate) use indexes::Indexes;
@@ -24,3 +27,6 @@ pub(crate) use rows::COMMANDS;
 
 /// The cluster version that added index definitions.
 const CLUSTER_VERSION: u16 = 8;
+
+/// The cluster version that added synonyms and dictionaries, and lets shards reduce their rows.
+const LEXICON_VERSION: u16 = 9;

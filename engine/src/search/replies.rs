@@ -4,10 +4,13 @@ use std::collections::BTreeSet;
 
 use search::Budget;
 use search::aggregate::{Pipeline, Record, Value};
+use search::highlight::Highlighter;
 use search::meter::Meter;
 use search::request::{Command, Request};
 use search::rows::{Cell, Cells, Partial, Row, format_number};
+use search::spelling::{Correction, Spelling};
 
+use super::profile::{self, Stage};
 use crate::reply::{Protocol, Reply};
 
 /// The headers and part names around one result, in RESP3.
@@ -32,8 +35,33 @@ pub fn write_result(
     elapsed_ns: u64,
     budget: &mut Budget,
 ) -> search::Result<Option<Cursor>> {
+    let mut stages = Vec::new();
+    let Some(profile) = &request.profile else {
+        return write_merged(reply, request, (partial, elapsed_ns), &mut stages, budget);
+    };
+    let is_map = reply.is_resp3();
+    reply.raw(if is_map { b"%2\r\n+Results\r\n" } else { b"*2\r\n" });
+    write_merged(reply, request, (partial, elapsed_ns), &mut stages, budget)?;
+    reply.raw(if is_map { b"+Profile\r\n" } else { b"" });
+    profile::write(reply, profile, partial, (&stages, elapsed_ns));
+    Ok(None)
+}
+
+fn write_merged(
+    reply: &mut Reply<'_>,
+    request: &Request,
+    (partial, elapsed_ns): (&Partial, u64),
+    stages: &mut Vec<Stage>,
+    budget: &mut Budget,
+) -> search::Result<Option<Cursor>> {
     match request.command {
-        Command::Search => write_page(reply, request, partial, &mut Meter::new(request, budget))?,
+        Command::Search | Command::Profile => {
+            *stages = write_page(reply, request, partial, &mut Meter::new(request, budget))?.into()
+        }
+        Command::SpellCheck => {
+            let meter = &mut Meter::new(request, budget);
+            write_corrections(reply, &Spelling::corrections(request, partial, meter)?)
+        }
         Command::Info => super::info::write(reply, &request.schema, partial),
         Command::TagValues => {
             let set_bytes = 2 * size_of::<&[u8]>() * partial.items().count();
@@ -43,7 +71,7 @@ pub fn write_result(
             tags.into_iter().for_each(|tag| reply.bulk(tag));
         }
         Command::Hybrid => {
-            let (total, records, names) = run_pipeline(request, partial, budget)?;
+            let (total, records, names) = run_pipeline(request, partial, stages, budget)?;
             reply.map(4);
             reply.simple("total_results");
             reply.count(total);
@@ -54,7 +82,7 @@ pub fn write_result(
             reply.double(elapsed_ns as f64 / 1e6);
         }
         Command::Aggregate => {
-            let (total, records, names) = run_pipeline(request, partial, budget)?;
+            let (total, records, names) = run_pipeline(request, partial, stages, budget)?;
             if request.cursor.is_some() {
                 return Ok(Some(Cursor::new(reply.protocol(), &names, &records)));
             }
@@ -70,10 +98,13 @@ pub fn write_result(
 fn run_pipeline<'a>(
     request: &'a Request,
     partial: &'a Partial,
+    stages: &mut Vec<Stage>,
     budget: &mut Budget,
 ) -> search::Result<(usize, Vec<Record<'a>>, Vec<&'a str>)> {
-    let ((total, records), names) =
-        (Pipeline::run(request, partial, budget)?, Pipeline::names(request));
+    *stages = vec![("Index", partial.count(0) as usize), ("Loader", partial.items().count())];
+    let observe = &mut |name, count| stages.push((name, count));
+    let (total, records) = Pipeline::run_observed(request, partial, budget, observe)?;
+    let names = Pipeline::names(request);
     let record_bytes = |Record { values, rest }: &Record<'_>| {
         let shown = names.iter().zip(values).filter(|(_, value)| !matches!(value, Value::Missing));
         let shown_bytes: usize = shown.map(|(name, value)| name.len() + value.bytes()).sum();
@@ -151,8 +182,9 @@ fn write_page(
     request: &Request,
     partial: &Partial,
     meter: &mut Meter<'_>,
-) -> search::Result<()> {
-    meter.reserve(partial.items().count() * size_of::<Row<'_>>())?;
+) -> search::Result<[Stage; 3]> {
+    let loaded_count = partial.items().count();
+    meter.reserve(loaded_count * size_of::<Row<'_>>())?;
     let ((total, rows), shape) = (partial.best(request), &request.shape);
     let page = rows.iter().skip(request.offset).take(request.limit);
     // Every row repeats the names of its fields, which the client has chosen.
@@ -160,6 +192,12 @@ fn write_page(
     let row_bytes =
         |row: &Row<'_>| RESULT_FRAME_BYTES + names_bytes + row.key.len() + row.cells.0.len();
     meter.reserve(page.clone().map(row_bytes).sum())?;
+    let mut rewritten = Vec::new();
+    if let Some(mut highlighter) = Highlighter::new(request) {
+        let all = page.clone().map(|row| highlighter.rewrite(row.cells.clone(), meter));
+        rewritten = all.collect::<search::Result<_>>()?;
+    }
+    let stages = [("Index", total), ("Loader", loaded_count), ("Sorter", page.len())];
     let parts = [
         ("id", true),
         ("score", shape.has_score),
@@ -170,20 +208,65 @@ fn write_page(
     let parts: Vec<_> =
         parts.into_iter().filter_map(|(name, is_wanted)| is_wanted.then_some(name)).collect();
     write_results(reply, total, (page.len(), parts.len()), |reply| {
-        for row in page {
+        for (at, row) in page.enumerate() {
+            let cells = rewritten.get(at).map_or(row.cells.clone(), |it| Cells(it));
             write_parts(reply, &parts, |reply, part| match part {
                 "id" => reply.bulk(row.key),
-                "score" => reply.double(row.score),
+                "score" => write_score(reply, request, row),
                 "payload" => write_cell(
                     reply,
                     shape.payload.and_then(|at| row.cells.clone().nth(at)).unwrap_or(Cell::Null),
                 ),
                 "sortkey" => reply.bulk_or_null(sort_key(request, row).as_deref()),
-                _ => write_fields(reply, request, row.cells.clone()),
+                _ => write_fields(reply, request, cells.clone()),
             });
         }
     });
-    Ok(())
+    Ok(stages)
+}
+
+fn write_score(reply: &mut Reply<'_>, request: &Request, row: &Row<'_>) {
+    let Some(lines) = request.explanation.and_then(|at| row.cells.clone().nth(at)) else {
+        return reply.double(row.score);
+    };
+    reply.array(2);
+    reply.double(row.score);
+    // A line with children is a pair of its text and their array.
+    let mut cells = Cells(lines.text());
+    while let Some((text, Some(count))) = cells.next().zip(cells.next().map(Cell::number)) {
+        if count > 0.0 {
+            reply.array(2);
+        }
+        reply.bulk(text.text());
+        if count > 0.0 {
+            reply.array(count as usize);
+        }
+    }
+}
+
+fn write_corrections(reply: &mut Reply<'_>, corrections: &[Correction<'_>]) {
+    let is_map = reply.is_resp3();
+    if is_map {
+        reply.raw(b"%1\r\n+results\r\n");
+        reply.map(corrections.len());
+    } else {
+        reply.array(corrections.len());
+    }
+    for Correction { word, suggestions, .. } in corrections {
+        reply.raw(if is_map { b"" } else { b"*3\r\n+TERM\r\n" });
+        reply.bulk(word);
+        reply.array(suggestions.len());
+        for (suggestion, score) in suggestions {
+            reply.map(1);
+            if is_map {
+                reply.bulk(suggestion);
+                reply.double(*score);
+            } else {
+                reply.double(*score);
+                reply.bulk(suggestion);
+            }
+        }
+    }
 }
 
 fn sort_key(request: &Request, row: &Row<'_>) -> Option<Vec<u8>> {

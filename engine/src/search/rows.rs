@@ -2,13 +2,14 @@
 
 use search::request::Command;
 
-use super::commands::{config, drop_with_documents, explain, list, query};
+use super::commands::{config, drop_with_documents, explain, get, list, query};
+use super::lexicon::{dump_dictionary, dump_synonyms};
 use crate::command::call::ServerCommand::Search;
 use crate::command::table::row::commands;
 
 commands! {
     "ft.create" "index [ON (HASH | JSON):type] [PREFIX (count:int prefix...):prefixes] \
-        SCHEMA (field (TEXT | TAG | NUMERIC | GEO | VECTOR):type [option...]):field..." {
+        SCHEMA (field (TEXT | TAG | NUMERIC | GEO | GEOSHAPE | VECTOR):type [option...]):field..." {
         summary: "Creates an index over hashes or JSON documents.",
         group: "search", since: "2.0.0", cost: "O(1)",
         arity: -5, flags: [WRITE DENYOOM NOSCRIPT SYSTEM INDEX], acl: [], keys: [],
@@ -90,6 +91,60 @@ commands! {
         group: "search", since: "2.0.0", cost: "O(N) for N matching documents",
         arity: 3, flags: [READONLY ALL_SHARDS INDEX], acl: [], keys: [],
         run: Engine(|call| query(call, Command::TagValues)), place: Read,
+    }
+    "ft.profile" "index (SEARCH | AGGREGATE):type [LIMITED] (QUERY) query [option...]" {
+        summary: "Runs a query, and counts the work of its clauses and steps.",
+        group: "search", since: "2.2.0", cost: "O(N) for N matching documents",
+        arity: -5, flags: [READONLY ALL_SHARDS INDEX], acl: [], keys: [],
+        run: Engine(|call| query(call, Command::Profile)), place: Read,
+    }
+    "ft.spellcheck" "index query [DISTANCE distance:int] [option...]" {
+        summary: "Suggests corrections for the words of a query.",
+        group: "search", since: "1.4.0", cost: "O(N) for N indexed words",
+        arity: -3, flags: [READONLY ALL_SHARDS INDEX], acl: [], keys: [],
+        run: Engine(|call| query(call, Command::SpellCheck)), place: Read,
+    }
+    "ft.dictadd" "dictionary word..." {
+        summary: "Adds words to a spelling dictionary.",
+        group: "search", since: "1.4.0", cost: "O(N) for N words in the dictionary",
+        arity: -3, flags: [WRITE DENYOOM NOSCRIPT SYSTEM], acl: [], keys: [],
+        run: Server(Search), place: Primary,
+    }
+    "ft.dictdel" "dictionary word..." {
+        summary: "Deletes words from a spelling dictionary.",
+        group: "search", since: "1.4.0", cost: "O(N) for N words in the dictionary",
+        arity: -3, flags: [WRITE NOSCRIPT SYSTEM], acl: [], keys: [],
+        run: Server(Search), place: Primary, frees: Something,
+    }
+    "ft.dictdump" "dictionary" {
+        summary: "Returns the words of a spelling dictionary.",
+        group: "search", since: "1.4.0", cost: "O(N) for N words in the dictionary",
+        arity: 2, flags: [READONLY], acl: [], keys: [],
+        run: Engine(dump_dictionary), place: Read,
+    }
+    "ft.synupdate" "index group [SKIPINITIALSCAN] word..." {
+        summary: "Adds words to a group of synonyms.",
+        group: "search", since: "1.2.0", cost: "O(N) for N synonyms of the index",
+        arity: -4, flags: [WRITE DENYOOM NOSCRIPT SYSTEM INDEX], acl: [], keys: [],
+        run: Server(Search), place: Primary,
+    }
+    "ft.syndump" "index" {
+        summary: "Returns the synonyms of an index, each with its groups.",
+        group: "search", since: "1.2.0", cost: "O(N) for N synonyms of the index",
+        arity: 2, flags: [READONLY INDEX], acl: [], keys: [],
+        run: Engine(dump_synonyms), place: Read,
+    }
+    "ft.get" "index key" {
+        summary: "Returns the fields of a hash that an index covers.",
+        group: "search", since: "1.0.0", cost: "O(N) for N fields",
+        arity: 3, flags: [READONLY INDEX], acl: [], keys: [one(2) [RO ACCESS]],
+        run: Engine(get), place: Read,
+    }
+    "ft.mget" "index key..." {
+        summary: "Returns the fields of several hashes that an index covers.",
+        group: "search", since: "1.0.0", cost: "O(N) for N fields",
+        arity: -3, flags: [READONLY INDEX], acl: [], keys: [rest(2) [RO ACCESS]],
+        run: Engine(get), place: Read,
     }
     "ft.cursor" "(READ | DEL):action index cursor:int [COUNT count:int]" {
         summary: "Reads or deletes a cursor of FT.AGGREGATE.",

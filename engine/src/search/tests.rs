@@ -171,7 +171,10 @@ fn a_query_that_outgrows_free_memory_is_refused_in_each_of_its_stages() {
     for query in [
         "FT.SEARCH i * LIMIT 0 3000".to_string(),
         format!("FT.SEARCH i * RETURN 3 n AS {name} LIMIT 0 3000"),
-        format!("FT.AGGREGATE i * LOAD 250{} GROUPBY 0 REDUCE COUNT 0", absent.collect::<String>()),
+        format!(
+            "FT.AGGREGATE i * LOAD 250{} GROUPBY 0 REDUCE TOLIST 1 n",
+            absent.collect::<String>()
+        ),
         format!("FT.AGGREGATE i * APPLY 1 AS {name}"),
         "FT.AGGREGATE i @n<0 LOAD 1 g APPLY split(@g) AS a GROUPBY 2 @a @a LIMIT 0 1".into(),
     ] {
@@ -181,4 +184,128 @@ fn a_query_that_outgrows_free_memory_is_refused_in_each_of_its_stages() {
         fixture.settings.can_spare = |_| true;
         assert!(fixture.run_flat(&query).starts_with(':'), "{query}");
     }
+}
+
+fn prose() -> Fixture {
+    let mut fixture = Fixture::new(3);
+    fixture.run("FT.CREATE i SCHEMA t TEXT u TEXT NOSTEM g TAG");
+    for line in ["HSET a t Red,shoes u shoes g red", "HSET b t blue,shoe,cap", "HSET c t red,hat"] {
+        fixture.run(line);
+    }
+    fixture
+}
+
+#[test]
+fn synonyms_apply_at_once_and_go_with_their_index() {
+    prose().check_flat(&[
+        ("FT.SYNUPDATE i g1 Hat cap", "+OK"),
+        ("FT.SYNUPDATE i g2 SKIPINITIALSCAN cap beret", "+OK"),
+        ("FT.SEARCH i hat NOCONTENT", ":2 c b"),
+        ("FT.SEARCH i beret RETURN 1 t HIGHLIGHT", ":1 b t blue,shoe,<b>cap</b>"),
+        ("FT.SEARCH i beret VERBATIM", ":0"),
+        ("FT.SEARCH i beret EXPANDER SBSTEM", ":0"),
+        ("FT.ALTER i SKIPINITIALSCAN SCHEMA ADD n NUMERIC", "+OK"),
+        ("FT.SYNDUMP i", "beret g2 cap g1 g2 hat g1"),
+        ("FT.DROPINDEX i", "+OK"),
+        ("FT.CREATE i SKIPINITIALSCAN SCHEMA t TEXT", "+OK"),
+        ("FT.SEARCH i hat NOCONTENT", ":1 c"),
+    ]);
+}
+
+#[test]
+fn spelling_counts_the_documents_of_all_shards_and_uses_dictionaries() {
+    prose().check_flat(&[
+        ("FT.DICTADD d Rod rid rid red", ":3"),
+        ("FT.DICTADD d rid", ":0"),
+        ("FT.DICTDEL d rid none", ":1"),
+        ("FT.SPELLCHECK i rad,hat TERMS INCLUDE d", "+TERM rad 0.6666666666666666 red 0 Rod"),
+        ("FT.SPELLCHECK i rod,@u:shoa TERMS EXCLUDE d", "+TERM shoa"),
+        ("FT.SPELLCHECK i rad TERMS EXCLUDE e", "-Dict does not exist: e"),
+        ("DEL a c", ":2"),
+        ("FT.SPELLCHECK i red", "+TERM red"),
+    ]);
+}
+
+#[test]
+fn scores_are_explained_and_clauses_profiled() {
+    let mut fixture = prose();
+    for (line, wanted) in [
+        ("FT.SEARCH i shoes|hat WITHSCORES EXPLAINSCORE NOCONTENT", "shoes: (0.22 = Weight 0.50 *"),
+        ("FT.SEARCH i hat WITHSCORES EXPLAINSCORE SCORER DISMAX", "Weight 1.00 * Frequency 1) t"),
+        ("FT.SEARCH i * WITHSCORES EXPLAINSCORE", "a 1 Document's score is 1.00"),
+        ("FT.PROFILE i SEARCH QUERY red|hat NOCONTENT", ":2 c a +Shards"),
+        ("FT.PROFILE i SEARCH QUERY red|hat", "operations :2 +Type TEXT +Term hat"),
+        ("FT.PROFILE i AGGREGATE LIMITED QUERY * GROUPBY 1 @g", "Grouper +Results processed :2"),
+    ] {
+        let reply = fixture.run_flat(line);
+        assert!(reply.contains(wanted), "{line}: {reply}");
+    }
+}
+
+#[test]
+fn newer_features_wait_for_cluster_version_9() {
+    let wide: String = (0..129).map(|n| format!(" n{n} NUMERIC")).collect();
+    let mut fixture = prose();
+    for version in [8, 9] {
+        fixture.shards_mut().get_mut(0).unwrap().cluster_version = version;
+        for line in [
+            "FT.CREATE j SCHEMA s GEOSHAPE",
+            "FT.CREATE k SKIPINITIALSCAN SCHEMA t TEXT",
+            &format!("FT.ALTER i SCHEMA ADD{wide}"),
+            "FT.SYNUPDATE i g a b",
+            "FT.DICTADD d a",
+        ] {
+            assert_eq!(fixture.run_flat(line).contains("needs version 9"), version == 8, "{line}");
+        }
+        assert_eq!(fixture.run_flat(&format!("FT.CREATE old{version} SCHEMA t TEXT")), "+OK");
+    }
+}
+
+#[test]
+fn ambiguous_fields_are_refused_and_short_paths_read() {
+    prose().check_flat(&[
+        (
+            "FT.ALTER i SCHEMA ADD sortable TAG",
+            "-The field `sortable` would be read as an option of the last field: create the index again",
+        ),
+        ("FT.CREATE j ON JSON SCHEMA $p AS p NUMERIC", "+OK"),
+        ("JSON.SET j $ {\"p\":1}", "+OK"),
+        ("FT.SEARCH j @p==1 NOCONTENT", ":1 j"),
+    ]);
+}
+
+#[test]
+fn a_key_reaches_the_indexes_of_all_its_prefixes_as_they_come_and_go() {
+    let (mut fixture, mut rng) = (Fixture::new(2), crate::rng::Rng::new(1));
+    let prefixes = ["a", "ab", "abc", "b", "ba"];
+    for round in 0..400 {
+        let [first, second, key] = [(); 3].map(|()| prefixes[rng.below(5) as usize]);
+        fixture.run(&match rng.below(4) {
+            0 => format!("FT.CREATE {first}-{second} PREFIX 2 {first} {second} SCHEMA n NUMERIC"),
+            1 => format!("FT.DROPINDEX {first}-{second}"),
+            _ => format!("HSET {key} n {round}"),
+        });
+        let keys = fixture.run_flat("KEYS *");
+        for name in fixture.run_flat("FT._LIST").split_whitespace() {
+            let is_covered = |key: &&str| name.split('-').any(|prefix| key.starts_with(prefix));
+            let count = keys.split_whitespace().filter(is_covered).count();
+            assert_eq!(
+                fixture.run_flat(&format!("FT.SEARCH {name} * LIMIT 0 0")),
+                format!(":{count}")
+            );
+        }
+    }
+}
+
+/// The records are Redis 7.4's: its state before the keys, that of indexes, and that after the keys.
+#[test]
+fn dictionaries_are_read_from_the_files_of_redis() {
+    use crate::rdb::file::{Record, record};
+    let bytes = b"\xf7\x81\xb1\xc7m\xca\x97\xb4\xd0\x01\x02\x01\0\
+        \xf7\x81~\xdf\xe2\x9d\xd7\xb1\xd0\x17\x02\x01\x02\0\0\
+        \xf7\x81\xb1\xc7m\xca\x97\xb4\xd0\x01\x02\x02\x02\x01\x05\x02d\0\x02\x02\
+        \x05\x04Rod\0\x04\0\0\0\0\0\0\xf0?\x05\x04hut\0\x04\0\0\0\0\0\0\xf0?\0";
+    let read = record(&mut crate::rdb::input::Input::new(bytes, 1 << 20), 12);
+    let words = vec![b"Rod".to_vec(), b"hut".to_vec()];
+    assert_eq!(read, Ok(Record::Dictionaries(vec![(b"d".to_vec(), words)])));
 }

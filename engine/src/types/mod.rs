@@ -12,6 +12,7 @@ mod editor;
 mod extension;
 pub(crate) mod image;
 pub mod json;
+pub mod suggestions;
 #[cfg(test)]
 mod tests;
 
@@ -25,7 +26,7 @@ use crate::command::spec::CommandSpec;
 use crate::rdb;
 use crate::rdb::module::{ModuleReader, ModuleWriter};
 
-pub static TYPES: &[&ValueType] = &[&json::TYPE, &bloom::TYPE];
+pub static TYPES: &[&ValueType] = &[&json::TYPE, &bloom::TYPE, &suggestions::TYPE];
 
 /// The edits that rebuild a value. The iterator owns a snapshot.
 pub type Edits = Box<dyn Iterator<Item = Vec<u8>> + Send>;

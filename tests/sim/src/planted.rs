@@ -189,6 +189,7 @@ fn plant(fault: Option<Fault>) {
     let category = match fault {
         Some(Fault::JsonEditUnlogged) => "json",
         Some(Fault::BloomEditUnlogged) => "bloom",
+        Some(Fault::SuggestionEditUnlogged) => "search",
         _ => "",
     };
     UNLOGGED_TYPE.set(TYPES.iter().find(|kind| kind.category == category).map(|kind| kind.id));

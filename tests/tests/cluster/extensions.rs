@@ -1,4 +1,4 @@
-//! Tests JSON documents and Bloom filters with the features that concern every type.
+//! Tests JSON documents, Bloom filters and suggestions with the features that concern every type.
 
 use tests::harness::cases::{converse, hear, with_cores};
 use tests::harness::{Cluster, Server};
@@ -18,7 +18,9 @@ fn values_survive_followers_failover_checkpoints_export_and_import() {
     let client = &mut connect(&cluster, follower);
     run(client, &format!("BF.INSERT wide CAPACITY 900000 ITEMS{items}; BF.MADD grown{items}"));
     run(client, &format!("JSON.SET long $ []; JSON.ARRAPPEND long ${items}; EXPIRE wide 9000"));
+    (0..500).for_each(|number| drop(run(client, &format!("FT.SUGADD words w{number} 0.{number}"))));
     run(&mut connect(&cluster, leader), "SAVE");
+    run(client, "FT.SUGDEL words w7");
     run(client, "MULTI; BF.ADD wide a; JSON.SET long $[7] 1; JSON.SET short $ [2.5]; EXEC");
     cluster.replace_leader(leader).unwrap();
     assert_eq!(cluster.ask("BF.MADD wide a b").unwrap().flat(), "0 1");

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use tempfile::TempDir;
+use tests::harness::cases::converse;
 use tests::harness::{Client, Cluster, Server};
 
 /// As the manual states.
@@ -23,6 +24,11 @@ fn every_node_answers_for_all_shards_and_only_to_users_of_the_prefix() {
     for n in 0..20 {
         cluster.ask(&format!("HSET k{n} t running n {n} v {n:02}")).unwrap();
     }
+    for command in
+        ["FT.SYNUPDATE i g jog running", "FT.DICTADD d runnings", "FT.SUGADD s Running 2"]
+    {
+        cluster.ask(command).unwrap();
+    }
     assert_eq!(cluster.ask(QUERY).unwrap().flat(), "20 k19 k18");
     cluster.reader(follower).unwrap().await_reply(QUERY, "20 k19 k18").unwrap();
 
@@ -36,6 +42,9 @@ fn every_node_answers_for_all_shards_and_only_to_users_of_the_prefix() {
         ("FT.CREATE own PREFIX 2 k1 k2 SCHEMA t TEXT", "NOPERM"),
         ("FT.CREATE own PREFIX 1 k1 SCHEMA t TEXT", "OK"),
         ("FT.DROPINDEX own", "OK"),
+        ("FT.SPELLCHECK i runing", "NOPERM"),
+        ("FT.PROFILE i SEARCH QUERY *", "NOPERM"),
+        ("FT.SYNDUMP i", "NOPERM"),
         ("AUTH reader x", "OK"),
         (QUERY, "20 k19"),
         ("FT.DROPINDEX i DD", "NOPERM"),
@@ -45,6 +54,7 @@ fn every_node_answers_for_all_shards_and_only_to_users_of_the_prefix() {
 
     cluster.kill(leader).unwrap();
     assert_eq!(cluster.ask(QUERY).unwrap().flat(), "20 k19 k18");
+    assert_eq!(cluster.ask("FT.SUGGET s run").unwrap().flat(), "Running");
     cluster.start_node(leader).unwrap();
     cluster.await_reply(leader, "NODES SPREAD", "OK").unwrap();
     cluster
@@ -55,6 +65,14 @@ fn every_node_answers_for_all_shards_and_only_to_users_of_the_prefix() {
     for place in 0..3 {
         cluster.await_reply(place, QUERY, "20 k19 k18").unwrap();
         cluster.await_reply(place, "FT.SEARCH i run LIMIT 0 1 NOCONTENT", "20 k0").unwrap();
+        for (command, reply) in [
+            ("FT.SEARCH i jog RETURN 1 t HIGHLIGHT LIMIT 0 1", "20 k0 t <b>running</b>"),
+            ("FT.SPELLCHECK i runningz TERMS INCLUDE d", "TERM runningz 1 running 0 runnings"),
+            ("FT.AGGREGATE i * GROUPBY 1 @t REDUCE SUM 1 n AS s", "1 t running s 190"),
+            ("FT.PROFILE i SEARCH QUERY run", "Number of reading operations 20"),
+        ] {
+            cluster.await_reply(place, command, reply).unwrap();
+        }
         let hybrid = "FT.HYBRID i SEARCH run VSIM @v $q KNN 2 K 1 PARAMS 2 q 17";
         cluster.await_reply(place, hybrid, "total_results 20 results __key k17").unwrap();
         let first = cluster
@@ -112,6 +130,23 @@ fn backfills_and_cursors_stay_within_maxmemory() {
         ("FT.AGGREGATE i * LOAD 1 t LIMIT 0 9 WITHCURSOR COUNT 1", "t w0x0"),
     ] {
         client.await_reply(command, reply).unwrap();
+    }
+}
+
+#[test]
+fn cursors_are_limited_for_each_index_and_end_with_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let server = Server::start(directory.path(), &["--cores", "1"]).unwrap();
+    let client = &mut server.client().unwrap();
+    for _ in 0..2 {
+        converse(client, "FLUSHALL; HSET a n 1; HSET b n 2");
+        for index in ["i", "j"] {
+            converse(client, &format!("FT.CREATE {index} SCHEMA n NUMERIC => OK"));
+            let open = format!("FT.AGGREGATE {index} * WITHCURSOR COUNT 1");
+            let refused =
+                (0..200).position(|_| client.run(&open).unwrap().flat().contains("Too many"));
+            assert_eq!(refused, Some(128));
+        }
     }
 }
 

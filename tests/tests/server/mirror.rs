@@ -234,12 +234,13 @@ fn documents_filters_and_indexes_reach_a_restarted_target() {
     let target = source.site.start("target", &flags).unwrap();
     let tool = mirror(&source, target.address(), "");
     source.run("JSON.SET j $ [1.5]; BF.RESERVE f 0.01 500000; FT.CREATE i SCHEMA t TEXT");
+    source.run("FT.SUGADD s a 0.1 PAYLOAD p; FT.SYNUPDATE i g x y; FT.DICTADD d Word");
     target.client().unwrap().await_reply("EXISTS j f", "2").unwrap();
     target.kill().unwrap();
     source.run("JSON.ARRAPPEND j $ 2; BF.ADD f x; ARCHIVE MARK mirror-cut-over");
     let target = source.site.start("target", &flags).unwrap();
     tool.ends(0, "; 0 needed repair");
-    for question in ["DEBUG DIGEST", "FT._LIST"] {
+    for question in ["DEBUG DIGEST", "FT._LIST", "FT.SYNDUMP i", "FT.DICTDUMP d"] {
         let answer = target.client().unwrap().run(question).unwrap();
         assert_eq!(answer, source.client.run(question).unwrap());
     }

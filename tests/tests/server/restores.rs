@@ -244,13 +244,19 @@ fn undo_flush_restores_exactly_the_keys_not_written_since() {
 #[test]
 fn undo_flush_restores_indexes_and_their_aliases() {
     let (site, server, mut client) = filled();
-    for command in ["FT.CREATE i PREFIX 1 hash SCHEMA t TEXT", "FT.ALIASADD a i"] {
+    for command in [
+        "FT.CREATE i PREFIX 1 hash SCHEMA t TEXT",
+        "FT.ALIASADD a i",
+        "FT.SYNUPDATE i g x y",
+        "FT.DICTADD d Word",
+    ] {
         client.run(command).unwrap();
     }
     site.run(&server, "archive mark @archive indexed", true);
     client.run("FLUSHALL").unwrap();
     site.run(&server, "undo-flush @archive", true);
     assert_eq!(ask(&server, "FT.SEARCH a * NOCONTENT"), "1 hash");
+    assert_eq!(["FT.SYNDUMP a", "FT.DICTDUMP d"].map(|it| ask(&server, it)), ["x g y g", "Word"]);
     client.run("FT.DROPINDEX i").unwrap();
     site.run(&server, "undo-flush @archive", true);
     assert_eq!(ask(&server, "FT._LIST"), "", "an index that was dropped since stays dropped");

@@ -296,7 +296,8 @@ impl FileSummary {
             Record::ModuleKey(name) => {
                 format!("the key \"{}\" of a module", name.escape_ascii())
             }
-            Record::Functions(_) | Record::Database(_) | Record::End { .. } => return true,
+            Record::Functions(_) | Record::Dictionaries(_) => return true,
+            Record::Database(_) | Record::End { .. } => return true,
         };
         self.count_unsupported(unsupported);
         false

@@ -1,4 +1,4 @@
-//! Copies the definitions of search indexes to a server, from an archive or another server.
+//! Copies search indexes, with their synonyms, to a server: from an archive or another server.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -34,7 +34,7 @@ const VECTOR_OPTIONS: [(&str, &str); 6] = [
     ("ef_runtime", "EF_RUNTIME"),
 ];
 
-/// Creates the archived indexes and aliases that the server lacks.
+/// Creates the archived indexes and aliases that the server lacks. Adds synonyms and dictionaries.
 pub fn restore(records: &Records, server: &Server, out: &mut impl Write) -> Result<()> {
     restore_except(records, |_| false, server, out)
 }
@@ -46,13 +46,20 @@ pub(super) fn restore_except(
     server: &Server,
     out: &mut impl Write,
 ) -> Result<()> {
+    let mut link = None;
     for args in Catalog::commands(records) {
         if is_skipped(args[1]) || args[0] == b"FT.ALIASADD" && is_skipped(args[2]) {
             continue;
         }
-        let name = args[1].escape_ascii();
-        if create(&mut Link::open(server)?, &args)
-            .with_context(|| format!("cannot restore the index {name}"))?
+        let link = match &mut link {
+            Some(link) => link,
+            None => link.insert(Link::open(server)?),
+        };
+        let (name, has_words) =
+            (args[1].escape_ascii(), matches!(args[0], b"FT.SYNUPDATE" | b"FT.DICTADD"));
+        let kind = if args[0] == b"FT.DICTADD" { "dictionary" } else { "index" };
+        if create(link, &args).with_context(|| format!("cannot restore the {kind} {name}"))?
+            && !has_words
         {
             writeln!(out, "index       {name}")?;
         }
@@ -95,9 +102,31 @@ impl CopiedIndexes {
                 }
                 (name, Err(why)) => lines.push(format!("the index {name} is NOT COPIED: {why:#}")),
             }
+            if let Err(why) = copy_synonyms(name, source, &mut target) {
+                let name = name.escape_ascii();
+                lines.push(format!("the synonyms of the index {name} are NOT COPIED: {why:#}"));
+            }
         }
         Ok(lines)
     }
+}
+
+fn copy_synonyms(index: &[u8], source: &mut Link, target: &mut Link) -> Result<()> {
+    let words = match source.ask(&[b"FT.SYNDUMP", index]) {
+        Err(why) if format!("{why:#}").contains("unknown command") => return Ok(()),
+        reply => reply?.items()?,
+    };
+    let mut groups = BTreeMap::<_, CommandArgs>::new();
+    for [word, its_groups] in words.as_chunks().0 {
+        for group in flatten(its_groups) {
+            groups.entry(group).or_default().extend(flatten(word));
+        }
+    }
+    for (group, words) in groups {
+        let head = [b"FT.SYNUPDATE", index, &group, b"SKIPINITIALSCAN"].map(Vec::from);
+        target.ask(&[&head[..], &words].concat())?;
+    }
+    Ok(())
 }
 
 /// False if the name exists.
@@ -157,6 +186,7 @@ fn add_field(parts: &[Vec<u8>], args: &mut CommandArgs) {
         let list = options(&VECTOR_OPTIONS);
         args.extend([algorithm, list.len().to_string().into()].into_iter().chain(list));
     }
+    args.extend(value_after("coord_system"));
     args.extend(options(&[("weight", "WEIGHT"), ("separator", "SEPARATOR")]));
     for flag in [
         "CASESENSITIVE",
@@ -202,7 +232,8 @@ mod tests {
     fn definition_round_trips_through_ft_info() {
         let command = "FT.CREATE i ON JSON PREFIX 2 a b FILTER @n>1 LANGUAGE german SCORE 0.5 \
             STOPWORDS 0 SCHEMA $.t AS type TEXT WEIGHT 2 NOSTEM $.g AS g TAG CASESENSITIVE \
-            $.v AS v VECTOR FLAT 6 TYPE FLOAT16 DIM 3 DISTANCE_METRIC IP INDEXMISSING";
+            $.v AS v VECTOR FLAT 6 TYPE FLOAT16 DIM 3 DISTANCE_METRIC IP INDEXMISSING \
+            $.s AS s GEOSHAPE FLAT";
         let mut fixture = Fixture::new(1);
         fixture.run(command);
         let info =

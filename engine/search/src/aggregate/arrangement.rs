@@ -14,7 +14,7 @@ const SORTED_ROWS_DEFAULT: usize = 10;
 #[derive(Debug, Default)]
 pub(super) struct Arrangement {
     /// Properties, each with whether it descends.
-    keys: Vec<(usize, bool)>,
+    pub keys: Vec<(usize, bool)>,
     offset: usize,
     count: Option<usize>,
 }
@@ -66,7 +66,7 @@ impl Arrangement {
     }
 
     /// The number of rows up to the last one that is kept.
-    fn end(&self) -> usize {
+    pub fn end(&self) -> usize {
         let default = if self.keys.is_empty() { usize::MAX } else { SORTED_ROWS_DEFAULT };
         self.offset.saturating_add(self.count.unwrap_or(default))
     }

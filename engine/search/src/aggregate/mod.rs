@@ -1,9 +1,11 @@
-//! The pipeline of FT.AGGREGATE. It runs once, over the rows of all shards.
+//! The pipeline of FT.AGGREGATE. It runs once, over the rows of all shards. `shard` lets them send
+//! fewer.
 
 mod arrangement;
 pub(crate) mod expression;
 mod functions;
 mod reducers;
+pub(crate) mod shard;
 mod value;
 
 use std::collections::BTreeMap;
@@ -11,6 +13,7 @@ use std::collections::BTreeMap;
 use arrangement::{Arrangement, push_down};
 use expression::Expression;
 use reducers::{Reducer, State};
+use shard::ReducedGroup;
 pub use value::Value;
 
 use crate::limits::COLUMNS_MAX;
@@ -67,6 +70,16 @@ impl Pipeline {
         partial: &'a Partial,
         budget: &mut Budget,
     ) -> Result<(usize, Vec<Record<'a>>)> {
+        Pipeline::run_observed(request, partial, budget, &mut |_, _| ())
+    }
+
+    /// As [`Pipeline::run`]. `observe` gets Redis's name for each step, and its number of records.
+    pub fn run_observed<'a>(
+        request: &Request,
+        partial: &'a Partial,
+        budget: &mut Budget,
+        observe: &mut dyn FnMut(&'static str, usize),
+    ) -> Result<(usize, Vec<Record<'a>>)> {
         let mut meter = Meter::new(request, budget);
         let values_bytes = request.columns.len() * size_of::<Value>();
         let record_bytes = size_of::<Row<'_>>() + size_of::<Record<'_>>() + values_bytes;
@@ -81,12 +94,18 @@ impl Pipeline {
             }
         };
         let is_cut_short = request.pipeline.wanted.is_some();
-        let mut total = if is_cut_short { partial.count(0) as usize } else { records.len() };
+        // These rows have passed the steps before the first sort, but were not among a shard's best.
+        let mut dropped = if request.profile.is_none() { partial.count(1) as usize } else { 0 };
+        let mut total =
+            if is_cut_short { partial.count(0) as usize } else { records.len() + dropped };
+        let mut reduced = Vec::from_iter(partial.items().filter_map(ReducedGroup::decode));
         for step in &request.pipeline.steps {
             meter.charge(100 * records.len(), 0)?;
-            step.run(&mut records, &mut meter)?;
-            if !matches!(step, Step::Arrange(_)) {
-                total = records.len();
+            step.run(&mut records, &mut reduced, &mut meter)?;
+            observe(step.name(), records.len());
+            match step {
+                Step::Arrange(_) => dropped = 0,
+                _ => total = records.len() + dropped,
             }
         }
         Ok((total, records))
@@ -166,7 +185,23 @@ impl Pipeline {
 }
 
 impl Step {
-    fn run(&self, records: &mut Vec<Record<'_>>, meter: &mut Meter<'_>) -> Result<()> {
+    fn name(&self) -> &'static str {
+        match self {
+            Step::Apply(..) => "Projector",
+            Step::Filter(_) => "Filter",
+            Step::Group(..) => "Grouper",
+            Step::Arrange(it) if it.keys.is_empty() => "Pager/Limiter",
+            Step::Arrange(_) => "Sorter",
+        }
+    }
+
+    /// The first GROUPBY takes the groups that the shards have `reduced`.
+    fn run(
+        &self,
+        records: &mut Vec<Record<'_>>,
+        reduced: &mut Vec<ReducedGroup>,
+        meter: &mut Meter<'_>,
+    ) -> Result<()> {
         match self {
             Step::Apply(expression, at) => {
                 for Record { values, .. } in records {
@@ -184,7 +219,9 @@ impl Step {
                     }
                 }
             }
-            Step::Group(keys, reducers) => *records = group(records, keys, reducers, meter)?,
+            Step::Group(keys, reducers) => {
+                *records = group((records, &std::mem::take(reduced)), keys, reducers, meter)?
+            }
             Step::Arrange(arrangement) => arrangement.run(records, meter)?,
         }
         Ok(())
@@ -192,11 +229,13 @@ impl Step {
 }
 
 impl<'a> Record<'a> {
-    pub(crate) fn of(request: &Request, Row { cells: mut rest, .. }: Row<'a>) -> Record<'a> {
-        let values = request
-            .columns
-            .iter()
-            .map(|it| rest.next().map_or(Value::Missing, |cell| value_of(request, it, cell)));
+    pub(crate) fn of(request: &Request, Row { cells: mut rest, score, .. }: Row<'a>) -> Record<'a> {
+        let values = request.columns.iter().map(|column| match rest.next() {
+            None => Value::Missing,
+            // The row's own score is normalized.
+            Some(_) if column.origin == Origin::Score => Value::Number(score),
+            Some(cell) => value_of(request, column, cell),
+        });
         Record { values: values.collect(), rest }
     }
 }
@@ -222,31 +261,49 @@ fn value_of(request: &Request, column: &Column, cell: Cell<'_>) -> Value {
     if is_sortable && !is_loaded { value } else { Value::Shown(value.into(), text.into()) }
 }
 
-/// A record whose key is a list joins the group of each element.
+/// The keys of the groups that a record joins: one for each element, if a property is a list.
+fn keys_of<'a>(
+    values: &'a [Value],
+    keys: &[usize],
+) -> impl ExactSizeIterator<Item = Vec<&'a Value>> {
+    let choices = move || {
+        keys.iter().map(move |at| {
+            Some(values[*at].elements()).filter(|it| !it.is_empty()).unwrap_or(&[Value::Null])
+        })
+    };
+    (0..choices().fold(1, |product, it| it.len().saturating_mul(product))).map(move |mut number| {
+        let key = choices().map(|it| {
+            let chosen = &it[number % it.len()];
+            number /= it.len();
+            chosen
+        });
+        key.collect()
+    })
+}
+
 fn group(
-    records: &[Record<'_>],
+    (records, reduced): (&[Record<'_>], &[ReducedGroup]),
     keys: &[usize],
     reducers: &[Reducer],
     meter: &mut Meter<'_>,
 ) -> Result<Vec<Record<'static>>> {
     let mut groups = BTreeMap::<Vec<&Value>, Vec<State<'_>>>::new();
+    let open = |states: &mut Vec<State<'_>>, meter: &mut Meter<'_>| {
+        let new = if states.is_empty() { reducers.len() + keys.len() } else { 0 };
+        meter.charge(200, new * size_of::<State<'_>>())?;
+        meter.reserve(new.min(1) * GROUP_BYTES)?;
+        states.resize_with(reducers.len(), State::default);
+        Result::Ok(())
+    };
+    for ReducedGroup { key, summaries } in reduced.iter().filter(|it| it.key.len() == keys.len()) {
+        let states = groups.entry(key.iter().collect()).or_default();
+        open(states, meter)?;
+        states.iter_mut().zip(summaries).for_each(|(state, it)| state.summary.merge(*it));
+    }
     for Record { values, .. } in records {
-        let choices = || {
-            keys.iter().map(|at| {
-                Some(values[*at].elements()).filter(|it| !it.is_empty()).unwrap_or(&[Value::Null])
-            })
-        };
-        for mut number in 0..choices().fold(1, |product, it| it.len().saturating_mul(product)) {
-            let key = choices().map(|it| {
-                let chosen = &it[number % it.len()];
-                number /= it.len();
-                chosen
-            });
-            let states = groups.entry(key.collect()).or_default();
-            let new = if states.is_empty() { reducers.len() + keys.len() } else { 0 };
-            meter.charge(200, new * size_of::<State<'_>>())?;
-            meter.reserve(new.min(1) * GROUP_BYTES)?;
-            states.resize_with(reducers.len(), State::default);
+        for key in keys_of(values, keys) {
+            let states = groups.entry(key).or_default();
+            open(states, meter)?;
             for (reducer, state) in reducers.iter().zip(states) {
                 meter.charge(50, reducer.add(state, values) * size_of::<&Value>())?;
             }

@@ -49,9 +49,31 @@ const KINDS: &[(&str, Kind)] = &[
 /// One reducer's view of one group.
 #[derive(Default)]
 pub struct State<'a> {
-    count: usize,
+    pub summary: Summary,
     values: Vec<&'a Value>,
     first: Option<&'a [Value]>,
+}
+
+/// All that COUNT, SUM, MIN, MAX and AVG need. The summaries of two parts of a group can be merged.
+#[derive(Clone, Copy)]
+pub struct Summary {
+    pub count: f64,
+    pub sum: f64,
+    pub min: f64,
+    pub max: f64,
+}
+
+impl Default for Summary {
+    fn default() -> Summary {
+        Summary { count: 0.0, sum: 0.0, min: f64::INFINITY, max: f64::NEG_INFINITY }
+    }
+}
+
+impl Summary {
+    pub fn merge(&mut self, other: Summary) {
+        (self.count, self.sum) = (self.count + other.count, self.sum + other.sum);
+        (self.min, self.max) = (self.min.min(other.min), self.max.max(other.max));
+    }
 }
 
 impl Reducer {
@@ -73,11 +95,24 @@ impl Reducer {
         Ok((reducer, format!("__generated_alias{name}{}", arguments.join(",")).to_lowercase()))
     }
 
+    pub fn needs_only_summary(&self) -> bool {
+        matches!(self.kind, Kind::Count | Kind::Sum | Kind::Min | Kind::Max | Kind::Average)
+    }
+
+    pub fn summarize(&self, summary: &mut Summary, record: &[Value]) {
+        if self.kind == Kind::Count {
+            return summary.count += 1.0;
+        }
+        for number in record[self.property].elements().iter().filter_map(Value::number) {
+            summary.merge(Summary { count: 1.0, sum: number, min: number, max: number });
+        }
+    }
+
     /// Returns the number of values kept.
     pub fn add<'a>(&self, state: &mut State<'a>, record: &'a [Value]) -> usize {
         let before = state.values.len();
         match self.kind {
-            Kind::Count => state.count += 1,
+            _ if self.needs_only_summary() => self.summarize(&mut state.summary, record),
             Kind::First => {
                 state.first = state
                     .first
@@ -89,7 +124,7 @@ impl Reducer {
         state.values.len() - before
     }
 
-    pub fn finish(&self, State { count, mut values, first }: State<'_>) -> Value {
+    pub fn finish(&self, State { summary, mut values, first }: State<'_>) -> Value {
         if let Kind::CountDistinct | Kind::List = self.kind {
             values.sort_unstable();
             values.dedup();
@@ -111,13 +146,14 @@ impl Reducer {
                     (0..size).map(|at| values[at * values.len() / size].clone()).collect(),
                 );
             }
-            Kind::Count => count as f64,
+            Kind::Count => summary.count,
             Kind::CountDistinct => values.len() as f64,
-            Kind::Sum | Kind::Quantile if numbers.is_empty() => f64::NAN,
-            Kind::Sum => sum,
-            Kind::Average => sum / len,
-            Kind::Min => numbers.into_iter().fold(f64::INFINITY, f64::min),
-            Kind::Max => numbers.into_iter().fold(f64::NEG_INFINITY, f64::max),
+            Kind::Sum if summary.count == 0.0 => f64::NAN,
+            Kind::Quantile if numbers.is_empty() => f64::NAN,
+            Kind::Sum => summary.sum,
+            Kind::Average => summary.sum / summary.count,
+            Kind::Min => summary.min,
+            Kind::Max => summary.max,
             Kind::Deviation => (numbers.iter().map(|it| (it - sum / len).powi(2)).sum::<f64>()
                 / (len - 1.0).max(1.0))
             .sqrt(),

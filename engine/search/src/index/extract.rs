@@ -8,6 +8,7 @@ use crate::aggregate::Value;
 use crate::limits::{DOCUMENT_BYTES_MAX, SEGMENT_NS_MAX};
 use crate::rows::Cell;
 use crate::schema::{Field, FieldKind, Flag, KeyType, Schema};
+use crate::shape::Shape;
 use crate::source::{Document, Point, Scalar};
 use crate::tokens::{LANGUAGES, Language};
 use crate::vector::is_finite;
@@ -127,6 +128,9 @@ impl Extract {
             ),
             (FieldKind::Geo, Scalar::Text(text)) if Point::parse(text).is_none() => {
                 return Err(format!("Invalid geo string: '{}'", quote(text)));
+            }
+            (FieldKind::GeoShape { is_flat }, Scalar::Text(text)) => {
+                Shape::parse(text, *is_flat).map(|_| Cell::Text(text))?
             }
             (
                 FieldKind::Text { .. } | FieldKind::Tag { .. } | FieldKind::Geo,

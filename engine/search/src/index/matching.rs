@@ -8,17 +8,15 @@ use std::borrow::Cow;
 use smallvec::SmallVec;
 
 use super::occurrences::{by_document, has_window, occurrences_in};
+use super::scoring::{OTHER_FORM_WEIGHT, Scorer, Scoring, hamming_score};
 use super::segment::{Occurrence, Postings, Segment, Snapshot};
 use crate::limits::{SEGMENT_DOCUMENTS_MAX, SEGMENT_NS_MAX};
 use crate::query::{ANY, Node, Pattern};
-use crate::request::{Request, Scorer};
+use crate::request::Request;
+use crate::scan::View;
 use crate::schema::Flag;
 use crate::vector::prefetch;
 use crate::{Budget, Result};
-
-/// The usual parameters of BM25.
-const K1: f32 = 1.2;
-const B: f32 = 0.75;
 
 /// A step of a phrase covers this many documents.
 const PHRASE_DOCUMENTS: usize = SEGMENT_DOCUMENTS_MAX / 8;
@@ -30,26 +28,22 @@ pub struct Match {
     pub score: f32,
 }
 
-/// The factors of scores that depend on all shards.
-#[derive(Default)]
-pub struct Scoring {
-    /// The inverse document frequency of each term. Empty if no score is needed.
-    idfs: Vec<f32>,
-    mean_length: f32,
-}
-
 pub struct Matcher<'a> {
+    pub(super) view: View<'a>,
     request: &'a Request,
-    segment: &'a Segment,
+    pub(super) slot: usize,
+    pub(super) segment: &'a Segment,
     scoring: &'a Scoring,
     /// Once it is spent, results are incomplete.
-    allowance: Budget,
-    /// The slice ends once the allowance has fallen to this.
-    pause_ns: usize,
+    pub(super) allowance: Budget,
+    /// The time of this slice in loops of short steps. The allowance does not limit those.
+    pub(super) sliced_ns: usize,
+    /// The length of this slice.
+    slice_ns: usize,
     progress: &'a mut Progress,
 }
 
-/// The state of a matcher between slices. It is empty again once there is a result.
+/// The state of a matcher between slices. Its loops are empty again once there is a result.
 #[derive(Default)]
 pub struct Progress {
     spent_ns: usize,
@@ -57,10 +51,12 @@ pub struct Progress {
     loops: Vec<(usize, Vec<Match>)>,
     /// The occurrences of the terms of an interrupted phrase.
     phrase: Vec<Vec<Occurrence>>,
+    /// For each clause of FT.PROFILE: its matches, and its estimated nanoseconds.
+    pub clause_counts: Vec<[f64; 2]>,
 }
 
 /// If given, only these documents are of interest. A result may be wrong about the others.
-type Candidates<'a> = Option<&'a [Match]>;
+pub(super) type Candidates<'a> = Option<&'a [Match]>;
 
 /// How a posting list matches a term.
 #[derive(Clone, Copy, PartialEq)]
@@ -70,30 +66,24 @@ enum Relation {
     Sound,
 }
 
-impl Scoring {
-    /// `statistics` counts the documents, their total length, and the documents of each term.
-    pub fn new(scorer: Scorer, statistics: &[f64]) -> Scoring {
-        let &[documents, length, ref counts @ ..] = statistics else { return Scoring::default() };
-        let idf = |count: &f64| match scorer {
-            Scorer::Bm25 => ((documents + 1.0) / (count + 0.5)).ln().max(0.0) as f32,
-            _ => (1.0 + (documents + 1.0) / count.max(1.0)).log2().floor() as f32,
-        };
-        Scoring {
-            idfs: counts.iter().map(idf).collect(),
-            mean_length: (length / documents).max(1e-9) as f32,
-        }
-    }
-}
-
 impl<'a> Matcher<'a> {
     pub fn new(
-        request: &'a Request,
-        segment: &'a Segment,
+        view: View<'a>,
+        slot: usize,
         scoring: &'a Scoring,
         progress: &'a mut Progress,
     ) -> Matcher<'a> {
-        let allowance = Budget(SEGMENT_NS_MAX - progress.spent_ns);
-        Matcher { request, segment, scoring, allowance, pause_ns: 0, progress }
+        Matcher {
+            view,
+            request: view.request,
+            slot,
+            segment: &view.index.segments[slot],
+            scoring,
+            allowance: Budget(SEGMENT_NS_MAX - progress.spent_ns),
+            sliced_ns: 0,
+            slice_ns: 0,
+            progress,
+        }
     }
 
     /// Runs a slice of one of the methods below.
@@ -102,10 +92,9 @@ impl<'a> Matcher<'a> {
         budget: &mut Budget,
         work: impl FnOnce(&mut Self) -> Option<T>,
     ) -> Result<Option<T>> {
-        let before = self.allowance.0;
-        self.pause_ns = before.saturating_sub(budget.0);
+        self.slice_ns = budget.0;
         let result = work(&mut self);
-        budget.spend(before - self.allowance.0);
+        budget.spend(self.elapsed_ns());
         self.progress.spent_ns =
             if result.is_some() { 0 } else { SEGMENT_NS_MAX - self.allowance.0 };
         match self.allowance.is_spent() {
@@ -115,19 +104,14 @@ impl<'a> Matcher<'a> {
     }
 
     /// The visible matches among the first `len` documents.
-    pub fn matches(
-        &mut self,
-        len: usize,
-        candidates: Candidates<'_>,
-        at: Snapshot,
-    ) -> Option<Vec<Match>> {
-        let (segment, schema) = (self.segment, &self.request.schema);
-        let mut matches = self.evaluate(&self.request.query.root, candidates)?;
+    pub fn matches(&mut self, len: usize, at: Snapshot) -> Option<Vec<Match>> {
+        let segment = self.segment;
+        let mut matches = self.evaluate(&self.request.query.root, None)?;
         matches.truncate(matches.partition_point(|it| usize::from(it.doc) < len));
         if segment.removed > 0 || segment.has_expired(at.now_ms) {
             matches.retain(|it| segment.is_visible(it.doc.into(), at));
         }
-        let is_scored = !self.scoring.idfs.is_empty();
+        let (is_scored, schema) = (!self.scoring.idfs.is_empty(), &self.request.schema);
         for Match { doc, score } in &mut matches {
             let document_score = if schema.score_field.is_some() {
                 segment.norms[usize::from(*doc)].score
@@ -136,7 +120,37 @@ impl<'a> Matcher<'a> {
             };
             *score = if is_scored { *score * document_score } else { document_score };
         }
+        if self.scoring.scorer == Scorer::Hamming {
+            matches.iter_mut().for_each(|it| it.score = self.payload_score(it.doc));
+        }
         Some(matches)
+    }
+
+    /// The score that a clause gives a document, even a removed one. The inner `None`: no match.
+    pub fn score_of(&mut self, node: &Node, doc: u16) -> Option<Option<f32>> {
+        let matches = self.evaluate(node, Some(&[Match { doc, score: 0.0 }]))?;
+        Some(matches.iter().find(|it| it.doc == doc).map(|it| it.score))
+    }
+
+    /// Visits each term with each word that it matches, and the occurrences of that word.
+    pub fn visit_words(
+        &mut self,
+        mut visit: impl FnMut(usize, &[u8], &[Occurrence]),
+    ) -> Option<()> {
+        let (terms, words) = (&self.request.query.terms, &self.segment.terms);
+        let all_pages = |this: &mut Self, term: usize, _: &mut _| {
+            let one_page = |this: &mut Self, page, _: &mut _| {
+                let mut unlimited = Budget(usize::MAX);
+                words.find(&terms[term].pattern, page, &mut unlimited, |word, list| {
+                    this.sliced_ns += 5 * list.occurrences.len();
+                    visit(term, word, &list.occurrences);
+                });
+                this.sliced_ns += usize::MAX - unlimited.0;
+                Some(())
+            };
+            this.resumable_loop(this.page_count(term), one_page).map(drop)
+        };
+        self.resumable_loop(terms.len(), all_pages).map(drop)
     }
 
     /// Adds the number of documents that have each term.
@@ -178,17 +192,33 @@ impl<'a> Matcher<'a> {
         self.resumable_loop(tags.page_count(&all), step).map(drop)
     }
 
+    /// The time of this slice so far.
+    fn elapsed_ns(&self) -> usize {
+        SEGMENT_NS_MAX - self.progress.spent_ns - self.allowance.0 + self.sliced_ns
+    }
+
+    fn payload_score(&mut self, doc: u16) -> f32 {
+        let (Request { schema, payload, .. }, mut score) = (self.request, 0.0);
+        let Some(field) = &schema.payload_field else { return score };
+        self.allowance.spend(300 + payload.len());
+        self.view.source.read(self.segment.key(doc.into()), schema.key_type, &mut |document| {
+            document.render(field, false, &mut |text| {
+                score = hamming_score(payload, text.unwrap_or_default())
+            })
+        });
+        score
+    }
+
     /// A loop that builds a list of matches, and can be interrupted between or within its steps.
-    fn resumable_loop(
+    pub(super) fn resumable_loop(
         &mut self,
         count: usize,
         mut step: impl FnMut(&mut Self, usize, &mut Vec<Match>) -> Option<()>,
     ) -> Option<Vec<Match>> {
         let (first, mut matches) = self.progress.loops.pop().unwrap_or_default();
         for at in first..count {
-            if at > first && self.allowance.0 <= self.pause_ns
-                || step(self, at, &mut matches).is_none()
-            {
+            let is_over = self.elapsed_ns() >= self.slice_ns || self.allowance.is_spent();
+            if at > first && is_over || step(self, at, &mut matches).is_none() {
                 self.progress.loops.push((at, matches));
                 return None;
             }
@@ -220,7 +250,8 @@ impl<'a> Matcher<'a> {
     fn evaluate(&mut self, node: &Node, candidates: Candidates<'_>) -> Option<Vec<Match>> {
         let segment = self.segment;
         let matches = match node {
-            Node::All | Node::VectorRange => self.match_all(candidates),
+            Node::All => self.match_all(candidates),
+            Node::Counted(clause, node) => return self.evaluate_counted(*clause, node, candidates),
             Node::And(all) => self.intersection(all, candidates)?,
             Node::Or(any) => {
                 self.union_of(any.len(), |this, at| this.evaluate(&any[at], candidates))?
@@ -252,15 +283,11 @@ impl<'a> Matcher<'a> {
             },
             Node::Numbers { field, min, max } => self.match_numbers(*field, *min, *max, candidates),
             Node::Circle { field, center, meters } => {
-                let points = &segment.columns[*field].points;
-                self.allowance.spend(30 * candidates.map_or(points.len(), <[_]>::len));
-                let degrees = meters / 111_000.0;
-                self.scan(*field, candidates, |at| {
-                    points.get(at).is_some_and(|it| {
-                        (it.latitude - center.latitude).abs() <= degrees
-                            && center.meters_to(*it) <= *meters
-                    })
-                })
+                self.match_circle(*field, (*center, *meters), candidates)
+            }
+            Node::Shape { field, query } => self.match_shapes(*field, query, candidates)?,
+            Node::VectorRange(at) => {
+                self.match_range(&self.request.query.nested_ranges[*at], candidates)?
             }
             Node::Missing(field) => unscored(segment.columns[*field].missing.iter().copied()),
             Node::Keys(keys) => {
@@ -276,6 +303,21 @@ impl<'a> Matcher<'a> {
         Some(matches)
     }
 
+    fn evaluate_counted(
+        &mut self,
+        clause: usize,
+        node: &Node,
+        candidates: Candidates<'_>,
+    ) -> Option<Vec<Match>> {
+        let began_ns = self.elapsed_ns();
+        let matches = self.evaluate(node, candidates);
+        let (ns, counts) = (self.elapsed_ns() - began_ns, &mut self.progress.clause_counts);
+        counts.resize(counts.len().max(clause + 1), [0.0; 2]);
+        counts[clause][0] += matches.as_ref().map_or(0, Vec::len) as f64;
+        counts[clause][1] += ns as f64;
+        matches
+    }
+
     fn match_all(&self, candidates: Candidates<'_>) -> Vec<Match> {
         candidates.map_or_else(
             || unscored(0..self.segment.len() as u16),
@@ -286,10 +328,11 @@ impl<'a> Matcher<'a> {
     /// Clauses with posting lists come first, and narrow the work of the others.
     fn intersection(&mut self, all: &[Node], candidates: Candidates<'_>) -> Option<Vec<Match>> {
         let mut ordered: SmallVec<[&Node; 8]> = all.iter().collect();
-        ordered.sort_by_key(|node| match node {
+        ordered.sort_by_key(|node| match node.uncounted() {
             Node::Term(_) | Node::Phrase { .. } => 0,
             Node::Numbers { .. } => 2,
             Node::All | Node::Not(_) | Node::Optional(_) | Node::Circle { .. } | Node::Keys(_) => 3,
+            Node::Shape { .. } | Node::VectorRange(_) => 4,
             _ => 1,
         });
         self.resumable_loop(ordered.len(), |this, at, matches| {
@@ -322,12 +365,15 @@ impl<'a> Matcher<'a> {
                 lists.push((list, relation));
             }
         }
+        let synonyms = term.synonyms.iter().filter_map(|word| terms.get(word));
+        lists.extend(synonyms.map(|list| (list, Relation::Word)));
         if !term.is_stem_enough {
             terms.find(&term.pattern, page, &mut self.allowance, |_, list| {
                 lists.push((list, Relation::Word))
             });
         }
         let count: usize = lists.iter().map(|it| it.0.occurrences.len()).sum();
+        self.allowance.spend(100 * term.synonyms.len());
         self.allowance.spend(300 + count * if lists.len() > 1 { 20 } else { 2 });
         match lists[..] {
             _ if self.allowance.is_spent() => Default::default(),
@@ -338,13 +384,14 @@ impl<'a> Matcher<'a> {
                 (list.occurrences[..].into(), Some(list.documents))
             }
             _ => {
-                let (mut all, fields) = (Vec::with_capacity(count), &self.request.schema.fields);
+                let (mut all, schema) = (Vec::with_capacity(count), &self.request.schema);
                 for (list, relation) in &lists {
                     let counts = |it: &&Occurrence| match relation {
                         Relation::Word => !it.is_derived(),
                         // Without a field name, the stem is also sought as a word in all fields.
                         Relation::Stem => {
-                            term.fields == u128::MAX || !fields[it.field()].has(Flag::NoStem)
+                            term.fields == u128::MAX
+                                || !schema.text_field(it.field()).has(Flag::NoStem)
                         }
                         Relation::Sound => true,
                     };
@@ -366,7 +413,7 @@ impl<'a> Matcher<'a> {
 
     fn match_word(&mut self, term: usize, candidates: Candidates<'_>) -> Vec<Match> {
         let (occurrences, _) = self.occurrences(term, 0);
-        match candidates.filter(|it| it.len() * 4 < occurrences.len()) {
+        let mut matches = match candidates.filter(|it| it.len() * 4 < occurrences.len()) {
             Some(candidates) => candidates
                 .iter()
                 .filter_map(|it| occurrences_in(&occurrences, it.doc))
@@ -378,6 +425,28 @@ impl<'a> Matcher<'a> {
                     matches.push(Match { doc: found[0].doc, score: self.score(term, found) });
                 }
                 matches
+            }
+        };
+        if !self.scoring.idfs.is_empty() && self.scoring.scorer != Scorer::Frequency {
+            self.lower_other_forms(term, &occurrences, &mut matches);
+        }
+        matches
+    }
+
+    /// Lowers the scores of the documents that lack the word as it was typed.
+    fn lower_other_forms(&mut self, term: usize, found: &[Occurrence], matches: &mut [Match]) {
+        let term = &self.request.query.terms[term];
+        let Pattern::Exact(word) = &term.pattern else { return };
+        let list = self.segment.terms.get(word);
+        let mut exact = list.map_or(&[][..], |it| &it.occurrences);
+        if std::ptr::eq(exact, found) && list.is_some_and(|it| !it.has_derived) {
+            return;
+        }
+        self.allowance.spend(2 * exact.len());
+        for Match { doc, score } in matches {
+            exact = &exact[exact.iter().take_while(|it| it.doc < *doc).count()..];
+            if exact.iter().take_while(|it| it.doc == *doc).all(|it| it.is_derived()) {
+                *score *= OTHER_FORM_WEIGHT;
             }
         }
     }
@@ -392,33 +461,20 @@ impl<'a> Matcher<'a> {
                     .collect(),
             )
         })?;
-        matches.iter_mut().for_each(|it| it.score = self.weigh(term, it.score, it.doc, 0));
+        for it in &mut matches {
+            it.score = self.scoring.weigh(term, it.score, self.segment, it.doc, 0);
+        }
         Some(matches)
     }
 
     #[inline(always)]
     fn frequency(&self, found: &[Occurrence]) -> f32 {
-        found.iter().map(|it| self.request.schema.fields[it.field()].weight()).sum()
+        found.iter().map(|it| self.request.schema.text_fields[it.field()].1).sum()
     }
 
     #[inline(always)]
     fn score(&self, term: usize, found: &[Occurrence]) -> f32 {
-        self.weigh(term, self.frequency(found), found[0].doc, found[0].length)
-    }
-
-    #[inline(always)]
-    fn weigh(&self, term: usize, frequency: f32, doc: u16, length: u16) -> f32 {
-        let Some(idf) = self.scoring.idfs.get(term) else { return 0.0 };
-        let (doc, length) = (usize::from(doc), self.segment.length(doc, length));
-        match self.request.scorer {
-            Scorer::Bm25 => {
-                idf * frequency * (K1 + 1.0)
-                    / (frequency + K1 * (1.0 - B + B * length / self.scoring.mean_length))
-            }
-            Scorer::TfIdf => idf * frequency / self.segment.norms[doc].top_frequency.max(1.0),
-            Scorer::TfIdfByLength => idf * frequency / length.max(1.0),
-            Scorer::Frequency | Scorer::Document => frequency,
-        }
+        self.scoring.weigh(term, self.frequency(found), self.segment, found[0].doc, found[0].length)
     }
 
     /// Takes a step to read each slot, and then one for each range of documents.
@@ -486,86 +542,14 @@ impl<'a> Matcher<'a> {
             }
         }
     }
-
-    fn match_tags(
-        &mut self,
-        field: usize,
-        pattern: &Pattern,
-        page: usize,
-        candidates: Candidates<'_>,
-    ) -> Vec<Match> {
-        let tags = &self.segment.columns[field].tags;
-        let mut matches = Vec::new();
-        tags.find(pattern, page, &mut self.allowance, |_, docs| {
-            prefetch(&docs[..docs.len().min(256)]);
-            match candidates.filter(|it| it.len() * 8 < docs.len()) {
-                Some(candidates) => matches.extend(
-                    candidates
-                        .iter()
-                        .filter(|it| docs.binary_search(&it.doc).is_ok())
-                        .map(|it| Match { score: 0.0, ..*it }),
-                ),
-                None => matches.extend(docs.iter().map(|&doc| Match { doc, score: 0.0 })),
-            }
-        });
-        self.allowance.spend(10 * matches.len());
-        matches
-    }
-
-    fn match_numbers(
-        &mut self,
-        field: usize,
-        min: f64,
-        max: f64,
-        candidates: Candidates<'_>,
-    ) -> Vec<Match> {
-        let column = &self.segment.columns[field];
-        let value = |at: &u16| column.numbers[usize::from(*at)];
-        let passes = |at| column.numbers.get(at).is_some_and(|it| (min..=max).contains(it));
-        if candidates.is_none() && column.numbers.len() <= 2 * SEGMENT_DOCUMENTS_MAX {
-            let sorted = column.by_value.get_or_init(|| {
-                self.allowance.spend(40 * column.numbers.len());
-                let mut all: Vec<u16> = (0..column.numbers.len() as u16).collect();
-                all.sort_by_cached_key(|at| crate::scan::sortable(value(at)));
-                all
-            });
-            let found = &sorted[sorted.partition_point(|it| value(it) < min)..];
-            let found = &found[..found.partition_point(|it| value(it) <= max)];
-            if found.len() * 8 < sorted.len() {
-                let newer = (sorted.len()..column.numbers.len()).filter(|at| passes(*at));
-                let all = found.iter().map(|at| usize::from(*at)).chain(newer);
-                return union(unscored(all.map(|at| column.docs[at])));
-            }
-        }
-        self.scan(field, candidates, passes)
-    }
-
-    /// The documents that have a value whose position passes a test.
-    fn scan(
-        &mut self,
-        field: usize,
-        candidates: Candidates<'_>,
-        passes: impl Fn(usize) -> bool,
-    ) -> Vec<Match> {
-        let column = &self.segment.columns[field];
-        self.allowance.spend(2 * column.docs.len());
-        match candidates {
-            Some(candidates) => unscored(
-                candidates.iter().map(|it| it.doc).filter(|doc| column.range_of(*doc).any(&passes)),
-            ),
-            None => union(unscored(
-                (0..column.docs.len()).filter(|at| passes(*at)).map(|at| column.docs[at]),
-            )),
-        }
-    }
 }
 
-fn unscored(docs: impl Iterator<Item = u16>) -> Vec<Match> {
+pub(super) fn unscored(docs: impl Iterator<Item = u16>) -> Vec<Match> {
     docs.map(|doc| Match { doc, score: 0.0 }).collect()
 }
 
 /// Sorts concatenated lists, and adds up the scores of each document.
-fn union(mut matches: Vec<Match>) -> Vec<Match> {
+pub(super) fn union(mut matches: Vec<Match>) -> Vec<Match> {
     if matches.is_sorted_by(|a, b| a.doc < b.doc) {
         return matches;
     }

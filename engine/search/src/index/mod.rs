@@ -8,8 +8,10 @@
 
 mod dictionary;
 mod extract;
+mod filters;
 pub(crate) mod matching;
 mod occurrences;
+pub(crate) mod scoring;
 pub(crate) mod segment;
 
 use std::collections::BTreeSet;
@@ -106,6 +108,11 @@ impl Index {
     /// The part of [`Index::memory_bytes`] that compaction is about to free.
     pub fn garbage_bytes(&self) -> usize {
         excess_waste(self.segment_bytes, self.removed_bytes, LIVE_PER_REMOVED)
+    }
+
+    /// Whether a segment may still need compaction.
+    pub fn has_waste(&self) -> bool {
+        self.has_waste
     }
 
     pub(crate) fn vector_bytes(&self) -> usize {

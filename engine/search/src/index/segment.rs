@@ -14,6 +14,7 @@ use crate::Budget;
 use crate::limits::{PIECE_BYTES, SEGMENT_BYTES_MAX, SEGMENT_DOCUMENTS_MAX};
 use crate::rows::{Cell, Cells};
 use crate::schema::{Field, FieldKind, Flag, Schema};
+use crate::shape::Shape;
 use crate::source::Point;
 use crate::tokens::{Token, is_word_byte, phonetic_code, stem, words};
 
@@ -84,7 +85,7 @@ pub struct Occurrence {
     pub doc: u16,
     /// The document's length in bfloat16, which saves scoring a cache miss. 0 if it was unknown.
     pub length: u16,
-    /// From the top: 7 bits of field, 24 of position, and whether the word is derived.
+    /// From the top: 7 bits of text field, 24 of position, and whether the word is derived.
     bits: u32,
 }
 
@@ -92,10 +93,11 @@ pub struct Occurrence {
 #[derive(Default)]
 pub struct Column {
     pub tags: Dictionary<SmallVec<[u16; 8]>>,
-    /// The document of each number or point.
+    /// The document of each number, point or shape.
     pub docs: Vec<u16>,
     pub numbers: Vec<f64>,
     pub points: Vec<Point>,
+    pub shapes: Vec<Shape>,
     /// Positions of the older `numbers`, by value. The first query sorts them.
     pub by_value: OnceCell<Vec<u16>>,
     pub missing: Vec<u16>,
@@ -134,6 +136,7 @@ impl DocId {
 }
 
 impl Occurrence {
+    /// The number among the TEXT fields.
     pub fn field(self) -> usize {
         (self.bits >> 25) as usize
     }
@@ -247,12 +250,13 @@ impl Segment {
             let (text, rest) = split_piece(field, &cell.text()[cursor.offset..]);
             match (&field.kind, cell) {
                 (FieldKind::Text { weight }, Cell::Text(all)) => {
+                    let number = u32::from(field.text_number.unwrap_or(0));
                     let empty = (all.is_empty() && field.has(Flag::IndexEmpty)).then(Token::new);
                     for word in
                         words(text).filter(|word| !schema.stopwords.contains(word)).chain(empty)
                     {
                         let position = POSITION_MAX.min(cursor.position);
-                        found.push((word, (cursor.field as u32) << 25 | position << 1));
+                        found.push((word, number << 25 | position << 1));
                         self.norms[doc].length += weight;
                         cursor.position += 1;
                     }
@@ -302,7 +306,7 @@ impl Segment {
 
     fn add_word(&mut self, schema: &Schema, new: &Extract, word: &[u8], occurrence: Occurrence) {
         let Segment { terms, norms, bytes, .. } = self;
-        let (field, term) = (&schema.fields[occurrence.field()], terms.intern(word, bytes));
+        let (field, term) = (schema.text_field(occurrence.field()), terms.intern(word, bytes));
         *bytes += terms[term].add(occurrence);
         let repeats = terms[term]
             .occurrences
@@ -311,7 +315,7 @@ impl Segment {
             .take(256)
             .take_while(|it| it.doc == occurrence.doc);
         let top = &mut norms[usize::from(occurrence.doc)].top_frequency;
-        *top = top.max(repeats.count() as f32 * field.weight());
+        *top = top.max(repeats.count() as f32 * schema.text_fields[occurrence.field()].1);
         if field.is_phonetic
             && let Some(sound) = phonetic_code(word)
         {
@@ -334,7 +338,7 @@ impl Segment {
 }
 
 impl Column {
-    /// The positions of a document's numbers or points.
+    /// The positions of a document's numbers, points or shapes.
     pub fn range_of(&self, doc: u16) -> std::ops::Range<usize> {
         let at = usize::from(doc);
         // Usually every document has one value.
@@ -354,6 +358,10 @@ impl Column {
             }
             (FieldKind::Geo, Cell::Text(text)) => Point::parse(text)
                 .map_or(0, |point| push(&mut self.docs, doc) + push(&mut self.points, point)),
+            (FieldKind::GeoShape { is_flat }, Cell::Text(text)) => Shape::parse(text, *is_flat)
+                .map_or(0, |it| {
+                    it.heap_bytes() + push(&mut self.docs, doc) + push(&mut self.shapes, it)
+                }),
             (FieldKind::Tag { separator }, Cell::Text(text)) => {
                 let tags = text
                     .split(|byte| Some(*byte) == *separator)

@@ -1,6 +1,6 @@
 //! FT.EXPLAIN: prints a query as an indented tree.
 
-use super::{ANY, Node, ONE, Pattern, Query, Term};
+use super::{Node, Pattern, Query, Term};
 use crate::schema::Schema;
 
 impl Query {
@@ -21,7 +21,15 @@ impl Query {
             (|field: &usize| &schema.fields[*field].name, |it| self.lines(schema, it));
         let term = |term: &usize| describe_term(schema, &self.terms[*term]);
         match node {
-            Node::All | Node::VectorRange => vec!["<WILDCARD>".into()],
+            Node::All => vec!["<WILDCARD>".into()],
+            Node::Counted(_, node) => lines(node),
+            Node::VectorRange(at) => {
+                let range = &self.nested_ranges[*at];
+                vec![format!("VECTOR @{} radius {}", name(&range.field), range.radius)]
+            }
+            Node::Shape { field, query } => {
+                vec![format!("GEOSHAPE @{} {:?}", name(field), query.relation)]
+            }
             Node::And(all) => block("INTERSECT ", all.iter().flat_map(lines)),
             Node::Or(any) if any.is_empty() => vec!["<empty>".into()],
             Node::Or(any) => block("UNION ", any.iter().flat_map(lines)),
@@ -57,8 +65,8 @@ impl Query {
 }
 
 fn describe_term(schema: &Schema, Term { pattern, fields, stem, .. }: &Term) -> Vec<String> {
-    let names = schema.fields.iter().enumerate().filter(|(bit, _)| fields >> bit & 1 == 1);
-    let names: Vec<&str> = names.map(|(_, field)| field.name.as_str()).collect();
+    let names = schema.fields.iter().filter(|field| fields & field.bit() != 0);
+    let names: Vec<&str> = names.map(|field| field.name.as_str()).collect();
     let scope = if *fields == u128::MAX { String::new() } else { format!("@{}:", names.join("|")) };
     let word = format!("{scope}{}", describe(pattern));
     let Some(stem) = stem else { return vec![word] };
@@ -69,18 +77,10 @@ fn describe_term(schema: &Schema, Term { pattern, fields, stem, .. }: &Term) -> 
 }
 
 fn describe(pattern: &Pattern) -> String {
-    let text = |bytes: &[u8]| {
-        let shown = bytes.iter().map(|byte| match *byte {
-            ANY => b'*',
-            ONE => b'?',
-            byte => byte,
-        });
-        String::from_utf8_lossy(&shown.collect::<Vec<_>>()).into_owned()
-    };
     match pattern {
-        Pattern::Exact(word) => text(word),
-        Pattern::Glob(glob) => format!("WILDCARD{{{}}}", text(glob)),
-        Pattern::Fuzzy(word, _) => format!("FUZZY{{{}}}", text(word)),
+        Pattern::Exact(_) => pattern.text(),
+        Pattern::Glob(_) => format!("WILDCARD{{{}}}", pattern.text()),
+        Pattern::Fuzzy(..) => format!("FUZZY{{{}}}", pattern.text()),
     }
 }
 

@@ -1,11 +1,12 @@
-//! Parses the clauses that name a field: tags, numbers, places and vectors.
+//! Parses the clauses that name a field: tags, numbers, places, shapes and vectors.
 
 use super::dialect_1::Binding;
-use super::parser::{Parser, affixed};
+use super::parser::{Parser, affixed, check_empty};
 use super::{Node, Pattern};
 use crate::Result;
 use crate::limits::{RESULTS_MAX, VECTOR_CLAUSES_MAX};
 use crate::schema::{FieldKind, Flag};
+use crate::shape::{RELATIONS, Shape, ShapeQuery};
 use crate::source::Point;
 use crate::tokens::{is_word_byte, unescape};
 use crate::vector::VectorQuery;
@@ -34,10 +35,8 @@ impl Parser<'_> {
             }
             _ => {
                 fields.iter().flatten().try_for_each(|field| self.check_type(*field, "TEXT"))?;
-                return self.operand(
-                    scope & fields.iter().flatten().fold(0, |mask, field| mask | 1 << field),
-                    Binding::Clause,
-                );
+                let bits = fields.iter().flatten().map(|field| self.schema.fields[*field].bit());
+                return self.operand(scope & bits.fold(0, |a, b| a | b), Binding::Clause);
             }
         };
         Ok(Some(node))
@@ -98,7 +97,7 @@ impl Parser<'_> {
             return Err(format!("Property `{}` already exists in schema", field.name));
         }
         self.query.ranges.push(query);
-        if self.query.ranges.len() > VECTOR_CLAUSES_MAX {
+        if self.query.further_ranges().count() > VECTOR_CLAUSES_MAX {
             Err(self.error("Too many vector clauses"))
         } else {
             Ok(())
@@ -127,7 +126,7 @@ impl Parser<'_> {
             _ => self.unquoted_tag()?,
         };
         if tag.is_empty() {
-            self.check_empty(1 << field)?;
+            check_empty(definition.has(Flag::IndexEmpty))?;
         }
         Ok(affixed(definition.normalize_tag(&tag), is_suffix, self.accept("*")))
     }
@@ -156,7 +155,11 @@ impl Parser<'_> {
         self.expect("[")?;
         if self.accept("VECTOR_RANGE") {
             let radius = Words(&[self.value()?]).number_in("VECTOR_RANGE", 0.0, f32::INFINITY)?;
-            return self.vector(field, None, radius).map(|()| Node::VectorRange);
+            let node = Node::VectorRange(self.query.ranges.len());
+            return self.vector(field, None, radius).map(|()| node);
+        }
+        if let FieldKind::GeoShape { is_flat } = self.schema.fields[field].kind {
+            return self.shape(field, is_flat);
         }
         let mut bounds = Vec::new();
         while !self.accept("]") && bounds.len() < 5 {
@@ -172,6 +175,17 @@ impl Parser<'_> {
             [_, _, _, _] => Node::circle(field, &mut Words(&bounds)),
             _ => Err(self.syntax_error()),
         }
+    }
+
+    /// After `[`.
+    fn shape(&mut self, field: usize, is_flat: bool) -> Result<Node> {
+        let relation = RELATIONS.iter().find(|it| self.accept(it.0)).map(|it| it.1);
+        let relation =
+            relation.ok_or_else(|| self.error("Syntax error: Expecting a geoshape predicate"))?;
+        let shape = Shape::parse(self.parameter()?, is_flat)
+            .map_err(|why| format!("Error querying geoshape index: {why}"))?;
+        self.expect("]")?;
+        Ok(Node::Shape { field, query: ShapeQuery::new(relation, shape).into() })
     }
 
     /// A value, which may follow `(` and a sign.

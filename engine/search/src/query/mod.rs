@@ -7,6 +7,8 @@ mod parser;
 mod proximity;
 
 use crate::Result;
+use crate::limits::CLAUSES_MAX;
+use crate::shape::ShapeQuery;
 use crate::source::Point;
 use crate::tokens::{Language, Token};
 use crate::vector::VectorQuery;
@@ -19,8 +21,10 @@ pub struct Query {
     pub(crate) terms: Vec<Term>,
     /// Applies to the matches of `root`.
     pub(crate) vector: Option<VectorQuery>,
-    /// Further VECTOR_RANGE clauses, which are checked exactly.
+    /// Further VECTOR_RANGE clauses that every match must satisfy. They are checked exactly.
     pub(crate) ranges: Vec<VectorQuery>,
+    /// Those under `|`, `-` or `~`.
+    pub(crate) nested_ranges: Vec<VectorQuery>,
 }
 
 /// Names and values from PARAMS.
@@ -31,11 +35,19 @@ pub(crate) struct Options<'a> {
     pub dialect: u8,
     pub parameters: Vec<(&'a [u8], &'a [u8])>,
     pub language: Language,
-    pub is_verbatim: bool,
+    pub expansions: Expansions,
     pub keeps_stopwords: bool,
     pub fields: u128,
     pub slop: Option<u32>,
     pub in_order: bool,
+}
+
+/// The other words that a word matches.
+#[derive(Clone, Copy)]
+pub(crate) struct Expansions {
+    pub stems: bool,
+    pub sounds: bool,
+    pub synonyms: bool,
 }
 
 #[derive(Debug, Default)]
@@ -75,8 +87,14 @@ pub(crate) enum Node {
     Missing(usize),
     /// Sorted.
     Keys(Vec<Vec<u8>>),
-    /// A placeholder for a VECTOR_RANGE clause, during parsing.
-    VectorRange,
+    Shape {
+        field: usize,
+        query: Box<ShapeQuery>,
+    },
+    /// A position in `nested_ranges`. During parsing, one in `ranges`.
+    VectorRange(usize),
+    /// A clause whose work FT.PROFILE counts, with its number.
+    Counted(usize, Box<Node>),
 }
 
 #[derive(Debug)]
@@ -89,6 +107,8 @@ pub(crate) struct Term {
     pub is_stem_enough: bool,
     /// Words with this sound match too, in PHONETIC fields.
     pub sound: Option<Token>,
+    pub takes_synonyms: bool,
+    pub synonyms: Vec<Token>,
 }
 
 #[derive(Debug)]
@@ -111,7 +131,70 @@ impl<'a> Options<'a> {
     }
 }
 
+impl Expansions {
+    pub const ALL: Expansions = Expansions { stems: true, sounds: true, synonyms: true };
+    pub const NONE: Expansions = Expansions { stems: false, sounds: false, synonyms: false };
+
+    /// The choices of EXPANDER.
+    pub const NAMED: &[(&str, Expansions)] = &[
+        ("DEFAULT", Expansions::ALL),
+        ("SBSTEM", Expansions { stems: true, ..Expansions::NONE }),
+        ("PHONETIC", Expansions { sounds: true, ..Expansions::NONE }),
+        ("SYNONYM", Expansions { synonyms: true, ..Expansions::NONE }),
+    ];
+
+    pub fn and(self, other: Expansions) -> Expansions {
+        Expansions {
+            stems: self.stems && other.stems,
+            sounds: self.sounds && other.sounds,
+            synonyms: self.synonyms && other.synonyms,
+        }
+    }
+}
+
 impl Query {
+    /// All VECTOR_RANGE clauses except the one in `vector`.
+    pub(crate) fn further_ranges(&self) -> impl Iterator<Item = &VectorQuery> {
+        self.ranges.iter().chain(&self.nested_ranges)
+    }
+
+    /// Lets each word match its synonyms too.
+    pub(crate) fn add_synonyms<'a>(&mut self, of: &dyn Fn(&[u8]) -> Vec<&'a [u8]>) -> Result<()> {
+        let mut count = 0;
+        for term in self.terms.iter_mut().filter(|it| it.takes_synonyms) {
+            let Pattern::Exact(word) = &term.pattern else { continue };
+            term.synonyms.extend(of(word).into_iter().filter(|it| **it != **word).map(Token::from));
+            term.is_stem_enough &= term.synonyms.is_empty();
+            count += term.synonyms.len();
+            if count > CLAUSES_MAX {
+                return Err(format!("A query is limited to {CLAUSES_MAX} synonyms"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Separates the VECTOR_RANGE clauses that every match must satisfy from the nested ones.
+    fn sort_ranges(&mut self) {
+        let mut parsed = Vec::from_iter(self.ranges.drain(..).map(Some));
+        let mut nodes = vec![(&mut self.root, true)];
+        while let Some((node, is_required)) = nodes.pop() {
+            match node {
+                Node::VectorRange(at) if is_required => {
+                    self.ranges.extend(parsed[*at].take());
+                    *node = Node::All;
+                }
+                Node::VectorRange(at) => {
+                    self.nested_ranges.extend(parsed[*at].take());
+                    *at = self.nested_ranges.len() - 1;
+                }
+                node => {
+                    let is_required = is_required && matches!(node, Node::And(_));
+                    nodes.extend(node.children_mut().iter_mut().rev().map(|it| (it, is_required)));
+                }
+            }
+        }
+    }
+
     /// The K of a KNN clause.
     pub(crate) fn neighbors(&self) -> Option<usize> {
         self.vector.as_ref()?.neighbors
@@ -138,33 +221,39 @@ impl Node {
         Node::Or(all)
     }
 
-    fn depth(&self) -> usize {
-        1 + match self {
-            Node::And(all) | Node::Or(all) => all.iter().map(Node::depth).max().unwrap_or(0),
-            Node::Not(node) | Node::Optional(node) | Node::Weight(_, node) => node.depth(),
-            _ => 0,
+    pub fn children(&self) -> &[Node] {
+        match self {
+            Node::And(all) | Node::Or(all) => all,
+            Node::Not(node)
+            | Node::Optional(node)
+            | Node::Weight(_, node)
+            | Node::Counted(_, node) => std::slice::from_ref(node),
+            _ => &[],
         }
+    }
+
+    pub fn children_mut(&mut self) -> &mut [Node] {
+        match self {
+            Node::And(all) | Node::Or(all) => all,
+            Node::Not(node)
+            | Node::Optional(node)
+            | Node::Weight(_, node)
+            | Node::Counted(_, node) => std::slice::from_mut(node),
+            _ => &mut [],
+        }
+    }
+
+    pub fn uncounted(&self) -> &Node {
+        if let Node::Counted(_, node) = self { node } else { self }
+    }
+
+    fn depth(&self) -> usize {
+        1 + self.children().iter().map(Node::depth).max().unwrap_or(0)
     }
 
     /// The length of the path that takes the first operand at each level.
     fn leftmost_depth(&self) -> usize {
-        1 + match self {
-            Node::And(all) | Node::Or(all) => all.first().map_or(0, Node::leftmost_depth),
-            Node::Not(node) | Node::Optional(node) | Node::Weight(_, node) => node.leftmost_depth(),
-            _ => 0,
-        }
-    }
-
-    /// Removes the VECTOR_RANGE clauses that every match must satisfy, and counts them.
-    fn remove_ranges(&mut self) -> usize {
-        match self {
-            Node::VectorRange => {
-                *self = Node::All;
-                1
-            }
-            Node::And(all) => all.iter_mut().map(Node::remove_ranges).sum(),
-            _ => 0,
-        }
+        1 + self.children().first().map_or(0, Node::leftmost_depth)
     }
 }
 
@@ -176,6 +265,17 @@ impl Pattern {
             Pattern::Glob(glob) => glob.split_at(glob.iter().take_while(|it| **it < ONE).count()),
             Pattern::Fuzzy(word, _) => (b"", word),
         }
+    }
+
+    /// With `*` and `?` for the wildcards.
+    pub fn text(&self) -> String {
+        let (Pattern::Exact(word) | Pattern::Glob(word) | Pattern::Fuzzy(word, _)) = self;
+        let shown = word.iter().map(|byte| match *byte {
+            ANY => b'*',
+            ONE => b'?',
+            byte => byte,
+        });
+        String::from_utf8_lossy(&shown.collect::<Vec<_>>()).into_owned()
     }
 
     pub fn matches(&self, word: &[u8]) -> bool {

@@ -5,7 +5,7 @@
 
 use super::dialect_1::Binding;
 use super::proximity::with_proximity;
-use super::{ANY, Node, ONE, Options, Pattern, Query, Term};
+use super::{ANY, Expansions, Node, ONE, Options, Pattern, Query, Term};
 use crate::Result;
 use crate::limits::{CLAUSES_MAX, DEPTH_MAX, PATTERN_BYTES_MAX, QUERY_BYTES_MAX};
 use crate::schema::{Flag, Schema};
@@ -40,10 +40,8 @@ impl Query {
             clauses: 0,
             parameter_bytes: 0,
         };
-        let mut root = parser.expression(options.fields, None)?.unwrap_or(Node::NOTHING);
-        if root.remove_ranges() < parser.query.ranges.len() {
-            return Err(unsupported("VECTOR_RANGE under `|`, `-` or `~`"));
-        }
+        parser.query.root = parser.expression(options.fields, None)?.unwrap_or(Node::NOTHING);
+        parser.query.sort_ranges();
         if parser.accept("=>") {
             parser.nearest_neighbors()?;
         }
@@ -55,7 +53,8 @@ impl Query {
         if parser.peek().is_some() {
             return Err(parser.syntax_error());
         }
-        Ok(Query { root: with_proximity(root, options.slop, options.in_order)?, ..parser.query })
+        let root = with_proximity(parser.query.root, options.slop, options.in_order)?;
+        Ok(Query { root, ..parser.query })
     }
 }
 
@@ -194,7 +193,7 @@ impl<'a> Parser<'a> {
                 affixed(word, is_suffix, is_prefix)
             }
         };
-        Ok(self.add_term(pattern, fields, !self.options.is_verbatim)?.map(Node::Term))
+        Ok(self.add_term(pattern, fields, self.options.expansions)?.map(Node::Term))
     }
 
     /// Quoted text with a `*` before or after it is one pattern.
@@ -203,14 +202,14 @@ impl<'a> Parser<'a> {
         let is_prefix = self.options.dialect > 1 && self.rest.starts_with(b"*") && self.accept("*");
         if is_prefix || is_suffix {
             let pattern = affixed(lowercase(&unescape(text)), is_suffix, is_prefix);
-            return Ok(self.add_term(pattern, fields, false)?.map(Node::Term));
+            return Ok(self.add_term(pattern, fields, Expansions::NONE)?.map(Node::Term));
         }
         if text.is_empty() && fields != u128::MAX {
-            self.check_empty(fields)?;
+            check_empty(fields & self.schema.mask(|it| it.has(Flag::IndexEmpty)) != 0)?;
         }
         for word in words(text).chain(text.is_empty().then(Token::new)) {
             self.count_clause()?;
-            terms.extend(self.add_term(Pattern::Exact(word), fields, false)?);
+            terms.extend(self.add_term(Pattern::Exact(word), fields, Expansions::NONE)?);
         }
         Ok(match terms[..] {
             [] => None,
@@ -222,7 +221,12 @@ impl<'a> Parser<'a> {
         })
     }
 
-    fn add_term(&mut self, pattern: Pattern, fields: u128, stems: bool) -> Result<Option<usize>> {
+    fn add_term(
+        &mut self,
+        pattern: Pattern,
+        fields: u128,
+        Expansions { stems, sounds, synonyms: takes_synonyms }: Expansions,
+    ) -> Result<Option<usize>> {
         let (language, mut is_stem_indexed) = (self.options.language, false);
         let stem = match &pattern {
             Pattern::Exact(word) if self.is_stopword(word) => return Ok(None),
@@ -241,10 +245,18 @@ impl<'a> Parser<'a> {
             && self.schema.language_field.is_none()
             && fields & self.schema.mask(|it| it.has(Flag::NoStem)) == 0;
         let sound = match &pattern {
-            Pattern::Exact(word) if stems && self.is_phonetic(fields) => phonetic_code(word),
+            Pattern::Exact(word) if sounds && self.is_phonetic(fields) => phonetic_code(word),
             _ => None,
         };
-        self.query.terms.push(Term { pattern, fields, stem, is_stem_enough, sound });
+        self.query.terms.push(Term {
+            pattern,
+            fields,
+            stem,
+            is_stem_enough,
+            sound,
+            takes_synonyms,
+            synonyms: Vec::new(),
+        });
         Ok(Some(self.query.terms.len() - 1))
     }
 
@@ -408,16 +420,6 @@ impl<'a> Parser<'a> {
         }
     }
 
-    pub fn check_empty(&self, fields: u128) -> Result<()> {
-        match fields & self.schema.mask(|it| it.has(Flag::IndexEmpty)) {
-            0 => Err(
-                "Use `INDEXEMPTY` in field creation in order to index and query for empty strings"
-                    .into(),
-            ),
-            _ => Ok(()),
-        }
-    }
-
     pub fn syntax_error(&self) -> String {
         self.error("Syntax error")
     }
@@ -439,6 +441,12 @@ pub(super) fn affixed(word: Token, is_suffix: bool, is_prefix: bool) -> Pattern 
     Pattern::Glob(
         is_suffix.then_some(ANY).into_iter().chain(word).chain(is_prefix.then_some(ANY)).collect(),
     )
+}
+
+/// Fails for the empty string unless its field has INDEXEMPTY.
+pub(super) fn check_empty(is_indexed: bool) -> Result<()> {
+    let error = "Use `INDEXEMPTY` in field creation in order to index and query for empty strings";
+    if is_indexed { Ok(()) } else { Err(error.into()) }
 }
 
 fn parse_flag(value: &[u8]) -> Option<bool> {

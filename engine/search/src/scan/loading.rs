@@ -1,9 +1,13 @@
 //! Reads the fields of a match into a row.
 
+use std::sync::Arc;
+
+use super::explanation::explain;
 use super::ranking::Hit;
-use super::{Scan, View};
-use crate::index::matching::{Match, Matcher, Progress, Scoring};
-use crate::index::segment::{LIVE, Snapshot};
+use super::{CUTOFF_ROWS_MAX, Scan, View};
+use crate::index::matching::{Matcher, Progress};
+use crate::index::scoring::{Scorer, Scoring};
+use crate::index::segment::{DocId, LIVE, Snapshot};
 use crate::limits::ROW_BYTES_MAX;
 use crate::request::{Column, Command, Origin, Request};
 use crate::rows::{Cell, format_number};
@@ -11,72 +15,105 @@ use crate::source::Document;
 use crate::words::parse_number;
 use crate::{Budget, Result};
 
+/// The test of a changed document, which a slice has interrupted.
+pub(super) struct Recheck {
+    id: DocId,
+    /// It keeps the id from being used again.
+    _pin: Arc<()>,
+    progress: Progress,
+}
+
 impl Scan {
-    /// The index must be current, so that a changed document is noticed. False if it is left out.
-    pub(super) fn load(&mut self, view: View<'_>, hit: &Hit, budget: &mut Budget) -> Result<bool> {
-        let View { request, index, source } = view;
-        let is_stale = index.version != self.snapshot.version
-            && index.segments[hit.id.slot()].states[hit.id.local()].removed_at != LIVE;
-        if is_stale && !self.still_matches(view, &hit.key, budget)? {
-            self.result.counts[0] -= 1.0;
-            return Ok(false);
+    /// The index must be current, so that a changed document is noticed.
+    pub(super) fn load(&mut self, view: View<'_>, hit: Hit, budget: &mut Budget) -> Result<()> {
+        let is_stale = view.index.version != self.snapshot.version
+            && view.index.segments[hit.id.slot()].states[hit.id.local()].removed_at != LIVE;
+        if !is_stale {
+            return self.write_row(view, hit, budget);
         }
-        let order = request
-            .query
-            .neighbors()
-            .and(request.sort)
-            .map(|_| hit.sort_rank(view, budget).to_bytes());
-        let row = &mut self.row;
+        self.stale.push(hit);
+        Ok(())
+    }
+
+    /// Loads a document that has changed since it matched, if it still matches.
+    pub(super) fn recheck(&mut self, view: View<'_>, hit: Hit, budget: &mut Budget) -> Result<()> {
+        let (index, interrupted) = (view.index, self.recheck.take());
+        let now = Snapshot { version: index.version, ..self.snapshot };
+        let id = index.find(&hit.key);
+        let Some(id) = id.filter(|id| index.segments[id.slot()].is_visible(id.local(), now)) else {
+            self.result.counts[0] -= 1.0;
+            return Ok(());
+        };
+        // A document that changes in every slice would never be done, so it gets one long step.
+        let has_changed_again = interrupted.as_ref().is_some_and(|it| it.id != id);
+        let slice_ns = if has_changed_again { usize::MAX } else { budget.0 };
+        let mut progress =
+            interrupted.filter(|it| it.id == id).map(|it| it.progress).unwrap_or_default();
+        let (mut slice, root) = (Budget(slice_ns), &view.request.query.root);
+        let score = Matcher::new(view, id.slot(), &Scoring::default(), &mut progress)
+            .run(&mut slice, |it| it.score_of(root, id.local() as u16))?;
+        budget.spend(slice_ns - slice.0);
+        match score {
+            Some(Some(_)) => return self.write_row(view, hit, budget),
+            Some(None) => self.result.counts[0] -= 1.0,
+            None => {
+                let pin = index.segments[id.slot()].pin.clone();
+                self.recheck = Some(Recheck { id, _pin: pin, progress });
+                self.stale.push(hit);
+            }
+        }
+        Ok(())
+    }
+
+    fn write_row(&mut self, view: View<'_>, hit: Hit, budget: &mut Budget) -> Result<()> {
+        let View { request, index, source } = view;
+        let is_sorted_later = request.query.neighbors().and(request.sort).is_some();
+        let order = is_sorted_later.then(|| hit.sort_rank(view, budget).to_bytes());
+        let explanation = request.explanation.map(|_| explain(view, &self.scoring, &hit, budget));
+        let (explanation, row) = (explanation.transpose()?.unwrap_or_default(), &mut self.row);
         row.clear();
         for text in [&hit.rank.to_bytes()[..], &order.unwrap_or_default(), &hit.key] {
             Cell::Text(text).put(row);
         }
-        Cell::Number(hit.score()).put(row);
-        if request.loads_all
-            || request
-                .columns
-                .iter()
-                .any(|it| matches!(it.origin, Origin::Field(_) | Origin::Identifier(_)))
-        {
+        // Ranks keep the raw score, since large ones would all become 1.
+        Cell::Number(match request.scorer {
+            Scorer::Bm25Tanh => (hit.score() / request.tanh_factor).tanh(),
+            _ => hit.score(),
+        })
+        .put(row);
+        let is_stored = |it: &Column| matches!(it.origin, Origin::Field(_) | Origin::Identifier(_));
+        if request.loads_all || request.columns.iter().any(is_stored) {
             source.read(&hit.key, index.schema.key_type, &mut |document| {
-                write_fields(view, hit, Some(document), row)
+                write_fields(view, (&hit, &explanation), Some(document), row)
             });
         } else {
-            write_fields(view, hit, None, row);
+            write_fields(view, (&hit, &explanation), None, row);
         }
         if row.len() > ROW_BYTES_MAX {
             return Err(format!("A document exceeds {ROW_BYTES_MAX} bytes: return fewer fields"));
         }
         budget.spend(500 + 200 * request.columns.len() + 4 * row.len());
-        self.result_bytes += row.len();
-        self.result.push(row);
-        Ok(true)
-    }
-
-    fn still_matches(
-        &self,
-        View { request, index, .. }: View<'_>,
-        key: &[u8],
-        budget: &mut Budget,
-    ) -> Result<bool> {
-        let Some(id) = index.find(key) else { return Ok(false) };
-        let now = Snapshot { version: index.version, ..self.snapshot };
-        let (candidate, mut unlimited) =
-            ([Match { doc: id.local() as u16, score: 0.0 }], Budget(usize::MAX));
-        // It cannot pause, since the document might change again.
-        let matches = Matcher::new(
-            request,
-            &index.segments[id.slot()],
-            &Scoring::default(),
-            &mut Progress::default(),
-        )
-        .run(&mut unlimited, |it| it.matches(id.local() + 1, Some(&candidate), now))?;
-        budget.spend(usize::MAX - unlimited.0);
-        Ok(matches.unwrap_or_default().last().is_some_and(|it| it.doc == candidate[0].doc))
+        let mut send = |item: &[u8]| {
+            self.result_bytes += item.len();
+            self.result.push(item);
+        };
+        match &mut self.steps {
+            Some(steps) => steps.add(request, row, budget, &mut send),
+            None => send(row),
+        }
+        if request.wanted().is_some_and(|it| it <= CUTOFF_ROWS_MAX) {
+            self.loaded.push(hit);
+        }
+        Ok(())
     }
 }
 
-fn write_fields(view: View<'_>, hit: &Hit, document: Option<&dyn Document>, row: &mut Vec<u8>) {
+fn write_fields(
+    view: View<'_>,
+    (hit, explanation): (&Hit, &[u8]),
+    document: Option<&dyn Document>,
+    row: &mut Vec<u8>,
+) {
     let request = view.request;
     for column in &request.columns {
         let start = row.len();
@@ -91,9 +128,10 @@ fn write_fields(view: View<'_>, hit: &Hit, document: Option<&dyn Document>, row:
             Origin::Identifier(identifier) => render(identifier),
             Origin::Key => Cell::Text(&hit.key).put(row),
             Origin::Score => Cell::Number(hit.score()).put(row),
+            Origin::Explanation => Cell::Text(explanation).put(row),
             Origin::Distance => Cell::Number(hit.distance()).put(row),
             Origin::Range(at) => view
-                .distance(&request.query.ranges[*at], hit.id)
+                .range_distance(*at, hit.id)
                 .map_or(Cell::Missing, |it| Cell::Number(it.into()))
                 .put(row),
             Origin::Computed | Origin::Fused(_) => {}

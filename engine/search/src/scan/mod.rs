@@ -4,19 +4,24 @@
 //! It leaves out a document that a write has deleted, or changed to no longer match, in between.
 //!
 //! - `ranking`: keeps the best matches. `loading`: reads their rows. `eligible`: vector filters.
+//! - `explanation`: EXPLAINSCORE.
 
 mod eligible;
+mod explanation;
 mod loading;
 mod ranking;
 
 use std::sync::Arc;
 
 use eligible::Eligible;
+use loading::Recheck;
 pub use ranking::Cutoff;
 pub(crate) use ranking::sortable;
 use ranking::{Hit, TopHits};
 
-use crate::index::matching::{Match, Matcher, Progress, Scoring};
+use crate::aggregate::shard::ShardSteps;
+use crate::index::matching::{Match, Matcher, Progress};
+use crate::index::scoring::{Scorer, Scoring};
 use crate::index::segment::{DocId, Snapshot};
 use crate::index::{Index, VectorReader};
 use crate::limits::RESULT_BYTES_MAX;
@@ -24,6 +29,7 @@ use crate::query::Node;
 use crate::request::{Command, Origin, Request};
 use crate::rows::{Cell, Partial};
 use crate::source::Source;
+use crate::spelling::Spelling;
 use crate::vector::VectorQuery;
 use crate::vector::probe::Probe;
 use crate::{Budget, Result};
@@ -71,6 +77,12 @@ pub struct Scan {
     min_distances: Vec<f32>,
     /// The hits of the loaded rows, for [`Cutoff`].
     loaded: Vec<Hit>,
+    /// The hits whose documents have changed, and the state of the last one's test.
+    stale: Vec<Hit>,
+    recheck: Option<Recheck>,
+    /// The first steps of a pipeline, if they run here.
+    steps: Option<ShardSteps>,
+    best_score: f32,
     eligible: Eligible,
     probe: Option<Probe>,
     best: TopHits,
@@ -90,7 +102,8 @@ impl Scan {
     ) -> Scan {
         let live = index.segments.iter().enumerate().filter(|(_, it)| it.removed < it.len());
         let is_first_pass = request.needs_statistics() && statistics.is_empty();
-        let mut counts = vec![0.0];
+        let is_spelling = request.command == Command::SpellCheck;
+        let mut counts = vec![if is_spelling { index.documents() as f64 } else { 0.0 }];
         if is_first_pass {
             counts = vec![index.documents() as f64, index.total_length];
             counts.resize(2 + request.query.terms.len(), 0.0);
@@ -106,6 +119,10 @@ impl Scan {
             unranked: Vec::new(),
             min_distances: Vec::new(),
             loaded: Vec::new(),
+            stale: Vec::new(),
+            recheck: None,
+            steps: None,
+            best_score: 0.0,
             eligible: Eligible::default(),
             probe: None,
             best: TopHits::new(request.wanted()),
@@ -114,6 +131,11 @@ impl Scan {
             floats: Vec::new(),
             row: Vec::new(),
         }
+    }
+
+    /// Lets the scan sort or reduce its rows. The node that merges them needs cluster version 9.
+    pub fn run_first_steps(&mut self, request: &Request) {
+        self.steps = ShardSteps::new(request).filter(|_| !self.is_first_pass);
     }
 
     /// False if the index was rebuilt since the scan began. The scan must then start again.
@@ -130,7 +152,8 @@ impl Scan {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.result_bytes + self.best.memory_bytes()
+        let held_bytes = self.steps.as_ref().map_or(0, ShardSteps::memory_bytes);
+        self.result_bytes + self.best.memory_bytes() + held_bytes
     }
 
     /// `None` if the budget ends first.
@@ -145,7 +168,9 @@ impl Scan {
         }
         self.best.limit = cutoff.worst_wanted(view.request).cloned();
         while !budget.is_spent() {
-            if !self.unranked.is_empty() {
+            if let Some(hit) = self.stale.pop() {
+                self.recheck(view, hit, budget)?;
+            } else if !self.unranked.is_empty() {
                 self.rank_batch(view, budget)?;
             } else if let Some(&(slot, len, _)) = self.segments.get(self.next_segment) {
                 self.next_segment +=
@@ -155,19 +180,31 @@ impl Scan {
             {
                 self.find_candidates(view, query, budget);
             } else if let Some(hit) = self.best.pop() {
-                if self.load(view, &hit, budget)? && view.request.wanted() <= Some(CUTOFF_ROWS_MAX)
-                {
-                    self.loaded.push(hit);
-                }
+                self.load(view, hit, budget)?;
             } else {
                 cutoff.add(view.request, &mut self.loaded);
-                return Ok(Some(std::mem::take(&mut self.result)));
+                return Ok(Some(self.finish(view.request, budget)));
             }
             if self.memory_bytes() > RESULT_BYTES_MAX {
                 return Err(too_large());
             }
         }
         Ok(None)
+    }
+
+    fn finish(&mut self, request: &Request, budget: &mut Budget) -> Partial {
+        let mut result = std::mem::take(&mut self.result);
+        result.counts.extend(self.progress.clause_counts.iter().flatten());
+        if let Some(mut steps) = self.steps.take() {
+            steps.flush(request, budget, &mut |item| result.push(item));
+            result.counts.push(steps.dropped_count as f64);
+        }
+        if request.scorer == Scorer::Bm25ByBest && !self.is_first_pass {
+            let mut item = Vec::new();
+            Cell::Number(self.best_score.into()).put(&mut item);
+            result.push(&item);
+        }
+        result
     }
 
     /// `None` if the budget ends first.
@@ -180,19 +217,26 @@ impl Scan {
     ) -> Result<Option<()>> {
         let (request, segment, snapshot) =
             (view.request, &view.index.segments[slot], self.snapshot);
-        let matcher = Matcher::new(request, segment, &self.scoring, &mut self.progress);
+        let matcher = Matcher::new(view, slot, &self.scoring, &mut self.progress);
         if self.is_first_pass {
             return matcher
                 .run(budget, |it| it.count_terms(snapshot, &mut self.result.counts[2..]));
         }
+        let mut add = |item: &[u8]| {
+            self.result_bytes += item.len();
+            self.result.push(item);
+        };
         if request.command == Command::TagValues
             && let Origin::Field(field) = request.columns[0].origin
         {
-            let add = |tag: &[u8]| {
-                self.result_bytes += tag.len();
-                self.result.push(tag);
-            };
             return matcher.run(budget, |it| it.tag_values(field, snapshot, add));
+        }
+        if request.command == Command::SpellCheck {
+            let visit = |number, word: &[u8], found: &[_]| {
+                let term = (number, &request.query.terms[number]);
+                Spelling::item(term, (word, found), (segment, snapshot)).inspect(|it| add(it));
+            };
+            return matcher.run(budget, |it| it.visit_words(visit));
         }
         let vectors =
             request.query.vector.as_ref().map(|it| (it.is_exact, view.index.vectors_of(it.field)));
@@ -203,13 +247,29 @@ impl Scan {
             self.eligible.add_segment(slot, len, len.saturating_sub(segment.removed));
             return Ok(Some(()));
         }
-        let Some(mut matches) = matcher.run(budget, |it| it.matches(len, None, snapshot))? else {
+        let Some(matches) = matcher.run(budget, |it| it.matches(len, snapshot))? else {
             return Ok(None);
         };
+        self.select(view, slot, matches);
+        Ok(Some(()))
+    }
+
+    /// Passes the matches of a segment on to the ranking, or to the approximate vector search.
+    fn select(
+        &mut self,
+        View { request, index, .. }: View<'_>,
+        slot: usize,
+        mut matches: Vec<Match>,
+    ) {
+        let vectors =
+            request.query.vector.as_ref().map(|it| (it.is_exact, index.vectors_of(it.field)));
+        if request.scorer == Scorer::Bm25ByBest {
+            self.best_score = matches.iter().fold(self.best_score, |best, it| best.max(it.score));
+        }
         let id = |it: &Match| DocId::new(slot, it.doc.into());
         match vectors {
             Some((false, vectors))
-                if vectors.are_all_listed(slot) && view.index.version == snapshot.version =>
+                if vectors.are_all_listed(slot) && index.version == self.snapshot.version =>
             {
                 self.eligible.add_matches(slot, std::mem::take(&mut matches))
             }
@@ -224,11 +284,10 @@ impl Scan {
             }
             None => {
                 self.result.counts[0] += matches.len() as f64;
-                self.best.preselect(request, segment, &mut matches);
+                self.best.preselect(request, &index.segments[slot], &mut matches);
             }
         }
         self.unranked.extend(matches.iter().map(|it| (id(it), it.score)));
-        Ok(Some(()))
     }
 
     /// Chooses the clustered vectors that are compared exactly.
@@ -291,16 +350,14 @@ impl Scan {
                     continue;
                 };
                 let mut ranges = view.request.query.ranges.iter().inspect(|_| budget.spend(1000));
-                if !ranges.all(|it| {
-                    view.distance(it, id).is_some_and(|range_distance| range_distance <= it.radius)
-                }) {
+                if !ranges.all(|it| view.distance(it, id).is_some()) {
                     continue;
                 }
                 distance = found;
                 self.result.counts[0] += 1.0;
             }
             if let Some(hit) = self.best.offer(view, Hit::new(id, score, distance), budget) {
-                self.load(view, &hit, budget)?;
+                self.load(view, hit, budget)?;
             }
             if budget.is_spent() {
                 break;
@@ -311,14 +368,20 @@ impl Scan {
 }
 
 impl View<'_> {
-    fn distance(self, query: &VectorQuery, id: DocId) -> Option<f32> {
+    /// The distance for a position in [`crate::query::Query::further_ranges`].
+    fn range_distance(self, at: usize, id: DocId) -> Option<f32> {
+        self.distance(self.request.query.further_ranges().nth(at)?, id)
+    }
+
+    /// `None` if the document has no vector within the query's radius.
+    pub(crate) fn distance(self, query: &VectorQuery, id: DocId) -> Option<f32> {
         let mut floats = Vec::new();
         VectorReader::new(&self.index.schema, query.field, &self.index.segments, self.source).read(
             id,
             &query.kind,
             &mut floats,
         );
-        query.distance(&floats)
+        query.distance(&floats).filter(|it| *it <= query.radius)
     }
 }
 

@@ -105,7 +105,7 @@ impl Hit {
         match (origin, indexed_sort_field(request)) {
             (Origin::Distance, _) => rank = Rank::of(directed(self.distance(), descends)),
             (Origin::Range(at), _) => {
-                let distance = view.distance(&request.query.ranges[*at], self.id);
+                let distance = view.range_distance(*at, self.id);
                 rank = distance.map_or(Rank::LAST, |it| Rank::of(directed(it.into(), descends)));
             }
             (Origin::Score, sort_field) | (_, sort_field @ Some(_)) => {

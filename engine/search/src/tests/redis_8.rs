@@ -71,3 +71,67 @@ fn chains_of_parentheses_stay_bounded() {
     }
     assert!(sample().search(&with_slop(50), "", &[]).is_ok());
 }
+
+fn scores(shard: &mut Shard, query: &str) -> Vec<(String, f64)> {
+    let (request, partial) = shard.run(Command::Search, &words(query), |_| ()).unwrap();
+    let rows = partial.best(&request).1.into_iter();
+    rows.map(|it| (it.key.escape_ascii().to_string(), it.score)).collect()
+}
+
+#[test]
+fn the_typed_form_of_a_word_ranks_first() {
+    let mut shard = Shard::new("t TEXT");
+    for (key, word) in ["hats", "hat", "city", "cities"].into_iter().enumerate() {
+        shard.set(key, hash(&format!("t={word}")));
+    }
+    for (query, keys) in [("hat", "10"), ("hats", "01"), ("city", "23"), ("cities", "32")] {
+        assert_eq!(shard.search(query, "", &[]).unwrap().1.concat(), keys, "{query}");
+    }
+}
+
+#[test]
+fn normalized_scores_follow_from_bm25() {
+    let plain = scores(&mut sample(), "big WITHSCORES SORTBY n");
+    let best = plain.iter().map(|it| it.1).fold(0.0, f64::max);
+    let formulas: [(&str, &dyn Fn(f64) -> f64); 3] = [
+        ("NORM", &|score| score / best),
+        ("TANH", &|score| (score / 4.0).tanh()),
+        ("TANH BM25STD_TANH_FACTOR 9", &|score| (score / 9.0).tanh()),
+    ];
+    for (scorer, formula) in formulas {
+        // The best document is not on the page.
+        let query = format!("big WITHSCORES SORTBY n LIMIT 0 2 SCORER BM25STD.{scorer}");
+        let wanted = plain[..2].iter().map(|(key, score)| (key.clone(), formula(*score)));
+        assert_eq!(scores(&mut sample(), &query), Vec::from_iter(wanted));
+    }
+    assert!(plain[2].1 == best);
+    assert_eq!(aggregated(&mut sample(), "big ADDSCORES SCORER BM25STD.NORM LIMIT 0 1").1, "1");
+}
+
+#[test]
+fn hamming_scores_count_the_differing_bits_of_payloads() {
+    let schema = Schema::parse(b"i", &words("PAYLOAD_FIELD p SCHEMA t TEXT")).unwrap();
+    let mut shard = Shard { keys: BTreeMap::new(), index: Index::new(Arc::new(schema), 1) };
+    for (key, payload) in ["aaab", "aaaa", "aaa", "aaac"].into_iter().enumerate() {
+        shard.set(key, hash(&format!("t=x;p={payload}")));
+    }
+    let found = scores(&mut shard, "x SCORER HAMMING PAYLOAD aaaa").into_iter();
+    let found = found.map(|(key, score)| format!("{key}={score:.2}"));
+    assert_eq!(Vec::from_iter(found), ["1=1.00", "3=0.50", "0=0.33", "2=0.00"]);
+}
+
+#[test]
+fn text_fields_may_follow_a_thousand_others() {
+    let others: String = (0..896).map(|n| format!("n{n} NUMERIC ")).collect();
+    let texts = |count| (0..count).map(|n| format!("t{n} TEXT ")).collect::<String>();
+    let mut shard = Shard::new(&(others.clone() + &texts(128)));
+    shard.set(1, hash("t127=x;t0=y;n895=1"));
+    shard.set(2, hash("t0=x;n895=1"));
+    assert_eq!(shard.search("@t127:x @n895==1", "", &[]).unwrap().1, ["1"]);
+    assert_eq!(shard.search("x", "INFIELDS 1 t0", &[]).unwrap().1, ["2"]);
+    for (fields, limit) in [(others + &texts(129), "1024 fields"), (texts(129), "128 TEXT fields")]
+    {
+        let error = Schema::parse(b"i", &words(&format!("SCHEMA {fields}"))).unwrap_err();
+        assert!(error.ends_with(limit), "{error}");
+    }
+}

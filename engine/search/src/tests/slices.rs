@@ -65,3 +65,24 @@ fn rewrites_of_a_large_document_among_small_ones_are_compacted() {
     });
     assert!(sizes[0] < 2 * sizes[1], "{sizes:?}");
 }
+
+#[test]
+fn the_recheck_of_a_changed_document_pauses_and_ends_while_it_keeps_changing() {
+    let query = Vec::from_iter((0..50).map(|n| format!("w{n}"))).join("|") + " DIALECT 2";
+    let pauses_with = |last_change: usize, word: &str| {
+        let (mut shard, mut pauses) = (Shard::new("t TEXT n NUMERIC"), 0);
+        shard.set(1, hash("t=w7"));
+        let change = |shard: &mut Shard| {
+            pauses += 1;
+            if pauses <= last_change {
+                shard.set(1, hash(&format!("t={word};n={pauses}")));
+            }
+        };
+        let query = format!("{query} SCORER DOCSCORE");
+        let (_, partial) = shard.run(Command::Search, &words(&query), change).unwrap();
+        (partial.items().count(), pauses / 50)
+    };
+    assert_eq!(pauses_with(0, ""), (1, 1));
+    assert_eq!([pauses_with(1, "w8"), pauses_with(1, "other")], [(1, 2), (0, 2)]);
+    assert_eq!(pauses_with(usize::MAX, "w8"), (1, 1));
+}

@@ -68,3 +68,52 @@ fn approximate_search_keeps_its_recall_when_lengths_differ_by_orders_of_magnitud
     }
     assert!(recalls.iter().all(|it| it.3 >= 0.95), "{recalls:?}");
 }
+
+/// The total and the records of a pipeline, and the number of items that the shards have sent.
+fn aggregate_all(
+    shards: &[Shard],
+    steps: &str,
+    is_pushed: impl Fn(usize) -> bool,
+) -> (String, usize) {
+    let schema = shards[0].index.schema.clone();
+    let request = Request::parse(schema, Command::Aggregate, &words(steps)).unwrap();
+    let (mut all, budget) = (Partial::default(), &mut Budget(usize::MAX));
+    for (at, view) in shards.iter().map(|it| it.view(&request)).enumerate() {
+        let mut scan = Scan::new(view, &[], shards.len(), 0);
+        if is_pushed(at) {
+            scan.run_first_steps(&request);
+        }
+        all.merge(scan.run(view, &mut Cutoff::default(), budget).unwrap().unwrap());
+    }
+    let result = Pipeline::run(&request, &all, budget)
+        .map(|(total, records)| (total, Vec::from_iter(records.into_iter().map(|it| it.values))));
+    (format!("{result:?}"), all.items().count())
+}
+
+#[test]
+fn first_steps_in_the_shards_save_rows_and_change_no_result() {
+    let (mut shards, mut rng) = (["g TAG SORTABLE n NUMERIC"; 3].map(Shard::new), Rng(8));
+    for key in 0..3000 {
+        let [a, b, n] = [9, 3, 400].map(|it| rng.below(it));
+        let number = if n % 7 == 0 { String::new() } else { format!(";n={n}") };
+        shards[rng.below(3)].set(key, hash(&format!("g=G{a},x{b}{number}")));
+    }
+    let reducers = "REDUCE COUNT 0 REDUCE SUM 1 n REDUCE MIN 1 n REDUCE MAX 1 n REDUCE AVG 1 n";
+    for (steps, items_max) in [
+        (format!("GROUPBY 1 @g {reducers}"), 100),
+        (format!("LOAD * FILTER @n<3 GROUPBY 1 @n {reducers} SORTBY 2 @n DESC MAX 1"), 9),
+        (format!("APPLY split(@g) AS p GROUPBY 1 @p {reducers}"), 36),
+        (format!("GROUPBY 1 @n {reducers}"), 2999),
+        (format!("FILTER @n<0 GROUPBY 0 {reducers}"), 0),
+        ("LOAD 1 __key SORTBY 2 @g DESC MAX 7".into(), 21),
+        ("LOAD 1 __key APPLY @n%9 AS m FILTER @m>2 SORTBY 3 @m DESC @g LIMIT 3 4".into(), 21),
+        ("LOAD 1 __key FILTER @n>300 LIMIT 2 3 APPLY 1 AS a".into(), 15),
+        ("APPLY @g+1 AS failure GROUPBY 0 REDUCE COUNT 0".into(), 3000),
+    ] {
+        let steps = format!("* {steps}");
+        let [none, some, all] =
+            [0, 1, 3].map(|count| aggregate_all(&shards, &steps, |at| at < count));
+        assert!(none.0 == some.0 && none.0 == all.0, "{steps}: {} {}", none.0, all.0);
+        assert!(all.1 <= items_max, "{steps}: {}", all.1);
+    }
+}

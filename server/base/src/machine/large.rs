@@ -50,7 +50,7 @@ impl LargeWork {
 /// The results of a search query from all shards.
 #[derive(Debug)]
 pub struct LargeMerge {
-    /// The time that the shards took. Only FT.HYBRID measures it.
+    /// The time that the shards took. Only FT.HYBRID and FT.PROFILE measure it.
     pub elapsed_ns: u64,
     pub id: u64,
     pub request: std::sync::Arc<search::request::Request>,

@@ -1,16 +1,18 @@
 //! The open cursors of FT.AGGREGATE. A cursor's id names its core, so any connection can read it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use engine::reply::Reply;
 use engine::search::Cursor;
 use search::limits::RESULT_BYTES_MAX;
 use search::request::{CursorOptions, Request};
+use search::schema::Schema;
 
 use crate::context::Context;
 use crate::mesh::search::{CursorRequest, Failure};
 
-/// The limit on open cursors per core. Redis has the same limit per index.
+/// The limit on the open cursors of one index, for each core.
 const CURSORS_MAX: usize = 128;
 
 /// The cursors of all cores together use at most `maxmemory` divided by this.
@@ -21,7 +23,7 @@ pub struct Cursors(BTreeMap<i64, OpenCursor>);
 
 struct OpenCursor {
     records: Cursor,
-    index_id: u64,
+    schema: Arc<Schema>,
     options: CursorOptions,
     expires_ns: u64,
 }
@@ -38,7 +40,13 @@ impl Cursors {
         request: &Request,
         records: Cursor,
     ) -> Result<Vec<u8>, Failure> {
-        let options = request.cursor.filter(|_| self.0.len() < CURSORS_MAX);
+        // An index that was dropped and created again has an equal definition, but another `Arc`.
+        let catalog = &context.settings.catalog;
+        self.0.retain(|_, it| {
+            catalog.find(&it.schema.name).is_some_and(|now| Arc::ptr_eq(now, &it.schema))
+        });
+        let open_count = self.0.values().filter(|it| it.schema.id == request.schema.id).count();
+        let options = request.cursor.filter(|_| open_count < CURSORS_MAX);
         let options =
             options.ok_or("Too many cursors allocated: read them to the end, or delete them")?;
         // JavaScript clients need ids below 2^53.
@@ -53,7 +61,7 @@ impl Cursors {
         };
         self.0.insert(
             cursor,
-            OpenCursor { records, index_id: first_read.index_id, options, expires_ns: 0 },
+            OpenCursor { records, schema: request.schema.clone(), options, expires_ns: 0 },
         );
         let reply = self.handle_request(&first_read, context.now.mono_ns)?;
         let bytes: usize = self.0.values().map(|it| it.records.memory_bytes()).sum();
@@ -76,7 +84,7 @@ impl Cursors {
         request: &CursorRequest,
         now_ns: u64,
     ) -> Result<Vec<u8>, Failure> {
-        let open = self.0.get_mut(&request.cursor).filter(|it| it.index_id == request.index_id);
+        let open = self.0.get_mut(&request.cursor).filter(|it| it.schema.id == request.index_id);
         let open = open.ok_or(if request.is_deletion {
             "Cursor does not exist"
         } else {

@@ -1,11 +1,11 @@
-//! A counter that is kept in a JSON document and in a Bloom filter.
+//! A counter that is kept in a JSON document, a Bloom filter and suggestions.
 //!
-//! One transaction adds to both, and reads their sizes, which must agree. Both become large enough
+//! One transaction adds to each, and reads their sizes, which must agree. All become large enough
 //! for checkpoints to write them in pieces.
 
 use crate::sim::client::Reply;
 
-const STEP: [&str; 10] = [
+const STEP: [&str; 11] = [
     "MULTI",
     r#"JSON.SET tally:j $ {"count":0,"list":[],"map":{}} NX"#,
     r#"JSON.MERGE tally:j $.map {"m#":"@"}"#,
@@ -14,6 +14,7 @@ const STEP: [&str; 10] = [
     "JSON.NUMINCRBY tally:j .count 1",
     "JSON.ARRAPPEND tally:j .list #",
     "JSON.OBJLEN tally:j .map",
+    "FT.SUGADD tally:s # 1 PAYLOAD @",
     "BF.CARD tally:exact",
     "EXEC",
 ];
@@ -27,11 +28,12 @@ pub fn commands(value: u64) -> String {
 /// The count after a step, from the reply of its EXEC.
 pub fn count(reply: &Reply) -> Result<u64, String> {
     if let Reply::Many(parts) = reply
-        && let [.., Reply::Bulk(sum), list, map, filter @ Reply::Integer(count)] = &parts[..]
-        && [list, map] == [filter; 2]
+        && let [.., Reply::Bulk(sum), list, map, suggestions, filter @ Reply::Integer(count)] =
+            &parts[..]
+        && [list, map, suggestions] == [filter; 3]
         && *sum == count.to_string().as_bytes()
     {
         return Ok(*count as u64);
     }
-    Err(format!("the document and the filter disagree: {reply:?}"))
+    Err(format!("the document, the filter and the suggestions disagree: {reply:?}"))
 }

@@ -8,7 +8,7 @@ use engine::keyspace::ValueRef;
 use engine::number::format_double;
 use engine::system::Section;
 use engine::system::library::Library;
-use engine::types::{bloom, json as documents};
+use engine::types::{bloom, json as documents, suggestions};
 use engine::value::limits::EncodingLimits;
 use engine::value::stream::{Delivery, Edit, Ids, Sequence};
 use serde_json::{Value as Json, json};
@@ -19,7 +19,7 @@ use super::document;
 pub const NAMES: &str = "del set append setrange expire persist put rename flushdb swapdb hset \
     hdel hexpire hpersist lpush rpush lpop rpop lset linsert lrem sadd srem zadd zrem xadd xtrim \
     xdel xsetid xgroup xdelgroup xclaim xdelconsumer xack xnack xcfgset xremember xforget json \
-    bloom user library index alias";
+    bloom suggestions user library index alias synonyms dictionary";
 
 type Operation = (&'static str, Json);
 
@@ -79,6 +79,9 @@ pub fn from_effect(effect: &Effect<'_>, slots: [u16; 2]) -> Result<Option<Operat
         Change::Extension { id, edit } if id == bloom::TYPE.id => {
             ("bloom", json!({"edit": binary(edit)}))
         }
+        Change::Extension { id, edit } if id == suggestions::TYPE.id => {
+            ("suggestions", json!({"edit": binary(edit)}))
+        }
         Change::Extension { id, .. } => anyhow::bail!("unknown type {id}; upgrade quoring-ctl"),
     }))
 }
@@ -104,16 +107,20 @@ fn from_system_record(effect: &Effect<'_>, record: Option<&[u8]>) -> Option<Oper
             ("library", json!({"name": text(name), "source": source}))
         }
         (Section::Indexes, [b'i', name @ ..]) => {
-            ("index", json!({"name": text(name), "definition": record.map(index_definition)}))
+            ("index", json!({"name": text(name), "definition": record.map(words_of)}))
         }
         (Section::Indexes, [b'a', name @ ..]) => {
             ("alias", json!({"name": text(name), "index": record.map(text)}))
         }
+        (Section::Indexes, [kind @ (b'g' | b'd'), part, name @ ..]) => (
+            if *kind == b'g' { "synonyms" } else { "dictionary" },
+            json!({"name": text(name), "part": part, "pairs": record.map(words_of)}),
+        ),
         _ => return None,
     })
 }
 
-fn index_definition(mut record: &[u8]) -> Json {
+fn words_of(mut record: &[u8]) -> Json {
     let word = || {
         let len = u32::from_le_bytes(*record.split_off(..5)?.last_chunk()?);
         record.split_off(..len as usize).map(text)
@@ -151,6 +158,9 @@ fn value_to_json(value: ValueRef<'_>) -> (&'static str, Json) {
         }
         ValueRef::Extension(it) if it.is(&documents::TYPE) => {
             ("json", document::print(documents::root(it)))
+        }
+        ValueRef::Extension(it) if it.is(&suggestions::TYPE) => {
+            ("suggestions", binary(&engine::rdb::dump(value)))
         }
         ValueRef::Extension(_) => ("bloom", binary(&engine::rdb::dump(value))),
     }

@@ -232,6 +232,7 @@ impl Scan {
             let kind = match kind.as_str() {
                 "ReJSON-RL" => "json".into(),
                 "MBbloom--" => "bloom".into(),
+                "trietype0" => "suggestions".into(),
                 _ => kind,
             };
             let row = BigKey { db, key: printable(&key), kind, bytes };

@@ -27,6 +27,9 @@ use super::source::{self, Entry};
 use crate::ctl::client::{self, Server};
 use crate::ctl::status::Info;
 
+/// Each FT.DICTADD rewrites the dictionary, and holds up a core while it does.
+const DICTIONARY_BATCH_WORDS: usize = 10_000;
+
 /// Above the longest heartbeat interval, within which a follower learns of a commit.
 const FOLLOWER_LAG_MAX: Duration = Duration::from_secs(3);
 
@@ -72,6 +75,15 @@ impl Replay {
                 key.send(entry.expanded_bytes, self).map(drop)
             }
             Record::Functions(ref source) => self.run(0, &[b"FUNCTION", b"LOAD", source]),
+            Record::Dictionaries(ref all) => all.iter().try_for_each(|(name, words)| {
+                let head = [b"FT.DICTADD", &name[..]].into_iter();
+                words.chunks(DICTIONARY_BATCH_WORDS).try_for_each(|words| {
+                    self.run(
+                        0,
+                        &Vec::from_iter(head.clone().chain(words.iter().map(Vec::as_slice))),
+                    )
+                })
+            }),
             Record::ModuleKey(ref name) => {
                 bail!("unsupported: the key \"{}\" of a module", name.escape_ascii())
             }

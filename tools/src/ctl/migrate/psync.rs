@@ -129,11 +129,9 @@ fn apply(shard: &Shard, command: &Command<'_>, replay: &mut Replay) -> Result<()
     }
 }
 
-/// Indexes are copied separately. Redis replicates them with internal commands.
+/// Indexes and their synonyms are copied separately. Redis replicates them with internal commands.
 fn is_search(command: &Command<'_>) -> bool {
-    let name = command.args.at(0);
-    name.strip_prefix(b"_")
-        .unwrap_or(name)
-        .get(..3)
-        .is_some_and(|it| it.eq_ignore_ascii_case(b"ft."))
+    let name = command.args.at(0).to_ascii_lowercase();
+    let is_replayed = name.starts_with(b"ft.sug") || name.starts_with(b"ft.dict");
+    !is_replayed && name.strip_prefix(b"_").unwrap_or(&name).starts_with(b"ft.")
 }

@@ -1,8 +1,8 @@
 //! Follows a source without PSYNC: each key is copied by DUMP, and again after each of its events.
 //!
 //! Some changes have no event. FLUSHALL, FLUSHDB and SWAPDB show in INFO and restart the copy, as a
-//! lost subscription does. Streams, for their groups, Bloom filters and libraries are copied at the
-//! cut-over.
+//! lost subscription does. Streams, for their groups, Bloom filters, suggestions and libraries are
+//! copied at the cut-over.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex};
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use engine::rdb::{self, file::Record};
-use engine::types::bloom;
+use engine::types::{bloom, suggestions};
 
 use super::events::{self, Events, Name};
 use super::feed::{Feed, lock};
@@ -134,7 +134,8 @@ impl Feed for Scan {
 
     fn complete(&mut self, replay: &mut Replay) -> Result<()> {
         let pass = self.pass.as_mut().context("the connection is lost")?;
-        let mut names = pass.bloom_filters()?;
+        let mut names = pass.keys_without_events("bf.", bloom::TYPE.name)?;
+        names.extend(pass.keys_without_events("ft.sug", suggestions::TYPE.name)?);
         names.iter().try_for_each(|(_, key)| self.shard.check_key(key))?;
         names.extend(pass.streams.iter().cloned());
         names.chunks(STEP_KEYS).try_for_each(|names| pass.transfer(names, replay))?;
@@ -201,14 +202,15 @@ impl Pass {
         keys.items()?.into_iter().map(|key| Ok((database, key.bytes()?))).collect()
     }
 
-    /// All Bloom filters, if any BF command has run. Redis creates and changes them without events.
-    fn bloom_filters(&mut self) -> Result<Vec<Name>> {
+    /// All keys of a type that Redis creates and changes without events, if any command with that
+    /// prefix has run.
+    fn keys_without_events(&mut self, prefix: &str, type_name: &str) -> Result<Vec<Name>> {
         let (stats, mut names) = (self.link.ask(&["INFO", "commandstats"])?.text()?, Vec::new());
-        if stats.to_lowercase().contains("cmdstat_bf.") {
+        if stats.to_lowercase().contains(&format!("cmdstat_{prefix}")) {
             self.unscanned = first_cursors(&mut self.link)?;
         }
         while !self.unscanned.is_empty() {
-            names.extend(self.scan(&["TYPE", bloom::TYPE.name])?);
+            names.extend(self.scan(&["TYPE", type_name])?);
         }
         Ok(names)
     }

@@ -6,7 +6,7 @@ use anyhow::{Result, bail, ensure};
 use engine::keyspace::{Entry, ValueRef};
 use engine::limits::DATABASE_COUNT;
 use engine::rdb::Format;
-use engine::types::{bloom, json};
+use engine::types::{bloom, json, suggestions};
 
 use super::target::MARKER;
 use crate::ctl::client::{Link, PASSWORD_REQUIRED, Refusal, Value};
@@ -22,6 +22,7 @@ pub struct Support {
     pub skips_unsupported: bool,
     has_json: bool,
     has_bloom: bool,
+    has_suggestions: bool,
     reported: BTreeSet<&'static str>,
 }
 
@@ -37,7 +38,7 @@ impl Support {
         ensure!(has("PEXPIRETIME")?, "the target must be Redis 7.0 or newer, or Valkey");
         // Valkey's Bloom filters have another format, and no BF.LOADCHUNK.
         let (has_json, has_bloom) = (has("JSON.SET")?, has("BF.LOADCHUNK")?);
-        let has_field_ttls = has("HPEXPIREAT")?;
+        let (has_suggestions, has_field_ttls) = (has("FT.SUGADD")?, has("HPEXPIREAT")?);
         let format = match has_field_ttls {
             true if info.text("valkey_version").is_ok() && !has_bloom => Format::Valkey9,
             true if has("XNACK")? => Format::Redis88,
@@ -62,6 +63,7 @@ impl Support {
             skips_unsupported,
             has_json,
             has_bloom,
+            has_suggestions,
             reported: BTreeSet::new(),
         })
     }
@@ -79,6 +81,9 @@ impl Support {
             ValueRef::Extension(it) if it.is(&json::TYPE) && !self.has_json => ("JSON", false),
             ValueRef::Extension(it) if it.is(&bloom::TYPE) && !self.has_bloom => {
                 ("Redis's Bloom filters", false)
+            }
+            ValueRef::Extension(it) if it.is(&suggestions::TYPE) && !self.has_suggestions => {
+                ("search suggestions", false)
             }
             ValueRef::ExpiringHash(it) if it.earliest().is_some() && !self.has_field_ttls => {
                 ("hash field TTLs", is_covered)

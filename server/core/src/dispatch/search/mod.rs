@@ -13,7 +13,8 @@ use std::rc::Rc;
 
 use engine::args::Args;
 use engine::command::spec::{CommandSpec, flag};
-use engine::search::definition_edits;
+use engine::reply::Reply;
+use engine::search::{definition_edits, write_edit_reply};
 use engine::system::{SYSTEM_SHARD, Section};
 use replication::buggify::{self, Point};
 use replication::fault::{Fault, is_injected};
@@ -106,7 +107,7 @@ impl Core {
     }
 }
 
-/// Runs FT.CURSOR, or a command that edits index definitions.
+/// Runs FT.CURSOR, or a command that edits index definitions, synonyms or dictionaries.
 pub(super) fn command(
     core: &mut Core,
     connection: &mut Connection,
@@ -118,10 +119,13 @@ pub(super) fn command(
     }
     let system_shard =
         core.store.shards.get(SYSTEM_SHARD.into()).expect("a SYSTEM command holds shard 0");
-    match definition_edits(system_shard, connection.db, spec.name, args)
-        .and_then(|edits| system::edit(core, Section::Indexes, edits))
-    {
-        Ok(()) => connection.reply_ok(),
+    let mut bytes = Vec::new();
+    let edits = definition_edits(system_shard, connection.db, spec.name, args).inspect(|edits| {
+        let reply = &mut Reply::new(&mut bytes, connection.protocol);
+        write_edit_reply(reply, system_shard, spec.name, edits)
+    });
+    match edits.and_then(|edits| system::edit(core, Section::Indexes, edits)) {
+        Ok(()) => connection.reply(|reply| reply.raw(&bytes)),
         Err(error) => connection.reply(|reply| reply.error(error.0)),
     }
 }

@@ -160,9 +160,9 @@ pub fn on_result(core: &mut Core, id: u64, result: Result<Partial, Failure>) {
         return fan_out_query(core, id, query);
     }
     let mut merge = LargeMerge {
-        elapsed_ns: match request.command {
-            Command::Hybrid => core.context.host.monotonic_ns().saturating_sub(*began_ns),
-            _ => 0,
+        elapsed_ns: match request.is_timed() {
+            true => core.context.host.monotonic_ns().saturating_sub(*began_ns),
+            false => 0,
         },
         id,
         request,

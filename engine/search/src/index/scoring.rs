@@ -1,0 +1,120 @@
+//! The formulas of the scorers.
+
+use super::segment::Segment;
+
+/// The usual parameters of BM25.
+const K1: f32 = 1.2;
+const B: f32 = 0.75;
+
+/// The factor for a document that has only other forms of a word, or its synonyms.
+pub const OTHER_FORM_WEIGHT: f32 = 0.5;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Scorer {
+    #[default]
+    Bm25,
+    /// BM25, over the best score of all matches.
+    Bm25ByBest,
+    Bm25Tanh,
+    TfIdf,
+    TfIdfByLength,
+    Frequency,
+    Document,
+    /// By the bits in which the payloads of the query and the document differ.
+    Hamming,
+}
+
+pub const SCORERS: &[(&str, Scorer)] = &[
+    ("BM25STD", Scorer::Bm25),
+    ("BM25", Scorer::Bm25),
+    ("BM25STD.NORM", Scorer::Bm25ByBest),
+    ("BM25STD.TANH", Scorer::Bm25Tanh),
+    ("TFIDF", Scorer::TfIdf),
+    ("TFIDF.DOCNORM", Scorer::TfIdfByLength),
+    ("DISMAX", Scorer::Frequency),
+    ("DOCSCORE", Scorer::Document),
+    ("HAMMING", Scorer::Hamming),
+];
+
+/// A scorer, with the factors that depend on all shards.
+#[derive(Clone, Default)]
+pub struct Scoring {
+    pub scorer: Scorer,
+    /// The inverse document frequency of each term. Empty if terms do not score.
+    pub idfs: Vec<f32>,
+    mean_length: f32,
+}
+
+impl Scorer {
+    pub fn is_bm25(self) -> bool {
+        matches!(self, Scorer::Bm25 | Scorer::Bm25ByBest | Scorer::Bm25Tanh)
+    }
+
+    pub fn weighs_terms(self) -> bool {
+        !matches!(self, Scorer::Document | Scorer::Hamming)
+    }
+}
+
+impl Scoring {
+    /// `statistics` counts the documents, their total length, and the documents of each term.
+    pub fn new(scorer: Scorer, statistics: &[f64]) -> Scoring {
+        let &[documents, length, ref counts @ ..] = statistics else {
+            return Scoring { scorer, ..Scoring::default() };
+        };
+        let idf = |count: &f64| match scorer.is_bm25() {
+            true => ((documents + 1.0) / (count + 0.5)).ln().max(0.0) as f32,
+            false => (1.0 + (documents + 1.0) / count.max(1.0)).log2().floor() as f32,
+        };
+        Scoring {
+            scorer,
+            idfs: counts.iter().map(idf).collect(),
+            mean_length: (length / documents).max(1e-9) as f32,
+        }
+    }
+
+    /// The score of a term in a document. `length` is that of an occurrence, or 0.
+    #[inline(always)]
+    pub fn weigh(
+        &self,
+        term: usize,
+        frequency: f32,
+        segment: &Segment,
+        doc: u16,
+        length: u16,
+    ) -> f32 {
+        let Some(idf) = self.idfs.get(term) else { return 0.0 };
+        let (doc, length) = (usize::from(doc), segment.length(doc, length));
+        match self.scorer {
+            Scorer::Bm25 | Scorer::Bm25ByBest | Scorer::Bm25Tanh => {
+                idf * frequency * (K1 + 1.0)
+                    / (frequency + K1 * (1.0 - B + B * length / self.mean_length))
+            }
+            Scorer::TfIdf => idf * frequency / segment.norms[doc].top_frequency.max(1.0),
+            Scorer::TfIdfByLength => idf * frequency / length.max(1.0),
+            Scorer::Frequency | Scorer::Document | Scorer::Hamming => frequency,
+        }
+    }
+
+    /// The formula of [`Scoring::weigh`] with its values, for EXPLAINSCORE.
+    pub fn formula(&self, term: usize, frequency: f32, segment: &Segment, doc: u16) -> String {
+        let (idf, length, mean) = (self.idfs[term], segment.length(doc, 0), self.mean_length);
+        let by_norm = |norm: f32| format!("TF {frequency} * IDF {idf:.2} / norm {}", norm.max(1.0));
+        match self.scorer {
+            Scorer::Bm25 | Scorer::Bm25ByBest | Scorer::Bm25Tanh => format!(
+                "IDF {idf:.2} * (F {frequency:.2} * (k1 {K1} + 1)) / (F {frequency:.2} + k1 {K1} * \
+                 (1 - b {B} + b {B} * Doc Len {length} / Average Doc Len {mean:.2}))"
+            ),
+            Scorer::TfIdf => by_norm(segment.norms[usize::from(doc)].top_frequency),
+            Scorer::TfIdfByLength => by_norm(length),
+            Scorer::Frequency | Scorer::Document | Scorer::Hamming => {
+                format!("Frequency {frequency}")
+            }
+        }
+    }
+}
+
+/// 1 for equal payloads, and 0 for empty ones or those of different lengths.
+pub fn hamming_score(a: &[u8], b: &[u8]) -> f32 {
+    let bits: usize = a.iter().zip(b).map(|(a, b)| (a ^ b).count_ones() as usize).sum();
+    if a.len() == b.len() && !a.is_empty() { 1.0 / (bits + 1) as f32 } else { 0.0 }
+}

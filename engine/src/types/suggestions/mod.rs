@@ -1,0 +1,40 @@
+//! The suggestions of FT.SUGADD, for completing what a user types. `FORMAT.md` has the edits.
+//!
+//! - `commands`, `rows`: the commands. `completion`: finds and ranks. `tree`: the memory.
+//! - `encoding`: edits and RDB.
+
+mod commands;
+mod completion;
+mod encoding;
+mod rows;
+#[cfg(test)]
+mod tests;
+mod tree;
+
+use super::ValueType;
+use crate::classes::Classes;
+use crate::modules::SEARCH;
+
+pub static TYPE: ValueType = ValueType {
+    id: 3,
+    name: "trietype0",
+    module: (SEARCH.name, SEARCH.version),
+    cluster_version: 9,
+    category: SEARCH.category,
+    commands: rows::COMMANDS,
+    event_class: Classes::MODULE,
+    // As in Redis.
+    event: |_| None,
+    apply: encoding::apply,
+    edits: encoding::edits,
+    rdb_versions: &[1, 2, 0],
+    read_rdb: encoding::read_rdb,
+    write_rdb: encoding::write_rdb,
+    load_commands: Some(encoding::load_commands),
+    samples: &[
+        "FT.SUGADD k Word#@@ # PAYLOAD p#",
+        "FT.SUGADD k common 0.5 INCR",
+        "FT.SUGADD k brief# 1",
+        "FT.SUGDEL k brief#",
+    ],
+};

@@ -1,0 +1,281 @@
+//! Suggestions in an immutable B-tree, ordered by their text in lower case.
+//!
+//! An edit copies the path to its suggestion, so a snapshot takes constant time. Each branch knows
+//! its best score, which lets a search skip it. Branches split, but are removed only when empty.
+
+use std::sync::Arc;
+
+use search::lowercase;
+
+use crate::defrag::{Defrag, Relocate};
+use crate::table::alloc_size;
+use crate::types::{Extension, Object};
+
+const FANOUT: usize = 16;
+const ARC_HEADER_BYTES: usize = 2 * size_of::<usize>();
+
+/// The score, and the lengths of the folded text and the text.
+const HEADER_BYTES: usize = 8;
+
+/// As in Redis.
+const TEXT_CHARACTERS_MAX: usize = 255;
+
+/// The header, the text in lower case, the text and the payload.
+#[derive(Clone)]
+pub struct Suggestion(Arc<[u8]>);
+
+#[derive(Clone, Default)]
+pub struct Tree {
+    roots: Arc<[Node]>,
+    len: usize,
+    /// The memory of all but `roots`.
+    bytes: usize,
+}
+
+#[derive(Clone)]
+enum Node {
+    Leaf(Suggestion),
+    /// Invariant: it has children, unless the tree is being freed.
+    Branch {
+        top_score: f32,
+        children: Arc<[Node]>,
+    },
+}
+
+/// Iterates over a snapshot: the nodes of each level, with the position of the next one.
+pub struct Suggestions(Vec<(Arc<[Node]>, usize)>);
+
+type Key<'a> = (&'a [u8], &'a [u8]);
+
+impl Suggestion {
+    /// `None` for an empty or long text, or a score that is not a number.
+    pub fn new(text: &[u8], score: f32, payload: &[u8]) -> Option<Suggestion> {
+        let is_short =
+            text.len() <= 4 * TEXT_CHARACTERS_MAX && character_count(text) <= TEXT_CHARACTERS_MAX;
+        let folded = (is_short && !text.is_empty() && !score.is_nan()).then(|| lowercase(text))?;
+        let [folded_len, text_len] = [folded.len(), text.len()].map(|it| (it as u16).to_le_bytes());
+        let parts = [&score.to_le_bytes()[..], &folded_len, &text_len, &folded, text, payload];
+        Some(Suggestion(parts.concat().into()))
+    }
+
+    pub fn score(&self) -> f32 {
+        f32::from_le_bytes([0, 1, 2, 3].map(|at| self.0[at]))
+    }
+
+    pub fn folded(&self) -> &[u8] {
+        &self.0[HEADER_BYTES..][..self.length_at(4)]
+    }
+
+    pub fn text(&self) -> &[u8] {
+        &self.0[HEADER_BYTES + self.length_at(4)..][..self.length_at(6)]
+    }
+
+    /// Empty if it has none.
+    pub fn payload(&self) -> &[u8] {
+        &self.0[HEADER_BYTES + self.length_at(4) + self.length_at(6)..]
+    }
+
+    fn length_at(&self, at: usize) -> usize {
+        u16::from_le_bytes([self.0[at], self.0[at + 1]]).into()
+    }
+
+    fn key(&self) -> Key<'_> {
+        (self.folded(), self.text())
+    }
+}
+
+impl Tree {
+    pub fn of(value: &Extension) -> &Tree {
+        value.as_object().expect("the type was checked")
+    }
+
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    pub fn iter(&self) -> Suggestions {
+        Suggestions(vec![(self.roots.clone(), 0)])
+    }
+
+    pub fn get(&self, text: &[u8]) -> Option<&Suggestion> {
+        first_from(&self.roots, (&lowercase(text), text)).filter(|it| it.text() == text)
+    }
+
+    /// The first suggestion whose folded text is not less than `folded`.
+    pub fn first_from(&self, folded: &[u8]) -> Option<&Suggestion> {
+        first_from(&self.roots, (folded, b""))
+    }
+
+    /// Adds, replaces or removes the suggestion with this text.
+    pub fn set(&mut self, text: &[u8], new: Option<Suggestion>) {
+        let mut roots = self.edited(&self.roots.clone(), (&lowercase(text), text), new);
+        if roots.len() > FANOUT {
+            roots = self.branches(&roots);
+        }
+        self.roots = roots.into();
+    }
+
+    /// Visits the suggestions that have a folded prefix, in order. It skips the branches whose best
+    /// score is not `wanted`. Both calls get `state`.
+    pub fn visit<'a, S>(
+        &'a self,
+        prefix: &[u8],
+        state: &mut S,
+        (wanted, visit): (fn(&mut S, f32) -> bool, fn(&mut S, &'a Suggestion)),
+    ) {
+        let mut levels = vec![self.roots[start_of(&self.roots, (prefix, b""))..].iter()];
+        while let Some(nodes) = levels.last_mut() {
+            let Some(node) = nodes.next() else {
+                levels.pop();
+                continue;
+            };
+            let first = node.first().folded();
+            match node {
+                _ if first > prefix && !first.starts_with(prefix) => return,
+                Node::Leaf(suggestion) if first >= prefix => visit(state, suggestion),
+                Node::Branch { top_score, children } if wanted(state, *top_score) => {
+                    let start = if first < prefix { start_of(children, (prefix, b"")) } else { 0 };
+                    levels.push(children[start..].iter());
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// The nodes after an edit. There may be one too many for a branch.
+    fn edited(&mut self, nodes: &[Node], key: Key<'_>, new: Option<Suggestion>) -> Vec<Node> {
+        let at = start_of(nodes, key);
+        let (replaced, replacement) = match nodes.get(at) {
+            Some(Node::Branch { children, .. }) => {
+                self.bytes -= arc_bytes(children);
+                let children = self.edited(children, key, new);
+                (at..at + 1, self.branches(&children))
+            }
+            Some(Node::Leaf(old)) if old.key() == key => {
+                (self.len, self.bytes) = (self.len - 1, self.bytes - arc_bytes(&old.0));
+                (at..at + 1, self.leaves(new))
+            }
+            Some(Node::Leaf(old)) if old.key() < key => (at + 1..at + 1, self.leaves(new)),
+            _ => (at..at, self.leaves(new)),
+        };
+        [&nodes[..replaced.start], &replacement, &nodes[replaced.end..]].concat()
+    }
+
+    fn leaves(&mut self, new: Option<Suggestion>) -> Vec<Node> {
+        self.len += usize::from(new.is_some());
+        self.bytes += new.as_ref().map_or(0, |it| arc_bytes(&it.0));
+        Vec::from_iter(new.map(Node::Leaf))
+    }
+
+    /// Puts nodes into as few branches as they need.
+    fn branches(&mut self, nodes: &[Node]) -> Vec<Node> {
+        let len = if nodes.len() > FANOUT { nodes.len().div_ceil(2) } else { FANOUT };
+        let branch = |children: &[Node]| {
+            self.bytes += arc_bytes(children);
+            let top_score = children.iter().map(Node::top_score).fold(f32::NEG_INFINITY, f32::max);
+            Node::Branch { top_score, children: children.into() }
+        };
+        nodes.chunks(len).map(branch).collect()
+    }
+}
+
+impl Node {
+    fn first(&self) -> &Suggestion {
+        match self {
+            Node::Leaf(suggestion) => suggestion,
+            Node::Branch { children, .. } => children[0].first(),
+        }
+    }
+
+    fn top_score(&self) -> f32 {
+        match self {
+            Node::Leaf(suggestion) => suggestion.score(),
+            Node::Branch { top_score, .. } => *top_score,
+        }
+    }
+}
+
+impl Iterator for Suggestions {
+    type Item = Suggestion;
+
+    fn next(&mut self) -> Option<Suggestion> {
+        loop {
+            let (nodes, next) = self.0.last_mut()?;
+            *next += 1;
+            match nodes.get(*next - 1).cloned() {
+                None => drop(self.0.pop()),
+                Some(Node::Leaf(suggestion)) => return Some(suggestion),
+                Some(Node::Branch { children, .. }) => self.0.push((children, 0)),
+            }
+        }
+    }
+}
+
+/// Counts the bytes that do not continue a character of UTF-8.
+pub fn character_count(text: &[u8]) -> usize {
+    text.iter().filter(|byte| **byte >> 6 != 2).count()
+}
+
+/// The position of the last node that does not begin after `key`, or 0.
+fn start_of(nodes: &[Node], key: Key<'_>) -> usize {
+    nodes.partition_point(|it| it.first().key() <= key).saturating_sub(1)
+}
+
+fn first_from<'a>(nodes: &'a [Node], key: Key<'_>) -> Option<&'a Suggestion> {
+    let at = start_of(nodes, key);
+    let found = match nodes.get(at)? {
+        Node::Leaf(suggestion) => Some(suggestion).filter(|it| it.key() >= key),
+        Node::Branch { children, .. } => first_from(children, key),
+    };
+    found.or_else(|| nodes.get(at + 1).map(Node::first))
+}
+
+fn arc_bytes<T>(items: &[T]) -> usize {
+    alloc_size(ARC_HEADER_BYTES + size_of_val(items))
+}
+
+/// Frees the unshared branches, from the bottom up. False if `budget` ends first.
+fn drain(nodes: &mut Arc<[Node]>, budget: &mut usize) -> bool {
+    for node in Arc::get_mut(nodes).into_iter().flatten() {
+        if let Node::Branch { children, .. } = node
+            && !children.is_empty()
+            && (*budget == 0 || !drain(children, budget))
+        {
+            return false;
+        }
+    }
+    *budget = budget.saturating_sub(std::mem::take(nodes).len());
+    true
+}
+
+impl Object for Tree {
+    fn snapshot(&self) -> Box<dyn Object> {
+        Box::new(self.clone())
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.bytes + arc_bytes(&self.roots)
+    }
+
+    fn drain_slice(&mut self, mut max: usize) -> bool {
+        drain(&mut self.roots, &mut max)
+    }
+}
+
+impl Relocate for Tree {
+    fn relocate(&mut self, defrag: &mut Defrag) -> bool {
+        relocate(&mut self.roots, defrag)
+    }
+}
+
+/// Leaves shared parts where they are, since a copy would double them.
+fn relocate(nodes: &mut Arc<[Node]>, defrag: &mut Defrag) -> bool {
+    if Arc::strong_count(nodes) == 1 && defrag.selects_arc(nodes) {
+        *nodes = Arc::from(&**nodes);
+    }
+    let Some(nodes) = Arc::get_mut(nodes) else { return true };
+    defrag.each(nodes.len(), |defrag, at| match &mut nodes[at] {
+        Node::Leaf(Suggestion(bytes)) => Arc::strong_count(bytes) > 1 || bytes.relocate(defrag),
+        Node::Branch { children, .. } => relocate(children, defrag),
+    })
+}
