@@ -46,7 +46,7 @@ class Generator:
         self.has_nostem = False
         self.is_json = self.rng.random() < 0.5
         self.has_sortable = self.chance(0.7)
-        # In Redis, a phrase may span two fields.
+        # Before version 8, Redis may negate a word in all fields.
         self.has_one_text = self.chance(0.5)
         self.dialect = 1
 
@@ -82,7 +82,7 @@ class Generator:
         # In Redis, suffixes and fuzzy words also match the stems that it stores. These match none.
         pattern = self.rng.choice(["*ing", "*ats", "*lue", "%blu%", "%rod%"])
         forms = [word] * 6 + [f"{word[:3]}*", pattern, self.rng.choice(STOPWORDS), WORDS[-1]]
-        forms += [f'"{word} {other}"', f"'{word} {other}'"] * self.has_one_text
+        forms += [f'"{word} {other}"', f"'{word} {other}'"]
         if self.dialect > 1:
             forms += ["$word", f'"{word[:3]}"*', f"w'{word[0]}?{word[2]}*'"]
         return self.rng.choice(forms)
@@ -145,7 +145,7 @@ class Generator:
         query = self.query()
         while self.is_before_8 and self.meets_old_fault(query):
             query = self.query()
-        if self.has_one_text and self.chance(0.15):
+        if self.chance(0.1):
             query = self.nearby_words()
             options += f" SLOP {self.rng.randint(0, 2)}" + " INORDER" * self.chance(0.4)
         # Before Redis 8, stems were not sought under `-` and `~`, and were in NOSTEM fields.

@@ -4,6 +4,7 @@ import random
 
 from cases import STOPWORDS, WORDS, Case, Command
 
+DEFINITION = "FT.CREATE e PREFIX 1 e: SCHEMA b TEXT s GEOSHAPE FLAT"
 FILLERS = ["alpha", "gamma", "epsilon", "omicron", "x", "lambda", "upsilon", "Omega"]
 SYNONYMS = [["red", "crimson", "Omega"], ["hat", "cap"], ["cap", "shoe", "gamma"]]
 RELATIONS = ["WITHIN", "CONTAINS", "INTERSECTS", "DISJOINT"]
@@ -17,7 +18,7 @@ class Extras:
         self.has_synonyms = self.rng.random() < 0.4
 
     def setup(self) -> list[Command]:
-        commands = ["FT.CREATE e PREFIX 1 e: SCHEMA b TEXT s GEOSHAPE FLAT".split()]
+        commands = [DEFINITION.split()]
         for group, words in enumerate(SYNONYMS * self.has_synonyms):
             commands.append(["FT.SYNUPDATE", "e", f"g{group}", "SKIPINITIALSCAN", *words])
         commands.append(["FT.DICTADD", "d", "rod", "Hut", "shore", "hut"])

@@ -36,6 +36,8 @@ pub struct Request {
     pub(crate) highlighting: Highlighting,
     pub profile: Option<Profile>,
     pub spelling: Spelling,
+    /// An option was given that cluster version 8 lacks.
+    pub(crate) has_new_option: bool,
     /// The column to sort by, and whether the order is descending.
     pub sort: Option<(usize, bool)>,
     pub offset: usize,
@@ -105,6 +107,9 @@ pub(crate) enum Origin {
     Explanation,
 }
 
+const VERSION_9_OPTIONS: [&str; 6] =
+    ["HIGHLIGHT", "SUMMARIZE", "EXPLAINSCORE", "EXPANDER", "PAYLOAD", "BM25STD_TANH_FACTOR"];
+
 /// Options that can be resolved only after the query.
 type Deferred<'a> = Vec<(String, Words<'a>)>;
 
@@ -124,6 +129,7 @@ impl Request {
             highlighting: Highlighting::default(),
             profile: None,
             spelling: Spelling::default(),
+            has_new_option: false,
             sort: None,
             offset: 0,
             limit: 10,
@@ -165,6 +171,17 @@ impl Request {
         let mut parts = self.hybrid.iter_mut().flat_map(|it| &mut it.queries);
         parts.try_for_each(|it| it.query.add_synonyms(of))?;
         self.query.add_synonyms(of)
+    }
+
+    /// The least cluster version whose nodes can all parse the request.
+    pub fn cluster_version(&self) -> u16 {
+        let mut parts = self.hybrid.iter().flat_map(|it| &it.queries).chain([self]);
+        let is_new = self.has_new_option
+            || self.profile.is_some()
+            || self.command == Command::SpellCheck
+            || matches!(self.scorer, Scorer::Bm25ByBest | Scorer::Bm25Tanh | Scorer::Hamming)
+            || parts.any(|it| !it.query.nested_ranges.is_empty());
+        if is_new { 9 } else { 8 }
     }
 
     /// Whether the reply includes the time that the query took.
@@ -270,6 +287,7 @@ impl Request {
         };
         while let Some((option, given)) = words.keyword() {
             let before = words.clone();
+            self.has_new_option |= VERSION_9_OPTIONS.contains(&option.as_str());
             if self.parse_common_option(&option, &mut words, &mut options)? {
                 continue;
             }

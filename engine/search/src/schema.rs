@@ -321,6 +321,13 @@ impl Field {
             "GEO" => FieldKind::Geo,
             "VECTOR" => FieldKind::Vector(VectorField::parse(args)?),
             "GEOSHAPE" => {
+                // node-redis 4 sends the name of the option too.
+                let mut ahead = args.clone();
+                if ahead.accept("COORD_SYSTEM")
+                    && (ahead.accept("FLAT") || ahead.accept("SPHERICAL"))
+                {
+                    args.next();
+                }
                 FieldKind::GeoShape { is_flat: !args.accept("SPHERICAL") && args.accept("FLAT") }
             }
             _ => return Err(format!("Invalid field type for field `{}`", quote(name.as_bytes()))),

@@ -89,7 +89,7 @@ impl Shape {
         let figure = Figure::parse(text).map_err(|why| invalid(&why))?;
         let [x_max, y_max] = if is_flat { [COORDINATE_MAX; 2] } else { [180.0, 90.0] };
         if !figure.coordinates().all(|it| it.x.abs() <= x_max && it.y.abs() <= y_max) {
-            return Err(invalid("a coordinate is out of range"));
+            return Err(invalid("a coordinate is out of range; the longitude comes first"));
         }
         let shape = Shape { extent: Extent::of(&figure, is_flat), figure };
         if let Extent::Cap { radius, .. } = shape.extent
@@ -171,7 +171,7 @@ impl Figure {
                 .map(|polygon: Polygon| Figure::Polygon(polygon.remove_repeated_points())),
             () => return Err("expected a POINT or a POLYGON".into()),
         };
-        match parsed.map_err(|error| error.to_string())? {
+        match parsed.map_err(|_| "expected the form POINT(1 2) or POLYGON((0 0, 0 9, 9 9, 0 0))")? {
             Figure::Polygon(polygon) if rings(&polygon).any(|ring| ring.0.len() < 4) => {
                 Err("a ring needs three points".into())
             }

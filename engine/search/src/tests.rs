@@ -165,6 +165,8 @@ fn queries_match_and_rank() {
         ("WÖRLD", "", "1"),
         ("\"running big\"", "", "1"),
         ("\"big running\"", "", ""),
+        ("\"cat big\"", "", "3"),
+        ("dogs cats", "SLOP 2 INORDER", "2"),
         ("big run", "SLOP 0", "1"),
         ("big run", "SLOP 1 INORDER", "2"),
         ("@t:ca*|*ogs", "SORTBY n", "23"),

@@ -261,7 +261,7 @@ fn add_fields((name, record): (&[u8], &[u8]), fields: &[&[u8]]) -> search::Resul
     let (old, first) = (Schema::arguments_of(record), &alone.fields[0].identifier);
     if Schema::parse(name, &old)?.fields.last().is_some_and(|last| last.takes_option(fields)) {
         return Err(format!(
-            "The field `{first}` would be read as an option of the last field: create the index again"
+            "The field `{first}` would be read as an option of the last field: recreate the index"
         ));
     }
     define(name, &[&old, fields].concat())

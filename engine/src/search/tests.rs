@@ -259,6 +259,12 @@ fn newer_features_wait_for_cluster_version_9() {
         }
         assert_eq!(fixture.run_flat(&format!("FT.CREATE old{version} SCHEMA t TEXT")), "+OK");
     }
+    let schema = fixture.settings.catalog.find(b"i").unwrap();
+    for (query, version) in [("a SCORER TFIDF", 8), ("a SCORER HAMMING", 9), ("a HIGHLIGHT", 9)] {
+        let words = Vec::from_iter(query.split(' ').map(str::as_bytes));
+        let request = Request::parse(schema.clone(), Command::Search, &words).unwrap();
+        assert_eq!(request.cluster_version(), version, "{query}");
+    }
 }
 
 #[test]
@@ -266,7 +272,7 @@ fn ambiguous_fields_are_refused_and_short_paths_read() {
     prose().check_flat(&[
         (
             "FT.ALTER i SCHEMA ADD sortable TAG",
-            "-The field `sortable` would be read as an option of the last field: create the index again",
+            "-The field `sortable` would be read as an option of the last field: recreate the index",
         ),
         ("FT.CREATE j ON JSON SCHEMA $p AS p NUMERIC", "+OK"),
         ("JSON.SET j $ {\"p\":1}", "+OK"),
@@ -297,7 +303,7 @@ fn a_key_reaches_the_indexes_of_all_its_prefixes_as_they_come_and_go() {
     }
 }
 
-/// The records are Redis 7.4's: its state before the keys, that of indexes, and that after the keys.
+/// The records are Redis 7.4's: dictionaries before the keys, indexes, and dictionaries after them.
 #[test]
 fn dictionaries_are_read_from_the_files_of_redis() {
     use crate::rdb::file::{Record, record};

@@ -34,7 +34,7 @@ fn values_survive_followers_failover_checkpoints_export_and_import() {
     let directory = tempfile::tempdir().unwrap();
     let server = Server::start(&directory.path().join("data"), &FLAGS).unwrap();
     let (other, file) = (&mut server.client().unwrap(), &directory.path().join("dump.rdb"));
-    assert!(transfer("export", file, cluster.addresses()[leader]).contains("4 keys need"));
+    assert!(transfer("export", file, cluster.addresses()[leader]).contains("5 keys need"));
     transfer("import", file, server.address());
     converse(other, &format!("{expected}; DEL grown long => 2"));
     for key in ["grown", "long"] {

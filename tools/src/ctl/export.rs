@@ -221,7 +221,9 @@ impl Output<'_> {
             read.context("the server's data is unreadable; use the quoring-ctl of its version")?;
             if values.system.revision() > 0 {
                 if !values.system.table(engine::system::Section::Indexes).is_empty() {
-                    eprintln!("quoring-ctl: warning: the file has no search indexes");
+                    eprintln!(
+                        "quoring-ctl: warning: the file has no search indexes or dictionaries"
+                    );
                 }
                 writer.add_libraries(&std::mem::take(&mut values.system));
             }

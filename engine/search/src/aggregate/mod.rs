@@ -94,7 +94,7 @@ impl Pipeline {
             }
         };
         let is_cut_short = request.pipeline.wanted.is_some();
-        // These rows have passed the steps before the first sort, but were not among a shard's best.
+        // These rows passed the steps before the first sort, but were not among a shard's best.
         let mut dropped = if request.profile.is_none() { partial.count(1) as usize } else { 0 };
         let mut total =
             if is_cut_short { partial.count(0) as usize } else { records.len() + dropped };

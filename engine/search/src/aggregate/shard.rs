@@ -1,7 +1,7 @@
 //! Runs the first steps of a pipeline in a shard, so that it sends few rows.
 //!
 //! Before a sort or a limit, the shard keeps only its best rows. Before a GROUPBY of counts, sums
-//! and extremes, it sends a summary of each group. Any row may still be sent as it is, so a row that
+//! and extremes, it sends a summary of each group. Any row may still be sent as it is, so one that
 //! fails or is too costly here is left to the merge.
 
 use std::collections::BTreeMap;

@@ -403,8 +403,8 @@ impl<'a> Matcher<'a> {
                     );
                 }
                 if is_word && lists.len() > 1 {
-                    all.sort_by_key(|it: &Occurrence| (it.doc, it.global_position()));
-                    all.dedup_by_key(|it| (it.doc, it.global_position()));
+                    all.sort_by_key(|it: &Occurrence| (it.doc, it.position()));
+                    all.dedup_by_key(|it| (it.doc, it.position()));
                 }
                 (all.into(), None)
             }
@@ -512,7 +512,7 @@ impl<'a> Matcher<'a> {
             };
             this.resumable_loop(pages, step).map(drop)
         })?;
-        all.sort_by_key(|it| (it.doc, it.global_position()));
+        all.sort_by_key(|it| (it.doc, it.position()));
         Some(())
     }
 

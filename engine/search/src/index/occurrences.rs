@@ -16,7 +16,7 @@ pub fn occurrences_in(all: &[Occurrence], doc: u16) -> Option<&[Occurrence]> {
 #[inline]
 pub fn has_window(lists: &mut [&[Occurrence]], width: u64, in_order: bool) -> bool {
     loop {
-        let head = |at: &usize| lists[*at][0].global_position();
+        let head = |at: &usize| lists[*at][0].position();
         let lagging = match (1..lists.len()).find(|at| in_order && head(at) <= head(&(at - 1))) {
             Some(at) => at,
             None => {

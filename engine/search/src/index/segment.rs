@@ -110,7 +110,8 @@ pub struct Place {
     cell: usize,
     offset: usize,
     field: usize,
-    /// In words.
+    /// In words: the start of the field in the document, and the position in the field.
+    field_start: u32,
     position: u32,
 }
 
@@ -141,9 +142,9 @@ impl Occurrence {
         (self.bits >> 25) as usize
     }
 
-    /// The field and the word position as one number. Fields lie further apart than any slop.
-    pub fn global_position(self) -> u64 {
-        (self.field() as u64) << 40 | u64::from(self.bits >> 1 & POSITION_MAX)
+    /// As in Redis, it counts on from one field to the next, so a phrase may span two.
+    pub fn position(self) -> u64 {
+        u64::from(self.bits >> 1 & POSITION_MAX)
     }
 
     /// Whether the term is the stem or phonetic code of the word in the text.
@@ -255,7 +256,7 @@ impl Segment {
                     for word in
                         words(text).filter(|word| !schema.stopwords.contains(word)).chain(empty)
                     {
-                        let position = POSITION_MAX.min(cursor.position);
+                        let position = POSITION_MAX.min(cursor.field_start + cursor.position);
                         found.push((word, number << 25 | position << 1));
                         self.norms[doc].length += weight;
                         cursor.position += 1;
@@ -270,7 +271,12 @@ impl Segment {
             let next = Place { cell: new.cells.len() - cells.0.len(), offset: 0, ..*cursor };
             *cursor = match (rest, cell) {
                 (Some(rest), _) => Place { offset: cell.text().len() - rest.len(), ..*cursor },
-                (_, Cell::Missing) => Place { field: cursor.field + 1, position: 0, ..next },
+                (_, Cell::Missing) => {
+                    let len =
+                        field.text_number.map_or(0, |_| cursor.position.saturating_sub(VALUE_GAP));
+                    let field_start = cursor.field_start + len;
+                    Place { field: cursor.field + 1, field_start, position: 0, ..next }
+                }
                 _ => Place { position: cursor.position + VALUE_GAP, ..next },
             };
         }

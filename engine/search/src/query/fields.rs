@@ -161,6 +161,9 @@ impl Parser<'_> {
         if let FieldKind::GeoShape { is_flat } = self.schema.fields[field].kind {
             return self.shape(field, is_flat);
         }
+        if RELATIONS.iter().any(|it| self.accept(it.0)) {
+            return Err(self.error("Expected a GEOSHAPE field"));
+        }
         let mut bounds = Vec::new();
         while !self.accept("]") && bounds.len() < 5 {
             bounds.push(self.bound()?);
@@ -182,6 +185,9 @@ impl Parser<'_> {
         let relation = RELATIONS.iter().find(|it| self.accept(it.0)).map(|it| it.1);
         let relation =
             relation.ok_or_else(|| self.error("Syntax error: Expecting a geoshape predicate"))?;
+        if !self.rest.trim_ascii_start().starts_with(b"$") {
+            return Err(self.error("Syntax error: Expecting the shape as a $parameter"));
+        }
         let shape = Shape::parse(self.parameter()?, is_flat)
             .map_err(|why| format!("Error querying geoshape index: {why}"))?;
         self.expect("]")?;

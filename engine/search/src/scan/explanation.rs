@@ -1,4 +1,4 @@
-//! EXPLAINSCORE: matches each clause against one document again, and describes its part of the score.
+//! EXPLAINSCORE: matches each clause against one document again, and describes its score.
 
 use super::View;
 use super::ranking::Hit;

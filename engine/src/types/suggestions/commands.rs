@@ -28,7 +28,7 @@ struct GetOptions {
     has_payloads: bool,
 }
 
-/// As in Redis, an empty or long text is ignored, and an old payload stays unless a new one is given.
+/// As in Redis, an empty or long text is ignored, and a payload stays until it is replaced.
 pub fn add(call: &mut Call<'_, '_>) -> CommandResult {
     let (text, (increments, payload)) = (call.args.at(2), parse_add(call.args)?);
     let score = parse_f64(call.args.at(3)).ok_or(INVALID_SCORE)? as f32;

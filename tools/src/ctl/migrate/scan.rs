@@ -136,6 +136,11 @@ impl Feed for Scan {
         let pass = self.pass.as_mut().context("the connection is lost")?;
         let mut names = pass.keys_without_events("bf.", bloom::TYPE.name)?;
         names.extend(pass.keys_without_events("ft.sug", suggestions::TYPE.name)?);
+        if pass.has_run("ft.dict")? || pass.has_run("ft.spellcheck")? {
+            eprintln!(
+                "warning: spelling dictionaries are NOT COPIED: use FT.DICTDUMP and FT.DICTADD"
+            );
+        }
         names.iter().try_for_each(|(_, key)| self.shard.check_key(key))?;
         names.extend(pass.streams.iter().cloned());
         names.chunks(STEP_KEYS).try_for_each(|names| pass.transfer(names, replay))?;
@@ -202,11 +207,17 @@ impl Pass {
         keys.items()?.into_iter().map(|key| Ok((database, key.bytes()?))).collect()
     }
 
+    /// Whether the source has run a command with this prefix.
+    fn has_run(&mut self, prefix: &str) -> Result<bool> {
+        let stats = self.link.ask(&["INFO", "commandstats"])?.text()?;
+        Ok(stats.to_lowercase().contains(&format!("cmdstat_{prefix}")))
+    }
+
     /// All keys of a type that Redis creates and changes without events, if any command with that
     /// prefix has run.
     fn keys_without_events(&mut self, prefix: &str, type_name: &str) -> Result<Vec<Name>> {
-        let (stats, mut names) = (self.link.ask(&["INFO", "commandstats"])?.text()?, Vec::new());
-        if stats.to_lowercase().contains(&format!("cmdstat_{prefix}")) {
+        let mut names = Vec::new();
+        if self.has_run(prefix)? {
             self.unscanned = first_cursors(&mut self.link)?;
         }
         while !self.unscanned.is_empty() {

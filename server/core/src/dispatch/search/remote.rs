@@ -32,6 +32,19 @@ use crate::searches::{Call, QUERIES_MAX, Requester, TICK_NS, Task, too_many_quer
 /// The minimum and maximum of the backoff between polls.
 const RETRY_NS: (u64, u64) = (50_000_000, 1_600_000_000);
 
+/// Fails if `node` could not parse the query. It would ask for it again, until the timeout.
+pub fn check_version(replication: &Replication, node: NodeId, task: &Task) -> Result<(), Failure> {
+    let version = task.query.request.cluster_version();
+    match replication.links.applied_by(node).is_none_or(|it| it.most.0 >= version) {
+        true => Ok(()),
+        false => Err(format!(
+            "ERR This query needs a binary for cluster version {version} at node {}: upgrade it",
+            node.0
+        )
+        .into()),
+    }
+}
+
 /// Sends a task's query to `node`, or polls for its result with exponential backoff.
 pub fn ask(Core { context, replication, .. }: &mut Core, node: NodeId, task: &mut Task) {
     let (now_ns, query) = (context.now.mono_ns, &task.query);
