@@ -64,6 +64,11 @@ impl Machine for DrivenCore {
         self.0.awaits_prompt_event()
     }
 
+    #[inline]
+    fn has_blocked_clients(&self) -> bool {
+        self.0.has_blocked_clients()
+    }
+
     fn end_turn(&mut self, outputs: &mut Vec<Output<Message, StorageOperation>>) -> Option<u64> {
         self.0.end_turn(outputs)
     }

@@ -149,6 +149,11 @@ impl<M: Drives> Driver<M> {
 
     fn turn(&mut self) -> Result<(), RuntimeError> {
         self.wait()?;
+        // While this thread polled or was preempted, a message may have overtaken a disconnect that
+        // the kernel has yet to report. It could hand an element to the client that has left.
+        if self.mesh.has_incoming() && self.machine.has_blocked_clients() && self.ring.has_work() {
+            self.enter(Wait::No)?;
+        }
         self.collect();
         // Snapshot after collecting completions: if an inter-core message caused a client's
         // request, the message is then delivered no later than the request.

@@ -160,6 +160,12 @@ pub trait Machine {
     /// the turn's mesh messages, which may result from actions after the disconnect.
     fn on_end_ahead(&mut self, _conn: ConnId) {}
 
+    /// Whether a mesh message could serve a blocked client, so that [`Machine::on_end_ahead`] is
+    /// worth a system call.
+    fn has_blocked_clients(&self) -> bool {
+        false
+    }
+
     /// A client's verified certificate has these names for its user. Called between
     /// [`Input::Accepted`] and its first bytes.
     fn on_certified(&mut self, _conn: ConnId, _names: &[Vec<u8>]) {}

@@ -57,6 +57,11 @@ impl Machine for Core {
         self.unblock_disconnected(conn);
     }
 
+    #[inline]
+    fn has_blocked_clients(&self) -> bool {
+        self.waiting.blocked_count() > 0
+    }
+
     fn on_certified(&mut self, conn: ConnId, names: &[Vec<u8>]) {
         if let Some(connection) = self.clients.connections.get_mut(conn) {
             log_in_by_certificate(&mut self.context, connection, names);

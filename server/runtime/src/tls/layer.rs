@@ -105,6 +105,11 @@ impl<M: Machine> Machine for Layer<M> {
         self.machine.awaits_prompt_event()
     }
 
+    #[inline]
+    fn has_blocked_clients(&self) -> bool {
+        self.machine.has_blocked_clients()
+    }
+
     fn end_turn(&mut self, outputs: &mut Outputs<M>) -> Option<u64> {
         if !self.handshakes.by_deadline.is_empty() {
             self.step_handshakes();

@@ -120,6 +120,11 @@ impl<M: Machine> Machine for NodeLayer<M> {
     }
 
     #[inline]
+    fn has_blocked_clients(&self) -> bool {
+        self.machine.has_blocked_clients()
+    }
+
+    #[inline]
     fn end_turn(&mut self, outputs: &mut Vec<Out<M>>) -> Option<u64> {
         if !self.peer_conns.is_empty() {
             return self.end_turn_with_peers(outputs);
