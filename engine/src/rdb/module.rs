@@ -87,9 +87,12 @@ pub(super) fn read(input: &mut Input<'_>) -> Result<Extension> {
     require(input.length()? == END, ERROR_CONTEXT).map(|()| value)
 }
 
-/// Reads state that a module keeps outside the keys. Returns the dictionaries of search, each with
-/// its words, and skips all other state.
-pub(super) fn read_state(input: &mut Input<'_>) -> Result<Vec<(Vec<u8>, Vec<Vec<u8>>)>> {
+/// A name and its words.
+type Dictionary = (Vec<u8>, Vec<Vec<u8>>);
+
+/// Reads state that a module keeps outside the keys. Returns the dictionaries of search, and skips
+/// all other state.
+pub(super) fn read_state(input: &mut Input<'_>) -> Result<Vec<Dictionary>> {
     const AFTER_KEYS: u64 = 2;
     let (mut state, mut dictionaries) = (input.clone(), Vec::new());
     skip(input)?;

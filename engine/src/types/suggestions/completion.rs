@@ -45,12 +45,12 @@ pub fn complete<'a>(
         work: 0,
         work_max,
     };
-    tree.visit(&folded, &mut search, (Search::wants, Search::offer));
+    tree.visit(&folded, &mut search, Search::wants, Search::offer);
     if is_fuzzy {
         search.is_misspelled = true;
         for prefix in search.similar_prefixes(tree) {
             search.work += LOOKUP_WORK;
-            tree.visit(&prefix, &mut search, (Search::wants, Search::offer));
+            tree.visit(&prefix, &mut search, Search::wants, Search::offer);
         }
     }
     (search.work <= work_max).then(|| search.best.into_values().collect())

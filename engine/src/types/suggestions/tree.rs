@@ -121,7 +121,8 @@ impl Tree {
         &'a self,
         prefix: &[u8],
         state: &mut S,
-        (wanted, visit): (fn(&mut S, f32) -> bool, fn(&mut S, &'a Suggestion)),
+        wanted: fn(&mut S, f32) -> bool,
+        visit: fn(&mut S, &'a Suggestion),
     ) {
         let mut levels = vec![self.roots[start_of(&self.roots, (prefix, b""))..].iter()];
         while let Some(nodes) = levels.last_mut() {

@@ -13,7 +13,7 @@ use engine::command::spec::CommandSpec;
 pub(super) const SAMPLED_EVERY: u64 = 64;
 
 /// Table slots: a power of two, at least twice the number of commands and subcommands.
-const TABLE_SLOTS: usize = 1024;
+const TABLE_SLOTS: usize = 2048;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CallCounts {

@@ -14,7 +14,7 @@ const STEP: [&str; 11] = [
     "JSON.NUMINCRBY tally:j .count 1",
     "JSON.ARRAPPEND tally:j .list #",
     "JSON.OBJLEN tally:j .map",
-    "FT.SUGADD tally:s # 1 PAYLOAD @",
+    "FT.SUGADD tally:suggestions # 1 PAYLOAD @",
     "BF.CARD tally:exact",
     "EXEC",
 ];
