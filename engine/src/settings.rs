@@ -22,6 +22,8 @@ pub struct Settings {
     pub is_in_job: bool,
     /// The search indexes that the command sees.
     pub catalog: std::sync::Arc<crate::search::Catalog>,
+    /// The dialect of a search query that names none.
+    pub search_dialect: u8,
     /// The memory that backfills may take. The server renews it in each turn.
     pub backfill_spare_bytes: usize,
     /// Without a log, effects only tell that something has changed.
@@ -39,6 +41,16 @@ pub type CanSpare = fn(usize) -> bool;
 pub const NO_MEMORY: &str = search::meter::NO_MEMORY;
 
 impl Settings {
+    /// Parses a search query of a client of database `db`.
+    pub fn search_request(
+        &self,
+        command: search::request::Command,
+        db: u16,
+        args: crate::args::Args<'_>,
+    ) -> Result<search::request::Request, CommandError> {
+        self.catalog.request_in(self.search_dialect, command, db, args)
+    }
+
     /// Fails if a value of a size that the client chose could not be stored.
     pub fn check_reservation(&self, bytes: usize) -> CommandResult {
         let limit = self.maxmemory_bytes;
@@ -123,6 +135,7 @@ impl Default for Settings {
             is_in_script: false,
             is_in_job: false,
             catalog: Default::default(),
+            search_dialect: 1,
             backfill_spare_bytes: usize::MAX,
             has_log: true,
             can_spare: |_| true,

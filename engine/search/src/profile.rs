@@ -1,13 +1,10 @@
 //! FT.PROFILE. Each clause of the query is wrapped in a node that counts its matches and its
 //! estimated time. The counts follow the number of results in a shard's [`Partial`].
 
-use std::sync::Arc;
-
 use crate::Result;
 use crate::query::{Node, Pattern, Query};
 use crate::request::{Command, Request};
 use crate::rows::Partial;
-use crate::schema::Schema;
 use crate::words::{Words, unsupported};
 
 #[derive(Debug)]
@@ -28,7 +25,7 @@ pub struct Clause {
 }
 
 impl Profile {
-    pub(crate) fn parse(schema: Arc<Schema>, mut words: Words<'_>) -> Result<Request> {
+    pub(crate) fn parse(outer: Request, mut words: Words<'_>) -> Result<Request> {
         let command = match words.keyword().unwrap_or_default().0.as_str() {
             "SEARCH" => Command::Search,
             "AGGREGATE" => Command::Aggregate,
@@ -40,7 +37,7 @@ impl Profile {
         if !words.accept("QUERY") {
             return Err("The QUERY keyword is expected".into());
         }
-        let mut request = Request::parse(schema, command, words.0)?;
+        let mut request = Request::parse_in(outer.default_dialect, outer.schema, command, words.0)?;
         if request.cursor.is_some() {
             return Err("FT.PROFILE does not support cursor".into());
         }

@@ -36,6 +36,7 @@ pub struct Request {
     pub(crate) highlighting: Highlighting,
     pub profile: Option<Profile>,
     pub spelling: Spelling,
+    pub(crate) default_dialect: u8,
     /// An option was given that cluster version 8 lacks.
     pub(crate) has_new_option: bool,
     /// The column to sort by, and whether the order is descending.
@@ -130,6 +131,7 @@ impl Request {
             profile: None,
             spelling: Spelling::default(),
             has_new_option: false,
+            default_dialect: 1,
             sort: None,
             offset: 0,
             limit: 10,
@@ -144,7 +146,18 @@ impl Request {
 
     /// Parses the arguments after the index name.
     pub fn parse(schema: Arc<Schema>, command: Command, arguments: &[&[u8]]) -> Result<Request> {
-        let (mut request, mut words) = (Request::new(schema, command), Words(arguments));
+        Request::parse_in(1, schema, command, arguments)
+    }
+
+    /// As [`Request::parse`], with the dialect for a query that names none.
+    pub fn parse_in(
+        default_dialect: u8,
+        schema: Arc<Schema>,
+        command: Command,
+        arguments: &[&[u8]],
+    ) -> Result<Request> {
+        let mut request = Request { default_dialect, ..Request::new(schema, command) };
+        let mut words = Words(arguments);
         match command {
             _ if arguments.len() > 2 * CLAUSES_MAX => {
                 return Err(format!("A query is limited to {} arguments", 2 * CLAUSES_MAX));
@@ -161,7 +174,7 @@ impl Request {
             Command::Search | Command::Aggregate => request.parse_query(words)?,
             Command::Hybrid => request.hybrid = Some(Hybrid::parse(&mut request, words)?.into()),
             Command::SpellCheck => Spelling::parse(&mut request, words)?,
-            Command::Profile => return Profile::parse(request.schema, words),
+            Command::Profile => return Profile::parse(request, words),
         }
         Ok(request)
     }
@@ -173,10 +186,16 @@ impl Request {
         self.query.add_synonyms(of)
     }
 
+    /// Nodes read the same arguments alike if they have the same value.
+    pub fn parser_id(&self) -> u64 {
+        self.schema.id ^ u64::from(self.default_dialect - 1)
+    }
+
     /// The least cluster version whose nodes can all parse the request.
     pub fn cluster_version(&self) -> u16 {
         let mut parts = self.hybrid.iter().flat_map(|it| &it.queries).chain([self]);
         let is_new = self.has_new_option
+            || self.default_dialect != 1
             || self.profile.is_some()
             || self.command == Command::SpellCheck
             || matches!(self.scorer, Scorer::Bm25ByBest | Scorer::Bm25Tanh | Scorer::Hamming)
@@ -276,7 +295,7 @@ impl Request {
     ) -> Result<(Options<'a>, Deferred<'a>)> {
         let (mut deferred, count) = (Deferred::new(), words.0.len());
         let mut options = Options {
-            dialect: if self.command == Command::Hybrid { 2 } else { 1 },
+            dialect: if self.command == Command::Hybrid { 2 } else { self.default_dialect },
             parameters: Vec::new(),
             language: self.schema.language,
             expansions: Expansions::ALL,

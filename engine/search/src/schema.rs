@@ -8,7 +8,7 @@ use crate::limits::{DEFINITION_BYTES_MAX, FIELDS_MAX, PREFIXES_MAX, TEXT_FIELDS_
 use crate::rows::{Cell, Cells};
 use crate::tokens::{LANGUAGES, Language, STOPWORDS, Token, lowercase};
 use crate::vector::VectorField;
-use crate::words::{Words, bad, quote, unsupported};
+use crate::words::{Words, bad, quote};
 
 /// The limits of cluster version 8, whose nodes must be able to parse a definition.
 const VERSION_8_FIELDS_MAX: usize = 128;
@@ -39,6 +39,8 @@ pub struct Schema {
     pub(crate) text_fields: Vec<(usize, f32)>,
     /// The least cluster version whose nodes can all parse the definition.
     pub cluster_version: u16,
+    /// From TEMPORARY: the index and its documents are deleted after this time without use.
+    pub idle_ms: Option<i64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -129,6 +131,7 @@ impl Schema {
             positions: BTreeMap::new(),
             text_fields: Vec::new(),
             cluster_version: if bytes > VERSION_8_BYTES_MAX { 9 } else { 8 },
+            idle_ms: None,
         };
         let mut args = Words(arguments);
         while !args.accept("SCHEMA") {
@@ -260,7 +263,12 @@ impl Schema {
             "ASYNC" => {}
             // Existing keys are indexed anyway, as Redis does at its next start (ADR 87).
             "SKIPINITIALSCAN" => self.cluster_version = 9,
-            "TEMPORARY" => return Err(unsupported(&option)),
+            "TEMPORARY" => {
+                // As in Redis, -1 means no limit.
+                let seconds = args.number_in(&option, -1, i64::from(u32::MAX))?;
+                (self.idle_ms, self.cluster_version) =
+                    ((seconds >= 0).then_some(seconds * 1000), 9);
+            }
             _ => return Err(format!("Unknown argument `{given}`")),
         }
         Ok(())

@@ -94,6 +94,10 @@ pub fn phonetic_code(word: &[u8]) -> Option<Token> {
     (!code.is_empty()).then(|| [b'P'].into_iter().chain(code.bytes()).collect())
 }
 
+pub fn is_phonetic_code(term: &[u8]) -> bool {
+    term.starts_with(b"P")
+}
+
 /// As in Redis, an indexed word of under four bytes is its own stem.
 pub fn stem(word: &[u8], language: Language) -> Token {
     if word.len() < 4 { word.into() } else { query_stem(word, language) }

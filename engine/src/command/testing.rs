@@ -122,6 +122,20 @@ impl Fixture {
         if self.check_effects()? { Err("effects are left".into()) } else { Ok(()) }
     }
 
+    /// Takes a step of the timers of TEMPORARY indexes, as a leader does.
+    pub fn expire_indexes(&mut self, timers: &mut crate::search::IdleTimers) {
+        self.run("FT._LIST");
+        for shard in self.shards.held_mut() {
+            let (catalog, mut budget) = (&self.settings.catalog, search::Budget(usize::MAX));
+            shard.set_index_time(self.now_ms);
+            shard.index_changes(catalog, &mut budget);
+            shard.maintain_indexes(catalog, &mut budget, &mut (1 << 40));
+        }
+        timers.follow(&self.settings.catalog, self.now_ms);
+        timers.expire(&mut Space::new(&mut self.shards, &self.settings, 0, self.now_ms));
+        self.check_effects().expect("followers replay the deletions");
+    }
+
     /// Runs a command and leaves its entry open.
     pub(crate) fn call(&mut self, words: &[&[u8]]) -> Option<Vec<u8>> {
         let args = OwnedArgs::from_words(words.iter().copied());

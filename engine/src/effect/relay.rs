@@ -2,7 +2,7 @@
 //! log (ADR 84).
 
 use super::apply::{ApplyError, apply};
-use super::decode::{Change, Decoder};
+use super::decode::{Change, Decoder, Effect};
 use super::{EffectLog, Kind};
 use crate::checkpoint::record::Head;
 use crate::keyspace::notices::Notice;
@@ -10,6 +10,7 @@ use crate::keyspace::{Shard, Shards, ValueRef};
 use crate::limits::DATABASE_COUNT;
 use crate::settings::Settings;
 use crate::system::Section;
+use crate::types::ValueType;
 use crate::value::Stream;
 use crate::{image, types};
 
@@ -40,6 +41,21 @@ pub fn relay(
     }
     shard.effects.append(payload.get(1..).unwrap_or_default());
     Ok(())
+}
+
+/// The least cluster version whose nodes can all apply a payload, or `u16::MAX` if this binary
+/// cannot. It ignores the formats before version 8, which every standby has.
+pub fn required_version(payload: &[u8]) -> u16 {
+    let required = |effect: Effect<'_>| match effect.change {
+        Change::Extension { id, .. } | Change::Put { image: &[image::EXTENSION, id, ..], .. } => {
+            ValueType::by_id(id).map_or(u16::MAX, |kind| kind.cluster_version)
+        }
+        Change::System(Some(record)) if effect.db == Section::Indexes as u16 => {
+            crate::search::record_version(effect.key, record)
+        }
+        _ => 1,
+    };
+    Decoder::new(payload).flatten().map(required).max().unwrap_or(1)
 }
 
 /// Queues invalidations for client-side caches.

@@ -1,6 +1,6 @@
 //! Index definitions and aliases. `effect/FORMAT.md` describes their records.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use search::limits::{DEFINITION_BYTES_MAX, INDEXES_MAX};
@@ -14,7 +14,7 @@ use crate::args::Args;
 use crate::error::{CommandError, version_not_raised};
 use crate::keyspace::Shard;
 use crate::reply::Reply;
-use crate::system::{Edit, Records, Section, Table};
+use crate::system::{Bytes, Edit, Records, Section, Table};
 
 /// The first byte of a record's name.
 const INDEX: u8 = b'i';
@@ -35,28 +35,39 @@ pub struct Catalog {
 /// Finds the indexes that cover a key, by their positions in the catalog.
 #[derive(Default)]
 pub(super) struct Prefixes {
-    indexes: BTreeMap<Vec<u8>, Vec<usize>>,
+    /// Never iterated, so nothing depends on the hash.
+    indexes: HashMap<SmallVec<[u8; 16]>, SmallVec<[usize; 2]>>,
     /// The distinct lengths of the prefixes, ascending.
     lengths: Vec<usize>,
 }
 
 impl Prefixes {
     fn of<'a>(schemas: impl Iterator<Item = &'a Arc<Schema>>) -> Prefixes {
-        let mut indexes = BTreeMap::<_, Vec<_>>::new();
+        let (mut indexes, mut lengths) = (HashMap::<_, SmallVec<_>>::new(), BTreeSet::new());
         for (at, schema) in schemas.enumerate() {
-            schema.prefixes.iter().for_each(|it| indexes.entry(it.clone()).or_default().push(at));
+            for prefix in &schema.prefixes {
+                indexes.entry(prefix[..].into()).or_default().push(at);
+                lengths.insert(prefix.len());
+            }
         }
-        let lengths = BTreeSet::from_iter(indexes.keys().map(Vec::len));
         Prefixes { indexes, lengths: lengths.into_iter().collect() }
     }
 
+    pub fn covers(&self, key: &[u8]) -> bool {
+        self.lists(key).next().is_some()
+    }
+
     pub fn covering(&self, key: &[u8]) -> SmallVec<[usize; 4]> {
-        let prefixes = self.lengths.iter().map_while(|len| key.get(..*len));
-        let lists = prefixes.filter_map(|prefix| self.indexes.get(prefix));
-        let mut all: SmallVec<_> = lists.flatten().copied().collect();
+        let mut all = SmallVec::new();
+        self.lists(key).for_each(|list| all.extend_from_slice(list));
         all.sort_unstable();
         all.dedup();
         all
+    }
+
+    fn lists(&self, key: &[u8]) -> impl Iterator<Item = &SmallVec<[usize; 2]>> {
+        let prefixes = self.lengths.iter().map_while(|len| key.get(..*len));
+        prefixes.filter_map(|prefix| self.indexes.get(prefix))
     }
 }
 
@@ -92,13 +103,30 @@ impl Catalog {
         Schema::parse(args.at(1), &args.iter_from(2).collect::<Vec<_>>()).ok().map(Arc::new)
     }
 
+    /// Whether this is FT.DROPINDEX of a TEMPORARY index, which deletes its documents without DD.
+    pub fn drops_temporary(&self, command: &str, args: Args<'_>) -> bool {
+        command == "ft.dropindex"
+            && args.len() == 2
+            && self.find(args.at(1)).is_some_and(|it| it.idle_ms.is_some())
+    }
+
     pub fn contains(&self, schema: &Schema) -> bool {
         self.schemas.get(&schema.name).is_some_and(|it| it.id == schema.id)
     }
 
-    /// Parses a query of a client of database `db`.
+    /// Parses a query of a client of database `db`. Its default dialect is 1.
     pub fn request(
         &self,
+        command: Command,
+        db: u16,
+        args: Args<'_>,
+    ) -> Result<Request, CommandError> {
+        self.request_in(1, command, db, args)
+    }
+
+    pub(crate) fn request_in(
+        &self,
+        default_dialect: u8,
         command: Command,
         db: u16,
         args: Args<'_>,
@@ -113,9 +141,14 @@ impl Catalog {
                 [&args.at(1)[..args.at(1).len().min(256)], b": no such index"].concat(),
             ),
         })?;
-        Request::parse(schema.clone(), command, &args.iter_from(2).collect::<Vec<_>>())
-            .and_then(|request| self.with_lexicon(request, &schema.name))
-            .map_err(CommandError::from_text)
+        Request::parse_in(
+            default_dialect,
+            schema.clone(),
+            command,
+            &args.iter_from(2).collect::<Vec<_>>(),
+        )
+        .and_then(|request| self.with_lexicon(request, &schema.name))
+        .map_err(CommandError::from_text)
     }
 
     fn with_lexicon(&self, mut request: Request, index: &[u8]) -> search::Result<Request> {
@@ -174,13 +207,21 @@ pub fn definition_edits(
         _ => Err(UNKNOWN_TO_DROP.into()),
     };
     let edits = edits.map_err(CommandError::from_text)?;
-    if let [(name, Some(record))] = &edits[..]
-        && let [INDEX, name @ ..] = &name[..]
-        && let Ok(schema) = Schema::parse(name, &Schema::arguments_of(record))
-    {
-        require(schema.cluster_version)?;
+    for (name, record) in &edits {
+        record.iter().try_for_each(|record| require(record_version(name, record)))?;
     }
     Ok(edits)
+}
+
+/// The least cluster version whose nodes can all read a record, or `u16::MAX` if this one cannot.
+pub(crate) fn record_version(name: &[u8], record: &[u8]) -> u16 {
+    match name {
+        [INDEX, name @ ..] => Schema::parse(name, &Schema::arguments_of(record))
+            .map_or(u16::MAX, |schema| schema.cluster_version),
+        [ALIAS, ..] => CLUSTER_VERSION,
+        [DICTIONARY | GROUPS_BY_WORD | WORDS_BY_GROUP, ..] => LEXICON_VERSION,
+        _ => u16::MAX,
+    }
 }
 
 /// Writes the reply of a command whose [`definition_edits`] are about to be made.
@@ -281,7 +322,11 @@ fn define(name: &[u8], words: &[&[u8]]) -> search::Result<Vec<Edit>> {
 /// The name and record of an index, by its name or an alias.
 fn resolve<'a>(table: &'a Table, name: &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
     let name = table.get(&edit(ALIAS, name, None).0).map_or(name, |it| it);
-    Some((name, table.get(&edit(INDEX, name, None).0)?))
+    Some((name, record_of(table, name)?))
+}
+
+pub(super) fn record_of<'a>(table: &'a Table, index: &[u8]) -> Option<&'a Bytes> {
+    table.get(&edit(INDEX, index, None).0)
 }
 
 fn of_kind(table: &Table, kind: u8) -> impl Iterator<Item = (&[u8], &[u8])> {

@@ -19,6 +19,7 @@ use crate::command::spec::CommandSpec;
 use crate::effect::EFFECT_BYTES;
 use crate::error::{CommandError, CommandResult};
 use crate::keyspace::Space;
+use crate::number::parse_i64;
 use crate::system::{SYSTEM_SHARD, Section};
 
 /// The work that counts as one element of a large command.
@@ -46,9 +47,15 @@ pub fn deletes_documents(spec: &CommandSpec, args: Args<'_>) -> bool {
     spec.name == "ft.dropindex" && args.len() == 3 && args.is(2, "dd")
 }
 
+/// The valid value of FT.CONFIG SET DEFAULT_DIALECT, which runs as CONFIG SET.
+pub fn new_default_dialect<'a>(spec: &CommandSpec, args: Args<'a>) -> Option<&'a [u8]> {
+    let is_set = spec.name == "ft.config" && args.len() == 4 && args.is(1, "set");
+    args.get(3).filter(|it| is_set && args.is(2, "default_dialect") && matches!(it, [b'1'..=b'4']))
+}
+
 pub fn query(call: &mut Call<'_, '_>, command: Command) -> CommandResult {
     let settings = call.space.settings;
-    let request = settings.catalog.request(command, call.space.db(), call.args)?;
+    let request = settings.search_request(command, call.space.db(), call.args)?;
     let mut request = request.with_memory_check(settings.can_spare);
     // Other clients wait, and a transaction does not stop when its own client leaves.
     if request.timeout_ms > u32::MAX.into() {
@@ -151,7 +158,7 @@ pub fn list(call: &mut Call<'_, '_>) -> CommandResult {
 }
 
 pub fn explain(call: &mut Call<'_, '_>) -> CommandResult {
-    let parse = |command| call.space.settings.catalog.request(command, call.space.db(), call.args);
+    let parse = |command| call.space.settings.search_request(command, call.space.db(), call.args);
     let request =
         parse(Command::Search).or_else(|error| parse(Command::Aggregate).map_err(|_| error))?;
     let mut lines = request.query.explain(&request.schema);
@@ -165,11 +172,12 @@ pub fn explain(call: &mut Call<'_, '_>) -> CommandResult {
     Ok(())
 }
 
-/// Reports the fixed values of Redis's settings. SET accepts only those values.
+/// Reports Redis's settings. SET accepts only their present values, except for
+/// [`new_default_dialect`].
 pub fn config(call: &mut Call<'_, '_>) -> CommandResult {
     let args = call.args;
     let mut all = vec![
-        ("DEFAULT_DIALECT", "1".into()),
+        ("DEFAULT_DIALECT", call.space.settings.search_dialect.to_string()),
         ("ON_TIMEOUT", "fail".into()),
         ("TIMEOUT", TIMEOUT_MS_DEFAULT.to_string()),
         ("MAXSEARCHRESULTS", RESULTS_MAX.to_string()),
@@ -194,11 +202,15 @@ pub fn config(call: &mut Call<'_, '_>) -> CommandResult {
                 call.reply.bulk(value.as_bytes());
             }
         }
-        _ => {
-            return Err(CommandError::new(
-                "FT.CONFIG SET is not supported: give DIALECT and TIMEOUT with each query",
-            ));
+        [("DEFAULT_DIALECT", _)] if args.is(1, "set") && args.len() == 4 => {
+            return Err(CommandError::new(match parse_i64(args.at(3)) {
+                None => "Could not convert argument to expected type",
+                Some(..1) => "Value is outside acceptable bounds",
+                Some(5..) => "Default dialect version cannot be higher than 4",
+                Some(_) => "FT.CONFIG SET in a script is not supported",
+            }));
         }
+        _ => return Err(CommandError::new("FT.CONFIG SET is supported only for DEFAULT_DIALECT")),
     }
     Ok(())
 }

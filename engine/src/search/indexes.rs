@@ -55,6 +55,8 @@ pub struct Indexes {
     retired: Vec<Index>,
     /// Maintenance has found nothing to do since the last change.
     is_idle: bool,
+    /// The Unix time that a write gets as its time of use.
+    now_ms: i64,
     /// The memory counted in the shard's `data_bytes`, and the memory waiting to be freed.
     bytes: usize,
     pub(crate) garbage_bytes: usize,
@@ -64,6 +66,8 @@ struct ActiveIndex {
     index: Box<Index>,
     backfill: Option<Box<Backfill>>,
     is_busy: bool,
+    /// The Unix time of its last query, write or rebuild.
+    used_ms: i64,
     /// Its share of the two sums in [`Indexes`].
     bytes: usize,
     garbage_bytes: usize,
@@ -89,7 +93,7 @@ impl Indexes {
     #[inline(never)]
     fn queue_change(&mut self, db: u16, key: &[u8]) {
         let is_queued = self.is_reset || self.queue.back().is_some_and(|last| **last == *key);
-        if db == 0 && !is_queued && !self.prefixes.covering(key).is_empty() {
+        if db == 0 && !is_queued && self.prefixes.covers(key) {
             self.queue.push_back(key.into());
             (self.is_reset, self.is_idle) = (self.queue.len() >= QUEUED_KEYS_MAX, false);
         }
@@ -120,7 +124,7 @@ impl Indexes {
                 self.retire(outdated);
             }
             let kept = old.next_if(is_current).inspect(|_| keeps_any = true);
-            self.active.push(kept.unwrap_or_else(|| ActiveIndex::new(schema, keys)));
+            self.active.push(kept.unwrap_or_else(|| ActiveIndex::new(schema, keys, self.now_ms)));
         }
         old.for_each(|outdated| self.retire(outdated));
         if !keeps_any {
@@ -163,7 +167,8 @@ impl Indexes {
         {
             budget.spend(100);
             for at in self.prefixes.covering(&key) {
-                let ActiveIndex { index, is_busy, .. } = &mut self.active[at];
+                let ActiveIndex { index, is_busy, used_ms, .. } = &mut self.active[at];
+                *used_ms = self.now_ms;
                 self.busy.extend((!std::mem::replace(is_busy, true)).then_some(at));
                 index.update(keys, &key, Cause::Write, budget);
             }
@@ -175,12 +180,13 @@ impl Indexes {
 }
 
 impl ActiveIndex {
-    fn new(schema: &Arc<Schema>, keys: &Keys<'_>) -> ActiveIndex {
+    fn new(schema: &Arc<Schema>, keys: &Keys<'_>, now_ms: i64) -> ActiveIndex {
         let index = Box::new(Index::new(schema.clone(), keys.table.hash(&schema.record)));
         ActiveIndex {
             index,
             backfill: Some(Box::default()),
             is_busy: true,
+            used_ms: now_ms,
             bytes: 0,
             garbage_bytes: 0,
         }
@@ -226,6 +232,25 @@ impl Shard {
     pub fn index_changes(&mut self, catalog: &Catalog, budget: &mut Budget) -> bool {
         self.with_indexes(catalog, |indexes, keys| indexes.index_queued(keys, budget));
         self.indexes.as_ref().is_some_and(|it| !it.queue.is_empty())
+    }
+
+    /// Sets the time at which the changes that are indexed next count as uses of their indexes.
+    pub fn set_index_time(&mut self, now_ms: i64) {
+        self.indexes.iter_mut().for_each(|it| it.now_ms = now_ms);
+    }
+
+    /// The Unix time of the last query or write of an index. `None` while one is not indexed yet.
+    pub(super) fn index_used_ms(&self, schema: &Schema) -> Option<i64> {
+        let indexes = self.indexes.as_ref().filter(|it| !it.is_reset)?;
+        let is_written = indexes.queue.iter().any(|key| schema.covers(key));
+        indexes.position(schema).filter(|_| !is_written).map(|at| indexes.active[at].used_ms)
+    }
+
+    /// The keys of an index's documents. `None` unless the index is up to date.
+    pub(super) fn indexed_keys(&self, schema: &Schema) -> Option<impl Iterator<Item = &[u8]>> {
+        let indexes = self.index_used_ms(schema).and(self.indexes.as_ref())?;
+        let ActiveIndex { index, backfill, .. } = &indexes.active[indexes.position(schema)?];
+        (backfill.is_none() && index.is_finished()).then(|| index.keys())
     }
 
     /// Backfills, compacts and frees indexes. Work is left if the time or memory budget is spent.
@@ -308,6 +333,7 @@ impl ShardQuery {
         now_ms: i64,
         (budget, spare_bytes): (&mut Budget, &mut usize),
     ) -> search::Result<Option<Partial>> {
+        shard.set_index_time(now_ms);
         shard.with_indexes(catalog, |indexes, keys| {
             indexes.index_queued(keys, budget);
             indexes
@@ -316,9 +342,10 @@ impl ShardQuery {
                 .for_each(|at| indexes.active[at].run_backfill(keys, budget, spare_bytes));
         });
         shard.observe_all();
-        let indexes = shard.indexes.as_ref().ok_or(super::catalog::UNKNOWN)?;
-        let ActiveIndex { index, backfill, .. } =
-            &indexes.active[indexes.position(&request.schema).ok_or(super::catalog::UNKNOWN)?];
+        let indexes = shard.indexes.as_mut().ok_or(super::catalog::UNKNOWN)?;
+        let at = indexes.position(&request.schema).ok_or(super::catalog::UNKNOWN)?;
+        indexes.active[at].used_ms = now_ms;
+        let ActiveIndex { index, backfill, .. } = &indexes.active[at];
         let is_partial = backfill.is_some() || !index.is_finished();
         if !indexes.queue.is_empty() || is_partial && request.command != Command::Info {
             return Ok(None);

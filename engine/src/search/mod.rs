@@ -3,7 +3,7 @@
 //! - `catalog`: the definitions, in the system keyspace. `indexes`: a shard's indexes.
 //! - `documents`: hashes and JSON as indexes read them. `rows`: the command table.
 //! - `commands`: handlers that hold all shards. `replies`, `info`, `profile`: replies of queries.
-//! - `lexicon`: synonyms and dictionaries, in the system keyspace.
+//! - `lexicon`: synonyms and dictionaries, in the system keyspace. `temporary`: idle indexes.
 
 mod catalog;
 mod commands;
@@ -14,16 +14,19 @@ mod lexicon;
 mod profile;
 mod replies;
 mod rows;
+mod temporary;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use catalog::record_version;
 pub use catalog::{Catalog, definition_edits, write_edit_reply};
 pub(crate) use commands::drop_all;
-pub use commands::{command_of, deletes_documents};
+pub use commands::{command_of, deletes_documents, new_default_dialect};
 pub(crate) use indexes::Indexes;
 pub use indexes::{BACKFILL_OOM, ShardQuery};
 pub use replies::{Cursor, write_result};
 pub(crate) use rows::COMMANDS;
+pub use temporary::IdleTimers;
 
 /// The cluster version that added index definitions.
 const CLUSTER_VERSION: u16 = 8;

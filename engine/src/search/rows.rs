@@ -165,9 +165,9 @@ commands! {
         run: Engine(explain), place: Read,
     }
     "ft.config" "(GET | SET):action name [value]" {
-        summary: "Reports the fixed settings of search.",
+        summary: "Reports the settings of search, or sets the default dialect.",
         group: "search", since: "2.0.0", cost: "O(1)",
-        arity: -3, flags: [], acl: [], keys: [],
+        arity: -3, flags: [INDEX], acl: [], keys: [],
         run: Engine(config), place: Node,
     }
 }

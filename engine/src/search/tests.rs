@@ -2,9 +2,12 @@ use search::Budget;
 use search::request::{Command, Request};
 use search::scan::Cutoff;
 
-use super::ShardQuery;
+use super::{IdleTimers, ShardQuery};
 use crate::command::testing::Fixture;
+use crate::effect::EffectLog;
+use crate::effect::relay::required_version;
 use crate::reply::Protocol;
+use crate::system::Section;
 
 fn sample() -> Fixture {
     let mut fixture = Fixture::new(3);
@@ -250,6 +253,7 @@ fn newer_features_wait_for_cluster_version_9() {
         fixture.shards_mut().get_mut(0).unwrap().cluster_version = version;
         for line in [
             "FT.CREATE j SCHEMA s GEOSHAPE",
+            "FT.CREATE l TEMPORARY 9 SCHEMA t TEXT",
             "FT.CREATE k SKIPINITIALSCAN SCHEMA t TEXT",
             &format!("FT.ALTER i SCHEMA ADD{wide}"),
             "FT.SYNUPDATE i g a b",
@@ -264,6 +268,64 @@ fn newer_features_wait_for_cluster_version_9() {
         let words = Vec::from_iter(query.split(' ').map(str::as_bytes));
         let request = Request::parse(schema.clone(), Command::Search, &words).unwrap();
         assert_eq!(request.cluster_version(), version, "{query}");
+    }
+}
+
+#[test]
+fn effects_tell_the_cluster_version_that_they_need() {
+    let mut fixture = Fixture::new(1);
+    for (line, version) in [
+        ("HSET k t a", 1),
+        ("JSON.SET j $ 1", 8),
+        ("FT.CREATE i SCHEMA t TEXT", 8),
+        ("FT.ALIASADD a i", 8),
+        ("FT.ALTER i SCHEMA ADD s GEOSHAPE", 9),
+        ("FT.SYNUPDATE i g a b", 9),
+        ("FT.DICTADD d a", 9),
+        ("FT.SUGADD s a 1", 9),
+        ("COPY s copy", 9),
+        ("FLUSHALL", 1),
+    ] {
+        assert_eq!(required_version(&fixture.entries_of(line)[0].1), version, "{line}");
+    }
+    let mut newer = EffectLog::default();
+    newer.edit_system(Section::Indexes, b"?", Some(b""));
+    assert_eq!(required_version(&newer.payload()), u16::MAX);
+}
+
+#[test]
+fn each_use_restarts_the_idle_time_of_a_temporary_index() {
+    let create = "FT.CREATE i TEMPORARY 10 PREFIX 1 k SCHEMA n NUMERIC";
+    let again = format!("FT.DROP i KEEPDOCS;{create}");
+    for (uses, idle_ms) in [
+        ("HSET x n 2;FT.SEARCH other *", 1000),
+        ("FT.SEARCH i *", 10_000),
+        ("HSET k1 n 2", 10_000),
+        ("HSET k2 n 2", 10_000),
+        ("FT.ALTER i SCHEMA ADD t TEXT", 10_000),
+        (&again, 10_000),
+    ] {
+        let (mut fixture, timers) = (Fixture::new(3), &mut IdleTimers::default());
+        for line in [create, "FT.CREATE other SCHEMA n NUMERIC", "FT.ALIASADD a i", "HSET x n 1"] {
+            fixture.run(line);
+        }
+        (0..10).for_each(|n| drop(fixture.run(&format!("HSET k{n} n 1"))));
+        fixture.expire_indexes(timers);
+        fixture.advance_ms(9000);
+        uses.split(';').for_each(|line| drop(fixture.run(line)));
+        fixture.expire_indexes(timers);
+        fixture.advance_ms(idle_ms - 1);
+        fixture.expire_indexes(timers);
+        // A step deletes four documents, and a late query saves nothing.
+        for (keys, names) in
+            [(":11", "i other"), (":7", "i other"), (":3", "i other"), (":1", "other")]
+        {
+            fixture.check_flat(&[("DBSIZE", keys), ("FT._LIST", names)]);
+            fixture.run(if keys == ":7" { "FT.SEARCH i *" } else { "DBSIZE" });
+            fixture.advance_ms(1);
+            fixture.expire_indexes(timers);
+        }
+        fixture.check_flat(&[("FT.ALIASDEL a", "-Alias does not exist")]);
     }
 }
 

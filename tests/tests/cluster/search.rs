@@ -45,6 +45,7 @@ fn every_node_answers_for_all_shards_and_only_to_users_of_the_prefix() {
         ("FT.SPELLCHECK i runing", "NOPERM"),
         ("FT.PROFILE i SEARCH QUERY *", "NOPERM"),
         ("FT.SYNDUMP i", "NOPERM"),
+        ("FT.CONFIG SET DEFAULT_DIALECT 2", "NOPERM"),
         ("AUTH reader x", "OK"),
         (QUERY, "20 k19"),
         ("FT.DROPINDEX i DD", "NOPERM"),
@@ -62,6 +63,7 @@ fn every_node_answers_for_all_shards_and_only_to_users_of_the_prefix() {
             info.contains("leaders:spread") && !info.contains("shards_led:0")
         })
         .unwrap();
+    cluster.await_reply(leader, "FT.CREATE t TEMPORARY 9 SCHEMA t TAG", "not supported").unwrap();
     for place in 0..3 {
         cluster.await_reply(place, QUERY, "20 k19 k18").unwrap();
         cluster.await_reply(place, "FT.SEARCH i run LIMIT 0 1 NOCONTENT", "20 k0").unwrap();
@@ -85,6 +87,47 @@ fn every_node_answers_for_all_shards_and_only_to_users_of_the_prefix() {
             "2 n 1 0"
         );
     }
+    for (dialect, count) in [(2, "0"), (1, "20")] {
+        let command = format!("FT.CONFIG SET DEFAULT_DIALECT {dialect}");
+        cluster.await_reply(follower, &command, "OK").unwrap();
+        for place in 0..3 {
+            let query = "FT.SEARCH i -run,walk LIMIT 0 0";
+            cluster.ask_until(place, query, |reply| reply == count).unwrap();
+        }
+    }
+}
+
+#[test]
+fn an_idle_temporary_index_goes_with_its_documents_at_all_nodes_also_after_a_failover() {
+    let mut cluster = Cluster::start_with(3, &["--election-timeout-ms", "2000"]).unwrap();
+    let fill = "EVAL for\tn=1,2500\tdo\tredis.call('HSET','t:'..n,'n',n)end 0";
+    for fails_over in [false, true] {
+        let leader = cluster.leader().unwrap();
+        for command in ["FLUSHALL", fill, "HSET kept n 1"] {
+            cluster.ask(command).unwrap();
+        }
+        cluster.ask("FT.CREATE long TEMPORARY 9000 PREFIX 1 kept SCHEMA n NUMERIC").unwrap();
+        cluster.ask("FT.CREATE brief TEMPORARY 1 PREFIX 1 t: SCHEMA n NUMERIC").unwrap();
+        if fails_over {
+            cluster.kill(leader).unwrap();
+            cluster.start_node(leader).unwrap();
+        }
+        for place in 0..3 {
+            cluster.ask_until(place, "DBSIZE", |reply| reply == "1").unwrap();
+            cluster.ask_until(place, "FT._LIST", |reply| reply == "long").unwrap();
+        }
+        cluster.await_equal().unwrap();
+    }
+    let leader = cluster.leader().unwrap();
+    cluster.await_reply(leader, "NODES SPREAD", "TEMPORARY").unwrap();
+    cluster.ask("ACL SETUSER reader on nopass +@search %R~*").unwrap();
+    let mut client = cluster.reader(leader).unwrap();
+    converse(&mut client, "AUTH reader x => OK");
+    for command in ["FT.CREATE own TEMPORARY 1 SCHEMA n TAG", "FT.DROPINDEX long"] {
+        assert!(client.run(command).unwrap().flat().starts_with("NOPERM"), "{command}");
+    }
+    assert_eq!(cluster.ask("FT.DROPINDEX long").unwrap().flat(), "OK");
+    assert_eq!(cluster.ask("EXISTS kept").unwrap().flat(), "0");
 }
 
 /// A server with 5,000 documents of 40 words that no other has.

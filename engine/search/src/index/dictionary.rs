@@ -95,9 +95,23 @@ impl<T: Default> Dictionary<T> {
         budget: &mut Budget,
         mut visit: impl FnMut(&[u8], &'a T),
     ) {
+        self.visit_candidates(pattern, page, budget, |word, item| {
+            pattern.matches(word).then(|| visit(word, item)).is_some()
+        });
+    }
+
+    /// As [`Dictionary::find`] for all entries with the pattern's prefix. `visit` returns whether
+    /// the entry matches.
+    pub fn visit_candidates<'a>(
+        &'a self,
+        pattern: &Pattern,
+        page: usize,
+        budget: &mut Budget,
+        mut visit: impl FnMut(&[u8], &'a T) -> bool,
+    ) {
         budget.spend(300);
         if let Pattern::Exact(word) = pattern {
-            return self.get(word).into_iter().for_each(|it| visit(word, it));
+            return self.get(word).into_iter().for_each(|it| _ = visit(word, it));
         }
         let ((prefix, rest), start) = (pattern.split(), page * page_len(pattern));
         let len = (self.len - start).min(page_len(pattern)) as u16;
@@ -118,9 +132,8 @@ impl<T: Default> Dictionary<T> {
             if budget.is_spent() {
                 return;
             }
-            if pattern.matches(word(&at)) {
+            if visit(word(&at), &self[start + usize::from(at)]) {
                 budget.spend(50);
-                visit(word(&at), &self[start + usize::from(at)]);
             }
         }
     }

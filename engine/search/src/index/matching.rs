@@ -9,12 +9,11 @@ use smallvec::SmallVec;
 
 use super::occurrences::{by_document, has_window, occurrences_in};
 use super::scoring::{OTHER_FORM_WEIGHT, Scorer, Scoring, hamming_score};
-use super::segment::{Occurrence, Postings, Segment, Snapshot};
+use super::segment::{Occurrence, Segment, Snapshot};
 use crate::limits::{SEGMENT_DOCUMENTS_MAX, SEGMENT_NS_MAX};
 use crate::query::{ANY, Node, Pattern};
 use crate::request::Request;
 use crate::scan::View;
-use crate::schema::Flag;
 use crate::vector::prefetch;
 use crate::{Budget, Result};
 
@@ -57,14 +56,6 @@ pub struct Progress {
 
 /// If given, only these documents are of interest. A result may be wrong about the others.
 pub(super) type Candidates<'a> = Option<&'a [Match]>;
-
-/// How a posting list matches a term.
-#[derive(Clone, Copy, PartialEq)]
-enum Relation {
-    Word,
-    Stem,
-    Sound,
-}
 
 impl<'a> Matcher<'a> {
     pub fn new(
@@ -118,7 +109,8 @@ impl<'a> Matcher<'a> {
             } else {
                 schema.score
             };
-            *score = if is_scored { *score * document_score } else { document_score };
+            let words = if is_scored { *score } else { self.scoring.without_terms(segment, *doc) };
+            *score = words * document_score;
         }
         if self.scoring.scorer == Scorer::Hamming {
             matches.iter_mut().for_each(|it| it.score = self.payload_score(it.doc));
@@ -158,7 +150,7 @@ impl<'a> Matcher<'a> {
         let (segment, at) = (self.segment, Snapshot { now_ms: i64::MIN, ..at });
         let is_visible = |doc: u16| segment.removed == 0 || segment.is_visible(doc.into(), at);
         let step = |this: &mut Self, term: usize, _: &mut _| {
-            counts[term] += match this.is_word(term).then(|| this.occurrences(term, 0)) {
+            counts[term] += match this.is_word(term).then(|| this.occurrences(term, 0, false)) {
                 None => this.match_pattern(term)?.iter().filter(|it| is_visible(it.doc)).count(),
                 Some((all, Some(document_count))) if segment.removed == 0 => {
                     // The second pass reads these.
@@ -346,7 +338,7 @@ impl<'a> Matcher<'a> {
         })
     }
 
-    fn is_word(&self, term: usize) -> bool {
+    pub(super) fn is_word(&self, term: usize) -> bool {
         matches!(self.request.query.terms[term].pattern, Pattern::Exact(_))
     }
 
@@ -354,65 +346,8 @@ impl<'a> Matcher<'a> {
         self.segment.terms.page_count(&self.request.query.terms[term].pattern)
     }
 
-    /// The occurrences of a term in its fields. Also the number of their documents, if that is
-    /// known without counting. For a pattern, they are those of one page, and not sorted.
-    fn occurrences(&mut self, term: usize, page: usize) -> (Cow<'a, [Occurrence]>, Option<u16>) {
-        let is_word = self.is_word(term);
-        let (terms, term) = (&self.segment.terms, &self.request.query.terms[term]);
-        let mut lists = SmallVec::<[(&Postings, Relation); 4]>::new();
-        for (word, relation) in [(&term.stem, Relation::Stem), (&term.sound, Relation::Sound)] {
-            if let Some(list) = word.as_ref().and_then(|it| terms.get(it)) {
-                lists.push((list, relation));
-            }
-        }
-        let synonyms = term.synonyms.iter().filter_map(|word| terms.get(word));
-        lists.extend(synonyms.map(|list| (list, Relation::Word)));
-        if !term.is_stem_enough {
-            terms.find(&term.pattern, page, &mut self.allowance, |_, list| {
-                lists.push((list, Relation::Word))
-            });
-        }
-        let count: usize = lists.iter().map(|it| it.0.occurrences.len()).sum();
-        self.allowance.spend(100 * term.synonyms.len());
-        self.allowance.spend(300 + count * if lists.len() > 1 { 20 } else { 2 });
-        match lists[..] {
-            _ if self.allowance.is_spent() => Default::default(),
-            [(list, relation)]
-                if term.fields == u128::MAX
-                    && (term.is_stem_enough || relation == Relation::Word && !list.has_derived) =>
-            {
-                (list.occurrences[..].into(), Some(list.documents))
-            }
-            _ => {
-                let (mut all, schema) = (Vec::with_capacity(count), &self.request.schema);
-                for (list, relation) in &lists {
-                    let counts = |it: &&Occurrence| match relation {
-                        Relation::Word => !it.is_derived(),
-                        // Without a field name, the stem is also sought as a word in all fields.
-                        Relation::Stem => {
-                            term.fields == u128::MAX
-                                || !schema.text_field(it.field()).has(Flag::NoStem)
-                        }
-                        Relation::Sound => true,
-                    };
-                    all.extend(
-                        list.occurrences
-                            .iter()
-                            .filter(|it| term.fields >> it.field() & 1 == 1)
-                            .filter(counts),
-                    );
-                }
-                if is_word && lists.len() > 1 {
-                    all.sort_by_key(|it: &Occurrence| (it.doc, it.position()));
-                    all.dedup_by_key(|it| (it.doc, it.position()));
-                }
-                (all.into(), None)
-            }
-        }
-    }
-
     fn match_word(&mut self, term: usize, candidates: Candidates<'_>) -> Vec<Match> {
-        let (occurrences, _) = self.occurrences(term, 0);
+        let (occurrences, _) = self.occurrences(term, 0, false);
         let mut matches = match candidates.filter(|it| it.len() * 4 < occurrences.len()) {
             Some(candidates) => candidates
                 .iter()
@@ -454,7 +389,7 @@ impl<'a> Matcher<'a> {
     /// All words that match count as one term.
     fn match_pattern(&mut self, term: usize) -> Option<Vec<Match>> {
         let mut matches = self.union_of(self.page_count(term), |this, page| {
-            let (all, _) = this.occurrences(term, page);
+            let (all, _) = this.occurrences(term, page, false);
             Some(
                 by_document(&all)
                     .map(|it| Match { doc: it[0].doc, score: this.frequency(it) })
@@ -485,7 +420,9 @@ impl<'a> Matcher<'a> {
         let matches = self.resumable_loop(count, |this, at, matches| {
             match slots.get(at).map(Vec::as_slice) {
                 _ if at > 0 && lists[at.min(slots.len()) - 1].is_empty() => {}
-                Some(&[term]) if this.is_word(term) => lists[at] = this.occurrences(term, 0).0,
+                Some(&[term]) if this.is_word(term) => {
+                    lists[at] = this.occurrences(term, 0, true).0
+                }
                 Some(terms) => this.collect_occurrences(terms, lists[at].to_mut())?,
                 None => this.match_phrase_range(
                     (slots, slop, in_order),
@@ -507,7 +444,7 @@ impl<'a> Matcher<'a> {
         self.resumable_loop(terms.len(), |this, at, _| {
             let pages = if this.is_word(terms[at]) { 1 } else { this.page_count(terms[at]) };
             let step = |this: &mut Self, page, _: &mut _| {
-                all.extend_from_slice(&this.occurrences(terms[at], page).0);
+                all.extend_from_slice(&this.occurrences(terms[at], page, true).0);
                 Some(())
             };
             this.resumable_loop(pages, step).map(drop)
@@ -536,7 +473,7 @@ impl<'a> Matcher<'a> {
             if found.len() == slots.len() {
                 let score =
                     slots.iter().zip(&found).map(|(slot, it)| self.score(slot[0], it)).sum();
-                if has_window(&mut found, u64::from(slop) + slots.len() as u64, in_order) {
+                if has_window(&mut found, slop, in_order) {
                     matches.push(Match { doc, score });
                 }
             }

@@ -11,6 +11,7 @@ mod extract;
 mod filters;
 pub(crate) mod matching;
 mod occurrences;
+mod postings;
 pub(crate) mod scoring;
 pub(crate) mod segment;
 
@@ -99,6 +100,11 @@ impl Index {
 
     pub fn documents(&self) -> usize {
         self.by_key.len()
+    }
+
+    /// The keys of the documents.
+    pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.by_key.iter().map(|(_, id)| self.key(*id))
     }
 
     pub fn memory_bytes(&self) -> usize {

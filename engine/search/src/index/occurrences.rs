@@ -12,20 +12,30 @@ pub fn occurrences_in(all: &[Occurrence], doc: u16) -> Option<&[Occurrence]> {
     by_document(&all[all.partition_point(|it| it.doc < doc)..]).next().filter(|it| it[0].doc == doc)
 }
 
-/// Whether `width` consecutive words include an occurrence from each list.
+/// Whether each list has an occurrence such that at most `slop` other words lie between them.
+///
+/// As in Redis, one word may stand for several lists: for any that are adjacent if `in_order` is
+/// set, and otherwise for all but one. Each such list then allows one more word in between.
 #[inline]
-pub fn has_window(lists: &mut [&[Occurrence]], width: u64, in_order: bool) -> bool {
+pub fn has_window(lists: &mut [&[Occurrence]], slop: u32, in_order: bool) -> bool {
+    let (slop, all) = (u64::from(slop), 0..lists.len());
     loop {
         let head = |at: &usize| lists[*at][0].position();
-        let lagging = match (1..lists.len()).find(|at| in_order && head(at) <= head(&(at - 1))) {
-            Some(at) => at,
-            None => {
-                let first = (0..lists.len()).min_by_key(head).unwrap_or(0);
-                if (0..lists.len()).all(|at| head(&at) - head(&first) < width) {
+        let lagging = if in_order {
+            match all.clone().skip(1).find(|at| head(at) < head(&(at - 1))) {
+                Some(at) => at,
+                None if all.clone().all(|at| head(&at) - head(&0) <= slop + at as u64) => {
                     return true;
                 }
-                first
+                None => 0,
             }
+        } else {
+            let first = all.clone().min_by_key(head).unwrap_or(0);
+            let span = all.clone().map(|at| head(&at) - head(&first)).max().unwrap_or(0);
+            if (1..slop + lists.len() as u64).contains(&span) {
+                return true;
+            }
+            first
         };
         lists[lagging] = &lists[lagging][1..];
         if lists[lagging].is_empty() {

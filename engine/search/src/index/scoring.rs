@@ -95,6 +95,17 @@ impl Scoring {
         }
     }
 
+    /// The score of a query without terms, which TFIDF counts as one word.
+    #[inline(always)]
+    pub fn without_terms(&self, segment: &Segment, doc: u16) -> f32 {
+        let norm = match self.scorer {
+            Scorer::TfIdf => segment.norms[usize::from(doc)].top_frequency,
+            Scorer::TfIdfByLength => segment.length(doc, 0),
+            _ => return 1.0,
+        };
+        if norm > 0.0 { norm.recip() } else { 0.0 }
+    }
+
     /// The formula of [`Scoring::weigh`] with its values, for EXPLAINSCORE.
     pub fn formula(&self, term: usize, frequency: f32, segment: &Segment, doc: u16) -> String {
         let (idf, length, mean) = (self.idfs[term], segment.length(doc, 0), self.mean_length);

@@ -7,6 +7,7 @@ use super::Node;
 use super::parser::{Parser, join};
 use crate::Result;
 use crate::tokens::{is_word_byte, lowercase};
+use crate::words::unsupported;
 
 /// From loose to tight.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -67,11 +68,24 @@ impl Parser<'_> {
         Ok(all)
     }
 
+    /// After a list of tags. Redis would read `@f:{x}|y` as `@f:{x|y}`.
+    pub fn check_tags_end(&mut self) -> Result<()> {
+        let start = self.rest;
+        let has_tag = self.options.dialect == 1
+            && self.accept("|")
+            && (self.peek().is_some_and(|it| is_word_byte(it) || it == b'*')
+                && !self.accept("ismissing(")
+                || self.number_len() > 0);
+        self.rest = start;
+        let what = "In dialect 1, a word without parentheses after `}|`";
+        if has_tag { Err(unsupported(what)) } else { Ok(()) }
+    }
+
     fn next_binding(&mut self) -> Option<Binding> {
         (!self.is_at_end()).then(|| match self.peek() {
             Some(b'~') => Binding::Optional,
             Some(b'"') => Binding::Quote,
-            Some(b'-') => Binding::Not,
+            Some(b'-') if self.number_len() == 0 => Binding::Not,
             Some(b'|') => Binding::Or,
             _ => Binding::Clause,
         })
@@ -81,6 +95,9 @@ impl Parser<'_> {
     fn next_word(&mut self) -> Option<Word> {
         self.peek();
         let start = self.rest;
+        if let len @ 1.. = self.number_len() {
+            return (start.get(len) != Some(&b'*')).then_some(Word::Number);
+        }
         let is_parameter = self.accept("$");
         let word = self.take_while(is_word_byte);
         match std::mem::replace(&mut self.rest, start).first() {
@@ -88,7 +105,6 @@ impl Parser<'_> {
             Some(b'*') => None,
             Some(b'(') if word.eq_ignore_ascii_case(b"ismissing") => None,
             _ if is_parameter => Some(Word::Plain),
-            _ if word.iter().all(u8::is_ascii_digit) => Some(Word::Number),
             _ => (!self.is_stopword(&lowercase(word))).then_some(Word::Plain),
         }
     }

@@ -113,6 +113,7 @@ impl Parser<'_> {
             patterns.push(self.tag(field)?);
         }
         self.expect("}")?;
+        self.check_tags_end()?;
         Ok(Node::Tags { field, patterns })
     }
 

@@ -74,12 +74,77 @@ impl<'a> Parser<'a> {
         Ok(join(alternatives, current, Node::or))
     }
 
-    /// The operand of `-`, `~` or a text field. In dialect 1 it may be several clauses.
+    /// The operand of `-`, `~` or a text field. It may be several clauses.
     pub fn operand(&mut self, fields: u128, operator: Binding) -> Result<Option<Node>> {
-        match self.options.dialect {
-            1 => self.bound_expression(fields, operator, None),
-            _ => self.clause(fields),
+        if self.options.dialect == 1 {
+            return self.bound_expression(fields, operator, None);
         }
+        let mut all = self.clause(fields)?;
+        while self.is_at_tight_clause() {
+            all = join(all, self.clause(fields)?, Node::and);
+        }
+        Ok(all)
+    }
+
+    /// In Redis, numbers, patterns and parameters bind to the clause before them, and do so tighter
+    /// than operators. So `-a b*` negates both.
+    fn is_at_tight_clause(&mut self) -> bool {
+        let (next, start) = (self.peek(), self.rest);
+        let number_len = self.number_len();
+        let has_text = match next {
+            Some(b'"' | b'\'') => self.quoted().is_ok(),
+            _ => !self.take_while(is_word_byte).is_empty(),
+        };
+        let is_prefix = std::mem::replace(&mut self.rest, start).starts_with(b"*") && has_text;
+        is_prefix
+            || number_len > 0
+            || start.starts_with(b"w'")
+            || matches!(start, [b'$' | b'%', ..] | [b'*', _, ..])
+    }
+
+    /// The length of the number that comes next, or 0 if a longer word or anything else does.
+    /// As in Redis, `-7` and `3.5` are one term each, which only escaped text has.
+    pub fn number_len(&self) -> usize {
+        let (text, has_plus) = (self.rest, self.options.dialect > 1);
+        let is = |at: usize, bytes: &[u8]| text.get(at).is_some_and(|it| bytes.contains(it));
+        let after_sign = |at| at + usize::from(is(at, b"-") || has_plus && is(at, b"+"));
+        let after_digits = |at: usize| {
+            let count = text.iter().skip(at).take_while(|it| it.is_ascii_digit()).count();
+            (count > 0).then_some(at + count)
+        };
+        let ends_word = |at: usize| !text.get(at).is_some_and(|it| is_word_byte(*it));
+        let start = after_sign(0);
+        let Some(end) = after_digits(start) else {
+            let is_infinity = text[start..].starts_with(b"inf") && ends_word(start + 3);
+            return if is_infinity { start + 3 } else { 0 };
+        };
+        let end = after_digits(end + 1).filter(|_| is(end, b".")).unwrap_or(end);
+        let end = after_digits(after_sign(end + 1)).filter(|_| is(end, b"eE")).unwrap_or(end);
+        if ends_word(end) || !text[..end].iter().all(|it| is_word_byte(*it)) { end } else { 0 }
+    }
+
+    /// Takes a word or a number, in lower case.
+    fn take_term(&mut self) -> Token {
+        match self.number_len() {
+            0 => take_word(&mut self.rest),
+            len => lowercase(self.rest.split_off(..len).unwrap_or_default()),
+        }
+    }
+
+    /// The terms of a phrase. Only dialect 1 has numbers there.
+    fn terms_of(&mut self, text: &'a [u8]) -> Vec<Token> {
+        if self.options.dialect > 1 {
+            return words(text).collect();
+        }
+        let (outer, mut terms) = (std::mem::replace(&mut self.rest, text), Vec::new());
+        while let [byte, rest @ ..] = self.rest {
+            match is_word_byte(*byte) || self.number_len() > 0 {
+                true => terms.extend(Some(self.take_term()).filter(|it| !it.is_empty())),
+                false => self.rest = rest,
+            }
+        }
+        self.rest = outer;
+        terms
     }
 
     pub fn clause(&mut self, fields: u128) -> Result<Option<Node>> {
@@ -87,7 +152,7 @@ impl<'a> Parser<'a> {
         self.count_clause()?;
         let first_term = self.query.terms.len();
         let node = match self.peek() {
-            _ if self.accept("-") => {
+            _ if self.number_len() == 0 && self.accept("-") => {
                 self.operand(fields, Binding::Not)?.map(|node| Node::Not(node.into()))
             }
             _ if self.accept("~") => {
@@ -177,16 +242,12 @@ impl<'a> Parser<'a> {
                 Some(b'"' | b'\'') if is_suffix && self.options.dialect > 1 => {
                     return self.phrase(fields, true);
                 }
-                Some(byte) if is_word_byte(*byte) => take_word(&mut self.rest),
+                Some(byte) if is_word_byte(*byte) || self.number_len() > 0 => self.take_term(),
                 _ if is_suffix => return Ok(Some(Node::All)),
                 _ => return Err(self.syntax_error()),
             };
             (0..distance).try_for_each(|_| self.expect("%"))?;
             let is_prefix = self.rest.starts_with(b"*") && self.accept("*");
-            // The hyphen in `covid-19` is no negation.
-            if let [b'-', b'0'..=b'9', ..] = self.rest {
-                self.accept("-");
-            }
             if distance > 0 {
                 Pattern::Fuzzy(word, distance)
             } else {
@@ -207,7 +268,7 @@ impl<'a> Parser<'a> {
         if text.is_empty() && fields != u128::MAX {
             check_empty(fields & self.schema.mask(|it| it.has(Flag::IndexEmpty)) != 0)?;
         }
-        for word in words(text).chain(text.is_empty().then(Token::new)) {
+        for word in self.terms_of(text).into_iter().chain(text.is_empty().then(Token::new)) {
             self.count_clause()?;
             terms.extend(self.add_term(Pattern::Exact(word), fields, Expansions::NONE)?);
         }
@@ -374,6 +435,7 @@ impl<'a> Parser<'a> {
             if is_word_byte(byte)
                 || b"()[]{}|-~@\"*%$:".contains(&byte)
                 || self.rest.starts_with(b"=>")
+                || byte == b'+' && self.number_len() > 0
                 || byte == b'\'' && self.options.dialect > 1 && self.is_at_quotation()
             {
                 return Some(byte);

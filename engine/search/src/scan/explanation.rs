@@ -51,7 +51,7 @@ impl Explainer<'_> {
             _ => self.clause(&request.query.root)?,
         };
         let Some((words, line)) = clause else {
-            return Ok(Line(format!("Document's score is {own_score:.2}"), vec![]));
+            return Ok(Line(format!("Document's score is {score:.2}"), vec![]));
         };
         let name = self.name();
         let text =

@@ -78,6 +78,7 @@ impl Scan {
         // Ranks keep the raw score, since large ones would all become 1.
         Cell::Number(match request.scorer {
             Scorer::Bm25Tanh => (hit.score() / request.tanh_factor).tanh(),
+            _ if request.shape.has_score => hit.shown_score(),
             _ => hit.score(),
         })
         .put(row);
@@ -127,7 +128,7 @@ fn write_fields(
             Origin::Field(field) => render(&request.schema.fields[*field].identifier),
             Origin::Identifier(identifier) => render(identifier),
             Origin::Key => Cell::Text(&hit.key).put(row),
-            Origin::Score => Cell::Number(hit.score()).put(row),
+            Origin::Score => Cell::Number(hit.shown_score()).put(row),
             Origin::Explanation => Cell::Text(explanation).put(row),
             Origin::Distance => Cell::Number(hit.distance()).put(row),
             Origin::Range(at) => view

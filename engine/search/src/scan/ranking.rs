@@ -88,6 +88,11 @@ impl Hit {
         f32::from_bits(self.floats[0]).into()
     }
 
+    /// The shortest decimal of the score: 0.2, not 0.20000000298.
+    pub fn shown_score(&self) -> f64 {
+        f32::from_bits(self.floats[0]).to_string().parse().unwrap_or(self.score())
+    }
+
     pub fn distance(&self) -> f64 {
         f32::from_bits(self.floats[1]).into()
     }

@@ -77,13 +77,16 @@ impl<'a> Request<'a> {
     /// A command on an index needs permission for every key that the index may have.
     pub fn check_index(self, user: &User, catalog: &Catalog) -> Result<(), CommandError> {
         let Request { spec, args, .. } = self;
-        let access = if spec.name == "ft.drop" { READ | WRITE } else { READ };
         let (name_positions, proposed) = match spec.name {
             "ft.create" => (0..0, Catalog::proposed(args)),
+            "ft.config" => (0..0, None),
             "ft.cursor" => (2..3, None),
             "ft.aliasadd" | "ft.aliasupdate" => (1..3, None),
             _ => (1..2, None),
         };
+        // A TEMPORARY index deletes its documents in the end.
+        let deletes = spec.name == "ft.drop" || proposed.iter().any(|it| it.idle_ms.is_some());
+        let access = if deletes { READ | WRITE } else { READ };
         let existing = name_positions.filter_map(|at| catalog.find(args.at(at)));
         let prefixes = existing.chain(&proposed).flat_map(|it| &it.prefixes);
         let permits = |it: &Selector| {

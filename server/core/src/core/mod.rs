@@ -10,12 +10,14 @@
 //!   the last writes at shutdown.
 //! - `spread`: a leader for each shard. `notices`: notifies clients that such a leader has moved.
 //! - `standby`: follows another database's archive. `role`: primary or standby.
+//! - `idle_indexes`: drops TEMPORARY search indexes.
 //! - `growth`: a standalone server becomes a cluster node. [`view`]: inspection for simulators.
 
 pub mod archive;
 mod cuts;
 pub(crate) mod final_cut;
 mod growth;
+pub(crate) mod idle_indexes;
 pub mod lead;
 mod notices;
 pub(crate) mod role;

@@ -221,6 +221,7 @@ pub(super) fn apply_records(core: &mut Core, was_stale: bool) {
     settings::on_system_records(core);
     super::role::refresh(core);
     core.context.refresh_catalog();
+    core.searches.idle.due_ns = 0;
     core.searches.is_active |= core.context.settings.catalog.schemas().len() > 0;
     for conn in users::apply_user_records(&mut core.context, &mut core.clients, previous_users) {
         core.kill_connection(conn);

@@ -269,6 +269,9 @@ impl Core {
         if self.context.now.mono_ns >= self.standby.due_ns {
             standby::drive(self);
         }
+        if self.context.now.mono_ns >= self.searches.idle.due_ns {
+            super::idle_indexes::drive(self);
+        }
         if self.checkpoints.archiving.is_due(&self.context) {
             archive::drive(self);
         }

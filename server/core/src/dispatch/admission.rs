@@ -33,7 +33,7 @@ use crate::pubsub::subscribe::refused_while_subscribed;
 use crate::replica::leadership::Admission;
 use crate::tunnel::redirect::redirect_to_core;
 use crate::tunnel::session;
-use engine::search::{command_of, deletes_documents};
+use engine::search::{command_of, deletes_documents, new_default_dialect};
 
 impl Core {
     /// One command of a client: checked, then run here, sent to where it runs, or queued.
@@ -149,7 +149,13 @@ impl Core {
                 return false;
             }
         }
-        if deletes_documents(spec, args) {
+        if let Some(dialect) = new_default_dialect(spec, args) {
+            let words = [&b"CONFIG"[..], b"SET", b"search-default-dialect", dialect];
+            self.check_and_admit(connection, OwnedArgs::from_words(words).as_args());
+            return false;
+        }
+        let drops_temporary = self.context.settings.catalog.drops_temporary(spec.name, args);
+        if deletes_documents(spec, args) || drops_temporary && !self.store.shards.are_spread() {
             self.check_and_admit(
                 connection,
                 OwnedArgs::from_words([b"FT.DROP", args.at(1)]).as_args(),

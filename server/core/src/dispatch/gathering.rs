@@ -88,6 +88,9 @@ impl Core {
         if self.gatherings.cut_trip.take_if(|id| *id == gather.id).is_some() {
             return crate::core::archive::on_shards_gathered(self, gather);
         }
+        if self.searches.idle.trip.take_if(|id| *id == gather.id).is_some() {
+            return crate::core::idle_indexes::on_shards_gathered(self, gather);
+        }
         if let Some((_, claimed)) = self.scatters.pooled_trip.take_if(|(id, _)| *id == gather.id) {
             return super::delegation::run_pooled_trip(self, gather, claimed);
         }

@@ -16,6 +16,7 @@ use search::rows::Partial;
 use search::scan::Cutoff;
 
 use crate::context::Context;
+use crate::core::idle_indexes::IdleIndexes;
 use crate::mesh::message::Message;
 use crate::mesh::search::{Query, SearchMessage};
 use crate::replica::shard::ReplicaState;
@@ -47,6 +48,7 @@ pub(crate) struct Searches {
     pub pending: BTreeMap<u64, PendingQuery>,
     pub tasks: VecDeque<Task>,
     pub cursors: cursors::Cursors,
+    pub idle: IdleIndexes,
     /// Messages from this core to itself.
     pub local_messages: VecDeque<SearchMessage>,
     pub next_tick_ns: u64,
@@ -115,7 +117,7 @@ impl Searches {
             {
                 self.next_tick_ns
             }
-            () => self.cursors.next_expiry_ns().unwrap_or(u64::MAX),
+            () => self.cursors.next_expiry_ns().unwrap_or(u64::MAX).min(self.idle.due_ns),
         }
     }
 

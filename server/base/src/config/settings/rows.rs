@@ -208,6 +208,14 @@ static CLIENTS: &[Setting] = &[
         }),
     )
     .changes_everywhere(),
+    Setting::new(
+        "search-default-dialect",
+        "NUMBER",
+        "Dialect of a search query without `DIALECT`",
+        |c| c.search_default_dialect.to_string(),
+        Text(|c, v| put(&mut c.search_default_dialect, number(v, 1, 4))),
+    )
+    .changes_everywhere(),
 ];
 
 static ACCESS: &[Setting] = &[

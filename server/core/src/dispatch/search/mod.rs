@@ -14,7 +14,7 @@ use std::rc::Rc;
 use engine::args::Args;
 use engine::command::spec::{CommandSpec, flag};
 use engine::reply::Reply;
-use engine::search::{definition_edits, write_edit_reply};
+use engine::search::{Catalog, definition_edits, write_edit_reply};
 use engine::system::{SYSTEM_SHARD, Section};
 use replication::buggify::{self, Point};
 use replication::fault::{Fault, is_injected};
@@ -53,6 +53,7 @@ impl Core {
             {
                 shard_data.drop_index_changes();
             }
+            shard_data.set_index_time(context.now.unix_ms);
             searches.is_indexing_behind |= shard_data.index_changes(catalog, &mut indexing_budget);
             shard_data.maintain_indexes(catalog, &mut upkeep_budget, &mut available_bytes);
             searches.backfill_needs_memory |= available_bytes == 0 && shard_data.is_backfilling();
@@ -116,6 +117,11 @@ pub(super) fn command(
 ) {
     if !spec.has(flag::SYSTEM) {
         return origin::start_cursor(core, connection, spec, args);
+    }
+    let is_temporary = || Catalog::proposed(args).is_some_and(|it| it.idle_ms.is_some());
+    if spec.name == "ft.create" && core.store.shards.are_spread() && is_temporary() {
+        return connection
+            .reply(|it| it.error("TEMPORARY is not supported while leaders are spread"));
     }
     let system_shard =
         core.store.shards.get(SYSTEM_SHARD.into()).expect("a SYSTEM command holds shard 0");

@@ -45,7 +45,7 @@ pub(crate) fn start(
         return core.waiting.enter(connection, Waiting::for_release(args));
     }
     let request = match core.searches.pending.len() < QUERIES_MAX {
-        true => core.context.settings.catalog.request(command, connection.db, args),
+        true => core.context.settings.search_request(command, connection.db, args),
         false => Err(CommandError::from_text(too_many_queries_error())),
     };
     let request = match request {

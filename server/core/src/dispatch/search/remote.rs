@@ -67,7 +67,7 @@ pub fn ask(Core { context, replication, .. }: &mut Core, node: NodeId, task: &mu
     if std::mem::replace(&mut call.is_outstanding, true) {
         Cell::Null.put(&mut message);
     } else {
-        Cell::Text(&query.request.schema.id.to_le_bytes()).put(&mut message);
+        Cell::Text(&query.request.parser_id().to_le_bytes()).put(&mut message);
         Cell::Number((query.deadline_ns - now_ns).div_ceil(1_000_000) as f64).put(&mut message);
         query.statistics.iter().for_each(|it| Cell::Number(*it).put(&mut message));
         query.command.as_args().iter_from(0).for_each(|it| Cell::Text(it).put(&mut message));
@@ -164,10 +164,9 @@ fn decode_query(context: &Context, mut cells: Cells<'_>) -> Option<Query> {
         .filter(|it| it.as_args().len() >= 2)?;
     let request = context
         .settings
-        .catalog
-        .request(command_of(find_command(command.as_args()).ok()?)?, 0, command.as_args())
+        .search_request(command_of(find_command(command.as_args()).ok()?)?, 0, command.as_args())
         .ok()?;
-    (request.schema.id.to_le_bytes() == index).then(|| Query {
+    (request.parser_id().to_le_bytes() == index).then(|| Query {
         request: Arc::new(request.with_memory_check(context.settings.can_spare)),
         command: Arc::new(command),
         statistics,

@@ -152,6 +152,9 @@ impl Replication {
                 local_node
             }
             MembershipChange::Spread(replicas) => {
+                if context.settings.catalog.schemas().any(|it| it.idle_ms.is_some()) {
+                    return Err("a TEMPORARY search index needs a single leader: drop it".into());
+                }
                 target.roster.layout = self.membership.check_spread(context, members, replicas)?;
                 local_node
             }

@@ -1,0 +1,108 @@
+//! Finds the posting lists of a query's term, and the occurrences in them that count.
+
+use std::borrow::Cow;
+
+use smallvec::SmallVec;
+
+use super::matching::Matcher;
+use super::occurrences::by_document;
+use super::segment::{Occurrence, Postings};
+use crate::query::{Pattern, Term};
+use crate::schema::Flag;
+use crate::tokens::is_phonetic_code;
+
+/// How a posting list matches a term.
+#[derive(Clone, Copy, PartialEq)]
+enum Relation {
+    Word,
+    Stem,
+    /// Only as a sound, or as a stem that a pattern matches.
+    Derived,
+}
+
+type Lists<'a> = SmallVec<[(&'a Postings, Relation); 4]>;
+
+impl<'a> Matcher<'a> {
+    /// The occurrences of a term in its fields. Also the number of their documents, if that is
+    /// known without counting. For a pattern, they are those of one page, and not sorted.
+    ///
+    /// As in Redis, a phrase needs each word in its fields, but takes the positions from all.
+    pub(super) fn occurrences(
+        &mut self,
+        term: usize,
+        page: usize,
+        is_for_phrase: bool,
+    ) -> (Cow<'a, [Occurrence]>, Option<u16>) {
+        let (is_word, request) = (self.is_word(term), self.view.request);
+        let (term, schema) = (&request.query.terms[term], &request.schema);
+        let lists = self.posting_lists(term, page);
+        let count: usize = lists.iter().map(|it| it.0.occurrences.len()).sum();
+        self.allowance.spend(100 * term.synonyms.len());
+        self.allowance.spend(300 + count * if lists.len() > 1 { 20 } else { 2 });
+        match lists[..] {
+            _ if self.allowance.is_spent() => return Default::default(),
+            [(list, relation)]
+                if term.fields == u128::MAX
+                    && (term.is_stem_enough || relation == Relation::Word && !list.has_derived) =>
+            {
+                return (list.occurrences[..].into(), Some(list.documents));
+            }
+            _ => {}
+        }
+        let mut all = Vec::with_capacity(count);
+        for (list, relation) in &lists {
+            let counts = |it: &&Occurrence| match relation {
+                Relation::Word => !it.is_derived(),
+                // Without a field name, the stem is also sought as a word in all fields.
+                Relation::Stem => {
+                    term.fields == u128::MAX || !schema.text_field(it.field()).has(Flag::NoStem)
+                }
+                Relation::Derived => it.is_derived(),
+            };
+            let is_in_fields = |it: &&Occurrence| term.fields >> it.field() & 1 == 1;
+            if is_for_phrase && term.fields != u128::MAX {
+                let documents = by_document(&list.occurrences).map(|it| it.iter().filter(counts));
+                all.extend(documents.filter(|it| it.clone().any(|it| is_in_fields(&it))).flatten());
+            } else {
+                all.extend(list.occurrences.iter().filter(is_in_fields).filter(counts));
+            }
+        }
+        if is_word && lists.len() > 1 {
+            all.sort_by_key(|it: &Occurrence| (it.doc, it.position()));
+            all.dedup_by_key(|it| (it.doc, it.position()));
+        }
+        (all.into(), None)
+    }
+
+    fn posting_lists(&mut self, term: &Term, page: usize) -> Lists<'a> {
+        let (terms, pattern, mut lists) = (&self.segment.terms, &term.pattern, Lists::new());
+        for (word, relation) in [(&term.stem, Relation::Stem), (&term.sound, Relation::Derived)] {
+            lists.extend(word.as_ref().and_then(|it| terms.get(it)).map(|list| (list, relation)));
+        }
+        let synonyms = term.synonyms.iter().filter_map(|word| terms.get(word));
+        lists.extend(synonyms.map(|list| (list, Relation::Word)));
+        if term.is_stem_enough {
+            return lists;
+        }
+        // Redis keeps a stem among the words, after a `+`. Its suffix trie has only words.
+        let matches_stems = match pattern {
+            Pattern::Exact(_) => false,
+            Pattern::Fuzzy(..) => true,
+            Pattern::Glob(_) => {
+                pattern.split().0.is_empty()
+                    && self.view.request.schema.mask(|it| it.has(Flag::SuffixTrie)) == 0
+            }
+        };
+        let mut marked = Vec::from_iter(matches_stems.then_some(b'+'));
+        terms.visit_candidates(pattern, page, &mut self.allowance, |word, list| {
+            let before = lists.len();
+            lists.extend(pattern.matches(word).then_some((list, Relation::Word)));
+            if matches_stems && list.has_derived && !is_phonetic_code(word) {
+                marked.splice(1.., word.iter().copied());
+                lists.extend(pattern.matches(&marked).then_some((list, Relation::Derived)));
+            }
+            lists.len() > before
+        });
+        lists
+    }
+}
