@@ -86,6 +86,7 @@ impl Standby {
 
     pub fn on_report(&mut self, context: &mut Context, report: Report) {
         let Some((role, _, mut merged)) = self.round.take_if(|(_, pending_cores, merged)| {
+            merged.note_version(report.cluster_version);
             merged.leader_shards.extend(report.leader_shards);
             merged.follower_shards.extend(report.follower_shards);
             self.stats.mismatches += report.mismatches;
@@ -137,7 +138,7 @@ impl Standby {
     fn start_step(
         &mut self,
         context: &mut Context,
-        Report { leader_shards: mut led, follower_shards: followed, .. }: Report,
+        Report { leader_shards: mut led, follower_shards: followed, cluster_version, .. }: Report,
     ) {
         let Some(role) = context.system.role.standby().cloned() else { return };
         if led.is_empty() {
@@ -150,7 +151,8 @@ impl Standby {
         let config = &context.config;
         let settings = config.archive.for_source(&role.source);
         let last = self.last_step.take().filter(|it| it.input.role.epoch == role.epoch);
-        let (follower, store) = last.map(|it| (it.follower, it.store)).unwrap_or_default();
+        let (mut follower, store) = last.map(|it| (it.follower, it.store)).unwrap_or_default();
+        follower.cluster_version = cluster_version;
         let delayed_ms = config.archive.standby.delay_ms.map(|ms| context.now.unix_ms - ms as i64);
         let until_ms = role.until_ms.or(delayed_ms).filter(|_| role.until_cut.is_none());
         let input = Input {

@@ -6,7 +6,11 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use base::config::cluster::Cluster as Named;
+use base::directory::identity::Identity;
 use base::limits::TUNNEL_PRIMARY_NS_MAX;
+use replication::link::hello::DirectoryId;
+use replication::version::Version;
 use tempfile::TempDir;
 
 use super::client::{Client, Value};
@@ -66,6 +70,32 @@ impl Cluster {
     pub fn start_with(count: usize, extra_flags: &[&str]) -> Result<Cluster> {
         let mut cluster = Cluster::prepare(count, extra_flags)?;
         (0..count).try_for_each(|index| cluster.launch_node(index, Command::new(binary()?)))?;
+        cluster.await_ready()?;
+        Ok(cluster)
+    }
+
+    /// Starts three steady nodes as a release with an earlier cluster version left them.
+    pub fn start_at_version(version: u16, extra_flags: &[&str]) -> Result<Cluster> {
+        let flags = [&["--election-timeout-ms", STEADY_MS], extra_flags].concat();
+        let mut cluster = Cluster::prepare(3, &flags)?;
+        for index in 0..3 {
+            let node = index as u64 + 1;
+            let named = Named::parse(Some(TOKEN), Some(node), Some(&cluster.nodes));
+            let named = named.ok().flatten().context("the list of nodes is valid")?;
+            let identity = Identity {
+                cluster: named.id,
+                node,
+                shards: SHARDS,
+                founded: Version(version),
+                voters: vec![1, 2, 3],
+                directory: DirectoryId([node as u8; 16]),
+                addresses: named.nodes.iter().map(|(node, at)| (node.0, *at)).collect(),
+                election_timeout_ms: STEADY_MS.parse()?,
+                ..Identity::default()
+            };
+            identity.create(cluster.directory(index))?;
+            cluster.launch_node(index, Command::new(binary()?))?;
+        }
         cluster.await_ready()?;
         Ok(cluster)
     }

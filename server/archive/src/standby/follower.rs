@@ -9,11 +9,12 @@
 //! A stamp identifies a shard's position and changes with each batch. A token marks a planned
 //! switch in the logs. A seal is the object that a forced promotion leaves in the source.
 
+use engine::effect::relay::required_version;
 use engine::settings::EntryLimits;
 use engine::system::Records;
 use replication::fault::{Fault, is_injected};
 
-use super::lane::{Batch, Lane, SOURCE_IS_STANDBY};
+use super::lane::{Batch, Lane, SOURCE_IS_STANDBY, UPGRADE};
 use super::load::Load;
 use super::progress::{NOT_JOINED, Progress, Stage};
 use super::role::{Standby, history};
@@ -75,6 +76,10 @@ pub struct Output {
 #[derive(Default)]
 pub struct Follower {
     pub seal: Option<Seal>,
+    /// The lowest cluster version of the shards. `None` outside a cluster.
+    pub cluster_version: Option<u16>,
+    /// The version that the next batches need, as long as the role is this one.
+    awaited: Option<(u16, Standby)>,
     /// The shards and their stamps after the last step's batches.
     expected: Vec<(u16, u64)>,
     reader: Option<Reader>,
@@ -86,6 +91,9 @@ pub struct Follower {
 
 impl Follower {
     pub fn step(&mut self, store: Result<&dyn ObjectStore>, input: &Input) -> Output {
+        if let Some(error) = self.version_error(input) {
+            return error;
+        }
         let new_lane = |it: &ShardState| Lane::new(it.shard, it.progress, input.nonce);
         let mut lanes: Vec<Lane> = input.shards.iter().map(new_lane).collect();
         let stamps =
@@ -107,7 +115,24 @@ impl Follower {
         {
             return Output { error: Some(too_long(oversized.payload.len())), ..Output::default() };
         }
-        output
+        let required = output.batches.iter().map(|it| required_version(&it.payload)).max();
+        self.awaited = required.map(|version| (version, input.role.clone()));
+        self.version_error(input).unwrap_or(output)
+    }
+
+    /// A format that some node may lack must not enter the log. The standby waits before it,
+    /// without reading the store again.
+    fn version_error(&self, input: &Input) -> Option<Output> {
+        let (required, _) = self.awaited.as_ref().filter(|(_, role)| *role == input.role)?;
+        let error = match (*required, self.cluster_version) {
+            (u16::MAX, _) => format!("the source has data of a newer format. {UPGRADE}"),
+            (required, Some(own)) if required > own => format!(
+                "the source has data of cluster version {required}, and the standby has version \
+                 {own}. Upgrade all its nodes, then run quoring-ctl raise-version there"
+            ),
+            _ => return None,
+        };
+        Some(Output { error: Some(error), ..Output::default() })
     }
 
     fn advance(

@@ -22,7 +22,7 @@ pub const COPIED_SECTIONS: [Section; 3] = [Section::Users, Section::Libraries, S
 
 pub(super) const SOURCE_IS_STANDBY: &str =
     "the source has become a standby. Give its primary's archive to quoring-ctl follow";
-const UPGRADE: &str = "Upgrade the standby before its primary";
+pub(super) const UPGRADE: &str = "Upgrade the standby before its primary";
 
 pub struct Batch {
     pub shard: u16,

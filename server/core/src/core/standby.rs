@@ -145,6 +145,7 @@ fn advance_shard(
             if is_committed && shard == 0 {
                 standby.system_records = shard_data.system.records().clone();
             }
+            report.note_version(replication.replicas.get(shard).map(|it| it.group.version().0));
             report.leader_shards.extend(is_committed.then_some(state));
             return is_committed;
         }
