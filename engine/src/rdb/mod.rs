@@ -88,6 +88,12 @@ impl Encoding {
     pub fn is_stream(self) -> bool {
         kind::STREAMS.contains(&self.kind)
     }
+
+    /// The type of a module's value that has this encoding.
+    pub fn extension_type(self, value: &[u8]) -> Option<&'static crate::types::ValueType> {
+        let id = (self.kind == kind::MODULE).then(|| input::Input::new(value, 0).length())?;
+        module::find(id.ok()?).map(|(kind, _)| kind)
+    }
 }
 
 /// A reason to refuse the input. [`input::Input::offset`] gives the position.

@@ -6,6 +6,7 @@
 //! - `source`: the file, record by record. `commands`: a key as commands.
 //! - `pipeline`: a connection. `routes`: all of them.
 //! - `progress`: the file from which an import resumes.
+//! - `support`: the search data that the target would refuse.
 //! - `offline`: into a new directory instead. `stores`: files in S3.
 //! - `aof`: append-only files. `replay`: commands that must not be repeated.
 
@@ -18,6 +19,7 @@ pub(super) mod replay;
 mod routes;
 pub(super) mod source;
 pub(super) mod stores;
+pub(super) mod support;
 
 use std::io::Write;
 use std::num::NonZeroU32;
@@ -34,6 +36,7 @@ use pipeline::{Moved, Pipeline};
 use progress::Progress;
 use routes::Routes;
 use source::{Entry, Source, Unreadable};
+use support::Support;
 
 pub use super::client as link;
 use super::client::{self, Server};
@@ -71,7 +74,7 @@ pub struct Options {
     /// Resume an interrupted import of this file
     #[arg(long)]
     resume: bool,
-    /// Leave out unknown module values and commands, and databases above 15
+    /// Leave out what the server would refuse, such as unknown module values and commands
     #[arg(long)]
     skip_unsupported: bool,
     /// Rate limit in megabytes per second
@@ -107,6 +110,7 @@ struct FileSummary {
 
 /// The second pass, over all its connections.
 struct Transfer {
+    support: Support,
     progress: Progress,
     /// Keys before this offset were imported by an earlier run.
     start: u64,
@@ -135,9 +139,10 @@ pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Resul
         );
     }
     let (mut sources, mut total) = (Vec::new(), FileSummary::default());
+    let mut support = Support::of((!options.check).then_some(server))?;
     for path in paths {
         let (mut source, mut summary) = (options.stores.open(path)?, FileSummary::default());
-        let findings = check(&mut source, &mut summary).map(|()| summary);
+        let findings = check(&mut source, &mut summary, &mut support).map(|()| summary);
         let Some(summary) = options.accept_file(path, findings, out)? else { return Ok(false) };
         if options.check {
             writeln!(out, "{} is sound: {} keys", path.display(), summary.key_count)?;
@@ -146,13 +151,13 @@ pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Resul
         total.checksum = total.checksum.rotate_left(1) ^ summary.checksum;
         sources.push(source);
     }
-    if options.check { Ok(true) } else { load(options, sources, &total, server, out) }
+    if options.check { Ok(true) } else { load(options, sources, (&total, support), server, out) }
 }
 
 fn load(
     options: &Options,
     sources: Vec<Source>,
-    summary: &FileSummary,
+    (summary, support): (&FileSummary, Support),
     server: &Server,
     out: &mut impl Write,
 ) -> Result<bool> {
@@ -170,6 +175,7 @@ fn load(
         options.existing.is_none().then(|| RestoreMarker { server, command: "import".into() });
     marker.as_ref().map(|marker| marker.begin(0)).transpose()?;
     let mut transfer = Transfer {
+        support,
         progress,
         start,
         server_evicts: info.evicts(),
@@ -222,13 +228,13 @@ pub(super) fn has_keys(server: &Server) -> Result<bool> {
     })
 }
 
-fn check(source: &mut Source, summary: &mut FileSummary) -> Result<()> {
+fn check(source: &mut Source, summary: &mut FileSummary, support: &mut Support) -> Result<()> {
     let (limits, hasher) = (EncodingLimits::default(), Hasher64::new([1, 2, 3, 4]));
     summary.checksum = source.read(
         "checking",
         |input, encoding| Ok(rdb::build(input, encoding, &limits, &hasher)?.is_some()),
         |entry| {
-            summary.count_entry(entry);
+            summary.count_entry(entry, support);
             Ok(())
         },
     )?;
@@ -286,7 +292,12 @@ impl Options {
 
 impl FileSummary {
     /// Returns whether the record is supported.
-    fn count_entry(&mut self, entry: &Entry<'_>) -> bool {
+    fn count_entry(&mut self, entry: &Entry<'_>, support: &mut Support) -> bool {
+        if let Some(refusal) = support.key_refusal(entry) {
+            self.count_unsupported(refusal);
+            return false;
+        }
+        support.add_dictionaries(entry).into_iter().for_each(|it| self.count_unsupported(it));
         let unsupported = match &entry.record {
             Record::Key { .. } if entry.database < DATABASE_COUNT as u64 => {
                 self.key_count += 1;
@@ -342,9 +353,15 @@ impl Transfer {
 
     fn send(&mut self, source: &mut Source, routes: &mut Routes) -> Result<u64> {
         let (done_offset, mut count) = (routes.done_offset(), 0);
+        // Dictionaries go first: the server's own words may leave no room for them.
+        for command in self.support.commands().iter().filter(|_| done_offset == 0) {
+            let pipeline = routes.begin_key(0, 0, command[1])?;
+            pipeline.send(command).and_then(|()| pipeline.finish())?;
+        }
         source.read("importing", source::skip_checked_value, |entry| {
             if let Record::Key { ref name, expires_at_ms, encoding } = entry.record
                 && entry.database < DATABASE_COUNT as u64
+                && self.support.key_refusal(entry).is_none()
             {
                 count += u64::from(entry.offset >= self.start);
                 if entry.offset >= done_offset {

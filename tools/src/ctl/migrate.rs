@@ -26,6 +26,7 @@ use shard::Shard;
 
 use super::client::{self, Link, Server};
 use super::import::replay::{HOLD_MS_DEFAULT, Replay};
+use super::import::support::Support;
 use super::import::{has_keys, source::skip_value, stores::spool_file};
 use super::masters::require_together;
 use super::operator::Interrupt;
@@ -140,7 +141,8 @@ impl<W: Write> Migration<'_, W> {
         self.feeds.extend(scans.into_iter().map(|scan| Box::new(scan) as Box<dyn Feed>));
         for shard in self.shards.iter().filter(|_| !self.options.scan) {
             let spool = receiver::start(shard.clone(), psync_command.clone(), stores.spool.clone());
-            self.feeds.push(Box::new(Psync::new(shard.clone(), spool)));
+            let target = (Support::of(Some(self.target))?, self.options.skip_unsupported);
+            self.feeds.push(Box::new(Psync::new(shard.clone(), spool, target)));
         }
         Ok(())
     }
@@ -162,18 +164,22 @@ impl<W: Write> Migration<'_, W> {
         }
         // Download all files before loading any key: no expiry time is deferred during a download,
         // so loaded keys could expire.
-        let sources = snapshot.iter().map(|path| stores.open(path)).collect::<Result<Vec<_>>>()?;
-        for (mut source, path) in sources.into_iter().zip(snapshot) {
+        let mut sources = snapshot.iter().map(|it| stores.open(it)).collect::<Result<Vec<_>>>()?;
+        let mut support = Support::of(Some(self.target))?;
+        for (source, path) in sources.iter_mut().zip(snapshot) {
             let name = path.display().to_string();
             ensure!(
                 Some(source.property("ctime").context(name.clone())?) > subscribed_at_s,
                 "{name} is not a snapshot from after this start, so changes would be missing"
             );
+            replay.prepare(source, &mut support, self.options.skip_unsupported).context(name)?;
+        }
+        for (mut source, path) in sources.into_iter().zip(snapshot) {
             let loaded = source.read("loading", skip_value, |entry| {
                 scans.iter_mut().for_each(|scan| scan.on_loaded(entry));
                 if let Record::Functions(_) = entry.record { Ok(()) } else { replay.load(entry) }
             });
-            loaded.context(name)?;
+            loaded.with_context(|| path.display().to_string())?;
         }
         Ok(())
     }

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)] // A test stops at the first thing that is not as it should be.
 
 mod aof;
+mod dictionaries;
 mod migrate;
 mod redis;
 mod sync;

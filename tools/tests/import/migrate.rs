@@ -17,13 +17,13 @@ use crate::redis::{Process, Redis, WRITES, await_that, contents};
 
 const WIPE: &str = "--flush-target --yes-delete-live-data";
 
-struct Migration {
+pub struct Migration {
     process: Process,
     directory: TempDir,
 }
 
 impl Migration {
-    fn start(from: SocketAddr, to: SocketAddr, flags: &str) -> Migration {
+    pub fn start(from: SocketAddr, to: SocketAddr, flags: &str) -> Migration {
         let directory = TempDir::new().unwrap();
         let log = File::create(directory.path().join("log")).unwrap();
         let child = Command::new(env!("CARGO_BIN_EXE_quoring-ctl"))
@@ -35,13 +35,13 @@ impl Migration {
         Migration { process: Process(child.unwrap()), directory }
     }
 
-    fn following(from: SocketAddr, to: SocketAddr, flags: &str) -> Migration {
+    pub fn following(from: SocketAddr, to: SocketAddr, flags: &str) -> Migration {
         let mut migration = Migration::start(from, to, flags);
         migration.await_line("following");
         migration
     }
 
-    fn log(&self) -> String {
+    pub fn log(&self) -> String {
         std::fs::read_to_string(self.directory.path().join("log")).unwrap()
     }
 
@@ -52,7 +52,7 @@ impl Migration {
     }
 
     #[track_caller]
-    fn ends(mut self, code: i32, says: &str) {
+    pub fn ends(mut self, code: i32, says: &str) {
         self.await_line(says);
         assert_eq!(self.process.0.wait().unwrap().code(), Some(code));
     }

@@ -8,10 +8,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use engine::rdb::aof;
+use engine::rdb::file::Record;
 
 use super::replay::sequence::{Command, Sequence};
 use super::replay::{HOLD_MS_DEFAULT, Replay};
 use super::source::{self, Source};
+use super::support::Support;
 use super::{FileSummary, Options, check, has_keys};
 use crate::ctl::client::Server;
 use crate::ctl::masters::require_together;
@@ -36,7 +38,8 @@ pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Resul
     }
     ensure!(options.check || !has_keys(server)?, "the server has keys; an AOF needs an empty one");
     let (name, mut summary) = (options.file.display(), FileSummary::default());
-    let (mut files, command_count) = match check_all(options, &mut summary, out) {
+    let mut support = Support::of((!options.check).then_some(server))?;
+    let (mut files, command_count) = match check_all(options, &mut summary, &mut support, out) {
         Err(error) if !error.is::<std::io::Error>() => {
             writeln!(out, "{error:#}. Nothing was imported.")?;
             return Ok(false);
@@ -49,7 +52,9 @@ pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Resul
         return Ok(writeln!(out, "{name} is sound: {amount}").map(|()| true)?);
     }
     let mut replay = Replay::open(server, HOLD_MS_DEFAULT, options.rate)?;
-    let sent = files.iter_mut().try_for_each(|source| send(source, &mut replay));
+    let sent = replay.add_dictionaries(&support).and_then(|()| {
+        files.iter_mut().try_for_each(|source| send(source, &mut support, &mut replay))
+    });
     replay.end(sent).map_err(|error| anyhow!("{error:#}; FLUSHALL before the next import"))?;
     Ok(writeln!(out, "imported {amount}").map(|()| true)?)
 }
@@ -58,6 +63,7 @@ pub fn import(options: &Options, server: &Server, out: &mut impl Write) -> Resul
 fn check_all(
     options: &Options,
     summary: &mut FileSummary,
+    support: &mut Support,
     out: &mut impl Write,
 ) -> Result<(Vec<Source>, u64)> {
     let paths = list_files(&options.file).with_context(|| options.file.display().to_string())?;
@@ -67,12 +73,12 @@ fn check_all(
     for (source, path) in files.iter_mut().zip(&paths) {
         let name = path.display().to_string();
         if source.has_snapshot()? {
-            check(source, summary).context(name.clone())?;
+            check(source, summary, support).context(name.clone())?;
         }
         let read = read_commands(source, "refused", &mut |command| {
-            match command.spec() {
-                Ok(_) => count += 1,
-                Err(error) => summary.count_unsupported(error.to_string()),
+            match support.command_refusal(command) {
+                None => count += 1,
+                Some(refusal) => summary.count_unsupported(refusal),
             }
             Ok(())
         });
@@ -116,14 +122,18 @@ fn list_files(path: &Path) -> Result<Vec<PathBuf>> {
     Ok(names.iter().map(|name| path.with_file_name(OsStr::from_bytes(name))).collect())
 }
 
-fn send(source: &mut Source, replay: &mut Replay) -> Result<()> {
+fn send(source: &mut Source, support: &mut Support, replay: &mut Replay) -> Result<()> {
     if source.has_snapshot()? {
         source.read("importing", source::skip_value, |entry| {
-            if FileSummary::default().count_entry(entry) { replay.load(entry) } else { Ok(()) }
+            let is_sent = !matches!(entry.record, Record::Dictionaries(_))
+                && FileSummary::default().count_entry(entry, support);
+            if is_sent { replay.load(entry) } else { Ok(()) }
         })?;
     }
-    let mut apply =
-        |command: &Command<'_>| command.spec().map_or(Ok(()), |_| replay.apply(command));
+    let mut apply = |command: &Command<'_>| match support.command_refusal(command) {
+        None => replay.apply(command),
+        Some(_) => Ok(()),
+    };
     read_commands(source, "stopped", &mut apply).map(drop)
 }
 

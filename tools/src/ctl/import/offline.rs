@@ -7,7 +7,6 @@ use std::path::Path;
 use anyhow::{Result, anyhow, ensure};
 use engine::checkpoint::packer::Packer;
 use engine::checkpoint::record::Head;
-use engine::keyspace::Shard;
 use engine::rdb::input::Input;
 use engine::rdb::{self, file::Record};
 use engine::settings::Settings;
@@ -16,6 +15,7 @@ use lua::functions::record_of;
 use storage::archive::random_hasher;
 
 use super::source::Source;
+use super::support::Support;
 use super::{FileSummary, Options};
 use crate::ctl::{destination, parallel};
 
@@ -41,13 +41,13 @@ fn pack(source: &mut Source, packer: &mut Packer) -> Result<FileSummary> {
     let (settings, hashers) = (Settings::default(), [random_hasher(), random_hasher()]);
     let (mut summary, mut key_hashes, mut libraries) =
         (FileSummary::default(), Vec::new(), Vec::new());
-    let built = Cell::new(None);
+    let (built, mut support) = (Cell::new(None), Support::of(None)?);
     let build = |input: &mut Input<'_>, encoding| {
         let value = rdb::build(input, encoding, &settings.encoding, &hashers[0])?;
         Ok(value.map(|value| built.set(Some(value))).is_some())
     };
     source.read("importing", build, |entry| {
-        match (summary.count_entry(entry), &entry.record, built.take()) {
+        match (summary.count_entry(entry, &mut support), &entry.record, built.take()) {
             (true, Record::Key { name, expires_at_ms, .. }, Some(value)) => {
                 let head = Head {
                     db: entry.database as u16,
@@ -67,7 +67,7 @@ fn pack(source: &mut Source, packer: &mut Packer) -> Result<FileSummary> {
     })?;
     key_hashes.sort_unstable();
     ensure!(key_hashes.windows(2).all(|pair| pair[0] != pair[1]), "duplicate key in the file");
-    let mut system = Shard::new(0, random_hasher());
+    let mut system = support.shard;
     let edits = libraries.iter().map(|source| record_of(source)).collect::<Result<_, _>>();
     let edited = edits.and_then(|edits| system.edit_system(&settings, Section::Libraries, edits));
     edited.map_err(|error| anyhow!("a library: {}", String::from_utf8_lossy(&error.0)))?;

@@ -23,12 +23,13 @@ use sequence::Command;
 use target::{MARKER, Target};
 
 use super::commands::{Key, Outlet};
-use super::source::{self, Entry};
+use super::source::{self, Entry, Source};
+use super::support::Support;
 use crate::ctl::client::{self, Server};
 use crate::ctl::status::Info;
 
-/// Each FT.DICTADD rewrites the dictionary, and holds up a core while it does.
-const DICTIONARY_BATCH_WORDS: usize = 10_000;
+/// While a snapshot is only read, deadlines are deferred after this many records.
+const SETTLE_EVERY_RECORDS: u64 = 100_000;
 
 /// Above the longest heartbeat interval, within which a follower learns of a commit.
 const FOLLOWER_LAG_MAX: Duration = Duration::from_secs(3);
@@ -67,6 +68,7 @@ impl Replay {
         })
     }
 
+    /// Leaves out dictionaries, which are sent before the keys.
     pub fn load(&mut self, entry: &Entry<'_>) -> Result<()> {
         match entry.record {
             Record::Key { ref name, expires_at_ms, encoding } => {
@@ -75,20 +77,37 @@ impl Replay {
                 key.send(entry.expanded_bytes, self).map(drop)
             }
             Record::Functions(ref source) => self.run(0, &[b"FUNCTION", b"LOAD", source]),
-            Record::Dictionaries(ref all) => all.iter().try_for_each(|(name, words)| {
-                let head = [b"FT.DICTADD", &name[..]].into_iter();
-                words.chunks(DICTIONARY_BATCH_WORDS).try_for_each(|words| {
-                    self.run(
-                        0,
-                        &Vec::from_iter(head.clone().chain(words.iter().map(Vec::as_slice))),
-                    )
-                })
-            }),
             Record::ModuleKey(ref name) => {
                 bail!("unsupported: the key \"{}\" of a module", name.escape_ascii())
             }
-            Record::Database(_) | Record::End { .. } => Ok(()),
+            Record::Dictionaries(_) | Record::Database(_) | Record::End { .. } => Ok(()),
         }
+    }
+
+    pub(crate) fn add_dictionaries(&mut self, support: &Support) -> Result<()> {
+        support.commands().iter().try_for_each(|command| self.run(0, command))?;
+        self.settle()
+    }
+
+    /// The first pass of a migration over a snapshot. Fails if the target would refuse a part of
+    /// it, unless that is a dictionary and `skips_dictionaries` is set. Sends the dictionaries.
+    pub(crate) fn prepare(
+        &mut self,
+        source: &mut Source,
+        support: &mut Support,
+        skips_dictionaries: bool,
+    ) -> Result<()> {
+        let mut count = 0_u64;
+        source.read("checking", source::skip_value, |entry| {
+            for refusal in support.add_dictionaries(entry) {
+                ensure!(skips_dictionaries, "unsupported: {refusal}. --skip-unsupported omits it");
+                eprintln!("warning: NOT COPIED: {refusal}");
+            }
+            support.key_refusal(entry).map_or(Ok(()), |it| bail!("unsupported: {it}"))?;
+            count += 1;
+            if count.is_multiple_of(SETTLE_EVERY_RECORDS) { self.settle() } else { Ok(()) }
+        })?;
+        self.add_dictionaries(support)
     }
 
     pub fn apply(&mut self, command: &Command<'_>) -> Result<()> {

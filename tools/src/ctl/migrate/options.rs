@@ -30,6 +30,9 @@ pub struct Options {
     /// Confirms --flush-target where the target's keys are not those of an unfinished migration
     #[arg(long, requires = "flush_target")]
     pub yes_delete_live_data: bool,
+    /// Leave out the spelling dictionaries that the target would refuse
+    #[arg(long)]
+    pub skip_unsupported: bool,
     /// The source's name for PSYNC; or HOST:PORT=NAME, once for each node
     #[arg(long, value_name = "NAME", conflicts_with = "scan")]
     pub psync_command: Vec<String>,

@@ -14,6 +14,7 @@ use crate::ctl::client::Link;
 use crate::ctl::import::replay::Replay;
 use crate::ctl::import::replay::sequence::{Command, Sequence};
 use crate::ctl::import::source::{Source, skip_value};
+use crate::ctl::import::support::Support;
 use crate::ctl::status::bytes;
 
 const STEP_BYTES: usize = 1 << 20;
@@ -21,6 +22,8 @@ const STEP_BYTES: usize = 1 << 20;
 pub struct Psync {
     shard: Shard,
     spool: Arc<Mutex<Spool>>,
+    support: Support,
+    skips_dictionaries: bool,
     sequence: Sequence,
     is_loaded: bool,
     /// A replication id and an offset.
@@ -29,9 +32,13 @@ pub struct Psync {
 }
 
 impl Psync {
-    pub fn new(shard: Shard, spool: Arc<Mutex<Spool>>) -> Psync {
-        let sequence = Sequence::default();
-        Psync { shard, spool, sequence, is_loaded: false, goal: (None, 0), write_count: 0 }
+    pub fn new(
+        shard: Shard,
+        spool: Arc<Mutex<Spool>>,
+        (support, skips_dictionaries): (Support, bool),
+    ) -> Psync {
+        let (sequence, is_loaded, goal, write_count) = Default::default();
+        Psync { shard, spool, support, skips_dictionaries, sequence, is_loaded, goal, write_count }
     }
 
     fn load(&mut self, mut source: Source, offset: u64, replay: &mut Replay) -> Result<()> {
@@ -41,6 +48,8 @@ impl Psync {
         }
         self.write_count += 1;
         self.sequence = Sequence::starting_at(offset);
+        let prepared = replay.prepare(&mut source, &mut self.support, self.skips_dictionaries);
+        prepared.context("the snapshot")?;
         let loaded = source.read("loading", skip_value, |entry| {
             if let Record::Key { name, .. } = &entry.record {
                 self.shard.check_key(name)?;
@@ -72,7 +81,9 @@ impl Feed for Psync {
         self.sequence.drain(&mut |command| {
             let deletes = ["DEL", "UNLINK", "HDEL"].iter().any(|name| command.args.is(0, name));
             self.write_count += u64::from(!deletes);
-            if is_search(command) {
+            if is_search(command)
+                || self.skips_dictionaries && self.support.lacks_dictionary(command)
+            {
                 replay.skip(command);
                 Ok(())
             } else if has_all_keys {
