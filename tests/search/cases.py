@@ -8,6 +8,8 @@ Command = list[str]
 
 WORDS = ["red", "blue", "hat", "hats", "shoe", "shoes", "run", "running", "city", "cities", "7"]
 STOPWORDS = ["the", "and"]
+NUMBERS = ["-7", "3.5", "1e-5", "+7"]
+DOCUMENT_KEYS = [f"k{number:02}" for number in range(16)]
 TAGS = ["Ann", "ann", "bob", "x-y", "new york", "corp\\nina", "b"]
 TEXT_FIELDS = ["t", "u"]
 OPTIONS = {
@@ -37,7 +39,7 @@ def escape(text: str) -> str:
 class Generator:
     """Every document has `t` and a distinct `id`. The other fields may be missing.
 
-    It avoids the differences that the manual lists, and the faults of Redis before version 8.
+    It avoids some faults of Redis before version 8.
     """
 
     def __init__(self, seed: int, is_before_8: bool) -> None:
@@ -60,11 +62,14 @@ class Generator:
             create += [f"$.{name}", "AS", name] if self.is_json else [name]
             create += self.rng.choice(options if self.has_sortable else options[:1]).split()
         self.has_nostem = "NOSTEM" in create
-        return [create, *(self.document(number) for number in range(16))]
+        return [create, *(self.document(number) for number in range(len(DOCUMENT_KEYS)))]
 
     def document(self, number: int) -> Command:
         def text() -> str:
             words = self.rng.choices(WORDS + STOPWORDS, k=self.rng.randint(0, 4))
+            # Redis takes a word with an escaped `+` for a stem.
+            numbers = NUMBERS + [escape(it) for it in NUMBERS if it[0] != "+"]
+            words += [self.rng.choice(numbers)] * self.chance(0.2)
             words.append(self.rng.choice(WORDS[:-1]))
             return " ".join(it.title() if self.chance(0.2) else it for it in words)
 
@@ -74,15 +79,17 @@ class Generator:
             fields.pop("u", None)
         fields |= {"t": text(), "id": number}
         if self.is_json:
-            return ["JSON.SET", f"k{number:02}", "$", json.dumps(fields)]
-        return ["HSET", f"k{number:02}", *(str(it) for pair in fields.items() for it in pair)]
+            return ["JSON.SET", DOCUMENT_KEYS[number], "$", json.dumps(fields)]
+        return ["HSET", DOCUMENT_KEYS[number], *(str(it) for pair in fields.items() for it in pair)]
 
     def text_clause(self) -> str:
-        word, other = self.rng.sample(WORDS[:-1], 2)
-        # In Redis, suffixes and fuzzy words also match the stems that it stores. These match none.
-        pattern = self.rng.choice(["*ing", "*ats", "*lue", "%blu%", "%rod%"])
-        forms = [word] * 6 + [f"{word[:3]}*", pattern, self.rng.choice(STOPWORDS), WORDS[-1]]
+        word, other = self.rng.choices(WORDS[:-1], k=2)
+        number = self.rng.choice([WORDS[-1], *NUMBERS])
+        # Some of these match stems.
+        pattern = self.rng.choice(["*ing", "*ats", "*iti", "*un", "*at*", "%blu%", "%run%", "%citi%"])
+        forms = [word] * 6 + [f"{word[:3]}*", pattern, self.rng.choice(STOPWORDS), number]
         forms += [f'"{word} {other}"', f"'{word} {other}'"]
+        forms += [self.rng.choice([f"{word}-7", f'"{word} {number}"', f'"{word} {word} {other}"'])]
         if self.dialect > 1:
             forms += ["$word", f'"{word[:3]}"*', f"w'{word[0]}?{word[2]}*'"]
         return self.rng.choice(forms)
@@ -107,10 +114,8 @@ class Generator:
                 clause = self.field_clause()
             else:
                 clause = self.text_clause()
-            clause = operator + scope + (f"({clause})" if operator and clause.isdigit() else clause)
-            # Otherwise a tag list of dialect 1, or a later operator, may reach too far in Redis.
-            needs_end = clause.endswith("}") if self.dialect == 1 else bool(operator or scope)
-            parts.append(f"({clause})" if needs_end else clause)
+            clause = operator + scope + clause
+            parts.append(f"({clause})" if self.chance(0.2) else clause)
         return "".join(parts)
 
     def meets_old_fault(self, query: str) -> bool:
@@ -120,8 +125,10 @@ class Generator:
         return (has_stopword and "|" in query) or (negates_field and not self.has_one_text)
 
     def nearby_words(self) -> str:
-        """No word of a document fills two places."""
+        """Only a word that the query repeats can fill two places."""
         words = self.rng.sample(["red", "blue", "hat", "shoe", "run", "city"], 6)
+        if self.chance(0.1):
+            return " ".join(self.rng.choices(words[:2], k=self.rng.randint(2, 3)))
         pairs = zip(words[: self.rng.randint(2, 3)], words[3:], strict=False)
         # Redis 7.4 knows the positions of only one word with a prefix.
         count = 2 if self.is_before_8 else 3

@@ -3,20 +3,24 @@
 
 Both servers are emptied. It needs redis-py. A seed is one index with its documents and cases.
 Requests that Redis refuses are skipped, and those that Quoring refuses by name are counted.
+So are the wrong answers of Redis that faults.py recognizes. Any other difference is a failure.
 """
 
 import argparse
 import shlex
 import sys
 from collections import Counter
+from functools import partial
 from typing import Any
 
 import redis
 from cases import Case, Generator
 from extras import Extras
+from faults import Ask, restatements
 
 CASES_PER_SEED = 200
 EXTRAS_PER_SEED = 50
+UNEXPLAINED = "unexplained"
 
 
 def call(server: redis.Connection, command: list[str]) -> Any:
@@ -73,12 +77,19 @@ def has_failed(reply: Any) -> bool:
     return isinstance(reply, Exception) or any(isinstance(it, Exception) for it in reply)
 
 
-def verdict(case: Case, expected: Any, found: Any) -> str:
+def verdict(case: Case, expected: Any, found: Any, ask_old_redis: Ask | None) -> str:
     if has_failed(expected):
         return "refused by Redis"
     if isinstance(found, Exception):
-        return "refused by name" if str(found).endswith("is not supported") else "different"
-    return "equal" if normalized(case, expected) == normalized(case, found) else "different"
+        return "refused by name" if str(found).endswith("is not supported") else UNEXPLAINED
+    if normalized(case, expected) == normalized(case, found):
+        return "equal"
+    if ask_old_redis:
+        for fault, command in restatements(case.command, ask_old_redis):
+            reply = ask_old_redis(command)
+            if not has_failed(reply) and normalized(case, reply) == normalized(case, found):
+                return f"wrong in Redis ({fault})"
+    return UNEXPLAINED
 
 
 def connect(address: str, protocol: int) -> redis.Connection:
@@ -96,7 +107,7 @@ def main() -> int:
     options = parser.parse_args()
     modules = call(connect(options.redis, 3), ["MODULE", "LIST"])
     is_before_8 = next(it["ver"] for it in modules if it["name"] == "search") < 80_000
-    counts, differences = Counter[str](), []
+    counts, differences = Counter({UNEXPLAINED: 0}), []
     for seed in range(options.seed, options.seed + options.seeds):
         generator, extras = Generator(seed, is_before_8), Extras(seed)
         servers = [connect(it, 2 + seed % 2) for it in (options.redis, options.quoring)]
@@ -106,11 +117,12 @@ def main() -> int:
             for server in servers:
                 if isinstance(reply := call(server, command), Exception):
                     sys.exit(f"{shlex.join(command)}: {reply}")
+        ask_old_redis = partial(call, servers[0]) if is_before_8 else None
         cases = [generator.case() for _ in range(CASES_PER_SEED)]
         for case in cases + [extras.case() for _ in range(EXTRAS_PER_SEED)]:
             replies = [call(server, case.command) for server in servers]
-            counts[kind := verdict(case, *replies)] += 1
-            if kind == "different":
+            counts[kind := verdict(case, replies[0], replies[1], ask_old_redis)] += 1
+            if kind == UNEXPLAINED:
                 differences.append((seed, setup[0], case.command, *replies))
     differences.sort(key=lambda it: len(" ".join(it[2])))
     for seed, create, command, expected, found in differences[: options.show]:
