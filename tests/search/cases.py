@@ -9,6 +9,8 @@ Command = list[str]
 WORDS = ["red", "blue", "hat", "hats", "shoe", "shoes", "run", "running", "city", "cities", "7"]
 STOPWORDS = ["the", "and"]
 NUMBERS = ["-7", "3.5", "1e-5", "+7"]
+# Some of these match stems.
+PATTERNS = ["*ing", "*ats", "*iti", "*un", "*at*", "%blu%", "%run%", "%citi%"]
 DOCUMENT_KEYS = [f"k{number:02}" for number in range(16)]
 TAGS = ["Ann", "ann", "bob", "x-y", "new york", "corp\\nina", "b"]
 TEXT_FIELDS = ["t", "u"]
@@ -85,8 +87,7 @@ class Generator:
     def text_clause(self) -> str:
         word, other = self.rng.choices(WORDS[:-1], k=2)
         number = self.rng.choice([WORDS[-1], *NUMBERS])
-        # Some of these match stems.
-        pattern = self.rng.choice(["*ing", "*ats", "*iti", "*un", "*at*", "%blu%", "%run%", "%citi%"])
+        pattern = self.rng.choice(PATTERNS)
         forms = [word] * 6 + [f"{word[:3]}*", pattern, self.rng.choice(STOPWORDS), number]
         forms += [f'"{word} {other}"', f"'{word} {other}'"]
         forms += [self.rng.choice([f"{word}-7", f'"{word} {number}"', f'"{word} {word} {other}"'])]
