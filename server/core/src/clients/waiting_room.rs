@@ -86,7 +86,7 @@ pub struct WaitingRoom {
     /// Clients moved out of `for_trip` because a long script holds one of their shards.
     pub for_script: Vec<(ConnId, ShardSet)>,
     pub forwards: Forwards,
-    /// Shards with more blocked clients to serve than fit into one turn.
+    #[deprecated = "it stays empty, since the store keeps such shards"]
     pub resting: Vec<Box<Shard>>,
     shard_queues: Vec<VecDeque<QueuedWork>>,
     /// Shards with keys whose next client cannot be served until the running trip is over.
@@ -204,7 +204,6 @@ impl WaitingRoom {
             || !self.claims.is_empty()
             || !self.for_trip.is_empty()
             || !self.for_script.is_empty()
-            || !self.resting.is_empty()
             || self.shard_queues.iter().any(|queue| !queue.is_empty())
     }
 

@@ -5,6 +5,8 @@
 use std::ops::{Deref, DerefMut};
 
 use base::config::cluster::Cluster;
+use base::machine::io::ConnId;
+use base::placement::ShardSet;
 use engine::args::Args;
 use engine::keyspace::digest::Digest;
 use replication::group::Members;
@@ -16,7 +18,12 @@ use replication::version::Version;
 use crate::context::Context;
 use crate::context::auth::Auth;
 use crate::core::Core;
+use crate::crossing::gatherings::{Gatherings, Purpose};
+use crate::crossing::scatters::Scatters;
+use crate::jobs::LongJobs;
+use crate::jobs::job::ShardHold;
 use crate::mesh::fitness::DiskReport;
+use crate::mesh::message::Gather;
 use crate::mesh::scripts::{JobUpdate, ScriptMessage, ScriptOrigin};
 use crate::replica::members::Membership;
 use crate::script::Scripts;
@@ -90,6 +97,49 @@ impl Scripts {
             Some(JobUpdate::Blocking { core, .. }) => self.blocking.retain(|other| *other != core),
             Some(update) => self.long.on_update(context, update),
             None => {}
+        }
+    }
+}
+
+impl Gatherings {
+    /// Registers a trip that retries one blocked client's command. Returns the trip id.
+    #[deprecated = "only a core starts trips"]
+    pub fn begin_errand(&mut self, conn: ConnId, needed: ShardSet) -> u64 {
+        self.request(Purpose::Wakeup { conn, needed })
+    }
+}
+
+impl Scatters {
+    #[deprecated = "only a core pools operations"]
+    pub fn needs_pooled_trip(&self) -> bool {
+        !self.pooled.is_empty()
+    }
+}
+
+/// In a core, the store keeps the shards of jobs. With these methods the jobs keep them.
+impl LongJobs {
+    /// Starts a trip for the next job that needs shards. `last_id` counts the trips.
+    #[deprecated = "only a core starts trips"]
+    pub fn next_trip(&mut self, context: &Context, last_id: &mut u64) -> Option<Box<Gather>> {
+        let (position, wanted) = self.next_borrower(context)?;
+        let long_job = &mut self.jobs[position];
+        *last_id += 1;
+        let mut gather = Gather::new(context.id, *last_id, wanted.to_vec(), long_job.period);
+        gather.accepts_copies = long_job.job.accepts_copies;
+        long_job.hand = ShardHold::Fetches { trip: *last_id, wanted };
+        Some(gather)
+    }
+
+    #[deprecated = "only a core starts trips"]
+    pub fn has_trip(&self, id: u64) -> bool {
+        self.borrower(id).is_some()
+    }
+
+    /// Handles a returned trip: its job, if it still exists, takes the shards or retries later.
+    #[deprecated = "only a core starts trips"]
+    pub fn on_trip(&mut self, context: &Context, gather: &mut Gather, is_usable: bool) {
+        if let Some(position) = self.on_borrowed(context, gather.id, is_usable) {
+            self.jobs[position].shards = std::mem::take(&mut gather.collected);
         }
     }
 }

@@ -400,6 +400,13 @@ pub mod store_lent {
     pub type Figures = crate::store::lent::ShardSummary;
 }
 
+pub mod store_reserved {
+    /// It never had public members.
+    #[derive(Default)]
+    #[non_exhaustive]
+    pub struct Reserved;
+}
+
 pub mod tunnel_silence {
     #[deprecated = "use `FollowerLiveness`"]
     pub type Silences = crate::tunnel::silence::FollowerLiveness;

@@ -16,12 +16,14 @@ use replication::ids::ShardId;
 use super::{Core, cuts, final_cut};
 use crate::checkpoint::archiving::Poll;
 use crate::context::COORDINATOR;
+use crate::crossing::gatherings::Purpose;
 use crate::mesh::archive::{ArchiveCommand, ArchiveMessage, Polled};
 use crate::mesh::core_request::{CoreResponse, Requester};
 use crate::mesh::cuts::{CutMessage, Step};
 use crate::mesh::events::EventKind;
 use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::message::{Gather, Message};
+use crate::store::custody::Loan;
 
 pub(super) const NOT_SERVING: &str =
     "no cut: this node is not the leader, or a failover is in progress";
@@ -49,7 +51,8 @@ fn schedule(core: &mut Core) {
     let Core { context, checkpoints, replication, gatherings, .. } = core;
     let archiving = &mut checkpoints.archiving;
     archiving.due_ns = u64::MAX;
-    let is_busy = archiving.poll.is_some() || gatherings.cut_trip.is_some();
+    let is_busy =
+        archiving.poll.is_some() || gatherings.has_request(|it| matches!(it, Purpose::Cut));
     if is_busy || !context.config.archive.is_on() || !context.is_coordinator() {
         return;
     }
@@ -192,32 +195,31 @@ fn start_restore_rehearsal(core: &mut Core) {
 
 /// With all shards gathered, logs the cut as a transaction over them.
 #[cold]
-pub(crate) fn on_shards_gathered(core: &mut Core, gather: Gather) {
+pub(crate) fn on_cut_shards(core: &mut Core, loan: Loan, gather: &Gather) {
     core.checkpoints.archiving.due_ns = 0;
     let blocker = match () {
-        () if !core.is_trip_valid(&gather)
-            || !core.replication.may_expire_and_evict(&core.context) =>
-        {
+        () if gather.is_turned_back || !core.replication.may_expire_and_evict(&core.context) => {
             Some(NOT_SERVING)
         }
-        () if gather.collected[0].system.awaits_version => Some(VERSION_TOO_OLD),
+        () if loan.iter().next().is_some_and(|first| first.system.awaits_version) => {
+            Some(VERSION_TOO_OLD)
+        }
         () => None,
     };
     if let Some(reason) = blocker {
-        gather.collected.into_iter().for_each(|shard| core.return_shard(shard));
+        core.return_loan(loan);
         return skip_cut(core, reason);
     }
-    core.attach_shards(gather.collected);
-    let (archiving, all_shards) = (&mut core.checkpoints.archiving, core.store.all_shards());
-    let changes = core.store.shards.held().map(|shard| shard.stats.changes).sum();
-    archiving.on_cut(&core.context, changes, core.context.now.unix_ms);
-    let (mark, requester) = archiving.marks.pop_front().unzip();
-    core.store.shards.log_cut(&mark.unwrap_or_default(), core.context.now.unix_ms);
-    core.store.mark_touched(0);
-    if all_shards.len() > 1 {
-        core.store.transactions.linked = all_shards.clone();
-    }
-    core.finish_trip(gather.id, &all_shards);
+    let (mark, requester) = core.checkpoints.archiving.marks.pop_front().unzip();
+    core.run_trip(loan, |Core { context, store, checkpoints, .. }, held| {
+        let changes = store.shards.held().map(|shard| shard.stats.changes).sum();
+        checkpoints.archiving.on_cut(context, changes, context.now.unix_ms);
+        store.shards.log_cut(&mark.unwrap_or_default(), context.now.unix_ms);
+        store.mark_touched(0);
+        if held.len() > 1 {
+            store.transactions.linked = held.into();
+        }
+    });
     requester.into_iter().for_each(|requester| core.send_response(requester, CoreResponse::Done));
 }
 
@@ -265,11 +267,7 @@ fn finish_poll(core: &mut Core, Poll { period: epoch, is_for_step, is_for_cut, a
         () if !answers.iter().all(|answer| answer.takes_entries) => skip_cut(core, LOG_FULL),
         () if core.jobs.has_occupations() => skip_cut(core, SCRIPT_BUSY),
         () if !core.replication.may_expire_and_evict(&core.context) => skip_cut(core, NOT_SERVING),
-        () => {
-            core.gatherings.last_id += 1;
-            let id = *core.gatherings.cut_trip.insert(core.gatherings.last_id);
-            core.start_trip(Gather::new(COORDINATOR, id, core.store.all_shards().to_vec(), epoch));
-        }
+        () => _ = core.borrow(Purpose::Cut, &core.store.all_shards(), Loan::default()),
     }
 }
 
@@ -295,8 +293,5 @@ pub(super) fn broadcast(core: &mut Core, message: &ArchiveMessage) {
 }
 
 fn send_to_core(core: &mut Core, to: u16, message: ArchiveMessage) {
-    match to == core.context.id {
-        true => on_message(core, message),
-        false => core.context.outbox.send(to, Message::Archive(Box::new(message))),
-    }
+    core.deliver(to, Message::Archive(Box::new(message)));
 }

@@ -9,7 +9,6 @@
 //! a write is in the cut only with all writes that were acknowledged before it was sent.
 
 use archive::spread::MadeCut;
-use base::placement::add_shard;
 use engine::effect::cut::CutEffect;
 use replication::fault::{Fault, is_injected};
 use replication::group::NodeId;
@@ -195,7 +194,7 @@ fn report_positions(core: &mut Core) {
                 });
             }
             Some(_) => {}
-            None => add_shard(&mut store.away.recalled, shard),
+            None => store.custody.recall(shard),
         }
     }
     if !notes.is_empty() {

@@ -7,23 +7,13 @@ use engine::keyspace::Space;
 use engine::search::IdleTimers;
 
 use super::Core;
-use crate::context::COORDINATOR;
-use crate::mesh::lead::LeaderEpoch;
+use crate::crossing::gatherings::Purpose;
 use crate::mesh::message::Gather;
+use crate::store::custody::Loan;
 
 /// The period of checks while a temporary index exists, and of steps while one is due.
 const POLL_NS: u64 = 100_000_000;
 const STEP_NS: u64 = 10_000_000;
-
-#[derive(Default)]
-pub(crate) struct IdleIndexes {
-    pub due_ns: u64,
-    /// The id of the gathering in progress.
-    pub trip: Option<u64>,
-    timers: IdleTimers,
-    /// The leadership in which the timers began. `None` while this node may not drop indexes.
-    epoch: Option<LeaderEpoch>,
-}
 
 #[cold]
 pub(super) fn drive(core: &mut Core) {
@@ -34,40 +24,37 @@ pub(super) fn drive(core: &mut Core) {
     update_timers(core);
     let (now, idle) = (core.context.now, &mut core.searches.idle);
     let due_ms = idle.timers.due_ms();
-    let is_due = due_ms.is_some_and(|at_ms| at_ms <= now.unix_ms);
-    let epoch = idle.epoch.filter(|_| is_due && idle.trip.is_none());
-    let period_ns = if is_due && idle.epoch.is_some() { STEP_NS } else { POLL_NS };
-    idle.due_ns = due_ms.map_or(u64::MAX, |_| now.mono_ns + period_ns);
-    if let Some(epoch) = epoch.filter(|_| core.may_expire() && !core.jobs.has_occupations()) {
-        core.gatherings.last_id += 1;
-        let id = *core.searches.idle.trip.insert(core.gatherings.last_id);
-        core.start_trip(Gather::new(COORDINATOR, id, core.store.all_shards().to_vec(), epoch));
+    let is_due = idle.epoch.is_some() && due_ms.is_some_and(|at_ms| at_ms <= now.unix_ms);
+    idle.due_ns = due_ms.map_or(u64::MAX, |_| now.mono_ns + if is_due { STEP_NS } else { POLL_NS });
+    let is_borrowing = core.gatherings.has_request(|it| matches!(it, Purpose::IdleIndexes));
+    if is_due && !is_borrowing && core.may_expire() && !core.jobs.has_occupations() {
+        core.borrow(Purpose::IdleIndexes, &core.store.all_shards(), Loan::default());
     }
 }
 
 #[cold]
-pub(crate) fn on_shards_gathered(core: &mut Core, gather: Gather) {
+pub(crate) fn on_shards(core: &mut Core, loan: Loan, gather: &Gather) {
     update_timers(core);
-    let may_drop = core.is_trip_valid(&gather)
+    // The timers know only committed definitions.
+    let revision = loan.iter().next().map(|first| first.system.records().revision());
+    let may_drop = !gather.is_turned_back
         && core.may_expire()
         && core.searches.idle.epoch.is_some()
-        // The timers know only committed definitions.
-        && gather.collected[0].system.records().revision() == core.context.system.released.revision();
+        && revision == Some(core.context.system.released.revision());
     if !may_drop {
-        return gather.collected.into_iter().for_each(|shard| core.return_shard(shard));
+        return core.return_loan(loan);
     }
-    let all_shards = core.store.all_shards();
-    core.attach_shards(gather.collected);
-    core.begin_operation(&all_shards);
-    let Core { context, store, searches, .. } = core;
-    let mut space = Space::new(&mut store.shards, &context.settings, 0, context.now.unix_ms);
-    if let Some(name) = searches.idle.timers.expire(&mut space) {
-        tracing::debug!(index = %name.escape_ascii(), "dropped an idle temporary index");
-    }
-    store.link_entries(&all_shards);
-    store.touch_changed(context, &all_shards);
-    core.end_operation(&all_shards);
-    core.finish_trip(gather.id, &all_shards);
+    core.run_trip(loan, |core, held| {
+        core.begin_operation(held);
+        let Core { context, store, searches, .. } = core;
+        let mut space = Space::new(&mut store.shards, &context.settings, 0, context.now.unix_ms);
+        if let Some(name) = searches.idle.timers.expire(&mut space) {
+            tracing::debug!(index = %name.escape_ascii(), "dropped an idle temporary index");
+        }
+        store.link_entries(held);
+        store.touch_changed(context, held);
+        core.end_operation(held);
+    });
 }
 
 fn update_timers(Core { context, replication, searches, .. }: &mut Core) {

@@ -264,8 +264,9 @@ impl Core {
         let has_pending = |replies: &crate::connection::replies::Replies| {
             replies.awaits_answer_soon() || replies.has_ready() && !replies.is_sending()
         };
-        let settled =
-            |shard, replica: &Replica| !replica.is_lent && is_fully_decided(store, shard, replica);
+        let settled = |shard, replica: &Replica| {
+            !store.custody.is_lent(shard) && is_fully_decided(store, shard, replica)
+        };
         replication.replicas.iter().all(|(shard, replica)| settled(shard, replica))
             && !self.has_pending_operations()
             && !clients.connections.iter().any(|connection| has_pending(&connection.replies))
@@ -278,7 +279,7 @@ impl Core {
             || !store.gate.is_idle()
             || !gatherings.is_idle()
             || !self.scatters.is_idle()
-            || !store.reserved.shards.is_empty()
+            || !store.custody.is_idle()
             || !jobs.is_idle()
             || !waiting.forwards.has_run_all()
             || waiting.awaits_shards()
@@ -333,7 +334,7 @@ impl Core {
         !store.gate.is_idle()
             || !gatherings.is_idle()
             || !self.scatters.is_idle()
-            || !store.reserved.shards.is_empty()
+            || !store.custody.is_idle()
             || !jobs.is_idle()
             || self.replication.replicas.is_applying_large_entry()
             || self.standby.batches_on_workers > 0

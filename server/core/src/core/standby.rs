@@ -14,8 +14,7 @@ use archive::standby::Batch;
 use archive::standby::follower::ShardState;
 use archive::standby::progress::Progress;
 use base::machine::large::{LargeBatch, LargeWork};
-use base::placement::add_shard;
-use engine::keyspace::{Shard, Shards};
+use engine::keyspace::Shard;
 use replication::buggify::{self, Point};
 
 use super::{Core, role};
@@ -23,6 +22,7 @@ use crate::context::COORDINATOR;
 use crate::mesh::message::Message;
 use crate::mesh::standby::{Report, StandbyMessage};
 use crate::standby::step_interval_ns;
+use crate::store::custody::Loan;
 
 /// Retry interval for shards that await a commit or a lease, or are lent to another core.
 const RETRY_NS: u64 = 2_000_000;
@@ -120,7 +120,7 @@ fn advance_shard(
             return true;
         }
         let Some(shard_data) = store.shards.get(shard.into()) else {
-            add_shard(&mut store.away.recalled, shard);
+            store.custody.recall(shard);
             return false;
         };
         let (state, role) = (state_of(shard_data), context.system.role.standby());
@@ -172,8 +172,7 @@ fn apply_batch(core: &mut Core, batch: Batch) {
         core.close_entry(shard);
     }
     if is_large {
-        let mut shards = Shards::new(core.store.shards.count(), core.store.shards.hasher());
-        core.lend_shard(shard).into_iter().for_each(|taken| shards.put(taken));
+        let shards = core.lend(shard).into_worker(&core.store);
         let settings = core.context.settings.clone();
         let work = LargeBatch { batch, shards, settings, result: Ok(()) };
         core.standby.batches_on_workers += 1;
@@ -192,7 +191,7 @@ pub(crate) fn on_large_batch_applied(
     (core.standby.batches_on_workers, core.standby.due_ns) =
         (core.standby.batches_on_workers - 1, 0);
     record_result(core, batch.shard, result);
-    core.return_shard(shards.take(batch.shard.into()).expect("the thread keeps its shard"));
+    core.return_loan(Loan::from_worker(&mut shards));
 }
 
 fn record_result(core: &mut Core, shard: u16, result: archive::Result<()>) {
@@ -203,8 +202,5 @@ fn record_result(core: &mut Core, shard: u16, result: archive::Result<()>) {
 }
 
 pub(super) fn send_to_core(core: &mut Core, to: u16, message: StandbyMessage) {
-    match to == core.context.id {
-        true => on_message(core, message),
-        false => core.context.outbox.send(to, Message::Standby(Box::new(message))),
-    }
+    core.deliver(to, Message::Standby(Box::new(message)));
 }

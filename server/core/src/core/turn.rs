@@ -25,6 +25,7 @@ use crate::mesh::events::EventKind;
 use crate::mesh::message::{Answers, Message};
 use crate::replica::members::hung_disk::has_pending_writes;
 use crate::store::Store;
+use crate::store::custody::{Holder, Loan};
 
 impl Machine for Core {
     type Message = Message;
@@ -251,9 +252,9 @@ impl Core {
 
     /// Runs commands delayed by backpressure or the turn's budget, and some housekeeping.
     fn run_stage(&mut self) {
-        if !self.waiting.resting.is_empty() {
-            let shards = std::mem::take(&mut self.waiting.resting);
-            self.on_shards_returned(shards, self.context.id, None, None);
+        if self.store.custody.has_deposit(Holder::NextTurn) {
+            let loan = self.store.custody.withdraw(Holder::NextTurn);
+            self.return_loan(loan);
         }
         self.resume_stalled_clients();
         self.run_ready();
@@ -285,10 +286,9 @@ impl Core {
         if self.replication.replicas.is_grouped() {
             self.drive_raft_groups();
         }
-        if !self.gatherings.aligning.is_empty() {
-            std::mem::take(&mut self.gatherings.aligning)
-                .into_iter()
-                .for_each(|it| self.on_shards_collected(it));
+        if self.store.custody.has_aligning() {
+            let aligning = self.store.custody.take_aligning();
+            aligning.into_iter().for_each(|gather| self.on_shards_collected(gather));
         }
         system::drive(self);
         if self.searches.is_active {
@@ -349,6 +349,14 @@ impl Core {
         self.run_ready();
     }
 
+    /// Sends a message to another core, or handles it at once if it is for this one.
+    pub(crate) fn deliver(&mut self, to: u16, message: Message) {
+        match to == self.context.id {
+            true => self.dispatch_message(message),
+            false => self.context.outbox.send(to, message),
+        }
+    }
+
     fn dispatch_message(&mut self, message: Message) {
         let Core {
             context, store, memory, checkpoints, replication, clients, waiting, pubsub, ..
@@ -367,7 +375,11 @@ impl Core {
             Message::Grant { id, grant } => self.on_grant(id, grant),
             Message::Gather(gather) => self.on_shards_collected(gather),
             Message::Home { shards, origin, gathering, transaction } => {
-                self.on_shards_returned(shards, origin, gathering, transaction.as_ref());
+                self.on_returned(
+                    Loan::from_message(shards),
+                    (origin, gathering),
+                    transaction.as_ref(),
+                );
             }
             Message::GroupMessages(messages) => {
                 replication.on_group_messages(context, store, checkpoints, &messages)
@@ -391,8 +403,8 @@ impl Core {
             Message::Silent { node } => self.on_follower_timeout(node),
             Message::Quiet { from, quiet } => replication.handover.on_quiet(context, from, quiet),
             Message::Reports(reports) => replication.on_commit_reports(context, store, &reports),
-            Message::Released { gathering } => self.on_gathering_released(gathering),
-            Message::Lend(loan) => self.on_loan(*loan),
+            Message::Released { gathering } => self.on_trip_released(gathering),
+            Message::Lend(loan) => self.on_lent_to_waiter(*loan),
             Message::Forget { db, keys, waiter } => {
                 waiting.unregister_waiter(store, db, &keys, waiter)
             }
@@ -485,10 +497,10 @@ impl Core {
             () if !clients.runnable.is_empty() && !replication.are_commands_paused() => "commands",
             () if waiting.has_woken() || !context.budget.parked_left.is_empty() => "woken clients",
             () if !clients.dirty.is_empty() && !replication.withholds_replies(context) => "replies",
-            () if !waiting.resting.is_empty() => "clients to serve",
+            () if store.custody.has_deposit(Holder::NextTurn) => "clients to serve",
             () if store.touched.iter().any(|shard| !store.is_entry_pinned(*shard)) => "changes",
             () if self.scatters.is_active
-                && (!waiting.unrouted.is_empty() || self.scatters.needs_pooled_trip()) =>
+                && (!waiting.unrouted.is_empty() || self.needs_pooled_trip()) =>
             {
                 "operations to route"
             }

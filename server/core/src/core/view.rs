@@ -15,6 +15,7 @@ use replication::version::Version;
 use super::Core;
 use crate::replica::events::history;
 use crate::replica::shard::ReplicaState;
+use crate::store::custody::Holder;
 
 /// A replica between two turns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,6 +119,24 @@ impl<'a> Inspection<'a> {
                 && self.0.context.owns_shard((*shard).into())
                 && !self.0.store.touched.contains(shard)
         })
+    }
+
+    /// The shards in this core's store, and those that it keeps for trips and jobs that exist.
+    pub fn held_shards(self) -> impl Iterator<Item = u16> {
+        let Core { store, jobs, .. } = self.0;
+        let exists = |holder| match holder {
+            Holder::Job(trip) => jobs.jobs.iter().any(|job| job.trip() == Some(trip)),
+            Holder::NextTurn | Holder::Round => true,
+        };
+        store.shards.held().chain(store.custody.shards(exists)).map(|shard| shard.id())
+    }
+
+    /// The shards of this core that must have a holder: all except the unloaded ones.
+    pub fn loaded_shards(self) -> impl Iterator<Item = u16> {
+        let Core { context, store, replication, .. } = self.0;
+        let is_loaded =
+            |it: &u16| store.custody.is_lent(*it) || !replication.replicas.is_unloaded(*it);
+        context.local_shards().filter(is_loaded)
     }
 
     /// The number of this core's shards that are being reloaded from disk.

@@ -10,19 +10,13 @@ use base::limits::TUNNEL_PRIMARY_NS_MAX;
 use base::machine::io::ConnId;
 use base::placement::ShardSet;
 
-use crate::mesh::message::{Answers, Gather};
+use crate::mesh::message::Answers;
 
 /// The gatherings that this core started.
 #[derive(Default)]
 pub struct Gatherings {
-    /// The trip that is collecting shards for this core's queued clients.
-    pub(crate) current_trip: Option<Trip>,
-    /// Trips of any purpose with unanswered claims, by id.
-    pub(crate) awaiting_grants: BTreeMap<u64, PendingGrants>,
-    /// The id of the trip that takes a cut (a consistent point across shards).
-    pub(crate) cut_trip: Option<u64>,
-    /// Trips for a single blocked client that is next in line for a key, by trip id.
-    pub(crate) wakeup_trips: HashMap<u64, (ConnId, ShardSet)>,
+    /// The trips whose shards have not arrived yet, by id.
+    requests: Vec<(u64, Purpose)>,
     /// Per borrowed shard: the log index that must be released before the running trip replies.
     pub(crate) borrowed_fences: BTreeMap<u16, u64>,
     /// Replies held until every owning core has released the running trip's writes.
@@ -32,15 +26,13 @@ pub struct Gatherings {
     /// Trips with unreleased writes: their held replies, and how many owning cores have yet to
     /// confirm.
     pub(crate) unreleased: HashMap<u64, UnreleasedTrip>,
-    pub(crate) last_id: u64,
+    last_id: u64,
     /// An operation is running on shards borrowed from other cores.
     pub(crate) running: bool,
     /// Backoff after a rejected trip: no trip starts before this time.
     pub(crate) not_before_ns: u64,
     /// The last trip failed, so the next claims no more than it needs.
     pub(crate) was_refused: bool,
-    /// At a follower: trips of any core that wait here for an entry.
-    pub(crate) aligning: Vec<Box<Gather>>,
     /// The shards of the running trip, if a follower has aligned them.
     pub(crate) aligned: ShardSet,
     /// Times of the first and last of consecutive reads that found their shards unaligned.
@@ -54,18 +46,32 @@ impl Gatherings {
         *fence = (*fence).max(index);
     }
 
-    /// Marks the start of an operation on borrowed shards. Returns the trip id.
-    pub fn begin_run(&mut self) -> u64 {
-        self.running = true;
+    /// An id for a trip or a round.
+    pub(crate) fn next_id(&mut self) -> u64 {
         self.last_id += 1;
         self.last_id
     }
 
-    /// Registers a trip that retries one blocked client's command. Returns the trip id.
-    pub fn begin_errand(&mut self, conn: ConnId, needed: ShardSet) -> u64 {
-        self.last_id += 1;
-        self.wakeup_trips.insert(self.last_id, (conn, needed));
-        self.last_id
+    /// Registers a trip, and returns its id.
+    pub(crate) fn request(&mut self, purpose: Purpose) -> u64 {
+        let id = self.next_id();
+        self.requests.push((id, purpose));
+        id
+    }
+
+    pub(crate) fn has_request(&self, matches: impl Fn(&Purpose) -> bool) -> bool {
+        self.requests.iter().any(|(_, purpose)| matches(purpose))
+    }
+
+    pub(crate) fn take_purpose(&mut self, id: u64) -> Purpose {
+        let position = self.requests.iter().position(|(other, _)| *other == id);
+        self.requests.swap_remove(position.expect("a trip arrives once")).1
+    }
+
+    /// Marks the start of an operation on borrowed shards. Returns the trip id.
+    pub fn begin_run(&mut self) -> u64 {
+        self.running = true;
+        self.next_id()
     }
 
     /// Records that a read found its shards unaligned. Returns whether the wait has timed out.
@@ -85,34 +91,38 @@ impl Gatherings {
         self.running
     }
 
+    /// Whether a trip for this core's queued clients is under way.
+    pub(crate) fn serves_clients(&self) -> bool {
+        self.has_request(|purpose| matches!(purpose, Purpose::Clients { .. }))
+    }
+
     pub fn can_start(&self, now_ns: u64) -> bool {
-        self.current_trip.is_none() && now_ns >= self.not_before_ns
+        !self.serves_clients() && now_ns >= self.not_before_ns
     }
 
     pub fn is_idle(&self) -> bool {
-        self.wakeup_trips.is_empty()
-            && self.awaiting_grants.is_empty()
-            && self.cut_trip.is_none()
-            && self.current_trip.is_none()
-            && self.unreleased.is_empty()
+        self.requests.is_empty() && self.unreleased.is_empty()
     }
 }
 
-/// The trip in progress.
-pub(crate) struct Trip {
-    pub(crate) needed: ShardSet,
-    /// The number of operations that were queued when the trip started.
-    pub(crate) queued_at_start: usize,
+/// The reason for which shards are borrowed.
+pub(crate) enum Purpose {
+    /// The operations of this core's clients, of which `queued` were waiting when the trip began.
+    Clients { needed: ShardSet, queued: usize },
+    /// Delegated operations of all cores' clients. The first `claimed` have their shards claimed.
+    Pool { claimed: usize },
+    /// A blocked client that is next in line for a key.
+    Wakeup { conn: ConnId, needed: ShardSet },
+    /// A long job, which keeps the shards for several turns.
+    Job { accepts_copies: bool },
+    /// A consistent point across all shards, for the archive.
+    Cut,
+    /// The deletion of TEMPORARY search indexes, with their documents.
+    IdleIndexes,
 }
 
 pub(crate) struct UnreleasedTrip {
     pub(crate) pending_owners: usize,
     pub(crate) remote_replies: BTreeMap<u16, Box<Answers>>,
     pub(crate) held_replies: Vec<(ConnId, u64)>,
-}
-
-pub(crate) struct PendingGrants {
-    /// `None` after a refusal.
-    pub(crate) gather: Option<Box<Gather>>,
-    pub(crate) pending_claims: usize,
 }

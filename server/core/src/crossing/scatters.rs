@@ -36,8 +36,6 @@ pub struct Scatters {
     pub(crate) delegated: usize,
     /// On the coordinator: delegated operations that need several shards.
     pub(crate) pooled: Vec<Box<Delegation>>,
-    /// The id of the trip for `pooled`, and how many of those operations it has claimed shards for.
-    pub(crate) pooled_trip: Option<(u64, usize)>,
     /// Until this time, this core delegates to the coordinator instead of starting its own trips.
     pub(crate) pools_until_ns: u64,
     /// Stands in for the client of another core's delegated operation.
@@ -65,10 +63,6 @@ impl Scatters {
     pub fn drop_clients(&mut self) {
         (self.builders, self.queued_writes) = Default::default();
         self.sent.clear();
-    }
-
-    pub fn needs_pooled_trip(&self) -> bool {
-        !self.pooled.is_empty() && self.pooled_trip.is_none()
     }
 }
 

@@ -11,10 +11,10 @@ use engine::error::CommandError;
 use replication::ids::{Index, ShardId};
 
 use crate::core::Core;
-use crate::jobs::job::{LongJob, ShardHold};
 use crate::mesh::alignment::{Alignment, AlignmentState};
 use crate::mesh::message::{Gather, Message};
 use crate::replica::lead::Serving;
+use crate::store::custody::Loan;
 
 const CATCHING_UP: &str = "LOADING This follower is catching up, and cannot read \
                            several shards consistently yet. READWRITE reads at the leader";
@@ -70,9 +70,7 @@ pub(super) fn admit_unaligned(core: &mut Core, conn: ConnId, needed: &[u16]) -> 
 /// Like [`admit_unaligned`], for the long job that started this trip.
 #[cold]
 pub(super) fn admit_unaligned_job(core: &mut Core, trip_id: u64) -> bool {
-    let started_trip =
-        |job: &LongJob| matches!(job.hand, ShardHold::Fetches { trip, .. } if trip == trip_id);
-    let Some(index) = core.jobs.jobs.iter().position(started_trip) else { return false };
+    let Some(index) = core.jobs.borrower(trip_id) else { return false };
     let job = &core.jobs.jobs[index];
     if is_exempt(core, job.spec) {
         return true;
@@ -103,7 +101,7 @@ pub(super) fn align(core: &mut Core, mut gather: Box<Gather>) -> Option<Box<Gath
         }
         // The entries are usually in the next message. Other reads wait for these shards meanwhile.
         if gather.alignment.as_mut().is_some_and(|it| it.may_wait(now_ns, tick_ns)) {
-            core.gatherings.aligning.push(gather);
+            core.store.custody.keep_aligning(gather);
             return None;
         }
     }
@@ -122,13 +120,13 @@ fn apply_through(core: &mut Core, gather: &mut Gather, shard: u16, target: Index
         gather.is_turned_back = true;
         return true;
     };
-    store.shards.put(gather.collected.swap_remove(index));
+    store.open_loan(Loan::from_message(vec![gather.collected.swap_remove(index)]));
     let mut is_reached = false;
     replication.with_replica(shard, |this, replica| {
         this.replicas.apply_committed(context, store, (ShardId(shard), target), replica);
         is_reached = replica.applied >= target;
     });
     replication.replicas.add_position_to(shard, alignment);
-    gather.collected.extend(core.detach_shard(shard));
+    gather.collected.extend(core.detach(shard).into_message());
     is_reached
 }

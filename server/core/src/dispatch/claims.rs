@@ -6,7 +6,7 @@
 //! event loop iteration. So between two claims a shard runs its own commands, expiry and
 //! checkpoint.
 
-use base::placement::{ShardSet, add_shard};
+use base::placement::ShardSet;
 use engine::keyspace::Shard;
 use engine::system::SYSTEM_SHARD;
 use replication::fault::{Fault, is_injected};
@@ -14,16 +14,15 @@ use replication::fault::{Fault, is_injected};
 use super::{alignment, spread};
 use crate::clients::waiting_room::QueuedWork;
 use crate::core::Core;
-use crate::crossing::gatherings::PendingGrants;
 use crate::mesh::alignment::Alignment;
 use crate::mesh::claims::{Claim, ClaimKind, Grant};
 use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::message::{Gather, Message};
-use crate::store::lent::ShardSummary;
+use crate::store::custody::{Collected, Holder};
 
 impl Core {
     /// Claims the wanted shards of a trip, and those that it has already.
-    pub(crate) fn start_trip(&mut self, mut gather: Box<Gather>) {
+    pub(super) fn claim_shards(&mut self, mut gather: Box<Gather>) {
         let wanted = std::mem::take(&mut gather.wanted);
         let kept: ShardSet = gather.collected.iter().map(|shard| shard.id()).collect();
         let (id, pending_claims) = (gather.id, wanted.len() + kept.len());
@@ -37,9 +36,7 @@ impl Core {
         let claim = Claim { origin: self.context.id, id, epoch: gather.period, kind };
         self.send_claims(Claim { kind: ClaimKind::Keep, ..claim }, &kept);
         self.send_claims(claim, &wanted);
-        self.gatherings
-            .awaiting_grants
-            .insert(id, PendingGrants { gather: Some(gather), pending_claims });
+        self.store.custody.begin_collecting(gather, pending_claims);
     }
 
     pub(super) fn send_claims(&mut self, claim: Claim, mut shards: &[u16]) {
@@ -119,15 +116,15 @@ impl Core {
             LeaderEpoch::SPREAD => replication.spread.leadership(shard).leased_until_ns,
             _ => u64::MAX,
         };
-        // The open entry belongs in this core's log, and may be part of a transaction.
-        self.close_entry(shard);
         if claim.kind != ClaimKind::Reserve {
             let lent = |shard| Grant::Lent { shard, leased_until_ns, alignment };
-            return self.detach_shard(shard).map_or(Grant::Refused, lent);
+            return self.detach(shard).into_message().pop().map_or(Grant::Refused, lent);
         }
+        // The round needs an entry that is in no other transaction.
+        self.close_entry(shard);
         match self.store.shards.get(shard.into()).map(Shard::open_index) {
             Some(index) if self.replication.membership.log_shortage(&self.store).is_none() => {
-                add_shard(&mut self.store.reserved.shards, shard);
+                self.store.custody.reserve(shard);
                 Grant::Reserved { shard, index }
             }
             _ => Grant::Refused,
@@ -154,38 +151,14 @@ impl Core {
     }
 
     pub(crate) fn on_grant(&mut self, id: u64, grant: Grant) {
-        let Some(trip) = self.gatherings.awaiting_grants.get_mut(&id) else {
+        if !self.store.custody.is_collecting(id) {
             return super::rounds::on_grant(self, id, &grant);
-        };
-        trip.pending_claims -= 1;
-        let (is_complete, mut unused) = (trip.pending_claims == 0, None);
-        match (grant, &mut trip.gather) {
-            (Grant::Lent { shard, .. }, None) => unused = Some(shard),
-            (Grant::Lent { shard, leased_until_ns, alignment }, Some(gather)) => {
-                match leased_until_ns {
-                    0 => gather.copies.push(shard.id()),
-                    _ => gather.leased_until_ns = gather.leased_until_ns.min(leased_until_ns),
-                }
-                gather.collected.push(shard);
-                match (&mut gather.alignment, alignment) {
-                    (Some(merged), Some(granted)) => merged.merge(&granted),
-                    (merged @ None, granted) => *merged = granted,
-                    (Some(_), None) => {}
-                }
-            }
-            (Grant::Skipped, Some(gather)) => gather.has_skipped = true,
-            (Grant::Refused, Some(gather)) => gather.is_turned_back = true,
-            _ => {}
         }
-        // A refused trip frees its shards at once.
-        if let Some(mut gather) = trip.gather.take_if(|it| is_complete || it.is_turned_back) {
-            gather.collected.sort_unstable_by_key(|shard| shard.id());
-            self.on_shards_collected(gather);
+        match self.store.custody.collect(id, grant) {
+            Collected::Incomplete => {}
+            Collected::Complete(gather) => self.on_shards_collected(gather),
+            Collected::Unused(loan) => self.return_loan(loan),
         }
-        if is_complete {
-            self.gatherings.awaiting_grants.remove(&id);
-        }
-        unused.into_iter().for_each(|shard| self.return_shard(shard));
     }
 
     /// Runs a trip that has its shards. At a follower it first visits the owners of lagging ones.
@@ -197,55 +170,17 @@ impl Core {
         }
     }
 
-    /// Lends out a local shard without a claim. A pending claim is granted when the shard returns.
-    pub(crate) fn lend_shard(&mut self, shard: u16) -> Option<Box<Shard>> {
-        debug_assert!(!self.store.is_reserved(shard));
-        if self.waiting.claims.iter().any(|(claimed_shard, _)| *claimed_shard == shard)
-            && !matches!(self.waiting.line(shard).front(), Some(QueuedWork::OverdueClaim))
-        {
-            self.waiting.line(shard).push_front(QueuedWork::OverdueClaim);
-        }
-        self.detach_shard(shard)
-    }
-
     /// Stops commands on a reserved shard until its round has run.
     #[cold]
     pub(crate) fn suspend_reserved(&mut self, shard: u16) {
-        self.close_entry(shard);
-        let detached = self.detach_shard(shard);
-        self.store.reserved.suspended.extend(detached);
+        let loan = self.detach(shard);
+        self.store.custody.deposit(Holder::Round, loan);
     }
 
     /// Ends all reservations and puts suspended shards back. Returns the reserved shards' IDs.
     pub(crate) fn end_reservations(&mut self) -> ShardSet {
-        for mut shard in std::mem::take(&mut self.store.reserved.suspended) {
-            shard.release_up_to(self.store.released[usize::from(shard.id())]);
-            self.replication.replicas.set_borrowed(shard.id(), false);
-            self.waiting.wake_line(shard.id());
-            self.store.shards.put(shard);
-        }
-        std::mem::take(&mut self.store.reserved.shards)
-    }
-
-    /// Removes one of this core's shards from the store.
-    pub(super) fn detach_shard(&mut self, shard: u16) -> Option<Box<Shard>> {
-        let index = usize::from(shard);
-        let mut detached = self.store.shards.take(index)?;
-        debug_assert!(
-            self.replication.replicas.is_grouped()
-                || detached.released() >= self.store.released[index],
-            "a shard has missed a release"
-        );
-        self.collect_notices(&mut detached);
-        if detached.system.records().revision() > self.context.system.released.revision() {
-            self.replication.system.offer(detached.released_records());
-        }
-        if self.store.away.summaries.len() <= index {
-            self.store.away.summaries.resize_with(index + 1, ShardSummary::default);
-        }
-        self.store.away.summaries[index] = ShardSummary::of(&detached);
-        self.store.away.recalled.retain(|other| *other != shard);
-        self.replication.replicas.set_borrowed(shard, true);
-        Some(detached)
+        let suspended = self.store.custody.withdraw(Holder::Round);
+        self.attach(suspended).into_iter().for_each(|shard| self.waiting.wake_line(shard));
+        self.store.custody.take_reserved()
     }
 }

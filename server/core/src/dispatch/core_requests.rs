@@ -122,11 +122,7 @@ impl Core {
         Requester { core, ticket }: Requester,
         response: CoreResponse,
     ) {
-        if core == self.context.id {
-            self.on_core_response(ticket, response);
-        } else {
-            self.context.outbox.send(core, Message::Told { ticket, answer: response });
-        }
+        self.deliver(core, Message::Told { ticket, answer: response });
     }
 
     pub(crate) fn on_core_response(&mut self, ticket: u64, response: CoreResponse) {

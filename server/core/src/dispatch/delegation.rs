@@ -22,10 +22,12 @@ use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, STAND_IN_CONN};
 use crate::context::COORDINATOR;
 use crate::core::Core;
+use crate::crossing::gatherings::Purpose;
 use crate::jobs::job::Job;
 use crate::jobs::timer::Timer;
 use crate::mesh::delegation::{Delegation, DelegationResult};
 use crate::mesh::message::{ForwardedHead, Gather};
+use crate::store::custody::Loan;
 
 pub(super) fn can_delegate(
     core: &mut Core,
@@ -77,6 +79,12 @@ pub(super) fn send(
 }
 
 impl Core {
+    /// Whether pooled operations wait, and no trip is under way for them.
+    pub(crate) fn needs_pooled_trip(&self) -> bool {
+        !self.scatters.pooled.is_empty()
+            && !self.gatherings.has_request(|purpose| matches!(purpose, Purpose::Pool { .. }))
+    }
+
     pub(crate) fn on_delegations(&mut self, delegations: Vec<Box<Delegation>>) {
         for delegation in delegations {
             let shard = delegation.head.shard;
@@ -108,55 +116,44 @@ pub(super) fn decline(core: &mut Core, mut delegation: Box<Delegation>) {
 }
 
 pub(super) fn start_pooled_trip(core: &mut Core) {
-    let Core { context, scatters, gatherings, replication, .. } = core;
-    if !scatters.needs_pooled_trip() {
+    if !core.needs_pooled_trip() {
         return;
     }
     let mut wanted = ShardSet::new();
-    for delegation in &scatters.pooled {
-        if wanted.len() == context.shard_count() {
+    for delegation in &core.scatters.pooled {
+        if wanted.len() == core.context.shard_count() {
             break;
         }
         delegation.needed_shards.iter().for_each(|shard| add_shard(&mut wanted, *shard));
     }
-    gatherings.last_id += 1;
-    scatters.pooled_trip = Some((gatherings.last_id, scatters.pooled.len()));
-    let gather = Gather::new(
-        context.id,
-        gatherings.last_id,
-        wanted.to_vec(),
-        replication.leadership.epoch(),
-    );
-    core.start_trip(gather);
+    core.borrow(Purpose::Pool { claimed: core.scatters.pooled.len() }, &wanted, Loan::default());
 }
 
-/// Runs the pooled operations on the borrowed shards. The first `claimed` were queued when the trip
-/// began.
-pub(super) fn run_pooled_trip(core: &mut Core, gather: Gather, claimed: usize) {
+/// Runs the pooled operations. The first `claimed` were queued when the trip began.
+pub(super) fn run_pooled_trip(core: &mut Core, loan: Loan, gather: &Gather, claimed: usize) {
     let pooled = std::mem::take(&mut core.scatters.pooled);
-    if !core.is_trip_valid(&gather) || gather.has_skipped {
-        gather.collected.into_iter().for_each(|shard| core.return_shard(shard));
+    if gather.is_turned_back || gather.has_skipped {
+        core.return_loan(loan);
         return pooled.into_iter().for_each(|delegation| decline(core, delegation));
     }
-    let held: ShardSet = gather.collected.iter().map(|shard| shard.id()).collect();
-    core.attach_shards(gather.collected);
-    let mut may_continue = !core.store.has_ready_waiters(&held);
-    for (index, delegation) in pooled.into_iter().enumerate() {
-        let has_shards = || {
-            held.len() == core.context.shard_count()
-                || delegation.needed_shards.iter().all(|shard| held.binary_search(shard).is_ok())
-        };
-        if may_continue && (index < claimed || !delegation.follows_commands) && has_shards() {
-            run(core, delegation, &held);
-            core.serve_blocked_clients();
-            may_continue = core.context.budget.has_room_for_others()
-                && !core.waiting.has_deferred_keys()
-                && !core.store.has_large_entry(&core.context, &held);
-        } else {
-            core.scatters.pooled.push(delegation);
+    core.run_trip(loan, |core, held| {
+        let mut may_continue = !core.store.has_ready_waiters(held);
+        for (index, delegation) in pooled.into_iter().enumerate() {
+            let has_shards = || {
+                held.len() == core.context.shard_count()
+                    || delegation.needed_shards.iter().all(|it| held.binary_search(it).is_ok())
+            };
+            if may_continue && (index < claimed || !delegation.follows_commands) && has_shards() {
+                run(core, delegation, held);
+                core.serve_blocked_clients();
+                may_continue = core.context.budget.has_room_for_others()
+                    && !core.waiting.has_deferred_keys()
+                    && !core.store.has_large_entry(&core.context, held);
+            } else {
+                core.scatters.pooled.push(delegation);
+            }
         }
-    }
-    core.finish_trip(gather.id, &held);
+    });
 }
 
 /// Runs an operation on the `held` shards, and returns it to its origin.

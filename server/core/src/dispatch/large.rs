@@ -34,6 +34,7 @@ use crate::core::Core;
 use crate::jobs::job::{JobKind, LongJob, ShardHold};
 use crate::mesh::core_request::{CoreResponse, Requester};
 use crate::mesh::message::{ForwardedHead, Message};
+use crate::store::custody::{Holder, Loan};
 
 /// A large command with its caller.
 pub(super) struct Invocation {
@@ -203,11 +204,10 @@ pub(super) fn offload_forwarded(
     let mut long_job =
         new_job(core, header.conn, header.spec, args, JobKind::Forwarded { from, head: *header });
     long_job.job.accepts_copies = header.is_replica_read();
-    core.close_entry(header.shard);
-    long_job.shards.extend(core.lend_shard(header.shard));
-    core.gatherings.last_id += 1;
+    let (trip, loan) = (core.gatherings.next_id(), core.lend(header.shard));
+    core.store.custody.deposit(Holder::Job(trip), loan);
     long_job.hand = ShardHold::Holds {
-        trip: core.gatherings.last_id,
+        trip,
         held: ShardSet::from_slice(&[header.shard]),
         since_ns: core.context.now.mono_ns,
         is_announced: false,
@@ -233,7 +233,7 @@ pub(super) fn start(core: &mut Core, mut long_job: LongJob) {
     // The disk may have filled up meanwhile. MIGRATE finds that out when it deletes.
     let is_refused = (matches!(spec.run, Run::Engine(_)) || core.context.pause.is_read_only())
         && core.log_write_error(spec).is_some()
-        || long_job.shards.iter().any(|held| core.context.system.is_loading(held));
+        || core.job_shards(&long_job).any(|held| core.context.system.is_loading(held));
     let Core { context, scripts, clients, .. } = core;
     let command = match long_job.work {
         JobKind::Forwarded { from, head: header } => {
@@ -253,10 +253,6 @@ pub(super) fn start(core: &mut Core, mut long_job: LongJob) {
         return abort_and_requeue(core, long_job);
     };
     (long_job.job.touched, long_job.job.unix_ms) = (long_job.held(), core.context.now.unix_ms);
-    for shard in &mut long_job.shards {
-        shard.begin_observing();
-        shard.begin_undo_log(UNDO_WHOLE_BYTES_MAX);
-    }
     run_on_worker(core, &mut long_job, command);
     core.jobs.jobs.push_back(long_job);
 }
@@ -268,11 +264,17 @@ pub(super) fn run_on_worker(core: &mut Core, long_job: &mut LongJob, command: In
     };
     let Invocation { spec, args: owned_args, caller, client: (client, is_tracked) } = command;
     let Caller { db, protocol, no_touch, scope, .. } = caller;
-    let mut shards = Shards::new(core.store.shards.count(), core.store.shards.hasher());
-    for mut shard in long_job.shards.extract_if(.., |it| long_job.job.touched.contains(&it.id())) {
+    let mut loan = core.store.custody.withdraw(Holder::Job(trip_id));
+    let untouched = loan.split_off(|shard| !long_job.job.touched.contains(&shard.id()));
+    core.store.custody.deposit(Holder::Job(trip_id), untouched);
+    for shard in loan.iter_mut() {
         shard.notices.is_on |= core.pubsub.observes_keys;
-        shards.put(shard);
+        if !long_job.has_slices() {
+            shard.begin_observing();
+            shard.begin_undo_log(UNDO_WHOLE_BYTES_MAX);
+        }
     }
+    let shards = loan.into_worker(&core.store);
     let command = LargeCommand {
         trip: trip_id,
         spec,
@@ -302,6 +304,9 @@ pub(super) fn run_on_worker(core: &mut Core, long_job: &mut LongJob, command: In
 
 /// Handles a large command's result from the worker thread.
 pub(super) fn on_command_done(core: &mut Core, mut command: LargeCommand) {
+    if is_injected(Fault::LargeUnfenced) {
+        command.shards.held_mut().for_each(|shard| shard.begin_observing());
+    }
     let mut long_job = take_from_thread(core, command.trip, &mut command.shards);
     if let Some(packed) = command.packed.filter(|_| !core.is_job_stale(&long_job)) {
         core.jobs.large_commands += 1;
@@ -323,9 +328,6 @@ pub(super) fn on_command_done(core: &mut Core, mut command: LargeCommand) {
         return core.jobs.jobs.push_back(long_job);
     }
     long_job.job.replies = command.reply;
-    if is_injected(Fault::LargeUnfenced) {
-        long_job.shards.iter_mut().for_each(|shard| shard.begin_observing());
-    }
     match long_job.work {
         JobKind::Forwarded { from, head: header } => {
             reply_to_forwarded(core, long_job, from, &header)
@@ -341,13 +343,14 @@ fn reply_to_forwarded(core: &mut Core, mut long_job: LongJob, from: u16, header:
     if let Some(slow) = long_job.note_time(&mut core.context) {
         core.context.outbox.send(from, Message::Slow { conn: header.conn, slow: Box::new(slow) });
     }
-    long_job.shards.iter_mut().for_each(|shard| shard.drop_undo_log());
-    let (trip_id, held) = core.convert_job_to_trip(&mut long_job);
-    let body = take_long_body(&mut long_job.job.replies, core.context.settings.shared_bytes_min);
-    core.hold_remote_reply(from, header, (&long_job.job.replies, body.as_ref()), &held);
-    core.end_operation(&held);
-    core.serve_blocked_clients();
-    core.finish_trip(trip_id, &held);
+    let loan = core.take_job_loan(&mut long_job);
+    core.run_trip(loan, |core, held| {
+        core.drop_undo_logs(held);
+        let reply = &mut long_job.job.replies;
+        let body = take_long_body(reply, core.context.settings.shared_bytes_min);
+        core.hold_remote_reply(from, header, (reply, body.as_ref()), held);
+        core.end_operation(held);
+    });
 }
 
 /// Abandons a job, and requeues its command for a new admission.
@@ -372,18 +375,13 @@ pub(super) fn abort_and_requeue(core: &mut Core, mut long_job: LongJob) {
 pub(super) fn undo_on_worker(core: &mut Core, long_job: &mut LongJob) {
     let ShardHold::Holds { trip: trip_id, since_ns, .. } = long_job.hand else { return };
     let (held, min_elements) = (long_job.held(), core.context.config.large.huge_elements());
-    let held_shards = held.iter().filter_map(|shard| core.store.shards.get((*shard).into()));
-    let elements: usize = held_shards.map(|shard| shard.undo_elements(min_elements)).sum();
+    let elements: usize = core.job_shards(long_job).map(|it| it.undo_elements(min_elements)).sum();
     if !(1..=elements).contains(&min_elements) || core.context.lifecycle.is_draining() {
         return;
     }
-    let mut shards = Shards::new(core.store.shards.count(), core.store.shards.hasher());
-    for shard in held.iter().filter_map(|shard| core.store.shards.take((*shard).into())) {
-        shards.put(shard);
-    }
     // Withdraw the script's hold on the shards, so that no client gets BUSY for a script that has
     // ended. The undo job announces its own.
-    core.return_job_shards(long_job);
+    let shards = core.take_job_loan(long_job).into_worker(&core.store);
     let mut undo =
         new_job(core, long_job.conn, long_job.spec, long_job.command.as_args(), JobKind::Undo);
     undo.hand = ShardHold::Holds { trip: trip_id, held, since_ns, is_announced: false };
@@ -400,7 +398,8 @@ pub(super) fn undo_on_worker(core: &mut Core, long_job: &mut LongJob) {
 pub(super) fn on_undone(core: &mut Core, mut undo: LargeUndo) {
     let mut long_job = take_from_thread(core, undo.trip, &mut undo.shards);
     core.jobs.large_commands += 1;
-    core.return_job_shards(&mut long_job);
+    let loan = core.take_job_loan(&mut long_job);
+    core.return_loan(loan);
 }
 
 /// The job whose thread has ended, with its shards.
@@ -408,8 +407,7 @@ fn take_from_thread(core: &mut Core, trip_id: u64, shards: &mut Shards) -> LongJ
     let Some(mut long_job) = core.jobs.take_holder(trip_id) else {
         unreachable!("a job stays while it is on its thread");
     };
-    let held = long_job.held();
-    long_job.shards.extend(held.iter().filter_map(|shard| shards.take((*shard).into())));
+    core.store.custody.deposit(Holder::Job(trip_id), Loan::from_worker(shards));
     (long_job.is_on_thread, core.jobs.is_active) = (false, true);
     long_job
 }
@@ -422,9 +420,11 @@ pub(super) fn apply_entries(core: &mut Core) {
         else {
             continue;
         };
-        let Some(taken) = core.lend_shard(shard) else { continue };
-        let mut shards = Shards::new(core.store.shards.count(), core.store.shards.hasher());
-        shards.put(taken);
+        let loan = core.lend(shard);
+        if loan.is_empty() {
+            continue;
+        }
+        let shards = loan.into_worker(&core.store);
         let settings = core.context.settings.clone();
         let entry = LargeEntry { shard, index, effects, shards, settings, result: Ok(()) };
         core.context.run_on_worker(LargeWork::Entry(Box::new(entry)));
@@ -436,12 +436,12 @@ pub(super) fn apply_entries(core: &mut Core) {
 pub(super) fn on_entry_applied(core: &mut Core, mut entry: LargeEntry) {
     let Core { context, store, replication, .. } = core;
     replication.replicas.end_large_entry();
-    let mut shard = entry.shards.take(entry.shard.into()).expect("the thread keeps its shard");
     if let Err(error) = entry.result {
         let message = format!("entry {}: {error}", entry.index.0);
         return context.fail_replica(ShardId(entry.shard), &message);
     }
-    replication.replicas.mark_applied(store, &mut shard, entry.index);
+    let mut loan = Loan::from_worker(&mut entry.shards);
+    loan.iter_mut().for_each(|shard| replication.replicas.mark_applied(store, shard, entry.index));
     core.jobs.large_commands += 1;
-    core.return_shard(shard);
+    core.return_loan(loan);
 }

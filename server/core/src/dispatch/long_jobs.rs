@@ -10,17 +10,18 @@ use crate::clients::waiting_room::QueuedWork;
 use crate::connection::Connection;
 use crate::connection::waiting::Waiting;
 use crate::core::Core;
+use crate::crossing::gatherings::Purpose;
 use crate::jobs::job::{LongJob, ShardHold};
 use crate::jobs::timer::Timer;
 use crate::mesh::message::Gather;
 use crate::mesh::scripts::JobUpdate;
-use crate::replica::members::versions::apply_cluster_version;
+use crate::store::custody::{Holder, Loan};
 use base::limits::{SCRIPT_GRACE_NS, SCRIPT_SLICE_NS_MAX};
 use base::machine::io::ConnId;
 use base::machine::large::LargeWork;
-use base::placement::ShardSet;
 use base::resp::write_reply;
 use engine::error::CommandError;
+use engine::keyspace::Shard;
 use lua::Callee;
 
 const INTERRUPTED: &str = "TRYAGAIN Script undone: this node stops, or the cluster changes";
@@ -35,8 +36,10 @@ impl Core {
             self.replication.system.wake_by(0);
         }
         self.abort_interrupted_jobs();
-        while let Some(trip) = self.jobs.next_trip(&self.context, &mut self.gatherings.last_id) {
-            self.start_trip(trip);
+        while let Some((position, wanted)) = self.jobs.next_borrower(&self.context) {
+            let accepts_copies = self.jobs.jobs[position].job.accepts_copies;
+            let trip = self.borrow(Purpose::Job { accepts_copies }, &wanted, Loan::default());
+            self.jobs.jobs[position].hand = ShardHold::Fetches { trip, wanted };
         }
         self.run_ready();
         self.run_long_job();
@@ -50,7 +53,7 @@ impl Core {
         }
         self.run_ready();
         // A trip in progress knows its clients by their positions in the queue.
-        if self.gatherings.current_trip.is_none() {
+        if !self.gatherings.serves_clients() {
             self.waiting.set_aside(|needed| self.jobs.is_occupied(needed));
         }
         self.reject_busy_waiters();
@@ -63,12 +66,14 @@ impl Core {
         self.jobs.is_active |= !self.waiting.for_script.is_empty();
     }
 
-    pub(super) fn on_job_shards_gathered(&mut self, mut gather: Gather) {
-        let is_usable = self.is_trip_valid(&gather)
+    pub(super) fn on_job_shards(&mut self, loan: Loan, gather: &Gather) {
+        let is_usable = !gather.is_turned_back
             && !gather.has_skipped
             && (gather.is_aligned() || alignment::admit_unaligned_job(self, gather.id));
-        self.jobs.on_trip(&self.context, &mut gather, is_usable);
-        gather.collected.into_iter().for_each(|shard| self.return_shard(shard));
+        match self.jobs.on_borrowed(&self.context, gather.id, is_usable) {
+            Some(_) => self.store.custody.deposit(Holder::Job(gather.id), loan),
+            None => self.return_loan(loan),
+        }
     }
 
     pub(crate) fn apply_large_entries(&mut self) {
@@ -107,18 +112,14 @@ impl Core {
         {
             return self.postpone_long_job(connection, long_job);
         }
-        long_job.shards.drain(..).for_each(|shard| self.store.shards.put(shard));
         long_job.job.is_long = true;
         let (held, timer) = (long_job.held(), Timer::new(slice_ns));
-        let slice = JobSlice {
-            core: self,
-            connection: &mut connection,
-            job: &mut long_job.job,
-            held: Some(&held),
-            timer,
-            halt: None,
-        };
-        let result = slice.run(long_job.spec, long_job.command.as_args());
+        let result =
+            self.with_job_shards(&mut long_job, |core, LongJob { job, spec, command, .. }| {
+                let (connection, held) = (&mut *connection, Some(&held[..]));
+                JobSlice { core, connection, job, held, timer, halt: None }
+                    .run(spec, command.as_args())
+            });
         let ended_ns = self.context.host.monotonic_ns();
         self.jobs.on_slice_end(ended_ns);
         long_job.ran_ns += ended_ns.saturating_sub(began_ns);
@@ -129,11 +130,8 @@ impl Core {
                 self.clients.connections.put_back(connection);
                 return self.fail_long_job(long_job, error);
             }
-            Err(Halt::OutOfTime) => self.move_shards_to_job(&mut long_job),
-            Err(Halt::LargeCommand(command)) => {
-                self.move_shards_to_job(&mut long_job);
-                large::run_on_worker(self, &mut long_job, *command);
-            }
+            Err(Halt::OutOfTime) => {}
+            Err(Halt::LargeCommand(command)) => large::run_on_worker(self, &mut long_job, *command),
             Err(Halt::NeedsShards { shards, can_resume }) if held.is_empty() => {
                 self.request_job_shards(&connection, &mut long_job, shards, can_resume)
             }
@@ -151,21 +149,34 @@ impl Core {
         self.jobs.jobs.push_back(long_job);
     }
 
-    /// After a slice, moves the job's shards from the store back into the job.
-    pub(super) fn move_shards_to_job(&mut self, long_job: &mut LongJob) {
-        let held = long_job.held().into_iter();
-        long_job.shards.extend(held.filter_map(|shard| self.store.shards.take(shard.into())));
+    /// Calls `run` with a job's shards in the store. At all other times no command can see them.
+    fn with_job_shards<T>(
+        &mut self,
+        long_job: &mut LongJob,
+        run: impl FnOnce(&mut Core, &mut LongJob) -> T,
+    ) -> T {
+        let Some(holder) = long_job.trip().map(Holder::Job) else { return run(self, long_job) };
+        let loan = self.store.custody.withdraw(holder);
+        let held = loan.ids();
+        self.store.open_loan(loan);
+        let result = run(self, long_job);
+        let loan = self.store.close_loan(held);
+        self.store.custody.deposit(holder, loan);
+        result
     }
 
-    /// Returns a job's shards unchanged.
-    pub(super) fn return_job_shards(&mut self, long_job: &mut LongJob) {
-        if let ShardHold::Holds { trip, is_announced: true, .. } =
+    /// Ends a job's hold on its shards, and tells the cores that know of it.
+    pub(super) fn take_job_loan(&mut self, long_job: &mut LongJob) -> Loan {
+        let ShardHold::Holds { trip, is_announced, .. } =
             std::mem::replace(&mut long_job.hand, ShardHold::Empty)
-        {
+        else {
+            return Loan::default();
+        };
+        if is_announced {
             let update = JobUpdate::Vacated { core: self.context.id, trip };
             self.jobs.broadcast(&mut self.context, update);
         }
-        long_job.shards.drain(..).for_each(|shard| self.return_shard(shard));
+        self.store.custody.withdraw(Holder::Job(trip))
     }
 
     /// Completes a long job in the same way as a gathered operation.
@@ -175,25 +186,13 @@ impl Core {
         if let Some(slow) = long_job.note_time(&mut self.context) {
             self.context.log_slow(&connection, slow);
         }
-        self.move_shards_to_job(&mut long_job);
-        let (trip, held) = self.convert_job_to_trip(&mut long_job);
-        self.waiting.leave(&mut connection);
-        self.hold_reply_for_owners(&mut connection);
-        self.commit_job(&mut connection, long_job.job);
-        self.reschedule_connection(connection);
-        self.serve_blocked_clients();
-        self.finish_trip(trip, &held);
-    }
-
-    /// Turns a long job's shards into a running trip. Returns the trip's ID and the shards.
-    pub(super) fn convert_job_to_trip(&mut self, long_job: &mut LongJob) -> (u64, ShardSet) {
-        let held = long_job.held();
-        self.attach_shards(std::mem::take(&mut long_job.shards));
-        for (shard, replica) in self.replication.replicas.iter() {
-            apply_cluster_version(&self.context, &mut self.store, shard, replica);
-        }
-        self.return_job_shards(long_job);
-        (self.gatherings.begin_run(), held)
+        let loan = self.take_job_loan(&mut long_job);
+        self.run_trip(loan, |core, _| {
+            core.waiting.leave(&mut connection);
+            core.hold_reply_for_owners(&mut connection);
+            core.commit_job(&mut connection, long_job.job);
+            core.reschedule_connection(connection);
+        });
     }
 
     /// Whether leadership has changed since a long job began.
@@ -216,18 +215,26 @@ impl Core {
         };
         (long_job.period, long_job.was_leader) != leadership_now
             || shards.iter().any(is_lost)
-            || !long_job
-                .shards
-                .iter()
-                .all(|shard| self.replication.replicas.is_from_current_epoch(shard))
+            || !self
+                .job_shards(long_job)
+                .all(|it| self.replication.replicas.is_from_current_epoch(it))
+    }
+
+    pub(super) fn job_shards(&self, long_job: &LongJob) -> impl Iterator<Item = &Shard> {
+        let holder = long_job.trip().map(Holder::Job);
+        holder.into_iter().flat_map(|holder| self.store.custody.deposited(holder))
+    }
+
+    /// Rolls a job back, so that it can start again in this database.
+    pub(super) fn restart_long_job(&mut self, long_job: &mut LongJob, db: u16) {
+        large::undo_on_worker(self, long_job);
+        self.with_job_shards(long_job, |core, long_job| core.undo_job(&mut long_job.job, db));
     }
 
     pub(super) fn undo_long_job(&mut self, long_job: &mut LongJob) {
-        long_job.shards.drain(..).for_each(|shard| self.store.shards.put(shard));
-        large::undo_on_worker(self, long_job);
-        self.undo_job(&mut long_job.job, 0);
-        self.move_shards_to_job(long_job);
-        self.return_job_shards(long_job);
+        self.restart_long_job(long_job, 0);
+        let loan = self.take_job_loan(long_job);
+        self.return_loan(loan);
     }
 
     /// Nothing changes during CLIENT PAUSE: the job starts again after it.
@@ -258,7 +265,7 @@ impl Core {
 
     /// Undoes the long jobs that were killed, lost leadership, or must yield their shards.
     fn abort_interrupted_jobs(&mut self) {
-        for shard in std::mem::take(&mut self.store.away.recalled) {
+        for shard in self.store.custody.take_recalled() {
             if self.jobs.is_occupied(&[shard]) {
                 self.jobs.broadcast(&mut self.context, JobUpdate::Recalled(shard));
             }

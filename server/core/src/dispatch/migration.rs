@@ -68,18 +68,18 @@ pub(super) fn on_values_serialized(
     let Some(mut connection) = core.clients.connections.take(long_job.conn) else {
         return core.undo_long_job(&mut long_job);
     };
-    long_job.shards.iter_mut().for_each(|shard| shard.drop_undo_log());
-    let (trip, held) = core.convert_job_to_trip(&mut long_job);
+    let loan = core.take_job_loan(&mut long_job);
     let (spec, args) = (long_job.spec, long_job.command.as_args());
-    core.waiting.leave(&mut connection);
-    core.hold_reply_for_owners(&mut connection);
-    core.context.uncount_command(spec);
-    core.execute_server_command(&mut connection, spec, args, |core, connection| {
-        migrate(core, connection, spec, args, Some(packed))
+    core.run_trip(loan, |core, held| {
+        core.drop_undo_logs(held);
+        core.waiting.leave(&mut connection);
+        core.hold_reply_for_owners(&mut connection);
+        core.context.uncount_command(spec);
+        core.execute_server_command(&mut connection, spec, args, |core, connection| {
+            migrate(core, connection, spec, args, Some(packed))
+        });
+        core.reschedule_connection(connection);
     });
-    core.reschedule_connection(connection);
-    core.serve_blocked_clients();
-    core.finish_trip(trip, &held);
 }
 
 fn delete_migrated_keys(

@@ -30,6 +30,7 @@ mod forwarded;
 pub mod gathering;
 mod kill;
 mod large;
+mod loans;
 mod long_jobs;
 mod migration;
 mod parts;

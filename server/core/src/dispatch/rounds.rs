@@ -37,8 +37,7 @@ pub(super) fn drive(core: &mut Core) {
         return;
     }
     let shards = union_of_shards(core.context.shard_count(), core.scatters.round_queue.iter());
-    core.gatherings.last_id += 1;
-    let (id, epoch) = (core.gatherings.last_id, core.replication.leadership.epoch());
+    let (id, epoch) = (core.gatherings.next_id(), core.replication.leadership.epoch());
     core.send_claims(
         Claim { origin: core.context.id, id, epoch, kind: ClaimKind::Reserve },
         &shards,

@@ -18,7 +18,6 @@ use engine::reply::Reply;
 use engine::system::Section;
 use replication::fault::{Fault, is_injected};
 
-use super::large;
 use super::slice::{Halt, JobSlice};
 use crate::connection::replies::take_long_body;
 use crate::connection::waiting::Waiting;
@@ -182,6 +181,7 @@ impl Core {
         self.scripts.learn(job, |hints| hints.record_run(used_undeclared));
     }
 
+    #[expect(deprecated)]
     pub(super) fn new_long_job(
         &self,
         conn: ConnId,
@@ -218,12 +218,11 @@ impl Core {
     ) {
         long_job.job.touched.iter().for_each(|shard| add_shard(&mut wanted, *shard));
         if !can_resume || !long_job.job.touched.is_empty() {
-            large::undo_on_worker(self, long_job);
-            self.undo_job(&mut long_job.job, connection.db);
+            self.restart_long_job(long_job, connection.db);
         }
-        self.move_shards_to_job(long_job);
         if !is_injected(Fault::ScriptWaitsHolding) {
-            self.return_job_shards(long_job);
+            let loan = self.take_job_loan(long_job);
+            self.return_loan(loan);
         }
         if !wanted.is_empty() {
             let initial =

@@ -344,7 +344,7 @@ impl JobSlice<'_> {
                 combined.len() == self.job.touched.len()
                     || self.core.store.holds_all(needed) && are_aligned(self.core, &combined)
             }
-            None if !self.core.store.reserved.shards.is_empty() => {
+            None if !self.core.store.custody.reserved().is_empty() => {
                 let mut combined = self.job.touched.clone();
                 needed.iter().for_each(|shard| add_shard(&mut combined, *shard));
                 self.core.store.holds_all(&combined)

@@ -12,7 +12,6 @@ use engine::command::spec::flag::{
     ADMIN, ALL_SHARDS, MAY_REPLICATE, READONLY, SHARD_CURSOR, SYSTEM, WRITE,
 };
 use engine::command::table::find_command;
-use engine::keyspace::Shard;
 use engine::slot::{shard_of_slot, slot_of};
 use engine::system::SYSTEM_SHARD;
 use replication::fault::{Fault, is_injected};
@@ -333,21 +332,6 @@ pub(super) fn admit_gathered(core: &mut Core, connection: &mut Connection) -> bo
         core.waiting.wake(connection.id);
     }
     is_served
-}
-
-/// Reports a cross-core operation's outcome as unknown if a returned shard has lost leadership.
-pub(super) fn report_lost_leadership(
-    core: &mut Core,
-    shards: &[Box<Shard>],
-    origin: u16,
-    gathering: u64,
-) -> bool {
-    let is_lost =
-        !shards.iter().all(|shard| core.replication.replicas.is_from_current_epoch(shard));
-    if is_lost {
-        core.context.send_spread_update(origin, SpreadMessage::InDoubt { gathering });
-    }
-    is_lost
 }
 
 /// Queues or redirects a forwarded command that cannot run now.

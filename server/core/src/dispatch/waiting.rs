@@ -21,7 +21,9 @@ use crate::connection::timeout::with_rest;
 use crate::connection::tunnel::TunnelWait;
 use crate::connection::waiting::Waiting;
 use crate::core::Core;
-use crate::mesh::message::{Gather, Loan, Message};
+use crate::crossing::gatherings::Purpose;
+use crate::mesh::message::{self, Gather, Message};
+use crate::store::custody::{Holder, Loan};
 
 /// Bounds the recursion through clients that wait for each other's keys.
 const PREFERRED_DEPTH_MAX: usize = 8;
@@ -106,7 +108,7 @@ impl Core {
             match self.waiting.next_woken() {
                 Some(ReadyWork::Client(conn)) => self.resume_client(conn),
                 Some(ReadyWork::Line(shard)) => self.run_shard_queue(shard),
-                Some(ReadyWork::Trip(gather)) => self.run_gathered(*gather),
+                Some(ReadyWork::Trip(gather)) => self.on_borrowed(*gather),
                 None => return,
             }
         }
@@ -289,11 +291,9 @@ impl Core {
     /// clients, so that no other command overtakes them.
     #[cold]
     fn defer_shard_to_next_turn(&mut self, shard: u16, db: u16, key: &[u8]) {
-        self.close_entry(shard);
-        if let Some(mut taken) = self.lend_shard(shard) {
-            taken.waiters.resume(db, key);
-            self.waiting.resting.push(taken);
-        }
+        let mut loan = self.lend(shard);
+        loan.iter_mut().for_each(|lent| lent.waiters.resume(db, key));
+        self.store.custody.deposit(Holder::NextTurn, loan);
     }
 
     /// Retries a local blocked client after a key in `shard` became ready. Returns false if that
@@ -419,68 +419,54 @@ impl Core {
     }
 
     pub(super) fn lend_to_waiter(&mut self, id: u16, db: u16, key: &[u8], waiter: Waiter) {
-        // Close the open entry, since its effects belong in this core's log.
-        self.close_entry(id);
-        let Some(shard) = self.lend_shard(id) else { return };
-        let (key, epoch) = (key.into(), self.replication.leadership.epoch());
-        let loan = Box::new(Loan { shard, db, key, waiter, period: epoch });
-        self.context.outbox.send(waiter.core, Message::Lend(loan));
+        let Some(shard) = self.lend(id).into_message().pop() else { return };
+        let (key, period) = (key.into(), self.replication.leadership.epoch());
+        let message = Box::new(message::Loan { shard, db, key, waiter, period });
+        self.context.outbox.send(waiter.core, Message::Lend(message));
     }
 
     /// Serves a blocked client with a shard lent by another core.
-    pub(crate) fn on_loan(&mut self, loan: Loan) {
-        let Loan { shard, db, key, waiter, period: epoch } = loan;
-        if epoch != self.replication.leadership.epoch() {
-            return self.return_shard(shard);
+    pub(crate) fn on_lent_to_waiter(&mut self, message: message::Loan) {
+        let message::Loan { shard, db, key, waiter, period } = message;
+        let (id, loan) = (shard.id(), Loan::from_message(vec![shard]));
+        if period != self.replication.leadership.epoch() {
+            return self.return_loan(loan);
         }
-        let id = shard.id();
-        self.store.shards.put(shard);
-        let trip = self.gatherings.begin_run();
-        self.wake_blocked_client(waiter.ticket, id, true);
-        if self.waiting.holder_of(waiter.ticket).is_none()
-            && let Some(shard_data) = self.store.shards.get_mut(usize::from(id))
-        {
-            // The client was served or has left, so wake the next waiter.
-            shard_data.waiters.unregister(db, &key, waiter);
-            shard_data.waiters.resume(db, &key);
-        }
-        self.serve_blocked_clients();
-        self.finish_trip(trip, &[id]);
+        self.run_trip(loan, |core, _| {
+            core.wake_blocked_client(waiter.ticket, id, true);
+            if core.waiting.holder_of(waiter.ticket).is_none()
+                && let Some(shard_data) = core.store.shards.get_mut(usize::from(id))
+            {
+                // The client was served or has left, so wake the next waiter.
+                shard_data.waiters.unregister(db, &key, waiter);
+                shard_data.waiters.resume(db, &key);
+            }
+        });
     }
 
     /// Starts a trip for a woken client that also needs other cores' shards, as BLMOVE does. The
     /// trip keeps `shard`, so that no other client can take the element meanwhile.
-    pub(super) fn start_wakeup_trip(&mut self, conn: ConnId, needed: ShardSet, shard: u16) {
-        let taken = match self.context.owns_shard(usize::from(shard)) {
-            true => {
-                self.close_entry(shard);
-                self.lend_shard(shard)
-            }
-            false => self.store.shards.take(usize::from(shard)),
-        };
-        let wanted = needed.iter().copied().filter(|other| *other != shard).collect();
-        let id = self.gatherings.begin_errand(conn, needed);
-        let mut gather =
-            Gather::new(self.context.id, id, wanted, self.replication.leadership.epoch());
-        gather.collected.extend(taken);
-        self.start_trip(gather);
+    fn start_wakeup_trip(&mut self, conn: ConnId, needed: ShardSet, shard: u16) {
+        let wanted: ShardSet = needed.iter().copied().filter(|other| *other != shard).collect();
+        let kept = self.lend(shard);
+        self.borrow(Purpose::Wakeup { conn, needed }, &wanted, kept);
     }
 
-    /// Ends a [`Core::start_wakeup_trip`] trip: runs the command, or returns the shards and
-    /// requeues it.
-    pub(super) fn finish_wakeup_trip(&mut self, conn: ConnId, needed: ShardSet, gather: Gather) {
-        if !self.is_trip_valid(&gather) {
-            let is_epoch_over = gather.period != self.replication.leadership.epoch();
-            gather.collected.into_iter().for_each(|shard| self.return_shard(shard));
-            if !is_epoch_over {
-                self.waiting.for_trip.push_back((conn, needed));
-            }
-            return;
+    /// Runs the command of a woken client, or queues it for an ordinary trip.
+    pub(super) fn run_wakeup_trip(
+        &mut self,
+        loan: Loan,
+        gather: &Gather,
+        conn: ConnId,
+        needed: ShardSet,
+    ) {
+        if !gather.is_turned_back {
+            return self.run_trip(loan, |core, _| core.retry_blocked(conn));
         }
-        self.attach_shards(gather.collected);
-        self.retry_blocked(conn);
-        self.serve_blocked_clients();
-        self.finish_trip(gather.id, &needed);
+        self.return_loan(loan);
+        if gather.period == self.replication.leadership.epoch() {
+            self.waiting.for_trip.push_back((conn, needed));
+        }
     }
 
     pub(crate) fn expire_wait_timeouts(&mut self) {

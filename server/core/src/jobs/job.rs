@@ -87,7 +87,7 @@ pub struct LongJob {
     pub command: OwnedArgs,
     pub job: Box<Job>,
     pub hand: ShardHold,
-    /// The shards that the job holds. No other command can access them between time slices.
+    #[deprecated = "in a core it stays empty, since the store keeps the shards of jobs"]
     pub shards: Vec<Box<Shard>>,
     pub period: LeaderEpoch,
     pub was_leader: bool,
@@ -174,6 +174,11 @@ impl LongJob {
     pub fn note_time(&self, context: &mut Context) -> Option<SlowCommand> {
         let timing = Timing { began_ns: self.began_ns, is_sample: false };
         context.record_command(timing, self.spec, self.command.as_args(), self.job.replies.len())
+    }
+
+    /// The trip whose shards the job holds.
+    pub(crate) fn trip(&self) -> Option<u64> {
+        if let ShardHold::Holds { trip, .. } = self.hand { Some(trip) } else { None }
     }
 
     pub fn held(&self) -> ShardSet {

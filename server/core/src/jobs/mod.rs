@@ -22,7 +22,6 @@ use replication::buggify::{self, Point};
 use crate::context::Context;
 use crate::mesh::core_request::CoreRequest;
 use crate::mesh::core_request::{CoreResponse, Requester};
-use crate::mesh::message::Gather;
 use crate::mesh::message::Message;
 use crate::mesh::scripts::JobUpdate;
 use crate::mesh::scripts::{Occupation, RunningFunction};
@@ -32,8 +31,6 @@ use crate::mesh::scripts::{Occupation, RunningFunction};
 pub struct LongJobs {
     /// The first runnable job gets the next time slice.
     pub jobs: VecDeque<LongJob>,
-    /// Ids of the trips (requests to borrow shards) in flight, including those of ended jobs.
-    trips: Vec<u64>,
     /// Which shards the long jobs of all cores have announced that they hold.
     occupations: Vec<Occupation>,
     /// No trip starts before this time, so that waiting commands run first.
@@ -50,7 +47,7 @@ pub struct LongJobs {
 
 impl LongJobs {
     pub fn is_idle(&self) -> bool {
-        self.jobs.is_empty() && self.trips.is_empty()
+        self.jobs.is_empty()
     }
 
     /// Whether a standalone large command writes. CLIENT PAUSE undoes the other jobs.
@@ -95,47 +92,37 @@ impl LongJobs {
         })
     }
 
-    /// Starts a trip for the next job that needs shards. `last_id` is this core's trip counter.
-    pub fn next_trip(&mut self, context: &Context, last_id: &mut u64) -> Option<Box<Gather>> {
-        if context.now.mono_ns < self.not_before_ns {
-            return None;
-        }
-        let (wanted, long_job) = self.jobs.iter_mut().find_map(|long_job| {
-            Some((acquirable_shards(&self.occupations, long_job)?.clone(), long_job))
-        })?;
-        *last_id += 1;
-        self.trips.push(*last_id);
-        long_job.hand = ShardHold::Fetches { trip: *last_id, wanted: wanted.clone() };
-        let mut gather = Gather::new(context.id, *last_id, wanted.to_vec(), long_job.period);
-        gather.accepts_copies = long_job.job.accepts_copies;
-        Some(gather)
+    /// The position of the next job that may borrow shards now, and those shards.
+    pub(crate) fn next_borrower(&self, context: &Context) -> Option<(usize, ShardSet)> {
+        let mut jobs = self.jobs.iter().enumerate();
+        jobs.find_map(|(at, job)| Some((at, acquirable_shards(&self.occupations, job)?.clone())))
+            .filter(|_| context.now.mono_ns >= self.not_before_ns)
     }
 
-    pub fn has_trip(&self, id: u64) -> bool {
-        self.trips.contains(&id)
+    /// The position of the job that waits for this trip.
+    pub(crate) fn borrower(&self, id: u64) -> Option<usize> {
+        let awaits =
+            |job: &LongJob| matches!(job.hand, ShardHold::Fetches { trip, .. } if trip == id);
+        self.jobs.iter().position(awaits)
     }
 
-    /// Handles a returned trip: its job, if it still exists, takes the shards or retries later.
-    pub fn on_trip(&mut self, context: &Context, gather: &mut Gather, is_usable: bool) {
-        self.trips.retain(|trip| *trip != gather.id);
-        for long_job in &mut self.jobs {
-            long_job.hand = match &long_job.hand {
-                ShardHold::Fetches { trip, wanted } if *trip == gather.id && is_usable => {
-                    long_job.shards = std::mem::take(&mut gather.collected);
-                    ShardHold::Holds {
-                        trip: *trip,
-                        held: wanted.clone(),
-                        since_ns: context.now.mono_ns,
-                        is_announced: false,
-                    }
-                }
-                ShardHold::Fetches { trip, wanted } if *trip == gather.id => {
-                    self.not_before_ns = context.now.mono_ns + SCRIPT_YIELD_NS;
-                    ShardHold::Wants(wanted.clone())
-                }
-                _ => continue,
-            };
+    /// Returns the position of the job that takes a trip's shards. One that cannot retries later.
+    pub(crate) fn on_borrowed(
+        &mut self,
+        context: &Context,
+        trip: u64,
+        is_usable: bool,
+    ) -> Option<usize> {
+        let (position, now_ns) = (self.borrower(trip)?, context.now.mono_ns);
+        let hold = &mut self.jobs[position].hand;
+        let ShardHold::Fetches { wanted, .. } = hold else { return None };
+        let held = std::mem::take(wanted);
+        if is_usable {
+            *hold = ShardHold::Holds { trip, held, since_ns: now_ns, is_announced: false };
+        } else {
+            (*hold, self.not_before_ns) = (ShardHold::Wants(held), now_ns + SCRIPT_YIELD_NS);
         }
+        is_usable.then_some(position)
     }
 
     /// Dequeues the next runnable job, with its slice length. A new job gets full slices, since
@@ -153,8 +140,7 @@ impl LongJobs {
 
     /// Takes the job that holds the shards of this trip.
     pub fn take_holder(&mut self, id: u64) -> Option<LongJob> {
-        let holds = |job: &LongJob| matches!(job.hand, ShardHold::Holds { trip, .. } if trip == id);
-        self.jobs.remove(self.jobs.iter().position(holds)?)
+        self.jobs.remove(self.jobs.iter().position(|job| job.trip() == Some(id))?)
     }
 
     /// Passes another core's statistics to the script that has asked for them, if it still runs.

@@ -188,6 +188,18 @@ pub enum Message {
 }
 
 impl Message {
+    /// The shards that it carries, for simulators.
+    pub fn shards(&self) -> Vec<u16> {
+        match self {
+            Message::Parcel(messages) => messages.iter().flat_map(Message::shards).collect(),
+            Message::Grant { grant: Grant::Lent { shard, .. }, .. } => vec![shard.id()],
+            Message::Gather(gather) => gather.collected.iter().map(|shard| shard.id()).collect(),
+            Message::Home { shards, .. } => shards.iter().map(|shard| shard.id()).collect(),
+            Message::Lend(loan) => vec![loan.shard.id()],
+            _ => Vec::new(),
+        }
+    }
+
     /// Whether it may not overtake commands that the sender forwarded before it.
     pub fn stays_behind_commands(&self) -> bool {
         use Message::{Ask, Claim, Delegations, Forget, Run, Unwatch, WaitEnded};
@@ -327,6 +339,26 @@ impl Gather {
             leased_until_ns: u64::MAX,
             alignment: None,
         })
+    }
+
+    pub(crate) fn add(&mut self, grant: Grant) {
+        match grant {
+            Grant::Lent { shard, leased_until_ns, alignment } => {
+                match leased_until_ns {
+                    0 => self.copies.push(shard.id()),
+                    _ => self.leased_until_ns = self.leased_until_ns.min(leased_until_ns),
+                }
+                self.collected.push(shard);
+                match (&mut self.alignment, alignment) {
+                    (Some(merged), Some(granted)) => merged.merge(&granted),
+                    (merged @ None, granted) => *merged = granted,
+                    (Some(_), None) => {}
+                }
+            }
+            Grant::Skipped => self.has_skipped = true,
+            Grant::Refused => self.is_turned_back = true,
+            Grant::Reserved { .. } | Grant::Kept => {}
+        }
     }
 
     /// Whether its shards may be read together.

@@ -88,7 +88,6 @@ impl Replicas {
                 retention: Default::default(),
                 dependencies: Dependencies::recovered(applied),
                 append_failed: false,
-                is_lent: false,
                 aside: None,
                 offered_checkpoint: None,
                 checkpoint_needed_ns: None,
@@ -129,11 +128,9 @@ impl Replicas {
         self.executing.get(usize::from(shard)).is_none_or(|executing| *executing)
     }
 
-    /// Records that an operation has borrowed or returned a shard.
-    pub(crate) fn set_borrowed(&mut self, shard: u16, is_lent: bool) {
-        if let Some(replica) = self.get_mut(shard) {
-            replica.is_lent = is_lent;
-        }
+    /// Drives a shard's group in this turn, if it has one.
+    pub(crate) fn wake(&mut self, shard: u16) {
+        self.get_mut(shard);
     }
 
     pub(crate) fn set_executing(&mut self, shard: u16, executing: bool) {

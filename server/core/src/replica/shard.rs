@@ -29,9 +29,6 @@ pub struct Replica {
     pub(crate) dependencies: Dependencies,
     /// An entry that was executed could not be appended.
     pub(crate) append_failed: bool,
-    /// An operation has borrowed the shard. It is always returned, whatever happens to the replica,
-    /// and no second copy is loaded until then.
-    pub(crate) is_lent: bool,
     /// With [`ReplicaState::Aside`].
     pub(crate) aside: Option<Box<Aside>>,
     /// The newest checkpoint that was made since the start.

@@ -10,13 +10,13 @@ use std::sync::Arc;
 use base::machine::io::ConnId;
 use engine::command::spec::CommandSpec;
 use engine::reply::Protocol;
-use engine::search::ShardQuery;
+use engine::search::{IdleTimers, ShardQuery};
 use replication::group::NodeId;
 use search::rows::Partial;
 use search::scan::Cutoff;
 
 use crate::context::Context;
-use crate::core::idle_indexes::IdleIndexes;
+use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::message::Message;
 use crate::mesh::search::{Query, SearchMessage};
 use crate::replica::shard::ReplicaState;
@@ -103,6 +103,15 @@ pub struct Call {
     pub backoff_ns: u64,
     /// The request was sent, and not refused since.
     pub is_outstanding: bool,
+}
+
+/// The timers of TEMPORARY indexes.
+#[derive(Default)]
+pub(crate) struct IdleIndexes {
+    pub due_ns: u64,
+    pub timers: IdleTimers,
+    /// The leadership in which the timers began. `None` while this node may not drop indexes.
+    pub epoch: Option<LeaderEpoch>,
 }
 
 impl Searches {

@@ -42,8 +42,6 @@ pub struct LentShards {
     pub(crate) summaries: Vec<ShardSummary>,
     /// Shards that missed an expiry pass.
     pub(crate) missed_expiry: Vec<u16>,
-    /// Lent shards that their owner is waiting for, e.g. to change Raft membership.
-    pub(crate) recalled: ShardSet,
     /// Shards whose membership change is tried again as soon as they are between entries.
     pub(crate) deferred_changes: ShardSet,
 }

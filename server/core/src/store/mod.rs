@@ -2,12 +2,14 @@
 //!
 //! Invariant: a reply shows only released entries, which no crash or failover can undo.
 //!
-//! - [`keys`]: the shards of a command. [`lent`]: shards lent to other cores.
+//! - `custody`: where each shard is. [`lent`]: state kept for shards that are on loan.
+//! - [`keys`]: the shards of a command.
 //! - [`entries`]: open entries and fences. [`transaction`]: entries that commit atomically.
 //! - [`reserved`]: entries that stay open for a cross-core transaction.
 //! - `scheduler`: whether records go to the own log or to the journal.
 //! - [`gate`]: the waiters of each log write. [`shortage`]: a log that cannot grow.
 
+pub(crate) mod custody;
 pub mod entries;
 pub mod gate;
 pub mod keys;
@@ -39,6 +41,8 @@ pub struct Store {
     pub released: Vec<u64>,
     /// State kept for shards that are lent to other cores.
     pub away: LentShards,
+    pub(crate) custody: custody::Custody,
+    #[deprecated = "a private part of the store has the reservations"]
     pub reserved: reserved::Reserved,
     /// Per shard: whether changes are forbidden now. Empty with a single leader.
     pub frozen: Vec<bool>,
@@ -67,6 +71,7 @@ pub struct Store {
 }
 
 impl Store {
+    #[expect(deprecated)]
     pub fn new(
         shards: Shards,
         log: Option<LogWriter>,
@@ -76,6 +81,7 @@ impl Store {
         let released = |shard| shards.get(shard).map_or(0, Shard::released);
         Store {
             released: (0..shards.count()).map(released).collect(),
+            custody: custody::Custody::new(shards.count()),
             shards,
             away: LentShards::default(),
             reserved: Default::default(),
@@ -152,7 +158,7 @@ impl Store {
     }
 
     /// Queues a shard to be freed incrementally.
-    pub(super) fn discard_shard(&mut self, context: &Context, mut shard: Box<Shard>) {
+    pub(crate) fn discard_shard(&mut self, context: &Context, mut shard: Box<Shard>) {
         shard.bury(&context.settings.encoding);
         self.graves.push(shard);
     }

@@ -3,23 +3,16 @@
 //! Invariant: until the round arrives, a reserved shard stays on this core, and its open entry
 //! keeps its index and joins no other transaction. Commands on that shard alone still run.
 
-use base::placement::ShardSet;
-use engine::keyspace::Shard;
 use replication::fault::{Fault, is_injected};
 
 use super::Store;
-
-#[derive(Default)]
-pub struct Reserved {
-    pub(crate) shards: ShardSet,
-    /// Reserved shards whose next work would break the invariant. They run nothing until the round.
-    pub(crate) suspended: Vec<Box<Shard>>,
-}
+use super::custody::Holder;
 
 impl Store {
     #[inline]
     pub(crate) fn is_reserved(&self, shard: u16) -> bool {
-        !self.reserved.shards.is_empty() && self.reserved.shards.binary_search(&shard).is_ok()
+        let reserved = self.custody.reserved();
+        !reserved.is_empty() && reserved.binary_search(&shard).is_ok()
     }
 
     /// Whether a shard is held here, and free to leave or to join a transaction.
@@ -35,8 +28,8 @@ impl Store {
 
     /// Whether changes remain in open entries after the others were closed.
     pub(crate) fn has_pinned_effects(&self) -> bool {
-        let active = self.reserved.shards.iter().filter_map(|it| self.shards.get((*it).into()));
-        let mut reserved = active.chain(self.reserved.suspended.iter().map(Box::as_ref));
+        let active = self.custody.reserved().iter().filter_map(|it| self.shards.get((*it).into()));
+        let mut reserved = active.chain(self.custody.deposited(Holder::Round));
         reserved.any(|shard| !shard.effects.is_empty())
     }
 
@@ -46,3 +39,6 @@ impl Store {
             && self.shards.get(shard.into()).is_some_and(|shard_data| shard_data.effects.is_empty())
     }
 }
+
+#[doc(hidden)]
+pub use crate::compat::store_reserved::*;

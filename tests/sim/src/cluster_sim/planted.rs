@@ -56,7 +56,7 @@ planted! {
     full_awaits_marker FullAwaitsMarker 7 NO_PROGRESS
     marker_unsaid MarkerUnsaid 28 NO_PROGRESS
     replay_overtaken ReplayOvertaken 4666 "was answered"
-    out_ignored OutIgnored 256 "an entry that was never closed"
+    out_ignored OutIgnored 256 "has too many holders"
     leaves_alone LeavesAlone 190 NO_PROGRESS
     waiting_queued WaitingQueued 153 "was answered"
     askers_unseen AskersUnseen 9 NO_PROGRESS

@@ -22,6 +22,7 @@ pub mod disk;
 mod disk_faults;
 pub mod encryption;
 pub mod files;
+mod holders;
 pub mod hosts;
 pub(crate) mod journal;
 pub mod node;

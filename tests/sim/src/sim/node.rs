@@ -31,6 +31,7 @@ use server::storage::orders::{LogDone, StorageOperation};
 
 use super::disk::{Available, Disk, InFlight, Reach};
 use super::encryption::Keys;
+use super::holders::Holders;
 use super::hosts::Hosts;
 use super::recovery::rebuild;
 #[doc(hidden)] // Version 0.1 defined these here.
@@ -197,6 +198,7 @@ pub struct RefusedStart {
 pub struct Node {
     cores: Vec<SimCore>,
     keys: Option<Keys>,
+    holders: Holders,
     pub disk: Disk,
     /// The backlog behind full inter-core rings that is reported to each core.
     pub mesh_waiting: u32,
@@ -237,7 +239,10 @@ impl Node {
         match Node::recover(config, &mut disk, rng, world) {
             Ok((sim_cores, keys)) => {
                 let (mesh_waiting, wall_ahead_ms, hosts) = (0, 0, Hosts::default());
+                let mut holders = Holders::default();
+                sim_cores.iter().for_each(|it| holders.count_core(&it.core, 1));
                 Ok(Node {
+                    holders,
                     cores: sim_cores,
                     keys,
                     disk,
@@ -324,6 +329,7 @@ impl Node {
         let since_ms = (now_ns / 1_000_000) as i64 + self.wall_ahead_ms;
         let unix_us = (EPOCH_MS + self.wall_ahead_ms) * 1000 + (now_ns / 1000) as i64;
         let now = Now { unix_ms: EPOCH_MS + since_ms, unix_us, mono_ns: now_ns };
+        self.holders.count_core(&sim_core.core, -1);
         sim_core.core.begin_turn(now, &vec![self.mesh_waiting; cores]);
         for input in &sim_core.inputs {
             if let QueuedInput::Ended(conn) = input {
@@ -331,6 +337,7 @@ impl Node {
             }
         }
         for (from, message) in sim_core.mesh.drain(..) {
+            self.holders.count_message(&message, -1);
             sim_core.core.on_input(Input::Mesh { from, message });
         }
         let completions =
@@ -338,6 +345,9 @@ impl Node {
         let (completions, clients): (Vec<_>, Vec<_>) =
             sim_core.inputs.drain(..).partition(completions);
         for input in completions.into_iter().chain(clients) {
+            if let QueuedInput::Log(LogDone::RanLarge(work)) = &input {
+                self.holders.count_work(work, -1);
+            }
             deliver(&mut sim_core.core, input);
         }
         let mut outputs = Vec::new();
@@ -347,8 +357,12 @@ impl Node {
         let is_running = !outputs.iter().any(|output| matches!(output, Output::Fail(_)));
         let unlogged = sim_core.core.see().forgotten_changes().filter(|_| is_running);
         assert!(unlogged.is_none(), "what changed in shard {unlogged:?} is in no entry");
+        self.holders.count_core(&sim_core.core, 1);
         let mut effects: Vec<Effect> =
             outputs.into_iter().filter_map(|output| self.execute_output(core, output)).collect();
+        if is_running {
+            self.holders.check();
+        }
         effects.extend(wake.map(Effect::Wake));
         effects
     }
@@ -377,10 +391,14 @@ impl Node {
             }
             Output::HandOver { conn, to, bytes } => Some(Effect::HandOver { conn, to, bytes }),
             Output::Mesh { to, message } => {
+                self.holders.count_message(&message, 1);
                 self.cores[usize::from(to)].mesh.push_back((core, message));
                 Some(Effect::Mesh(to))
             }
             Output::Log(operation) => {
+                if let StorageOperation::RunLarge(work) = &operation {
+                    self.holders.count_work(work, 1);
+                }
                 self.keys
                     .iter_mut()
                     .for_each(|it| it.watch(core, &operation, &mut self.disk.labels));

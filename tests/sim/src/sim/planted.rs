@@ -46,7 +46,7 @@ planted! {
     salts_repeated SaltsRepeated 1 "two starts share a salt"
     script_half_seen ScriptHalfSeen 1 "is in no entry"
     script_half_logged ScriptHalfLogged 29 WRONG_DATA
-    script_waits_holding ScriptWaitsHolding 237 "nothing happens any more"
+    script_waits_holding ScriptWaitsHolding 237 "has no holder"
     round_unlinked RoundUnlinked 17 WRONG_DATA
     parts_unfenced PartsUnfenced 13 WRONG_DATA
     reserved_entry_closed ReservedEntryClosed 0 "entry is not in its transaction"

@@ -83,7 +83,7 @@ pub(crate) fn try_restore_aside(
     replica.state = ReplicaState::Following;
     shard.resume_after(last.0);
     store.released[usize::from(id.0)] = last.0;
-    store.shards.put(shard);
+    store.load_shard(shard);
     // Wake the READONLY clients that wait for the shard.
     context.budget.parked_left.push(id.0);
     true

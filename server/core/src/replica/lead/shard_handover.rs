@@ -3,7 +3,6 @@
 //! [`super::handover`]. No operation spans shards, so no other core has to drain.
 
 use base::limits::{HANDOVER_DRAIN_NS_MAX, HANDOVER_SYNC_NS_MAX};
-use base::placement::add_shard;
 use replication::fault::{Fault, is_injected};
 use replication::group::{NodeId, Role};
 
@@ -117,8 +116,8 @@ impl Replication {
             Some(ready[(usize::from(shard) + handover.failures as usize) % ready.len()]);
         let timeout_ns = pause_timeout_ns(handover.failures).max(min_timeout_ns);
         handover.stage = Stage::Draining { deadline_ns: now_ns + timeout_ns };
-        if timeout_ns >= HANDOVER_DRAIN_NS_MAX && replica.is_lent {
-            add_shard(&mut store.away.recalled, shard);
+        if timeout_ns >= HANDOVER_DRAIN_NS_MAX && store.custody.is_lent(shard) {
+            store.custody.recall(shard);
         }
         self.replicas.schedule(shard);
     }
@@ -170,5 +169,5 @@ fn pause_timeout_ns(failures: u32) -> u64 {
 /// Whether the shard is on its own core, and all that it has executed is committed.
 fn is_drained(store: &Store, shard: u16, replica: &Replica) -> bool {
     let has_no_effects = store.shards.get(shard.into()).is_some_and(|data| data.effects.is_empty());
-    has_no_effects && !replica.is_lent && is_fully_decided(store, shard, replica)
+    has_no_effects && !store.custody.is_lent(shard) && is_fully_decided(store, shard, replica)
 }

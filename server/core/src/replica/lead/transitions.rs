@@ -33,6 +33,7 @@ use crate::replica::replicas::Replicas;
 use crate::replica::shard::{Replica, ReplicaState};
 use crate::replica::work::track_epoch_boundary;
 use crate::store::Store;
+use crate::store::custody::Loan;
 
 impl Replication {
     pub(crate) fn begin_serving(
@@ -122,23 +123,25 @@ impl Replication {
         replica.state = ReplicaState::Rebuilding { after, ordered: false };
     }
 
-    /// Takes back a lent shard for which [`Replicas::is_from_current_epoch`] is false.
-    pub(crate) fn receive_stale_shard(
+    /// Takes back lent shards for which [`Replicas::is_from_current_epoch`] is false.
+    pub(crate) fn receive_stale_shards(
         &mut self,
         context: &Context,
         store: &mut Store,
         checkpoints: &mut Checkpoints,
-        shard: Box<Shard>,
+        mut loan: Loan,
     ) {
-        let id = shard.id();
-        if self.replicas.is_unloaded(id) {
-            // A checkpoint from the leader has replaced the shard.
-            return store.discard_shard(context, shard);
+        loan.iter().for_each(|shard| self.replicas.wake(shard.id()));
+        // A checkpoint from the leader has replaced these.
+        let replaced = loan.split_off(|shard| self.replicas.is_unloaded(shard.id()));
+        store.discard_loan(context, replaced);
+        let shards = loan.ids();
+        store.end_loan(context, loan);
+        for id in shards {
+            self.with_replica(id, |this, replica| {
+                this.keep_or_reload_shard(context, store, checkpoints, ShardId(id), replica, None)
+            });
         }
-        store.shards.put(shard);
-        self.with_replica(id, |this, replica| {
-            this.keep_or_reload_shard(context, store, checkpoints, ShardId(id), replica, None)
-        });
     }
 
     /// Installs a received checkpoint. The shard is reloaded once the log record of that is
@@ -211,10 +214,9 @@ impl Replicas {
         {
             round.lose_shard();
         }
-        let index = usize::from(shard.0);
-        store.released[index] = applied.0;
+        store.released[usize::from(shard.0)] = applied.0;
         self.discarded.push(shard.0);
-        store.shards.take(index)
+        store.unload_shard(shard.0)
     }
 
     /// Handles a shard that was reloaded from disk up to entry `through`.
@@ -243,7 +245,7 @@ impl Replicas {
         for entry in &replica.pending {
             track_epoch_boundary(&mut store.release, ShardId(shard), entry);
         }
-        store.shards.put(data);
+        store.load_shard(data);
         tracing::info!(core = context.id, shard, "reloaded the shard from disk");
     }
 }
@@ -273,7 +275,7 @@ pub(crate) fn advance_replica_state(
             false
         }
         ReplicaState::Rebuilding { after, ordered: false }
-            if (!replica.is_lent || is_injected(Fault::OutIgnored))
+            if (!store.custody.is_lent(shard.0) || is_injected(Fault::OutIgnored))
                 && store.poll_written(after) =>
         {
             replica.state = ReplicaState::Rebuilding { after, ordered: true };

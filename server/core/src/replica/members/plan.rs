@@ -410,7 +410,7 @@ pub(crate) fn change_members(
         && replica.is_executing()
         && !replica.append_failed;
     if is_due && data.is_none() {
-        add_shard(&mut store.away.recalled, shard.0);
+        store.custody.recall(shard.0);
     }
     store.away.deferred_changes.retain(|it| *it != shard.0);
     if is_due && !is_between_entries {

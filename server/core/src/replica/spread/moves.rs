@@ -202,7 +202,7 @@ impl Replication {
         });
         let mut empty = Box::new(Shard::new(shard, store.shards.hasher()));
         empty.resume_after(log_position.1.0);
-        store.shards.put(empty);
+        store.load_shard(empty);
         checkpoints.request_checkpoint(shard);
         self.spread.local_shards[position].is_sealed = is_vacant;
         if !is_vacant {
