@@ -5,6 +5,7 @@ use std::sync::Arc;
 use base::acl::check::{Reason, Request};
 use base::acl::log::Refusal;
 use base::acl::table::Users;
+use base::acl::user::User;
 use base::limits::ACL_LOGGED_BYTES_MAX;
 use engine::args::Args;
 use engine::command::call::{Run, ServerCommand};
@@ -71,11 +72,7 @@ fn check_restricted_user(
     };
     let (request, user) = (Request { spec, args, db }, connection.login.user());
     let Err(denial) = request.check(user) else {
-        return match () {
-            () if is_queued => Ok(()),
-            () if spec.has(INDEX) => request.check_index(user, &context.settings.catalog),
-            () => request.check_patterns(user),
-        };
+        return if is_queued { Ok(()) } else { check_indirect_keys(context, &request, user) };
     };
     // Clients send it unprompted. While it is disabled, it fails as an unknown subcommand.
     if spec.name == "maint_notifications" && !context.config.discovery.has_move_notices {
@@ -136,6 +133,26 @@ pub(crate) fn is_permitted(
 ) -> bool {
     !connection.login.is_limited()
         || Request { spec, args, db }.check(connection.login.user()).is_ok()
+}
+
+/// As [`check_permissions`] for a command that runs now, without a connection. Nothing is logged.
+pub(crate) fn is_granted(
+    context: &Context,
+    user: &User,
+    spec: &'static CommandSpec,
+    args: Args<'_>,
+    db: u16,
+) -> bool {
+    let request = Request { spec, args, db };
+    request.check(user).is_ok() && check_indirect_keys(context, &request, user).is_ok()
+}
+
+/// Checks the keys that a command reaches through an index or a pattern.
+fn check_indirect_keys(context: &Context, request: &Request<'_>, user: &User) -> CommandResult {
+    match request.spec.has(INDEX) {
+        true => request.check_index(user, &context.settings.catalog),
+        false => request.check_patterns(user),
+    }
 }
 
 /// Refreshes a connection's permissions. False if its user is gone or a subscription is now

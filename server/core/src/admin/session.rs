@@ -4,7 +4,7 @@ use engine::args::Args;
 use engine::command::parse;
 use engine::command::slots::NO_CLUSTER;
 use engine::command::spec::CommandSpec;
-use engine::reply::Protocol;
+use engine::reply::{Protocol, Reply};
 
 use super::audit::audit_admin_command;
 use crate::connection::Connection;
@@ -108,13 +108,10 @@ pub(crate) fn select(connection: &mut Connection, args: Args<'_>) {
     }
 }
 
-pub(crate) fn time(context: &Context, connection: &mut Connection) {
-    let now_us = context.now.unix_us;
-    connection.reply(|reply| {
-        reply.array(2);
-        reply.bulk_integer(now_us / 1_000_000);
-        reply.bulk_integer(now_us % 1_000_000);
-    });
+pub(crate) fn write_time(context: &Context, reply: &mut Reply<'_>) {
+    reply.array(2);
+    reply.bulk_integer(context.now.unix_us / 1_000_000);
+    reply.bulk_integer(context.now.unix_us % 1_000_000);
 }
 
 pub(crate) fn quit(connection: &mut Connection) {

@@ -125,11 +125,9 @@ impl WaitingRoom {
     ) {
         self.unregister_blocked(context, store, connection.db, blocked);
         if let Ok(spec) = find_command(blocked.command.as_args()) {
-            context.stats.commands += 1;
-            context.measures.calls.begin(spec);
+            context.count_command(spec);
             if let Some(error) = error {
-                context.count_error(error.as_bytes());
-                context.measures.calls.fail(spec);
+                context.count_failed(spec, error.as_bytes());
             }
         }
         connection.reply(|reply| match error {

@@ -8,6 +8,7 @@ use base::config::cluster::Cluster;
 use base::machine::io::ConnId;
 use base::placement::ShardSet;
 use engine::args::Args;
+use engine::command::spec::CommandSpec;
 use engine::keyspace::digest::Digest;
 use replication::group::Members;
 use replication::group::roster::Roster;
@@ -21,10 +22,13 @@ use crate::core::Core;
 use crate::crossing::gatherings::{Gatherings, Purpose};
 use crate::crossing::scatters::Scatters;
 use crate::jobs::LongJobs;
-use crate::jobs::job::ShardHold;
+use crate::jobs::job::{LongJob, ShardHold};
 use crate::mesh::fitness::DiskReport;
 use crate::mesh::message::Gather;
 use crate::mesh::scripts::{JobUpdate, ScriptMessage, ScriptOrigin};
+use crate::metrics::calls::Calls;
+use crate::metrics::measure::Timing;
+use crate::metrics::slowlog::SlowCommand;
 use crate::replica::members::Membership;
 use crate::script::Scripts;
 
@@ -141,6 +145,31 @@ impl LongJobs {
         if let Some(position) = self.on_borrowed(context, gather.id, is_usable) {
             self.jobs[position].shards = std::mem::take(&mut gather.collected);
         }
+    }
+}
+
+impl LongJob {
+    /// Records the finished job's duration. Returns a SLOWLOG entry if the job was slow.
+    #[deprecated = "a core counts and times its jobs"]
+    pub fn note_time(&self, context: &mut Context) -> Option<SlowCommand> {
+        let timing = Timing { began_ns: self.began_ns, is_sample: false };
+        context.record_command(timing, self.spec, self.command.as_args(), self.job.replies.len())
+    }
+}
+
+impl Calls {
+    /// Takes back a call that `begin` has counted.
+    #[deprecated = "count a call once it has completed"]
+    pub fn take_back(&mut self, spec: &'static CommandSpec) {
+        let counts = self.counts_mut(spec);
+        counts.calls = counts.calls.saturating_sub(1);
+    }
+
+    /// Reclassifies a counted call as rejected.
+    #[deprecated = "count a call once it has completed"]
+    pub fn refuse(&mut self, spec: &'static CommandSpec) {
+        self.take_back(spec);
+        self.reject(spec);
     }
 }
 

@@ -37,9 +37,6 @@ use tunnel::{Tunnel, TunnelWait};
 use waiting::Waiting;
 use watched::Watched;
 
-/// The ID of a stand-in for another core's client, which neither tracks keys nor gets pushes.
-pub(crate) const STAND_IN_CONN: ConnId = ConnId { index: u32::MAX, generation: 0 };
-
 /// What CLIENT REPLY asked for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReplyMode {

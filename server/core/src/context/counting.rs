@@ -2,12 +2,15 @@
 //! HOTKEYS.
 
 use base::limits::{COMMAND_NS, TURN_CPU_PERIOD_NS, TURN_WARNED_NS, TURN_WARNING_PERIOD_NS};
+use base::machine::io::ConnId;
 use engine::args::Args;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{FAST, SKIP_SLOWLOG};
 
 use super::Context;
 use crate::connection::Connection;
+use crate::mesh::message::Message;
+use crate::metrics::calls::CallSlot;
 use crate::metrics::hotkeys::{HotkeysRequest, Tracker};
 use crate::metrics::measure::Timing;
 use crate::metrics::slowlog::{SlowCommand, kept_args};
@@ -16,39 +19,98 @@ use crate::metrics::turns::TurnTimes;
 /// The bytes that RESP adds to an argument.
 const FRAMING_BYTES_MAX: usize = 16;
 
+/// A command that has begun. It counts only once it completes, so an attempt that has to wait, or
+/// is rolled back, leaves no trace in the statistics.
+#[derive(Clone, Copy)]
+#[must_use]
+pub(crate) struct Started {
+    slot: CallSlot,
+    timing: Option<Timing>,
+}
+
+/// The client in whose name a slow or large command is logged.
+#[derive(Clone, Copy)]
+pub(crate) enum LoggedClient<'a> {
+    Local(&'a Connection),
+    Remote { core: u16, conn: ConnId },
+    Gone,
+}
+
 impl Context {
-    /// Counts a starting command. Returns its start time if the command is timed.
     #[inline(always)]
-    pub(crate) fn start_timing(
-        &mut self,
-        spec: &'static CommandSpec,
-        args: Args<'_>,
-    ) -> Option<Timing> {
-        self.stats.commands += 1;
-        let is_sampled = self.measures.calls.begin(spec);
+    pub(crate) fn start_command(&mut self, spec: &'static CommandSpec, args: Args<'_>) -> Started {
+        let slot = self.measures.calls.slot(spec);
         let must_time = self.measures.should_time(spec, args);
-        (must_time || is_sampled)
-            .then(|| Timing { began_ns: self.host.monotonic_ns(), is_sample: !must_time })
+        let timing = (must_time || self.measures.calls.needs_sample(slot))
+            .then(|| Timing { began_ns: self.host.monotonic_ns(), is_sample: !must_time });
+        Started { slot, timing }
     }
 
-    /// As [`Context::record_command`], for a command that may not have been timed.
+    /// For a command that has taken several turns.
+    pub(crate) fn started_at(&mut self, spec: &'static CommandSpec, began_ns: u64) -> Started {
+        let timing = Some(Timing { began_ns, is_sample: false });
+        Started { slot: self.measures.calls.slot(spec), timing }
+    }
+
+    /// Counts a command, and records its cost. `reply_bytes` is 0 if it has no reply yet.
+    #[inline(always)]
+    pub(crate) fn complete_command(
+        &mut self,
+        started: Started,
+        (spec, args): (&'static CommandSpec, Args<'_>),
+        reply_bytes: usize,
+        client: LoggedClient<'_>,
+    ) {
+        let timing = self.count_started(started);
+        self.record_outcome(timing, (spec, args), reply_bytes, client);
+    }
+
+    /// Counts a command that is sure to complete. The result is for [`Context::record_outcome`].
+    #[inline(always)]
+    pub(crate) fn count_started(&mut self, started: Started) -> Option<Timing> {
+        self.stats.commands += 1;
+        self.measures.calls.count(started.slot);
+        started.timing
+    }
+
+    /// Counts a command whose cost is not known here.
+    pub(crate) fn count_command(&mut self, spec: &'static CommandSpec) {
+        self.stats.commands += 1;
+        self.measures.calls.begin(spec);
+    }
+
+    /// Charges the turn for an attempt that has not completed.
+    pub(crate) fn abandon_command(&mut self, started: Started) {
+        if let Some(Timing { began_ns, .. }) = started.timing {
+            let ns = self.host.monotonic_ns().saturating_sub(began_ns);
+            self.budget.spend_time((ns / COMMAND_NS) as usize);
+        }
+    }
+
+    /// Records the cost of a command that is counted already.
     #[inline(always)]
     pub(crate) fn record_outcome(
         &mut self,
         timing: Option<Timing>,
-        spec: &'static CommandSpec,
-        args: Args<'_>,
+        (spec, args): (&'static CommandSpec, Args<'_>),
         reply_bytes: usize,
-    ) -> Option<SlowCommand> {
-        match timing {
+        client: LoggedClient<'_>,
+    ) {
+        let slow = match timing {
             Some(timing) => self.record_command(timing, spec, args, reply_bytes),
-            None if reply_bytes < self.measures.logged_bytes_min => None,
+            None if reply_bytes < self.measures.logged_bytes_min => return,
             None => self.record_cost((self.host.monotonic_ns(), 0), spec, args, reply_bytes),
+        };
+        match (slow, client) {
+            (Some(slow), LoggedClient::Local(connection)) => self.log_slow(connection, slow),
+            (Some(slow), LoggedClient::Remote { core, conn }) => {
+                self.outbox.send(core, Message::Slow { conn, slow: Box::new(slow) })
+            }
+            (None, _) | (_, LoggedClient::Gone) => {}
         }
     }
 
     /// Records a command's duration. Returns a log entry if the command was slow or large.
-    /// `reply_bytes` is 0 if the command has no reply yet.
     #[cold]
     pub(crate) fn record_command(
         &mut self,
@@ -124,27 +186,20 @@ impl Context {
         self.measures.configure(&self.config);
     }
 
-    /// Uncounts a command that has to wait. It is counted again when it runs.
-    pub(crate) fn uncount_command(&mut self, spec: &'static CommandSpec) {
-        // CONFIG RESETSTAT may have reset the counter meanwhile.
-        self.stats.commands = self.stats.commands.saturating_sub(1);
-        self.measures.calls.take_back(spec);
-    }
-
     /// Counts an error reply, given by its text without the leading `-`.
     #[cold]
     pub(crate) fn count_error(&mut self, text: &[u8]) {
         self.stats.errors.count(text);
     }
 
-    /// Counts a command that was refused after it was counted as started.
+    /// Counts the error of a command that has run.
     #[cold]
-    pub(crate) fn count_refused(&mut self, spec: &'static CommandSpec, text: &[u8]) {
+    pub(crate) fn count_failed(&mut self, spec: &'static CommandSpec, text: &[u8]) {
         self.count_error(text);
-        self.measures.calls.refuse(spec);
+        self.measures.calls.fail(spec);
     }
 
-    /// As [`Context::count_refused`], for a command that was never counted as started.
+    /// Counts the error of a command that has not run.
     #[cold]
     pub(crate) fn count_rejected(&mut self, spec: &'static CommandSpec, text: &[u8]) {
         self.count_error(text);

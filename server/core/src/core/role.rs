@@ -191,7 +191,7 @@ pub(crate) fn reject_on_standby(
         _ if store.shards_needed(spec, args).iter().any(is_loading) => LOADING,
         _ => return false,
     };
-    context.count_refused(spec, error.as_bytes());
+    context.count_rejected(spec, error.as_bytes());
     reply.error(error);
     true
 }

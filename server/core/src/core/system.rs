@@ -5,10 +5,6 @@
 //! committed), core 0 broadcasts them. The client's reply waits until all nodes have that revision.
 
 use base::config::cluster::NODES_MAX;
-use engine::args::Args;
-use engine::command::call::ServerCommand;
-use engine::command::spec::CommandSpec;
-use engine::command::spec::flag::DENYOOM;
 use engine::error::{CommandError, CommandResult};
 use engine::system::{Edit, SYSTEM_SHARD, Section};
 use replication::fault::{Fault, is_injected};
@@ -20,7 +16,6 @@ use crate::admin::users;
 use crate::connection::Connection;
 use crate::connection::waiting::Waiting;
 use crate::context::system::Unconfirmed;
-use crate::eviction::OUT_OF_MEMORY;
 use crate::mesh::kinds::SCRIPTS;
 use crate::mesh::message::Message;
 use crate::mesh::system::{Freshness, SystemMessage};
@@ -28,28 +23,6 @@ use crate::replica::lead::serving::READ_ONLY;
 use crate::replica::settings::REPORT_INTERVAL_NS;
 
 const SYSTEM_SHARD_INDEX: usize = SYSTEM_SHARD as usize;
-
-/// Runs a command with the flag `SYSTEM` as an operation of its own.
-#[cold]
-pub(crate) fn run_system_command(
-    core: &mut Core,
-    connection: &mut Connection,
-    command: ServerCommand,
-    spec: &'static CommandSpec,
-    args: Args<'_>,
-) {
-    let is_out_of_memory = spec.has(DENYOOM) && !core.evict_if_needed();
-    let out_of_memory = is_out_of_memory.then(|| CommandError::new(OUT_OF_MEMORY));
-    if let Some(CommandError(error)) = core.log_write_error(spec).or(out_of_memory) {
-        return connection.reply(|reply| reply.error(error));
-    }
-    core.begin_operation(&[SYSTEM_SHARD]);
-    let (ticket, part) = (begin_edits(core, connection), connection.replies.begin_part());
-    core.run_server_command(connection, command, spec, args, false);
-    core.hold_reply_group(connection, part, &[SYSTEM_SHARD]);
-    end_edits(core, connection, ticket);
-    core.end_operation(&[SYSTEM_SHARD]);
-}
 
 /// Begins an edit, with shard 0 held by this core. Returns the ticket that holds the reply.
 #[cold]

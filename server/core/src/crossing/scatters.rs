@@ -38,8 +38,6 @@ pub struct Scatters {
     pub(crate) pooled: Vec<Box<Delegation>>,
     /// Until this time, this core delegates to the coordinator instead of starting its own trips.
     pub(crate) pools_until_ns: u64,
-    /// Stands in for the client of another core's delegated operation.
-    pub(crate) stand_in_client: Option<Box<Connection>>,
     /// Whether [`Scatters::is_idle`] may be false.
     pub(crate) is_active: bool,
 }

@@ -244,8 +244,7 @@ impl Core {
                 if let Some(transaction) = &mut connection.transaction {
                     transaction.failed = true;
                 }
-                self.context.count_error(&error);
-                self.context.measures.calls.reject(spec);
+                self.context.count_rejected(spec, &error);
                 return connection.reply(|reply| reply.error(error));
             }
             return self.queue_command(connection, spec, args);
@@ -337,7 +336,6 @@ impl Core {
             && !self.replication.are_commands_paused()
             && let Some((spec, piece)) = connection.take_piece(self.context.names_per_turn())
         {
-            self.context.uncount_command(spec);
             self.context.budget.spend_time(piece.as_args().len());
             self.dispatch(connection, spec, piece.as_args());
         }

@@ -7,6 +7,7 @@ use engine::shared::SharedBytes;
 
 use crate::connection::Connection;
 use crate::connection::listener::client_at;
+use crate::context::counting::LoggedClient;
 use crate::mesh::message::ForwardedHead;
 use crate::mesh::scatter::Part;
 
@@ -33,6 +34,8 @@ pub struct Caller {
 
 pub enum Outcome {
     Answered,
+    /// The command has not run, and its reply is an error.
+    Rejected,
     /// The command found no data and blocks.
     Blocked(Box<Block>),
     /// The command changed nothing, and must run on a worker thread.
@@ -118,12 +121,25 @@ impl Recipient<'_> {
         }
     }
 
+    #[inline(always)]
+    pub(super) fn logged_client(&self) -> LoggedClient<'_> {
+        match self {
+            Recipient::Client(connection) => LoggedClient::Local(connection),
+            Recipient::Remote { core, head, .. } => {
+                LoggedClient::Remote { core: *core, conn: head.conn }
+            }
+        }
+    }
+
     /// The buffer for the reply, and where the reply begins in it.
     #[inline(always)]
     pub(super) fn begin_reply(&mut self) -> (&mut Vec<u8>, usize) {
         match self {
             Recipient::Client(connection) => connection.replies.begin(),
-            Recipient::Remote { buffer, .. } => (buffer, 0),
+            Recipient::Remote { buffer, .. } => {
+                let start = buffer.len();
+                (buffer, start)
+            }
         }
     }
 }

@@ -14,17 +14,17 @@ use engine::command::spec::CommandSpec;
 use engine::reply::Reply;
 use replication::fault::{Fault, is_injected};
 
-use super::slice::{Halt, JobSlice};
+use super::completion::HeldReply;
+use super::slice::{Halt, JobClient, JobSlice};
 use crate::clients::waiting_room::QueuedWork;
-use crate::connection::login::Login;
+use crate::connection::Connection;
 use crate::connection::replies::take_long_body;
 use crate::connection::waiting::Waiting;
-use crate::connection::{Connection, STAND_IN_CONN};
 use crate::context::COORDINATOR;
+use crate::context::counting::LoggedClient;
 use crate::core::Core;
 use crate::crossing::gatherings::Purpose;
 use crate::jobs::job::Job;
-use crate::jobs::timer::Timer;
 use crate::mesh::delegation::{Delegation, DelegationResult};
 use crate::mesh::message::{ForwardedHead, Gather};
 use crate::store::custody::Loan;
@@ -49,6 +49,7 @@ pub(super) fn can_delegate(
     }
 }
 
+#[expect(deprecated)]
 pub(super) fn send(
     core: &mut Core,
     connection: &mut Connection,
@@ -71,7 +72,7 @@ pub(super) fn send(
         acl_revision: core.context.system.released.revision(),
         client_id: connection.client_id,
         addresses: (connection.peer, connection.local),
-        client_name: connection.name.clone(),
+        client_name: Vec::new(),
         result: None,
     };
     core.scatters.delegated += 1;
@@ -158,131 +159,76 @@ pub(super) fn run_pooled_trip(core: &mut Core, loan: Loan, gather: &Gather, clai
 
 /// Runs an operation on the `held` shards, and returns it to its origin.
 pub(super) fn run(core: &mut Core, mut delegation: Box<Delegation>, held: &[u16]) {
-    let Delegation { head: header, user, client_id, addresses: (peer, local), .. } = &*delegation;
-    let mut stand_in = core.scatters.stand_in_client.take().unwrap_or_else(|| {
-        Box::new(Connection::new(
-            STAND_IN_CONN,
-            0,
-            *peer,
-            *local,
-            Login::new(user, true),
-            core.context.now,
-        ))
-    });
-    if !Arc::ptr_eq(stand_in.login.user(), user) {
-        stand_in.login.set_user(user);
-    }
-    (stand_in.client_id, stand_in.peer, stand_in.local) = (*client_id, *peer, *local);
-    (stand_in.db, stand_in.protocol, stand_in.no_touch) =
-        (header.db, header.protocol, header.no_touch);
-    (stand_in.last_command, stand_in.commands_total) = (Some(header.spec), 0);
-    stand_in.name.clone_from(&delegation.client_name);
-    stand_in.transaction = delegation.transaction.take();
     let is_refused = !can_serve(core, &delegation.head)
         || delegation.acl_revision != core.context.system.released.revision()
         || core.context.pause.is_on()
-        || stand_in.transaction.as_ref().is_some_and(|it| core.exec_error(it).is_some());
-    delegation.result = Some(if is_refused {
-        DelegationResult::NotRun
-    } else {
-        try_execute(core, &mut stand_in, &delegation, held)
+        || delegation.transaction.as_ref().is_some_and(|it| core.exec_error(it).is_some());
+    delegation.result = Some(match is_refused {
+        true => DelegationResult::NotRun,
+        false => try_execute(core, &delegation, held),
     });
     core.context.spend_forwarded(1);
-    delegation.transaction = stand_in.transaction.take();
-    core.scatters.stand_in_client =
-        Some(stand_in).filter(|it| it.memory_bytes() <= base::limits::FORWARDED_BYTES_MAX);
     core.context.outbox.add_delegation(delegation.origin, delegation);
 }
 
-fn try_execute(
-    core: &mut Core,
-    stand_in: &mut Connection,
-    delegation: &Delegation,
-    held: &[u16],
-) -> DelegationResult {
-    let (spec, args) = (delegation.head.spec, delegation.command.as_args());
+fn try_execute(core: &mut Core, delegation: &Delegation, held: &[u16]) -> DelegationResult {
+    let (head, args) = (delegation.head, delegation.command.as_args());
     // An engine command is counted when it executes.
-    let (is_counted, timer) = (matches!(spec.run, Run::Server(_)), Timer::new(SCRIPT_SLICE_NS_MAX));
-    let timing = is_counted.then(|| core.context.start_timing(spec, args)).flatten();
-    let mut job = core.new_job(stand_in);
-    let slice =
-        JobSlice { core, connection: stand_in, job: &mut job, held: Some(held), timer, halt: None };
-    let result = match slice.run(spec, args) {
+    let started = matches!(head.spec.run, Run::Server(_))
+        .then(|| core.context.start_command(head.spec, args));
+    let mut job = core.new_job(delegation.transaction.as_ref(), head.db);
+    let client = JobClient::Remote { delegation, head, script_calls: 0 };
+    let mut slice = JobSlice::new(core, client, &mut job, Some(held), SCRIPT_SLICE_NS_MAX);
+    let (result, command_count) = (slice.run(head.spec, args), *slice.client.command_count());
+    let result = match result {
         // With per-shard leaders, a leader change would replace the reply with an error but not
         // stop the Pub/Sub messages. So the client's core runs this operation itself.
         Ok(()) if !job.publications.is_empty() && core.replication.leadership.routes_by_slot() => {
             DelegationResult::NotRun
         }
         Ok(()) => {
-            if let Some(slow) =
-                timing.and_then(|it| core.context.record_command(it, spec, args, job.replies.len()))
-            {
-                core.context.log_slow(stand_in, slow);
+            if let Some(started) = started {
+                let client = LoggedClient::Remote { core: delegation.origin, conn: head.conn };
+                core.context.complete_command(
+                    started,
+                    (head.spec, args),
+                    job.replies.len(),
+                    client,
+                );
             }
-            return commit_and_reply(core, stand_in, delegation, job);
+            commit_and_reply(core, delegation, &mut job);
+            let publications = std::mem::take(&mut job.publications);
+            let touched_shards = std::mem::take(&mut job.touched);
+            core.scripts.keep(job);
+            return DelegationResult::Done { publications, command_count, touched_shards };
         }
         Err(Halt::NeedsShards { shards, .. }) => DelegationResult::NeedsOtherShards(shards),
-        Err(Halt::LargeCommand(command)) => {
-            core.context.uncount_command(command.spec);
-            DelegationResult::NotRun
-        }
-        Err(Halt::OutOfTime | Halt::Failed(_)) => DelegationResult::NotRun,
+        Err(Halt::OutOfTime | Halt::LargeCommand(_) | Halt::Failed(_)) => DelegationResult::NotRun,
     };
     if is_injected(Fault::StrayKept) {
         core.drop_undo_logs(&std::mem::take(&mut job.touched));
         core.store.touch_changed(&core.context, held);
     }
-    core.undo_job(&mut job, stand_in.db);
-    if is_counted {
-        core.context.uncount_command(spec);
-    }
+    core.undo_job(&mut job, head.db);
     result
 }
 
-fn commit_and_reply(
-    core: &mut Core,
-    stand_in: &Connection,
-    delegation: &Delegation,
-    mut job: Box<Job>,
-) -> DelegationResult {
+fn commit_and_reply(core: &mut Core, delegation: &Delegation, job: &mut Job) {
     core.drop_undo_logs(&job.touched);
-    let mut reply = std::mem::take(&mut core.waiting.forwards.reply_buffer);
-    let mut body = None;
-    match stand_in.transaction {
-        Some(_) => Reply::new(&mut reply, stand_in.protocol).array(job.ends.len()),
+    let (origin, head) = (delegation.origin, &delegation.head);
+    let (mut buffer, mut body) = (std::mem::take(&mut core.waiting.forwards.reply_buffer), None);
+    match delegation.transaction {
+        Some(_) => Reply::new(&mut buffer, head.protocol).array(job.ends.len()),
         None => body = take_long_body(&mut job.replies, core.context.settings.shared_bytes_min),
     }
-    reply.extend_from_slice(&job.replies);
-    let (origin, header, answer) =
-        (delegation.origin, &delegation.head, (&reply[..], body.as_ref()));
-    if core.gatherings.is_running() {
-        core.store.link_entries(&job.touched);
-        for &shard in &job.touched {
-            if let Some((index, _)) = core.store.fence_of(&core.context, shard)
-                && !is_injected(Fault::PooledUnfenced)
-            {
-                core.gatherings.note_foreign(shard, index);
-            }
-        }
-        core.gatherings.remote_replies.entry(origin).or_default().push(
-            header.conn,
-            header.ticket,
-            answer,
-        );
-        core.context.budget.spend_answer(reply.len() + body.as_ref().map_or(0, |body| body.len()));
-    } else {
-        core.hold_remote_reply(origin, header, answer, &job.touched);
-    }
-    core.waiting.forwards.recycle_buffer(reply);
-    core.end_operation(&job.touched);
-    let publications = std::mem::take(&mut job.publications);
-    let touched = std::mem::take(&mut job.touched);
-    core.scripts.keep(job);
-    DelegationResult::Done {
-        publications,
-        command_count: stand_in.commands_total,
-        touched_shards: touched,
-    }
+    buffer.extend_from_slice(&job.replies);
+    let answer = (&buffer[..], body.as_ref());
+    let reply = match core.gatherings.is_running() {
+        true => HeldReply::Pooled { core: origin, head, answer },
+        false => HeldReply::Remote { core: origin, head, answer },
+    };
+    core.complete_operation(reply, &job.touched);
+    core.waiting.forwards.recycle_buffer(buffer);
 }
 
 /// Handles the result at the client's core. An operation that did not run is queued again.

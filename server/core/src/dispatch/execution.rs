@@ -1,15 +1,10 @@
 //! Executes a command whose shards are all held by this core.
 //!
 //! An operation is one command, or all commands of an EXEC. Its steps are
-//! [`Core::begin_operation`], [`Core::execute`] for each command, a fence that holds the reply
-//! until its entries are released (durable and decided), and [`Core::end_operation`].
-//! [`Core::run_operation`] does all of them; its caller says only where the reply goes.
-//!
-//! An entry is a shard's log record. It is decided once all entries of its transaction are
-//! committed.
+//! [`Core::begin_operation`], [`Core::execute`] for each command, and
+//! [`Core::complete_operation`]. [`Core::run_operation`] does all of them for one command.
 
 use base::limits::LARGE_WORDS_MIN;
-use base::machine::io::ConnId;
 use base::machine::large::has_many_words;
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{self, Call, Run, ServerCommand, WorkBound};
@@ -21,17 +16,17 @@ use engine::error::CommandError;
 use engine::keyspace::Space;
 use engine::keyspace::notices::Client;
 use engine::reply::Reply;
-use smallvec::SmallVec;
+use engine::system::SYSTEM_SHARD;
 
 use super::caller::{Caller, Outcome, Recipient};
+use super::completion::HeldReply;
 use super::large;
 use crate::admin::audit::record_flush;
 use crate::connection::Connection;
-use crate::connection::replies::{Hold, Part};
+use crate::connection::waiting::Waiting;
+use crate::context::counting::LoggedClient;
 use crate::core::{Core, role, system};
 use crate::eviction::OUT_OF_MEMORY;
-use crate::mesh::message::{AnswerRef, ForwardedHead, Message};
-use crate::store::gate::Waiter;
 use crate::store::shortage::error_for_shortage;
 
 impl Core {
@@ -45,20 +40,22 @@ impl Core {
     ) {
         match spec.run {
             Run::Server(command) => {
-                self.execute_server_command(connection, spec, args, |core, client| match command {
-                    ServerCommand::Exec => {
-                        core.exec(client, spec, args);
-                        core.pubsub.feed_client_command(&core.context, client, spec, args);
+                self.execute_server_command(connection, (spec, args), true, |core, client| {
+                    match command {
+                        ServerCommand::Exec => {
+                            core.exec(client, spec, args);
+                            core.pubsub.feed_client_command(&core.context, client, spec, args);
+                        }
+                        ServerCommand::Eval => core.run_job(client, spec, args),
+                        _ if spec.has(SYSTEM) => {
+                            run_system_command(core, client, command, spec, args)
+                        }
+                        _ => core.run_server_command(client, command, spec, args, false),
                     }
-                    ServerCommand::Eval => core.run_job(client, spec, args),
-                    _ if spec.has(SYSTEM) => {
-                        system::run_system_command(core, client, command, spec, args)
-                    }
-                    _ => core.run_server_command(client, command, spec, args, false),
                 })
             }
             _ => match self.run_operation(Recipient::Client(connection), spec, args, needed) {
-                Outcome::Answered | Outcome::Shared(_) => {}
+                Outcome::Answered | Outcome::Rejected | Outcome::Shared(_) => {}
                 Outcome::Blocked(block) => {
                     let Core { context, store, waiting, .. } = self;
                     let command = OwnedArgs::copy_of(args);
@@ -93,22 +90,18 @@ impl Core {
             ..recipient.caller()
         };
         let (start, outcome) = self.execute(&mut recipient, spec, args, caller);
-        let shared = if let Outcome::Shared(bytes) = &outcome { Some(&**bytes) } else { None };
+        let body = if let Outcome::Shared(bytes) = &outcome { Some(&**bytes) } else { None };
         match recipient {
             Recipient::Client(connection) => {
-                self.hold_reply(connection, start, needed);
-                if let Some(bytes) = shared.filter(|_| !connection.is_silent()) {
-                    connection.replies.share_last(bytes.clone());
-                }
+                self.complete_operation(HeldReply::Client { connection, start, body }, needed)
             }
-            Recipient::Remote { .. } if matches!(outcome, Outcome::Large) => {}
-            Recipient::Remote { core, head: header, buffer } => {
-                self.hold_remote_reply(core, header, (buffer, shared), needed)
+            Recipient::Remote { .. } if matches!(outcome, Outcome::Large) => {
+                self.end_operation(needed)
             }
-        }
-        self.end_operation(needed);
-        if let Outcome::Blocked(_) = outcome {
-            self.context.uncount_command(spec);
+            Recipient::Remote { core, head, buffer } => {
+                let answer = (&buffer[..], body);
+                self.complete_operation(HeldReply::Remote { core, head, answer }, needed)
+            }
         }
         outcome
     }
@@ -122,7 +115,7 @@ impl Core {
         args: Args<'_>,
         caller: Caller,
     ) -> (usize, Outcome) {
-        let timing = self.context.start_timing(spec, args);
+        let started = self.context.start_command(spec, args);
         let (start, outcome, end) = if matches!(spec.frees, Some(Frees::Everything)) {
             let (start, outcome) = self.call_flush(recipient, spec, args, caller);
             (start, outcome, recipient.begin_reply().0.len())
@@ -141,55 +134,55 @@ impl Core {
         let reply_bytes = match &outcome {
             Outcome::Answered => end - start,
             Outcome::Shared(bytes) => end - start + bytes.len(),
-            Outcome::Blocked(_) | Outcome::Large => return (start, outcome),
+            Outcome::Rejected | Outcome::Blocked(_) | Outcome::Large => return (start, outcome),
         };
-        if let Some(slow) = self.context.record_outcome(timing, spec, args, reply_bytes) {
-            match recipient {
-                Recipient::Client(connection) => self.context.log_slow(connection, slow),
-                Recipient::Remote { core, head: header, .. } => self
-                    .context
-                    .outbox
-                    .send(*core, Message::Slow { conn: header.conn, slow: Box::new(slow) }),
-            }
-        }
+        self.context.complete_command(
+            started,
+            (spec, args),
+            reply_bytes,
+            recipient.logged_client(),
+        );
         (start, outcome)
     }
 
-    /// As [`Core::execute`] for a command that the server runs itself.
+    /// As [`Core::execute`] for a command that the server runs itself. `may_wait`: it is not part
+    /// of a transaction or script.
     #[inline(never)]
     pub(crate) fn execute_server_command(
         &mut self,
         connection: &mut Connection,
-        spec: &'static CommandSpec,
-        args: Args<'_>,
+        (spec, args): (&'static CommandSpec, Args<'_>),
+        may_wait: bool,
         run: impl FnOnce(&mut Core, &mut Connection),
     ) {
-        let timing =
-            self.context.start_timing(spec, args).map(|it| (it, connection.replies.unsent_bytes()));
+        let started = self.context.start_command(spec, args);
+        let unsent_before = connection.replies.unsent_bytes();
         connection.replied_error = None;
         run(self, connection);
         if let Some((request, reply_kind)) = self.fan_outs.take_new() {
             self.start_fan_out(connection, request, reply_kind);
         }
         if let Some(text) = connection.replied_error.take() {
-            self.context.count_error(&text);
-            self.context.measures.calls.fail(spec);
+            self.context.count_failed(spec, &text);
         }
-        if let Some((timing, unsent_before)) = timing
-            && let bytes = connection.replies.unsent_bytes().saturating_sub(unsent_before)
-            && let Some(slow) = self.context.record_command(timing, spec, args, bytes)
-        {
-            self.context.log_slow(connection, slow);
+        if may_wait && !connection.may_run() && self.is_unfinished(connection) {
+            return self.context.abandon_command(started);
         }
+        let bytes = connection.replies.unsent_bytes().saturating_sub(unsent_before);
+        self.context.complete_command(
+            started,
+            (spec, args),
+            bytes,
+            LoggedClient::Local(connection),
+        );
     }
 
-    /// Updates memory usage, closes large entries and wakes blocked clients. Call after the reply
-    /// is fenced.
-    #[inline(always)]
-    pub(crate) fn end_operation(&mut self, needed: &[u16]) {
-        self.memory.update_usage(&self.context, &self.store, needed);
-        self.close_large_entries(needed);
-        self.waiting.wake_keys(&self.store.shards, needed);
+    /// Whether a client's command runs again or goes on, rather than only awaiting its reply.
+    fn is_unfinished(&self, connection: &Connection) -> bool {
+        use Waiting::{Release, Script, Search, Trip};
+        matches!(connection.waiting, Release { .. } | Trip { .. } | Script | Search(_))
+            || connection.pieces.is_some()
+            || self.clients.migrations.by_client.contains_key(&connection.id)
     }
 
     /// FLUSHALL and FLUSHDB leave a line in the log, the audit log and the event history.
@@ -254,16 +247,16 @@ impl Core {
                 .log_write_error(spec)
                 .or_else(|| caller.lacks_memory.then(|| CommandError::new(OUT_OF_MEMORY)))
         {
-            self.context.count_refused(spec, &error);
+            self.context.count_rejected(spec, &error);
             reply.error(error);
-            return Outcome::Answered;
+            return Outcome::Rejected;
         }
         if let Err(CommandError(error)) =
             self.context.settings.entry.check_words(bytes_of_words(args))
         {
-            self.context.count_refused(spec, &error);
+            self.context.count_rejected(spec, &error);
             reply.error(&error);
-            return Outcome::Answered;
+            return Outcome::Rejected;
         }
         let elements_max = match caller.large_elements {
             large @ 1.. if !self.context.lifecycle.is_draining() => large - 1,
@@ -271,14 +264,14 @@ impl Core {
         };
         if args.len() > LARGE_WORDS_MIN && has_many_words(spec, args, elements_max) {
             let is_refused = role::reject_on_standby(self, spec, args, &mut reply);
-            return if is_refused { Outcome::Answered } else { Outcome::Large };
+            return if is_refused { Outcome::Rejected } else { Outcome::Large };
         }
         if writes {
             self.context.measures.stages.note_write(spec, args);
         }
         let keeps_expired = !writes && self.keeps_expired(caller);
         if keeps_expired && role::reject_on_standby(self, spec, args, &mut reply) {
-            return Outcome::Answered;
+            return Outcome::Rejected;
         }
         let now_ms = self.context.now.unix_ms;
         let mut space =
@@ -330,38 +323,6 @@ impl Core {
         has_room
     }
 
-    /// Holds the reply to another core's client until the entries it reflects are released.
-    pub(super) fn hold_remote_reply(
-        &mut self,
-        origin_core: u16,
-        header: &ForwardedHead,
-        reply: AnswerRef<'_>,
-        needed: &[u16],
-    ) {
-        let (mut fences, mut needs_open_entry) = (SmallVec::<[(u16, u64); 4]>::new(), false);
-        for &shard in needed {
-            match self.store.fence_of(&self.context, shard) {
-                Some((_, true)) => needs_open_entry = true,
-                Some((index, false)) => fences.push((shard, index)),
-                None => {}
-            }
-        }
-        let reply_slot = (header.conn, header.ticket);
-        let destination = (origin_core, self.replication.leadership.failure_domain(header.shard));
-        let is_held = (needs_open_entry || !fences.is_empty())
-            && self.store.gate.wait_with_answer(
-                destination,
-                reply_slot,
-                reply,
-                &fences,
-                needs_open_entry,
-            );
-        if !is_held {
-            self.context.outbox.add_answer(origin_core, header, reply);
-        }
-        self.context.budget.spend_answer(reply.0.len());
-    }
-
     /// Starts recording which log entries the operation reads from these shards.
     pub(crate) fn begin_operation(&mut self, needed: &[u16]) {
         if needed.len() > 1 {
@@ -370,74 +331,6 @@ impl Core {
         for shard in needed {
             if let Some(shard_data) = self.store.shards.get_mut(usize::from(*shard)) {
                 shard_data.begin_observing();
-            }
-        }
-    }
-
-    /// Holds the reply at `start` until the entries it reflects are released. Discards it if the
-    /// client has turned replies off.
-    pub(crate) fn hold_reply(
-        &mut self,
-        connection: &mut Connection,
-        mut start: usize,
-        needed: &[u16],
-    ) {
-        connection.silence(start);
-        let (id, silent) = (connection.id, connection.is_silent());
-        let Connection { replies, unreleased, .. } = connection;
-        self.for_each_fence(id, silent.then_some(unreleased), needed, |hold| {
-            start = replies.hold_from(start, hold);
-        });
-    }
-
-    /// As [`Core::hold_reply`] for a part of several replies.
-    pub(crate) fn hold_reply_group(
-        &mut self,
-        connection: &mut Connection,
-        part: Part,
-        needed: &[u16],
-    ) {
-        let (id, silent) = (connection.id, connection.is_silent());
-        if silent {
-            connection.replies.discard_part(part);
-        }
-        let mut holds: SmallVec<[Hold; 4]> = SmallVec::new();
-        let unreleased = silent.then_some(&mut connection.unreleased);
-        self.for_each_fence(id, unreleased, needed, |hold| holds.push(hold));
-        connection.replies.hold_part(part, &holds);
-    }
-
-    /// Calls `hold` for each entry that the reply must wait for. For a client with replies off,
-    /// records the entries in `unreleased` instead.
-    #[inline]
-    fn for_each_fence(
-        &mut self,
-        id: ConnId,
-        mut unreleased: Option<&mut Vec<(u16, u64)>>,
-        needed: &[u16],
-        mut hold: impl FnMut(Hold),
-    ) {
-        if needed.len() > 1 {
-            self.store.link_entries(needed);
-        }
-        for &shard in needed {
-            let Some((index, is_open)) = self.store.fence_of(&self.context, shard) else {
-                continue;
-            };
-            if !self.context.owns_shard(usize::from(shard)) {
-                // A borrowed shard: its owning core reports the release.
-                self.gatherings.note_foreign(shard, index);
-                continue;
-            }
-            if let Some(unreleased) = &mut unreleased {
-                note_unreleased(unreleased, shard, index);
-                continue;
-            }
-            // The connection rechecks its own fences when it is notified.
-            let fence = [(shard, index)];
-            let fences = if is_open { &[][..] } else { &fence };
-            if self.store.gate.wait(Waiter::Connection(id), fences, is_open).is_ok() {
-                hold(Hold::Release { shard, index });
             }
         }
     }
@@ -465,6 +358,27 @@ impl Core {
         };
         text.map(CommandError::new)
     }
+}
+
+/// Runs a command with the flag `SYSTEM` as an operation of its own.
+#[cold]
+fn run_system_command(
+    core: &mut Core,
+    connection: &mut Connection,
+    command: ServerCommand,
+    spec: &'static CommandSpec,
+    args: Args<'_>,
+) {
+    let is_out_of_memory = spec.has(DENYOOM) && !core.evict_if_needed();
+    let out_of_memory = is_out_of_memory.then(|| CommandError::new(OUT_OF_MEMORY));
+    if let Some(CommandError(error)) = core.log_write_error(spec).or(out_of_memory) {
+        return connection.reply(|reply| reply.error(error));
+    }
+    core.begin_operation(&[SYSTEM_SHARD]);
+    let (ticket, part) = (system::begin_edits(core, connection), connection.replies.begin_part());
+    core.run_server_command(connection, command, spec, args, false);
+    core.complete_operation(HeldReply::Group { connection, part }, &[SYSTEM_SHARD]);
+    system::end_edits(core, connection, ticket);
 }
 
 /// Records an entry on which a command without a reply depends.

@@ -140,7 +140,7 @@ impl Core {
         let mut reply = std::mem::take(&mut self.waiting.forwards.reply_buffer);
         let recipient = Recipient::Remote { core: from, head: header, buffer: &mut reply };
         match self.run_operation(recipient, header.spec, args, &needed) {
-            Outcome::Answered | Outcome::Shared(_) => {}
+            Outcome::Answered | Outcome::Rejected | Outcome::Shared(_) => {}
             Outcome::Blocked(_) => unreachable!("a command that may block is not forwarded"),
             Outcome::Large => large::offload_forwarded(self, from, header, args),
         }

@@ -23,6 +23,7 @@ use replication::fault::{Fault, is_injected};
 use replication::ids::ShardId;
 
 use super::caller::Caller;
+use super::completion::HeldReply;
 use crate::admin::pause::is_paused;
 use crate::clients::waiting_room::QueuedWork;
 use crate::connection::listener::client_at;
@@ -30,15 +31,16 @@ use crate::connection::replies::take_long_body;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, CostClass, Transaction};
 use crate::context::Context;
+use crate::context::counting::LoggedClient;
 use crate::core::Core;
 use crate::jobs::job::{JobKind, LongJob, ShardHold};
 use crate::mesh::core_request::{CoreResponse, Requester};
-use crate::mesh::message::{ForwardedHead, Message};
+use crate::mesh::message::ForwardedHead;
 use crate::store::custody::{Holder, Loan};
 
 /// A large command with its caller.
-pub(super) struct Invocation {
-    pub spec: &'static CommandSpec,
+pub(crate) struct Invocation {
+    spec: &'static CommandSpec,
     args: OwnedArgs,
     caller: Caller,
     /// The client, and whether CLIENT TRACKING applies to its reads.
@@ -177,12 +179,7 @@ pub(super) fn woken_large_threshold(core: &Core) -> usize {
 
 /// The command of a woken client is admitted anew, with the rest of its timeout.
 #[cold]
-pub(super) fn readmit_woken(
-    core: &mut Core,
-    connection: &mut Connection,
-    spec: &'static CommandSpec,
-) {
-    core.context.uncount_command(spec);
+pub(super) fn readmit_woken(core: &mut Core, connection: &mut Connection) {
     if let Some(command) = core.cancel_wait(connection) {
         core.waiting.enter(connection, Waiting::Release { command });
     }
@@ -197,7 +194,6 @@ pub(super) fn offload_forwarded(
     args: Args<'_>,
 ) {
     if core.store.is_reserved(header.shard) {
-        core.context.uncount_command(header.spec);
         core.waiting.line(header.shard).push_front(QueuedWork::forwarded(from, *header, args));
         return core.suspend_reserved(header.shard);
     }
@@ -318,10 +314,10 @@ pub(super) fn on_command_done(core: &mut Core, mut command: LargeCommand) {
     }
     core.jobs.large_commands += 1;
     if let Some(text) = command.reply.strip_prefix(b"-") {
-        core.context.count_error(text.trim_ascii_end());
-        core.context.measures.calls.fail(command.spec);
+        core.context.count_failed(command.spec, text.trim_ascii_end());
     }
     if long_job.has_slices() {
+        core.context.count_command(command.spec);
         // Its script counts as long, and takes its shards at once the next time.
         long_job.ran_ns += SCRIPT_SLICE_NS_MAX;
         long_job.job.large_reply = Some(command.reply);
@@ -340,22 +336,19 @@ pub(super) fn on_command_done(core: &mut Core, mut command: LargeCommand) {
 }
 
 fn reply_to_forwarded(core: &mut Core, mut long_job: LongJob, from: u16, header: &ForwardedHead) {
-    if let Some(slow) = long_job.note_time(&mut core.context) {
-        core.context.outbox.send(from, Message::Slow { conn: header.conn, slow: Box::new(slow) });
-    }
+    long_job.count(&mut core.context, LoggedClient::Remote { core: from, conn: header.conn });
     let loan = core.take_job_loan(&mut long_job);
     core.run_trip(loan, |core, held| {
         core.drop_undo_logs(held);
         let reply = &mut long_job.job.replies;
         let body = take_long_body(reply, core.context.settings.shared_bytes_min);
-        core.hold_remote_reply(from, header, (reply, body.as_ref()), held);
-        core.end_operation(held);
+        let answer = (&reply[..], body.as_ref());
+        core.complete_operation(HeldReply::Remote { core: from, head: header, answer }, held);
     });
 }
 
 /// Abandons a job, and requeues its command for a new admission.
 pub(super) fn abort_and_requeue(core: &mut Core, mut long_job: LongJob) {
-    core.context.uncount_command(long_job.spec);
     let args = long_job.command.as_args();
     if let JobKind::Forwarded { from, head: header } = long_job.work {
         let command = OwnedArgs::copy_of(args);

@@ -11,7 +11,6 @@ use engine::keyspace::Shard;
 use replication::fault::{Fault, is_injected};
 use replication::ids::ShardId;
 use replication::release::Transaction;
-use smallvec::SmallVec;
 
 use crate::clients::waiting_room::QueuedWork;
 use crate::connection::Connection;
@@ -21,6 +20,7 @@ use crate::mesh::message::{Gather, Message};
 use crate::mesh::spread::SpreadMessage;
 use crate::replica::members::versions::apply_cluster_version;
 use crate::store::custody::Loan;
+use crate::store::entries::Fences;
 use crate::store::gate::Waiter;
 
 /// What the owners must know of a trip that has run.
@@ -209,7 +209,7 @@ impl Core {
             let Core { context, store, checkpoints, replication, .. } = self;
             replication.receive_stale_shards(context, store, checkpoints, stale);
         }
-        let (mut fences, mut needs_open_entry) = (SmallVec::<[(u16, u64); 4]>::new(), false);
+        let (mut fences, mut needs_open_entry) = (Fences::new(), false);
         for shard in loan.iter_mut() {
             let id = shard.id();
             if is_injected(Fault::NoticesLeftAbroad) {

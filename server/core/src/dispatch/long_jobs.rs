@@ -3,16 +3,16 @@
 //! while it runs in time slices, and then commits or is undone.
 
 use super::scripts::BUSY;
-use super::slice::{Halt, JobSlice};
+use super::slice::{Halt, JobClient, JobSlice};
 use super::{alignment, large};
 use crate::admin::pause::is_paused;
 use crate::clients::waiting_room::QueuedWork;
 use crate::connection::Connection;
 use crate::connection::waiting::Waiting;
+use crate::context::counting::LoggedClient;
 use crate::core::Core;
 use crate::crossing::gatherings::Purpose;
 use crate::jobs::job::{LongJob, ShardHold};
-use crate::jobs::timer::Timer;
 use crate::mesh::message::Gather;
 use crate::mesh::scripts::JobUpdate;
 use crate::store::custody::{Holder, Loan};
@@ -113,12 +113,11 @@ impl Core {
             return self.postpone_long_job(connection, long_job);
         }
         long_job.job.is_long = true;
-        let (held, timer) = (long_job.held(), Timer::new(slice_ns));
+        let held = long_job.held();
         let result =
             self.with_job_shards(&mut long_job, |core, LongJob { job, spec, command, .. }| {
-                let (connection, held) = (&mut *connection, Some(&held[..]));
-                JobSlice { core, connection, job, held, timer, halt: None }
-                    .run(spec, command.as_args())
+                let client = JobClient::Local(&mut connection);
+                JobSlice::new(core, client, job, Some(&held), slice_ns).run(spec, command.as_args())
             });
         let ended_ns = self.context.host.monotonic_ns();
         self.jobs.on_slice_end(ended_ns);
@@ -183,9 +182,7 @@ impl Core {
     pub(super) fn end_long_job(&mut self, mut connection: Box<Connection>, mut long_job: LongJob) {
         let is_long = long_job.ran_ns > SCRIPT_SLICE_NS_MAX;
         self.scripts.learn(&long_job.job, |hints| hints.is_long = is_long);
-        if let Some(slow) = long_job.note_time(&mut self.context) {
-            self.context.log_slow(&connection, slow);
-        }
+        long_job.count(&mut self.context, LoggedClient::Local(&connection));
         let loan = self.take_job_loan(&mut long_job);
         self.run_trip(loan, |core, _| {
             core.waiting.leave(&mut connection);
@@ -241,7 +238,6 @@ impl Core {
     fn postpone_long_job(&mut self, mut connection: Box<Connection>, mut long_job: LongJob) {
         self.undo_long_job(&mut long_job);
         self.waiting.leave(&mut connection);
-        self.context.uncount_command(long_job.spec);
         self.postpone_for_pause(&mut connection, long_job.command.as_args());
         self.reschedule_connection(connection);
     }
@@ -255,11 +251,11 @@ impl Core {
         self.context.measures.calls.fail(long_job.spec);
         if let Some(mut connection) = self.clients.connections.take(long_job.conn) {
             self.waiting.leave(&mut connection);
-            if let Some(slow) = long_job.note_time(&mut self.context) {
-                self.context.log_slow(&connection, slow);
-            }
+            long_job.count(&mut self.context, LoggedClient::Local(&connection));
             self.reject_command(&mut connection, long_job.command.as_args(), text);
             self.reschedule_connection(connection);
+        } else {
+            long_job.count(&mut self.context, LoggedClient::Gone);
         }
     }
 

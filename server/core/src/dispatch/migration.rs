@@ -8,6 +8,7 @@ use engine::command::table::find_command;
 use engine::error::CommandError;
 
 use super::caller::{Caller, Recipient};
+use super::completion::HeldReply;
 use crate::admin::migrate::{MigrateStep, next_step};
 use crate::admin::transaction::unwatch_keys;
 use crate::connection::{Connection, ReplyMode};
@@ -35,13 +36,15 @@ pub(super) fn migrate(
         next_step(context, store, waiting, migrations, epoch, connection, (args, packed));
     let (_, start) = connection.replies.begin();
     match next_step.unwrap_or_else(|error| MigrateStep::Finish(None, Err(error))) {
-        MigrateStep::Large => super::large::offload(core, connection, spec, args, &needed),
+        MigrateStep::Large => {
+            super::large::offload(core, connection, spec, args, &needed);
+            core.end_operation(&needed);
+        }
         MigrateStep::Wait(reason) => {
-            core.context.uncount_command(spec);
             // Values must not leave before the log entries that wrote them are final. With replies
-            // off, `hold_reply` records those entries in the connection, which can wait for them.
+            // off, those entries are recorded in the connection, which can wait for them.
             let mode = std::mem::replace(&mut connection.reply_mode, ReplyMode::Off);
-            core.hold_reply(connection, start, &needed);
+            core.complete_operation(HeldReply::Client { connection, start, body: None }, &needed);
             connection.reply_mode = mode;
             core.waiting.enter(connection, reason);
         }
@@ -52,10 +55,9 @@ pub(super) fn migrate(
                 Ok(status) => reply.simple(status),
                 Err(CommandError(text)) => reply.error(text),
             });
-            core.hold_reply(connection, start, &needed);
+            core.complete_operation(HeldReply::Client { connection, start, body: None }, &needed);
         }
     }
-    core.end_operation(&needed);
 }
 
 /// Continues a large MIGRATE with its job's shards, after a worker thread has serialized the
@@ -74,8 +76,7 @@ pub(super) fn on_values_serialized(
         core.drop_undo_logs(held);
         core.waiting.leave(&mut connection);
         core.hold_reply_for_owners(&mut connection);
-        core.context.uncount_command(spec);
-        core.execute_server_command(&mut connection, spec, args, |core, connection| {
+        core.execute_server_command(&mut connection, (spec, args), true, |core, connection| {
             migrate(core, connection, spec, args, Some(packed))
         });
         core.reschedule_connection(connection);

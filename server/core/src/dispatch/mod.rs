@@ -23,6 +23,7 @@ mod batch;
 pub mod caller;
 mod claims;
 mod clients;
+pub(crate) mod completion;
 mod core_requests;
 mod delegation;
 pub mod execution;

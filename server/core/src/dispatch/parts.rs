@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use base::limits::{COMMANDS_AHEAD_MAX, SCATTER_REPLY_BYTES_MAX, TURN_COMMANDS_NS};
+use base::machine::io::ConnId;
 use engine::command::call::reply_too_long;
 use engine::command::spec::flag::{DENYOOM, WRITE};
 use engine::limits::REPLY_BYTES_MAX;
@@ -15,15 +16,16 @@ use engine::reply::Reply;
 use replication::buggify::{Point, takes_rare_path};
 use replication::fault::{Fault, is_injected};
 use replication::ids::ShardId;
-use smallvec::SmallVec;
 
 use super::caller::{Caller, Outcome};
-use crate::connection::STAND_IN_CONN;
 use crate::connection::listener::client_at;
 use crate::core::Core;
 use crate::mesh::message::Message;
 use crate::mesh::scatter::{PartReplies, Refusal, Round, Scatter};
 use crate::store::gate::Waiter;
+
+/// Parts are of clients that neither track keys nor get pushes, so any connection ID will do.
+const NO_CONN: ConnId = ConnId { index: u32::MAX, generation: 0 };
 
 impl Core {
     /// Runs a read-only scatter, which has reserved no shard, unless work is queued for its shards.
@@ -121,17 +123,11 @@ impl Core {
         self.context.budget.spend_answer(bytes.len());
         self.waiting.forwards.recycle_buffer(bytes);
 
-        let (mut fences, mut needs_open_entry) = (SmallVec::<[(u16, u64); 4]>::new(), false);
-        for &shard in shards {
-            match self.store.fence_of(&self.context, shard) {
-                Some((_, true)) => needs_open_entry = true,
-                Some((index, false)) => fences.push((shard, index)),
-                None => {}
-            }
-            // Wait even for an empty entry: a leadership transfer relies on the client's core
-            // staying busy until all of the round's entries are committed.
-            needs_open_entry |= scatter.has_writes && self.store.transactions.is_open(shard);
-        }
+        let (fences, mut needs_open_entry) = self.store.fences_of(&self.context, shards);
+        // Wait even for an empty entry: a leadership transfer relies on the client's core staying
+        // busy until all of the round's entries are committed.
+        needs_open_entry |=
+            scatter.has_writes && shards.iter().any(|it| self.store.transactions.is_open(*it));
         let waiter = Waiter::Parts { core: scatter.origin, replies };
         let ready =
             match (needs_open_entry || !fences.is_empty()) && !is_injected(Fault::PartsUnfenced) {
@@ -154,7 +150,7 @@ impl Core {
         let large_elements =
             if scatter.has_writes { 0 } else { self.context.config.large.command_elements };
         let mut ranges = std::mem::take(&mut self.waiting.forwards.ranges);
-        let reader = (client_at(scatter.origin, STAND_IN_CONN), false);
+        let reader = (client_at(scatter.origin, NO_CONN), false);
         let (mut operation, mut operation_start) = (0, 0);
         for (chunk_index, parts) in
             scatter.parts_of(self.context.id).chunks(COMMANDS_AHEAD_MAX).enumerate()

@@ -14,6 +14,7 @@ use crate::connection::Connection;
 use crate::connection::replies::Hold;
 use crate::connection::waiting::Waiting;
 use crate::context::COORDINATOR;
+use crate::context::counting::LoggedClient;
 use crate::core::Core;
 use crate::crossing::scatters::SentScatter;
 use crate::crossing::split::{Batch, Merge, ReplyCursors};
@@ -71,7 +72,8 @@ fn count_commands(core: &mut Core, sent: &mut SentScatter) {
     core.context.stats.scattered += sent.layout.batches.len() as u64;
     for step in &mut sent.layout.steps {
         let args = sent.scatter.args.get(step.arg_range.0, step.arg_range.1);
-        step.timed = core.context.start_timing(step.spec, args).map(|timing| timing.is_sample);
+        let started = core.context.start_command(step.spec, args);
+        step.timed = core.context.count_started(started).map(|timing| timing.is_sample);
     }
 }
 
@@ -164,10 +166,8 @@ fn reply_to_clients(core: &mut Core, mut sent: SentScatter) {
             let began_ns = core.context.host.monotonic_ns().saturating_sub(ns);
             let args = scatter.args.get(step.arg_range.0, step.arg_range.1);
             let timing = step.timed.map(|sample| Timing { began_ns, is_sample: sample });
-            let slow = core.context.record_outcome(timing, step.spec, args, bytes);
-            if let Some((slow, connection)) = slow.zip(connection.as_ref()) {
-                core.context.log_slow(connection, slow);
-            }
+            let client = connection.as_deref().map_or(LoggedClient::Gone, LoggedClient::Local);
+            core.context.record_outcome(timing, (step.spec, args), bytes, client);
         }
         let Some(mut connection) = connection else { continue };
         connection.replies.answer(batch.ticket, Hold::Open, &out);

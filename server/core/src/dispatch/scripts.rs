@@ -18,13 +18,13 @@ use engine::reply::Reply;
 use engine::system::Section;
 use replication::fault::{Fault, is_injected};
 
-use super::slice::{Halt, JobSlice};
+use super::completion::HeldReply;
+use super::slice::{Halt, JobClient, JobSlice};
 use crate::connection::replies::take_long_body;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, Transaction};
 use crate::core::{Core, system};
 use crate::jobs::job::{Job, JobKind, LongJob, ShardHold, WatchState};
-use crate::jobs::timer::Timer;
 
 pub(super) const BUSY: &str =
     "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
@@ -101,13 +101,15 @@ impl Core {
         spec: &'static CommandSpec,
         args: Args<'_>,
     ) {
-        let (mut job, missed_shard_before) =
-            (self.new_job(connection), std::mem::take(&mut connection.job_missed_shard));
+        let (mut job, missed_shard_before) = (
+            self.new_job(connection.transaction.as_ref(), connection.db),
+            std::mem::take(&mut connection.job_missed_shard),
+        );
         job.accepts_copies = super::spread::is_replica_read(connection, spec);
-        let timer = Timer::new(SCRIPT_SLICE_NS_MAX);
-        let slice =
-            JobSlice { core: self, connection, job: &mut job, held: None, timer, halt: None };
-        let (needed, can_resume) = match slice.run(spec, args) {
+        let client = JobClient::Local(connection);
+        let result =
+            JobSlice::new(self, client, &mut job, None, SCRIPT_SLICE_NS_MAX).run(spec, args);
+        let (needed, can_resume) = match result {
             Ok(()) => {
                 if self.gatherings.is_running() {
                     self.update_shard_hint(connection, &job, (spec, args));
@@ -136,17 +138,13 @@ impl Core {
                     .chain(&job.touched)
                     .for_each(|shard| add_shard(&mut shards, *shard));
                 self.undo_job(&mut job, connection.db);
-                self.context.uncount_command(spec);
                 connection.job_missed_shard = true;
                 let command = OwnedArgs::copy_of(args);
                 return self.waiting.enter(connection, Waiting::Trip { command, needed: shards });
             }
             Err(Halt::NeedsShards { shards, can_resume }) => (shards, can_resume),
             Err(Halt::OutOfTime) => (ShardSet::new(), true),
-            Err(Halt::LargeCommand(command)) => {
-                self.context.uncount_command(command.spec);
-                (ShardSet::new(), false)
-            }
+            Err(Halt::LargeCommand(_)) => (ShardSet::new(), false),
         };
         let mut long_job = self.new_long_job(connection.id, spec, args, job);
         if connection.transaction.as_ref().is_some_and(|it| !it.has_script) {
@@ -159,13 +157,13 @@ impl Core {
     }
 
     #[inline]
-    pub(super) fn new_job(&mut self, connection: &Connection) -> Box<Job> {
+    pub(super) fn new_job(&mut self, transaction: Option<&Transaction>, db: u16) -> Box<Job> {
         // EXEC has already checked memory. A different result now would refuse only a part.
-        let mut queued = connection.transaction.iter().flat_map(|transaction| &transaction.specs);
+        let mut queued = transaction.iter().flat_map(|transaction| &transaction.specs);
         let is_memory_checked = queued.any(|spec| spec.has(DENYOOM));
         let is_out_of_memory =
             !is_memory_checked && self.replication.leadership.leads() && !self.evict_if_needed();
-        self.scripts.new_job(connection.db, is_out_of_memory)
+        self.scripts.new_job(db, is_out_of_memory)
     }
 
     /// Lets the next runs of a script start with all shards, or again with those of its keys.
@@ -264,14 +262,11 @@ impl Core {
                 let body = take_long_body(&mut job.replies, self.context.settings.shared_bytes_min);
                 let (out, start) = connection.replies.begin();
                 out.extend_from_slice(&job.replies);
-                self.hold_reply(connection, start, &job.touched);
-                if let Some(body) = body.filter(|_| !connection.is_silent()) {
-                    connection.replies.share_last(body);
-                }
+                let reply = HeldReply::Client { connection, start, body: body.as_ref() };
+                self.complete_operation(reply, &job.touched);
             }
         }
         linked.into_iter().for_each(|before| self.store.transactions.linked = before);
-        self.end_operation(&job.touched);
         if !job.publications.is_empty() {
             self.pubsub.transaction_messages = std::mem::take(&mut job.publications);
             self.pubsub.publish_after_commit(
@@ -301,7 +296,7 @@ impl Core {
             }
             start = end;
         }
-        self.hold_reply_group(connection, part, &job.touched);
+        self.complete_operation(HeldReply::Group { connection, part }, &job.touched);
         edit_ticket.into_iter().for_each(|ticket| system::end_edits(self, connection, ticket));
     }
 }

@@ -28,7 +28,9 @@ use crate::admin::node_token::token_command;
 use crate::admin::nodes::nodes_command;
 use crate::admin::replication::replicaof;
 use crate::admin::save::{bgsave, lastsave, save};
-use crate::admin::session::{module_command, ping, quit, select, set_read_mode, shutdown, time};
+use crate::admin::session::{
+    module_command, ping, quit, select, set_read_mode, shutdown, write_time,
+};
 use crate::admin::slowlog::log_command;
 use crate::admin::transaction::{multi, watch};
 use crate::admin::wait::{parse_wait_args, wait_in_transaction};
@@ -60,7 +62,7 @@ impl Core {
             Command::Hello => hello(context, replication, connection, args, in_exec),
             Command::Quit => quit(connection),
             Command::Reset => self.reset_connection(connection),
-            Command::Time => time(context, connection),
+            Command::Time => connection.reply(|reply| write_time(context, reply)),
             Command::Multi => multi(connection),
             Command::Exec | Command::Eval => unreachable!("`run_locally` and jobs run these"),
             Command::Script => self.scripts.command(context, fan_outs, connection, name, args),
@@ -68,7 +70,9 @@ impl Core {
             Command::Search => super::search::command(self, connection, spec, args),
             Command::Discard => self.discard(connection),
             Command::Watch => watch(context, store, connection, (spec, epoch), args),
-            Command::Publish if in_exec => pubsub.publish_in_transaction(connection, spec, args),
+            Command::Publish if in_exec => {
+                connection.reply(|reply| pubsub.publish_in_transaction(spec, args, reply))
+            }
             Command::Publish => pubsub.publish(context, store, waiting, connection, spec, args),
             Command::Subscribe | Command::Monitor | Command::Tracking => {
                 self.run_subscription_command(connection, spec, args, in_exec)
@@ -99,7 +103,7 @@ impl Core {
             Command::Save => save(store, fan_outs, connection),
             Command::Role => fan_outs.ask(CoreRequest::Snapshot, ReplyKind::Role),
             Command::Asking => set_read_mode(context, replication, connection, spec),
-            Command::Wait | Command::Waitaof => self.wait_command(connection, spec, args, in_exec),
+            Command::Wait | Command::Waitaof => self.wait_command(connection, args, in_exec),
             Command::Shutdown => shutdown(context, fan_outs, connection, args),
             Command::Nodes => nodes_command(context, fan_outs, connection, args),
             Command::Standby => crate::core::role::standby_command(self, connection, args),
@@ -176,13 +180,7 @@ impl Core {
     }
 
     /// WAIT replicas milliseconds, and WAITAOF local replicas milliseconds.
-    pub(crate) fn wait_command(
-        &mut self,
-        connection: &mut Connection,
-        spec: &'static CommandSpec,
-        args: Args<'_>,
-        in_exec: bool,
-    ) {
+    fn wait_command(&mut self, connection: &mut Connection, args: Args<'_>, in_exec: bool) {
         if in_exec {
             return self.wait_in_exec(connection, args);
         }
@@ -192,7 +190,6 @@ impl Core {
             Err(error) => return connection.reply(|reply| reply.error(error)),
         };
         if connection.has_unreleased(&store.released) {
-            context.uncount_command(spec);
             return waiting.enter(connection, Waiting::for_release(args));
         }
         if connection.ended && wait_args.nodes > 0 {

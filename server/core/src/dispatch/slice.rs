@@ -2,9 +2,11 @@
 //!
 //! A long job is one that keeps its shards exclusively across several slices.
 
+mod client;
 mod memory;
 mod survey;
 
+use base::acl::check::Request;
 use base::limits::{EXEC_COMMANDS_PER_READING, SCRIPT_PUBLISHED_BYTES_MAX};
 use base::placement::{ShardSet, add_shard};
 use engine::args::{Args, OwnedArgs};
@@ -21,14 +23,14 @@ use engine::system::SYSTEM_SHARD;
 use lua::{Host, Pace};
 use replication::buggify::{self, Point};
 
+pub(super) use client::JobClient;
+
 use super::alignment::are_aligned;
-use super::caller::Caller;
 use super::large::Invocation;
 use super::spread;
 use crate::admin::debug::check_debug_allowed;
-use crate::admin::permissions::{CheckSite, check_permissions, is_permitted};
-use crate::connection::STAND_IN_CONN;
-use crate::connection::{Connection, CostClass, ReplyMode, Transaction};
+use crate::admin::permissions::CheckSite;
+use crate::connection::{CostClass, ReplyMode, Transaction};
 use crate::context::Context;
 use crate::core::{Core, system};
 use crate::eviction::OUT_OF_MEMORY;
@@ -44,7 +46,7 @@ pub(super) const NOT_IN_SCRIPTS: &str = "ERR This Redis command is not allowed f
 const SLOW_COMMANDS_PER_CLOCK: usize = 8;
 
 /// The reason why a job has not ended.
-pub(super) enum Halt {
+pub(crate) enum Halt {
     /// The time slice is used up, or the job is known to be slow.
     OutOfTime,
     /// A command needs these shards. Unless `can_resume`, the job must restart.
@@ -66,27 +68,45 @@ impl Halt {
 
 pub(super) struct JobSlice<'a> {
     pub core: &'a mut Core,
-    pub connection: &'a mut Connection,
+    pub client: JobClient<'a>,
     pub job: &'a mut Job,
     /// The shards of a long job. `None`: all that this core holds.
     pub held: Option<&'a [u16]>,
-    pub timer: Timer,
+    timer: Timer,
     /// Set when a script's `redis.call`, or a time or memory check, halts the job.
-    pub halt: Option<Halt>,
+    halt: Option<Halt>,
 }
 
-impl JobSlice<'_> {
+impl<'a> JobSlice<'a> {
+    #[inline]
+    pub fn new(
+        core: &'a mut Core,
+        client: JobClient<'a>,
+        job: &'a mut Job,
+        held: Option<&'a [u16]>,
+        slice_ns: u64,
+    ) -> JobSlice<'a> {
+        JobSlice { core, client, job, held, timer: Timer::new(slice_ns), halt: None }
+    }
+
     /// Runs the slice with the job's own database and time, then restores the previous ones.
-    pub fn run(mut self, spec: &'static CommandSpec, args: Args<'_>) -> Result<(), Halt> {
-        let (db, unix_ms) = (self.connection.db, self.core.context.now.unix_ms);
-        let reply_mode = std::mem::replace(&mut self.connection.reply_mode, ReplyMode::On);
+    pub fn run(&mut self, spec: &'static CommandSpec, args: Args<'_>) -> Result<(), Halt> {
+        let (db, unix_ms) = (*self.client.db(), self.core.context.now.unix_ms);
         if self.job.touched.is_empty() {
             self.job.unix_ms = unix_ms;
         }
         self.core.context.now.unix_ms = self.job.unix_ms;
         self.core.context.settings.is_in_job = true;
-        let transaction = self.connection.transaction.take();
-        let result = match &transaction {
+        let (mut taken, mut reply_mode) = (None, ReplyMode::On);
+        let transaction = match &mut self.client {
+            JobClient::Local(connection) => {
+                std::mem::swap(&mut connection.reply_mode, &mut reply_mode);
+                taken = connection.transaction.take();
+                taken.as_ref()
+            }
+            &mut JobClient::Remote { delegation, .. } => delegation.transaction.as_ref(),
+        };
+        let result = match transaction {
             Some(transaction) => {
                 let result = self.run_transaction(transaction);
                 self.core.context.close_draft();
@@ -98,10 +118,11 @@ impl JobSlice<'_> {
             }
             None => self.run_queued(spec, args),
         };
+        if let JobClient::Local(connection) = &mut self.client {
+            (connection.transaction, connection.reply_mode) = (taken, reply_mode);
+        }
         self.core.context.settings.is_in_job = false;
-        self.connection.transaction = transaction;
-        (self.connection.db, self.connection.reply_mode) = (db, reply_mode);
-        self.core.context.now.unix_ms = unix_ms;
+        (*self.client.db(), self.core.context.now.unix_ms) = (db, unix_ms);
         result
     }
 
@@ -128,7 +149,7 @@ impl JobSlice<'_> {
         while self.job.watches == WatchState::Hold
             && let Some(args) = commands.get(self.job.ends.len()).map(OwnedArgs::as_args)
         {
-            self.connection.db = self.job.db;
+            *self.client.db() = self.job.db;
             self.run_queued(find_command(args).map_err(Halt::Failed)?, args)?;
             match self.job.replies.len() {
                 len @ ..=REPLY_BYTES_MAX => self.job.ends.push(len),
@@ -146,22 +167,19 @@ impl JobSlice<'_> {
     /// The watches stay until the job ends: a retry checks them again.
     fn check_watches(&mut self) -> Result<WatchState, Halt> {
         let mut needed = ShardSet::new();
-        for key in self.connection.watched.keys() {
+        for key in self.client.connection().iter().flat_map(|it| it.watched.keys()) {
             add_shard(&mut needed, self.core.store.shards.shard_of(key) as u16);
         }
         self.enlist_shards(&needed, true)?;
         let (context, shards) = (&self.core.context, &mut self.core.store.shards);
-        let are_unchanged = self.connection.watched.iter().all(|(db, key, version)| {
-            crate::admin::transaction::expire_watched(context, shards, db, key);
-            shards
-                .get(shards.shard_of(key))
-                .is_some_and(|held| held.watched.is_unchanged(db, key, version))
+        let are_unchanged = self.client.connection().is_none_or(|connection| {
+            connection.watched.iter().all(|(db, key, version)| {
+                crate::admin::transaction::expire_watched(context, shards, db, key);
+                let held = shards.get(shards.shard_of(key));
+                held.is_some_and(|held| held.watched.is_unchanged(db, key, version))
+            }) && !connection.watch_lost
         });
-        Ok(if are_unchanged && !self.connection.watch_lost {
-            WatchState::Hold
-        } else {
-            WatchState::Changed
-        })
+        Ok(if are_unchanged { WatchState::Hold } else { WatchState::Changed })
     }
 
     fn run_queued(&mut self, spec: &'static CommandSpec, args: Args<'_>) -> Result<(), Halt> {
@@ -172,41 +190,33 @@ impl JobSlice<'_> {
             self.job.replies.extend_from_slice(&reply);
             return fail_on_resource_error(&reply);
         }
-        let Core { context, pubsub, .. } = &mut *self.core;
+        let context = &mut self.core.context;
         if self.job.run.is_none()
             && let Err(CommandError(error)) =
-                check_permissions(context, self.connection, spec, args, CheckSite::Exec)
+                self.client.check(context, (spec, args), CheckSite::Exec)?
         {
             context.count_rejected(spec, &error);
-            Reply::new(&mut self.job.replies, self.connection.protocol).error(error);
+            Reply::new(&mut self.job.replies, *self.client.protocol()).error(error);
             return Ok(());
         }
         match spec.run {
             Run::Server(Eval) => {
-                let (mut timing, start) = (None, self.job.replies.len());
+                let (started, start) = (context.start_command(spec, args), self.job.replies.len());
                 if self.job.run.is_none() {
-                    pubsub.feed_client_command(context, self.connection, spec, args);
-                    timing = context.start_timing(spec, args);
+                    self.feed_monitors(spec, args);
                 }
                 self.run_script(spec, args)?;
-                let (context, bytes) =
-                    (&mut self.core.context, self.job.replies.len().saturating_sub(start));
-                if let Some(slow) = context.record_outcome(timing, spec, args, bytes) {
-                    context.log_slow(self.connection, slow);
-                }
+                let (bytes, client) =
+                    (self.job.replies.len().saturating_sub(start), self.client.logged());
+                self.core.context.complete_command(started, (spec, args), bytes, client);
             }
             Run::Server(Function | Script) if spec.has(ALLOW_BUSY) => {}
             Run::Engine(_) | Run::Server(Function | Publish | Script | Search | Select) => {
                 self.prepare_command(spec, args, true)?;
-                self.core.pubsub.feed_client_command(
-                    &self.core.context,
-                    self.connection,
-                    spec,
-                    args,
-                );
+                self.feed_monitors(spec, args);
                 let mut replies = std::mem::take(&mut self.job.replies);
                 let result = self.execute(spec, args, false, &mut replies);
-                (self.job.replies, self.job.db) = (replies, self.connection.db);
+                (self.job.replies, self.job.db) = (replies, *self.client.db());
                 result?;
             }
             // These cannot be undone, and touch no key: they run at the job's end.
@@ -215,8 +225,16 @@ impl JobSlice<'_> {
         Ok(())
     }
 
+    #[inline]
+    fn feed_monitors(&mut self, spec: &CommandSpec, args: Args<'_>) {
+        if self.core.pubsub.has_monitors() {
+            let (origin, db) = (Origin::Client(self.client.peer()), *self.client.db());
+            self.core.pubsub.feed_monitors(&self.core.context, origin, db, spec, args);
+        }
+    }
+
     fn run_script(&mut self, spec: &'static CommandSpec, args: Args<'_>) -> Result<(), Halt> {
-        let (protocol, start) = (self.connection.protocol, self.job.replies.len());
+        let (protocol, start) = (*self.client.protocol(), self.job.replies.len());
         let mut was_long = false;
         if self.job.run.is_none() {
             let is_out_of_memory = self.job.lacks_memory;
@@ -224,7 +242,7 @@ impl JobSlice<'_> {
             match self.core.scripts.start(&mut self.core.context, self.job, (spec, args), admit) {
                 Ok(is_long) => was_long = is_long,
                 // The client's own core may have the script.
-                Err(error) if self.connection.id == STAND_IN_CONN => {
+                Err(error) if self.client.connection().is_none() => {
                     return Err(Halt::Failed(error));
                 }
                 Err(CommandError(text)) => Reply::new(&mut self.job.replies, protocol).error(text),
@@ -256,7 +274,7 @@ impl JobSlice<'_> {
         let pace = sandbox.resume(&mut run, self, &mut Reply::new(&mut replies, protocol));
         self.core.context.settings.is_in_script = false;
         self.core.scripts.sandbox = Some(sandbox);
-        (self.job.run, self.job.replies, self.connection.protocol) = (run, replies, protocol);
+        (self.job.run, self.job.replies, *self.client.protocol()) = (run, replies, protocol);
         match (pace, self.halt.take()) {
             (Pace::Go, None) => Ok(()),
             (_, Some(halt)) => Err(halt),
@@ -284,7 +302,10 @@ impl JobSlice<'_> {
         let may_debug = || {
             context.config.scripts_may_debug
                 && spec.has(PROTECTED)
-                && check_debug_allowed(context, self.connection).is_ok()
+                && self
+                    .client
+                    .connection()
+                    .is_none_or(|it| check_debug_allowed(context, it).is_ok())
         };
         let rejection = match () {
             () if !spec.arity_fits(args.len()) => WRONG_COUNT,
@@ -369,7 +390,6 @@ impl JobSlice<'_> {
         Ok(())
     }
 
-    /// Runs a command as EXEC does, and moves its reply from the client to `out`.
     fn execute(
         &mut self,
         spec: &'static CommandSpec,
@@ -377,21 +397,10 @@ impl JobSlice<'_> {
         is_out_of_memory: bool,
         out: &mut Vec<u8>,
     ) -> Result<(), Halt> {
-        let (_, start) = self.connection.replies.begin();
-        let large_elements = self.core.context.config.large.command_elements;
-        let caller = Caller {
-            lacks_memory: is_out_of_memory,
-            large_elements,
-            ..Caller::of(self.connection)
-        };
-        let has_run = self.core.execute_queued(self.connection, spec, args, caller);
         let reply_start = out.len();
-        self.connection.replies.move_from(start, out);
+        let result = self.client.execute(self.core, (spec, args), is_out_of_memory, out);
         self.job.has_written |= spec.has(WRITE) && !is_out_of_memory;
-        if !has_run {
-            let command = Invocation::of(&self.core.context, self.connection, spec, args);
-            return Err(Halt::LargeCommand(Box::new(command)));
-        }
+        result?;
         fail_on_resource_error(&out[reply_start..])?;
         if let Some(publication) = self.core.pubsub.transaction_messages.pop() {
             self.job.published_bytes += publication.bytes();
@@ -418,23 +427,21 @@ impl JobSlice<'_> {
             Ok(spec) => spec,
             Err(text) => {
                 self.core.context.count_error(text.as_bytes());
-                Reply::new(reply, self.connection.protocol).error(text);
+                Reply::new(reply, *self.client.protocol()).error(text);
                 return Ok(());
             }
         };
         let (context, call_site) = (&mut self.core.context, CheckSite::Script(script.db));
-        if let Err(CommandError(error)) =
-            check_permissions(context, self.connection, spec, args, call_site)
-        {
+        if let Err(CommandError(error)) = self.client.check(context, (spec, args), call_site)? {
             context.count_rejected(spec, &error);
-            Reply::new(reply, self.connection.protocol).error(error);
+            Reply::new(reply, *self.client.protocol()).error(error);
             return Ok(());
         }
         if self.core.replication.leadership.routes_by_slot()
             && let Some(text) = spread::script_call_error(self.core, self.job, spec, args)
         {
             self.core.context.count_rejected(spec, text.as_bytes());
-            Reply::new(reply, self.connection.protocol).error(text);
+            Reply::new(reply, *self.client.protocol()).error(text);
             return Ok(());
         }
         self.prepare_command(spec, args, can_pause)?;
@@ -447,10 +454,10 @@ impl JobSlice<'_> {
             && spec.has(DENYOOM)
             && !script.flags.has_shebang
             && !self.job.has_written;
-        self.connection.commands_total += 1;
-        self.connection.db = script.db;
+        *self.client.command_count() += 1;
+        *self.client.db() = script.db;
         self.execute(spec, args, is_out_of_memory, reply)?;
-        script.db = self.connection.db;
+        script.db = *self.client.db();
         self.job.script = Some(script);
         Ok(())
     }
@@ -468,7 +475,7 @@ impl Host for JobSlice<'_> {
         reply: &mut Vec<u8>,
         can_pause: bool,
     ) -> Pace {
-        self.connection.protocol = protocol;
+        *self.client.protocol() = protocol;
         self.halt = self.try_call(args, reply, can_pause).err();
         if let Some(text) = reply.strip_prefix(b"-") {
             self.job.last_error = text.trim_ascii_end().to_vec();
@@ -506,7 +513,9 @@ impl Host for JobSlice<'_> {
     }
 
     fn may_run(&self, spec: &'static CommandSpec, args: Args<'_>) -> bool {
-        self.job.script.is_some_and(|script| is_permitted(self.connection, spec, args, script.db))
+        let request = self.job.script.map(|script| Request { spec, args, db: script.db });
+        let user = self.client.user();
+        request.is_some_and(|request| !user.is_limited() || request.check(user).is_ok())
     }
 
     fn clock_s(&mut self) -> f64 {

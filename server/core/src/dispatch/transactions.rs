@@ -12,6 +12,7 @@ use engine::limits::{REPLY_BYTES_MAX, UNCHECKED_BYTES_MAX};
 use engine::reply::Reply;
 
 use super::caller::{Caller, Outcome, Recipient};
+use super::completion::HeldReply;
 use super::large;
 use crate::admin::permissions::{CheckSite, check_permissions};
 use crate::admin::transaction::{DISCARDED_BECAUSE, check_and_clear_watches, unwatch_keys};
@@ -83,9 +84,8 @@ impl Core {
         } else {
             connection.reply(|reply| reply.null_array());
         }
-        self.hold_reply_group(connection, part, &needed);
+        self.complete_operation(HeldReply::Group { connection, part }, &needed);
         edit_ticket.into_iter().for_each(|ticket| system::end_edits(self, connection, ticket));
-        self.end_operation(&needed);
         self.pubsub.publish_after_commit(
             &mut self.context,
             &self.store,
@@ -107,7 +107,8 @@ impl Core {
         if connection.replies.unsent_bytes() >= UNCHECKED_BYTES_MAX {
             return self.exec_after_long_replies(connection, spec, args);
         }
-        self.execute_queued(connection, spec, args, Caller::of(connection));
+        let caller = Caller::of(connection);
+        self.execute_queued(Recipient::Client(connection), spec, args, caller);
     }
 
     #[cold]
@@ -122,11 +123,11 @@ impl Core {
             // The replies can exceed the limit together, even if each is short or returns removed
             // data.
             let CommandError(error) = reply_too_long(unsent_before);
-            self.context.stats.commands += 1;
             self.context.count_rejected(spec, &error);
             return connection.reply(|reply| reply.error(error));
         }
-        self.execute_queued(connection, spec, args, Caller::of(connection));
+        let caller = Caller::of(connection);
+        self.execute_queued(Recipient::Client(connection), spec, args, caller);
         let bytes = connection.replies.unsent_bytes().saturating_sub(unsent_before);
         // The engine checks the replies of its own commands.
         if matches!(spec.run, Run::Server(_))
@@ -135,8 +136,7 @@ impl Core {
             && let Some(start) = connection.replies.begin().1.checked_sub(bytes)
         {
             connection.replies.discard_from(start);
-            self.context.count_error(&error);
-            self.context.measures.calls.fail(spec);
+            self.context.count_failed(spec, &error);
             connection.reply(|reply| reply.error(error));
         }
     }
@@ -145,21 +145,21 @@ impl Core {
     /// large, and has not run.
     pub(super) fn execute_queued(
         &mut self,
-        connection: &mut Connection,
+        mut recipient: Recipient<'_>,
         spec: &'static CommandSpec,
         args: Args<'_>,
         caller: Caller,
     ) -> bool {
-        if let Run::Server(command) = spec.run {
-            self.execute_server_command(connection, spec, args, |core, client| {
+        if let (Run::Server(command), Recipient::Client(connection)) = (spec.run, &mut recipient) {
+            self.execute_server_command(connection, (spec, args), false, |core, client| {
                 core.run_server_command(client, command, spec, args, true)
             });
             return true;
         }
-        let (_, outcome) = self.execute(&mut Recipient::Client(connection), spec, args, caller);
+        let (_, outcome) = self.execute(&mut recipient, spec, args, caller);
         if let Outcome::Blocked(block) = &outcome {
-            let (out, _) = connection.replies.begin();
-            block.in_transaction.write(&mut Reply::new(out, connection.protocol));
+            self.context.count_command(spec);
+            block.in_transaction.write(&mut Reply::new(recipient.begin_reply().0, caller.protocol));
         }
         !matches!(outcome, Outcome::Large)
     }

@@ -342,7 +342,7 @@ impl Core {
                 self.store.chained_move(&self.context, connection.db, spec, command.as_args());
             let to = Recipient::Client(&mut connection);
             match self.run_operation(to, spec, command.as_args(), &needed) {
-                Outcome::Answered => {
+                Outcome::Answered | Outcome::Rejected => {
                     if let Some((key, cause)) = chained
                         && let Some(shard_data) =
                             self.store.shards.get_mut(self.store.shards.shard_of(key))
@@ -358,7 +358,7 @@ impl Core {
                         );
                     }
                 }
-                Outcome::Large => super::large::readmit_woken(self, &mut connection, spec),
+                Outcome::Large => super::large::readmit_woken(self, &mut connection),
                 Outcome::Blocked(_) | Outcome::Shared(_) => {}
             }
         } else if let Waiting::Key(blocked) = &connection.waiting

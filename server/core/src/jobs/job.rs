@@ -11,12 +11,11 @@ use lua::{Callee, Run};
 
 use crate::connection::publication::Publication;
 use crate::context::Context;
+use crate::context::counting::LoggedClient;
 use crate::mesh::core_request::CoreResponse;
 use crate::mesh::lead::LeaderEpoch;
 use crate::mesh::message::ForwardedHead;
 use crate::mesh::scripts::Flags;
-use crate::metrics::measure::Timing;
-use crate::metrics::slowlog::SlowCommand;
 
 /// One attempt at a job.
 #[derive(Default)]
@@ -170,10 +169,11 @@ impl LongJob {
         }
     }
 
-    /// Records the finished job's duration. Returns a SLOWLOG entry if the job was slow.
-    pub fn note_time(&self, context: &mut Context) -> Option<SlowCommand> {
-        let timing = Timing { began_ns: self.began_ns, is_sample: false };
-        context.record_command(timing, self.spec, self.command.as_args(), self.job.replies.len())
+    /// Counts the job's command, which has ended.
+    pub(crate) fn count(&self, context: &mut Context, client: LoggedClient<'_>) {
+        let (started, args) =
+            (context.started_at(self.spec, self.began_ns), self.command.as_args());
+        context.complete_command(started, (self.spec, args), self.job.replies.len(), client);
     }
 
     /// The trip whose shards the job holds.

@@ -51,52 +51,61 @@ impl CallCounts {
 }
 
 /// Keyed by the address of the `CommandSpec`, so that counting a call needs no name.
-pub struct Calls(Box<[(Option<&'static CommandSpec>, CallCounts)]>);
+pub struct Calls(Box<[(Option<&'static CommandSpec>, CallCounts); TABLE_SLOTS]>);
+
+/// A command's place in [`Calls`], which it keeps.
+#[derive(Clone, Copy)]
+pub(crate) struct CallSlot(usize);
 
 impl Default for Calls {
     fn default() -> Calls {
-        Calls(vec![(None, CallCounts::default()); TABLE_SLOTS].into())
+        Calls(Box::new([(None, CallCounts::default()); TABLE_SLOTS]))
     }
 }
 
 impl Calls {
     #[inline]
-    fn counts_mut(&mut self, spec: &'static CommandSpec) -> &mut CallCounts {
+    pub(crate) fn slot(&mut self, spec: &'static CommandSpec) -> CallSlot {
         let address = std::ptr::from_ref(spec) as usize;
         let mut index = (address >> 3).wrapping_mul(0x9E37_79B9) >> 16;
         loop {
             index %= TABLE_SLOTS;
-            let occupant = self.0[index].0;
-            if occupant.is_none_or(|occupant| std::ptr::eq(occupant, spec)) {
-                let slot = &mut self.0[index];
-                slot.0 = Some(spec);
-                return &mut slot.1;
+            if std::ptr::eq(*self.0[index].0.get_or_insert(spec), spec) {
+                return CallSlot(index);
             }
             index += 1;
         }
     }
 
-    /// Counts a call. Returns whether to time it as a sample.
+    pub(crate) fn counts_mut(&mut self, spec: &'static CommandSpec) -> &mut CallCounts {
+        let CallSlot(index) = self.slot(spec);
+        &mut self.0[index].1
+    }
+
+    /// Whether to time the next call as a sample.
     #[inline]
+    pub(crate) fn needs_sample(&self, CallSlot(index): CallSlot) -> bool {
+        self.0[index % TABLE_SLOTS].1.calls.is_multiple_of(SAMPLED_EVERY)
+    }
+
+    #[inline]
+    pub(crate) fn count(&mut self, CallSlot(index): CallSlot) {
+        self.0[index % TABLE_SLOTS].1.calls += 1;
+    }
+
+    /// Counts a call. Returns whether to time it as a sample.
     pub fn begin(&mut self, spec: &'static CommandSpec) -> bool {
-        let counts = self.counts_mut(spec);
-        counts.calls += 1;
-        counts.calls % SAMPLED_EVERY == 1
+        let slot = self.slot(spec);
+        let needs_sample = self.needs_sample(slot);
+        self.count(slot);
+        needs_sample
     }
 
-    /// Uncounts a call that has to wait. It is counted again when it runs.
-    pub fn take_back(&mut self, spec: &'static CommandSpec) {
-        let counts = self.counts_mut(spec);
-        counts.calls = counts.calls.saturating_sub(1);
+    pub(crate) fn reset(&mut self) {
+        self.0.iter_mut().for_each(|(_, counts)| *counts = CallCounts::default());
     }
 
-    /// Reclassifies a counted call as rejected.
-    pub fn refuse(&mut self, spec: &'static CommandSpec) {
-        self.take_back(spec);
-        self.reject(spec);
-    }
-
-    /// Counts a command that was rejected before `begin`.
+    /// Counts a command that was rejected, and is no call.
     pub fn reject(&mut self, spec: &'static CommandSpec) {
         self.counts_mut(spec).rejected += 1;
     }
@@ -188,14 +197,14 @@ mod tests {
     }
 
     #[test]
-    fn waiting_and_rejected_commands_are_not_calls() {
+    fn only_completed_commands_are_calls() {
         let (mut calls, blpop) = (Calls::default(), spec("blpop"));
-        calls.begin(blpop);
-        calls.take_back(blpop);
+        let slot = calls.slot(blpop);
         assert!(calls.all().is_empty());
-        calls.begin(blpop);
-        calls.refuse(blpop);
+        calls.reject(blpop);
+        calls.reset();
+        calls.count(slot);
         let counts = calls.all()["blpop"];
-        assert_eq!((counts.calls, counts.rejected, counts.failed), (0, 1, 0));
+        assert_eq!((counts.calls, counts.rejected, counts.failed), (1, 0, 0));
     }
 }

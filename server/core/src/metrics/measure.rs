@@ -86,7 +86,7 @@ impl CommandMetrics {
     /// CONFIG RESETSTAT.
     pub fn reset_counts(&mut self) {
         self.histograms.reset();
-        self.calls = Calls::default();
+        self.calls.reset();
         self.stages.stats = Default::default();
         self.durations.iter_mut().for_each(BTreeMap::clear);
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use engine::args::Args;
 use engine::command::spec::CommandSpec;
+use engine::reply::Reply;
 use replication::fault::{Fault, is_injected};
 
 use super::Pubsub;
@@ -27,7 +28,6 @@ impl Pubsub {
         args: Args<'_>,
     ) {
         if must_await_commit(store, connection) || self.is_full() {
-            context.uncount_command(spec);
             return waiting.enter(connection, Waiting::for_release(args));
         }
         let count = self.publish_to_cluster(context, Publication::from_command(spec, args));
@@ -37,14 +37,14 @@ impl Pubsub {
     /// PUBLISH within EXEC. The message is delivered once the transaction is released.
     pub(crate) fn publish_in_transaction(
         &mut self,
-        connection: &mut Connection,
         spec: &'static CommandSpec,
         args: Args<'_>,
+        reply: &mut Reply<'_>,
     ) {
         let publication = Publication::from_command(spec, args);
         let recipients = self.directory.reach(publication.kind, publication.channel());
         self.transaction_messages.push(publication);
-        connection.reply(|reply| reply.integer(recipients.count as i64));
+        reply.integer(recipients.count as i64);
     }
 
     /// Publishes a finished transaction's messages. The client waits until its writes are released

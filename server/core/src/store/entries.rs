@@ -19,6 +19,9 @@ use crate::context::Context;
 use crate::mesh::message::Message;
 use crate::metrics::stages::TurnEnd;
 
+/// Shards, each with the index of an entry.
+pub(crate) type Fences = smallvec::SmallVec<[(u16, u64); 4]>;
+
 impl Store {
     /// Schedules a local shard's open entry to be closed at the end of this iteration.
     pub(crate) fn mark_touched(&mut self, shard: u16) {
@@ -39,6 +42,20 @@ impl Store {
         let observed = if is_injected(Fault::ReadUnreleased) { 0 } else { observed };
         let index = if wrote { open_index } else { observed };
         (index > 0).then_some((index, index == open_index))
+    }
+
+    /// The closed entries among the fences of these local shards, and whether any is open.
+    #[inline]
+    pub(crate) fn fences_of(&mut self, context: &Context, shards: &[u16]) -> (Fences, bool) {
+        let (mut closed, mut has_open) = (Fences::new(), false);
+        for &shard in shards {
+            match self.fence_of(context, shard) {
+                Some((_, true)) => has_open = true,
+                Some((index, false)) => closed.push((shard, index)),
+                None => {}
+            }
+        }
+        (closed, has_open)
     }
 
     /// Records changes that have no reply to fence, such as expired keys.

@@ -19,9 +19,9 @@ use search::rows::Partial;
 use crate::connection::Connection;
 use crate::connection::replies::take_long_body;
 use crate::connection::waiting::Waiting;
+use crate::context::counting::LoggedClient;
 use crate::core::Core;
 use crate::mesh::search::{CursorRequest, Failure, Query, SearchMessage};
-use crate::metrics::measure::Timing;
 use crate::searches::{PendingQuery, QUERIES_MAX, SLICE_NS, cursors, too_many_queries_error};
 
 /// Larger results are merged on a thread.
@@ -51,7 +51,7 @@ pub(crate) fn start(
     let request = match request {
         Ok(request) => Arc::new(request.with_memory_check(core.context.settings.can_spare)),
         Err(error) => {
-            return core.execute_server_command(connection, spec, args, |_, client| {
+            return core.execute_server_command(connection, (spec, args), false, |_, client| {
                 client.reply(|it| it.error(error.0))
             });
         }
@@ -64,7 +64,6 @@ pub(crate) fn start(
         epoch: core.replication.leadership.epoch(),
         reads_replica: connection.reads_replica,
     };
-    core.context.start_timing(spec, args);
     let id = suspend_client(core, connection, spec);
     fan_out_query(core, id, query);
 }
@@ -230,10 +229,18 @@ pub fn finish(core: &mut Core, id: u64, result: Result<Vec<u8>, Failure>) {
     core.waiting.leave(&mut connection);
     let (context, args) = (&mut core.context, query.as_ref().map(|it| it.command.as_args()));
     let bytes = result.as_ref().map_or(0, Vec::len);
-    if let Some(slow) = args.and_then(|args| {
-        context.record_command(Timing { began_ns, is_sample: false }, spec, args, bytes)
-    }) {
-        context.log_slow(&connection, slow);
+    match args {
+        _ if matches!(result, Err(Failure::Retry)) => {}
+        Some(args) => {
+            let started = context.started_at(spec, began_ns);
+            context.complete_command(
+                started,
+                (spec, args),
+                bytes,
+                LoggedClient::Local(&connection),
+            );
+        }
+        None => context.count_command(spec),
     }
     match result {
         Ok(mut bytes) => {
@@ -244,12 +251,10 @@ pub fn finish(core: &mut Core, id: u64, result: Result<Vec<u8>, Failure>) {
             }
         }
         Err(Failure::Error(text)) => {
-            context.count_error(text.as_bytes());
-            context.measures.calls.fail(spec);
+            context.count_failed(spec, text.as_bytes());
             connection.reply(|reply| reply.error(text));
         }
         Err(Failure::Retry) => {
-            context.uncount_command(spec);
             args.into_iter()
                 .for_each(|args| core.waiting.enter(&mut connection, Waiting::for_release(args)));
         }

@@ -5,6 +5,7 @@ use engine::command::spec::CommandSpec;
 
 use super::{Halt, JobSlice};
 use crate::admin::info::requested_sections;
+use crate::connection::Connection;
 use crate::jobs::job::CoreStatsRequest;
 use crate::mesh::core_request::CoreRequest;
 
@@ -25,7 +26,7 @@ impl JobSlice<'_> {
             if spec.name == "info" { requested_sections(args) } else { vec!["persistence".into()] };
         sections.retain(|section| !LOCAL_SECTIONS.contains(&section.as_str()));
         if !self.core.replication.leadership.routes_by_slot()
-            && !self.connection.is_at_core_port()
+            && !self.client.connection().is_some_and(Connection::is_at_core_port)
             && sections.pop_if(|section| section == "keyspace").is_some()
         {
             self.enlist_shards(&self.core.store.all_shards(), can_pause)?;
