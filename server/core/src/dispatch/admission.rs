@@ -1,5 +1,8 @@
 //! Admission of a client's command: it is checked, then queued, run, or sent to its shards.
 
+mod capacity;
+pub(crate) mod checks;
+
 use std::borrow::Cow;
 
 use base::placement::ShardSet;
@@ -16,18 +19,17 @@ use engine::error::CommandError;
 use engine::reply::Protocol;
 use replication::fault::{Fault, is_injected};
 
+use self::checks::{Obstacle, Operation, check};
 use super::alignment::are_aligned;
 use crate::admin::debug::check_debug_allowed;
 use crate::admin::login::login_delay;
-use crate::admin::pause::is_paused;
-use crate::admin::permissions::{CheckSite, check_permissions, is_permitted};
+use crate::admin::permissions::is_permitted;
 use crate::admin::sentinel;
 use crate::admin::transaction::DISCARDED_BECAUSE;
 use crate::clients::reserve;
 use crate::connection::waiting::Waiting;
 use crate::connection::{Connection, ReplyMode};
 use crate::core::Core;
-use crate::eviction::OUT_OF_MEMORY;
 use crate::mesh::message::ForwardedHead;
 use crate::pubsub::subscribe::refused_while_subscribed;
 use crate::replica::leadership::Admission;
@@ -107,15 +109,11 @@ impl Core {
             }
         };
         connection.last_command = Some(spec);
-        if (connection.login.is_limited() || spec.has(SHARD_CURSOR | NO_AUTH | INDEX))
-            && !self.run_extra_checks(connection, spec, args)
+        if !self.passes_check(connection, spec, args)
+            || spec.has(SHARD_CURSOR | NO_AUTH | INDEX)
+                && !self.prepare_rare_command(connection, spec, args)
         {
             return;
-        }
-        if self.context.pause.is_on()
-            && is_paused(&self.context, &self.scripts, connection, spec, args)
-        {
-            return self.postpone_for_pause(connection, args);
         }
         match self.replication.leadership.admission() {
             Admission::Local => self.admit(connection, spec, args),
@@ -124,22 +122,54 @@ impl Core {
         }
     }
 
-    /// Checks that few commands need: ACL permissions, scan cursors and login delays. Returns false
-    /// if the command was rejected, rewritten or delayed.
-    #[inline(never)]
-    fn run_extra_checks(
+    /// Checks a command of this core's client. If it must not run now, it is refused or postponed.
+    #[inline(always)]
+    fn passes_check(
         &mut self,
         connection: &mut Connection,
         spec: &'static CommandSpec,
         args: Args<'_>,
     ) -> bool {
-        if let Err(CommandError(text)) =
-            check_permissions(&mut self.context, connection, spec, args, CheckSite::Direct)
-        {
-            self.context.measures.calls.reject(spec);
-            self.reject_command(connection, args, text);
-            return false;
+        let result = check(self, Operation::Command(connection, spec, args));
+        result.map_err(|obstacle| self.turn_away(connection, (spec, args), obstacle)).is_ok()
+    }
+
+    /// Refuses or postpones a command of this core's client.
+    #[cold]
+    pub(crate) fn turn_away(
+        &mut self,
+        connection: &mut Connection,
+        (spec, args): (&'static CommandSpec, Args<'_>),
+        obstacle: Obstacle,
+    ) {
+        match obstacle {
+            Obstacle::Denied(CommandError(text)) => {
+                self.context.measures.calls.reject(spec);
+                self.reject_command(connection, args, text);
+            }
+            // The client has disconnected, so drop the command.
+            Obstacle::Wait if connection.ended => connection.closing = true,
+            Obstacle::Wait => {
+                self.waiting.enter(connection, Waiting::Pause { command: OwnedArgs::copy_of(args) })
+            }
+            Obstacle::Outdated => self.waiting.enter(connection, Waiting::for_release(args)),
         }
+    }
+
+    /// Checks all operations again that wait because of [`Obstacle::Wait`], oldest first.
+    pub(crate) fn readmit_waiting(&mut self) {
+        self.waiting.wake_paused();
+        self.context.local_shards().for_each(|shard| self.waiting.wake_line(shard));
+    }
+
+    /// Scan cursors, FT.DROPINDEX and logins. Returns false if the command was rewritten or delayed.
+    #[inline(never)]
+    fn prepare_rare_command(
+        &mut self,
+        connection: &mut Connection,
+        spec: &'static CommandSpec,
+        args: Args<'_>,
+    ) -> bool {
         if spec.has(SHARD_CURSOR) {
             connection.export_id = export::read_id(args).or(connection.export_id);
             if let Some(rewritten) =
@@ -178,22 +208,8 @@ impl Core {
         args: Args<'_>,
     ) -> bool {
         // WATCH changes nothing, and may be a piece of a command that has begun.
-        if matches!(spec.run, Run::Server(ServerCommand::Watch)) {
-            return true;
-        }
-        if let Err(CommandError(text)) =
-            check_permissions(&mut self.context, connection, spec, args, CheckSite::Direct)
-        {
-            self.context.measures.calls.reject(spec);
-            self.reject_command(connection, args, text);
-            return false;
-        }
-        let is_paused = self.context.pause.is_on()
-            && is_paused(&self.context, &self.scripts, connection, spec, args);
-        if is_paused {
-            self.postpone_for_pause(connection, args);
-        }
-        !is_paused
+        matches!(spec.run, Run::Server(ServerCommand::Watch))
+            || self.passes_check(connection, spec, args)
     }
 
     /// A command on the Sentinel port. It never reaches a key.
@@ -375,7 +391,7 @@ impl Core {
             return Err(refused_while_subscribed(spec.full_name));
         }
         if connection.transaction.is_some() && (spec.has(NO_MULTI) || spec.is_subscribe())
-            // An ACL error takes precedence, and is reported by `run_extra_checks`.
+            // An ACL error takes precedence, and is reported by `checks::check`.
             && is_permitted(connection, spec, args, connection.queued_db())
         {
             return Err(CommandError::new("ERR Command not allowed inside a transaction"));
@@ -492,24 +508,6 @@ impl Core {
         connection.transaction = None;
         self.unwatch_all(connection);
         [DISCARDED_BECAUSE.as_bytes(), &error].concat().into()
-    }
-
-    /// Why a command may not be queued. As in Redis none may while memory is out, since a queue can
-    /// take any amount of it, and no write while the disk is full.
-    pub(crate) fn queueing_error(&mut self, spec: &CommandSpec) -> Option<CommandError> {
-        if !self.evict_if_needed() {
-            return Some(CommandError::new(OUT_OF_MEMORY));
-        }
-        self.log_write_error(spec)
-    }
-
-    #[cold]
-    pub(crate) fn postpone_for_pause(&mut self, connection: &mut Connection, args: Args<'_>) {
-        if connection.ended {
-            // The client has disconnected, so drop the command.
-            return connection.closing = true;
-        }
-        self.waiting.enter(connection, Waiting::Pause { command: OwnedArgs::copy_of(args) });
     }
 }
 

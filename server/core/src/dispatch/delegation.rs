@@ -14,6 +14,7 @@ use engine::command::spec::CommandSpec;
 use engine::reply::Reply;
 use replication::fault::{Fault, is_injected};
 
+use super::admission::checks::{Operation, can_serve, check};
 use super::completion::HeldReply;
 use super::slice::{Halt, JobClient, JobSlice};
 use crate::clients::waiting_room::QueuedWork;
@@ -105,11 +106,6 @@ impl Core {
     }
 }
 
-fn can_serve(core: &Core, header: &ForwardedHead) -> bool {
-    header.period == core.replication.leadership.epoch()
-        && !core.replication.must_refuse(&core.context, header)
-}
-
 /// Returns an operation to its client's core without running it.
 pub(super) fn decline(core: &mut Core, mut delegation: Box<Delegation>) {
     delegation.result = Some(DelegationResult::NotRun);
@@ -159,13 +155,9 @@ pub(super) fn run_pooled_trip(core: &mut Core, loan: Loan, gather: &Gather, clai
 
 /// Runs an operation on the `held` shards, and returns it to its origin.
 pub(super) fn run(core: &mut Core, mut delegation: Box<Delegation>, held: &[u16]) {
-    let is_refused = !can_serve(core, &delegation.head)
-        || delegation.acl_revision != core.context.system.released.revision()
-        || core.context.pause.is_on()
-        || delegation.transaction.as_ref().is_some_and(|it| core.exec_error(it).is_some());
-    delegation.result = Some(match is_refused {
-        true => DelegationResult::NotRun,
-        false => try_execute(core, &delegation, held),
+    delegation.result = Some(match check(core, Operation::Delegated(&delegation)) {
+        Ok(()) => try_execute(core, &delegation, held),
+        Err(_) => DelegationResult::NotRun,
     });
     core.context.spend_forwarded(1);
     core.context.outbox.add_delegation(delegation.origin, delegation);

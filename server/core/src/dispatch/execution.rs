@@ -27,7 +27,6 @@ use crate::connection::waiting::Waiting;
 use crate::context::counting::LoggedClient;
 use crate::core::{Core, role, system};
 use crate::eviction::OUT_OF_MEMORY;
-use crate::store::shortage::error_for_shortage;
 
 impl Core {
     /// Runs a command of this core's client.
@@ -309,20 +308,6 @@ impl Core {
             || !self.replication.may_expire_and_evict(&self.context)
     }
 
-    /// Evicts a bounded amount of data over `maxmemory`. False if nothing more can be evicted.
-    #[inline(always)]
-    pub(crate) fn evict_if_needed(&mut self) -> bool {
-        self.memory.account.limit_bytes() == 0
-            || self.memory.account.excess_bytes() == 0
-            || self.evict_excess()
-    }
-
-    fn evict_excess(&mut self) -> bool {
-        let has_room = self.memory.evict_for_command(&mut self.context, &mut self.store);
-        self.close_large_touched();
-        has_room
-    }
-
     /// Starts recording which log entries the operation reads from these shards.
     pub(crate) fn begin_operation(&mut self, needed: &[u16]) {
         if needed.len() > 1 {
@@ -333,30 +318,6 @@ impl Core {
                 shard_data.begin_observing();
             }
         }
-    }
-
-    /// Why the log cannot accept this command now. Deletions are accepted longer, as they free
-    /// space.
-    pub(crate) fn log_write_error(&mut self, spec: &CommandSpec) -> Option<CommandError> {
-        let Core { context, store, checkpoints, replication, .. } = self;
-        if !spec.has(WRITE | SYSTEM) {
-            return None;
-        }
-        if context.pause.is_read_only() {
-            return role::read_only_error(self, spec);
-        }
-        checkpoints.check_log_exists(context, store, true);
-        replication.membership.log_shortage(store)?;
-        let text = match spec.frees {
-            Some(Frees::Everything) => store.log.as_ref()?.exhausted_for().map(error_for_shortage),
-            Some(Frees::Something) => store.log_full_error(),
-            // Permissions must be revocable on a full disk.
-            None if !spec.has(WRITE) => store.log_full_error(),
-            Some(Frees::Nothing) | None => {
-                return Some(replication.membership.log_shortage_error(store));
-            }
-        };
-        text.map(CommandError::new)
     }
 }
 

@@ -4,9 +4,11 @@
 
 use base::limits::COMMANDS_AHEAD_MAX;
 use base::placement::ShardSet;
+use base::resp::write_reply;
 use engine::args::Args;
-use engine::reply::Reply;
+use engine::error::CommandError;
 
+use super::admission::checks::{Obstacle, Operation, check};
 use super::caller::{Outcome, Recipient};
 use super::large;
 use crate::clients::waiting_room::QueuedWork;
@@ -76,14 +78,15 @@ impl Core {
             if let (Some(key), Some(location)) = (args.get(1), header.key_place) {
                 self.store.shards.know(key, location);
             }
-            self.run_forwarded(from, header, args);
+            let is_handled = self.run_forwarded(from, header, args);
             self.store.shards.forget_known();
-        } else {
-            let command = QueuedWork::forwarded(from, *header, args);
-            self.waiting.park(header.shard, command);
-            if self.store.is_frozen(header.shard) {
-                self.waiting.wake_line(header.shard);
+            if is_handled {
+                return;
             }
+        }
+        self.waiting.park(header.shard, QueuedWork::forwarded(from, *header, args));
+        if self.store.is_frozen(header.shard) {
+            self.waiting.wake_line(header.shard);
         }
     }
 
@@ -121,18 +124,37 @@ impl Core {
         }
     }
 
-    /// Runs one command of another core's client: its shard is held here.
-    pub(crate) fn run_forwarded(&mut self, from: u16, header: &ForwardedHead, args: Args<'_>) {
-        if self.replication.must_refuse(&self.context, header) {
-            if self.replication.leadership.routes_by_slot() || header.period == LeaderEpoch::SPREAD
+    /// Runs one command of another core's client: its shard is held here. False if it must wait.
+    pub(crate) fn run_forwarded(
+        &mut self,
+        from: u16,
+        header: &ForwardedHead,
+        args: Args<'_>,
+    ) -> bool {
+        match check(self, Operation::Forwarded(header)) {
+            Ok(()) => self.execute_forwarded(from, header, args),
+            Err(Obstacle::Wait) => return false,
+            Err(Obstacle::Outdated)
+                if self.replication.leadership.routes_by_slot()
+                    || header.period == LeaderEpoch::SPREAD =>
             {
-                return super::spread::queue_or_redirect(self, from, header, args);
+                super::spread::queue_or_redirect(self, from, header, args)
             }
-            self.context.count_error(READ_ONLY.as_bytes());
-            let mut text = Vec::new();
-            Reply::new(&mut text, header.protocol).error(READ_ONLY);
-            return self.context.outbox.add_answer(from, header, (&text, None));
+            Err(Obstacle::Outdated) => self.refuse_forwarded(from, header, READ_ONLY.as_bytes()),
+            Err(Obstacle::Denied(CommandError(text))) => self.refuse_forwarded(from, header, &text),
         }
+        true
+    }
+
+    #[cold]
+    pub(crate) fn refuse_forwarded(&mut self, from: u16, header: &ForwardedHead, error: &[u8]) {
+        self.context.count_error(error);
+        let answer = write_reply(header.protocol, |reply| reply.error(error));
+        self.context.outbox.add_answer(from, header, (&answer, None));
+    }
+
+    #[inline]
+    fn execute_forwarded(&mut self, from: u16, header: &ForwardedHead, args: Args<'_>) {
         let needed = match header.spec.keys {
             [] => self.store.held_shards_needed(header.spec, args),
             _ => ShardSet::from_slice(&[header.shard]),

@@ -9,7 +9,6 @@ use base::machine::io::ConnId;
 use base::machine::large::{LargeCommand, LargeEntry, LargeUndo, LargeWork};
 use base::placement::ShardSet;
 use engine::args::{Args, OwnedArgs};
-use engine::command::call::Run;
 use engine::command::keys::key_positions;
 use engine::command::spec::CommandSpec;
 use engine::command::spec::flag::{TOUCHES, WRITE};
@@ -22,9 +21,9 @@ use engine::settings::Settings;
 use replication::fault::{Fault, is_injected};
 use replication::ids::ShardId;
 
+use super::admission::checks::{Operation, check};
 use super::caller::Caller;
 use super::completion::HeldReply;
-use crate::admin::pause::is_paused;
 use crate::clients::waiting_room::QueuedWork;
 use crate::connection::listener::client_at;
 use crate::connection::replies::take_long_body;
@@ -226,26 +225,24 @@ fn new_job(
 /// Sends a job that has its shards to a worker thread.
 pub(super) fn start(core: &mut Core, mut long_job: LongJob) {
     let (spec, args) = (long_job.spec, long_job.command.as_args());
-    // The disk may have filled up meanwhile. MIGRATE finds that out when it deletes.
-    let is_refused = (matches!(spec.run, Run::Engine(_)) || core.context.pause.is_read_only())
-        && core.log_write_error(spec).is_some()
-        || core.job_shards(&long_job).any(|held| core.context.system.is_loading(held));
-    let Core { context, scripts, clients, .. } = core;
-    let command = match long_job.work {
-        JobKind::Forwarded { from, head: header } => {
-            let client = (client_at(from, header.conn), header.is_tracked);
-            Some(Invocation {
-                spec,
-                args: long_job.command.clone(),
-                caller: Caller::of_head(&header),
-                client,
-            })
+    let (command, connection) = match long_job.work {
+        JobKind::Forwarded { from, head } => {
+            let (args, client) =
+                (long_job.command.clone(), (client_at(from, head.conn), head.is_tracked));
+            (Some(Invocation { spec, args, caller: Caller::of_head(&head), client }), None)
         }
-        _ => (clients.connections.get_mut(long_job.conn))
-            .filter(|it| !context.pause.is_on() || !is_paused(context, scripts, it, spec, args))
-            .map(|it| Invocation::of(context, it, spec, args)),
+        _ => {
+            let connection = core.clients.connections.take(long_job.conn);
+            (
+                connection.as_ref().map(|it| Invocation::of(&core.context, it, spec, args)),
+                connection,
+            )
+        }
     };
-    let Some(command) = command.filter(|_| !is_refused) else {
+    let is_admitted = check(core, Operation::Job(&long_job, connection.as_deref())).is_ok()
+        && !core.job_shards(&long_job).any(|held| core.context.system.is_loading(held));
+    connection.into_iter().for_each(|it| core.clients.connections.put_back(it));
+    let Some(command) = command.filter(|_| is_admitted) else {
         return abort_and_requeue(core, long_job);
     };
     (long_job.job.touched, long_job.job.unix_ms) = (long_job.held(), core.context.now.unix_ms);

@@ -2,10 +2,10 @@
 //! iteration. A long job borrows its shards by a trip (cross-core gather), holds them exclusively
 //! while it runs in time slices, and then commits or is undone.
 
+use super::admission::checks::{Operation, check};
 use super::scripts::BUSY;
 use super::slice::{Halt, JobClient, JobSlice};
 use super::{alignment, large};
-use crate::admin::pause::is_paused;
 use crate::clients::waiting_room::QueuedWork;
 use crate::connection::Connection;
 use crate::connection::waiting::Waiting;
@@ -19,7 +19,6 @@ use crate::store::custody::{Holder, Loan};
 use base::limits::{SCRIPT_GRACE_NS, SCRIPT_SLICE_NS_MAX};
 use base::machine::io::ConnId;
 use base::machine::large::LargeWork;
-use base::resp::write_reply;
 use engine::error::CommandError;
 use engine::keyspace::Shard;
 use lua::Callee;
@@ -100,17 +99,11 @@ impl Core {
         let Some(mut connection) = self.clients.connections.take(long_job.conn) else {
             return self.fail_long_job(long_job, CommandError::new(INTERRUPTED));
         };
-        if self.context.pause.is_on()
-            && (long_job.may_write()
-                || is_paused(
-                    &self.context,
-                    &self.scripts,
-                    &connection,
-                    long_job.spec,
-                    long_job.command.as_args(),
-                ))
-        {
-            return self.postpone_long_job(connection, long_job);
+        if let Err(obstacle) = check(self, Operation::Job(&long_job, Some(&connection))) {
+            self.undo_long_job(&mut long_job);
+            self.waiting.leave(&mut connection);
+            self.turn_away(&mut connection, (long_job.spec, long_job.command.as_args()), obstacle);
+            return self.reschedule_connection(connection);
         }
         long_job.job.is_long = true;
         let held = long_job.held();
@@ -234,14 +227,6 @@ impl Core {
         self.return_loan(loan);
     }
 
-    /// Nothing changes during CLIENT PAUSE: the job starts again after it.
-    fn postpone_long_job(&mut self, mut connection: Box<Connection>, mut long_job: LongJob) {
-        self.undo_long_job(&mut long_job);
-        self.waiting.leave(&mut connection);
-        self.postpone_for_pause(&mut connection, long_job.command.as_args());
-        self.reschedule_connection(connection);
-    }
-
     pub(super) fn fail_long_job(
         &mut self,
         mut long_job: LongJob,
@@ -314,9 +299,7 @@ impl Core {
                 match work {
                     QueuedWork::Client(conn) => _ = self.reject_waiting_command(conn, BUSY),
                     QueuedWork::Forwarded { from, head: header, .. } => {
-                        self.context.count_error(BUSY.as_bytes());
-                        let answer = write_reply(header.protocol, |reply| reply.error(BUSY));
-                        self.context.outbox.add_answer(from, &header, (&answer, None));
+                        self.refuse_forwarded(from, &header, BUSY.as_bytes())
                     }
                     other => self.waiting.park(shard, other),
                 }

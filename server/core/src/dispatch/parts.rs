@@ -17,6 +17,7 @@ use replication::buggify::{Point, takes_rare_path};
 use replication::fault::{Fault, is_injected};
 use replication::ids::ShardId;
 
+use super::admission::checks::{Operation, check};
 use super::caller::{Caller, Outcome};
 use crate::connection::listener::client_at;
 use crate::core::Core;
@@ -30,16 +31,18 @@ const NO_CONN: ConnId = ConnId { index: u32::MAX, generation: 0 };
 impl Core {
     /// Runs a read-only scatter, which has reserved no shard, unless work is queued for its shards.
     pub(crate) fn on_scatter(&mut self, scatter: &Scatter) {
+        let is_admitted = check(self, Operation::Scatter(scatter, (0, 0))).is_ok();
         let is_ready = |shard: &u16| {
             self.store.shards.holds((*shard).into())
                 && (!self.waiting.has_line(*shard) && self.waiting.forwards.has_run_all()
                     || is_injected(Fault::ScatterJumpsLine))
         };
+        // The client's forwarded commands have run at this core's time, which must not go back.
+        let is_in_time = !scatter.follows_commands || scatter.unix_ms >= self.context.now.unix_ms;
         let shards = self.local_shards_of(scatter);
-        if scatter.epoch == self.replication.leadership.epoch()
+        if is_admitted
+            && is_in_time
             && shards.iter().all(is_ready)
-// The client's forwarded commands have run at this core's time, which must not go back.
-&& (!scatter.follows_commands || scatter.unix_ms >= self.context.now.unix_ms)
             && (self.context.budget.has_room_for_others() || is_injected(Fault::ScatterJumpsLine))
             && !takes_rare_path(Point::ScatterRefused)
         {

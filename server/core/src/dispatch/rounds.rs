@@ -13,6 +13,7 @@ use replication::fault::{Fault, is_injected};
 use replication::ids::{Index, ShardId};
 use replication::release::{Participant, Transaction};
 
+use super::admission::checks::{Operation, check};
 use crate::core::Core;
 use crate::crossing::scatters::OpenRound;
 use crate::mesh::claims::{Claim, ClaimKind, Grant};
@@ -90,19 +91,18 @@ fn send_round(core: &mut Core, mut open_round: OpenRound) {
 /// Takes the scatters of a round from the queue. Rejects those that were refused a shard, or whose
 /// admission may no longer hold.
 fn select_scatters(core: &mut Core, open_round: &OpenRound) -> Vec<Arc<Scatter>> {
-    let accepts_writes = !core.context.pause.is_data_frozen()
-        && (!core.replication.may_expire_and_evict(&core.context) || core.evict_if_needed());
-    let Core { context, scatters, replication, memory, .. } = core;
-    let mut is_reserved = vec![false; context.shard_count()];
-    if open_round.epoch == replication.leadership.epoch() {
+    let mut is_reserved = vec![false; core.context.shard_count()];
+    if open_round.epoch == core.replication.leadership.epoch() {
         open_round
             .reserved
             .iter()
             .for_each(|participant| is_reserved[usize::from(participant.shard.0)] = true);
     }
-    let bytes_max = ROUND_BYTES_MAX.min(context.config.entry.closed_bytes);
+    let bytes_max = ROUND_BYTES_MAX.min(core.context.config.entry.closed_bytes);
     let (mut selected, mut parts, mut bytes) = (Vec::new(), 0, 0);
-    for (position, scatter) in std::mem::take(&mut scatters.round_queue).into_iter().enumerate() {
+    for (position, scatter) in
+        std::mem::take(&mut core.scatters.round_queue).into_iter().enumerate()
+    {
         let is_claimed = position < open_round.claimed_scatters;
         let has_shards = scatter.epoch == open_round.epoch
             && scatter.shards.iter().all(|shard| is_reserved[usize::from(*shard)]);
@@ -112,16 +112,15 @@ fn select_scatters(core: &mut Core, open_round: &OpenRound) -> Vec<Arc<Scatter>>
         let (total_parts, total_bytes) =
             (parts + scatter.parts.len(), bytes + scatter.args.bytes());
         let fits = parts == 0 || total_parts <= ROUND_PARTS_MAX && total_bytes <= bytes_max;
-        let is_admitted = scatter.acl_revision == context.system.released.revision()
-            && (accepts_writes && memory.has_capacity_for(total_bytes, total_parts)
-                || !scatter.has_writes);
+        let is_admitted =
+            check(core, Operation::Scatter(&scatter, (total_bytes, total_parts))).is_ok();
         if is_admitted && has_shards && is_in_order && fits {
             (parts, bytes) = (total_parts, total_bytes);
             selected.push(scatter);
         } else if !is_admitted || is_claimed && !has_shards {
-            context.outbox.send(scatter.origin, Message::ScatterRejected { id: scatter.id });
+            core.context.outbox.send(scatter.origin, Message::ScatterRejected { id: scatter.id });
         } else {
-            scatters.round_queue.push(scatter);
+            core.scatters.round_queue.push(scatter);
         }
     }
     selected

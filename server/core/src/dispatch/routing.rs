@@ -21,6 +21,7 @@ use engine::command::spec::flag::{ADMIN, BLOCKING};
 use engine::command::table::find_command;
 use replication::buggify::{Point, takes_rare_path};
 
+use super::admission::checks::{Operation, check};
 use super::batch::{BatchPlan, scatter_bytes_max};
 use super::{delegation, rounds, scatter};
 use crate::clients::read_ahead::ReadAhead;
@@ -119,7 +120,9 @@ fn choose_route(
             .nth(min_count - 1)
             .is_some()
     });
-    let plan = plan.filter(|plan| !shares_trip && (!plan.totals.writes || accepts_writes(core)));
+    let plan = plan.filter(|plan| {
+        !shares_trip && check(core, Operation::Departure { writes: plan.totals.writes }).is_ok()
+    });
     let input_bytes = planned.checked_sub(1).map_or(0, |last| ahead.get(last, input).1);
     if let Some(ticket) = plan.map(|plan| add_batch(core, connection, &plan, input_bytes)) {
         connection.replies.expect_batch(ticket, 1 + planned);
@@ -141,7 +144,7 @@ fn choose_route(
 
 /// Whether an operation can run on another core, without its connection. If not, it needs a trip.
 fn may_run_remotely(
-    core: &Core,
+    core: &mut Core,
     connection: &Connection,
     spec: &CommandSpec,
     needed: &[u16],
@@ -163,8 +166,8 @@ fn may_run_remotely(
         && !connection.session_flags.reads_follower_shards
         && !(connection.closing || connection.is_tunnel_busy() || connection.replays_own())
         && !core.pubsub.has_monitors()
-        && !core.replication.leadership.has_lost_leadership()
-        && !(core.context.pause.is_on() || core.jobs.blocks_node() || core.jobs.is_occupied(needed))
+        && check(core, Operation::Departure { writes: false }).is_ok()
+        && !(core.jobs.blocks_node() || core.jobs.is_occupied(needed))
         && !takes_rare_path(Point::TripPreferred)
 }
 
@@ -176,12 +179,6 @@ fn may_scatter(core: &Core, connection: &Connection) -> bool {
         && core.scatters.sent.len() < SCATTERS_SENT_MAX
         // A scattered read may be retried, which would emit its key-miss events twice.
         && !(core.pubsub.observes_keys && core.pubsub.wanted_classes().has(Classes::MISS))
-}
-
-/// Owners cannot refuse single parts, so memory and disk are checked beforehand.
-fn accepts_writes(core: &mut Core) -> bool {
-    core.checkpoints.check_log_exists(&mut core.context, &mut core.store, true);
-    core.replication.membership.log_shortage(&core.store).is_none() && core.evict_if_needed()
 }
 
 /// Returns the ticket of the batch's replies.

@@ -401,8 +401,7 @@ fn reject_forwarded(
             SpreadMessage::Moved { conn: header.conn, ticket: header.ticket, slot, to: leader },
         );
     }
-    context.count_error(SHARD_DOWN.as_bytes());
-    context.outbox.add_answer(from, header, (format!("-{SHARD_DOWN}\r\n").as_bytes(), None));
+    core.refuse_forwarded(from, header, SHARD_DOWN.as_bytes());
 }
 
 /// The error for a script's call that would leave the shard of its first one.

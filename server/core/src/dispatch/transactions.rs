@@ -5,7 +5,6 @@ use base::limits::DEFERRED_ENDS_MAX;
 use engine::args::{Args, OwnedArgs};
 use engine::command::call::{Run, reply_too_long};
 use engine::command::spec::CommandSpec;
-use engine::command::spec::flag::{DENYOOM, SYSTEM, WRITE};
 use engine::command::table::find_command;
 use engine::error::CommandError;
 use engine::limits::{REPLY_BYTES_MAX, UNCHECKED_BYTES_MAX};
@@ -16,32 +15,10 @@ use super::completion::HeldReply;
 use super::large;
 use crate::admin::permissions::{CheckSite, check_permissions};
 use crate::admin::transaction::{DISCARDED_BECAUSE, check_and_clear_watches, unwatch_keys};
-use crate::connection::{Connection, CostClass, Transaction};
+use crate::connection::{Connection, CostClass};
 use crate::core::{Core, system};
-use crate::eviction::OUT_OF_MEMORY;
-use crate::replica::lead::serving::READ_ONLY;
 
 impl Core {
-    /// Why EXEC is refused: no memory, writes are not possible, or the changes may exceed one log
-    /// entry. These checks are not repeated per command, so a transaction runs in full.
-    pub(crate) fn exec_error(&mut self, transaction: &Transaction) -> Option<CommandError> {
-        let any_has_flag = |flag| transaction.specs.iter().any(|spec| spec.has(flag));
-        if self.memory.account.limit_bytes() != 0
-            && any_has_flag(DENYOOM)
-            && !self.evict_if_needed()
-        {
-            return Some(CommandError::new(OUT_OF_MEMORY));
-        }
-        if let Some(error) = transaction.specs.iter().find_map(|spec| self.log_write_error(spec)) {
-            return Some(error);
-        }
-        // Leadership may have been lost since the writes were queued.
-        if !self.replication.leadership.leads() && any_has_flag(WRITE | SYSTEM) {
-            return Some(CommandError::new(READ_ONLY));
-        }
-        self.context.config.entry.check_words(transaction.effect_bytes).err()
-    }
-
     pub(crate) fn exec(
         &mut self,
         connection: &mut Connection,

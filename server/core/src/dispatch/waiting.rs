@@ -12,6 +12,7 @@ use engine::command::table::find_command;
 use engine::keyspace::waiters::Waiter;
 use replication::group::NodeId;
 
+use super::admission::checks::{Operation, check};
 use super::caller::{Outcome, Recipient};
 use crate::admin::transaction::on_unwatch;
 use crate::admin::wait::{cancel_node_wait, end_node_wait};
@@ -56,7 +57,10 @@ impl Core {
                     self.context.spend_commands(1);
                 }
                 Some(QueuedWork::Forwarded { from, head: header, command }) => {
-                    self.run_forwarded(from, &header, command.as_args());
+                    if !self.run_forwarded(from, &header, command.as_args()) {
+                        let work = QueuedWork::Forwarded { from, head: header, command };
+                        return self.waiting.line(shard).push_front(work);
+                    }
                     self.context.spend_forwarded(1);
                 }
                 Some(QueuedWork::Delegated(delegation)) => {
@@ -300,9 +304,7 @@ impl Core {
     /// needs a trip for other shards, and `may_leave` forbids taking this one along.
     pub(crate) fn wake_blocked_client(&mut self, ticket: u64, shard: u16, may_leave: bool) -> bool {
         let Some(conn) = self.waiting.holder_of(ticket) else { return true };
-        let is_limited =
-            self.clients.connections.get_mut(conn).is_some_and(|it| it.login.is_limited());
-        if is_limited && super::users::reject_if_revoked(self, conn) {
+        if !self.admit_woken(conn) {
             return true;
         }
         let Some(connection) = self.clients.connections.get_mut(conn) else { return true };
@@ -320,6 +322,24 @@ impl Core {
         } else {
             return false;
         }
+        true
+    }
+
+    /// Checks a woken command again. If it must not run now, its client stops waiting for keys.
+    fn admit_woken(&mut self, conn: ConnId) -> bool {
+        let Some(mut connection) = self.clients.connections.take(conn) else { return false };
+        if let Waiting::Key(blocked) = &connection.waiting
+            && !blocked.retrying
+            && let args = blocked.command.as_args()
+            && let Ok(spec) = find_command(args)
+            && let Err(obstacle) = check(self, Operation::Woken(&connection, spec, args))
+            && let Some(command) = self.cancel_wait(&mut connection)
+        {
+            self.turn_away(&mut connection, (spec, command.as_args()), obstacle);
+            self.reschedule_connection(connection);
+            return false;
+        }
+        self.clients.connections.put_back(connection);
         true
     }
 
@@ -512,6 +532,6 @@ impl Core {
     /// The pause is over: its clients resume in the order in which they came.
     pub(crate) fn end_pause(&mut self) {
         self.context.pause.end();
-        self.waiting.wake_paused();
+        self.readmit_waiting();
     }
 }

@@ -1,0 +1,80 @@
+//! Checks that memory and the log have room for a command or a transaction.
+
+use engine::command::spec::flag::{DENYOOM, SYSTEM, WRITE};
+use engine::command::spec::{CommandSpec, Frees};
+use engine::error::CommandError;
+
+use crate::connection::Transaction;
+use crate::core::{Core, role};
+use crate::eviction::OUT_OF_MEMORY;
+use crate::replica::lead::serving::READ_ONLY;
+use crate::store::shortage::error_for_shortage;
+
+impl Core {
+    /// Evicts a bounded amount of data over `maxmemory`. False if nothing more can be evicted.
+    #[inline(always)]
+    pub(crate) fn evict_if_needed(&mut self) -> bool {
+        self.memory.account.limit_bytes() == 0
+            || self.memory.account.excess_bytes() == 0
+            || self.evict_excess()
+    }
+
+    fn evict_excess(&mut self) -> bool {
+        let has_room = self.memory.evict_for_command(&mut self.context, &mut self.store);
+        self.close_large_touched();
+        has_room
+    }
+
+    /// Why EXEC is refused: no memory, writes are not possible, or the changes may exceed one log
+    /// entry. These checks are not repeated per command, so a transaction runs in full.
+    pub(crate) fn exec_error(&mut self, transaction: &Transaction) -> Option<CommandError> {
+        let any_has_flag = |flag| transaction.specs.iter().any(|spec| spec.has(flag));
+        if self.memory.account.limit_bytes() != 0
+            && any_has_flag(DENYOOM)
+            && !self.evict_if_needed()
+        {
+            return Some(CommandError::new(OUT_OF_MEMORY));
+        }
+        if let Some(error) = transaction.specs.iter().find_map(|spec| self.log_write_error(spec)) {
+            return Some(error);
+        }
+        // Leadership may have been lost since the writes were queued.
+        if !self.replication.leadership.leads() && any_has_flag(WRITE | SYSTEM) {
+            return Some(CommandError::new(READ_ONLY));
+        }
+        self.context.config.entry.check_words(transaction.effect_bytes).err()
+    }
+
+    /// Why a command may not be queued. As in Redis none may while memory is out, since a queue can
+    /// take any amount of it, and no write while the disk is full.
+    pub(crate) fn queueing_error(&mut self, spec: &CommandSpec) -> Option<CommandError> {
+        if !self.evict_if_needed() {
+            return Some(CommandError::new(OUT_OF_MEMORY));
+        }
+        self.log_write_error(spec)
+    }
+
+    /// Why the log cannot accept this command now. Deletions are accepted longer, as they free
+    /// space.
+    pub(crate) fn log_write_error(&mut self, spec: &CommandSpec) -> Option<CommandError> {
+        let Core { context, store, checkpoints, replication, .. } = self;
+        if !spec.has(WRITE | SYSTEM) {
+            return None;
+        }
+        if context.pause.is_read_only() {
+            return role::read_only_error(self, spec);
+        }
+        checkpoints.check_log_exists(context, store, true);
+        replication.membership.log_shortage(store)?;
+        let text = match spec.frees {
+            Some(Frees::Everything) => store.log.as_ref()?.exhausted_for().map(error_for_shortage),
+            Some(Frees::Something) => store.log_full_error(),
+            // Permissions must be revocable on a full disk.
+            None if !spec.has(WRITE) => store.log_full_error(),
+            Some(Frees::Nothing) | None => {
+                return Some(replication.membership.log_shortage_error(store));
+            }
+        };
+        text.map(CommandError::new)
+    }
+}

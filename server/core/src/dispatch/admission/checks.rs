@@ -1,0 +1,150 @@
+//! The one check that an operation passes before it takes effect, whatever its route.
+//!
+//! To make commands wait for a new reason, let [`must_wait`] return true while it applies, and call
+//! [`Core::readmit_waiting`] when it ends. Every route knows what to do with [`Obstacle::Wait`].
+
+use engine::args::Args;
+use engine::command::call::Run;
+use engine::command::spec::CommandSpec;
+use engine::error::CommandError;
+
+use crate::admin::pause::is_paused;
+use crate::admin::permissions::{CheckSite, check_permissions};
+use crate::connection::Connection;
+use crate::core::Core;
+use crate::jobs::job::LongJob;
+use crate::mesh::delegation::Delegation;
+use crate::mesh::message::ForwardedHead;
+use crate::mesh::scatter::Scatter;
+
+/// An operation, as its route knows it. All except the first have passed as the first before.
+#[derive(Clone, Copy)]
+pub(crate) enum Operation<'a> {
+    /// A command of this core's client, on arrival and again after a wait for shards.
+    Command(&'a Connection, &'static CommandSpec, Args<'a>),
+    /// A blocked command whose key is ready.
+    Woken(&'a Connection, &'static CommandSpec, Args<'a>),
+    /// A long job before each slice, or before its thread. A forwarded one has no connection.
+    Job(&'a LongJob, Option<&'a Connection>),
+    /// Commands of a pipeline that are about to be scattered or delegated.
+    Departure {
+        writes: bool,
+    },
+    Forwarded(&'a ForwardedHead),
+    Delegated(&'a Delegation),
+    /// At an owner, or in a round that has this many bytes and parts with it.
+    Scatter(&'a Scatter, (usize, usize)),
+}
+
+/// The reason why an operation does not run now.
+pub(crate) enum Obstacle {
+    /// The client gets this error.
+    Denied(CommandError),
+    /// It waits until [`Core::readmit_waiting`]. A route without the client's connection sends it
+    /// back to the client's core first; only a forwarded command waits in its shard's queue.
+    Wait,
+    /// Users, leadership or free space have changed. The client's core decides again.
+    Outdated,
+}
+
+#[inline(always)]
+pub(crate) fn check(core: &mut Core, operation: Operation<'_>) -> Result<(), Obstacle> {
+    check_rights(core, operation)?;
+    if !has_leadership(core, operation) {
+        return Err(Obstacle::Outdated);
+    }
+    if must_wait(core, operation) {
+        return Err(Obstacle::Wait);
+    }
+    if has_capacity(core, operation) { Ok(()) } else { Err(Obstacle::Outdated) }
+}
+
+#[inline(always)]
+fn check_rights(Core { context, .. }: &mut Core, operation: Operation<'_>) -> Result<(), Obstacle> {
+    let revision = match operation {
+        Operation::Command(connection, spec, args) | Operation::Woken(connection, spec, args) => {
+            return check_permissions(context, connection, spec, args, CheckSite::Direct)
+                .map_err(Obstacle::Denied);
+        }
+        Operation::Delegated(delegation) => delegation.acl_revision,
+        Operation::Scatter(scatter, _) => scatter.acl_revision,
+        // These follow their arrival at once, or check each of their commands.
+        Operation::Departure { .. } | Operation::Forwarded(_) | Operation::Job(..) => return Ok(()),
+    };
+    if revision == context.system.released.revision() { Ok(()) } else { Err(Obstacle::Outdated) }
+}
+
+#[inline(always)]
+fn has_leadership(core: &Core, operation: Operation<'_>) -> bool {
+    let Core { context, replication, .. } = core;
+    match operation {
+        // `Leadership::admission` chooses a command's node. A change of leader ends waits and jobs.
+        Operation::Command(..) | Operation::Woken(..) | Operation::Job(..) => true,
+        Operation::Departure { .. } => !replication.leadership.has_lost_leadership(),
+        Operation::Forwarded(head) => !replication.must_refuse(context, head),
+        Operation::Delegated(delegation) => can_serve(core, &delegation.head),
+        Operation::Scatter(scatter, _) => scatter.epoch == replication.leadership.epoch(),
+    }
+}
+
+/// Whether this node has led a delegation's shard since it was sent.
+pub(crate) fn can_serve(core: &Core, head: &ForwardedHead) -> bool {
+    head.period == core.replication.leadership.epoch()
+        && !core.replication.must_refuse(&core.context, head)
+}
+
+/// All reasons for which an operation waits.
+#[inline(always)]
+fn must_wait(core: &Core, operation: Operation<'_>) -> bool {
+    is_held_by_pause(core, operation)
+}
+
+/// CLIENT PAUSE.
+#[inline(always)]
+fn is_held_by_pause(Core { context, scripts, .. }: &Core, operation: Operation<'_>) -> bool {
+    context.pause.is_on()
+        && match operation {
+            Operation::Command(connection, spec, args) => {
+                is_paused(context, scripts, connection, spec, args)
+            }
+            Operation::Job(job, Some(connection)) => {
+                job.may_write()
+                    || is_paused(context, scripts, connection, job.spec, job.command.as_args())
+            }
+            Operation::Departure { .. } | Operation::Delegated(_) => true,
+            Operation::Scatter(scatter, _) => scatter.has_writes,
+            // The reply to CLIENT PAUSE follows these.
+            Operation::Forwarded(_) | Operation::Woken(..) | Operation::Job(_, None) => false,
+        }
+}
+
+/// Memory and disk, for operations that cannot be refused once they run. May evict.
+#[inline(always)]
+fn has_capacity(core: &mut Core, operation: Operation<'_>) -> bool {
+    match operation {
+        // `Core::call_engine` and EXEC refuse these, with the error that fits.
+        Operation::Command(..) | Operation::Woken(..) | Operation::Forwarded(_) => true,
+        // The disk may have filled up meanwhile. MIGRATE finds that out when it deletes.
+        Operation::Job(job, _) => {
+            let is_checked =
+                matches!(job.spec.run, Run::Engine(_)) || core.context.pause.is_read_only();
+            job.has_slices() || !is_checked || core.log_write_error(job.spec).is_none()
+        }
+        Operation::Departure { writes: false } => true,
+        Operation::Departure { writes: true } => {
+            core.checkpoints.check_log_exists(&mut core.context, &mut core.store, true);
+            core.replication.membership.log_shortage(&core.store).is_none()
+                && core.evict_if_needed()
+        }
+        Operation::Delegated(delegation) => {
+            delegation.transaction.as_ref().is_none_or(|it| core.exec_error(it).is_none())
+        }
+        Operation::Scatter(scatter, (bytes, parts)) => {
+            !scatter.has_writes
+                || !core.context.pause.is_data_frozen()
+                    && (!core.replication.may_expire_and_evict(&core.context)
+                        || core.evict_if_needed())
+                    && core.memory.has_capacity_for(bytes, parts)
+        }
+    }
+}
